@@ -13,7 +13,7 @@ use crate::metrics::Metrics;
 use crate::network_files::{self, Names};
 use crate::pod::input::SandboxFailure;
 use crate::pod::spec;
-use crate::runtime_class::{self, ClassError};
+use crate::runtime_class;
 use crate::volumes::Layout;
 use crate::{blocking, container_spec, logs};
 
@@ -38,7 +38,8 @@ impl SandboxManager {
     pub async fn create(&self, pod: &Arc<Pod>, attempt: u32) -> Result<Vec<IpAddr>, SandboxFailure> {
         let uid = spec::uid(pod);
         let is_current = self.runtime.sandbox(uid).map(|s| s.ready && s.attempt == attempt);
-        if is_current != Some(true) {
+        // A pod that has run on this node goes on, also if an earlier release did not check it.
+        if is_current.is_none() {
             self.check_support(pod).await?;
         }
         if is_current == Some(false) {
@@ -66,11 +67,8 @@ impl SandboxManager {
             let message = "this node does not support resourceClaims".to_owned();
             return Err(SandboxFailure::NoDynamicResources(message));
         }
-        match runtime_class::check(&self.client, pod).await {
-            // A pod that already had a sandbox restarts while no API server responds. Handlers are immutable.
-            Err(ClassError::Unavailable { .. }) if self.runtime.sandbox(spec::uid(pod)).is_some() => Ok(()),
-            other => other.map_err(|error| SandboxFailure::NotCreated(error.to_string())),
-        }
+        let checked = runtime_class::check(&self.client, pod).await;
+        checked.map_err(|error| SandboxFailure::NotCreated(error.to_string()))
     }
 
     async fn write_files(&self, pod: &Arc<Pod>, ips: &[IpAddr], names: Names) -> Result<(), String> {

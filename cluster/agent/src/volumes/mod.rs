@@ -316,11 +316,16 @@ impl PodVolumes {
             let volume = volumes().find(|v| content::token_projections(v).next().is_some());
             return Err(set_up_failed(volume.map_or("", |v| &v.name), &e.into()));
         }
-        let has_nfs = spec::spec(pod).volumes.iter().flatten().any(|volume| volume.nfs.is_some())
-            || resolved.iter().flat_map(BTreeMap::values).any(ResolvedVolume::is_nfs);
-        let _permit = if has_nfs { nfs::MOUNTS.acquire().await.ok() } else { None };
         let tokens = work.tokens.values();
         let layout = self.manager.layout.clone();
+        let mounts_nfs = resolved.as_ref().is_some_and(|resolved| {
+            spec::spec(pod).volumes.iter().flatten().any(|volume| {
+                let is_nfs =
+                    volume.nfs.is_some() || resolved.get(&volume.name).is_some_and(ResolvedVolume::is_nfs);
+                is_nfs && !nfs::is_mounted(&layout.nfs(spec::uid(pod), &volume.name)).unwrap_or(false)
+            })
+        });
+        let _permit = if mounts_nfs { nfs::MOUNTS.acquire().await.ok() } else { None };
         let (pod, objects, node) = (pod.clone(), objects.clone(), node.clone());
         let work = move || {
             let input = ContentInput { pod: &pod, node: &node, objects: &objects, tokens: &tokens };

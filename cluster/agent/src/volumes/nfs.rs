@@ -64,16 +64,23 @@ impl NfsVolume {
 
     /// Mounts the volume at `dir`, unless it is mounted there. Blocking, for as long as the server does not respond.
     pub fn mount(&self, dir: &Path) -> Result<(), NfsError> {
-        let parent = dir.parent().unwrap_or(dir);
-        fs::create_dir_all(parent)?;
-        // Without access to `dir`: if it is mounted, that hangs while the server does not respond.
-        let mount_point = fs::canonicalize(parent)?.join(dir.file_name().unwrap_or_default());
-        if mounts_below(parent)?.contains(&mount_point) {
+        fs::create_dir_all(dir.parent().unwrap_or(dir))?;
+        if is_mounted(dir)? {
             return Ok(());
         }
         fs::create_dir_all(dir)?;
         run(Command::new("mount"), &self.arguments(), dir)
     }
+}
+
+/// Returns whether a volume is mounted at `dir`. Does not access `dir` itself: that hangs while the server does not respond.
+pub fn is_mounted(dir: &Path) -> io::Result<bool> {
+    let parent = dir.parent().unwrap_or(dir);
+    if !parent.exists() {
+        return Ok(false);
+    }
+    let mount_point = fs::canonicalize(parent)?.join(dir.file_name().unwrap_or_default());
+    Ok(mounts_below(parent)?.contains(&mount_point))
 }
 
 fn run(mut program: Command, arguments: &[String], dir: &Path) -> Result<(), NfsError> {

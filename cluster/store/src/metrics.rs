@@ -162,7 +162,7 @@ impl Sizes {
             )?,
             state_differs: make.gauge(
                 "trireme_store_state_differs",
-                "1 if the objects of this member and of another one differed at the last comparison",
+                "1 if this member has other objects than the majority, or no majority has the same objects",
             )?,
             kind_bytes: make.gauges("trireme_store_kind_bytes", "Bytes of all objects of a kind", "kind")?,
             kind_objects: make.gauges("trireme_store_kind_objects", "Number of objects of a kind", "kind")?,

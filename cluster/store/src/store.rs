@@ -375,8 +375,8 @@ impl Store {
             Err("this store has not joined a cluster yet".to_owned())
         } else if inner.peers.was_removed() {
             Err(REMOVED.to_owned())
-        } else if *inner.has_wrong_state.borrow() {
-            Err(WRONG_STATE.to_owned())
+        } else if let Err(problem) = self.check_objects() {
+            Err(problem.to_owned())
         } else if leadership.leader.is_none() {
             Err("no leader is known".to_owned())
         } else {
@@ -396,6 +396,14 @@ impl Store {
             objects: root.objects.len() as u64,
             healthy,
         }
+    }
+
+    /// Checks the result of the last comparison with the other members.
+    ///
+    /// # Errors
+    /// A majority of the members has other objects.
+    pub fn check_objects(&self) -> Result<(), &'static str> {
+        if *self.inner.has_wrong_state.borrow() { Err(WRONG_STATE) } else { Ok(()) }
     }
 
     /// Returns the current leadership, as it changes.

@@ -22,7 +22,7 @@ enum Condition {
     Process,
     /// The store of this server runs, with or without a quorum.
     Member,
-    /// The store answers linearizable reads.
+    /// The store answers linearizable reads, with the objects of the majority.
     Quorum,
     /// The start of the server is complete: its tasks run, and the bootstrap objects exist.
     Started,
@@ -147,7 +147,7 @@ async fn test(services: &Arc<Services>, condition: Condition) -> Result<(), Stri
             Some(reason) => Err(reason.to_string()),
         },
         Condition::Quorum => match tokio::time::timeout(STORE_TIMEOUT, services.store.fresh_view()).await {
-            Ok(Ok(_)) => Ok(()),
+            Ok(Ok(_)) => services.store.check_objects().map_err(str::to_owned),
             Ok(Err(status)) => Err(status.message),
             Err(_) => Err("the store did not respond in time".to_owned()),
         },

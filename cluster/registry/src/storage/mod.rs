@@ -215,6 +215,11 @@ impl Store {
         self.raw.stopped().await
     }
 
+    /// Returns an error if a majority of the servers has other objects.
+    pub fn check_objects(&self) -> Result<(), &'static str> {
+        self.raw.check_objects()
+    }
+
     pub fn status(&self) -> store::Status {
         self.raw.status()
     }

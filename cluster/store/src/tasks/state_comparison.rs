@@ -70,18 +70,23 @@ impl StateComparison {
 
     fn report(&self, comparison: &Comparison, index: u64) {
         self.is_wrong.send_replace(matches!(comparison, Comparison::IsWrong));
-        self.metrics.sizes.state_differs.set(i64::from(*comparison != Comparison::Equal));
+        let may_be_wrong = matches!(comparison, Comparison::IsWrong | Comparison::Undecided(_));
+        self.metrics.sizes.state_differs.set(i64::from(may_be_wrong));
         match comparison {
             Comparison::Equal => tracing::debug!(index, "the other members have the same objects"),
             Comparison::IsWrong => tracing::error!(index, "{WRONG_STATE}"),
-            Comparison::Others(members) => {
-                tracing::error!(
-                    index,
-                    ?members,
-                    "the objects of these members differ from those of this one: if one of them is not ready, remove \
-                     it from the cluster, empty its data directory and join it again"
-                );
-            }
+            Comparison::OthersAreWrong(members) => tracing::error!(
+                index,
+                ?members,
+                "these members have other objects than the majority: remove them from the cluster, empty their data \
+                 directories and join them again, one after the other"
+            ),
+            Comparison::Undecided(members) => tracing::error!(
+                index,
+                ?members,
+                "these members have other objects than this one, and no majority agrees: compare the objects, or restore \
+                 a backup"
+            ),
         }
     }
 }
@@ -93,8 +98,10 @@ enum Comparison {
     Equal,
     /// A majority of the members has other objects.
     IsWrong,
-    /// These members have other objects, but are no majority.
-    Others(Vec<MemberId>),
+    /// These members have other objects than the majority, which includes this one.
+    OthersAreWrong(Vec<MemberId>),
+    /// These members have other objects than this one, and no majority has the same.
+    Undecided(Vec<MemberId>),
 }
 
 impl Comparison {
@@ -107,13 +114,18 @@ impl Comparison {
             .map(|(id, found)| (*id, *found))
             .collect();
         let has_majority =
-            |checksum| others.iter().filter(|(_, found)| *found == checksum).count() * 2 > members;
+            |checksum: &u32| checksums.values().filter(|found| *found == checksum).count() * 2 > members;
         if others.is_empty() {
-            Comparison::Equal
-        } else if others.iter().any(|(_, found)| has_majority(*found)) {
-            Comparison::IsWrong
+            return Comparison::Equal;
+        }
+        if others.iter().any(|(_, found)| has_majority(found)) {
+            return Comparison::IsWrong;
+        }
+        let ids = others.into_iter().map(|(id, _)| id).collect();
+        if own.is_some_and(has_majority) {
+            Comparison::OthersAreWrong(ids)
         } else {
-            Comparison::Others(others.into_iter().map(|(id, _)| id).collect())
+            Comparison::Undecided(ids)
         }
     }
 }
@@ -130,10 +142,10 @@ mod tests {
             ("one did not respond", vec![7, 7], 3, Comparison::Equal),
             ("a single member", vec![7], 1, Comparison::Equal),
             ("this one differs", vec![7, 8, 8], 3, Comparison::IsWrong),
-            ("another one differs", vec![7, 7, 8], 3, Comparison::Others(vec![3])),
-            ("two members", vec![7, 8], 2, Comparison::Others(vec![2])),
-            ("no majority responds", vec![7, 8, 8], 5, Comparison::Others(vec![2, 3])),
-            ("all differ", vec![7, 8, 9], 3, Comparison::Others(vec![2, 3])),
+            ("another one differs", vec![7, 7, 8], 3, Comparison::OthersAreWrong(vec![3])),
+            ("two members", vec![7, 8], 2, Comparison::Undecided(vec![2])),
+            ("no majority responds", vec![7, 8, 8], 5, Comparison::Undecided(vec![2, 3])),
+            ("all differ", vec![7, 8, 9], 3, Comparison::Undecided(vec![2, 3])),
         ] {
             let checksums = (1..).zip(checksums).collect();
             assert_eq!(Comparison::of(1, &checksums, members), expected, "{name}");

@@ -56,6 +56,7 @@ fn update_active_jobs(status: &mut CronJobStatus, jobs: &[Arc<Job>], plan: &mut 
                 // Until the watch shows its deletion, a replaced Job still exists: it is older.
                 Some(at) if status.last_schedule_time.as_ref().is_none_or(|last| at >= last.0) => {
                     active.push(job.object_ref(&()));
+                    status.last_schedule_time = time(at);
                 }
                 Some(_) => {}
             },
@@ -103,7 +104,9 @@ fn start_next_job(
         Err((reason, message)) => return plan.events.push((EventType::Warning, reason, message)),
     };
     plan.again_after = times.next.and_then(|next| Duration::try_from(next.duration_since(now)).ok());
-    let Some(moment) = times.last else { return };
+    // The last Job may have been found although the status does not have it yet.
+    let is_new = |at: &Timestamp| status.last_schedule_time.as_ref().is_none_or(|last| *at > last.0);
+    let Some(moment) = times.last.filter(is_new) else { return };
     if times.missed > MISSED_LIMIT {
         let message =
             "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
@@ -253,6 +256,19 @@ mod tests {
             let last = plan.events.last().map(|event| event.1).filter(|reason| *reason != "UnexpectedJob");
             assert_eq!((plan.create.is_some(), last), (created, reason), "{policy} {active:?}");
             assert_eq!(names(&plan.delete), deleted, "{policy} {active:?}");
+        }
+    }
+
+    #[test]
+    fn a_job_whose_creation_is_not_in_the_status_is_recorded_and_not_repeated() {
+        for policy in ["Allow", "Forbid", "Replace"] {
+            let cron = cron(json!({ "concurrencyPolicy": policy }), None);
+            let created = Arc::new(plan(&cron, &[], at(300)).create.expect("it is due"));
+            let plan = plan(&cron, std::slice::from_ref(&created), at(300));
+            assert!(plan.create.is_none() && plan.delete.is_empty(), "{policy}");
+            let status = plan.status.expect("the creation is recorded");
+            assert_eq!(status.active.map(|active| active.len()), Some(1), "{policy}");
+            assert_eq!(status.last_schedule_time.map(|at| at.0), scheduled_at(&created), "{policy}");
         }
     }
 

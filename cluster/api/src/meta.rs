@@ -137,7 +137,9 @@ pub fn validate_annotations(annotations: &Value, path: &str, errors: &mut Vec<Fi
 /// Removes duplicate owner references. Returns their UIDs.
 pub fn dedupe_owners(object: &mut Value) -> Vec<String> {
     let owners = object.get_mut("metadata").and_then(|meta| meta.get_mut("ownerReferences"));
-    let Some(owners) = owners.and_then(Value::as_array_mut) else { return Vec::new() };
+    let Some(owners) = owners.and_then(Value::as_array_mut).filter(|owners| owners.len() > 1) else {
+        return Vec::new();
+    };
     let mut seen: HashMap<String, Vec<Value>> = HashMap::new();
     let mut duplicates = Vec::new();
     owners.retain(|owner| {

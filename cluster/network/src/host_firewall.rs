@@ -31,8 +31,9 @@ pub async fn run(cluster_cidr: Ipv4Net) {
         match tokio::task::spawn_blocking(move || accept_pods(cluster_cidr)).await {
             Ok(Ok(true)) => {
                 tracing::info!(
-                    "the policy of the machine's firewall is to drop forwarded packets: added rules to the chain \
-                     {CHAIN} that accept those of pods"
+                    "the policy of the machine's firewall is to drop forwarded packets: added rules at the end of the \
+                     chain {CHAIN} that accept those of pods. If pods reach no other node, a rule before them rejects \
+                     the packets"
                 );
             }
             Ok(Err(error)) if !has_warned => {

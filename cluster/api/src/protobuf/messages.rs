@@ -198,6 +198,7 @@ mod tests {
     fn the_message_table_is_valid() {
         let lines: Vec<_> = MESSAGES.lines().filter(|l| !l.is_empty()).collect();
         assert_eq!(lines.len(), all().len());
+        assert_eq!(table().by_name.len(), all().len(), "a message is in the table twice");
         for (line, message) in lines.iter().zip(all()) {
             assert_eq!(line.split(' ').count() - 1, message.fields.len(), "{line}");
             let numbers = message.fields.windows(2).all(|pair| pair[0].number < pair[1].number);

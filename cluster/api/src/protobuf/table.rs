@@ -235,14 +235,9 @@ flowcontrol.apiserver.k8s.io/v1.ServiceAccountSubject 1:namespace:s 2:name:s
 flowcontrol.apiserver.k8s.io/v1.Subject 1:kind:s 2:user:Mflowcontrol.apiserver.k8s.io/v1.UserSubject?~ 3:group:Mflowcontrol.apiserver.k8s.io/v1.GroupSubject?~ 4:serviceAccount:Mflowcontrol.apiserver.k8s.io/v1.ServiceAccountSubject?~
 flowcontrol.apiserver.k8s.io/v1.UserSubject 1:name:s
 meta.APIGroup 1:name:s 2:versions:*Mmeta.GroupVersionForDiscovery 3:preferredVersion:Mmeta.GroupVersionForDiscovery~ 4:serverAddressByClientCIDRs:*Mmeta.ServerAddressByClientCIDR~
-meta.APIGroup 1:name:s 2:versions:*Mmeta.GroupVersionForDiscovery 3:preferredVersion:Mmeta.GroupVersionForDiscovery~ 4:serverAddressByClientCIDRs:*Mmeta.ServerAddressByClientCIDR~
-meta.APIGroupList 1:groups:*Mmeta.APIGroup
 meta.APIGroupList 1:groups:*Mmeta.APIGroup
 meta.APIResource 1:name:s 6:singularName:s 2:namespaced:b 8:group:s~ 9:version:s~ 3:kind:s 4:verbs:Mmeta.Verbs 5:shortNames:*s~ 7:categories:*s~ 10:storageVersionHash:s~
-meta.APIResource 1:name:s 6:singularName:s 2:namespaced:b 8:group:s~ 9:version:s~ 3:kind:s 4:verbs:Mmeta.Verbs 5:shortNames:*s~ 7:categories:*s~ 10:storageVersionHash:s~
 meta.APIResourceList 1:groupVersion:s 2:resources:*Mmeta.APIResource
-meta.APIResourceList 1:groupVersion:s 2:resources:*Mmeta.APIResource
-meta.APIVersions 1:versions:*s 2:serverAddressByClientCIDRs:*Mmeta.ServerAddressByClientCIDR
 meta.APIVersions 1:versions:*s 2:serverAddressByClientCIDRs:*Mmeta.ServerAddressByClientCIDR
 meta.ApplyOptions 1:dryRun:*s~ 2:force:b 3:fieldManager:s
 meta.Condition 1:type:s 2:status:s 3:observedGeneration:i~ 4:lastTransitionTime:T 5:reason:s 6:message:s
@@ -250,7 +245,6 @@ meta.CreateOptions 1:dryRun:*s~ 3:fieldManager:s~ 4:fieldValidation:s~
 meta.DeleteOptions 1:gracePeriodSeconds:i?~ 2:preconditions:Mmeta.Preconditions?~ 3:orphanDependents:b?~ 4:propagationPolicy:s?~ 5:dryRun:*s~ 6:ignoreStoreReadErrorWithClusterBreakingPotential:b?~
 meta.FieldSelectorRequirement 1:key:s 2:operator:s 3:values:*s~
 meta.GetOptions 1:resourceVersion:s~
-meta.GroupVersionForDiscovery 1:groupVersion:s 2:version:s
 meta.GroupVersionForDiscovery 1:groupVersion:s 2:version:s
 meta.LabelSelector 1:matchLabels:%s~ 2:matchExpressions:*Mmeta.LabelSelectorRequirement~
 meta.LabelSelectorRequirement 1:key:s 2:operator:s 3:values:*s~
@@ -265,7 +259,6 @@ meta.PatchOptions 1:dryRun:*s~ 2:force:b?~ 3:fieldManager:s~ 4:fieldValidation:s
 meta.Preconditions 1:uid:s?~ 2:resourceVersion:s?~
 meta.RootPaths 1:paths:*s
 meta.ServerAddressByClientCIDR 1:clientCIDR:s 2:serverAddress:s
-meta.ServerAddressByClientCIDR 1:clientCIDR:s 2:serverAddress:s
 meta.ShardInfo 1:selector:s
 meta.Status 1:metadata:Mmeta.ListMeta~ 2:status:s~ 3:message:s~ 4:reason:s~ 5:details:Mmeta.StatusDetails?~ 6:code:i~
 meta.StatusCause 1:reason:s~ 2:message:s~ 3:field:s~
@@ -273,7 +266,6 @@ meta.StatusDetails 1:name:s~ 2:group:s~ 3:kind:s~ 6:uid:s~ 4:causes:*Mmeta.Statu
 meta.TableOptions 1:includeObject:s~
 meta.TypeMeta 1:kind:s~ 2:apiVersion:s~
 meta.UpdateOptions 1:dryRun:*s~ 2:fieldManager:s~ 3:fieldValidation:s~
-meta.Verbs 1:[]:*s
 meta.Verbs 1:[]:*s
 networking.k8s.io/v1.HTTPIngressPath 1:path:s~ 3:pathType:s? 2:backend:Mnetworking.k8s.io/v1.IngressBackend
 networking.k8s.io/v1.HTTPIngressRuleValue 1:paths:*Mnetworking.k8s.io/v1.HTTPIngressPath

@@ -176,28 +176,32 @@ fn short_name(schema: &Schema) -> &str {
 impl Path {
     /// Returns the path to the first value of this field that is set.
     fn find(&self, object: &Value) -> Option<String> {
-        find(object, &self.steps, String::new())
+        find(object, &self.steps)
     }
 }
 
-fn find(value: &Value, steps: &[Step], path: String) -> Option<String> {
-    match steps.split_first() {
-        None => is_set(value).then_some(path),
-        Some((Step::Field(name), rest)) => {
-            let dot = if path.is_empty() { "" } else { "." };
-            find(value.get(&**name)?, rest, format!("{path}{dot}{name}"))
+/// Builds the path only for a value that was found: most objects have none.
+fn find(value: &Value, steps: &[Step]) -> Option<String> {
+    let Some((step, rest)) = steps.split_first() else { return is_set(value).then(String::new) };
+    match (step, value) {
+        (Step::Field(name), _) => {
+            let path = find(value.get(&**name)?, rest)?;
+            let dot = if path.is_empty() || path.starts_with('[') { "" } else { "." };
+            Some(format!("{name}{dot}{path}"))
         }
-        Some((Step::Each, rest)) => match value {
-            Value::Array(items) => items
-                .iter()
-                .enumerate()
-                .find_map(|(index, item)| find(item, rest, format!("{path}[{index}]"))),
-            Value::Object(values) => {
-                values.iter().find_map(|(key, value)| find(value, rest, format!("{path}[{key}]")))
-            }
-            _ => None,
-        },
+        (Step::Each, Value::Array(items)) => {
+            items.iter().enumerate().find_map(|(index, item)| Some(in_brackets(&index, &find(item, rest)?)))
+        }
+        (Step::Each, Value::Object(values)) => {
+            values.iter().find_map(|(key, value)| Some(in_brackets(key, &find(value, rest)?)))
+        }
+        (Step::Each, _) => None,
     }
+}
+
+fn in_brackets(key: &dyn std::fmt::Display, path: &str) -> String {
+    let dot = if path.is_empty() || path.starts_with('[') { "" } else { "." };
+    format!("[{key}]{dot}{path}")
 }
 
 fn is_set(value: &Value) -> bool {

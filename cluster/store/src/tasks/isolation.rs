@@ -1,7 +1,8 @@
-//! Detects isolation: a member that was removed, or has been without a quorum or with a hanging disk for so long that its
+//! Detects isolation: a member that was removed, or has been without a quorum or with a slow disk for so long that its
 //! state may be arbitrarily old. Its watches would stay open without events; they therefore end, and new ones are refused until
 //! contact with a quorum is restored.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,6 +41,21 @@ impl Contact {
     }
 }
 
+/// Commit indexes at the last steps: detects a member that applies changes, but more slowly than they are made.
+#[derive(Default)]
+struct Lag(VecDeque<u64>);
+
+impl Lag {
+    /// Number of steps within which a committed entry has to be applied: 6 s by default.
+    const MAX_STEPS: usize = 10;
+
+    /// Counts one step; returns whether this member is too far behind.
+    fn record_step(&mut self, now: &Progress) -> bool {
+        self.0.push_back(now.committed);
+        self.0.len() > Self::MAX_STEPS && self.0.pop_front().is_some_and(|committed| now.applied < committed)
+    }
+}
+
 fn step(timings: &Timings) -> Duration {
     timings.election_max.max(Duration::from_millis(1))
 }
@@ -59,6 +75,7 @@ impl IsolationMonitor {
     pub(crate) async fn run(self) {
         let step = step(&self.timings);
         let mut contact = Contact::new(&self.timings);
+        let mut lag = Lag::default();
         let mut was_isolated = false;
         let mut last = self.progress();
         loop {
@@ -67,11 +84,13 @@ impl IsolationMonitor {
             let on_time = started.elapsed() <= step + step / 2;
             let now = self.progress();
             let is_stuck = now.is_stuck_since(&last);
+            let is_behind = lag.record_step(&now);
             last = now;
             let had_contact = self.leader_health.take_contact() && !is_stuck;
             let is_isolated = contact.record_step(had_contact, on_time);
             let reason = match self.peers.was_removed() {
                 true => Some(REMOVED),
+                false if is_behind => Some("this member is seconds behind the others: it catches up, or its disk is slow"),
                 false if is_stuck => {
                     is_isolated.then_some("this member has not applied changes for seconds: it receives a snapshot, or its disk hangs")
                 }

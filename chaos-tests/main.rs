@@ -9,7 +9,8 @@ use std::time::Instant;
 use chaos::live::plan::Fault;
 use chaos::live::run;
 use chaos::sim::batch::{self, Batch};
-use chaos::{history, invariants, sim};
+use chaos::sim::scenario::Scenario;
+use chaos::{history, invariants};
 use clap::{Parser, Subcommand};
 use tracing_subscriber::EnvFilter;
 
@@ -31,7 +32,9 @@ enum Command {
     #[command(hide = true)]
     Seed {
         seed: u64,
-        #[arg(long, default_value_t = sim::SECONDS)]
+        #[arg(long, value_enum, default_value_t)]
+        scenario: Scenario,
+        #[arg(long, default_value_t = Scenario::Random.seconds())]
         seconds: u64,
         #[arg(long)]
         sabotage: Option<String>,
@@ -55,9 +58,12 @@ struct SimArgs {
     /// First seed.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Simulated seconds per seed.
-    #[arg(long, default_value_t = sim::SECONDS)]
-    seconds: u64,
+    /// Faults to inject [default: random, or the scenario in which the sabotage shows].
+    #[arg(long, value_enum)]
+    scenario: Option<Scenario>,
+    /// Simulated seconds per seed [default: depends on the scenario; 60 for random].
+    #[arg(long)]
+    seconds: Option<u64>,
     /// Runs the store with this deliberate bug until a violation is found; `all` tries each of them.
     #[arg(long)]
     sabotage: Option<String>,
@@ -108,11 +114,13 @@ fn main() -> ExitCode {
     );
     let done = match Args::parse().command {
         Command::Sim(args) => simulate(&args),
-        Command::Seed { seed, seconds, sabotage, history } => {
-            batch::run_seed(seed, seconds, sabotage.as_deref(), history.as_deref()).and_then(|result| {
-                println!("{}", serde_json::to_string(&result).map_err(|e| e.to_string())?);
-                Ok(result.violations.is_empty())
-            })
+        Command::Seed { seed, scenario, seconds, sabotage, history } => {
+            batch::run_seed(seed, scenario, seconds, sabotage.as_deref(), history.as_deref()).and_then(
+                |result| {
+                    println!("{}", serde_json::to_string(&result).map_err(|e| e.to_string())?);
+                    Ok(result.violations.is_empty())
+                },
+            )
         }
         Command::Live(args) => live(args),
         Command::Check { history } => check(&history),
@@ -133,7 +141,12 @@ fn simulate(args: &SimArgs) -> Result<bool, String> {
         return Ok(true);
     }
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let sabotage = store::SABOTAGES.iter().find(|(name, _)| Some(*name) == args.sabotage.as_deref());
     let batch = Batch {
+        scenario: args
+            .scenario
+            .or(sabotage.map(|(_, fault)| Scenario::of_sabotage(*fault)))
+            .unwrap_or_default(),
         first_seed: args.seed,
         seeds: args.seeds,
         seconds: args.seconds,
@@ -143,15 +156,22 @@ fn simulate(args: &SimArgs) -> Result<bool, String> {
         verbose: args.verbose,
     };
     if let Some(path) = &args.history {
-        let result = batch::run_seed(args.seed, args.seconds, args.sabotage.as_deref(), Some(path))?;
+        let result = batch::run_seed(
+            args.seed,
+            batch.scenario,
+            batch.seconds(),
+            args.sabotage.as_deref(),
+            Some(path),
+        )?;
         println!("{} operations, history in {}", result.operations, path.display());
     }
     match args.sabotage.as_deref() {
         None => report_batch(&batch),
         Some("all") => {
             let mut missed = 0;
-            for (name, _) in store::SABOTAGES {
-                let batch = Batch { sabotage: Some((*name).to_owned()), ..batch.clone() };
+            for (name, fault) in store::SABOTAGES {
+                let scenario = Scenario::of_sabotage(*fault);
+                let batch = Batch { scenario, sabotage: Some((*name).to_owned()), ..batch.clone() };
                 missed += u64::from(!detects_sabotage(&batch, name)?);
             }
             let all = store::SABOTAGES.len() as u64;
@@ -170,7 +190,7 @@ fn report_batch(batch: &Batch) -> Result<bool, String> {
     println!(
         "{} seeds of {} s, {} operations, {} steps, hash {:016x}, {:.1} s: {}",
         summary.runs,
-        batch.seconds,
+        batch.seconds(),
         summary.operations,
         summary.steps,
         summary.hash,

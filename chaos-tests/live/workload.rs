@@ -24,8 +24,8 @@ use crate::sim::rng::SimRng;
 const CLIENTS_PER_SERVER: u64 = 3;
 /// Number of watchers; a third of them for each [`Selection`].
 const WATCHERS: u64 = 6;
-/// Maximum length of a history. Clients stop when it is reached.
-const MAX_RECORDS: usize = 2_000_000;
+/// Maximum length of a history. Clients stop when it is reached, after about two hours.
+const MAX_RECORDS: usize = 8_000_000;
 /// Timeout for preparing the cluster, for the last write, and for its delivery to all watchers.
 const WORKLOAD_TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -12,10 +12,12 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use super::run;
+use super::scenario::Scenario;
 use crate::history;
 use crate::invariants::{self, Violation};
 
-/// Maximum real time of one seed. A seed that takes longer is killed and counts as a violation.
+/// Maximum real time of one seed, in addition to a tenth of its simulated time. A seed that takes longer is killed and
+/// counts as a violation.
 const SEED_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Result of one seed, as its process prints it.
@@ -35,7 +37,9 @@ pub struct SeedResult {
 pub struct Batch {
     pub first_seed: u64,
     pub seeds: u64,
-    pub seconds: u64,
+    pub scenario: Scenario,
+    /// Duration of the faults, if not the scenario's default.
+    pub seconds: Option<u64>,
     pub sabotage: Option<String>,
     /// Number of concurrent processes.
     pub jobs: usize,
@@ -63,6 +67,7 @@ pub struct BatchSummary {
 /// The sabotage does not exist, the simulation panicked, or the history cannot be written.
 pub fn run_seed(
     seed: u64,
+    scenario: Scenario,
     seconds: u64,
     sabotage: Option<&str>,
     history_file: Option<&Path>,
@@ -76,7 +81,7 @@ pub fn run_seed(
     };
     store::choose_sabotage(sabotage);
     // In a new thread, so that its hash maps take their keys from the seed.
-    let finished = std::thread::spawn(move || run::run(seed, seconds))
+    let finished = std::thread::spawn(move || run::run(seed, scenario, seconds))
         .join()
         .map_err(|_| "the simulation panicked".to_owned())?;
     if let Some(path) = history_file {
@@ -94,6 +99,12 @@ pub fn run_seed(
 }
 
 impl Batch {
+    /// Returns the duration of the faults in simulated seconds.
+    #[must_use]
+    pub fn seconds(&self) -> u64 {
+        self.seconds.unwrap_or(self.scenario.seconds())
+    }
+
     /// Runs all seeds.
     ///
     /// # Errors
@@ -161,9 +172,12 @@ impl Batch {
     /// Command line that runs one seed of the batch again.
     #[must_use]
     pub fn reproduce_command(&self, seed: u64) -> String {
-        let mut command = format!("cargo run --release -p chaos-tests -- sim --seeds 1 --seed {seed}");
-        if self.seconds != super::SECONDS {
-            command += &format!(" --seconds {}", self.seconds);
+        let mut command = format!("cargo run -p chaos-tests -- sim --seeds 1 --seed {seed}");
+        if self.scenario != Scenario::Random {
+            command += &format!(" --scenario {}", self.scenario.name());
+        }
+        if let Some(seconds) = self.seconds {
+            command += &format!(" --seconds {seconds}");
         }
         if let Some(name) = &self.sabotage {
             command += &format!(" --sabotage {name}");
@@ -174,7 +188,8 @@ impl Batch {
     /// Runs a seed in a new process. A process without a result counts as a violation.
     fn spawn_seed(&self, program: &Path, seed: u64) -> Result<SeedResult, String> {
         let mut command = Command::new(program);
-        command.arg("seed").arg(seed.to_string()).arg("--seconds").arg(self.seconds.to_string());
+        command.arg("seed").arg(seed.to_string()).arg("--seconds").arg(self.seconds().to_string());
+        command.arg("--scenario").arg(self.scenario.name());
         if let Some(name) = &self.sabotage {
             command.arg("--sabotage").arg(name);
         }
@@ -190,7 +205,9 @@ impl Batch {
                 drop(out.map(|mut out| std::io::Read::read_to_string(&mut out, &mut text)));
                 text
             });
-            while !reader.is_finished() && started.elapsed() < SEED_TIMEOUT {
+            while !reader.is_finished()
+                && started.elapsed() < SEED_TIMEOUT + Duration::from_secs(self.seconds() / 10)
+            {
                 std::thread::park_timeout(Duration::from_millis(1));
             }
             if !reader.is_finished() {

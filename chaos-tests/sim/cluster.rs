@@ -22,6 +22,8 @@ use super::observe;
 use super::process::SimProcess;
 use super::world::{EPOCH_MS, World};
 
+/// Store directory on each disk.
+pub const DATA_DIR: &str = "/data";
 /// Changes that a member retains whatever their age.
 const MIN_HISTORY_CHANGES: u64 = 1000;
 /// Maximum number of changes of one revision.
@@ -41,6 +43,8 @@ pub struct SimCluster {
     history: Duration,
     tls: TlsConfigs,
     members: Mutex<BTreeMap<MemberId, Member>>,
+    /// Releases that a scenario has set.
+    releases: Mutex<BTreeMap<MemberId, &'static str>>,
 }
 
 /// TLS configurations, the same for all members.
@@ -111,7 +115,7 @@ impl SimCluster {
     pub fn new(world: Arc<World>, limits: Limits, history: Duration) -> Arc<SimCluster> {
         let net = SimNetwork::new(world.clone());
         let (tls, members) = (TlsConfigs::new(), Mutex::default());
-        Arc::new(SimCluster { world, net, limits, history, tls, members })
+        Arc::new(SimCluster { world, net, limits, history, tls, members, releases: Mutex::default() })
     }
 
     /// Records a problem if a member refused a watch although it must still have the history: a minimum number of
@@ -130,9 +134,17 @@ impl SimCluster {
         self.members.lock().insert(member, Member { disk, clock_ahead_ms, state: MemberState::Stopped });
     }
 
-    /// Release with which a member starts now. The members are upgraded one after the other: each has the new release
+    /// Sets the release with which a member starts from now on.
+    pub fn set_release(&self, member: MemberId, release: &'static str) {
+        self.releases.lock().insert(member, release);
+    }
+
+    /// Release with which a member starts now. By default, the members are upgraded one after the other: each has the new release
     /// from its first start after a certain time on.
     fn release_of(&self, member: MemberId) -> &'static str {
+        if let Some(release) = self.releases.lock().get(&member) {
+            return release;
+        }
         let upgraded_at = Duration::from_secs(10 + 5 * member);
         if self.world.elapsed() < upgraded_at { "0.1.0" } else { env!("CARGO_PKG_VERSION") }
     }
@@ -141,7 +153,7 @@ impl SimCluster {
         StoreConfig {
             id: member,
             release: self.release_of(member).to_owned(),
-            data_dir: PathBuf::from("/data"),
+            data_dir: PathBuf::from(DATA_DIR),
             peer_listen: SocketAddr::from(([127, 0, 0, 1], 1)),
             peer_advertise: addr_of(member),
             tls_server: self.tls.tls_server.clone(),
@@ -268,6 +280,20 @@ impl SimCluster {
         match &self.members.lock().get(&id)?.state {
             MemberState::Running(running) if !running.process.is_killed() => Some(running.clone()),
             _ => None,
+        }
+    }
+
+    /// Returns a member that considers itself the leader.
+    #[must_use]
+    pub fn leader(&self) -> Option<RunningMember> {
+        self.all_running().into_iter().find(|running| running.store.leadership().borrow().is_self)
+    }
+
+    /// Cuts all links of a member.
+    pub fn isolate(&self, alone: MemberId) {
+        for other in self.ids().into_iter().filter(|id| *id != alone) {
+            self.net.cut(alone, other);
+            self.net.cut(other, alone);
         }
     }
 

@@ -71,12 +71,13 @@ impl NameChange {
                 names.insert(path.clone(), file.clone());
             }
             NameChange::Rename(from, to) => {
-                if let Some(file) = names.remove(from) {
-                    names.insert(to.clone(), file);
+                let moved: Vec<_> = names.extract_if(.., |path, _| path.starts_with(from)).collect();
+                for (path, file) in moved {
+                    names.insert(to.iter().chain(path.iter().skip(from.iter().count())).collect(), file);
                 }
             }
             NameChange::Remove(path) => {
-                names.remove(path);
+                names.retain(|name, _| !name.starts_with(path));
             }
         }
     }
@@ -199,6 +200,24 @@ impl SimDisk {
         }
     }
 
+    /// Returns the size of all files in bytes.
+    pub fn used_bytes(&self) -> u64 {
+        self.inner.lock().names.values().map(|file| file.lock().current.len() as u64).sum()
+    }
+
+    /// Replaces all files by copies of those on another disk.
+    pub fn copy_from(&self, other: &SimDisk) {
+        let copy = |(path, file): (&PathBuf, &Arc<Mutex<FileBytes>>)| {
+            let current = file.lock().current.clone();
+            let bytes = FileBytes { synced: current.clone(), current, ..FileBytes::default() };
+            (path.clone(), Arc::new(Mutex::new(bytes)))
+        };
+        let mut inner = self.inner.lock();
+        inner.names = other.inner.lock().names.iter().map(copy).collect();
+        inner.synced_names = inner.names.clone();
+        inner.unsynced_changes.clear();
+    }
+
     /// Flips one bit of one file. Returns its position.
     pub fn flip_bit(&self) -> Option<String> {
         let mut inner = self.inner.lock();
@@ -276,8 +295,20 @@ impl Disk for ProcessDisk {
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
         self.begin(TraceStep::DiskOther, 1)?;
         let inner = self.disk.inner.lock();
-        let names = inner.names.keys().filter(|name| name.parent() == Some(path));
-        Ok(names.filter_map(|name| Some(name.file_name()?.to_string_lossy().into_owned())).collect())
+        let children = inner.names.keys().filter_map(|name| name.strip_prefix(path).ok()?.iter().next());
+        let mut names: Vec<String> = children.map(|name| name.to_string_lossy().into_owned()).collect();
+        names.dedup();
+        Ok(names)
+    }
+
+    fn remove_dir(&self, path: &Path) -> io::Result<()> {
+        self.begin(TraceStep::DiskOther, 8)?;
+        let mut inner = self.disk.inner.lock();
+        // At once and for good: directories exist only as prefixes of names, which a new one can use again.
+        let change = NameChange::Remove(path.to_owned());
+        change.apply(&mut inner.names);
+        change.apply(&mut inner.synced_names);
+        Ok(())
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
@@ -304,7 +335,7 @@ impl Disk for ProcessDisk {
         self.begin(TraceStep::DiskOther, 3)?;
         let mut inner = self.disk.inner.lock();
         let change = NameChange::Rename(from.to_owned(), to.to_owned());
-        if !inner.names.contains_key(from) {
+        if !inner.names.keys().any(|name| name.starts_with(from)) {
             return Err(io::ErrorKind::NotFound.into());
         }
         change.apply(&mut inner.names);

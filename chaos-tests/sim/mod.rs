@@ -9,15 +9,13 @@
 //! | `run.rs` | one run: cluster, clients, faults, recovery |
 //! | `cluster.rs`, `process.rs` | members: start, kill, restart |
 //! | `clients.rs`, `watchers.rs` | workload |
-//! | `nemesis.rs` | fault injection |
+//! | `nemesis.rs` | injection of random faults |
+//! | `scenario.rs`, `restore.rs` | long faults with an expected outcome; power failures in restore and recovery |
 //! | `observe.rs` | records leaders, states, logs and events of every member |
 //! | `net.rs`, `socket.rs` | simulated network |
 //! | `disk.rs` | simulated disk |
 //! | `world.rs` | shared by a run: time, checksum, history |
 //! | `rng.rs`, `entropy.rs` | randomness from the seed; `getrandom` for all libraries |
-
-/// Default duration of a run in simulated seconds.
-pub const SECONDS: u64 = 60;
 
 pub mod batch;
 pub mod clients;
@@ -28,8 +26,10 @@ pub mod nemesis;
 pub mod net;
 pub mod observe;
 pub mod process;
+mod restore;
 pub mod rng;
 pub mod run;
+pub mod scenario;
 mod socket;
 pub mod watchers;
 pub mod world;

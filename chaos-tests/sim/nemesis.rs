@@ -115,10 +115,7 @@ impl Nemesis {
 
     /// A member that considers itself the leader; without one, a random member.
     fn leader(&mut self) -> MemberId {
-        let leads = |id: &MemberId| {
-            self.cluster.running(*id).is_some_and(|running| running.store.leadership().borrow().is_self)
-        };
-        let leading = self.cluster.ids().into_iter().find(leads);
+        let leading = self.cluster.leader().map(|running| running.process.member);
         leading.unwrap_or_else(|| self.random_member())
     }
 
@@ -224,10 +221,7 @@ impl Nemesis {
     /// Isolates a member for long enough that its watches end.
     async fn isolate_for_long(&mut self) {
         let alone = self.victim();
-        for other in self.cluster.ids().into_iter().filter(|id| *id != alone) {
-            self.cluster.net.cut(alone, other);
-            self.cluster.net.cut(other, alone);
-        }
+        self.cluster.isolate(alone);
         self.wait((15_000, 25_000)).await;
         self.cluster.net.heal();
     }
@@ -239,6 +233,7 @@ impl Nemesis {
             lost: rng.between(0, 60),
             duplicated: rng.between(0, 100),
             reordered: rng.between(0, 200),
+            snapshot_ms: 0,
         };
         self.cluster.net.set_conditions(conditions);
         self.wait((500, 8_000)).await;

@@ -36,11 +36,13 @@ pub struct NetworkConditions {
     pub duplicated: u64,
     /// Probability that an independent request may arrive before earlier ones, per mille.
     pub reordered: u64,
+    /// Duration of a snapshot's transfer, milliseconds: simulates a large store.
+    pub snapshot_ms: u64,
 }
 
 impl NetworkConditions {
     pub const GOOD: NetworkConditions =
-        NetworkConditions { delay_ms: (0, 1), lost: 0, duplicated: 0, reordered: 0 };
+        NetworkConditions { delay_ms: (0, 1), lost: 0, duplicated: 0, reordered: 0, snapshot_ms: 0 };
 }
 
 /// Network of one cluster.
@@ -108,6 +110,8 @@ impl Conn {
 /// Frame types of independent requests: Append, Vote, PreVote, Forward, ReadIndex, LeaderFailure (the store's
 /// `peer/frame.rs`).
 const INDEPENDENT: [u8; 6] = [10, 12, 13, 15, 16, 18];
+/// Frame type of the end of a snapshot.
+const SNAPSHOT_END: u8 = 22;
 
 /// Splits data that was written at once into frames, each with whether it is an independent request.
 fn frames(bytes: &Bytes) -> Vec<(Bytes, bool)> {
@@ -232,7 +236,7 @@ impl SimNetwork {
         let now = Instant::now();
         let mut state = conn.state.lock();
         let direction = &mut state.directions[end];
-        let parts = if conditions.duplicated + conditions.reordered > 0 {
+        let parts = if conditions.duplicated + conditions.reordered + conditions.snapshot_ms > 0 {
             frames(&bytes)
         } else {
             vec![(bytes, false)]
@@ -241,6 +245,9 @@ impl SimNetwork {
             let mut delay_ms = inner.rng.between(conditions.delay_ms.0, conditions.delay_ms.1);
             if conditions.lost > 0 && inner.rng.per_mille(conditions.lost) {
                 delay_ms += inner.rng.between(200, 400);
+            }
+            if bytes.get(9) == Some(&SNAPSHOT_END) {
+                delay_ms += conditions.snapshot_ms;
             }
             let at = now + Duration::from_millis(delay_ms);
             let reordered = independent && inner.rng.per_mille(conditions.reordered);

@@ -12,6 +12,7 @@ use super::cluster::{RunningMember, SimCluster, addr_of};
 use super::nemesis::Nemesis;
 use super::observe::{record_item, token_of};
 use super::rng::SimRng;
+use super::scenario::Scenario;
 use super::watchers::SimWatcher;
 use super::world::World;
 use crate::history::{Record, Seen, What};
@@ -36,7 +37,7 @@ pub struct SimRun {
 
 /// Runs a seed for a number of simulated seconds. Must be called on a new thread: `entropy` seeds its hash maps.
 #[must_use]
-pub fn run(seed: u64, seconds: u64) -> SimRun {
+pub fn run(seed: u64, scenario: Scenario, seconds: u64) -> SimRun {
     super::entropy::seed(seed);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
@@ -47,7 +48,7 @@ pub fn run(seed: u64, seconds: u64) -> SimRun {
         let _entered = runtime.enter();
         World::new(seed)
     };
-    runtime.block_on(run_cluster(world.clone(), Duration::from_secs(seconds)));
+    runtime.block_on(run_cluster(world.clone(), scenario, Duration::from_secs(seconds)));
     // Do not wait for the remaining tasks: the process exits soon.
     std::mem::forget(runtime);
     let (history, hash, steps) = world.take();
@@ -68,10 +69,10 @@ fn limits(rng: &mut SimRng) -> Limits {
     }
 }
 
-async fn run_cluster(world: Arc<World>, duration: Duration) {
+async fn run_cluster(world: Arc<World>, scenario: Scenario, duration: Duration) {
     let mut rng = world.rng("shape");
     let members = if rng.per_mille(300) { 5 } else { 3 };
-    let limits = limits(&mut rng);
+    let limits = scenario.limits(limits(&mut rng));
     let history = if rng.per_mille(300) { SHORT_HISTORY } else { store::DEFAULT_HISTORY };
     let cluster = SimCluster::new(world.clone(), limits, history);
     if !form_cluster(&cluster, members).await {
@@ -87,8 +88,12 @@ async fn run_cluster(world: Arc<World>, duration: Duration) {
         for id in 0..WATCHERS {
             tasks.push(AbortOnDropHandle::new(tokio::spawn(SimWatcher::new(id, &cluster).run())));
         }
-        // This interrupts the nemesis at any point, also within a fault.
-        drop(tokio::time::timeout(duration, nemesis.run()).await);
+        if scenario == Scenario::Random {
+            // This interrupts the nemesis at any point, also within a fault.
+            drop(tokio::time::timeout(duration, nemesis.run()).await);
+        } else if let Err(problem) = scenario.run(&cluster, duration).await {
+            world.problem(problem);
+        }
         nemesis.heal().await;
         if !wait_for_recovery(&cluster, &mut nemesis).await {
             let states: Vec<String> =
@@ -98,6 +103,11 @@ async fn run_cluster(world: Arc<World>, duration: Duration) {
     }
     for running in cluster.all_running() {
         record_final_state(&cluster, &running).await;
+    }
+    if scenario == Scenario::Restore
+        && let Err(problem) = super::restore::check(&cluster).await
+    {
+        world.problem(problem);
     }
 }
 

@@ -2,9 +2,10 @@
 
 use std::path::Path;
 
-use chaos::sim::SECONDS;
 use chaos::sim::batch::Batch;
 use chaos::sim::observe::OTHER_OBJECTS;
+use chaos::sim::scenario::Scenario;
+use clap::ValueEnum;
 
 /// Default number of seeds; `CHAOS_SEEDS` overrides it.
 const SEEDS: u64 = 2_000;
@@ -18,7 +19,16 @@ fn program() -> &'static Path {
 
 fn batch(first_seed: u64, seeds: u64) -> Batch {
     let jobs = std::thread::available_parallelism().map_or(1, usize::from);
-    Batch { first_seed, seeds, seconds: SECONDS, sabotage: None, jobs, stop_early: false, verbose: false }
+    Batch {
+        first_seed,
+        seeds,
+        scenario: Scenario::Random,
+        seconds: None,
+        sabotage: None,
+        jobs,
+        stop_early: false,
+        verbose: false,
+    }
 }
 
 #[test]
@@ -38,6 +48,18 @@ fn no_seed_violates_an_invariant() {
     assert!(summary.failed.is_empty(), "{:#?}", summary.failed);
 }
 
+#[test]
+fn no_scenario_violates_an_invariant() {
+    for scenario in
+        Scenario::value_variants().iter().copied().filter(|scenario| *scenario != Scenario::Random)
+    {
+        let seeds = (1_800 / scenario.seconds()).clamp(1, 20);
+        let summary = Batch { scenario, ..batch(1, seeds) }.run_with(program()).expect("runs");
+        assert!(summary.operations > seeds * 100, "{scenario:?}: too few client operations");
+        assert!(summary.failed.is_empty(), "{scenario:?}: {:#?}", summary.failed);
+    }
+}
+
 /// A member that applies other changes finds it out itself.
 #[test]
 fn members_compare_their_objects() {
@@ -50,9 +72,14 @@ fn members_compare_their_objects() {
 #[test]
 fn every_sabotage_is_detected() {
     let mut missed = Vec::new();
-    for (name, _) in store::SABOTAGES {
+    for (name, fault) in store::SABOTAGES {
         let sabotage = Some((*name).to_owned());
-        let batch = Batch { sabotage, stop_early: true, ..batch(1, SABOTAGE_SEEDS) };
+        let batch = Batch {
+            sabotage,
+            scenario: Scenario::of_sabotage(*fault),
+            stop_early: true,
+            ..batch(1, SABOTAGE_SEEDS)
+        };
         if batch.run_with(program()).expect("runs").failed.is_empty() {
             missed.push(*name);
         }

@@ -15,6 +15,7 @@ use crate::consensus::Raft;
 use crate::metrics::Metrics;
 use crate::peer::ForwardOutcome;
 use crate::raft::{Batch, Command, Proposal};
+use crate::sabotage::{self, Sabotage};
 
 /// Maximum number of entries in flight; meanwhile proposals collect for the next one. One entry is being synced
 /// and one is being sent; with more of them, each would be smaller and cost as much.
@@ -59,7 +60,9 @@ impl Batcher {
     /// Appends proposals to the log and returns their outcome. An entry that a member cannot decode would stop it at
     /// every start: proposals of a newer release, or damaged ones, never enter the log.
     pub(crate) async fn submit(&self, proposals: Vec<Bytes>) -> ForwardOutcome {
-        if !proposals.iter().all(|proposal| codec::decode::<Proposal<'_>>(proposal).is_ok()) {
+        if !proposals.iter().all(|proposal| codec::decode::<Proposal<'_>>(proposal).is_ok())
+            && !sabotage::is(Sabotage::UndecodableLogged)
+        {
             return ForwardOutcome::Undecodable;
         }
         let (reply, outcome) = oneshot::channel();

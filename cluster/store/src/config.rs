@@ -103,6 +103,8 @@ pub struct Limits {
     pub history_events: usize,
     /// Maximum size, in bytes, of values that only the history references.
     pub history_bytes: u64,
+    /// Maximum number of log entries in one request to a follower.
+    pub append_entries: u64,
     /// Size of one log segment, in bytes.
     pub segment_bytes: u64,
     /// Size of the ballast, in bytes: disk space that is reserved, and freed when the disk is full, so that the
@@ -135,6 +137,7 @@ impl Default for Limits {
             watchers_bytes: 128 << 20,
             history_events: 200_000,
             history_bytes: 256 << 20,
+            append_entries: 64,
             segment_bytes: 32 << 20,
             ballast_bytes: 32 << 20,
             snapshot_entries: 200_000,

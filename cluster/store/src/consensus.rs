@@ -22,7 +22,7 @@ pub(crate) fn raft_config(cfg: &StoreConfig) -> Result<openraft::Config, OpenErr
         enable_pre_vote: Some(true),
         // A restarted leader requests votes like any other member.
         enable_leader_restore: Some(false),
-        max_payload_entries: 64,
+        max_payload_entries: cfg.limits.append_entries,
         snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(cfg.limits.snapshot_entries),
         // Never on its own: `tasks/compaction.rs` purges the log.
         max_in_snapshot_log_to_keep: u64::MAX,

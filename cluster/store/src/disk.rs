@@ -24,7 +24,22 @@ pub trait Disk: Send + Sync + 'static {
     /// # Errors
     /// I/O errors of the operating system.
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>>;
-    /// Renames a file, atomically replacing an existing one.
+    /// Opens an existing file without changing it or its permissions.
+    ///
+    /// # Errors
+    /// I/O errors of the operating system.
+    fn open_read_only(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        self.open(path)
+    }
+    /// Removes a directory with its contents, if it exists.
+    ///
+    /// # Errors
+    /// I/O errors of the operating system.
+    fn remove_dir(&self, path: &Path) -> io::Result<()> {
+        let _ = path;
+        Err(io::ErrorKind::Unsupported.into())
+    }
+    /// Renames a file or directory, atomically replacing an existing file.
     ///
     /// # Errors
     /// I/O errors of the operating system.
@@ -155,6 +170,17 @@ impl Disk for HostDisk {
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         Ok(Arc::new(open_file(path)?))
+    }
+
+    fn open_read_only(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        Ok(Arc::new(File::open(path)?))
+    }
+
+    fn remove_dir(&self, path: &Path) -> io::Result<()> {
+        match fs::remove_dir_all(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            result => result,
+        }
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {

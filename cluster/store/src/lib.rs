@@ -83,6 +83,7 @@
 //! | `version.rs`, `leadership.rs`, `view.rs` | the cluster version; the current leader; objects at one revision |
 //! | `codec.rs`, `raft.rs` | encoding; openraft's types and log entries |
 //! | `metrics.rs`, `sabotage.rs` | metrics; fault injection for the simulator |
+//! | `locks/` | mutexes; in unit tests, a simulator of the threads that use them |
 //! | `blocking.rs`, `disk.rs` | blocking operations on threads or in simulated time; the disk behind a trait |
 //! | `disk_space.rs`, `member_file.rs` | free disk space; the owner of a data directory |
 //! | `state/`, `snapshot/`, `wal/` | the state and its changes by log entries; snapshots; the log |
@@ -96,7 +97,7 @@
 //! | `peer_server/`, `tasks/` | requests of peers; background tasks |
 //! | `components.rs`, `open.rs`, `store.rs` | wiring; start; public API |
 //! | `inspect.rs` | log access for the simulator |
-//! | `offline.rs` | snapshot files, and recovery from a lost quorum, while no member runs |
+//! | `offline/` | snapshot files, and recovery from a lost quorum, while no member runs |
 
 mod batcher;
 mod blocking;
@@ -113,6 +114,7 @@ mod failover;
 mod inspect;
 mod leader_health;
 mod leadership;
+mod locks;
 mod member;
 mod member_file;
 mod membership;

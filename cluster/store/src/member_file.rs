@@ -78,3 +78,15 @@ impl MemberFile {
         crc32fast::hash(&codec::encode(&(self.id, self.directory_id, self.boot)))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_bytes_stay_what_they_are() {
+        let member = MemberFile { id: 7, directory_id: 300, boot: 2, check: 0 };
+        let member = MemberFile { check: member.checksum(), ..member };
+        assert_eq!(hex::encode(member.bytes()), "0107fb2c0102fc425527e3");
+    }
+}

@@ -67,9 +67,29 @@ pub enum Sabotage {
     HistoryByAgeOnly,
     /// A member does not apply some log entries.
     EntrySkipped,
+    /// The log is kept for a slow member, however long it becomes.
+    LogKeptForSlowMembers,
+    /// The log is purged up to the newest snapshot, also while an older one is being sent.
+    LogNotRetained,
+    /// A leader whose disk hangs keeps its leadership.
+    HangingLeaderStays,
+    /// The cluster version is raised when the first member has a newer release.
+    VersionRaisedEarly,
+    /// A proposal that the leader cannot decode enters the log.
+    UndecodableLogged,
+    /// A member that has lost acknowledged log entries continues.
+    LostLogAccepted,
+    /// The name of a restored or recovered directory is not synced.
+    NewDirectoryNotSynced,
+    /// An interrupted recovery is not completed.
+    RecoveryNotCompleted,
+    /// Two threads can install snapshots at once. Detected by the simulation of threads.
+    SnapshotsInstalledAtOnce,
+    /// The events of a transaction are queued one by one. Detected by the simulation of threads.
+    EventsQueuedSingly,
 }
 
-/// All faults with their names on the command line.
+/// All faults for simulated clusters, with their names on the command line.
 pub const SABOTAGES: &[(&str, Sabotage)] = &[
     ("ack-before-fsync", Sabotage::AckBeforeSync),
     ("skip-read-index", Sabotage::SkipReadIndex),
@@ -102,6 +122,14 @@ pub const SABOTAGES: &[(&str, Sabotage)] = &[
     ("slow-watch-skips-one", Sabotage::SlowWatchSkipsOne),
     ("history-by-age-only", Sabotage::HistoryByAgeOnly),
     ("entry-skipped", Sabotage::EntrySkipped),
+    ("log-kept-for-slow-members", Sabotage::LogKeptForSlowMembers),
+    ("log-not-retained", Sabotage::LogNotRetained),
+    ("hanging-leader-stays", Sabotage::HangingLeaderStays),
+    ("version-raised-early", Sabotage::VersionRaisedEarly),
+    ("undecodable-logged", Sabotage::UndecodableLogged),
+    ("lost-log-accepted", Sabotage::LostLogAccepted),
+    ("new-directory-not-synced", Sabotage::NewDirectoryNotSynced),
+    ("recovery-not-completed", Sabotage::RecoveryNotCompleted),
 ];
 
 #[cfg(feature = "sabotage")]
@@ -113,14 +141,26 @@ pub fn choose(fault: Option<Sabotage>) {
     CHOSEN.store(fault.map_or(0, |fault| fault as u8), std::sync::atomic::Ordering::Relaxed);
 }
 
+#[cfg(test)]
+thread_local! {
+    /// Fault of this thread: unit tests share a process.
+    pub(crate) static OF_THREAD: std::cell::Cell<Option<Sabotage>> = const { std::cell::Cell::new(None) };
+}
+
 /// Returns whether this fault was chosen.
-#[cfg(feature = "sabotage")]
+#[cfg(test)]
+pub(crate) fn is(fault: Sabotage) -> bool {
+    OF_THREAD.get() == Some(fault)
+}
+
+/// Returns whether this fault was chosen.
+#[cfg(all(feature = "sabotage", not(test)))]
 pub(crate) fn is(fault: Sabotage) -> bool {
     CHOSEN.load(std::sync::atomic::Ordering::Relaxed) == fault as u8
 }
 
 /// Returns whether this fault was chosen.
-#[cfg(not(feature = "sabotage"))]
+#[cfg(not(any(feature = "sabotage", test)))]
 pub(crate) const fn is(_: Sabotage) -> bool {
     false
 }

@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use crate::member::MemberId;
 use crate::peer::introduction::Introduction;
 use crate::peer::known_peers::{AcknowledgedLog, KnownPeer, KnownPeers};
+use crate::sabotage::{self, Sabotage};
 
 /// Message for a member that was removed and still runs.
 pub(crate) const REMOVED: &str = "this member was removed from the cluster: stop this server; to join again, empty its data directory and start it with --join and a token";
@@ -192,7 +193,7 @@ impl AddressBook {
             );
         }
         peer.introduction = Some(introduction);
-        lost
+        lost && !sabotage::is(Sabotage::LostLogAccepted)
     }
 
     /// Returns the introduction of a peer.

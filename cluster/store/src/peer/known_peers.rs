@@ -51,3 +51,19 @@ pub(crate) fn read(disk: &dyn Disk, layout: &Layout) -> Result<KnownPeers, OpenE
 pub(crate) fn write(disk: &dyn Disk, layout: &Layout, peers: &KnownPeers) -> std::io::Result<()> {
     disk::replace(disk, &layout.known_peers(), &serde_json::to_vec(peers)?)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_bytes_stay_what_they_are() {
+        let acknowledged = Some(AcknowledgedLog { term: 5, last_index: 1000, boot: 1 });
+        let peers = KnownPeers::from([(7, KnownPeer { directory_id: 300, boot: 2, acknowledged })]);
+        let stored =
+            r#"{"7":{"directoryId":300,"boot":2,"acknowledged":{"term":5,"lastIndex":1000,"boot":1}}}"#;
+        assert_eq!(serde_json::to_string(&peers).expect("encoded"), stored);
+        let newer = stored.replace(r#""boot""#, r#""added":1,"boot""#);
+        assert_eq!(serde_json::from_str::<KnownPeers>(&newer).expect("new fields are ignored"), peers);
+    }
+}

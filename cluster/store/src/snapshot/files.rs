@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::format;
@@ -14,8 +13,10 @@ use super::incremental_sync::IncrementalSync;
 use crate::disk::{Disk, DiskFile};
 use crate::disk_space::DiskSpaceMonitor;
 use crate::error::OpenError;
+use crate::locks::Mutex;
 use crate::member::MemberId;
 use crate::raft::SnapshotMeta;
+use crate::sabotage::{self, Sabotage};
 use crate::state::{Root, Session, State};
 
 const SNAPSHOT_SUFFIX: &str = ".snap";
@@ -196,7 +197,7 @@ impl SnapshotFiles {
     /// log entry is replaced: it may be damaged.
     pub(crate) fn install(&self, meta: &SnapshotMeta, temporary: &SnapshotFile) -> io::Result<SnapshotFile> {
         temporary.file.sync()?;
-        let _installing = self.installing.lock();
+        let _installing = (!sabotage::is(Sabotage::SnapshotsInstalledAtOnce)).then(|| self.installing.lock());
         if let Some((newer, snapshot)) = self.current()
             && newer.last_log_id > meta.last_log_id
         {

@@ -1,20 +1,18 @@
 //! Snapshot files of a member.
 
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender, channel};
-use std::time::Duration;
 
 use openraft::vote::RaftLeaderId;
-use parking_lot::Mutex;
 
 use super::SnapshotFiles;
-use crate::disk::{Disk, DiskFile, HostDisk};
+use crate::disk::{Disk, HostDisk};
 use crate::disk_space::DiskSpaceMonitor;
 use crate::error::OpenError;
+use crate::locks::simulator::{Thread, interleave};
 use crate::metrics::Metrics;
 use crate::raft::{LeaderId, LogId};
+use crate::sabotage::Sabotage;
 use crate::state::State;
 
 fn open(dir: &Path, disk: Arc<dyn Disk>) -> Result<(Arc<SnapshotFiles>, State), OpenError> {
@@ -42,60 +40,20 @@ fn a_newer_format_is_not_reported_as_damage() {
     assert!(!error.to_string().contains("Empty"), "{error}");
 }
 
-/// Disk that pauses the first rename until another thread has finished, or for a moment if that thread waits.
-struct PausingDisk {
-    paused: Sender<()>,
-    other: Mutex<Option<Receiver<()>>>,
-}
-
-impl Disk for PausingDisk {
-    fn create_dir(&self, path: &Path) -> io::Result<()> {
-        HostDisk.create_dir(path)
-    }
-    fn list(&self, path: &Path) -> io::Result<Vec<String>> {
-        HostDisk.list(path)
-    }
-    fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        HostDisk.open(path)
-    }
-    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let other = self.other.lock().take();
-        if let Some(other) = other {
-            self.paused.send(()).expect("the test waits for it");
-            // Times out if the other thread waits for this one.
-            let _ = other.recv_timeout(Duration::from_millis(300));
-        }
-        HostDisk.rename(from, to)
-    }
-    fn remove(&self, path: &Path) -> io::Result<()> {
-        HostDisk.remove(path)
-    }
-    fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        HostDisk.sync_dir(path)
-    }
-    fn lock(&self, path: &Path) -> io::Result<Option<Box<dyn Send + Sync>>> {
-        HostDisk.lock(path)
-    }
+/// Saves three snapshots at once. Returns whether the newest one is the current one afterwards, also on disk.
+fn newest_remains(seed: u64, fault: Option<Sabotage>) -> bool {
+    let dir = tempfile::TempDir::new().expect("a directory");
+    let (files, _) = &open(dir.path(), Arc::new(HostDisk)).expect("opens");
+    let save = |index| Box::new(move || drop(files.save(&state_at(index)).expect("saved"))) as Thread<'_>;
+    interleave(seed, fault, vec![save(5), save(9), save(7)]);
+    let (current, _) = files.current().expect("a snapshot");
+    let (_, stored) = open(dir.path(), Arc::new(HostDisk)).expect("opens");
+    [current.last_log_id, stored.root.applied] == [state_at(9).root.applied; 2]
 }
 
 #[test]
 fn an_older_snapshot_does_not_replace_a_newer_one_that_is_installed_at_the_same_time() {
-    let dir = tempfile::TempDir::new().expect("a directory");
-    let (paused, pause) = channel();
-    let (finished, other) = channel();
-    let disk = PausingDisk { paused, other: Mutex::new(Some(other)) };
-    let (files, _) = open(dir.path(), Arc::new(disk)).expect("opens");
-    let newest: PathBuf = std::thread::scope(|scope| {
-        let older = scope.spawn(|| files.save(&state_at(5)).expect("saved"));
-        pause.recv().expect("the older one is being renamed");
-        let newer = files.save(&state_at(9)).expect("saved").path;
-        let _ = finished.send(());
-        older.join().expect("no panic");
-        newer
-    });
-    let (_, current) = files.current().expect("a snapshot");
-    assert_eq!(current.path, newest);
-    drop(files);
-    let (_, state) = open(dir.path(), Arc::new(HostDisk)).expect("the newest file exists");
-    assert_eq!(state.root.applied, state_at(9).root.applied);
+    let failing_seed = |fault| (0..100).find(|seed| !newest_remains(*seed, fault));
+    assert_eq!(failing_seed(None), None);
+    assert!(failing_seed(Some(Sabotage::SnapshotsInstalledAtOnce)).is_some());
 }

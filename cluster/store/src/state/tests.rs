@@ -292,3 +292,27 @@ fn a_published_view_is_reconstructed_once_and_dropped_with_its_history() {
     published.publish(&sim.state.root);
     assert!(published.view_at(10).is_err() && published.view_at(21).is_err());
 }
+
+/// The block is compared before its compression, which may differ between versions of zstd.
+#[test]
+fn stored_bytes_of_snapshots_stay_what_they_are() {
+    let mut sim = Sim { now_ms: 1_000, ..Sim::default() };
+    sim.put("a", "(1)");
+    sim.txn(&Txn { guards: vec![], ops: vec![with_ttl("b", 50), delete("a")] }).expect("applied");
+    sim.state.trim_history(&HistoryLimits { changes: 2, ..limits() });
+    let mut bytes = Vec::new();
+    snapshot::write(&sim.state.root, &sim.state.sessions, &mut bytes).expect("written");
+    let (block, end) = bytes[20..].split_at(bytes.len() - 32);
+    let items = zstd::decode_all(block).expect("one block");
+    let header = [block.len() as u32, items.len() as u32, crc32fast::hash(block)].map(u32::to_le_bytes);
+    assert_eq!(bytes[8..20], header.concat());
+    assert_eq!(
+        [&bytes[..8], &items, end].map(hex::encode).as_slice(),
+        [
+            "5452534e41500001",
+            "1000000000000000000201fbe80301010102010210000000010161010104283131290000010101001200000002fbe803\
+             0001620202017600000001fb1a041400000002fbe80301016102010428323129000001010100",
+            "000000000000000004000000"
+        ]
+    );
+}

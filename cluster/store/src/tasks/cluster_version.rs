@@ -11,6 +11,7 @@ use crate::object::{Guard, Op, Put, Txn};
 use crate::peer::Peers;
 use crate::proposer::Proposer;
 use crate::raft::{Body, TxnRef};
+use crate::sabotage::{self, Sabotage};
 use crate::state::{Published, Root};
 use crate::version::{CLUSTER_VERSION_KEY, Version};
 
@@ -55,6 +56,9 @@ impl ClusterVersionRaiser {
     /// Returns the lowest version of all members; `None` if one of them is not connected.
     fn lowest(&self, root: &Root) -> Option<Version> {
         let mut members = root.membership.nodes().map(|(id, _)| self.peers.version_of(*id));
+        if sabotage::is(Sabotage::VersionRaisedEarly) {
+            return members.max()?;
+        }
         let first = members.next()??;
         members.try_fold(first, |lowest, version| Some(lowest.min(version?)))
     }

@@ -10,6 +10,7 @@ use crate::consensus::Raft;
 use crate::disk_space::DiskSpaceMonitor;
 use crate::peer::Peers;
 use crate::raft::Types;
+use crate::sabotage::{self, Sabotage};
 use crate::snapshot::SnapshotFiles;
 use crate::state::Published;
 use crate::wal::Wal;
@@ -113,13 +114,15 @@ impl Compaction {
         let max_bytes = 2 * (self.published.root().bytes + self.retained_log_bytes);
         let is_limited = is_space_low || self.wal.bytes_on_disk() > max_bytes;
         let needed = NeededLog { snapshot, retained, sent: self.peers.oldest_sent_snapshot() };
-        let index = needed.purge_index(is_limited);
+        let index =
+            if sabotage::is(Sabotage::LogNotRetained) { snapshot } else { needed.purge_index(is_limited) };
         if index == 0 {
             return Ok(());
         }
         self.raft.trigger().purge_log(index).await?;
         // Raft does not purge entries while it sends them, however long that takes.
         let purged = metrics.wait_until(move |now| now.purged.is_some_and(|purged| purged.index >= index));
+        let is_limited = is_limited && !sabotage::is(Sabotage::LogKeptForSlowMembers);
         if is_limited && tokio::time::timeout(CATCH_UP_TIME, purged).await.is_err() {
             self.peers.end_streams_before(index);
         }

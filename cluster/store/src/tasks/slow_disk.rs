@@ -14,6 +14,7 @@ use crate::consensus::Raft;
 use crate::leadership::Leadership;
 use crate::member::MemberId;
 use crate::membership::MembershipManager;
+use crate::sabotage::{self, Sabotage};
 use crate::wal::{Wal, WriteProgress};
 
 /// Interval of the checks.
@@ -60,7 +61,7 @@ impl SlowDiskMonitor {
         let metrics = metrics.borrow_watched();
         let stored =
             metrics.replication.as_ref().and_then(|members| members.get(&self.member).copied().flatten());
-        metrics.cluster_committed > stored
+        metrics.cluster_committed > stored && !sabotage::is(Sabotage::HangingLeaderStays)
     }
 }
 

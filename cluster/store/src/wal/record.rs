@@ -178,3 +178,39 @@ pub(super) fn decode_entry(record: &Bytes) -> Result<Entry, String> {
 fn word(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
 }
+
+#[cfg(test)]
+mod tests {
+    use openraft::vote::RaftLeaderId;
+
+    use super::*;
+    use crate::raft::LeaderId;
+
+    #[test]
+    fn stored_bytes_stay_what_they_are() {
+        let (id, vote) = (LogId::new(LeaderId::new(5, 2), 1000), Vote::new(5, 2));
+        let start = Start { segment: 3, member: 7, vote: Some(vote), committed: Some(id), purged: None };
+        let records = [
+            Record::Start(start),
+            Record::Vote(vote),
+            Record::Committed(Some(id)),
+            Record::Truncate(None),
+            Record::Purge(id),
+        ];
+        let encoded = records.map(|record| {
+            let mut bytes = Vec::new();
+            append_record(&record, &mut bytes);
+            hex::encode(bytes)
+        });
+        assert_eq!(
+            encoded.as_slice(),
+            [
+                "0e000000e8ab76dd01000000609edf9301030701050200010502fbe80300",
+                "04000000101805ad03000000e87b969a01050200",
+                "07000000fbf491240400000043e2645001010502fbe803",
+                "02000000be23c25805000000e3745ac90100",
+                "06000000928148ae060000006fc75bde010502fbe803"
+            ]
+        );
+    }
+}

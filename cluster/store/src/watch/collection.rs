@@ -8,14 +8,14 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::Mutex;
-
 use super::event::Event;
 use super::index::{Index, ListId};
 use super::memory::EventMemory;
 use super::watcher::{PushResult, QueueLimits, Watcher};
+use crate::locks::Mutex;
 use crate::metrics::Metrics;
 use crate::object::Revision;
+use crate::sabotage::{self, Sabotage};
 use crate::state::Root;
 
 /// Deliveries after which a step ends and other tasks have their turn. Each wakes the task of a watcher. The number is
@@ -50,7 +50,9 @@ struct Inner {
     index: Index,
     /// Revisions with changes of this collection that are not yet delivered.
     pending: VecDeque<Revision>,
-    /// The first of them, if it is partly delivered.
+    /// Newest revision that was added. It may be delivered before the next change of the same transaction adds it again.
+    last_added: Revision,
+    /// The first pending revision, if it is partly delivered.
     started: Option<Delivery>,
     /// A task delivers the pending revisions.
     is_delivering: bool,
@@ -98,7 +100,7 @@ impl Collection {
     /// [`Collection::deliver`].
     pub(super) fn add(&self, revision: Revision) -> bool {
         let mut inner = self.inner.lock();
-        if inner.index.is_empty() || inner.pending.back() == Some(&revision) {
+        if std::mem::replace(&mut inner.last_added, revision) == revision || inner.index.is_empty() {
             return false;
         }
         if inner.pending.is_empty() {
@@ -179,6 +181,11 @@ impl Inner {
                 step.budget -= 1;
                 delivery.last_watcher = *id;
                 step.delivered += events.len() as u64;
+                let mut events = events.as_slice();
+                while sabotage::is(Sabotage::EventsQueuedSingly) && events.len() > 1 {
+                    watcher.push(revision, &events[..1], &context.limits);
+                    events = &events[1..];
+                }
                 match watcher.push(revision, events, &context.limits) {
                     PushResult::Queued => {}
                     PushResult::First => step.to_wake.push(watcher.clone()),

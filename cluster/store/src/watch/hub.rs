@@ -9,7 +9,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
-use parking_lot::{Mutex, MutexGuard};
 
 use super::collection::{Collection, DeliveryContext, STEP_DELIVERIES, collection_of};
 use super::event::{WatchEnd, WatchRequest};
@@ -17,6 +16,7 @@ use super::memory::EventMemory;
 use super::watcher::{QueueLimits, Watcher};
 use crate::config::Limits;
 use crate::error::{Compacted, WatchError};
+use crate::locks::{Mutex, MutexGuard};
 use crate::metrics::{Metrics, WatchMetrics};
 use crate::object::Revision;
 use crate::sabotage::{self, Sabotage};

@@ -9,9 +9,11 @@ use super::collection::Collection;
 use super::*;
 use crate::config::Limits;
 use crate::error::WatchError;
+use crate::locks::simulator::{Thread, interleave};
 use crate::metrics::Metrics;
 use crate::object::{EventKind, Op, Put, Revision, Txn};
 use crate::raft::{Body, Proposal, Ticket, TxnRef};
+use crate::sabotage::Sabotage;
 use crate::state::{HistoryLimits, Outcome, State};
 
 const PROGRESS: Duration = Duration::from_millis(20);
@@ -390,29 +392,51 @@ async fn closing_ends_all_watches() {
     sim.dispatch();
 }
 
-/// A reader that finds no further event has received all events of a transaction, or none.
+/// Runs a writer, a delivery task and two readers as simulated threads. Returns whether each reader received every event
+/// once and in order, the two of a transaction at once, and no bookmark before its events.
+fn readers_receive_whole_transactions(seed: u64, fault: Option<Sabotage>) -> bool {
+    const REVISIONS: usize = 6;
+    let mut sim = Sim::new(if seed.is_multiple_of(2) { 4 } else { 100 });
+    let (hub, to_deliver) = (sim.hub.clone(), crate::locks::Mutex::new(Vec::<Arc<Collection>>::new()));
+    let deliver = || {
+        let collections = std::mem::take(&mut *to_deliver.lock());
+        collections.iter().for_each(|collection| while hub.deliver(collection) {});
+    };
+    let mut readers = [(); 2].map(|()| (sim.watch("/k/", 0), Vec::new()));
+    let mut threads: Vec<Thread<'_>> = vec![Box::new(|| (0..3 * REVISIONS).for_each(|_| deliver()))];
+    threads.push(Box::new(|| {
+        for _ in 0..REVISIONS {
+            sim.apply(vec![put("/k/a", ""), put("/k/b", "")]);
+            let collections = sim.route();
+            to_deliver.lock().extend(collections);
+        }
+    }));
+    for (stream, reads) in &mut readers {
+        stream.set_progress_interval(None);
+        threads.push(Box::new(|| reads.extend((0..3 * REVISIONS).map(|_| available(stream)))));
+    }
+    interleave(seed, fault, threads);
+    deliver();
+    readers.into_iter().all(|(mut stream, mut reads)| {
+        reads.push(available(&mut stream));
+        let mut events = 0;
+        let are_whole = reads.iter().all(|items| {
+            let is_expected = |item: &String| match item.strip_prefix('=') {
+                Some(bookmark) => bookmark.parse().is_ok_and(|revision: usize| 2 * revision <= events),
+                None => {
+                    events += 1;
+                    *item == format!("/k/{}@{}", ["b", "a"][events % 2], events.div_ceil(2))
+                }
+            };
+            items.iter().all(is_expected) && events.is_multiple_of(2)
+        });
+        are_whole && events == 2 * REVISIONS
+    })
+}
+
 #[test]
 fn events_of_a_transaction_become_available_together() {
-    const REVISIONS: usize = 20_000;
-    let mut sim = Sim::new(usize::MAX);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
-    let _entered = runtime.enter();
-    let mut stream = sim.watch("/k/", 0);
-    let reader = std::thread::spawn({
-        let handle = runtime.handle().clone();
-        move || {
-            let _entered = handle.enter();
-            let mut received = 0;
-            while received < 2 * REVISIONS {
-                let items = available(&mut stream);
-                received += items.iter().filter(|item| !item.starts_with('=')).count();
-                assert_eq!(received % 2, 0, "only a part of {:?}", items.last());
-            }
-        }
-    });
-    for _ in 0..REVISIONS {
-        sim.apply(vec![put("/k/a", ""), put("/k/b", "")]);
-        sim.dispatch();
-    }
-    reader.join().expect("no part of a transaction");
+    let failing_seed = |fault| (0..1_000).find(|seed| !readers_receive_whole_transactions(*seed, fault));
+    assert_eq!(failing_seed(None), None);
+    assert!(failing_seed(Some(Sabotage::EventsQueuedSingly)).is_some());
 }

@@ -4,9 +4,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use parking_lot::Mutex;
-
 use super::event::{Event, WatchEnd, WatchRequest};
+use crate::locks::Mutex;
 use crate::object::Revision;
 use crate::sabotage::{self, Sabotage};
 

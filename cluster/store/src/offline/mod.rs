@@ -4,6 +4,8 @@
 //! The new cluster has one member, with a new id and data directory: members of the old cluster can neither reach
 //! it nor connect to it, and so cannot damage it later.
 
+mod read_only;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -12,9 +14,10 @@ use std::time::Duration;
 
 use openraft::vote::RaftLeaderId;
 
+use self::read_only::ReadOnlyDisk;
 use crate::blocking::BlockingExecutor;
 use crate::config::{DEFAULT_HISTORY, Limits};
-use crate::disk::{Disk, DiskFile, HostDisk, Layout};
+use crate::disk::{Disk, HostDisk, Layout};
 use crate::disk_space::DiskSpaceMonitor;
 use crate::error::OpenError;
 use crate::member::MemberId;
@@ -22,6 +25,7 @@ use crate::member_file::MemberFile;
 use crate::metrics::Metrics;
 use crate::object::{Head, Object, Pairs, Put, Revision, spliced};
 use crate::raft::{LeaderId, LogId, Membership, Peer, StoredMembership, Vote};
+use crate::sabotage::{self, Sabotage};
 use crate::snapshot::{self, SnapshotFiles};
 use crate::state::{HistoryLimits, State};
 use crate::wal::{self, OfflineLog, WalConfig};
@@ -57,11 +61,14 @@ pub struct SnapshotSummary {
 /// # Errors
 /// The file cannot be read, is damaged or incomplete.
 pub fn verify(file: &Path) -> Result<SnapshotSummary, OpenError> {
-    load(file).map(|state| summary(&state))
+    load(file, open(file)?).map(|state| summary(&state))
 }
 
-fn load(file: &Path) -> Result<State, OpenError> {
-    let opened = std::fs::File::open(file).map_err(OpenError::io("open", file))?;
+fn open(file: &Path) -> Result<std::fs::File, OpenError> {
+    std::fs::File::open(file).map_err(OpenError::io("open", file))
+}
+
+fn load(file: &Path, opened: impl io::Read) -> Result<State, OpenError> {
     let mut reader = io::BufReader::with_capacity(1 << 20, opened);
     let damaged = |problem: String| OpenError::Unusable { path: file.to_owned(), problem };
     let state = snapshot::read(&mut reader).map_err(|error| match error.kind() {
@@ -103,10 +110,25 @@ pub fn restored_revision(revision: Revision, made_ms: u64, now_ms: u64) -> Revis
 /// # Errors
 /// The snapshot cannot be used, or the directory exists or cannot be written.
 pub fn restore(file: &Path, into: &Path, id: MemberId, now_ms: u64) -> Result<SnapshotSummary, OpenError> {
-    let mut state = load(file)?;
+    restore_on(Arc::new(HostDisk), file, &mut open(file)?, into, id, now_ms)
+}
+
+/// As [`restore`], on another disk than the host's. `content` is that of `file`.
+///
+/// # Errors
+/// As [`restore`].
+pub fn restore_on(
+    disk: Arc<dyn Disk>,
+    file: &Path,
+    content: &mut dyn io::Read,
+    into: &Path,
+    id: MemberId,
+    now_ms: u64,
+) -> Result<SnapshotSummary, OpenError> {
+    let mut state = load(file, content)?;
     let revision = restored_revision(state.root.revision, state.root.clock_ms, now_ms);
     state.reset_history(revision);
-    create_cluster(into, id, state, None)
+    create_cluster(disk, into, id, state, None)
 }
 
 /// Object of another store, with its revisions there.
@@ -152,28 +174,23 @@ pub fn import(
         state.load_object(Arc::new(Object { head, value, labels, fields, splice }));
     }
     state.reset_history(restored_revision(revision, made_ms, now_ms));
-    create_cluster(into, id, state, None)
+    create_cluster(Arc::new(HostDisk), into, id, state, None)
 }
 
 /// Writes the directory of a cluster's only member, under a temporary name first.
 fn create_cluster(
+    disk: Arc<dyn Disk>,
     into: &Path,
     id: MemberId,
     mut state: State,
     vote: Option<Vote>,
 ) -> Result<SnapshotSummary, OpenError> {
-    if std::fs::symlink_metadata(into).is_ok() {
+    if exists(disk.as_ref(), into)? {
         let problem = "it exists already: give the path of a new directory".to_owned();
         return Err(OpenError::Unusable { path: into.to_owned(), problem });
     }
     let temporary = into.with_extension("founding");
-    match std::fs::remove_dir_all(&temporary) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(OpenError::io("remove", &temporary)(error));
-        }
-        _ => {}
-    }
-    let disk: Arc<dyn Disk> = Arc::new(HostDisk);
+    disk.remove_dir(&temporary).map_err(OpenError::io("remove", &temporary))?;
     let layout = Layout { root: temporary.clone() };
     disk.create_dir(&temporary).map_err(OpenError::io("create", &temporary))?;
     let member = MemberFile::new(id).write(disk.as_ref(), &layout)?;
@@ -194,10 +211,29 @@ fn create_cluster(
     files.save(&state).map_err(OpenError::io("write a snapshot to", &layout.snapshots()))?;
     wal::create(config, Vote::new(leader.term, id), log_id)?;
     disk.sync_dir(&temporary).map_err(OpenError::io("sync", &temporary))?;
-    disk.rename(&temporary, into).map_err(OpenError::io("rename the new directory to", into))?;
-    let parent = into.parent().unwrap_or(into);
-    disk.sync_dir(parent).map_err(OpenError::io("sync", parent))?;
+    rename_dir(disk.as_ref(), &temporary, into)?;
     Ok(summary(&state))
+}
+
+fn parent(path: &Path) -> &Path {
+    path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+fn exists(disk: &dyn Disk, path: &Path) -> Result<bool, OpenError> {
+    match disk.list(parent(path)) {
+        Ok(names) => Ok(names.iter().any(|name| path.ends_with(name))),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(OpenError::io("list", parent(path))(error)),
+    }
+}
+
+/// Renames a directory, so that the new name survives a power failure.
+fn rename_dir(disk: &dyn Disk, from: &Path, to: &Path) -> Result<(), OpenError> {
+    disk.rename(from, to).map_err(OpenError::io("rename", from))?;
+    if sabotage::is(Sabotage::NewDirectoryNotSynced) {
+        return Ok(());
+    }
+    disk.sync_dir(parent(to)).map_err(OpenError::io("sync", parent(to)))
 }
 
 fn wal_config(disk: Arc<dyn Disk>, layout: &Layout, member: MemberId) -> Result<WalConfig, OpenError> {
@@ -241,6 +277,7 @@ pub struct Replica {
 pub struct StoppedReplica {
     /// Contents of the directory.
     pub replica: Replica,
+    disk: Arc<dyn Disk>,
     state: State,
     log: OfflineLog,
     _lock: Box<dyn Send + Sync>,
@@ -258,18 +295,28 @@ pub fn interrupted_recovery(dir: &Path) -> Option<PathBuf> {
 /// # Errors
 /// The directory is in use, damaged, or not a store directory.
 pub fn inspect(dir: &Path) -> Result<StoppedReplica, OpenError> {
-    if let Some(recovered) = interrupted_recovery(dir) {
-        HostDisk.rename(&recovered, dir).map_err(OpenError::io("rename the new directory to", dir))?;
+    inspect_on(Arc::new(HostDisk), dir)
+}
+
+/// As [`inspect`], on another disk than the host's.
+///
+/// # Errors
+/// As [`inspect`].
+pub fn inspect_on(writable: Arc<dyn Disk>, dir: &Path) -> Result<StoppedReplica, OpenError> {
+    let recovered = dir.with_extension(RECOVERED);
+    let was_interrupted = !exists(writable.as_ref(), dir)? && exists(writable.as_ref(), &recovered)?;
+    if was_interrupted && !sabotage::is(Sabotage::RecoveryNotCompleted) {
+        rename_dir(writable.as_ref(), &recovered, dir)?;
     }
     let layout = Layout { root: dir.to_owned() };
     let path = layout.member();
-    if !path.exists() {
+    if !exists(writable.as_ref(), &path)? {
         let problem = "not the data directory of a member".to_owned();
         return Err(OpenError::Unusable { path: dir.to_owned(), problem });
     }
-    let lock = HostDisk.lock(&layout.lock()).map_err(OpenError::io("lock", dir))?;
+    let lock = writable.lock(&layout.lock()).map_err(OpenError::io("lock", dir))?;
     let lock = lock.ok_or(OpenError::Locked { path: layout.lock() })?;
-    let disk: Arc<dyn Disk> = Arc::new(ReadOnlyDisk);
+    let disk: Arc<dyn Disk> = Arc::new(ReadOnlyDisk(writable.clone()));
     let member = MemberFile::read(disk.as_ref(), &layout)?.ok_or_else(|| OpenError::Damaged {
         path: path.clone(),
         offset: 0,
@@ -290,7 +337,7 @@ pub fn inspect(dir: &Path) -> Result<StoppedReplica, OpenError> {
             |membership| membership.get_joint_config().clone(),
         ),
     };
-    Ok(StoppedReplica { replica, state, log, _lock: lock })
+    Ok(StoppedReplica { replica, disk: writable, state, log, _lock: lock })
 }
 
 /// Plan for recovering a cluster that lost its quorum.
@@ -333,7 +380,7 @@ pub fn recover(
     may_lose: bool,
     now_ms: u64,
 ) -> Result<(PathBuf, SnapshotSummary), OpenError> {
-    let StoppedReplica { replica, mut state, log, _lock } = stopped;
+    let StoppedReplica { replica, disk, mut state, log, _lock } = stopped;
     let dir = &replica.path;
     let failed = OpenError::io("read the log of", dir);
     log.replay(state.root.applied, |entry| state.apply_entry(&entry, 0, |_, _| {})).map_err(failed)?;
@@ -347,76 +394,12 @@ pub fn recover(
         state.reset_history(restored_revision(state.root.revision, state.root.clock_ms, now_ms));
     }
     let next = dir.with_extension(RECOVERED);
-    match std::fs::remove_dir_all(&next) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(OpenError::io("remove", &next)(error));
-        }
-        _ => {}
-    }
-    let summary = create_cluster(&next, id, state, log.vote)?;
+    disk.remove_dir(&next).map_err(OpenError::io("remove", &next))?;
+    let summary = create_cluster(disk.clone(), &next, id, state, log.vote)?;
     let kept = dir.with_extension(format!("before-{id}"));
-    HostDisk.rename(dir, &kept).map_err(OpenError::io("rename", dir))?;
-    HostDisk.rename(&next, dir).map_err(OpenError::io("rename the new directory to", dir))?;
-    let parent = dir.parent().unwrap_or(dir);
-    HostDisk.sync_dir(parent).map_err(OpenError::io("sync", parent))?;
+    rename_dir(disk.as_ref(), dir, &kept)?;
+    rename_dir(disk.as_ref(), &next, dir)?;
     Ok((kept, summary))
-}
-
-/// Read-only view of the host's disk: operations that would change it are ignored.
-struct ReadOnlyDisk;
-
-struct ReadOnlyFile(std::fs::File);
-
-impl Disk for ReadOnlyDisk {
-    fn create_dir(&self, _: &Path) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn list(&self, path: &Path) -> io::Result<Vec<String>> {
-        HostDisk.list(path)
-    }
-
-    fn open(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
-        Ok(Arc::new(ReadOnlyFile(std::fs::File::open(path)?)))
-    }
-
-    fn rename(&self, _: &Path, _: &Path) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn remove(&self, _: &Path) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn sync_dir(&self, _: &Path) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn lock(&self, _: &Path) -> io::Result<Option<Box<dyn Send + Sync>>> {
-        Ok(Some(Box::new(())))
-    }
-}
-
-impl DiskFile for ReadOnlyFile {
-    fn len(&self) -> io::Result<u64> {
-        DiskFile::len(&self.0)
-    }
-
-    fn read_at(&self, buffer: &mut [u8], position: u64) -> io::Result<()> {
-        self.0.read_at(buffer, position)
-    }
-
-    fn write_at(&self, _: &[u8], _: u64) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn sync(&self) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn truncate(&self, _: u64) -> io::Result<()> {
-        Ok(())
-    }
 }
 
 #[cfg(test)]

@@ -190,6 +190,19 @@ pub struct Device {
     pub permissions: String,
 }
 
+/// A program of the machine that prepares a container's root file system (OCI: `createContainer` hook).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hook {
+    /// Absolute path on the machine.
+    pub path: PathBuf,
+    /// Arguments, beginning with the program's name.
+    #[serde(default)]
+    pub args: Vec<String>,
+    /// All environment variables, as `NAME=VALUE`.
+    #[serde(default)]
+    pub env: Vec<String>,
+}
+
 /// Seccomp profile.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Seccomp {
@@ -301,6 +314,9 @@ pub struct ContainerSpec {
     pub apparmor: AppArmor,
     /// Additional devices.
     pub devices: Vec<Device>,
+    /// Hooks that the drivers of these devices require.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hooks: Vec<Hook>,
     /// Allocate a terminal; standard error is then part of standard output.
     pub tty: bool,
     /// Keep standard input open for `attach`.
@@ -349,6 +365,7 @@ impl Default for ContainerSpec {
             seccomp: Seccomp::Unconfined,
             apparmor: AppArmor::Inherited,
             devices: Vec::new(),
+            hooks: Vec::new(),
             tty: false,
             stdin: false,
             stdin_once: false,

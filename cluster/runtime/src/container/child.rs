@@ -13,7 +13,8 @@ use super::parent_channel::ParentChannel;
 use super::pid_namespace::SharedPidNamespace;
 use super::rootfs::{self, DevFiles, PreparedMounts, SharedMounts};
 use super::{
-    Failure, Launch, PodSandbox, Step, apparmor, declared_volumes, devices, image_volumes, program, restrict,
+    Failure, Launch, PodSandbox, Step, apparmor, declared_volumes, devices, hooks, image_volumes, program,
+    restrict,
 };
 use crate::status::ContainerUser;
 use crate::sys;
@@ -156,12 +157,14 @@ fn enter_new_root(
     sys::setns(&own, libc::CLONE_NEWNS).step("reset the root directory")?;
     stop_propagation().step("stop the propagation of mounts")?;
     let rootfs = rootfs::mount_image(&root, launch, user_namespace, parent)?;
+    let bundle = hooks::write_bundle(&rootfs, launch).step("describe the container for its hooks")?;
     prepared.add(image_volumes::collect(launch)?);
     if let Some(user_namespace) = user_namespace {
         user_namespace.create_files_as_root().step("set the file system user to the pod's root")?;
     }
     prepared.add(declared_volumes::collect(&rootfs, launch)?);
     let dev = rootfs::populate(&rootfs, launch, prepared, &sandbox.layout, user_namespace, parent)?;
+    bundle.map_or(Ok(()), |bundle| hooks::run(&bundle, launch))?;
     enter_root(&rootfs).step("pivot_root")?;
     Ok(dev)
 }

@@ -5,7 +5,8 @@
 //! Map: `spawn` is the parent's side, `child` the steps of the forked child until it executes the program,
 //! `parent_channel` the messages between both, `program` the search and execution of the program; `rootfs`
 //! the root file system, `volumes`, `image_volumes` and `declared_volumes` files of the machine, of other
-//! images and of the image itself, `devices` `/dev`, `restrict` masked and read-only paths, `mount` the system calls for mounts; `identity` users,
+//! images and of the image itself, `devices` `/dev`, `hooks` programs of device drivers,
+//! `restrict` masked and read-only paths, `mount` the system calls for mounts; `identity` users,
 //! groups and process limits, `capability` capabilities, `seccomp` and `apparmor` the profiles;
 //! `pid_namespace` PID namespaces that containers share, `user_namespace` the pod's user namespace.
 
@@ -14,6 +15,7 @@ mod capability;
 mod child;
 mod declared_volumes;
 mod devices;
+mod hooks;
 mod identity;
 mod image_volumes;
 mod mount;
@@ -47,7 +49,7 @@ pub use spawn::{exec_in_container, start_container};
 pub use user_namespace::{IDS_PER_POD, UserNamespace};
 
 use crate::cgroup::{DeviceRule, HARMLESS_DEVICES, Layout};
-use crate::spec::{Device, LogLimits, Mount, Resources, Rlimit, UserSpec};
+use crate::spec::{Device, Hook, LogLimits, Mount, Resources, Rlimit, UserSpec};
 
 /// Complete plan of a container: the shim needs no other information to start it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -93,6 +95,9 @@ pub struct Launch {
     pub declared_volumes: Vec<PathBuf>,
     /// As specified.
     pub devices: Vec<Device>,
+    /// As specified.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hooks: Vec<Hook>,
     /// Masked paths.
     pub masked_paths: Vec<PathBuf>,
     /// Read-only paths.

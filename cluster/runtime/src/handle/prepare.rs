@@ -62,6 +62,18 @@ pub fn check_namespaces(spec: &SandboxSpec) -> Result<(), RuntimeError> {
     Ok(())
 }
 
+fn check_size(args: &[String], env: &[(String, String)]) -> Result<(), RuntimeError> {
+    let bytes: usize = args.iter().map(String::len).sum::<usize>()
+        + env.iter().map(|(k, v)| k.len() + v.len()).sum::<usize>();
+    if bytes > MAX_ARGUMENT_BYTES {
+        return Err(invalid(
+            "env",
+            format!("arguments and environment are larger than {MAX_ARGUMENT_BYTES} bytes"),
+        ));
+    }
+    Ok(())
+}
+
 fn check_targets(mounts: &[Mount]) -> Result<(), RuntimeError> {
     let is_valid = |m: &&Mount| {
         m.container_path.is_absolute() && crate::sys::plain_components(&m.container_path).is_some()
@@ -101,14 +113,7 @@ pub fn plan_launch(
     let image = &record.info.config;
     let args = arguments(&spec, image)?;
     let env = environment(&spec, image, &entry.spec.sandbox.hostname);
-    let bytes: usize = args.iter().map(String::len).sum::<usize>()
-        + env.iter().map(|(k, v)| k.len() + v.len()).sum::<usize>();
-    if bytes > MAX_ARGUMENT_BYTES {
-        return Err(invalid(
-            "env",
-            format!("arguments and environment are larger than {MAX_ARGUMENT_BYTES} bytes"),
-        ));
-    }
+    check_size(&args, &env)?;
     check_targets(&spec.mounts)?;
     if let Some(id) = &spec.target_container {
         check_target_container(entry, id)?;
@@ -149,6 +154,7 @@ pub fn plan_launch(
         mounts: spec.mounts.into_iter().filter(|mount| mount.image.is_empty()).collect(),
         image_mounts,
         devices: spec.devices,
+        hooks: spec.hooks,
         tty: spec.tty,
         stdin: spec.stdin,
         stdin_once: spec.stdin_once,

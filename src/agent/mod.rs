@@ -206,6 +206,7 @@ fn agent_config(
     let owns_machine = owns_machine(&settings.data_dir);
     let [log_dir, log_links_dir] = LOG_DIRS.map(|dir| owns_machine.then(|| PathBuf::from(dir)));
     Ok(agent::AgentConfig {
+        cdi_dirs: vec!["/etc/cdi".into(), "/var/run/cdi".into()],
         release: RELEASE.to_owned(),
         node_name: settings.name.clone(),
         node_ip: settings.node_ip,

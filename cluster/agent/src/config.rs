@@ -48,6 +48,8 @@ pub struct AgentConfig {
     pub reserved_disk_bytes: u64,
     /// Eviction thresholds and related settings.
     pub eviction: Eviction,
+    /// Directories of CDI specifications; later ones override earlier ones.
+    pub cdi_dirs: Vec<PathBuf>,
     /// Directory of static pod manifests.
     pub static_pod_dir: Option<PathBuf>,
     /// Agents of the other nodes, contacted when no API server answers.

@@ -26,12 +26,13 @@
 //! | `images`, `pod_cleanup`, `disk_usage` | images; removal of everything that a pod has on the node; disk usage |
 //! | `static_pods`, `status_writer`, `logs` | static pods and mirror pods; writes of pod statuses; container logs |
 //! | `volumes`, `container_spec`, `network_files` | volumes, container configuration, `/etc/hosts` and such |
+//! | `devices`, `plugin_registry` | device plugins, DRA drivers, pod resources API; registration of plug-ins |
 //! | `hooks`, `probe`, `security`, `runtime_class` | hooks, probes, unsupported security settings and runtimes |
 //! | `env`, `env_files`, `sources`, `service_account_token` | environment variables, ConfigMaps, Secrets, tokens |
 //! | `contact`, [`credentials`] | connectivity to the API servers; certificates and their renewal |
 //! | `metrics`, `events` | `kubelet_*` metrics, events |
 //! | [`pod`] | pod lifecycle: state machine, status, QoS (pure) |
-//! | `blocking`, `inotify` | file system work on its own threads, file change notifications |
+//! | `blocking`, `inotify`, `keyed_lock` | file system work on its own threads, file change notifications, locks by name |
 
 mod admission;
 mod allocation;
@@ -40,6 +41,7 @@ mod config;
 mod contact;
 mod container_spec;
 pub mod credentials;
+mod devices;
 mod disk_usage;
 mod env;
 mod env_files;
@@ -47,12 +49,14 @@ mod events;
 mod hooks;
 mod images;
 mod inotify;
+mod keyed_lock;
 mod logs;
 mod manager;
 mod metrics;
 mod network_files;
 mod node;
 mod orphans;
+mod plugin_registry;
 pub mod pod;
 mod pod_cleanup;
 mod pod_worker;

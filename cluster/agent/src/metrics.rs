@@ -19,6 +19,7 @@ pub struct Metrics {
     pub runtime_errors: IntCounterVec,
     pub runtime_total: IntCounterVec,
     pub started_containers: IntCounterVec,
+    pub terminated_containers: IntCounterVec,
     pub http_requests: IntCounterVec,
     /// Pods evicted because the node was short of a resource.
     pub evictions: IntCounterVec,
@@ -119,6 +120,11 @@ impl Metrics {
                 "kubelet_started_containers_total",
                 "Containers that were started.",
                 &["container_type"],
+            )?,
+            terminated_containers: registrar.counter(
+                "kubelet_terminated_containers_total",
+                "Containers that have ended.",
+                &["container_type", "exit_code", "reason"],
             )?,
             http_requests: registrar.counter(
                 "kubelet_http_requests_total",

@@ -46,6 +46,7 @@ impl OrphanCleanup {
         let running: HashSet<String> = self.pods.runtime.sandboxes().into_iter().map(|s| s.id).collect();
         let mut deleted: HashSet<String> =
             known.ok().and_then(Result::ok).unwrap_or_default().into_iter().collect();
+        deleted.extend(self.pods.devices.pods());
         deleted.retain(|uid| !live.contains(uid) && !running.contains(uid));
         let (log_dir, uids) = (self.log_dir.clone(), deleted.clone());
         let removed = move || logs::files::remove_orphans(&log_dir, |uid| uids.contains(uid));
@@ -60,8 +61,8 @@ impl OrphanCleanup {
     /// Unmounts volumes of a pod without an object or a sandbox. Retries, because a CSI driver may first have to start.
     async fn remove_volumes(self, uid: String) {
         let mut retry = FIRST_RETRY;
-        while let Err(error) = self.pods.csi.unmount_all(&uid).await {
-            tracing::warn!(%uid, %error, "volumes of a deleted pod not unmounted");
+        while let Err(error) = self.pods.release(&uid).await {
+            tracing::warn!(%uid, %error, "volumes or devices of a deleted pod not released");
             tokio::time::sleep(retry).await;
             retry = (retry * 2).min(LONGEST_RETRY);
         }

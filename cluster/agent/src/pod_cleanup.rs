@@ -7,6 +7,7 @@ use network::PodNetwork;
 use runtime::Runtime;
 
 use crate::blocking;
+use crate::devices::DeviceManager;
 use crate::logs::{self, LogLinks};
 use crate::metrics::Metrics;
 use crate::volumes::Layout;
@@ -17,6 +18,7 @@ pub struct PodCleanup {
     pub runtime: Arc<Runtime>,
     pub network: Arc<dyn PodNetwork>,
     pub csi: Arc<Csi>,
+    pub devices: Arc<DeviceManager>,
     pub layout: Layout,
     pub metrics: Metrics,
     pub log_links: LogLinks,
@@ -28,9 +30,15 @@ impl PodCleanup {
         let stopped = self.metrics.operation("stop_podsandbox", self.runtime.stop_sandbox(uid)).await;
         stopped.map_err(|e| e.to_string())?;
         self.network.detach(uid).await.map_err(|e| e.to_string())?;
-        self.csi.unmount_all(uid).await.map_err(|e| e.to_string())?;
+        self.release(uid).await?;
         let (layout, uid) = (self.layout.clone(), uid.to_owned());
         blocking::run(move || layout.remove_volumes(&uid)).await
+    }
+
+    /// Returns a pod's volumes and devices to their drivers. The failure of one driver does not delay the other.
+    pub async fn release(&self, uid: &str) -> Result<(), String> {
+        let (volumes, devices) = tokio::join!(self.csi.unmount_all(uid), self.devices.release(uid));
+        volumes.map_err(|e| e.to_string()).and(devices)
     }
 
     /// Removes an ended container and its logs.

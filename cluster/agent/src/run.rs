@@ -16,6 +16,7 @@ use crate::admission::AdmissionHandler;
 use crate::allocation::{self, AllocationRequest, Amount};
 use crate::config::{AgentConfig, AgentError};
 use crate::contact::{Contact, ContactMonitor, ContactRecord, MonitorGrace};
+use crate::devices::{CHECKPOINT_FILE, DeviceManager};
 use crate::disk_usage::DiskUsageProvider;
 use crate::env::{self, NodeValues};
 use crate::events::EventRecorder;
@@ -25,6 +26,7 @@ use crate::manager::{Fencing, PodManager};
 use crate::metrics::Metrics;
 use crate::node::{Heartbeat, NodeObject, NodeReporter, NodeResources, Reserved, ShutdownManager};
 use crate::orphans::OrphanCleanup;
+use crate::plugin_registry;
 use crate::pod::qos;
 use crate::pod::workers::PodWorkers;
 use crate::pod_cleanup::PodCleanup;
@@ -71,6 +73,7 @@ struct Agent {
     sources: Sources,
     services: Cache<Service>,
     csi: Arc<Csi>,
+    devices: Arc<DeviceManager>,
     disk_usage: Arc<DiskUsageProvider>,
     record: Arc<ContactRecord>,
     log_links: LogLinks,
@@ -130,6 +133,8 @@ impl Agent {
             resources: NodeResources::new(&runtime.capacity(), cfg.max_pods, reserved, &cfg.eviction),
             images: Arc::new(images),
             csi: Arc::new(csi),
+            devices: DeviceManager::open(&cfg.data_dir, &cfg.cdi_dirs, &client, node.subscribe())
+                .map_err(|source| AgentError::File { path: cfg.data_dir.join(CHECKPOINT_FILE), source })?,
             pressures: watch::Sender::new(Pressures::default()),
             shutting_down: watch::Sender::new(false),
             cfg,
@@ -158,6 +163,7 @@ impl Agent {
             cpu_milli: self.resources.allocatable("cpu"),
             memory_bytes: self.resources.allocatable("memory"),
         };
+        let plugins = [self.devices.registrations(), vec![self.csi.registration()]].concat();
         tokio::select! {
             () = self.node_reporter().run() => ended(shutdown, "node status"),
             () = self.heartbeat().run() => ended(shutdown, "heartbeat"),
@@ -170,7 +176,8 @@ impl Agent {
             }
             () = static_pods::follow(static_pod_dir, node_name, static_pods_tx) => ended(shutdown, "static pods"),
             () = self.pod_manager(static_pods).run(contact) => ended(shutdown, "pod manager"),
-            () = self.csi.run() => ended(shutdown, "storage drivers"),
+            () = plugin_registry::run(self.layout.registry(), plugins) => ended(shutdown, "plug-in registry"),
+            () = self.devices.run(self.workers.clone(), &cfg.node_name) => ended(shutdown, "devices"),
             () = serving => ended(shutdown, "server"),
             () = shutdown.cancelled() => Ok(()),
         }
@@ -225,6 +232,7 @@ impl Agent {
             pressures: self.pressures.subscribe(),
             shutting_down: self.shutting_down.subscribe(),
             volumes_in_use: self.csi.in_use.clone(),
+            devices: self.devices.resources(),
         };
         NodeReporter {
             client: self.client.clone(),
@@ -288,6 +296,7 @@ impl Agent {
     fn pod_manager(&self, static_pods: watch::Receiver<StaticPods>) -> PodManager {
         let cache = follow_pods(&self.client, &self.cfg);
         let cleanup = Arc::new(PodCleanup {
+            devices: self.devices.clone(),
             runtime: self.runtime.clone(),
             network: self.network.clone(),
             csi: self.csi.clone(),
@@ -374,6 +383,7 @@ impl Agent {
             events: self.events.clone(),
             allocation: self.allocation.clone(),
             node: self.node_values(),
+            terminated_containers: self.metrics.terminated_containers.clone(),
             pod_start: self.metrics.pod_start.clone(),
             shutdown: self.shutdown.clone(),
         }
@@ -384,6 +394,7 @@ impl Agent {
         EffectExecutor {
             runtime: runtime.clone(),
             sandboxes: SandboxManager {
+                devices: self.devices.clone(),
                 client: self.client.clone(),
                 runtime: runtime.clone(),
                 network: self.network.clone(),
@@ -397,6 +408,7 @@ impl Agent {
             },
             images: self.images.clone(),
             containers: ContainerManager {
+                devices: self.devices.clone(),
                 runtime: runtime.clone(),
                 layout: layout.clone(),
                 services: self.services.clone(),

@@ -22,6 +22,7 @@
 //! - `unaggregated_client.rs` the client for resources behind an APIService
 //! - `recorder.rs` Events; `placement.rs` node affinity, taints and tolerations; `volumes.rs` binding of claims to
 //!   volumes
+//! - `resource_claims.rs` ResourceClaims of pods, and taints of devices
 //! - `nodes.rs` addresses of nodes
 //! - `fencing.rs` pods that must not run twice, and how long they stay on an unreachable node
 
@@ -42,6 +43,7 @@ pub mod placement;
 mod queue;
 mod recorder;
 mod reflector;
+pub mod resource_claims;
 mod store;
 mod stream;
 mod transport;

@@ -61,6 +61,7 @@ impl NodeReporter {
         let mut changes = own.changes();
         let mut pressures = self.object.pressures.clone();
         let mut shutting_down = self.object.shutting_down.clone();
+        let mut devices = self.object.devices.clone();
         let mut in_use = self.object.volumes_in_use.subscribe();
         // Last written status, its time and the resulting revision.
         let mut written = NodeStatus::default();
@@ -107,6 +108,7 @@ impl NodeReporter {
             tokio::select! {
                 () = tokio::time::sleep(CHECK_INTERVAL) => {}
                 _ = changes.next() => {}
+                Ok(()) = devices.changed() => {}
                 Ok(()) = in_use.changed() => {}
                 Ok(()) = pressures.changed() => {}
                 Ok(()) = shutting_down.changed() => {}

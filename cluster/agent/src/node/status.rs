@@ -17,6 +17,7 @@ use runtime::{Runtime, VersionInfo};
 use tokio::sync::watch;
 
 use super::resources::NodeResources;
+use crate::devices;
 use crate::pressure::Pressures;
 use crate::runtime_class::HANDLERS;
 use crate::volumes::csi::VolumesInUse;
@@ -46,6 +47,8 @@ pub struct NodeObject {
     pub pressures: watch::Receiver<Pressures>,
     pub shutting_down: watch::Receiver<bool>,
     pub volumes_in_use: Arc<VolumesInUse>,
+    /// Resources of device plugins.
+    pub devices: watch::Receiver<devices::Resources>,
 }
 
 impl NodeObject {
@@ -89,13 +92,19 @@ impl NodeObject {
             shutting_down: *self.shutting_down.borrow(),
             pressures: *self.pressures.borrow(),
         };
+        let (mut capacity, mut allocatable) =
+            (quantities(&self.resources.capacity), allocatable(&self.resources, known));
+        for (name, resource) in self.devices.borrow().iter() {
+            capacity.insert(name.clone(), count(resource.devices.len()));
+            allocatable.insert(name.clone(), count(resource.allocatable().count()));
+        }
         NodeStatus {
             addresses: Some(vec![
                 address("InternalIP", self.ip.to_string()),
                 address("Hostname", self.name.clone()),
             ]),
-            capacity: Some(quantities(&self.resources.capacity)),
-            allocatable: Some(allocatable(&self.resources, known)),
+            capacity: Some(capacity),
+            allocatable: Some(allocatable),
             conditions: Some(conditions(&health, known, now)),
             daemon_endpoints: Some(NodeDaemonEndpoints {
                 kubelet_endpoint: Some(DaemonEndpoint { port: i32::from(self.port) }),
@@ -108,6 +117,11 @@ impl NodeObject {
             ..NodeStatus::default()
         }
     }
+}
+
+/// Formats a number as the API server does.
+fn count(devices: usize) -> Quantity {
+    (&api::quantity::Quantity::from(devices as i64)).into()
 }
 
 fn runtime_handler(name: &str) -> NodeRuntimeHandler {
@@ -283,7 +297,10 @@ pub fn contradicts(known: &NodeStatus, own: &NodeStatus) -> bool {
     let overruled = own.conditions.iter().flatten().any(|c| found(&c.type_) != Some(c.status.as_str()));
     let allocatable = |name: &String| known.allocatable.as_ref().and_then(|a| a.get(name));
     let mut extended = known.capacity.iter().flatten().filter(|(name, _)| name.contains('/'));
-    overruled || extended.any(|(name, amount)| allocatable(name) != Some(amount))
+    overruled
+        || extended.any(|(name, amount)| {
+            allocatable(name) != Some(own.allocatable.as_ref().and_then(|a| a.get(name)).unwrap_or(amount))
+        })
 }
 
 /// Revision of a Node; 0 if it has none.

@@ -80,6 +80,21 @@ pub enum SandboxFailure {
     NotCreated(String),
     /// The devices of its `resourceClaims` are not available.
     NoDynamicResources(String),
+    /// The devices of its extended resources are not available.
+    NoDevices(String),
+}
+
+impl SandboxFailure {
+    /// Returns the reason of the event, and the two parts of its message.
+    pub fn event(self) -> (&'static str, &'static str, String) {
+        match self {
+            Self::NotCreated(cause) => ("FailedCreatePodSandBox", "Failed to create pod sandbox: ", cause),
+            Self::NoDynamicResources(cause) => {
+                ("FailedPrepareDynamicResources", "Failed to prepare dynamic resources: ", cause)
+            }
+            Self::NoDevices(cause) => ("FailedAllocateDevices", "Failed to allocate devices: ", cause),
+        }
+    }
 }
 
 impl From<String> for SandboxFailure {

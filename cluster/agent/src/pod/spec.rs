@@ -16,6 +16,15 @@ pub enum Role {
 }
 
 impl Role {
+    /// Returns the value of the label `container_type`.
+    pub fn metric_label(self) -> &'static str {
+        match self {
+            Role::Init => "init_container",
+            Role::Ephemeral => "ephemeral_container",
+            Role::Main | Role::Sidecar => "container",
+        }
+    }
+
     /// Returns whether probes and hooks apply.
     pub fn is_service(self) -> bool {
         matches!(self, Role::Sidecar | Role::Main)

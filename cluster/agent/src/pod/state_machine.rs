@@ -8,7 +8,7 @@ use jiff::Timestamp;
 
 use super::backoff::after;
 use super::effect::Effect;
-use super::input::{Input, SandboxFailure};
+use super::input::Input;
 use super::state::{FailureCause, PodFailure, PodState, Run, SetupStep, Stage, WaitReason};
 use super::{containers, resize, spec, termination};
 
@@ -69,14 +69,7 @@ fn apply(state: &mut PodState, input: Input, now: Timestamp, fx: &mut Vec<Effect
             state.sandbox = SetupStep::Ready;
         }
         Input::SandboxReady(Err(failure)) => {
-            let (reason, prefix, message) = match failure {
-                SandboxFailure::NotCreated(message) => {
-                    ("FailedCreatePodSandBox", "Failed to create pod sandbox: ", message)
-                }
-                SandboxFailure::NoDynamicResources(message) => {
-                    ("FailedPrepareDynamicResources", "Failed to prepare dynamic resources: ", message)
-                }
-            };
+            let (reason, prefix, message) = failure.event();
             state.sandbox = step_after(&state.sandbox, Err(message), reason, prefix, now, fx);
         }
         Input::SandboxLost => containers::sandbox_lost(state, now, fx),

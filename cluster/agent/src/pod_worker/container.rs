@@ -13,6 +13,7 @@ use super::context::PodContext;
 use super::exit;
 use super::stop::ContainerStopper;
 use crate::container_spec::{self, ContainerInput};
+use crate::devices::DeviceManager;
 use crate::env::{self, EnvInput, NodeValues};
 use crate::env_files::{self, Files};
 use crate::events::EventRecorder;
@@ -31,6 +32,7 @@ const SERVICES_TIMEOUT: Duration = Duration::from_secs(10);
 /// Creates and starts the containers of a node's pods.
 pub struct ContainerManager {
     pub runtime: Arc<Runtime>,
+    pub devices: Arc<DeviceManager>,
     pub layout: Layout,
     /// All Services of the cluster, for service environment variables.
     pub services: Cache<Service>,
@@ -63,12 +65,7 @@ impl ContainerManager {
             return Err(StartFailure::Ended(not_started(&id, &error)));
         }
         self.events.pod(&state.pod, Some(&c.spec), false, "Started", "Container started".to_owned());
-        let kind = match c.role {
-            Role::Init => "init_container",
-            Role::Ephemeral => "ephemeral_container",
-            Role::Main | Role::Sidecar => "container",
-        };
-        self.metrics.started_containers.with_label_values(&[kind]).inc();
+        self.metrics.started_containers.with_label_values(&[c.role.metric_label()]).inc();
         let status = self.runtime.container(&id);
         if let Some(Err(error)) = status.as_ref().map(|status| self.log_links.add(status)) {
             tracing::warn!(
@@ -135,6 +132,7 @@ impl ContainerManager {
             security: &self.security,
         });
         let mut spec = spec.map_err(|e| config_error(e.to_string()))?;
+        self.devices.configure(state.uid(), &c.spec, &mut spec).await.map_err(create_error)?;
         spec.log_limits = self.log_limits;
         spec.target_container = debug_target(state, i).map_err(|failure| *failure)?;
         let termination_log = self.layout.termination_log(state.uid(), c.name(), attempt);

@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::Pod;
 use network::{HostPort, PodNetwork, PodRef, Protocol};
 use runtime::Runtime;
 
+use crate::devices::DeviceManager;
 use crate::events::EventRecorder;
 use crate::metrics::Metrics;
 use crate::network_files::{self, Names};
@@ -22,6 +23,7 @@ pub struct SandboxManager {
     pub client: kube::Client,
     pub runtime: Arc<Runtime>,
     pub network: Arc<dyn PodNetwork>,
+    pub devices: Arc<DeviceManager>,
     pub layout: Layout,
     pub events: EventRecorder,
     pub metrics: Metrics,
@@ -41,6 +43,9 @@ impl SandboxManager {
         // A pod that has run on this node goes on, also if an earlier release did not check it.
         if is_current.is_none() {
             self.check_support(pod).await?;
+        }
+        if is_current != Some(true) {
+            self.devices.prepare(pod).await?;
         }
         if is_current == Some(false) {
             self.runtime.remove_sandbox(uid).await.map_err(|e| e.to_string())?;
@@ -63,10 +68,7 @@ impl SandboxManager {
 
     /// Returns an error if this node lacks the devices or the runtime that `pod` requires.
     async fn check_support(&self, pod: &Pod) -> Result<(), SandboxFailure> {
-        if spec::spec(pod).resource_claims.as_ref().is_some_and(|claims| !claims.is_empty()) {
-            let message = "this node does not support resourceClaims".to_owned();
-            return Err(SandboxFailure::NoDynamicResources(message));
-        }
+        self.devices.check_resources(pod)?;
         let checked = runtime_class::check(&self.client, pod).await;
         checked.map_err(|error| SandboxFailure::NotCreated(error.to_string()))
     }

@@ -46,6 +46,7 @@ pub struct WorkerStarter {
     pub node: NodeValues,
     /// Time from the first sight of a pod until it is reported as running.
     pub pod_start: Histogram,
+    pub terminated_containers: prometheus::IntCounterVec,
     /// Cancelled when the agent ends. Workers stop, containers keep running.
     pub shutdown: CancellationToken,
 }
@@ -132,6 +133,7 @@ impl Worker {
                 () = shutdown.cancelled() => break,
                 message = messages.recv() => match message {
                     Some(Message::Input(input)) => {
+                        self.count_exit(&input);
                         if self.update_references(&input) {
                             changes = self.context.sources.changes();
                         }
@@ -282,6 +284,18 @@ impl Worker {
             // The worker may have ended.
             let _ = refreshed.send(context.volumes.next_refresh().await);
         });
+    }
+
+    /// Counts the end of a running container. It may be reported more than once.
+    fn count_exit(&self, input: &Input) {
+        let Input::Exited(ended) = input else { return };
+        let mut containers = self.state.containers.iter();
+        if let Some(container) =
+            containers.find(|c| c.run.instance().is_some_and(|running| running.id == ended.id))
+        {
+            let labels = [container.role.metric_label(), &ended.exit_code.to_string(), &ended.reason];
+            self.shared.terminated_containers.with_label_values(&labels).inc();
+        }
     }
 
     fn collect_exit(&mut self, id: String) {

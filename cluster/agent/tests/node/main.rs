@@ -1,6 +1,7 @@
 //! Complete node with real containers and an in-memory API: its pods and its kubelet API.
 
 mod contact;
+mod devices;
 mod images;
 mod logs;
 mod node;

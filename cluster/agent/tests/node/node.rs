@@ -67,7 +67,7 @@ async fn pods_wait_if_the_node_lacks_their_runtime_or_devices() {
             "device",
             json!({"resourceClaims": [{"name": "gpu", "resourceClaimName": "gpu"}]}),
             "FailedPrepareDynamicResources",
-            "Failed to prepare dynamic resources: this node does not support resourceClaims".to_owned(),
+            "Failed to prepare dynamic resources: ResourceClaim gpu not found".to_owned(),
         ),
     ] {
         let path = bind(name, fields);

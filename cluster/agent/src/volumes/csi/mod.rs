@@ -16,7 +16,7 @@ mod messages;
 mod node_service;
 mod registry;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -40,6 +40,8 @@ use super::layout::Layout;
 use super::ownership;
 use super::token::Tokens;
 use crate::events::pod_reference;
+use crate::keyed_lock::KeyedLock;
+use crate::plugin_registry::PluginHandler;
 use crate::pod::spec;
 use crate::service_account_token::TokenError;
 use driver_call::DriverCall;
@@ -104,7 +106,7 @@ pub struct Csi {
     node: watch::Receiver<Option<Arc<Node>>>,
     drivers: Drivers,
     /// Locks by volume: operations on a volume run one at a time.
-    busy: Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>,
+    busy: KeyedLock,
     /// Held while [`Csi::in_use`] is updated.
     updating: Mutex<()>,
     pub in_use: Arc<VolumesInUse>,
@@ -126,31 +128,17 @@ impl Csi {
         csi
     }
 
-    /// Maintains the list of drivers. Never returns: if its directory cannot be watched, the node still runs all other
-    /// pods.
-    pub async fn run(&self) {
-        let registered = registry::run(
-            self.layout.registry(),
+    /// Returns the handler that maintains the list of drivers.
+    pub fn registration(&self) -> Arc<dyn PluginHandler> {
+        Arc::new(registry::Registration::new(
             self.client.clone(),
             self.node_name.clone(),
             self.drivers.clone(),
-        );
-        if let Err(error) = registered.await {
-            let dir = self.layout.registry();
-            tracing::error!(%error, dir = %dir.display(), "CSI driver directory not watched: no new drivers");
-        }
-        std::future::pending().await
+        ))
     }
 
     async fn lock(&self, entry: &JournalEntry) -> tokio::sync::OwnedMutexGuard<()> {
-        let lock = {
-            let mut busy = self.busy.lock();
-            // Removes locks without holders or waiters.
-            busy.retain(|_, lock| Arc::strong_count(lock) > 1);
-            let key = format!("{}/{}", entry.driver_name, entry.volume_handle);
-            busy.entry(key).or_default().clone()
-        };
-        lock.lock_owned().await
+        self.busy.lock(format!("{}/{}", entry.driver_name, entry.volume_handle)).await
     }
 
     /// Mounts the volume for `pod` and returns its path. For a block volume, this is the device.

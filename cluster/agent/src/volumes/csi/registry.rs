@@ -1,15 +1,12 @@
 //! Registration of CSI drivers, which appear and disappear with their sockets in `plugins_registry`. Each driver is
 //! queried for its identity and published in the CSINode object and the Node's annotation.
-//!
-//! A restarted plug-in replaces its socket by another of the same name. It is registered again.
 
-use std::collections::{BTreeMap, HashMap};
-use std::io;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use async_trait::async_trait;
 use client::Cache;
 use futures::StreamExt;
 use grpc::RpcError;
@@ -19,17 +16,13 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::Api;
 use kube::api::{ObjectMeta, Patch, PatchParams, PostParams};
 use parking_lot::{Mutex, RwLock};
-use rustix::fs::inotify::WatchFlags;
 use serde_json::{Value, json};
-use tokio::task::{AbortHandle, JoinSet};
 
-use super::messages::{Empty, PluginInfo, RegistrationStatus};
-use super::node_service::{Driver, NodeInfo, call, capabilities, info};
-use crate::inotify::Watch;
+use super::node_service::{Driver, NodeInfo, capabilities, info};
+use crate::plugin_registry::RegistrationError::{self, Refused, Temporary};
+use crate::plugin_registry::{PluginHandler, PluginInfo};
 
 const NODE_IDS: &str = "csi.volume.kubernetes.io/nodeid";
-const FIRST_RETRY: Duration = Duration::from_millis(100);
-const LONGEST_RETRY: Duration = Duration::from_secs(30);
 
 /// Drivers registered on this node, by name.
 #[derive(Clone, Debug, Default)]
@@ -45,111 +38,55 @@ impl Drivers {
     }
 }
 
-#[derive(Debug, thiserror::Error)]
-enum RegistrationError {
-    #[error("plug-in information not available: {0}")]
-    NoInfo(RpcError),
-    #[error(transparent)]
-    Driver(#[from] RpcError),
-    #[error(transparent)]
-    Api(#[from] kube::Error),
-    #[error("{0} plug-ins are not supported by this node")]
-    Kind(String),
-    #[error("plug-in versions {0:?} are not supported: version 1 is required")]
-    Version(Vec<String>),
-    #[error("the driver returned no node id")]
-    NoNodeId,
+/// Registers CSI drivers.
+pub struct Registration {
+    publisher: Publisher,
+    drivers: Drivers,
 }
 
-impl RegistrationError {
-    /// Returns whether the plug-in is notified of the failure. Its registrar then exits to be restarted. That does not
-    /// help if the API failed, or if the registrar has only just created its socket.
-    fn is_reported(&self) -> bool {
-        !matches!(self, RegistrationError::NoInfo(_) | RegistrationError::Api(_))
-    }
-}
-
-/// Keeps [`Drivers`] in step with the sockets in `dir`. Returns only if the directory cannot be watched.
-pub async fn run(dir: PathBuf, client: kube::Client, node: String, drivers: Drivers) -> io::Result<()> {
-    std::fs::create_dir_all(&dir)?;
-    let changes = WatchFlags::CREATE | WatchFlags::DELETE | WatchFlags::MOVED_FROM | WatchFlags::MOVED_TO;
-    let watch = Watch::new(&[(dir.as_path(), changes)])?;
-    let publisher = Publisher { client, node, published: Arc::default(), writing: Arc::default() };
-    let mut known: HashMap<PathBuf, (Identity, AbortHandle)> = HashMap::new();
-    let mut tasks = JoinSet::new();
-    loop {
-        let found = sockets(&dir)?;
-        known.retain(|socket, (identity, task)| {
-            let is_there = found.get(socket) == Some(&*identity);
-            if !is_there {
-                task.abort();
-                tracing::info!(socket = %socket.display(), "CSI driver socket removed");
-            }
-            is_there
-        });
-        for (socket, identity) in &found {
-            if !known.contains_key(socket) {
-                let task = register(socket.clone(), publisher.clone(), drivers.clone());
-                known.insert(socket.clone(), (*identity, tasks.spawn(task)));
-            }
-        }
-        // Volumes of a driver that is gone may still be mounted: the agent keeps the driver until another replaces it.
-        let is_incomplete = !publisher.remove_missing(&found).await;
-        tokio::select! {
-            changed = watch.changed() => changed?,
-            Some(_) = tasks.join_next() => {}
-            () = tokio::time::sleep(LONGEST_RETRY), if is_incomplete => {}
+impl Registration {
+    pub fn new(client: kube::Client, node: String, drivers: Drivers) -> Registration {
+        Registration {
+            publisher: Publisher { client, node, published: Arc::default(), writing: Arc::default() },
+            drivers,
         }
     }
 }
 
-/// Identifies a socket among others of the same name: inode and its last change.
-type Identity = (u64, i64, i64);
-
-fn sockets(dir: &Path) -> io::Result<HashMap<PathBuf, Identity>> {
-    let mut found = HashMap::new();
-    for entry in std::fs::read_dir(dir)? {
-        let path = entry?.path();
-        match std::fs::symlink_metadata(&path) {
-            Ok(file) if file.file_type().is_socket() => {
-                found.insert(path, (file.ino(), file.ctime(), file.ctime_nsec()));
-            }
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+#[async_trait]
+impl PluginHandler for Registration {
+    fn plugin_type(&self) -> &'static str {
+        "CSIPlugin"
     }
-    Ok(found)
-}
 
-/// Registers the plug-in at `socket`, retrying until it succeeds. Then keeps its volume limit up to date.
-async fn register(socket: PathBuf, publisher: Publisher, drivers: Drivers) {
-    let mut retry = FIRST_RETRY;
-    loop {
-        match try_register(&socket, &publisher, &drivers).await {
-            Ok((name, endpoint)) => match notify(&socket, "").await {
-                Ok(()) => return follow_volume_limit(&name, &endpoint, &publisher).await,
-                Err(error) => {
-                    tracing::warn!(socket = %socket.display(), %error, "CSI driver not notified of its registration");
-                }
-            },
-            Err(error) => {
-                tracing::warn!(socket = %socket.display(), %error, "CSI driver not registered");
-                if error.is_reported() {
-                    // The plug-in may be gone. It is queried again in any case.
-                    let _ = notify(&socket, &error.to_string()).await;
-                }
-            }
+    async fn register(&self, socket: &Path, plugin: &PluginInfo) -> Result<(), RegistrationError> {
+        let versions = &plugin.supported_versions;
+        if !versions.iter().any(|version| version.trim_start_matches('v').starts_with("1.")) {
+            return Err(Refused(format!(
+                "plug-in versions {versions:?} are not supported: version 1 is required"
+            )));
         }
-        tokio::time::sleep(retry).await;
-        retry = (retry * 2).min(LONGEST_RETRY);
+        let (endpoint, refused) =
+            (PathBuf::from(&plugin.endpoint), |error: RpcError| Refused(error.to_string()));
+        let node = info(&endpoint).await.map_err(refused)?;
+        if node.node_id.is_empty() {
+            return Err(Refused("the driver returned no node id".to_owned()));
+        }
+        let can = capabilities(&endpoint).await.map_err(refused)?;
+        self.publisher.published.lock().insert(socket.to_owned(), plugin.name.clone());
+        self.publisher.publish(&plugin.name, &node).await.map_err(|error| Temporary(error.to_string()))?;
+        self.drivers.put(&plugin.name, Driver { socket: endpoint, can });
+        Ok(())
     }
-}
 
-/// Notifies the plug-in at `socket` of the result of its registration. An empty `error` means success.
-async fn notify(socket: &Path, error: &str) -> Result<(), RpcError> {
-    let status = RegistrationStatus { plugin_registered: error.is_empty(), error: error.to_owned() };
-    let method = "/pluginregistration.Registration/NotifyRegistrationStatus";
-    call::<_, Empty>(socket, method, status).await.map(drop)
+    async fn follow(&self, plugin: &PluginInfo) {
+        follow_volume_limit(&plugin.name, Path::new(&plugin.endpoint), &self.publisher).await;
+    }
+
+    /// Volumes of a driver that is gone may still be mounted: the agent keeps the driver until another replaces it.
+    async fn retain(&self, sockets: &HashSet<PathBuf>) -> bool {
+        self.publisher.remove_missing(sockets).await
+    }
 }
 
 /// Queries the driver's volume limit for this node, as often as its CSIDriver object requests.
@@ -170,40 +107,13 @@ async fn follow_volume_limit(name: &str, endpoint: &Path, publisher: &Publisher)
             () = due => {}
         }
         let updated = match info(endpoint).await {
-            Ok(info) => publisher.publish(name, &info).await.map_err(RegistrationError::from),
-            Err(error) => Err(error.into()),
+            Ok(info) => publisher.publish(name, &info).await.map_err(|error| error.to_string()),
+            Err(error) => Err(error.to_string()),
         };
         if let Err(error) = updated {
             tracing::warn!(driver = name, %error, "volume limit of the CSI driver not updated");
         }
     }
-}
-
-/// Registers the driver. Returns its name and socket.
-async fn try_register(
-    socket: &Path,
-    publisher: &Publisher,
-    drivers: &Drivers,
-) -> Result<(String, PathBuf), RegistrationError> {
-    let response = call(socket, "/pluginregistration.Registration/GetInfo", Empty {}).await;
-    let found: PluginInfo = response.map_err(RegistrationError::NoInfo)?;
-    if found.r#type != "CSIPlugin" {
-        return Err(RegistrationError::Kind(found.r#type));
-    }
-    if !found.supported_versions.iter().any(|version| version.trim_start_matches('v').starts_with("1.")) {
-        return Err(RegistrationError::Version(found.supported_versions));
-    }
-    let endpoint = if found.endpoint.is_empty() { socket.to_owned() } else { PathBuf::from(found.endpoint) };
-    let node = info(&endpoint).await?;
-    if node.node_id.is_empty() {
-        return Err(RegistrationError::NoNodeId);
-    }
-    let can = capabilities(&endpoint).await?;
-    publisher.published.lock().insert(socket.to_owned(), found.name.clone());
-    publisher.publish(&found.name, &node).await?;
-    tracing::info!(driver = found.name, node_id = node.node_id, "CSI driver registered");
-    drivers.put(&found.name, Driver { socket: endpoint.clone(), can });
-    Ok((found.name, endpoint))
 }
 
 /// Publishes drivers in the API.
@@ -249,12 +159,12 @@ impl Publisher {
 
     /// Removes drivers from the API whose sockets are not among those `found`. Returns `false` if something is left to
     /// do. No new volumes of these drivers come to this node; existing ones stay.
-    async fn remove_missing(&self, found: &HashMap<PathBuf, Identity>) -> bool {
+    async fn remove_missing(&self, found: &HashSet<PathBuf>) -> bool {
         let published = self.published.lock().clone();
         let mut is_done = true;
-        for (socket, driver) in published.iter().filter(|(socket, _)| !found.contains_key(*socket)) {
+        for (socket, driver) in published.iter().filter(|(socket, _)| !found.contains(*socket)) {
             // The driver may have registered again with another socket.
-            let is_here = published.iter().any(|(other, name)| name == driver && found.contains_key(other));
+            let is_here = published.iter().any(|(other, name)| name == driver && found.contains(other));
             let removed = if is_here { Ok(()) } else { self.remove(driver).await };
             if let Err(error) = removed {
                 tracing::warn!(driver, %error, "removed CSI driver not removed from the API");

@@ -181,6 +181,7 @@ impl Node {
             },
             shutdown_grace: Default::default(),
             systemd: Default::default(),
+            cdi_dirs: vec![self.dir.join("cdi")],
             static_pod_dir: Some(self.dir.join("manifests")),
             neighbours: self.neighbours.clone(),
             servers: None,

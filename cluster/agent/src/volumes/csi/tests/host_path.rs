@@ -21,7 +21,7 @@ use prost::Message;
 use super::super::messages::{
     Empty, NodeExpandVolumeRequest, NodeGetCapabilitiesResponse, NodeGetInfoResponse,
     NodeGetVolumeStatsResponse, NodePublishVolumeRequest, NodeServiceCapability, NodeStageVolumeRequest,
-    NodeUnpublishVolumeRequest, PluginInfo, Rpc, RpcType, Unit, VolumeCondition, VolumeUsage,
+    NodeUnpublishVolumeRequest, Rpc, RpcType, Unit, VolumeCondition, VolumeUsage,
 };
 
 pub const NAME: &str = "hostpath.csi.k8s.io";
@@ -71,7 +71,7 @@ fn respond(message: &impl Message) -> Answer {
 impl State {
     fn answer(&mut self, method: &str, id: String, request: &[u8]) -> Answer {
         match method {
-            "GetInfo" => respond(&PluginInfo {
+            "GetInfo" => respond(&crate::plugin_registry::PluginInfo {
                 r#type: "CSIPlugin".into(),
                 name: NAME.into(),
                 endpoint: String::new(),

@@ -141,7 +141,7 @@ async fn drivers_register_with_their_sockets() {
     let missing = csi.mount(&pod("a"), &persistent(false), &mut Tokens::default()).await.unwrap_err();
     assert!(matches!(missing, CsiError::NoDriver(_)), "{missing}");
     let running = csi.clone();
-    tokio::spawn(async move { running.run().await });
+    tokio::spawn(crate::plugin_registry::run(test.layout().registry(), vec![running.registration()]));
     let registrations = || {
         let state = test.driver.state.lock();
         state.calls.iter().filter(|call| call.starts_with("NotifyRegistrationStatus")).count()

@@ -1,0 +1,141 @@
+//! Checkpoint of the devices that pods hold. It survives restarts of the agent and of the machine, so that no device is
+//! given to two pods, and every prepared claim is unprepared.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use client::resource_claims::is_request;
+use k8s_openapi::api::core::v1::Container;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use super::messages::{Claim, ContainerAllocateResponse, PreparedDevice};
+use crate::blocking;
+
+/// Content of the checkpoint file. Later releases may add fields.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+pub struct State {
+    /// Resources for which a device plugin has ever registered.
+    pub resources: BTreeSet<String>,
+    pub allocations: Vec<Allocation>,
+    pub claims: Vec<PreparedClaim>,
+}
+
+/// Devices of a device plugin for one container.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub struct Allocation {
+    pub pod_uid: String,
+    pub container: String,
+    pub resource: String,
+    pub ids: Vec<String>,
+    pub response: ContainerAllocateResponse,
+    /// The plugin must be called before each start of the container.
+    pub pre_start: bool,
+}
+
+/// ResourceClaim of one pod. Recorded before its drivers are called.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub struct PreparedClaim {
+    pub pod_uid: String,
+    /// Name in the pod's `spec.resourceClaims`.
+    pub entry: String,
+    pub claim: Claim,
+    /// Devices by driver.
+    pub devices: BTreeMap<String, Vec<PreparedDevice>>,
+}
+
+impl State {
+    /// Returns the allocations of a container.
+    pub fn allocations_of<'a>(
+        &'a self,
+        pod_uid: &'a str,
+        container: &'a str,
+    ) -> impl Iterator<Item = &'a Allocation> {
+        self.allocations.iter().filter(move |held| held.pod_uid == pod_uid && held.container == container)
+    }
+
+    /// Returns the claims of a pod.
+    pub fn claims_of<'a>(&'a self, pod_uid: &'a str) -> impl Iterator<Item = &'a PreparedClaim> {
+        self.claims.iter().filter(move |held| held.pod_uid == pod_uid)
+    }
+}
+
+impl PreparedClaim {
+    /// Returns the devices that a container uses, each with its driver.
+    pub fn devices_of(&self, container: &Container) -> Vec<(&String, &PreparedDevice)> {
+        let is_used = |device: &PreparedDevice| {
+            let references =
+                container.resources.iter().flat_map(|resources| resources.claims.iter().flatten());
+            references.filter(|reference| reference.name == self.entry).any(|reference| {
+                let (wanted, requests) = (reference.request.as_deref().unwrap_or(""), &device.request_names);
+                wanted.is_empty()
+                    || requests.is_empty()
+                    || requests.iter().any(|request| is_request(wanted, request))
+            })
+        };
+        let all = self
+            .devices
+            .iter()
+            .flat_map(|(driver, devices)| devices.iter().map(move |device| (driver, device)));
+        all.filter(|(_, device)| is_used(device)).collect()
+    }
+}
+
+type Change = Box<dyn FnOnce(&mut State) + Send>;
+
+pub struct Checkpoint {
+    path: PathBuf,
+    state: Mutex<Arc<State>>,
+    /// Held while the file is written.
+    writing: Mutex<()>,
+}
+
+impl Checkpoint {
+    /// Reads the file, if it exists.
+    pub fn open(path: &Path) -> io::Result<Arc<Checkpoint>> {
+        let state = match std::fs::read(path) {
+            Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| {
+                io::Error::other(format!(
+                    "{error}: remove this file, then delete the pods that use devices of this node"
+                ))
+            })?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Arc::default(),
+            Err(error) => return Err(error),
+        };
+        Ok(Arc::new(Checkpoint { path: path.to_owned(), state: Mutex::new(state), writing: Mutex::new(()) }))
+    }
+
+    pub fn state(&self) -> Arc<State> {
+        self.state.lock().clone()
+    }
+
+    /// Applies a change when it is on disk.
+    pub async fn update(
+        self: &Arc<Self>,
+        change: impl FnOnce(&mut State) + Send + 'static,
+    ) -> Result<(), String> {
+        let (this, change): (_, Change) = (self.clone(), Box::new(change));
+        blocking::run(move || this.write(change))
+            .await
+            .map_err(|error| format!("write {}: {error}", self.path.display()))
+    }
+
+    fn write(&self, change: Change) -> io::Result<()> {
+        let _writing = self.writing.lock();
+        let mut state = State::clone(&self.state());
+        change(&mut state);
+        if state != *self.state() {
+            let temporary = self.path.with_extension("new");
+            let mut file = File::create(&temporary)?;
+            file.write_all(&serde_json::to_vec(&state)?)?;
+            file.sync_all()?;
+            std::fs::rename(temporary, &self.path)?;
+            self.path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())?;
+            *self.state.lock() = Arc::new(state);
+        }
+        Ok(())
+    }
+}

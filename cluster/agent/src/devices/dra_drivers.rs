@@ -1,0 +1,158 @@
+//! DRA drivers of this node: registration, calls, and the ResourceSlices that removed drivers leave behind.
+
+use std::collections::HashSet;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use grpc::Code;
+use k8s_openapi::api::resource::v1::ResourceSlice;
+use kube::api::{Api, DeleteParams, ListParams};
+use tokio::sync::watch;
+
+use super::messages::{Claim, Claims, PrepareResponse, PreparedDevice, UnprepareResponse};
+use crate::plugin_registry::{PluginHandler, PluginInfo, RegistrationError};
+
+const CALL_TIMEOUT: Duration = Duration::from_secs(45);
+/// Time for a driver to restart before its ResourceSlices are deleted.
+const RESTART_TIME: Duration = Duration::from_secs(30);
+
+/// Version of the drivers' API, with its methods.
+struct Service {
+    name: &'static str,
+    prepare: &'static str,
+    unprepare: &'static str,
+}
+
+static SERVICES: [Service; 2] = [
+    Service {
+        name: "v1.DRAPlugin",
+        prepare: "/k8s.io.kubelet.pkg.apis.dra.v1.DRAPlugin/NodePrepareResources",
+        unprepare: "/k8s.io.kubelet.pkg.apis.dra.v1.DRAPlugin/NodeUnprepareResources",
+    },
+    Service {
+        name: "v1beta1.DRAPlugin",
+        prepare: "/k8s.io.kubelet.pkg.apis.dra.v1beta1.DRAPlugin/NodePrepareResources",
+        unprepare: "/k8s.io.kubelet.pkg.apis.dra.v1beta1.DRAPlugin/NodeUnprepareResources",
+    },
+];
+
+/// Process of a driver. During a rolling update there are two.
+#[derive(Clone)]
+struct Instance {
+    driver: String,
+    registration: PathBuf,
+    endpoint: PathBuf,
+    service: &'static Service,
+}
+
+/// Registered drivers, the newest instance last.
+#[derive(Default)]
+pub struct DraDrivers(watch::Sender<Vec<Instance>>);
+
+impl DraDrivers {
+    /// Checks that a driver is registered.
+    pub fn check(&self, driver: &str) -> Result<(), String> {
+        let is_registered = self.0.borrow().iter().any(|instance| instance.driver == driver);
+        if is_registered { Ok(()) } else { Err(format!("DRA driver {driver} is not registered")) }
+    }
+
+    pub async fn prepare(&self, driver: &str, claim: &Claim) -> Result<Vec<PreparedDevice>, String> {
+        let mut response: PrepareResponse = self.call(driver, |service| service.prepare, claim).await?;
+        match response.claims.remove(&claim.uid) {
+            Some(result) if result.error.is_empty() => Ok(result.devices),
+            Some(result) => {
+                Err(format!("NodePrepareResources failed for ResourceClaim {}: {}", claim.name, result.error))
+            }
+            None => Err(format!("NodePrepareResources skipped ResourceClaim {}", claim.name)),
+        }
+    }
+
+    pub async fn unprepare(&self, driver: &str, claim: &Claim) -> Result<(), String> {
+        let response: UnprepareResponse = self.call(driver, |service| service.unprepare, claim).await?;
+        match response.claims.get(&claim.uid) {
+            Some(result) if result.error.is_empty() => Ok(()),
+            Some(result) => Err(format!(
+                "NodeUnprepareResources failed for ResourceClaim {}: {}",
+                claim.name, result.error
+            )),
+            None => Err(format!("NodeUnprepareResources skipped ResourceClaim {}", claim.name)),
+        }
+    }
+
+    /// Calls the newest instance of a driver that is available.
+    async fn call<A: prost::Message + Default + 'static>(
+        &self,
+        driver: &str,
+        method: fn(&Service) -> &'static str,
+        claim: &Claim,
+    ) -> Result<A, String> {
+        let mut instances = self.0.borrow().clone();
+        instances.retain(|instance| instance.driver == driver);
+        while let Some(instance) = instances.pop() {
+            let request = Claims { claims: vec![claim.clone()] };
+            match grpc::Client::new(&instance.endpoint)
+                .call(method(instance.service), request, CALL_TIMEOUT)
+                .await
+            {
+                Err(error) if error.code == Code::Unavailable && !instances.is_empty() => {}
+                result => return result.map_err(|error| format!("DRA driver {driver}: {error}")),
+            }
+        }
+        Err(format!("DRA driver {driver} is not registered"))
+    }
+
+    /// Deletes the ResourceSlices of drivers that are not registered, so that no pod is scheduled for their devices.
+    /// Never returns.
+    pub async fn delete_stale_slices(&self, client: kube::Client, node: &str) {
+        let (api, mut changes) = (Api::all(client), self.0.subscribe());
+        loop {
+            while tokio::time::timeout(RESTART_TIME, changes.changed()).await.is_ok() {}
+            match self.delete_slices(&api, node).await {
+                // The sender is part of `self`.
+                Ok(()) => drop(changes.changed().await),
+                Err(error) => {
+                    tracing::debug!(%error, "ResourceSlices of removed drivers not deleted, retrying")
+                }
+            }
+        }
+    }
+
+    async fn delete_slices(&self, api: &Api<ResourceSlice>, node: &str) -> kube::Result<()> {
+        let others: String =
+            self.0.borrow().iter().map(|instance| format!(",spec.driver!={}", instance.driver)).collect();
+        let selection = ListParams::default().fields(&format!("spec.nodeName={node}{others}"));
+        api.delete_collection(&DeleteParams::default(), &selection).await.map(drop)
+    }
+}
+
+#[async_trait]
+impl PluginHandler for DraDrivers {
+    fn plugin_type(&self) -> &'static str {
+        "DRAPlugin"
+    }
+
+    async fn register(&self, socket: &Path, plugin: &PluginInfo) -> Result<(), RegistrationError> {
+        let versions = &plugin.supported_versions;
+        let Some(service) = SERVICES.iter().find(|service| versions.iter().any(|name| name == service.name))
+        else {
+            let reason = format!(
+                "services {versions:?} are not supported: v1.DRAPlugin or v1beta1.DRAPlugin is required"
+            );
+            return Err(RegistrationError::Refused(reason));
+        };
+        let (driver, endpoint) = (plugin.name.clone(), PathBuf::from(&plugin.endpoint));
+        self.0.send_modify(|instances| {
+            instances.retain(|instance| instance.registration != socket);
+            instances.push(Instance { driver, registration: socket.to_owned(), endpoint, service });
+        });
+        Ok(())
+    }
+
+    async fn retain(&self, sockets: &HashSet<PathBuf>) -> bool {
+        self.0.send_if_modified(|instances| {
+            instances.extract_if(.., |instance| !sockets.contains(&instance.registration)).count() > 0
+        });
+        true
+    }
+}

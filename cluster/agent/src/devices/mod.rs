@@ -1,0 +1,242 @@
+//! Devices of pods, from device plugins (extended resources) and from DRA drivers (ResourceClaims).
+//!
+//! A pod gets its devices before its sandbox is created, and waits until all are available. Running pods do not depend on
+//! plugins or drivers.
+//!
+//! | file | content |
+//! |---|---|
+//! | `plugins.rs`, `allocation.rs` | device plugins; allocation of their devices |
+//! | `dra_drivers.rs`, `claims.rs` | DRA drivers; preparation of claims |
+//! | `cdi.rs` | changes to a container that a device requires |
+//! | `pod_resources.rs` | pod resources API |
+//! | `checkpoint.rs`, `messages.rs` | devices of all pods on disk; gRPC messages |
+
+mod allocation;
+mod cdi;
+mod checkpoint;
+mod claims;
+mod dra_drivers;
+mod messages;
+mod plugins;
+mod pod_resources;
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Container, Node, Pod};
+use runtime::{ContainerSpec, Device};
+use tokio::sync::watch;
+
+use self::allocation::{Allocator, extended_resources};
+use self::checkpoint::Checkpoint;
+use self::claims::ClaimManager;
+use self::messages::ContainerAllocateResponse;
+use self::plugins::DevicePlugins;
+pub use self::plugins::Resources;
+use self::pod_resources::PodResourcesLister;
+use crate::blocking;
+use crate::plugin_registry::PluginHandler;
+use crate::pod::input::SandboxFailure;
+use crate::pod::spec;
+use crate::pod::workers::PodWorkers;
+
+/// Name of the checkpoint in the data directory.
+pub const CHECKPOINT_FILE: &str = "devices.json";
+
+pub struct DeviceManager {
+    data_dir: PathBuf,
+    cdi_dirs: Vec<PathBuf>,
+    node: watch::Receiver<Option<Arc<Node>>>,
+    checkpoint: Arc<Checkpoint>,
+    plugins: Arc<DevicePlugins>,
+    allocator: Allocator,
+    claims: ClaimManager,
+}
+
+impl DeviceManager {
+    /// Reads the checkpoint.
+    pub fn open(
+        data_dir: &Path,
+        cdi_dirs: &[PathBuf],
+        client: &kube::Client,
+        node: watch::Receiver<Option<Arc<Node>>>,
+    ) -> io::Result<Arc<DeviceManager>> {
+        let checkpoint = Checkpoint::open(&data_dir.join(CHECKPOINT_FILE))?;
+        let plugins = DevicePlugins::new(checkpoint.clone());
+        let allocator = Allocator {
+            resources: plugins.resources.subscribe(),
+            checkpoint: checkpoint.clone(),
+            locks: Default::default(),
+        };
+        let claims = ClaimManager {
+            client: client.clone(),
+            drivers: Arc::default(),
+            checkpoint: checkpoint.clone(),
+            locks: Default::default(),
+        };
+        let (data_dir, cdi_dirs) = (data_dir.to_owned(), cdi_dirs.to_vec());
+        Ok(Arc::new(DeviceManager { data_dir, cdi_dirs, node, checkpoint, plugins, allocator, claims }))
+    }
+
+    /// Returns the resources of device plugins, as they change.
+    pub fn resources(&self) -> watch::Receiver<Resources> {
+        self.plugins.resources.subscribe()
+    }
+
+    /// Returns the handlers for plug-ins in `plugins_registry`.
+    pub fn registrations(&self) -> Vec<Arc<dyn PluginHandler>> {
+        vec![self.plugins.clone(), self.claims.drivers.clone()]
+    }
+
+    /// Serves the sockets for device plugins and pod resources. Never returns: without them, the node runs all other pods.
+    pub async fn run(&self, workers: PodWorkers, node_name: &str) {
+        let plugins = async {
+            let dir = self.data_dir.join("device-plugins");
+            if let Err(error) = self.plugins.clone().serve(dir.clone()).await {
+                tracing::error!(%error, dir = %dir.display(), "device plugins cannot register");
+            }
+        };
+        let pod_resources = async {
+            let lister = PodResourcesLister {
+                workers,
+                resources: self.resources(),
+                checkpoint: self.checkpoint.clone(),
+            };
+            let socket = self.data_dir.join("pod-resources/kubelet.sock");
+            match grpc::listen(&socket) {
+                Ok(listener) => match grpc::serve(
+                    listener,
+                    Arc::new(move |method, request| lister.handle(method, request)),
+                )
+                .await {},
+                Err(error) => {
+                    tracing::error!(%error, socket = %socket.display(), "pod resources API not served")
+                }
+            }
+        };
+        tokio::join!(
+            plugins,
+            pod_resources,
+            self.claims.drivers.delete_stale_slices(self.claims.client.clone(), node_name)
+        );
+    }
+
+    /// Checks that this node has the extended resources of a pod, which may have bypassed the scheduler. Other schedulers
+    /// may manage resources that no node reports.
+    pub fn check_resources(&self, pod: &Pod) -> Result<(), SandboxFailure> {
+        let node = self.node.borrow().clone();
+        let capacity = node.as_ref().and_then(|node| node.status.as_ref()?.capacity.as_ref());
+        let exists = |name: &str| capacity.is_some_and(|all| all.contains_key(name)) || self.has_plugin(name);
+        let is_default =
+            spec::spec(pod).scheduler_name.as_deref().is_none_or(|name| name == "default-scheduler");
+        match extended_resources(pod).into_iter().find(|name| is_default && !exists(name)) {
+            Some(name) => {
+                Err(SandboxFailure::NoDevices(format!("this node has no {name}: install its device plugin")))
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn has_plugin(&self, resource: &str) -> bool {
+        self.plugins.resources.borrow().contains_key(resource)
+    }
+
+    /// Allocates and prepares all devices of a pod.
+    pub async fn prepare(&self, pod: &Pod) -> Result<(), SandboxFailure> {
+        for resource in extended_resources(pod) {
+            if self.has_plugin(resource) {
+                self.allocator.allocate(pod, resource).await.map_err(SandboxFailure::NoDevices)?;
+            }
+        }
+        self.claims.prepare(pod).await.map_err(SandboxFailure::NoDynamicResources)
+    }
+
+    /// Adds its devices to the configuration of a container that is about to start.
+    pub async fn configure(
+        &self,
+        uid: &str,
+        container: &Container,
+        spec: &mut ContainerSpec,
+    ) -> Result<(), String> {
+        let (state, mut names) = (self.checkpoint.state(), BTreeSet::new());
+        for allocation in state.allocations_of(uid, &container.name) {
+            self.allocator.pre_start(allocation).await?;
+            names.extend(cdi_devices(&allocation.response));
+            apply(allocation.response.clone(), spec);
+        }
+        for (_, device) in state.claims_of(uid).flat_map(|held| held.devices_of(container)) {
+            names.extend(device.cdi_device_ids.iter().cloned());
+        }
+        if names.is_empty() {
+            return Ok(());
+        }
+        let dirs = self.cdi_dirs.clone();
+        let edits = blocking::run(move || cdi::resolve(&dirs, names).map_err(io::Error::other)).await?;
+        edits.into_iter().try_for_each(|edits| edits.apply(spec))
+    }
+
+    /// Frees the devices of a pod whose containers have ended.
+    pub async fn release(&self, uid: &str) -> Result<(), String> {
+        self.allocator.release(uid).await?;
+        self.claims.release(uid).await
+    }
+
+    /// Returns the uids of the pods that hold devices.
+    pub fn pods(&self) -> Vec<String> {
+        let state = self.checkpoint.state();
+        state
+            .allocations
+            .iter()
+            .map(|held| &held.pod_uid)
+            .chain(state.claims.iter().map(|held| &held.pod_uid))
+            .cloned()
+            .collect()
+    }
+}
+
+fn apply(response: ContainerAllocateResponse, spec: &mut ContainerSpec) {
+    // The container's own variables override these.
+    spec.env.splice(0..0, response.envs);
+    for mount in response.mounts {
+        cdi::add_mount(spec, mount.host_path.into(), mount.container_path.into(), mount.read_only);
+    }
+    for device in response.devices {
+        let (host_path, container_path) = (device.host_path.into(), device.container_path.into());
+        cdi::add_device(spec, Device { host_path, container_path, permissions: device.permissions });
+    }
+}
+
+/// Returns the names of the CDI devices in a device plugin's response.
+fn cdi_devices(response: &ContainerAllocateResponse) -> Vec<String> {
+    let annotated = response.annotations.iter().filter(|(key, _)| key.starts_with("cdi.k8s.io/"));
+    let annotated = annotated.flat_map(|(_, names)| names.split(',')).map(str::to_owned);
+    let names: Vec<String> =
+        response.cdi_devices.iter().map(|device| device.name.clone()).chain(annotated).collect();
+    // By default, NVIDIA's plugin only sets this variable, for NVIDIA's own container runtime.
+    match response.envs.get("NVIDIA_VISIBLE_DEVICES").filter(|ids| names.is_empty() && *ids != "void") {
+        Some(ids) => ids.split(',').map(|id| format!("nvidia.com/gpu={id}")).collect(),
+        None => names,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn plugins_name_cdi_devices_in_three_ways() {
+        let nvidia = json!({ "NVIDIA_VISIBLE_DEVICES": "0,1" });
+        for (response, expected) in [
+            (json!({ "envs": { "A": "1" }, "annotations": { "a": "b" } }), vec![]),
+            (json!({ "cdi_devices": [{ "name": "a/b=c" }], "envs": nvidia }), vec!["a/b=c"]),
+            (json!({ "annotations": { "cdi.k8s.io/x": "a/b=c,a/b=d" } }), vec!["a/b=c", "a/b=d"]),
+            (json!({ "envs": nvidia }), vec!["nvidia.com/gpu=0", "nvidia.com/gpu=1"]),
+        ] {
+            assert_eq!(cdi_devices(&serde_json::from_value(response).unwrap()), expected);
+        }
+    }
+}

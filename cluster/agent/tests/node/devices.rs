@@ -1,0 +1,200 @@
+//! Pods get the devices of device plugins and DRA drivers, or wait for them.
+
+#[path = "../../src/devices/messages.rs"]
+#[allow(dead_code, reason = "the plug-ins of these tests use only some messages")]
+mod messages;
+
+use std::convert::Infallible;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use futures::StreamExt;
+use serde_json::{Value, json};
+use tokio_util::task::AbortOnDropHandle;
+
+use self::messages::*;
+use crate::support::{Node, eventually, phase, shell};
+
+const GPU: &str = "example.com/gpu";
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+fn serve(socket: &Path, handler: grpc::Handler) -> AbortOnDropHandle<Infallible> {
+    AbortOnDropHandle::new(tokio::spawn(grpc::serve(grpc::listen(socket).unwrap(), handler)))
+}
+
+/// Starts a device plugin with the healthy devices `a` and `b` and an unhealthy one.
+async fn device_plugin(node: &Node) -> AbortOnDropHandle<Infallible> {
+    let dir = node.dir.join("agent/device-plugins");
+    let kubelet = dir.join("kubelet.sock");
+    eventually("the agent listens", || std::os::unix::net::UnixStream::connect(&kubelet).is_ok()).await;
+    let handler = |method: &str, request| match method.trim_start_matches("/v1beta1.DevicePlugin/") {
+        "GetDevicePluginOptions" => Ok(grpc::respond(&())),
+        "ListAndWatch" => {
+            let devices = [("0", "Unhealthy"), ("a", "Healthy"), ("b", "Healthy")];
+            let devices =
+                devices.map(|(id, health)| Device { id: id.into(), health: health.into(), topology: None });
+            Ok(grpc::respond(&ListAndWatchResponse { devices: devices.into() })
+                .chain(futures::stream::pending())
+                .boxed())
+        }
+        "Allocate" => {
+            let ids = grpc::decode::<DeviceIdsByContainer>(request)?.containers[0].ids.join(",");
+            let device = json!({"host_path": "/dev/zero", "container_path": "/dev/gpu", "permissions": "rw"});
+            let containers =
+                serde_json::from_value(json!([{"envs": {"GPUS": ids}, "devices": [device]}])).unwrap();
+            Ok(grpc::respond(&AllocateResponse { containers }))
+        }
+        _ => Err(grpc::unimplemented(method)),
+    };
+    let server = serve(&dir.join("gpu.sock"), Arc::new(handler));
+    let request =
+        RegisterRequest { version: "v1beta1".into(), endpoint: "gpu.sock".into(), resource_name: GPU.into() };
+    grpc::Client::new(&kubelet)
+        .call::<_, ()>("/v1beta1.Registration/Register", request, TIMEOUT)
+        .await
+        .unwrap();
+    reports(node, "3", "2").await;
+    server
+}
+
+async fn reports(node: &Node, capacity: &str, allocatable: &str) {
+    let has =
+        |status: &Value| status["capacity"][GPU] == capacity && status["allocatable"][GPU] == allocatable;
+    node.api.wait("/api/v1/nodes/n1", |node| node.is_some_and(|node| has(&node["status"]))).await;
+}
+
+async fn waits(node: &Node, path: &str, reason: &str) {
+    let gives_reason =
+        |event: &Value| event["message"].as_str().is_some_and(|message| message.contains(reason));
+    eventually(reason, || node.api.list("/api/v1/namespaces/ns/events").iter().any(gives_reason)).await;
+    assert_eq!(phase(node.api.get(path).as_ref()), "Pending");
+}
+
+async fn delete(node: &Node, path: &str) {
+    node.delete(path).await;
+    node.api.wait(path, |pod| pod.is_none()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_device_of_a_plugin_is_given_to_two_pods() {
+    let mut node = Node::start("plugin").await;
+    let [init, main] = [shell("init", "true"), shell("main", "sleep 1000")].map(|mut container| {
+        container["resources"] = json!({"limits": {GPU: "1"}});
+        container
+    });
+    let spec = json!({"initContainers": [init], "containers": [main]});
+    let device = async |node: &Node, path: &str| {
+        node.exec(&node.ready(path).await, "true </dev/gpu && echo $GPUS").await
+    };
+    let first = node.bind("first", spec.clone());
+    waits(&node, &first, "this node has no example.com/gpu").await;
+    let plugin = device_plugin(&node).await;
+    assert_eq!(device(&node, &first).await, "a\n");
+    drop(plugin);
+    reports(&node, "3", "0").await;
+
+    node.restart().await;
+    let second = node.bind("second", spec.clone());
+    waits(&node, &second, "the device plugin of example.com/gpu is not running").await;
+    node.kill(&node.ready(&first).await);
+    let is_restarted = |status: &Value| status["restartCount"] == 1 && status["ready"] == true;
+    node.api
+        .wait(&first, |pod| pod.is_some_and(|pod| is_restarted(&pod["status"]["containerStatuses"][0])))
+        .await;
+    assert_eq!(device(&node, &first).await, "a\n", "containers restart without the plugin");
+    let _plugin = device_plugin(&node).await;
+    assert_eq!(device(&node, &second).await, "b\n");
+
+    let lister = grpc::Client::new(&node.dir.join("agent/pod-resources/kubelet.sock"));
+    let request = GetPodResourcesRequest { name: "second".into(), namespace: "ns".into() };
+    let found: PodResourcesResponse =
+        lister.call("/v1.PodResourcesLister/Get", request, TIMEOUT).await.unwrap();
+    assert_eq!(found.pods[0].containers[0].devices[0].device_ids, ["b"]);
+
+    let third = node.bind("third", spec);
+    waits(&node, &third, "Requested: 1, Available: 0").await;
+    delete(&node, &first).await;
+    assert_eq!(device(&node, &third).await, "a\n");
+}
+
+#[derive(prost::Message)]
+struct PluginInfo {
+    #[prost(string, tag = "1")]
+    kind: String,
+    #[prost(string, tag = "2")]
+    name: String,
+    #[prost(string, tag = "4")]
+    version: String,
+}
+
+/// Starts a DRA driver whose device has a variable, a device file and a hook.
+fn dra_driver(node: &Node, unprepared: Arc<AtomicUsize>) -> AbortOnDropHandle<Infallible> {
+    let script = r#"cd "$(sed 's/.*"bundle":"\([^"]*\).*/\1/')" && echo hook > "$(sed 's/.*"path":"\([^"]*\).*/\1/' config.json)/made""#;
+    let hook = json!({"hookName": "createContainer", "path": "/bin/sh", "args": ["sh", "-c", script]});
+    let edits = json!({"env": ["GPU=0"], "deviceNodes": [{"path": "/dev/gpu", "hostPath": "/dev/zero"}], "hooks": [hook]});
+    let spec = json!({"kind": GPU, "devices": [{"name": "0", "containerEdits": edits}]});
+    std::fs::create_dir_all(node.dir.join("cdi")).unwrap();
+    std::fs::write(node.dir.join("cdi/gpu.json"), spec.to_string()).unwrap();
+    let handler = move |method: &str, _| {
+        Ok(match method.rsplit('/').next() {
+            Some("GetInfo") => grpc::respond(&PluginInfo {
+                kind: "DRAPlugin".into(),
+                name: "example.com".into(),
+                version: "v1.DRAPlugin".into(),
+            }),
+            Some("NodePrepareResources") => {
+                let devices =
+                    vec![PreparedDevice { cdi_device_ids: vec![format!("{GPU}=0")], ..Default::default() }];
+                grpc::respond(&PrepareResponse {
+                    claims: [("c".into(), PrepareResult { devices, error: String::new() })].into(),
+                })
+            }
+            Some("NodeUnprepareResources") => {
+                unprepared.fetch_add(1, Ordering::SeqCst);
+                grpc::respond(&UnprepareResponse {
+                    claims: [("c".into(), UnprepareResult::default())].into(),
+                })
+            }
+            _ => grpc::respond(&()),
+        })
+    };
+    serve(&node.dir.join("agent/plugins_registry/dra.sock"), Arc::new(handler))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_claim_stays_prepared_until_its_last_pod_has_ended() {
+    let mut node = Node::start("dra").await;
+    let consumers =
+        ["a", "b"].map(|name| json!({"resource": "pods", "name": name, "uid": format!("uid-{name}")}));
+    let results = json!([{"request": "r", "driver": "example.com", "pool": "n1", "device": "gpu"}]);
+    let status = json!({"allocation": {"devices": {"results": results}}, "reservedFor": consumers});
+    let claim = json!({"metadata": {"name": "gpu", "uid": "c"}, "spec": {}, "status": status});
+    node.api.put("/apis/resource.k8s.io/v1/namespaces/ns/resourceclaims/gpu", claim);
+    let mut main = shell("main", "sleep 1000");
+    main["resources"] = json!({"claims": [{"name": "own"}]});
+    let claims = json!([{"name": "own", "resourceClaimName": "gpu"}]);
+    let bind = |name| {
+        node.bind(
+            name,
+            json!({"containers": [main], "resourceClaims": claims, "shareProcessNamespace": name == "b"}),
+        )
+    };
+    let [a, b, other] = ["a", "b", "other"].map(bind);
+    waits(&node, &a, "DRA driver example.com is not registered").await;
+    let unprepared = Arc::new(AtomicUsize::new(0));
+    let _driver = dra_driver(&node, unprepared.clone());
+    for path in [&a, &b] {
+        assert_eq!(
+            node.exec(&node.ready(path).await, "true </dev/gpu && echo $GPU; cat /made").await,
+            "0\nhook\n"
+        );
+    }
+    waits(&node, &other, "is not allowed to use ResourceClaim gpu").await;
+    node.restart().await;
+    delete(&node, &a).await;
+    assert_eq!(unprepared.load(Ordering::SeqCst), 0);
+    delete(&node, &b).await;
+    assert_eq!(unprepared.load(Ordering::SeqCst), 1);
+}

@@ -20,9 +20,9 @@ use tokio::{
 const WAITING_LIMIT: usize = 1000;
 /// Events are written when none has arrived for this long: the requests that caused them are mostly still in
 /// flight, and go first.
-const PAUSE: Duration = Duration::from_millis(500);
+const PAUSE: Duration = Duration::from_millis(50);
 /// Longest time that an event waits for such a pause.
-const LONGEST_DELAY: Duration = Duration::from_secs(3);
+const LONGEST_DELAY: Duration = Duration::from_secs(1);
 /// Number of events written concurrently: writes at the same time share one commit.
 const CONCURRENT_WRITES: usize = 32;
 /// While fewer events than this wait, writing pauses half of the time in favour of other requests.

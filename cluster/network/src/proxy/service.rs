@@ -212,14 +212,10 @@ impl PortEndpoints {
             let frontend = Frontend { address: *c.address.ip(), protocol, port: c.address.port() };
             protocol != Protocol::Udp || !context.reserved.contains(&frontend)
         });
-        let cluster = usable(&candidates, |_| true);
+        let cluster = apply_topology_hints(&candidates, &usable(&candidates, |_| true), context);
         let local = usable(&candidates, |c| c.is_local);
         let is_internal_local = spec.internal_traffic_policy.as_deref() == Some("Local");
-        let internal = if is_internal_local {
-            local.clone()
-        } else {
-            apply_topology_hints(&candidates, &cluster, context)
-        };
+        let internal = if is_internal_local { local.clone() } else { cluster.clone() };
         PortEndpoints { internal, cluster, local }
     }
 }

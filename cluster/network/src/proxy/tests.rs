@@ -267,6 +267,7 @@ fn topology_hints_apply_if_all_endpoints_have_them() {
     for (given, expected) in cases {
         let found = rules(spec.clone(), &[slice_of(given.clone())]);
         assert_eq!(endpoints(found.inside.get(&tcp("10.96.0.20", 80))), expected, "{given}");
+        assert_eq!(endpoints(found.inside.get(&tcp(NODE, 30080))), expected, "{given}");
     }
 }
 

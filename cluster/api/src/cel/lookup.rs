@@ -101,7 +101,7 @@ impl<'a> Eval<'a> {
             Some(Some(inner)) => (inner, true),
             None => (&of, name != operators::INDEX),
         };
-        let found = at_key(inner, &key)?;
+        let found = at_key(inner, &key)?.or_else(|| self.env.missing_key(inner));
         match (wants_optional, found) {
             (true, found) => Ok(optional(found)),
             (false, Some(value)) => Ok(value),

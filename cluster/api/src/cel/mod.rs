@@ -11,12 +11,13 @@
 //! - `cost`: estimated maximum cost of an expression
 //! - `eval`, `lookup`, `operators`, `calls`: the interpreter; `authz`, `quantities`: functions of the authorizer and of quantities
 //! - `values`: conversion between JSON and CEL; `unordered`: lists of type `set` and `map`; `expression`: expressions
-//!   over one JSON value
+//!   over one JSON value; `device_selector`: selectors of devices
 
 mod authz;
 mod calls;
 mod check;
 pub(crate) mod cost;
+mod device_selector;
 mod eval;
 mod expression;
 mod library;
@@ -36,6 +37,7 @@ pub use authz::{Authorizer, Check, Decision, Principal, ResourceCheck};
 pub(crate) use calls::call_with_text;
 pub(crate) use check::check_nodes;
 pub use check::{Scope, check};
+pub use device_selector::{DeviceSelector, DeviceVariable};
 pub use eval::{Outcome, evaluate, evaluate_here};
 pub use expression::Expression;
 pub(crate) use names::{escape, is_reserved};
@@ -88,6 +90,11 @@ pub trait Activation: Sync {
 
     /// Returns the authorizer's decision; `None` if it is not available yet.
     fn decide(&self, check: &Check) -> Option<Decision>;
+
+    /// Returns the value of all keys that a map does not have; `None` if they are an error.
+    fn missing_key(&self, _map: &Val) -> Option<Val> {
+        None
+    }
 
     /// Returns the unordered lists in the variables.
     fn unordered_lists(&self) -> UnorderedLists {

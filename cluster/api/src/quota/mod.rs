@@ -67,6 +67,9 @@ pub fn usage(of: Of<'_>, object: &Value) -> Amounts {
     if of.is("persistentvolumeclaims") {
         used.extend(claim(object));
     }
+    if (of.group, of.plural) == RESOURCE_CLAIMS {
+        used.extend(devices(object));
+    }
     used
 }
 
@@ -79,6 +82,7 @@ pub fn limits<'h>(of: Of<'_>, hard: &'h Amounts) -> impl Iterator<Item = &'h str
             || (of.is("pods") && pod::is_compute(name))
             || (of.is("services") && name.starts_with("services."))
             || (of.is("persistentvolumeclaims") && is_storage(name))
+            || ((of.group, of.plural) == RESOURCE_CLAIMS && name.ends_with(DEVICES_OF_CLASS))
     })
 }
 
@@ -181,6 +185,36 @@ fn service(service: &Value) -> Amounts {
         ("services.loadbalancers".to_owned(), Quantity::from(balancers)),
         ("services.nodeports".to_owned(), Quantity::from(node_ports)),
     ])
+}
+
+const RESOURCE_CLAIMS: (&str, &str) = ("resource.k8s.io", "resourceclaims");
+const DEVICES_OF_CLASS: &str = ".deviceclass.resource.k8s.io/devices";
+/// Maximum number of devices of one ResourceClaim.
+pub const MAX_CLAIMED_DEVICES: usize = 32;
+
+/// Returns the most devices of each class that a ResourceClaim can get.
+fn devices(claim: &Value) -> Amounts {
+    let mut used = Amounts::new();
+    for request in claim["spec"]["devices"]["requests"].as_array().into_iter().flatten() {
+        let mut most = Amounts::new();
+        for choice in request["firstAvailable"].as_array().into_iter().flatten().chain(request.get("exactly"))
+        {
+            let name =
+                format!("{}{DEVICES_OF_CLASS}", choice["deviceClassName"].as_str().unwrap_or_default());
+            let count = if choice["allocationMode"] == "All" {
+                MAX_CLAIMED_DEVICES as i64
+            } else {
+                choice["count"].as_i64().unwrap_or(1)
+            };
+            let amount = most.entry(name).or_default();
+            *amount = Quantity::from(count).max(*amount);
+        }
+        for (name, count) in most {
+            let amount = used.entry(name).or_default();
+            *amount = amount.plus(&count);
+        }
+    }
+    used
 }
 
 const OF_CLASS: &str = ".storageclass.storage.k8s.io/";

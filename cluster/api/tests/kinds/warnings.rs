@@ -36,7 +36,6 @@ const ROWS: &[Row] = &[
             "spec.containers[1].ports[0]: overlapping port definition with spec.containers[0].ports[0]",
             "spec.containers[1].ports[0]: dangerously ambiguous port definition with spec.containers[0].ports[1]",
             "spec.containers[1].ports[1]: duplicate port name \"x\" with spec.containers[0].ports[0], services and probes that select ports by name will use spec.containers[0].ports[0]",
-            "spec.terminationGracePeriodSeconds: must be >= 0; negative values are invalid and will be treated as 1",
         ],
     ),
     (

@@ -11,6 +11,7 @@
 //!   selectors; `webhooks`, `policy`: their implementation; `expressions`: variables of their CEL expressions
 //! - `metrics`
 
+mod admin_access;
 mod attributes;
 mod certificates;
 mod classes;

@@ -14,8 +14,8 @@ use super::images::ImageReviews;
 use super::optional::ClusterTolerations;
 use super::tolerations::DefaultTolerations;
 use super::{
-    certificates, classes, escalation, event_limits, images, limit_range, namespace, node_restriction, nodes,
-    optional, policy, priority, runtime_class, service_account, service_addresses,
+    admin_access, certificates, classes, escalation, event_limits, images, limit_range, namespace,
+    node_restriction, nodes, optional, policy, priority, runtime_class, service_account, service_addresses,
 };
 use crate::write::{Operation, TxnAdditions};
 
@@ -250,6 +250,10 @@ const PLUGINS: &[Plugin] = &[
         Step::Validate(|_, a, service, _| optional::check_external_ips(a, service)),
     ),
     // Kubernetes does these checks outside of its plugins.
+    always(
+        |a| matches!(a.target(), ("resource.k8s.io", "resourceclaims" | "resourceclaimtemplates", _)),
+        Step::Validate(|_, a, claim, _| admin_access::check(a, claim)),
+    ),
     always(services, Step::Validate(|_, a, service, _| service_addresses::check(a, service))),
     always(
         |a| matches!(a.target(), ("rbac.authorization.k8s.io", _, "")),

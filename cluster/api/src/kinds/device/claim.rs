@@ -135,6 +135,8 @@ fn selectors(of: &Value, path: &str, errors: &mut Errors) {
             errors.required(at, "");
         } else if text(selector, "cel.expression").len() > MAX_EXPRESSION {
             errors.push(FieldError::too_long(format!("{at}.expression"), MAX_EXPRESSION));
+        } else if let Err(error) = crate::cel::DeviceSelector::compile(text(selector, "cel.expression")) {
+            errors.invalid(format!("{at}.expression"), text(selector, "cel.expression"), error);
         }
     }
 }

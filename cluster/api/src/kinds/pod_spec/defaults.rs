@@ -41,6 +41,9 @@ pub fn default_pod(spec: &mut Value) {
     }
     default_pod_level_requests(spec);
     set_default(spec, "enableServiceLinks", true);
+    if spec["terminationGracePeriodSeconds"].as_i64().is_some_and(|seconds| seconds < 0) {
+        spec["terminationGracePeriodSeconds"] = 1.into();
+    }
     if flag(spec, "hostNetwork") {
         default_host_ports(spec);
     }

@@ -120,6 +120,18 @@ fn read_authorities(path: &Path, without_key: &mut Vec<String>) -> Result<(Strin
     Ok((certificates, pem_keys))
 }
 
+impl crate::keys::Pki {
+    /// Signs service account tokens with the first key in a PEM file from now on, and accepts those of all its keys.
+    ///
+    /// # Errors
+    /// The file cannot be read, or does not contain private RSA or P-256 keys.
+    pub fn use_signing_keys(&self, file: &Path) -> Result<(), PkiError> {
+        let pem: String = private_keys(file)?.iter().map(KeyPair::serialize_pem).collect();
+        self.shared.external_signers.store(Some(crate::signer::Signers::parse(&pem)?.into()));
+        Ok(())
+    }
+}
+
 /// Reads all signing keys, each once.
 fn read_signers(dir: &Path, names: &[&str]) -> Result<String, PkiError> {
     let existing = |path: &PathBuf| path.exists();
@@ -226,6 +238,25 @@ mod tests {
         assert_eq!(pki.signer().key_set()["keys"][0]["e"], "AQAB");
         let issued = pki.issue_client("jane", &["dev"]).unwrap();
         assert!(trusts(&pki, &issued.cert_pem));
+    }
+
+    #[test]
+    fn an_external_key_signs_and_earlier_tokens_stay_valid() {
+        let dir = tempfile::tempdir().unwrap();
+        let pki = Pki::create(dir.path()).unwrap();
+        let earlier = pki.signer().sign(&json!({"sub": "x"})).unwrap();
+        assert!(
+            pki.use_signing_keys(&dir.path().join("ca.crt"))
+                .unwrap_err()
+                .to_string()
+                .contains("no private key")
+        );
+        write(dir.path(), "external.key", RSA);
+        pki.use_signing_keys(&dir.path().join("external.key")).unwrap();
+        let later = pki.signer().sign(&json!({"sub": "x"})).unwrap();
+        assert_eq!([&earlier, &later].map(|token| pki.signer().verify(token)), [Ok(()), Ok(())]);
+        assert_eq!(pki.signer().key_set()["keys"][0]["alg"], "RS256");
+        assert!(Pki::load(dir.path()).unwrap().signer().verify(&later).is_err(), "the key is not stored");
     }
 
     #[test]

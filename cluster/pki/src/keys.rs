@@ -3,8 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::Mutex;
+use serde_json::Value;
 use sha2::{Digest, Sha256};
 use tokio::sync::watch;
 
@@ -15,7 +16,7 @@ use super::files::{
 };
 use super::inspect::CertificateInfo;
 use super::presented::{PresentedCertificate, PresentedCertificates};
-use super::signer::{Signers, SigningKey};
+use super::signer::{Signers, SigningKey, TokenError};
 use super::templates::new_key;
 
 /// Parsed contents of the files.
@@ -59,6 +60,8 @@ impl Keys {
 
 pub(super) struct Shared {
     pub(super) keys: ArcSwap<Keys>,
+    /// Signing keys of service accounts from the administrator. They are not rotated, stored or sent to other servers.
+    pub(super) external_signers: ArcSwapOption<Signers>,
     pub(super) dir: PathBuf,
     presented: PresentedCertificates,
     /// Incremented when the keys change.
@@ -121,6 +124,7 @@ impl Pki {
     fn of(keys: Keys, dir: &Path) -> Pki {
         let shared = Shared {
             keys: ArcSwap::from_pointee(keys),
+            external_signers: ArcSwapOption::empty(),
             dir: dir.to_owned(),
             presented: PresentedCertificates::default(),
             changes: watch::Sender::new(0),
@@ -175,7 +179,7 @@ impl Pki {
     }
 
     pub fn signer(&self) -> SignersSnapshot {
-        SignersSnapshot(self.keys())
+        SignersSnapshot { keys: self.keys(), external: self.shared.external_signers.load_full() }
     }
 
     /// Seed of the first encryption key at rest: known to all servers of this cluster, and only to them.
@@ -185,13 +189,40 @@ impl Pki {
     }
 }
 
-/// Snapshot of the service accounts' keys.
-pub struct SignersSnapshot(Arc<Keys>);
+/// Snapshot of the service accounts' keys. External ones sign; the cluster's own stay trusted.
+pub struct SignersSnapshot {
+    keys: Arc<Keys>,
+    external: Option<Arc<Signers>>,
+}
 
-impl std::ops::Deref for SignersSnapshot {
-    type Target = Signers;
+impl SignersSnapshot {
+    fn all(&self) -> impl Iterator<Item = &SigningKey> {
+        self.external.iter().flat_map(|external| external.all()).chain(self.keys.signers.all())
+    }
 
-    fn deref(&self) -> &Signers {
-        &self.0.signers
+    /// Signs claims as a compact JWS.
+    pub fn sign(&self, claims: &Value) -> Result<String, ring::error::Unspecified> {
+        self.external.as_deref().unwrap_or(&self.keys.signers).sign(claims)
+    }
+
+    /// Verifies that one of the keys signed a token. The caller has to check the claims.
+    pub fn verify(&self, token: &str) -> Result<(), TokenError> {
+        match self.external.as_ref().map(|external| external.verify(token)) {
+            None | Some(Err(TokenError::ForeignKey)) => self.keys.signers.verify(token),
+            Some(result) => result,
+        }
+    }
+
+    /// Returns the JSON Web Key Set with which others verify the tokens.
+    pub fn key_set(&self) -> Value {
+        serde_json::json!({ "keys": self.all().map(SigningKey::web_key).collect::<Value>() })
+    }
+
+    /// Returns the signature algorithms of all keys, each once.
+    pub fn algorithms(&self) -> Vec<&'static str> {
+        let mut names: Vec<_> = self.all().map(SigningKey::algorithm).collect();
+        names.sort_unstable();
+        names.dedup();
+        names
     }
 }

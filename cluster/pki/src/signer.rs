@@ -75,20 +75,6 @@ impl Signers {
         }
         Err(problem)
     }
-
-    /// Returns the JSON Web Key Set with which others verify the tokens.
-    pub fn key_set(&self) -> Value {
-        let keys: Vec<Value> = self.0.iter().map(SigningKey::web_key).collect();
-        json!({ "keys": keys })
-    }
-
-    /// Returns the signature algorithms of all keys, each once.
-    pub fn algorithms(&self) -> Vec<&'static str> {
-        let mut names: Vec<_> = self.0.iter().map(|key| key.pair.algorithm()).collect();
-        names.sort_unstable();
-        names.dedup();
-        names
-    }
 }
 
 enum PrivateKey {
@@ -185,8 +171,12 @@ impl SigningKey {
         &self.key_id
     }
 
+    pub(super) fn algorithm(&self) -> &'static str {
+        self.pair.algorithm()
+    }
+
     /// Returns the JSON Web Key (RFC 7517).
-    fn web_key(&self) -> Value {
+    pub(super) fn web_key(&self) -> Value {
         let mut key = match &self.pair {
             PrivateKey::P256(_) => {
                 let half = |range: std::ops::Range<usize>| URL_SAFE_NO_PAD.encode(&self.public[range]);

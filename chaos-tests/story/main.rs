@@ -22,6 +22,7 @@ mod network;
 mod nodes;
 mod oci;
 mod outages;
+mod scheduling;
 mod secrets;
 mod storage;
 mod survival;
@@ -47,6 +48,8 @@ const STORY: &[Step] = &[
     ("a killed container is restarted", containers::restarts),
     ("pod features: init, probes, volumes, env", containers::features),
     ("volumes: a StatefulSet keeps its data", storage::keeps_data),
+    ("preemption: only the pod that is in the way is deleted", scheduling::preemption),
+    ("ResourceClaims: a device passes from one pod to the next", scheduling::resource_claims),
     ("kubectl commands", verbs::all),
     ("authentication and authorization: RBAC, tokens, certificates", identity::all),
     ("admission: limits, policies, a webhook that times out", admission::all),

@@ -25,6 +25,7 @@ pub(super) struct Identity {
     authorization_config: Option<PathBuf>,
     issuers: Vec<String>,
     jwks_uri: Option<String>,
+    pub signing_key_file: Option<PathBuf>,
     max_token_expiration: Option<Duration>,
     extend_tokens: bool,
 }
@@ -92,6 +93,10 @@ impl Identity {
             authorization_config: either(&flags.authorization_config, &file.authorization_config),
             issuers,
             jwks_uri,
+            signing_key_file: either(
+                &flags.service_account_signing_key_file,
+                &file.service_account_signing_key_file,
+            ),
             max_token_expiration: max_expiration,
             extend_tokens: extend.unwrap_or(true),
         })

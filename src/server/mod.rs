@@ -85,6 +85,9 @@ async fn serve(settings: &Settings, stop: &CancellationToken) -> Result<()> {
         member_record::refuse_second_cluster(&settings.member_record_dir, &settings.data_dir)?;
     }
     let pki = load_pki(settings, &member).await?;
+    if let Some(file) = &settings.identity.signing_key_file {
+        pki.use_signing_keys(file).context("--service-account-signing-key-file")?;
+    }
     let (store, registry) = open_store(settings, &pki, &mut member).await?;
     if !member.joined {
         tokio::select! {
@@ -324,10 +327,15 @@ fn start_components(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<toki
         csi_nodes: shared.csi_nodes.clone(),
         attachments: shared.attachments.clone(),
         drivers: shared.drivers.clone(),
+        budgets: shared.budgets.clone(),
+        resource_claims: shared.resource_claims.clone(),
+        resource_slices: shared.resource_slices.clone(),
+        device_classes: client::Cache::start(kube::Api::all(scheduler_client.clone())),
         capacities: client::Cache::start(kube::Api::all(scheduler_client.clone())),
     };
     let options = controllers::Options {
         identity: identity.clone(),
+        node_cidr_mask_size: settings.node_cidr_mask_size,
         cluster_cidr: settings.cluster_cidr.into(),
         pki: (*pki).clone(),
         server_names: controllers::ServerNames {

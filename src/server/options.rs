@@ -58,9 +58,12 @@ pub struct Options {
     /// IP range for Services, in CIDR notation [default: that of the cluster, 10.96.0.0/16 for a new one].
     #[arg(long, value_name = "CIDR")]
     pub(super) service_cidr: Option<Ipv4Net>,
-    /// IP range for pods, in CIDR notation; each node gets a /24 of it [default: 10.244.0.0/16].
+    /// IP range for pods, in CIDR notation; each node gets a part of it [default: 10.244.0.0/16].
     #[arg(long, value_name = "CIDR")]
     pub(super) cluster_cidr: Option<Ipv4Net>,
+    /// Prefix length of the range for the pods of each new node, from 16 to 28 [default: 24].
+    #[arg(long, value_name = "BITS")]
+    pub(super) node_cidr_mask_size: Option<u8>,
     /// DNS domain of the cluster [default: cluster.local].
     #[arg(long, value_name = "DOMAIN")]
     pub(super) cluster_domain: Option<String>,
@@ -125,6 +128,10 @@ pub struct Options {
     /// Issuer of service account tokens (repeatable: the first one signs new tokens, all are accepted).
     #[arg(long, value_name = "ISSUER")]
     pub(super) service_account_issuer: Vec<String>,
+    /// PEM file with RSA or P-256 private keys for service account tokens, the same on all servers. The first one signs;
+    /// all are accepted [default: the cluster's own key].
+    #[arg(long, value_name = "FILE")]
+    pub(super) service_account_signing_key_file: Option<PathBuf>,
     /// URL of the public keys for service account tokens, as published in the discovery document [default: this
     /// server].
     #[arg(long, value_name = "URL")]

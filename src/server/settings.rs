@@ -33,6 +33,7 @@ pub(super) struct Settings {
     /// `None`: the range in the store, or the default of a new cluster.
     pub service_cidr: Option<Ipv4Net>,
     pub cluster_cidr: Ipv4Net,
+    pub node_cidr_mask_size: u8,
     pub cluster_domain: String,
     pub encryption_provider_config: Option<PathBuf>,
     pub admission: apiserver::AdmissionConfig,
@@ -93,6 +94,7 @@ impl Settings {
                 .or(file.member_record_dir)
                 .unwrap_or(member_record::DEFAULT_DIR.into()),
             service_cidr: flags.service_cidr.or(file.service_cidr),
+            node_cidr_mask_size: node_cidr_mask_size(flags.node_cidr_mask_size.or(file.node_cidr_mask_size))?,
             cluster_cidr: flags
                 .cluster_cidr
                 .or(file.cluster_cidr)
@@ -131,4 +133,10 @@ fn max_requests(flags: &Options, file: &Options) -> Option<usize> {
     let reads = flags.max_requests_inflight.or(file.max_requests_inflight);
     let writes = flags.max_mutating_requests_inflight.or(file.max_mutating_requests_inflight);
     reads.or(writes).map(|_| reads.unwrap_or(0) + writes.unwrap_or(0))
+}
+
+fn node_cidr_mask_size(given: Option<u8>) -> Result<u8> {
+    let size = given.unwrap_or(24);
+    anyhow::ensure!((16..=28).contains(&size), "--node-cidr-mask-size must be from 16 to 28, not {size}");
+    Ok(size)
 }

@@ -2,7 +2,7 @@
 
 use crate::{bootstrap_tokens, definitions, objects::controller_uid, pods};
 use client::{
-    Cache, Cacheable,
+    Cache, Cacheable, resource_claims,
     volumes::{claim_ref, claims_of, class_of_claim, is_bound},
 };
 use k8s_openapi::api::{
@@ -20,6 +20,7 @@ use k8s_openapi::api::{
     networking::v1::{IPAddress, ServiceCIDR},
     policy::v1::PodDisruptionBudget,
     rbac::v1::ClusterRole,
+    resource::v1::{ResourceClaim, ResourceClaimTemplate, ResourceSlice},
     storage::v1::{CSIDriver, CSINode, StorageClass, VolumeAttachment, VolumeAttributesClass},
 };
 use kube::{Api, api::DynamicObject};
@@ -35,6 +36,10 @@ pub(crate) const BY_NODE: &str = "node";
 pub(crate) const BY_SERVICE: &str = "service";
 /// Index of pods and volumes by `NAMESPACE/CLAIM`, and of attachments by volume name.
 pub(crate) const BY_CLAIM: &str = "claim";
+/// Index of pods by `NAMESPACE/NAME` of their ResourceClaims and ResourceClaimTemplates.
+pub(crate) const BY_RESOURCE_CLAIM: &str = "resource-claim";
+/// Index of ResourceSlices and allocated ResourceClaims by the name of the pool.
+pub(crate) const BY_POOL: &str = "pool";
 /// Index of unbound claims by storage class, `-` for none.
 pub(crate) const UNBOUND: &str = "unbound";
 /// Key of claims without a class in [`UNBOUND`]: no class can have this name.
@@ -94,6 +99,9 @@ pub(crate) struct Caches {
     pub attributes_classes: Cache<VolumeAttributesClass>,
     pub service_cidrs: Cache<ServiceCIDR>,
     pub ip_addresses: Cache<IPAddress>,
+    pub resource_claims: Cache<ResourceClaim>,
+    pub resource_slices: Cache<ResourceSlice>,
+    pub claim_templates: Cache<ResourceClaimTemplate>,
 }
 
 /// Caches that other components of this process can share: those of the most numerous objects.
@@ -108,6 +116,9 @@ pub struct SharedCaches {
     pub attachments: Cache<VolumeAttachment>,
     pub drivers: Cache<CSIDriver>,
     pub csi_nodes: Cache<CSINode>,
+    pub budgets: Cache<PodDisruptionBudget>,
+    pub resource_claims: Cache<ResourceClaim>,
+    pub resource_slices: Cache<ResourceSlice>,
 }
 
 impl SharedCaches {
@@ -119,6 +130,7 @@ impl SharedCaches {
                 .index(BY_CONTROLLER, controller_uid)
                 .index(BY_NODE, on_node)
                 .index(BY_CLAIM, claims_of_pod)
+                .index(BY_RESOURCE_CLAIM, resource_claims_of_pod)
                 .start(),
             nodes: Cache::start(Api::all(client.clone())),
             namespaces: Cache::start(Api::all(client.clone())),
@@ -131,24 +143,20 @@ impl SharedCaches {
                 .start(),
             drivers: Cache::start(Api::all(client.clone())),
             csi_nodes: Cache::start(Api::all(client.clone())),
+            budgets: Cache::start(Api::all(client.clone())),
+            resource_claims: Cache::builder(Api::all(client.clone()))
+                .index(BY_CONTROLLER, controller_uid)
+                .index(BY_POOL, pools_of_claim)
+                .start(),
+            resource_slices: Cache::builder(Api::all(client.clone()))
+                .index(BY_POOL, |slice: &ResourceSlice| vec![slice.spec.pool.name.clone()])
+                .start(),
         }
     }
 }
 
 impl Caches {
     pub fn start(client: &kube::Client, shared: SharedCaches) -> Self {
-        fn all<K>(client: &kube::Client) -> Cache<K>
-        where
-            K: Cacheable + kube::Resource<DynamicType = ()>,
-        {
-            Cache::start(Api::all(client.clone()))
-        }
-        fn managed<K>(client: &kube::Client) -> Cache<K>
-        where
-            K: Cacheable + kube::Resource<DynamicType = ()>,
-        {
-            Cache::builder(Api::all(client.clone())).index(BY_CONTROLLER, controller_uid).start()
-        }
         Self {
             pods: shared.pods,
             nodes: shared.nodes,
@@ -172,7 +180,10 @@ impl Caches {
                 .start(),
             jobs: managed(client),
             cron_jobs: all(client),
-            budgets: all(client),
+            budgets: shared.budgets,
+            resource_claims: shared.resource_claims,
+            resource_slices: shared.resource_slices,
+            claim_templates: all(client),
             quotas: all(client),
             service_accounts: all(client),
             root_ca: Cache::builder(Api::all(client.clone()))
@@ -243,6 +254,9 @@ impl Caches {
             self.attributes_classes.synced(),
             self.service_cidrs.synced(),
             self.ip_addresses.synced(),
+            self.resource_claims.synced(),
+            self.resource_slices.synced(),
+            self.claim_templates.synced(),
         );
         let reached = async {
             tokio::join!(
@@ -260,6 +274,20 @@ impl Caches {
     }
 }
 
+fn all<K>(client: &kube::Client) -> Cache<K>
+where
+    K: Cacheable + kube::Resource<DynamicType = ()>,
+{
+    Cache::start(Api::all(client.clone()))
+}
+
+fn managed<K>(client: &kube::Client) -> Cache<K>
+where
+    K: Cacheable + kube::Resource<DynamicType = ()>,
+{
+    Cache::builder(Api::all(client.clone())).index(BY_CONTROLLER, controller_uid).start()
+}
+
 /// Returns `NAMESPACE/SERVICE` of an EndpointSlice.
 fn service_of(slice: &EndpointSlice) -> Vec<String> {
     let service = crate::objects::labels(&slice.metadata).get("kubernetes.io/service-name");
@@ -275,6 +303,18 @@ fn namespace_of_orphan(revision: &ControllerRevision) -> Vec<String> {
 fn claims_of_pod(pod: &Pod) -> Vec<String> {
     let namespace = crate::objects::namespace(&pod.metadata);
     claims_of(pod).map(|claim| claim_key(namespace, &claim)).collect()
+}
+
+fn resource_claims_of_pod(pod: &Pod) -> Vec<String> {
+    let templates = resource_claims::entries(pod)
+        .iter()
+        .filter_map(|entry| entry.resource_claim_template_name.as_deref());
+    let namespace = crate::objects::namespace(&pod.metadata);
+    resource_claims::claim_names(pod).chain(templates).map(|name| claim_key(namespace, name)).collect()
+}
+
+fn pools_of_claim(claim: &ResourceClaim) -> Vec<String> {
+    resource_claims::allocated_devices(claim).iter().map(|device| device.pool.clone()).collect()
 }
 
 fn claim_of_volume(volume: &PersistentVolume) -> Vec<String> {

@@ -22,6 +22,7 @@
 //! - Services: `slices` (EndpointSlices), `endpoints`, `service_cidr`
 //! - nodes and pods: `node` (health, evictions, pod CIDRs), `pod_gc`, `disruption` (PodDisruptionBudgets)
 //! - storage: `volumes`; `storage_migration` re-encrypts stored objects
+//! - devices: `resource_claims`
 //! - namespaces: `namespace` (deletion), `service_account` (initial contents), `resource_quota`; `gc`: owner references
 //! - identities: `certificates` (signing requests), `certificate_authorities` (rotation), `service_account_tokens`,
 //!   `bootstrap_signer`, `token_cleaner`, `cluster_role` (aggregation)
@@ -59,6 +60,7 @@ mod objects;
 mod pod_gc;
 mod pods;
 mod replicas;
+mod resource_claims;
 mod resource_quota;
 mod servers;
 mod service_account;
@@ -92,8 +94,10 @@ use tokio_util::sync::CancellationToken;
 pub struct Options {
     /// Identity in the Lease: unique for each start of a server, for example `server-1_UUID`.
     pub identity: String,
-    /// Address range of all pods; each node gets a /24 of it.
+    /// Address range of all pods.
     pub cluster_cidr: ipnet::IpNet,
+    /// Prefix length of the part of it that a new node gets.
+    pub node_cidr_mask_size: u8,
     /// CAs and signing keys of the cluster.
     pub pki: Pki,
     pub server_names: ServerNames,
@@ -163,7 +167,7 @@ async fn run_term(
         Box::pin(node::lifecycle::run(context.clone(), heartbeats, options.node_monitoring.clone())),
         Box::pin(node::eviction::run(context.clone())),
         Box::pin(pod_gc::run(context.clone(), options.terminated_pod_gc_threshold)),
-        Box::pin(node::ipam::run(context.clone(), options.cluster_cidr)),
+        Box::pin(node::ipam::run(context.clone(), options.cluster_cidr, options.node_cidr_mask_size)),
         Box::pin(node::secret_ttl::run(context.clone())),
         Box::pin(daemon_set::run(context.clone())),
         Box::pin(stateful_set::run(context.clone())),
@@ -173,6 +177,7 @@ async fn run_term(
         Box::pin(disruption::run(context.clone())),
         Box::pin(disruption::stale_condition::run(context.clone())),
         Box::pin(resource_quota::run(context.clone())),
+        Box::pin(resource_claims::run(context.clone())),
         Box::pin(cluster_role::run(context.clone())),
         Box::pin(certificates::run(context.clone(), pki.clone(), server_names.clone())),
         Box::pin(certificate_authorities::run(context.clone(), pki.clone())),

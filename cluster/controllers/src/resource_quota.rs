@@ -31,7 +31,8 @@ use tokio::sync::{OnceCell, mpsc};
 /// Capacity of the queue of changed quotas.
 const WAITING_LIMIT: usize = 64;
 /// Resources for which quotas limit more than the number of objects; the controllers have caches of them.
-const CACHED: [&str; 3] = ["pods", "services", "persistentvolumeclaims"];
+const CACHED: [(&str, &str); 4] =
+    [("", "pods"), ("", "services"), ("", "persistentvolumeclaims"), ("resource.k8s.io", "resourceclaims")];
 
 pub(crate) async fn run(context: ControllerContext) {
     let caches = &context.caches;
@@ -42,6 +43,7 @@ pub(crate) async fn run(context: ControllerContext) {
         in_namespace(&caches.quotas, &caches.pods, changes_pod_usage),
         in_namespace(&caches.quotas, &caches.services, |_| true),
         in_namespace(&caches.quotas, &caches.claims, |_| true),
+        in_namespace(&caches.quotas, &caches.resource_claims, |_| true),
         woken,
     ];
     let metadata_caches = MetadataCaches { context: context.clone(), running: Mutex::default(), wake };
@@ -125,6 +127,13 @@ impl ResourceQuotaController {
                 .iter()
                 .map(|o| value(&**o))
                 .collect(),
+            ("resource.k8s.io", "resourceclaims") => {
+                up_to_date_objects(&caches.resource_claims, quota, namespace)
+                    .await
+                    .iter()
+                    .map(|o| value(&**o))
+                    .collect()
+            }
             _ => match self.metadata_caches.cache(of).await? {
                 Some(cache) => vec![Value::Null; up_to_date_objects(&cache, quota, namespace).await.len()],
                 None => Vec::new(),
@@ -222,8 +231,8 @@ fn counted(quota: &Value) -> BTreeSet<(String, String)> {
     };
     let mut found: BTreeSet<_> = CACHED
         .iter()
-        .filter(|plural| api::quota::limits(Of::new("", plural), &hard).next().is_some())
-        .map(|plural| (String::new(), (*plural).to_owned()))
+        .filter(|(group, plural)| api::quota::limits(Of::new(group, plural), &hard).next().is_some())
+        .map(|(group, plural)| ((*group).to_owned(), (*plural).to_owned()))
         .collect();
     let others = hard.keys().map(|name| named(name));
     found.extend(

@@ -98,6 +98,16 @@ fn required(pod: &Pod, is_anti: bool) -> impl Iterator<Item = &PodAffinityTerm> 
     affinity_terms.into_iter().chain(anti_affinity_terms).flatten()
 }
 
+pub(crate) fn has_required_affinity(pod: &Pod) -> bool {
+    required(pod, false).next().is_some()
+}
+
+/// Returns whether required terms make the nodes that fit `pod` depend on the place of `other`.
+pub(crate) fn are_related(pod: &Pod, other: &Pod, cluster: &ClusterState) -> bool {
+    required(pod, false).chain(required(pod, true)).any(|term| Term::new(term, pod, cluster).matches(other))
+        || required(other, true).any(|term| Term::new(term, other, cluster).matches(pod))
+}
+
 /// Preferred terms with their weights; those of anti-affinity are negative.
 fn preferred(pod: &Pod) -> Vec<(&PodAffinityTerm, i64)> {
     let Some(affinity) = pod.spec.as_ref().and_then(|spec| spec.affinity.as_ref()) else { return Vec::new() };
@@ -171,14 +181,18 @@ impl InterPodAffinity {
         }
     }
 
+    /// Returns whether the node satisfies the required affinity terms.
+    pub fn has_affinity_to(&self, node: &Node) -> bool {
+        self.affinity.iter().all(|(key, values)| {
+            label(node, key).is_some_and(|value| self.is_first_of_group || values.contains(value))
+        })
+    }
+
     /// Returns why the required terms exclude the node, or `None`.
     pub fn unmet_reason(&self, node: &Node) -> Option<&'static str> {
         let inside =
             |domains: &HashSet<Domain>| domains.iter().any(|(key, value)| label(node, key) == Some(value));
-        let has_match = |(key, values): &(String, HashSet<String>)| {
-            label(node, key).is_some_and(|value| self.is_first_of_group || values.contains(value))
-        };
-        if !self.affinity.iter().all(has_match) {
+        if !self.has_affinity_to(node) {
             Some("node(s) didn't match pod affinity rules")
         } else if inside(&self.anti_affinity) {
             Some("node(s) didn't match pod anti-affinity rules")

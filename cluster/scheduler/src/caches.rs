@@ -3,6 +3,8 @@
 use client::Cache;
 use k8s_openapi::api::{
     core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod},
+    policy::v1::PodDisruptionBudget,
+    resource::v1::{DeviceClass, ResourceClaim, ResourceSlice},
     storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment},
 };
 use kube::Api;
@@ -20,6 +22,10 @@ pub struct Caches {
     pub attachments: Cache<VolumeAttachment>,
     pub drivers: Cache<CSIDriver>,
     pub capacities: Cache<CSIStorageCapacity>,
+    pub budgets: Cache<PodDisruptionBudget>,
+    pub device_classes: Cache<DeviceClass>,
+    pub resource_claims: Cache<ResourceClaim>,
+    pub resource_slices: Cache<ResourceSlice>,
 }
 
 impl Caches {
@@ -34,6 +40,10 @@ impl Caches {
             csi_nodes: Cache::start(Api::all(client.clone())),
             attachments: Cache::start(Api::all(client.clone())),
             drivers: Cache::start(Api::all(client.clone())),
+            budgets: Cache::start(Api::all(client.clone())),
+            device_classes: Cache::start(Api::all(client.clone())),
+            resource_claims: Cache::start(Api::all(client.clone())),
+            resource_slices: Cache::start(Api::all(client.clone())),
             capacities: Cache::start(Api::all(client.clone())),
         }
     }

@@ -2,12 +2,17 @@
 //! volumes included.
 
 use crate::{
+    devices::DeviceObjects,
     resources::{Amounts, HostPort, PODS, add, amounts, host_ports, requests, subtract},
     storage::StorageObjects,
 };
-use k8s_openapi::api::core::v1::{Node, Pod};
+use client::ObjectKey;
+use k8s_openapi::api::{
+    core::v1::{Node, Pod},
+    policy::v1::PodDisruptionBudget,
+};
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, HashMap, HashSet},
     sync::Arc,
 };
 
@@ -41,6 +46,12 @@ pub(crate) struct ClusterState {
     /// Labels of each namespace, for the namespace selectors of affinity terms.
     pub namespaces: HashMap<String, BTreeMap<String, String>>,
     pub storage: StorageObjects,
+    pub devices: DeviceObjects,
+    pub budgets: BTreeMap<ObjectKey, Arc<PodDisruptionBudget>>,
+    /// Pods that wait for room on a node, with that node, by uid.
+    pub nominated: BTreeMap<String, (String, Arc<Pod>)>,
+    /// Uids of the victims of this scheduler. The watch may not show their deletion yet.
+    pub preempted: HashSet<String>,
 }
 
 impl ClusterState {
@@ -140,10 +151,23 @@ impl ClusterState {
         true
     }
 
+    /// Returns whether the pod is counted on a node.
+    pub fn has_pod(&self, uid: &str) -> bool {
+        self.node_by_pod.contains_key(uid)
+    }
+
     /// Nodes with a Node object.
     pub fn registered_nodes(&self) -> impl Iterator<Item = (&String, &Node, &NodeInfo)> {
         self.nodes.iter().filter_map(|(name, info)| Some((name, &**info.node.as_ref()?, info)))
     }
+}
+
+pub(crate) fn uid(pod: &Pod) -> &str {
+    pod.metadata.uid.as_deref().unwrap_or("")
+}
+
+pub(crate) fn priority(pod: &Pod) -> i32 {
+    pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0)
 }
 
 /// Uid of the pod's controller (the owner reference with `controller: true`).

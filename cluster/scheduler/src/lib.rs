@@ -11,8 +11,8 @@
 //! - An unschedulable pod waits for a cluster event that may make it schedulable, at most 5 minutes. The reason is in its PodScheduled
 //!   condition and in a FailedScheduling event.
 //! - A pod with unbound claims reserves its resources on the selected node until its volumes are provisioned and bound.
-//!
-//! Preemption is not implemented.
+//! - A pod is bound only after its ResourceClaims are allocated and reserved for it.
+//! - Only pods of a lower priority are preempted, and only if the pod then fits. Their room is kept for it.
 //!
 //! | file | content |
 //! |---|---|
@@ -20,7 +20,8 @@
 //! | `caches.rs` | caches of nodes, pods, volumes and other objects |
 //! | `queue.rs` | scheduling queue: active, backoff and unschedulable pods |
 //! | `cluster_state.rs` | nodes with their pods and allocated resources, assumed pods included; `storage.rs` has the storage objects |
-//! | `plan/` | the decision for one pod |
+//! | `decision.rs` | the decision for one pod: `plan/` selects a node, `preemption/` victims if none fits |
+//! | `devices/` | allocation of devices to ResourceClaims |
 //! | `filter.rs` | node filters; details in `resources.rs`, `affinity.rs`, `spread.rs`, `volumes/`, `volume_limits.rs` |
 //! | `score.rs` | node scores |
 //! | `condition.rs` | PodScheduled condition of a pod that could not be scheduled |
@@ -30,9 +31,12 @@ mod affinity;
 mod caches;
 mod cluster_state;
 mod condition;
+mod decision;
+mod devices;
 mod filter;
 mod metrics;
 mod plan;
+mod preemption;
 mod queue;
 mod resources;
 mod scheduling_loop;
@@ -109,9 +113,20 @@ async fn run_term(scheduling: SchedulingLoop, caches: Caches, held: Leadership, 
         tokio::join!(caches.pods.synced(), caches.nodes.synced(), caches.namespaces.synced());
         tokio::join!(caches.claims.synced(), caches.volumes.synced(), caches.classes.synced());
         tokio::join!(caches.csi_nodes.synced(), caches.attachments.synced());
-        tokio::join!(caches.drivers.synced(), caches.capacities.synced());
+        tokio::join!(caches.drivers.synced(), caches.capacities.synced(), caches.budgets.synced());
+        tokio::join!(
+            caches.device_classes.synced(),
+            caches.resource_claims.synced(),
+            caches.resource_slices.synced()
+        );
         let revision = held.since_revision;
-        let reached = async { tokio::join!(caches.pods.reached(revision), caches.nodes.reached(revision)) };
+        let reached = async {
+            tokio::join!(
+                caches.pods.reached(revision),
+                caches.nodes.reached(revision),
+                caches.resource_claims.reached(revision)
+            )
+        };
         if tokio::time::timeout(CATCH_UP_LIMIT, reached).await.is_err() {
             tracing::debug!(revision, "caches have not confirmed the revision, starting anyway");
         }

@@ -1,7 +1,8 @@
 //! `scheduler_*` metrics, with the names and labels of kube-scheduler.
 
 use prometheus::{
-    Histogram, HistogramOpts, HistogramVec, IntCounterVec, IntGaugeVec, Opts, Registry, core::Collector,
+    Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGaugeVec, Opts, Registry,
+    core::Collector,
 };
 use std::time::Duration;
 
@@ -11,6 +12,8 @@ pub(crate) struct Metrics {
     attempt_duration: HistogramVec,
     algorithm_duration: Histogram,
     pending: IntGaugeVec,
+    preemption_attempts: IntCounter,
+    preemption_victims: Histogram,
 }
 
 impl Metrics {
@@ -36,13 +39,25 @@ impl Metrics {
                 "Duration of the scheduling decision in seconds, without binding.",
             ))
             .expect("valid metric"),
+            preemption_attempts: IntCounter::with_opts(Opts::new(
+                "scheduler_preemption_attempts_total",
+                "Preemptions that selected victims.",
+            ))
+            .expect("valid metric"),
+            preemption_victims: Histogram::with_opts(
+                HistogramOpts::new("scheduler_preemption_victims", "Number of victims of a preemption.")
+                    .buckets(vec![1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0]),
+            )
+            .expect("valid metric"),
             pending: IntGaugeVec::new(
                 Opts::new("scheduler_pending_pods", "Pods without a node, by queue."),
                 &["queue"],
             )
             .expect("valid metric"),
         };
-        let collectors: [Box<dyn Collector>; 4] = [
+        let collectors: [Box<dyn Collector>; 6] = [
+            Box::new(metrics.preemption_attempts.clone()),
+            Box::new(metrics.preemption_victims.clone()),
             Box::new(metrics.attempts.clone()),
             Box::new(metrics.attempt_duration.clone()),
             Box::new(metrics.algorithm_duration.clone()),
@@ -64,6 +79,11 @@ impl Metrics {
         let labels = [result, "default-scheduler"];
         self.attempts.with_label_values(&labels).inc();
         self.attempt_duration.with_label_values(&labels).observe(took.as_secs_f64());
+    }
+
+    pub fn observe_preemption(&self, victims: usize) {
+        self.preemption_attempts.inc();
+        self.preemption_victims.observe(victims as f64);
     }
 
     pub fn set_pending(&self, [active, backoff, unschedulable]: [usize; 3]) {

@@ -62,12 +62,16 @@ enum QueueState {
 }
 
 impl SchedulingQueue {
-    /// Adds a pod or updates it. An update of the spec or the labels of an unschedulable pod requeues it.
+    /// Adds a pod or updates it. An update of the spec, the labels or the claims of an unschedulable pod requeues it.
     pub fn put(&mut self, pod: Arc<Pod>, now: Instant) {
         let uid = pod.metadata.uid.clone().unwrap_or_default();
         match self.pods.get_mut(&uid) {
             Some(queued) => {
-                let same = queued.pod.spec == pod.spec && queued.pod.metadata.labels == pod.metadata.labels;
+                let claims =
+                    |pod: &Pod| pod.status.as_ref().and_then(|status| status.resource_claim_statuses.clone());
+                let same = queued.pod.spec == pod.spec
+                    && claims(&queued.pod) == claims(&pod)
+                    && queued.pod.metadata.labels == pod.metadata.labels;
                 queued.pod = pod;
                 if !same && queued.state == QueueState::Unschedulable {
                     self.enqueue(&uid, now);
@@ -138,6 +142,20 @@ impl SchedulingQueue {
         }
     }
 
+    /// The pod waits for a change of its ResourceClaims or for its victims. Does not count as an attempt.
+    pub fn wait(&mut self, uid: &str, now: Instant) {
+        self.mark_unschedulable(uid, now);
+        if let Some(queued) = self.pods.get_mut(uid) {
+            queued.attempts = queued.attempts.saturating_sub(1);
+            queued.not_before = now;
+        }
+    }
+
+    /// Returns whether the pod still needs a node.
+    pub fn contains(&self, uid: &str) -> bool {
+        self.pods.contains_key(uid)
+    }
+
     fn clear_retry(&mut self, uid: &str) {
         if let Some(at) = self.pods.get_mut(uid).and_then(|queued| queued.retry_at.take()) {
             self.retries.remove(&(at, uid.to_owned()));
@@ -190,9 +208,9 @@ impl SchedulingQueue {
         Some(pod)
     }
 
-    /// The pod's claims were updated to request volumes: schedules the pod again. After
+    /// The pod's claims were updated to request volumes or devices: schedules the pod again. After
     /// [`VOLUME_ATTEMPTS_WITHOUT_BACKOFF`] such updates with a backoff.
-    pub fn volumes_requested(&mut self, uid: &str, now: Instant) {
+    pub fn claims_written(&mut self, uid: &str, now: Instant) {
         self.clear_volume_deadline(uid);
         if let Some(queued) = self.pods.get_mut(uid) {
             let repeated = queued.attempts.saturating_sub(VOLUME_ATTEMPTS_WITHOUT_BACKOFF);
@@ -271,10 +289,10 @@ mod tests {
         }
         for _ in 0..VOLUME_ATTEMPTS_WITHOUT_BACKOFF {
             assert!(pop_uid(&mut queue, now).is_some());
-            queue.volumes_requested("a-uid", now);
+            queue.claims_written("a-uid", now);
         }
         assert!(pop_uid(&mut queue, now).is_some());
-        queue.volumes_requested("a-uid", now);
+        queue.claims_written("a-uid", now);
         assert!(pop_uid(&mut queue, now).is_none() && queue.next_deadline().is_some());
     }
 

@@ -2,6 +2,7 @@
 
 use crate::{
     cluster_state::{ClusterState, NodeInfo, controller_uid},
+    devices::NodeDevices,
     filter::PodRequirements,
     resources::{CPU, MEMORY},
 };
@@ -18,6 +19,7 @@ const IMAGE_LOCALITY_WEIGHT: i64 = 1;
 const TAINT_TOLERATION_WEIGHT: i64 = 3;
 const NODE_AFFINITY_WEIGHT: i64 = 2;
 const POD_AFFINITY_WEIGHT: i64 = 2;
+const DYNAMIC_RESOURCES_WEIGHT: i64 = 2;
 const TOPOLOGY_SPREAD_WEIGHT: i64 = 2;
 /// Image locality, in bytes: up to the first threshold the score is 0, from the second (per container) on it is
 /// [`MAX_SCORE`].
@@ -33,6 +35,7 @@ pub(crate) fn select_node<'a>(
     requirements: &PodRequirements,
     cluster: &ClusterState,
     nodes: &[Candidate<'a>],
+    devices: &[NodeDevices<'_>],
 ) -> Option<&'a str> {
     if let [(name, _, _)] = nodes {
         return Some(name);
@@ -54,6 +57,10 @@ pub(crate) fn select_node<'a>(
     add(TAINT_TOLERATION_WEIGHT, normalize_reversed(taints));
     add(NODE_AFFINITY_WEIGHT, normalize(each(&|(_, node, _)| preferred_node_affinity(requirements, node))));
     add(POD_AFFINITY_WEIGHT, normalize(each(&|(_, node, _)| requirements.affinity.preferred_weight(node))));
+    add(
+        DYNAMIC_RESOURCES_WEIGHT,
+        normalize_reversed(devices.iter().map(NodeDevices::skipped_alternatives).collect()),
+    );
     // Without soft spread constraints, pods of the same controller are spread over nodes and zones.
     let spread = requirements.spread.scores(nodes.iter().map(|(_, node, _)| *node), MAX_SCORE);
     let by_controller = || normalize_reversed(pods_of_same_controller(pod, cluster, nodes));

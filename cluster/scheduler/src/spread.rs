@@ -3,6 +3,7 @@
 use crate::cluster_state::ClusterState;
 use client::placement::{selects_node, taints, untolerated};
 use k8s_openapi::api::core::v1::{Node, Pod, PodSpec, TopologySpreadConstraint};
+use kube::ResourceExt;
 use kube::core::{Expression, Selector, SelectorExt};
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -127,6 +128,15 @@ impl Constraint {
     fn count(&self, value: &str) -> i64 {
         self.domains.get(value).copied().unwrap_or(0)
     }
+}
+
+/// Returns whether a required constraint of `pod` may count `other`.
+pub(crate) fn counts(pod: &Pod, other: &Pod) -> bool {
+    let constraints = pod.spec.iter().flat_map(|spec| spec.topology_spread_constraints.iter().flatten());
+    let required = constraints.filter(|constraint| constraint.when_unsatisfiable == "DoNotSchedule");
+    required
+        .filter_map(|constraint| selector(constraint, pod.labels()))
+        .any(|selector| selector.matches(other.labels()))
 }
 
 /// Returns the selector of the constraint with its `matchLabelKeys`; `None` matches no pod.

@@ -87,6 +87,9 @@ fn assign_node(
         }
     }
     set_pod_scheduled_condition(&mut next, write.ctx().now);
+    if let Some(status) = next["status"].as_object_mut() {
+        status.remove("nominatedNodeName");
+    }
     api::pipeline::track_update(
         write.storage,
         Some("binding"),

@@ -16,12 +16,8 @@ use kube::{
 use std::{collections::HashSet, sync::Arc, time::Duration};
 use tokio::sync::Mutex;
 
-/// Prefix length of a node's range: 254 pod addresses.
-const NODE_PREFIX_V4: u8 = 24;
-const NODE_PREFIX_V6: u8 = 64;
-
-/// Runs the controller: every node gets a range of `cluster_cidr`.
-pub(crate) async fn run(context: ControllerContext, cluster_cidr: IpNet) {
+/// Runs the controller: every node gets a range of `cluster_cidr` with the prefix length `mask_size`.
+pub(crate) async fn run(context: ControllerContext, cluster_cidr: IpNet, mask_size: u8) {
     let nodes = context.caches.nodes.clone();
     // A released range is assigned to nodes that wait for one.
     let waiting = nodes.clone();
@@ -38,6 +34,7 @@ pub(crate) async fn run(context: ControllerContext, cluster_cidr: IpNet) {
     let controller = NodeIpamController {
         context: context.clone(),
         cluster_cidr,
+        mask_size,
         recorder,
         one_at_a_time: Mutex::new(()),
     };
@@ -47,6 +44,7 @@ pub(crate) async fn run(context: ControllerContext, cluster_cidr: IpNet) {
 struct NodeIpamController {
     context: ControllerContext,
     cluster_cidr: IpNet,
+    mask_size: u8,
     recorder: Recorder,
     /// Serializes assignments: two at a time would choose the same range.
     one_at_a_time: Mutex<()>,
@@ -62,7 +60,7 @@ impl Controller for NodeIpamController {
         let nodes = &self.context.caches.nodes;
         let _guard = self.one_at_a_time.lock().await;
         let Some(node) = nodes.get("", &key.name).filter(|n| range_of(n).is_none()) else { return Ok(None) };
-        let Some(range) = plan(self.cluster_cidr, &nodes.list()) else {
+        let Some(range) = plan(self.cluster_cidr, self.mask_size, &nodes.list()) else {
             let message = format!("Node {} has no pod addresses: all ranges are in use", key.name);
             self.recorder.event_for(&*node, EventType::Warning, "CIDRNotAvailable", message);
             return Ok(None);
@@ -83,9 +81,8 @@ fn range_of(node: &Node) -> Option<IpNet> {
 }
 
 /// Returns the first range of the cluster that no node has.
-fn plan(cluster: IpNet, nodes: &[Arc<Node>]) -> Option<IpNet> {
-    let default_length = if cluster.addr().is_ipv4() { NODE_PREFIX_V4 } else { NODE_PREFIX_V6 };
-    let length = default_length.max(cluster.prefix_len());
+fn plan(cluster: IpNet, mask_size: u8, nodes: &[Arc<Node>]) -> Option<IpNet> {
+    let length = mask_size.max(cluster.prefix_len());
     // Ranges of another size exist if nodes were created manually.
     let (same_length, other_lengths): (HashSet<IpNet>, HashSet<IpNet>) =
         nodes.iter().filter_map(|node| range_of(node)).partition(|range| range.prefix_len() == length);
@@ -106,7 +103,7 @@ mod tests {
             Arc::new(object::<Node>(json!({ "metadata": { "name": "n" }, "spec": { "podCIDR": range } })))
         };
         let cluster: IpNet = "10.244.0.0/16".parse().unwrap();
-        let next = |nodes: &[Arc<Node>]| plan(cluster, nodes).map(|r| r.to_string());
+        let next = |nodes: &[Arc<Node>]| plan(cluster, 24, nodes).map(|r| r.to_string());
         assert_eq!(next(&[]).as_deref(), Some("10.244.0.0/24"));
         assert_eq!(next(&[node("10.244.0.0/24"), node("10.244.2.0/24")]).as_deref(), Some("10.244.1.0/24"));
         let all: Vec<_> = (0..256).map(|n| node(&format!("10.244.{n}.0/24"))).collect();
@@ -114,5 +111,6 @@ mod tests {
         assert_eq!(next(&all[1..]).as_deref(), Some("10.244.0.0/24"));
         let manual = [node("10.244.0.0/22"), node("10.244.4.128/25"), node("10.9.0.0/16")];
         assert_eq!(next(&manual).as_deref(), Some("10.244.5.0/24"));
+        assert_eq!(plan(cluster, 25, &manual), "10.244.4.0/25".parse().ok());
     }
 }

@@ -1,11 +1,18 @@
 //! The scheduling decision for one pod: filter the nodes, score the feasible ones, select the best. Pure.
 
 use crate::{
-    affinity::InterPodAffinity, cluster_state::ClusterState, filter::PodRequirements, score::select_node,
-    spread::TopologySpread, storage::VolumeStep, volumes::PodVolumes,
+    affinity::InterPodAffinity,
+    cluster_state::{ClusterState, uid},
+    devices::PodDevices,
+    filter::PodRequirements,
+    score::select_node,
+    storage::VolumeStep,
 };
-use k8s_openapi::api::core::v1::{Node, Pod};
-use std::collections::BTreeMap;
+use k8s_openapi::api::{
+    core::v1::{Node, Pod},
+    resource::v1::ResourceClaim,
+};
+use std::{collections::BTreeMap, sync::Arc};
 
 /// Scheduling decision for one pod.
 #[derive(Debug, PartialEq)]
@@ -15,52 +22,86 @@ pub(crate) enum Decision {
     /// Reserve resources on this node, and execute the steps that bind or request volumes there. No steps: all volumes
     /// were requested before, the pod waits for them.
     BindVolumes { node: String, steps: Vec<VolumeStep> },
+    /// Write these ResourceClaims, then decide again. With a node, they are reserved for the pod; without, deallocated.
+    WriteClaims { node: Option<String>, claims: Vec<ResourceClaim> },
+    /// Wait until the pod's ResourceClaims are created, written or ready. Reserve resources on the node, if there is one.
+    WaitForClaims { node: Option<String> },
+    /// Nominate the node for the pod, and delete the victims. No victims: they were deleted before.
+    Preempt { node: String, victims: Vec<Arc<Pod>>, message: String },
     /// No node fits. The message is for the pod's condition and event.
     Unschedulable(String),
+    /// A selector of devices failed.
+    Error(String),
 }
 
-/// Decides on which node `pod` runs. Deterministic: equal cluster states and pods give equal decisions.
+/// As [`plan_with`], in a cluster without nominated pods.
+#[cfg(test)]
 pub(crate) fn plan(cluster: &ClusterState, pod: &Pod) -> Decision {
+    plan_with(cluster, pod, None)
+}
+
+/// Decides on which node `pod` runs. Deterministic: equal cluster states and pods give equal decisions. `of_placed_pods` is
+/// the pod's affinity without the nominated pods that the cluster state includes.
+pub(crate) fn plan_with(
+    cluster: &ClusterState,
+    pod: &Pod,
+    of_placed_pods: Option<&InterPodAffinity>,
+) -> Decision {
     let spec = pod.spec.clone().unwrap_or_default();
-    if spec.resource_claims.as_ref().is_some_and(|claims| !claims.is_empty()) {
-        return Decision::Unschedulable(pod_rejected_message(
-            cluster.registered_nodes().count(),
-            "cannot allocate all claims: dynamic resource allocation is not supported",
-        ));
-    }
-    let affinity = InterPodAffinity::new(pod, cluster);
-    let spread = TopologySpread::new(pod, &spec, cluster);
-    let volumes = match PodVolumes::new(pod, cluster) {
-        Ok(volumes) => volumes,
-        Err(reason) => {
-            return Decision::Unschedulable(pod_rejected_message(
-                cluster.registered_nodes().count(),
-                &reason,
-            ));
-        }
-    };
-    let requirements = PodRequirements::new(pod, &spec, affinity, spread, volumes);
+    let total = || cluster.registered_nodes().count();
+    let (requirements, devices) =
+        match (PodRequirements::new(pod, &spec, cluster), PodDevices::new(pod, &cluster.devices)) {
+            (Ok(requirements), Ok(devices)) => (requirements, devices),
+            (Err(reason), _) | (_, Err(reason)) => {
+                return Decision::Unschedulable(pod_rejected_message(total(), &reason));
+            }
+        };
     let mut reasons: BTreeMap<String, usize> = BTreeMap::new();
-    let mut feasible = Vec::new();
-    let mut total = 0;
+    let (mut feasible, mut node_devices, mut without_devices) = (Vec::new(), Vec::new(), Vec::new());
     for (name, node, info) in cluster.registered_nodes() {
-        total += 1;
-        let unmet = requirements.unmet_reasons(node, info);
+        let mut unmet = requirements.unmet_reasons(node, info);
         if unmet.is_empty() {
-            feasible.push((name.as_str(), node, info));
+            unmet.extend(of_placed_pods.and_then(|placed| placed.unmet_reason(node)).map(str::to_owned));
+        }
+        match unmet.is_empty().then(|| devices.find(node)) {
+            Some(Ok(found)) => {
+                feasible.push((name.as_str(), node, info));
+                node_devices.push(found);
+            }
+            Some(Err(reason)) => {
+                without_devices.push(node);
+                unmet.push(reason.to_owned());
+            }
+            None => {}
         }
         for reason in unmet {
             *reasons.entry(reason).or_default() += 1;
         }
     }
-    match select_node(pod, &requirements, cluster, &feasible) {
-        Some(node) if requirements.volumes.has_unbound_claims() => {
-            let selected = feasible.iter().find(|(name, _, _)| *name == node);
-            let steps = selected.and_then(|(_, selected, _)| requirements.volumes.steps(selected).ok());
-            Decision::BindVolumes { node: node.to_owned(), steps: steps.unwrap_or_default() }
+    if let Some(error) = devices.error.get() {
+        return Decision::Error(error.clone());
+    }
+    let position = |selected: &str| feasible.iter().position(|(name, _, _)| *name == selected);
+    let nominated = cluster.nominated.get(uid(pod)).and_then(|(node, _)| position(node));
+    let Some(index) =
+        nominated.or_else(|| position(select_node(pod, &requirements, cluster, &feasible, &node_devices)?))
+    else {
+        return match devices.deallocation(pod, &without_devices) {
+            Some(claim) => Decision::WriteClaims { node: None, claims: vec![claim] },
+            None => Decision::Unschedulable(no_fit_message(total(), &reasons)),
+        };
+    };
+    let (name, node, _) = feasible[index];
+    let claims = node_devices[index].reservations(pod, name);
+    if !claims.is_empty() {
+        Decision::WriteClaims { node: Some(name.to_owned()), claims }
+    } else if requirements.volumes.has_unbound_claims() {
+        Decision::BindVolumes {
+            node: name.to_owned(),
+            steps: requirements.volumes.steps(node).unwrap_or_default(),
         }
-        Some(node) => Decision::Bind(node.to_owned()),
-        None => Decision::Unschedulable(no_fit_message(total, &reasons)),
+    } else {
+        Decision::Bind(name.to_owned())
     }
 }
 
@@ -74,7 +115,7 @@ fn pod_rejected_message(total: usize, reason: &str) -> String {
 
 /// Message with the number of nodes per reason, as kube-scheduler writes it:
 /// `0/2 nodes are available: 1 Insufficient cpu, 1 ...`.
-fn no_fit_message(total: usize, reasons: &BTreeMap<String, usize>) -> String {
+pub(crate) fn no_fit_message(total: usize, reasons: &BTreeMap<String, usize>) -> String {
     if total == 0 {
         return "no nodes available to schedule pods".to_owned();
     }

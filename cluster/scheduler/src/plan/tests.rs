@@ -14,6 +14,7 @@ fn decide(cluster: &ClusterState, has: Value) -> String {
     match plan(cluster, &pod("p", has)) {
         Decision::Bind(node) | Decision::BindVolumes { node, .. } => node,
         Decision::Unschedulable(message) => message,
+        other => panic!("{other:?}"),
     }
 }
 
@@ -289,7 +290,7 @@ fn pods_with_resource_claims_are_not_scheduled_without_their_devices() {
     let claims = json!([{ "name": "gpu", "resourceClaimName": "gpu" }]);
     assert_eq!(
         decide(&cluster(&[("n1", json!({}))]), json!({ "spec": { "resourceClaims": claims } })),
-        "0/1 nodes are available: cannot allocate all claims: dynamic resource allocation is not supported."
+        "0/1 nodes are available: could not find ResourceClaim \"ns/gpu\"."
     );
 }
 

@@ -2,9 +2,11 @@
 
 use super::*;
 use crate::testing::{node, pod};
+use client::Change;
+use k8s_openapi::api::core::v1::Pod;
 use prometheus::Registry;
 use serde_json::{Value, json};
-use std::collections::HashMap;
+use std::{collections::HashMap, sync::Arc, time::Duration};
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
     net::{TcpListener, TcpStream},

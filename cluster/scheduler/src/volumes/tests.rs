@@ -65,6 +65,7 @@ fn decide(cluster: &ClusterState) -> String {
             format!("volumes on {node}: {}", steps.join(", "))
         }
         Decision::Unschedulable(message) => message,
+        other => panic!("{other:?}"),
     }
 }
 

@@ -11,6 +11,7 @@ pub fn start(api: &Apiserver, pki: &Pki) -> DropGuard {
     let client = client::in_process(api.in_process("system:kube-controller-manager", &groups));
     let options = Options {
         identity: format!("{}_controllers", api.local_addr()),
+        node_cidr_mask_size: 24,
         cluster_cidr: "10.244.0.0/16".parse().unwrap(),
         pki: pki.clone(),
         server_names: ServerNames {

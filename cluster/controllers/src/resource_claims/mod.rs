@@ -1,0 +1,17 @@
+//! Controllers of dynamic resource allocation (DRA). The scheduler allocates the devices.
+//!
+//! `creation` creates claims from templates and reserves claims for pods that have bypassed the scheduler; `release`
+//! frees the claims of pods that have ended; `taint_eviction` evicts pods whose devices are tainted.
+
+mod creation;
+mod release;
+mod taint_eviction;
+
+use crate::context::ControllerContext;
+
+/// Annotation of a claim from a template: its name in the pod's `spec.resourceClaims`.
+const POD_CLAIM_NAME: &str = "resource.kubernetes.io/pod-claim-name";
+
+pub(crate) async fn run(context: ControllerContext) {
+    tokio::join!(creation::run(context.clone()), release::run(context.clone()), taint_eviction::run(context));
+}

@@ -1,0 +1,185 @@
+//! Devices, DeviceClasses and ResourceClaims of the cluster, assumed allocations included.
+
+use api::cel::DeviceVariable;
+use client::{ObjectKey, placement::matches_term, resource_claims::allocated_devices};
+use k8s_openapi::api::{
+    core::v1::{Node, NodeSelector},
+    resource::v1::{
+        Device, DeviceClass, DeviceRequestAllocationResult, ResourceClaim, ResourceSlice, ResourceSliceSpec,
+    },
+};
+use std::{
+    collections::{BTreeMap, HashMap, HashSet},
+    sync::{Arc, OnceLock},
+};
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct DeviceObjects {
+    pub classes: BTreeMap<String, Arc<DeviceClass>>,
+    slices: BTreeMap<String, Arc<Slice>>,
+    claims: HashMap<ObjectKey, Arc<ResourceClaim>>,
+    /// Claims as they are being written.
+    assumed: HashMap<ObjectKey, Arc<ResourceClaim>>,
+}
+
+/// A ResourceSlice with the variables for selectors, which are built at their first use.
+#[derive(Debug)]
+struct Slice {
+    object: Arc<ResourceSlice>,
+    variables: Vec<OnceLock<DeviceVariable>>,
+}
+
+impl DeviceObjects {
+    pub fn set_slice(&mut self, name: &str, slice: Option<Arc<ResourceSlice>>) {
+        let Some(object) = slice else { return drop(self.slices.remove(name)) };
+        let variables = object.spec.devices.iter().flatten().map(|_| OnceLock::new()).collect();
+        self.slices.insert(name.to_owned(), Arc::new(Slice { object, variables }));
+    }
+
+    /// Applies a watch event, unless the result of a later write is known.
+    pub fn set_claim(&mut self, key: &ObjectKey, claim: Option<Arc<ResourceClaim>>) {
+        let Some(claim) = claim else { return drop(self.claims.remove(key)) };
+        let revision = |claim: &ResourceClaim| claim.metadata.resource_version.as_ref()?.parse::<u64>().ok();
+        if self.claims.get(key).is_none_or(|known| revision(known) <= revision(&claim)) {
+            self.claims.insert(key.clone(), claim);
+        }
+    }
+
+    /// Counts the devices of a claim as allocated while it is written.
+    pub fn assume(&mut self, claim: &ResourceClaim) {
+        self.assumed.insert(ObjectKey::from_object(claim), Arc::new(claim.clone()));
+    }
+
+    /// Ends [`DeviceObjects::assume`], with the result of the write if it succeeded.
+    pub fn finish_write(&mut self, key: &ObjectKey, written: Option<ResourceClaim>) {
+        self.assumed.remove(key);
+        if let Some(claim) = written.filter(|_| self.claims.contains_key(key)) {
+            self.set_claim(key, Some(Arc::new(claim)));
+        }
+    }
+
+    pub fn claim(&self, key: &ObjectKey) -> Option<&ResourceClaim> {
+        self.claims.get(key).map(|claim| &**claim)
+    }
+
+    pub fn is_being_written(&self, key: &ObjectKey) -> bool {
+        self.assumed.contains_key(key)
+    }
+
+    /// Returns all pools with the slices of their newest generation, and their allocations.
+    pub(super) fn pools(&self) -> Vec<Pool<'_>> {
+        let mut pools: BTreeMap<(&str, &str), Pool<'_>> = BTreeMap::new();
+        for slice in self.slices.values() {
+            let spec = &slice.object.spec;
+            let slices = &mut pools.entry((&spec.driver, &spec.pool.name)).or_default().slices;
+            if slices.first().is_some_and(|other| other.object.spec.pool.generation < spec.pool.generation) {
+                slices.clear();
+            }
+            if slices.first().is_none_or(|other| other.object.spec.pool.generation == spec.pool.generation) {
+                slices.push(slice);
+            }
+        }
+        // Devices that are being deallocated are not free yet.
+        let assumed = self
+            .assumed
+            .iter()
+            .filter(|(key, _)| self.claim(key).is_none_or(|claim| allocated_devices(claim).is_empty()));
+        for allocated in self.claims.iter().chain(assumed).flat_map(|(_, claim)| allocated_devices(claim)) {
+            if allocated.admin_access != Some(true)
+                && let Some(pool) = pools.get_mut(&(&allocated.driver, &allocated.pool))
+            {
+                pool.allocations.entry(&allocated.device).or_default().push(allocated);
+            }
+        }
+        pools.into_values().collect()
+    }
+}
+
+/// Devices of one driver that are published together.
+#[derive(Default)]
+pub(super) struct Pool<'a> {
+    slices: Vec<&'a Slice>,
+    /// By the name of the device.
+    pub allocations: HashMap<&'a str, Vec<&'a DeviceRequestAllocationResult>>,
+}
+
+impl Pool<'_> {
+    pub fn slices(&self) -> impl Iterator<Item = &ResourceSliceSpec> {
+        self.slices.iter().map(|slice| &slice.object.spec)
+    }
+
+    /// Returns the only node that has access to the pool, if there is one.
+    pub fn node(&self) -> Option<&str> {
+        let name = self.slices().next()?.node_name.as_deref()?;
+        self.slices().all(|slice| slice.node_name.as_deref() == Some(name)).then_some(name)
+    }
+
+    /// Returns whether the driver has published all slices, and each device once.
+    pub fn is_complete(&self) -> bool {
+        let mut names = HashSet::new();
+        self.slices().all(|slice| slice.pool.resource_slice_count == self.slices.len() as i64)
+            && self.devices().all(|published| names.insert(&published.device.name))
+    }
+
+    pub fn devices(&self) -> impl Iterator<Item = PublishedDevice<'_>> {
+        self.slices.iter().flat_map(move |slice| {
+            let devices = slice.object.spec.devices.iter().flatten().zip(&slice.variables);
+            devices.map(move |(device, variable)| PublishedDevice {
+                pool: self,
+                slice: &slice.object.spec,
+                device,
+                variable,
+            })
+        })
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct PublishedDevice<'a> {
+    pub pool: &'a Pool<'a>,
+    pub slice: &'a ResourceSliceSpec,
+    pub device: &'a Device,
+    variable: &'a OnceLock<DeviceVariable>,
+}
+
+impl<'a> PublishedDevice<'a> {
+    pub fn variable(&self) -> &DeviceVariable {
+        self.variable.get_or_init(|| DeviceVariable::new(&self.slice.driver, self.device))
+    }
+
+    pub fn is(&self, other: &PublishedDevice<'_>) -> bool {
+        std::ptr::eq(self.device, other.device)
+    }
+
+    pub fn is_shared(&self) -> bool {
+        self.device.allow_multiple_allocations == Some(true)
+    }
+
+    /// Returns the allocations of this device in existing claims.
+    pub fn allocations(&self) -> &'a [&'a DeviceRequestAllocationResult] {
+        self.pool.allocations.get(self.device.name.as_str()).map_or(&[], Vec::as_slice)
+    }
+
+    pub fn node_name(&self) -> Option<&'a String> {
+        self.slice.node_name.as_ref().or(self.device.node_name.as_ref())
+    }
+
+    pub fn node_selector(&self) -> Option<&'a NodeSelector> {
+        self.slice.node_selector.as_ref().or(self.device.node_selector.as_ref())
+    }
+
+    pub fn is_accessible_from(&self, node: &Node) -> bool {
+        self.node_name().is_none_or(|name| node.metadata.name.as_ref() == Some(name))
+            && selects(self.node_selector(), node)
+    }
+
+    /// Returns a name of an attribute or capacity without the driver's domain, which is optional.
+    pub fn local_name<'n>(&self, name: &'n str) -> &'n str {
+        name.split_once('/').filter(|(domain, _)| *domain == self.slice.driver).map_or(name, |(_, name)| name)
+    }
+}
+
+/// Returns whether a node matches a selector; without one, all do.
+pub(super) fn selects(selector: Option<&NodeSelector>, node: &Node) -> bool {
+    selector.is_none_or(|selector| selector.node_selector_terms.iter().any(|term| matches_term(term, node)))
+}

@@ -1,0 +1,105 @@
+//! Victims of preemption, on two nodes with 4 CPUs each.
+
+use super::*;
+use crate::{
+    decision::decide,
+    testing::{node, pod},
+};
+use serde_json::{Value, json};
+
+/// Pods as `NAME:PRIORITY:CPUS`; those after `|` are on the second node. Each has its name as the label `app`.
+fn cluster(pods: &str) -> ClusterState {
+    let mut cluster = ClusterState::default();
+    for (name, pods) in ["n1", "n2"].into_iter().zip(pods.split('|')) {
+        cluster.put_node(node(name, json!({})));
+        for fields in pods.split_whitespace().map(|pod| pod.split(':').collect::<Vec<_>>()) {
+            let priority: i32 = fields[1].parse().unwrap();
+            cluster.put_pod(
+                name,
+                pod(
+                    fields[0],
+                    json!({ "priority": priority, "cpu": fields[2], "labels": { "app": fields[0] } }),
+                ),
+            );
+        }
+    }
+    cluster
+}
+
+fn preemptor(spec: Value) -> Arc<Pod> {
+    pod("p", json!({ "priority": 10, "cpu": "2", "spec": spec }))
+}
+
+fn outcome(cluster: &mut ClusterState, pod: &Pod) -> String {
+    let pods =
+        |cluster: &ClusterState| cluster.nodes.values().map(|info| info.pods.clone()).collect::<Vec<_>>();
+    let before = pods(cluster);
+    let decision = decide(cluster, pod, Timestamp::UNIX_EPOCH);
+    assert_eq!(pods(cluster), before);
+    match decision {
+        Decision::Preempt { node, victims, .. } => {
+            format!("{node}:{}", victims.iter().map(|pod| pod.name_any()).collect::<String>())
+        }
+        Decision::Unschedulable(message) => message.rsplit(": ").next().unwrap().to_owned(),
+        other => format!("{other:?}"),
+    }
+}
+
+#[test]
+fn the_fewest_and_least_important_pods_are_preempted() {
+    for (pods, expected) in [
+        ("a:1:2 b:2:2 | c:3:4", "n1:a"),
+        ("a:1:1 b:5:3 | c:2:1 d:2:1 e:9:2", "n2:cd"),
+        ("a:1:1 b:2:3 | c:10:4", "n1:b"),
+        ("a:-5:1 b:-5:1 x:10:2 | c:-5:4", "n2:c"),
+        ("a:1:4 | b:1:2", "Bind(\"n2\")"),
+        ("a:10:4 | b:1:1 c:11:3", "1 Insufficient cpu, 1 No preemption victims found for incoming pod."),
+    ] {
+        assert_eq!(outcome(&mut cluster(pods), &preemptor(json!({}))), expected, "{pods}");
+    }
+}
+
+#[test]
+fn no_pod_is_preempted_in_vain() {
+    let term = json!({ "topologyKey": "kubernetes.io/hostname", "labelSelector": { "matchLabels": { "app": "b" } } });
+    let required = json!({ "requiredDuringSchedulingIgnoredDuringExecution": [term] });
+    let not_helpful = "1 Preemption is not helpful for scheduling.";
+    for (spec, expected) in [
+        (json!({ "preemptionPolicy": "Never" }), "not eligible due to preemptionPolicy=Never."),
+        (json!({ "nodeSelector": { "a": "b" } }), not_helpful),
+        (json!({ "resourceClaims": [{ "name": "c", "resourceClaimName": "missing" }] }), not_helpful),
+        (json!({ "affinity": { "podAffinity": required } }), "1 node(s) didn't match pod affinity rules."),
+        (json!({ "affinity": { "podAntiAffinity": required } }), "n1:b"),
+    ] {
+        assert_eq!(outcome(&mut cluster("a:1:2 b:2:2"), &preemptor(spec.clone())), expected, "{spec}");
+    }
+}
+
+#[test]
+fn a_disruption_budget_is_violated_only_without_an_alternative() {
+    for (pods, allowed, expected) in [
+        ("a:1:2 b:2:2", 0, "n1:b"),
+        ("a:1:2 b:2:2", 1, "n1:a"),
+        ("a:1:4 | b:9:4", 0, "n2:b"),
+        ("a:1:4", 0, "n1:a"),
+    ] {
+        let budget = json!({ "spec": { "selector": { "matchLabels": { "app": "a" } } }, "status": { "disruptionsAllowed": allowed } });
+        let mut cluster = cluster(pods);
+        cluster.budgets.insert(ObjectKey::new("ns", "a"), Arc::new(serde_json::from_value(budget).unwrap()));
+        assert_eq!(outcome(&mut cluster, &preemptor(json!({}))), expected, "{pods} {allowed}");
+    }
+}
+
+#[test]
+fn a_nominated_pod_waits_for_its_victims_and_keeps_their_room() {
+    let (mut cluster, nominated) = (cluster("a:1:2 b:10:2 | c:0:4"), preemptor(json!({})));
+    cluster.nominated.insert("p-uid".to_owned(), ("n1".to_owned(), nominated.clone()));
+    cluster.preempted.insert("a-uid".to_owned());
+    assert_eq!(outcome(&mut cluster, &nominated), "n1:");
+    cluster.remove_pod("a-uid");
+    let other = |priority: i32| pod("other", json!({ "priority": priority, "cpu": "2" }));
+    assert_eq!(outcome(&mut cluster, &other(10)), "n2:c");
+    assert_eq!(outcome(&mut cluster, &other(11)), "Bind(\"n1\")");
+    cluster.remove_pod("c-uid");
+    assert_eq!(outcome(&mut cluster, &nominated), "Bind(\"n1\")");
+}

@@ -1,0 +1,139 @@
+//! API requests that execute decisions.
+
+use crate::{
+    preemption,
+    storage::{VolumeStep, claim_key},
+};
+use client::resource_claims::{FINALIZER, allocation, has_finalizer};
+use jiff::Timestamp;
+use k8s_openapi::{
+    api::{
+        core::v1::{Binding, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod},
+        resource::v1::ResourceClaim,
+    },
+    apimachinery::pkg::apis::meta::v1::Time,
+};
+use kube::{
+    Api, ResourceExt,
+    api::{DeleteParams, ObjectMeta, Patch, PatchParams, PostParams, Preconditions},
+};
+use serde_json::{Value, json};
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// Timeout of one API request of a binding. The watch then shows whether the request was applied.
+const BINDING_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BindError {
+    #[error(transparent)]
+    Api(#[from] kube::Error),
+    #[error("request to the API server timed out after {} s", BINDING_TIMEOUT.as_secs())]
+    Timeout(#[from] tokio::time::error::Elapsed),
+}
+
+pub(super) async fn execute_volume_steps(
+    client: &kube::Client,
+    steps: &[VolumeStep],
+) -> Result<(), BindError> {
+    let params = PostParams::default();
+    for step in steps {
+        match step {
+            VolumeStep::Bind(volume) => {
+                let api: Api<PersistentVolume> = Api::all(client.clone());
+                let name = volume.metadata.name.as_deref().unwrap_or("");
+                timeout(BINDING_TIMEOUT, api.replace(name, &params, volume)).await??;
+            }
+            VolumeStep::Provision(claim) => {
+                let (namespace, name) = claim_key(claim);
+                let api: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), &namespace);
+                timeout(BINDING_TIMEOUT, api.replace(&name, &params, claim)).await??;
+            }
+        }
+    }
+    Ok(())
+}
+
+pub(super) async fn create_binding(client: &kube::Client, pod: &Pod, node: &str) -> Result<(), BindError> {
+    let target = ObjectReference {
+        api_version: Some("v1".into()),
+        kind: Some("Node".into()),
+        name: Some(node.to_owned()),
+        ..ObjectReference::default()
+    };
+    let metadata = ObjectMeta {
+        name: pod.metadata.name.clone(),
+        namespace: pod.metadata.namespace.clone(),
+        uid: pod.metadata.uid.clone(),
+        ..ObjectMeta::default()
+    };
+    let binding = Binding { metadata, target };
+    let name = pod.metadata.name.as_deref().unwrap_or("");
+    let params = PostParams::default();
+    let api = api_of(client, pod);
+    let request = api.create_subresource::<Binding, serde_json::Value>("binding", name, &params, &binding);
+    timeout(BINDING_TIMEOUT, request).await??;
+    Ok(())
+}
+
+fn api_of(client: &kube::Client, pod: &Pod) -> Api<Pod> {
+    Api::namespaced(client.clone(), pod.metadata.namespace.as_deref().unwrap_or(""))
+}
+
+pub(super) async fn patch_status(client: &kube::Client, pod: &Pod, status: Value) -> Result<(), BindError> {
+    let patch = Patch::Strategic(json!({ "metadata": { "uid": pod.metadata.uid }, "status": status }));
+    timeout(
+        BINDING_TIMEOUT,
+        api_of(client, pod).patch_status(&pod.name_any(), &PatchParams::default(), &patch),
+    )
+    .await??;
+    Ok(())
+}
+
+/// Sets the condition `DisruptionTarget` on a victim of preemption, and deletes it with its grace period.
+pub(super) async fn delete_victim(
+    client: &kube::Client,
+    victim: &Pod,
+    scheduler: &str,
+) -> Result<(), BindError> {
+    let message = format!("{scheduler}: preempting to accommodate a higher priority pod");
+    let condition = json!({ "type": "DisruptionTarget", "status": "True", "reason": preemption::REASON, "message": message,
+        "observedGeneration": victim.metadata.generation, "lastTransitionTime": Time(Timestamp::now()) });
+    let preconditions = Some(Preconditions { uid: victim.metadata.uid.clone(), resource_version: None });
+    let params = DeleteParams { preconditions, ..DeleteParams::default() };
+    let deleted = async {
+        patch_status(client, victim, json!({ "conditions": [condition] })).await?;
+        timeout(BINDING_TIMEOUT, api_of(client, victim).delete(&victim.name_any(), &params)).await??;
+        Ok(())
+    };
+    match deleted.await {
+        Err(BindError::Api(kube::Error::Api(status))) if status.code == 404 => Ok(()),
+        result => result,
+    }
+}
+
+/// Completes a new allocation with what a deterministic decision cannot contain: its time, and the IDs of shares.
+pub(super) fn complete_allocation(claim: &mut ResourceClaim) {
+    let Some(allocation) = claim.status.as_mut().and_then(|status| status.allocation.as_mut()) else {
+        return;
+    };
+    allocation.allocation_timestamp = Some(Time(Timestamp::now()));
+    let devices = allocation.devices.iter_mut().flat_map(|devices| devices.results.iter_mut().flatten());
+    devices
+        .filter_map(|device| device.share_id.as_mut())
+        .for_each(|id| *id = uuid::Uuid::new_v4().to_string());
+}
+
+/// Writes the status of a claim. An allocated one gets the finalizer first.
+pub(super) async fn write_claim(
+    client: &kube::Client,
+    mut claim: ResourceClaim,
+) -> Result<ResourceClaim, BindError> {
+    let api: Api<ResourceClaim> = Api::namespaced(client.clone(), &claim.namespace().unwrap_or_default());
+    let (name, params) = (claim.name_any(), PostParams::default());
+    if allocation(&claim).is_some() && !has_finalizer(&claim) {
+        claim.finalizers_mut().push(FINALIZER.to_owned());
+        claim.metadata = timeout(BINDING_TIMEOUT, api.replace(&name, &params, &claim)).await??.metadata;
+    }
+    Ok(timeout(BINDING_TIMEOUT, api.replace_status(&name, &params, &claim)).await??)
+}

@@ -11,7 +11,7 @@ use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 use store::Guard;
 
-use crate::authz::Permitted;
+use crate::authz::AuthorizedRequest;
 use crate::reply::{self, Reply};
 use crate::request::{MediaType, Negotiated, Representation, Request, RequestInfo, ResponseKind};
 use crate::services::Services;
@@ -41,8 +41,8 @@ pub(crate) struct Call {
 impl Call {
     /// Looks up the resource. Returns 404 if it is not served, after refreshing the custom resource definitions from
     /// the store.
-    pub(crate) async fn new(services: &Arc<Services>, permitted: Permitted) -> Result<Call, Status> {
-        let Permitted { request, user, .. } = permitted;
+    pub(crate) async fn new(services: &Arc<Services>, permitted: AuthorizedRequest) -> Result<Call, Status> {
+        let AuthorizedRequest { request, user, .. } = permitted;
         let info = &request.info;
         let find = || {
             let serving = services.served.get();
@@ -123,7 +123,7 @@ impl Call {
             manager,
             dry_run: self.request.query.dry_run()?,
             fence: self.fence.as_ref(),
-            request: Some(&self.request.trail.context),
+            request: Some(&self.request.stage_results.context),
         })
     }
 

@@ -8,7 +8,7 @@ use http::StatusCode;
 use serde::Deserialize;
 use serde_json::json;
 
-use crate::authz::Permitted;
+use crate::authz::AuthorizedRequest;
 use crate::call::fence_of;
 use crate::reply::{self, Reply};
 use crate::request::Negotiated;
@@ -20,27 +20,30 @@ struct KeyRequest {
 }
 
 /// GET: returns the keys, the number of objects that each encrypts, and the servers that cannot use them.
-pub(crate) async fn status(services: &Arc<Services>, permitted: &Permitted) -> Result<Reply, Status> {
+pub(crate) async fn status(services: &Arc<Services>, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
     let body = services.keys.status().await?;
     Ok(reply::value(StatusCode::OK, Negotiated::JSON, &body, permitted.request.pretty()))
 }
 
 /// POST: creates a new cluster key. It becomes active when every server has it.
-pub(crate) async fn rotate(services: &Arc<Services>, permitted: &Permitted) -> Result<Reply, Status> {
+pub(crate) async fn rotate(services: &Arc<Services>, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
     tracing::info!(user = permitted.user.name, "rotating the encryption key");
     services.keys.rotate().await?;
     status(services, permitted).await
 }
 
 /// POST: drops keys that no object uses.
-pub(crate) async fn prune(services: &Arc<Services>, permitted: &Permitted) -> Result<Reply, Status> {
+pub(crate) async fn prune(services: &Arc<Services>, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
     tracing::info!(user = permitted.user.name, "dropping unused encryption keys");
     services.keys.prune().await?;
     status(services, permitted).await
 }
 
 /// POST: runs one pass of the storage migration for the controller, with its fence.
-pub(crate) async fn migrate(services: &Arc<Services>, permitted: &Permitted) -> Result<Reply, Status> {
+pub(crate) async fn migrate(
+    services: &Arc<Services>,
+    permitted: &AuthorizedRequest,
+) -> Result<Reply, Status> {
     let fence = fence_of(&permitted.request)?;
     let pending = tokio::select! {
         pending = services.keys.migrate(fence.as_ref()) => pending?,
@@ -51,7 +54,7 @@ pub(crate) async fn migrate(services: &Arc<Services>, permitted: &Permitted) -> 
 }
 
 /// POST: returns key-encryption keys to another server of the cluster.
-pub(crate) async fn keys(services: &Arc<Services>, permitted: &Permitted) -> Result<Reply, Status> {
+pub(crate) async fn keys(services: &Arc<Services>, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
     if !permitted.user.is_in(MASTERS) {
         let why = format!("encryption keys are only for servers: the group {MASTERS:?} is required");
         return Err(Status::forbidden("", "", "", why));

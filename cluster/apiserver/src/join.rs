@@ -8,7 +8,7 @@ use api::Status;
 use api::delete::DeleteOptions;
 use http::StatusCode;
 
-use crate::authz::Permitted;
+use crate::authz::AuthorizedRequest;
 use crate::reply::{self, Reply};
 use crate::services::Services;
 use api::User;
@@ -52,7 +52,10 @@ fn token_already_used() -> Status {
 }
 
 /// Returns the cluster's keys to a joining server.
-pub(crate) async fn join_server(services: &Arc<Services>, permitted: &Permitted) -> Result<Reply, Status> {
+pub(crate) async fn join_server(
+    services: &Arc<Services>,
+    permitted: &AuthorizedRequest,
+) -> Result<Reply, Status> {
     require_server_token(&permitted.user)?;
     consume_token(services, &permitted.user).await?;
     let files =

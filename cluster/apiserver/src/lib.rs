@@ -3,7 +3,7 @@
 //!
 //! Invariants:
 //! - A request passes through these types in order, and no stage can be skipped:
-//!   `Request -> Identified -> Permitted -> Decoded -> Admitted -> Valid -> Committed`.
+//!   `Request -> AuthenticatedRequest -> AuthorizedRequest -> Decoded -> Admitted -> Valid -> Committed`.
 //! - A write is acknowledged only after the store has applied it. `WriteError::Unknown` becomes 504 ("may have been
 //!   applied"), a rejection without quorum 503 with `Retry-After`.
 //! - Reads are linearizable unless the client accepts stale data.

@@ -6,7 +6,7 @@ use api::Status;
 use futures::future::BoxFuture;
 
 use crate::aggregate::Aggregation;
-use crate::authz::Permitted;
+use crate::authz::AuthorizedRequest;
 use crate::call::Call;
 use crate::reply::{self, Reply};
 use crate::services::Services;
@@ -140,7 +140,7 @@ const CONTROLLER_MANAGER: &str = "system:kube-controller-manager";
 pub(crate) async fn dispatch(
     services: &Arc<Services>,
     aggregation: &Aggregation,
-    permitted: Permitted,
+    permitted: AuthorizedRequest,
 ) -> Result<Reply, Status> {
     let skips_aggregation =
         permitted.request.headers.contains_key(SKIP_AGGREGATION) && permitted.user.name == CONTROLLER_MANAGER;
@@ -197,7 +197,7 @@ fn find_subresource(resource: &str, name: &str) -> Result<Subresource, Status> {
 async fn serve_non_resource(
     services: &Arc<Services>,
     aggregation: &Aggregation,
-    permitted: Permitted,
+    permitted: AuthorizedRequest,
 ) -> Result<Reply, Status> {
     let route = find_non_resource(&permitted.request.info.path, permitted.request.info.verb)?;
     let request = &permitted.request;

@@ -13,7 +13,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use store::{Member, MembershipError};
 
-use crate::authz::Permitted;
+use crate::authz::AuthorizedRequest;
 use crate::body::ApiBody;
 use crate::reply::{self, Reply};
 use crate::request::Negotiated;
@@ -34,7 +34,10 @@ struct NewMember {
 }
 
 /// GET lists the members. POST adds a member, or corrects its address.
-pub(crate) async fn members(services: &Arc<Services>, permitted: &Permitted) -> Result<Reply, Status> {
+pub(crate) async fn members(
+    services: &Arc<Services>,
+    permitted: &AuthorizedRequest,
+) -> Result<Reply, Status> {
     match permitted.request.info.verb {
         "get" => {}
         "post" => {
@@ -54,14 +57,20 @@ pub(crate) async fn members(services: &Arc<Services>, permitted: &Permitted) -> 
 }
 
 /// GET: lists the running servers.
-pub(crate) async fn servers(services: &Arc<Services>, permitted: &Permitted) -> Result<Reply, Status> {
+pub(crate) async fn servers(
+    services: &Arc<Services>,
+    permitted: &AuthorizedRequest,
+) -> Result<Reply, Status> {
     let view = services.store.fresh_view().await?;
     let list = json!(running_servers(&view).collect::<Vec<_>>());
     Ok(reply::value(StatusCode::OK, Negotiated::JSON, &list, permitted.request.pretty()))
 }
 
 /// Removes a member (DELETE).
-pub(crate) async fn remove_member(services: &Arc<Services>, permitted: &Permitted) -> Result<Reply, Status> {
+pub(crate) async fn remove_member(
+    services: &Arc<Services>,
+    permitted: &AuthorizedRequest,
+) -> Result<Reply, Status> {
     let id = member_id(member_in_path(permitted))?;
     tracing::info!(id, user = permitted.user.name, "removing a member from the store");
     services.store.remove_member(id).await.map_err(|e| membership_error(&e))?;
@@ -69,7 +78,10 @@ pub(crate) async fn remove_member(services: &Arc<Services>, permitted: &Permitte
 }
 
 /// Promotes a learner to a voter.
-pub(crate) async fn promote_member(services: &Arc<Services>, permitted: &Permitted) -> Result<Reply, Status> {
+pub(crate) async fn promote_member(
+    services: &Arc<Services>,
+    permitted: &AuthorizedRequest,
+) -> Result<Reply, Status> {
     let id = member_id(member_in_path(permitted))?;
     tracing::info!(id, user = permitted.user.name, "promoting a member of the store");
     services.store.promote_member(id).await.map_err(|e| membership_error(&e))?;
@@ -79,7 +91,7 @@ pub(crate) async fn promote_member(services: &Arc<Services>, permitted: &Permitt
 /// Transfers leadership to a member.
 pub(crate) async fn transfer_leadership(
     services: &Arc<Services>,
-    permitted: &Permitted,
+    permitted: &AuthorizedRequest,
 ) -> Result<Reply, Status> {
     let name = member_in_path(permitted);
     let id = if name == ANY_MEMBER { None } else { Some(member_id(name)?) };
@@ -89,7 +101,10 @@ pub(crate) async fn transfer_leadership(
 }
 
 /// Streams a snapshot of all data, history included. `store::offline` can inspect and restore it.
-pub(crate) async fn snapshot(services: &Arc<Services>, permitted: &Permitted) -> Result<Reply, Status> {
+pub(crate) async fn snapshot(
+    services: &Arc<Services>,
+    permitted: &AuthorizedRequest,
+) -> Result<Reply, Status> {
     tracing::info!(user = permitted.user.name, "sending a snapshot of the store");
     let pieces = services.store.snapshot().await.map_err(|e| read_error_status(&e))?;
     let mut reply = Response::new(ApiBody::stream(pieces.map(|piece| piece.map_err(Into::into))));
@@ -98,7 +113,7 @@ pub(crate) async fn snapshot(services: &Arc<Services>, permitted: &Permitted) ->
 }
 
 /// Returns the path segment after `members`.
-fn member_in_path(permitted: &Permitted) -> &str {
+fn member_in_path(permitted: &AuthorizedRequest) -> &str {
     let path = permitted.request.info.path.as_str();
     path.split('/').filter(|segment| !segment.is_empty()).nth(3).unwrap_or_default()
 }
@@ -109,7 +124,7 @@ fn member_id(name: &str) -> Result<u64, Status> {
 
 /// Returns the status of this replica and the members, as the leader reports them or, without a leader, from this
 /// replica's state.
-async fn status_reply(services: &Services, permitted: &Permitted) -> Result<Reply, Status> {
+async fn status_reply(services: &Services, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
     let status = services.store.status();
     let releases = status.releases;
     let (members, members_error) = match services.store.members().await {

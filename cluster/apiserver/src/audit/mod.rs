@@ -40,7 +40,7 @@ use self::policy::{AuditDecision, Level, Policy, Stage};
 use self::sink::{Backend, Sink};
 use crate::body::ApiBody;
 use crate::reply::Reply;
-use crate::request::{Request, RequestInfo, Trail};
+use crate::request::{Request, RequestInfo, StageResults};
 use registry::authorization::Verdict as AuthorizationVerdict;
 
 /// Maximum length of an audit ID sent by a client; longer ones are replaced.
@@ -255,7 +255,7 @@ pub(crate) fn begin(request: &Request, id: &HeaderValue) -> Arc<Record> {
 /// in strict mode fails.
 pub(crate) async fn record_request_received(audited: &Audited, request: &Request) -> Result<(), Status> {
     let Some((audit, record)) = audited else { return Ok(()) };
-    let decision = evaluate_policy(audit, record, &request.info, &request.trail);
+    let decision = evaluate_policy(audit, record, &request.info, &request.stage_results);
     let wanted = decision.level > Level::None && !decision.omit_stages.contains(&Stage::RequestReceived);
     let event = record.event.lock().clone();
     if wanted && !audit.write(&event).await {
@@ -269,20 +269,20 @@ fn evaluate_policy<'r>(
     audit: &Audit,
     record: &'r Record,
     info: &RequestInfo,
-    trail: &Trail,
+    stage_results: &StageResults,
 ) -> &'r AuditDecision {
     record.decision.get_or_init(|| {
-        let decision = audit.policy.evaluate(info, trail.user.get());
+        let decision = audit.policy.evaluate(info, stage_results.user.get());
         audit.counters.levels.with_label_values(&[&format!("{:?}", decision.level)]).inc();
         let mut event = record.event.lock();
         event.level = decision.level;
-        event.user = trail.user.get().cloned().unwrap_or_default();
-        event.impersonated_user = trail.impersonated.get().cloned();
-        event.authentication_metadata = trail
+        event.user = stage_results.user.get().cloned().unwrap_or_default();
+        event.impersonated_user = stage_results.impersonated.get().cloned();
+        event.authentication_metadata = stage_results
             .impersonation_constraint
             .get()
             .map(|constraint| AuthenticationMetadata { impersonation_constraint: constraint.clone() });
-        trail.keeps_body.store(decision.level > Level::None, Ordering::Relaxed);
+        stage_results.keeps_body.store(decision.level > Level::None, Ordering::Relaxed);
         decision
     })
 }
@@ -291,22 +291,23 @@ fn evaluate_policy<'r>(
 pub(crate) async fn record_response(
     audited: &Audited,
     info: &RequestInfo,
-    trail: &Arc<Trail>,
+    stage_results: &Arc<StageResults>,
     reply: &mut Reply,
 ) {
     let Some((audit, record)) = audited else { return };
-    let decision = evaluate_policy(audit, record, info, trail);
+    let decision = evaluate_policy(audit, record, info, stage_results);
     if decision.level == Level::None {
         return;
     }
     let is_streaming = info.is_long_running() && reply.status() == StatusCode::OK && reply.body().is_stream();
     // Kubernetes records unauthenticated requests with the stage ResponseStarted.
-    let stage = match is_streaming || trail.user.get().is_none() {
+    let stage = match is_streaming || stage_results.user.get().is_none() {
         true => Stage::ResponseStarted,
         false => Stage::ResponseComplete,
     };
-    let event =
-        event_at_stage(record, decision, trail, stage, |event| add_response(event, decision, info, reply));
+    let event = event_at_stage(record, decision, stage_results, stage, |event| {
+        add_response(event, decision, info, reply)
+    });
     if info.is_long_running() && stage == Stage::ResponseComplete {
         // A long-running request that is already complete gets both events.
         let mut begun = event.clone();
@@ -315,8 +316,11 @@ pub(crate) async fn record_response(
     }
     write_unless_omitted(audit, decision, event).await;
     if is_streaming {
-        let recorder =
-            ResponseCompleteRecorder { audit: audit.clone(), record: record.clone(), trail: trail.clone() };
+        let recorder = ResponseCompleteRecorder {
+            audit: audit.clone(),
+            record: record.clone(),
+            stage_results: stage_results.clone(),
+        };
         let body = std::mem::replace(reply.body_mut(), ApiBody::empty());
         *reply.body_mut() = body.keep(recorder);
     }
@@ -329,13 +333,19 @@ async fn write_unless_omitted(audit: &Audit, decision: &AuditDecision, event: Ev
 }
 
 /// Records a panic of the request handler.
-pub(crate) async fn record_panic(audited: &Audited, info: &RequestInfo, trail: &Trail, what: &str) {
+pub(crate) async fn record_panic(
+    audited: &Audited,
+    info: &RequestInfo,
+    stage_results: &StageResults,
+    what: &str,
+) {
     let Some((audit, record)) = audited else { return };
-    let decision = evaluate_policy(audit, record, info, trail);
+    let decision = evaluate_policy(audit, record, info, stage_results);
     if decision.level > Level::None {
         let status = Some(event::panic_status(what));
-        let event =
-            event_at_stage(record, decision, trail, Stage::Panic, |event| event.response_status = status);
+        let event = event_at_stage(record, decision, stage_results, Stage::Panic, |event| {
+            event.response_status = status
+        });
         write_unless_omitted(audit, decision, event).await;
     }
 }
@@ -344,20 +354,20 @@ pub(crate) async fn record_panic(audited: &Audited, info: &RequestInfo, trail: &
 fn event_at_stage(
     record: &Record,
     decision: &AuditDecision,
-    trail: &Trail,
+    stage_results: &StageResults,
     stage: Stage,
     more: impl FnOnce(&mut Event),
 ) -> Event {
     let mut event = record.event.lock();
     event.stage = stage;
     event.stage_timestamp = micro_time(Timestamp::now());
-    event.annotations = trail.context.notes.annotations(decision.level >= Level::Request);
-    if let Some(authorization) = trail.decision.get() {
+    event.annotations = stage_results.context.notes.annotations(decision.level >= Level::Request);
+    if let Some(authorization) = stage_results.decision.get() {
         let allowed = if authorization.verdict == AuthorizationVerdict::Allow { "allow" } else { "forbid" };
         event.annotations.insert("authorization.k8s.io/decision".to_owned(), allowed.to_owned());
         event.annotations.insert("authorization.k8s.io/reason".to_owned(), authorization.reason.clone());
     }
-    if let Some(body) = trail.body.get() {
+    if let Some(body) = stage_results.body.get() {
         event.complete_object_ref(body);
         if decision.level >= Level::Request {
             event.request_object = event::object(body, decision.omit_managed_fields);
@@ -388,12 +398,15 @@ fn json_body(reply: &Reply) -> Option<Bytes> {
 /// A request in progress. If it is dropped before its end, the client has disconnected, which is recorded too.
 pub(crate) struct DisconnectRecorder(Option<RecordedRequest>);
 
-type RecordedRequest = (Arc<Audit>, Arc<Record>, Arc<RequestInfo>, Arc<Trail>);
+type RecordedRequest = (Arc<Audit>, Arc<Record>, Arc<RequestInfo>, Arc<StageResults>);
 
 impl DisconnectRecorder {
-    pub(crate) fn new(audited: &Audited, info: &Arc<RequestInfo>, trail: &Arc<Trail>) -> Self {
+    pub(crate) fn new(audited: &Audited, info: &Arc<RequestInfo>, stage_results: &Arc<StageResults>) -> Self {
         let recorded = audited.as_ref();
-        Self(recorded.map(|(audit, record)| (audit.clone(), record.clone(), info.clone(), trail.clone())))
+        Self(
+            recorded
+                .map(|(audit, record)| (audit.clone(), record.clone(), info.clone(), stage_results.clone())),
+        )
     }
 
     pub(crate) fn end(mut self) {
@@ -403,8 +416,8 @@ impl DisconnectRecorder {
 
 impl Drop for DisconnectRecorder {
     fn drop(&mut self) {
-        let Some((audit, record, info, trail)) = &self.0 else { return };
-        let decision = evaluate_policy(audit, record, info, trail);
+        let Some((audit, record, info, stage_results)) = &self.0 else { return };
+        let decision = evaluate_policy(audit, record, info, stage_results);
         // The response may have been recorded already while the request still waited for the log.
         let is_recorded = record.event.lock().stage != Stage::RequestReceived;
         if is_recorded
@@ -414,9 +427,15 @@ impl Drop for DisconnectRecorder {
             return;
         }
         let status = Some(event::client_disconnected());
-        audit.write_later(&event_at_stage(record, decision, trail, Stage::ResponseComplete, |event| {
-            event.response_status = status;
-        }));
+        audit.write_later(&event_at_stage(
+            record,
+            decision,
+            stage_results,
+            Stage::ResponseComplete,
+            |event| {
+                event.response_status = status;
+            },
+        ));
     }
 }
 
@@ -424,14 +443,14 @@ impl Drop for DisconnectRecorder {
 struct ResponseCompleteRecorder {
     audit: Arc<Audit>,
     record: Arc<Record>,
-    trail: Arc<Trail>,
+    stage_results: Arc<StageResults>,
 }
 
 impl Drop for ResponseCompleteRecorder {
     fn drop(&mut self) {
         let (audit, record) = (&self.audit, &self.record);
         let Some(decision) = record.decision.get() else { return };
-        let event = event_at_stage(record, decision, &self.trail, Stage::ResponseComplete, |_| {});
+        let event = event_at_stage(record, decision, &self.stage_results, Stage::ResponseComplete, |_| {});
         if !decision.omit_stages.contains(&event.stage) {
             audit.write_later(&event);
         }

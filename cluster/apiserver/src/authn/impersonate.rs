@@ -22,7 +22,7 @@ pub(super) async fn impersonated_user(
     let refusal = match constrained {
         Ok(Constrained { user, constraint }) => {
             // The impersonation is decided once per request.
-            _ = request.trail.impersonation_constraint.set(constraint);
+            _ = request.stage_results.impersonation_constraint.set(constraint);
             return Ok(Some(user));
         }
         Err(refusal) => refusal,

@@ -37,12 +37,12 @@ use registry::authorization::Authorizer;
 use crate::request::{Request, RequestInfo};
 
 /// Second request stage: a request with an authenticated user. Only [`authenticate`] creates it.
-pub(crate) struct Identified {
+pub(crate) struct AuthenticatedRequest {
     request: Request,
     user: User,
 }
 
-impl Identified {
+impl AuthenticatedRequest {
     pub(crate) fn info(&self) -> &RequestInfo {
         &self.request.info
     }
@@ -65,7 +65,7 @@ pub(crate) async fn authenticate(
     authn: &Arc<Authn>,
     authorizer: &dyn Authorizer,
     mut request: Request,
-) -> Result<Identified, Status> {
+) -> Result<AuthenticatedRequest, Status> {
     let begun = Instant::now();
     let found = match request_header::take_user(&mut request) {
         Ok(Some(user)) => Ok(user.authenticated()),
@@ -80,10 +80,10 @@ pub(crate) async fn authenticate(
     authn.metrics.attempt(result, begun);
     let user = found?;
     // The user and the impersonated user are set only here, once per request.
-    _ = request.trail.user.set(user.clone());
+    _ = request.stage_results.user.set(user.clone());
     let user = match impersonate::impersonated_user(authorizer, &request, &user).await? {
         Some(other) => {
-            _ = request.trail.impersonated.set(other.clone());
+            _ = request.stage_results.impersonated.set(other.clone());
             other
         }
         None => user,
@@ -92,7 +92,7 @@ pub(crate) async fn authenticate(
     request.headers.remove(http::header::AUTHORIZATION);
     websocket::strip(&mut request.headers);
     impersonated::strip(&mut request.headers);
-    Ok(Identified { request, user })
+    Ok(AuthenticatedRequest { request, user })
 }
 
 async fn authenticate_credentials(authn: &Arc<Authn>, request: &Request) -> Result<User, Status> {
@@ -113,7 +113,7 @@ async fn authenticate_credentials(authn: &Arc<Authn>, request: &Request) -> Resu
         Some(token) => {
             let found = authenticate_token(authn, &token, &[]).await?;
             if let Some(stale) = found.stale {
-                request.trail.context.notes.annotate("authentication.k8s.io/stale-token", stale);
+                request.stage_results.context.notes.annotate("authentication.k8s.io/stale-token", stale);
             }
             Ok(found.user.authenticated())
         }

@@ -25,11 +25,11 @@ pub(crate) use policy::bootstrap_objects;
 use api::{Status, User};
 use registry::authorization::Attributes;
 
-use crate::authn::Identified;
+use crate::authn::AuthenticatedRequest;
 use crate::request::Request;
 
 /// Third request stage: an authorized request. Only [`authorize`] creates it.
-pub(crate) struct Permitted {
+pub(crate) struct AuthorizedRequest {
     pub request: Request,
     pub user: User,
     _seal: (),
@@ -41,8 +41,8 @@ const ALWAYS_ALLOWED_PATHS: [&str; 3] = ["/healthz", "/livez", "/readyz"];
 /// Authorizes a request; returns 403 if it is denied.
 pub(crate) async fn authorize(
     authorizers: &Authorizers,
-    identified: Identified,
-) -> Result<Permitted, Status> {
+    identified: AuthenticatedRequest,
+) -> Result<AuthorizedRequest, Status> {
     let always_allowed = {
         let info = identified.info();
         !info.is_resource
@@ -55,7 +55,7 @@ pub(crate) async fn authorize(
         let decision = authorizers.decide(identified.user(), &attributes).await?;
         let outcome = decision.required(identified.user(), &attributes);
         // Set only here, once per request.
-        _ = request.trail.decision.set(decision);
+        _ = request.stage_results.decision.set(decision);
         outcome?;
         if is_session(request) && attributes.verb == "get" {
             // A WebSocket session starts with GET but has the same effect as a POST, so it needs `create` too.
@@ -63,7 +63,7 @@ pub(crate) async fn authorize(
         }
     }
     let (request, user) = identified.into_parts();
-    Ok(Permitted { request, user, _seal: () })
+    Ok(AuthorizedRequest { request, user, _seal: () })
 }
 
 fn is_session(request: &Request) -> bool {

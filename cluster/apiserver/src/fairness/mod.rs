@@ -362,7 +362,7 @@ pub(crate) async fn admit(
     }
     let flow = &fairness.classify(info, user)?;
     // Each request is classified once.
-    let _ = request.trail.headers.set(flow.headers());
+    let _ = request.stage_results.headers.set(flow.headers());
     let max_seats = flow.level.max_seats_per_request.load(Ordering::Relaxed);
     let work = match info.verb {
         "list" | "watch" if info.is_resource => {
@@ -379,7 +379,7 @@ pub(crate) async fn admit(
     let start = Instant::now();
     let deadline = start + (limit / 4).min(MAX_QUEUE_WAIT);
     let acquired = fairness.acquire_seats(flow, info, user, work, deadline).await;
-    request.trail.context.waited.add_queued(start.elapsed());
-    request.trail.terminated.store(acquired.is_err(), Ordering::Relaxed);
+    request.stage_results.context.waited.add_queued(start.elapsed());
+    request.stage_results.terminated.store(acquired.is_err(), Ordering::Relaxed);
     acquired.map(Some)
 }

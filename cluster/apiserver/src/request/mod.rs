@@ -59,12 +59,12 @@ pub(crate) struct Request {
     /// The connection after the response with status 101.
     pub upgrade: parking_lot::Mutex<Option<hyper::upgrade::OnUpgrade>>,
     /// Results of the stages so far, shared with the audit log.
-    pub trail: Arc<Trail>,
+    pub stage_results: Arc<StageResults>,
 }
 
 /// Results of the stages so far, also of rejected requests.
 #[derive(Debug, Default)]
-pub(crate) struct Trail {
+pub(crate) struct StageResults {
     /// Authenticated user.
     pub user: OnceLock<User>,
     /// Impersonated user.
@@ -122,7 +122,7 @@ impl Request {
     /// Reads the body with its media type. Protobuf is converted to JSON.
     pub(crate) async fn read_body(&self) -> Result<(bytes::Bytes, &str), api::Status> {
         let body = self.body.read().await?;
-        self.trail.context.load.record_size(body.len()).await;
+        self.stage_results.context.load.record_size(body.len()).await;
         let read = match self.content_type() {
             PROTOBUF if !body.is_empty() => (api::protobuf::to_json(&body)?, "application/json"),
             _ => (body, self.header(http::header::CONTENT_TYPE)),
@@ -134,15 +134,15 @@ impl Request {
     /// Reads the body of a patch without conversion.
     pub(crate) async fn read_patch(&self) -> Result<bytes::Bytes, api::Status> {
         let body = self.body.read().await?;
-        self.trail.context.load.record_size(body.len()).await;
+        self.stage_results.context.load.record_size(body.len()).await;
         self.record_body(&body);
         Ok(body)
     }
 
     fn record_body(&self, body: &bytes::Bytes) {
-        if self.trail.keeps_body.load(Ordering::Relaxed) {
+        if self.stage_results.keeps_body.load(Ordering::Relaxed) {
             // The body is read only once.
-            let _ = self.trail.body.set(body.clone());
+            let _ = self.stage_results.body.set(body.clone());
         }
     }
 

@@ -12,7 +12,7 @@ use super::Server;
 use crate::audit::Audited;
 use crate::metrics::{self, Outcome, RequestLabels};
 use crate::reply::{self, Reply};
-use crate::request::{Negotiated, Peer, Query, Request, RequestBody, RequestInfo, Trail};
+use crate::request::{Negotiated, Peer, Query, Request, RequestBody, RequestInfo, StageResults};
 use crate::{audit, authn, authz, fairness, routes};
 use registry::offload;
 use registry::request_context::RequestContext;
@@ -47,12 +47,12 @@ pub(crate) async fn handle(
         body,
         peer,
         upgrade: parking_lot::Mutex::new(upgrade),
-        trail: Arc::new(Trail { context, ..Trail::default() }),
+        stage_results: Arc::new(StageResults { context, ..StageResults::default() }),
     };
     let pretty = request.pretty();
-    let trail = request.trail.clone();
+    let stage_results = request.stage_results.clone();
     let audited = server.audit.as_ref().map(|audit| (audit.clone(), audit::begin(&request, &audit_id)));
-    let unanswered = audit::DisconnectRecorder::new(&audited, &record, &trail);
+    let unanswered = audit::DisconnectRecorder::new(&audited, &record, &stage_results);
     // A panic must not affect the other requests of this process.
     let caught = api::panics::catch_future(run_with_timeout(&server, &audited, request)).await;
     let panicked = caught.as_ref().err().map(|panic| audit::panic_message(&**panic));
@@ -66,12 +66,12 @@ pub(crate) async fn handle(
             reply::status(&status, Negotiated::for_error(header_text(accept.as_ref())), pretty)
         }
     };
-    reply::warn(&mut reply, &trail.context.notes.warnings());
-    reply.headers_mut().extend(trail.headers.get().cloned().unwrap_or_default());
+    reply::warn(&mut reply, &stage_results.context.notes.warnings());
+    reply.headers_mut().extend(stage_results.headers.get().cloned().unwrap_or_default());
     audit::set_audit_id(audit_id, reply.headers_mut());
     match panicked {
-        None => audit::record_response(&audited, &record, &trail, &mut reply).await,
-        Some(what) => audit::record_panic(&audited, &record, &trail, &what).await,
+        None => audit::record_response(&audited, &record, &stage_results, &mut reply).await,
+        Some(what) => audit::record_panic(&audited, &record, &stage_results, &what).await,
     }
     unanswered.end();
     if record.is_resource {
@@ -79,8 +79,8 @@ pub(crate) async fn handle(
     }
     let outcome = Outcome {
         duration: start.elapsed(),
-        waited: trail.context.waited.total(),
-        terminated: trail.terminated.load(Ordering::Relaxed),
+        waited: stage_results.context.waited.total(),
+        terminated: stage_results.terminated.load(Ordering::Relaxed),
     };
     server.services.metrics.request(&labels, &outcome, reply)
 }
@@ -118,15 +118,16 @@ async fn run_with_timeout(server: &Server, audited: &Audited, request: Request) 
         return run_stages(server, audited, request, max_timeout).await;
     }
     let limit = request.query.timeout()?.filter(|requested| *requested < max_timeout).unwrap_or(max_timeout);
-    let deadline = *request.trail.context.deadline.get_or_init(|| Instant::now() + limit);
+    let deadline = *request.stage_results.context.deadline.get_or_init(|| Instant::now() + limit);
     // A write in progress may still be applied. The reason (Timeout) says so, as with any lost response.
-    let trail = request.trail.clone();
+    let stage_results = request.stage_results.clone();
     let timeout_error = || {
-        trail.terminated.store(true, Ordering::Relaxed);
+        stage_results.terminated.store(true, Ordering::Relaxed);
         Status::timeout(format!("{} s", limit.as_secs_f32()))
     };
     let work = run_stages(server, audited, request, limit);
-    let steps = offload::run_request((&trail.context.load, &server.heavy), deadline, timeout_error, work);
+    let steps =
+        offload::run_request((&stage_results.context.load, &server.heavy), deadline, timeout_error, work);
     tokio::time::timeout(limit, steps).await.unwrap_or_else(|_| Err(timeout_error()))
 }
 

@@ -53,7 +53,7 @@ pub(crate) async fn request_token(call: &Call) -> Result<Reply, Status> {
         call.services.cfg.pki.signer().sign(&claims).map_err(|_| Status::internal("signing failed"))?;
     let id = claims["jti"].as_str().unwrap_or_default();
     call.request
-        .trail
+        .stage_results
         .context
         .notes
         .annotate("authentication.kubernetes.io/issued-credential-id", format!("JTI={id}"));
@@ -114,7 +114,7 @@ fn expiration_seconds(call: &Call, requested: &Value) -> Result<i64, Status> {
         None => Ok(seconds),
         Some(max) => {
             let warning = format!("requested expiration of {seconds} seconds shortened to {max} seconds");
-            call.request.trail.context.notes.warn(warning);
+            call.request.stage_results.context.notes.warn(warning);
             Ok(max)
         }
     }

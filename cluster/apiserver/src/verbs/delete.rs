@@ -106,7 +106,7 @@ async fn options(call: &Call) -> Result<DeleteOptions, Status> {
     let options = read_options(call).await?;
     let is_default = options.propagation_policy.is_none() && options.orphan_dependents.is_none();
     if is_default && (&*call.resource.group, &*call.resource.plural) == ("batch", "jobs") {
-        call.request.trail.context.notes.warn(PODS_PRESERVED);
+        call.request.stage_results.context.notes.warn(PODS_PRESERVED);
     }
     Ok(options)
 }

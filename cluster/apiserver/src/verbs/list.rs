@@ -43,7 +43,7 @@ pub(crate) async fn list(call: &Call) -> Result<Reply, Status> {
         }
         _ => {}
     }
-    call.request.trail.context.load.record_size(objects.iter().map(Object::size).sum()).await;
+    call.request.stage_results.context.load.record_size(objects.iter().map(Object::size).sum()).await;
     let mut items = convert::served_objects(&call.services.webhooks, &call.resource, &objects).await?;
     items.retain(|item| selection.matches_converted(&call.resource, item));
     call.list_reply(meta, items)

@@ -29,7 +29,7 @@ const MIN_FETCH_INTERVAL: Duration = Duration::from_secs(10);
 const FETCH_INTERVAL: Duration = Duration::from_secs(600);
 /// Time limit for fetching new keys when a token has an unknown key ID.
 const KEY_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Permitted clock skew for the `nbf` claim, in seconds.
+/// AuthorizedRequest clock skew for the `nbf` claim, in seconds.
 const CLOCK_SKEW_S: f64 = 60.0;
 
 /// Result of the fetches so far.

@@ -5,7 +5,7 @@ use crate::{
     cluster_state::{ClusterState, priority, uid},
     devices::{
         binding_conditions::{Readiness, least_ready},
-        deallocated,
+        released,
     },
     plan::{Decision, plan_with},
     preemption::preempt,
@@ -27,6 +27,18 @@ pub(crate) fn decide(cluster: &mut ClusterState, pod: &Pod, now: Timestamp) -> D
     {
         return Decision::WaitForClaims { node: None };
     }
+    let are_devices_ready = match least_ready(pod, &cluster.devices, now) {
+        Some((Readiness::Failed, claim)) => {
+            return match released(claim, pod) {
+                Some(claim) => Decision::WriteClaims { node: None, claims: vec![claim] },
+                None => Decision::Unschedulable(format!(
+                    "binding of the devices of claim {} failed",
+                    ObjectKey::from_object(claim)
+                )),
+            };
+        }
+        other => other.is_none_or(|(readiness, _)| readiness == Readiness::Ready),
+    };
     // Room that was made for a pod is not available to pods of the same or a lower priority.
     let is_ahead = |other: &Pod| {
         uid(other) != uid(pod) && priority(other) >= priority(pod) && !cluster.has_pod(uid(other))
@@ -38,25 +50,11 @@ pub(crate) fn decide(cluster: &mut ClusterState, pod: &Pod, now: Timestamp) -> D
     ahead.iter().for_each(|(node, other)| cluster.put_pod(node, other.clone()));
     let decision = match plan_with(cluster, pod, of_placed_pods.as_ref()) {
         Decision::Unschedulable(message) => preempt(cluster, pod, of_placed_pods.as_ref(), message),
-        Decision::Bind(node) => bind_when_ready(cluster, pod, node, now),
+        Decision::Bind(node) if !are_devices_ready => Decision::WaitForClaims { node: Some(node) },
         other => other,
     };
     for (_, other) in &ahead {
         cluster.remove_pod(uid(other));
     }
     decision
-}
-
-fn bind_when_ready(cluster: &ClusterState, pod: &Pod, node: String, now: Timestamp) -> Decision {
-    match least_ready(pod, &cluster.devices, now) {
-        None | Some((Readiness::Ready, _)) => Decision::Bind(node),
-        Some((Readiness::Pending, _)) => Decision::WaitForClaims { node: Some(node) },
-        Some((Readiness::Failed, claim)) => match deallocated(claim, pod) {
-            Some(claim) => Decision::WriteClaims { node: None, claims: vec![claim] },
-            None => Decision::Unschedulable(format!(
-                "binding of the devices of claim {} failed",
-                ObjectKey::from_object(claim)
-            )),
-        },
-    }
 }

@@ -42,6 +42,8 @@ struct QueuedPod {
     pod: Arc<Pod>,
     arrival: u64,
     attempts: u32,
+    /// Number of times that volumes or devices were requested for it.
+    claim_writes: u32,
     /// End of the backoff after the last failed attempt.
     not_before: Instant,
     /// Its entry in `retries`.
@@ -84,6 +86,7 @@ impl SchedulingQueue {
                     pod,
                     arrival,
                     attempts: 0,
+                    claim_writes: 0,
                     not_before: now,
                     retry_at: None,
                     volume_deadline: None,
@@ -151,6 +154,11 @@ impl SchedulingQueue {
         }
     }
 
+    /// Returns whether the pod needs a node, and no decision for it is being executed.
+    pub fn is_waiting(&self, uid: &str) -> bool {
+        self.pods.get(uid).is_some_and(|queued| queued.state != QueueState::InFlight)
+    }
+
     /// Returns whether the pod still needs a node.
     pub fn contains(&self, uid: &str) -> bool {
         self.pods.contains_key(uid)
@@ -213,7 +221,8 @@ impl SchedulingQueue {
     pub fn claims_written(&mut self, uid: &str, now: Instant) {
         self.clear_volume_deadline(uid);
         if let Some(queued) = self.pods.get_mut(uid) {
-            let repeated = queued.attempts.saturating_sub(VOLUME_ATTEMPTS_WITHOUT_BACKOFF);
+            queued.claim_writes += 1;
+            let repeated = queued.claim_writes.saturating_sub(VOLUME_ATTEMPTS_WITHOUT_BACKOFF);
             queued.not_before = if repeated == 0 { now } else { now + backoff(repeated) };
         }
         self.enqueue(uid, now);

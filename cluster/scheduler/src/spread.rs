@@ -134,9 +134,11 @@ impl Constraint {
 pub(crate) fn counts(pod: &Pod, other: &Pod) -> bool {
     let constraints = pod.spec.iter().flat_map(|spec| spec.topology_spread_constraints.iter().flatten());
     let required = constraints.filter(|constraint| constraint.when_unsatisfiable == "DoNotSchedule");
-    required
-        .filter_map(|constraint| selector(constraint, pod.labels()))
-        .any(|selector| selector.matches(other.labels()))
+    required.filter_map(|constraint| selector(constraint, pod.labels())).any(|selector| {
+        pod.metadata.namespace == other.metadata.namespace
+            && !selector.selects_all()
+            && selector.matches(other.labels())
+    })
 }
 
 /// Returns the selector of the constraint with its `matchLabelKeys`; `None` matches no pod.

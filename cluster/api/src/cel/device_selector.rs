@@ -47,9 +47,11 @@ impl DeviceSelector {
         }
     }
 
-    /// Evaluates the selector. The error is the interpreter's message.
-    pub fn matches(&self, device: &DeviceVariable) -> Result<bool, String> {
-        match evaluate(&self.0, device).result.map_err(|error| error.text())? {
+    /// Evaluates the selector, and adds the cost of that to `cost`. The error is the interpreter's message.
+    pub fn matches(&self, device: &DeviceVariable, cost: &mut u64) -> Result<bool, String> {
+        let outcome = evaluate(&self.0, device);
+        *cost += outcome.cost;
+        match outcome.result.map_err(|error| error.text())? {
             Val::Bool(matches) => Ok(matches),
             other => Err(format!("CEL result of type {} could not be converted to bool", type_name(&other))),
         }
@@ -143,7 +145,7 @@ mod tests {
         ] {
             let found = format!(
                 "{:?}",
-                DeviceSelector::compile(source).and_then(|selector| selector.matches(&device))
+                DeviceSelector::compile(source).and_then(|selector| selector.matches(&device, &mut 0))
             );
             assert!(found.contains(expected), "{source}: {found}");
         }

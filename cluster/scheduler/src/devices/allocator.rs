@@ -1,13 +1,17 @@
 //! Search for devices of one node that satisfy all requests of a pod together: depth first, with backtracking.
 
 use super::{
+    budget::Budget,
     inventory::PublishedDevice,
     request::{Consumption, Request},
 };
 use api::{quantity::Quantity, quota::MAX_CLAIMED_DEVICES};
 use client::resource_claims::is_request;
 use k8s_openapi::api::resource::v1::{DeviceAttribute, DeviceConstraint};
-use std::{cell::Cell, ptr};
+use std::ptr;
+
+/// Maximum number of devices that are allocated for one pod: limits the depth of the recursion.
+const MAX_DEVICES: usize = 256;
 
 /// A device that a request accepts.
 #[derive(Clone)]
@@ -23,8 +27,7 @@ struct Alternative<'a> {
     candidates: Vec<Candidate<'a>>,
 }
 
-/// Returns devices for all requests, or `None`. `is_complete`: the node has no other devices than these. Each attempt to add a
-/// device takes one from `budget`; the search ends when that is 0.
+/// Returns devices for all requests, or `None`. `is_complete`: the node has no other devices than these.
 ///
 /// # Errors
 /// A selector failed.
@@ -32,13 +35,13 @@ pub(super) fn allocate<'a>(
     requests: &'a [Vec<Request<'a>>],
     devices: &[PublishedDevice<'a>],
     is_complete: bool,
-    budget: &Cell<usize>,
+    budget: &Budget,
 ) -> Result<Option<Vec<Candidate<'a>>>, String> {
     let mut possible = Vec::new();
     for alternatives in requests {
         let usable = alternatives.iter().filter(|request| is_complete || request.count().is_some());
         let found: Result<Vec<_>, _> =
-            usable.filter_map(|request| alternative(request, devices).transpose()).collect();
+            usable.filter_map(|request| alternative(request, devices, budget).transpose()).collect();
         possible.push(found?);
     }
     let mut search = Search { chosen: Vec::new(), budget };
@@ -49,14 +52,19 @@ pub(super) fn allocate<'a>(
 fn alternative<'a>(
     request: &'a Request<'a>,
     devices: &[PublishedDevice<'a>],
+    budget: &Budget,
 ) -> Result<Option<Alternative<'a>>, String> {
     let mut candidates = Vec::new();
     for published in devices {
+        if budget.is_used_up() {
+            return Ok(None);
+        }
+        budget.spend(1);
         let is_free =
             published.allocations().iter().all(|other| published.is_shared() && other.share_id.is_some());
         let is_usable = (is_free || request.has_admin_access()) && request.tolerates(published);
         if (is_usable || request.count().is_none())
-            && request.selects(published)?
+            && request.selects(published, budget)?
             && let Some(consumption) = request.consumption(published)
         {
             if !is_usable {
@@ -71,7 +79,7 @@ fn alternative<'a>(
 
 struct Search<'s, 'a> {
     chosen: Vec<&'s Candidate<'a>>,
-    budget: &'s Cell<usize>,
+    budget: &'s Budget,
 }
 
 impl<'s, 'a> Search<'s, 'a> {
@@ -91,10 +99,11 @@ impl<'s, 'a> Search<'s, 'a> {
             return self.satisfy(rest);
         }
         while candidates.len() >= count
-            && self.budget.get() > 0
+            && self.chosen.len() < MAX_DEVICES
+            && !self.budget.is_used_up()
             && let Some(candidate) = candidates.split_off_first()
         {
-            self.budget.set(self.budget.get() - 1);
+            self.budget.spend(1 + self.chosen.len());
             if self.fits_claim(candidate)
                 && (candidate.request.has_admin_access() || self.is_available(candidate))
             {
@@ -114,6 +123,7 @@ impl<'s, 'a> Search<'s, 'a> {
         let others = || self.chosen.iter().filter(|other| ptr::eq(other.request.claim, claim));
         let constraints = claim.spec.devices.iter().flat_map(|devices| devices.constraints.iter().flatten());
         let holds = |constraint: &DeviceConstraint| {
+            self.budget.spend(1 + self.chosen.len());
             let Some(value) = attribute(constraint, &new.published) else { return false };
             let mut others = others().filter(|other| applies(constraint, other.request));
             others.all(|other| {
@@ -132,6 +142,7 @@ impl<'s, 'a> Search<'s, 'a> {
     }
 
     fn is_in_use(&self, device: &PublishedDevice<'_>) -> bool {
+        self.budget.spend(1);
         !device.allocations().is_empty() || self.users(device).next().is_some()
     }
 

@@ -1,7 +1,11 @@
 //! Devices, DeviceClasses and ResourceClaims of the cluster, assumed allocations included.
 
 use api::cel::DeviceVariable;
-use client::{ObjectKey, placement::matches_term, resource_claims::allocated_devices};
+use client::{
+    ObjectKey,
+    placement::matches_term,
+    resource_claims::{allocated_devices, tolerates},
+};
 use k8s_openapi::api::{
     core::v1::{Node, NodeSelector},
     resource::v1::{
@@ -64,6 +68,29 @@ impl DeviceObjects {
 
     pub fn is_being_written(&self, key: &ObjectKey) -> bool {
         self.assumed.contains_key(key)
+    }
+
+    /// Returns whether a device of the claim has a `NoExecute` taint that it does not tolerate for ever.
+    pub fn has_no_execute_taint(&self, claim: &ResourceClaim) -> bool {
+        allocated_devices(claim).iter().any(|allocated| {
+            let slices = self.slices.values().map(|slice| &slice.object.spec);
+            let slices =
+                slices.filter(|slice| slice.driver == allocated.driver && slice.pool.name == allocated.pool);
+            let devices = slices
+                .flat_map(|slice| slice.devices.iter().flatten())
+                .filter(|device| device.name == allocated.device);
+            let lasting = || {
+                allocated
+                    .tolerations
+                    .iter()
+                    .flatten()
+                    .filter(|toleration| toleration.toleration_seconds.is_none())
+            };
+            let mut taints = devices.flat_map(|device| device.taints.iter().flatten());
+            taints.any(|taint| {
+                taint.effect == "NoExecute" && !lasting().any(|toleration| tolerates(toleration, taint))
+            })
+        })
     }
 
     /// Returns all pools with the slices of their newest generation, and their allocations.

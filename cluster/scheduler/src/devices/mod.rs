@@ -1,10 +1,12 @@
 //! Dynamic resource allocation (DRA): filters nodes by a pod's ResourceClaims, and allocates devices on the selected node.
 //!
 //! `inventory` has the devices and claims of the cluster; `request` matches one request against one device; `allocator`
-//! searches devices for all requests; `result` builds the status of a claim; `binding_conditions` waits for drivers.
+//! searches devices for all requests; `result` builds the status of a claim; `binding_conditions` waits for drivers;
+//! `budget` limits the work.
 
 mod allocator;
 pub(crate) mod binding_conditions;
+mod budget;
 mod inventory;
 mod request;
 mod result;
@@ -14,6 +16,7 @@ mod tests;
 pub(crate) use inventory::DeviceObjects;
 
 use allocator::Candidate;
+use budget::Budget;
 use client::{
     ObjectKey,
     resource_claims::{
@@ -26,17 +29,7 @@ use k8s_openapi::api::{
     resource::v1::ResourceClaim,
 };
 use request::Request;
-use std::{
-    cell::{Cell, OnceCell},
-    collections::HashMap,
-};
-
-/// Attempts to add a device, on each node and in addition on all nodes together. Requests that cannot be satisfied can
-/// have exponentially many combinations, and all other pods wait meanwhile.
-const ATTEMPTS_PER_NODE: usize = 2_000;
-const SHARED_ATTEMPTS: usize = 2_000_000;
-/// Maximum number of unallocated claims of a pod: limits the depth of the search.
-const MAX_CLAIMS: usize = 64;
+use std::{cell::OnceCell, collections::HashMap};
 
 /// ResourceClaims of a pod.
 #[derive(Default)]
@@ -46,7 +39,7 @@ pub(crate) struct PodDevices<'a> {
     requests: Vec<Vec<Request<'a>>>,
     /// Pools by their only node; the others have the empty name.
     pools: HashMap<String, Vec<Pool<'a>>>,
-    budget: Cell<usize>,
+    budget: Budget,
     /// First error of a selector. It keeps the pod off all nodes, so that the mistake is noticed.
     pub error: OnceCell<String>,
 }
@@ -60,13 +53,10 @@ impl<'a> PodDevices<'a> {
         let claims = usable_claims(pod, objects)?;
         let unallocated: Vec<_> =
             claims.iter().copied().filter(|claim| allocation(claim).is_none()).collect();
-        if unallocated.len() > MAX_CLAIMS {
-            return Err(format!("pod has more than {MAX_CLAIMS} resourceclaims to allocate"));
-        }
-        let mut devices = PodDevices { claims, budget: Cell::new(SHARED_ATTEMPTS), ..PodDevices::default() };
+        let mut devices = PodDevices { claims, ..PodDevices::default() };
         for claim in unallocated {
             for request in claim.spec.devices.iter().flat_map(|devices| devices.requests.iter().flatten()) {
-                devices.requests.push(Request::alternatives(claim, request, objects)?);
+                devices.requests.push(Request::alternatives(claim, request, objects, &devices.budget)?);
             }
         }
         if !devices.requests.is_empty() {
@@ -104,21 +94,21 @@ impl<'a> PodDevices<'a> {
         }
         // Devices that are ready at once come first.
         devices.sort_by_key(|published| published.device.binding_conditions.is_some());
-        self.budget.set(self.budget.get() + ATTEMPTS_PER_NODE);
+        self.budget.add_node();
         match allocator::allocate(&self.requests, &devices, is_complete, &self.budget) {
             Ok(Some(chosen)) => return Ok(NodeDevices { pod: self, chosen }),
-            Ok(None) if self.budget.get() == 0 => return Err("timed out trying to allocate devices"),
+            Ok(None) if self.budget.is_used_up() => return Err(budget::EXCEEDED),
             Ok(None) => {}
             Err(error) => drop(self.error.set(error)),
         }
         Err("cannot allocate all claims")
     }
 
-    /// Returns a claim without its allocation, if that excludes one of the nodes and no other pod uses it.
+    /// Returns a [`released`] claim whose allocation excludes one of the nodes.
     pub fn deallocation(&self, pod: &Pod, nodes: &[&Node]) -> Option<ResourceClaim> {
         let excluding =
             self.claims.iter().filter(|claim| nodes.iter().any(|node| !is_accessible(claim, node)));
-        excluding.filter_map(|claim| deallocated(claim, pod)).next()
+        excluding.filter_map(|claim| released(claim, pod)).next()
     }
 }
 
@@ -156,10 +146,13 @@ impl NodeDevices<'_> {
     }
 }
 
-/// Returns the claim without its allocation, unless another pod uses it.
-pub(crate) fn deallocated(claim: &ResourceClaim, pod: &Pod) -> Option<ResourceClaim> {
-    let is_only_user = consumers(claim).len() == usize::from(is_reserved_for(claim, pod));
-    is_only_user.then(|| ResourceClaim { status: Some(Default::default()), ..claim.clone() })
+/// Returns the claim without this pod, and without its allocation if no other pod uses it; `None` if nothing changes.
+pub(crate) fn released(claim: &ResourceClaim, pod: &Pod) -> Option<ResourceClaim> {
+    let mut status = claim.status.clone()?;
+    let others = status.reserved_for.get_or_insert_default();
+    others.retain(|consumer| Some(&consumer.uid) != pod.metadata.uid.as_ref());
+    let status = Some(if others.is_empty() { Default::default() } else { status });
+    (status != claim.status).then(|| ResourceClaim { status, ..claim.clone() })
 }
 
 fn is_accessible(claim: &ResourceClaim, node: &Node) -> bool {
@@ -178,6 +171,11 @@ fn usable_claims<'a>(pod: &Pod, objects: &'a DeviceObjects) -> Result<Vec<&'a Re
         check_owner(pod, entry, claim)?;
         if consumers(claim).len() >= MAX_CONSUMERS && !is_reserved_for(claim, pod) {
             return Err("resourceclaim in use".to_owned());
+        }
+        // The pod would be evicted at once, and so would each of its replacements.
+        if !consumers(claim).is_empty() && !is_reserved_for(claim, pod) && objects.has_no_execute_taint(claim)
+        {
+            return Err(format!("resourceclaim {name:?} has a device with a NoExecute taint"));
         }
         if !claims.iter().any(|other| std::ptr::eq(*other, claim)) {
             claims.push(claim);

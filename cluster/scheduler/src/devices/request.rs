@@ -1,5 +1,6 @@
 //! Requests of ResourceClaims: which devices they accept, and how much of a shared device they consume.
 
+use super::budget::{Budget, EXCEEDED};
 use super::inventory::{DeviceObjects, PublishedDevice};
 use api::{
     cel::DeviceSelector,
@@ -10,6 +11,10 @@ use k8s_openapi::api::resource::v1::{
     DeviceCapacity, DeviceClass, DeviceRequest, DeviceSubRequest, ExactDeviceRequest, ResourceClaim,
 };
 use std::collections::BTreeMap;
+
+/// Work to compile a selector, for the [`Budget`].
+const COMPILATION_COST: usize = 2_000;
+const COMPILATION_COST_PER_BYTE: usize = 50;
 
 /// A request, or one of its subrequests (`firstAvailable`).
 pub(super) struct Request<'a> {
@@ -31,6 +36,7 @@ impl<'a> Request<'a> {
         claim: &'a ResourceClaim,
         request: &DeviceRequest,
         objects: &'a DeviceObjects,
+        budget: &Budget,
     ) -> Result<Vec<Request<'a>>, String> {
         let subrequests = request.first_available.iter().flatten().map(|subrequest| {
             let DeviceSubRequest {
@@ -54,7 +60,10 @@ impl<'a> Request<'a> {
             (format!("{}/{name}", request.name), spec)
         });
         let exact = request.exactly.clone().map(|spec| (request.name.clone(), spec));
-        subrequests.chain(exact).map(|(name, spec)| Request::new(claim, name, spec, objects)).collect()
+        subrequests
+            .chain(exact)
+            .map(|(name, spec)| Request::new(claim, name, spec, objects, budget))
+            .collect()
     }
 
     fn new(
@@ -62,6 +71,7 @@ impl<'a> Request<'a> {
         name: String,
         spec: ExactDeviceRequest,
         objects: &'a DeviceObjects,
+        budget: &Budget,
     ) -> Result<Request<'a>, String> {
         let class_name = &spec.device_class_name;
         let class = objects
@@ -75,6 +85,9 @@ impl<'a> Request<'a> {
         ] {
             for (index, cel) in list.iter().flatten().filter_map(|selector| selector.cel.as_ref()).enumerate()
             {
+                if !budget.spend(COMPILATION_COST + COMPILATION_COST_PER_BYTE * cel.expression.len()) {
+                    return Err(EXCEEDED.to_owned());
+                }
                 let origin = format!("{object}: selector #{index}");
                 let selector =
                     DeviceSelector::compile(&cel.expression).map_err(|error| format!("{origin}: {error}"))?;
@@ -94,12 +107,13 @@ impl<'a> Request<'a> {
         self.spec.admin_access == Some(true)
     }
 
-    pub fn selects(&self, device: &PublishedDevice<'_>) -> Result<bool, String> {
+    /// Returns false, too, if the budget is used up.
+    pub fn selects(&self, device: &PublishedDevice<'_>, budget: &Budget) -> Result<bool, String> {
         for (origin, selector) in &self.selectors {
-            if !selector
-                .matches(device.variable())
-                .map_err(|error| format!("{origin}: CEL runtime error: {error}"))?
-            {
+            let mut cost = 1;
+            let matches = selector.matches(device.variable(), &mut cost);
+            let has_budget = budget.spend(cost as usize);
+            if !matches.map_err(|error| format!("{origin}: CEL runtime error: {error}"))? || !has_budget {
                 return Ok(false);
             }
         }

@@ -179,3 +179,37 @@ fn a_pod_waits_for_binding_conditions() {
         assert!(decision.starts_with(expected), "{condition}: {decision}");
     }
 }
+
+#[test]
+fn pods_that_share_an_unusable_claim_release_it_one_after_the_other() {
+    let mut cluster = cluster(json!([{ "name": "a" }]));
+    allocate(&mut cluster, "p", &exactly(json!([{}])));
+    let write = |cluster: &mut ClusterState, pod| {
+        let Decision::WriteClaims { claims, .. } = schedule(cluster, pod, "p", 0) else {
+            panic!("no write for {pod}")
+        };
+        store(cluster, claims[0].clone());
+        allocated_devices(&claims[0]).len()
+    };
+    write(&mut cluster, "q");
+    publish(
+        &mut cluster,
+        "n1",
+        1,
+        1,
+        json!([{ "name": "a", "taints": [{ "key": "k", "effect": "NoExecute" }] }]),
+    );
+    assert!(format!("{:?}", schedule(&mut cluster, "r", "p", 0)).contains("NoExecute taint"));
+    cluster.remove_node("n1");
+    assert_eq!(["p", "q"].map(|pod| write(&mut cluster, pod)), [1, 0]);
+}
+
+#[test]
+fn expensive_selectors_are_limited() {
+    let numbers = format!("{:?}", (0..200).collect::<Vec<_>>());
+    let selector =
+        json!({ "cel": { "expression": format!("{numbers}.all(a, {numbers}.all(b, a + b >= 0))") } });
+    let devices = (0..128).map(|index| json!({ "name": format!("d{index}") })).collect();
+    let message = allocate(&mut cluster(devices), "p", &exactly(json!([{ "selectors": [selector] }])));
+    assert!(message.contains("timed out trying to allocate devices"), "{message}");
+}

@@ -22,7 +22,7 @@ pub(crate) enum Decision {
     /// Reserve resources on this node, and execute the steps that bind or request volumes there. No steps: all volumes
     /// were requested before, the pod waits for them.
     BindVolumes { node: String, steps: Vec<VolumeStep> },
-    /// Write these ResourceClaims, then decide again. With a node, they are reserved for the pod; without, deallocated.
+    /// Write these ResourceClaims, then decide again. With a node, they are reserved for the pod; without, released.
     WriteClaims { node: Option<String>, claims: Vec<ResourceClaim> },
     /// Wait until the pod's ResourceClaims are created, written or ready. Reserve resources on the node, if there is one.
     WaitForClaims { node: Option<String> },

@@ -31,6 +31,8 @@ use std::{
 pub(crate) const REASON: &str = "PreemptionByScheduler";
 /// Number of nodes that are compared, unless all of them violate a PodDisruptionBudget.
 const MAX_CANDIDATES: usize = 100;
+/// Number of scans of all pods after which the best of the nodes so far is taken, on the same condition.
+const MAX_SCANS: usize = 200;
 const NOT_HELPFUL: &str = "Preemption is not helpful for scheduling";
 const NO_VICTIMS: &str = "No preemption victims found for incoming pod";
 
@@ -92,15 +94,24 @@ pub(crate) fn preempt(
         return Decision::Preempt { node: node.clone(), victims: Vec::new(), message };
     }
     let mut reasons = BTreeMap::from([(NOT_HELPFUL.to_owned(), total - nodes.len())]);
-    let mut candidates: Vec<Candidate> = Vec::new();
+    let (mut candidates, mut scans) = (Vec::<Candidate>::new(), 0);
     for (node, requirements) in nodes.iter().zip(requirements.iter().cycle()) {
-        let simulation =
-            Simulation { cluster, pod, spec, node, initial: requirements, changed: None, is_stale: false };
+        let simulation = Simulation {
+            cluster,
+            pod,
+            spec,
+            node,
+            initial: requirements,
+            changed: None,
+            is_stale: false,
+            scans: &mut scans,
+        };
         match simulation.find_victims() {
             Ok(candidate) => candidates.push(candidate),
             Err(unmet) => unmet.into_iter().for_each(|reason| *reasons.entry(reason).or_default() += 1),
         }
-        if candidates.len() >= MAX_CANDIDATES && candidates.iter().any(|candidate| candidate.violations == 0)
+        if (candidates.len() >= MAX_CANDIDATES || scans >= MAX_SCANS)
+            && candidates.iter().any(|candidate| candidate.violations == 0)
         {
             break;
         }
@@ -143,6 +154,7 @@ struct Simulation<'a> {
     initial: &'a PodRequirements<'a>,
     changed: Option<PodRequirements<'a>>,
     is_stale: bool,
+    scans: &'a mut usize,
 }
 
 impl Simulation<'_> {
@@ -190,6 +202,7 @@ impl Simulation<'_> {
 
     fn unmet_reasons(&mut self) -> Vec<String> {
         if std::mem::take(&mut self.is_stale) {
+            *self.scans += 1;
             self.changed = PodRequirements::new(self.pod, self.spec, self.cluster).ok();
         }
         self.changed

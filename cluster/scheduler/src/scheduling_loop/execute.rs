@@ -131,33 +131,43 @@ impl SchedulingLoop {
             for (index, claim) in claims.into_iter().enumerate() {
                 match requests::write_claim(&client, claim).await {
                     Ok(claim) => written[index].1 = Some(claim),
-                    Err(error) => return (Action::Claims(written), Err(error)),
+                    Err(error) => {
+                        written[index].1 =
+                            requests::read_after_failure(&client, &written[index].0, &error).await;
+                        return (Action::Claims(written), Err(error));
+                    }
                 }
             }
             (Action::Claims(written), Ok(()))
         })
     }
 
-    fn preempt(&mut self, pod: &Pod, node: &str, victims: Vec<Arc<Pod>>) -> Task {
+    fn preempt(&mut self, pod: &Pod, node: &str, mut victims: Vec<Arc<Pod>>) -> Task {
         self.metrics.observe_preemption(victims.len());
+        // Pods that wait for their volumes or devices only lose their reservation.
+        let count = victims.len();
+        victims
+            .retain(|victim| !(self.queue.is_waiting(uid(victim)) && self.cluster.remove_pod(uid(victim))));
         self.cluster.preempted.extend(victims.iter().map(|victim| uid(victim).to_owned()));
         // Less important pods may no longer fit the node for which they were nominated.
         let displaced = self
             .cluster
             .nominated
             .extract_if(.., |_, (own, other)| own == node && priority(other) < priority(pod));
-        if displaced.count() > 0 {
+        if displaced.count() > 0 || victims.len() < count {
             self.queue.requeue_all(Instant::now());
         }
         let (client, recorder, scheduler) =
             (self.client.clone(), self.recorder.clone(), self.scheduler_name.clone());
         let message = format!("Preempted by pod {} on node {node}", uid(pod));
         Box::pin(async move {
-            let deletions = victims.iter().map(|victim| async {
-                requests::delete_victim(&client, victim, &scheduler).await?;
-                recorder.event_for(&**victim, EventType::Normal, "Preempted", message.clone());
-                Ok(())
-            });
+            let deletions = victims.iter().filter(|victim| victim.metadata.deletion_timestamp.is_none()).map(
+                |victim| async {
+                    requests::delete_victim(&client, victim, &scheduler).await?;
+                    recorder.event_for(&**victim, EventType::Normal, "Preempted", message.clone());
+                    Ok(())
+                },
+            );
             let result = try_join_all(deletions).await.map(drop);
             (Action::Preemption(victims), result)
         })

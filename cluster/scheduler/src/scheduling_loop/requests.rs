@@ -4,6 +4,7 @@ use crate::{
     preemption,
     storage::{VolumeStep, claim_key},
 };
+use client::ObjectKey;
 use client::resource_claims::{FINALIZER, allocation, has_finalizer};
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -136,4 +137,24 @@ pub(super) async fn write_claim(
         claim.metadata = timeout(BINDING_TIMEOUT, api.replace(&name, &params, &claim)).await??.metadata;
     }
     Ok(timeout(BINDING_TIMEOUT, api.replace_status(&name, &params, &claim)).await??)
+}
+
+/// Returns the claim as it is after a write that may have been applied despite its error: its devices must not be given to
+/// another claim before that is known. `None` if the write was refused, or the claim is deleted.
+pub(super) async fn read_after_failure(
+    client: &kube::Client,
+    key: &ObjectKey,
+    error: &BindError,
+) -> Option<ResourceClaim> {
+    if matches!(error, BindError::Api(kube::Error::Api(status)) if status.code < 500) {
+        return None;
+    }
+    let api: Api<ResourceClaim> = Api::namespaced(client.clone(), &key.namespace);
+    loop {
+        // The write may still be on its way to a quorum.
+        tokio::time::sleep(BINDING_TIMEOUT).await;
+        if let Ok(Ok(claim)) = timeout(BINDING_TIMEOUT, api.get_opt(&key.name)).await {
+            return claim;
+        }
+    }
 }

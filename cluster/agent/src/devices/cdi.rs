@@ -1,9 +1,12 @@
 //! Container Device Interface (CDI): files in which drivers describe the changes to a container that a device requires.
 
 use std::collections::BTreeSet;
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use runtime::{ContainerSpec, Device, Hook, Mount};
+use rustix::fs::{CWD, FileType, Mode};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -24,6 +27,33 @@ struct DeviceNode {
     path: PathBuf,
     host_path: Option<PathBuf>,
     permissions: Option<String>,
+    r#type: Option<String>,
+    major: Option<u32>,
+    minor: Option<u32>,
+    file_mode: Option<u32>,
+    uid: Option<u32>,
+    gid: Option<u32>,
+}
+
+impl DeviceNode {
+    /// Creates the node in `dir` if the specification has its numbers: then it need not exist on the machine.
+    fn create(&mut self, dir: &Path) -> io::Result<()> {
+        let (Some(kind @ ("b" | "c" | "u")), Some(major)) = (self.r#type.as_deref(), self.major) else {
+            return Ok(());
+        };
+        let minor = self.minor.unwrap_or(0);
+        let path = dir.join(format!("{kind}-{major}-{minor}"));
+        let kind = if kind == "b" { FileType::BlockDevice } else { FileType::CharacterDevice };
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        match rustix::fs::mknodat(CWD, &path, kind, Mode::empty(), rustix::fs::makedev(major, minor)) {
+            Ok(()) | Err(rustix::io::Errno::EXIST) => {}
+            Err(error) => return Err(error.into()),
+        }
+        rustix::fs::chmod(&path, Mode::from_raw_mode(self.file_mode.unwrap_or(0o666) & 0o777))?;
+        std::os::unix::fs::chown(&path, self.uid, self.gid)?;
+        self.host_path = Some(path);
+        Ok(())
+    }
 }
 
 #[derive(Debug, Deserialize)]
@@ -87,11 +117,16 @@ fn read(path: &Path) -> Result<Value, String> {
 }
 
 impl Edits {
+    /// Creates the device nodes that are given by their numbers in `dir`. Blocking.
+    pub fn create_nodes(&mut self, dir: &Path) -> io::Result<()> {
+        self.device_nodes.iter_mut().try_for_each(|node| node.create(dir))
+    }
+
     pub fn apply(self, spec: &mut ContainerSpec) -> Result<(), String> {
         let variables = self.env.iter().filter_map(|variable| variable.split_once('='));
         spec.env.extend(variables.map(|(name, value)| (name.to_owned(), value.to_owned())));
         spec.user.supplemental_groups.extend(self.additional_gids.into_iter().filter(|gid| *gid != 0));
-        for DeviceNode { path, host_path, permissions } in self.device_nodes {
+        for DeviceNode { path, host_path, permissions, .. } in self.device_nodes {
             let permissions = permissions.unwrap_or_else(|| "rwm".to_owned());
             add_device(
                 spec,

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `plugins.rs`, `allocation.rs` | device plugins; allocation of their devices |
 //! | `dra_drivers.rs`, `claims.rs` | DRA drivers; preparation of claims |
+//! | `node_annotation.rs` | resources of device plugins in the Node |
 //! | `cdi.rs` | changes to a container that a device requires |
 //! | `pod_resources.rs` | pod resources API |
 //! | `checkpoint.rs`, `messages.rs` | devices of all pods on disk; gRPC messages |
@@ -17,6 +18,7 @@ mod checkpoint;
 mod claims;
 mod dra_drivers;
 mod messages;
+mod node_annotation;
 mod plugins;
 mod pod_resources;
 
@@ -116,8 +118,10 @@ impl DeviceManager {
                 }
             }
         };
+        let nodes = kube::Api::all(self.claims.client.clone());
         tokio::join!(
             plugins,
+            node_annotation::maintain(nodes, self.node.clone(), &self.plugins.resources),
             pod_resources,
             self.claims.drivers.delete_stale_slices(self.claims.client.clone(), node_name)
         );
@@ -141,6 +145,11 @@ impl DeviceManager {
 
     fn has_plugin(&self, resource: &str) -> bool {
         self.plugins.resources.borrow().contains_key(resource)
+            || self
+                .node
+                .borrow()
+                .as_ref()
+                .is_some_and(|node| node_annotation::resources_of(node).any(|name| name == resource))
     }
 
     /// Allocates and prepares all devices of a pod.
@@ -157,6 +166,7 @@ impl DeviceManager {
     pub async fn configure(
         &self,
         uid: &str,
+        pod_dir: &Path,
         container: &Container,
         spec: &mut ContainerSpec,
     ) -> Result<(), String> {
@@ -172,9 +182,13 @@ impl DeviceManager {
         if names.is_empty() {
             return Ok(());
         }
-        let dirs = self.cdi_dirs.clone();
-        let edits = blocking::run(move || cdi::resolve(&dirs, names).map_err(io::Error::other)).await?;
-        edits.into_iter().try_for_each(|edits| edits.apply(spec))
+        let (dirs, nodes) = (self.cdi_dirs.clone(), pod_dir.join("devices"));
+        let edits = blocking::run(move || {
+            let mut all = cdi::resolve(&dirs, names).map_err(io::Error::other)?;
+            all.iter_mut().try_for_each(|edits| edits.create_nodes(&nodes))?;
+            Ok(all)
+        });
+        edits.await?.into_iter().try_for_each(|edits| edits.apply(spec))
     }
 
     /// Frees the devices of a pod whose containers have ended.

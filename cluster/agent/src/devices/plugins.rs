@@ -104,12 +104,20 @@ impl DevicePlugins {
         let mut lists = lists.await.map_err(|error| error.to_string())?;
         tracing::info!(resource = name, "device plugin connected");
         let _connection = Connection { resources: &self.resources, plugin: &plugin };
+        let mut is_first = true;
         while let Some(list) = lists.next().await {
             let mut devices = list.map_err(|error| error.to_string())?.devices;
             devices.sort_unstable_by(|a, b| a.id.cmp(&b.id));
             devices.dedup_by(|a, b| a.id == b.id);
-            let resource = Resource { plugin: Some(plugin.clone()), devices };
-            self.resources.send_modify(|resources| drop(resources.insert(name.to_owned(), resource)));
+            self.resources.send_modify(|resources| {
+                let resource = resources.entry(name.to_owned()).or_default();
+                // During an update, the old process of the plugin may still send a list.
+                if std::mem::take(&mut is_first)
+                    || resource.plugin.as_ref().is_none_or(|current| Arc::ptr_eq(current, &plugin))
+                {
+                    *resource = Resource { plugin: Some(plugin.clone()), devices };
+                }
+            });
         }
         Ok(())
     }

@@ -52,6 +52,9 @@ pub fn next_wake(state: &PodState) -> Option<Timestamp> {
     {
         times.push(deadline);
     }
+    if let (Stage::Cleaning, SetupStep::Failed { retry_at, .. }) = (state.stage, &state.sandbox) {
+        times.push(*retry_at);
+    }
     times.into_iter().min()
 }
 

@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::{HostIP, Pod, PodIP, PodStatus, ResourceRequirem
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::spec::{self, Role};
-use super::state::{FailureCause, PodState, Run, Terminated};
+use super::state::{FailureCause, PodState, Run, Stage, Terminated};
 use super::{conditions, container_status, qos, restart, total};
 
 /// Generates the pod's status at `now`. Transition times and a terminal phase come from `previous`, the last generated
@@ -85,11 +85,16 @@ fn phase_of(state: &PodState, previous: &PodStatus) -> (String, Option<String>, 
     }
     // A pod with running containers has not ended: it must not be replaced yet.
     let runs = state.containers.iter().any(|c| c.run.is_active());
-    if let Some(failure) = state.failure.as_ref().filter(|_| !runs) {
+    // The devices of a pod that has ended are given to others: they must be unprepared before.
+    let is_cleaned_up = matches!(state.stage, Stage::Finished | Stage::Purging | Stage::Gone);
+    let holds_devices = !is_cleaned_up && !client::resource_claims::entries(&state.pod).is_empty();
+    let unchanged = || (previous.phase.clone().unwrap_or_else(|| "Pending".to_owned()), None, None);
+    if let Some(failure) = state.failure.as_ref().filter(|_| !runs && !holds_devices) {
         return ("Failed".to_owned(), Some(failure.reason.clone()), Some(failure.message.clone()));
     }
     match phase(state) {
-        "Failed" if runs => (previous.phase.clone().unwrap_or_else(|| "Pending".to_owned()), None, None),
+        "Failed" if runs => unchanged(),
+        "Failed" | "Succeeded" if holds_devices => unchanged(),
         phase => {
             // Another client may have set reason and message for this phase.
             let known = state.pod.status.as_ref().filter(|s| s.phase.as_deref() == Some(phase));

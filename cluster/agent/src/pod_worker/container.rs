@@ -132,7 +132,10 @@ impl ContainerManager {
             security: &self.security,
         });
         let mut spec = spec.map_err(|e| config_error(e.to_string()))?;
-        self.devices.configure(state.uid(), &c.spec, &mut spec).await.map_err(create_error)?;
+        self.devices
+            .configure(state.uid(), &self.layout.pod(state.uid()), &c.spec, &mut spec)
+            .await
+            .map_err(create_error)?;
         spec.log_limits = self.log_limits;
         spec.target_container = debug_target(state, i).map_err(|failure| *failure)?;
         let termination_log = self.layout.termination_log(state.uid(), c.name(), attempt);

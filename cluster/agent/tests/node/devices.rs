@@ -117,6 +117,11 @@ async fn no_device_of_a_plugin_is_given_to_two_pods() {
     waits(&node, &third, "Requested: 1, Available: 0").await;
     delete(&node, &first).await;
     assert_eq!(device(&node, &third).await, "a\n");
+
+    // As after a reinstallation: only the Node has the resource.
+    std::fs::remove_file(node.dir.join("agent/devices.json")).unwrap();
+    node.restart().await;
+    reports(&node, "0", "0").await;
 }
 
 #[derive(prost::Message)]
@@ -133,7 +138,8 @@ struct PluginInfo {
 fn dra_driver(node: &Node, unprepared: Arc<AtomicUsize>) -> AbortOnDropHandle<Infallible> {
     let script = r#"cd "$(sed 's/.*"bundle":"\([^"]*\).*/\1/')" && echo hook > "$(sed 's/.*"path":"\([^"]*\).*/\1/' config.json)/made""#;
     let hook = json!({"hookName": "createContainer", "path": "/bin/sh", "args": ["sh", "-c", script]});
-    let edits = json!({"env": ["GPU=0"], "deviceNodes": [{"path": "/dev/gpu", "hostPath": "/dev/zero"}], "hooks": [hook]});
+    let edits = json!({"env": ["GPU=0"], "deviceNodes": [{"path": "/dev/gpu", "hostPath": "/dev/zero"},
+        {"path": "/dev/ctl", "type": "c", "major": 1, "minor": 5}], "hooks": [hook]});
     let spec = json!({"kind": GPU, "devices": [{"name": "0", "containerEdits": edits}]});
     std::fs::create_dir_all(node.dir.join("cdi")).unwrap();
     std::fs::write(node.dir.join("cdi/gpu.json"), spec.to_string()).unwrap();
@@ -187,7 +193,7 @@ async fn a_claim_stays_prepared_until_its_last_pod_has_ended() {
     let _driver = dra_driver(&node, unprepared.clone());
     for path in [&a, &b] {
         assert_eq!(
-            node.exec(&node.ready(path).await, "true </dev/gpu && echo $GPU; cat /made").await,
+            node.exec(&node.ready(path).await, "true </dev/gpu </dev/ctl && echo $GPU; cat /made").await,
             "0\nhook\n"
         );
     }

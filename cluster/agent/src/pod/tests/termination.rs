@@ -152,3 +152,18 @@ fn fenced_pods_stop_at_once_without_hooks() {
     w.input(Input::Started { container: 0, attempt: 0, result: Ok(instance) });
     assert_eq!(w.orders(), ["stop a0 0"], "one that comes to run now is killed at once");
 }
+
+#[test]
+fn a_failed_cleanup_is_repeated_and_a_pod_with_claims_ends_only_after_it() {
+    let mut spec = one("Never");
+    spec["resourceClaims"] = json!([{"name": "gpu", "resourceClaimName": "gpu"}]);
+    let mut pod = TestPod::new(spec);
+    let id = format!("{}0", pod.running()[0]);
+    step(&mut pod.state, Input::Exited(ended(&id, 0, 0)), at(0));
+    pod.input(Input::CleanedUp(Err("the driver restarts".to_owned())));
+    assert_ne!(pod.phase(), "Succeeded");
+    assert!(crate::pod::state_machine::next_wake(&pod.state).is_some_and(|wake| wake <= at(10)));
+    pod.now = 10;
+    pod.input(Input::Wake);
+    assert_eq!(pod.phase(), "Succeeded");
+}

@@ -131,7 +131,10 @@ pub fn apply(state: &mut PodState, now: Timestamp, fx: &mut Vec<Effect>) {
     for i in 0..state.containers.len() {
         let c = &state.containers[i];
         let Run::Running(instance) = &c.run else { continue };
-        if c.role == Role::Ephemeral || c.enacted == c.spec.resources.clone().unwrap_or_default() {
+        let is_changed =
+            c.role != Role::Ephemeral && c.enacted != c.spec.resources.clone().unwrap_or_default();
+        // Containers without limits of their own have those of the pod.
+        if !is_changed && state.resize.applied.pod == allocated.pod {
             continue;
         }
         if requires_restart(&c.spec, &c.enacted) {

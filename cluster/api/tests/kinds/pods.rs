@@ -189,6 +189,52 @@ fn resize_changes_cpu_and_memory() {
 }
 
 #[test]
+fn resize_changes_pod_level_resources() {
+    let old =
+        create(PODS, &format!("{SIMPLE}  resources: {{limits: {{cpu: 2}}, requests: {{cpu: 2}}}}")).unwrap();
+    let resize = |to: Value| update(PODS, Some("resize"), &old, |p| p["spec"]["resources"] = to.clone());
+    let grown = json!({"limits": {"cpu": "3"}, "requests": {"cpu": "3"}});
+    assert_eq!(resize(grown.clone()).unwrap()["spec"]["resources"], grown);
+    let huge = json!({"cpu": "2", "hugepages-2Mi": "2Mi"});
+    for (resources, expected) in [
+        (Value::Null, "pod-level resources cannot be removed"),
+        (json!({"requests": {"cpu": "2"}}), "pod-level resource limits cannot be removed"),
+        (json!({"requests": huge, "limits": huge}), "only cpu and memory resources are mutable at pod-level"),
+    ] {
+        let message = refusal(resize(resources));
+        assert!(message.contains(expected), "{message}");
+    }
+}
+
+#[test]
+fn init_containers_are_resized_only_in_place() {
+    let init = "  initContainers: [{name: i, image: i, resources: {requests: {cpu: 1}}}]";
+    let mut old = create(PODS, &format!("{SIMPLE}{init}")).unwrap();
+    let grow = |p: &mut Value| p["spec"]["initContainers"][0]["resources"]["requests"]["cpu"] = "2".into();
+    let new = update(PODS, Some("resize"), &old, grow).unwrap();
+    assert_eq!(new["spec"]["initContainers"][0]["resources"]["requests"]["cpu"], "2");
+    old["spec"]["initContainers"][0]["resizePolicy"] =
+        json!([{"resourceName": "cpu", "restartPolicy": "RestartContainer"}]);
+    let message = refusal(update(PODS, Some("resize"), &old, grow));
+    assert!(message.contains("RestartContainer cannot be resized"), "{message}");
+}
+
+#[test]
+fn hostname_overrides_are_validated() {
+    let with = |rest: &str| create(PODS, &format!("{SIMPLE}  hostnameOverride: {rest}"));
+    with("a.example").unwrap();
+    for (rest, expected) in [
+        ("Not_A_Name", "RFC 1123 subdomain"),
+        (&"a".repeat(65), "may not be more than 64 bytes"),
+        ("a\n  hostNetwork: true", "when hostNetwork is true"),
+        ("a\n  setHostnameAsFQDN: true", "when setHostnameAsFQDN is true"),
+    ] {
+        let message = refusal(with(rest));
+        assert!(message.contains(expected), "{message}");
+    }
+}
+
+#[test]
 fn selectable_fields() {
     let mut pod = create(PODS, SIMPLE).unwrap();
     pod["spec"]["nodeName"] = "n".into();

@@ -50,6 +50,20 @@ fn allocated_resources_are_applied_in_place_unless_a_restart_is_required() {
 }
 
 #[test]
+fn pod_level_limits_are_applied_to_unchanged_containers() {
+    let limited = |cpu: &str| {
+        let mut spec = spec("1", Value::Null);
+        spec["resources"] = json!({"limits": {"cpu": cpu}});
+        spec
+    };
+    let mut w = TestPod::new(limited("2"));
+    let newer = resized(&w, limited("3"), 2);
+    w.input(Input::Updated(newer));
+    assert!(w.log.contains(&Effect::Resize { containers: vec![(0, "a0".into())] }), "{:?}", w.log);
+    assert_eq!((w.stops().len(), w.events("ResizeCompleted")), (0, 1));
+}
+
+#[test]
 fn deferred_resizes_keep_the_current_resources() {
     let mut w = TestPod::new(spec("1", Value::Null));
     w.resize = Err("Node didn't have enough resource: cpu".into());

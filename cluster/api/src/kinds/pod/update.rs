@@ -8,7 +8,7 @@ use crate::kinds::checks::Errors;
 use crate::kinds::pod_spec::{default_spec, qos_class, validate_update_of_containers};
 use crate::meta::IMMUTABLE;
 use crate::names;
-use crate::value::{copy, get, has, int, items, items_mut, same, text};
+use crate::value::{copy, get, has, int, items, items_mut, members, same, text};
 
 const UPDATABLE: &str = "`spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 
@@ -112,7 +112,7 @@ fn scheduling_gates(new: &Value, old: &Value, errors: &mut Errors) {
 /// Node selector and node affinity of a gated pod may only become more restrictive.
 fn gated_placement(new: &Value, old: &Value, munged: &mut Value, errors: &mut Errors) {
     const SELECTOR: &str = "spec.nodeSelector";
-    for (key, value) in crate::value::members(old, SELECTOR) {
+    for (key, value) in members(old, SELECTOR) {
         if get(new, SELECTOR).get(key) != Some(value) {
             let detail = "only additions to spec.nodeSelector are allowed (no deletions or mutations)";
             errors.invalid(SELECTOR, get(new, SELECTOR).clone(), detail);
@@ -206,10 +206,11 @@ fn by_name(containers: &[Value]) -> HashMap<&str, &Value> {
     containers.iter().rev().map(|container| (text(container, "name"), container)).collect()
 }
 
-/// Keeps all fields of the old pod but the resources and resize policies of containers.
+/// Keeps all fields of the old pod but its resources, and the resources and resize policies of containers.
 pub fn keep_for_resize(new: &mut Value, old: &Value) {
     let given = new.clone();
     super::keep_all_but_managed(new, old);
+    copy(&given, new, "spec.resources");
     for list in ["spec.containers", "spec.initContainers"] {
         let given = by_name(items(&given, list));
         for container in items_mut(new, list) {
@@ -229,6 +230,8 @@ pub fn validate_resize(new: &Value, old: &Value, errors: &mut Errors) {
         errors.invalid("spec", text(old, "status.qosClass"), detail);
     }
     let mut munged = new.clone();
+    resize_of_pod_resources(get(new, "spec"), get(old, "spec"), errors);
+    copy(old, &mut munged, "spec.resources");
     for list in ["containers", "initContainers"] {
         let path = format!("spec.{list}");
         for (i, (container, before)) in items_mut(&mut munged, &path).zip(items(old, &path)).enumerate() {
@@ -243,9 +246,12 @@ pub fn validate_resize(new: &Value, old: &Value, errors: &mut Errors) {
                     copy(before, container, &format!("resources.{kind}.{name}"));
                 }
             }
-            if list == "initContainers" && changed && !sidecar {
-                let detail = "resources for non-sidecar init containers are immutable";
-                errors.forbidden("spec", detail);
+            let restarts =
+                items(before, "resizePolicy").iter().any(|p| text(p, "restartPolicy") == "RestartContainer");
+            if list == "initContainers" && changed && !sidecar && restarts {
+                let detail =
+                    "non-sidecar init containers with a resize policy of RestartContainer cannot be resized";
+                errors.forbidden(format!("{path}[{i}]"), detail);
             }
         }
     }
@@ -254,10 +260,33 @@ pub fn validate_resize(new: &Value, old: &Value, errors: &mut Errors) {
     }
 }
 
+/// Validates a change of the pod-level resources of a spec.
+fn resize_of_pod_resources(new: &Value, old: &Value, errors: &mut Errors) {
+    const PATH: &str = "spec.resources";
+    if has(old, "resources") && !has(new, "resources") {
+        return errors.forbidden(PATH, "pod-level resources cannot be removed");
+    }
+    for kind in ["requests", "limits"] {
+        let list = format!("resources.{kind}");
+        if members(old, &list).any(|(name, _)| get(new, &list).get(name).is_none()) {
+            errors
+                .forbidden(format!("{PATH}.{kind}"), format!("pod-level resource {kind} cannot be removed"));
+        }
+        let mut immutable =
+            members(new, &list).filter(|(name, _)| !matches!(name.as_str(), "cpu" | "memory"));
+        if immutable.any(|(name, amount)| get(old, &list).get(name) != Some(amount)) {
+            errors.forbidden(
+                format!("{PATH}.{kind}"),
+                "only cpu and memory resources are mutable at pod-level",
+            );
+        }
+    }
+}
+
 /// Checks that existing requests or limits are not removed.
 fn kept(new: &Value, old: &Value, kind: &str, path: &str, errors: &mut Errors) {
     let list = format!("resources.{kind}");
-    for (name, _) in crate::value::members(old, &list) {
+    for (name, _) in members(old, &list) {
         if matches!(name.as_str(), "cpu" | "memory") && get(new, &list).get(name).is_none() {
             errors.forbidden(format!("{path}.{kind}"), format!("resource {kind} cannot be removed"));
         }

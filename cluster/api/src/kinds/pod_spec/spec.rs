@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::security::pod_security_context;
 use super::{containers, placement, volumes};
+use crate::field::FieldError;
 use crate::kinds::checks::Errors;
 use crate::names;
 use crate::value::{flag, get, int, items, members, text, texts};
@@ -155,10 +156,25 @@ fn identity(spec: &Value, path: &str, errors: &mut Errors) {
             errors.reasons(&format!("{path}.{field}"), value, check(value));
         }
     }
+    hostname_override(spec, path, errors);
     errors.in_range(spec, path, "activeDeadlineSeconds", 1, i64::from(i32::MAX));
     let policy = text(spec, "preemptionPolicy");
     let policies = ["PreemptLowerPriority", "Never"];
     errors.one_of_or_empty(&format!("{path}.preemptionPolicy"), policy, &policies);
+}
+
+fn hostname_override(spec: &Value, path: &str, errors: &mut Errors) {
+    /// The kernel's limit.
+    const MAX_LENGTH: usize = 64;
+    let Some(name) = get(spec, "hostnameOverride").as_str() else { return };
+    let at = format!("{path}.hostnameOverride");
+    for other in ["setHostnameAsFQDN", "hostNetwork"].into_iter().filter(|other| flag(spec, other)) {
+        errors.forbidden(&at, format!("may not be specified when {other} is true"));
+    }
+    if name.len() > MAX_LENGTH {
+        errors.push(FieldError::too_long(&at, MAX_LENGTH));
+    }
+    errors.reasons(&at, name, names::subdomain(name));
 }
 
 fn host_aliases(spec: &Value, path: &str, errors: &mut Errors) {

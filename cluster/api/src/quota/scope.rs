@@ -36,7 +36,15 @@ fn is_matched(selector: &Value, of: Of<'_>, object: &Value) -> bool {
 
 fn holds(of: Of<'_>, object: &Value, scope: &str, operator: &str, values: &[&str]) -> bool {
     if scope == "VolumeAttributesClass" && of.is("persistentvolumeclaims") {
-        return matches(text(object, "spec.volumeAttributesClassName"), operator, values);
+        // While a volume is modified, its claim counts for the old and the new class.
+        let paths = [
+            "spec.volumeAttributesClassName",
+            "status.currentVolumeAttributesClassName",
+            "status.modifyVolumeStatus.targetVolumeAttributesClassName",
+        ];
+        let mut classes = paths.iter().map(|path| text(object, path)).filter(|class| !class.is_empty());
+        return matches(classes.next().unwrap_or_default(), operator, values)
+            || classes.any(|class| matches(class, operator, values));
     }
     if !of.is("pods") {
         return false;
@@ -73,4 +81,21 @@ fn crosses_namespaces(pod: &Value) -> bool {
                 .iter()
                 .any(|weighted| crosses(get(weighted, "podAffinityTerm")))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_claim_that_changes_its_attributes_class_counts_for_both() {
+        let of = Of { group: "", plural: "persistentvolumeclaims" };
+        let claim = json!({"spec": {"volumeAttributesClassName": "gold"},
+            "status": {"currentVolumeAttributesClassName": "silver"}});
+        for (class, expected) in [("gold", true), ("silver", true), ("bronze", false)] {
+            assert_eq!(holds(of, &claim, "VolumeAttributesClass", "In", &[class]), expected, "{class}");
+        }
+        assert!(!holds(of, &claim, "VolumeAttributesClass", "DoesNotExist", &[]));
+        assert!(holds(of, &json!({}), "VolumeAttributesClass", "DoesNotExist", &[]));
+    }
 }

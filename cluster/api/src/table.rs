@@ -45,10 +45,7 @@ pub fn table(
 
 /// Returns a Table without rows.
 pub fn empty(resource: &Resource, list_meta: Value, headers: bool) -> Value {
-    let columns: Vec<Value> = match headers {
-        true => resource.columns.iter().map(column_value).collect(),
-        false => Vec::new(),
-    };
+    let columns: Option<Vec<Value>> = headers.then(|| resource.columns.iter().map(column_value).collect());
     json!({
         "kind": "Table",
         "apiVersion": "meta.k8s.io/v1",

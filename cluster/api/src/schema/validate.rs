@@ -366,7 +366,9 @@ fn check_rules(schema: &Schema, value: &Value, old: Option<&Value>, path: &str, 
             for (name, value) in map {
                 if let Some(child) = schema.child(name) {
                     let old = old.and_then(|old| old.get(name));
-                    check_rules(child, value, old, &join(path, name), run);
+                    let is_map = schema.additional.is_some();
+                    let path = if is_map { format!("{path}[{name}]") } else { join(path, name) };
+                    check_rules(child, value, old, &path, run);
                 }
             }
         }

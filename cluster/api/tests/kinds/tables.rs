@@ -128,7 +128,7 @@ fn rows_of_finished_pods_have_a_condition() {
         table(&resource("/v1/pods"), &[object], json!({}), IncludeObject::None, false, NOW.parse().unwrap());
     assert_eq!(table["rows"][0]["conditions"][0]["reason"], "Succeeded");
     assert_eq!(table["rows"][0]["object"], Value::Null);
-    assert_eq!(table["columnDefinitions"], json!([]));
+    assert_eq!(table["columnDefinitions"], json!(null));
 }
 
 #[test]

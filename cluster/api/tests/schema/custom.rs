@@ -215,10 +215,10 @@ const RULES: &[Rule] = &[
         &["spec.o.a: Forbidden: a must be at most 2"],
     ),
     (
-        "{n: {type: integer, x-kubernetes-validations: [{rule: 'self >= oldSelf', message: can only grow}]}}",
-        "{n: 1}",
-        Some("{n: 2}"),
-        &["spec.n: Invalid value: 1: can only grow"],
+        "{m: {type: object, additionalProperties: {type: integer, x-kubernetes-validations: [{rule: 'self >= oldSelf', message: can only grow}]}}}",
+        "{m: {a: 1}}",
+        Some("{m: {a: 2}}"),
+        &["spec.m[a]: Invalid value: 1: can only grow"],
     ),
     ("{n: {type: integer, x-kubernetes-validations: [{rule: 'self >= oldSelf'}]}}", "{n: 1}", None, &[]),
     (

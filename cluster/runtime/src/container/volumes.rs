@@ -97,21 +97,53 @@ impl Volume {
     }
 }
 
-/// Opens a path below a volume, and creates missing directories. It cannot leave the volume.
+/// Opens a path below a volume, and creates missing directories with the mode of the volume, so that whoever may
+/// write to the volume may write to them. It cannot leave the volume.
 fn open_sub_path(volume: &OwnedFd, path: &Path) -> io::Result<OwnedFd> {
     match sys::open_beneath(volume, path, OFlags::PATH) {
         Err(e) if e.raw_os_error() == Some(libc::ENOENT) => {}
         other => return other,
     }
     let parts = sys::plain_components(path).ok_or_else(|| io::Error::from_raw_os_error(libc::EXDEV))?;
+    let mode = Mode::from_raw_mode(rustix::fs::fstat(volume)?.st_mode);
     let mut so_far = PathBuf::new();
     for part in parts {
         let parent = sys::open_beneath(volume, &so_far, OFlags::PATH | OFlags::DIRECTORY)?;
         so_far.push(part);
-        match rustix::fs::mkdirat(&parent, part, Mode::from_raw_mode(0o755)) {
-            Err(rustix::io::Errno::EXIST) | Ok(()) => {}
+        match rustix::fs::mkdirat(&parent, part, mode) {
+            // `mkdirat` applies the umask.
+            Ok(()) => {
+                let created = sys::open_beneath(
+                    volume,
+                    &so_far,
+                    OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW,
+                )?;
+                rustix::fs::fchmod(created, mode)?;
+            }
+            Err(rustix::io::Errno::EXIST) => {}
             Err(e) => return Err(e.into()),
         }
     }
     sys::open_beneath(volume, path, OFlags::PATH)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::{self, File, Permissions};
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    #[test]
+    fn new_sub_paths_have_the_mode_of_their_volume() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name);
+        fs::create_dir(path("old")).unwrap();
+        for (name, mode) in [("", 0o2777), ("old", 0o700)] {
+            fs::set_permissions(path(name), Permissions::from_mode(mode)).unwrap();
+        }
+        open_sub_path(&File::open(dir.path()).unwrap().into(), Path::new("old/a/b")).unwrap();
+        let mode = |name| fs::metadata(path(name)).unwrap().permissions().mode() & 0o7777;
+        assert_eq!(["old", "old/a", "old/a/b"].map(mode), [0o700, 0o2777, 0o2777]);
+    }
 }

@@ -48,8 +48,9 @@ fn begin(cluster: &LiveCluster, fault: Fault, victim: u64) -> Result<(), String>
         Fault::Transfer => cluster.signal(victim, libc::SIGTERM),
         Fault::Partition | Fault::Mute | Fault::Deaf => cut(cluster, fault, victim, true),
         Fault::DiskFull => cluster.fill_disk(victim, true),
+        // In this order: a running server frees its ballast, and the filler would take that space too.
         Fault::FullRestart => {
-            cluster.fill_disk(victim, true).and_then(|()| cluster.signal(victim, libc::SIGKILL))
+            cluster.signal(victim, libc::SIGKILL).and_then(|()| cluster.fill_disk(victim, true))
         }
         Fault::SlowDisk => Ok(()),
     }

@@ -4,6 +4,9 @@ use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 use std::time::Instant;
 
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::process::{PidfdFlags, pidfd_open};
+
 /// Running cluster. Stopped and removed when dropped, unless `TRIREME_KEEP` is set.
 pub struct Cluster {
     /// Files of the test; the cluster's data directory is one of them.
@@ -98,10 +101,15 @@ impl Cluster {
         i32::try_from(record["pid"].as_i64().expect("a pid")).expect("a pid")
     }
 
-    /// Kills the process of a server, node or the balancer with SIGKILL.
+    /// Kills the process of a server, node or the balancer with SIGKILL, and waits for its end.
     pub fn kill(&self, part: &str) {
         let pid = rustix::process::Pid::from_raw(self.pid(part)).expect("a pid");
+        let process = pidfd_open(pid, PidfdFlags::empty()).expect("the process runs");
         rustix::process::kill_process(pid, rustix::process::Signal::KILL).expect("the process runs");
+        // It holds its locks and ports until its last thread has ended.
+        let timeout = Timespec { tv_sec: 60, tv_nsec: 0 };
+        let ended = || poll(&mut [PollFd::new(&process, PollFlags::IN)], Some(&timeout));
+        assert_eq!(rustix::io::retry_on_intr(ended), Ok(1), "{part} does not end");
     }
 
     /// The server that leads the Raft group.

@@ -40,7 +40,7 @@ pub fn generate(state: &PodState, host_ips: &[String], previous: &PodStatus, now
         start_time: Some(Time(state.started_at)),
         qos_class: Some(qos::class(pod).as_str().to_owned()),
         allocated_resources: Some(total::texts(&total::requests(pod))).filter(|r| !r.is_empty() && !rejected),
-        resources: resources(pod).filter(|_| !rejected),
+        resources: applied_resources(state).filter(|_| !rejected),
         init_container_statuses: of(&[Role::Init, Role::Sidecar]),
         container_statuses: of(&[Role::Main]),
         ephemeral_container_statuses: of(&[Role::Ephemeral]),
@@ -50,6 +50,14 @@ pub fn generate(state: &PodState, host_ips: &[String], previous: &PodStatus, now
     let phase = if state.failure.is_some() { "Failed" } else { &phase };
     status.conditions = Some(conditions::generate(state, &status, phase, previous, now));
     status
+}
+
+/// Resources in force: during a resize of a pod with pod-level resources, still the old ones.
+fn applied_resources(state: &PodState) -> Option<ResourceRequirements> {
+    match state.resize.in_progress.is_some() && state.resize.applied.pod.is_some() {
+        true => resources(&state.resize.applied.put_into(&state.pod)),
+        false => resources(&state.pod),
+    }
 }
 
 /// Resources of the pod's cgroup.

@@ -61,6 +61,10 @@ fn pod_level_limits_are_applied_to_unchanged_containers() {
     w.input(Input::Updated(newer));
     assert!(w.log.contains(&Effect::Resize { containers: vec![(0, "a0".into())] }), "{:?}", w.log);
     assert_eq!((w.stops().len(), w.events("ResizeCompleted")), (0, 1));
+    w.cgroup_update = Err("busy".into());
+    let newer = resized(&w, limited("4"), 3);
+    w.input(Input::Updated(newer));
+    assert_eq!(w.status().resources.unwrap().limits.unwrap()["cpu"].0, "3", "the limit in force");
 }
 
 #[test]

@@ -164,7 +164,7 @@ pub fn validate_update(
     }
     match subresource {
         None | Some("scale") => {
-            field::extend(&mut errors, strategy.validate(resource, new));
+            field::extend(&mut errors, validate_with_ratcheting(resource, new, old));
             field::extend(&mut errors, strategy.validate_update(resource, new, old));
         }
         Some(name) => field::extend(&mut errors, strategy.validate_subresource(resource, name, new, old)),
@@ -187,6 +187,22 @@ pub fn validate_requested(requested: &Resource, object: &Value, old: Option<&Val
         Some(old) => requested.strategy.validate_update(requested, object, old),
     };
     reject(requested, object, errors)
+}
+
+/// Validates an updated object. Stored objects may have invalid values in a few fields; errors that the old object has
+/// there too are ignored, so that it can still be scaled and its finalizers can be removed.
+fn validate_with_ratcheting(resource: &Resource, new: &Value, old: &Value) -> Vec<crate::FieldError> {
+    const FIELDS: [&str; 2] = [".hostnameOverride", ".cel.expression"];
+    let is_ratcheted = |error: &String| {
+        error.split_once(": ").is_some_and(|(path, _)| FIELDS.iter().any(|field| path.ends_with(field)))
+    };
+    let mut errors = resource.strategy.validate(resource, new);
+    if errors.iter().any(|error| is_ratcheted(&error.to_string())) {
+        let stored = resource.strategy.validate(resource, old);
+        let stored: HashSet<String> = stored.iter().map(ToString::to_string).filter(is_ratcheted).collect();
+        errors.retain(|error| !stored.contains(&error.to_string()));
+    }
+    errors
 }
 
 fn reject(resource: &Resource, object: &Value, mut errors: Vec<crate::FieldError>) -> Result<(), Status> {

@@ -235,6 +235,16 @@ fn hostname_overrides_are_validated() {
 }
 
 #[test]
+fn a_stored_pod_with_an_invalid_hostname_override_can_be_updated() {
+    let mut old = create(PODS, SIMPLE).unwrap();
+    old["spec"]["hostnameOverride"] = "Not_A_Name".into();
+    old["metadata"]["finalizers"] = json!(["example.com/hold"]);
+    update(PODS, None, &old, |p| p["metadata"]["finalizers"] = json!([])).unwrap();
+    let message = refusal(update(PODS, None, &old, |p| p["spec"]["hostnameOverride"] = "Other_Name".into()));
+    assert!(message.contains("RFC 1123 subdomain"), "{message}");
+}
+
+#[test]
 fn selectable_fields() {
     let mut pod = create(PODS, SIMPLE).unwrap();
     pod["spec"]["nodeName"] = "n".into();

@@ -27,6 +27,8 @@ use crate::sys::write_control;
 /// Timeout for killed processes to exit, for callers that can wait: a process may be blocked in an unreachable
 /// network file system, for example.
 pub const KILL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for which a cgroup may stay busy after its last process has left the list of processes.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A cgroup: the same path in every hierarchy.
 #[derive(Debug, Clone)]
@@ -142,19 +144,26 @@ impl<'a> Group<'a> {
         }
     }
 
-    /// Kills all processes and removes the cgroup with its descendants. Fails if processes are left after the
-    /// timeout.
+    /// Kills all processes, also those that enter meanwhile, and removes the cgroup with its descendants. Fails
+    /// if processes are left after the timeout.
     pub fn destroy(&self, timeout: Duration) -> io::Result<()> {
         if self.dirs().all(|(_, dir)| is_removed(std::fs::remove_dir(dir))) {
             // The common case: all processes have exited.
             return Ok(());
         }
         let deadline = Instant::now() + timeout;
+        retry_while_busy(deadline + BUSY_TIMEOUT, || {
+            self.kill_and_wait(deadline)?;
+            self.remove_dirs()
+        })
+    }
+
+    fn kill_and_wait(&self, deadline: Instant) -> io::Result<()> {
         loop {
             self.kill();
             let processes = self.processes();
             if processes.is_empty() {
-                break;
+                return Ok(());
             }
             if Instant::now() > deadline {
                 let message = format!("processes {processes:?} have not exited after SIGKILL");
@@ -162,11 +171,14 @@ impl<'a> Group<'a> {
             }
             wait_for_exit(processes[0], Duration::from_millis(20));
         }
-        self.remove()
     }
 
     /// Removes the cgroup and its descendants, which must have no processes.
     pub fn remove(&self) -> io::Result<()> {
+        retry_while_busy(Instant::now() + BUSY_TIMEOUT, || self.remove_dirs())
+    }
+
+    fn remove_dirs(&self) -> io::Result<()> {
         let mut result = Ok(());
         for (_, dir) in self.dirs() {
             if let Err(e) = remove_tree(&dir) {
@@ -221,21 +233,25 @@ fn child_dirs(dir: &Path) -> Vec<PathBuf> {
     entries.flatten().filter(is_dir).map(|entry| entry.path()).collect()
 }
 
-/// Removes directories from the leaves up. An exiting process keeps its cgroup busy for a moment, so that
-/// EBUSY is retried until a deadline.
+/// Removes directories from the leaves up.
 fn remove_tree(dir: &Path) -> io::Result<()> {
     for child in child_dirs(dir) {
         remove_tree(&child)?;
     }
-    let deadline = Instant::now() + Duration::from_secs(2);
+    match std::fs::remove_dir(dir) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
+        other => other,
+    }
+}
+
+/// Repeats a removal until the deadline while it fails with EBUSY: a process is exiting, or has just entered.
+fn retry_while_busy(deadline: Instant, remove: impl Fn() -> io::Result<()>) -> io::Result<()> {
     loop {
-        match std::fs::remove_dir(dir) {
-            Ok(()) => return Ok(()),
-            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),
-            Err(e) if e.raw_os_error() == Some(libc::EBUSY) && Instant::now() < deadline => {
+        match remove() {
+            Err(e) if e.kind() == io::ErrorKind::ResourceBusy && Instant::now() < deadline => {
                 std::thread::sleep(Duration::from_millis(1));
             }
-            Err(e) => return Err(e),
+            other => return other,
         }
     }
 }

@@ -194,3 +194,27 @@ fn cgroups_work_with_only_cgroup_v2() {
     assert_eq!(unsafe { libc::waitpid(pid, &mut status, 0) }, pid);
     assert_eq!((libc::WTERMSIG(status), group.stats().is_err()), (libc::SIGKILL, true));
 }
+
+/// The template process of shims enters its cgroup by itself, possibly during a purge.
+#[test]
+fn processes_that_enter_during_the_removal_are_killed() {
+    let d = Delegated::new("late");
+    let group = Group::new(&d.layout, "pods");
+    let dir = d.layout.hierarchies[0].mount.join("pods");
+    let (held, first) = (dir.join("held"), dir.join("held/first"));
+    std::fs::create_dir_all(&first).expect("mkdir");
+    // A mount point cannot be removed: this holds the removal up after its first directory.
+    rustix::mount::mount_bind(&held, &held).expect("mount");
+    let mut late = sleeper();
+    std::thread::scope(|scope| {
+        let destroyed = scope.spawn(|| group.destroy(Duration::from_secs(60)));
+        while first.exists() && !destroyed.is_finished() {
+            std::thread::yield_now();
+        }
+        let moved = write_control(&dir.join("cgroup.procs"), &late.id().to_string());
+        rustix::mount::unmount(&held, rustix::mount::UnmountFlags::DETACH).expect("unmount");
+        moved.expect("move");
+        destroyed.join().expect("no panic").expect("destroy");
+    });
+    assert_eq!((late.wait().expect("reaped").signal(), dir.exists()), (Some(libc::SIGKILL), false));
+}

@@ -26,6 +26,7 @@
 //!   logs, sessions and proxies; `nodes`: connections to agents and pods; `socket`: logs and watches over WebSockets
 //! - `stall_monitor`: ends responses whose clients accept no data
 //! - `meta`: discovery, OpenAPI, health, metrics; `aggregate`: API aggregation (APIServices)
+//! - `resource_metrics`: `metrics.k8s.io`
 //! - `join`: joining servers; `store_administration`: members and snapshots of the store
 //! - `encryption`: encryption at rest
 //! - `bootstrap`: objects that every cluster has from the start; `running_servers`, `key_reports`: what servers report
@@ -54,6 +55,7 @@ mod metrics;
 mod nodes;
 mod reply;
 mod request;
+mod resource_metrics;
 mod routes;
 mod running_servers;
 mod server;

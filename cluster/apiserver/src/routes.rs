@@ -10,7 +10,7 @@ use crate::authz::AuthorizedRequest;
 use crate::call::Call;
 use crate::reply::{self, Reply};
 use crate::services::Services;
-use crate::{connect, encryption, fairness, join, meta, store_administration, sub, verbs};
+use crate::{connect, encryption, fairness, join, meta, resource_metrics, store_administration, sub, verbs};
 
 /// Handlers of non-resource paths.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -146,6 +146,11 @@ pub(crate) async fn dispatch(
         permitted.request.headers.contains_key(SKIP_AGGREGATION) && permitted.user.name == CONTROLLER_MANAGER;
     if !skips_aggregation && let Some(backend) = aggregation.backend_of(&permitted.request.info) {
         return Ok(aggregation.proxy(&backend, &permitted.request, &permitted.user).await);
+    }
+    let (request, info) = (&permitted.request, &permitted.request.info);
+    if resource_metrics::is_built_in(&services.served.get().registry, &info.group, &info.version) {
+        let (view, served) = (services.store.fresh_view().await?, services.served.get());
+        return Box::pin(resource_metrics::serve(&services.resource_metrics, &served, view, request)).await;
     }
     if permitted.request.info.is_resource {
         let call = Call::new(services, permitted).await?;

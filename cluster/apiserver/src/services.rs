@@ -17,6 +17,7 @@ use crate::config::Config;
 use crate::fairness::Fairness;
 use crate::metrics::Metrics;
 use crate::nodes::Agents;
+use crate::resource_metrics::Collector;
 use crate::stall_monitor::StallMonitor;
 
 /// Services that the request handlers use. The modules that implement them do not import this one: each gets only the
@@ -34,6 +35,7 @@ pub(crate) struct Services {
     pub authorizers: Arc<Authorizers>,
     pub fairness: Arc<Fairness>,
     pub agents: Arc<Agents>,
+    pub resource_metrics: Arc<Collector>,
     pub metrics: Metrics,
     pub stall_monitor: Arc<StallMonitor>,
     /// Cancelled when the server stops: ends long-running responses.

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use super::priorities::{CUSTOM_RESOURCE_PRIORITIES, OWN_GROUP, OWN_PRIORITIES, builtin};
 use super::table::{Aggregator, Table};
+use crate::resource_metrics;
 use registry::served::ServedResources;
 
 /// The last aggregated discovery document and its inputs.
@@ -47,7 +48,10 @@ pub(super) fn aggregated(served: Arc<ServedResources>, aggregator: &Aggregator, 
     let backends = table.backends().map(|b| ((b.group.as_str(), b.version.as_str()), b));
     let backends: BTreeMap<_, _> = backends.collect();
     let version = |group: &str, version: &str| {
-        let backend = backends.get(&(group, version))?;
+        let Some(backend) = backends.get(&(group, version)) else {
+            let is_metrics = resource_metrics::is_built_in(&served.registry, group, version);
+            return is_metrics.then(resource_metrics::aggregated_discovery);
+        };
         let documents = backend.documents();
         let freshness = if documents.fresh { "Current" } else { "Stale" };
         let mut shown = json!({"version": version, "freshness": freshness});
@@ -75,6 +79,9 @@ fn all(served: &ServedResources, table: &Table) -> Vec<Group> {
             },
         });
     }
+    places
+        .entry((resource_metrics::GROUP, resource_metrics::VERSION))
+        .or_insert(resource_metrics::PRIORITIES);
     for backend in table.backends() {
         if let Some(service) = table.service(&backend.group, &backend.version) {
             let place = (service.group_priority, service.version_priority);

@@ -948,6 +948,14 @@ pub(super) const ROLES: &[Role] = &[
             Rule::of("create patch update", "core events.k8s.io", "events"),
         ],
     },
+    // As the role that metrics-server installs, under another name so that the two do not conflict.
+    Role {
+        namespace: "",
+        name: "trireme:aggregated-metrics-reader",
+        aggregate_to: "view",
+        aggregates: "",
+        rules: &[Rule::of("get list", "metrics.k8s.io", "nodes pods")],
+    },
     // Permissions of controllers that kube-controller-manager does not have: in Kubernetes, the API server runs them.
     Role {
         namespace: "",

@@ -12,6 +12,7 @@ use serde_json::Value;
 use crate::aggregate::Aggregation;
 use crate::reply::{self, Reply};
 use crate::request::{Negotiated, Request, ResponseKind};
+use crate::resource_metrics;
 use crate::services::Services;
 
 const AGGREGATED_DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
@@ -65,7 +66,13 @@ pub(crate) async fn resources(services: &Arc<Services>, request: &Request) -> Re
         "api" => ("", segment(request, 1)),
         _ => (segment(request, 1), segment(request, 2)),
     };
-    let find = || discovery::resources(&services.served.get().registry, group, version);
+    let find = || {
+        let registry = &services.served.get().registry;
+        match resource_metrics::is_built_in(registry, group, version) {
+            true => Some(resource_metrics::resource_list()),
+            false => discovery::resources(registry, group, version),
+        }
+    };
     let found = find_or_refresh(services, find).await?;
     document(request, &found)
 }

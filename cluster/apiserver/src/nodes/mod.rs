@@ -12,4 +12,4 @@ mod target;
 
 pub(crate) use dial::{Agents, insecure_tls};
 pub(crate) use endpoint::Endpoint;
-pub(crate) use target::{ProxyName, agent_of_pod, node_target, pod_target, service_target};
+pub(crate) use target::{ProxyName, agent_endpoint, agent_of_pod, node_target, pod_target, service_target};

@@ -25,6 +25,7 @@ use crate::config::Config;
 use crate::fairness::Fairness;
 use crate::metrics::Metrics;
 use crate::nodes::Agents;
+use crate::resource_metrics::Collector;
 use crate::services::Services;
 use crate::stall_monitor::StallMonitor;
 use crate::start_error::StartError;
@@ -87,6 +88,7 @@ fn services(cfg: Config, store: store::Store, stages: &Stages) -> Result<Service
         authn: Arc::new(authn),
         authorizers,
         fairness,
+        resource_metrics: Collector::new(agents.clone()),
         agents,
         metrics: Metrics::new(&cfg.registry, started, &cfg.release, &cfg.advertise)?,
         stall_monitor: StallMonitor::new(&cfg.registry)?,

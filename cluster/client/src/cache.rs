@@ -140,6 +140,21 @@ impl<K: Cacheable> Cache<K> {
         objects.into_iter().map(typed).collect()
     }
 
+    /// Like [`Cache::by_index`], for several (index, value) pairs in one state of the cache. Returns each object once.
+    pub fn by_any_index<'v>(
+        &self,
+        lookups: impl IntoIterator<Item = (&'static str, &'v str)>,
+    ) -> Vec<Arc<K>> {
+        let lookups: Vec<_> = lookups.into_iter().collect();
+        let objects = self.store.contents.read().by_any_index(&lookups);
+        objects.into_iter().map(typed).collect()
+    }
+
+    /// Returns the number of objects that [`Cache::by_index`] would return.
+    pub fn count_by_index(&self, index: &'static str, value: &str) -> usize {
+        self.store.contents.read().count_by_index(index, value)
+    }
+
     /// Returns the number of objects.
     pub fn len(&self) -> usize {
         self.store.contents.read().len()

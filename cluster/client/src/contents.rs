@@ -63,9 +63,24 @@ impl Contents {
     }
 
     pub fn by_index(&self, index: &'static str, value: &str) -> Vec<Arc<dyn AnyObject>> {
+        self.indexed(index, value).map(|objects| objects.values().cloned().collect()).unwrap_or_default()
+    }
+
+    /// Returns the objects of all (index, value) pairs, each once.
+    pub fn by_any_index(&self, lookups: &[(&'static str, &str)]) -> Vec<Arc<dyn AnyObject>> {
+        let found = lookups.iter().filter_map(|(index, value)| self.indexed(index, value));
+        let found: BTreeMap<_, _> = found.flatten().collect();
+        found.into_values().cloned().collect()
+    }
+
+    pub fn count_by_index(&self, index: &'static str, value: &str) -> usize {
+        self.indexed(index, value).map_or(0, BTreeMap::len)
+    }
+
+    fn indexed(&self, index: &str, value: &str) -> Option<&BTreeMap<ObjectKey, Arc<dyn AnyObject>>> {
         let indexed = self.indexes.iter().find(|i| i.name == index);
         let indexed = indexed.unwrap_or_else(|| panic!("the cache was built without the index {index:?}"));
-        indexed.objects.get(value).map(|objects| objects.values().cloned().collect()).unwrap_or_default()
+        indexed.objects.get(value)
     }
 
     /// Inserts `object`; returns the one that it replaces.
@@ -130,6 +145,9 @@ mod tests {
         assert_eq!(numbers(contents.iter()), [3, 2, 1]);
         assert_eq!(numbers(contents.iter_in("a")), [3, 2]);
         assert_eq!(numbers(&contents.by_index("parity", "1")), [3, 1]);
+        let lookups = [("parity", "1"), ("parity", "0"), ("parity", "1"), ("parity", "2")];
+        assert_eq!(numbers(&contents.by_any_index(&lookups)), [3, 2, 1]);
+        assert_eq!(lookups.map(|(index, value)| contents.count_by_index(index, value)), [2, 1, 2, 0]);
         contents.insert(&ObjectKey::new("a", "x"), object(4));
         assert_eq!(numbers(&contents.by_index("parity", "1")), [1]);
         contents.remove(&ObjectKey::new("b", "x"));

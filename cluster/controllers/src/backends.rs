@@ -46,7 +46,7 @@ pub(crate) fn is_headless(service: &Service) -> bool {
     service.spec.as_ref().and_then(|spec| spec.cluster_ip.as_deref()) == Some("None")
 }
 
-/// Returns the backends of the Service, including terminating pods, from all `pods` of its namespace.
+/// Returns the backends of the Service, including terminating pods, from `pods` of its namespace.
 pub(crate) fn backends(service: &Service, pods: &[Arc<Pod>]) -> Vec<Backend> {
     let Some(selector) = selector(service) else { return Vec::new() };
     let publishes_all = service.spec.as_ref().and_then(|s| s.publish_not_ready_addresses).unwrap_or(false);

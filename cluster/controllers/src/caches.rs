@@ -1,8 +1,14 @@
 //! Caches shared by all controllers; kept up to date while another server leads, too.
 
-use crate::{bootstrap_tokens, definitions, objects::controller_uid, pods};
+pub(crate) use crate::indexes::{BY_CONTROLLER, ORPHANS};
+use crate::{
+    bootstrap_tokens, definitions,
+    indexes::{BY_LABEL, BY_SELECTOR, label_values, orphan_values, selector_values},
+    objects::controller_uid,
+    pods,
+};
 use client::{
-    Cache, Cacheable, resource_claims,
+    Cache, CacheBuilder, Cacheable, resource_claims,
     volumes::{claim_ref, claims_of, class_of_claim, is_bound},
 };
 use k8s_openapi::api::{
@@ -26,10 +32,8 @@ use k8s_openapi::api::{
 use kube::{Api, api::DynamicObject};
 use std::time::Duration;
 
-/// Index of pods and other managed objects by the uid of their controller.
-pub(crate) const BY_CONTROLLER: &str = "controller";
-/// Index of ControllerRevisions without a controller, by namespace.
-pub(crate) const ORPHANS: &str = "orphans";
+/// Index of pods with the finalizer of a Job by `NAMESPACE/JOB`.
+pub(crate) const BY_JOB: &str = "job";
 /// Index of pods and volume attachments by node.
 pub(crate) const BY_NODE: &str = "node";
 /// Index of EndpointSlices by `NAMESPACE/SERVICE`.
@@ -128,6 +132,9 @@ impl SharedCaches {
         Self {
             pods: Cache::builder(Api::all(client.clone()))
                 .index(BY_CONTROLLER, controller_uid)
+                .index(ORPHANS, orphan_values)
+                .index(BY_LABEL, label_values)
+                .index(BY_JOB, job_of_tracked_pod)
                 .index(BY_NODE, on_node)
                 .index(BY_CLAIM, claims_of_pod)
                 .index(BY_RESOURCE_CLAIM, resource_claims_of_pod)
@@ -143,7 +150,7 @@ impl SharedCaches {
                 .start(),
             drivers: Cache::start(Api::all(client.clone())),
             csi_nodes: Cache::start(Api::all(client.clone())),
-            budgets: Cache::start(Api::all(client.clone())),
+            budgets: by_selector(client, selector_of_budget).start(),
             resource_claims: Cache::builder(Api::all(client.clone()))
                 .index(BY_CONTROLLER, controller_uid)
                 .index(BY_POOL, pools_of_claim)
@@ -166,17 +173,21 @@ impl Caches {
             classes: shared.classes,
             attachments: shared.attachments,
             drivers: shared.drivers,
-            services: all(client),
+            services: by_selector(client, selector_of_service).start(),
             endpoints: all(client),
             slices: Cache::builder(Api::all(client.clone())).index(BY_SERVICE, service_of).start(),
-            deployments: all(client),
-            replica_sets: managed(client),
-            replication_controllers: all(client),
+            deployments: by_selector(client, selector_of_deployment).start(),
+            replica_sets: by_selector(client, selector_of_replica_set)
+                .index(BY_CONTROLLER, controller_uid)
+                .index(ORPHANS, orphan_values)
+                .index(BY_LABEL, label_values)
+                .start(),
+            replication_controllers: by_selector(client, selector_of_replication_controller).start(),
             daemon_sets: all(client),
             stateful_sets: all(client),
             revisions: Cache::builder(Api::all(client.clone()))
                 .index(BY_CONTROLLER, controller_uid)
-                .index(ORPHANS, namespace_of_orphan)
+                .index(ORPHANS, orphan_values)
                 .start(),
             jobs: managed(client),
             cron_jobs: all(client),
@@ -288,16 +299,46 @@ where
     Cache::builder(Api::all(client.clone())).index(BY_CONTROLLER, controller_uid).start()
 }
 
+fn by_selector<K>(client: &kube::Client, values: fn(&K) -> Vec<String>) -> CacheBuilder<K>
+where
+    K: Cacheable + kube::Resource<DynamicType = ()>,
+{
+    Cache::builder(Api::all(client.clone())).index(BY_SELECTOR, values)
+}
+
 /// Returns `NAMESPACE/SERVICE` of an EndpointSlice.
 fn service_of(slice: &EndpointSlice) -> Vec<String> {
     let service = crate::objects::labels(&slice.metadata).get("kubernetes.io/service-name");
     service.map(|name| service_key(crate::objects::namespace(&slice.metadata), name)).into_iter().collect()
 }
 
-fn namespace_of_orphan(revision: &ControllerRevision) -> Vec<String> {
-    let meta = &revision.metadata;
-    let namespace = crate::objects::namespace(meta).to_owned();
-    if crate::objects::controller_of(meta).is_none() { vec![namespace] } else { Vec::new() }
+fn selector_of_service(service: &Service) -> Vec<String> {
+    let labels = service.spec.as_ref().and_then(|spec| spec.selector.as_ref());
+    // A Service without a selector selects no pods.
+    labels.map(|labels| selector_values(&service.metadata, Some(labels))).unwrap_or_default()
+}
+
+fn selector_of_budget(budget: &PodDisruptionBudget) -> Vec<String> {
+    let labels = budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()?.match_labels.as_ref());
+    selector_values(&budget.metadata, labels)
+}
+
+fn selector_of_deployment(deployment: &Deployment) -> Vec<String> {
+    let labels = deployment.spec.as_ref().and_then(|spec| spec.selector.match_labels.as_ref());
+    selector_values(&deployment.metadata, labels)
+}
+
+fn selector_of_replica_set(set: &ReplicaSet) -> Vec<String> {
+    selector_values(&set.metadata, set.spec.as_ref().and_then(|spec| spec.selector.match_labels.as_ref()))
+}
+
+fn selector_of_replication_controller(controller: &ReplicationController) -> Vec<String> {
+    selector_values(&controller.metadata, controller.spec.as_ref().and_then(|spec| spec.selector.as_ref()))
+}
+
+fn job_of_tracked_pod(pod: &Pod) -> Vec<String> {
+    let job = pods::job_of(pod).filter(|_| pods::is_tracked(pod));
+    job.map(|(name, _)| format!("{}/{name}", crate::objects::namespace(&pod.metadata))).into_iter().collect()
 }
 
 fn claims_of_pod(pod: &Pod) -> Vec<String> {

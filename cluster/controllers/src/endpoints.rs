@@ -5,6 +5,7 @@ use crate::{
     backends::{Backend, Port, address, backends, is_headless, node, reference, selector},
     context::ControllerContext,
     controller::{Controller, changed_keys, run_controller},
+    indexes::selectable,
     objects::{api_in, labels, name, namespace, uid, uid_precondition},
     slices::selected_by,
 };
@@ -63,10 +64,12 @@ impl Controller for EndpointsController {
             }
             return Ok(None);
         };
-        if selector(&service).is_none() || service.metadata.deletion_timestamp.is_some() {
+        let Some(selector) = selector(&service).filter(|_| service.metadata.deletion_timestamp.is_none())
+        else {
             return Ok(None);
-        }
-        let Some(desired) = plan(&service, &caches.pods.list_in(&key.namespace), found.as_deref()) else {
+        };
+        let pods = selectable(&caches.pods, &key.namespace, &selector);
+        let Some(desired) = plan(&service, &pods, found.as_deref()) else {
             return Ok(None);
         };
         let written = match uid(&desired.metadata) {

@@ -7,9 +7,11 @@
 //!   caches, plans, and acts through the API. The same path serves start, failover and changes.
 //! - A controller stores the results of its writes in its caches at once, so that it never acts on a state older
 //!   than its own last write; there are no expectations to track.
-//! - No polling: every loop wakes on a change or at a time that a plan returned.
+//! - No polling: every loop wakes on a change or at a time that a plan returned. Only the autoscaler polls, because
+//!   metrics cannot be watched.
 //!
 //! Map: `controller.rs` runs a controller, `context.rs` has the handles that it gets, `caches.rs` its input;
+//! `indexes.rs` finds objects by owner, label and selector;
 //! `api_errors.rs`, `batch.rs`, `objects.rs`, `pods.rs`, `templates.rs` and `discovered.rs` are helpers for failed
 //! requests, groups of requests, objects, pods, pod templates and API discovery; `builtin.rs` lists the built-in
 //! resources; `backends.rs` resolves the pods of a Service; `history.rs` keeps the revisions of templates;
@@ -18,7 +20,7 @@
 //!
 //! Controllers:
 //! - workloads: `deployment`, `replicas` (ReplicaSet, ReplicationController), `stateful_set`, `daemon_set`, `job`,
-//!   `cron_job`; `ttl` deletes finished Jobs
+//!   `cron_job`; `ttl` deletes finished Jobs; `autoscaler` (HorizontalPodAutoscalers)
 //! - Services: `slices` (EndpointSlices), `endpoints`, `service_cidr`
 //! - nodes and pods: `node` (health, evictions, pod CIDRs), `pod_gc`, `disruption` (PodDisruptionBudgets)
 //! - storage: `volumes`; `storage_migration` re-encrypts stored objects
@@ -52,6 +54,7 @@ mod endpoints;
 mod flow_control;
 mod gc;
 mod history;
+mod indexes;
 mod job;
 mod key_changes;
 mod namespace;

@@ -82,6 +82,21 @@ pub(crate) fn selector(selector: &LabelSelector) -> Option<Selector> {
     Selector::try_from(selector.clone()).ok()
 }
 
+/// Formats a selector like Kubernetes' events.
+pub(crate) fn selector_text(selector: &LabelSelector) -> String {
+    let labels = selector.match_labels.iter().flatten().map(|(key, value)| format!("{key}: {value},"));
+    let expressions = selector.match_expressions.iter().flatten().map(|expression| {
+        let values = expression.values.as_deref().unwrap_or(&[]).join(" ");
+        let (key, operator) = (&expression.key, &expression.operator);
+        format!("LabelSelectorRequirement{{Key:{key},Operator:{operator},Values:[{values}],}},")
+    });
+    format!(
+        "&LabelSelector{{MatchLabels:map[string]string{{{}}},MatchExpressions:[]LabelSelectorRequirement{{{}}},}}",
+        labels.collect::<String>(),
+        expressions.collect::<String>()
+    )
+}
+
 /// Objects of a controller, and those to adopt or release first.
 #[derive(Debug)]
 pub(crate) struct ClaimedObjects<K> {
@@ -219,6 +234,19 @@ pub(crate) fn safe_hash(bytes: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::object;
+    use serde_json::json;
+
+    #[test]
+    fn selectors_in_events() {
+        let selector: LabelSelector = object(json!({ "matchLabels": { "app": "web" },
+            "matchExpressions": [{ "key": "tier", "operator": "In", "values": ["a", "b"] }] }));
+        assert_eq!(
+            selector_text(&selector),
+            "&LabelSelector{MatchLabels:map[string]string{app: web,},MatchExpressions:[]LabelSelectorRequirement\
+             {LabelSelectorRequirement{Key:tier,Operator:In,Values:[a b],},},}"
+        );
+    }
 
     #[test]
     fn percentages() {

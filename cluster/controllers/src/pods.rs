@@ -1,6 +1,6 @@
 //! Interpretation of a pod's state by controllers that count pods.
 
-use crate::objects::{creation_time, remaining};
+use crate::objects::{controller_of, creation_time, labels, remaining};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
@@ -103,4 +103,24 @@ pub(crate) fn from_template(
         spec: template.spec.clone(),
         status: None,
     }
+}
+
+/// Finalizer of a pod that its Job has not counted yet.
+pub(crate) const TRACKING_FINALIZER: &str = "batch.kubernetes.io/job-tracking";
+pub(crate) const JOB_NAME_LABEL: &str = "batch.kubernetes.io/job-name";
+pub(crate) const JOB_UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
+
+/// Returns whether the pod still has the finalizer of a Job.
+pub(crate) fn is_tracked(pod: &Pod) -> bool {
+    pod.metadata.finalizers.iter().flatten().any(|finalizer| finalizer == TRACKING_FINALIZER)
+}
+
+/// Returns the name and the uid of the pod's Job.
+pub(crate) fn job_of(pod: &Pod) -> Option<(&str, &str)> {
+    let Some(owner) = controller_of(&pod.metadata) else {
+        // The garbage collector may have removed the owner reference already: use the labels instead.
+        let label = |key: &str| labels(&pod.metadata).get(key).map(String::as_str);
+        return Some((label(JOB_NAME_LABEL)?, label(JOB_UID_LABEL)?));
+    };
+    (owner.kind == "Job").then_some((owner.name.as_str(), owner.uid.as_str()))
 }

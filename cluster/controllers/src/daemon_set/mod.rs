@@ -8,9 +8,10 @@ use crate::{
     context::ControllerContext,
     controller::{Controller, changed_keys, mapped_keys, run_controller},
     history::{construct_history, delete_revisions, revisions_of},
+    indexes::claimable,
     objects::{
-        adopt_and_release, api_in, controller_key, name, namespace, owner_reference, uid_precondition,
-        update_status,
+        adopt_and_release, api_in, controller_key, name, namespace, owner_reference, selector,
+        uid_precondition, update_status,
     },
     pods::is_deleting,
 };
@@ -71,7 +72,7 @@ impl Controller for DaemonSetController {
         let snapshot = Snapshot {
             set: &set,
             nodes: &caches.nodes.list(),
-            pods: &caches.pods.list_in(&key.namespace),
+            pods: &claimable(&caches.pods, &set.metadata, selector(&spec.selector).as_ref()),
             hash: crate::history::hash_of(&history.current),
         };
         let Some(plan) = plan(&snapshot, Timestamp::now()) else { return Ok(None) };

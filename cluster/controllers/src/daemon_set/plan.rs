@@ -44,7 +44,7 @@ const DAEMON_TOLERATIONS: [(&str, &str, bool); 7] = [
 pub(crate) struct Snapshot<'a> {
     pub set: &'a DaemonSet,
     pub nodes: &'a [Arc<Node>],
-    /// All pods of the namespace.
+    /// Pods that the set controls or may adopt.
     pub pods: &'a [Arc<Pod>],
     /// Hash of the current revision.
     pub hash: &'a str,

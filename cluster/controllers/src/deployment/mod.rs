@@ -10,6 +10,7 @@ use crate::{
     caches::BY_CONTROLLER,
     context::ControllerContext,
     controller::{Controller, Keys, changed_keys, mapped_keys, run_controller},
+    indexes::{claimable, selecting},
     objects::{
         adopt_and_release, annotation, api_in, controller_key, controller_of, labels, name, namespace,
         owner_reference, selector, uid, uid_precondition, update_status,
@@ -39,7 +40,7 @@ fn from_sets(context: &ControllerContext) -> Keys {
         let mut keys: Vec<ObjectKey> =
             change.both().filter_map(|set| controller_key(&**set, "Deployment")).collect();
         if let Some(set) = change.new.as_ref().filter(|set| controller_of(&set.metadata).is_none()) {
-            for deployment in deployments.list_in(namespace(&set.metadata)) {
+            for deployment in selecting(&deployments, &set.metadata) {
                 let selector = deployment.spec.as_ref().and_then(|spec| selector(&spec.selector));
                 if selector.is_some_and(|s| !s.selects_all() && s.matches(labels(&set.metadata))) {
                     keys.push(ObjectKey::from_object(&*deployment));
@@ -79,7 +80,8 @@ impl Controller for DeploymentController {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
         let caches = &self.context.caches;
         let Some(deployment) = caches.deployments.get(&key.namespace, &key.name) else { return Ok(None) };
-        let replica_sets = caches.replica_sets.list_in(&key.namespace);
+        let selector = deployment.spec.as_ref().and_then(|spec| selector(&spec.selector));
+        let replica_sets = claimable(&caches.replica_sets, &deployment.metadata, selector.as_ref());
         let owned_pods = |uid: &str| caches.pods.by_index(BY_CONTROLLER, uid);
         let snapshot =
             Snapshot { deployment: &deployment, replica_sets: &replica_sets, owned_pods: &owned_pods };

@@ -7,6 +7,7 @@ pub(crate) mod stale_condition;
 use crate::{
     context::ControllerContext,
     controller::{Controller, changed_keys, mapped_keys, run_controller},
+    indexes::{selectable, selecting},
     objects::{api_in, labels, remaining, selector, update_status},
 };
 use async_trait::async_trait;
@@ -16,7 +17,7 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kube::{Api, core::SelectorExt};
 use plan::{depends_on_replicas, failed_status, plan, selected_pods};
 use replicas::{ExpectedReplicas, ScaleError, expected_replicas, unmanaged_pods_message};
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 /// Longest time that a granted eviction counts while its pod still exists.
 const GRANTED_LIMIT: Duration = Duration::from_secs(120);
@@ -24,7 +25,7 @@ const GRANTED_LIMIT: Duration = Duration::from_secs(120);
 pub(crate) async fn run(context: ControllerContext) {
     let budgets = context.caches.budgets.clone();
     let pods = mapped_keys(&context.caches.pods, move |change| {
-        let budgets = budgets.list_in(&change.key.namespace);
+        let budgets: Vec<_> = change.both().flat_map(|pod| selecting(&budgets, &pod.metadata)).collect();
         let selects = |budget: &PodDisruptionBudget| {
             let selector = selector(budget.spec.as_ref()?.selector.as_ref()?)?;
             change
@@ -32,7 +33,7 @@ pub(crate) async fn run(context: ControllerContext) {
                 .any(|pod| selector.matches(labels(&pod.metadata)))
                 .then(|| ObjectKey::from_object(budget))
         };
-        budgets.iter().filter_map(|budget| selects(budget)).collect::<Vec<_>>()
+        budgets.iter().filter_map(|budget| selects(budget)).collect::<BTreeSet<_>>()
     });
     let sources = vec![changed_keys(&context.caches.budgets), pods];
     let recorder = context.recorder("controllermanager");
@@ -53,7 +54,9 @@ impl Controller for DisruptionController {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
         let caches = &self.context.caches;
         let Some(budget) = caches.budgets.get(&key.namespace, &key.name) else { return Ok(None) };
-        let selected = selected_pods(&budget, &caches.pods.list_in(&key.namespace));
+        let selector = budget.spec.as_ref().and_then(|spec| selector(spec.selector.as_ref()?));
+        let candidates = selector.map(|selector| selectable(&caches.pods, &key.namespace, &selector));
+        let selected = selected_pods(&budget, &candidates.unwrap_or_default());
         let event = |kind, reason, message: String| self.recorder.event_for(&*budget, kind, reason, message);
         if selected.is_empty() {
             event(EventType::Normal, "NoPods", "No matching pods found".into());

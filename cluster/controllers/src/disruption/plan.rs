@@ -16,7 +16,7 @@ use k8s_openapi::{
 use kube::core::SelectorExt;
 use std::{collections::BTreeMap, sync::Arc};
 
-/// Returns the pods that the budget protects, from all `pods` of its namespace.
+/// Returns the pods that the budget protects, from `pods` of its namespace.
 pub(super) fn selected_pods(budget: &PodDisruptionBudget, pods: &[Arc<Pod>]) -> Vec<Arc<Pod>> {
     let selector = budget.spec.as_ref().and_then(|spec| selector(spec.selector.as_ref()?));
     let Some(selector) = selector else { return Vec::new() };

@@ -4,11 +4,11 @@ use crate::{
     api_errors::ignore_not_found,
     caches::Caches,
     context::ControllerContext,
-    objects::{controller_of, name, namespace, uid},
+    objects::{controller_of, name, namespace, selector_text, uid},
 };
 use k8s_openapi::{
     api::{core::v1::Pod, policy::v1::PodDisruptionBudget},
-    apimachinery::pkg::apis::meta::v1::{LabelSelector, OwnerReference},
+    apimachinery::pkg::apis::meta::v1::OwnerReference,
 };
 use kube::{
     Api,
@@ -133,37 +133,4 @@ pub(super) fn unmanaged_pods_message(budget: &PodDisruptionBudget) -> String {
          please set \".spec.minAvailable\" field of the PDB to an integer value.",
         selector.map(selector_text).unwrap_or_default()
     )
-}
-
-/// Formats a selector like Kubernetes' events.
-fn selector_text(selector: &LabelSelector) -> String {
-    let labels = selector.match_labels.iter().flatten().map(|(key, value)| format!("{key}: {value},"));
-    let expressions = selector.match_expressions.iter().flatten().map(|expression| {
-        let values = expression.values.as_deref().unwrap_or(&[]).join(" ");
-        let (key, operator) = (&expression.key, &expression.operator);
-        format!("LabelSelectorRequirement{{Key:{key},Operator:{operator},Values:[{values}],}},")
-    });
-    format!(
-        "&LabelSelector{{MatchLabels:map[string]string{{{}}},MatchExpressions:[]LabelSelectorRequirement{{{}}},}}",
-        labels.collect::<String>(),
-        expressions.collect::<String>()
-    )
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::testing::object;
-    use serde_json::json;
-
-    #[test]
-    fn selectors_in_events() {
-        let selector: LabelSelector = object(json!({ "matchLabels": { "app": "web" },
-            "matchExpressions": [{ "key": "tier", "operator": "In", "values": ["a", "b"] }] }));
-        assert_eq!(
-            selector_text(&selector),
-            "&LabelSelector{MatchLabels:map[string]string{app: web,},MatchExpressions:[]LabelSelectorRequirement\
-             {LabelSelectorRequirement{Key:tier,Operator:In,Values:[a b],},},}"
-        );
-    }
 }

@@ -10,10 +10,15 @@ mod plan;
 use crate::{
     api_errors::{error_message, ignore_not_found},
     batch::slow_start_batch,
+    caches::BY_JOB,
     context::ControllerContext,
     controller::{Controller, changed_keys, mapped_keys, run_controller},
-    objects::{adopt_and_release, api_in, name, namespace, owner_reference, uid_precondition, update_status},
-    pods::is_deleting,
+    indexes::claimable,
+    objects::{
+        adopt_and_release, api_in, name, namespace, owner_reference, selector, uid_precondition,
+        update_status,
+    },
+    pods::{TRACKING_FINALIZER, is_deleting, job_of},
 };
 use async_trait::async_trait;
 use client::{EventType, ObjectKey, Recorder};
@@ -23,12 +28,9 @@ use kube::{
     Api,
     api::{Patch, PatchParams, PostParams},
 };
-use orphans::{job_of, orphans};
+use orphans::orphans;
 use plan::{Plan, plan};
 use std::time::Duration;
-
-/// Finalizer of a pod that was not counted yet.
-pub(crate) const TRACKING_FINALIZER: &str = "batch.kubernetes.io/job-tracking";
 
 pub(crate) async fn run(context: ControllerContext) {
     let pods = mapped_keys(&context.caches.pods, |change| {
@@ -53,13 +55,15 @@ impl Controller for JobController {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
         let caches = &self.context.caches;
-        let pods = caches.pods.list_in(&key.namespace);
+        let tracked = caches.pods.by_index(BY_JOB, &key.to_string());
         let job = caches.jobs.get(&key.namespace, &key.name);
         let job = job.filter(|job| job.metadata.deletion_timestamp.is_none());
-        for pod in orphans(&key.name, job.as_deref(), &pods) {
+        for pod in orphans(&key.name, job.as_deref(), &tracked) {
             self.release(pod).await?;
         }
         let Some(job) = job else { return Ok(None) };
+        let selector = job.spec.as_ref().and_then(|spec| selector(spec.selector.as_ref()?));
+        let pods = claimable(&caches.pods, &job.metadata, selector.as_ref());
         let Some(plan) = plan(&job, &pods, Timestamp::now()) else { return Ok(None) };
         self.act(&job, &plan).await?;
         Ok(plan.again_after)

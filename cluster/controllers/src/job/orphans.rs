@@ -1,27 +1,11 @@
 //! Pods with the tracking finalizer of a Job that no longer exists.
 
-use super::TRACKING_FINALIZER;
-use crate::objects::{controller_of, labels, uid};
+use crate::{
+    objects::uid,
+    pods::{is_tracked, job_of},
+};
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
 use std::sync::Arc;
-
-const NAME_LABEL: &str = "batch.kubernetes.io/job-name";
-const UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
-
-/// Returns whether the pod still has the finalizer of a Job.
-pub(super) fn is_tracked(pod: &Pod) -> bool {
-    pod.metadata.finalizers.iter().flatten().any(|finalizer| finalizer == TRACKING_FINALIZER)
-}
-
-/// Returns the name and the uid of the pod's Job.
-pub(super) fn job_of(pod: &Pod) -> Option<(&str, &str)> {
-    let Some(owner) = controller_of(&pod.metadata) else {
-        // The garbage collector may have removed the owner reference already: use the labels instead.
-        let label = |key: &str| labels(&pod.metadata).get(key).map(String::as_str);
-        return Some((label(NAME_LABEL)?, label(UID_LABEL)?));
-    };
-    (owner.kind == "Job").then_some((owner.name.as_str(), owner.uid.as_str()))
-}
 
 /// Returns those of `pods` that no Job will count: their Job `name` was deleted, or replaced by `current`.
 pub(super) fn orphans<'a>(name: &str, current: Option<&Job>, pods: &'a [Arc<Pod>]) -> Vec<&'a Arc<Pod>> {
@@ -35,13 +19,17 @@ pub(super) fn orphans<'a>(name: &str, current: Option<&Job>, pods: &'a [Arc<Pod>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{object, pod};
+    use crate::{
+        pods::{JOB_NAME_LABEL, JOB_UID_LABEL, TRACKING_FINALIZER},
+        testing::{object, pod},
+    };
     use serde_json::{Value, json};
 
     #[test]
     fn a_replaced_job_leaves_orphans() {
         let owned = |kind: &str, uid: &str| json!({ "owner": uid, "kind": kind });
-        let labelled = |name: &str, uid: &str| json!({ "labels": { NAME_LABEL: name, UID_LABEL: uid } });
+        let labelled =
+            |name: &str, uid: &str| json!({ "labels": { JOB_NAME_LABEL: name, JOB_UID_LABEL: uid } });
         // The pod; whether it is an orphan beside a Job `web` with the uid `new`, and without any.
         let cases: [(Value, bool, bool); 6] = [
             (owned("Job", "new"), false, true),

@@ -12,6 +12,7 @@ use crate::{
     caches::BY_CONTROLLER,
     context::ControllerContext,
     controller::{Controller, Keys, changed_keys, mapped_keys, run_controller},
+    indexes::{claimable, selecting},
     objects::{
         adopt_and_release, api_in, controller_key, controller_of, labels, name, namespace, selector, uid,
         uid_precondition, update_status,
@@ -35,9 +36,8 @@ use std::{sync::Arc, time::Duration};
 pub(crate) async fn run_replica_sets(context: ControllerContext) {
     let sets = context.caches.replica_sets.clone();
     let orphans = sets.clone();
-    let selecting = move |pod: &Pod| {
-        orphans
-            .list_in(namespace(&pod.metadata))
+    let adopters = move |pod: &Pod| {
+        selecting(&orphans, &pod.metadata)
             .into_iter()
             .filter_map(|set| {
                 let selector = selector(&set.spec.as_ref()?.selector)?;
@@ -45,7 +45,7 @@ pub(crate) async fn run_replica_sets(context: ControllerContext) {
             })
             .collect()
     };
-    let sources = vec![changed_keys(&sets), from_pods(&context, "ReplicaSet", selecting)];
+    let sources = vec![changed_keys(&sets), from_pods(&context, "ReplicaSet", adopters)];
     let controller = ReplicaController::new(&context, "replicaset", sets, Owner::from_replica_set);
     run_controller(context, controller, sources).await;
 }
@@ -53,9 +53,8 @@ pub(crate) async fn run_replica_sets(context: ControllerContext) {
 pub(crate) async fn run_replication_controllers(context: ControllerContext) {
     let all = context.caches.replication_controllers.clone();
     let orphans = all.clone();
-    let selecting = move |pod: &Pod| {
-        orphans
-            .list_in(namespace(&pod.metadata))
+    let adopters = move |pod: &Pod| {
+        selecting(&orphans, &pod.metadata)
             .into_iter()
             .filter_map(|rc| {
                 let selector: Selector = rc.spec.as_ref()?.selector.clone()?.into_iter().collect();
@@ -64,7 +63,7 @@ pub(crate) async fn run_replication_controllers(context: ControllerContext) {
             })
             .collect()
     };
-    let sources = vec![changed_keys(&all), from_pods(&context, "ReplicationController", selecting)];
+    let sources = vec![changed_keys(&all), from_pods(&context, "ReplicationController", adopters)];
     let controller =
         ReplicaController::new(&context, "replicationmanager", all, Owner::from_replication_controller);
     run_controller(context, controller, sources).await;
@@ -74,12 +73,12 @@ pub(crate) async fn run_replication_controllers(context: ControllerContext) {
 fn from_pods(
     context: &ControllerContext,
     kind: &'static str,
-    selecting: impl Fn(&Pod) -> Vec<ObjectKey> + Send + 'static,
+    adopters: impl Fn(&Pod) -> Vec<ObjectKey> + Send + 'static,
 ) -> Keys {
     mapped_keys(&context.caches.pods, move |change| {
         let mut keys: Vec<ObjectKey> = change.both().filter_map(|pod| controller_key(&**pod, kind)).collect();
         if let Some(pod) = change.new.as_ref().filter(|pod| controller_of(&pod.metadata).is_none()) {
-            keys.extend(selecting(pod));
+            keys.extend(adopters(pod));
         }
         keys
     })
@@ -121,7 +120,7 @@ impl<K: ReplicaOwner> Controller for ReplicaController<K> {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
         let Some(object) = self.owners.get(&key.namespace, &key.name) else { return Ok(None) };
         let Some(owner) = (self.to_owner)(&object) else { return Ok(None) };
-        let candidates = self.context.caches.pods.list_in(&key.namespace);
+        let candidates = claimable(&self.context.caches.pods, &owner.meta, Some(&owner.selector));
         let related = self.related(&owner);
         let plan = plan(&owner, &candidates, &related, Timestamp::now());
         let failure = self.act(&object, &owner, &plan).await;

@@ -11,14 +11,15 @@ use crate::{
     caches::{BY_SERVICE, service_key},
     context::ControllerContext,
     controller::{Controller, Keys, changed_keys, mapped_keys, run_controller},
-    objects::{api_in, labels, name, namespace, uid_precondition},
+    indexes::{selectable, selecting},
+    objects::{api_in, labels, name, uid_precondition},
 };
 use async_trait::async_trait;
 use client::{Cache, ObjectKey};
-use k8s_openapi::api::{core::v1::Service, discovery::v1::EndpointSlice};
+use k8s_openapi::api::{core::v1::Pod, discovery::v1::EndpointSlice};
 use kube::{Api, api::PostParams, core::SelectorExt};
 use plan::{Edit, plan};
-use std::time::Duration;
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 /// Labels of a slice: its Service, and the controller that manages it.
 pub(crate) const SERVICE_LABEL: &str = "kubernetes.io/service-name";
@@ -37,16 +38,13 @@ pub(crate) async fn run(context: ControllerContext) {
 pub(crate) fn selected_by(context: &ControllerContext) -> Keys {
     let services = context.caches.services.clone();
     mapped_keys(&context.caches.pods, move |change| {
-        let Some(pod) = change.both().next() else { return Vec::new() };
-        let services = services.list_in(namespace(&pod.metadata));
-        let selects = |service: &Service| {
-            let selector = selector(service)?;
-            change
-                .both()
-                .any(|pod| selector.matches(labels(&pod.metadata)))
-                .then(|| ObjectKey::from_object(service))
+        let selected_by = |pod: &Arc<Pod>| {
+            let mut found = selecting(&services, &pod.metadata);
+            found.retain(|service| selector(service).is_some_and(|s| s.matches(labels(&pod.metadata))));
+            found
         };
-        services.iter().filter_map(|service| selects(service)).collect()
+        let found = change.both().flat_map(selected_by);
+        found.map(|service| ObjectKey::from_object(&*service)).collect::<BTreeSet<_>>()
     })
 }
 
@@ -74,12 +72,14 @@ impl Controller for EndpointSliceController {
         let caches = &self.context.caches;
         // The slices of a deleted Service are garbage-collected, as it owns them.
         let Some(service) = caches.services.get(&key.namespace, &key.name) else { return Ok(None) };
-        if service.metadata.deletion_timestamp.is_some() || selector(&service).is_none() {
+        let Some(selector) = selector(&service).filter(|_| service.metadata.deletion_timestamp.is_none())
+        else {
             return Ok(None);
-        }
+        };
+        let pods = selectable(&caches.pods, &key.namespace, &selector);
         let mut slices = caches.slices.by_index(BY_SERVICE, &service_key(&key.namespace, &key.name));
         slices.retain(|slice| labels(&slice.metadata).get(MANAGER_LABEL).is_some_and(|m| m == MANAGER));
-        let edits = plan(&service, &caches.pods.list_in(&key.namespace), &slices, &|node| {
+        let edits = plan(&service, &pods, &slices, &|node| {
             let node = caches.nodes.get("", node)?;
             labels(&node.metadata).get("topology.kubernetes.io/zone").cloned()
         });

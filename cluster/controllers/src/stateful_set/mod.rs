@@ -8,9 +8,10 @@ use crate::{
     context::ControllerContext,
     controller::{Controller, changed_keys, mapped_keys, run_controller},
     history::{construct_history, delete_revisions, hash_of, revisions_of, template_of},
+    indexes::claimable,
     objects::{
-        adopt_and_release, api_in, controller_key, name, namespace, owner_reference, uid_precondition,
-        update_status,
+        adopt_and_release, api_in, controller_key, name, namespace, owner_reference, selector,
+        uid_precondition, update_status,
     },
     pods::is_deleting,
 };
@@ -78,7 +79,7 @@ impl Controller for StatefulSetController {
             current_template: old_template.unwrap_or_else(|| spec.template.clone()),
             update,
         };
-        let pods = caches.pods.list_in(&key.namespace);
+        let pods = claimable(&caches.pods, &set.metadata, selector(&spec.selector).as_ref());
         let claims = |name: &str| caches.claims.get(&key.namespace, name);
         let snapshot = Snapshot { set: &set, pods: &pods, claims: &claims, revisions };
         let Some(plan) = plan(&snapshot, Timestamp::now()) else { return Ok(None) };

@@ -32,7 +32,7 @@ pub(crate) struct Revisions {
 
 pub(crate) struct Snapshot<'a> {
     pub set: &'a StatefulSet,
-    /// All pods of the namespace.
+    /// Pods that the set controls or may adopt.
     pub pods: &'a [Arc<Pod>],
     /// Finds volume claims of the namespace by name.
     pub claims: &'a (dyn Fn(&str) -> Option<Arc<PersistentVolumeClaim>> + Sync),

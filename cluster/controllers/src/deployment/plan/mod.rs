@@ -22,7 +22,7 @@ use std::{sync::Arc, time::Duration};
 /// Input of a decision.
 pub(crate) struct Snapshot<'a> {
     pub deployment: &'a Deployment,
-    /// All ReplicaSets of the namespace.
+    /// ReplicaSets that the Deployment controls or may adopt.
     pub replica_sets: &'a [Arc<ReplicaSet>],
     /// Returns the pods of a ReplicaSet, by its uid.
     pub owned_pods: &'a (dyn Fn(&str) -> Vec<Arc<Pod>> + Sync),

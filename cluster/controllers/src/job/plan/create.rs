@@ -5,8 +5,8 @@ use super::{
     indexes::{Failures, INDEX_KEY, Indexes, index_of},
 };
 use crate::{
-    job::TRACKING_FINALIZER,
     objects::{name, namespace, owner_reference, remaining, uid},
+    pods::TRACKING_FINALIZER,
     pods::{BURST_REPLICAS, from_template},
 };
 use k8s_openapi::api::core::v1::{EnvVar, EnvVarSource, ObjectFieldSelector, Pod};

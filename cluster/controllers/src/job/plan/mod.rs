@@ -6,10 +6,9 @@ mod create;
 mod indexes;
 mod policy;
 
-use super::orphans::is_tracked;
 use crate::{
     objects::{ClaimedObjects, claim_objects, creation_time, remaining, selector, time},
-    pods::{condition, is_active, is_deleting, is_ready, is_terminal, node_name, phase},
+    pods::{condition, is_active, is_deleting, is_ready, is_terminal, is_tracked, node_name, phase},
 };
 use client::EventType;
 use count::UncountedPods;

@@ -5,9 +5,9 @@ use super::{
     *,
 };
 use crate::{
-    job::TRACKING_FINALIZER,
     objects::{annotation, name},
     pods::BURST_REPLICAS,
+    pods::TRACKING_FINALIZER,
     testing::{START, at, object, pod},
 };
 use serde_json::{Value, json};

@@ -154,7 +154,7 @@ pub(crate) struct Plan {
     counted: Status,
 }
 
-/// Plans the actions for `owner`, given all pods of its namespace, and the pods `related` to it (those of all
+/// Plans the actions for `owner`, given the pods that it may claim, and the pods `related` to it (those of all
 /// ReplicaSets of its Deployment, including its own).
 pub(crate) fn plan(owner: &Owner, candidates: &[Arc<Pod>], related: &[Arc<Pod>], now: Timestamp) -> Plan {
     let running: Vec<Arc<Pod>> = candidates.iter().filter(|pod| !is_terminal(pod)).cloned().collect();

@@ -8,6 +8,7 @@
 
 mod admin;
 mod admission;
+mod autoscaling;
 mod clients;
 mod cluster;
 mod containers;
@@ -44,10 +45,12 @@ const STORY: &[Step] = &[
     ("invalid manifests: errors name the field", errors::invalid_manifests),
     ("services: cluster IP, node port, DNS", network::services),
     ("images: import, pull, a missing one", images::import_and_pull),
+    ("an autoscaler gets a busy pod", autoscaling::start_load),
     ("exec, logs, cp, port-forward, attach", containers::streams),
     ("a killed container is restarted", containers::restarts),
     ("pod features: init, probes, volumes, env", containers::features),
     ("volumes: a StatefulSet keeps its data", storage::keeps_data),
+    ("kubectl top; the autoscaler has added a pod", autoscaling::top_and_scale_up),
     ("preemption: only the pod that is in the way is deleted", scheduling::preemption),
     ("ResourceClaims: a device passes from one pod to the next", scheduling::resource_claims),
     ("kubectl commands", verbs::all),

@@ -14,6 +14,7 @@ use client::{
 use k8s_openapi::api::{
     admissionregistration::v1::ValidatingAdmissionPolicy,
     apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet},
+    autoscaling::v2::HorizontalPodAutoscaler,
     batch::v1::{CronJob, Job},
     certificates::v1::CertificateSigningRequest,
     coordination::v1::Lease,
@@ -81,6 +82,7 @@ pub(crate) struct Caches {
     pub jobs: Cache<Job>,
     pub cron_jobs: Cache<CronJob>,
     pub budgets: Cache<PodDisruptionBudget>,
+    pub autoscalers: Cache<HorizontalPodAutoscaler>,
     pub quotas: Cache<ResourceQuota>,
     pub service_accounts: Cache<ServiceAccount>,
     pub root_ca: Cache<ConfigMap>,
@@ -195,6 +197,7 @@ impl Caches {
             resource_claims: shared.resource_claims,
             resource_slices: shared.resource_slices,
             claim_templates: all(client),
+            autoscalers: all(client),
             quotas: all(client),
             service_accounts: all(client),
             root_ca: Cache::builder(Api::all(client.clone()))
@@ -248,6 +251,7 @@ impl Caches {
             self.jobs.synced(),
             self.cron_jobs.synced(),
             self.budgets.synced(),
+            self.autoscalers.synced(),
             self.quotas.synced(),
             self.service_accounts.synced(),
             self.root_ca.synced(),

@@ -32,6 +32,7 @@
 
 mod admission_policies;
 mod api_errors;
+mod autoscaler;
 mod backends;
 mod batch;
 mod bootstrap_signer;
@@ -177,6 +178,7 @@ async fn run_term(
         Box::pin(job::run(context.clone())),
         Box::pin(cron_job::run(context.clone())),
         Box::pin(ttl::run(context.clone())),
+        Box::pin(autoscaler::run(context.clone())),
         Box::pin(disruption::run(context.clone())),
         Box::pin(disruption::stale_condition::run(context.clone())),
         Box::pin(resource_quota::run(context.clone())),

@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
 use crate::support::extension::{API_SERVICE, API_SERVICES, Extension, FLUNDERS, GROUP, endpoints};
-use crate::support::{ApiResponse, Client, Cluster, JSON};
+use crate::support::{ApiResponse, Client, Cluster, JSON, until};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
@@ -39,24 +39,6 @@ async fn cluster_with_backend() -> (Cluster, Extension) {
     wait_for_condition_reason(&admin, "Passed").await;
     until(|| admin.get(FLUNDERS), |answer| answer.code == 200).await;
     (cluster, extension)
-}
-
-/// Repeats a request until its response is as expected.
-async fn until<F, Fut>(ask: F, enough: impl Fn(&ApiResponse) -> bool) -> ApiResponse
-where
-    F: Fn() -> Fut,
-    Fut: Future<Output = ApiResponse>,
-{
-    let asking = async {
-        loop {
-            let answer = ask().await;
-            if enough(&answer) {
-                return answer;
-            }
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, asking).await.expect("an answer as expected within the minute")
 }
 
 /// Waits until the APIService's condition has the reason. Returns the condition.

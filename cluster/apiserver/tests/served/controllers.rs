@@ -10,7 +10,7 @@ const CRON_JOBS: &str = "/apis/batch/v1/namespaces/default/cronjobs";
 const JOBS: &str = "/apis/batch/v1/namespaces/default/jobs";
 
 /// Watches `path` until an event satisfies `is_expected`, and returns its object.
-async fn wait_for(admin: &Client, path: &str, is_expected: impl Fn(&Value) -> bool) -> Value {
+pub async fn wait_for(admin: &Client, path: &str, is_expected: impl Fn(&Value) -> bool) -> Value {
     wait_since(admin, path, "", is_expected).await
 }
 
@@ -138,5 +138,86 @@ async fn the_address_range_of_services_is_ready() {
     let range = wait_for(&cluster.admin(), "/apis/networking.k8s.io/v1/servicecidrs", is_ready).await;
     assert_eq!(range["status"]["conditions"][0]["status"], "True");
     assert_eq!(range["metadata"]["finalizers"], json!(["networking.k8s.io/service-cidr-finalizer"]));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pod_follows_its_labels_into_and_out_of_sets_services_and_budgets() {
+    const SETS: &str = "/apis/apps/v1/namespaces/default/replicasets";
+    const BUDGETS: &str = "/apis/policy/v1/namespaces/default/poddisruptionbudgets";
+    const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
+    let cluster = Cluster::start().await;
+    let _controllers = cluster.start_controllers();
+    let admin = cluster.admin();
+    let selector = json!({"matchExpressions": [{"key": "app", "operator": "In", "values": ["db", "cache"]}]});
+    let named = |spec: Value| json!({"metadata": {"name": "db"}, "spec": spec});
+    let service = named(json!({"selector": {"app": "db", "tier": "back"}, "ports": [{"port": 1}]}));
+    admin.post("/api/v1/namespaces/default/services", &service).await.expect(201);
+    admin.post(BUDGETS, &named(json!({"selector": selector, "minAvailable": 1}))).await.expect(201);
+    let mut pod = pod_template();
+    pod["metadata"] = json!({"name": "p", "labels": {"a": "b", "app": "other", "tier": "back"}});
+    admin.post(PODS, &pod).await.expect(201);
+    let running = json!({"phase": "Running", "podIP": "10.244.0.9", "conditions": [{"type": "Ready", "status": "True"}]});
+    admin.merge(&format!("{PODS}/p/status"), &json!({"status": running})).await.expect(200);
+    let set = named(json!({"replicas": 1, "selector": selector, "template": pod_template()}));
+    admin.post(SETS, &set).await.expect(201);
+    wait_for(&admin, SETS, |event| event["object"]["status"]["replicas"] == 1).await;
+    for (app, count) in [("db", 1), ("other", 0)] {
+        let changed = admin
+            .merge(&format!("{PODS}/p"), &json!({"metadata": {"labels": {"app": app}}}))
+            .await
+            .expect(200);
+        let since = changed["metadata"]["resourceVersion"].as_str().unwrap();
+        let length = |list: &Value| list.as_array().map_or(0, Vec::len);
+        let has_owners = |pod: &Value| {
+            pod["metadata"]["name"] == "p" && length(&pod["metadata"]["ownerReferences"]) == count
+        };
+        wait_since(&admin, PODS, since, |event| has_owners(&event["object"])).await;
+        wait_since(&admin, BUDGETS, since, |event| event["object"]["status"]["currentHealthy"] == count)
+            .await;
+        wait_since(&admin, SLICES, since, |event| length(&event["object"]["endpoints"]) == count).await;
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unused_generated_tokens_are_invalidated() {
+    const SECRETS: &str = "/api/v1/namespaces/default/secrets";
+    const TRACKING: &str = "kube-apiserver-legacy-service-account-token-tracking";
+    const SYSTEM_MAPS: &str = "/api/v1/namespaces/kube-system/configmaps";
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    let account = json!({"metadata": {"name": "old"}, "secrets": [{"name": "mounted"}, {"name": "unused"}]});
+    admin.post("/api/v1/namespaces/default/serviceaccounts", &account).await.expect(201);
+    let mut pod = pod_template();
+    pod["metadata"]["name"] = "p".into();
+    pod["spec"]["volumes"] = json!([{"name": "v", "secret": {"secretName": "mounted"}}]);
+    admin.post(PODS, &pod).await.expect(201);
+    for name in ["mounted", "unused"] {
+        // Written to the store, because the API sets the creation time.
+        let (kind, annotations) =
+            ("kubernetes.io/service-account-token", json!({"kubernetes.io/service-account.name": "old"}));
+        let secret = json!({"kind": "Secret", "apiVersion": "v1", "type": kind, "metadata": {"name": name,
+            "namespace": "default", "uid": name, "creationTimestamp": "2020-01-01T00:00:00Z", "annotations": annotations}});
+        let resource = api::Registry::builtin().get("", "v1", "secrets").unwrap().clone();
+        let put =
+            registry::write::encoded(&resource, format!("/core/secrets/default/{name}"), &secret).unwrap();
+        cluster
+            .store
+            .propose(store::Txn { guards: Vec::new(), ops: vec![store::Op::Put(put)] })
+            .await
+            .unwrap();
+    }
+    let _controllers = cluster.start_controllers();
+    wait_for(&admin, SYSTEM_MAPS, |event| event["object"]["metadata"]["name"] == TRACKING).await;
+    admin
+        .merge(&format!("{SYSTEM_MAPS}/{TRACKING}"), &json!({"data": {"since": "2020-01-01"}}))
+        .await
+        .expect(200);
+    let is_invalid =
+        |secret: &Value| secret["metadata"]["labels"]["kubernetes.io/legacy-token-invalid-since"].is_string();
+    let invalid = wait_for(&admin, SECRETS, |event| is_invalid(&event["object"])).await;
+    assert_eq!(invalid["metadata"]["name"], "unused");
+    assert!(!is_invalid(&admin.get(&format!("{SECRETS}/mounted")).await.expect(200)));
     cluster.stop().await;
 }

@@ -21,7 +21,7 @@ fn chain(issued: &pki::IssuedCertificate) -> (Vec<CertificateDer<'static>>, Priv
     (chain, PrivateKeyDer::from_pem_slice(issued.key_pem.as_bytes()).unwrap())
 }
 
-async fn head(stream: &mut (impl AsyncRead + Unpin)) -> String {
+pub async fn head(stream: &mut (impl AsyncRead + Unpin)) -> String {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         head.push(stream.read_u8().await.unwrap());
@@ -29,9 +29,8 @@ async fn head(stream: &mut (impl AsyncRead + Unpin)) -> String {
     String::from_utf8(head).unwrap()
 }
 
-/// Starts an agent that responds to log requests with a text (with an error for the container `late`) and echoes data
-/// on all other, upgraded connections. Returns its port and the heads of the requests it receives.
-async fn agent(cluster: &Cluster) -> (u16, mpsc::UnboundedReceiver<String>) {
+/// Returns the TLS server of the agent of `n1`.
+pub fn agent_acceptor(cluster: &Cluster) -> tokio_rustls::TlsAcceptor {
     let (certificates, key) =
         chain(&cluster.pki.issue_server("system:node:n1", &["127.0.0.1".to_owned()]).unwrap());
     let config = ServerConfig::builder_with_provider(provider())
@@ -40,7 +39,13 @@ async fn agent(cluster: &Cluster) -> (u16, mpsc::UnboundedReceiver<String>) {
         .with_no_client_auth()
         .with_single_cert(certificates, key)
         .unwrap();
-    let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
+    tokio_rustls::TlsAcceptor::from(Arc::new(config))
+}
+
+/// Starts an agent that responds to log requests with a text (with an error for the container `late`) and echoes data
+/// on all other, upgraded connections. Returns its port and the heads of the requests it receives.
+async fn agent(cluster: &Cluster) -> (u16, mpsc::UnboundedReceiver<String>) {
+    let acceptor = agent_acceptor(cluster);
     let listener = TcpListener::bind(crate::support::loopback()).await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let (tell, heads) = mpsc::unbounded_channel();
@@ -262,6 +267,10 @@ async fn proxied_pages_link_to_the_proxy() {
     assert!(answer.contains("<a href=\"/api/v1/nodes/n1/proxy/x\">x</a>"), "{answer}");
     let seen = heads.recv().await.unwrap();
     assert!(seen.contains("x-forwarded-for: 10.0.0.9, 127.0.0.1\r\n"), "{seen}");
+    assert!(
+        seen.contains("x-forwarded-host: x\r\n") && seen.contains("x-forwarded-proto: https\r\n"),
+        "{seen}"
+    );
     assert!(seen.contains(&format!("x-forwarded-uri: {path}\r\n")), "{seen}");
     // An agent that does not listen any more.
     let port = crate::support::free_address().port();

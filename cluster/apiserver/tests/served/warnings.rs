@@ -58,7 +58,7 @@ async fn objects_without_a_controller_cause_warnings() {
         }),
     );
     let scalers = "/apis/autoscaling/v2/namespaces/default/horizontalpodautoscalers";
-    assert!(has_warning(&admin.post(scalers, &scaler).await));
+    assert!(!has_warning(&admin.post(scalers, &scaler).await));
 
     let ingresses = format!("{NETWORKING}/namespaces/default/ingresses");
     assert!(has_warning(&admin.post(&ingresses, &ingress("none", None)).await));

@@ -18,7 +18,7 @@ struct Unserved {
     warning: &'static str,
 }
 
-const UNSERVED: [Unserved; 6] = [
+const UNSERVED: [Unserved; 5] = [
     Unserved {
         group: "",
         plural: "services",
@@ -57,13 +57,6 @@ const UNSERVED: [Unserved; 6] = [
         needs_it: |_| true,
         is_served: has_ingress_controller,
         warning: "Ingress is stored but not served: no IngressClass names a controller for it",
-    },
-    Unserved {
-        group: "autoscaling",
-        plural: "horizontalpodautoscalers",
-        needs_it: |_| true,
-        is_served: |_, _| false,
-        warning: "HorizontalPodAutoscaler is stored but scales nothing: no autoscaling controller is running",
     },
 ];
 

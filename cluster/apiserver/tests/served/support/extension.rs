@@ -37,6 +37,8 @@ type Body = UnsyncBoxBody<Bytes, std::io::Error>;
 struct State {
     flunders: Mutex<BTreeMap<String, Value>>,
     events: broadcast::Sender<String>,
+    /// Fixed responses by path and query.
+    fixed: Mutex<BTreeMap<String, Value>>,
     /// Simulated error.
     mode: Mutex<&'static str>,
     /// Heads of the requests for objects: method, target, headers.
@@ -70,6 +72,7 @@ impl Extension {
         let state = Arc::new(State {
             flunders: Mutex::default(),
             events: broadcast::Sender::new(64),
+            fixed: Mutex::default(),
             mode: Mutex::new(""),
             heads: Mutex::default(),
         });
@@ -95,6 +98,24 @@ impl Extension {
 
     pub fn set(&self, mode: &'static str) {
         *self.state.mode.lock().unwrap() = mode;
+    }
+
+    /// Sets the response to requests with exactly this path and query.
+    pub fn respond(&self, target: &str, body: Value) {
+        self.state.fixed.lock().unwrap().insert(target.to_owned(), body);
+    }
+
+    /// Registers this server for another group-version, and waits until requests reach it.
+    pub async fn register(&self, cluster: &Cluster, service: &str, group: &str, version: &str) {
+        let (admin, path) = (cluster.admin(), format!("/apis/{group}/{version}"));
+        let resources =
+            json!({"kind": "APIResourceList", "groupVersion": format!("{group}/{version}"), "resources": []});
+        self.respond(&path, resources.clone());
+        let mut object = self.api_service(service);
+        object["metadata"]["name"] = format!("{version}.{group}").into();
+        (object["spec"]["group"], object["spec"]["version"]) = (group.into(), version.into());
+        admin.post(API_SERVICES, &object).await.expect(201);
+        super::until(|| admin.get(&path), |response| response.body == resources).await;
     }
 
     /// Returns the head of the last request for an object.
@@ -188,6 +209,9 @@ async fn answer(state: Arc<State>, mut request: Request<Incoming>) -> Result<Res
         _ => {}
     }
     let path = request.uri().path().to_owned();
+    if let Some(body) = state.fixed.lock().unwrap().get(&request.uri().to_string()) {
+        return Ok(ok(body));
+    }
     if let Some(document) = document(&path, mode) {
         return Ok(document);
     }

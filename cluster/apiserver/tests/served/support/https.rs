@@ -1,4 +1,4 @@
-//! HTTPS server on loopback with JSON responses defined by the test.
+//! HTTPS server on loopback with JSON responses defined by the test. A string is sent as plain text.
 
 use std::sync::{Arc, Mutex};
 
@@ -47,7 +47,8 @@ impl HttpsServer {
                             let body = serde_json::from_slice(&body).unwrap_or(Value::Null);
                             let (code, response) = handler(&path, &body);
                             requests.lock().unwrap().push((path, body));
-                            let response = Full::new(Bytes::from(response.to_string()));
+                            let text = response.as_str().map_or_else(|| response.to_string(), str::to_owned);
+                            let response = Full::new(Bytes::from(text));
                             Ok::<_, hyper::Error>(
                                 http::Response::builder().status(code).body(response).unwrap(),
                             )

@@ -271,3 +271,23 @@ impl Client {
 }
 
 pub const JSON: [(&str, &str); 1] = [("content-type", "application/json")];
+
+/// Repeats a request until its response is as expected.
+pub async fn until<F, Fut>(ask: F, enough: impl Fn(&ApiResponse) -> bool) -> ApiResponse
+where
+    F: Fn() -> Fut,
+    Fut: Future<Output = ApiResponse>,
+{
+    let asking = async {
+        loop {
+            let answer = ask().await;
+            if enough(&answer) {
+                return answer;
+            }
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(std::time::Duration::from_secs(60), asking)
+        .await
+        .expect("an answer as expected within the minute")
+}

@@ -164,10 +164,15 @@ pub fn validate_update(
     }
     match subresource {
         None | Some("scale") => {
-            field::extend(&mut errors, validate_with_ratcheting(resource, new, old));
+            field::extend(&mut errors, ratchet(resource, strategy.validate(resource, new), old));
             field::extend(&mut errors, strategy.validate_update(resource, new, old));
         }
-        Some(name) => field::extend(&mut errors, strategy.validate_subresource(resource, name, new, old)),
+        Some(name) => {
+            field::extend(
+                &mut errors,
+                ratchet(resource, strategy.validate_subresource(resource, name, new, old), old),
+            );
+        }
     }
     reject(resource, new, errors)?;
     match subresource {
@@ -189,14 +194,13 @@ pub fn validate_requested(requested: &Resource, object: &Value, old: Option<&Val
     reject(requested, object, errors)
 }
 
-/// Validates an updated object. Stored objects may have invalid values in a few fields; errors that the old object has
+/// Filters the errors of an update. Stored objects may have invalid values in a few fields; errors that the old object has
 /// there too are ignored, so that it can still be scaled and its finalizers can be removed.
-fn validate_with_ratcheting(resource: &Resource, new: &Value, old: &Value) -> Vec<crate::FieldError> {
+fn ratchet(resource: &Resource, mut errors: Vec<crate::FieldError>, old: &Value) -> Vec<crate::FieldError> {
     const FIELDS: [&str; 2] = [".hostnameOverride", ".cel.expression"];
     let is_ratcheted = |error: &String| {
         error.split_once(": ").is_some_and(|(path, _)| FIELDS.iter().any(|field| path.ends_with(field)))
     };
-    let mut errors = resource.strategy.validate(resource, new);
     if errors.iter().any(|error| is_ratcheted(&error.to_string())) {
         let stored = resource.strategy.validate(resource, old);
         let stored: HashSet<String> = stored.iter().map(ToString::to_string).filter(is_ratcheted).collect();

@@ -222,11 +222,21 @@ impl Resource {
     /// Translates the field names of a valid selector to those of the store's index.
     pub fn index_names(&self, mut selector: FieldSelector) -> FieldSelector {
         for requirement in &mut selector.requirements {
-            if let Some(field) = self.selectable.iter().find(|s| s.name == requirement.field) {
+            if let Some(field) = self.selectable_field(&requirement.field) {
                 requirement.field = field.index.clone();
             }
         }
         selector
+    }
+
+    /// Returns a selectable field by its name, or by one of the aliases that pods have.
+    fn selectable_field(&self, name: &str) -> Option<&SelectableField> {
+        let name = match (self.group.as_str(), self.plural.as_str(), name) {
+            ("", "pods", "status.podIPs") => "status.podIP",
+            ("", "pods", "spec.host") => "spec.nodeName",
+            _ => name,
+        };
+        self.selectable.iter().find(|field| field.name == name)
     }
 
     /// Rejects a field selector with a field that this kind does not support.
@@ -235,7 +245,7 @@ impl Resource {
             let field = requirement.field.as_str();
             let known = field == "metadata.name"
                 || (field == "metadata.namespace" && (self.namespaced || self.custom.is_some()))
-                || self.selectable.iter().any(|s| s.name == field);
+                || self.selectable_field(field).is_some();
             if !known {
                 let message = match self.selectable.is_empty() && self.custom.is_none() {
                     true => format!(

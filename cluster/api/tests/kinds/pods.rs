@@ -240,6 +240,10 @@ fn a_stored_pod_with_an_invalid_hostname_override_can_be_updated() {
     old["spec"]["hostnameOverride"] = "Not_A_Name".into();
     old["metadata"]["finalizers"] = json!(["example.com/hold"]);
     update(PODS, None, &old, |p| p["metadata"]["finalizers"] = json!([])).unwrap();
+    update(PODS, Some("resize"), &old, |_| {}).unwrap();
+    let debugger = json!([{"name": "debug", "image": "i"}]);
+    update(PODS, Some("ephemeralcontainers"), &old, |p| p["spec"]["ephemeralContainers"] = debugger.clone())
+        .unwrap();
     let message = refusal(update(PODS, None, &old, |p| p["spec"]["hostnameOverride"] = "Other_Name".into()));
     assert!(message.contains("RFC 1123 subdomain"), "{message}");
 }
@@ -253,6 +257,13 @@ fn selectable_fields() {
     let value = |name: &str| fields.iter().find(|(n, _)| n == name).unwrap().1.as_str();
     assert_eq!((value("spec.nodeName"), value("status.phase")), ("n", "Pending"));
     assert_eq!((value("spec.hostNetwork"), value("status.podIP")), ("false", ""));
+    let aliases = api::selector::FieldSelector::parse("spec.host=n,status.podIPs=10.0.0.1").unwrap();
+    r.check_field_selector(&aliases).unwrap();
+    let indexed = r.index_names(aliases);
+    assert_eq!(
+        (indexed.required("spec.nodeName"), indexed.required("status.podIP")),
+        (Some("n"), Some("10.0.0.1"))
+    );
     let selector = api::selector::FieldSelector::parse("spec.foo=1").unwrap();
     let error = r.check_field_selector(&selector).unwrap_err();
     assert_eq!(error.message, "field label not supported: spec.foo");

@@ -317,3 +317,41 @@ async fn invalid_configuration_files_prevent_the_start() {
     }
     store.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn distributed_groups_are_fetched_and_verified() {
+    let place = TestDir::new();
+    let (issuer, other) = (Issuer::start(&place.pki).await, Issuer::start(&place.pki).await);
+    let (key, other_key) = (SigningKey::new("k1"), SigningKey::new("k2"));
+    issuer.publish(&[&key]);
+    other.publish(&[&other_key]);
+    let mut expired = issuer.claims("ada");
+    expired["exp"] = (now() - 600).into();
+    let responses = json!({
+        "/same": key.token(&issuer.claims("ada")), "/other": other_key.token(&other.claims("ada")),
+        "/wrong-key": other_key.token(&issuer.claims("ada")), "/expired": key.token(&expired), "/text": "no token",
+    });
+    let respond =
+        move |path: &str, _: &Value| responses.get(path).map_or((404, Value::Null), |r| (200, r.clone()));
+    let endpoint = HttpsServer::start(&place.pki, respond).await;
+    let mappings =
+        json!({"username": {"claim": "sub", "prefix": ""}, "groups": {"claim": "groups", "prefix": "o:"}});
+    let text = file(&[issuer.entry(&place.pki, mappings)], json!({}));
+    let cluster = place.start(|config| config.authentication_text = Some(text)).await;
+    let token = |path: &str| {
+        let mut claims = issuer.claims("ada");
+        claims.as_object_mut().unwrap().remove("groups");
+        claims["_claim_names"] = json!({"groups": "s"});
+        claims["_claim_sources"] =
+            json!({"s": {"endpoint": format!("{}{path}", endpoint.url), "access_token": "t"}});
+        key.token(&claims)
+    };
+    let mut client = BearerClient::connect(&cluster).await;
+    for path in ["/same", "/other"] {
+        assert_eq!(wait_until_accepted(&mut client, &token(path)).await["groups"][0], "o:devs", "{path}");
+    }
+    for path in ["/wrong-key", "/expired", "/text", "/missing"] {
+        assert_eq!(client.whoami(&token(path)).await, Err(401), "{path}");
+    }
+    cluster.stop().await;
+}

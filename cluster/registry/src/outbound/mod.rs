@@ -100,18 +100,27 @@ impl OutboundClient {
         headers.insert(USER_AGENT, HeaderValue::from_static(AGENT));
         headers.insert(ACCEPT, HeaderValue::from_static("application/json"));
         if let Some(token) = &trust.bearer {
-            let mut value =
-                HeaderValue::from_str(&format!("Bearer {token}")).map_err(|_| TrustError::Bearer)?;
-            value.set_sensitive(true);
-            headers.insert(AUTHORIZATION, value);
+            headers.insert(AUTHORIZATION, bearer(token)?);
         }
         let tls = Arc::new(client_config(trust)?);
         Ok(Self { tls, name: trust.server_name.clone(), headers, pool: Pool::default() })
     }
 
+    /// Returns a client with the same CAs and this bearer token.
+    pub fn with_bearer(&self, token: &str) -> Result<Self, TrustError> {
+        let mut headers = self.headers.clone();
+        headers.insert(AUTHORIZATION, bearer(token)?);
+        Ok(Self { tls: self.tls.clone(), name: self.name.clone(), headers, pool: Pool::default() })
+    }
+
+    /// Fetches a document in any format.
+    pub async fn get_bytes(&self, url: &str, limit: Duration) -> Result<Bytes, OutboundError> {
+        self.send(Method::GET, url, Bytes::new(), limit).await
+    }
+
     /// Fetches a JSON document.
     pub async fn get(&self, url: &str, limit: Duration) -> Result<Value, OutboundError> {
-        let response = self.send(Method::GET, url, Bytes::new(), limit).await?;
+        let response = self.get_bytes(url, limit).await?;
         parsed(Method::GET, url, &response)
     }
 
@@ -183,6 +192,12 @@ impl OutboundClient {
         let server = ServerAddress { host, port, name: self.name.as_deref().unwrap_or(host) };
         self.pool.exchange(authority(host, port), &request, Connection::open(&server, &self.tls)).await
     }
+}
+
+fn bearer(token: &str) -> Result<HeaderValue, TrustError> {
+    let mut value = HeaderValue::from_str(&format!("Bearer {token}")).map_err(|_| TrustError::Bearer)?;
+    value.set_sensitive(true);
+    Ok(value)
 }
 
 fn parsed(method: Method, url: &str, response: &Bytes) -> Result<Value, OutboundError> {

@@ -12,11 +12,12 @@ use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::compile::CompiledClaims;
+use super::compile::{AttributeSource, CompiledClaims};
 use super::config::Issuer as IssuerConfig;
-use super::jose::{KeySet, Token};
+use super::distributed::{ClaimSource, source_of};
+use super::jose::{KeySet, Token, unverified_claims};
 use api::User;
-use registry::outbound::{OutboundClient, Trust, TrustError};
+use registry::outbound::{OutboundClient, ResponseCache, Trust, TrustError};
 
 const WELL_KNOWN: &str = "/.well-known/openid-configuration";
 /// Timeout of one request to an issuer.
@@ -29,7 +30,10 @@ const MIN_FETCH_INTERVAL: Duration = Duration::from_secs(10);
 const FETCH_INTERVAL: Duration = Duration::from_secs(600);
 /// Time limit for fetching new keys when a token has an unknown key ID.
 const KEY_WAIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// AuthorizedRequest clock skew for the `nbf` claim, in seconds.
+/// Number of other issuers of distributed claims whose keys are cached, and for how long.
+const MAX_OTHER_ISSUERS: usize = 16;
+const OTHER_KEYS_TTL: Duration = Duration::from_secs(60);
+/// Permitted clock skew for the `nbf` claim, in seconds.
 const CLOCK_SKEW_S: f64 = 60.0;
 
 /// Result of the fetches so far.
@@ -52,6 +56,9 @@ pub(crate) struct Issuer {
     algorithms: Vec<&'static str>,
     compiled_claims: CompiledClaims,
     found: watch::Receiver<FetchState>,
+    outbound: Arc<OutboundClient>,
+    /// Keys of other issuers that sign distributed claims, by URL.
+    other_keys: ResponseCache<String, Arc<KeySet>>,
     refetch: Arc<Notify>,
     /// Cancels the background task when the issuer is dropped.
     _task: DropGuard,
@@ -65,20 +72,31 @@ impl Issuer {
         algorithms: Vec<&'static str>,
     ) -> Result<Self, TrustError> {
         let roots = Some(config.certificate_authority.clone()).filter(|pem| !pem.is_empty());
-        let outbound = OutboundClient::new(&Trust { roots, ..Trust::default() })?;
+        let outbound = Arc::new(OutboundClient::new(&Trust { roots, ..Trust::default() })?);
         let discovery = match config.discovery_url.as_str() {
-            "" => format!("{}{WELL_KNOWN}", config.url.strip_suffix('/').unwrap_or(&config.url)),
+            "" => discovery_url(&config.url),
             other => other.to_owned(),
         };
         let (publish, found) = watch::channel(FetchState::default());
         let (refetch, stop) = (Arc::new(Notify::new()), CancellationToken::new());
-        let source = KeySource { issuer: config.url.clone(), discovery, outbound };
+        let source = KeySource { issuer: config.url.clone(), discovery, outbound: outbound.clone() };
         let (task, refetch_signal) = (stop.clone(), refetch.clone());
         tokio::spawn(async move {
             task.run_until_cancelled(source.fetch_periodically(&publish, &refetch_signal)).await
         });
         let (url, audiences) = (config.url.clone(), config.audiences.clone());
-        Ok(Self { url, audiences, algorithms, compiled_claims, found, refetch, _task: stop.drop_guard() })
+        let other_keys = ResponseCache::new(MAX_OTHER_ISSUERS);
+        Ok(Self {
+            url,
+            audiences,
+            algorithms,
+            compiled_claims,
+            found,
+            outbound,
+            other_keys,
+            refetch,
+            _task: stop.drop_guard(),
+        })
     }
 
     pub(crate) fn url(&self) -> &str {
@@ -99,6 +117,28 @@ impl Issuer {
     /// Verifies a token of this issuer. Returns its user and its expiry as Unix time in seconds; the error gives the
     /// reason of the rejection.
     pub(crate) async fn verify_token(&self, token: &str, now_s: f64) -> Result<(User, f64), String> {
+        let (mut claims, mut expires_s) = self.verify(token, &self.url, now_s).await?;
+        if let Some(AttributeSource::Claim { claim, .. }) = &self.compiled_claims.groups {
+            let failed = |why| format!("oidc: could not expand distributed claims: {why}");
+            if let Some(source) = source_of(&claims, claim).map_err(failed)? {
+                // Boxed: it is rarely needed, and would enlarge the futures of all requests.
+                let (groups, end_s) =
+                    Box::pin(self.fetch_claim(&source, claim, now_s)).await.map_err(failed)?;
+                claims.insert(claim.clone(), groups);
+                expires_s = expires_s.min(end_s);
+            }
+        }
+        let user = self.compiled_claims.user(&claims).map_err(|why| format!("oidc: {why}"))?;
+        Ok((user, expires_s))
+    }
+
+    /// Verifies a token of `issuer` for this issuer's audiences. Returns its claims and its expiry.
+    async fn verify(
+        &self,
+        token: &str,
+        issuer: &str,
+        now_s: f64,
+    ) -> Result<(Map<String, Value>, f64), String> {
         let parsed = Token::parse(token).map_err(|e| format!("oidc: verify token: {e}"))?;
         let signed_with = parsed.algorithm.name();
         if !self.algorithms.is_empty() && !self.algorithms.contains(&signed_with) {
@@ -107,12 +147,47 @@ impl Issuer {
                 self.algorithms
             ));
         }
-        let keys = self.keys_for(&parsed).await?;
+        let keys = match issuer == self.url {
+            true => self.keys_for(&parsed).await?,
+            false => Box::pin(self.keys_of_other(issuer)).await?,
+        };
         let claims = parsed.verify(&keys).map_err(|e| format!("oidc: verify token: {e}"))?;
         let expires_s =
-            self.check_claims(&claims, now_s).map_err(|why| format!("oidc: verify token: {why}"))?;
-        let user = self.compiled_claims.user(&claims).map_err(|why| format!("oidc: {why}"))?;
-        Ok((user, expires_s))
+            self.check_claims(&claims, issuer, now_s).map_err(|why| format!("oidc: verify token: {why}"))?;
+        Ok((claims, expires_s))
+    }
+
+    /// Fetches a distributed claim. Returns its value and its expiry. This issuer vouches for the endpoint, and the
+    /// endpoint for the issuer of its response.
+    async fn fetch_claim(
+        &self,
+        source: &ClaimSource,
+        claim: &str,
+        now_s: f64,
+    ) -> Result<(Value, f64), String> {
+        let failed =
+            |why: &dyn std::fmt::Display| format!("while getting distributed claim {claim:?}: {why}");
+        if !source.endpoint.starts_with("https://") {
+            return Err(failed(&"the endpoint is not an https URL"));
+        }
+        let client = source.access_token.as_deref().map(|token| self.outbound.with_bearer(token));
+        let client = client.transpose().map_err(|error| failed(&error))?;
+        let body = client.as_ref().unwrap_or(&self.outbound).get_bytes(&source.endpoint, FETCH_TIMEOUT).await;
+        let token = String::from_utf8_lossy(&body.map_err(|error| failed(&error))?).trim().to_owned();
+        let unverified = unverified_claims(&token).map_err(|error| failed(&error))?;
+        let issuer = unverified.get("iss").and_then(Value::as_str).unwrap_or_default();
+        let (mut claims, expires_s) = self.verify(&token, issuer, now_s).await.map_err(|why| failed(&why))?;
+        Ok((claims.remove(claim).ok_or_else(|| failed(&"the response does not contain it"))?, expires_s))
+    }
+
+    async fn keys_of_other(&self, issuer: &str) -> Result<Arc<KeySet>, String> {
+        let source = KeySource {
+            issuer: issuer.to_owned(),
+            discovery: discovery_url(issuer),
+            outbound: self.outbound.clone(),
+        };
+        let fetch = async { Ok((Arc::new(source.fetch().await?), Instant::now() + OTHER_KEYS_TTL)) };
+        self.other_keys.get(issuer.to_owned(), fetch).await
     }
 
     /// Returns the issuer's keys. Fetches them again if the token's key is unknown and the last fetch is at least
@@ -135,12 +210,11 @@ impl Issuer {
         }
     }
 
-    fn check_claims(&self, claims: &Map<String, Value>, now_s: f64) -> Result<f64, String> {
+    fn check_claims(&self, claims: &Map<String, Value>, issuer: &str, now_s: f64) -> Result<f64, String> {
         let text = |name: &str| claims.get(name).and_then(Value::as_str).unwrap_or_default();
-        if text("iss") != self.url {
+        if text("iss") != issuer {
             return Err(format!(
-                "id token issued by a different provider, expected {:?} got {:?}",
-                self.url,
+                "id token issued by a different provider, expected {issuer:?} got {:?}",
                 text("iss")
             ));
         }
@@ -163,6 +237,10 @@ impl Issuer {
     }
 }
 
+fn discovery_url(issuer: &str) -> String {
+    format!("{}{WELL_KNOWN}", issuer.strip_suffix('/').unwrap_or(issuer))
+}
+
 /// Returns the `aud` claim: a string or a list of strings.
 fn audiences_of(claims: &Map<String, Value>) -> Vec<String> {
     match claims.get("aud") {
@@ -176,7 +254,7 @@ fn audiences_of(claims: &Map<String, Value>) -> Vec<String> {
 struct KeySource {
     issuer: String,
     discovery: String,
-    outbound: OutboundClient,
+    outbound: Arc<OutboundClient>,
 }
 
 impl KeySource {

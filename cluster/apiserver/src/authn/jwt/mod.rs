@@ -1,11 +1,13 @@
 //! JWT authentication (OpenID Connect) with the issuers in `--authentication-config`.
 //!
 //! - `config`, `parse`, `compile`: the configuration file, validated and compiled
-//! - `issuer`: fetches an issuer's keys and verifies its tokens; `mapping`: maps claims to a user
+//! - `issuer`: fetches an issuer's keys and verifies its tokens; `mapping`: maps claims to a user;
+//!   `distributed`: claims that another endpoint has
 //! - `jose`, `unique_keys`: the token format
 
 mod compile;
 mod config;
+mod distributed;
 mod issuer;
 mod jose;
 mod mapping;

@@ -27,7 +27,7 @@
 //! - devices: `resource_claims`
 //! - namespaces: `namespace` (deletion), `service_account` (initial contents), `resource_quota`; `gc`: owner references
 //! - identities: `certificates` (signing requests), `certificate_authorities` (rotation), `service_account_tokens`,
-//!   `bootstrap_signer`, `token_cleaner`, `cluster_role` (aggregation)
+//!   `bootstrap_signer`, `token_cleaner`, `legacy_token_cleaner`, `cluster_role` (aggregation)
 //! - API: `custom_resources`, `admission_policies` (type checks), `flow_control`
 
 mod admission_policies;
@@ -58,6 +58,7 @@ mod history;
 mod indexes;
 mod job;
 mod key_changes;
+mod legacy_token_cleaner;
 mod namespace;
 mod node;
 mod objects;
@@ -189,6 +190,7 @@ async fn run_term(
         Box::pin(service_account_tokens::run(context.clone(), pki.clone())),
         Box::pin(bootstrap_signer::run(context.clone(), pki.clone(), server_names.advertised.clone())),
         Box::pin(token_cleaner::run(context.clone())),
+        Box::pin(legacy_token_cleaner::run(context.clone())),
         Box::pin(custom_resources::run(context.clone())),
         Box::pin(admission_policies::run(context.clone())),
         Box::pin(flow_control::run(context.clone())),

@@ -4,6 +4,7 @@ mod accept;
 mod build;
 mod endpoints;
 mod handle;
+mod identity_lease;
 mod key_rotation;
 
 pub(crate) use handle::handle;
@@ -106,6 +107,7 @@ fn spawn_tasks(server: &Arc<Server>, tasks: &TaskTracker) {
     spawn(Box::pin(async move { follower.agents.follow_nodes(&follower.store).await }));
     spawn(Box::pin(create_bootstrap_objects(services.clone())));
     spawn(Box::pin(key_rotation::follow(services.clone())));
+    spawn(Box::pin(identity_lease::run(services.clone())));
     server.aggregation.tasks().into_iter().for_each(spawn);
     // Removes its registration when the server stops.
     tasks.spawn(endpoints::run(services.clone()));

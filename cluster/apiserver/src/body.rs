@@ -65,6 +65,12 @@ impl ApiBody {
         }
     }
 
+    /// Calls `record` if a stream fails, which aborts the response.
+    pub(crate) fn on_error(self, record: impl Fn() + Send + 'static) -> Self {
+        let Inner::Stream(pieces) = self.0 else { return self };
+        Self::stream(pieces.inspect_err(move |_| record()))
+    }
+
     /// Returns a streamed body.
     pub fn stream(pieces: impl Stream<Item = Result<Bytes, BoxError>> + Send + 'static) -> Self {
         Self(Inner::Stream(Box::pin(pieces)))

@@ -10,6 +10,7 @@ use crate::request::RequestInfo;
 const APPLY: &str = "application/apply-patch+yaml";
 
 /// Labels of a request.
+#[derive(Clone)]
 pub(crate) struct RequestLabels {
     pub info: Arc<RequestInfo>,
     pub verb: &'static str,

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use api::Resource;
 use jiff::Timestamp;
+use prometheus::core::Collector;
 use prometheus::{
     Encoder, HistogramOpts, HistogramVec, IntCounterVec, IntGaugeVec, Opts, Registry, TextEncoder,
 };
@@ -36,6 +37,8 @@ const REQUEST_BUCKETS: &[f64] = &[
 const SIZE_BUCKETS: &[f64] = &[1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9];
 /// Labels of a request, in the order of [`RequestLabels::values`].
 const REQUEST: [&str; 6] = ["verb", "group", "version", "resource", "subresource", "scope"];
+/// Metrics of the store with the sizes of its files.
+const STORE_FILE_SIZES: [&str; 2] = ["trireme_store_log_bytes", "trireme_store_snapshot_bytes"];
 /// Value of the label `component`.
 const COMPONENT: &str = "apiserver";
 
@@ -51,6 +54,8 @@ pub(crate) struct Metrics {
     watch_events: IntCounterVec,
     storage_objects: IntGaugeVec,
     resource_objects: IntGaugeVec,
+    /// Not registered: it is computed from the registry's metrics of the store.
+    storage_size: IntGaugeVec,
 }
 
 /// Metrics of answered requests.
@@ -61,6 +66,7 @@ struct RequestMetrics {
     sli_durations: HistogramVec,
     response_sizes: HistogramVec,
     terminations: IntCounterVec,
+    aborts: IntCounterVec,
     deprecated: IntGaugeVec,
 }
 
@@ -110,6 +116,10 @@ impl RequestMetrics {
                 ),
                 &request_labels(&["component", "code"]),
             )?,
+            aborts: IntCounterVec::new(
+                Opts::new("apiserver_request_aborts_total", "Responses that the server aborted after it had begun them."),
+                &request_labels(&[]),
+            )?,
             deprecated: IntGaugeVec::new(
                 Opts::new("apiserver_requested_deprecated_apis", "Deprecated APIs that were requested."),
                 &["group", "version", "resource", "subresource", "removed_release"],
@@ -120,6 +130,7 @@ impl RequestMetrics {
         registry.register(Box::new(metrics.sli_durations.clone()))?;
         registry.register(Box::new(metrics.response_sizes.clone()))?;
         registry.register(Box::new(metrics.terminations.clone()))?;
+        registry.register(Box::new(metrics.aborts.clone()))?;
         registry.register(Box::new(metrics.deprecated.clone()))?;
         Ok(metrics)
     }
@@ -166,6 +177,10 @@ impl Metrics {
                 Opts::new("apiserver_resource_objects", "Stored objects by group and resource."),
                 &["group", "resource"],
             )?,
+            storage_size: IntGaugeVec::new(
+                Opts::new("apiserver_storage_size_bytes", "Bytes of the store's log and snapshot on disk."),
+                &["storage_cluster_id"],
+            )?,
         };
         registry.register(Box::new(metrics.in_flight.clone()))?;
         registry.register(Box::new(metrics.in_queue.clone()))?;
@@ -188,6 +203,13 @@ impl Metrics {
         if outcome.terminated {
             metrics.terminations.with_label_values(&[&labels[..], &[COMPONENT, &code]].concat()).inc();
         }
+        let reply = reply.map(|body| match body.is_stream() {
+            true => {
+                let (aborts, request) = (metrics.aborts.clone(), request.clone());
+                body.on_error(move || aborts.with_label_values(&request.values()).inc())
+            }
+            false => body,
+        });
         if request.info.is_long_running() {
             return reply;
         }
@@ -242,8 +264,14 @@ impl Metrics {
             self.storage_objects.with_label_values(&[&name]).set(count as i64);
             self.resource_objects.with_label_values(&[&resource.group, &resource.plural]).set(count as i64);
         }
+        let mut families = self.registry.gather();
+        let files = families.iter().filter(|family| STORE_FILE_SIZES.contains(&family.name()));
+        let size: f64 =
+            files.flat_map(|family| family.get_metric()).map(|file| file.get_gauge().get_value()).sum();
+        self.storage_size.with_label_values(&["store"]).set(size as i64);
+        families.extend(self.storage_size.collect());
         let mut text = Vec::new();
-        TextEncoder::new().encode(&self.registry.gather(), &mut text)?;
+        TextEncoder::new().encode(&families, &mut text)?;
         Ok(text)
     }
 }

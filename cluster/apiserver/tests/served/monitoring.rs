@@ -38,6 +38,7 @@ async fn metrics_have_the_names_and_labels_of_kubernetes() {
     for name in [
         "apiserver_client_certificate_expiration_seconds_count",
         "process_cpu_seconds_total",
+        "apiserver_storage_size_bytes",
         "process_resident_memory_bytes",
         "process_open_fds",
         "process_start_time_seconds",

@@ -10,6 +10,8 @@ use crate::offload::Load;
 /// Request state that the stages of a write share.
 #[derive(Debug, Default)]
 pub struct RequestContext {
+    /// Verb by which the request was authorized.
+    pub verb: &'static str,
     /// The option `fieldManager`; empty if unset.
     pub field_manager: String,
     /// The option `fieldValidation`; empty if unset.

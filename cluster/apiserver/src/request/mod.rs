@@ -51,6 +51,8 @@ impl Peer {
 /// First stage: parsed, but not authenticated.
 pub(crate) struct Request {
     pub method: Method,
+    /// Host and port in the request's target. HTTP/2 has them instead of the header `Host`.
+    pub authority: Option<http::uri::Authority>,
     pub headers: HeaderMap,
     pub info: Arc<RequestInfo>,
     pub query: Query,
@@ -151,12 +153,18 @@ impl Request {
         self.header(http::header::CONTENT_TYPE).split(';').next().unwrap_or_default().trim()
     }
 
-    /// Adds the path, and the client's address after those of proxies in front of this server.
+    /// Adds the path, the host and scheme that the client used, and its address after those of proxies in front of this
+    /// server.
     pub(crate) fn add_forwarded_headers(&self, headers: &mut HeaderMap) {
         if let Ok(path) = HeaderValue::from_str(&self.info.path) {
             headers.insert("x-forwarded-uri", path);
         }
         let Some(address) = self.peer.address else { return };
+        let host = self.authority.as_ref().map_or(self.header(http::header::HOST), |a| a.as_str());
+        if let Some(host) = HeaderValue::from_str(host).ok().filter(|host| !host.is_empty()) {
+            headers.insert("x-forwarded-host", host);
+        }
+        headers.insert("x-forwarded-proto", HeaderValue::from_static("https"));
         let earlier = headers.get_all(FORWARDED_FOR).iter().filter_map(|value| value.to_str().ok());
         let hops: Vec<String> = earlier.map(str::to_owned).chain([address.ip().to_string()]).collect();
         if let Ok(value) = HeaderValue::from_str(&hops.join(", ")) {

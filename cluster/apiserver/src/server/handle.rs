@@ -38,9 +38,10 @@ pub(crate) async fn handle(
     let header = |name| parts.headers.get(name).cloned();
     let (accept, encodings) = (header(ACCEPT), header(ACCEPT_ENCODING));
     let audit_id = audit::audit_id(&parts.headers);
-    let context = new_context(&query);
+    let context = new_context(&info, &query);
     let request = Request {
         method: parts.method,
+        authority: parts.uri.authority().cloned(),
         headers: parts.headers,
         info,
         query,
@@ -97,8 +98,9 @@ fn metric_labels(server: &Server, parts: &Parts, info: &Arc<RequestInfo>, query:
     }
 }
 
-fn new_context(query: &Query) -> RequestContext {
+fn new_context(info: &RequestInfo, query: &Query) -> RequestContext {
     RequestContext {
+        verb: info.verb,
         field_manager: query.get("fieldManager").to_owned(),
         field_validation: query.get("fieldValidation").to_owned(),
         ..RequestContext::default()

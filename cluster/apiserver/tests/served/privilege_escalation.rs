@@ -250,3 +250,46 @@ async fn requests_of_disconnected_clients_are_audited() {
     hooks.release();
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_parts_of_a_claims_status_need_their_own_permissions() {
+    const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
+    const CLAIMS: &str = "/apis/resource.k8s.io/v1/namespaces/default/resourceclaims";
+    let cluster = Cluster::start().await;
+    let (admin, status) = (cluster.admin(), format!("{CLAIMS}/c/status"));
+    let rule = |resource: &str, verb: &str, names: &[&str]| json!({"apiGroups": ["resource.k8s.io"], "resources": [resource], "verbs": [verb], "resourceNames": names});
+    for (user, rule_of_part) in [
+        ("allocator", rule("resourceclaims/binding", "patch", &[])),
+        ("driver", rule("resourceclaims/driver", "arbitrary-node:patch", &["a.example.com"])),
+    ] {
+        let role = json!({"metadata": {"name": user}, "rules": [rule("resourceclaims/status", "patch", &[]), rule_of_part]});
+        admin.post(&format!("{RBAC}/clusterroles"), &role).await.expect(201);
+        let binding = json!({"metadata": {"name": user}, "subjects": [{"kind": "User", "name": user}],
+            "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": user}});
+        admin.post(&format!("{RBAC}/clusterrolebindings"), &binding).await.expect(201);
+    }
+    let requests = json!([{"name": "r", "exactly": {"deviceClassName": "gpu", "count": 2}}]);
+    admin
+        .post(CLAIMS, &json!({"metadata": {"name": "c"}, "spec": {"devices": {"requests": requests}}}))
+        .await
+        .expect(201);
+    let result = |driver: &str| json!({"request": "r", "driver": driver, "pool": "p", "device": "d"});
+    let allocation =
+        json!({"allocation": {"devices": {"results": [result("a.example.com"), result("b.example.com")]}}});
+    let devices = |driver: &str| json!({"devices": [{"driver": driver, "pool": "p", "device": "d"}]});
+    for (user, change, needed) in [
+        ("driver", &allocation, Some("requires resource=\"resourceclaims/binding\", verb=\"patch\"")),
+        ("allocator", &allocation, None),
+        ("allocator", &devices("a.example.com"), Some("verb=\"[arbitrary-node:patch]\"")),
+        ("driver", &devices("b.example.com"), Some("requires resource=\"resourceclaims/driver\"")),
+        ("driver", &devices("a.example.com"), None),
+        ("allocator", &json!({"allocation": null, "devices": null}), None),
+    ] {
+        let (client, patch) = (cluster.user(user, &[]), json!({"status": change}));
+        let response =
+            crate::support::until(|| client.merge(&status, &patch), |response| response.code != 403).await;
+        let body = response.expect(if needed.is_some() { 422 } else { 200 });
+        assert!(needed.is_none_or(|text| body["message"].as_str().unwrap().contains(text)), "{body}");
+    }
+    cluster.stop().await;
+}

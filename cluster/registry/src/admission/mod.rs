@@ -14,6 +14,7 @@
 mod admin_access;
 mod attributes;
 mod certificates;
+mod claim_status;
 mod classes;
 mod config;
 mod configured;

@@ -14,8 +14,9 @@ use super::images::ImageReviews;
 use super::optional::ClusterTolerations;
 use super::tolerations::DefaultTolerations;
 use super::{
-    admin_access, certificates, classes, escalation, event_limits, images, limit_range, namespace,
-    node_restriction, nodes, optional, policy, priority, runtime_class, service_account, service_addresses,
+    admin_access, certificates, claim_status, classes, escalation, event_limits, images, limit_range,
+    namespace, node_restriction, nodes, optional, policy, priority, runtime_class, service_account,
+    service_addresses,
 };
 use crate::write::{Operation, TxnAdditions};
 
@@ -253,6 +254,10 @@ const PLUGINS: &[Plugin] = &[
     always(
         |a| matches!(a.target(), ("resource.k8s.io", "resourceclaims" | "resourceclaimtemplates", _)),
         Step::Validate(|_, a, claim, _| admin_access::check(a, claim)),
+    ),
+    always(
+        |a| a.target() == ("resource.k8s.io", "resourceclaims", "status"),
+        Step::Check(|_, a, claim| Box::pin(claim_status::check(a, claim))),
     ),
     always(services, Step::Validate(|_, a, service, _| service_addresses::check(a, service))),
     always(

@@ -264,7 +264,10 @@ impl Call {
     }
 
     /// Responds with a list of objects of the requested version.
-    pub(crate) fn list_reply(&self, meta: Value, items: Vec<Value>) -> Result<Reply, Status> {
+    pub(crate) fn list_reply(&self, meta: Value, mut items: Vec<Value>) -> Result<Reply, Status> {
+        if self.accept.representation == Representation::Object {
+            items.iter_mut().for_each(|item| reply::as_list_item(&self.resource, item));
+        }
         let body = match self.accept.representation {
             Representation::Table => {
                 let now = jiff::Timestamp::now();

@@ -85,6 +85,14 @@ pub(crate) fn value(code: StatusCode, accept: Negotiated, body: &Value, pretty: 
     json(code, accept, Bytes::from(body.to_string()), pretty)
 }
 
+/// Removes `kind` and `apiVersion` from an object of a built-in kind, as Kubernetes does in lists. Go clients drop
+/// these fields from single objects, and compare those with list items.
+pub(crate) fn as_list_item(resource: &api::Resource, object: &mut Value) {
+    if let Some(members) = object.as_object_mut().filter(|_| resource.custom.is_none()) {
+        members.retain(|name, _| name != "kind" && name != "apiVersion");
+    }
+}
+
 pub(crate) fn text(code: StatusCode, body: impl Into<String>) -> Reply {
     bytes(code, "text/plain; charset=utf-8", body.into())
 }

@@ -11,11 +11,6 @@ use registry::authorization::{Attributes, Target};
 pub(crate) async fn create(call: &Call) -> Result<Reply, Status> {
     let (body, content_type) = call.request.read_body().await?;
     let decoded = decode(&body, content_type, &call.resource, call.field_validation()?)?;
-    let version = decoded.object["metadata"]["resourceVersion"].as_str().unwrap_or_default();
-    if !matches!(version, "" | "0") {
-        let message = "resourceVersion should not be set on objects to be created";
-        return Err(Status::failure(500, "", message));
-    }
     let manager = call.field_manager();
     let write = call.write(&manager, None)?;
     let mut committed = call.writer().create(&write, decoded.object).await?;

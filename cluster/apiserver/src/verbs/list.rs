@@ -80,7 +80,7 @@ async fn select_page(
 fn json_list(call: &Call, meta: &Value, objects: Vec<Object>) -> Result<Reply, Status> {
     let head = list_head(&call.resource.list_kind, &call.resource.api_version(), meta);
     let size = head.len() + 3 + objects.iter().map(|o| o.size() + 1).sum::<usize>();
-    respond(call, ListItems::new(head.into(), objects, ItemEncoding::Json), size)
+    respond(call, ListItems::new(head.into(), objects, ItemEncoding::json(&call.resource)), size)
 }
 
 /// Returns the beginning of a JSON list, before its items.

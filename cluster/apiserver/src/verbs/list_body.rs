@@ -26,8 +26,10 @@ const ITEMS_PER_YIELD: usize = 64;
 
 /// Encoding of the items.
 pub(super) enum ItemEncoding {
-    /// Stored bytes, unchanged.
-    Json,
+    /// Stored bytes, without the members that they begin with if those are `omitted`.
+    Json {
+        omitted: Option<String>,
+    },
     Protobuf(ListWriter),
     /// Each object is parsed and converted when it is sent.
     Converted(ItemConverter),
@@ -43,7 +45,7 @@ pub(super) struct ItemConverter {
 
 impl ItemConverter {
     fn write(&self, stored: &[u8], buffer: &mut BytesMut) -> Result<(), serde_json::Error> {
-        let object = self.resource.convert_stored(serde_json::from_slice(stored)?);
+        let mut object = self.resource.convert_stored(serde_json::from_slice(stored)?);
         let item = match self.accept.representation {
             Representation::Table => {
                 let mut row = api::table::row(&self.resource, &object, self.include, self.now);
@@ -53,10 +55,28 @@ impl ItemConverter {
             Representation::Metadata | Representation::MetadataList => {
                 self.accept.with_requested_version(api::table::partial_metadata(&object))
             }
-            Representation::Object => object,
+            Representation::Object => {
+                reply::as_list_item(&self.resource, &mut object);
+                object
+            }
         };
         serde_json::to_writer(buffer.writer(), &item)
     }
+}
+
+impl ItemEncoding {
+    /// Returns the JSON encoding for a resource, with the result of [`reply::as_list_item`].
+    pub(super) fn json(resource: &Resource) -> Self {
+        let members =
+            || format!("{{\"kind\":\"{}\",\"apiVersion\":\"{}\",", resource.kind, resource.api_version());
+        Self::Json { omitted: resource.custom.is_none().then(members) }
+    }
+}
+
+/// Appends a JSON object without `omitted`, which is its opening brace and first members.
+fn write_without(object: &[u8], omitted: &str, buffer: &mut BytesMut) {
+    buffer.put_u8(b'{');
+    buffer.extend_from_slice(object.strip_prefix(omitted.as_bytes()).or(object.get(1..)).unwrap_or_default());
 }
 
 /// The part of a list that was not sent yet.
@@ -124,6 +144,9 @@ impl ListItems {
                     self.has_items = true;
                     match writer {
                         ItemEncoding::Converted(converter) => converter.write(&object.bytes()?, buffer)?,
+                        ItemEncoding::Json { omitted: Some(omitted) } => {
+                            write_without(&object.bytes()?, omitted, buffer)
+                        }
                         _ => buffer.extend_from_slice(&object.bytes()?),
                     }
                 }

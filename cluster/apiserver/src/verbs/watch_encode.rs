@@ -189,22 +189,27 @@ impl Encoder {
     /// Encodes a bookmark: every event up to this revision was sent, and with `initial_end` also every initial
     /// object.
     pub(super) fn bookmark(&self, revision: u64, initial_end: bool) -> Bytes {
-        let form = self.accept.metadata_version().to_owned();
-        let (kind, version) = match self.accept.representation {
-            Representation::Metadata | Representation::MetadataList => {
-                ("PartialObjectMetadata".to_owned(), form)
-            }
-            Representation::Table => ("Table".to_owned(), form),
-            Representation::Object => (self.resource.kind.clone(), self.resource.api_version()),
-        };
         let mut meta = json!({"resourceVersion": revision.to_string(), "creationTimestamp": null});
-        if self.accept.representation == Representation::Table {
-            meta = json!({"resourceVersion": revision.to_string()});
-        }
         if initial_end {
             meta["annotations"] = json!({"k8s.io/initial-events-end": "true"});
         }
-        self.encode_value("BOOKMARK", &json!({"kind": kind, "apiVersion": version, "metadata": meta}))
+        let object =
+            json!({"kind": self.resource.kind, "apiVersion": self.resource.api_version(), "metadata": meta});
+        let formed = match self.accept.representation {
+            Representation::Object => return self.encode_value("BOOKMARK", &object),
+            Representation::Metadata | Representation::MetadataList => api::table::partial_metadata(&object),
+            // A table has no annotations: clients find them in the object of its only row.
+            Representation::Table => {
+                let include = if initial_end && self.include == IncludeObject::None {
+                    IncludeObject::Metadata
+                } else {
+                    self.include
+                };
+                let (meta, now) = (json!({"resourceVersion": revision.to_string()}), jiff::Timestamp::now());
+                api::table::table(&self.resource, &[object], meta, include, self.with_columns, now)
+            }
+        };
+        self.encode_value("BOOKMARK", &self.accept.with_requested_version(formed))
     }
 }
 

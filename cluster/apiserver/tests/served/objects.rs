@@ -229,6 +229,11 @@ async fn unusual_creates_and_deletes_are_answered_like_kubernetes() {
     let map = |metadata: Value| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata});
     let copied = admin.post(maps, &map(json!({"name": "a", "resourceVersion": "7"}))).await.expect(500);
     assert_eq!(copied["message"], "resourceVersion should not be set on objects to be created");
+    admin.post(maps, &map(json!({"name": "Not_A_Name", "resourceVersion": "7"}))).await.expect(422);
+    admin
+        .post(&format!("{maps}?dryRun=All"), &map(json!({"name": "a", "resourceVersion": "7"})))
+        .await
+        .expect(201);
 
     let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "o", "uid": "u-1"});
     let owned = map(json!({"name": "a", "finalizers": ["example.com/x"], "ownerReferences": [owner, owner]}));
@@ -256,5 +261,30 @@ async fn unusual_creates_and_deletes_are_answered_like_kubernetes() {
             admin.put(&format!("{jobs}/j"), &left).await.expect(200);
         }
     }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn list_items_of_built_in_kinds_have_no_kind_and_version() {
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    let mut single = admin.get("/api/v1/namespaces/default").await.expect(200);
+    single.as_object_mut().unwrap().retain(|name, _| name != "kind" && name != "apiVersion");
+    for query in ["", "?pretty=true"] {
+        assert_eq!(admin.get(&format!("/api/v1/namespaces{query}")).await.expect(200)["items"][0], single);
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_server_has_an_identity_lease() {
+    let cluster = Cluster::start().await;
+    let leases = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
+    let path = format!("{leases}?watch=true&labelSelector=apiserver.kubernetes.io/identity%3Dkube-apiserver");
+    let lease = cluster.admin().watch(&path, |events| !events.is_empty()).await.remove(0)["object"].take();
+    let name = lease["metadata"]["name"].as_str().unwrap();
+    assert!(
+        name.starts_with("apiserver-") && lease["spec"]["holderIdentity"].as_str().unwrap().starts_with(name)
+    );
     cluster.stop().await;
 }

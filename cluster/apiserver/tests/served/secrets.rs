@@ -159,7 +159,9 @@ pub async fn check_secrets(admin: &Client) {
     {
         let list = admin.get(&format!("{SECRETS}?{selector}")).await.expect(200);
         assert_eq!(list["items"].as_array().map(Vec::len), Some(1), "{selector}: {list}");
-        assert_eq!(list["items"][0], kept);
+        for field in ["metadata", "type", "data"] {
+            assert_eq!(list["items"][0][field], kept[field]);
+        }
     }
     let none = admin.get(&format!("{SECRETS}?labelSelector=planted%3Dother")).await.expect(200);
     assert_eq!(none["items"], json!([]));

@@ -94,3 +94,21 @@ async fn watches_time_out_and_old_revisions_are_expired() {
     assert!(none.is_empty());
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_bookmark_of_a_table_has_a_row_with_its_annotation() {
+    let cluster = Cluster::start().await;
+    let options =
+        "watch=true&sendInitialEvents=true&allowWatchBookmarks=true&resourceVersionMatch=NotOlderThan";
+    for resource in ["pods", "configmaps"] {
+        let path =
+            format!("/api/v1/{resource}?{options}&labelSelector=none&timeoutSeconds=1&includeObject=None");
+        let accept = [("accept", "application/json;as=Table;v=v1;g=meta.k8s.io")];
+        let text = cluster.admin().request(http::Method::GET, &path, &accept, "").await.text;
+        let event: Value = serde_json::from_str(text.lines().next().unwrap()).unwrap();
+        assert_eq!((&event["type"], &event["object"]["kind"]), (&json!("BOOKMARK"), &json!("Table")));
+        let annotations = &event["object"]["rows"][0]["object"]["metadata"]["annotations"];
+        assert_eq!(annotations["k8s.io/initial-events-end"], "true", "{text}");
+    }
+    cluster.stop().await;
+}

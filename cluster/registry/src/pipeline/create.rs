@@ -32,7 +32,14 @@ impl Writer {
         refuse_terminating(write)?;
         self.attempt_write(write, |view| async move {
             let decoded = Decoded::new(write.resource, object.clone(), Vec::new());
-            let valid = self.prepare(decoded, write, &view, None).await?;
+            let admitted = decoded.admit(self, write, &view, None).await?;
+            let had_version = admitted.had_version;
+            let valid = admitted.validate(self, write, &view, None).await?;
+            // In Kubernetes the store refuses it, which a dry run does not reach.
+            if had_version && !write.dry_run {
+                let message = "resourceVersion should not be set on objects to be created";
+                return Err(Status::failure(500, "", message).into());
+            }
             let existing = view.get(&write.key(valid.name()));
             valid.create(self, write, existing).await
         })

@@ -23,6 +23,8 @@ pub struct Decoded {
 /// After defaulting, mutating admission and the kind's own preparation, with managedFields set.
 pub struct Admitted {
     pub(super) object: Value,
+    /// The object had a resourceVersion after mutating admission.
+    pub(super) had_version: bool,
     warnings: Vec<String>,
 }
 
@@ -66,12 +68,15 @@ impl Decoded {
         let attributes = writer.admission.write(write, view, &name, old);
         writer.admission.mutate(&attributes, &mut self.object).await?;
         self.dedupe_owners(" after mutating admission happens");
+        let version = self.object["metadata"]["resourceVersion"].as_str();
+        let had_version =
+            version.is_some_and(|version| version.parse::<u64>().is_ok_and(|number| number != 0));
         match old {
             None => prepare_create(write.storage, &mut self.object, &ctx)?,
             Some(old) => prepare_update(write.storage, write.subresource, &mut self.object, old, &ctx)?,
         }
         writer.admission.complete(write, view, &mut self.object, old);
-        Ok(Admitted { object: self.object, warnings: self.warnings })
+        Ok(Admitted { object: self.object, had_version, warnings: self.warnings })
     }
 
     /// Removes duplicate owner references with Kubernetes' warning.

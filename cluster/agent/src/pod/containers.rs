@@ -142,6 +142,7 @@ pub fn image_result(
             c.image_id = image_id;
             c.run = Run::Starting(None);
             c.enacted = c.spec.resources.clone().unwrap_or_default();
+            c.enacted_pod_level.clone_from(&spec::spec(&state.pod).resources);
             fx.push(Effect::Start { container: i, attempt: c.next_attempt() });
         }
         Ok(_) => c.run = Run::Waiting { reason: WaitReason::NotDue, until: None },

@@ -46,7 +46,16 @@ pub fn limit_milli(c: &Container, resource: &str) -> Option<i64> {
 
 /// Limit of a container, or else of its pod, for `resource`, in thousandths.
 pub fn effective_limit_milli(pod: &Pod, c: &Container, resource: &str) -> Option<i64> {
-    limit_milli(c, resource).or_else(|| limit(spec::spec(pod).resources.as_ref(), resource))
+    inherited_limit_milli(spec::spec(pod).resources.as_ref(), c, resource)
+}
+
+/// Limit of a container, or else that in the pod-level resources, for `resource`, in thousandths.
+pub fn inherited_limit_milli(
+    pod_level: Option<&ResourceRequirements>,
+    c: &Container,
+    resource: &str,
+) -> Option<i64> {
+    limit_milli(c, resource).or_else(|| limit(pod_level, resource))
 }
 
 /// `oom_score_adj` of a container: the larger its memory request, relative to the machine's memory, the later it is

@@ -24,6 +24,8 @@ use super::{conditions, qos, termination};
 /// Delay before a failed cgroup update is retried, in seconds.
 const RETRY_S: i64 = 10;
 
+type ResourceList = BTreeMap<String, Quantity>;
+
 /// Returns the newest version `pod` of the object with the resources allocated so far. Requests changed ones from the
 /// node.
 pub fn keep_allocated(state: &mut PodState, pod: Arc<Pod>, fx: &mut Vec<Effect>) -> Arc<Pod> {
@@ -89,10 +91,13 @@ pub fn restore(state: &mut PodState) {
             }
         }
     }
-    if let (Some(requested), Some(before)) = (&mut allocated.pod, &status.resources)
-        && !is_same(requested, before)
-    {
-        *requested = before.clone();
+    if let (Some(requested), Some(reported)) = (&mut allocated.pod, &status.resources) {
+        let overhead = spec::spec(&newest).overhead.as_ref();
+        restore_pod_level(&mut requested.requests, reported.requests.as_ref(), overhead);
+        restore_pod_level(&mut requested.limits, reported.limits.as_ref(), overhead);
+    }
+    for c in &mut state.containers {
+        c.enacted_pod_level.clone_from(&allocated.pod);
     }
     state.resize.pending = condition(status, "PodResizePending");
     state.resize.in_progress = condition(status, "PodResizeInProgress");
@@ -103,6 +108,28 @@ pub fn restore(state: &mut PodState) {
     state.resize.applied = allocated;
 }
 
+/// Sets pod-level CPU and memory to the amounts in force. The status has those of the pod's cgroup, which include the
+/// overhead, and sums of the containers where the pod has no amount of its own.
+fn restore_pod_level(
+    requested: &mut Option<ResourceList>,
+    reported: Option<&ResourceList>,
+    overhead: Option<&ResourceList>,
+) {
+    let Some(requested) = requested else { return };
+    let amount = |list: Option<&ResourceList>, name: &str| list?.get(name).map(api::quantity::Quantity::from);
+    for name in ["cpu", "memory"] {
+        let Some(wanted) = amount(Some(requested), name).filter(|wanted| !wanted.is_zero()) else { continue };
+        let Some(total) = amount(reported, name) else {
+            requested.remove(name);
+            continue;
+        };
+        let in_force = amount(overhead, name).map(|overhead| total.minus(&overhead)).unwrap_or(total);
+        if in_force.milli_value() != wanted.milli_value() {
+            requested.insert(name.to_owned(), (&in_force).into());
+        }
+    }
+}
+
 fn condition(status: &PodStatus, kind: &str) -> Option<ResizeCondition> {
     let c = conditions::find(status, kind)?;
     let reason = ["Deferred", "Error"].into_iter().find(|r| c.reason.as_deref() == Some(r));
@@ -111,7 +138,7 @@ fn condition(status: &PodStatus, kind: &str) -> Option<ResizeCondition> {
 
 /// Returns whether both are the same quantities, regardless of notation.
 fn is_same(a: &ResourceRequirements, b: &ResourceRequirements) -> bool {
-    let amounts = |list: &Option<BTreeMap<String, Quantity>>| -> Vec<(String, i64)> {
+    let amounts = |list: &Option<ResourceList>| -> Vec<(String, i64)> {
         list.iter()
             .flatten()
             .map(|(name, q)| (name.clone(), api::quantity::Quantity::from(q).milli_value()))
@@ -134,10 +161,10 @@ pub fn apply(state: &mut PodState, now: Timestamp, fx: &mut Vec<Effect>) {
         let is_changed =
             c.role != Role::Ephemeral && c.enacted != c.spec.resources.clone().unwrap_or_default();
         // Containers without limits of their own have those of the pod.
-        if !is_changed && state.resize.applied.pod == allocated.pod {
+        if !is_changed && c.enacted_pod_level == allocated.pod {
             continue;
         }
-        if requires_restart(&c.spec, &c.enacted) {
+        if requires_restart(&state.pod, c) {
             let message = format!("Container {} resize requires restart", c.name());
             state.containers[i].replace(RestartMode::Immediately);
             let grace_s = spec::grace_s(&state.pod);
@@ -175,9 +202,11 @@ pub fn applied(
         Ok(()) => {
             for (i, id) in containers {
                 let c = &mut state.containers[*i];
-                if c.run.instance().is_some_and(|instance| instance.id == *id)
-                    && let Some(resources) = allocated.containers.get(c.name())
-                {
+                if c.run.instance().is_none_or(|instance| instance.id != *id) {
+                    continue;
+                }
+                c.enacted_pod_level.clone_from(&allocated.pod);
+                if let Some(resources) = allocated.containers.get(c.name()) {
                     c.enacted = resources.clone();
                 }
             }
@@ -197,13 +226,15 @@ pub fn applied(
     }
 }
 
-/// Returns whether `resizePolicy` requires a restart for a resource that changed.
-fn requires_restart(new: &Container, enacted: &ResourceRequirements) -> bool {
-    let old = Container { resources: Some(enacted.clone()), ..Container::default() };
+/// Returns whether `resizePolicy` requires a restart for a resource that changed, also by a limit that the container
+/// inherits from its pod.
+fn requires_restart(pod: &Pod, c: &ContainerState) -> bool {
+    let (new, old) = (&*c.spec, Container { resources: Some(c.enacted.clone()), ..Container::default() });
     let policies = new.resize_policy.iter().flatten().filter(|p| p.restart_policy == "RestartContainer");
     let differs = |name: &str| {
         qos::request_milli(new, name) != qos::request_milli(&old, name)
-            || qos::limit_milli(new, name) != qos::limit_milli(&old, name)
+            || qos::effective_limit_milli(pod, new, name)
+                != qos::inherited_limit_milli(c.enacted_pod_level.as_ref(), &old, name)
     };
     policies.into_iter().any(|p| differs(&p.resource_name))
 }

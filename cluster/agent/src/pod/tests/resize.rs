@@ -67,6 +67,64 @@ fn pod_level_limits_are_applied_to_unchanged_containers() {
     assert_eq!(w.status().resources.unwrap().limits.unwrap()["cpu"].0, "3", "the limit in force");
 }
 
+/// Returns a pod with pod-level limits, whose container has to be restarted for another CPU limit.
+fn pod_level(limits: Value, own_limits: Value) -> Value {
+    let mut spec = spec("1", json!([{"resourceName": "cpu", "restartPolicy": "RestartContainer"}]));
+    spec["resources"] = json!({"limits": limits});
+    spec["containers"][0]["resources"]["limits"] = own_limits;
+    spec
+}
+
+#[test]
+fn changes_of_inherited_limits_follow_the_resize_policy() {
+    for (limits, own_limits, restarts) in [
+        (json!({"cpu": "3", "memory": "2Mi"}), Value::Null, 1),
+        (json!({"cpu": "2", "memory": "3Mi"}), Value::Null, 0),
+        (json!({"cpu": "3", "memory": "2Mi"}), json!({"cpu": "1"}), 0),
+    ] {
+        let mut w = TestPod::new(pod_level(json!({"cpu": "2", "memory": "2Mi"}), own_limits.clone()));
+        let newer = resized(&w, pod_level(limits.clone(), own_limits.clone()), 2);
+        w.input(Input::Updated(newer));
+        if restarts > 0 {
+            w.exit("a0", 0);
+        }
+        let count = w.status().container_statuses.unwrap()[0].restart_count as usize;
+        assert_eq!((w.stops().len(), count), (restarts, restarts), "{limits} {own_limits}");
+        assert_eq!((w.running().len(), notes(&w), w.events("ResizeCompleted")), (1, vec![], 1));
+    }
+}
+
+/// Returns the pod as a new agent finds it, with the newest version of the object.
+fn adopted(newest: Arc<Pod>, status: Option<k8s_openapi::api::core::v1::PodStatus>) -> TestPod {
+    let known = Pod { status, ..Pod::clone(&newest) };
+    let running = Instance { id: "a0".into(), started_at: at(0), user: None };
+    let seen = Observed {
+        name: "a".into(),
+        attempt: 0,
+        image_id: "x".into(),
+        state: ObservedState::Running(running),
+    };
+    TestPod::with_state(adopt(Arc::new(known), Some(0), vec![seen], at(50)).0, 50)
+}
+
+#[test]
+fn a_new_agent_restarts_containers_only_if_the_pod_level_limit_has_changed() {
+    let limited = |cpu: &str| {
+        let mut spec = pod_level(json!({"cpu": cpu}), json!({"memory": "1Mi"}));
+        spec["overhead"] = json!({"cpu": "250m"});
+        spec
+    };
+    // Static pods have no status.
+    for (cpu, has_status, restarts) in [("2", true, 0), ("3", true, 1), ("2", false, 0)] {
+        let w = TestPod::new(limited("2"));
+        let mut again = adopted(resized(&w, limited(cpu), 2), has_status.then(|| w.status()));
+        assert_eq!(again.state.resize.requested.is_some(), restarts > 0, "{cpu}");
+        again.input(Input::Wake);
+        again.input(Input::ResizeDecided { generation: Some(2), result: Ok(()) });
+        assert_eq!(again.stops().len(), restarts, "{cpu}");
+    }
+}
+
 #[test]
 fn deferred_resizes_keep_the_current_resources() {
     let mut w = TestPod::new(spec("1", Value::Null));
@@ -117,17 +175,7 @@ fn allocated_resources_survive_a_restart_of_the_agent() {
     w.resize = Err("no room".into());
     let newer = resized(&w, spec("9", Value::Null), 2);
     w.input(Input::Updated(newer.clone()));
-    let mut known = Pod::clone(&newer);
-    known.status = Some(w.status());
-    let running = Instance { id: "a0".into(), started_at: at(0), user: None };
-    let seen = Observed {
-        name: "a".into(),
-        attempt: 0,
-        image_id: "x".into(),
-        state: ObservedState::Running(running),
-    };
-    let (state, _) = adopt(Arc::new(known), Some(0), vec![seen], at(50));
-    let mut again = TestPod::with_state(state, 50);
+    let mut again = adopted(newer, Some(w.status()));
     again.resize = w.resize.clone();
     again.input(Input::Wake);
     assert_eq!((cpu(&again), notes(&again)), (cpu(&w), notes(&w)));

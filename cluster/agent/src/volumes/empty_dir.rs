@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod};
 
 use super::layout::{is_mounted, mount};
 use super::ownership::fs_group;
-use crate::pod::{qos, spec};
+use crate::pod::{spec, total};
 
 const HUGE_PAGES: &str = "hugepages-";
 
@@ -43,9 +43,8 @@ fn file_system(
 
 /// Size of a memory volume in bytes: the smallest of the volume's limit, the pod's memory limit and the node's memory.
 fn memory_size(pod: &Pod, source: &EmptyDirVolumeSource, node_memory: i64) -> i64 {
-    let containers = &spec::spec(pod).containers;
-    let limits: Option<i64> = containers.iter().map(|c| qos::limit_milli(c, "memory")).sum();
-    let of_pod = limits.map(|milli| milli / 1000);
+    let of_pod =
+        total::limits(pod).get("memory").filter(|_| total::is_limited(pod, "memory")).map(Quantity::value);
     let own = source.size_limit.as_ref().map(|limit| Quantity::from(limit).value());
     let all = [own, of_pod, Some(node_memory)];
     all.into_iter().flatten().filter(|size| *size > 0).min().unwrap_or(0)
@@ -82,23 +81,24 @@ pub fn set_up(
         if !is_mounted(dir)? {
             fs::create_dir_all(dir)?;
             mount(dir, kind, &options)?;
-            share(dir, pod)?;
+            // The sticky bit is the kernel's default for tmpfs, which the kubelet keeps.
+            share(dir, pod, if kind == "tmpfs" { 0o1777 } else { 0o777 })?;
         }
     } else if !dir.exists() {
         // Gets its final name when it is complete, so that an existing directory is usable even after a crash.
         let fresh = dir.with_extension("new");
         fs::create_dir_all(&fresh)?;
-        share(&fresh, pod)?;
+        share(&fresh, pod, 0o777)?;
         fs::rename(&fresh, dir)?;
     }
     Ok(())
 }
 
 /// All users in the pod can write. New files belong to its `fsGroup`, if it has one.
-fn share(dir: &Path, pod: &Pod) -> io::Result<()> {
+fn share(dir: &Path, pod: &Pod, mode: u32) -> io::Result<()> {
     let group = fs_group(pod);
     chown(dir, None, group)?;
-    fs::set_permissions(dir, fs::Permissions::from_mode(if group.is_some() { 0o2777 } else { 0o777 }))
+    fs::set_permissions(dir, fs::Permissions::from_mode(if group.is_some() { mode | 0o2000 } else { mode }))
 }
 
 #[cfg(test)]
@@ -156,5 +156,21 @@ mod tests {
             assert_eq!(fs::metadata(&volume).unwrap().permissions().mode() & 0o7777, 0o777);
         }
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn memory_volumes_are_sticky_and_within_the_pod_level_limit() {
+        let source = serde_json::from_value(json!({"medium": "Memory"})).unwrap();
+        for (group, expected) in [(None, 0o1777), (Some(123), 0o3777)] {
+            let spec = json!({"containers": [{"name": "c"}], "securityContext": {"fsGroup": group},
+                "resources": {"limits": {"memory": "1Mi"}}});
+            let dir = tempfile::tempdir().unwrap();
+            set_up(dir.path(), &serde_json::from_value(json!({"spec": spec})).unwrap(), &source, 1 << 30)
+                .unwrap();
+            let (found, size) = (fs::metadata(dir.path()), rustix::fs::statvfs(dir.path()));
+            super::super::layout::unmount_below(dir.path()).unwrap();
+            assert_eq!(found.unwrap().permissions().mode() & 0o7777, expected);
+            assert_eq!(size.map(|size| size.f_blocks * size.f_frsize), Ok(1 << 20));
+        }
     }
 }

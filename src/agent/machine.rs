@@ -1,10 +1,10 @@
-//! Options of `trireme agent` for reserved resources, eviction, logs, shutdown and static pods. In the configuration
-//! file they are below `machine`.
+//! Options of `trireme agent` for cloud providers, reserved resources, eviction, logs, shutdown and static pods. In the
+//! configuration file they are below `machine`.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use agent::{AgentConfig, Eviction, EvictionOptions, ShutdownGrace};
+use agent::{AgentConfig, CloudProvider, Eviction, EvictionOptions, ShutdownGrace};
 use anyhow::{Context, Result, bail};
 use api::quantity::Quantity;
 use k8s_openapi::api::core::v1::Taint;
@@ -18,6 +18,14 @@ pub struct MachineOptions {
     #[arg(long, alias = "taint", value_name = "TAINT", value_delimiter = ',')]
     #[serde(alias = "taints")]
     register_with_taints: Vec<String>,
+    /// Cloud provider: `external` if a cloud controller manager initializes the node and sets its addresses [default:
+    /// none].
+    #[arg(long, value_name = "NAME")]
+    cloud_provider: Option<String>,
+    /// ID of this machine at its cloud provider, for `spec.providerID` of the Node [default: set by the cloud
+    /// controller manager].
+    #[arg(long, value_name = "ID")]
+    provider_id: Option<String>,
     /// Directory of static pod manifests [default: `manifests` in the data directory].
     #[arg(long, value_name = "DIR")]
     static_pod_path: Option<PathBuf>,
@@ -74,6 +82,8 @@ impl MachineOptions {
         let text = |field: fn(&Self) -> &Option<String>| field(self).clone().or_else(|| field(file).clone());
         Self {
             register_with_taints: list(|o| &o.register_with_taints),
+            cloud_provider: text(|o| &o.cloud_provider),
+            provider_id: text(|o| &o.provider_id),
             static_pod_path: self.static_pod_path.clone().or_else(|| file.static_pod_path.clone()),
             system_reserved: list(|o| &o.system_reserved),
             eviction_hard: list(|o| &o.eviction_hard),
@@ -96,6 +106,7 @@ impl MachineOptions {
     pub fn apply(&self, config: &mut AgentConfig, data_dir: &Path) -> Result<()> {
         config.taints =
             self.register_with_taints.iter().map(|text| parse_taint(text)).collect::<Result<_>>()?;
+        config.cloud = self.cloud()?;
         config.static_pod_dir =
             Some(self.static_pod_path.clone().unwrap_or_else(|| data_dir.join("manifests")));
         for text in &self.system_reserved {
@@ -120,6 +131,17 @@ impl MachineOptions {
         self.logs(&mut config.log_limits)?;
         config.shutdown_grace = self.shutdown()?;
         Ok(())
+    }
+
+    fn cloud(&self) -> Result<CloudProvider> {
+        let is_external = match self.cloud_provider.as_deref().unwrap_or_default() {
+            "" => false,
+            "external" => true,
+            other => bail!(
+                "invalid --cloud-provider {other:?}: must be `external`, with the provider's cloud controller manager"
+            ),
+        };
+        Ok(CloudProvider { is_external, provider_id: self.provider_id.clone().filter(|id| !id.is_empty()) })
     }
 
     fn eviction(&self) -> Result<Eviction> {
@@ -222,5 +244,15 @@ mod tests {
             ..MachineOptions::default()
         };
         assert!(longer.shutdown().is_err());
+    }
+
+    #[test]
+    fn only_external_cloud_providers_are_accepted() {
+        let cloud = |text: &str| serde_saphyr::from_str::<MachineOptions>(text).unwrap().cloud();
+        let external = CloudProvider { is_external: true, provider_id: Some("a://b".into()) };
+        assert_eq!(cloud("{cloudProvider: external, providerId: 'a://b'}").unwrap(), external);
+        assert_eq!(cloud("{cloudProvider: '', providerId: ''}").unwrap(), CloudProvider::default());
+        let error = cloud("cloudProvider: aws").unwrap_err().to_string();
+        assert!(error.contains("\"aws\": must be `external`"), "{error}");
     }
 }

@@ -218,6 +218,7 @@ fn agent_config(
         tls,
         labels: settings.labels.iter().cloned().collect(),
         taints: Vec::new(),
+        cloud: agent::CloudProvider::default(),
         max_pods: settings.max_pods,
         reserved_cpu_millis: 0,
         reserved_memory_bytes: 0,

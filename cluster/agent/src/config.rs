@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use crate::contact::neighbours::{MONITOR_GRACE, Neighbours};
 use crate::credentials::ServingIdentity;
 use crate::images::{ImageSettings, ImagesError};
-use crate::node::{ShutdownGrace, Systemd};
+use crate::node::{CloudProvider, ShutdownGrace, Systemd};
 use crate::pressure::Eviction;
 use crate::security::SecurityConfig;
 
@@ -40,6 +40,7 @@ pub struct AgentConfig {
     pub labels: BTreeMap<String, String>,
     /// Taints added at registration only.
     pub taints: Vec<Taint>,
+    pub cloud: CloudProvider,
     /// Pod capacity of the node.
     pub max_pods: u32,
     /// Resources reserved for the machine, subtracted from its capacity: CPU in millicores, memory and disk in bytes.

@@ -81,7 +81,7 @@ pub use credentials::ServingIdentity;
 pub use images::{
     ImageSettings, PodImages, PodsUnknown, ProviderError, Verification, gc::Policy as ImageGcPolicy,
 };
-pub use node::{ShutdownGrace, Systemd};
+pub use node::{CloudProvider, ShutdownGrace, Systemd};
 pub use pressure::{Eviction, EvictionOptions};
 pub use run::{cleanup, run};
 pub use security::{SecurityConfig, check_allowed_sysctls};

@@ -224,6 +224,7 @@ impl Agent {
             port: self.cfg.listen.port(),
             labels: self.cfg.labels.clone(),
             taints: self.cfg.taints.clone(),
+            cloud: self.cfg.cloud.clone(),
             resources: self.resources.clone(),
             version: self.runtime.version(),
             release: self.cfg.release.clone(),

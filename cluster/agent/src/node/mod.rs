@@ -1,9 +1,11 @@
 //! The Node object: registration, status and heartbeats.
 //!
 //! - `resources`: capacity and allocatable resources; `status`: content of the Node object
+//! - `cloud`: external cloud providers
 //! - `heartbeat`: the node's Lease; this file: registration, and writes of the status
 //! - `shutdown`: graceful node shutdown; `dbus`: D-Bus client that receives its announcement
 
+mod cloud;
 mod dbus;
 mod heartbeat;
 mod resources;
@@ -24,6 +26,7 @@ use tokio::time::Instant;
 
 use crate::contact::ContactRecord;
 use crate::events::EventRecorder;
+pub use cloud::CloudProvider;
 pub use heartbeat::Heartbeat;
 pub use resources::{NodeResources, Reserved};
 pub use shutdown::{ShutdownGrace, ShutdownManager, Systemd};
@@ -66,12 +69,14 @@ impl NodeReporter {
         // Last written status, its time and the resulting revision.
         let mut written = NodeStatus::default();
         let mut written_at: Option<(Instant, u64)> = None;
+        let mut address_warning = None;
         loop {
             if let Some(newer) = own.get("", name).filter(|n| status::revision(n) > status::revision(&node)) {
                 node = newer;
             }
             self.node.send_replace(Some(node.clone()));
             let known = node.status.clone().unwrap_or_default();
+            self.check_addresses(&known, &mut address_warning);
             let network = self.object.network.ready();
             let volumes_version = in_use.borrow_and_update().version;
             let status = self.object.status(&known, jiff::Timestamp::now());
@@ -118,6 +123,16 @@ impl NodeReporter {
         }
     }
 
+    /// Reports addresses from a cloud controller that make this node unreachable, unless `last` is the same warning.
+    fn check_addresses(&self, known: &NodeStatus, last: &mut Option<String>) {
+        let warning = self.object.cloud.address_warning(self.object.ip, known);
+        if let Some(message) = warning.as_ref().filter(|_| warning != *last) {
+            tracing::warn!("{message}");
+            self.events.node(true, "InvalidNodeAddress", message.clone());
+        }
+        *last = warning;
+    }
+
     fn log_failed_write(&self, error: &kube::Error) {
         // `contact` logs the loss of all API servers once.
         if self.record.silence() < self.monitor_grace {
@@ -146,9 +161,31 @@ impl NodeReporter {
             Err(kube::Error::Api(e)) if e.code == 409 => {}
             Err(error) => return Err(error),
         }
-        let metadata = json!({"labels": new.metadata.labels, "annotations": new.metadata.annotations});
-        let patch = Patch::Merge(json!({"metadata": metadata}));
-        api.patch(&self.object.name, &PatchParams::default(), &patch).await
+        let mut annotations = json!(new.metadata.annotations);
+        if !self.object.cloud.is_external {
+            annotations[cloud::PROVIDED_NODE_IP] = json!(null);
+        }
+        let patch = json!({"metadata": {"labels": new.metadata.labels, "annotations": annotations}});
+        let node = api.patch(&self.object.name, &PatchParams::default(), &Patch::Merge(patch)).await?;
+        self.set_provider_id(api, node).await
+    }
+
+    /// Gives an existing Node the configured provider ID, unless it has one: the field is immutable.
+    async fn set_provider_id(&self, api: &Api<Node>, node: Node) -> kube::Result<Node> {
+        let Some(configured) = &self.object.cloud.provider_id else { return Ok(node) };
+        let current = node.spec.as_ref().and_then(|spec| spec.provider_id.as_deref()).unwrap_or_default();
+        if current.is_empty() {
+            let patch = Patch::Merge(json!({"spec": {"providerID": configured}}));
+            return api.patch(&self.object.name, &PatchParams::default(), &patch).await;
+        }
+        if current != configured {
+            tracing::warn!(
+                current,
+                configured,
+                "--provider-id ignored: the Node has another one. Delete the Node to change it"
+            );
+        }
+        Ok(node)
     }
 
     async fn write(&self, api: &Api<Node>, status: &NodeStatus) -> kube::Result<Node> {

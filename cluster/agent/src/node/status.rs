@@ -16,6 +16,7 @@ use network::PodNetwork;
 use runtime::{Runtime, VersionInfo};
 use tokio::sync::watch;
 
+use super::cloud::{CloudProvider, PROVIDED_NODE_IP};
 use super::resources::NodeResources;
 use crate::devices;
 use crate::pressure::Pressures;
@@ -38,6 +39,7 @@ pub struct NodeObject {
     pub labels: BTreeMap<String, String>,
     /// Taints added at registration only.
     pub taints: Vec<Taint>,
+    pub cloud: CloudProvider,
     pub resources: NodeResources,
     pub version: VersionInfo,
     /// Release of this program.
@@ -66,15 +68,21 @@ impl NodeObject {
         for (key, value) in well_known {
             labels.insert(key.to_owned(), value.to_owned());
         }
+        let mut annotations = BTreeMap::from([(ATTACHED_BY_CONTROLLER.to_owned(), "true".to_owned())]);
+        if self.cloud.is_external {
+            // Also for a detected address: the node's certificate and the pod network depend on it.
+            annotations.insert(PROVIDED_NODE_IP.to_owned(), self.ip.to_string());
+        }
         Node {
             metadata: ObjectMeta {
                 name: Some(self.name.clone()),
                 labels: Some(labels),
-                annotations: Some([(ATTACHED_BY_CONTROLLER.to_owned(), "true".to_owned())].into()),
+                annotations: Some(annotations),
                 ..ObjectMeta::default()
             },
             spec: Some(NodeSpec {
-                taints: (!self.taints.is_empty()).then(|| self.taints.clone()),
+                taints: Some(self.cloud.taints(&self.taints)).filter(|taints| !taints.is_empty()),
+                provider_id: self.cloud.provider_id.clone(),
                 ..NodeSpec::default()
             }),
             status: Some(self.status(&NodeStatus::default(), Timestamp::now())),
@@ -99,10 +107,9 @@ impl NodeObject {
             allocatable.insert(name.clone(), count(resource.allocatable().count()));
         }
         NodeStatus {
-            addresses: Some(vec![
-                address("InternalIP", self.ip.to_string()),
-                address("Hostname", self.name.clone()),
-            ]),
+            addresses: (!self.cloud.owns_addresses(known)).then(|| {
+                vec![address("InternalIP", self.ip.to_string()), address("Hostname", self.name.clone())]
+            }),
             capacity: Some(capacity),
             allocatable: Some(allocatable),
             conditions: Some(conditions(&health, known, now)),

@@ -26,6 +26,7 @@ pub fn kubelet_config(cfg: &AgentConfig, dns: &DnsSettings) -> Value {
         "authorization": {"mode": "Webhook",
             "webhook": {"cacheAuthorizedTTL": "5m0s", "cacheUnauthorizedTTL": "30s"}},
         "clusterDomain": dns.domain, "clusterDNS": [dns.server], "resolvConf": cfg.resolv_conf,
+        "providerID": cfg.cloud.provider_id.as_deref().unwrap_or_default(),
         "maxPods": cfg.max_pods, "cgroupDriver": "cgroupfs", "failSwapOn": false,
         "staticPodPath": cfg.static_pod_dir, "podLogsDir": cfg.log_dir,
         "containerLogMaxSize": cfg.log_limits.max_bytes.to_string(),

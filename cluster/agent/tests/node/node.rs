@@ -144,3 +144,34 @@ async fn static_pods_have_mirror_pods() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_external_cloud_provider_initializes_the_node_and_owns_its_addresses() {
+    const PATH: &str = "/api/v1/nodes/n1";
+    let mut node = Node::start_tuned("cloud", None, |cfg| {
+        cfg.cloud = agent::CloudProvider { is_external: true, provider_id: Some("test://1".into()) };
+    })
+    .await;
+    let new = node.api.get(PATH).unwrap();
+    let taint = json!({"key": "node.cloudprovider.kubernetes.io/uninitialized", "value": "true", "effect": "NoSchedule"});
+    assert_eq!(new["spec"], json!({"providerID": "test://1", "taints": [taint]}));
+    assert_eq!(new["metadata"]["annotations"]["alpha.kubernetes.io/provided-node-ip"], "127.0.0.1");
+    assert_eq!(new["status"]["addresses"][0], json!({"type": "InternalIP", "address": "127.0.0.1"}));
+
+    let addresses =
+        json!([{"type": "InternalIP", "address": "127.0.0.9"}, {"type": "InternalDNS", "address": "n"}]);
+    let mut initialized = new;
+    (initialized["spec"], initialized["status"]) = (json!({}), json!({"addresses": addresses}));
+    node.api.put(PATH, initialized);
+    node.restart().await;
+    let is_written = |n: Option<&Value>| n.is_some_and(|n| is_true(n, "Ready") && n["spec"] != json!({}));
+    let written = node.api.wait(PATH, is_written).await.unwrap();
+    assert_eq!(
+        (&written["spec"], &written["status"]["addresses"]),
+        (&json!({"providerID": "test://1"}), &addresses)
+    );
+    eventually("a warning about the address", || {
+        node.api.list("/api/v1/events").iter().any(|event| event["reason"] == "InvalidNodeAddress")
+    })
+    .await;
+}

@@ -169,6 +169,7 @@ impl Node {
             tls: self.serving.subscribe(),
             labels: Default::default(),
             taints: Vec::new(),
+            cloud: Default::default(),
             max_pods: 110,
             reserved_cpu_millis: 0,
             reserved_memory_bytes: 0,

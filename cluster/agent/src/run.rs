@@ -374,6 +374,7 @@ impl Agent {
                 node_name: self.cfg.node_name.clone(),
                 csi: self.csi.clone(),
             },
+            devices: self.devices.clone(),
             executor: self.effect_executor(cleanup),
             prober: Prober {
                 runtime: self.runtime.clone(),

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use client::resource_claims::is_request;
-use k8s_openapi::api::core::v1::Container;
+use k8s_openapi::api::core::v1::{Container, ResourceClaim};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -66,21 +66,28 @@ impl State {
 impl PreparedClaim {
     /// Returns the devices that a container uses, each with its driver.
     pub fn devices_of(&self, container: &Container) -> Vec<(&String, &PreparedDevice)> {
-        let is_used = |device: &PreparedDevice| {
-            let references =
-                container.resources.iter().flat_map(|resources| resources.claims.iter().flatten());
-            references.filter(|reference| reference.name == self.entry).any(|reference| {
-                let (wanted, requests) = (reference.request.as_deref().unwrap_or(""), &device.request_names);
-                wanted.is_empty()
-                    || requests.is_empty()
-                    || requests.iter().any(|request| is_request(wanted, request))
-            })
-        };
-        let all = self
-            .devices
-            .iter()
-            .flat_map(|(driver, devices)| devices.iter().map(move |device| (driver, device)));
-        all.filter(|(_, device)| is_used(device)).collect()
+        let references =
+            || container.resources.iter().flat_map(|resources| resources.claims.iter().flatten());
+        self.all()
+            .filter(|(_, device)| references().any(|reference| self.refers_to(reference, device)))
+            .collect()
+    }
+
+    /// Returns the devices of one item in a container's `resources.claims`, each with its driver.
+    pub fn referenced_by(&self, reference: &ResourceClaim) -> Vec<(&String, &PreparedDevice)> {
+        self.all().filter(|(_, device)| self.refers_to(reference, device)).collect()
+    }
+
+    fn all(&self) -> impl Iterator<Item = (&String, &PreparedDevice)> {
+        self.devices.iter().flat_map(|(driver, devices)| devices.iter().map(move |device| (driver, device)))
+    }
+
+    fn refers_to(&self, reference: &ResourceClaim, device: &PreparedDevice) -> bool {
+        let (wanted, requests) = (reference.request.as_deref().unwrap_or(""), &device.request_names);
+        reference.name == self.entry
+            && (wanted.is_empty()
+                || requests.is_empty()
+                || requests.iter().any(|request| is_request(wanted, request)))
     }
 }
 

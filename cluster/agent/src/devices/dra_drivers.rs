@@ -10,6 +10,7 @@ use k8s_openapi::api::resource::v1::ResourceSlice;
 use kube::api::{Api, DeleteParams, ListParams};
 use tokio::sync::watch;
 
+use super::dra_health::DraHealth;
 use super::messages::{Claim, Claims, PrepareResponse, PreparedDevice, UnprepareResponse};
 use crate::plugin_registry::{PluginHandler, PluginInfo, RegistrationError};
 
@@ -46,14 +47,18 @@ struct Instance {
     service: &'static Service,
 }
 
-/// Registered drivers, the newest instance last.
+/// Registered drivers.
 #[derive(Default)]
-pub struct DraDrivers(watch::Sender<Vec<Instance>>);
+pub struct DraDrivers {
+    /// The newest instance is the last.
+    instances: watch::Sender<Vec<Instance>>,
+    pub health: DraHealth,
+}
 
 impl DraDrivers {
     /// Checks that a driver is registered.
     pub fn check(&self, driver: &str) -> Result<(), String> {
-        let is_registered = self.0.borrow().iter().any(|instance| instance.driver == driver);
+        let is_registered = self.instances.borrow().iter().any(|instance| instance.driver == driver);
         if is_registered { Ok(()) } else { Err(format!("DRA driver {driver} is not registered")) }
     }
 
@@ -87,7 +92,7 @@ impl DraDrivers {
         method: fn(&Service) -> &'static str,
         claim: &Claim,
     ) -> Result<A, String> {
-        let mut instances = self.0.borrow().clone();
+        let mut instances = self.instances.borrow().clone();
         instances.retain(|instance| instance.driver == driver);
         while let Some(instance) = instances.pop() {
             let request = Claims { claims: vec![claim.clone()] };
@@ -105,7 +110,7 @@ impl DraDrivers {
     /// Deletes the ResourceSlices of drivers that are not registered, so that no pod is scheduled for their devices.
     /// Never returns.
     pub async fn delete_stale_slices(&self, client: kube::Client, node: &str) {
-        let (api, mut changes) = (Api::all(client), self.0.subscribe());
+        let (api, mut changes) = (Api::all(client), self.instances.subscribe());
         loop {
             while tokio::time::timeout(RESTART_TIME, changes.changed()).await.is_ok() {}
             match self.delete_slices(&api, node).await {
@@ -119,8 +124,12 @@ impl DraDrivers {
     }
 
     async fn delete_slices(&self, api: &Api<ResourceSlice>, node: &str) -> kube::Result<()> {
-        let others: String =
-            self.0.borrow().iter().map(|instance| format!(",spec.driver!={}", instance.driver)).collect();
+        let others: String = self
+            .instances
+            .borrow()
+            .iter()
+            .map(|instance| format!(",spec.driver!={}", instance.driver))
+            .collect();
         let selection = ListParams::default().fields(&format!("spec.nodeName={node}{others}"));
         api.delete_collection(&DeleteParams::default(), &selection).await.map(drop)
     }
@@ -142,15 +151,19 @@ impl PluginHandler for DraDrivers {
             return Err(RegistrationError::Refused(reason));
         };
         let (driver, endpoint) = (plugin.name.clone(), PathBuf::from(&plugin.endpoint));
-        self.0.send_modify(|instances| {
+        self.instances.send_modify(|instances| {
             instances.retain(|instance| instance.registration != socket);
             instances.push(Instance { driver, registration: socket.to_owned(), endpoint, service });
         });
         Ok(())
     }
 
+    async fn follow(&self, plugin: &PluginInfo) {
+        self.health.follow(&plugin.name, Path::new(&plugin.endpoint)).await;
+    }
+
     async fn retain(&self, sockets: &HashSet<PathBuf>) -> bool {
-        self.0.send_if_modified(|instances| {
+        self.instances.send_if_modified(|instances| {
             instances.extract_if(.., |instance| !sockets.contains(&instance.registration)).count() > 0
         });
         true

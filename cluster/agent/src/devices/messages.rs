@@ -190,6 +190,35 @@ pub struct UnprepareResult {
     pub error: String,
 }
 
+// Health of DRA devices (`v1alpha1`).
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct NodeWatchResourcesResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub devices: Vec<DeviceHealth>,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct DeviceHealth {
+    #[prost(message, optional, tag = "1")]
+    pub device: Option<DeviceIdentifier>,
+    /// 1: healthy; 2: unhealthy; otherwise unknown.
+    #[prost(int32, tag = "2")]
+    pub health: i32,
+    #[prost(int64, tag = "4")]
+    pub health_check_timeout_seconds: i64,
+    #[prost(string, tag = "5")]
+    pub message: String,
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, prost::Message)]
+pub struct DeviceIdentifier {
+    #[prost(string, tag = "1")]
+    pub pool_name: String,
+    #[prost(string, tag = "2")]
+    pub device_name: String,
+}
+
 // Pod resources API (`v1`).
 
 #[derive(Clone, PartialEq, prost::Message)]

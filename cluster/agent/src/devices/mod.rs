@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `plugins.rs`, `allocation.rs` | device plugins; allocation of their devices |
 //! | `dra_drivers.rs`, `claims.rs` | DRA drivers; preparation of claims |
+//! | `health.rs`, `dra_health.rs` | health of devices in the status of pods; health reports of DRA drivers |
 //! | `node_annotation.rs` | resources of device plugins in the Node |
 //! | `cdi.rs` | changes to a container that a device requires |
 //! | `pod_resources.rs` | pod resources API |
@@ -17,6 +18,8 @@ mod cdi;
 mod checkpoint;
 mod claims;
 mod dra_drivers;
+mod dra_health;
+mod health;
 mod messages;
 mod node_annotation;
 mod plugins;
@@ -27,21 +30,23 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Container, Node, Pod};
+use k8s_openapi::api::core::v1::{Container, Node, Pod, PodStatus};
 use runtime::{ContainerSpec, Device};
 use tokio::sync::watch;
 
 use self::allocation::{Allocator, extended_resources};
 use self::checkpoint::Checkpoint;
 use self::claims::ClaimManager;
+use self::health::HealthSnapshot;
 use self::messages::ContainerAllocateResponse;
 use self::plugins::DevicePlugins;
 pub use self::plugins::Resources;
 use self::pod_resources::PodResourcesLister;
 use crate::blocking;
 use crate::plugin_registry::PluginHandler;
-use crate::pod::input::SandboxFailure;
+use crate::pod::input::{Input, SandboxFailure};
 use crate::pod::spec;
+use crate::pod::state::PodState;
 use crate::pod::workers::PodWorkers;
 
 /// Name of the checkpoint in the data directory.
@@ -102,7 +107,7 @@ impl DeviceManager {
         };
         let pod_resources = async {
             let lister = PodResourcesLister {
-                workers,
+                workers: workers.clone(),
                 resources: self.resources(),
                 checkpoint: self.checkpoint.clone(),
             };
@@ -123,8 +128,44 @@ impl DeviceManager {
             plugins,
             node_annotation::maintain(nodes, self.node.clone(), &self.plugins.resources),
             pod_resources,
+            self.claims.drivers.health.expire(),
+            self.wake_on_health_changes(&workers),
             self.claims.drivers.delete_stale_slices(self.claims.client.clone(), node_name)
         );
+    }
+
+    /// Makes the pods that hold devices update their status when a plugin or driver reports. Never returns.
+    async fn wake_on_health_changes(&self, workers: &PodWorkers) {
+        let (mut plugins, mut reports) = (self.resources(), self.claims.drivers.health.reports.subscribe());
+        loop {
+            // The senders are parts of `self`.
+            tokio::select! {
+                _ = plugins.changed() => {}
+                _ = reports.changed() => {}
+            }
+            let pods: BTreeSet<String> = self.pods().into_iter().collect();
+            pods.iter().filter_map(|uid| workers.get(uid)).for_each(|worker| worker.send(Input::Wake));
+        }
+    }
+
+    /// Adds the health of each container's devices to the status of a pod. When they are released, the health in
+    /// `previous` remains: it may be the reason why the pod has failed.
+    pub fn add_health(&self, pod: &PodState, previous: &PodStatus, status: &mut PodStatus) {
+        let held = self.checkpoint.state();
+        let (plugins, reports) =
+            (self.plugins.resources.borrow(), self.claims.drivers.health.reports.borrow());
+        let snapshot = HealthSnapshot { held: &held, plugins: &plugins, reports: &reports };
+        for container in
+            status.init_container_statuses.iter_mut().chain(&mut status.container_statuses).flatten()
+        {
+            let Some(i) = pod.by_name(&container.name) else { continue };
+            let current = Some(snapshot.of_container(pod.uid(), &pod.containers[i].spec));
+            container.allocated_resources_status = current.filter(|all| !all.is_empty()).or_else(|| {
+                let mut before =
+                    previous.init_container_statuses.iter().chain(&previous.container_statuses).flatten();
+                before.find(|before| before.name == container.name)?.allocated_resources_status.clone()
+            });
+        }
     }
 
     /// Checks that this node has the extended resources of a pod, which may have bypassed the scheduler. Other schedulers

@@ -11,7 +11,7 @@ use super::state::{Instance, PodFailure, Terminated};
 /// Input of the state machine.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// Only time has passed. Also the first input of every worker.
+    /// Only time has passed, or the health of a device may have changed. Also the first input of every worker.
     Wake,
     /// The API has a newer version of the object.
     Updated(Arc<Pod>),

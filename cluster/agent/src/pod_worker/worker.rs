@@ -16,6 +16,7 @@ use super::context::PodContext;
 use super::effects::EffectExecutor;
 use super::prober::Prober;
 use crate::allocation::AllocationRequest;
+use crate::devices::DeviceManager;
 use crate::env::{self, NodeValues, SourceRef};
 use crate::events::EventRecorder;
 use crate::pod::clock::{self, Clock};
@@ -38,6 +39,7 @@ pub struct WorkerStarter {
     pub client: kube::Client,
     pub sources: Sources,
     pub volumes: VolumeManager,
+    pub devices: Arc<DeviceManager>,
     pub executor: EffectExecutor,
     pub prober: Prober,
     pub events: EventRecorder,
@@ -245,7 +247,8 @@ impl Worker {
     /// that.
     fn publish(&mut self, delete: bool) {
         let host_ips = &self.shared.node.host_ips;
-        let new = status::generate(&self.state, host_ips, &self.previous, Timestamp::now());
+        let mut new = status::generate(&self.state, host_ips, &self.previous, Timestamp::now());
+        self.shared.devices.add_health(&self.state, &self.previous, &mut new);
         if !self.started && new.phase.as_deref() == Some("Running") {
             self.started = true;
             let took = Timestamp::now().duration_since(self.seen_at);

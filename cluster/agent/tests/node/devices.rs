@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use serde_json::{Value, json};
+use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
 use self::messages::*;
@@ -24,21 +25,49 @@ fn serve(socket: &Path, handler: grpc::Handler) -> AbortOnDropHandle<Infallible>
     AbortOnDropHandle::new(tokio::spawn(grpc::serve(grpc::listen(socket).unwrap(), handler)))
 }
 
-/// Starts a device plugin with the healthy devices `a` and `b` and an unhealthy one.
-async fn device_plugin(node: &Node) -> AbortOnDropHandle<Infallible> {
+/// Health of a device, which a test changes.
+type IsHealthy = watch::Sender<bool>;
+
+/// Returns a stream with one response for the current health, and one for each change.
+fn on_changes<M: prost::Message>(
+    health: &IsHealthy,
+    response: impl Fn(bool) -> M + Send + 'static,
+) -> grpc::Responses {
+    let mut changes = health.subscribe();
+    changes.mark_changed();
+    let values = futures::stream::unfold(changes, |mut changes| async move {
+        changes.changed().await.ok()?;
+        let value = *changes.borrow_and_update();
+        Some((value, changes))
+    });
+    values.flat_map(move |value| grpc::respond(&response(value))).boxed()
+}
+
+/// Waits until the first container of a pod reports one device of the resource `name`.
+async fn has_health(node: &Node, path: &str, name: &str, device: Value) {
+    let expected = json!([{"name": name, "resources": [device]}]);
+    let has = |pod: &Value| pod["status"]["containerStatuses"][0]["allocatedResourcesStatus"] == expected;
+    node.api.wait(path, |pod| pod.is_some_and(has)).await;
+}
+
+/// Starts a device plugin with the devices `a`, which has the given health, `b`, and an unhealthy one.
+async fn device_plugin(node: &Node, health: &IsHealthy) -> AbortOnDropHandle<Infallible> {
     let dir = node.dir.join("agent/device-plugins");
     let kubelet = dir.join("kubelet.sock");
     eventually("the agent listens", || std::os::unix::net::UnixStream::connect(&kubelet).is_ok()).await;
-    let handler = |method: &str, request| match method.trim_start_matches("/v1beta1.DevicePlugin/") {
+    let health = health.clone();
+    let handler = move |method: &str, request| match method.trim_start_matches("/v1beta1.DevicePlugin/") {
         "GetDevicePluginOptions" => Ok(grpc::respond(&())),
-        "ListAndWatch" => {
-            let devices = [("0", "Unhealthy"), ("a", "Healthy"), ("b", "Healthy")];
+        "ListAndWatch" => Ok(on_changes(&health, |is_healthy| {
+            let devices = [
+                ("0", "Unhealthy"),
+                ("a", if is_healthy { "Healthy" } else { "Unhealthy" }),
+                ("b", "Healthy"),
+            ];
             let devices =
                 devices.map(|(id, health)| Device { id: id.into(), health: health.into(), topology: None });
-            Ok(grpc::respond(&ListAndWatchResponse { devices: devices.into() })
-                .chain(futures::stream::pending())
-                .boxed())
-        }
+            ListAndWatchResponse { devices: devices.into() }
+        })),
         "Allocate" => {
             let ids = grpc::decode::<DeviceIdsByContainer>(request)?.containers[0].ids.join(",");
             let device = json!({"host_path": "/dev/zero", "container_path": "/dev/gpu", "permissions": "rw"});
@@ -90,7 +119,8 @@ async fn no_device_of_a_plugin_is_given_to_two_pods() {
     };
     let first = node.bind("first", spec.clone());
     waits(&node, &first, "this node has no example.com/gpu").await;
-    let plugin = device_plugin(&node).await;
+    let health = IsHealthy::new(true);
+    let plugin = device_plugin(&node, &health).await;
     assert_eq!(device(&node, &first).await, "a\n");
     drop(plugin);
     reports(&node, "3", "0").await;
@@ -104,7 +134,7 @@ async fn no_device_of_a_plugin_is_given_to_two_pods() {
         .wait(&first, |pod| pod.is_some_and(|pod| is_restarted(&pod["status"]["containerStatuses"][0])))
         .await;
     assert_eq!(device(&node, &first).await, "a\n", "containers restart without the plugin");
-    let _plugin = device_plugin(&node).await;
+    let _plugin = device_plugin(&node, &health).await;
     assert_eq!(device(&node, &second).await, "b\n");
 
     let lister = grpc::Client::new(&node.dir.join("agent/pod-resources/kubelet.sock"));
@@ -124,6 +154,36 @@ async fn no_device_of_a_plugin_is_given_to_two_pods() {
     reports(&node, "0", "0").await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn pods_report_the_health_of_a_plugins_devices() {
+    let node = Node::start("health").await;
+    let health = IsHealthy::new(true);
+    let plugin = device_plugin(&node, &health).await;
+    let mut main = shell("main", "sleep 1000");
+    main["resources"] = json!({"limits": {GPU: "1"}});
+    let path = node.bind("p", json!({"containers": [main], "restartPolicy": "Never"}));
+    let is = async |health: &str| {
+        has_health(&node, &path, GPU, json!({"resourceID": "a", "health": health})).await
+    };
+    let pod = node.ready(&path).await;
+    is("Healthy").await;
+    drop(plugin);
+    is("Unknown").await;
+    let _plugin = device_plugin(&node, &health).await;
+    health.send_replace(false);
+    is("Unhealthy").await;
+    node.kill(&pod);
+    let checkpoint = node.dir.join("agent/devices.json");
+    eventually("the device is released", || !std::fs::read_to_string(&checkpoint).unwrap().contains("uid-p"))
+        .await;
+    // A finished pod writes its status once more for a new generation.
+    let mut newer = node.api.wait(&path, |pod| phase(pod) == "Failed").await.unwrap();
+    newer["metadata"]["generation"] = json!(2);
+    node.api.put(&path, newer);
+    node.api.wait(&path, |pod| pod.is_some_and(|pod| pod["status"]["observedGeneration"] == 2)).await;
+    is("Unhealthy").await;
+}
+
 #[derive(prost::Message)]
 struct PluginInfo {
     #[prost(string, tag = "1")]
@@ -135,7 +195,7 @@ struct PluginInfo {
 }
 
 /// Starts a DRA driver whose device has a variable, a device file and a hook.
-fn dra_driver(node: &Node, unprepared: Arc<AtomicUsize>) -> AbortOnDropHandle<Infallible> {
+fn dra_driver(node: &Node, unprepared: Arc<AtomicUsize>, health: IsHealthy) -> AbortOnDropHandle<Infallible> {
     let script = r#"cd "$(sed 's/.*"bundle":"\([^"]*\).*/\1/')" && echo hook > "$(sed 's/.*"path":"\([^"]*\).*/\1/' config.json)/made""#;
     let hook = json!({"hookName": "createContainer", "path": "/bin/sh", "args": ["sh", "-c", script]});
     let edits = json!({"env": ["GPU=0"], "deviceNodes": [{"path": "/dev/gpu", "hostPath": "/dev/zero"},
@@ -157,6 +217,14 @@ fn dra_driver(node: &Node, unprepared: Arc<AtomicUsize>) -> AbortOnDropHandle<In
                     claims: [("c".into(), PrepareResult { devices, error: String::new() })].into(),
                 })
             }
+            Some("NodeWatchResources") => on_changes(&health, |is_healthy| {
+                let (health, message) =
+                    if is_healthy { (1, String::new()) } else { (2, "too hot".to_owned()) };
+                let device = Some(DeviceIdentifier::default());
+                let devices =
+                    vec![DeviceHealth { device, health, message, health_check_timeout_seconds: 600 }];
+                NodeWatchResourcesResponse { devices }
+            }),
             Some("NodeUnprepareResources") => {
                 unprepared.fetch_add(1, Ordering::SeqCst);
                 grpc::respond(&UnprepareResponse {
@@ -190,7 +258,8 @@ async fn a_claim_stays_prepared_until_its_last_pod_has_ended() {
     let [a, b, other] = ["a", "b", "other"].map(bind);
     waits(&node, &a, "DRA driver example.com is not registered").await;
     let unprepared = Arc::new(AtomicUsize::new(0));
-    let _driver = dra_driver(&node, unprepared.clone());
+    let health = IsHealthy::new(true);
+    let driver = dra_driver(&node, unprepared.clone(), health.clone());
     for path in [&a, &b] {
         assert_eq!(
             node.exec(&node.ready(path).await, "true </dev/gpu </dev/ctl && echo $GPU; cat /made").await,
@@ -198,6 +267,19 @@ async fn a_claim_stays_prepared_until_its_last_pod_has_ended() {
         );
     }
     waits(&node, &other, "is not allowed to use ResourceClaim gpu").await;
+    let id = format!("{GPU}=0");
+    has_health(&node, &a, "claim:own", json!({"resourceID": id, "health": "Healthy"})).await;
+    health.send_replace(false);
+    has_health(
+        &node,
+        &a,
+        "claim:own",
+        json!({"resourceID": id, "health": "Unhealthy", "message": "too hot"}),
+    )
+    .await;
+    drop(driver);
+    has_health(&node, &b, "claim:own", json!({"resourceID": id, "health": "Unknown"})).await;
+    let _driver = dra_driver(&node, unprepared.clone(), health.clone());
     node.restart().await;
     delete(&node, &a).await;
     assert_eq!(unprepared.load(Ordering::SeqCst), 0);

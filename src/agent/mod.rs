@@ -226,6 +226,7 @@ fn agent_config(
         eviction: agent::Eviction::default(),
         shutdown_grace: agent::ShutdownGrace::default(),
         systemd: agent::Systemd::default(),
+        iscsi: agent::IscsiHost::default(),
         static_pod_dir: None,
         neighbours,
         servers: None,

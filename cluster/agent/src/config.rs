@@ -15,6 +15,7 @@ use crate::images::{ImageSettings, ImagesError};
 use crate::node::{CloudProvider, ShutdownGrace, Systemd};
 use crate::pressure::Eviction;
 use crate::security::SecurityConfig;
+use crate::volumes::iscsi::IscsiHost;
 
 /// Configuration of the node agent.
 #[derive(Clone, Debug)]
@@ -60,6 +61,7 @@ pub struct AgentConfig {
     /// Termination time for pods when the machine shuts down. Zero disables graceful node shutdown.
     pub shutdown_grace: ShutdownGrace,
     pub systemd: Systemd,
+    pub iscsi: IscsiHost,
     /// `resolv.conf` of pods with `dnsPolicy: Default` and of those in the host network.
     pub resolv_conf: PathBuf,
     pub security: SecurityConfig,

@@ -18,6 +18,7 @@
 //! |---|---|
 //! | `run`, `stop_pods` | builds and runs the parts of the agent; stops the pods of a node without an agent |
 //! | `server`, [`spdy`] | HTTPS server: logs, exec, attach, port-forward, metrics |
+//! | `directories` | preparation and cleanup of the data and log directories |
 //! | `config` | configuration and errors |
 //! | `manager`, `orphans` | pods of this node, one worker for each; cleanup after deleted pods |
 //! | `pod_worker` | executes what the state machine of a pod decides: sandboxes, containers, probes |
@@ -42,6 +43,7 @@ mod contact;
 mod container_spec;
 pub mod credentials;
 mod devices;
+mod directories;
 mod disk_usage;
 mod env;
 mod env_files;
@@ -78,11 +80,13 @@ pub use config::{AgentConfig, AgentError, Timings};
 pub use contact::neighbours::Neighbours;
 pub use contact::servers::follow as follow_servers;
 pub use credentials::ServingIdentity;
+pub use directories::cleanup;
 pub use images::{
     ImageSettings, PodImages, PodsUnknown, ProviderError, Verification, gc::Policy as ImageGcPolicy,
 };
 pub use node::{CloudProvider, ShutdownGrace, Systemd};
 pub use pressure::{Eviction, EvictionOptions};
-pub use run::{cleanup, run};
+pub use run::run;
 pub use security::{SecurityConfig, check_allowed_sysctls};
 pub use stop_pods::stop_pods;
+pub use volumes::iscsi::IscsiHost;

@@ -12,12 +12,14 @@ use crate::logs::{self, LogLinks};
 use crate::metrics::Metrics;
 use crate::volumes::Layout;
 use crate::volumes::csi::Csi;
+use crate::volumes::iscsi::Iscsi;
 
 /// Removes sandboxes, networks, volumes and files of pods.
 pub struct PodCleanup {
     pub runtime: Arc<Runtime>,
     pub network: Arc<dyn PodNetwork>,
     pub csi: Arc<Csi>,
+    pub iscsi: Arc<Iscsi>,
     pub devices: Arc<DeviceManager>,
     pub layout: Layout,
     pub metrics: Metrics,
@@ -35,10 +37,11 @@ impl PodCleanup {
         blocking::run(move || layout.remove_volumes(&uid)).await
     }
 
-    /// Returns a pod's volumes and devices to their drivers. The failure of one driver does not delay the other.
+    /// Returns a pod's volumes and devices to their drivers. The failure of one driver does not delay the others.
     pub async fn release(&self, uid: &str) -> Result<(), String> {
-        let (volumes, devices) = tokio::join!(self.csi.unmount_all(uid), self.devices.release(uid));
-        volumes.map_err(|e| e.to_string()).and(devices)
+        let (csi, iscsi, devices) =
+            tokio::join!(self.csi.unmount_all(uid), self.iscsi.unmount_all(uid), self.devices.release(uid));
+        csi.map_err(|e| e.to_string()).and(iscsi.map_err(|e| e.to_string())).and(devices)
     }
 
     /// Removes an ended container and its logs.

@@ -17,11 +17,12 @@ use crate::allocation::{self, AllocationRequest, Amount};
 use crate::config::{AgentConfig, AgentError};
 use crate::contact::{Contact, ContactMonitor, ContactRecord, MonitorGrace};
 use crate::devices::{CHECKPOINT_FILE, DeviceManager};
+use crate::directories::{prepare_dirs, prepare_logs};
 use crate::disk_usage::DiskUsageProvider;
 use crate::env::{self, NodeValues};
 use crate::events::EventRecorder;
 use crate::images::{self, ImageManager, PodImages};
-use crate::logs::{self, LogLinks};
+use crate::logs::LogLinks;
 use crate::manager::{Fencing, PodManager};
 use crate::metrics::Metrics;
 use crate::node::{Heartbeat, NodeObject, NodeReporter, NodeResources, Reserved, ShutdownManager};
@@ -38,8 +39,9 @@ use crate::server::{self, Auth, CpuRates, Relay, Server, StatsProvider};
 use crate::sources::Sources;
 use crate::static_pods::{self, MirrorPods, StaticPods};
 use crate::volumes::csi::Csi;
+use crate::volumes::iscsi::Iscsi;
 use crate::volumes::stats::VolumeStatsProvider;
-use crate::volumes::{Layout, VolumeManager, layout};
+use crate::volumes::{Layout, VolumeManager};
 
 /// Runs the node's agent until `shutdown` is cancelled. Containers keep running.
 ///
@@ -73,6 +75,7 @@ struct Agent {
     sources: Sources,
     services: Cache<Service>,
     csi: Arc<Csi>,
+    iscsi: Arc<Iscsi>,
     devices: Arc<DeviceManager>,
     disk_usage: Arc<DiskUsageProvider>,
     record: Arc<ContactRecord>,
@@ -113,6 +116,8 @@ impl Agent {
         )?;
         let node = watch::Sender::new(None);
         let csi = Csi::new(&layout, &client, &recorder, &cfg.node_name, node.subscribe());
+        let iscsi = Iscsi::open(&layout, &cfg.iscsi, &client, &cfg.node_name, csi.in_use.clone())
+            .map_err(|source| AgentError::File { path: layout.pods(), source })?;
         let reserved = Reserved {
             cpu_milli: cfg.reserved_cpu_millis,
             memory_bytes: cfg.reserved_memory_bytes,
@@ -133,6 +138,7 @@ impl Agent {
             resources: NodeResources::new(&runtime.capacity(), cfg.max_pods, reserved, &cfg.eviction),
             images: Arc::new(images),
             csi: Arc::new(csi),
+            iscsi: Arc::new(iscsi),
             devices: DeviceManager::open(&cfg.data_dir, &cfg.cdi_dirs, &client, node.subscribe())
                 .map_err(|source| AgentError::File { path: cfg.data_dir.join(CHECKPOINT_FILE), source })?,
             pressures: watch::Sender::new(Pressures::default()),
@@ -301,6 +307,7 @@ impl Agent {
             runtime: self.runtime.clone(),
             network: self.network.clone(),
             csi: self.csi.clone(),
+            iscsi: self.iscsi.clone(),
             layout: self.layout.clone(),
             metrics: self.metrics.clone(),
             log_links: self.log_links.clone(),
@@ -373,6 +380,7 @@ impl Agent {
                 client: self.client.clone(),
                 node_name: self.cfg.node_name.clone(),
                 csi: self.csi.clone(),
+                iscsi: self.iscsi.clone(),
             },
             devices: self.devices.clone(),
             executor: self.effect_executor(cleanup),
@@ -437,31 +445,6 @@ impl Agent {
     }
 }
 
-/// Creates the directories of volumes and logs, which other users of the machine cannot enter.
-fn prepare_dirs(cfg: &mut AgentConfig) -> Result<Layout, AgentError> {
-    for dir in [&mut cfg.data_dir, &mut cfg.log_dir] {
-        // Mount sources must be absolute: they are resolved from other working directories.
-        *dir = std::path::absolute(&*dir).map_err(|source| AgentError::File { path: dir.clone(), source })?;
-    }
-    let layout = Layout::new(&cfg.data_dir);
-    layout.prepare().map_err(|source| AgentError::File { path: cfg.data_dir.clone(), source })?;
-    layout::create_private_dir(&cfg.log_dir)
-        .map_err(|source| AgentError::File { path: cfg.log_dir.clone(), source })?;
-    Ok(layout)
-}
-
-/// Makes the logs of existing containers available in the directories of the configuration.
-fn prepare_logs(cfg: &AgentConfig, runtime: &Runtime) -> Result<LogLinks, AgentError> {
-    let failed = |dir: &Path| {
-        let path = dir.to_owned();
-        move |source| AgentError::File { path, source }
-    };
-    let existing = runtime.sandboxes().into_iter().map(|sandbox| sandbox.log_dir);
-    logs::files::link_existing(&cfg.log_dir, existing).map_err(failed(&cfg.log_dir))?;
-    let dir = cfg.log_links_dir.as_deref();
-    LogLinks::open(dir, &runtime.containers()).map_err(failed(dir.unwrap_or(&cfg.log_dir)))
-}
-
 /// Cache of the Services, for the service environment variables of containers.
 fn follow_services(client: &kube::Client, data_dir: &Path) -> Cache<Service> {
     let api = Api::<Service>::all(client.clone());
@@ -483,10 +466,4 @@ fn follow_pods(client: &kube::Client, cfg: &AgentConfig) -> Cache<Pod> {
 /// Result when a component of the agent returns: an error unless the agent is shutting down.
 fn ended(shutdown: &CancellationToken, part: &'static str) -> Result<(), AgentError> {
     if shutdown.is_cancelled() { Ok(()) } else { Err(AgentError::PartEnded(part)) }
-}
-
-/// Unmounts everything that agents mounted below `data_dir`, to remove a node for good. Blocking.
-pub fn cleanup(data_dir: &Path) -> Result<(), AgentError> {
-    let layout = Layout::new(data_dir);
-    layout.unmount_all().map_err(|source| AgentError::File { path: data_dir.to_owned(), source })
 }

@@ -21,7 +21,7 @@ use super::resources::NodeResources;
 use crate::devices;
 use crate::pressure::Pressures;
 use crate::runtime_class::HANDLERS;
-use crate::volumes::csi::VolumesInUse;
+use crate::volumes::VolumesInUse;
 
 /// Limits for images in the status, and for names of each; more would make the object large.
 const MAX_IMAGES: usize = 50;

@@ -231,7 +231,7 @@ impl Run {
 }
 
 impl ContainerState {
-    fn new(role: Role, spec: Container) -> Self {
+    fn new(role: Role, spec: Container, pod: &Pod) -> Self {
         ContainerState {
             role,
             run: Run::Waiting { reason: WaitReason::NotDue, until: None },
@@ -246,7 +246,7 @@ impl ContainerState {
             replacing: false,
             ran_at_termination: false,
             enacted: spec.resources.clone().unwrap_or_default(),
-            enacted_pod_level: None,
+            enacted_pod_level: spec::spec(pod).resources.clone(),
             image_id: String::new(),
             spec: Arc::new(spec),
         }
@@ -294,7 +294,7 @@ impl PodState {
     /// State of a pod that this node has not run yet.
     pub fn new(pod: Arc<Pod>, now: Timestamp) -> Self {
         let containers =
-            spec::all_containers(&pod).into_iter().map(|(r, c)| ContainerState::new(r, c)).collect();
+            spec::all_containers(&pod).into_iter().map(|(r, c)| ContainerState::new(r, c, &pod)).collect();
         let started_at = pod.status.as_ref().and_then(|s| s.start_time.as_ref()).map_or(now, |t| t.0);
         PodState {
             resize: Resize { applied: AllocatedResources::of_pod(&pod), ..Resize::default() },
@@ -321,7 +321,7 @@ impl PodState {
         for (role, unit) in spec::all_containers(&pod) {
             match self.containers.iter_mut().find(|c| c.name() == unit.name) {
                 Some(known) => known.spec = Arc::new(unit),
-                None => self.containers.push(ContainerState::new(role, unit)),
+                None => self.containers.push(ContainerState::new(role, unit, &pod)),
             }
         }
         self.pod = pod;

@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::{
 };
 use kube::Api;
 
+use super::iscsi::IscsiVolume;
 use super::nfs::NfsVolume;
 use crate::pod::spec;
 
@@ -28,7 +29,7 @@ pub enum ClaimError {
     Misbound(String),
     #[error("persistentvolume \"{0}\" cannot be used on this node: its nodeAffinity does not match")]
     OtherNode(String),
-    #[error("persistentvolume \"{0}\" has an unsupported type: use csi, local, nfs or hostPath")]
+    #[error("persistentvolume \"{0}\" has an unsupported type: use csi, local, nfs, iscsi or hostPath")]
     Unsupported(String),
     #[error("volume {volume} has volumeMode {mode}, but is specified in {field}")]
     Mode { volume: String, mode: &'static str, field: &'static str },
@@ -49,6 +50,7 @@ pub enum Backing {
         is_block: bool,
     },
     Nfs(NfsVolume),
+    Iscsi(Box<IscsiVolume>),
     Csi(Box<CsiVolume>),
 }
 
@@ -111,7 +113,7 @@ fn is_exclusive(claim: &PersistentVolumeClaim, backing: &Backing) -> bool {
     let modes = claim.spec.as_ref().and_then(|spec| spec.access_modes.as_deref()).unwrap_or_default();
     modes.iter().any(|mode| match mode.as_str() {
         "ReadWriteOncePod" => true,
-        "ReadWriteOnce" => matches!(backing, Backing::Csi(_) | Backing::Nfs(_)),
+        "ReadWriteOnce" => matches!(backing, Backing::Csi(_) | Backing::Nfs(_) | Backing::Iscsi(_)),
         _ => false,
     })
 }
@@ -154,6 +156,9 @@ fn backing(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<B
     }
     let has = volume.spec.clone().unwrap_or_default();
     let is_block = is_block(volume);
+    if let Some(volume) = IscsiVolume::persistent(&has) {
+        return Ok(Backing::Iscsi(Box::new(volume)));
+    }
     if let Some(host) = has.host_path {
         return Ok(Backing::HostPath { path: host.path, kind: host.type_.unwrap_or_default() });
     }
@@ -179,6 +184,7 @@ fn is_read_only(backing: &Backing) -> bool {
     match backing {
         Backing::Csi(volume) => volume.source.read_only == Some(true),
         Backing::Nfs(volume) => volume.read_only,
+        Backing::Iscsi(volume) => volume.is_read_only(),
         Backing::HostPath { .. } | Backing::Local { .. } => false,
     }
 }
@@ -291,7 +297,11 @@ mod tests {
         let nfs = backing(&volume(nfs, "c-uid"), &claim).unwrap();
         assert!(is_read_only(&nfs));
         assert!(matches!(nfs, Backing::Nfs(volume) if volume.mount_options == ["hard"]));
-        let iscsi = json!({"iscsi": {"targetPortal": "s", "iqn": "i", "lun": 0}});
-        assert!(matches!(backing(&volume(iscsi, "c-uid"), &claim), Err(ClaimError::Unsupported(_))));
+        let iscsi = json!({"iscsi": {"targetPortal": "s", "iqn": "i", "lun": 0, "readOnly": true}});
+        assert!(is_read_only(&backing(&volume(iscsi, "c-uid"), &claim).unwrap()));
+        assert!(matches!(
+            backing(&volume(json!({"fc": {}}), "c-uid"), &claim),
+            Err(ClaimError::Unsupported(_))
+        ));
     }
 }

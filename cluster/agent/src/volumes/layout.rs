@@ -80,6 +80,16 @@ impl Layout {
         self.pod(uid).join("volumes/kubernetes.io~nfs").join(volume)
     }
 
+    /// Directory of a pod's iSCSI volumes.
+    pub fn iscsi(&self, uid: &str) -> PathBuf {
+        self.pod(uid).join("volumes/kubernetes.io~iscsi")
+    }
+
+    /// Links to the devices of a pod's iSCSI block volumes. In memory: names of devices change with a reboot.
+    pub fn iscsi_links(&self, uid: &str) -> PathBuf {
+        self.pod_memory(uid).join("volumes/kubernetes.io~iscsi")
+    }
+
     /// Directory in which CSI drivers register with a socket.
     pub fn registry(&self) -> PathBuf {
         self.data_dir.join("plugins_registry")
@@ -174,6 +184,17 @@ pub fn mount(target: &Path, kind: &str, options: &str) -> io::Result<()> {
 /// Returns whether `dir` itself is a mount point.
 pub fn is_mounted(dir: &Path) -> io::Result<bool> {
     Ok(mounts_below(dir)?.contains(&real(dir)?))
+}
+
+/// Returns whether a network volume is mounted at `dir`. Does not access `dir` itself: that hangs while the server does
+/// not respond.
+pub fn is_mount_point(dir: &Path) -> io::Result<bool> {
+    let parent = dir.parent().unwrap_or(dir);
+    if !parent.exists() {
+        return Ok(false);
+    }
+    let mount_point = fs::canonicalize(parent)?.join(dir.file_name().unwrap_or_default());
+    Ok(mounts_below(parent)?.contains(&mount_point))
 }
 
 /// Makes mounts propagate: a CSI driver mounts volumes in `dir` within its own container, and they must appear here and

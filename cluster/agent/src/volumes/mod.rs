@@ -4,7 +4,8 @@
 //!   the same time
 //! - [`content`]: files from ConfigMaps, Secrets and the downward API (pure); `atomic`: their atomic update; `token`:
 //!   service account tokens
-//! - [`empty_dir`], `host_path`, `nfs`; `claims`: persistent volumes; [`local`]: volumes of the node's own provisioner
+//! - [`empty_dir`], `host_path`, `nfs`, [`iscsi`]; `claims`: persistent volumes; [`local`]: volumes of the node's own
+//!   provisioner; `in_use`: volumes in use, as reported to the cluster
 //! - [`csi`]: volumes of CSI drivers; `ownership`: `fsGroup`; [`stats`]: usage of volumes; `record`: locations of a
 //!   pod's volumes, for an agent that starts while no API server answers
 //!
@@ -17,6 +18,8 @@ pub mod content;
 pub mod csi;
 mod empty_dir;
 mod host_path;
+mod in_use;
+pub mod iscsi;
 pub mod layout;
 pub mod local;
 mod nfs;
@@ -47,6 +50,8 @@ use content::{ContentError, ContentInput, is_api_data};
 use csi::{Csi, CsiError, CsiMount};
 use empty_dir::EmptyDirError;
 use host_path::HostPathError;
+pub use in_use::VolumesInUse;
+use iscsi::{Iscsi, IscsiError, IscsiVolume};
 pub use layout::Layout;
 use nfs::{NfsError, NfsVolume};
 use ownership::fs_group;
@@ -68,6 +73,8 @@ pub enum VolumeError {
     HostPath(#[from] HostPathError),
     #[error(transparent)]
     Nfs(#[from] NfsError),
+    #[error(transparent)]
+    Iscsi(#[from] IscsiError),
     #[error(transparent)]
     EmptyDir(#[from] EmptyDirError),
     #[error(transparent)]
@@ -101,12 +108,13 @@ pub type VolumePaths = BTreeMap<String, VolumePath>;
 enum ExternalSource {
     Claim(ClaimedVolume),
     Csi { mount: Box<CsiMount>, is_exclusive: bool },
+    Iscsi { source: Box<IscsiVolume>, read_only: bool, is_exclusive: bool },
 }
 
 /// Volume from an [`ExternalSource`], ready to be set up.
 enum ResolvedVolume {
     Claimed(ClaimedVolume),
-    /// Mounted by a CSI driver. `is_exclusive`: usable on one node at a time.
+    /// Mounted by a CSI driver, or from an iSCSI target. `is_exclusive`: usable on one node at a time.
     Mounted {
         volume: VolumePath,
         is_exclusive: bool,
@@ -133,6 +141,7 @@ pub struct VolumeManager {
     pub client: kube::Client,
     pub node_name: String,
     pub csi: Arc<Csi>,
+    pub iscsi: Arc<Iscsi>,
 }
 
 /// State of volume operations, which run one at a time.
@@ -150,7 +159,7 @@ pub struct PodVolumes {
     manager: VolumeManager,
     /// Held while files are written.
     files: tokio::sync::Mutex<Work>,
-    /// Held during calls to CSI drivers, which may take long.
+    /// Held during calls to CSI drivers and iSCSI targets, which may take long.
     drivers: tokio::sync::Mutex<Work>,
     paths: Mutex<Arc<VolumePaths>>,
 }
@@ -194,7 +203,7 @@ impl PodVolumes {
         self.write(pod, objects, node, Some(resolved)).await
     }
 
-    /// Resolves a volume that needs the API or a CSI driver; `None` for others.
+    /// Resolves a volume that needs the API, a CSI driver or an iSCSI target; `None` for others.
     async fn resolve(
         &self,
         pod: &Pod,
@@ -207,6 +216,15 @@ impl PodVolumes {
                 let path = self.manager.csi.mount(pod, &mount, &mut work.tokens).await?;
                 let volume = VolumePath { path, read_only: mount.read_only };
                 Ok(Some(ResolvedVolume::Mounted { volume, is_exclusive }))
+            }
+            Some(ExternalSource::Iscsi { source, read_only, is_exclusive }) => {
+                let path = self.manager.iscsi.mount(pod, &volume.name, &source, read_only).await?;
+                if !source.is_block && !read_only {
+                    let (pod, dir) = (pod.clone(), path.clone());
+                    let changed = tokio::task::spawn_blocking(move || ownership::set_group(&pod, &dir)).await;
+                    changed.map_err(io::Error::other).flatten().map_err(at(&path))?;
+                }
+                Ok(Some(ResolvedVolume::Mounted { volume: VolumePath { path, read_only }, is_exclusive }))
             }
             Some(ExternalSource::Claim(claimed)) => Ok(Some(ResolvedVolume::Claimed(claimed))),
             None => Ok(None),
@@ -221,12 +239,23 @@ impl PodVolumes {
         if let Some(mount) = csi::inline(pod, volume) {
             return Ok(Some(ExternalSource::Csi { mount: Box::new(mount), is_exclusive: false }));
         }
+        if let Some(source) = volume.iscsi.as_ref().map(IscsiVolume::inline) {
+            let read_only = source.is_read_only();
+            return Ok(Some(ExternalSource::Iscsi {
+                source: Box::new(source),
+                read_only,
+                is_exclusive: !read_only,
+            }));
+        }
         let VolumeManager { client, node_name, .. } = &self.manager;
         Ok(match claims::resolve(client, node_name, pod, volume).await? {
             Some(ClaimedVolume { backing: Backing::Csi(found), read_only, is_exclusive }) => {
                 let name = volume.name.clone();
                 let mount = CsiMount { name, volume: *found, read_only, is_ephemeral: false };
                 Some(ExternalSource::Csi { mount: Box::new(mount), is_exclusive })
+            }
+            Some(ClaimedVolume { backing: Backing::Iscsi(source), read_only, is_exclusive }) => {
+                Some(ExternalSource::Iscsi { source, read_only, is_exclusive })
             }
             other => other.map(ExternalSource::Claim),
         })
@@ -322,7 +351,7 @@ impl PodVolumes {
             spec::spec(pod).volumes.iter().flatten().any(|volume| {
                 let is_nfs =
                     volume.nfs.is_some() || resolved.get(&volume.name).is_some_and(ResolvedVolume::is_nfs);
-                is_nfs && !nfs::is_mounted(&layout.nfs(spec::uid(pod), &volume.name)).unwrap_or(false)
+                is_nfs && !layout::is_mount_point(&layout.nfs(spec::uid(pod), &volume.name)).unwrap_or(false)
             })
         });
         let _permit = if mounts_nfs { nfs::MOUNTS.acquire().await.ok() } else { None };
@@ -421,6 +450,7 @@ fn set_up(
             source.mount(&nfs_dir)?;
             nfs_dir
         }
+        Backing::Iscsi(_) => return Err(VolumeError::Unsupported("iscsi")),
         Backing::Csi(_) => return Err(VolumeError::Unsupported("csi")),
     };
     Ok(VolumePath { path, read_only: *read_only })
@@ -429,7 +459,6 @@ fn set_up(
 fn kind(volume: &Volume) -> &'static str {
     let kinds = [
         (volume.csi.is_some(), "csi"),
-        (volume.iscsi.is_some(), "iscsi"),
         (volume.fc.is_some(), "fc"),
         (volume.flex_volume.is_some(), "flexVolume"),
         (volume.git_repo.is_some(), "gitRepo"),

@@ -8,7 +8,7 @@ use std::process::Command;
 use k8s_openapi::api::core::v1::NFSVolumeSource;
 use tokio::sync::Semaphore;
 
-use super::layout::mounts_below;
+use super::layout::is_mount_point;
 
 /// Pods whose NFS volumes are mounted at the same time. Each takes a thread for as long as its server does not respond.
 pub static MOUNTS: Semaphore = Semaphore::const_new(4);
@@ -65,22 +65,12 @@ impl NfsVolume {
     /// Mounts the volume at `dir`, unless it is mounted there. Blocking, for as long as the server does not respond.
     pub fn mount(&self, dir: &Path) -> Result<(), NfsError> {
         fs::create_dir_all(dir.parent().unwrap_or(dir))?;
-        if is_mounted(dir)? {
+        if is_mount_point(dir)? {
             return Ok(());
         }
         fs::create_dir_all(dir)?;
         run(Command::new("mount"), &self.arguments(), dir)
     }
-}
-
-/// Returns whether a volume is mounted at `dir`. Does not access `dir` itself: that hangs while the server does not respond.
-pub fn is_mounted(dir: &Path) -> io::Result<bool> {
-    let parent = dir.parent().unwrap_or(dir);
-    if !parent.exists() {
-        return Ok(false);
-    }
-    let mount_point = fs::canonicalize(parent)?.join(dir.file_name().unwrap_or_default());
-    Ok(mounts_below(parent)?.contains(&mount_point))
 }
 
 fn run(mut program: Command, arguments: &[String], dir: &Path) -> Result<(), NfsError> {

@@ -3,11 +3,11 @@
 use std::io;
 use std::path::Path;
 
-use super::csi;
 use super::layout::{Layout, mounts_below, unmount_below};
+use super::{csi, iscsi};
 
 impl Layout {
-    /// Unmounts and removes everything of a pod. Fails while a CSI driver has a volume mounted for it. Blocking.
+    /// Unmounts and removes everything of a pod. Fails while it has CSI or iSCSI volumes. Blocking.
     pub fn remove_pod(&self, uid: &str) -> io::Result<()> {
         self.check_drivers(uid)?;
         for dir in [self.pod(uid), self.pod_memory(uid)] {
@@ -25,8 +25,12 @@ impl Layout {
     }
 
     /// Only a CSI driver can unmount its volumes. If their journal entries were removed, no driver would be called, and
-    /// the volume would stay attached to this node.
+    /// the volume would stay attached to this node. The same holds for iSCSI sessions.
     fn check_drivers(&self, uid: &str) -> io::Result<()> {
+        if let Some(entry) = iscsi::journal::of_pod(self, uid)?.first() {
+            let message = format!("the iSCSI volume {} is not yet disconnected", entry.volume);
+            return Err(io::Error::new(io::ErrorKind::ResourceBusy, message));
+        }
         let Some(dir) = csi::mounted_dirs(self, uid)?.into_iter().next() else { return Ok(()) };
         let message = format!("{} is not yet unmounted by its CSI driver", dir.display());
         Err(io::Error::new(io::ErrorKind::ResourceBusy, message))

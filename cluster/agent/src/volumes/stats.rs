@@ -1,7 +1,7 @@
 //! Usage of pod volumes, for `/stats/summary` and the `kubelet_volume_stats_*` metrics.
 //!
-//! CSI drivers report the usage of their volumes. Local volumes report that of their file system. Files from the API
-//! are counted here, `emptyDir` volumes with the rest of a pod's disk usage (see `disk_usage`). As in Kubernetes,
+//! CSI drivers report the usage of their volumes. Local and iSCSI volumes report that of their file system. Files from
+//! the API are counted here, `emptyDir` volumes with the rest of a pod's disk usage (see `disk_usage`). As in Kubernetes,
 //! hostPath volumes are not reported.
 
 use std::collections::HashMap;
@@ -65,13 +65,13 @@ impl VolumeStatsProvider {
         let (layout, pod) = (self.layout.clone(), pod.clone());
         let work = move || {
             let uid = spec::uid(&pod);
-            let links = layout.local_links(uid);
+            let dirs = [layout.local_links(uid), layout.iscsi(uid), layout.iscsi_links(uid)];
             let one = |volume: &Volume| {
                 let usage = match layout.volume(uid, volume).filter(|_| is_api_data(volume)) {
                     Some(dir) => dir_usage(&dir),
                     None => {
                         let reported = of_drivers.get(&volume.name).copied();
-                        reported.or_else(|| fs_usage(&links.join(&volume.name)))
+                        reported.or_else(|| dirs.iter().find_map(|dir| fs_usage(&dir.join(&volume.name))))
                     }
                 };
                 let claim = claim_of(&pod, volume).map(|(claim, _)| claim);

@@ -3,6 +3,7 @@
 mod contact;
 mod devices;
 mod images;
+mod iscsi;
 mod logs;
 mod node;
 mod pods;

@@ -36,7 +36,6 @@ const VOLUMES: &[&str] = &[
     "flocker",
     "gcePersistentDisk",
     "glusterfs",
-    "iscsi",
     "photonPersistentDisk",
     "portworxVolume",
     "quobyte",

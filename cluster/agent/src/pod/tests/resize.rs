@@ -95,9 +95,8 @@ fn changes_of_inherited_limits_follow_the_resize_policy() {
 }
 
 /// Returns the pod as a new agent finds it, with the newest version of the object.
-fn adopted(w: &TestPod, newest: Arc<Pod>) -> TestPod {
-    let mut known = Pod::clone(&newest);
-    known.status = Some(w.status());
+fn adopted(newest: Arc<Pod>, status: Option<k8s_openapi::api::core::v1::PodStatus>) -> TestPod {
+    let known = Pod { status, ..Pod::clone(&newest) };
     let running = Instance { id: "a0".into(), started_at: at(0), user: None };
     let seen = Observed {
         name: "a".into(),
@@ -115,9 +114,10 @@ fn a_new_agent_restarts_containers_only_if_the_pod_level_limit_has_changed() {
         spec["overhead"] = json!({"cpu": "250m"});
         spec
     };
-    for (cpu, restarts) in [("2", 0), ("3", 1)] {
+    // Static pods have no status.
+    for (cpu, has_status, restarts) in [("2", true, 0), ("3", true, 1), ("2", false, 0)] {
         let w = TestPod::new(limited("2"));
-        let mut again = adopted(&w, resized(&w, limited(cpu), 2));
+        let mut again = adopted(resized(&w, limited(cpu), 2), has_status.then(|| w.status()));
         assert_eq!(again.state.resize.requested.is_some(), restarts > 0, "{cpu}");
         again.input(Input::Wake);
         again.input(Input::ResizeDecided { generation: Some(2), result: Ok(()) });
@@ -175,7 +175,7 @@ fn allocated_resources_survive_a_restart_of_the_agent() {
     w.resize = Err("no room".into());
     let newer = resized(&w, spec("9", Value::Null), 2);
     w.input(Input::Updated(newer.clone()));
-    let mut again = adopted(&w, newer);
+    let mut again = adopted(newer, Some(w.status()));
     again.resize = w.resize.clone();
     again.input(Input::Wake);
     assert_eq!((cpu(&again), notes(&again)), (cpu(&w), notes(&w)));

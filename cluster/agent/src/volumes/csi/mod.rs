@@ -2,15 +2,13 @@
 //! longer needed.
 //!
 //! - `registry`: registered drivers; `node_service`: calls to drivers; `messages`: their messages
-//! - `journal`: record of the mounted volumes; `in_use`: volumes in use, as reported to the cluster; `expand`: volume
-//!   expansion
+//! - `journal`: record of the mounted volumes; `expand`: volume expansion
 //! - `driver_call`: parameters of a driver's calls for one pod
 //!
 //! SELinux contexts are not passed as mount options: a driver's `seLinuxMount` has no effect.
 
 mod driver_call;
 mod expand;
-mod in_use;
 mod journal;
 mod messages;
 mod node_service;
@@ -36,6 +34,7 @@ use serde_json::Value;
 use tokio::sync::watch;
 
 use super::claims::CsiVolume;
+use super::in_use::VolumesInUse;
 use super::layout::Layout;
 use super::ownership;
 use super::token::Tokens;
@@ -47,7 +46,6 @@ use crate::service_account_token::TokenError;
 use driver_call::DriverCall;
 pub use driver_call::inline;
 use expand::{StatusReport, Step};
-pub use in_use::VolumesInUse;
 use journal::JournalEntry;
 pub use node_service::VolumeUsage;
 use registry::Drivers;

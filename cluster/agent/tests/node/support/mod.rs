@@ -3,7 +3,7 @@
 
 pub mod api;
 #[path = "../../../../../chaos-tests/debian.rs"]
-mod debian;
+pub mod debian;
 #[path = "../../../../../chaos-tests/traces.rs"]
 mod traces;
 
@@ -182,6 +182,7 @@ impl Node {
             },
             shutdown_grace: Default::default(),
             systemd: Default::default(),
+            iscsi: Default::default(),
             cdi_dirs: vec![self.dir.join("cdi")],
             static_pod_dir: Some(self.dir.join("manifests")),
             neighbours: self.neighbours.clone(),

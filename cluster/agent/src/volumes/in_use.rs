@@ -3,7 +3,11 @@
 //!
 //! The cluster detaches volumes that no node lists as in use. A volume is therefore mounted only after it was reported.
 
+use parking_lot::Mutex;
 use tokio::sync::watch;
+
+/// Prefix of the names of iSCSI volumes in the list. All others belong to CSI drivers.
+pub const ISCSI_PREFIX: &str = "kubernetes.io/iscsi/";
 
 /// List of volumes in use.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -17,13 +21,29 @@ pub struct VolumeList {
 #[derive(Debug, Default)]
 pub struct VolumesInUse {
     current: watch::Sender<VolumeList>,
+    /// Names of the iSCSI volumes, also while those of CSI drivers are not determined.
+    iscsi: Mutex<Vec<String>>,
     /// Version that the Node's status contains.
     reported: watch::Sender<u64>,
 }
 
 impl VolumesInUse {
-    /// Sets the volumes in use. Returns the version of the list.
+    /// Sets the CSI volumes in use. Returns the version of the list.
     pub fn set(&self, names: Vec<String>) -> u64 {
+        self.publish(names, &self.iscsi.lock())
+    }
+
+    /// Sets the iSCSI volumes in use. Returns the version of the list; `None` while it is not determined.
+    pub fn set_iscsi(&self, names: Vec<String>) -> Option<u64> {
+        let mut iscsi = self.iscsi.lock();
+        *iscsi = names;
+        let mut csi = self.current().names?;
+        csi.retain(|name| !name.starts_with(ISCSI_PREFIX));
+        Some(self.publish(csi, &iscsi))
+    }
+
+    fn publish(&self, mut names: Vec<String>, iscsi: &[String]) -> u64 {
+        names.extend_from_slice(iscsi);
         self.current.send_if_modified(|current| {
             let changed = current.names.as_ref() != Some(&names);
             if changed {
@@ -80,5 +100,15 @@ mod tests {
             in_use.wait_until_reported(again).now_or_never().is_none(),
             "the cluster may have detached it meanwhile"
         );
+    }
+
+    #[test]
+    fn csi_and_iscsi_volumes_do_not_replace_each_other() {
+        let (in_use, disk) = (VolumesInUse::default(), format!("{ISCSI_PREFIX}d"));
+        assert_eq!((in_use.set_iscsi(vec![disk.clone()]), in_use.current().names), (None, None));
+        in_use.set(vec!["a".into()]);
+        assert_eq!(in_use.current().names, Some(vec!["a".into(), disk]));
+        in_use.set_iscsi(Vec::new());
+        assert_eq!(in_use.current().names, Some(vec!["a".into()]));
     }
 }

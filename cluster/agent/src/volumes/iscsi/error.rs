@@ -1,0 +1,54 @@
+//! Errors of iSCSI volumes.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::process::ExitStatus;
+
+/// Error of an iSCSI volume.
+#[derive(Debug, thiserror::Error)]
+pub enum IscsiError {
+    #[error("iscsi: invalid {field} {value:?}: must consist of letters, digits and the characters .-_:")]
+    Invalid { field: &'static str, value: String },
+    #[error("iscsi: cannot resolve the portal {portal}: {source}")]
+    Portal { portal: String, source: io::Error },
+    #[error("iscsi: CHAP requires the key {key} in the secret {secret}")]
+    NoCredentials { secret: String, key: String },
+    #[error(
+        "Multi-Attach error: the volume is in use on node {0}. If that node has failed, power it off and give it the taint \
+         node.kubernetes.io/out-of-service"
+    )]
+    MultiAttach(String),
+    #[error("iscsi: the volume is not in the status of this node yet")]
+    NotReported,
+    #[error("iscsi: another pod of this node uses the volume with {0}")]
+    Conflict(&'static str),
+    #[error("cannot run {program}: {source}. Is it installed on the node?")]
+    NotRun { program: String, source: io::Error },
+    #[error("{command} failed ({status}): {output}")]
+    Failed { command: String, status: ExitStatus, output: String },
+    #[error("iscsi: the target {iqn} has no LUN {lun} for this node")]
+    NoDevice { iqn: String, lun: i32 },
+    #[error("iscsi: {0} is no longer the device of the volume. Delete the pods of this node that use it")]
+    Lost(PathBuf),
+    #[error("iscsi: {0} is in use outside of the pods of this node")]
+    Busy(PathBuf),
+    #[error("{device} is neither mounted nor formatted: {reason}")]
+    Unusable { device: PathBuf, reason: String },
+    #[error("API request failed: {0}")]
+    Api(#[from] kube::Error),
+    #[error("{path}: {source}")]
+    Io { path: PathBuf, source: io::Error },
+    #[error("iscsi: {0}")]
+    Task(#[from] tokio::task::JoinError),
+}
+
+pub fn at(path: &Path) -> impl FnOnce(io::Error) -> IscsiError + '_ {
+    move |source| IscsiError::Io { path: path.to_owned(), source }
+}
+
+impl IscsiError {
+    /// Returns the exit code of a program that has failed.
+    pub fn exit_code(&self) -> Option<i32> {
+        if let IscsiError::Failed { status, .. } = self { status.code() } else { None }
+    }
+}

@@ -142,6 +142,9 @@ pub(crate) async fn dispatch(
     aggregation: &Aggregation,
     permitted: AuthorizedRequest,
 ) -> Result<Reply, Status> {
+    if verbs::is_for_pod_identities(&permitted.request.info) {
+        return Box::pin(verbs::watch_pod_identities(services, permitted)).await;
+    }
     let skips_aggregation =
         permitted.request.headers.contains_key(SKIP_AGGREGATION) && permitted.user.name == CONTROLLER_MANAGER;
     if !skips_aggregation && let Some(backend) = aggregation.backend_of(&permitted.request.info) {

@@ -1006,6 +1006,18 @@ pub(super) const ROLES: &[Role] = &[
         aggregates: "",
         rules: &[Rule::of("create delete get list update watch", "core", "configmaps")],
     },
+    // Nodes enforce NetworkPolicies.
+    Role {
+        namespace: "",
+        name: "trireme:network-policy-reader",
+        aggregate_to: "",
+        aggregates: "",
+        rules: &[
+            Rule::of("list watch", "core", "namespaces"),
+            Rule::of("list watch", "networking.k8s.io", "networkpolicies"),
+            Rule::of("watch", "network.trireme.io", "podidentities"),
+        ],
+    },
     // Nodes watch the cluster's CAs, so that they accept new ones during a rotation.
     Role {
         namespace: "kube-system",
@@ -1476,6 +1488,13 @@ pub(super) const BINDINGS: &[Binding] = &[
         name: "trireme:root-ca-reader",
         role_kind: "Role",
         role: "trireme:root-ca-reader",
+        subjects: "group:system:nodes",
+    },
+    Binding {
+        namespace: "",
+        name: "trireme:network-policy-reader",
+        role_kind: "ClusterRole",
+        role: "trireme:network-policy-reader",
         subjects: "group:system:nodes",
     },
     // The API servers' identity when they connect to agents. Same binding as kubeadm.

@@ -17,6 +17,7 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 use super::select::Selection;
 use super::watch_encode::{Encoder, Initial, error_event};
+use crate::authz::AuthorizedRequest;
 use crate::body::{ApiBody, BoxError};
 use crate::call::Call;
 use crate::fairness::WatchGuard;
@@ -50,11 +51,24 @@ struct Start {
 }
 
 pub(crate) async fn watch(call: &Call) -> Result<Reply, Status> {
+    start_watch(call, false).await
+}
+
+/// Watches the identities of pods.
+pub(crate) async fn watch_pod_identities(
+    services: &Arc<Services>,
+    mut permitted: AuthorizedRequest,
+) -> Result<Reply, Status> {
+    super::pod_identities::redirect_to_pods(&mut permitted)?;
+    start_watch(&Call::new(services, permitted).await?, true).await
+}
+
+async fn start_watch(call: &Call, only_identities: bool) -> Result<Reply, Status> {
     call.services.store.check_contact()?;
     let selection = Selection::from_request(call)?;
     let query = &call.request.query;
-    let accept = call.accept.for_watch()?;
-    let include = call.include_object()?;
+    let encoder = Encoder::new(call, only_identities)?;
+    let accept = encoder.accept;
     let start = resolve_start(call, &selection).await?;
     let request = WatchRequest {
         prefix: selection.prefix.clone(),
@@ -86,13 +100,7 @@ pub(crate) async fn watch(call: &Call) -> Result<Reply, Status> {
         .is_none()
         .then(|| call.services.fairness.watchers.add(&call.request.info));
     let state = WatchState {
-        encoder: Encoder {
-            services: call.services.clone(),
-            resource: call.resource.clone(),
-            accept,
-            include,
-            with_columns: true,
-        },
+        encoder,
         definition_changed: Box::pin(definition_changed(call.services.clone(), call.resource.clone())),
         selection,
         bookmarks,

@@ -11,7 +11,9 @@ use bytes::{Bytes, BytesMut};
 use serde_json::{Value, json};
 use store::EventKind;
 
+use super::pod_identities;
 use super::select::Selection;
+use crate::call::Call;
 use crate::reply::not_encodable;
 use crate::request::{MediaType, Negotiated, Representation};
 use crate::services::Services;
@@ -33,9 +35,22 @@ pub(super) struct Encoder {
     pub include: IncludeObject,
     /// The next table is the first one, which includes the column definitions.
     pub with_columns: bool,
+    /// Pods are reduced to their identities.
+    pub only_identities: bool,
 }
 
 impl Encoder {
+    pub(super) fn new(call: &Call, only_identities: bool) -> Result<Self, Status> {
+        Ok(Encoder {
+            services: call.services.clone(),
+            resource: call.resource.clone(),
+            accept: call.accept.for_watch()?,
+            include: call.include_object()?,
+            with_columns: true,
+            only_identities,
+        })
+    }
+
     /// Returns the event for this watch, or `None` if its selector matches the object neither before nor after the
     /// change.
     pub(super) fn event(
@@ -43,6 +58,9 @@ impl Encoder {
         selection: &Selection,
         event: &Event,
     ) -> Result<Option<Bytes>, DecryptError> {
+        if self.only_identities {
+            return pod_identities::encode_event(event);
+        }
         let previous = event.previous.as_ref();
         if selection.matches_all() {
             let event_type = match (event.kind, previous) {
@@ -88,6 +106,7 @@ impl Encoder {
     /// Encodes an object that existed when the watch started.
     pub(super) fn initial(&mut self, object: Initial) -> Result<Bytes, DecryptError> {
         Ok(match object {
+            Initial::Stored(pod) if self.only_identities => pod_identities::encode_initial(&pod)?,
             Initial::Stored(object) => self.encode_stored("ADDED", &object.bytes()?),
             Initial::Served(value) => self.encode_converted("ADDED", value),
         })

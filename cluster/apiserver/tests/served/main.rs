@@ -17,6 +17,7 @@ mod invalid_input;
 mod monitoring;
 mod objects;
 mod plugins;
+mod pod_identities;
 mod policies;
 mod privilege_escalation;
 mod quotas;

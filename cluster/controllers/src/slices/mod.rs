@@ -2,6 +2,7 @@
 
 mod mirror;
 mod plan;
+mod zones;
 
 pub(crate) use mirror::run as run_mirror;
 
@@ -29,8 +30,12 @@ const MANAGER: &str = "endpointslice-controller.k8s.io";
 
 pub(crate) async fn run(context: ControllerContext) {
     let caches = &context.caches;
-    let sources =
-        vec![changed_keys(&caches.services), selected_by(&context), from_slices(&caches.slices, MANAGER)];
+    let sources = vec![
+        changed_keys(&caches.services),
+        selected_by(&context),
+        from_slices(&caches.slices, MANAGER),
+        routed_by_zone(&context),
+    ];
     run_controller(context.clone(), EndpointSliceController { context }, sources).await;
 }
 
@@ -45,6 +50,17 @@ pub(crate) fn selected_by(context: &ControllerContext) -> Keys {
         };
         let found = change.both().flat_map(selected_by);
         found.map(|service| ObjectKey::from_object(&*service)).collect::<BTreeSet<_>>()
+    })
+}
+
+/// Returns the Services with topology aware routing when the size of a zone changes.
+fn routed_by_zone(context: &ControllerContext) -> Keys {
+    let services = context.caches.services.clone();
+    mapped_keys(&context.caches.nodes, move |change| {
+        let [old, new] = [&change.old, &change.new].map(|node| node.as_deref().and_then(zones::contribution));
+        let all = if old == new { Vec::new() } else { services.list() };
+        let routed = all.iter().filter(|service| zones::is_automatic(service));
+        routed.map(|service| ObjectKey::from_object(&**service)).collect::<Vec<_>>()
     })
 }
 
@@ -79,9 +95,10 @@ impl Controller for EndpointSliceController {
         let pods = selectable(&caches.pods, &key.namespace, &selector);
         let mut slices = caches.slices.by_index(BY_SERVICE, &service_key(&key.namespace, &key.name));
         slices.retain(|slice| labels(&slice.metadata).get(MANAGER_LABEL).is_some_and(|m| m == MANAGER));
-        let edits = plan(&service, &pods, &slices, &|node| {
+        let sizes = zones::is_automatic(&service).then(|| zones::zone_sizes(&caches.nodes.list()));
+        let edits = plan(&service, &pods, &slices, sizes.as_ref(), &|node| {
             let node = caches.nodes.get("", node)?;
-            labels(&node.metadata).get("topology.kubernetes.io/zone").cloned()
+            labels(&node.metadata).get(zones::ZONE_LABEL).cloned()
         });
         apply(&self.context, &key.namespace, edits).await?;
         Ok(None)

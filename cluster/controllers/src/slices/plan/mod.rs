@@ -1,6 +1,9 @@
 //! Distribution of a Service's endpoints over slices, with as few writes as possible.
 
-use super::{MANAGER, MANAGER_LABEL, SERVICE_LABEL};
+use super::{
+    MANAGER, MANAGER_LABEL, SERVICE_LABEL,
+    zones::{self, ZoneSizes},
+};
 use crate::{
     backends::{Backend, Port, address, backends, is_headless, node, reference},
     objects::{Labels, labels, name, namespace, owner_reference, uid},
@@ -30,11 +33,13 @@ pub(crate) enum Edit {
 /// Address family and ports that all endpoints of a slice share.
 type Group = (String, Vec<Port>);
 
-/// Returns the writes after which `slices` (those we manage for the Service) match its pods.
+/// Returns the writes after which `slices` (those we manage for the Service) match its pods. `zone_sizes` is set for
+/// topology aware routing, which takes precedence over `trafficDistribution`.
 pub(crate) fn plan(
     service: &Service,
     pods: &[Arc<Pod>],
     slices: &[Arc<EndpointSlice>],
+    zone_sizes: Option<&ZoneSizes>,
     zone_of: &dyn Fn(&str) -> Option<String>,
 ) -> Vec<Edit> {
     let families = service.spec.as_ref().and_then(|spec| spec.ip_families.clone());
@@ -45,13 +50,17 @@ pub(crate) fn plan(
             if let Some(address) = address(&backend.pod, family) {
                 let group = (family.clone(), backend.ports.clone());
                 let mut endpoint = endpoint(&backend, address, zone_of);
-                endpoint.hints = hints(service, &endpoint);
+                endpoint.hints = hints(service, &endpoint).filter(|_| zone_sizes.is_none());
                 groups.entry(group).or_default().push(endpoint);
             }
         }
     }
-    // A Service without endpoints has an empty slice, so that clients see it.
     for family in &families {
+        if let Some(sizes) = zone_sizes {
+            let of_family = groups.iter_mut().filter(|((of, _), _)| of == family);
+            zones::assign(of_family.flat_map(|(_, endpoints)| endpoints), sizes);
+        }
+        // A Service without endpoints has an empty slice, so that clients see it.
         if !groups.keys().any(|(of, _)| of == family) {
             groups.insert((family.clone(), Vec::new()), Vec::new());
         }

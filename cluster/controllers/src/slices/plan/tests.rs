@@ -28,7 +28,7 @@ fn backend(name: &str, ip: &str, port: i32, has: Value) -> Arc<Pod> {
 }
 
 fn decide(service: &Service, pods: &[Arc<Pod>], slices: &[Arc<EndpointSlice>]) -> Vec<Edit> {
-    plan(service, pods, slices, &|node| Some(format!("zone-of-{node}")))
+    plan(service, pods, slices, None, &|node| Some(format!("zone-of-{node}")))
 }
 
 /// Returns the slice that the API stores for a creation.
@@ -147,6 +147,20 @@ fn headless_services_without_ports_and_host_names() {
         (Some("db-0"), Some(true), Some(false))
     );
     assert_eq!(slice.ports.as_deref(), Some(&[][..]));
+}
+
+#[test]
+fn topology_aware_routing_takes_precedence_over_traffic_distribution() {
+    let service = service(json!({ "trafficDistribution": "PreferSameNode" }));
+    let pods = [backend("a", "10.244.0.1", 8080, json!({})), backend("b", "10.244.0.2", 8080, json!({}))];
+    let hint = |zone| json!({ "forZones": [{ "name": zone }] });
+    for (zones, expected) in [(&["a", "b"][..], json!([hint("a"), hint("b")])), (&["a"], json!([null, null]))]
+    {
+        let sizes = zones.iter().map(|zone| ((*zone).to_owned(), 1000)).collect();
+        let slice = stored(&plan(&service, &pods, &[], Some(&sizes), &|_| Some("a".into()))[0], "s");
+        let hints: Vec<_> = slice.endpoints.iter().flatten().map(|endpoint| &endpoint.hints).collect();
+        assert_eq!(json!(hints), expected, "{zones:?}");
+    }
 }
 
 #[test]

@@ -44,6 +44,7 @@ const STORY: &[Step] = &[
     ("hello: apply, rollout, get, describe", hello::apply_and_inspect),
     ("invalid manifests: errors name the field", errors::invalid_manifests),
     ("services: cluster IP, node port, DNS", network::services),
+    ("NetworkPolicies: labels, named ports, DNS", network::policies),
     ("images: import, pull, a missing one", images::import_and_pull),
     ("an autoscaler gets a busy pod", autoscaling::start_load),
     ("exec, logs, cp, port-forward, attach", containers::streams),

@@ -1,4 +1,4 @@
-//! Services: reached by cluster IP, node port and DNS name, from nodes and from pods.
+//! Services: reached by cluster IP, node port and DNS name, from nodes and from pods. NetworkPolicies.
 
 use std::collections::BTreeSet;
 
@@ -23,6 +23,47 @@ pub fn services(cluster: &Cluster) {
     from_nodes(cluster, &address);
     headless(cluster, &pod);
     the_api_from_a_pod(cluster, &pod);
+}
+
+const POLICY: &str = "apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: clients, namespace: hello}
+spec:
+  podSelector: {}
+  policyTypes: [Ingress, Egress]
+  ingress:
+    - from: [{podSelector: {matchLabels: {role: client}}}]
+      ports: [{port: http}]
+  egress:
+    - to: [{podSelector: {}}]
+    - to:
+        - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: kube-system}}
+          podSelector: {matchLabels: {k8s-app: kube-dns}}
+";
+
+/// A pod reaches a pod of another node only while it has the label that a policy requires.
+pub fn policies(cluster: &Cluster) {
+    let client = first_pod(cluster);
+    let node = cluster.field(&format!("pod/{client} -n hello"), ".spec.nodeName");
+    let others = format!("-n hello get pods -l app=hello --field-selector spec.nodeName!={node}");
+    let server = cluster.k(&format!("{others} -o jsonpath={{.items[0].status.podIP}}"));
+    // By name, so that the cluster DNS has to be allowed, too.
+    let url = format!("http://{}.hello.pod.cluster.local:8080/", server.trim().replace('.', "-"));
+    let get = format!("-n hello exec {client} -- wget -T 1 -q -O - {url}");
+    let is_answered = |shown: &str| shown.contains("hello-");
+    cluster.k_until(&get, is_answered);
+    cluster.apply(POLICY);
+    cluster.until_refused(&get, "exit code");
+    cluster.k(&format!("-n hello label pod {client} role=client"));
+    cluster.k_until(&get, is_answered);
+    cluster.k(&format!("-n hello label pod {client} role-"));
+    cluster.until_refused(&get, "exit code");
+    cluster.k("-n hello delete networkpolicy clients");
+    cluster.k_until(&get, is_answered);
+    for node in ["node-1", "node-2"] {
+        let metrics = format!("get --raw /api/v1/nodes/{node}/proxy/metrics");
+        cluster.k_until(&metrics, |shown| shown.contains("trireme_network_policy_isolated_pods 0"));
+    }
 }
 
 /// The service proxy balances requests over all three pods.

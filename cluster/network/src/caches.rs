@@ -1,24 +1,33 @@
 //! Caches of the API objects that the network depends on. They are persisted on disk: a node that starts
-//! while no API server is reachable keeps its routes, Services and cluster DNS.
+//! while no API server is reachable keeps its routes, Services, NetworkPolicies and cluster DNS.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use client::{Cache, ObjectKey};
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::{NetworkPolicy, ServiceCIDR};
 use kube::Api;
 
 /// Index of EndpointSlices by the `NAMESPACE/NAME` of their Service.
 pub const SLICES_BY_SERVICE: &str = "service";
 const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
+/// Time after which Services are served without ServiceCIDRs. Earlier releases kept no copy of them on disk.
+const SERVICE_CIDRS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Caches of all Nodes, Services and EndpointSlices, shared with other parts of the node.
+/// Caches of all Nodes, Services, EndpointSlices, ServiceCIDRs and NetworkPolicies, shared with other parts of the node.
 #[derive(Clone)]
 pub struct Caches {
     /// Without conditions and images.
     pub nodes: Cache<Node>,
     pub services: Cache<Service>,
     pub slices: Cache<EndpointSlice>,
+    pub(crate) service_cidrs: Cache<ServiceCIDR>,
+    pub(crate) policies: Cache<NetworkPolicy>,
+    /// Client and directory for caches that are started only when they are needed.
+    pub(crate) client: kube::Client,
+    pub(crate) dir: PathBuf,
 }
 
 impl Caches {
@@ -27,11 +36,26 @@ impl Caches {
         let nodes = Cache::<Node>::builder(Api::all(client.clone())).trim(trim_node);
         let slices = Cache::<EndpointSlice>::builder(Api::all(client.clone()))
             .index(SLICES_BY_SERVICE, slice_index_values);
+        let policies = Cache::<NetworkPolicy>::builder(Api::all(client.clone())).consistent();
+        let policies = policies.trim(|policy| policy.metadata.annotations = None);
         Caches {
             nodes: nodes.keep_in(dir.join("nodes.json")).start(),
             services: Cache::builder(Api::all(client.clone())).keep_in(dir.join("services.json")).start(),
             slices: slices.keep_in(dir.join("endpointslices.json")).start(),
+            service_cidrs: Cache::builder(Api::all(client.clone()))
+                .keep_in(dir.join("servicecidrs.json"))
+                .start(),
+            policies: policies.keep_in(dir.join("networkpolicies.json")).start(),
+            client: client.clone(),
+            dir: dir.to_owned(),
         }
+    }
+}
+
+/// Waits for the ServiceCIDRs for a limited time.
+pub async fn wait_for_service_cidrs(cache: &Cache<ServiceCIDR>) {
+    if tokio::time::timeout(SERVICE_CIDRS_TIMEOUT, cache.synced()).await.is_err() {
+        tracing::debug!("no list of ServiceCIDRs yet, starting with the configured range");
     }
 }
 

@@ -3,47 +3,35 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use client::{Cache, ObjectKey};
 use futures::{FutureExt, StreamExt};
 use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::api::networking::v1::ServiceCIDR;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::caches::{SLICES_BY_SERVICE, service_of_slice};
+use crate::backoff::Backoff;
+use crate::caches::{SLICES_BY_SERVICE, service_of_slice, wait_for_service_cidrs};
 use crate::dns::{self, Zone};
 use crate::health::{HealthServer, service_check};
 use crate::kernel::KernelError;
 use crate::overlay::{Overlay, Peers, peer, pod_cidr};
 use crate::proxy::{Change, NodeContext, Owner, Proxy, SyncError, service_rules};
 use crate::reserved::{depends_on_reserved, reserved_frontends};
+use crate::service_ranges::service_ranges;
 
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
-/// Initial and maximum delay after a change that the kernel rejected.
-const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(10));
 
-/// Exponential backoff.
-struct Backoff(Duration);
-
-impl Backoff {
-    fn new() -> Self {
-        Self(RETRY_DELAYS.0)
-    }
-
-    async fn wait(&mut self) {
-        tokio::time::sleep(self.0).await;
-        self.0 = (self.0 * 2).min(RETRY_DELAYS.1);
-    }
-}
-
-/// Keeps the overlay in sync with the Nodes.
+/// Keeps the overlay in sync with the Nodes and the ServiceCIDRs.
 pub struct OverlayController {
     pub node_name: String,
     pub nodes: Cache<Node>,
+    pub service_cidr: Ipv4Net,
+    pub service_cidrs: Cache<ServiceCIDR>,
     pub overlay: Overlay,
     pub pod_cidr: watch::Sender<Option<Ipv4Net>>,
 }
@@ -51,21 +39,25 @@ pub struct OverlayController {
 impl OverlayController {
     /// Runs until `shutdown` is cancelled.
     pub async fn run(mut self, shutdown: CancellationToken) {
-        let mut changes = self.nodes.changes();
+        let mut changes =
+            futures::stream::select(self.nodes.changes().map(drop), self.service_cidrs.changes().map(drop));
         let mut backoff = Backoff::new();
         let mut applied = None;
         let sync = async {
-            self.nodes.synced().await;
+            tokio::join!(self.nodes.synced(), wait_for_service_cidrs(&self.service_cidrs));
             loop {
-                let desired = self.desired();
-                if applied != desired {
-                    match self.apply(&desired).await {
+                let desired = (service_ranges(self.service_cidr, &self.service_cidrs.list()), self.desired());
+                if applied.as_ref() != Some(&desired) {
+                    let ranges = Some(&desired.0[..])
+                        .filter(|new| applied.as_ref().is_none_or(|(old, _): &(Vec<_>, _)| old != new));
+                    match self.apply(ranges, &desired.1).await {
                         Ok(()) => {
-                            applied = desired;
+                            applied = Some(desired);
                             backoff = Backoff::new();
                         }
                         Err(error) => {
                             tracing::warn!(%error, "cannot update the overlay, retrying");
+                            applied = None;
                             backoff.wait().await;
                             continue;
                         }
@@ -74,7 +66,7 @@ impl OverlayController {
                 if changes.next().await.is_none() {
                     return;
                 }
-                while let Some(Some(_)) = changes.next().now_or_never() {}
+                while let Some(Some(())) = changes.next().now_or_never() {}
             }
         };
         tokio::select! {
@@ -93,7 +85,15 @@ impl OverlayController {
         Some((own, others.collect()))
     }
 
-    async fn apply(&mut self, desired: &Option<(Ipv4Net, Peers)>) -> Result<(), KernelError> {
+    /// `changed_ranges`: the ranges of cluster IPs, if they may differ from those in the kernel.
+    async fn apply(
+        &mut self,
+        changed_ranges: Option<&[Ipv4Net]>,
+        desired: &Option<(Ipv4Net, Peers)>,
+    ) -> Result<(), KernelError> {
+        if let Some(ranges) = changed_ranges {
+            self.overlay.set_service_ranges(ranges).await?;
+        }
         // A deleted Node object is created again by the agent: the configuration stays until then.
         let Some((own, peers)) = desired else { return Ok(()) };
         if *self.pod_cidr.borrow() != Some(*own) {
@@ -112,6 +112,7 @@ pub struct ProxyController {
     pub node_ip: Ipv4Addr,
     pub dns_ip: Ipv4Addr,
     pub service_cidr: Ipv4Net,
+    pub service_cidrs: Cache<ServiceCIDR>,
     pub nodes: Cache<Node>,
     pub services: Cache<Service>,
     pub slices: Cache<EndpointSlice>,
@@ -134,8 +135,10 @@ impl ProxyController {
     async fn sync_changes(&self) {
         let mut service_changes = self.services.changes();
         let mut slice_changes = self.slices.changes();
-        let mut node_changes = self.nodes.changes();
-        tokio::join!(self.services.synced(), self.slices.synced(), self.nodes.synced());
+        let mut context_changes =
+            futures::stream::select(self.nodes.changes().map(drop), self.service_cidrs.changes().map(drop));
+        let service_cidrs = wait_for_service_cidrs(&self.service_cidrs);
+        tokio::join!(self.services.synced(), self.slices.synced(), self.nodes.synced(), service_cidrs);
         let mut context = self.node_context();
         let mut dirty: BTreeSet<ObjectKey> =
             self.services.list().iter().map(|s| ObjectKey::from_object(&**s)).collect();
@@ -144,7 +147,7 @@ impl ProxyController {
         loop {
             let changes = dirty.iter().map(|key| self.sync_service(key, &context)).collect();
             self.loaded.send_if_modified(|loaded| !std::mem::replace(loaded, true));
-            match self.apply(changes, loaded).await {
+            match self.apply(changes, context.service_ranges.clone(), loaded).await {
                 Ok(()) => {
                     (loaded, backoff) = (true, Backoff::new());
                     dirty.clear();
@@ -167,7 +170,7 @@ impl ProxyController {
                     Some(change) => dirty.extend(affected_services(&change)),
                     None => return,
                 },
-                change = node_changes.next() => if change.is_none() { return },
+                change = context_changes.next() => if change.is_none() { return },
             }
             while let Some(Some(change)) = service_changes.next().now_or_never() {
                 dirty.insert(change.key);
@@ -175,7 +178,7 @@ impl ProxyController {
             while let Some(Some(change)) = slice_changes.next().now_or_never() {
                 dirty.extend(affected_services(&change));
             }
-            while let Some(Some(_)) = node_changes.next().now_or_never() {}
+            while let Some(Some(())) = context_changes.next().now_or_never() {}
             let new_context = self.node_context();
             if new_context != context {
                 // Most Services do not depend on the other nodes.
@@ -192,11 +195,11 @@ impl ProxyController {
     fn node_context(&self) -> NodeContext {
         let node = self.nodes.get("", &self.node_name);
         let zone = node.and_then(|n| n.metadata.labels.as_ref()?.get(ZONE_LABEL).cloned());
-        let (dns_ip, service_cidr) = (Some(self.dns_ip), Some(self.service_cidr));
+        let service_ranges = service_ranges(self.service_cidr, &self.service_cidrs.list());
         let api_servers = self.slices.get("default", "kubernetes");
         let reserved = reserved_frontends(api_servers.as_deref(), &self.nodes.list());
-        let node_ip = Some(self.node_ip);
-        NodeContext { node_name: self.node_name.clone(), node_ip, zone, dns_ip, service_cidr, reserved }
+        let (node_ip, dns_ip) = (Some(self.node_ip), Some(self.dns_ip));
+        NodeContext { node_name: self.node_name.clone(), node_ip, zone, dns_ip, service_ranges, reserved }
     }
 
     /// Returns the current proxy rules of a Service, and updates its DNS entry and health check.
@@ -216,9 +219,12 @@ impl ProxyController {
         (owner, rules)
     }
 
-    async fn apply(&self, changes: Vec<Change>, loaded: bool) -> Result<(), SyncError> {
+    async fn apply(&self, changes: Vec<Change>, ranges: Vec<Ipv4Net>, loaded: bool) -> Result<(), SyncError> {
         let proxy = self.proxy.clone();
-        let work = move || if loaded { proxy.apply(changes) } else { proxy.load(changes) };
+        let work = move || {
+            proxy.set_service_ranges(ranges)?;
+            if loaded { proxy.apply(changes) } else { proxy.load(changes) }
+        };
         match tokio::task::spawn_blocking(work).await {
             Ok(result) => result,
             // The tokio runtime is shutting down.

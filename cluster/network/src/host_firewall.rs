@@ -4,19 +4,24 @@
 //! that, so pods would reach neither other nodes nor the outside. Two rules at the end of that chain accept packets from and
 //! to pods, unless a rule of the administrator decided before. They are added again if the other program has replaced its
 //! chain.
+//!
+//! The rules of firewalld and of other nftables tables are not changed: a warning says what to add to them.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ipnet::Ipv4Net;
 
 use crate::netlink::{RequestError, Socket};
-use crate::nft::{Batch, Comparison, Expression as E, Field, Verdict, dump_base_chains, dump_rules};
+use crate::nft::{
+    BaseChain, Batch, Comparison, Expression as E, Field, Verdict, dump_base_chains, dump_rules, hook,
+};
 
 /// Table and chain of `iptables`.
 const TABLE: &str = "filter";
 const CHAIN: &str = "FORWARD";
-/// `NF_INET_FORWARD`.
-const FORWARD: u32 = 2;
+/// Table of firewalld. Its chains have the policy to accept, and end with a rule that rejects.
+const FIREWALLD: &str = "firewalld";
 /// Comment that identifies the rules.
 const COMMENT: &str = "trireme pods";
 /// Interval at which the chain is checked.
@@ -26,43 +31,70 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 pub async fn run(cluster_cidr: Ipv4Net) {
     let mut ticks = tokio::time::interval(CHECK_INTERVAL);
     let mut has_warned = false;
+    let mut reported = BTreeSet::new();
     loop {
         ticks.tick().await;
-        match tokio::task::spawn_blocking(move || accept_pods(cluster_cidr)).await {
-            Ok(Ok(true)) => {
-                tracing::info!(
-                    "the policy of the machine's firewall is to drop forwarded packets: added rules at the end of the \
-                     chain {CHAIN} that accept those of pods. If pods reach no other node, a rule before them rejects \
-                     the packets"
-                );
+        match tokio::task::spawn_blocking(move || check(cluster_cidr)).await {
+            Ok(Ok(warnings)) => {
+                warnings.difference(&reported).for_each(|warning| tracing::warn!("{warning}"));
+                reported = warnings;
             }
             Ok(Err(error)) if !has_warned => {
                 has_warned = true;
                 tracing::warn!(%error, "cannot check the machine's firewall: it may drop packets of pods");
             }
-            Ok(Ok(false) | Err(_)) => {}
+            Ok(Err(_)) => {}
             // The tokio runtime is shutting down.
             Err(_) => return,
         }
     }
 }
 
-/// Adds the rules if the policy is to drop and they are missing. Returns whether it has added them.
-fn accept_pods(cluster_cidr: Ipv4Net) -> Result<bool, RequestError> {
+/// Adds the rules if the policy is to drop and they are missing. Returns the warnings about other firewalls.
+fn check(cluster_cidr: Ipv4Net) -> Result<BTreeSet<String>, RequestError> {
     let socket = Socket::open()?;
     let chains = dump_base_chains(&socket)?;
-    let drops = chains.iter().any(|c| c.table == TABLE && c.name == CHAIN && c.hook == FORWARD && c.drops);
-    if !drops || !own_rules(&socket)?.is_empty() {
-        return Ok(false);
+    if chains.iter().any(|chain| is_of_iptables(chain) && chain.drops) && own_rules(&socket)?.is_empty() {
+        let mut batch = Batch::new(TABLE);
+        for field in [Field::SourceAddress, Field::DestinationAddress] {
+            let mut rule = E::within(field, cluster_cidr, Comparison::Equal).to_vec();
+            rule.push(E::Verdict(Verdict::Accept));
+            batch.append_rule(CHAIN, &rule, COMMENT);
+        }
+        batch.commit(&socket)?;
+        tracing::info!(
+            "the policy of the machine's firewall is to drop forwarded packets: added rules at the end of the \
+             chain {CHAIN} that accept those of pods. If pods reach no other node, a rule before them rejects \
+             the packets"
+        );
     }
-    let mut batch = Batch::new(TABLE);
-    for field in [Field::SourceAddress, Field::DestinationAddress] {
-        let mut rule = E::within(field, cluster_cidr, Comparison::Equal).to_vec();
-        rule.push(E::Verdict(Verdict::Accept));
-        batch.append_rule(CHAIN, &rule, COMMENT);
+    Ok(chains.iter().filter_map(|chain| warning(chain, cluster_cidr)).collect())
+}
+
+fn is_of_iptables(chain: &BaseChain) -> bool {
+    (chain.family, chain.table.as_str(), chain.name.as_str(), chain.hook)
+        == ("ip", TABLE, CHAIN, hook::FORWARD)
+}
+
+/// Returns the warning for a chain that may drop forwarded packets of pods, with the commands that allow them.
+fn warning(chain: &BaseChain, pods: Ipv4Net) -> Option<String> {
+    let BaseChain { family, table, name, .. } = chain;
+    if chain.hook != hook::FORWARD || is_of_iptables(chain) {
+        return None;
     }
-    batch.commit(&socket)?;
-    Ok(true)
+    if table == FIREWALLD {
+        return Some(format!(
+            "firewalld is running, and rejects packets of pods unless their network is trusted. If it is not, run: \
+             firewall-cmd --permanent --zone=trusted --add-source={pods} && firewall-cmd --reload"
+        ));
+    }
+    chain.drops.then(|| {
+        format!(
+            "the nftables chain `{family} {table} {name}` drops forwarded packets, also those of pods unless a rule \
+             accepts them. If none does, add these to the chain and to its configuration file: \
+             `ip saddr {pods} accept` and `ip daddr {pods} accept`"
+        )
+    })
 }
 
 /// Removes the rules from the current network namespace.
@@ -84,4 +116,27 @@ fn own_rules(socket: &Socket) -> Result<Vec<u64>, RequestError> {
         rules => rules?,
     };
     Ok(rules.into_iter().filter(|rule| rule.comment == COMMENT).map(|rule| rule.handle).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn firewalls_that_may_drop_packets_of_pods_are_reported() {
+        for (family, table, name, hook, drops, expected) in [
+            ("inet", "filter", "forward", hook::FORWARD, true, Some("`ip daddr 10.244.0.0/16 accept`")),
+            ("inet", "filter", "FORWARD", hook::FORWARD, true, Some("`inet filter FORWARD`")),
+            ("inet", "firewalld", "filter_FORWARD", hook::FORWARD, false, Some("--add-source=10.244.0.0/16")),
+            ("inet", "filter", "forward", hook::FORWARD, false, None),
+            ("inet", "filter", "input", hook::INPUT, true, None),
+            ("ip", "filter", "FORWARD", hook::FORWARD, true, None),
+        ] {
+            let chain = BaseChain { family, table: table.into(), name: name.into(), hook, drops };
+            match (warning(&chain, "10.244.0.0/16".parse().unwrap()), expected) {
+                (Some(found), Some(part)) => assert!(found.contains(part), "{found}"),
+                (found, expected) => assert_eq!(found.as_deref(), expected, "{chain:?}"),
+            }
+        }
+    }
 }

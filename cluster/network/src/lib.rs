@@ -1,8 +1,8 @@
-//! Pod network of one node: addresses and links of pods, routes to the other nodes, the service proxy and the
-//! cluster DNS.
+//! Pod network of one node: addresses and links of pods, routes to the other nodes, the service proxy,
+//! NetworkPolicies and the cluster DNS.
 //!
 //! It owns the node's pod addresses (one lease file per pod in the state directory), the links and routes
-//! that it creates, two nftables tables, and the cluster DNS address on `lo`.
+//! that it creates, its nftables tables, and the cluster DNS address on `lo`.
 //!
 //! Invariants:
 //! - all work happens in the network namespace in which [`start`] was called; a tokio worker never enters
@@ -18,20 +18,24 @@
 //! - `pod_network.rs` the interface for the agent
 //! - `node.rs` starts all parts; `caches.rs` the API objects they use, persisted on disk; `controllers.rs`
 //!   applies their changes; `reserved.rs` the addresses that no Service may use; `ports.rs` ports of pods
+//! - `service_ranges.rs` address ranges of Services; `ranges.rs` sets of addresses; `backoff.rs` delays of retries
+//! - `policy/` NetworkPolicies in nftables; `identity.rs` the properties of pods that they refer to
 //! - `pods/` address leases and veth pairs; `overlay/` VXLAN between nodes
-//! - `proxy/` Services in nftables; `dns/` the cluster DNS; `metrics.rs` metrics of both
+//! - `proxy/` Services in nftables; `dns/` the cluster DNS; `metrics.rs` all metrics
 //! - `health/` health checks for load balancers
 //! - `kernel.rs` links, addresses, routes; `netns.rs` work in other network namespaces
 //! - `conntrack_limits.rs` size of the connection tracking table; `host_firewall.rs` rules in the machine's firewall
 //! - `nat.rs` source NAT for traffic that leaves a local cluster
 //! - `nft/` an encoder for nf_tables; `netlink/` the messages and the socket that it uses
 
+mod backoff;
 mod caches;
 mod conntrack_limits;
 mod controllers;
 mod dns;
 mod health;
 mod host_firewall;
+mod identity;
 mod kernel;
 mod metrics;
 pub mod nat;
@@ -42,11 +46,15 @@ mod node;
 mod overlay;
 mod pod_network;
 mod pods;
+mod policy;
 mod ports;
 mod proxy;
+mod ranges;
 mod reserved;
+mod service_ranges;
 
 pub use caches::Caches;
+pub use identity::{NamedPort, PodAttributes};
 pub use kernel::KernelError;
 pub use netlink::RequestError;
 pub use node::{cleanup, start};

@@ -1,5 +1,5 @@
-//! Prometheus metrics of the service proxy and the cluster DNS. The names are those of kube-proxy and
-//! CoreDNS, so that existing dashboards work.
+//! Prometheus metrics of the service proxy, NetworkPolicies and the cluster DNS. The names are those of
+//! kube-proxy and CoreDNS, so that existing dashboards work.
 
 use std::time::Duration;
 
@@ -53,6 +53,37 @@ impl ProxyMetrics {
         registry.register(Box::new(metrics.full_syncs.clone()))?;
         registry.register(Box::new(metrics.frontends.clone()))?;
         registry.register(Box::new(metrics.stale_flows.clone()))?;
+        Ok(metrics)
+    }
+}
+
+/// Metrics of NetworkPolicies.
+#[derive(Clone)]
+pub struct PolicyMetrics {
+    pub sync_duration: Histogram,
+    pub sync_failures: IntCounter,
+    pub isolated_pods: IntGauge,
+}
+
+impl PolicyMetrics {
+    pub fn register(registry: &Registry) -> Result<Self, prometheus::Error> {
+        let metrics = Self {
+            sync_duration: histogram(
+                "trireme_network_policy_sync_duration_seconds",
+                "Time to compute the rules of NetworkPolicies and to apply their changes",
+            )?,
+            sync_failures: IntCounter::new(
+                "trireme_network_policy_sync_failures_total",
+                "Changes of the rules of NetworkPolicies that the kernel rejected",
+            )?,
+            isolated_pods: IntGauge::new(
+                "trireme_network_policy_isolated_pods",
+                "Pods of this node that a NetworkPolicy selects",
+            )?,
+        };
+        registry.register(Box::new(metrics.sync_duration.clone()))?;
+        registry.register(Box::new(metrics.sync_failures.clone()))?;
+        registry.register(Box::new(metrics.isolated_pods.clone()))?;
         Ok(metrics)
     }
 }

@@ -4,10 +4,8 @@ use ipnet::Ipv4Net;
 
 use crate::RequestError;
 use crate::netlink::Socket;
-use crate::nft::{Batch, Comparison, Expression, Field, Hook};
+use crate::nft::{Batch, Comparison, Expression, Field, Hook, hook};
 
-/// `NF_INET_POST_ROUTING`.
-const POST_ROUTING: u32 = 4;
 /// `NF_IP_PRI_NAT_SRC`.
 const PRIORITY_SOURCE_NAT: i32 = 100;
 const CHAIN: &str = "postrouting";
@@ -21,7 +19,10 @@ pub fn masquerade(table: &'static str, source: Ipv4Net) -> Result<(), RequestErr
     batch.add_table();
     batch.delete_table();
     batch.add_table();
-    batch.add_chain(CHAIN, Some(Hook { kind: "nat", number: POST_ROUTING, priority: PRIORITY_SOURCE_NAT }));
+    batch.add_chain(
+        CHAIN,
+        Some(Hook { kind: "nat", number: hook::POSTROUTING, priority: PRIORITY_SOURCE_NAT }),
+    );
     let mut rule = Vec::new();
     rule.extend(Expression::within(Field::SourceAddress, source, Comparison::Equal));
     rule.extend(Expression::within(Field::DestinationAddress, source, Comparison::NotEqual));

@@ -2,7 +2,7 @@
 
 use futures::future::BoxFuture;
 use std::collections::HashSet;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -17,17 +17,19 @@ use crate::controllers::{OverlayController, ProxyController};
 use crate::dns::{DnsServer, DnsServerConfig, Zone, ZoneConfig};
 use crate::health::HealthServer;
 use crate::kernel::{Kernel, KernelError};
-use crate::metrics::{DnsMetrics, ProxyMetrics};
+use crate::metrics::{DnsMetrics, PolicyMetrics, ProxyMetrics};
 use crate::overlay::{Overlay, OverlayConfig};
 use crate::pods::{self, Lease, Leases, PodLinkConfig};
+use crate::policy::{self, PolicyConfig, PolicyGate};
+use crate::ports::DNS_PORT;
 use crate::proxy::{Change, Owner, Proxy, RulesetConfig, host_port_rules};
 use crate::{
     DnsSettings, HostPort, NetworkConfig, NetworkError, PodAddress, PodNetwork, PodRef, conntrack_limits,
     host_firewall, netns, overlay, proxy,
 };
 
-/// Port of the cluster DNS.
-const DNS_PORT: u16 = 53;
+/// Port of the cluster DNS if another program listens on port 53 of its address. The service proxy redirects queries to it.
+const SECOND_DNS_PORT: u16 = 10053;
 
 /// Starts the network of this node in the current network namespace; returns as soon as all parts run. Waits
 /// for the node's pod CIDR in the background. When `shutdown` is cancelled, everything stops, but pods stay
@@ -52,29 +54,32 @@ async fn start_all(
     let overlay_config = OverlayConfig {
         node_ip: addresses.node_ip,
         interface: cfg.interface.clone(),
-        service_cidr: addresses.service_cidr,
         cluster_cidr: addresses.cluster_cidr,
     };
     let overlay = Overlay::open(kernel.clone(), overlay_config).await.map_err(NetworkError::Node)?;
     let leases = Leases::open(&cfg.state_dir)?;
 
-    let proxy = Arc::new(open_proxy(&cfg, &addresses)?);
-    let host_ports = leases.all().map(host_port_change).collect();
-    apply_rules(&proxy, host_ports).await?;
-
-    let zone = Arc::new(RwLock::new(Zone::new(ZoneConfig {
-        domain: cfg.cluster_domain.clone(),
-        dns_ip: cfg.dns_ip,
-        own_networks: vec![cfg.service_cidr, cfg.cluster_cidr],
-    })));
+    let zone = Arc::new(RwLock::new(new_zone(&cfg)));
     let (loaded, is_loaded) = watch::channel(false);
-    start_dns(&cfg, &kernel, addresses.dns_ip, (zone.clone(), is_loaded), &shutdown).await?;
+    let dns = start_dns(&cfg, &kernel, addresses.dns_ip, (zone.clone(), is_loaded), &shutdown).await?;
 
-    let Caches { nodes, services, slices } = caches;
+    let proxy = Arc::new(open_proxy(&cfg, &addresses, dns)?);
+    apply_rules(&proxy, leases.all().map(host_port_change).collect()).await?;
+    let leases = Arc::new(Mutex::new(leases));
+    let policies = policy::start(policy_config(&cfg, &addresses, dns)?, &caches, leases.clone(), &shutdown);
+    let policies = policies.map_err(|e| NetworkError::Node(e.into()))?;
+
+    let Caches { nodes, services, slices, service_cidrs, .. } = caches;
     let (pod_cidr, pod_cidr_updates) = watch::channel(None);
     let mtu = overlay.mtu;
-    let overlay_controller =
-        OverlayController { node_name: cfg.node_name.clone(), nodes: nodes.clone(), overlay, pod_cidr };
+    let overlay_controller = OverlayController {
+        node_name: cfg.node_name.clone(),
+        nodes: nodes.clone(),
+        service_cidr: addresses.service_cidr,
+        service_cidrs: service_cidrs.clone(),
+        overlay,
+        pod_cidr,
+    };
     tokio::spawn(overlay_controller.run(shutdown.clone()));
     let (node_cache, node_name) = (nodes.clone(), cfg.node_name.clone());
     let own_node = move || node_cache.get("", &node_name);
@@ -84,6 +89,7 @@ async fn start_all(
         node_ip: addresses.node_ip,
         dns_ip: addresses.dns_ip,
         service_cidr: addresses.service_cidr,
+        service_cidrs,
         nodes,
         services,
         slices,
@@ -97,7 +103,8 @@ async fn start_all(
     Ok(Arc::new(NodeNetwork {
         kernel,
         proxy,
-        leases: Mutex::new(leases),
+        leases,
+        policies,
         pod_cidr: pod_cidr_updates,
         node_ip: addresses.node_ip,
         mtu,
@@ -106,12 +113,22 @@ async fn start_all(
     }))
 }
 
-fn open_proxy(cfg: &NetworkConfig, addresses: &Addresses) -> Result<Proxy, NetworkError> {
-    let ruleset = RulesetConfig {
-        service_cidr: addresses.service_cidr,
-        cluster_cidr: addresses.cluster_cidr,
-        dns_ip: Some(addresses.dns_ip),
-    };
+fn new_zone(cfg: &NetworkConfig) -> Zone {
+    let own_networks = vec![cfg.service_cidr, cfg.cluster_cidr];
+    Zone::new(ZoneConfig { domain: cfg.cluster_domain.clone(), dns_ip: cfg.dns_ip, own_networks })
+}
+
+fn policy_config(
+    cfg: &NetworkConfig,
+    addresses: &Addresses,
+    dns: SocketAddrV4,
+) -> Result<PolicyConfig, NetworkError> {
+    let metrics = PolicyMetrics::register(&cfg.registry)?;
+    Ok(PolicyConfig { node_name: cfg.node_name.clone(), dns, cluster_cidr: addresses.cluster_cidr, metrics })
+}
+
+fn open_proxy(cfg: &NetworkConfig, addresses: &Addresses, dns: SocketAddrV4) -> Result<Proxy, NetworkError> {
+    let ruleset = RulesetConfig { cluster_cidr: addresses.cluster_cidr, dns };
     let metrics = ProxyMetrics::register(&cfg.registry)?;
     Proxy::open(ruleset, vec![addresses.node_ip], metrics).map_err(|e| NetworkError::Netfilter(e.into()))
 }
@@ -136,6 +153,7 @@ pub async fn cleanup(state_dir: &Path) -> Result<(), NetworkError> {
     pods::remove_all(&kernel).await.map_err(NetworkError::Node)?;
     overlay::remove(&kernel).await.map_err(NetworkError::Node)?;
     proxy::remove_table().map_err(NetworkError::Netfilter)?;
+    policy::remove_tables().map_err(NetworkError::Netfilter)?;
     host_firewall::remove().map_err(NetworkError::Netfilter)?;
     let address_file = dns_address_file(state_dir);
     if let Ok(text) = std::fs::read_to_string(&address_file)
@@ -184,13 +202,14 @@ impl Addresses {
     }
 }
 
+/// Starts the cluster DNS. Returns the socket address on which it listens.
 async fn start_dns(
     cfg: &NetworkConfig,
     kernel: &Kernel,
     dns_ip: Ipv4Addr,
     (zone, loaded): (Arc<RwLock<Zone>>, watch::Receiver<bool>),
     shutdown: &CancellationToken,
-) -> Result<(), NetworkError> {
+) -> Result<SocketAddrV4, NetworkError> {
     let loopback = loopback(kernel).await.map_err(NetworkError::Node)?;
     let address_file = dns_address_file(&cfg.state_dir);
     std::fs::write(&address_file, dns_ip.to_string())
@@ -200,13 +219,22 @@ async fn start_dns(
         .await
         .map_err(NetworkError::Node)?;
     kernel.add_address(loopback, dns_ip, true).await.map_err(NetworkError::Node)?;
-    let listen = SocketAddr::new(dns_ip.into(), DNS_PORT);
+    let mut address = SocketAddrV4::new(dns_ip, DNS_PORT);
     let metrics = DnsMetrics::register(&cfg.registry)?;
-    let config = DnsServerConfig { listen, zone, loaded, upstream: cfg.upstream_dns.clone(), metrics };
-    let server =
-        DnsServer::bind(config).await.map_err(|source| NetworkError::Dns { address: listen, source })?;
+    let upstream =
+        cfg.upstream_dns.iter().copied().filter(|server| *server != SocketAddr::V4(address)).collect();
+    let config = DnsServerConfig { listen: address.into(), zone, loaded, upstream, metrics };
+    let mut bound = DnsServer::bind(config.clone()).await;
+    if bound.as_ref().is_err_and(|error| error.kind() == std::io::ErrorKind::AddrInUse) {
+        tracing::info!(
+            "another program listens on {address}: redirecting the cluster DNS to port {SECOND_DNS_PORT}"
+        );
+        address.set_port(SECOND_DNS_PORT);
+        bound = DnsServer::bind(DnsServerConfig { listen: address.into(), ..config }).await;
+    }
+    let server = bound.map_err(|source| NetworkError::Dns { address: address.into(), source })?;
     tokio::spawn(server.run(shutdown.clone()));
-    Ok(())
+    Ok(address)
 }
 
 /// Path of the file that records the DNS address for [`cleanup`].
@@ -236,7 +264,8 @@ async fn apply_rules(proxy: &Arc<Proxy>, changes: Vec<Change>) -> Result<(), Net
 struct NodeNetwork {
     kernel: Kernel,
     proxy: Arc<Proxy>,
-    leases: Mutex<Leases>,
+    leases: Arc<Mutex<Leases>>,
+    policies: PolicyGate,
     pod_cidr: watch::Receiver<Option<Ipv4Net>>,
     node_ip: Ipv4Addr,
     mtu: u32,
@@ -271,8 +300,10 @@ impl PodNetwork for NodeNetwork {
         let had_host_ports = self.leases.lock().get(&pod.uid).is_some_and(|l| !l.ports.is_empty());
         let lease = self.leases.lock().acquire(pod, network, ports)?;
         let link = PodLinkConfig { lease: lease.clone(), node_ip: self.node_ip, mtu: self.mtu };
-        let attached = pods::attach(&self.kernel, &namespace, &link).await;
-        attached.map_err(|source| NetworkError::Pod { uid: pod.uid.clone(), source })?;
+        let failed = |source| NetworkError::Pod { uid: pod.uid.clone(), source };
+        let is_new = !pods::is_attached(&self.kernel, &lease).await.map_err(failed)?;
+        self.policies.enforce(&pod.namespace, &pod.uid, is_new).await?;
+        pods::attach(&self.kernel, &namespace, &link).await.map_err(failed)?;
         if had_host_ports || !lease.ports.is_empty() {
             apply_rules(&self.proxy, vec![host_port_change(&lease)]).await?;
         }
@@ -289,6 +320,7 @@ impl PodNetwork for NodeNetwork {
         detached.map_err(|source| NetworkError::Pod { uid: uid.to_owned(), source })?;
         // Last, so that the address is not assigned to another pod while the link exists.
         self.leases.lock().release(uid)?;
+        self.policies.lease_released();
         Ok(())
     }
 

@@ -3,21 +3,24 @@
 use std::collections::HashSet;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use async_trait::async_trait;
 use ipnet::IpNet;
 
+use crate::identity::PodAttributes;
 use crate::kernel::KernelError;
 use crate::netlink::RequestError;
 use crate::ports::HostPort;
 use crate::proxy::SyncError;
 
-/// Identifies a pod. Only the `uid` is compared; the names are for logs.
+/// A pod of this node, identified by its `uid`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct PodRef {
     pub uid: String,
     pub namespace: String,
     pub name: String,
+    pub attributes: PodAttributes,
 }
 
 /// Addresses of a pod; the first one is its `status.podIP`.
@@ -92,6 +95,10 @@ pub enum NetworkError {
     Proxy(#[from] SyncError),
     #[error("service proxy: {0}")]
     Netfilter(#[source] RequestError),
+    #[error("the node has not received the NetworkPolicies from an API server yet")]
+    PoliciesNotReceived,
+    #[error("cannot enforce NetworkPolicies: {0}")]
+    Policy(#[source] Arc<RequestError>),
     #[error("cluster DNS on {address}: {source}")]
     Dns { address: SocketAddr, source: std::io::Error },
     #[error("metrics: {0}")]
@@ -104,7 +111,8 @@ pub trait PodNetwork: Send + Sync {
     /// Configures an address, a default route and host ports for the pod whose network namespace is `netns`.
     ///
     /// Idempotent per uid: another call repairs the configuration and returns the same address. Waits until
-    /// the node has a pod CIDR. An error leaves at most the address lease, which `detach` removes.
+    /// the node has a pod CIDR and the pod's NetworkPolicies are in force. An error leaves at most the address
+    /// lease, which `detach` removes.
     async fn attach(
         &self,
         pod: &PodRef,

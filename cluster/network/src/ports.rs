@@ -2,6 +2,9 @@
 
 use std::net::IpAddr;
 
+/// Port at which pods query the cluster DNS.
+pub const DNS_PORT: u16 = 53;
+
 /// The transport protocol of a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 pub enum Protocol {
@@ -11,6 +14,27 @@ pub enum Protocol {
     Udp,
     #[serde(rename = "SCTP")]
     Sctp,
+}
+
+impl Protocol {
+    /// Parses the `protocol` of a port in the API, whose default is TCP.
+    pub(crate) fn from_api(name: Option<&str>) -> Option<Self> {
+        match name {
+            None | Some("TCP") => Some(Protocol::Tcp),
+            Some("UDP") => Some(Protocol::Udp),
+            Some("SCTP") => Some(Protocol::Sctp),
+            Some(_) => None,
+        }
+    }
+
+    /// Returns the protocol number of the IP header.
+    pub(crate) fn number(self) -> u8 {
+        match self {
+            Protocol::Tcp => libc::IPPROTO_TCP as u8,
+            Protocol::Udp => libc::IPPROTO_UDP as u8,
+            Protocol::Sctp => libc::IPPROTO_SCTP as u8,
+        }
+    }
 }
 
 /// A port of the node that is forwarded to a port of the pod (`ports[].hostPort` of a container).

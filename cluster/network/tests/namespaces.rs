@@ -4,6 +4,7 @@
 #[path = "../../../chaos-tests/debian.rs"]
 mod debian;
 mod lab;
+mod policies;
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -132,13 +133,7 @@ fn only_nodes_can_send_vxlan_frames_to_nodes() {
 #[test]
 fn pods_are_connected_although_the_machine_drops_forwarded_packets() {
     let Some(mut lab) = Lab::new(2) else { return };
-    let nft = |lab: &Lab, command: &str| {
-        let output = lab.nodes[0].namespace.run(|| {
-            std::process::Command::new(debian::installed("nft", "nftables")).arg(command).output().unwrap()
-        });
-        assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
-        String::from_utf8(output.stdout).unwrap()
-    };
+    let nft = |lab: &Lab, command: &str| lab.nodes[0].namespace.nft(command);
     let (a, b) = (lab.nodes[0].pod("a", &[]), lab.nodes[1].pod("b", &[]));
     b.namespace.serve("b", 8080);
     let to = format!("{}:8080", b.ip);
@@ -357,21 +352,11 @@ fn host_ports_on_all_addresses_and_on_one() {
 
 #[test]
 fn pods_resolve_names() {
-    use hickory_proto::op::{Message, Query, ResponseCode};
-    use hickory_proto::rr::{Name, RecordType};
+    use hickory_proto::op::ResponseCode;
     let Some(lab) = Lab::new(1) else { return };
     let a = lab.nodes[0].pod("a", &[]);
     lab.api.service("web", spec(json!({})));
-    let socket = a.namespace.udp_client("10.96.0.10:53");
-    let resolve = |name: &str| {
-        let mut question = Message::query();
-        question.metadata.recursion_desired = true;
-        question.add_query(Query::query(Name::from_ascii(name).unwrap(), RecordType::A));
-        socket.send(&question.to_vec().unwrap()).unwrap();
-        let mut answer = [0; 1500];
-        let len = socket.recv(&mut answer).unwrap();
-        Message::from_vec(&answer[..len]).unwrap()
-    };
+    let resolve = |name: &str| a.namespace.resolve(name, lab::TIMEOUT).unwrap();
     let answer = eventually("the name is resolved", || {
         Some(resolve("web.default.svc.cluster.local.")).filter(|a| !a.answers.is_empty())
     });
@@ -380,4 +365,58 @@ fn pods_resolve_names() {
     assert_eq!(resolve("example.org.").metadata.response_code, ResponseCode::Refused);
     let settings = lab.nodes[0].network().dns();
     assert_eq!(settings.search("shop"), ["shop.svc.cluster.local", "svc.cluster.local", "cluster.local"]);
+}
+
+#[test]
+fn the_cluster_dns_runs_beside_a_dns_server_of_the_machine() {
+    let Some(mut lab) = Lab::new(1) else { return };
+    let (a, api) = (lab.nodes[0].pod("a", &[]), lab.api.clone());
+    api.service("web", spec(json!({})));
+    lab.nodes[0].stop();
+    lab.nodes[0].namespace.serve("machine", 53);
+    lab.nodes[0].restart(&api);
+    for client in [&a.namespace, &lab.nodes[0].namespace] {
+        let answer = client.resolve("web.default.svc.cluster.local.", lab::TIMEOUT).unwrap();
+        assert_eq!(answer.answers[0].data.to_string(), "10.96.0.20");
+        // Unlike the machine's server, the cluster DNS waits for a query.
+        assert_eq!(client.tcp("10.96.0.10:53").unwrap_err().kind(), ErrorKind::WouldBlock);
+        assert!(
+            eventually("the machine's server answers", || client.tcp("192.0.2.1:53").ok())
+                .starts_with("machine ")
+        );
+    }
+}
+
+#[test]
+fn services_of_further_ranges_are_reachable_from_everywhere() {
+    let Some(mut lab) = Lab::new(2) else { return };
+    let (a, b, api) = (lab.nodes[0].pod("a", &[]), lab.nodes[1].pod("b", &[]), lab.api.clone());
+    b.namespace.serve("b", 8080);
+    let ready = json!({"type": "Ready", "status": "True", "reason": "", "message": "",
+        "lastTransitionTime": "2026-01-01T00:00:00Z"});
+    api.put(
+        "servicecidrs",
+        json!({"apiVersion": "networking.k8s.io/v1", "kind": "ServiceCIDR", "metadata": {"name": "more"},
+            "spec": {"cidrs": ["10.199.0.0/24"]}, "status": {"conditions": [ready]}}),
+    );
+    api.service("web", spec(json!({"clusterIP": "10.199.0.9"})));
+    api.endpoints("web", &[(b.ip, "n2")]);
+    lab.client.route(Ipv4Addr::new(10, 199, 0, 9), lab.nodes[0].ip);
+    let fails =
+        |from: &lab::Namespace, to: &str, kind| from.tcp(to).is_err_and(|e| e.kind() == kind).then_some(());
+    for _before_and_after_a_restart in 0..2 {
+        for client in [&a.namespace, &lab.nodes[0].namespace, &lab.client] {
+            eventually("the Service answers", || client.tcp("10.199.0.9:80").ok());
+        }
+        for unused in ["10.199.0.10:80", "10.96.0.99:80"] {
+            eventually("an unused address is refused", || {
+                fails(&a.namespace, unused, ErrorKind::ConnectionRefused)
+            });
+        }
+        lab.nodes[0].restart(&api);
+    }
+    api.delete("servicecidrs", "more");
+    let node = &lab.nodes[0].namespace;
+    eventually("the route is removed", || fails(node, "10.199.0.10:80", ErrorKind::NetworkUnreachable));
+    eventually("the first range stays", || fails(node, "10.96.0.99:80", ErrorKind::ConnectionRefused));
 }

@@ -100,6 +100,7 @@ fn pod_ref(pod: &Pod) -> PodRef {
         uid: spec::uid(pod).to_owned(),
         namespace: spec::namespace(pod).to_owned(),
         name: spec::name(pod).to_owned(),
+        attributes: network::PodAttributes::from_pod(pod),
     }
 }
 

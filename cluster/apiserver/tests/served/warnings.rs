@@ -43,12 +43,7 @@ async fn objects_without_a_controller_cause_warnings() {
     let admin = cluster.admin();
     let policies = format!("{NETWORKING}/namespaces/default/networkpolicies");
     let policy = object("networking.k8s.io/v1", "NetworkPolicy", "deny", &json!({"podSelector": {}}));
-    let answer = admin.post(&policies, &policy).await;
-    let expected =
-        "299 - \"NetworkPolicy is stored but not enforced: no network policy controller is running\"";
-    assert_eq!(answer.headers["warning"], expected);
-    let label = json!({"metadata": {"labels": {"a": "b"}}});
-    assert!(!has_warning(&admin.merge(&format!("{policies}/deny"), &label).await), "it was said once");
+    assert!(!has_warning(&admin.post(&policies, &policy).await), "nodes enforce it");
     let scaler = object(
         "autoscaling/v2",
         "HorizontalPodAutoscaler",
@@ -62,6 +57,8 @@ async fn objects_without_a_controller_cause_warnings() {
 
     let ingresses = format!("{NETWORKING}/namespaces/default/ingresses");
     assert!(has_warning(&admin.post(&ingresses, &ingress("none", None)).await));
+    let label = json!({"metadata": {"labels": {"a": "b"}}});
+    assert!(!has_warning(&admin.merge(&format!("{ingresses}/none"), &label).await), "only once");
     assert!(has_warning(&admin.post(&ingresses, &ingress("early", Some("nginx"))).await));
     let class = object(
         "networking.k8s.io/v1",

@@ -16,6 +16,7 @@ use super::zone::Zone;
 use crate::metrics::DnsMetrics;
 
 /// Listen address, zone and upstream servers.
+#[derive(Clone)]
 pub struct DnsServerConfig {
     pub listen: SocketAddr,
     pub zone: Arc<RwLock<Zone>>,

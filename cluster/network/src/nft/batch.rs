@@ -1,5 +1,7 @@
 //! An nf_tables transaction: the kernel applies all of its changes or none.
 
+use std::sync::Arc;
+
 use super::dump::comment_data;
 use super::expression::{Expression, Verdict};
 use super::numbers as n;
@@ -30,6 +32,8 @@ pub enum SetKind {
     Set,
     /// A set of ranges, which must not overlap. Each part of a key has its own range.
     Ranges,
+    /// A set of ranges of addresses: see [`Batch::add_intervals`].
+    Intervals,
     /// A map to values of these parts.
     Map(&'static [Part]),
     VerdictMap,
@@ -82,6 +86,8 @@ pub enum Value {
     Nothing,
     /// The element is the range of keys up to this one.
     UpTo(Vec<u8>),
+    /// The key is the first one after an interval.
+    IntervalEnd,
     Bytes(Vec<u8>),
     Verdict(Verdict),
 }
@@ -95,32 +101,37 @@ pub struct Element {
 
 /// A transaction for one table.
 pub struct Batch {
-    table: &'static str,
+    table: Arc<str>,
     message: Message,
     sequence: u32,
     sets: u32,
 }
 
 impl Batch {
-    pub fn new(table: &'static str) -> Self {
-        let mut batch = Self { table, message: Message::default(), sequence: 0, sets: 0 };
+    pub fn new(table: &str) -> Self {
+        let mut batch = Self { table: table.into(), message: Message::default(), sequence: 0, sets: 0 };
         batch.frame(n::BATCH_BEGIN);
         batch
     }
 
+    /// Returns whether it has no changes. The kernel does not respond to such a batch.
+    pub fn is_empty(&self) -> bool {
+        self.sequence == 1
+    }
+
     pub fn add_table(&mut self) {
-        let table = self.table;
+        let table = &self.table.clone();
         self.push(n::message::NEW_TABLE, NLM_F_CREATE, |m| m.string(n::table::NAME, table));
     }
 
     /// Deletes the table, which must exist: call [`Self::add_table`] first.
     pub fn delete_table(&mut self) {
-        let table = self.table;
+        let table = &self.table.clone();
         self.push(n::message::DELETE_TABLE, 0, |m| m.string(n::table::NAME, table));
     }
 
     pub fn add_chain(&mut self, name: &str, hook: Option<Hook>) {
-        let table = self.table;
+        let table = &self.table.clone();
         self.push(n::message::NEW_CHAIN, NLM_F_CREATE, |m| {
             m.string(n::chain::TABLE, table);
             m.string(n::chain::NAME, name);
@@ -134,13 +145,19 @@ impl Batch {
         });
     }
 
-    /// Deletes a chain with its rules. Nothing may refer to it.
-    pub fn delete_chain(&mut self, name: &str) {
-        let table = self.table;
+    /// Deletes all rules of a chain.
+    pub fn flush_chain(&mut self, name: &str) {
+        let table = &self.table.clone();
         self.push(n::message::DELETE_RULE, 0, |m| {
             m.string(n::rule::TABLE, table);
             m.string(n::rule::CHAIN, name);
         });
+    }
+
+    /// Deletes a chain with its rules. Nothing may refer to it.
+    pub fn delete_chain(&mut self, name: &str) {
+        self.flush_chain(name);
+        let table = &self.table.clone();
         self.push(n::message::DELETE_CHAIN, 0, |m| {
             m.string(n::chain::TABLE, table);
             m.string(n::chain::NAME, name);
@@ -149,7 +166,7 @@ impl Batch {
 
     /// Appends a rule to a chain.
     pub fn add_rule(&mut self, chain: &str, expressions: &[Expression]) {
-        let table = self.table;
+        let table = &self.table.clone();
         self.push(n::message::NEW_RULE, NLM_F_CREATE | NLM_F_APPEND, |m| {
             m.string(n::rule::TABLE, table);
             m.string(n::rule::CHAIN, chain);
@@ -159,7 +176,7 @@ impl Batch {
 
     /// Appends a rule with a comment to a chain.
     pub fn append_rule(&mut self, chain: &str, expressions: &[Expression], comment: &str) {
-        let table = self.table;
+        let table = &self.table.clone();
         self.push(n::message::NEW_RULE, NLM_F_CREATE | NLM_F_APPEND, |m| {
             m.string(n::rule::TABLE, table);
             m.string(n::rule::CHAIN, chain);
@@ -170,7 +187,7 @@ impl Batch {
 
     /// Deletes one rule, which must exist.
     pub fn delete_rule(&mut self, chain: &str, handle: u64) {
-        let table = self.table;
+        let table = &self.table.clone();
         self.push(n::message::DELETE_RULE, 0, |m| {
             m.string(n::rule::TABLE, table);
             m.string(n::rule::CHAIN, chain);
@@ -179,12 +196,13 @@ impl Batch {
     }
 
     pub fn add_set(&mut self, name: &str, key: &[Part], kind: SetKind) {
-        let table = self.table;
+        let table = &self.table.clone();
         self.sets += 1;
         let id = self.sets;
         let (flags, data) = match kind {
             SetKind::Set => (0, None),
             SetKind::Ranges => (n::set::FLAG_INTERVAL | n::set::FLAG_CONCATENATION, None),
+            SetKind::Intervals => (n::set::FLAG_INTERVAL, None),
             SetKind::Map(value) => (n::set::FLAG_MAP, Some((type_of(value), len_of(value)))),
             SetKind::VerdictMap => (n::set::FLAG_MAP, Some((n::data::TYPE_VERDICT, 16))),
             SetKind::DynamicMap { value, .. } => {
@@ -208,13 +226,43 @@ impl Batch {
                     m.nested(n::set::DESCRIPTION, |m| m.be32(n::set::DESCRIPTION_SIZE, size));
                 }
                 SetKind::Ranges => m.nested(n::set::DESCRIPTION, |m| describe_parts(m, key)),
-                SetKind::Set | SetKind::Map(_) | SetKind::VerdictMap => {}
+                SetKind::Set | SetKind::Intervals | SetKind::Map(_) | SetKind::VerdictMap => {}
             }
         });
     }
 
     pub fn add_elements(&mut self, set: &str, elements: impl IntoIterator<Item = Element>) {
         self.elements(n::message::NEW_ELEMENT, NLM_F_CREATE, set, elements);
+    }
+
+    /// Adds inclusive ranges, which must not overlap, to a set of the kind [`SetKind::Intervals`].
+    pub fn add_intervals(&mut self, set: &str, ranges: impl IntoIterator<Item = (u32, u32)>) {
+        let element = |key: u32, value| Element { key: key.to_be_bytes().to_vec(), value };
+        let bounds = ranges.into_iter().flat_map(|(first, last)| {
+            [
+                Some(element(first, Value::Nothing)),
+                last.checked_add(1).map(|end| element(end, Value::IntervalEnd)),
+            ]
+        });
+        self.add_elements(set, bounds.flatten());
+    }
+
+    /// Deletes a set with its elements. No rule may refer to it.
+    pub fn delete_set(&mut self, name: &str) {
+        let table = &self.table.clone();
+        self.push(n::message::DELETE_SET, 0, |m| {
+            m.string(n::set::TABLE, table);
+            m.string(n::set::NAME, name);
+        });
+    }
+
+    /// Deletes all elements of a set.
+    pub fn flush_set(&mut self, name: &str) {
+        let table = &self.table.clone();
+        self.push(n::message::DELETE_ELEMENT, 0, |m| {
+            m.string(n::element::LIST_TABLE, table);
+            m.string(n::element::LIST_SET, name);
+        });
     }
 
     /// Deletes elements, which must exist.
@@ -237,7 +285,7 @@ impl Batch {
     }
 
     fn elements(&mut self, kind: u16, flags: u16, set: &str, elements: impl IntoIterator<Item = Element>) {
-        let table = self.table;
+        let table = &self.table.clone();
         let mut elements = elements.into_iter().peekable();
         while elements.peek().is_some() {
             self.push(kind, flags, |m| {
@@ -245,8 +293,10 @@ impl Batch {
                 m.string(n::element::LIST_SET, set);
                 m.nested(n::element::LIST_ELEMENTS, |m| {
                     let start = m.len();
-                    while m.len() - start < ELEMENTS_BYTES {
-                        let Some(element) = elements.next() else { break };
+                    // The end of an interval stays in the message of its start.
+                    while let Some(element) = elements
+                        .next_if(|e| m.len() - start < ELEMENTS_BYTES || e.value == Value::IntervalEnd)
+                    {
                         m.nested(n::element::LIST_ELEMENT, |m| element.encode(m));
                     }
                 });
@@ -288,6 +338,7 @@ impl Element {
         match &self.value {
             Value::Nothing => {}
             Value::UpTo(end) => m.nested(n::element::KEY_END, |m| m.attribute(n::data::VALUE, end)),
+            Value::IntervalEnd => m.be32(n::element::FLAGS, n::element::FLAG_INTERVAL_END),
             Value::Bytes(bytes) => m.nested(n::element::DATA, |m| m.attribute(n::data::VALUE, bytes)),
             Value::Verdict(verdict) => m.nested(n::element::DATA, |m| verdict.encode(m)),
         }

@@ -1,4 +1,4 @@
-//! Reads chains and rules of other programs.
+//! Reads chains and rules, also those of other programs.
 
 use super::numbers as n;
 use crate::netlink::{Attributes, Message, RequestError, Socket};
@@ -9,6 +9,8 @@ const NLM_F_DUMP: u16 = 0x300;
 /// A chain that is attached to a netfilter hook.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BaseChain {
+    /// `ip` or `inet`.
+    pub family: &'static str,
     pub table: String,
     pub name: String,
     /// `NF_INET_*`.
@@ -25,16 +27,18 @@ pub struct Rule {
     pub comment: String,
 }
 
-/// Returns the base chains of all IPv4 tables.
+/// Returns the base chains of all tables that IPv4 packets pass.
 pub fn dump_base_chains(socket: &Socket) -> Result<Vec<BaseChain>, RequestError> {
     let mut chains = Vec::new();
-    socket.dump(&request(n::message::GET_CHAIN, |_| ()), |body| chains.extend(decode_chain(body)))?;
+    socket.dump(&request(n::message::GET_CHAIN, libc::NFPROTO_UNSPEC, |_| ()), |body| {
+        chains.extend(decode_chain(body))
+    })?;
     Ok(chains)
 }
 
 /// Returns the rules of a chain.
 pub fn dump_rules(socket: &Socket, table: &str, chain: &str) -> Result<Vec<Rule>, RequestError> {
-    let request = request(n::message::GET_RULE, |m| {
+    let request = request(n::message::GET_RULE, libc::NFPROTO_IPV4, |m| {
         m.string(n::rule::TABLE, table);
         m.string(n::rule::CHAIN, chain);
     });
@@ -43,10 +47,10 @@ pub fn dump_rules(socket: &Socket, table: &str, chain: &str) -> Result<Vec<Rule>
     Ok(rules)
 }
 
-fn request(kind: u16, body: impl FnOnce(&mut Message)) -> Message {
+fn request(kind: u16, family: libc::c_int, body: impl FnOnce(&mut Message)) -> Message {
     let mut message = Message::default();
     message.push(n::SUBSYSTEM << 8 | kind, NLM_F_REQUEST | NLM_F_DUMP, 1, |m| {
-        m.raw(&[libc::NFPROTO_IPV4 as u8, 0, 0, 0]);
+        m.raw(&[family as u8, 0, 0, 0]);
         body(m);
     });
     message
@@ -60,10 +64,16 @@ fn number(bytes: &[u8]) -> Option<u32> {
     Some(u32::from_be_bytes(bytes.try_into().ok()?))
 }
 
-/// Decodes a chain; `None` if it has no hook.
+/// Decodes a chain; `None` if it has no hook, or another family.
 fn decode_chain(body: &[u8]) -> Option<BaseChain> {
     let attributes = Attributes(body.get(4..)?);
+    let family = match libc::c_int::from(*body.first()?) {
+        libc::NFPROTO_IPV4 => "ip",
+        libc::NFPROTO_INET => "inet",
+        _ => return None,
+    };
     Some(BaseChain {
+        family,
         table: text(attributes.find(n::chain::TABLE)?),
         name: text(attributes.find(n::chain::NAME)?),
         hook: number(attributes.nested(n::chain::HOOK)?.find(n::chain::HOOK_NUMBER)?)?,

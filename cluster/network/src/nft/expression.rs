@@ -1,5 +1,7 @@
 //! Expressions of nftables rules. They are evaluated in order; the first that does not match ends the rule.
 
+use std::borrow::Cow;
+
 use super::numbers as n;
 use crate::netlink::Message;
 
@@ -82,6 +84,25 @@ pub enum Expression {
     OriginalDestination {
         into: Register,
     },
+    /// Loads the source address of the connection's first packet. Like the next three, it does not match a packet without
+    /// a connection.
+    ClientAddress {
+        into: Register,
+    },
+    /// Loads the source address of the connection's replies: its destination after translation.
+    ServerAddress {
+        into: Register,
+    },
+    ServerPort {
+        into: Register,
+    },
+    ConnectionProtocol {
+        into: Register,
+    },
+    /// Loads the index of the input interface if the route to the source address uses it, else 0.
+    ReversePath {
+        into: Register,
+    },
     Compare {
         register: Register,
         comparison: Comparison,
@@ -100,7 +121,7 @@ pub enum Expression {
     },
     /// Matches if the set contains the key that begins at `key`.
     Contains {
-        set: &'static str,
+        set: Cow<'static, str>,
         key: Register,
     },
     /// Matches if the set does not contain the key that begins at `key`.
@@ -165,14 +186,19 @@ impl Expression {
             | OutputInterface { .. }
             | Mark { .. }
             | SetMark { .. } => "meta",
-            ConntrackState { .. } | OriginalDestination { .. } => "ct",
+            ConntrackState { .. }
+            | OriginalDestination { .. }
+            | ClientAddress { .. }
+            | ServerAddress { .. }
+            | ServerPort { .. }
+            | ConnectionProtocol { .. } => "ct",
             Compare { .. } => "cmp",
             Bitwise { .. } => "bitwise",
             Immediate { .. } | Verdict(_) => "immediate",
             Contains { .. } | Lacks { .. } | Lookup { .. } | VerdictMap { .. } => "lookup",
             Dynset { .. } => "dynset",
             Random { .. } => "numgen",
-            AddressType { .. } => "fib",
+            AddressType { .. } | ReversePath { .. } => "fib",
             Dnat { .. } => "nat",
             Masquerade => "masq",
             RejectWithReset | RejectWithPortUnreachable => "reject",
@@ -192,14 +218,18 @@ impl Expression {
                 m.be32(n::meta::KEY, n::meta::MARK);
                 m.be32(n::meta::SREG, from.number());
             }
-            ConntrackState { into } => {
-                m.be32(n::ct::DREG, into.number());
-                m.be32(n::ct::KEY, n::ct::STATE);
-            }
+            ConntrackState { into } => encode_ct(m, n::ct::STATE, None, *into),
             OriginalDestination { into } => {
-                m.be32(n::ct::DREG, into.number());
-                m.be32(n::ct::KEY, n::ct::DESTINATION_IPV4);
-                m.attribute(n::ct::DIRECTION, &[n::ct::ORIGINAL]);
+                encode_ct(m, n::ct::DESTINATION_IPV4, Some(n::ct::ORIGINAL), *into)
+            }
+            ClientAddress { into } => encode_ct(m, n::ct::SOURCE_IPV4, Some(n::ct::ORIGINAL), *into),
+            ServerAddress { into } => encode_ct(m, n::ct::SOURCE_IPV4, Some(n::ct::REPLY), *into),
+            ServerPort { into } => encode_ct(m, n::ct::SOURCE_PORT, Some(n::ct::REPLY), *into),
+            ConnectionProtocol { into } => encode_ct(m, n::ct::PROTOCOL, None, *into),
+            ReversePath { into } => {
+                m.be32(n::fib::DREG, into.number());
+                m.be32(n::fib::RESULT, n::fib::OUTPUT_INTERFACE);
+                m.be32(n::fib::FLAGS, n::fib::SOURCE | n::fib::INPUT_INTERFACE);
             }
             Compare { register, comparison, with } => encode_compare(m, *register, *comparison, with),
             Bitwise { from, into, mask, xor } => encode_bitwise(m, *from, *into, mask, xor),
@@ -269,6 +299,14 @@ fn encode_payload(m: &mut Message, field: Field, into: Register) {
 fn encode_meta(m: &mut Message, key: u32, into: Register) {
     m.be32(n::meta::KEY, key);
     m.be32(n::meta::DREG, into.number());
+}
+
+fn encode_ct(m: &mut Message, key: u32, direction: Option<u8>, into: Register) {
+    m.be32(n::ct::DREG, into.number());
+    m.be32(n::ct::KEY, key);
+    if let Some(direction) = direction {
+        m.attribute(n::ct::DIRECTION, &[direction]);
+    }
 }
 
 fn encode_compare(m: &mut Message, register: Register, comparison: Comparison, with: &[u8]) {
@@ -363,15 +401,19 @@ impl Expression {
 
     /// Matches packets with the conntrack state `invalid`. Uses the last register.
     pub fn is_invalid() -> [Self; 3] {
+        Self::has_state(n::ct::STATE_INVALID)
+    }
+
+    /// Matches invalid and untracked packets. Uses the last register.
+    pub fn has_no_connection() -> [Self; 3] {
+        Self::has_state(n::ct::STATE_INVALID | n::ct::STATE_UNTRACKED)
+    }
+
+    fn has_state(states: u32) -> [Self; 3] {
         let r = Register(15);
         [
             Expression::ConntrackState { into: r },
-            Expression::Bitwise {
-                from: r,
-                into: r,
-                mask: n::ct::STATE_INVALID.to_ne_bytes().to_vec(),
-                xor: vec![0; 4],
-            },
+            Expression::Bitwise { from: r, into: r, mask: states.to_ne_bytes().to_vec(), xor: vec![0; 4] },
             Self::not_equal(r, [0; 4]),
         ]
     }
@@ -388,21 +430,6 @@ impl Expression {
                 xor: vec![0; 4],
             },
             Expression::Compare { register: r, comparison, with: network.network().octets().to_vec() },
-        ]
-    }
-
-    /// Matches packets of connections whose original destination is in a network. Uses the last register.
-    pub fn original_destination_within(network: ipnet::Ipv4Net) -> [Self; 3] {
-        let r = Register(15);
-        [
-            Expression::OriginalDestination { into: r },
-            Expression::Bitwise {
-                from: r,
-                into: r,
-                mask: network.netmask().octets().to_vec(),
-                xor: vec![0; 4],
-            },
-            Self::equal(r, network.network().octets()),
         ]
     }
 }

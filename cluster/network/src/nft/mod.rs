@@ -3,7 +3,7 @@
 //! Supports only the parts of nf_tables that this crate uses, for the `ip` family (IPv4).
 //! - `numbers.rs` constants of the kernel's interface
 //! - `expression.rs` expressions and verdicts of rules
-//! - `dump.rs` reads chains and rules of other programs
+//! - `dump.rs` reads chains and rules
 //! - `batch.rs` transactions on tables, chains, rules, sets and their elements
 
 mod batch;
@@ -12,8 +12,9 @@ mod expression;
 mod numbers;
 
 pub use batch::{Batch, Element, Hook, Part, SetKind, Value};
-pub use dump::{dump_base_chains, dump_rules};
+pub use dump::{BaseChain, dump_base_chains, dump_rules};
 pub use expression::{Comparison, DynsetOp, Expression, FibSide, Field, Register, Verdict};
+pub use numbers::hook;
 
 #[cfg(test)]
 mod tests;

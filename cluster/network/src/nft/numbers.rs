@@ -6,6 +6,15 @@ pub const SUBSYSTEM: u16 = 10;
 pub const BATCH_BEGIN: u16 = 16;
 pub const BATCH_END: u16 = 17;
 
+/// `NF_INET_*`.
+pub mod hook {
+    pub const PREROUTING: u32 = 0;
+    pub const INPUT: u32 = 1;
+    pub const FORWARD: u32 = 2;
+    pub const OUTPUT: u32 = 3;
+    pub const POSTROUTING: u32 = 4;
+}
+
 pub mod message {
     pub const NEW_TABLE: u16 = 0;
     pub const DELETE_TABLE: u16 = 2;
@@ -16,6 +25,7 @@ pub mod message {
     pub const GET_RULE: u16 = 7;
     pub const DELETE_RULE: u16 = 8;
     pub const NEW_SET: u16 = 9;
+    pub const DELETE_SET: u16 = 11;
     pub const NEW_ELEMENT: u16 = 12;
     pub const DELETE_ELEMENT: u16 = 14;
 }
@@ -74,7 +84,9 @@ pub mod element {
     pub const KEY: u16 = 1;
     pub const DATA: u16 = 2;
     pub const LIST_ELEMENT: u16 = 1;
+    pub const FLAGS: u16 = 3;
     pub const KEY_END: u16 = 10;
+    pub const FLAG_INTERVAL_END: u32 = 0x1;
 }
 
 pub mod data {
@@ -122,10 +134,16 @@ pub mod ct {
     pub const KEY: u16 = 2;
     pub const DIRECTION: u16 = 3;
     pub const STATE: u32 = 0;
+    pub const PROTOCOL: u32 = 10;
+    pub const SOURCE_PORT: u32 = 11;
+    pub const SOURCE_IPV4: u32 = 19;
     pub const DESTINATION_IPV4: u32 = 20;
     pub const ORIGINAL: u8 = 0;
+    pub const REPLY: u8 = 1;
     /// `NF_CT_STATE_INVALID_BIT`.
     pub const STATE_INVALID: u32 = 1;
+    /// `NF_CT_STATE_UNTRACKED_BIT`.
+    pub const STATE_UNTRACKED: u32 = 64;
 }
 
 pub mod compare {
@@ -198,9 +216,11 @@ pub mod fib {
     pub const DREG: u16 = 1;
     pub const RESULT: u16 = 2;
     pub const FLAGS: u16 = 3;
+    pub const OUTPUT_INTERFACE: u32 = 1;
     pub const ADDRESS_TYPE: u32 = 3;
     pub const SOURCE: u32 = 1;
     pub const DESTINATION: u32 = 2;
+    pub const INPUT_INTERFACE: u32 = 8;
     /// `RTN_LOCAL`.
     pub const LOCAL: u32 = 2;
 }

@@ -18,7 +18,7 @@ use ipnet::Ipv4Net;
 
 use crate::netlink::{RequestError, Socket};
 use crate::nft::{
-    Batch, Comparison, Element, Expression as E, Field, Hook, Part, Register, SetKind, Value, Verdict,
+    Batch, Comparison, Element, Expression as E, Field, Hook, Part, Register, SetKind, Value, Verdict, hook,
 };
 use crate::pods::NODE_LINK_PREFIX;
 
@@ -26,9 +26,6 @@ use crate::pods::NODE_LINK_PREFIX;
 pub const VXLAN_PORT: u16 = 8472;
 const TABLE: &str = "trireme-overlay";
 const NODES: &str = "nodes";
-/// `NF_INET_LOCAL_IN` and `NF_INET_FORWARD`.
-const INPUT: u32 = 1;
-const FORWARD: u32 = 2;
 
 /// The firewall of this network namespace.
 pub struct Firewall {
@@ -81,15 +78,15 @@ impl Firewall {
             E::equal(r, VXLAN_PORT.to_be_bytes()),
         ];
         let from_node =
-            [E::Payload { field: Field::SourceAddress, into: r }, E::Contains { set: NODES, key: r }];
-        batch.add_chain("input", Some(Hook { kind: "filter", number: INPUT, priority: 0 }));
+            [E::Payload { field: Field::SourceAddress, into: r }, E::Contains { set: NODES.into(), key: r }];
+        batch.add_chain("input", Some(Hook { kind: "filter", number: hook::INPUT, priority: 0 }));
         let accept = E::Verdict(Verdict::Accept);
         batch.add_rule("input", &[&to_vxlan[..], &from_node, &[accept]].concat());
         batch.add_rule("input", &[&to_vxlan[..], &[E::Verdict(Verdict::Drop)]].concat());
         // The kernel compares as many bytes as are given: a prefix of the interface name.
         let from_pod = [E::InputInterface { into: r }, E::equal(r, NODE_LINK_PREFIX)];
         let leaving = E::within(Field::DestinationAddress, self.cluster_cidr, Comparison::NotEqual);
-        batch.add_chain("forward", Some(Hook { kind: "filter", number: FORWARD, priority: 0 }));
+        batch.add_chain("forward", Some(Hook { kind: "filter", number: hook::FORWARD, priority: 0 }));
         let drop = E::Verdict(Verdict::Drop);
         batch.add_rule("forward", &[&to_vxlan[..], &from_pod, &leaving, &[drop]].concat());
     }

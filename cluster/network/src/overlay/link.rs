@@ -28,9 +28,6 @@ pub struct OverlayConfig {
     pub node_ip: Ipv4Addr,
     /// Interface with the address `node_ip`; detected by that address if `None`.
     pub interface: Option<String>,
-    /// Service CIDR, routed to the link: the node needs a route to send packets to a Service, although they
-    /// are translated before they reach the link.
-    pub service_cidr: Ipv4Net,
     /// Pod CIDR of the whole cluster.
     pub cluster_cidr: Ipv4Net,
 }
@@ -80,9 +77,26 @@ impl Overlay {
         kernel::disable_ipv6(INTERFACE)?;
         kernel.set_link(LinkUnspec::new_with_index(index).mtu(mtu).up().build()).await?;
         let firewall = Arc::new(Mutex::new(Firewall::open(config.cluster_cidr)?));
-        let overlay = Self { kernel, config, index, mtu, applied: None, firewall };
-        overlay.kernel.add_route(overlay.service_route()).await?;
-        Ok(overlay)
+        Ok(Self { kernel, config, index, mtu, applied: None, firewall })
+    }
+
+    /// Routes exactly these ranges of cluster IPs to the link: the node needs a route to send packets to a Service,
+    /// although they are translated before they reach the link.
+    pub async fn set_service_ranges(&self, ranges: &[Ipv4Net]) -> Result<(), KernelError> {
+        for range in ranges {
+            self.kernel.add_route(self.service_route(*range)).await?;
+        }
+        for route in self.kernel.routes().await? {
+            let is_service_route = self.is_own(&route) && route.header.scope == RouteScope::Link;
+            if is_service_route && !destination(&route).is_some_and(|range| ranges.contains(&range)) {
+                self.kernel.delete_route(route).await?;
+            }
+        }
+        Ok(())
+    }
+
+    fn is_own(&self, route: &RouteMessage) -> bool {
+        route.attributes.contains(&RouteAttribute::Oif(self.index))
     }
 
     /// Assigns the node's own overlay address: the first address of its pod CIDR.
@@ -156,13 +170,8 @@ impl Overlay {
     async fn remove_stale_peers(&self, desired: &BTreeSet<Peer>) -> Result<(), KernelError> {
         let is_peer = |address: Ipv4Addr| desired.iter().any(|p| p.overlay_ip() == address);
         for route in self.kernel.routes().await? {
-            let destination = route.attributes.iter().find_map(|a| match a {
-                RouteAttribute::Destination(RouteAddress::Inet(address)) => Some(*address),
-                _ => None,
-            });
-            let is_overlay_route = route.attributes.contains(&RouteAttribute::Oif(self.index));
-            let is_service_route = destination == Some(self.config.service_cidr.network());
-            if is_overlay_route && !is_service_route && !destination.is_some_and(is_peer) {
+            let is_peer_route = self.is_own(&route) && route.header.scope != RouteScope::Link;
+            if is_peer_route && !destination(&route).is_some_and(|range| is_peer(range.addr())) {
                 self.kernel.delete_route(route).await?;
             }
         }
@@ -203,8 +212,7 @@ impl Overlay {
         }
     }
 
-    fn service_route(&self) -> RouteMessage {
-        let services = self.config.service_cidr;
+    fn service_route(&self, services: Ipv4Net) -> RouteMessage {
         RouteMessageBuilder::<Ipv4Addr>::new()
             .destination_prefix(services.network(), services.prefix_len())
             .output_interface(self.index)
@@ -222,6 +230,15 @@ pub async fn remove(kernel: &Kernel) -> Result<(), KernelError> {
         Some(link) => kernel.delete_link(link.header.index).await,
         None => Ok(()),
     }
+}
+
+fn destination(route: &RouteMessage) -> Option<Ipv4Net> {
+    route.attributes.iter().find_map(|attribute| match attribute {
+        RouteAttribute::Destination(RouteAddress::Inet(address)) => {
+            Ipv4Net::new(*address, route.header.destination_prefix_length).ok()
+        }
+        _ => None,
+    })
 }
 
 /// Compares the properties that cannot be changed on an existing link.

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
-use crate::{HostPort, NetworkError, PodRef};
+use crate::{HostPort, NetworkError, PodAttributes, PodRef};
 
 /// Address and host ports assigned to a pod.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,6 +24,8 @@ pub struct Lease {
     pub address: Ipv4Addr,
     #[serde(default)]
     pub ports: Vec<HostPort>,
+    #[serde(default)]
+    pub attributes: PodAttributes,
 }
 
 /// All leases of this node.
@@ -60,7 +62,7 @@ impl Leases {
         Ok(leases)
     }
 
-    /// Returns the pod's lease, or a new one from `network`. Its host ports are replaced by `ports`.
+    /// Returns the pod's lease, or a new one from `network`. Its host ports and attributes are replaced.
     pub fn acquire(
         &mut self,
         pod: &PodRef,
@@ -70,7 +72,9 @@ impl Leases {
         self.check_ports(&pod.uid, ports)?;
         let existing = self.by_uid.get(&pod.uid);
         let address = match existing {
-            Some(lease) if lease.ports == ports => return Ok(lease.clone()),
+            Some(lease) if lease.ports == ports && lease.attributes == pod.attributes => {
+                return Ok(lease.clone());
+            }
             Some(lease) => lease.address,
             None => self.next_free_address(network).ok_or(NetworkError::NoFreeAddress(network.into()))?,
         };
@@ -80,12 +84,23 @@ impl Leases {
             name: pod.name.clone(),
             address,
             ports: ports.to_vec(),
+            attributes: pod.attributes.clone(),
         };
         self.write(&lease)?;
         self.used.insert(address);
         self.last = Some(address);
         self.by_uid.insert(pod.uid.clone(), lease.clone());
         Ok(lease)
+    }
+
+    /// Replaces the attributes of a pod. They are in force even if its file cannot be written.
+    pub fn set_attributes(&mut self, uid: &str, attributes: PodAttributes) -> Result<(), NetworkError> {
+        let Some(lease) = self.by_uid.get_mut(uid) else { return Ok(()) };
+        let old = std::mem::replace(&mut lease.attributes, attributes);
+        if (&old.labels, &old.ports) == (&lease.attributes.labels, &lease.attributes.ports) {
+            return Ok(());
+        }
+        self.write(&self.by_uid[uid])
     }
 
     /// Removes the pod's lease and releases its address.
@@ -171,7 +186,12 @@ mod tests {
     use crate::Protocol;
 
     fn pod(uid: &str) -> PodRef {
-        PodRef { uid: uid.into(), namespace: "default".into(), name: uid.into() }
+        PodRef {
+            uid: uid.into(),
+            namespace: "default".into(),
+            name: uid.into(),
+            attributes: PodAttributes::default(),
+        }
     }
 
     fn net(text: &str) -> Ipv4Net {
@@ -197,6 +217,18 @@ mod tests {
         assert_eq!(leases.release("a").unwrap(), Some(a));
         assert_eq!(leases.release("a").unwrap(), None);
         assert_eq!(Leases::open(dir.path()).unwrap().all().cloned().collect::<Vec<_>>(), [b]);
+    }
+
+    #[test]
+    fn leases_of_earlier_releases_get_attributes() {
+        let dir = tempfile::tempdir().unwrap();
+        drop(Leases::open(dir.path()).unwrap());
+        let old = r#"{"uid":"a","namespace":"default","name":"a","address":"10.244.1.7","ports":[]}"#;
+        fs::write(dir.path().join("leases/a.json"), old).unwrap();
+        let attributes = PodAttributes { labels: [("a".into(), "b".into())].into(), ..Default::default() };
+        Leases::open(dir.path()).unwrap().set_attributes("a", attributes.clone()).unwrap();
+        let lease = Leases::open(dir.path()).unwrap().get("a").cloned().unwrap();
+        assert_eq!((lease.address, lease.attributes), (Ipv4Addr::new(10, 244, 1, 7), attributes));
     }
 
     #[test]

@@ -74,6 +74,12 @@ pub async fn attach(kernel: &Kernel, namespace: &File, config: &PodLinkConfig) -
     kernel.wait_for_carrier(&name).await
 }
 
+/// Returns whether the pod has a link.
+pub async fn is_attached(kernel: &Kernel, lease: &Lease) -> Result<bool, KernelError> {
+    let link = kernel.link(&interface_name(lease.address)).await?;
+    Ok(link.is_some_and(|link| alias(&link) == Some(&lease.uid)))
+}
+
 /// Deletes the pod's link; deleting one end deletes both.
 pub async fn detach(kernel: &Kernel, lease: &Lease) -> Result<(), KernelError> {
     match kernel.link(&interface_name(lease.address)).await? {

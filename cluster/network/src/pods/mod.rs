@@ -7,4 +7,4 @@ mod lease;
 mod link;
 
 pub use lease::{Lease, Leases};
-pub use link::{NODE_LINK_PREFIX, PodLinkConfig, attach, detach, remove_all};
+pub use link::{NODE_LINK_PREFIX, PodLinkConfig, attach, detach, is_attached, remove_all};

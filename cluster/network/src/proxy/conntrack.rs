@@ -55,7 +55,9 @@ pub struct StaleFlowFilter<'a> {
     pub state: &'a State,
     /// Frontends that have just been removed.
     pub removed: &'a BTreeSet<Frontend>,
-    pub service_cidr: Ipv4Net,
+    pub service_ranges: &'a [Ipv4Net],
+    /// Address of the cluster DNS, whose port may be translated.
+    pub dns_ip: Ipv4Addr,
     /// Addresses at which node ports are reachable.
     pub node_addresses: &'a [Ipv4Addr],
 }
@@ -82,7 +84,8 @@ pub fn reconcile(socket: &Socket, filter: &StaleFlowFilter) -> Result<usize, Req
 impl StaleFlowFilter<'_> {
     /// Returns whether a new flow with the same first packet would be translated differently. Pure.
     pub fn is_stale(&self, flow: &Flow) -> bool {
-        if flow.original.protocol != libc::IPPROTO_UDP as u8 {
+        if flow.original.protocol != libc::IPPROTO_UDP as u8 || *flow.original.destination.ip() == self.dns_ip
+        {
             return false;
         }
         let (address, port) = (*flow.original.destination.ip(), flow.original.destination.port());
@@ -107,7 +110,8 @@ impl StaleFlowFilter<'_> {
         }
         // Flows that were translated by another program are ignored.
         is_translated
-            && (self.service_cidr.contains(&address) || frontends.iter().any(|f| self.removed.contains(f)))
+            && (self.service_ranges.iter().any(|range| range.contains(&address))
+                || frontends.iter().any(|f| self.removed.contains(f)))
     }
 }
 

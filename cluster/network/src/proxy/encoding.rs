@@ -6,7 +6,6 @@ use ipnet::Ipv4Net;
 
 use super::service::Frontend;
 use super::state::Slot;
-use crate::Protocol;
 
 /// Encodes a number or mark in the byte order of the kernel's registers.
 pub(super) fn number(number: u32) -> Vec<u8> {
@@ -24,7 +23,7 @@ pub(super) fn interface(name: &str) -> Vec<u8> {
 pub(super) fn frontend_bytes(frontend: Frontend) -> Vec<u8> {
     let mut key = Vec::with_capacity(24);
     key.extend_from_slice(&frontend.address.octets());
-    key.extend_from_slice(&[protocol_number(frontend.protocol), 0, 0, 0]);
+    key.extend_from_slice(&[frontend.protocol.number(), 0, 0, 0]);
     key.extend_from_slice(&frontend.port.to_be_bytes());
     key.extend_from_slice(&[0; 2]);
     key
@@ -53,13 +52,4 @@ pub(super) fn endpoint_bytes(endpoint: SocketAddrV4) -> Vec<u8> {
 /// Encodes the source and destination of a pod that connects to itself.
 pub(super) fn hairpin_bytes(address: Ipv4Addr) -> Vec<u8> {
     [address.octets(), address.octets()].concat()
-}
-
-/// Returns the protocol number of the IP header.
-pub(super) fn protocol_number(protocol: Protocol) -> u8 {
-    match protocol {
-        Protocol::Tcp => libc::IPPROTO_TCP as u8,
-        Protocol::Udp => libc::IPPROTO_UDP as u8,
-        Protocol::Sctp => libc::IPPROTO_SCTP as u8,
-    }
 }

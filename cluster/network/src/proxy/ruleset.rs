@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! nat prerouting, output -> services:
-//!   to the cluster DNS                                          -> accept, before any port of the node
+//!   to the cluster DNS                                          -> accept, before any port of the node;
+//!                                                                  dnat if it listens on another port than 53
 //!   (daddr . protocol . dport) in @restricted, with saddr not in @allowed-sources -> drop
 //!   from outside the cluster CIDR, not from this node           -> outside: the same with @outside-services
 //!   (daddr . protocol . dport) in @services: its class, which @classes leads to balance-N...
@@ -12,15 +13,15 @@
 //! balance-N with affinity: (daddr . protocol . dport . saddr) in @affinity, while that is in @sticky-endpoints
 //! nat postrouting: marked, to a cluster IP from outside the cluster, hairpin, pods leaving the cluster,
 //!   127.0.0.1 leaving the node                                  -> masquerade
-//! filter forward, output: remaining traffic to the service CIDR, or @rejected -> reject
-//! raw prerouting, output: 127.0.0.0/8 not from `lo` is dropped; cluster DNS is not tracked
+//! filter forward, output: remaining traffic to @service-ranges, or @rejected -> reject
+//! raw prerouting, output: 127.0.0.0/8 not from `lo` is dropped; cluster DNS on port 53 is not tracked
 //! ```
 //!
 //! A frontend leads to its chain in two steps, because the kernel checks the whole table for loops whenever a
 //! verdict map changes: @classes has one element per chain, and chains are few. The value found in one map is
 //! passed to the next as the packet's mark, because `nft` aborts when it has to display a map of maps.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 
 use ipnet::Ipv4Net;
 
@@ -29,8 +30,10 @@ use super::encoding::{hairpin_bytes, interface, number};
 use super::state::{Class, DROPPED, Delta, Scope};
 use crate::nft::{
     Batch, Comparison, DynsetOp, Element, Expression as E, FibSide, Field, Hook, Part, Register, SetKind,
-    Value, Verdict,
+    Value, Verdict, hook,
 };
+use crate::ports::{DNS_PORT, Protocol};
+use crate::ranges::Ranges;
 
 /// Name of the table.
 pub const TABLE: &str = "trireme";
@@ -38,26 +41,19 @@ pub const TABLE: &str = "trireme";
 const MASQUERADE_MARK: u32 = 0x4000;
 /// Maximum number of (client, Service) pairs with session affinity; new clients beyond it have none.
 const AFFINITY_ENTRIES: u32 = 262_144;
-const DNS_PORT: u16 = 53;
+/// Set of the ranges of cluster IPs.
+const SERVICE_RANGES: &str = "service-ranges";
 /// Key of a frontend.
 const FRONTEND: [Part; 3] = [Part::Address, Part::Protocol, Part::Port];
 const ENDPOINT: [Part; 2] = [Part::Address, Part::Port];
 const NUMBER: [Part; 1] = [Part::Number];
 
-/// `NF_INET_*` hook numbers.
-mod hook {
-    pub const PREROUTING: u32 = 0;
-    pub const FORWARD: u32 = 2;
-    pub const OUTPUT: u32 = 3;
-    pub const POSTROUTING: u32 = 4;
-}
-
 /// Configuration of the fixed chains.
 #[derive(Clone, Debug)]
 pub struct RulesetConfig {
-    pub service_cidr: Ipv4Net,
     pub cluster_cidr: Ipv4Net,
-    pub dns_ip: Option<Ipv4Addr>,
+    /// Socket address on which the cluster DNS listens.
+    pub dns: SocketAddrV4,
 }
 
 /// Replaces the whole table by fixed chains and empty maps.
@@ -80,6 +76,7 @@ pub fn reset_table(batch: &mut Batch, config: &RulesetConfig) {
     batch.add_set("rejected", &FRONTEND, SetKind::Set);
     batch.add_set("restricted", &FRONTEND, SetKind::Set);
     batch.add_set("allowed-sources", &[&FRONTEND[..], &[Part::Address]].concat(), SetKind::Ranges);
+    batch.add_set(SERVICE_RANGES, &[Part::Address], SetKind::Intervals);
     batch.add_chain("services", None);
     batch.add_chain("outside", None);
     batch.add_chain("refuse", None);
@@ -87,6 +84,31 @@ pub fn reset_table(batch: &mut Batch, config: &RulesetConfig) {
     postrouting_rules(batch, config);
     reject_rules(batch, config);
     raw_rules(batch, config);
+}
+
+/// Replaces the ranges of cluster IPs.
+pub fn set_service_ranges(batch: &mut Batch, ranges: &[Ipv4Net]) {
+    batch.flush_set(SERVICE_RANGES);
+    batch.add_intervals(SERVICE_RANGES, Ranges::from_networks(ranges.iter().copied()).iter());
+}
+
+fn dns_rules(batch: &mut Batch, dns: SocketAddrV4) {
+    let r = Register(0);
+    let to_dns = [E::Payload { field: Field::DestinationAddress, into: r }, E::equal(r, dns.ip().octets())];
+    for protocol in [Protocol::Udp, Protocol::Tcp].into_iter().filter(|_| dns.port() != DNS_PORT) {
+        let redirect = [
+            E::L4Protocol { into: r },
+            E::equal(r, [protocol.number()]),
+            E::Payload { field: Field::DestinationPort, into: r },
+            E::equal(r, DNS_PORT.to_be_bytes()),
+            E::Immediate { into: Register(8), value: dns.ip().octets().to_vec() },
+            E::Immediate { into: Register(9), value: dns.port().to_be_bytes().to_vec() },
+            E::Dnat { address: Register(8), port: Register(9) },
+        ];
+        batch.add_rule("services", &join([&to_dns, &redirect]));
+    }
+    // The DNS address belongs to this node, but must not be reachable through node ports and host ports.
+    batch.add_rule("services", &join([&to_dns, &[E::Verdict(Verdict::Accept)]]));
 }
 
 fn service_rules(batch: &mut Batch, config: &RulesetConfig) {
@@ -103,16 +125,9 @@ fn service_rules(batch: &mut Batch, config: &RulesetConfig) {
     let host_ports = dispatch(Scope::HostPort);
     let from_outside = E::within(Field::SourceAddress, config.cluster_cidr, Comparison::NotEqual);
 
-    if let Some(dns) = config.dns_ip {
-        // The DNS address belongs to this node, but must not be reachable through node ports and host ports.
-        let to_dns = [
-            E::Payload { field: Field::DestinationAddress, into: Register(0) },
-            E::equal(Register(0), dns.octets()),
-        ];
-        batch.add_rule("services", &join([&to_dns, &[E::Verdict(Verdict::Accept)]]));
-    }
+    dns_rules(batch, config.dns);
     let refused_source = [
-        E::Contains { set: "restricted", key: Register(0) },
+        E::Contains { set: "restricted".into(), key: Register(0) },
         E::Payload { field: Field::SourceAddress, into: Register(3) },
         E::Lacks { set: "allowed-sources", key: Register(0) },
         E::Verdict(Verdict::Drop),
@@ -154,7 +169,8 @@ fn postrouting_rules(batch: &mut Batch, config: &RulesetConfig) {
         E::SetMark { from: r },
     ];
     batch.add_rule(name, &join([&marked, &unmark, &[E::Masquerade]]));
-    let to_cluster_ip = E::original_destination_within(config.service_cidr);
+    let to_cluster_ip =
+        [E::OriginalDestination { into: r }, E::Contains { set: SERVICE_RANGES.into(), key: r }];
     let from_outside = E::within(Field::SourceAddress, config.cluster_cidr, Comparison::NotEqual);
     batch.add_rule(name, &join([&to_cluster_ip, &from_outside, &[E::Masquerade]]));
     let addresses = [
@@ -163,7 +179,7 @@ fn postrouting_rules(batch: &mut Batch, config: &RulesetConfig) {
     ];
     batch.add_rule(
         name,
-        &join([&addresses, &[E::Contains { set: "hairpin", key: Register(0) }, E::Masquerade]]),
+        &join([&addresses, &[E::Contains { set: "hairpin".into(), key: Register(0) }, E::Masquerade]]),
     );
     let multicast = Ipv4Net::new_assert(Ipv4Addr::new(224, 0, 0, 0), 4);
     let egress = join([
@@ -187,13 +203,14 @@ fn reject_rules(batch: &mut Batch, config: &RulesetConfig) {
     let reject = || E::Verdict(Verdict::Goto("refuse".into()));
     for (name, number) in [("filter-forward", hook::FORWARD), ("filter-output", hook::OUTPUT)] {
         batch.add_chain(name, Some(Hook { kind: "filter", number, priority: 0 }));
-        let to_service = E::within(Field::DestinationAddress, config.service_cidr, Comparison::Equal);
-        let not_dns = config.dns_ip.map(|dns| {
-            [E::Payload { field: Field::DestinationAddress, into: r }, E::not_equal(r, dns.octets())]
-        });
-        let not_dns = not_dns.as_ref().map_or(&[][..], |e| &e[..]);
-        batch.add_rule(name, &join([&to_service, not_dns, &[reject()]]));
-        let rejected = E::Contains { set: "rejected", key: Register(0) };
+        let to_service = [
+            E::Payload { field: Field::DestinationAddress, into: r },
+            E::Contains { set: SERVICE_RANGES.into(), key: r },
+            E::Payload { field: Field::DestinationAddress, into: r },
+            E::not_equal(r, config.dns.ip().octets()),
+        ];
+        batch.add_rule(name, &join([&to_service, &[reject()]]));
+        let rejected = E::Contains { set: "rejected".into(), key: Register(0) };
         batch.add_rule(name, &join([&frontend_key(false, 0), &[rejected, reject()]]));
     }
     // A packet outside the TCP window would pass untranslated, and the receiver would reset the client's
@@ -206,13 +223,16 @@ fn raw_rules(batch: &mut Batch, config: &RulesetConfig) {
     let chains = [("raw-prerouting", hook::PREROUTING), ("raw-output", hook::OUTPUT)];
     for (name, number) in chains {
         batch.add_chain(name, Some(Hook { kind: "filter", number, priority: -300 }));
-        let Some(dns) = config.dns_ip else { continue };
+        // A translated port needs connection tracking.
+        if config.dns.port() != DNS_PORT {
+            continue;
+        }
         let sides =
             [(Field::DestinationAddress, Field::DestinationPort), (Field::SourceAddress, Field::SourcePort)];
         for (address, port) in sides {
             let expressions = [
                 E::Payload { field: address, into: r },
-                E::equal(r, dns.octets()),
+                E::equal(r, config.dns.ip().octets()),
                 E::L4Protocol { into: r },
                 E::equal(r, [libc::IPPROTO_UDP as u8]),
                 E::Payload { field: port, into: r },

@@ -95,9 +95,9 @@ pub struct NodeContext {
     /// Address of the cluster DNS. Frontends with this address are omitted, because the node itself serves
     /// it.
     pub dns_ip: Option<Ipv4Addr>,
-    /// Service CIDR. External addresses in it are omitted, because they may be the cluster IP of another
+    /// Ranges of cluster IPs. External addresses in them are omitted, because they may be the cluster IP of another
     /// Service.
-    pub service_cidr: Option<Ipv4Net>,
+    pub service_ranges: Vec<Ipv4Net>,
     /// API servers, agents and the overlay. External addresses of Services do not replace them: nodes would lose the
     /// control plane or each other.
     pub reserved: BTreeSet<Frontend>,
@@ -158,7 +158,7 @@ impl Addresses {
         let is_allowed = |address: &Ipv4Addr| Some(*address) != context.dns_ip;
         cluster_ips.retain(is_allowed);
         let is_in_service_cidr =
-            |address: &Ipv4Addr| context.service_cidr.is_some_and(|cidr| cidr.contains(address));
+            |address: &Ipv4Addr| context.service_ranges.iter().any(|range| range.contains(address));
         external_ips.retain(|address| is_allowed(address) && !is_in_service_cidr(address));
         let sources = sources(spec, &balancer_ips, context);
         Some(Addresses { cluster_ips, external_ips, balancer_ips, sources })
@@ -236,7 +236,7 @@ pub fn service_rules(service: &Service, slices: &[&EndpointSlice], context: &Nod
     // Separate budgets: too many external addresses do not displace the cluster IPs.
     let (mut own_budget, mut external_budget) = (Budget::new(), Budget::new());
     for port in spec.ports.iter().flatten() {
-        let Some(protocol) = protocol(port.protocol.as_deref()) else { continue };
+        let Some(protocol) = Protocol::from_api(port.protocol.as_deref()) else { continue };
         let endpoints = PortEndpoints::new(spec, port, protocol, slices, context);
         rules.local_endpoints.extend(endpoints.local.iter().map(|e| *e.ip()));
         let fitting = own_budget.take(addresses.cluster_ips.len(), endpoints.internal.len());
@@ -322,15 +322,6 @@ fn affinity_seconds(spec: &ServiceSpec) -> Option<u32> {
     Some(configured.and_then(|s| u32::try_from(s).ok()).unwrap_or(DEFAULT_AFFINITY_SECONDS))
 }
 
-fn protocol(name: Option<&str>) -> Option<Protocol> {
-    match name {
-        None | Some("TCP") => Some(Protocol::Tcp),
-        Some("UDP") => Some(Protocol::Udp),
-        Some("SCTP") => Some(Protocol::Sctp),
-        Some(_) => None,
-    }
-}
-
 /// Returns all endpoints of a Service port, ready or not, by address.
 fn candidates<'a>(
     port: &ServicePort,
@@ -343,7 +334,7 @@ fn candidates<'a>(
         let port_name = port.name.as_deref().unwrap_or("");
         let number = slice.ports.iter().flatten().find_map(|p| {
             let is_match = p.name.as_deref().unwrap_or("") == port_name
-                && protocol(p.protocol.as_deref()) == Some(port_protocol);
+                && Protocol::from_api(p.protocol.as_deref()) == Some(port_protocol);
             if is_match { p.port.and_then(|n| u16::try_from(n).ok()) } else { None }
         });
         let Some(number) = number else { continue };

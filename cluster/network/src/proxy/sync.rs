@@ -5,6 +5,7 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
+use ipnet::Ipv4Net;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -69,6 +70,8 @@ struct Inner {
     socket: Socket,
     state: State,
     table: TableState,
+    /// Ranges of cluster IPs.
+    service_ranges: Vec<Ipv4Net>,
 }
 
 /// State of the kernel's table.
@@ -90,7 +93,12 @@ impl Proxy {
         node_addresses: Vec<Ipv4Addr>,
         metrics: ProxyMetrics,
     ) -> io::Result<Self> {
-        let inner = Inner { socket: Socket::open()?, state: State::default(), table: TableState::Inherited };
+        let inner = Inner {
+            socket: Socket::open()?,
+            state: State::default(),
+            table: TableState::Inherited,
+            service_ranges: Vec::new(),
+        };
         let synced = watch::Sender::new(false);
         let last_sync = Mutex::new(LastSync { at: None, unsynced_since: Some(Instant::now()) });
         Ok(Self { config, node_addresses, metrics, inner: Mutex::new(inner), synced, last_sync })
@@ -107,6 +115,19 @@ impl Proxy {
             TableState::Synced => self.commit(&mut inner, &delta, false),
             TableState::Unknown => self.rewrite(&mut inner, &delta),
         }
+    }
+
+    /// Sets the ranges of cluster IPs. Unless the table is in sync, they reach the kernel when it is written as a whole.
+    pub fn set_service_ranges(&self, ranges: Vec<Ipv4Net>) -> Result<(), SyncError> {
+        let mut inner = self.inner.lock();
+        let has_changed = inner.service_ranges != ranges;
+        inner.service_ranges = ranges;
+        if !has_changed || inner.table != TableState::Synced {
+            return Ok(());
+        }
+        let mut batch = Batch::new(TABLE);
+        ruleset::set_service_ranges(&mut batch, &inner.service_ranges);
+        batch.commit(&inner.socket).map_err(|error| self.fail(&mut inner, error))
     }
 
     /// Records the initial state and writes the whole table in one transaction.
@@ -145,6 +166,12 @@ impl Proxy {
         self.synced.send_if_modified(|was| std::mem::replace(was, is_synced) != is_synced);
     }
 
+    fn fail(&self, inner: &mut Inner, error: RequestError) -> SyncError {
+        self.set_table_state(inner, TableState::Unknown);
+        self.metrics.sync_failures.inc();
+        SyncError::Nftables(error)
+    }
+
     fn rewrite(&self, inner: &mut Inner, last: &Delta) -> Result<(), SyncError> {
         let mut delta = inner.state.full_delta();
         // Frontends that have just been removed may still have flows.
@@ -163,17 +190,14 @@ impl Proxy {
             let mut batch = Batch::new(TABLE);
             if is_full {
                 ruleset::reset_table(&mut batch, &self.config);
+                ruleset::set_service_ranges(&mut batch, &inner.service_ranges);
                 ruleset::apply_delta(&mut batch, &inner.state.full_delta());
             } else {
                 ruleset::apply_delta(&mut batch, delta);
             }
             batch.commit(&inner.socket)
         };
-        if let Err(error) = result {
-            self.set_table_state(inner, TableState::Unknown);
-            self.metrics.sync_failures.inc();
-            return Err(SyncError::Nftables(error));
-        }
+        result.map_err(|error| self.fail(inner, error))?;
         self.set_table_state(inner, TableState::Synced);
         self.metrics.frontends.set(inner.state.len() as i64);
         self.metrics.last_sync.set(Timestamp::now().as_duration().as_secs_f64());
@@ -185,7 +209,8 @@ impl Proxy {
         let filter = StaleFlowFilter {
             state: &inner.state,
             removed: &removed,
-            service_cidr: self.config.service_cidr,
+            service_ranges: &inner.service_ranges,
+            dns_ip: *self.config.dns.ip(),
             node_addresses: &self.node_addresses,
         };
         let deleted = conntrack::reconcile(&inner.socket, &filter).map_err(SyncError::Conntrack)?;

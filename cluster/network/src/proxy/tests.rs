@@ -19,7 +19,7 @@ fn context() -> NodeContext {
         node_ip: Some(Ipv4Addr::new(192, 0, 2, 1)),
         zone: Some("z1".into()),
         dns_ip: Some(Ipv4Addr::new(10, 96, 0, 10)),
-        service_cidr: Some("10.96.0.0/16".parse().unwrap()),
+        service_ranges: vec!["10.96.0.0/16".parse().unwrap()],
         reserved: [
             Frontend { address: Ipv4Addr::new(192, 0, 2, 1), protocol: Protocol::Tcp, port: 6443 },
             Frontend { address: Ipv4Addr::new(192, 0, 2, 2), protocol: Protocol::Udp, port: 5353 },
@@ -490,7 +490,8 @@ fn stale_udp_flows() {
     let filter = StaleFlowFilter {
         state: &state,
         removed: &removed,
-        service_cidr: "10.96.0.0/16".parse().unwrap(),
+        service_ranges: &["10.96.0.0/16".parse().unwrap()],
+        dns_ip: Ipv4Addr::new(10, 96, 0, 10),
         node_addresses: &[Ipv4Addr::new(192, 0, 2, 1)],
     };
     let cases = [

@@ -1,11 +1,12 @@
-//! Minimal API with Nodes, Services and EndpointSlices, and watches.
+//! Minimal API with watches and lists of any resource.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use futures::StreamExt;
+use futures::stream::BoxStream;
 use http::{Request, Response};
 use http_body_util::StreamBody;
 use hyper::body::Frame;
@@ -24,6 +25,13 @@ struct Store {
     /// Resource and event of each revision.
     history: Vec<(String, Value)>,
     revision: watch::Sender<usize>,
+    /// Resources that have been watched.
+    watched: BTreeSet<String>,
+    /// New requests fail.
+    is_down: bool,
+    /// Watches send no events.
+    is_paused: watch::Sender<bool>,
+    lists: usize,
 }
 
 impl Api {
@@ -77,8 +85,51 @@ impl Api {
         let api = self.clone();
         client::in_process(tower::service_fn(move |request: Request<Body>| {
             let api = api.clone();
-            async move { Ok::<_, Infallible>(api.watch(&request)) }
+            async move { Ok::<_, Infallible>(api.respond(&request)) }
         }))
+    }
+
+    pub fn set_down(&self, is_down: bool) {
+        self.0.lock().unwrap().is_down = is_down;
+    }
+
+    pub fn pause_watches(&self, is_paused: bool) {
+        self.0.lock().unwrap().is_paused.send_replace(is_paused);
+    }
+
+    pub fn was_watched(&self, resource: &str) -> bool {
+        self.0.lock().unwrap().watched.contains(resource)
+    }
+
+    /// Returns the number of answered list requests.
+    pub fn lists(&self) -> usize {
+        self.0.lock().unwrap().lists
+    }
+
+    fn respond(
+        &self,
+        request: &Request<Body>,
+    ) -> Response<impl http_body::Body<Data = Bytes, Error = Infallible> + use<>> {
+        let resource = request.uri().path().rsplit('/').next().unwrap().to_owned();
+        let query = request.uri().query().unwrap_or_default();
+        let whole = |body: Value| futures::stream::iter([body.to_string()]).boxed();
+        let is_down = self.0.lock().unwrap().is_down;
+        let (status, texts) = match query.contains("watch=true") {
+            _ if is_down => (503, whole(json!({"kind": "Status", "status": "Failure", "code": 503}))),
+            true => (200, self.watch(resource, query)),
+            false => (200, whole(self.list(&resource, request.uri().path()))),
+        };
+        let body = StreamBody::new(texts.map(|text| Ok(Frame::data(Bytes::from(text)))));
+        Response::builder().status(status).body(body).unwrap()
+    }
+
+    /// Lists the metadata of the objects in the namespace of `path`.
+    fn list(&self, resource: &str, path: &str) -> Value {
+        let mut store = self.0.lock().unwrap();
+        store.lists += 1;
+        let objects = store.objects.iter().filter(|((r, _), _)| r == resource).map(|(_, o)| &o["metadata"]);
+        let objects = objects.filter(|metadata| path.rsplit('/').nth(1) == metadata["namespace"].as_str());
+        json!({"metadata": {}, "items": objects.map(|metadata| json!({"metadata": metadata})).collect::<Vec<_>>()})
     }
 
     fn write(&self, resource: &str, mut object: Value, event: &str) {
@@ -98,28 +149,17 @@ impl Api {
         store.revision.send_replace(revision);
     }
 
-    /// Supports lists only as part of a watch (`sendInitialEvents`), as caches use them.
-    fn watch(
-        &self,
-        request: &Request<Body>,
-    ) -> Response<impl http_body::Body<Data = Bytes, Error = Infallible> + use<>> {
-        let resource = request.uri().path().rsplit('/').next().unwrap().to_owned();
-        let query = request.uri().query().unwrap_or_default();
-        assert!(query.contains("watch=true"), "{}", request.uri());
-        let store = self.0.lock().unwrap();
+    fn watch(&self, resource: String, query: &str) -> BoxStream<'static, String> {
+        let mut store = self.0.lock().unwrap();
+        store.watched.insert(resource.clone());
         let mut first = String::new();
         if query.contains("sendInitialEvents=true") {
             for ((_, _), object) in store.objects.iter().filter(|((r, _), _)| *r == resource) {
                 first += &format!("{}\n", json!({"type": "ADDED", "object": object}));
             }
-            let (version, kind) = match resource.as_str() {
-                "nodes" => ("v1", "Node"),
-                "services" => ("v1", "Service"),
-                _ => ("discovery.k8s.io/v1", "EndpointSlice"),
-            };
             let metadata = json!({"resourceVersion": store.history.len().to_string(),
                 "annotations": {"k8s.io/initial-events-end": "true"}});
-            let bookmark = json!({"apiVersion": version, "kind": kind, "metadata": metadata});
+            let bookmark = json!({"apiVersion": "v1", "kind": "Object", "metadata": metadata});
             first += &format!("{}\n", json!({"type": "BOOKMARK", "object": bookmark}));
         }
         let (seen, changed, api) = (store.history.len(), store.revision.subscribe(), self.clone());
@@ -127,6 +167,8 @@ impl Api {
             (seen, changed, api, resource),
             |(seen, mut changed, api, resource)| async move {
                 changed.wait_for(|now| *now > seen).await.ok()?;
+                let mut is_paused = api.0.lock().unwrap().is_paused.subscribe();
+                is_paused.wait_for(|is_paused| !is_paused).await.ok()?;
                 let (text, now) = {
                     let store = api.0.lock().unwrap();
                     let new = store.history[seen..].iter().filter(|(r, _)| *r == resource);
@@ -135,7 +177,6 @@ impl Api {
                 Some((text, (now, changed, api, resource)))
             },
         );
-        let body = futures::stream::iter([first]).chain(later).filter(|t| std::future::ready(!t.is_empty()));
-        Response::new(StreamBody::new(body.map(|text| Ok(Frame::data(Bytes::from(text))))))
+        futures::stream::iter([first]).chain(later).filter(|t| std::future::ready(!t.is_empty())).boxed()
     }
 }

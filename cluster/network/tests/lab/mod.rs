@@ -13,14 +13,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::Api;
-use network::{HostPort, NetworkConfig, PodNetwork, PodRef};
+use hickory_proto::op::{Message, Query};
+use hickory_proto::rr::{Name, RecordType};
+use network::{HostPort, NetworkConfig, PodAttributes, PodNetwork, PodRef};
 use rtnetlink::packet_route::link::{InfoData, InfoVeth};
 use rtnetlink::{LinkBridge, LinkMessageBuilder, LinkUnspec, LinkVeth};
 use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space, unshare_unsafe};
 use tokio_util::sync::CancellationToken;
 
 /// Timeout for operations that must succeed.
-const TIMEOUT: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// Long enough for one TCP retransmission, since the switch's links take a moment to come up.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 
@@ -75,6 +77,35 @@ impl Namespace {
     pub fn route(&self, to: Ipv4Addr, via: Ipv4Addr) {
         let route = rtnetlink::RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(to, 32).gateway(via);
         self.links(|links| async move { links.route().add(route.build()).execute().await.unwrap() });
+    }
+
+    /// Runs a command of `nft`. Returns its output.
+    pub fn nft(&self, command: &str) -> String {
+        let program = crate::debian::installed("nft", "nftables");
+        let output = self.run(|| std::process::Command::new(program).arg(command).output().unwrap());
+        assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// Adds an address to `eth0`.
+    pub fn add_address(&self, address: Ipv4Addr) {
+        self.links(|links| async move {
+            let index = link_index(&links, "eth0").await;
+            links.address().add(index, address.into(), 32).execute().await.unwrap();
+        });
+    }
+
+    /// Queries the cluster DNS over UDP for the addresses of `name`.
+    pub fn resolve(&self, name: &str, timeout: Duration) -> io::Result<Message> {
+        let socket = self.udp_client("10.96.0.10:53");
+        socket.set_read_timeout(Some(timeout))?;
+        let mut question = Message::query();
+        question.metadata.recursion_desired = true;
+        question.add_query(Query::query(Name::from_ascii(name).unwrap(), RecordType::A));
+        socket.send(&question.to_vec().unwrap())?;
+        let mut answer = [0; 1500];
+        let len = socket.recv(&mut answer)?;
+        Ok(Message::from_vec(&answer[..len]).unwrap())
     }
 
     /// Sends a GET request. Returns the response.
@@ -308,7 +339,20 @@ impl Node {
 
     /// Creates a pod and connects it to the network.
     pub fn pod(&self, name: &str, ports: &[HostPort]) -> Pod {
-        let reference = PodRef { uid: format!("uid-{name}"), namespace: "default".into(), name: name.into() };
+        let (uid, attributes) = (format!("uid-{name}"), PodAttributes::default());
+        self.connect(PodRef { uid, namespace: "default".into(), name: name.into(), attributes }, ports)
+    }
+
+    /// Returns the copy on disk of a cache; empty if there is none.
+    pub fn cache_file(&self, name: &str) -> String {
+        std::fs::read_to_string(self.state.path().join("cluster").join(name)).unwrap_or_default()
+    }
+
+    pub fn set_cache_file(&self, name: &str, text: &str) {
+        std::fs::write(self.state.path().join("cluster").join(name), text).unwrap();
+    }
+
+    pub fn connect(&self, reference: PodRef, ports: &[HostPort]) -> Pod {
         let mut pod = Pod { reference, namespace: Namespace::new().unwrap(), ip: Ipv4Addr::UNSPECIFIED };
         pod.ip = self.attach(&pod, ports);
         pod

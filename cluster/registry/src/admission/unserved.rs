@@ -18,30 +18,13 @@ struct Unserved {
     warning: &'static str,
 }
 
-const UNSERVED: [Unserved; 5] = [
-    Unserved {
-        group: "",
-        plural: "services",
-        needs_it: |service| {
-            let mode = service["metadata"]["annotations"]["service.kubernetes.io/topology-mode"].as_str();
-            mode.is_some_and(|mode| mode.eq_ignore_ascii_case("auto"))
-        },
-        is_served: |_, _| false,
-        warning: "the annotation service.kubernetes.io/topology-mode has no effect: set spec.trafficDistribution",
-    },
+const UNSERVED: &[Unserved] = &[
     Unserved {
         group: "resource.k8s.io",
         plural: "deviceclasses",
         needs_it: |class| class["spec"]["extendedResourceName"].is_string(),
         is_served: |_, _| false,
         warning: "spec.extendedResourceName has no effect: pods get the devices of this class only with resourceClaims",
-    },
-    Unserved {
-        group: "networking.k8s.io",
-        plural: "networkpolicies",
-        needs_it: |_| true,
-        is_served: |_, _| false,
-        warning: "NetworkPolicy is stored but not enforced: no network policy controller is running",
     },
     Unserved {
         group: "",

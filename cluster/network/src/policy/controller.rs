@@ -1,0 +1,219 @@
+//! Control loop that applies changes of policies, pods, namespaces and leases.
+
+use std::io;
+use std::net::SocketAddrV4;
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::Changes;
+use futures::{FutureExt, StreamExt};
+use ipnet::Ipv4Net;
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, mpsc};
+use tokio::time::{Instant, sleep_until};
+use tokio_util::sync::CancellationToken;
+
+use super::directory::Directory;
+use super::enforcer::{Enforcer, Snapshot};
+use super::gate::{PolicyGate, SyncRequest};
+use super::peers::{PeerChange, PeerWatches};
+use crate::backoff::Backoff;
+use crate::caches::Caches;
+use crate::metrics::PolicyMetrics;
+use crate::netlink::RequestError;
+use crate::overlay::peer;
+use crate::pods::{Lease, Leases};
+
+/// Interval at which the tables are checked: `nft flush ruleset` removes them.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Number of queued requests of starting pods; further ones wait.
+const MAX_REQUESTS: usize = 256;
+
+/// Settings of the policy controller.
+pub struct PolicyConfig {
+    pub node_name: String,
+    /// Socket address on which the cluster DNS listens.
+    pub dns: SocketAddrV4,
+    pub cluster_cidr: Ipv4Net,
+    pub metrics: PolicyMetrics,
+}
+
+/// Starts the controller in the current network namespace. Its rules stay in force after `shutdown` is cancelled.
+pub fn start(
+    config: PolicyConfig,
+    caches: &Caches,
+    leases: Arc<Mutex<Leases>>,
+    shutdown: &CancellationToken,
+) -> io::Result<PolicyGate> {
+    let (sender, requests) = mpsc::channel(MAX_REQUESTS);
+    let released = Arc::new(Notify::new());
+    let controller = PolicyController {
+        node_name: config.node_name,
+        caches: caches.clone(),
+        policy_changes: caches.policies.changes(),
+        peers: None,
+        leases,
+        enforcer: Arc::new(Mutex::new(Enforcer::open(config.dns, config.cluster_cidr, config.metrics)?)),
+        requests,
+        released: released.clone(),
+        waiting: Vec::new(),
+        next_check: Instant::now() + CHECK_INTERVAL,
+    };
+    tokio::spawn(shutdown.clone().run_until_cancelled_owned(controller.run()));
+    Ok(PolicyGate {
+        client: caches.client.clone(),
+        policies: caches.policies.clone(),
+        requests: sender,
+        released,
+    })
+}
+
+struct PolicyController {
+    node_name: String,
+    caches: Caches,
+    policy_changes: Changes<NetworkPolicy>,
+    /// `None` while there is no policy.
+    peers: Option<PeerWatches>,
+    leases: Arc<Mutex<Leases>>,
+    /// Shared only with the blocking thread that this controller awaits.
+    enforcer: Arc<Mutex<Enforcer>>,
+    requests: mpsc::Receiver<SyncRequest>,
+    released: Arc<Notify>,
+    /// Requests that the next snapshot answers.
+    waiting: Vec<SyncRequest>,
+    next_check: Instant,
+}
+
+/// Caches for which a server had sent a complete list before a snapshot.
+#[derive(Clone, Copy)]
+struct Current {
+    policies: bool,
+    peers: bool,
+}
+
+impl PolicyController {
+    async fn run(mut self) {
+        let mut backoff = Backoff::new();
+        loop {
+            let (snapshot, current) = self.snapshot();
+            let Some(result) = self.on_thread(move |enforcer| enforcer.apply(&snapshot)).await else {
+                return;
+            };
+            let result = result.map_err(Arc::new);
+            for request in self.waiting.drain(..) {
+                // The start of the pod may have been cancelled.
+                let _ = request.done.send(result.clone());
+            }
+            match result {
+                Ok(()) => {
+                    backoff = Backoff::new();
+                    while !self.next_event(current).await {}
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "cannot update the rules of NetworkPolicies, retrying");
+                    tokio::select! {
+                        () = backoff.wait() => {}
+                        Some(request) = self.requests.recv() => self.waiting.push(request),
+                    }
+                }
+            }
+        }
+    }
+
+    /// Waits for an event. Returns whether it needs a new snapshot.
+    async fn next_event(&mut self, current: Current) -> bool {
+        let has_policies = self.peers.is_some();
+        tokio::select! {
+            Some(request) = self.requests.recv() => self.waiting.push(request),
+            Some(_) = self.policy_changes.next() => {}
+            () = self.caches.policies.current(), if !current.policies => {}
+            () = self.released.notified(), if has_policies => {}
+            change = next_peer_change(self.peers.as_mut(), current.peers) => {
+                return change.is_none_or(|c| c.record(&mut self.enforcer.lock().directory, &self.node_name));
+            }
+            () = sleep_until(self.next_check), if has_policies => return !self.check_tables().await,
+        }
+        true
+    }
+
+    /// Returns whether the tables still exist, as far as it can be checked.
+    async fn check_tables(&mut self) -> bool {
+        self.next_check = Instant::now() + CHECK_INTERVAL;
+        match self.on_thread(Enforcer::check_tables).await {
+            Some(Ok(false)) => {
+                tracing::warn!(
+                    "another program has removed the rules of NetworkPolicies, writing them again"
+                );
+                return false;
+            }
+            Some(Err(error)) => tracing::warn!(%error, "cannot check the rules of NetworkPolicies"),
+            Some(Ok(true)) | None => {}
+        }
+        true
+    }
+
+    /// Takes all pending requests and changes, and starts or stops the watches of peers.
+    fn snapshot(&mut self) -> (Snapshot, Current) {
+        // The order matters: requests before the objects that they wait for, states of caches before their contents.
+        while let Ok(request) = self.requests.try_recv() {
+            self.waiting.push(request);
+        }
+        while let Some(Some(_)) = self.policy_changes.next().now_or_never() {}
+        let has_current_policies = self.caches.policies.is_current();
+        let policies = self.caches.policies.list();
+        let mut enforcer = self.enforcer.lock();
+        for uid in self.waiting.iter_mut().filter_map(|request| request.new_pod.take()) {
+            enforcer.add_new_pod(uid);
+        }
+        if policies.is_empty() {
+            if let Some(peers) = self.peers.take() {
+                peers.stop(&self.caches.dir);
+                enforcer.directory = Directory::default();
+            }
+            let leases = self.leases.lock().all().cloned().collect();
+            let snapshot =
+                Snapshot { policies, leases, nodes: Vec::new(), is_complete: has_current_policies };
+            return (snapshot, Current { policies: has_current_policies, peers: true });
+        }
+        let peers = self.peers.get_or_insert_with(|| PeerWatches::start(&self.caches));
+        let current = Current { policies: has_current_policies, peers: peers.is_current() };
+        while let Some(change) = peers.pending() {
+            change.record(&mut enforcer.directory, &self.node_name);
+        }
+        let leases = refresh_leases(&mut self.leases.lock(), peers);
+        let nodes = self.caches.nodes.list().iter().filter_map(|node| peer(node)).collect();
+        (Snapshot { policies, leases, nodes, is_complete: current.policies && current.peers }, current)
+    }
+
+    /// Runs `work` on a thread that may block; `None` if the tokio runtime is shutting down.
+    async fn on_thread<T: Send + 'static>(
+        &mut self,
+        work: impl FnOnce(&mut Enforcer) -> Result<T, RequestError> + Send + 'static,
+    ) -> Option<Result<T, RequestError>> {
+        let enforcer = self.enforcer.clone();
+        match tokio::task::spawn_blocking(move || work(&mut enforcer.lock())).await {
+            Ok(result) => Some(result),
+            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+            Err(_) => None,
+        }
+    }
+}
+
+async fn next_peer_change(peers: Option<&mut PeerWatches>, was_current: bool) -> Option<PeerChange> {
+    match peers {
+        Some(peers) => peers.next(was_current).await,
+        None => std::future::pending().await,
+    }
+}
+
+/// Copies changed labels to the leases and returns them. A pod that still runs after its deletion keeps its last labels.
+fn refresh_leases(leases: &mut Leases, peers: &PeerWatches) -> Vec<Lease> {
+    let newer = |lease: &Lease| Some((lease.uid.clone(), peers.newer_identity(lease)?));
+    for (uid, pod) in leases.all().filter_map(newer).collect::<Vec<_>>() {
+        if let Err(error) = leases.set_attributes(&uid, pod.attributes()) {
+            tracing::warn!(%error, "cannot store the labels of a pod");
+        }
+    }
+    leases.all().cloned().collect()
+}

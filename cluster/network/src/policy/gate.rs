@@ -1,0 +1,85 @@
+//! Delays a new pod until its NetworkPolicies are in force.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::Cache;
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+use kube::Api;
+use kube::api::ListParams;
+use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::time::timeout;
+
+use crate::NetworkError;
+use crate::identity::revision;
+use crate::netlink::RequestError;
+
+/// Time after which a pod starts with the last known policies, because no server answers.
+const LIST_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time for which a pod waits for the cache of policies. After that the agent tries again.
+const CACHE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Request to apply the current policies and leases.
+pub struct SyncRequest {
+    /// Uid of a pod that is not connected yet.
+    pub new_pod: Option<String>,
+    pub done: oneshot::Sender<Result<(), Arc<RequestError>>>,
+}
+
+/// Handle of the policy controller.
+pub struct PolicyGate {
+    pub(super) client: kube::Client,
+    pub(super) policies: Cache<NetworkPolicy>,
+    pub(super) requests: mpsc::Sender<SyncRequest>,
+    pub(super) released: Arc<Notify>,
+}
+
+impl PolicyGate {
+    /// Returns when the policies for a pod with a lease are in force, including all that were created before this call.
+    /// `is_new`: the pod has no link yet.
+    pub async fn enforce(&self, namespace: &str, uid: &str, is_new: bool) -> Result<(), NetworkError> {
+        // A connected pod has its rules already, and must not depend on a server.
+        if is_new {
+            self.catch_up(namespace).await?;
+        }
+        if self.policies.is_empty() {
+            return Ok(());
+        }
+        let (done, result) = oneshot::channel();
+        let request = SyncRequest { new_pod: is_new.then(|| uid.to_owned()), done };
+        self.requests.send(request).await.map_err(|_| NetworkError::ShuttingDown)?;
+        match result.await.map_err(|_| NetworkError::ShuttingDown)? {
+            Err(error) if is_new && !self.policies.list_in(namespace).is_empty() => {
+                Err(NetworkError::Policy(error))
+            }
+            // The controller has logged the error, and tries again.
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
+    /// Removes the rules of released leases soon.
+    pub fn lease_released(&self) {
+        self.released.notify_one();
+    }
+
+    /// Waits until the cache has the policies of a namespace: a pod may arrive before a policy that was created earlier,
+    /// since they have separate watches.
+    async fn catch_up(&self, namespace: &str) -> Result<(), NetworkError> {
+        let api: Api<NetworkPolicy> = Api::namespaced(self.client.clone(), namespace);
+        let needed = match timeout(LIST_TIMEOUT, api.list_metadata(&ListParams::default())).await {
+            Ok(Ok(list)) => list.iter().map(|policy| revision(&policy.metadata)).max().unwrap_or(0),
+            Ok(Err(kube::Error::Api(status))) if status.code == 403 => {
+                tracing::warn!(
+                    namespace,
+                    "starting a pod with the last known NetworkPolicies: this node may not list them. Upgrade the servers"
+                );
+                0
+            }
+            // Any complete list will do, also the copy on disk.
+            Ok(Err(_)) | Err(_) => 1,
+        };
+        timeout(CACHE_TIMEOUT, self.policies.reached(needed))
+            .await
+            .map_err(|_| NetworkError::PoliciesNotReceived)
+    }
+}

@@ -1,0 +1,125 @@
+//! Reads the rules of one NetworkPolicy. Pure.
+//!
+//! A peer or port that cannot be read, or that is not IPv4, allows nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ipnet::{IpNet, Ipv4Net};
+use k8s_openapi::api::networking::v1::{IPBlock, NetworkPolicyPeer, NetworkPolicyPort, NetworkPolicySpec};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+
+use super::selector::Selector;
+use crate::ports::Protocol;
+use crate::ranges::Ranges;
+
+/// Direction of connections, seen from the pod that a policy selects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Direction {
+    Ingress,
+    Egress,
+}
+
+impl Direction {
+    pub const BOTH: [Direction; 2] = [Direction::Ingress, Direction::Egress];
+}
+
+/// Allows connections that match both the peers and the ports.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rule {
+    /// `None`: all addresses.
+    pub peers: Option<Peers>,
+    /// `None`: all protocols and ports.
+    pub ports: Option<Ports>,
+}
+
+/// Alternatives for the other end of a connection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Peers {
+    pub pods: BTreeSet<PodSelector>,
+    pub addresses: Ranges,
+}
+
+/// Pods that match both selectors.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PodSelector {
+    pub namespaces: Namespaces,
+    pub labels: Selector,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Namespaces {
+    Named(String),
+    Matching(Selector),
+}
+
+/// Alternatives for the destination port of a connection.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Ports {
+    pub numbers: BTreeMap<Protocol, Ranges>,
+    pub names: PortNames,
+}
+
+/// Names of container ports of the destination pod.
+pub type PortNames = BTreeSet<(Protocol, String)>;
+
+/// Returns the rules of a policy in `namespace`; `None` if it does not isolate its pods in this direction.
+pub fn rules(namespace: &str, spec: &NetworkPolicySpec, direction: Direction) -> Option<Vec<Rule>> {
+    let rule = |peers: &Option<Vec<NetworkPolicyPeer>>, ports: &Option<Vec<NetworkPolicyPort>>| Rule {
+        peers: peers.as_deref().filter(|all| !all.is_empty()).map(|all| read_peers(namespace, all)),
+        ports: ports.as_deref().filter(|all| !all.is_empty()).map(read_ports),
+    };
+    // API servers set the default of `policyTypes`.
+    let has_type = |name: &str| spec.policy_types.iter().flatten().any(|kind| kind == name);
+    match direction {
+        Direction::Ingress => has_type("Ingress")
+            .then(|| spec.ingress.iter().flatten().map(|r| rule(&r.from, &r.ports)).collect()),
+        Direction::Egress => {
+            has_type("Egress").then(|| spec.egress.iter().flatten().map(|r| rule(&r.to, &r.ports)).collect())
+        }
+    }
+}
+
+fn read_peers(namespace: &str, peers: &[NetworkPolicyPeer]) -> Peers {
+    let selectors =
+        peers.iter().filter(|peer| peer.pod_selector.is_some() || peer.namespace_selector.is_some());
+    let pods = selectors.map(|peer| PodSelector {
+        namespaces: match &peer.namespace_selector {
+            Some(selector) => Namespaces::Matching(Selector::from_api(selector)),
+            None => Namespaces::Named(namespace.to_owned()),
+        },
+        labels: peer.pod_selector.as_ref().map(Selector::from_api).unwrap_or_default(),
+    });
+    let blocks: Vec<Ranges> = peers.iter().filter_map(|peer| read_block(peer.ip_block.as_ref()?)).collect();
+    Peers { pods: pods.collect(), addresses: Ranges::new(blocks.iter().flat_map(Ranges::iter)) }
+}
+
+fn read_block(block: &IPBlock) -> Option<Ranges> {
+    let network = |text: &String| match text.parse().ok()? {
+        IpNet::V4(network) => Some(network),
+        IpNet::V6(_) => None,
+    };
+    let excepted: Vec<Ipv4Net> = block.except.iter().flatten().map(network).collect::<Option<_>>()?;
+    Some(Ranges::from_networks([network(&block.cidr)?]).without(&Ranges::from_networks(excepted)))
+}
+
+fn read_ports(ports: &[NetworkPolicyPort]) -> Ports {
+    let mut numbers: BTreeMap<Protocol, Vec<(u32, u32)>> = BTreeMap::new();
+    let mut names = PortNames::new();
+    let number = |port: i32| u16::try_from(port).ok().map(u32::from);
+    for port in ports {
+        let Some(protocol) = Protocol::from_api(port.protocol.as_deref()) else { continue };
+        let range = match &port.port {
+            None => Some((0, u16::MAX.into())),
+            Some(IntOrString::Int(first)) => number(*first).zip(number(port.end_port.unwrap_or(*first))),
+            Some(IntOrString::String(name)) => {
+                names.insert((protocol, name.clone()));
+                continue;
+            }
+        };
+        numbers.entry(protocol).or_default().extend(range);
+    }
+    Ports {
+        numbers: numbers.into_iter().map(|(protocol, all)| (protocol, Ranges::new(all))).collect(),
+        names,
+    }
+}

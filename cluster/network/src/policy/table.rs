@@ -1,0 +1,207 @@
+//! Writes plans to an nftables table: only the chains and elements that differ from the last one, in one transaction.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv4Addr, SocketAddrV4};
+
+use client::ObjectKey;
+
+use super::directory::Member;
+use super::plan::{Members, Plan, Set};
+use super::rules::Direction;
+use super::ruleset::{self, DNS_DENIED, pod_map};
+use crate::netlink::{RequestError, Socket};
+use crate::nft::{Batch, Element, Expression as E, Value, Verdict, dump_base_chains};
+
+/// Name of the main table, and the beginning of the names of provisional ones.
+pub const TABLE: &str = "trireme-policy";
+/// Maximum length of a rule's comment that `nft` reads, in bytes.
+const MAX_COMMENT_BYTES: usize = 127;
+
+/// A policy table of this network namespace.
+pub struct Table {
+    name: String,
+    dns: SocketAddrV4,
+    /// Contents of the kernel's table; `None` if unknown.
+    written: Option<Plan>,
+    numbers: Numbers,
+}
+
+/// Numbers in the names of chains and sets: the names of policies may be too long for the kernel.
+#[derive(Default)]
+struct Numbers {
+    last: u64,
+    policies: BTreeMap<(Direction, ObjectKey), u64>,
+    sets: BTreeMap<Set, u64>,
+}
+
+impl Numbers {
+    fn next(&mut self) -> u64 {
+        self.last += 1;
+        self.last
+    }
+
+    fn chain(&self, policy: &(Direction, ObjectKey)) -> String {
+        format!("policy-{}", self.policies[policy])
+    }
+
+    fn set(&self, set: &Set) -> String {
+        format!("set-{}", self.sets[set])
+    }
+}
+
+impl Table {
+    /// Returns a table whose first write replaces any other of this name.
+    pub fn new(name: String, dns: SocketAddrV4) -> Self {
+        Self { name, dns, written: None, numbers: Numbers::default() }
+    }
+
+    /// Makes the kernel's table match the plan. After an error the old rules stay in force, and the next call writes the
+    /// whole table.
+    pub fn write(&mut self, socket: &Socket, plan: Plan) -> Result<(), RequestError> {
+        let mut batch = Batch::new(&self.name);
+        let old = self.written.take().unwrap_or_else(|| {
+            self.numbers = Numbers::default();
+            ruleset::reset_table(&mut batch, self.dns);
+            Plan::default()
+        });
+        // Each step refers only to objects of the steps before it.
+        self.write_sets(&mut batch, &old, &plan);
+        self.write_policies(&mut batch, &old, &plan);
+        self.write_pods(&mut batch, &old, &plan);
+        self.delete_unused(&mut batch, &old, &plan);
+        if !batch.is_empty() {
+            batch.commit(socket)?;
+        }
+        self.written = Some(plan);
+        Ok(())
+    }
+
+    /// Checks that the table still exists. If not, returns false, and the next write creates it again.
+    pub fn check(&mut self, socket: &Socket) -> Result<bool, RequestError> {
+        if self.written.is_some() && !dump_base_chains(socket)?.iter().any(|chain| chain.table == self.name) {
+            self.written = None;
+            return Ok(false);
+        }
+        Ok(true)
+    }
+
+    fn write_sets(&mut self, batch: &mut Batch, old: &Plan, new: &Plan) {
+        let none = Members::default();
+        for (set, members) in &new.sets {
+            if !old.sets.contains_key(set) {
+                let number = self.numbers.next();
+                self.numbers.sets.insert(set.clone(), number);
+                ruleset::add_set(batch, &self.numbers.set(set), set);
+            }
+            let before = old.sets.get(set).unwrap_or(&none);
+            if before != members {
+                let name = self.numbers.set(set);
+                batch.delete_elements(&name, missing(before, members).iter().map(ruleset::member_key));
+                batch.add_elements(
+                    &name,
+                    missing(members, before).iter().map(ruleset::member_key).map(element),
+                );
+            }
+        }
+        batch.delete_elements(DNS_DENIED, old.dns_denied.difference(&new.dns_denied).map(ruleset::dns_key));
+        batch.add_elements(
+            DNS_DENIED,
+            new.dns_denied.difference(&old.dns_denied).map(ruleset::dns_key).map(element),
+        );
+    }
+
+    fn write_policies(&mut self, batch: &mut Batch, old: &Plan, new: &Plan) {
+        for (policy, allows) in &new.policies {
+            match old.policies.get(policy) {
+                Some(before) if before == allows => continue,
+                Some(_) => batch.flush_chain(&self.numbers.chain(policy)),
+                None => {
+                    let number = self.numbers.next();
+                    self.numbers.policies.insert(policy.clone(), number);
+                    batch.add_chain(&self.numbers.chain(policy), None);
+                }
+            }
+            for allow in allows {
+                let [peer, port] =
+                    [&allow.peer, &allow.port].map(|s| s.as_ref().map(|s| (s, self.numbers.set(s))));
+                batch.add_rule(&self.numbers.chain(policy), &ruleset::allow(policy.0, peer, port));
+            }
+        }
+    }
+
+    fn write_pods(&self, batch: &mut Batch, old: &Plan, new: &Plan) {
+        for (&(direction, address), policies) in &new.pods {
+            let chain = pod_chain(direction, address);
+            match old.pods.get(&(direction, address)) {
+                Some(before) if before == policies => continue,
+                Some(_) => batch.flush_chain(&chain),
+                None => {
+                    batch.add_chain(&chain, None);
+                    let value = Value::Verdict(Verdict::Goto(chain.clone()));
+                    batch.add_elements(
+                        pod_map(direction),
+                        [Element { key: address.octets().to_vec(), value }],
+                    );
+                }
+            }
+            batch.add_rule(&chain, &ruleset::allow_itself(direction, address));
+            for policy in policies {
+                let jump = Verdict::Jump(self.numbers.chain(&(direction, policy.clone())));
+                let name = policy.to_string();
+                batch.append_rule(
+                    &chain,
+                    &[E::Verdict(jump)],
+                    &name[..name.floor_char_boundary(MAX_COMMENT_BYTES)],
+                );
+            }
+            batch.add_rule(&chain, &[E::Verdict(Verdict::Drop)]);
+        }
+    }
+
+    fn delete_unused(&mut self, batch: &mut Batch, old: &Plan, new: &Plan) {
+        for &(direction, address) in old.pods.keys().filter(|pod| !new.pods.contains_key(pod)) {
+            batch.delete_elements(pod_map(direction), [address.octets().to_vec()]);
+            batch.delete_chain(&pod_chain(direction, address));
+        }
+        for policy in old.policies.keys().filter(|policy| !new.policies.contains_key(policy)) {
+            batch.delete_chain(&self.numbers.chain(policy));
+            self.numbers.policies.remove(policy);
+        }
+        for set in old.sets.keys().filter(|set| !new.sets.contains_key(set)) {
+            batch.delete_set(&self.numbers.set(set));
+            self.numbers.sets.remove(set);
+        }
+    }
+}
+
+/// Removes all policy tables from the current network namespace.
+pub fn remove_tables() -> Result<(), RequestError> {
+    remove_tables_except(&Socket::open()?, None)
+}
+
+/// Removes the policy tables of this and earlier processes, except the one named `kept`.
+pub fn remove_tables_except(socket: &Socket, kept: Option<&str>) -> Result<(), RequestError> {
+    let names: BTreeSet<String> = dump_base_chains(socket)?.into_iter().map(|chain| chain.table).collect();
+    for name in names.iter().filter(|name| name.starts_with(TABLE) && Some(name.as_str()) != kept) {
+        let mut batch = Batch::new(name);
+        batch.add_table();
+        batch.delete_table();
+        batch.commit(socket)?;
+    }
+    Ok(())
+}
+
+/// Returns the members of `these` that `others` lacks. An outdated pod of another node may have the address of a local one.
+fn missing(these: &Members, others: &Members) -> BTreeSet<Member> {
+    let local = these.local.difference(&others.local).filter(|member| !others.remote.contains(member));
+    let remote = these.remote.difference(&others.remote).filter(|member| !others.local.contains(member));
+    local.chain(remote).copied().collect()
+}
+
+fn element(key: Vec<u8>) -> Element {
+    Element { key, value: Value::Nothing }
+}
+
+fn pod_chain(direction: Direction, address: Ipv4Addr) -> String {
+    format!("{}-{address}", pod_map(direction))
+}

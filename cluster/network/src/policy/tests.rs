@@ -1,0 +1,291 @@
+//! Tables of policies and the connections that their plans allow.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use client::ObjectKey;
+use k8s_openapi::api::networking::v1::NetworkPolicy;
+use serde_json::{Value, json};
+
+use super::directory::{Directory, Member};
+use super::plan::{Inputs, Plan, Set, plan};
+use super::rules::Direction;
+use crate::identity::{Labels, NamedPort, PodAttributes, PodIdentity};
+use crate::overlay::Peer;
+use crate::pods::Lease;
+use crate::ports::Protocol::{self, Sctp, Tcp, Udp};
+
+/// Pods as namespace and name, which are also their labels `ns` and `pod`. `xa` and `xb` are on this node.
+const PODS: [&str; 6] = ["xa", "xb", "xc", "ya", "yb", "za"];
+const LOCAL: usize = 2;
+
+fn address(name: &str) -> Ipv4Addr {
+    match PODS.iter().position(|pod| *pod == name) {
+        Some(index) => Ipv4Addr::new(10, 244, if index < LOCAL { 1 } else { 2 }, index as u8 + 1),
+        None => name.parse().unwrap(),
+    }
+}
+
+fn labels(key: &str, value: &str) -> Labels {
+    Labels::from([(key.to_owned(), value.to_owned())])
+}
+
+/// The port `web` is 80 in the pods `a`, and 81 in the others.
+fn attributes(name: &str) -> PodAttributes {
+    let port =
+        NamedPort { name: "web".into(), protocol: Tcp, port: if name.ends_with('a') { 80 } else { 81 } };
+    PodAttributes { labels: labels("pod", &name[1..]), ports: vec![port], revision: 0 }
+}
+
+fn identity(name: &str, labels: Labels) -> (ObjectKey, Option<Arc<PodIdentity>>) {
+    let mut pod =
+        PodIdentity { address: Some(address(name)), ports: attributes(name).ports, ..Default::default() };
+    pod.metadata.namespace = Some(name[..1].to_owned());
+    pod.metadata.labels = Some(labels);
+    (ObjectKey::new(&name[..1], &name[1..]), Some(Arc::new(pod)))
+}
+
+fn directory() -> Directory {
+    let mut directory = Directory::default();
+    for name in ["x", "y", "z", "kube-system"] {
+        directory.set_namespace(name, Some(labels("ns", name)));
+    }
+    for name in &PODS[LOCAL..] {
+        let (key, pod) = identity(name, attributes(name).labels);
+        directory.set_pod(&key, pod);
+    }
+    directory
+}
+
+/// Returns the plan for policies in the namespace `x`.
+fn plan_for(specs: &[Value], directory: &mut Directory, subjects: Option<&BTreeSet<String>>) -> Plan {
+    let policy = |(index, spec): (usize, &Value)| -> Arc<NetworkPolicy> {
+        let object = json!({"metadata": {"namespace": "x", "name": format!("p{index}")}, "spec": spec});
+        Arc::new(serde_json::from_value(object).unwrap())
+    };
+    let lease = |name: &&str| Lease {
+        uid: (*name).into(),
+        namespace: name[..1].into(),
+        name: name[1..].into(),
+        address: address(name),
+        ports: Vec::new(),
+        attributes: attributes(name),
+    };
+    let inputs = Inputs {
+        policies: &specs.iter().enumerate().map(policy).collect::<Vec<_>>(),
+        leases: &PODS[..LOCAL].iter().map(lease).collect::<Vec<_>>(),
+        subjects,
+        nodes: &[Peer { pod_cidr: "10.244.2.0/24".parse().unwrap(), node_ip: address("192.0.2.2") }],
+        dns_ip: address("10.96.0.10"),
+        cluster_cidr: "10.244.0.0/16".parse().unwrap(),
+    };
+    plan(&inputs, directory)
+}
+
+/// Evaluates a plan for a connection between the pod `xa` and a peer.
+fn allows(plan: &Plan, direction: Direction, peer: &str, port: (Protocol, u16)) -> bool {
+    let (own, peer) = (address("xa"), address(peer));
+    let server = if direction == Direction::Ingress { own } else { peer };
+    let contains = |set: &Set, member: Member| match set {
+        Set::Addresses(ranges) => ranges.contains_address(member.address),
+        Set::Ports(ports) => ports.get(&port.0).is_some_and(|numbers| numbers.contains(port.1.into())),
+        _ => plan.sets[set].local.contains(&member) || plan.sets[set].remote.contains(&member),
+    };
+    plan.pods.get(&(direction, own)).is_none_or(|policies| {
+        policies.iter().flat_map(|key| &plan.policies[&(direction, key.clone())]).any(|allow| {
+            allow.peer.iter().all(|set| contains(set, Member { address: peer, port: None }))
+                && allow.port.iter().all(|set| contains(set, Member { address: server, port: Some(port) }))
+        })
+    })
+}
+
+/// Returns the other pods that `xa` may have connections with.
+fn peers(plan: &Plan, direction: Direction, port: (Protocol, u16)) -> String {
+    let allowed = PODS[1..].iter().filter(|peer| allows(plan, direction, peer, port));
+    allowed.copied().collect::<Vec<_>>().join(" ")
+}
+
+/// Returns a policy for the pod `xa` with these rules, whose peers are written as `peers`.
+fn policy(direction: Direction, rules: Value) -> Value {
+    let (kind, list, peers) = match direction {
+        Direction::Ingress => ("Ingress", "ingress", "\"from\""),
+        Direction::Egress => ("Egress", "egress", "\"to\""),
+    };
+    let rules: Value = serde_json::from_str(&rules.to_string().replace("\"peers\"", peers)).unwrap();
+    json!({"podSelector": is("pod", "a"), "policyTypes": [kind], list: rules})
+}
+
+fn is(key: &str, value: &str) -> Value {
+    json!({"matchLabels": {key: value}})
+}
+
+fn expression(key: &str, operator: &str, values: &[&str]) -> Value {
+    json!({"matchExpressions": [{"key": key, "operator": operator, "values": values}]})
+}
+
+const ALL: &str = "xb xc ya yb za";
+
+#[test]
+fn peers_are_selected_in_both_directions() {
+    let block = |cidr: &str, except: &[&str]| json!({"ipBlock": {"cidr": cidr, "except": except}});
+    let table = [
+        (json!([]), ALL),
+        (json!([{"podSelector": {}}]), "xb xc"),
+        (json!([{"podSelector": is("pod", "b")}]), "xb"),
+        (json!([{"podSelector": is("pod", "b")}, {"podSelector": is("pod", "c")}]), "xb xc"),
+        (json!([{"namespaceSelector": {}}]), ALL),
+        (json!([{"namespaceSelector": is("ns", "y")}]), "ya yb"),
+        (json!([{"namespaceSelector": is("ns", "y"), "podSelector": is("pod", "b")}]), "yb"),
+        (json!([{"namespaceSelector": is("ns", "y")}, {"podSelector": is("pod", "b")}]), "xb ya yb"),
+        (json!([{"namespaceSelector": expression("ns", "NotIn", &["x"])}]), "ya yb za"),
+        (json!([{"namespaceSelector": {}, "podSelector": expression("pod", "In", &["b", "c"])}]), "xb xc yb"),
+        (json!([{"podSelector": expression("other", "NotIn", &["b"])}]), "xb xc"),
+        (json!([{"podSelector": expression("pod", "Exists", &[])}]), "xb xc"),
+        (json!([{"podSelector": expression("pod", "DoesNotExist", &[])}]), ""),
+        (json!([{"podSelector": expression("pod", "Unknown", &[])}]), ""),
+        (json!([block("0.0.0.0/0", &[])]), ALL),
+        (json!([block("10.244.2.9/24", &[])]), "xc ya yb za"),
+        (json!([block("10.244.0.0/16", &["10.244.2.4/31"])]), "xb xc za"),
+        (json!([block("10.244.0.0/16", &["10.244.2.0/24"]), block("10.244.2.4/32", &[])]), "xb ya"),
+        (json!([block("10.244.1.0/24", &[]), {"namespaceSelector": is("ns", "z")}]), "xb za"),
+        (json!([block("::/0", &[])]), ""),
+        (json!([block("0.0.0.0/0", &["invalid"])]), ""),
+    ];
+    for (list, expected) in table {
+        for (direction, other) in [Direction::BOTH.into(), (Direction::Egress, Direction::Ingress)] {
+            let plan = plan_for(&[policy(direction, json!([{"peers": list}]))], &mut directory(), None);
+            assert_eq!(peers(&plan, direction, (Tcp, 80)), expected, "{direction:?} {list}");
+            assert_eq!(peers(&plan, other, (Tcp, 80)), ALL, "{other:?} {list}");
+        }
+    }
+}
+
+#[test]
+fn ports_are_matched_by_protocol_number_range_and_name() {
+    let probes = [(Tcp, 80), (Tcp, 81), (Tcp, 83), (Udp, 80), (Sctp, 80)];
+    // Ports of the rule, and the probes that pass to `xa` and to `yb`.
+    let table = [
+        (json!([]), "+++++", "+++++"),
+        (json!([{"port": 80}]), "+----", "+----"),
+        (json!([{"protocol": "UDP", "port": 80}]), "---+-", "---+-"),
+        (json!([{"protocol": "SCTP", "port": 80}]), "----+", "----+"),
+        (json!([{"protocol": "TCP"}]), "+++--", "+++--"),
+        (json!([{"port": 81, "endPort": 83}]), "-++--", "-++--"),
+        (json!([{"port": 70, "endPort": 81}, {"port": 80, "endPort": 82}]), "++---", "++---"),
+        (json!([{"port": "web"}]), "+----", "-+---"),
+        (json!([{"port": "web"}, {"port": 83}]), "+-+--", "-++--"),
+        (json!([{"protocol": "UDP", "port": "web"}, {"port": "missing"}]), "-----", "-----"),
+    ];
+    let peer_lists =
+        [json!([]), json!([{"namespaceSelector": {}}]), json!([{"ipBlock": {"cidr": "10.0.0.0/8"}}])];
+    for (ports, ingress, egress) in table {
+        for (direction, expected) in [(Direction::Ingress, ingress), (Direction::Egress, egress)] {
+            for list in &peer_lists {
+                let spec = policy(direction, json!([{"peers": list, "ports": ports}]));
+                let plan = plan_for(&[spec], &mut directory(), None);
+                let found = probes.map(|port| if allows(&plan, direction, "yb", port) { '+' } else { '-' });
+                assert_eq!(String::from_iter(found), expected, "{direction:?} {ports} {list}");
+            }
+        }
+    }
+}
+
+#[test]
+fn policies_and_rules_add_up() {
+    let ingress = |rules| policy(Direction::Ingress, rules);
+    let from = |namespace, port| json!({"peers": [{"namespaceSelector": is("ns", namespace)}], "ports": [{"port": port}]});
+    let ignored_rules = json!({"podSelector": {}, "policyTypes": ["Egress"], "ingress": [{}]});
+    // Policies, and the pods that reach port 80 and port 81.
+    let table = [
+        (vec![], ALL, ALL),
+        (vec![ingress(json!([]))], "", ""),
+        (vec![json!({"policyTypes": ["Ingress", "Egress"]})], "", ""),
+        (vec![json!({"podSelector": is("pod", "b"), "policyTypes": ["Ingress"]})], ALL, ALL),
+        (vec![ingress(json!([])), ingress(json!([{}]))], ALL, ALL),
+        (vec![ingress(json!([])), ignored_rules], "", ""),
+        (vec![ingress(json!([from("y", 80), from("z", 81)]))], "ya yb", "za"),
+        (vec![ingress(json!([from("y", 80)])), ingress(json!([from("z", 80)]))], "ya yb za", ""),
+    ];
+    for (specs, first, second) in table {
+        let plan = plan_for(&specs, &mut directory(), None);
+        let found = [80, 81].map(|port| peers(&plan, Direction::Ingress, (Tcp, port)));
+        assert_eq!(found, [first, second], "{specs:?}");
+    }
+}
+
+#[test]
+fn usual_policies_allow_the_cluster_dns() {
+    let system = is("ns", "kube-system");
+    let block =
+        |cidr: &str, except: &[&str]| json!({"peers": [{"ipBlock": {"cidr": cidr, "except": except}}]});
+    // Egress rule, and the protocols that stay denied.
+    let table: [(Value, &[Protocol]); 12] = [
+        (json!({}), &[]),
+        (json!({"ports": [{"protocol": "UDP", "port": 53}]}), &[Tcp]),
+        (json!({"ports": [{"protocol": "UDP", "port": "dns"}, {"port": "dns-tcp"}]}), &[]),
+        (json!({"ports": [{"port": 443}]}), &[Tcp, Udp]),
+        (json!({"peers": [{"namespaceSelector": system}]}), &[]),
+        (json!({"peers": [{"namespaceSelector": {}, "podSelector": is("k8s-app", "kube-dns")}]}), &[]),
+        (
+            json!({"peers": [{"namespaceSelector": system, "podSelector": is("k8s-app", "other")}]}),
+            &[Tcp, Udp],
+        ),
+        (json!({"peers": [{"podSelector": is("k8s-app", "kube-dns")}]}), &[Tcp, Udp]),
+        (block("10.96.0.10/32", &[]), &[]),
+        (block("10.244.0.0/16", &[]), &[]),
+        (block("10.244.1.0/24", &[]), &[Tcp, Udp]),
+        (block("0.0.0.0/0", &["10.0.0.0/8"]), &[Tcp, Udp]),
+    ];
+    for (rule, denied) in table {
+        let plan = plan_for(&[policy(Direction::Egress, json!([rule]))], &mut directory(), None);
+        assert_eq!(
+            plan.dns_denied,
+            denied.iter().map(|protocol| (address("xa"), *protocol)).collect(),
+            "{rule}"
+        );
+    }
+}
+
+#[test]
+fn the_address_of_a_node_includes_its_overlay_address() {
+    for (cidr, expected) in [("192.0.2.0/24", true), ("192.0.2.1/32", false)] {
+        let spec = policy(Direction::Ingress, json!([{"peers": [{"ipBlock": {"cidr": cidr}}]}]));
+        let plan = plan_for(&[spec], &mut directory(), None);
+        assert_eq!(allows(&plan, Direction::Ingress, "10.244.2.0", (Tcp, 80)), expected, "{cidr}");
+        assert_eq!(peers(&plan, Direction::Ingress, (Tcp, 80)), "");
+    }
+}
+
+#[test]
+fn only_changes_of_selected_pods_need_a_new_plan() {
+    let peer =
+        json!({"namespaceSelector": expression("ns", "NotIn", &["x", "z"]), "podSelector": is("pod", "a")});
+    let specs = [policy(Direction::Ingress, json!([{"peers": [peer]}]))];
+    let allowed =
+        |directory: &mut Directory| peers(&plan_for(&specs, directory, None), Direction::Ingress, (Tcp, 80));
+    let mut directory = directory();
+    assert_eq!(allowed(&mut directory), "ya");
+    for (name, label, is_relevant, expected) in [
+        ("ya", Some("a"), false, "ya"),
+        ("yb", Some("c"), false, "ya"),
+        ("yb", Some("a"), true, "ya yb"),
+        ("ya", None, true, "yb"),
+    ] {
+        let (key, pod) = identity(name, labels("pod", label.unwrap_or_default()));
+        assert_eq!(directory.set_pod(&key, pod.filter(|_| label.is_some())), is_relevant, "{name} {label:?}");
+        assert_eq!(allowed(&mut directory), expected, "{name} {label:?}");
+    }
+    assert!(directory.set_namespace("z", Some(Labels::new())));
+    assert_eq!(allowed(&mut directory), "yb za");
+    // The labels of a namespace that has not arrived are unknown, not empty.
+    assert!(directory.set_namespace("z", None));
+    assert_eq!(allowed(&mut directory), "yb");
+}
+
+#[test]
+fn a_plan_for_some_pods_leaves_the_others_alone() {
+    let specs = [json!({"podSelector": {}, "policyTypes": ["Ingress"]})];
+    let plan = plan_for(&specs, &mut directory(), Some(&BTreeSet::from(["xb".to_owned()])));
+    assert_eq!(plan.pods.into_keys().collect::<Vec<_>>(), [(Direction::Ingress, address("xb"))]);
+}

@@ -164,7 +164,7 @@ async fn run_term(
         Box::pin(slices::run(context.clone())),
         Box::pin(slices::run_mirror(context.clone())),
         Box::pin(endpoints::run(context.clone())),
-        Box::pin(service_cidr::run(context.clone())),
+        Box::pin(service_cidr::run(context.clone(), options.cluster_cidr)),
         Box::pin(namespace::run(context.clone())),
         Box::pin(gc::run(context.clone())),
         Box::pin(service_account::run_accounts(context.clone())),

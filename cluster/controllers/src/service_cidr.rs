@@ -1,8 +1,12 @@
-//! ServiceCIDRs: reports that of the cluster as ready, and keeps a deleted one while Services have addresses that no other
-//! ServiceCIDR contains. Others have no effect.
+//! ServiceCIDRs: reports them as ready, and keeps a deleted one while Services have addresses that no other ServiceCIDR
+//! contains.
+//!
+//! Nodes reject all traffic to a ready range that is not for a Service. So a range does not become ready while it contains
+//! addresses that the cluster uses otherwise.
 
 use crate::{
     api_errors::ignore_not_found,
+    caches::Caches,
     context::ControllerContext,
     controller::{Controller, mapped_keys, run_controller},
     objects::{labels, name, remaining, time},
@@ -24,15 +28,15 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 
 /// ServiceCIDR with the range of the cluster.
 const DEFAULT: &str = "kubernetes";
-const UNSUPPORTED: &str =
-    "Services get addresses only from the range that the servers' option --service-cidr sets";
+/// Interval at which a range that cannot be used is checked again.
+const RECHECK: Duration = Duration::from_secs(30);
 const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
 /// Time between the deletion and the removal of the finalizer, in which all servers stop the allocation of addresses.
 const DELETION_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// Label of the addresses of Services, and its value.
 const MANAGED_BY: (&str, &str) = ("ipaddress.kubernetes.io/managed-by", "ipallocator.k8s.io");
 
-pub(crate) async fn run(context: ControllerContext) {
+pub(crate) async fn run(context: ControllerContext, cluster_cidr: IpNet) {
     // One ServiceCIDR may contain the addresses of another: each change concerns all. There are few.
     let all = context.caches.service_cidrs.clone();
     let ranges = mapped_keys(&context.caches.service_cidrs, move |_| keys(&all.list()));
@@ -42,7 +46,8 @@ pub(crate) async fn run(context: ControllerContext) {
         ranges.retain(|range| change.new.is_none() && range.metadata.deletion_timestamp.is_some());
         keys(&ranges)
     });
-    run_controller(context.clone(), ServiceCidrController { context }, vec![ranges, addresses]).await;
+    run_controller(context.clone(), ServiceCidrController { context, cluster_cidr }, vec![ranges, addresses])
+        .await;
 }
 
 fn keys(ranges: &[Arc<ServiceCIDR>]) -> Vec<ObjectKey> {
@@ -51,6 +56,7 @@ fn keys(ranges: &[Arc<ServiceCIDR>]) -> Vec<ObjectKey> {
 
 struct ServiceCidrController {
     context: ControllerContext,
+    cluster_cidr: IpNet,
 }
 
 #[async_trait]
@@ -62,7 +68,9 @@ impl Controller for ServiceCidrController {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
         let caches = &self.context.caches;
         let Some(range) = caches.service_cidrs.get("", &key.name) else { return Ok(None) };
-        let steps = plan(&range, &caches.service_cidrs.list(), &caches.ip_addresses.list(), Timestamp::now());
+        let taken = taken_networks(caches, self.cluster_cidr);
+        let steps =
+            plan(&range, &caches.service_cidrs.list(), &caches.ip_addresses.list(), &taken, Timestamp::now());
         let api: Api<ServiceCIDR> = Api::all(self.context.client.clone());
         let params = PatchParams::default();
         if let Some(finalizers) = &steps.finalizers {
@@ -80,6 +88,28 @@ impl Controller for ServiceCidrController {
     }
 }
 
+/// Returns the networks and addresses that cannot be cluster IPs, each with its use.
+fn taken_networks(caches: &Caches, cluster_cidr: IpNet) -> Vec<(IpNet, &'static str)> {
+    let mut taken = vec![(cluster_cidr, "the pod network")];
+    let mut add = |address: &str, usage| taken.extend(address.parse::<IpAddr>().map(|ip| (ip.into(), usage)));
+    for node in caches.nodes.list() {
+        let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+        addresses.for_each(|entry| add(&entry.address, "the address of a node"));
+    }
+    if let Some(slice) = caches.slices.get("default", "kubernetes") {
+        let addresses = slice.endpoints.iter().flatten().flat_map(|endpoint| &endpoint.addresses);
+        addresses.for_each(|address| add(address, "the address of a server"));
+    }
+    for service in caches.services.list() {
+        let external = service.spec.iter().flat_map(|spec| spec.external_ips.iter().flatten());
+        let balancer =
+            service.status.iter().filter_map(|status| status.load_balancer.as_ref()?.ingress.as_ref());
+        let addresses = external.chain(balancer.flatten().filter_map(|ingress| ingress.ip.as_ref()));
+        addresses.for_each(|address| add(address, "the external address of a Service"));
+    }
+    taken
+}
+
 /// Changes of a ServiceCIDR.
 #[derive(Debug, Default, PartialEq)]
 struct Steps {
@@ -92,22 +122,25 @@ fn plan(
     range: &ServiceCIDR,
     all: &[Arc<ServiceCIDR>],
     addresses: &[Arc<IPAddress>],
+    taken: &[(IpNet, &str)],
     now: Timestamp,
 ) -> Steps {
     let mut finalizers = range.metadata.finalizers.clone().unwrap_or_default();
     let is_protected = finalizers.iter().any(|finalizer| finalizer == FINALIZER);
     let Some(deleted_at) = &range.metadata.deletion_timestamp else {
         finalizers.push(FINALIZER.to_owned());
+        // A range stays ready: Services may have its addresses.
+        let obstacle = if is_in_use(range) { None } else { obstacle(range, taken) };
         return Steps {
             finalizers: (!is_protected).then_some(finalizers),
-            condition: match name(&range.metadata) {
-                DEFAULT => changed_condition(range, true, "", "Kubernetes Service CIDR is ready", now),
-                _ => changed_condition(range, false, "NotSupported", UNSUPPORTED, now),
+            condition: match &obstacle {
+                None => changed_condition(range, true, "", "Kubernetes Service CIDR is ready", now),
+                Some((reason, message)) => changed_condition(range, false, reason, message, now),
             },
-            again_after: None,
+            again_after: obstacle.map(|_| RECHECK),
         };
     };
-    if is_needed(range, all, addresses) {
+    if is_in_use(range) && is_needed(range, all, addresses) {
         const MESSAGE: &str = "There are still IPAddresses referencing the ServiceCIDR, please remove them or create a new ServiceCIDR";
         let condition = changed_condition(range, false, "Terminating", MESSAGE, now);
         return Steps { condition, ..Steps::default() };
@@ -121,17 +154,35 @@ fn plan(
     }
 }
 
+/// Returns whether nodes serve the range.
+fn is_in_use(range: &ServiceCIDR) -> bool {
+    let mut conditions = range.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    name(&range.metadata) == DEFAULT
+        || conditions.any(|c| c.type_ == "Ready" && (c.status == "True" || c.reason == "Terminating"))
+}
+
+/// Returns the reason and the message why a range cannot become ready.
+fn obstacle(range: &ServiceCIDR, taken: &[(IpNet, &str)]) -> Option<(&'static str, String)> {
+    let Some(own) = networks(range).into_iter().find(|network| network.addr().is_ipv4()) else {
+        return Some(("NotSupported", "Services have only IPv4 addresses".to_owned()));
+    };
+    let loopback = "127.0.0.0/8".parse().map(|network: IpNet| (network, "the loopback network"));
+    let mut taken = taken.iter().copied().chain(loopback);
+    let (other, usage) = taken.find(|(other, _)| own.contains(other) || other.contains(&own))?;
+    Some(("Conflict", format!("{own} overlaps {other}, {usage}: create a ServiceCIDR with another range")))
+}
+
 /// Returns whether Services have addresses that only `range` contains.
 fn is_needed(range: &ServiceCIDR, all: &[Arc<ServiceCIDR>], addresses: &[Arc<IPAddress>]) -> bool {
     let own = networks(range);
-    let others = all.iter().filter(|other| other.metadata.uid != range.metadata.uid);
+    let others = all.iter().filter(|other| other.metadata.uid != range.metadata.uid && is_in_use(other));
     let others: Vec<IpNet> = others.flat_map(|other| networks(other)).collect();
-    let is_in_use = |address: &Arc<IPAddress>| {
+    let is_only_here = |address: &Arc<IPAddress>| {
         let is_of_service = labels(&address.metadata).get(MANAGED_BY.0).is_some_and(|by| by == MANAGED_BY.1);
         let parsed = name(&address.metadata).parse::<IpAddr>().ok().filter(|_| is_of_service);
         parsed.is_some_and(|ip| contains(&own, ip) && !contains(&others, ip))
     };
-    addresses.iter().any(is_in_use)
+    addresses.iter().any(is_only_here)
 }
 
 fn networks(range: &ServiceCIDR) -> Vec<IpNet> {
@@ -179,23 +230,43 @@ mod tests {
 
     fn range(name: &str, cidr: &str, deleted: bool) -> Arc<ServiceCIDR> {
         let deleted = deleted.then_some(START);
-        Arc::new(object(json!({ "spec": { "cidrs": [cidr] },
+        let ready = json!({ "type": "Ready", "status": "True", "reason": "", "message": "", "lastTransitionTime": START });
+        Arc::new(object(json!({ "spec": { "cidrs": [cidr] }, "status": { "conditions": [ready] },
             "metadata": { "name": name, "uid": name, "finalizers": [FINALIZER], "deletionTimestamp": deleted } })))
     }
 
     #[test]
+    fn a_range_becomes_ready_unless_its_addresses_are_taken() {
+        let taken = [("10.244.0.0/16".parse().unwrap(), "pods"), ("192.0.2.1/32".parse().unwrap(), "a node")];
+        for (cidr, was_ready, status, reason) in [
+            ("10.97.0.0/24", false, "True", ""),
+            ("10.244.1.0/24", false, "False", "Conflict"),
+            ("10.0.0.0/8", false, "False", "Conflict"),
+            ("127.0.0.0/24", false, "False", "Conflict"),
+            ("192.0.2.0/24", false, "False", "Conflict"),
+            ("192.0.2.0/24", true, "True", ""),
+            ("fd00::/112", false, "False", "NotSupported"),
+        ] {
+            let mut new = (*range("other", cidr, false)).clone();
+            new.status = new.status.filter(|_| was_ready);
+            let steps = plan(&new, &[], &[], &taken, at(0));
+            let condition = steps.condition.unwrap();
+            assert_eq!((&*condition.status, &*condition.reason), (status, reason), "{cidr}");
+            assert_eq!(steps.again_after.is_some(), status == "False", "{cidr}");
+        }
+    }
+
+    #[test]
     fn the_range_of_the_cluster_is_protected_and_ready() {
-        let other = plan(&range("other", "10.0.0.0/24", false), &[], &[], at(0)).condition.unwrap();
-        assert_eq!((&*other.status, &*other.reason), ("False", "NotSupported"));
         let mut new = (*range(DEFAULT, "10.0.0.0/24", false)).clone();
         new.metadata.finalizers = None;
-        let steps = plan(&new, &[], &[], at(0));
+        let steps = plan(&new, &[], &[], &[], at(0));
         assert_eq!(steps.finalizers, Some(vec![FINALIZER.to_owned()]));
         let condition = steps.condition.unwrap();
         assert_eq!((&*condition.type_, &*condition.status), ("Ready", "True"));
         new.metadata.finalizers = steps.finalizers;
         new.status.get_or_insert_default().conditions = Some(vec![condition]);
-        assert_eq!(plan(&new, &[], &[], at(1)), Steps::default());
+        assert_eq!(plan(&new, &[], &[], &[], at(1)), Steps::default());
     }
 
     #[test]
@@ -205,6 +276,7 @@ mod tests {
         ));
         let deleted = range("a", "10.0.0.0/24", true);
         let (larger, other) = (range("b", "10.0.0.0/16", false), range("b", "10.1.0.0/16", false));
+        let unready = Arc::new(ServiceCIDR { status: None, ..(*larger).clone() });
         // Seconds since the deletion, other range, whether a Service has an address; whether the range is still needed,
         // whether the finalizer is removed.
         for (second, second_range, in_use, is_needed, is_released) in [
@@ -212,10 +284,11 @@ mod tests {
             (9, &other, false, false, false),
             (60, &other, true, true, false),
             (60, &larger, true, false, true),
+            (60, &unready, true, true, false),
         ] {
             let addresses = if in_use { vec![address.clone()] } else { Vec::new() };
             let all = [deleted.clone(), second_range.clone()];
-            let steps = plan(&deleted, &all, &addresses, at(second));
+            let steps = plan(&deleted, &all, &addresses, &[], at(second));
             let reason = steps.condition.as_ref().map(|condition| condition.reason.as_str());
             assert_eq!(reason, is_needed.then_some("Terminating"), "{second} {in_use}");
             assert_eq!(steps.finalizers, is_released.then(Vec::new), "{second} {in_use}");

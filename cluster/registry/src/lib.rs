@@ -16,8 +16,8 @@
 //! - `convert`: conversion between the stored and the requested version
 //! - `write`: a write and what its stages share; `request_context`, `notes`, `latency`, `offload`: the client's request,
 //!   its warnings and annotations, the time that it has waited, and its CPU load
-//! - `alloc`: cluster IPs and node ports; `authorization`: authorization checks; `admission`: admission
-//!   plugins, webhooks and policies
+//! - `service_ranges`: ranges of cluster IPs; `alloc`: cluster IPs and node ports; `authorization`: authorization
+//!   checks; `admission`: admission plugins, webhooks and policies
 //! - `pipeline`: stages of a write, from the decoded object to the transaction
 //! - `failure`: store errors as Kubernetes statuses; `stages`: durations of the stages
 
@@ -38,6 +38,7 @@ pub mod pipeline;
 pub mod reload;
 pub mod request_context;
 pub mod served;
+mod service_ranges;
 pub mod stages;
 pub mod storage;
 pub mod webhook;

@@ -131,6 +131,34 @@ async fn a_cron_job_forgets_an_active_job_that_was_deleted() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn services_get_addresses_from_all_ready_ranges() {
+    let cluster = Cluster::start().await;
+    let _controllers = cluster.start_controllers();
+    let admin = cluster.admin();
+    let service = |field: &str, value: Value| {
+        json!({"apiVersion": "v1", "kind": "Service", "metadata": {"generateName": "s"},
+            "spec": {field: value, "ports": [{"port": 80}]}})
+    };
+    let services = "/api/v1/namespaces/default/services";
+    admin.post(services, &service("clusterIP", json!("10.199.0.9"))).await.expect(422);
+    let ranges = "/apis/networking.k8s.io/v1/servicecidrs";
+    for (name, cidr, status) in [("more", "10.199.0.0/24", "True"), ("pods", "10.244.7.0/24", "False")] {
+        let range = json!({"apiVersion": "networking.k8s.io/v1", "kind": "ServiceCIDR",
+            "metadata": {"name": name}, "spec": {"cidrs": [cidr]}});
+        admin.post(ranges, &range).await.expect(201);
+        let has_status = |event: &Value| {
+            let object = &event["object"];
+            object["metadata"]["name"] == name && object["status"]["conditions"][0]["status"] == status
+        };
+        wait_for(&admin, ranges, has_status).await;
+    }
+    admin.post(services, &service("clusterIP", json!("10.199.0.9"))).await.expect(201);
+    admin.post(services, &service("clusterIP", json!("10.244.7.9"))).await.expect(422);
+    admin.post(services, &service("externalIPs", json!(["10.199.0.10"]))).await.expect(422);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_address_range_of_services_is_ready() {
     let cluster = Cluster::start().await;
     let _controllers = cluster.start_controllers();

@@ -9,14 +9,19 @@ use ipnet::Ipv4Net;
 use serde_json::Value;
 
 use super::Attributes;
+use crate::service_ranges::service_ranges;
 
 /// Rejects new external addresses within the range of cluster IPs. Existing ones may stay.
 ///
 /// # Errors
 /// 422 with each such address.
 pub(super) fn check(attributes: &Attributes<'_>, service: &Value) -> Result<(), Status> {
-    let range = attributes.handles.service_cidr;
-    let errors = problems(range, service, attributes.old);
+    if addresses(service).next().is_none() {
+        return Ok(());
+    }
+    let ranges = service_ranges(attributes.handles.service_cidr, attributes.view);
+    let errors: Vec<_> =
+        ranges.into_iter().flat_map(|range| problems(range, service, attributes.old)).collect();
     match errors.is_empty() {
         true => Ok(()),
         false => Err(Status::invalid("", "Service", attributes.name, errors)),

@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use api::pipeline::{default, prepare_create};
 use api::{Ctx, Resource, Status};
+use ipnet::Ipv4Net;
 use rand::RngExt;
 use serde_json::{Value, json};
 use store::{Guard, Op, Put};
 
 use super::{Ranges, invalid};
+use crate::service_ranges::service_ranges;
 use crate::storage::View;
 use crate::write::{TxnAdditions, Write, encoded};
 
@@ -74,23 +76,35 @@ pub(super) fn allocate(
     Ok(())
 }
 
+/// Returns a free address of the first range that has one.
+fn find_free_address(ranges: &Ranges, view: &View, service: &Value) -> Result<String, Status> {
+    let further = || {
+        service_ranges(ranges.service_cidr, view)
+            .into_iter()
+            .skip(1)
+            .find_map(|range| free_address(range, view))
+    };
+    free_address(ranges.service_cidr, view).or_else(further).ok_or_else(|| {
+        let name = service["metadata"]["name"].as_str().unwrap_or_default();
+        Status::internal(format!("failed to allocate a serviceIP: range is full (service {name})"))
+    })
+}
+
 /// Returns a free address, starting at a random one in the upper part of the range. The lower part is used last,
 /// because users choose static addresses there.
-fn find_free_address(ranges: &Ranges, view: &View, service: &Value) -> Result<String, Status> {
-    let range = ranges.service_cidr;
+fn free_address(range: Ipv4Net, view: &View) -> Option<String> {
     let first = u32::from(range.network());
     let size = 1u32.checked_shl(32 - u32::from(range.prefix_len())).unwrap_or(u32::MAX);
     let static_size = (size / 16).clamp(16.min(size / 2), 256);
     let usable = static_size..size.saturating_sub(1);
+    if usable.is_empty() {
+        return None;
+    }
     let start = rand::rng().random_range(usable.clone());
     let upper = (start..usable.end).chain(usable.start..start);
     let address = |offset: u32| Ipv4Addr::from(first + offset).to_string();
     let is_free = |a: &String| view.get(&format!("{IP_ADDRESSES}{a}")).is_none();
-    upper.chain(1..usable.start).map(address).find(is_free).ok_or_else(|| {
-        let why = "failed to allocate a serviceIP: range is full".to_owned();
-        let name = service["metadata"]["name"].as_str().unwrap_or_default();
-        Status::internal(format!("{why} (service {name})"))
-    })
+    upper.chain(1..usable.start).map(address).find(is_free)
 }
 
 fn reserve_address(
@@ -102,9 +116,13 @@ fn reserve_address(
     additions: &mut TxnAdditions,
 ) -> Result<(), Status> {
     let refuse = |why: String| invalid(write, service, "spec.clusterIPs", json!([address]), why);
-    let range = ranges.service_cidr;
+    let is_usable = |ip: Ipv4Addr, range: Ipv4Net| {
+        range.contains(&ip) && ip != range.network() && ip != range.broadcast()
+    };
     match address.parse::<Ipv4Addr>() {
-        Ok(ip) if range.contains(&ip) && ip != range.network() && ip != range.broadcast() => {}
+        Ok(ip) if is_usable(ip, ranges.service_cidr) => {}
+        Ok(ip) if service_ranges(ranges.service_cidr, view).into_iter().any(|range| is_usable(ip, range)) => {
+        }
         _ => {
             return Err(refuse(format!(
                 "failed to allocate IP {address}: the provided network does not match the current range"

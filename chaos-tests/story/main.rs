@@ -45,6 +45,7 @@ const STORY: &[Step] = &[
     ("invalid manifests: errors name the field", errors::invalid_manifests),
     ("services: cluster IP, node port, DNS", network::services),
     ("NetworkPolicies: labels, named ports, DNS", network::policies),
+    ("LoadBalancer Services: addresses from the pool, announced by nodes", network::load_balancers),
     ("images: import, pull, a missing one", images::import_and_pull),
     ("an autoscaler gets a busy pod", autoscaling::start_load),
     ("exec, logs, cp, port-forward, attach", containers::streams),

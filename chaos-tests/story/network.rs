@@ -1,4 +1,4 @@
-//! Services: reached by cluster IP, node port and DNS name, from nodes and from pods. NetworkPolicies.
+//! Services: reached by cluster IP, node port, load balancer and DNS name, from nodes and from pods. NetworkPolicies.
 
 use std::collections::BTreeSet;
 
@@ -23,6 +23,37 @@ pub fn services(cluster: &Cluster) {
     from_nodes(cluster, &address);
     headless(cluster, &pod);
     the_api_from_a_pod(cluster, &pod);
+}
+
+/// A Service gets an address that a machine outside the pod network reaches. Another one waits for that address.
+pub fn load_balancers(cluster: &Cluster) {
+    let create = |name: &str, spec: &str| {
+        cluster.apply(&format!(
+            "apiVersion: v1\nkind: Service\nmetadata: {{name: {name}, namespace: hello}}\nspec: {{type: LoadBalancer, {spec} \
+             selector: {{app: hello}}, ports: [{{port: 80, targetPort: http}}]}}\n"
+        ))
+    };
+    let status = |name: &str, part: &str| {
+        cluster.k_until(&format!("-n hello get service {name} -o jsonpath={{.status}}"), |shown| {
+            shown.contains(part)
+        })
+    };
+    let answers = || {
+        let response = until_answered(cluster, "server-1", "10.200.0.201 80");
+        assert!(response.contains("hello-"), "{response}");
+    };
+    create("first", "");
+    status("first", r#""ip":"10.200.0.201""#);
+    answers();
+    create("second", "loadBalancerIP: 10.200.0.201, externalTrafficPolicy: Local,");
+    status("second", "AddressInUse");
+    cluster.k(r#"-n hello patch service first -p {"spec":{"type":"ClusterIP"}}"#);
+    status("second", r#""ip":"10.200.0.201""#);
+    answers();
+    cluster.k_until("-n hello get service first -o jsonpath={.status}", |shown| {
+        !shown.contains("AddressAssigned")
+    });
+    cluster.k("-n hello delete service first second");
 }
 
 const POLICY: &str = "apiVersion: networking.k8s.io/v1

@@ -104,6 +104,9 @@ pub fn switch_address() -> Ipv4Addr {
     Ipv4Addr::new(10, 200, 0, 1)
 }
 
+/// Addresses for Services of type LoadBalancer: those after the last node's.
+pub const LOAD_BALANCER_ADDRESSES: &str = "10.200.0.201-10.200.0.254";
+
 /// Prefix length of the hosts' network.
 pub const PREFIX_LENGTH: u8 = 24;
 

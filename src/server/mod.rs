@@ -4,7 +4,7 @@
 //!   `identity` and `oidc`
 //! - `member`: identity of this server as a member of the store; `member_record`: protection against a second cluster
 //! - `admin_kubeconfig`: kubeconfig of the administrator; `leaders`: previous leaders;
-//!   `service_range`: addresses of Services; `disk`: detection of disk errors
+//!   `service_range`: addresses of Services; `load_balancer`: those of load balancers; `disk`: detection of disk errors
 
 mod admin_kubeconfig;
 mod admission;
@@ -14,6 +14,7 @@ mod disk;
 mod eviction;
 mod identity;
 mod leaders;
+mod load_balancer;
 mod member;
 mod member_record;
 mod oidc;
@@ -108,6 +109,7 @@ async fn serve(settings: &Settings, stop: &CancellationToken) -> Result<()> {
         store.shutdown().await;
         return Ok(());
     };
+    load_balancer::check_outside(&settings.load_balancer_addresses, service_cidr, "--service-cidr")?;
     let api = start_api(settings, service_cidr, &pki, &registry, &store).await?;
     let mut components = Components::default();
     let (id, pki, registry) = (member.id, &pki, &registry);
@@ -337,6 +339,7 @@ fn start_components(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<toki
         identity: identity.clone(),
         node_cidr_mask_size: settings.node_cidr_mask_size,
         cluster_cidr: settings.cluster_cidr.into(),
+        load_balancer_addresses: settings.load_balancer_addresses.clone(),
         pki: (*pki).clone(),
         server_names: controllers::ServerNames {
             advertised: SocketAddr::new(settings.advertise_address, settings.listen.port()).to_string(),

@@ -61,6 +61,10 @@ pub struct Options {
     /// IP range for pods, in CIDR notation; each node gets a part of it [default: 10.244.0.0/16].
     #[arg(long, value_name = "CIDR")]
     pub(super) cluster_cidr: Option<Ipv4Net>,
+    /// Unused addresses of the nodes' network for Services of type LoadBalancer: FIRST-LAST, a CIDR or one address
+    /// (repeatable).
+    #[arg(long, value_name = "RANGE")]
+    pub(super) load_balancer_addresses: Vec<String>,
     /// Prefix length of the range for the pods of each new node, from 16 to 28 [default: 24].
     #[arg(long, value_name = "BITS")]
     pub(super) node_cidr_mask_size: Option<u8>,

@@ -12,7 +12,7 @@ use super::eviction::EvictionSettings;
 use super::identity::Identity;
 use super::options::Options;
 use super::set_options::set_options;
-use super::{admission, audit, member_record};
+use super::{admission, audit, load_balancer, member_record};
 use crate::config;
 use crate::data_dir::Defaults;
 
@@ -33,6 +33,7 @@ pub(super) struct Settings {
     /// `None`: the range in the store, or the default of a new cluster.
     pub service_cidr: Option<Ipv4Net>,
     pub cluster_cidr: Ipv4Net,
+    pub load_balancer_addresses: Vec<controllers::AddressRange>,
     pub node_cidr_mask_size: u8,
     pub cluster_domain: String,
     pub encryption_provider_config: Option<PathBuf>,
@@ -58,6 +59,12 @@ impl Settings {
         };
         let token_file = flags.token_file.clone().or(file.token_file);
         let token = flags.token.clone().or(file.token);
+        let cluster_cidr =
+            flags.cluster_cidr.or(file.cluster_cidr).map_or_else(|| "10.244.0.0/16".parse(), Ok)?;
+        let pool = load_balancer::parse(
+            &merge(&flags.load_balancer_addresses, &file.load_balancer_addresses),
+            cluster_cidr,
+        )?;
         let admission = admission::config(
             &merge(&flags.enable_admission_plugins, &file.enable_admission_plugins),
             &merge(&flags.disable_admission_plugins, &file.disable_admission_plugins),
@@ -69,7 +76,8 @@ impl Settings {
             flags.data_dir.clone().or(file.data_dir).unwrap_or_else(|| Defaults::default().server());
         Ok(Settings {
             options,
-            admission,
+            admission: apiserver::AdmissionConfig { has_load_balancer: !pool.is_empty(), ..admission },
+            load_balancer_addresses: pool,
             identity,
             audit,
             max_requests,
@@ -95,10 +103,7 @@ impl Settings {
                 .unwrap_or(member_record::DEFAULT_DIR.into()),
             service_cidr: flags.service_cidr.or(file.service_cidr),
             node_cidr_mask_size: node_cidr_mask_size(flags.node_cidr_mask_size.or(file.node_cidr_mask_size))?,
-            cluster_cidr: flags
-                .cluster_cidr
-                .or(file.cluster_cidr)
-                .map_or_else(|| "10.244.0.0/16".parse(), Ok)?,
+            cluster_cidr,
             cluster_domain: flags
                 .cluster_domain
                 .clone()

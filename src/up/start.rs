@@ -11,7 +11,9 @@ use pki::{JoinRole, TokenOptions};
 use crate::data_dir::Defaults;
 use crate::host::notify::Listener;
 use crate::host::process::{Process, Spawn};
-use crate::local_cluster::layout::{API_PORT, Cluster, Files, GATEWAY_PORT, Host, Role, switch_address};
+use crate::local_cluster::layout::{
+    API_PORT, Cluster, Files, GATEWAY_PORT, Host, LOAD_BALANCER_ADDRESSES, Role, switch_address,
+};
 use crate::local_cluster::{connect, load_pki};
 use crate::{admin, agent, config, private_files, progress, server};
 
@@ -172,6 +174,7 @@ fn server_configuration(
         "peerListen": format!("{}:2380", server.address),
         "tlsSan": ["127.0.0.1", "localhost"],
         "memberRecordDir": files.members(),
+        "loadBalancerAddresses": [LOAD_BALANCER_ADDRESSES],
     });
     if !creates_cluster && !server::has_state(&files.host(&server.name)) {
         configuration["join"] = join_urls(cluster).into();

@@ -21,7 +21,7 @@
 //! Controllers:
 //! - workloads: `deployment`, `replicas` (ReplicaSet, ReplicationController), `stateful_set`, `daemon_set`, `job`,
 //!   `cron_job`; `ttl` deletes finished Jobs; `autoscaler` (HorizontalPodAutoscalers)
-//! - Services: `slices` (EndpointSlices), `endpoints`, `service_cidr`
+//! - Services: `slices` (EndpointSlices), `endpoints`, `service_cidr`, `load_balancer`; `used_addresses` for both
 //! - nodes and pods: `node` (health, evictions, pod CIDRs), `pod_gc`, `disruption` (PodDisruptionBudgets)
 //! - storage: `volumes`; `storage_migration` re-encrypts stored objects
 //! - devices: `resource_claims`
@@ -59,6 +59,7 @@ mod indexes;
 mod job;
 mod key_changes;
 mod legacy_token_cleaner;
+mod load_balancer;
 mod namespace;
 mod node;
 mod objects;
@@ -79,6 +80,7 @@ mod templates;
 mod testing;
 mod token_cleaner;
 mod ttl;
+mod used_addresses;
 mod volumes;
 
 use caches::Caches;
@@ -86,6 +88,7 @@ pub use caches::SharedCaches;
 use client::{Elector, ElectorConfig, FailedHolder, Leadership, QueueMetrics, fenced, run_while_leading};
 use context::ControllerContext;
 use futures::future::BoxFuture;
+pub use load_balancer::AddressRange;
 use node::heartbeats::Heartbeats;
 pub use node::options::NodeMonitoring;
 use pki::Pki;
@@ -103,6 +106,8 @@ pub struct Options {
     pub cluster_cidr: ipnet::IpNet,
     /// Prefix length of the part of it that a new node gets.
     pub node_cidr_mask_size: u8,
+    /// Addresses for Services of type LoadBalancer.
+    pub load_balancer_addresses: Vec<AddressRange>,
     /// CAs and signing keys of the cluster.
     pub pki: Pki,
     pub server_names: ServerNames,
@@ -165,6 +170,7 @@ async fn run_term(
         Box::pin(slices::run_mirror(context.clone())),
         Box::pin(endpoints::run(context.clone())),
         Box::pin(service_cidr::run(context.clone(), options.cluster_cidr)),
+        Box::pin(load_balancer::run(context.clone(), options.load_balancer_addresses.clone())),
         Box::pin(namespace::run(context.clone())),
         Box::pin(gc::run(context.clone())),
         Box::pin(service_account::run_accounts(context.clone())),

@@ -6,10 +6,10 @@
 
 use crate::{
     api_errors::ignore_not_found,
-    caches::Caches,
     context::ControllerContext,
     controller::{Controller, mapped_keys, run_controller},
     objects::{labels, name, remaining, time},
+    used_addresses::used_addresses,
 };
 use async_trait::async_trait;
 use client::ObjectKey;
@@ -68,7 +68,8 @@ impl Controller for ServiceCidrController {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
         let caches = &self.context.caches;
         let Some(range) = caches.service_cidrs.get("", &key.name) else { return Ok(None) };
-        let taken = taken_networks(caches, self.cluster_cidr);
+        let used = used_addresses(caches, None).into_iter().map(|(address, usage)| (address.into(), usage));
+        let taken: Vec<_> = [(self.cluster_cidr, "the pod network")].into_iter().chain(used).collect();
         let steps =
             plan(&range, &caches.service_cidrs.list(), &caches.ip_addresses.list(), &taken, Timestamp::now());
         let api: Api<ServiceCIDR> = Api::all(self.context.client.clone());
@@ -86,28 +87,6 @@ impl Controller for ServiceCidrController {
         }
         Ok(steps.again_after)
     }
-}
-
-/// Returns the networks and addresses that cannot be cluster IPs, each with its use.
-fn taken_networks(caches: &Caches, cluster_cidr: IpNet) -> Vec<(IpNet, &'static str)> {
-    let mut taken = vec![(cluster_cidr, "the pod network")];
-    let mut add = |address: &str, usage| taken.extend(address.parse::<IpAddr>().map(|ip| (ip.into(), usage)));
-    for node in caches.nodes.list() {
-        let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
-        addresses.for_each(|entry| add(&entry.address, "the address of a node"));
-    }
-    if let Some(slice) = caches.slices.get("default", "kubernetes") {
-        let addresses = slice.endpoints.iter().flatten().flat_map(|endpoint| &endpoint.addresses);
-        addresses.for_each(|address| add(address, "the address of a server"));
-    }
-    for service in caches.services.list() {
-        let external = service.spec.iter().flat_map(|spec| spec.external_ips.iter().flatten());
-        let balancer =
-            service.status.iter().filter_map(|status| status.load_balancer.as_ref()?.ingress.as_ref());
-        let addresses = external.chain(balancer.flatten().filter_map(|ingress| ingress.ip.as_ref()));
-        addresses.for_each(|address| add(address, "the external address of a Service"));
-    }
-    taken
 }
 
 /// Changes of a ServiceCIDR.
@@ -152,6 +131,11 @@ fn plan(
         condition: None,
         again_after,
     }
+}
+
+/// Returns whether nodes treat an address as a cluster IP of this range.
+pub(crate) fn is_served_in(range: &ServiceCIDR, address: IpAddr) -> bool {
+    is_in_use(range) && networks(range).iter().any(|network| network.contains(&address))
 }
 
 /// Returns whether nodes serve the range.

@@ -12,6 +12,9 @@ use kube::Api;
 
 /// Index of EndpointSlices by the `NAMESPACE/NAME` of their Service.
 pub const SLICES_BY_SERVICE: &str = "service";
+/// Index of the Services whose address the cluster's own load balancer controller has assigned. Its only value is empty.
+pub const SERVICES_TO_ANNOUNCE: &str = "announce";
+const ASSIGNED_CONDITION: &str = "trireme.io/AddressAssigned";
 const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 /// Time after which Services are served without ServiceCIDRs. Earlier releases kept no copy of them on disk.
 const SERVICE_CIDRS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -36,11 +39,13 @@ impl Caches {
         let nodes = Cache::<Node>::builder(Api::all(client.clone())).trim(trim_node);
         let slices = Cache::<EndpointSlice>::builder(Api::all(client.clone()))
             .index(SLICES_BY_SERVICE, slice_index_values);
+        let services = Cache::<Service>::builder(Api::all(client.clone()))
+            .index(SERVICES_TO_ANNOUNCE, announce_index_values);
         let policies = Cache::<NetworkPolicy>::builder(Api::all(client.clone())).consistent();
         let policies = policies.trim(|policy| policy.metadata.annotations = None);
         Caches {
             nodes: nodes.keep_in(dir.join("nodes.json")).start(),
-            services: Cache::builder(Api::all(client.clone())).keep_in(dir.join("services.json")).start(),
+            services: services.keep_in(dir.join("services.json")).start(),
             slices: slices.keep_in(dir.join("endpointslices.json")).start(),
             service_cidrs: Cache::builder(Api::all(client.clone()))
                 .keep_in(dir.join("servicecidrs.json"))
@@ -64,6 +69,14 @@ pub fn service_of_slice(slice: &EndpointSlice) -> Option<ObjectKey> {
     let namespace = slice.metadata.namespace.as_deref()?;
     let name = slice.metadata.labels.as_ref()?.get(SERVICE_NAME_LABEL)?;
     Some(ObjectKey::new(namespace, name.as_str()))
+}
+
+fn announce_index_values(service: &Service) -> Vec<String> {
+    let conditions = service.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions
+        .filter(|c| c.type_ == ASSIGNED_CONDITION && c.status == "True")
+        .map(|_| String::new())
+        .collect()
 }
 
 fn slice_index_values(slice: &EndpointSlice) -> Vec<String> {

@@ -8,9 +8,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
+use ipnet::Ipv4Net;
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressScope};
-use rtnetlink::packet_route::link::{LinkAttribute, LinkMessage, State};
+use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkLayerType, LinkMessage, State};
 use rtnetlink::packet_route::neighbour::{
     NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
 };
@@ -54,6 +55,16 @@ impl KernelError {
             KernelError::NoInterface(_) | KernelError::NoInterfaceWith(_) | KernelError::NoCarrier(_) => None,
         }
     }
+}
+
+/// An IPv4 address of an Ethernet interface.
+#[derive(Clone, Copy, Debug)]
+pub struct Interface {
+    pub index: u32,
+    pub mac: [u8; 6],
+    /// The address with the prefix length of its subnet.
+    pub address: Ipv4Net,
+    pub has_carrier: bool,
 }
 
 /// An rtnetlink connection to one network namespace.
@@ -116,6 +127,38 @@ impl Kernel {
         let index = index.ok_or(KernelError::NoInterfaceWith(address))?;
         let mut links = self.handle.link().get().match_index(index).execute();
         links.try_next().await.map_err(request("find a link"))?.ok_or(KernelError::NoInterfaceWith(address))
+    }
+
+    /// Returns the IPv4 addresses of the interfaces that use Ethernet and ARP.
+    pub async fn ethernet_interfaces(&self) -> Result<Vec<Interface>, KernelError> {
+        let mut list = self.handle.address().get();
+        list.message_mut().header.family = AddressFamily::Inet;
+        let all: Vec<_> = list.execute().try_collect().await.map_err(request("list addresses"))?;
+        let mut interfaces = Vec::new();
+        for message in all {
+            let (index, prefix_len) = (message.header.index, message.header.prefix_len);
+            let Some(address) = address_of(&message).and_then(|ip| Ipv4Net::new(ip, prefix_len).ok()) else {
+                continue;
+            };
+            let link = self.handle.link().get().match_index(index).execute().try_next().await;
+            let Some(LinkMessage { header, attributes, .. }) = link.map_err(request("find a link"))? else {
+                continue;
+            };
+            let mac = attributes.into_iter().find_map(|attribute| match attribute {
+                LinkAttribute::Address(mac) => mac.try_into().ok(),
+                _ => None,
+            });
+            let uses_arp =
+                header.link_layer_type == LinkLayerType::Ether && !header.flags.contains(LinkFlags::Noarp);
+            let has_carrier = header.flags.contains(LinkFlags::LowerUp);
+            interfaces.extend(mac.filter(|_| uses_arp).map(|mac| Interface {
+                index,
+                mac,
+                address,
+                has_carrier,
+            }));
+        }
+        Ok(interfaces)
     }
 
     pub async fn add_link(&self, link: LinkMessage) -> Result<(), KernelError> {

@@ -22,12 +22,13 @@
 //! - `policy/` NetworkPolicies in nftables; `identity.rs` the properties of pods that they refer to
 //! - `pods/` address leases and veth pairs; `overlay/` VXLAN between nodes
 //! - `proxy/` Services in nftables; `dns/` the cluster DNS; `metrics.rs` all metrics
-//! - `health/` health checks for load balancers
+//! - `announce/` ARP for the addresses of LoadBalancer Services; `health/` health checks for external load balancers
 //! - `kernel.rs` links, addresses, routes; `netns.rs` work in other network namespaces
 //! - `conntrack_limits.rs` size of the connection tracking table; `host_firewall.rs` rules in the machine's firewall
 //! - `nat.rs` source NAT for traffic that leaves a local cluster
 //! - `nft/` an encoder for nf_tables; `netlink/` the messages and the socket that it uses
 
+mod announce;
 mod backoff;
 mod caches;
 mod conntrack_limits;

@@ -88,6 +88,16 @@ impl PolicyMetrics {
     }
 }
 
+/// Registers the number of announced addresses.
+pub fn register_announced_addresses(registry: &Registry) -> Result<IntGauge, prometheus::Error> {
+    let gauge = IntGauge::new(
+        "trireme_load_balancer_announced_addresses",
+        "Addresses of LoadBalancer Services that this node announces",
+    )?;
+    registry.register(Box::new(gauge.clone()))?;
+    Ok(gauge)
+}
+
 /// Metrics of the cluster DNS.
 #[derive(Clone)]
 pub struct DnsMetrics {

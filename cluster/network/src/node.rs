@@ -12,12 +12,13 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::announce::AnnouncementController;
 use crate::caches::Caches;
 use crate::controllers::{OverlayController, ProxyController};
 use crate::dns::{DnsServer, DnsServerConfig, Zone, ZoneConfig};
 use crate::health::HealthServer;
 use crate::kernel::{Kernel, KernelError};
-use crate::metrics::{DnsMetrics, PolicyMetrics, ProxyMetrics};
+use crate::metrics::{DnsMetrics, PolicyMetrics, ProxyMetrics, register_announced_addresses};
 use crate::overlay::{Overlay, OverlayConfig};
 use crate::pods::{self, Lease, Leases, PodLinkConfig};
 use crate::policy::{self, PolicyConfig, PolicyGate};
@@ -66,8 +67,8 @@ async fn start_all(
     let proxy = Arc::new(open_proxy(&cfg, &addresses, dns)?);
     apply_rules(&proxy, leases.all().map(host_port_change).collect()).await?;
     let leases = Arc::new(Mutex::new(leases));
-    let policies = policy::start(policy_config(&cfg, &addresses, dns)?, &caches, leases.clone(), &shutdown);
-    let policies = policies.map_err(|e| NetworkError::Node(e.into()))?;
+    let policies = start_policies(&cfg, &addresses, dns, (&caches, leases.clone()), &shutdown)?;
+    start_announcements(&cfg, addresses.node_ip, (&caches, &kernel), &proxy, &shutdown)?;
 
     let Caches { nodes, services, slices, service_cidrs, .. } = caches;
     let (pod_cidr, pod_cidr_updates) = watch::channel(None);
@@ -118,13 +119,36 @@ fn new_zone(cfg: &NetworkConfig) -> Zone {
     Zone::new(ZoneConfig { domain: cfg.cluster_domain.clone(), dns_ip: cfg.dns_ip, own_networks })
 }
 
-fn policy_config(
+fn start_policies(
     cfg: &NetworkConfig,
     addresses: &Addresses,
     dns: SocketAddrV4,
-) -> Result<PolicyConfig, NetworkError> {
+    (caches, leases): (&Caches, Arc<Mutex<Leases>>),
+    shutdown: &CancellationToken,
+) -> Result<PolicyGate, NetworkError> {
     let metrics = PolicyMetrics::register(&cfg.registry)?;
-    Ok(PolicyConfig { node_name: cfg.node_name.clone(), dns, cluster_cidr: addresses.cluster_cidr, metrics })
+    let config =
+        PolicyConfig { node_name: cfg.node_name.clone(), dns, cluster_cidr: addresses.cluster_cidr, metrics };
+    policy::start(config, caches, leases, shutdown).map_err(|e| NetworkError::Node(e.into()))
+}
+
+fn start_announcements(
+    cfg: &NetworkConfig,
+    node_ip: Ipv4Addr,
+    (caches, kernel): (&Caches, &Kernel),
+    proxy: &Proxy,
+    shutdown: &CancellationToken,
+) -> Result<(), NetworkError> {
+    let controller = AnnouncementController {
+        node_name: cfg.node_name.clone(),
+        node_ip,
+        caches: caches.clone(),
+        kernel: kernel.clone(),
+        proxy_synced: proxy.synced(),
+        announced: register_announced_addresses(&cfg.registry)?,
+    };
+    tokio::spawn(shutdown.clone().run_until_cancelled_owned(controller.run(shutdown.clone())));
+    Ok(())
 }
 
 fn open_proxy(cfg: &NetworkConfig, addresses: &Addresses, dns: SocketAddrV4) -> Result<Proxy, NetworkError> {

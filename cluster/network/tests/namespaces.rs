@@ -4,6 +4,7 @@
 #[path = "../../../chaos-tests/debian.rs"]
 mod debian;
 mod lab;
+mod load_balancers;
 mod policies;
 
 use std::collections::BTreeSet;

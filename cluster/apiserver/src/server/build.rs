@@ -70,6 +70,7 @@ fn services(cfg: Config, store: store::Store, stages: &Stages) -> Result<Service
         policy_metrics: PolicyMetrics::new(&cfg.registry)?,
         stages: stages.clone(),
         service_cidr: cfg.service_cidr,
+        has_load_balancer: cfg.admission.has_load_balancer,
     };
     let admission = Admission::new(handles, &cfg.admission)?;
     let ranges = Ranges::new(cfg.service_cidr, cfg.node_ports.clone());

@@ -194,6 +194,7 @@ pub struct Node {
 struct Running {
     runtime: tokio::runtime::Runtime,
     network: Arc<dyn PodNetwork>,
+    registry: prometheus::Registry,
     shutdown: CancellationToken,
 }
 
@@ -210,7 +211,7 @@ pub struct Lab {
     /// External host, 192.0.2.100.
     pub client: Namespace,
     pub api: Api,
-    _switch: Namespace,
+    switch: Namespace,
 }
 
 impl Lab {
@@ -240,12 +241,25 @@ impl Lab {
             node.start(&api);
             all.push(node);
         }
-        let lab = Self { nodes: all, client, api, _switch: switch };
+        let lab = Self { nodes: all, client, api, switch };
         for node in &lab.nodes {
             let network = node.network();
             eventually("the node is ready", || network.ready().ok());
         }
         Some(lab)
+    }
+
+    /// Removes the port of a node from the switch. Its link keeps its carrier.
+    pub fn unplug(&self, node: usize) {
+        self.switch.links(|links| async move {
+            let port = link_index(&links, &format!("port{}", node + 1)).await;
+            links
+                .link()
+                .set(LinkUnspec::new_with_index(port).nocontroller().build())
+                .execute()
+                .await
+                .unwrap();
+        });
     }
 }
 
@@ -294,7 +308,7 @@ impl Node {
             healthz_address: Some("0.0.0.0:10256".parse().unwrap()),
             registry: prometheus::Registry::new(),
         };
-        let shutdown = CancellationToken::new();
+        let (shutdown, registry) = (CancellationToken::new(), config.registry.clone());
         let (client, token) = (api.clone(), shutdown.clone());
         // The runtime's threads inherit the namespace of the thread that creates the runtime.
         let (runtime, network) = self.namespace.run(|| {
@@ -307,7 +321,7 @@ impl Node {
             let network = runtime.block_on(task).unwrap().unwrap();
             (runtime, network)
         });
-        self.running = Some(Running { runtime, network, shutdown });
+        self.running = Some(Running { runtime, network, registry, shutdown });
     }
 
     /// Restarts the node's network, as a restart of the agent would.
@@ -328,6 +342,15 @@ impl Node {
 
     pub fn network(&self) -> Arc<dyn PodNetwork> {
         self.running.as_ref().unwrap().network.clone()
+    }
+
+    /// Returns the number of load balancer addresses that the node announces.
+    pub fn announced_addresses(&self) -> u32 {
+        let families = self.running.as_ref().unwrap().registry.gather();
+        let text = prometheus::TextEncoder::new().encode_to_string(&families).unwrap();
+        let mut values =
+            text.lines().filter_map(|line| line.strip_prefix("trireme_load_balancer_announced_addresses "));
+        values.next().unwrap().parse().unwrap()
     }
 
     /// Runs `work` on the node's async runtime.

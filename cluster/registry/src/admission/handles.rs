@@ -26,4 +26,6 @@ pub struct Handles {
     pub stages: Stages,
     /// Range of Services' cluster IPs.
     pub service_cidr: Ipv4Net,
+    /// The servers have addresses for Services of type LoadBalancer.
+    pub has_load_balancer: bool,
 }

@@ -5,7 +5,6 @@
 use serde_json::Value;
 
 use super::Attributes;
-use crate::storage::View;
 
 /// A kind of objects without a controller.
 struct Unserved {
@@ -13,8 +12,8 @@ struct Unserved {
     plural: &'static str,
     /// Need for the missing controller. An update warns only if the old object did not have it.
     needs_it: fn(&Value) -> bool,
-    /// Detection of a third-party controller that handles the object.
-    is_served: fn(&View, &Value) -> bool,
+    /// Detection of a controller that handles the object.
+    is_served: fn(&Attributes<'_>, &Value) -> bool,
     warning: &'static str,
 }
 
@@ -31,8 +30,8 @@ const UNSERVED: &[Unserved] = &[
         plural: "services",
         needs_it: |service| service["spec"]["type"] == "LoadBalancer",
         is_served: has_load_balancer,
-        warning: "Service of type LoadBalancer gets no external address: Trireme has no load balancer controller, and no \
-                  other one has given an address to a Service yet",
+        warning: "Service of type LoadBalancer gets no external address: the servers have no --load-balancer-addresses, \
+                  and no other controller has given an address to a Service yet",
     },
     Unserved {
         group: "networking.k8s.io",
@@ -54,7 +53,7 @@ pub(super) fn warn(attributes: &Attributes<'_>, object: &Value) {
     let rows = UNSERVED.iter().filter(|row| attributes.target() == (row.group, row.plural, ""));
     for row in rows {
         let needed_it = attributes.old.is_some_and(row.needs_it);
-        if (row.needs_it)(object) && !needed_it && !(row.is_served)(attributes.view, object) {
+        if (row.needs_it)(object) && !needed_it && !(row.is_served)(attributes, object) {
             notes.warn(row.warning);
         }
     }
@@ -62,11 +61,11 @@ pub(super) fn warn(attributes: &Attributes<'_>, object: &Value) {
 
 /// A `loadBalancerClass` names its controller. A controller without a class is detected by the addresses it has
 /// assigned to other Services.
-fn has_load_balancer(view: &View, service: &Value) -> bool {
-    if service["spec"]["loadBalancerClass"].is_string() {
+fn has_load_balancer(attributes: &Attributes<'_>, service: &Value) -> bool {
+    if attributes.handles.has_load_balancer || service["spec"]["loadBalancerClass"].is_string() {
         return true;
     }
-    view.range(SERVICES, None).any(|other| {
+    attributes.view.range(SERVICES, None).any(|other| {
         let is_balanced =
             other.selectable().is_ok_and(|other| other.field("spec.type") == Some("LoadBalancer"));
         let parse = || other.parse::<Value>().unwrap_or_default();
@@ -75,7 +74,8 @@ fn has_load_balancer(view: &View, service: &Value) -> bool {
 }
 
 /// An Ingress without a class may be handled by the controller of any IngressClass.
-fn has_ingress_controller(view: &View, ingress: &Value) -> bool {
+fn has_ingress_controller(attributes: &Attributes<'_>, ingress: &Value) -> bool {
+    let view = attributes.view;
     if ingress["metadata"]["annotations"][INGRESS_CLASS].is_string() {
         return true;
     }

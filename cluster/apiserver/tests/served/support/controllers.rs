@@ -13,6 +13,7 @@ pub fn start(api: &Apiserver, pki: &Pki) -> DropGuard {
         identity: format!("{}_controllers", api.local_addr()),
         node_cidr_mask_size: 24,
         cluster_cidr: "10.244.0.0/16".parse().unwrap(),
+        load_balancer_addresses: Vec::new(),
         pki: pki.clone(),
         server_names: ServerNames {
             advertised: "10.0.0.1:6443".to_owned(),

@@ -1,0 +1,124 @@
+//! Control loop that gives each interface the addresses that this node may announce on it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use client::ObjectKey;
+use futures::{FutureExt, StreamExt};
+use prometheus::IntGauge;
+use tokio::sync::watch;
+use tokio::time::MissedTickBehavior;
+use tokio_util::sync::CancellationToken;
+
+use super::announcer::{Announcer, Assignment};
+use super::election::Station;
+use super::eligible::{eligible_address, is_unreachable};
+use crate::caches::{Caches, SERVICES_TO_ANNOUNCE, SLICES_BY_SERVICE};
+use crate::kernel::{Interface, Kernel, KernelError};
+use crate::overlay::peer;
+
+/// Interval at which the interfaces are read while there are addresses.
+const INTERFACES_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Keeps the announcers in sync with the Services and the interfaces.
+pub struct AnnouncementController {
+    pub node_name: String,
+    pub node_ip: Ipv4Addr,
+    pub caches: Caches,
+    pub kernel: Kernel,
+    /// Set while the service proxy has the rules of all Services.
+    pub proxy_synced: watch::Receiver<bool>,
+    pub announced: IntGauge,
+}
+
+/// Running announcers, by the index of their interface and this node's addresses on it.
+type Announcers = BTreeMap<(u32, Station), watch::Sender<Assignment>>;
+
+impl AnnouncementController {
+    /// Runs until it is dropped. `shutdown` stops the announcers.
+    pub async fn run(mut self, shutdown: CancellationToken) {
+        if self.proxy_synced.wait_for(|synced| *synced).await.is_err() {
+            return;
+        }
+        let mut services = self.caches.services.changes();
+        while services.next().await.is_some() {
+            if !self.caches.services.by_index(SERVICES_TO_ANNOUNCE, "").is_empty() {
+                self.announce(&shutdown).await;
+            }
+        }
+    }
+
+    /// Runs while a Service has an address to announce.
+    async fn announce(&self, shutdown: &CancellationToken) {
+        let Caches { services, slices, nodes, .. } = &self.caches;
+        let others = futures::stream::select(slices.changes().map(drop), nodes.changes().map(drop));
+        let mut changes = futures::stream::select(services.changes().map(drop), others);
+        let mut ticks = tokio::time::interval(INTERFACES_INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut announcers, mut interfaces, mut last_error) = (Announcers::new(), Vec::new(), None);
+        while !services.by_index(SERVICES_TO_ANNOUNCE, "").is_empty() {
+            let read = tokio::select! {
+                _ = ticks.tick() => self.kernel.ethernet_interfaces().await.map(|found| interfaces = found),
+                Some(()) = changes.next() => Ok(()),
+            };
+            while let Some(Some(())) = changes.next().now_or_never() {}
+            let error =
+                read.and(self.assign(&mut announcers, &interfaces, shutdown)).err().map(|e| e.to_string());
+            if error.is_some() && error != last_error {
+                tracing::warn!(error, "cannot announce the addresses of load balancers, retrying");
+                last_error = error;
+            }
+        }
+    }
+
+    fn assign(
+        &self,
+        announcers: &mut Announcers,
+        interfaces: &[Interface],
+        shutdown: &CancellationToken,
+    ) -> Result<(), KernelError> {
+        let mut desired: BTreeMap<(u32, Station), BTreeSet<Ipv4Addr>> = BTreeMap::new();
+        for address in self.addresses() {
+            // An address outside all subnets needs a route of the clients to the nodes' segment.
+            let in_subnet = interfaces.iter().filter(|interface| interface.address.contains(&address));
+            let own = || interfaces.iter().find(|interface| interface.address.addr() == self.node_ip);
+            let found = in_subnet.max_by_key(|interface| interface.address.prefix_len()).or_else(own);
+            if let Some(Interface { index, mac, address: own, .. }) = found.filter(|found| found.has_carrier)
+            {
+                let station = Station { node_ip: self.node_ip, interface_ip: own.addr(), mac: *mac };
+                desired.entry((*index, station)).or_default().insert(address);
+            }
+        }
+        announcers.retain(|key, _| desired.contains_key(key));
+        let nodes = self.caches.nodes.list();
+        let unreachable = nodes.iter().filter(|node| is_unreachable(node)).filter_map(|node| peer(node));
+        let unreachable: BTreeSet<Ipv4Addr> = unreachable.map(|node| node.node_ip).collect();
+        for (key, addresses) in desired {
+            let assignment = Assignment { addresses, unreachable: unreachable.clone() };
+            if let Some(sender) = announcers.get(&key) {
+                sender.send_if_modified(|old| std::mem::replace(old, assignment) != *old);
+                continue;
+            }
+            let announcer = Announcer::open(key.0, key.1, self.announced.clone())?;
+            let (sender, receiver) = watch::channel(assignment);
+            tokio::spawn(announcer.run(receiver, shutdown.clone()));
+            announcers.insert(key, sender);
+        }
+        Ok(())
+    }
+
+    /// Returns the addresses that this node may announce.
+    fn addresses(&self) -> Vec<Ipv4Addr> {
+        let Some(node) = self.caches.nodes.get("", &self.node_name) else { return Vec::new() };
+        let services = self.caches.services.by_index(SERVICES_TO_ANNOUNCE, "");
+        let eligible = services.iter().filter_map(|service| {
+            let slices = self
+                .caches
+                .slices
+                .by_index(SLICES_BY_SERVICE, &ObjectKey::from_object(&**service).to_string());
+            eligible_address(service, &slices.iter().map(|slice| &**slice).collect::<Vec<_>>(), &node)
+        });
+        eligible.collect()
+    }
+}

@@ -1,0 +1,22 @@
+//! Announces the addresses of LoadBalancer Services on the nodes' Ethernet segments: for each address one elected node
+//! answers ARP requests, and its service proxy forwards the connections.
+//!
+//! - `frames.rs` pure: ARP packets, and the advertisements of the election
+//! - `election.rs` pure: the state of each address on one interface
+//! - `eligible.rs` pure: the addresses that this node may announce
+//! - `socket.rs` packet sockets; `announcer.rs` runs the election on one interface
+//! - `controller.rs` starts and stops announcers as Services and interfaces change
+//!
+//! The election needs no API server. The addresses are on no interface, so they reach no port of the node itself.
+
+mod announcer;
+mod controller;
+mod election;
+mod eligible;
+mod frames;
+mod socket;
+
+pub use controller::AnnouncementController;
+
+#[cfg(test)]
+mod tests;

@@ -8,7 +8,7 @@ use crate::status::Status;
 use crate::value::{has, items, members, text, texts};
 
 /// Comparison operator of a requirement.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Operator {
     Equals,
     In,
@@ -21,7 +21,7 @@ pub enum Operator {
 }
 
 /// A requirement on a label.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Requirement {
     pub key: String,
     pub operator: Operator,
@@ -80,7 +80,7 @@ fn check_key(key: &str) -> Result<(), String> {
 }
 
 /// A conjunction of requirements; without requirements it matches everything.
-#[derive(Clone, Debug, PartialEq, Eq, Default)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Default)]
 pub struct LabelSelector {
     pub requirements: Vec<Requirement>,
 }

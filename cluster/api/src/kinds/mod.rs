@@ -30,6 +30,7 @@ mod namespace;
 mod network_policy;
 mod node;
 mod pod;
+mod pod_group;
 mod pod_spec;
 mod pod_template;
 mod priority_class;
@@ -119,6 +120,8 @@ pub(crate) const TABLE: &[&Builtin] = &[
     &device::RESOURCE_CLAIM_TEMPLATE,
     &device::RESOURCE_SLICE,
     &priority_class::PRIORITY_CLASS,
+    &pod_group::POD_GROUP,
+    &pod_group::WORKLOAD,
     &csi::CSI_DRIVER,
     &csi::CSI_NODE,
     &csi::CSI_STORAGE_CAPACITY,

@@ -47,6 +47,7 @@ fn of_object(group: &str, kind: &str) -> Paths {
         ("networking.k8s.io", "Ingress" | "ServiceCIDR") => STATUS,
         ("policy", "PodDisruptionBudget") => STATUS,
         ("resource.k8s.io", "ResourceClaim") => STATUS,
+        ("scheduling.k8s.io", "PodGroup") => STATUS,
         ("storage.k8s.io", "VolumeAttachment") => STATUS,
         _ => NONE,
     }

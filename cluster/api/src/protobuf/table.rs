@@ -369,6 +369,24 @@ resource.k8s.io/v1.ResourceSliceList 1:metadata:Mmeta.ListMeta~ 2:items:*Mresour
 resource.k8s.io/v1.ResourceSliceSpec 1:driver:s 2:pool:Mresource.k8s.io/v1.ResourcePool 3:nodeName:s?~ 4:nodeSelector:Mv1.NodeSelector?~ 5:allNodes:b?~ 6:devices:*Mresource.k8s.io/v1.Device~ 7:perDeviceNodeSelection:b?~ 8:sharedCounters:*Mresource.k8s.io/v1.CounterSet~
 scheduling.k8s.io/v1.PriorityClass 1:metadata:Mmeta.ObjectMeta~ 2:value:i 3:globalDefault:b~ 4:description:s~ 5:preemptionPolicy:s?~
 scheduling.k8s.io/v1.PriorityClassList 1:metadata:Mmeta.ListMeta~ 2:items:*Mscheduling.k8s.io/v1.PriorityClass
+scheduling.k8s.io/v1alpha2.BasicSchedulingPolicy
+scheduling.k8s.io/v1alpha2.GangSchedulingPolicy 1:minCount:i
+scheduling.k8s.io/v1alpha2.PodGroup 1:metadata:Mmeta.ObjectMeta~ 2:spec:Mscheduling.k8s.io/v1alpha2.PodGroupSpec 3:status:Mscheduling.k8s.io/v1alpha2.PodGroupStatus~
+scheduling.k8s.io/v1alpha2.PodGroupList 1:metadata:Mmeta.ListMeta~ 2:items:*Mscheduling.k8s.io/v1alpha2.PodGroup
+scheduling.k8s.io/v1alpha2.PodGroupResourceClaim 1:name:s 2:resourceClaimName:s?~ 3:resourceClaimTemplateName:s?~
+scheduling.k8s.io/v1alpha2.PodGroupResourceClaimStatus 1:name:s 2:resourceClaimName:s?~
+scheduling.k8s.io/v1alpha2.PodGroupSchedulingConstraints 1:topology:*Mscheduling.k8s.io/v1alpha2.TopologyConstraint~
+scheduling.k8s.io/v1alpha2.PodGroupSchedulingPolicy 1:basic:Mscheduling.k8s.io/v1alpha2.BasicSchedulingPolicy?~ 2:gang:Mscheduling.k8s.io/v1alpha2.GangSchedulingPolicy?~
+scheduling.k8s.io/v1alpha2.PodGroupSpec 1:podGroupTemplateRef:Mscheduling.k8s.io/v1alpha2.PodGroupTemplateReference?~ 2:schedulingPolicy:Mscheduling.k8s.io/v1alpha2.PodGroupSchedulingPolicy 3:schedulingConstraints:Mscheduling.k8s.io/v1alpha2.PodGroupSchedulingConstraints?~ 4:resourceClaims:*Mscheduling.k8s.io/v1alpha2.PodGroupResourceClaim~ 5:disruptionMode:s?~ 6:priorityClassName:s~ 7:priority:i?~
+scheduling.k8s.io/v1alpha2.PodGroupStatus 1:conditions:*Mmeta.Condition~ 2:resourceClaimStatuses:*Mscheduling.k8s.io/v1alpha2.PodGroupResourceClaimStatus~
+scheduling.k8s.io/v1alpha2.PodGroupTemplate 1:name:s 2:schedulingPolicy:Mscheduling.k8s.io/v1alpha2.PodGroupSchedulingPolicy 3:schedulingConstraints:Mscheduling.k8s.io/v1alpha2.PodGroupSchedulingConstraints?~ 4:resourceClaims:*Mscheduling.k8s.io/v1alpha2.PodGroupResourceClaim~ 5:disruptionMode:s?~ 6:priorityClassName:s~ 7:priority:i?~
+scheduling.k8s.io/v1alpha2.PodGroupTemplateReference 1:workload:Mscheduling.k8s.io/v1alpha2.WorkloadPodGroupTemplateReference?~
+scheduling.k8s.io/v1alpha2.TopologyConstraint 1:key:s
+scheduling.k8s.io/v1alpha2.TypedLocalObjectReference 1:apiGroup:s~ 2:kind:s 3:name:s
+scheduling.k8s.io/v1alpha2.Workload 1:metadata:Mmeta.ObjectMeta~ 2:spec:Mscheduling.k8s.io/v1alpha2.WorkloadSpec
+scheduling.k8s.io/v1alpha2.WorkloadList 1:metadata:Mmeta.ListMeta~ 2:items:*Mscheduling.k8s.io/v1alpha2.Workload
+scheduling.k8s.io/v1alpha2.WorkloadPodGroupTemplateReference 1:workloadName:s 2:podGroupTemplateName:s
+scheduling.k8s.io/v1alpha2.WorkloadSpec 1:controllerRef:Mscheduling.k8s.io/v1alpha2.TypedLocalObjectReference?~ 2:podGroupTemplates:*Mscheduling.k8s.io/v1alpha2.PodGroupTemplate
 storage.k8s.io/v1.CSIDriver 1:metadata:Mmeta.ObjectMeta~ 2:spec:Mstorage.k8s.io/v1.CSIDriverSpec
 storage.k8s.io/v1.CSIDriverList 1:metadata:Mmeta.ListMeta~ 2:items:*Mstorage.k8s.io/v1.CSIDriver
 storage.k8s.io/v1.CSIDriverSpec 1:attachRequired:b?~ 2:podInfoOnMount:b?~ 3:volumeLifecycleModes:*s~ 4:storageCapacity:b?~ 5:fsGroupPolicy:s?~ 6:tokenRequests:*Mstorage.k8s.io/v1.TokenRequest~ 7:requiresRepublish:b?~ 8:seLinuxMount:b?~ 9:nodeAllocatableUpdatePeriodSeconds:i?~ 10:serviceAccountTokenInSecrets:b?~ 11:preventPodSchedulingIfMissing:b?~

@@ -96,6 +96,8 @@ pub(crate) static KINDS: &[Kind] = kinds! {
     "resource.k8s.io" "v1" "ResourceClaimTemplate" "io.k8s.api.resource.v1.ResourceClaimTemplate" k::api::resource::v1::ResourceClaimTemplate;
     "resource.k8s.io" "v1" "ResourceSlice" "io.k8s.api.resource.v1.ResourceSlice" k::api::resource::v1::ResourceSlice;
     "scheduling.k8s.io" "v1" "PriorityClass" "io.k8s.api.scheduling.v1.PriorityClass" k::api::scheduling::v1::PriorityClass;
+    "scheduling.k8s.io" "v1alpha2" "PodGroup" "io.k8s.api.scheduling.v1alpha2.PodGroup" k::api::scheduling::v1alpha2::PodGroup;
+    "scheduling.k8s.io" "v1alpha2" "Workload" "io.k8s.api.scheduling.v1alpha2.Workload" k::api::scheduling::v1alpha2::Workload;
     "storage.k8s.io" "v1" "CSIDriver" "io.k8s.api.storage.v1.CSIDriver" k::api::storage::v1::CSIDriver;
     "storage.k8s.io" "v1" "CSINode" "io.k8s.api.storage.v1.CSINode" k::api::storage::v1::CSINode;
     "storage.k8s.io" "v1" "CSIStorageCapacity" "io.k8s.api.storage.v1.CSIStorageCapacity" k::api::storage::v1::CSIStorageCapacity;

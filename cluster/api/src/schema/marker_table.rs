@@ -443,6 +443,18 @@ api.resource.v1.ResourcePool generation= name= resourceSliceCount=
 api.resource.v1.ResourceSlice metadata= spec=
 api.resource.v1.ResourceSliceSpec driver= pool=
 api.scheduling.v1.PriorityClass description- globalDefault- metadata= value=
+api.scheduling.v1alpha2.GangSchedulingPolicy minCount=
+api.scheduling.v1alpha2.PodGroup metadata= spec= status=
+api.scheduling.v1alpha2.PodGroupResourceClaim name=
+api.scheduling.v1alpha2.PodGroupResourceClaimStatus name=
+api.scheduling.v1alpha2.PodGroupSpec priorityClassName- resourceClaims:map(name)~merge&retainKeys schedulingPolicy=
+api.scheduling.v1alpha2.PodGroupStatus conditions:map(type)~merge resourceClaimStatuses:map(name)~merge&retainKeys
+api.scheduling.v1alpha2.PodGroupTemplate name= priorityClassName- resourceClaims:map(name)~merge&retainKeys schedulingPolicy=
+api.scheduling.v1alpha2.TopologyConstraint key=
+api.scheduling.v1alpha2.TypedLocalObjectReference apiGroup- kind= name=
+api.scheduling.v1alpha2.Workload metadata= spec=
+api.scheduling.v1alpha2.WorkloadPodGroupTemplateReference podGroupTemplateName= workloadName=
+api.scheduling.v1alpha2.WorkloadSpec podGroupTemplates:map(name)+
 api.storage.v1.CSIDriver metadata= spec=
 api.storage.v1.CSIDriverSpec volumeLifecycleModes:set
 api.storage.v1.CSINode metadata= spec=

@@ -159,6 +159,11 @@ const PLAIN_OBJECTS: &[(&str, &str)] = &[
     ),
     ("storage.k8s.io/v1/volumeattributesclasses", "{driverName: a.b, parameters: {a: b}}"),
     ("scheduling.k8s.io/v1/priorityclasses", "value: 5"),
+    ("scheduling.k8s.io/v1alpha2/podgroups", "spec: {schedulingPolicy: {gang: {minCount: 2}}}"),
+    (
+        "scheduling.k8s.io/v1alpha2/workloads",
+        "spec: {podGroupTemplates: [{name: t, schedulingPolicy: {basic: {}}}]}",
+    ),
     ("node.k8s.io/v1/runtimeclasses", "handler: h"),
     ("flowcontrol.apiserver.k8s.io/v1/flowschemas", "spec: {priorityLevelConfiguration: {name: p}}"),
     (

@@ -6,6 +6,7 @@ mod deletion;
 mod devices;
 mod metadata;
 mod more_rules;
+mod pod_groups;
 mod pods;
 mod rules;
 mod services;

@@ -86,6 +86,11 @@ pub(super) const ROLES: &[Role] = &[
                 "resource.k8s.io",
                 "resourceclaims resourceclaimtemplates",
             ),
+            Rule::of(
+                "create delete deletecollection patch update",
+                "scheduling.k8s.io",
+                "podgroups workloads",
+            ),
         ],
     },
     Role {
@@ -130,6 +135,7 @@ pub(super) const ROLES: &[Role] = &[
                 "resource.k8s.io",
                 "resourceclaims resourceclaims/status resourceclaimtemplates",
             ),
+            Rule::of("get list watch", "scheduling.k8s.io", "podgroups podgroups/status workloads"),
         ],
     },
     Role {
@@ -287,6 +293,8 @@ pub(super) const ROLES: &[Role] = &[
             Rule::of("get list watch", "core", "namespaces"),
             Rule::of("get list watch", "storage.k8s.io", "csidrivers"),
             Rule::of("get list watch", "storage.k8s.io", "csistoragecapacities"),
+            Rule::of("get list watch", "scheduling.k8s.io", "podgroups"),
+            Rule::of("patch update", "scheduling.k8s.io", "podgroups/status"),
             Rule::of("get list watch", "resource.k8s.io", "deviceclasses"),
             Rule::of("get list patch update watch", "resource.k8s.io", "resourceclaims"),
             Rule::of("get list patch update watch", "resource.k8s.io", "resourceclaims/status"),

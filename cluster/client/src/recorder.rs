@@ -10,7 +10,14 @@ use kube::{
     Api, Resource,
     api::{ObjectMeta, Patch, PatchParams, PostParams},
 };
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep, timeout_at},
@@ -56,6 +63,9 @@ impl EventType {
 #[derive(Clone)]
 pub struct Recorder {
     sender: mpsc::Sender<PendingEvent>,
+    action: Option<&'static str>,
+    /// Number of events that were dropped.
+    dropped: Arc<AtomicU64>,
 }
 
 struct PendingEvent {
@@ -63,6 +73,7 @@ struct PendingEvent {
     kind: EventType,
     reason: String,
     message: String,
+    action: Option<&'static str>,
     at: Timestamp,
     since: Instant,
 }
@@ -75,7 +86,12 @@ impl Recorder {
         let writer =
             Writer { client, component: component.into(), host: host.into(), written: HashMap::new() };
         tokio::spawn(writer.run(receiver));
-        Self { sender }
+        Self { sender, action: None, dropped: Arc::default() }
+    }
+
+    /// Returns a recorder whose events have this `action`, for example `Binding`.
+    pub fn with_action(&self, action: &'static str) -> Self {
+        Self { action: Some(action), ..self.clone() }
     }
 
     /// Records an event about `object`; dropped if too many are waiting.
@@ -86,9 +102,14 @@ impl Recorder {
             message.push_str("...");
         }
         let (at, since) = (Timestamp::now(), Instant::now());
-        let event = PendingEvent { object: object.clone(), kind, reason: reason.into(), message, at, since };
+        let (object, action) = (object.clone(), self.action);
+        let event = PendingEvent { object, kind, reason: reason.into(), message, action, at, since };
         if self.sender.try_send(event).is_err() {
-            tracing::warn!(reason, object = ?object.name, "event dropped: too many are waiting");
+            let dropped = self.dropped.fetch_add(1, Ordering::Relaxed) + 1;
+            // One line for each would flood the log at the time of the highest load.
+            if dropped.is_power_of_two() || dropped.is_multiple_of(10_000) {
+                tracing::warn!(reason, dropped, "event dropped: too many are waiting");
+            }
         }
     }
 
@@ -238,6 +259,7 @@ impl Writer {
             type_: Some(event.kind.as_str().to_owned()),
             reason: Some(event.reason.clone()),
             message: Some(event.message.clone()),
+            action: event.action.map(str::to_owned),
             count: Some(counted.count),
             first_timestamp: Some(Time(event.at)),
             last_timestamp: Some(Time(counted.last)),
@@ -269,6 +291,7 @@ mod tests {
             kind: EventType::Normal,
             reason: reason.into(),
             message: "text".into(),
+            action: None,
             at: Timestamp::from_second(second).unwrap(),
             since: Instant::now(),
         }

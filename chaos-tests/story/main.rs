@@ -55,6 +55,7 @@ const STORY: &[Step] = &[
     ("kubectl top; the autoscaler has added a pod", autoscaling::top_and_scale_up),
     ("preemption: only the pod that is in the way is deleted", scheduling::preemption),
     ("ResourceClaims: a device passes from one pod to the next", scheduling::resource_claims),
+    ("a gang starts when all its pods fit", scheduling::gang),
     ("kubectl commands", verbs::all),
     ("authentication and authorization: RBAC, tokens, certificates", identity::all),
     ("admission: limits, policies, a webhook that times out", admission::all),

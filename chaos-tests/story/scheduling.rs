@@ -1,4 +1,4 @@
-//! Decisions that need scheduler, controllers and their permissions together: preemption, and allocation of devices.
+//! Decisions that need scheduler, controllers and their permissions together: preemption, allocation of devices, gangs.
 
 use serde_json::{Value, json};
 
@@ -91,4 +91,27 @@ pub fn resource_claims(cluster: &Cluster) {
     cluster.k_with_input("replace -f -", &slice(json!([{"key": "broken", "effect": "NoExecute"}])));
     cluster.k_until("-n devices get pods,resourceclaims -o name", str::is_empty);
     cluster.k("delete namespace/devices resourceslice/gpu deviceclass/gpu --timeout=120s");
+}
+
+pub fn gang(cluster: &Cluster) {
+    const CREATE: &str = "-n gang create -f -";
+    create_namespace(cluster, "gang");
+    let policy = json!({"schedulingPolicy": {"gang": {"minCount": 2}}});
+    cluster
+        .k_with_input(CREATE, &object("scheduling.k8s.io/v1alpha2", "PodGroup", "pair", policy).to_string());
+    let group = json!({"podGroupName": "pair"});
+    for (name, spec) in [
+        ("free", json!({"schedulingGroup": group})),
+        ("picky", json!({"schedulingGroup": group, "nodeSelector": {"gang": "welcome"}})),
+    ] {
+        cluster.k_with_input(CREATE, &pod(name, spec).to_string());
+    }
+    cluster.k_until("-n gang describe pod free", |pod| pod.contains("no label gang=welcome. Label a node"));
+    cluster.k_until("-n gang get podgroups", |groups| groups.contains("Unschedulable"));
+    assert_eq!(cluster.field("pod/free -n gang", ".spec.nodeName"), "");
+    cluster.k("label node node-1 gang=welcome");
+    cluster.k("-n gang wait --for=condition=Ready pod/free pod/picky --timeout=120s");
+    cluster.k_until("-n gang get podgroups", |groups| groups.contains("Scheduled"));
+    cluster.k("label node node-1 gang-");
+    cluster.k("delete namespace/gang --timeout=120s");
 }

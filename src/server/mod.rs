@@ -332,6 +332,11 @@ fn start_components(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<toki
         budgets: shared.budgets.clone(),
         resource_claims: shared.resource_claims.clone(),
         resource_slices: shared.resource_slices.clone(),
+        services: shared.services.clone(),
+        replica_sets: shared.replica_sets.clone(),
+        stateful_sets: shared.stateful_sets.clone(),
+        replication_controllers: shared.replication_controllers.clone(),
+        groups: client::Cache::start(kube::Api::all(scheduler_client.clone())),
         device_classes: client::Cache::start(kube::Api::all(scheduler_client.clone())),
         capacities: client::Cache::start(kube::Api::all(scheduler_client.clone())),
     };
@@ -353,6 +358,7 @@ fn start_components(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<toki
         terminated_pod_gc_threshold: settings.eviction.terminated_pod_gc_threshold,
     };
     let mut scheduler_options = scheduler::Options::new(&identity, registry.clone());
+    scheduler_options.config = settings.scheduler.clone();
     scheduler_options.failed_holder = Some(lost);
     scheduler_options.caches = Some(scheduler_caches);
     vec![

@@ -84,6 +84,9 @@ pub struct Options {
     /// PodNodeSelector, PodSecurity, PodTolerationRestriction, ResourceQuota and ValidatingAdmissionWebhook.
     #[arg(long, value_name = "FILE")]
     pub(super) admission_control_config_file: Option<PathBuf>,
+    /// KubeSchedulerConfiguration file: profiles, plugins and extenders of the scheduler. Reloaded when it changes.
+    #[arg(long, value_name = "FILE")]
+    pub(super) scheduler_config: Option<PathBuf>,
     /// AuthenticationConfiguration file: JWT issuers and anonymous requests. Reloaded when it changes.
     #[arg(long, value_name = "FILE")]
     pub(super) authentication_config: Option<PathBuf>,

@@ -38,6 +38,7 @@ pub(super) struct Settings {
     pub cluster_domain: String,
     pub encryption_provider_config: Option<PathBuf>,
     pub admission: apiserver::AdmissionConfig,
+    pub scheduler: scheduler::Config,
     pub identity: Identity,
     pub audit: Option<apiserver::AuditConfig>,
     pub max_requests: Option<usize>,
@@ -79,6 +80,7 @@ impl Settings {
             admission: apiserver::AdmissionConfig { has_load_balancer: !pool.is_empty(), ..admission },
             load_balancer_addresses: pool,
             identity,
+            scheduler: scheduler_config(flags.scheduler_config.as_ref().or(file.scheduler_config.as_ref()))?,
             audit,
             max_requests,
             eviction: flags.eviction.resolve(&file.eviction)?,
@@ -144,4 +146,10 @@ fn node_cidr_mask_size(given: Option<u8>) -> Result<u8> {
     let size = given.unwrap_or(24);
     anyhow::ensure!((16..=28).contains(&size), "--node-cidr-mask-size must be from 16 to 28, not {size}");
     Ok(size)
+}
+
+fn scheduler_config(path: Option<&PathBuf>) -> Result<scheduler::Config> {
+    let Some(path) = path else { return Ok(scheduler::Config::default()) };
+    scheduler::Config::read(path)
+        .map_err(|error| anyhow::anyhow!("--scheduler-config {}: {error}", path.display()))
 }

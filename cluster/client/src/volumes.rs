@@ -181,10 +181,13 @@ pub fn best_match<'a>(
             && selector.as_ref().is_none_or(|selector| selector.matches(labels))
             && usable(v)
     });
-    let modes = |v: &PersistentVolume| {
-        v.spec.as_ref().and_then(|s| s.access_modes.as_ref()).map_or(0, |modes| modes.len())
-    };
-    free.min_by_key(|v| (modes(v), capacity(v)))
+    free.min_by_key(|v| volume_order(v))
+}
+
+/// Returns the order in which sufficient volumes are preferred: fewest access modes, then smallest capacity.
+pub fn volume_order(volume: &PersistentVolume) -> (usize, i64) {
+    let modes = volume.spec.as_ref().and_then(|s| s.access_modes.as_ref());
+    (modes.map_or(0, Vec::len), capacity(volume))
 }
 
 /// Returns the volume, reserved for the claim as a controller does it; `None` if it already is.

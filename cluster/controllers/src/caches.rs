@@ -122,6 +122,10 @@ pub struct SharedCaches {
     pub attachments: Cache<VolumeAttachment>,
     pub drivers: Cache<CSIDriver>,
     pub csi_nodes: Cache<CSINode>,
+    pub services: Cache<Service>,
+    pub replica_sets: Cache<ReplicaSet>,
+    pub replication_controllers: Cache<ReplicationController>,
+    pub stateful_sets: Cache<StatefulSet>,
     pub budgets: Cache<PodDisruptionBudget>,
     pub resource_claims: Cache<ResourceClaim>,
     pub resource_slices: Cache<ResourceSlice>,
@@ -151,6 +155,14 @@ impl SharedCaches {
                 .index(BY_NODE, |attachment: &VolumeAttachment| vec![attachment.spec.node_name.clone()])
                 .start(),
             drivers: Cache::start(Api::all(client.clone())),
+            services: by_selector(client, selector_of_service).start(),
+            replica_sets: by_selector(client, selector_of_replica_set)
+                .index(BY_CONTROLLER, controller_uid)
+                .index(ORPHANS, orphan_values)
+                .index(BY_LABEL, label_values)
+                .start(),
+            replication_controllers: by_selector(client, selector_of_replication_controller).start(),
+            stateful_sets: all(client),
             csi_nodes: Cache::start(Api::all(client.clone())),
             budgets: by_selector(client, selector_of_budget).start(),
             resource_claims: Cache::builder(Api::all(client.clone()))
@@ -175,18 +187,14 @@ impl Caches {
             classes: shared.classes,
             attachments: shared.attachments,
             drivers: shared.drivers,
-            services: by_selector(client, selector_of_service).start(),
+            services: shared.services,
             endpoints: all(client),
             slices: Cache::builder(Api::all(client.clone())).index(BY_SERVICE, service_of).start(),
             deployments: by_selector(client, selector_of_deployment).start(),
-            replica_sets: by_selector(client, selector_of_replica_set)
-                .index(BY_CONTROLLER, controller_uid)
-                .index(ORPHANS, orphan_values)
-                .index(BY_LABEL, label_values)
-                .start(),
-            replication_controllers: by_selector(client, selector_of_replication_controller).start(),
+            replica_sets: shared.replica_sets,
+            replication_controllers: shared.replication_controllers,
             daemon_sets: all(client),
-            stateful_sets: all(client),
+            stateful_sets: shared.stateful_sets,
             revisions: Cache::builder(Api::all(client.clone()))
                 .index(BY_CONTROLLER, controller_uid)
                 .index(ORPHANS, orphan_values)

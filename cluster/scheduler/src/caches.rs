@@ -2,9 +2,13 @@
 
 use client::Cache;
 use k8s_openapi::api::{
-    core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod},
+    apps::v1::{ReplicaSet, StatefulSet},
+    core::v1::{
+        Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicationController, Service,
+    },
     policy::v1::PodDisruptionBudget,
     resource::v1::{DeviceClass, ResourceClaim, ResourceSlice},
+    scheduling::v1alpha2::PodGroup,
     storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment},
 };
 use kube::Api;
@@ -26,6 +30,11 @@ pub struct Caches {
     pub device_classes: Cache<DeviceClass>,
     pub resource_claims: Cache<ResourceClaim>,
     pub resource_slices: Cache<ResourceSlice>,
+    pub services: Cache<Service>,
+    pub replica_sets: Cache<ReplicaSet>,
+    pub stateful_sets: Cache<StatefulSet>,
+    pub replication_controllers: Cache<ReplicationController>,
+    pub groups: Cache<PodGroup>,
 }
 
 impl Caches {
@@ -45,6 +54,11 @@ impl Caches {
             resource_claims: Cache::start(Api::all(client.clone())),
             resource_slices: Cache::start(Api::all(client.clone())),
             capacities: Cache::start(Api::all(client.clone())),
+            services: Cache::start(Api::all(client.clone())),
+            replica_sets: Cache::start(Api::all(client.clone())),
+            stateful_sets: Cache::start(Api::all(client.clone())),
+            replication_controllers: Cache::start(Api::all(client.clone())),
+            groups: Cache::start(Api::all(client.clone())),
         }
     }
 }

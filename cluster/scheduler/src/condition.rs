@@ -1,9 +1,12 @@
-//! PodScheduled condition of a pod that could not be scheduled.
+//! PodScheduled condition of a pod that could not be scheduled, and PodGroupScheduled condition of its group.
 
 use jiff::Timestamp;
 use k8s_openapi::{
-    api::core::v1::{Pod, PodCondition},
-    apimachinery::pkg::apis::meta::v1::Time,
+    api::{
+        core::v1::{Pod, PodCondition},
+        scheduling::v1alpha2::PodGroup,
+    },
+    apimachinery::pkg::apis::meta::v1::{Condition, Time},
 };
 
 const POD_SCHEDULED: &str = "PodScheduled";
@@ -30,6 +33,30 @@ pub(crate) fn unscheduled_condition(
         last_probe_time: None,
     };
     (old != Some(&condition)).then_some(condition)
+}
+
+/// Returns the condition of a group: false with the message of a failure, else true. `None` if the group has it already, or
+/// was scheduled before.
+pub(crate) fn group_condition(group: &PodGroup, failure: Option<&str>, now: Timestamp) -> Option<Condition> {
+    const TYPE: &str = "PodGroupScheduled";
+    let old = group
+        .status
+        .iter()
+        .flat_map(|status| status.conditions.iter().flatten())
+        .find(|own| own.type_ == TYPE);
+    if old.is_some_and(|old| old.status == "True" || Some(old.message.as_str()) == failure) {
+        return None;
+    }
+    let (status, reason) = if failure.is_some() { ("False", "Unschedulable") } else { ("True", "Scheduled") };
+    let since = old.filter(|old| old.status == status).map(|old| old.last_transition_time.clone());
+    Some(Condition {
+        type_: TYPE.to_owned(),
+        status: status.to_owned(),
+        reason: reason.to_owned(),
+        message: failure.unwrap_or("").to_owned(),
+        observed_generation: group.metadata.generation,
+        last_transition_time: since.unwrap_or(Time(Timestamp::from_second(now.as_second()).unwrap_or(now))),
+    })
 }
 
 #[cfg(test)]

@@ -1,60 +1,75 @@
-//! The whole decision for one pod: placement beside the pods that are nominated for nodes, and preemption if no node fits.
+//! Input and result of the scheduling decision for one pod.
 
 use crate::{
-    affinity::{InterPodAffinity, has_required_affinity},
-    cluster_state::{ClusterState, priority, uid},
-    devices::{
-        binding_conditions::{Readiness, least_ready},
-        released,
-    },
-    plan::{Decision, plan_with},
-    preemption::preempt,
+    config::Profile,
+    extenders::{Answers, Question},
+    plugin_set::PluginSet,
+    state::{ClusterState, pod_info::PodInfo, storage::VolumeStep},
 };
-use client::{
-    ObjectKey,
-    resource_claims::{claim_name, entries},
-};
-use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::resource::v1::ResourceClaim;
+use std::sync::Arc;
 
-/// Decides what to do for a pod. The cluster state is changed for simulations only: it is the same afterwards.
-pub(crate) fn decide(cluster: &mut ClusterState, pod: &Pod, now: Timestamp) -> Decision {
-    let namespace = pod.metadata.namespace.as_deref().unwrap_or("");
-    let is_being_written = |name| cluster.devices.is_being_written(&ObjectKey::new(namespace, name));
-    if entries(pod)
-        .iter()
-        .any(|entry| claim_name(pod, entry).map_or(true, |name| name.is_some_and(is_being_written)))
-    {
-        return Decision::WaitForClaims { node: None };
-    }
-    let are_devices_ready = match least_ready(pod, &cluster.devices, now) {
-        Some((Readiness::Failed, claim)) => {
-            return match released(claim, pod) {
-                Some(claim) => Decision::WriteClaims { node: None, claims: vec![claim] },
-                None => Decision::Unschedulable(format!(
-                    "binding of the devices of claim {} failed",
-                    ObjectKey::from_object(claim)
-                )),
-            };
+/// Everything that a decision depends on. The pod is not counted on a node.
+#[derive(Clone, Copy)]
+pub(crate) struct Attempt<'a> {
+    pub cluster: &'a ClusterState,
+    pub profile: &'a Profile,
+    pub pod: &'a PodInfo,
+    pub answers: &'a Answers,
+}
+
+#[derive(Debug, PartialEq)]
+pub(crate) enum Decision {
+    /// Bind the pod to this node.
+    Bind(String),
+    /// Reserve resources on this node, and execute the steps that bind or request volumes there. No steps: all volumes
+    /// were requested before, the pod waits for them.
+    BindVolumes { node: String, steps: Vec<VolumeStep> },
+    /// Write these ResourceClaims, then decide again. With a node, they are reserved for the pod; without, released.
+    WriteClaims { node: Option<String>, claims: Vec<ResourceClaim> },
+    /// Wait until the pod's ResourceClaims are created, written or ready. Reserve resources on the node, if there is one.
+    WaitForClaims { node: Option<String> },
+    /// Wait until the other pods of its gang can be bound. Reserve resources on the node, if there is one.
+    WaitForGang { node: Option<String> },
+    /// Nominate the node for the pod, and delete the victims. No victims: they were deleted before.
+    Preempt { node: String, victims: Vec<Arc<PodInfo>>, failure: Failure },
+    /// No node fits.
+    Unschedulable(Failure),
+    /// A selector of devices failed. It would fail again, so the pod waits for a change of claims or devices.
+    Error(String),
+    /// An extender failed. The pod is tried again after a backoff.
+    ExtenderError(String),
+}
+
+/// Explanation why no node fits a pod.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Failure {
+    /// For the pod's condition and the event `FailedScheduling`.
+    pub message: String,
+    /// For the event `SchedulingAdvice`: the shortfall of each node and its remedy. May be empty.
+    pub advice: String,
+    /// Plugins that rejected a node. Only events that matter to them wake the pod.
+    pub plugins: PluginSet,
+}
+
+/// A decision, or the question that the extenders have to answer first.
+pub(crate) type Step = Result<Decision, Question>;
+
+impl Decision {
+    /// Returns the node whose resources the pod takes at once.
+    pub fn reserved_node(&self) -> Option<&str> {
+        match self {
+            Self::Bind(node) | Self::BindVolumes { node, .. } => Some(node),
+            Self::WriteClaims { node, .. } | Self::WaitForClaims { node } | Self::WaitForGang { node } => {
+                node.as_deref()
+            }
+            Self::Preempt { .. } | Self::Unschedulable(_) | Self::Error(_) | Self::ExtenderError(_) => None,
         }
-        other => other.is_none_or(|(readiness, _)| readiness == Readiness::Ready),
-    };
-    // Room that was made for a pod is not available to pods of the same or a lower priority.
-    let is_ahead = |other: &Pod| {
-        uid(other) != uid(pod) && priority(other) >= priority(pod) && !cluster.has_pod(uid(other))
-    };
-    let ahead: Vec<_> = cluster.nominated.values().filter(|(_, other)| is_ahead(other)).cloned().collect();
-    // Nominated pods may still go elsewhere, so they satisfy no affinity.
-    let of_placed_pods =
-        (!ahead.is_empty() && has_required_affinity(pod)).then(|| InterPodAffinity::new(pod, cluster));
-    ahead.iter().for_each(|(node, other)| cluster.put_pod(node, other.clone()));
-    let decision = match plan_with(cluster, pod, of_placed_pods.as_ref()) {
-        Decision::Unschedulable(message) => preempt(cluster, pod, of_placed_pods.as_ref(), message),
-        Decision::Bind(node) if !are_devices_ready => Decision::WaitForClaims { node: Some(node) },
-        other => other,
-    };
-    for (_, other) in &ahead {
-        cluster.remove_pod(uid(other));
     }
-    decision
+}
+
+impl Failure {
+    pub fn new(plugins: impl Into<PluginSet>, message: String) -> Self {
+        Self { message, advice: String::new(), plugins: plugins.into() }
+    }
 }

@@ -1,109 +1,205 @@
-//! Node filters: whether a node fits a pod, and why not.
+//! All filters in the order of kube-scheduler: whether a node fits a pod, and the first reason why not.
 
 use crate::{
-    affinity::InterPodAffinity,
-    cluster_state::{ClusterState, NodeInfo},
-    resources::{Amounts, HostPort, PODS, PodRequests, host_ports, ports_conflict, requests},
-    spread::TopologySpread,
-    volumes::PodVolumes,
+    decision::Attempt,
+    devices::{NodeDevices, PodDevices},
+    plugin_set::Plugin,
+    plugins::{
+        exclusive_use::{self, ExclusiveUse},
+        node_resources::ResourceFit,
+        node_rules::{NodeSelection, Taints, lacks_features, required_features},
+        pod_affinity::{self, PodAffinity},
+        topology_spread::{RequiredConstraint, Spreading},
+        volume_limits::{self, VolumeLimits},
+        volumes::PodVolumes,
+    },
+    reason::Reason,
+    state::{columns::NodeId, pod_info::PodInfo},
 };
-use client::placement::{selects_node, taints, untolerated};
-use k8s_openapi::api::core::v1::{Node, Pod, PodSpec, Taint};
+use client::resource_claims::entries;
 
 /// A pod's requirements, computed once for all nodes.
-pub(crate) struct PodRequirements<'a> {
-    pub spec: &'a PodSpec,
-    pub requests: Amounts,
-    /// Requested CPU (millicores) and memory (bytes), with defaults for containers without requests.
-    pub nonzero_requests: (i64, i64),
-    pub ports: Vec<HostPort>,
-    pub affinity: InterPodAffinity,
-    pub spread: TopologySpread,
-    pub volumes: PodVolumes,
+pub(crate) struct Filters<'a> {
+    pub attempt: Attempt<'a>,
+    pub taints: Taints,
+    pub selection: NodeSelection,
+    pub resources: ResourceFit<'a>,
+    pub exclusive: ExclusiveUse<'a>,
+    pub volumes: Option<PodVolumes<'a>>,
+    pub spread: Vec<RequiredConstraint<'a>>,
+    pub devices: Option<PodDevices<'a>>,
+    limits: VolumeLimits,
+    affinity: Option<PodAffinity<'a>>,
+    /// The pod's `nodeName`.
+    requested_node: Option<&'a str>,
+    features: Vec<&'static str>,
 }
 
-impl<'a> PodRequirements<'a> {
+/// Effect on the filters of adding pods to one node, or removing them.
+#[derive(Clone, Default)]
+pub(crate) struct Change {
+    resources: Vec<i64>,
+    exclusive: exclusive_use::Change,
+    volumes: volume_limits::Change,
+    spread: Vec<i64>,
+    affinity: pod_affinity::Change,
+}
+
+/// Result of the filters for all nodes. A node that the pod's affinity does not name is in neither list.
+#[derive(Default)]
+pub(crate) struct Fit<'a> {
+    pub feasible: Vec<NodeId>,
+    /// For each feasible node; empty if the pod has no ResourceClaims.
+    pub devices: Vec<NodeDevices<'a>>,
+    pub rejected: Vec<(NodeId, Reason)>,
+}
+
+impl<'a> Filters<'a> {
     /// # Errors
-    /// The reason why the pod cannot run on any node.
-    pub fn new(pod: &Pod, spec: &'a PodSpec, cluster: &ClusterState) -> Result<Self, String> {
-        let volumes = PodVolumes::new(pod, cluster)?;
-        let (affinity, spread) =
-            (InterPodAffinity::new(pod, cluster), TopologySpread::new(pod, spec, cluster));
-        let PodRequests { amounts: mut requests, nonzero: nonzero_requests } = requests(pod);
-        requests.retain(|_, amount| *amount > 0);
-        requests.insert(PODS.into(), 1);
-        Ok(Self { spec, requests, nonzero_requests, ports: host_ports(pod), affinity, spread, volumes })
+    /// The plugin and the reason why the pod cannot run on any node.
+    pub fn new(attempt: Attempt<'a>) -> Result<Self, (Plugin, String)> {
+        let Attempt { cluster, profile, pod, .. } = attempt;
+        let volumes =
+            PodVolumes::new(pod, profile, cluster).map_err(|reason| (Plugin::VolumeBinding, reason))?;
+        let has_claims = profile.has(Plugin::DynamicResources) && !entries(&pod.pod).is_empty();
+        let devices = has_claims.then(|| PodDevices::new(&pod.pod, &cluster.devices)).transpose();
+        let (taints, selection) =
+            (Taints::new(pod.spec(), cluster), NodeSelection::new(pod.spec(), profile, cluster));
+        let spreading = Spreading { pod, profile, cluster, taints: &taints, selection: &selection };
+        let has = |plugin| profile.has(plugin);
+        Ok(Self {
+            attempt,
+            volumes,
+            devices: devices.map_err(|reason| (Plugin::DynamicResources, reason))?,
+            resources: ResourceFit::new(pod, profile, &cluster.nodes),
+            exclusive: ExclusiveUse::new(pod, profile, cluster),
+            spread: if has(Plugin::PodTopologySpread) { spreading.required() } else { Vec::new() },
+            limits: if has(Plugin::NodeVolumeLimits) {
+                VolumeLimits::new(pod, cluster)
+            } else {
+                VolumeLimits::default()
+            },
+            affinity: has(Plugin::InterPodAffinity).then(|| PodAffinity::new(pod, cluster)).flatten(),
+            requested_node: pod
+                .spec()
+                .node_name
+                .as_deref()
+                .filter(|name| has(Plugin::NodeName) && !name.is_empty()),
+            features: if has(Plugin::NodeDeclaredFeatures) {
+                required_features(pod.spec())
+            } else {
+                Vec::new()
+            },
+            taints,
+            selection,
+        })
     }
 
-    /// Returns why the node does not fit the pod; empty if it fits. Only the first filter that fails is reported, the
-    /// resource filter with all insufficient resources.
-    pub fn unmet_reasons(&self, node: &Node, info: &NodeInfo) -> Vec<String> {
-        let one = |reason: &str| vec![reason.to_owned()];
-        if let Some(reason) = self.excludes(node) {
-            return one(reason);
+    /// Filters all nodes.
+    pub fn run(&self) -> Fit<'_> {
+        let (nodes, named) = (&self.attempt.cluster.nodes, self.selection.named());
+        let candidates = named.as_ref().unwrap_or(&nodes.registered);
+        let by_extenders =
+            self.attempt.answers.nodes.as_ref().map(|own| &own.rejected).filter(|own| !own.is_empty());
+        let (mut fit, none) = (Fit::default(), Change::default());
+        fit.feasible.reserve(candidates.len());
+        for &node in candidates {
+            let reason = self.check(node, &none).or_else(|| {
+                let (_, is_resolvable) = by_extenders?.get(&nodes.infos[node].name)?;
+                Some(Reason::Extender { is_resolvable: *is_resolvable })
+            });
+            match (reason, &self.devices) {
+                (Some(reason), _) => fit.rejected.push((node, reason)),
+                (None, None) => fit.feasible.push(node),
+                (None, Some(devices)) => match devices.find(nodes.object(node)) {
+                    Ok(found) => {
+                        fit.feasible.push(node);
+                        fit.devices.push(found);
+                    }
+                    Err(problem) => fit.rejected.push((node, Reason::Devices(problem))),
+                },
+            }
         }
-        if self.ports.iter().any(|requested| info.ports.iter().any(|used| ports_conflict(requested, used))) {
-            return one("node(s) didn't have free ports for the requested pod ports");
-        }
-        let insufficient = self.insufficient_resources(info);
-        if !insufficient.is_empty() {
-            return insufficient;
-        }
-        let volumes = self.volumes.unmet_reasons(node);
-        if !volumes.is_empty() {
-            return volumes;
-        }
-        let unmet = self.spread.unmet_reason(node).or_else(|| self.affinity.unmet_reason(node));
-        unmet.map(one).unwrap_or_default()
+        fit
     }
 
-    /// Returns why the node does not fit, whatever runs on it.
-    fn excludes(&self, node: &Node) -> Option<&'static str> {
-        let name = node.metadata.name.as_deref().unwrap_or("");
-        if is_unschedulable(node) && !self.tolerates_unschedulable() {
-            return Some("node(s) were unschedulable");
-        }
-        if self.spec.node_name.as_deref().is_some_and(|requested| !requested.is_empty() && requested != name)
-        {
-            return Some("node(s) didn't match the requested node name");
-        }
-        if untolerated(self.spec, taints(node), &["NoSchedule", "NoExecute"]).is_some() {
-            return Some("node(s) had untolerated taint(s)");
-        }
-        if !selects_node(self.spec, node) {
-            return Some("node(s) didn't match Pod's node affinity/selector");
-        }
-        None
+    /// Returns why the node does not fit after `change`, apart from devices and extenders.
+    ///
+    /// Room that was made for a pod is not available to pods of the same or a lower priority. Such a nominated pod may still go
+    /// elsewhere, so the node has to fit with it and without it.
+    #[inline]
+    pub fn check(&self, node: NodeId, change: &Change) -> Option<Reason> {
+        let beside_nominated =
+            self.attempt.cluster.nodes.has_nominated[node].then(|| self.check_beside_nominated(node, change));
+        beside_nominated.flatten().or_else(|| self.first_reason(node, change))
     }
 
-    /// Returns false if the removal of other pods certainly does not make the node fit.
-    pub fn may_fit_without_pods(&self, node: &Node, info: &NodeInfo) -> bool {
-        let is_large_enough =
-            self.requests.iter().all(|(name, requested)| info.allocatable.get(name) >= Some(requested));
-        is_large_enough && self.excludes(node).is_none() && self.affinity.has_affinity_to(node)
+    #[cold]
+    fn check_beside_nominated(&self, node: NodeId, change: &Change) -> Option<Reason> {
+        let mut change = change.clone();
+        self.nominated_ahead(node).for_each(|other| self.count(other, node, 1, &mut change));
+        self.first_reason(node, &change)
     }
 
-    fn insufficient_resources(&self, info: &NodeInfo) -> Vec<String> {
-        let amount = |amounts: &Amounts, name: &str| amounts.get(name).copied().unwrap_or(0);
-        let insufficient = |(name, requested): (&String, &i64)| {
-            let free = amount(&info.allocatable, name) - amount(&info.used, name);
-            let reason =
-                if name == PODS { "Too many pods".to_owned() } else { format!("Insufficient {name}") };
-            (*requested > free).then_some(reason)
+    /// Returns the pods for which the node keeps room from this one.
+    pub fn nominated_ahead(&self, node: NodeId) -> impl Iterator<Item = &PodInfo> {
+        let Attempt { cluster, pod, .. } = self.attempt;
+        let nominated = cluster.nodes.infos[node].nominated.iter().map(|other| &**other);
+        nominated.filter(move |other| {
+            other.priority >= pod.priority && other.uid() != pod.uid() && !cluster.has_pod(other.uid())
+        })
+    }
+
+    /// Adds a pod to the change of a node (`sign` 1), or removes it (-1).
+    pub fn count(&self, other: &PodInfo, node: NodeId, sign: i64, change: &mut Change) {
+        let cluster = self.attempt.cluster;
+        self.resources.count(other, sign, &mut change.resources);
+        self.exclusive.count(other, sign, &mut change.exclusive);
+        self.limits.count(other, cluster, sign, &mut change.volumes);
+        change.spread.resize(self.spread.len(), 0);
+        for (constraint, pods) in self.spread.iter().zip(&mut change.spread) {
+            *pods += sign * i64::from(constraint.counts(other, cluster));
+        }
+        if let Some(affinity) = &self.affinity {
+            affinity.count(other, node, sign, &mut change.affinity);
+        }
+    }
+
+    #[inline(always)]
+    fn first_reason(&self, node: NodeId, change: &Change) -> Option<Reason> {
+        let spread = |(index, constraint): (usize, &RequiredConstraint)| {
+            constraint.check(node, change.spread.get(index).copied().unwrap_or(0))
         };
-        self.requests.iter().filter_map(insufficient).collect()
-    }
-
-    fn tolerates_unschedulable(&self) -> bool {
-        let taint = Taint {
-            key: "node.kubernetes.io/unschedulable".into(),
-            effect: "NoSchedule".into(),
-            ..Taint::default()
+        let lacks_features = || {
+            !self.features.is_empty()
+                && lacks_features(self.attempt.cluster.nodes.object(node), &self.features)
         };
-        untolerated(self.spec, std::slice::from_ref(&taint), &["NoSchedule"]).is_none()
+        self.check_node_rules(node)
+            .or_else(|| self.exclusive.check_ports(node, &change.exclusive))
+            .or_else(|| self.resources.check(node, &change.resources))
+            .or_else(|| self.exclusive.check_volumes(node, &change.exclusive))
+            .or_else(|| self.limits.check(node, &change.volumes))
+            .or_else(|| self.volumes.as_ref()?.check(node))
+            .or_else(|| self.spread.iter().enumerate().find_map(spread))
+            .or_else(|| self.affinity.as_ref()?.check(node, &change.affinity))
+            .or_else(|| lacks_features().then_some(Reason::Features))
     }
-}
 
-fn is_unschedulable(node: &Node) -> bool {
-    node.spec.as_ref().and_then(|spec| spec.unschedulable).unwrap_or(false)
+    #[inline(always)]
+    fn check_node_rules(&self, node: NodeId) -> Option<Reason> {
+        let Attempt { cluster, profile, .. } = self.attempt;
+        if self.taints.is_cordoned(node) && profile.has(Plugin::NodeUnschedulable) {
+            Some(Reason::Cordoned)
+        } else if self.requested_node.is_some_and(|name| name != cluster.node_name(node)) {
+            Some(Reason::NodeName)
+        } else if self.taints.is_untolerated(node) && profile.has(Plugin::TaintToleration) {
+            Some(Reason::Taint)
+        } else if self.selection.violates_profile(node) && profile.has(Plugin::NodeAffinity) {
+            Some(Reason::AddedAffinity)
+        } else if self.selection.violates_pod(node) && profile.has(Plugin::NodeAffinity) {
+            Some(Reason::NodeAffinity)
+        } else {
+            None
+        }
+    }
 }

@@ -12,50 +12,60 @@
 //!   condition and in a FailedScheduling event.
 //! - A pod with unbound claims reserves its resources on the selected node until its volumes are provisioned and bound.
 //! - A pod is bound only after its ResourceClaims are allocated and reserved for it.
+//! - No pod of a gang is bound before enough of its pods have a node, their volumes and their devices.
 //! - Only pods of a lower priority are preempted, and only if the pod then fits. Their room is kept for it.
 //!
 //! | file | content |
 //! |---|---|
 //! | `scheduling_loop/` | the loop: applies watch events, schedules pods, executes decisions |
+//! | `config/` | KubeSchedulerConfiguration: profiles, plugins, their arguments; `plugin_set.rs` has the plugins' names |
 //! | `caches.rs` | caches of nodes, pods, volumes and other objects |
-//! | `queue.rs` | scheduling queue: active, backoff and unschedulable pods |
-//! | `cluster_state.rs` | nodes with their pods and allocated resources, assumed pods included; `storage.rs` has the storage objects |
-//! | `decision.rs` | the decision for one pod: `plan/` selects a node, `preemption/` victims if none fits |
+//! | `queue/` | scheduling queue: active, backoff and unschedulable pods |
+//! | `state/` | nodes as columns, pods in counters; `resources.rs` has the amounts |
+//! | `plan/` | the decision for one pod (`decision.rs`): `filter.rs`, then `score.rs`; `preemption/` if no node fits |
+//! | `plugins/` | each filter and score |
 //! | `devices/` | allocation of devices to ResourceClaims |
-//! | `filter.rs` | node filters; details in `resources.rs`, `affinity.rs`, `spread.rs`, `volumes/`, `volume_limits.rs` |
-//! | `score.rs` | node scores |
-//! | `condition.rs` | PodScheduled condition of a pod that could not be scheduled |
+//! | `gang/` | pods of a PodGroup: all or none |
+//! | `extenders/` | filters, scores and bindings over HTTP |
+//! | `reason.rs`, `diagnosis.rs`, `condition.rs` | why a node does not fit; messages and advice; conditions |
+//! | `simulator.rs` | decisions without an API server |
 //! | `metrics.rs` | `scheduler_*` metrics |
 
-mod affinity;
 mod caches;
-mod cluster_state;
 mod condition;
+mod config;
 mod decision;
 mod devices;
+mod diagnosis;
+mod extenders;
 mod filter;
+mod gang;
 mod metrics;
 mod plan;
+mod plugin_set;
+mod plugins;
 mod preemption;
 mod queue;
+mod reason;
 mod resources;
 mod scheduling_loop;
 mod score;
-mod spread;
-mod storage;
+mod simulator;
+mod state;
 #[cfg(test)]
 mod testing;
-mod volume_limits;
-mod volumes;
 
 use client::{Elector, ElectorConfig, FailedHolder, Leadership, fenced, run_while_leading};
 use futures::future::BoxFuture;
 use metrics::Metrics;
 use scheduling_loop::SchedulingLoop;
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 pub use caches::Caches;
+pub use config::{Config, ConfigError};
+pub use simulator::{Placement, Simulator};
 
 /// Longest time that a new leader waits for its caches to reach the revision at which it was elected. An idle watch
 /// reports its revision only with the next bookmark; the predecessor's writes arrive long before.
@@ -66,8 +76,8 @@ const CATCH_UP_LIMIT: Duration = Duration::from_millis(150);
 pub struct Options {
     /// Holder identity in the Lease, unique for each start of a server, for example `server-1_UUID`.
     pub identity: String,
-    /// Schedules the pods with this `spec.schedulerName`.
-    pub scheduler_name: String,
+    /// Profiles and extenders.
+    pub config: Config,
     /// Registry of the scheduler's metrics.
     pub registry: prometheus::Registry,
     /// Reports failed servers, so that their Leases are acquired before they expire.
@@ -79,8 +89,13 @@ pub struct Options {
 impl Options {
     /// Options for the pods of `default-scheduler`.
     pub fn new(identity: &str, registry: prometheus::Registry) -> Self {
-        let scheduler_name = "default-scheduler".into();
-        Self { identity: identity.into(), scheduler_name, registry, failed_holder: None, caches: None }
+        Self {
+            identity: identity.into(),
+            config: Config::default(),
+            registry,
+            failed_holder: None,
+            caches: None,
+        }
     }
 }
 
@@ -98,40 +113,47 @@ async fn run_elector(client: kube::Client, options: Options, shutdown: Cancellat
     let metrics = Metrics::new(&options.registry);
     let caches = options.caches.clone().unwrap_or_else(|| Caches::start(&client));
     let elector = Elector::start(client.clone(), config, shutdown.clone());
-    run_while_leading(elector.leadership(), shutdown, |held, stop| {
+    let (reloaded, config) = watch::channel(Arc::new(options.config));
+    let reloading = config::reload::follow(reloaded, metrics.is_config_valid.clone());
+    let leading = run_while_leading(elector.leadership(), shutdown, |held, stop| {
         let scheduling =
-            SchedulingLoop::new(fenced(&client, &held), &options.scheduler_name, metrics.clone());
-        run_term(scheduling, caches.clone(), held, stop)
-    })
-    .await;
+            SchedulingLoop::new(fenced(&client, &held), config.borrow().clone(), metrics.clone());
+        let (caches, config) = (caches.clone(), config.clone());
+        async move {
+            if stop.run_until_cancelled(catch_up(&caches, &held)).await.is_some() {
+                scheduling.run(caches, config, stop).await;
+            }
+        }
+    });
+    tokio::select! {
+        () = leading => {}
+        () = reloading => {}
+    }
     elector.stopped().await;
 }
 
-/// Schedules pods for one term of leadership, once the caches are synced.
-async fn run_term(scheduling: SchedulingLoop, caches: Caches, held: Leadership, stop: CancellationToken) {
-    let caught_up = async {
-        tokio::join!(caches.pods.synced(), caches.nodes.synced(), caches.namespaces.synced());
-        tokio::join!(caches.claims.synced(), caches.volumes.synced(), caches.classes.synced());
-        tokio::join!(caches.csi_nodes.synced(), caches.attachments.synced());
-        tokio::join!(caches.drivers.synced(), caches.capacities.synced(), caches.budgets.synced());
+/// Returns when the caches are synced. PodGroups are not waited for: until they are listed, only their own pods wait.
+async fn catch_up(caches: &Caches, held: &Leadership) {
+    tokio::join!(caches.pods.synced(), caches.nodes.synced(), caches.namespaces.synced());
+    tokio::join!(caches.claims.synced(), caches.volumes.synced(), caches.classes.synced());
+    tokio::join!(caches.csi_nodes.synced(), caches.attachments.synced());
+    tokio::join!(caches.drivers.synced(), caches.capacities.synced(), caches.budgets.synced());
+    tokio::join!(
+        caches.device_classes.synced(),
+        caches.resource_claims.synced(),
+        caches.resource_slices.synced()
+    );
+    tokio::join!(caches.services.synced(), caches.replication_controllers.synced());
+    tokio::join!(caches.replica_sets.synced(), caches.stateful_sets.synced());
+    let revision = held.since_revision;
+    let reached = async {
         tokio::join!(
-            caches.device_classes.synced(),
-            caches.resource_claims.synced(),
-            caches.resource_slices.synced()
-        );
-        let revision = held.since_revision;
-        let reached = async {
-            tokio::join!(
-                caches.pods.reached(revision),
-                caches.nodes.reached(revision),
-                caches.resource_claims.reached(revision)
-            )
-        };
-        if tokio::time::timeout(CATCH_UP_LIMIT, reached).await.is_err() {
-            tracing::debug!(revision, "caches have not confirmed the revision, starting anyway");
-        }
+            caches.pods.reached(revision),
+            caches.nodes.reached(revision),
+            caches.resource_claims.reached(revision)
+        )
     };
-    if stop.run_until_cancelled(caught_up).await.is_some() {
-        scheduling.run(caches, stop).await;
+    if tokio::time::timeout(CATCH_UP_LIMIT, reached).await.is_err() {
+        tracing::debug!(revision, "caches have not confirmed the revision, starting anyway");
     }
 }

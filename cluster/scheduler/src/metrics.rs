@@ -1,84 +1,136 @@
 //! `scheduler_*` metrics, with the names and labels of kube-scheduler.
 
+use crate::{
+    plugin_set::Plugin,
+    queue::{QueuedPod, SchedulingQueue},
+    state::ClusterState,
+};
 use prometheus::{
-    Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGaugeVec, Opts, Registry,
-    core::Collector,
+    Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
+    core::Collector, exponential_buckets,
 };
 use std::time::Duration;
 
 #[derive(Clone)]
 pub(crate) struct Metrics {
+    pub is_config_valid: IntGauge,
     attempts: IntCounterVec,
     attempt_duration: HistogramVec,
     algorithm_duration: Histogram,
-    pending: IntGaugeVec,
+    pod_duration: HistogramVec,
+    pod_attempts: Histogram,
+    group_attempts: IntCounterVec,
     preemption_attempts: IntCounter,
     preemption_victims: Histogram,
+    pending: IntGaugeVec,
+    unschedulable: IntGaugeVec,
+    incoming: IntCounterVec,
+    cache_size: IntGaugeVec,
+}
+
+/// Registers a metric. Several servers in one process, as in tests, share the first.
+fn register<M: Collector + Clone + 'static>(registry: &Registry, metric: prometheus::Result<M>) -> M {
+    let metric = metric.expect("valid metric");
+    if let Err(error) = registry.register(Box::new(metric.clone())) {
+        tracing::debug!(%error, "scheduler metric is registered already");
+    }
+    metric
 }
 
 impl Metrics {
     pub fn new(registry: &Registry) -> Self {
-        let buckets = || prometheus::exponential_buckets(0.0001, 2.0, 16).expect("valid buckets");
-        let histogram = |name: &str, help: &str| HistogramOpts::new(name, help).buckets(buckets());
-        let metrics = Self {
-            attempts: IntCounterVec::new(
-                Opts::new("scheduler_schedule_attempts_total", "Attempts to schedule a pod, by result."),
-                &["result", "profile"],
-            )
-            .expect("valid metric"),
-            attempt_duration: HistogramVec::new(
-                histogram(
-                    "scheduler_scheduling_attempt_duration_seconds",
-                    "Duration of a scheduling attempt in seconds, binding included.",
-                ),
-                &["result", "profile"],
-            )
-            .expect("valid metric"),
-            algorithm_duration: Histogram::with_opts(histogram(
+        let counters =
+            |name, help, labels| register(registry, IntCounterVec::new(Opts::new(name, help), labels));
+        let gauges = |name, help, labels| register(registry, IntGaugeVec::new(Opts::new(name, help), labels));
+        let options = |name: &str, help: &str, (first, count)| {
+            HistogramOpts::new(name, help)
+                .buckets(exponential_buckets(first, 2.0, count).expect("valid buckets"))
+        };
+        let histogram =
+            |name, help, buckets| register(registry, Histogram::with_opts(options(name, help, buckets)));
+        let histograms = |name, help, buckets, labels| {
+            register(registry, HistogramVec::new(options(name, help, buckets), labels))
+        };
+        let (result, short): (&[&str], _) = (&["result", "profile"], (0.0001, 16));
+        let valid = "1 if the last content of the scheduler's configuration file was valid, else 0.";
+        let preemptions =
+            IntCounter::new("scheduler_preemption_attempts_total", "Preemptions that selected victims.");
+        Self {
+            is_config_valid: register(registry, IntGauge::new("trireme_scheduler_config_valid", valid)),
+            attempts: counters(
+                "scheduler_schedule_attempts_total",
+                "Attempts to schedule a pod, by result.",
+                result,
+            ),
+            attempt_duration: histograms(
+                "scheduler_scheduling_attempt_duration_seconds",
+                "Duration of a scheduling attempt in seconds, binding included.",
+                short,
+                result,
+            ),
+            algorithm_duration: histogram(
                 "scheduler_scheduling_algorithm_duration_seconds",
                 "Duration of the scheduling decision in seconds, without binding.",
-            ))
-            .expect("valid metric"),
-            preemption_attempts: IntCounter::with_opts(Opts::new(
-                "scheduler_preemption_attempts_total",
-                "Preemptions that selected victims.",
-            ))
-            .expect("valid metric"),
-            preemption_victims: Histogram::with_opts(
-                HistogramOpts::new("scheduler_preemption_victims", "Number of victims of a preemption.")
-                    .buckets(vec![1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0]),
-            )
-            .expect("valid metric"),
-            pending: IntGaugeVec::new(
-                Opts::new("scheduler_pending_pods", "Pods without a node, by queue."),
-                &["queue"],
-            )
-            .expect("valid metric"),
-        };
-        let collectors: [Box<dyn Collector>; 6] = [
-            Box::new(metrics.preemption_attempts.clone()),
-            Box::new(metrics.preemption_victims.clone()),
-            Box::new(metrics.attempts.clone()),
-            Box::new(metrics.attempt_duration.clone()),
-            Box::new(metrics.algorithm_duration.clone()),
-            Box::new(metrics.pending.clone()),
-        ];
-        for collector in collectors {
-            if let Err(error) = registry.register(collector) {
-                tracing::debug!(%error, "scheduler metric is registered already");
-            }
+                short,
+            ),
+            pod_duration: histograms(
+                "scheduler_pod_scheduling_sli_duration_seconds",
+                "Time from a pod's arrival in the queue to its binding in seconds, by number of attempts.",
+                (0.01, 20),
+                &["attempts"],
+            ),
+            pod_attempts: histogram(
+                "scheduler_pod_scheduling_attempts",
+                "Attempts until a pod was bound.",
+                (1.0, 5),
+            ),
+            group_attempts: counters(
+                "scheduler_podgroup_schedule_attempts_total",
+                "Attempts to schedule the pods of a gang, by result.",
+                result,
+            ),
+            preemption_attempts: register(registry, preemptions),
+            preemption_victims: histogram(
+                "scheduler_preemption_victims",
+                "Number of victims of a preemption.",
+                (1.0, 7),
+            ),
+            pending: gauges(
+                "scheduler_pending_pods",
+                "Pods without a node, by queue.",
+                &["queue"] as &[&str],
+            ),
+            unschedulable: gauges(
+                "scheduler_unschedulable_pods",
+                "Unschedulable pods, by the plugin that rejected a node for them.",
+                &["plugin", "profile"],
+            ),
+            incoming: counters(
+                "scheduler_queue_incoming_pods_total",
+                "Pods that were added to a queue, by cause.",
+                &["queue", "event"],
+            ),
+            cache_size: gauges("scheduler_cache_size", "Nodes and pods in the scheduler's state.", &["type"]),
         }
-        metrics
     }
 
     pub fn observe_algorithm(&self, took: Duration) {
         self.algorithm_duration.observe(took.as_secs_f64());
     }
 
-    pub fn observe_attempt(&self, result: &str, took: Duration) {
-        let labels = [result, "default-scheduler"];
-        self.attempts.with_label_values(&labels).inc();
-        self.attempt_duration.with_label_values(&labels).observe(took.as_secs_f64());
+    pub fn observe_attempt(&self, result: &str, profile: &str, took: Duration) {
+        self.attempts.with_label_values(&[result, profile]).inc();
+        self.attempt_duration.with_label_values(&[result, profile]).observe(took.as_secs_f64());
+    }
+
+    pub fn observe_group_attempt(&self, result: &str, profile: &str) {
+        self.group_attempts.with_label_values(&[result, profile]).inc();
+    }
+
+    pub fn observe_bound(&self, queued: &QueuedPod) {
+        let attempts = if queued.attempts < 15 { queued.attempts.to_string() } else { "15+".to_owned() };
+        self.pod_duration.with_label_values(&[attempts]).observe(queued.arrived.elapsed().as_secs_f64());
+        self.pod_attempts.observe(queued.attempts.into());
     }
 
     pub fn observe_preemption(&self, victims: usize) {
@@ -86,9 +138,29 @@ impl Metrics {
         self.preemption_victims.observe(victims as f64);
     }
 
-    pub fn set_pending(&self, [active, backoff, unschedulable]: [usize; 3]) {
-        for (queue, count) in [("active", active), ("backoff", backoff), ("unschedulable", unschedulable)] {
-            self.pending.with_label_values(&[queue]).set(count as i64);
+    /// Publishes the sizes of the queues and of the state.
+    pub fn update(&self, queue: &mut SchedulingQueue, gated: usize, cluster: &ClusterState) {
+        let [active, backoff, unschedulable] = queue.counts();
+        for (name, count) in
+            [("active", active), ("backoff", backoff), ("unschedulable", unschedulable), ("gated", gated)]
+        {
+            self.pending.with_label_values(&[name]).set(count as i64);
         }
+        for (name, count) in [("nodes", cluster.nodes.registered.len()), ("pods", cluster.pods.len())] {
+            self.cache_size.with_label_values(&[name]).set(count as i64);
+        }
+        for ((name, event), count) in queue.incoming.drain() {
+            self.incoming.with_label_values(&[name, event]).inc_by(count);
+        }
+        for (profile, counts) in queue.counts_by_plugin() {
+            for (plugin, count) in Plugin::ALL.iter().zip(counts) {
+                self.unschedulable.with_label_values(&[&plugin.name(), profile]).set(*count);
+            }
+        }
+    }
+
+    /// Resets the gauges when this server stops being the leader.
+    pub fn reset(&self) {
+        [&self.pending, &self.unschedulable, &self.cache_size].iter().for_each(|gauges| gauges.reset());
     }
 }

@@ -5,72 +5,115 @@ use api::quantity::{Format, Quantity};
 use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::api::resource::Quantity as QuantityText};
 use std::collections::BTreeMap;
 
-pub(crate) const CPU: &str = "cpu";
-pub(crate) const MEMORY: &str = "memory";
-pub(crate) const PODS: &str = "pods";
 /// Requests assumed for containers without any when nodes are scored: millicores and bytes.
 const DEFAULT_CPU_REQUEST: i64 = 100;
 const DEFAULT_MEMORY_REQUEST: i64 = 200 * 1024 * 1024;
+/// Larger amounts count as this one (4 PiB), so that sums and percentages do not overflow.
+const MAX_AMOUNT: i64 = 1 << 52;
 
-/// Amounts by resource name: CPU in millicores, all others in their base unit.
-pub(crate) type Amounts = BTreeMap<String, i64>;
+/// Name of a resource. CPU is counted in millicores, all others in their base unit.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Resource {
+    Cpu,
+    Memory,
+    Pods,
+    Other(Box<str>),
+}
+
+impl Resource {
+    pub fn new(name: &str) -> Self {
+        match name {
+            "cpu" => Resource::Cpu,
+            "memory" => Resource::Memory,
+            "pods" => Resource::Pods,
+            other => Resource::Other(other.into()),
+        }
+    }
+
+    pub fn name(&self) -> &str {
+        match self {
+            Resource::Cpu => "cpu",
+            Resource::Memory => "memory",
+            Resource::Pods => "pods",
+            Resource::Other(name) => name,
+        }
+    }
+
+    /// Returns whether this is an extended resource, such as `nvidia.com/gpu`.
+    pub fn is_extended(&self) -> bool {
+        self.name().contains('/') && !self.name().contains("kubernetes.io/")
+    }
+
+    /// Formats an amount as a quantity.
+    pub fn format(&self, amount: i64) -> String {
+        match self {
+            Resource::Cpu => Quantity::from_milli(amount).to_string(),
+            Resource::Pods => amount.to_string(),
+            _ if self.is_extended() => amount.to_string(),
+            _ if amount >= 1 << 20 => format!("{}Mi", amount >> 20),
+            _ => Quantity::from_units(amount, Format::Binary).to_string(),
+        }
+    }
+
+    fn amount(&self, quantity: &Quantity) -> i64 {
+        let amount = if *self == Resource::Cpu { quantity.milli_value() } else { quantity.value() };
+        amount.clamp(0, MAX_AMOUNT)
+    }
+}
+
+/// Amounts above zero, each resource once.
+pub(crate) type Amounts = Vec<(Resource, i64)>;
 
 /// Host port of a container: address, protocol, port.
 pub(crate) type HostPort = (String, String, i32);
 
 /// Requests of a pod.
+#[derive(Debug, PartialEq)]
 pub(crate) struct PodRequests {
-    /// Effective requests, as on its node during a resize.
+    /// Effective requests, as on its node during a resize; and one of `pods`.
     pub amounts: Amounts,
-    /// CPU in millicores and memory in bytes, with defaults for containers without requests. For scoring only.
-    pub nonzero: (i64, i64),
+    /// CPU and memory, with defaults for containers without requests. For scoring only.
+    pub nonzero: [i64; 2],
+}
+
+impl PodRequests {
+    pub fn new(pod: &Pod) -> Self {
+        let resources = PodResources::from(pod).with_status();
+        let requested = resources.requests();
+        // Pod-level requests need no defaults for the resources that the pod requests.
+        let is_missing = |name: &str| !(resources.has_pod_level_requests() && requested.contains_key(name));
+        let mut defaults = BTreeMap::from([
+            ("cpu".to_owned(), Quantity::from_milli(DEFAULT_CPU_REQUEST)),
+            ("memory".to_owned(), Quantity::from_units(DEFAULT_MEMORY_REQUEST, Format::Binary)),
+        ]);
+        defaults.retain(|name, _| is_missing(name));
+        let nonzero = resources.with_default_requests(&defaults).requests();
+        let nonzero = [Resource::Cpu, Resource::Memory]
+            .map(|resource| nonzero.get(resource.name()).map_or(0, |quantity| resource.amount(quantity)));
+        let named = requested.iter().filter(|(name, _)| *name != "pods");
+        let amounts = named.filter_map(|(name, quantity)| positive(name, quantity));
+        Self { nonzero, amounts: amounts.chain([(Resource::Pods, 1)]).collect() }
+    }
+
+    pub fn amount(&self, resource: &Resource) -> i64 {
+        self.amounts.iter().find(|(own, _)| own == resource).map_or(0, |(_, amount)| *amount)
+    }
+
+    /// Returns whether these requests are lower than `old` for a resource: the pod was resized.
+    pub fn is_below(&self, old: &PodRequests) -> bool {
+        old.amounts.iter().any(|(resource, amount)| *amount > self.amount(resource))
+    }
 }
 
 /// Converts a resource list.
 pub(crate) fn amounts(list: Option<&BTreeMap<String, QuantityText>>) -> Amounts {
-    list.into_iter().flatten().map(|(name, text)| (name.clone(), amount(name, &text.into()))).collect()
+    list.into_iter().flatten().filter_map(|(name, text)| positive(name, &text.into())).collect()
 }
 
-fn amount(name: &str, quantity: &Quantity) -> i64 {
-    if name == CPU { quantity.milli_value() } else { quantity.value() }
-}
-
-pub(crate) fn add(total: &mut Amounts, more: &Amounts) {
-    for (name, amount) in more {
-        let sum = total.entry(name.clone()).or_insert(0);
-        *sum = sum.saturating_add(*amount);
-    }
-}
-
-pub(crate) fn subtract(total: &mut Amounts, less: &Amounts) {
-    for (name, amount) in less {
-        *total.entry(name.clone()).or_insert(0) -= amount;
-    }
-}
-
-/// Returns the requests of a pod.
-pub(crate) fn requests(pod: &Pod) -> PodRequests {
-    let resources = PodResources::from(pod).with_status();
-    let requested = resources.requests();
-    // Pod-level requests need no defaults for the resources that the pod requests.
-    let is_missing = |name: &str| !(resources.has_pod_level_requests() && requested.contains_key(name));
-    let mut defaults = BTreeMap::from([
-        (CPU.to_owned(), Quantity::from_milli(DEFAULT_CPU_REQUEST)),
-        (MEMORY.to_owned(), Quantity::from_units(DEFAULT_MEMORY_REQUEST, Format::Binary)),
-    ]);
-    defaults.retain(|name, _| is_missing(name));
-    let nonzero = resources.with_default_requests(&defaults).requests();
-    let nonzero = |name: &str| nonzero.get(name).map_or(0, |quantity| amount(name, quantity));
-    PodRequests {
-        nonzero: (nonzero(CPU), nonzero(MEMORY)),
-        amounts: requested.iter().map(|(name, quantity)| (name.clone(), amount(name, quantity))).collect(),
-    }
-}
-
-/// Returns whether an update of a pod reduced its requests of a resource: it was resized.
-pub(crate) fn releases_resources(old: &Pod, new: &Pod) -> bool {
-    let new = requests(new).amounts;
-    requests(old).amounts.iter().any(|(name, amount)| *amount > new.get(name).copied().unwrap_or(0))
+fn positive(name: &str, quantity: &Quantity) -> Option<(Resource, i64)> {
+    let resource = Resource::new(name);
+    let amount = resource.amount(quantity);
+    (amount > 0).then_some((resource, amount))
 }
 
 /// Host ports that the pod's containers and sidecars bind.
@@ -110,17 +153,18 @@ mod tests {
             ("memory", "128Mi", 134217728),
             ("memory", "1500m", 2),
             ("example.com/gpu", "3", 3),
+            ("memory", "7Ei", MAX_AMOUNT),
         ] {
             let list = BTreeMap::from([(name.to_owned(), QuantityText(text.to_owned()))]);
-            assert_eq!(amounts(Some(&list))[name], expected, "{name} {text}");
+            assert_eq!(amounts(Some(&list)), [(Resource::new(name), expected)], "{name} {text}");
         }
     }
 
     #[test]
     fn a_smaller_pod_releases_resources() {
-        let pod = |cpu: &str| crate::testing::pod("a", json!({ "cpu": cpu }));
+        let pod = |cpu: &str| PodRequests::new(&crate::testing::pod("a", json!({ "cpu": cpu })).pod);
         for (old, new, expected) in [("2", "1", true), ("1", "1000m", false), ("1", "2", false)] {
-            assert_eq!(releases_resources(&pod(old), &pod(new)), expected, "{old} {new}");
+            assert_eq!(pod(new).is_below(&pod(old)), expected, "{old} {new}");
         }
     }
 
@@ -143,15 +187,15 @@ mod tests {
                 }),
                 // The sidecar and the last init container run at the same time, before the main containers.
                 560,
-                (560, 3 * MEMORY),
+                [560, 3 * MEMORY],
             ),
-            (json!({ "containers": [free, free] }), 0, (200, 2 * MEMORY)),
-            (json!({ "containers": [free], "resources": cpu("3") }), 3000, (3000, MEMORY)),
+            (json!({ "containers": [free, free] }), 0, [200, 2 * MEMORY]),
+            (json!({ "containers": [free], "resources": cpu("3") }), 3000, [3000, MEMORY]),
         ];
         for (spec, requested, nonzero) in table {
             let pod: Pod = serde_json::from_value(json!({ "spec": spec })).unwrap();
-            let requests = requests(&pod);
-            let cpu = requests.amounts.get(CPU).copied().unwrap_or(0);
+            let requests = PodRequests::new(&pod);
+            let cpu = requests.amount(&Resource::Cpu);
             assert_eq!((cpu, requests.nonzero), (requested, nonzero), "{spec}");
         }
     }

@@ -1,6 +1,14 @@
-//! Nodes and pods for tests.
+//! Nodes, pods and decisions for tests.
 
-use k8s_openapi::api::core::v1::{Node, Pod};
+use crate::{
+    config::Profile,
+    decision::{Attempt, Decision},
+    extenders::Answers,
+    plan::decide,
+    state::{ClusterState, pod_info::PodInfo},
+};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Node;
 use serde_json::{Value, json};
 use std::sync::Arc;
 
@@ -21,9 +29,9 @@ pub(crate) fn node(name: &str, has: Value) -> Arc<Node> {
     Arc::new(serde_json::from_value(value).expect("a valid node"))
 }
 
-/// A pod `ns/NAME`. Fields of `has`: `cpu`, `owner` (uid of its controller), `labels`, `ports`, `priority`, and
-/// `spec` with any fields of a pod spec.
-pub(crate) fn pod(name: &str, has: Value) -> Arc<Pod> {
+/// A pod `ns/NAME`. Fields of `has`: `cpu`, `owner` (uid of its controller), `labels`, `ports`, `priority`,
+/// `terminating`, and `spec` with any fields of a pod spec.
+pub(crate) fn pod(name: &str, has: Value) -> Arc<PodInfo> {
     let get = |key: &str, default: Value| has.get(key).cloned().unwrap_or(default);
     let mut spec = get("spec", json!({}));
     let requests = has.get("cpu").map(|cpu| json!({ "cpu": cpu })).unwrap_or(json!({}));
@@ -34,5 +42,43 @@ pub(crate) fn pod(name: &str, has: Value) -> Arc<Pod> {
     if let Some(owner) = has.get("owner") {
         metadata["ownerReferences"] = json!([{ "apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "o", "uid": owner, "controller": true }]);
     }
-    Arc::new(serde_json::from_value(json!({ "metadata": metadata, "spec": spec })).expect("a valid pod"))
+    if has.get("terminating").is_some() {
+        metadata["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
+    }
+    PodInfo::new(object(json!({ "metadata": metadata, "spec": spec })))
+}
+
+pub(crate) fn object<K: serde::de::DeserializeOwned>(value: Value) -> Arc<K> {
+    Arc::new(serde_json::from_value(value).expect("a valid object"))
+}
+
+/// Decides with the default profile.
+pub(crate) fn plan(cluster: &ClusterState, pod: &PodInfo) -> Decision {
+    plan_with(cluster, &Profile::default(), pod, Timestamp::UNIX_EPOCH)
+}
+
+pub(crate) fn plan_with(
+    cluster: &ClusterState,
+    profile: &Profile,
+    pod: &PodInfo,
+    now: Timestamp,
+) -> Decision {
+    decide(Attempt { cluster, profile, pod, answers: &Answers::new(&[], pod) }, now)
+        .expect("there are no extenders")
+}
+
+/// Returns the message of a failure without the result of preemption.
+pub(crate) fn filter_message(message: &str) -> String {
+    message.split_inclusive(". ").next().unwrap_or("").trim_end().to_owned()
+}
+
+/// Adds a claim, a volume or a StorageClass.
+pub(crate) fn put_storage(cluster: &mut ClusterState, kind: &str, value: Value) {
+    let (name, nodes) = (value["metadata"]["name"].as_str().unwrap().to_owned(), &mut cluster.nodes);
+    match kind {
+        "claim" => cluster.storage.set_claim(&client::ObjectKey::new("ns", name), Some(object(value)), nodes),
+        "volume" => cluster.storage.set_volume(&name, Some(object(value)), nodes),
+        "class" => cluster.storage.set_class(&name, Some(object(value)), nodes),
+        other => panic!("unknown kind {other}"),
+    }
 }

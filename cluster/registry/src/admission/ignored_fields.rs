@@ -73,11 +73,6 @@ const IGNORED: &[Ignored] = &[
         effect: "no effect: the path must be a mounted file system",
     },
     Ignored {
-        parent: "PodSpec",
-        fields: &["schedulingGroup"],
-        effect: "no effect: pods are scheduled one by one",
-    },
-    Ignored {
         parent: "CSIDriverSpec",
         fields: &["preventPodSchedulingIfMissing"],
         effect: "no effect: pods are also placed on nodes without the driver",

@@ -7,7 +7,7 @@ use std::cell::Cell;
 const SHARED: i64 = 3_000_000;
 const PER_NODE: i64 = 5_000;
 
-/// Reason why a pod has no devices if the budget is used up.
+/// Error of a selector that uses up the budget.
 pub(super) const EXCEEDED: &str = "timed out trying to allocate devices";
 
 /// Remaining work; negative after an expensive step.

@@ -15,6 +15,7 @@ mod tests;
 
 pub(crate) use inventory::DeviceObjects;
 
+use crate::reason::DeviceProblem;
 use allocator::Candidate;
 use budget::Budget;
 use client::{
@@ -71,9 +72,9 @@ impl<'a> PodDevices<'a> {
     ///
     /// # Errors
     /// The reason why the claims exclude the node.
-    pub fn find(&self, node: &Node) -> Result<NodeDevices<'_>, &'static str> {
+    pub fn find(&self, node: &Node) -> Result<NodeDevices<'_>, DeviceProblem> {
         if !self.claims.iter().all(|claim| is_accessible(claim, node)) {
-            return Err("resourceclaim not available on the node");
+            return Err(DeviceProblem::Inaccessible);
         }
         if self.requests.is_empty() {
             return Ok(NodeDevices { pod: self, chosen: Vec::new() });
@@ -97,11 +98,11 @@ impl<'a> PodDevices<'a> {
         self.budget.add_node();
         match allocator::allocate(&self.requests, &devices, is_complete, &self.budget) {
             Ok(Some(chosen)) => return Ok(NodeDevices { pod: self, chosen }),
-            Ok(None) if self.budget.is_used_up() => return Err(budget::EXCEEDED),
+            Ok(None) if self.budget.is_used_up() => return Err(DeviceProblem::TimedOut),
             Ok(None) => {}
             Err(error) => drop(self.error.set(error)),
         }
-        Err("cannot allocate all claims")
+        Err(DeviceProblem::Unavailable)
     }
 
     /// Returns a [`released`] claim whose allocation excludes one of the nodes.

@@ -1,10 +1,10 @@
 //! Devices that claims get, one pod after the other.
 
 use crate::{
-    cluster_state::ClusterState,
-    decision::decide,
-    plan::Decision,
-    testing::{node, pod},
+    config::Profile,
+    decision::Decision,
+    state::ClusterState,
+    testing::{node, object, plan_with, pod},
 };
 use client::{ObjectKey, resource_claims::allocated_devices};
 use jiff::{SignedDuration, Timestamp};
@@ -13,10 +13,6 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 
 const NONE: &str = "cannot allocate all claims";
-
-fn object<K: serde::de::DeserializeOwned>(value: Value) -> Arc<K> {
-    Arc::new(serde_json::from_value(value).unwrap())
-}
 
 fn publish(cluster: &mut ClusterState, node: &str, generation: i64, slices: i64, devices: Value) {
     let counters = json!([{ "name": "card", "counters": { "memory": { "value": "8" } } }]);
@@ -28,7 +24,7 @@ fn publish(cluster: &mut ClusterState, node: &str, generation: i64, slices: i64,
 /// Two nodes; `n1` has the devices.
 fn cluster(devices: Value) -> ClusterState {
     let mut cluster = ClusterState::default();
-    ["n1", "n2"].into_iter().for_each(|name| cluster.put_node(node(name, json!({}))));
+    ["n1", "n2"].into_iter().for_each(|name| _ = cluster.put_node(node(name, json!({}))));
     cluster.devices.classes.insert("gpu".to_owned(), object(json!({ "spec": {} })));
     publish(&mut cluster, "n1", 1, 1, devices);
     cluster
@@ -50,7 +46,7 @@ fn store(cluster: &mut ClusterState, claim: ResourceClaim) {
 fn schedule(cluster: &mut ClusterState, name: &str, claim: &str, minutes: i64) -> Decision {
     let pod =
         pod(name, json!({ "spec": { "resourceClaims": [{ "name": "c", "resourceClaimName": claim }] } }));
-    decide(cluster, &pod, Timestamp::UNIX_EPOCH + SignedDuration::from_mins(minutes))
+    plan_with(cluster, &Profile::default(), &pod, Timestamp::UNIX_EPOCH + SignedDuration::from_mins(minutes))
 }
 
 /// Creates a claim and its pod, both with this name. Returns the allocated devices, or the reason why there are none.
@@ -62,7 +58,7 @@ fn allocate(cluster: &mut ClusterState, name: &str, devices: &Value) -> String {
             store(cluster, claims[0].clone());
             allocated_devices(&claims[0]).iter().map(|device| device.device.as_str()).collect()
         }
-        Decision::Unschedulable(message) if message.contains(&format!("2 {NONE}")) => NONE.to_owned(),
+        Decision::Unschedulable(failure) if failure.message.contains(&format!("2 {NONE}")) => NONE.to_owned(),
         other => format!("{other:?}"),
     }
 }

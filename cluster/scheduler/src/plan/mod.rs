@@ -1,149 +1,110 @@
-//! The scheduling decision for one pod: filter the nodes, score the feasible ones, select the best. Pure.
+//! The scheduling decision for one pod: filter the nodes, score the feasible ones, select the best; preempt if none fits.
 
 use crate::{
-    affinity::InterPodAffinity,
-    cluster_state::{ClusterState, uid},
-    devices::PodDevices,
-    filter::PodRequirements,
-    score::select_node,
-    storage::VolumeStep,
+    decision::{Attempt, Decision, Failure, Step},
+    devices::{
+        binding_conditions::{Readiness, least_ready},
+        released,
+    },
+    diagnosis,
+    extenders::Question,
+    filter::{Filters, Fit},
+    plugin_set::{Plugin, PluginSet},
+    preemption,
+    reason::Reason,
+    score,
 };
-use k8s_openapi::api::{
-    core::v1::{Node, Pod},
-    resource::v1::ResourceClaim,
+use client::{
+    ObjectKey,
+    resource_claims::{claim_name, entries},
 };
-use std::{collections::BTreeMap, sync::Arc};
+use jiff::Timestamp;
 
-/// Scheduling decision for one pod.
-#[derive(Debug, PartialEq)]
-pub(crate) enum Decision {
-    /// Bind the pod to this node.
-    Bind(String),
-    /// Reserve resources on this node, and execute the steps that bind or request volumes there. No steps: all volumes
-    /// were requested before, the pod waits for them.
-    BindVolumes { node: String, steps: Vec<VolumeStep> },
-    /// Write these ResourceClaims, then decide again. With a node, they are reserved for the pod; without, released.
-    WriteClaims { node: Option<String>, claims: Vec<ResourceClaim> },
-    /// Wait until the pod's ResourceClaims are created, written or ready. Reserve resources on the node, if there is one.
-    WaitForClaims { node: Option<String> },
-    /// Nominate the node for the pod, and delete the victims. No victims: they were deleted before.
-    Preempt { node: String, victims: Vec<Arc<Pod>>, message: String },
-    /// No node fits. The message is for the pod's condition and event.
-    Unschedulable(String),
-    /// A selector of devices failed.
-    Error(String),
-}
-
-/// As [`plan_with`], in a cluster without nominated pods.
-#[cfg(test)]
-pub(crate) fn plan(cluster: &ClusterState, pod: &Pod) -> Decision {
-    plan_with(cluster, pod, None)
-}
-
-/// Decides on which node `pod` runs. Deterministic: equal cluster states and pods give equal decisions. `of_placed_pods` is
-/// the pod's affinity without the nominated pods that the cluster state includes.
-pub(crate) fn plan_with(
-    cluster: &ClusterState,
-    pod: &Pod,
-    of_placed_pods: Option<&InterPodAffinity>,
-) -> Decision {
-    let spec = pod.spec.clone().unwrap_or_default();
-    let total = || cluster.registered_nodes().count();
-    let (requirements, devices) =
-        match (PodRequirements::new(pod, &spec, cluster), PodDevices::new(pod, &cluster.devices)) {
-            (Ok(requirements), Ok(devices)) => (requirements, devices),
-            (Err(reason), _) | (_, Err(reason)) => {
-                return Decision::Unschedulable(pod_rejected_message(total(), &reason));
-            }
-        };
-    let mut reasons: BTreeMap<String, usize> = BTreeMap::new();
-    let (mut feasible, mut node_devices, mut without_devices) = (Vec::new(), Vec::new(), Vec::new());
-    for (name, node, info) in cluster.registered_nodes() {
-        let mut unmet = requirements.unmet_reasons(node, info);
-        if unmet.is_empty() {
-            unmet.extend(of_placed_pods.and_then(|placed| placed.unmet_reason(node)).map(str::to_owned));
-        }
-        match unmet.is_empty().then(|| devices.find(node)) {
-            Some(Ok(found)) => {
-                feasible.push((name.as_str(), node, info));
-                node_devices.push(found);
-            }
-            Some(Err(reason)) => {
-                without_devices.push(node);
-                unmet.push(reason.to_owned());
-            }
-            None => {}
-        }
-        for reason in unmet {
-            *reasons.entry(reason).or_default() += 1;
-        }
+/// Decides what to do for a pod. Deterministic: equal inputs give equal decisions.
+pub(crate) fn decide(attempt: Attempt, now: Timestamp) -> Step {
+    let Attempt { cluster, profile, pod, .. } = attempt;
+    if !profile.has(Plugin::DynamicResources) {
+        return place(attempt);
     }
-    if let Some(error) = devices.error.get() {
-        return Decision::Error(error.clone());
+    let is_being_written = |name| cluster.devices.is_being_written(&ObjectKey::new(pod.namespace(), name));
+    let is_pending =
+        |entry| claim_name(&pod.pod, entry).map_or(true, |name| name.is_some_and(is_being_written));
+    if entries(&pod.pod).iter().any(is_pending) {
+        return Ok(Decision::WaitForClaims { node: None });
     }
-    let position = |selected: &str| feasible.iter().position(|(name, _, _)| *name == selected);
-    let nominated = cluster.nominated.get(uid(pod)).and_then(|(node, _)| position(node));
-    let Some(index) =
-        nominated.or_else(|| position(select_node(pod, &requirements, cluster, &feasible, &node_devices)?))
-    else {
-        return match devices.deallocation(pod, &without_devices) {
+    match least_ready(&pod.pod, &cluster.devices, now) {
+        None | Some((Readiness::Ready, _)) => place(attempt),
+        Some((Readiness::Pending, _)) => place(attempt).map(|decision| match decision {
+            Decision::Bind(node) => Decision::WaitForClaims { node: Some(node) },
+            other => other,
+        }),
+        Some((Readiness::Failed, claim)) => Ok(match released(claim, &pod.pod) {
             Some(claim) => Decision::WriteClaims { node: None, claims: vec![claim] },
-            None => Decision::Unschedulable(no_fit_message(total(), &reasons)),
-        };
-    };
-    let (name, node, _) = feasible[index];
-    let claims = node_devices[index].reservations(pod, name);
-    if !claims.is_empty() {
-        Decision::WriteClaims { node: Some(name.to_owned()), claims }
-    } else if requirements.volumes.has_unbound_claims() {
-        Decision::BindVolumes {
-            node: name.to_owned(),
-            steps: requirements.volumes.steps(node).unwrap_or_default(),
-        }
-    } else {
-        Decision::Bind(name.to_owned())
+            None => {
+                let message =
+                    format!("binding of the devices of claim {} failed", ObjectKey::from_object(claim));
+                Decision::Unschedulable(Failure::new(Plugin::DynamicResources, message))
+            }
+        }),
     }
 }
 
-/// Message for a pod that cannot run on any of `total` nodes for a reason of its own.
-fn pod_rejected_message(total: usize, reason: &str) -> String {
-    match total {
-        0 => "no nodes available to schedule pods".to_owned(),
-        _ => format!("0/{total} nodes are available: {reason}."),
-    }
-}
-
-/// Message with the number of nodes per reason, as kube-scheduler writes it:
-/// `0/2 nodes are available: 1 Insufficient cpu, 1 ...`.
-pub(crate) fn no_fit_message(total: usize, reasons: &BTreeMap<String, usize>) -> String {
+fn place(attempt: Attempt) -> Step {
+    let Attempt { cluster, pod, answers, .. } = attempt;
+    let total = cluster.nodes.registered.len();
     if total == 0 {
-        return "no nodes available to schedule pods".to_owned();
+        let failure =
+            Failure::new(PluginSet::from(Plugin::NodeName), "no nodes available to schedule pods".to_owned());
+        return Ok(Decision::Unschedulable(failure));
     }
-    let mut parts: Vec<String> = reasons.iter().map(|(reason, count)| format!("{count} {reason}")).collect();
-    parts.sort();
-    format!("0/{total} nodes are available: {}.", parts.join(", "))
-}
-
-/// Returns whether a change of a node may make unschedulable pods schedulable.
-pub(crate) fn may_make_schedulable(old: Option<&Node>, new: &Node) -> bool {
-    let Some(old) = old else { return true };
-    let allocatable = |node: &Node| node.status.as_ref().and_then(|s| s.allocatable.clone());
-    let taints = |node: &Node| {
-        let spec = node.spec.clone().unwrap_or_default();
-        (spec.taints.unwrap_or_default(), spec.unschedulable.unwrap_or(false))
+    let filters = match Filters::new(attempt) {
+        Ok(filters) => filters,
+        Err((plugin, reason)) => {
+            let failure = Failure::new(plugin, format!("0/{total} nodes are available: {reason}."));
+            return Ok(preemption::not_helpful(attempt, failure));
+        }
     };
-    allocatable(old) != allocatable(new)
-        || taints(old) != taints(new)
-        || old.metadata.labels != new.metadata.labels
+    let fit = filters.run();
+    if let Some(error) = filters.devices.as_ref().and_then(|devices| devices.error.get()) {
+        return Ok(Decision::Error(error.clone()));
+    }
+    if fit.feasible.is_empty() {
+        return make_room(&filters, &fit);
+    }
+    if answers.nodes.is_none() {
+        return Err(Question::Nodes(
+            fit.feasible.iter().map(|node| cluster.nodes.object(*node).clone()).collect(),
+        ));
+    }
+    let nominated =
+        cluster.nominated_node(pod.uid()).and_then(|own| fit.feasible.iter().position(|node| *node == own));
+    let position = nominated.unwrap_or_else(|| score::select(&filters, &fit));
+    let id = fit.feasible[position];
+    let node = cluster.node_name(id).to_owned();
+    let claims =
+        fit.devices.get(position).map(|devices| devices.reservations(&pod.pod, &node)).unwrap_or_default();
+    Ok(match filters.volumes.as_ref().filter(|volumes| volumes.has_unbound_claims()) {
+        _ if !claims.is_empty() => Decision::WriteClaims { node: Some(node), claims },
+        Some(volumes) => Decision::BindVolumes { node, steps: volumes.steps(cluster.nodes.object(id)) },
+        None => Decision::Bind(node),
+    })
 }
 
-/// Returns whether other pods may make `pod` schedulable by being placed or by a change of their labels.
-pub(crate) fn depends_on_other_pods(pod: &Pod) -> bool {
-    let Some(spec) = &pod.spec else { return false };
-    let affinity = spec.affinity.as_ref();
-    affinity.is_some_and(|a| a.pod_affinity.is_some() || a.pod_anti_affinity.is_some())
-        || spec.topology_spread_constraints.as_ref().is_some_and(|constraints| !constraints.is_empty())
+/// Decides for a pod that fits no node: deallocates a claim that keeps it from a node, or preempts.
+fn make_room(filters: &Filters, fit: &Fit) -> Step {
+    let Attempt { cluster, pod, .. } = filters.attempt;
+    let deallocation = filters.devices.as_ref().and_then(|devices| {
+        let without_devices = fit.rejected.iter().filter(|(_, reason)| matches!(reason, Reason::Devices(_)));
+        let nodes: Vec<_> = without_devices.map(|(node, _)| &**cluster.nodes.object(*node)).collect();
+        devices.deallocation(&pod.pod, &nodes)
+    });
+    match deallocation {
+        Some(claim) => Ok(Decision::WriteClaims { node: None, claims: vec![claim] }),
+        None => preemption::preempt(filters, &fit.rejected, diagnosis::explain(filters, &fit.rejected)),
+    }
 }
 
+#[cfg(test)]
+mod incremental_tests;
 #[cfg(test)]
 mod tests;

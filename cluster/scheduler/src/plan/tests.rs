@@ -1,5 +1,9 @@
-use super::*;
-use crate::testing::{node, pod};
+use crate::{
+    config::{Config, Profile},
+    decision::Decision,
+    state::{ClusterState, selector::equal_labels},
+    testing::{filter_message, node, plan, plan_with, pod},
+};
 use serde_json::{Value, json};
 
 fn cluster(nodes: &[(&str, Value)]) -> ClusterState {
@@ -8,12 +12,15 @@ fn cluster(nodes: &[(&str, Value)]) -> ClusterState {
         cluster.put_node(node(name, has.clone()));
     }
     cluster
+        .workloads
+        .set_controller("rs".to_owned(), Some(equal_labels([(&"app".to_owned(), &"rs".to_owned())])));
+    cluster
 }
 
 fn decide(cluster: &ClusterState, has: Value) -> String {
     match plan(cluster, &pod("p", has)) {
         Decision::Bind(node) | Decision::BindVolumes { node, .. } => node,
-        Decision::Unschedulable(message) => message,
+        Decision::Unschedulable(failure) => filter_message(&failure.message),
         other => panic!("{other:?}"),
     }
 }
@@ -75,7 +82,7 @@ fn pods_of_one_controller_are_spread() {
     let mut three = cluster(&[("n1", json!({})), ("n2", json!({})), ("n3", json!({}))]);
     let mut used = Vec::new();
     for n in 0..3 {
-        let next = pod(&format!("p{n}"), json!({ "owner": "rs", "cpu": "100m" }));
+        let next = pod(&format!("p{n}"), json!({ "owner": "rs", "labels": { "app": "rs" }, "cpu": "100m" }));
         let Decision::Bind(node) = plan(&three, &next) else { panic!("the pod fits") };
         three.put_pod(&node, next);
         used.push(node);
@@ -177,14 +184,15 @@ fn pods_of_one_controller_are_spread_over_zones() {
     let mut five = cluster(&nodes);
     let mut zones = Vec::new();
     for number in 0..5 {
-        let next = pod(&format!("p{number}"), json!({ "owner": "rs", "cpu": "100m" }));
+        let next =
+            pod(&format!("p{number}"), json!({ "owner": "rs", "labels": { "app": "rs" }, "cpu": "100m" }));
         let Decision::Bind(node) = plan(&five, &next) else { panic!("no node for p{number}") };
         five.put_pod(&node, next);
         zones.push(nodes.iter().find(|(name, _)| *name == node).unwrap().1["labels"].to_string());
     }
     let distinct = |zones: &[String]| zones.iter().collect::<std::collections::HashSet<_>>().len();
     assert_eq!((distinct(&zones[..3]), distinct(&zones[3..])), (3, 2), "{zones:?}");
-    assert!(five.nodes.values().all(|info| info.pods.len() == 1), "one pod on each node");
+    assert!(five.nodes.infos.iter().all(|info| info.pods.len() == 1), "one pod on each node");
 }
 
 /// Decision for a pod of the app `web` with these topology spread constraints, as `KEY:MODE`.
@@ -229,9 +237,7 @@ fn soft_spread_constraints_avoid_nodes_without_the_topology_label() {
 #[test]
 fn a_required_anti_affinity_waits_for_terminating_pods() {
     let mut one = cluster(&[("n1", json!({}))]);
-    let mut terminating = (*pod("old", json!({ "labels": { "app": "web" } }))).clone();
-    terminating.metadata.deletion_timestamp = serde_json::from_value(json!("2026-01-01T00:00:00Z")).unwrap();
-    one.put_pod("n1", std::sync::Arc::new(terminating));
+    one.put_pod("n1", pod("old", json!({ "labels": { "app": "web" }, "terminating": true })));
     let required = json!({ "requiredDuringSchedulingIgnoredDuringExecution": term("web") });
     assert_eq!(
         decide(&one, json!({ "spec": { "affinity": { "podAntiAffinity": required } } })),
@@ -275,7 +281,7 @@ fn the_first_pod_of_a_group_needs_a_node_with_the_topology_label() {
 #[test]
 fn an_image_counts_in_proportion_to_the_nodes_that_have_it() {
     let with_image = json!({ "images": [{ "names": ["i:latest"], "sizeBytes": 1000 << 20 }] });
-    let busy = || pod("busy", json!({ "cpu": "2", "owner": "o" }));
+    let busy = || pod("busy", json!({ "cpu": "3", "owner": "o" }));
     for (nodes_with_image, expected) in [(1, "n3"), (2, "n1")] {
         let has = |number| if number <= nodes_with_image { with_image.clone() } else { json!({}) };
         let mut three = cluster(&[("n1", has(1)), ("n2", has(2)), ("n3", has(3))]);
@@ -295,11 +301,49 @@ fn pods_with_resource_claims_are_not_scheduled_without_their_devices() {
 }
 
 #[test]
-fn node_changes_that_may_make_pods_schedulable() {
-    let plain = node("n1", json!({}));
-    assert!(may_make_schedulable(None, &plain));
-    assert!(!may_make_schedulable(Some(&plain), &plain));
-    for has in [json!({ "cpu": "8" }), json!({ "labels": { "a": "b" } }), json!({ "unschedulable": true })] {
-        assert!(may_make_schedulable(Some(&plain), &node("n1", has.clone())), "{has}");
+fn advice_names_the_shortfall_of_each_node_and_its_remedy() {
+    let taint = json!([{ "key": "gpu", "value": "secret", "effect": "NoSchedule" }]);
+    let mut five = cluster(&[
+        ("n1", json!({ "taints": taint })),
+        ("n2", json!({ "taints": taint })),
+        ("n3", json!({})),
+        ("n4", json!({ "cpu": "1" })),
+        ("n5", json!({ "unschedulable": true })),
+    ]);
+    five.put_pod("n3", pod("a", json!({ "cpu": "3500m" })));
+    let Decision::Unschedulable(failure) = plan(&five, &pod("p", json!({ "cpu": "2" }))) else {
+        panic!("the pod fits")
+    };
+    assert_eq!(
+        failure.advice,
+        "n1, n2: taint gpu:NoSchedule. Add a toleration, or remove the cause of the taint. \
+         n3: cpu 2 requested, 500m of 4 free. Lower the request, remove other pods, or add a node. \
+         n4: cpu 2 requested, 1 of 1 free. Lower the request, or add a larger node. n5: cordoned. Run kubectl uncordon."
+    );
+}
+
+#[test]
+fn disks_that_pods_name_are_shared_only_for_reading() {
+    let with_disk = |read_only: bool| {
+        let disk = json!({ "targetPortal": "127.0.0.1", "iqn": "iqn.2026-01.com.example:a", "lun": 0, "readOnly": read_only });
+        json!({ "spec": { "volumes": [{ "name": "v", "iscsi": disk }] } })
+    };
+    let mut one = cluster(&[("n1", json!({}))]);
+    one.put_pod("n1", pod("a", with_disk(true)));
+    assert_eq!(decide(&one, with_disk(true)), "n1");
+    assert_eq!(decide(&one, with_disk(false)), "0/1 nodes are available: 1 node(s) had no available disk.");
+}
+
+#[test]
+fn profiles_share_no_cached_scores() {
+    let config = "{apiVersion: kubescheduler.config.k8s.io/v1, kind: KubeSchedulerConfiguration, profiles: [
+        {pluginConfig: [{name: NodeResourcesFit, args: {scoringStrategy: {type: MostAllocated}}}]}]}";
+    let packer = Config::parse(config).unwrap().profiles.remove(0);
+    let mut two = cluster(&[("n1", json!({})), ("n2", json!({}))]);
+    two.put_pod("n1", pod("a", json!({ "cpu": "2" })));
+    for (profile, expected) in [(&Profile::default(), "n2"), (&*packer, "n1"), (&Profile::default(), "n2")] {
+        let decision =
+            plan_with(&two, profile, &pod("p", json!({ "cpu": "100m" })), jiff::Timestamp::UNIX_EPOCH);
+        assert_eq!(decision, Decision::Bind(expected.to_owned()));
     }
 }

@@ -1,10 +1,9 @@
 //! Victims of preemption, on two nodes with 4 CPUs each.
 
 use super::*;
-use crate::{
-    decision::decide,
-    testing::{node, pod},
-};
+use crate::testing::{node, object, plan, pod};
+use client::ObjectKey;
+use kube::ResourceExt;
 use serde_json::{Value, json};
 
 /// Pods as `NAME:PRIORITY:CPUS`; those after `|` are on the second node. Each has its name as the label `app`.
@@ -26,21 +25,16 @@ fn cluster(pods: &str) -> ClusterState {
     cluster
 }
 
-fn preemptor(spec: Value) -> Arc<Pod> {
+fn preemptor(spec: Value) -> Arc<PodInfo> {
     pod("p", json!({ "priority": 10, "cpu": "2", "spec": spec }))
 }
 
-fn outcome(cluster: &mut ClusterState, pod: &Pod) -> String {
-    let pods =
-        |cluster: &ClusterState| cluster.nodes.values().map(|info| info.pods.clone()).collect::<Vec<_>>();
-    let before = pods(cluster);
-    let decision = decide(cluster, pod, Timestamp::UNIX_EPOCH);
-    assert_eq!(pods(cluster), before);
-    match decision {
+fn outcome(cluster: &ClusterState, pod: &PodInfo) -> String {
+    match plan(cluster, pod) {
         Decision::Preempt { node, victims, .. } => {
-            format!("{node}:{}", victims.iter().map(|pod| pod.name_any()).collect::<String>())
+            format!("{node}:{}", victims.iter().map(|pod| pod.pod.name_any()).collect::<String>())
         }
-        Decision::Unschedulable(message) => message.rsplit(": ").next().unwrap().to_owned(),
+        Decision::Unschedulable(failure) => failure.message.rsplit(": ").next().unwrap().to_owned(),
         other => format!("{other:?}"),
     }
 }
@@ -55,7 +49,7 @@ fn the_fewest_and_least_important_pods_are_preempted() {
         ("a:1:4 | b:1:2", "Bind(\"n2\")"),
         ("a:10:4 | b:1:1 c:11:3", "1 Insufficient cpu, 1 No preemption victims found for incoming pod."),
     ] {
-        assert_eq!(outcome(&mut cluster(pods), &preemptor(json!({}))), expected, "{pods}");
+        assert_eq!(outcome(&cluster(pods), &preemptor(json!({}))), expected, "{pods}");
     }
 }
 
@@ -71,7 +65,7 @@ fn no_pod_is_preempted_in_vain() {
         (json!({ "affinity": { "podAffinity": required } }), "1 node(s) didn't match pod affinity rules."),
         (json!({ "affinity": { "podAntiAffinity": required } }), "n1:b"),
     ] {
-        assert_eq!(outcome(&mut cluster("a:1:2 b:2:2"), &preemptor(spec.clone())), expected, "{spec}");
+        assert_eq!(outcome(&cluster("a:1:2 b:2:2"), &preemptor(spec.clone())), expected, "{spec}");
     }
 }
 
@@ -85,21 +79,21 @@ fn a_disruption_budget_is_violated_only_without_an_alternative() {
     ] {
         let budget = json!({ "spec": { "selector": { "matchLabels": { "app": "a" } } }, "status": { "disruptionsAllowed": allowed } });
         let mut cluster = cluster(pods);
-        cluster.budgets.insert(ObjectKey::new("ns", "a"), Arc::new(serde_json::from_value(budget).unwrap()));
-        assert_eq!(outcome(&mut cluster, &preemptor(json!({}))), expected, "{pods} {allowed}");
+        cluster.workloads.set_budget(&ObjectKey::new("ns", "a"), Some(&object(budget)), &cluster.pods);
+        assert_eq!(outcome(&cluster, &preemptor(json!({}))), expected, "{pods} {allowed}");
     }
 }
 
 #[test]
 fn a_nominated_pod_waits_for_its_victims_and_keeps_their_room() {
     let (mut cluster, nominated) = (cluster("a:1:2 b:10:2 | c:0:4"), preemptor(json!({})));
-    cluster.nominated.insert("p-uid".to_owned(), ("n1".to_owned(), nominated.clone()));
+    cluster.nominate("n1", nominated.clone());
     cluster.preempted.insert("a-uid".to_owned());
-    assert_eq!(outcome(&mut cluster, &nominated), "n1:");
+    assert_eq!(outcome(&cluster, &nominated), "n1:");
     cluster.remove_pod("a-uid");
     let other = |priority: i32| pod("other", json!({ "priority": priority, "cpu": "2" }));
-    assert_eq!(outcome(&mut cluster, &other(10)), "n2:c");
-    assert_eq!(outcome(&mut cluster, &other(11)), "Bind(\"n1\")");
+    assert_eq!(outcome(&cluster, &other(10)), "n2:c");
+    assert_eq!(outcome(&cluster, &other(11)), "Bind(\"n1\")");
     cluster.remove_pod("c-uid");
-    assert_eq!(outcome(&mut cluster, &nominated), "Bind(\"n1\")");
+    assert_eq!(outcome(&cluster, &nominated), "Bind(\"n1\")");
 }

@@ -1,178 +1,125 @@
-//! Watch events: each updates the cluster state, and wakes the pods that it may make schedulable.
+//! Watch events of objects other than pods: each updates the cluster state, and wakes the pods that it may make schedulable.
 
 use super::SchedulingLoop;
 use crate::{
-    plan::{depends_on_other_pods, may_make_schedulable},
-    resources::releases_resources,
-    storage::claim_key,
-    volumes::provisioning_failure,
+    plugin_set::{Plugin, PluginSet},
+    plugins::volumes::provisioning_failure,
+    queue::Event,
+    state::{
+        pod_info::PodInfo,
+        selector::{equal_labels, label_selector},
+        storage,
+    },
 };
+use api::selector::LabelSelector;
 use client::{
-    Change,
-    resource_claims::{allocation, claim_names, entries},
-    volumes::claims_of,
+    Change, ObjectKey,
+    resource_claims::{allocation, claim_names},
+    volumes::claim_ref,
 };
 use k8s_openapi::api::{
-    core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod},
+    apps::v1::{ReplicaSet, StatefulSet},
+    core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, ReplicationController, Service},
     policy::v1::PodDisruptionBudget,
     resource::v1::{DeviceClass, ResourceClaim, ResourceSlice},
+    scheduling::v1alpha2::PodGroup,
     storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment},
 };
-use std::sync::Arc;
+use kube::{Resource, ResourceExt};
 use tokio::time::Instant;
+
+const VOLUME_PLUGINS: PluginSet = PluginSet::new(&[
+    Plugin::VolumeRestrictions,
+    Plugin::NodeVolumeLimits,
+    Plugin::VolumeBinding,
+    Plugin::VolumeZone,
+]);
 
 impl SchedulingLoop {
     pub(super) fn on_node(&mut self, change: &Change<Node>) {
-        match &change.new {
-            Some(node) => {
-                self.cluster.put_node(node.clone());
-                if may_make_schedulable(change.old.as_deref(), node) {
-                    self.queue.requeue_all(Instant::now());
-                }
-            }
-            None => self.cluster.remove_node(&change.key.name),
+        let Some(node) = &change.new else {
+            self.cluster.remove_node(&change.key.name);
+            // Its domains may be gone, and a pod that waits for it has to go elsewhere.
+            let plugins = [
+                Plugin::PodTopologySpread,
+                Plugin::InterPodAffinity,
+                Plugin::DefaultPreemption,
+                Plugin::GangScheduling,
+            ];
+            return self.wake("NodeDelete", PluginSet::new(&plugins));
+        };
+        if self.cluster.put_node(node.clone()) {
+            self.queue.wake_all(Instant::now(), if change.old.is_some() { "NodeUpdate" } else { "NodeAdd" });
         }
     }
 
     pub(super) fn on_namespace(&mut self, change: &Change<Namespace>) {
-        let name = change.key.name.to_string();
-        match &change.new {
-            Some(namespace) => {
-                let labels = namespace.metadata.labels.clone().unwrap_or_default();
-                if self.cluster.namespaces.insert(name, labels.clone()) != Some(labels) {
-                    self.queue.requeue_all(Instant::now());
-                }
-            }
-            None => {
-                self.cluster.namespaces.remove(&name);
-            }
-        }
-    }
-
-    pub(super) fn on_pod(&mut self, change: &Change<Pod>) {
-        let now = Instant::now();
-        let old_uid = change.old.as_ref().and_then(|pod| pod.metadata.uid.clone());
-        let new_uid = change.new.as_ref().and_then(|pod| pod.metadata.uid.clone());
-        if let Some(uid) = old_uid.filter(|uid| Some(uid) != new_uid.as_ref()) {
-            self.remove_pod(&uid, now);
-        }
-        let (Some(pod), Some(uid)) = (&change.new, new_uid) else { return };
-        let spec = pod.spec.as_ref();
-        let node = spec.and_then(|spec| spec.node_name.as_deref()).filter(|name| !name.is_empty());
-        let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Pending");
-        match node {
-            _ if matches!(phase, "Succeeded" | "Failed") => self.remove_pod(&uid, now),
-            Some(node) => {
-                self.queue.remove(&uid);
-                self.cluster.put_pod(node, pod.clone());
-                let frees_room =
-                    self.cluster.nominated.remove(&uid).is_some_and(|(nominated, _)| nominated != node);
-                if frees_room || change.old.as_ref().is_some_and(|old| releases_resources(old, pod)) {
-                    self.queue.requeue_all(now);
-                } else if is_placed_differently(change.old.as_deref(), pod) {
-                    self.queue.requeue(now, depends_on_other_pods);
-                }
-            }
-            None if pod.metadata.deletion_timestamp.is_some() => self.remove_pod(&uid, now),
-            None if self.is_schedulable(pod) => self.add_pending(uid, pod, now),
-            None => {}
+        if self
+            .cluster
+            .set_namespace(&change.key.name, change.new.as_ref().map(|namespace| namespace.labels()))
+        {
+            self.wake("NamespaceUpdate", Plugin::InterPodAffinity);
         }
     }
 
     pub(super) fn on_claim(&mut self, change: &Change<PersistentVolumeClaim>) {
-        let claim = change.latest();
-        match &change.new {
-            Some(claim) => self.cluster.storage.claims.insert(claim_key(claim), claim.clone()),
-            None => self.cluster.storage.claims.remove(&claim_key(claim)),
-        };
-        let (namespace, name) = (&claim.metadata.namespace, &claim.metadata.name);
-        let uses =
-            |pod: &Pod| pod.metadata.namespace == *namespace && claims_of(pod).any(|c| Some(c) == *name);
+        self.cluster.storage.set_claim(&change.key, change.new.clone(), &mut self.cluster.nodes);
+        let uses = |pod: &PodInfo| pod.claims.contains(&change.key);
         let failure = change.new.as_ref().and_then(|new| provisioning_failure(change.old.as_deref(), new));
         let Some(reason) = failure else {
-            return self.queue.requeue(Instant::now(), uses);
+            return self.queue.wake(Instant::now(), "PersistentVolumeClaimUpdate", VOLUME_PLUGINS, uses);
         };
         for pod in self.queue.take_volume_failures(Instant::now(), uses) {
             self.on_volume_failure(&pod, &reason);
         }
     }
 
-    /// Releases the resources reserved for a pod whose volumes were not provisioned, and reports the reason.
-    pub(super) fn on_volume_failure(&mut self, pod: &Arc<Pod>, reason: &str) {
-        self.cluster.remove_pod(pod.metadata.uid.as_deref().unwrap_or(""));
-        self.report_failure(pod, "Unschedulable", format!("binding volumes: {reason}"));
-        self.queue.requeue_all(Instant::now());
-    }
-
-    pub(super) fn on_csi_node(&mut self, change: &Change<CSINode>) {
-        let name = change.key.name.to_string();
-        match &change.new {
-            Some(node) => self.cluster.storage.csi_nodes.insert(name, node.clone()),
-            None => self.cluster.storage.csi_nodes.remove(&name),
-        };
-        self.queue.requeue(Instant::now(), |pod| claims_of(pod).next().is_some());
-    }
-
-    pub(super) fn on_attachment(&mut self, change: &Change<VolumeAttachment>) {
-        let name = change.key.name.to_string();
-        if let Some(attachment) = &change.new {
-            self.cluster.storage.attachments.insert(name, attachment.clone());
-            return;
-        }
-        self.cluster.storage.attachments.remove(&name);
-        self.queue.requeue(Instant::now(), |pod| claims_of(pod).next().is_some());
-    }
-
-    pub(super) fn on_driver(&mut self, change: &Change<CSIDriver>) {
-        let name = change.key.name.to_string();
-        match &change.new {
-            Some(driver) => self.cluster.storage.drivers.insert(name, driver.clone()),
-            None => self.cluster.storage.drivers.remove(&name),
-        };
-        self.queue.requeue(Instant::now(), |pod| claims_of(pod).next().is_some());
-    }
-
-    pub(super) fn on_capacity(&mut self, change: &Change<CSIStorageCapacity>) {
-        let key = (change.key.namespace.to_string(), change.key.name.to_string());
-        match &change.new {
-            Some(capacity) => self.cluster.storage.capacities.insert(key, capacity.clone()),
-            None => self.cluster.storage.capacities.remove(&key),
-        };
-        self.queue.requeue(Instant::now(), |pod| claims_of(pod).next().is_some());
-    }
-
     pub(super) fn on_volume(&mut self, change: &Change<PersistentVolume>) {
-        let name = change.key.name.to_string();
-        match &change.new {
-            Some(volume) => self.cluster.storage.volumes.insert(name, volume.clone()),
-            None => self.cluster.storage.volumes.remove(&name),
-        };
-        // A bound volume is relevant only to the pods of its claim. Later changes of it are covered by the claim's
-        // events; the first is not, because the claim's event may have arrived before.
-        let claim_ref = change.new.as_ref().and_then(|volume| client::volumes::claim_ref(volume));
-        let uses = |pod: &Pod| match claim_ref {
-            None => claims_of(pod).next().is_some(),
-            Some(r) => pod.metadata.namespace == r.namespace && claims_of(pod).any(|c| Some(c) == r.name),
-        };
-        if change.new.is_some() && (claim_ref.is_none() || change.old.is_none()) {
-            self.queue.requeue(Instant::now(), uses);
-        }
+        self.cluster.storage.set_volume(&change.key.name, change.new.clone(), &mut self.cluster.nodes);
+        let Some(volume) = &change.new else { return };
+        // A bound volume is relevant only to the pods of its claim.
+        let text = |field: &Option<String>| field.clone().unwrap_or_default();
+        let claim = claim_ref(volume).map(|claim| ObjectKey::new(text(&claim.namespace), text(&claim.name)));
+        let uses = |pod: &PodInfo| claim.as_ref().is_none_or(|claim| pod.claims.contains(claim));
+        self.queue.wake(Instant::now(), "PersistentVolumeUpdate", VOLUME_PLUGINS, uses);
     }
 
     pub(super) fn on_class(&mut self, change: &Change<StorageClass>) {
-        let name = change.key.name.to_string();
+        self.cluster.storage.set_class(&change.key.name, change.new.clone(), &mut self.cluster.nodes);
+        self.wake("StorageClassUpdate", VOLUME_PLUGINS);
+    }
+
+    pub(super) fn on_csi_node(&mut self, change: &Change<CSINode>) {
+        self.cluster.storage.set_csi_node(&change.key.name, change.new.clone(), &mut self.cluster.nodes);
+        self.wake("CSINodeUpdate", Plugin::NodeVolumeLimits);
+    }
+
+    pub(super) fn on_attachment(&mut self, change: &Change<VolumeAttachment>) {
+        for (attachment, exists) in [(&change.old, false), (&change.new, true)] {
+            if let Some(attachment) = attachment {
+                self.cluster.storage.set_attachment(attachment, exists, &mut self.cluster.nodes);
+            }
+        }
+        if change.new.is_none() {
+            self.wake("VolumeAttachmentDelete", Plugin::NodeVolumeLimits);
+        }
+    }
+
+    pub(super) fn on_driver(&mut self, change: &Change<CSIDriver>) {
+        storage::set(&mut self.cluster.storage.drivers, &change.key.name, change.new.clone());
+        self.wake("CSIDriverUpdate", Plugin::VolumeBinding);
+    }
+
+    pub(super) fn on_capacity(&mut self, change: &Change<CSIStorageCapacity>) {
         match &change.new {
-            Some(class) => self.cluster.storage.classes.insert(name, class.clone()),
-            None => self.cluster.storage.classes.remove(&name),
+            Some(capacity) => self.cluster.storage.capacities.insert(change.key.clone(), capacity.clone()),
+            None => self.cluster.storage.capacities.remove(&change.key),
         };
-        self.queue.requeue(Instant::now(), |pod| claims_of(pod).next().is_some());
+        self.wake("CSIStorageCapacityUpdate", Plugin::VolumeBinding);
     }
 
     pub(super) fn on_budget(&mut self, change: &Change<PodDisruptionBudget>) {
-        match &change.new {
-            Some(budget) => self.cluster.budgets.insert(change.key.clone(), budget.clone()),
-            None => self.cluster.budgets.remove(&change.key),
-        };
+        self.cluster.workloads.set_budget(&change.key, change.new.as_deref(), &self.cluster.pods);
     }
 
     pub(super) fn on_device_class(&mut self, change: &Change<DeviceClass>) {
@@ -180,59 +127,67 @@ impl SchedulingLoop {
             Some(class) => self.cluster.devices.classes.insert(change.key.name.to_string(), class.clone()),
             None => self.cluster.devices.classes.remove(&*change.key.name),
         };
-        self.queue.requeue(Instant::now(), |pod| !entries(pod).is_empty());
+        self.wake("DeviceClassUpdate", Plugin::DynamicResources);
     }
 
     pub(super) fn on_resource_slice(&mut self, change: &Change<ResourceSlice>) {
         self.cluster.devices.set_slice(&change.key.name, change.new.clone());
-        self.queue.requeue(Instant::now(), |pod| !entries(pod).is_empty());
+        self.wake("ResourceSliceUpdate", Plugin::DynamicResources);
     }
 
     pub(super) fn on_resource_claim(&mut self, change: &Change<ResourceClaim>) {
         let old = self.cluster.devices.claim(&change.key).and_then(allocation);
         let frees_devices = old.is_some() && old != change.new.as_deref().and_then(allocation);
         self.cluster.devices.set_claim(&change.key, change.new.clone());
-        self.queue.requeue(Instant::now(), |pod| {
-            claim_names(pod).any(|name| frees_devices || name == &*change.key.name)
+        self.wake_claim_users(frees_devices, |name| name == &*change.key.name);
+    }
+
+    /// Wakes the pods that have a changed ResourceClaim; all pods with claims if devices have become free.
+    pub(super) fn wake_claim_users(&mut self, frees_devices: bool, has_changed: impl Fn(&str) -> bool) {
+        let is_affected = |pod: &PodInfo| frees_devices || claim_names(&pod.pod).any(&has_changed);
+        self.queue.wake(Instant::now(), "ResourceClaimUpdate", Plugin::DynamicResources.into(), is_affected);
+    }
+
+    pub(super) fn on_service(&mut self, change: &Change<Service>) {
+        let selector = change.new.as_ref().and_then(|service| service.spec.as_ref()?.selector.as_ref());
+        self.cluster.workloads.set_service(&change.key, selector, &self.cluster.pods);
+    }
+
+    pub(super) fn on_replica_set(&mut self, change: &Change<ReplicaSet>) {
+        self.on_controller(change, |set| Some(label_selector(Some(&set.spec.as_ref()?.selector))));
+    }
+
+    pub(super) fn on_stateful_set(&mut self, change: &Change<StatefulSet>) {
+        self.on_controller(change, |set| Some(label_selector(Some(&set.spec.as_ref()?.selector))));
+    }
+
+    pub(super) fn on_replication_controller(&mut self, change: &Change<ReplicationController>) {
+        self.on_controller(change, |controller| {
+            Some(equal_labels(controller.spec.as_ref()?.selector.as_ref()?))
         });
     }
 
-    /// Queues a pod without a node. One that an earlier leader has nominated keeps its nomination.
-    fn add_pending(&mut self, uid: String, pod: &Arc<Pod>, now: Instant) {
-        let node = match self.queue.contains(&uid) {
-            true => self.cluster.nominated.remove(&uid).map(|(node, _)| node),
-            false => pod.status.as_ref().and_then(|status| status.nominated_node_name.clone()),
-        };
-        self.cluster.nominated.extend(node.map(|node| (uid, (node, pod.clone()))));
-        self.queue.put(pod.clone(), now);
-    }
-
-    /// Removes a pod that was deleted or has terminated. Its resources may make other pods schedulable.
-    fn remove_pod(&mut self, uid: &str, now: Instant) {
-        self.queue.remove(uid);
-        self.cluster.preempted.remove(uid);
-        let was_nominated = self.cluster.nominated.remove(uid).is_some();
-        if self.cluster.remove_pod(uid) || was_nominated {
-            self.queue.requeue_all(now);
+    fn on_controller<K: Resource>(&mut self, change: &Change<K>, selector: fn(&K) -> Option<LabelSelector>) {
+        if let Some(uid) = change.old.as_ref().and_then(|old| old.uid()) {
+            self.cluster.workloads.set_controller(uid, None);
+        }
+        if let Some(new) = &change.new {
+            self.cluster.workloads.set_controller(new.uid().unwrap_or_default(), selector(new));
         }
     }
 
-    /// Returns whether the pod is for this scheduler and has no scheduling gates.
-    fn is_schedulable(&self, pod: &Pod) -> bool {
-        let spec = pod.spec.as_ref();
-        let scheduler = spec.and_then(|spec| spec.scheduler_name.as_deref()).unwrap_or("default-scheduler");
-        let gated =
-            spec.and_then(|spec| spec.scheduling_gates.as_ref()).is_some_and(|gates| !gates.is_empty());
-        scheduler == self.scheduler_name && !gated
+    pub(super) fn on_group(&mut self, change: &Change<PodGroup>) {
+        match &change.new {
+            Some(group) => self.cluster.groups.insert(change.key.clone(), group.clone()),
+            None => self.cluster.groups.remove(&change.key),
+        };
+        // The spec of a group never changes.
+        if change.old.as_ref().map(|old| old.uid()) != change.new.as_ref().map(|new| new.uid()) {
+            self.queue.wake_group(&change.key, Instant::now(), "PodGroupAdd");
+        }
     }
-}
 
-/// Returns whether pod affinity or topology spread constraints of other pods may now be satisfied: the pod was bound, its
-/// labels changed, or it terminates.
-fn is_placed_differently(old: Option<&Pod>, new: &Pod) -> bool {
-    let placement = |pod: &Pod| {
-        let node = pod.spec.as_ref().and_then(|spec| spec.node_name.clone());
-        (node, pod.metadata.labels.clone(), pod.metadata.deletion_timestamp.is_some())
-    };
-    old.is_none_or(|old| placement(old) != placement(new))
+    fn wake(&mut self, event: Event, plugins: impl Into<PluginSet>) {
+        self.queue.wake(Instant::now(), event, plugins.into(), |_| true);
+    }
 }

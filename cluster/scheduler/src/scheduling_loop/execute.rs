@@ -6,25 +6,20 @@ use super::{
 };
 use crate::{
     caches::Caches,
-    cluster_state::{priority, uid},
-    condition::unscheduled_condition,
-    plan::Decision,
-    storage::{VolumeStep, claim_key},
+    decision::{Decision, Failure},
+    plugin_set::{Plugin, PluginSet},
+    state::{pod_info::PodInfo, storage::VolumeStep},
 };
-use client::{
-    EventType, ObjectKey,
-    resource_claims::{allocation, claim_names},
-};
+use client::{EventType, ObjectKey, resource_claims::allocation};
 use futures::future::{BoxFuture, try_join_all};
-use jiff::Timestamp;
-use k8s_openapi::api::{core::v1::Pod, resource::v1::ResourceClaim};
-use serde_json::json;
+use k8s_openapi::api::resource::v1::ResourceClaim;
+use kube::ResourceExt;
 use std::sync::Arc;
 use tokio::{task::JoinError, time::Instant};
 
 /// Result of a task.
 pub(super) struct Outcome {
-    pod: Arc<Pod>,
+    pod: Arc<PodInfo>,
     began: Instant,
     action: Action,
     result: Result<(), BindError>,
@@ -36,47 +31,56 @@ enum Action {
     Volumes(Vec<VolumeStep>),
     /// Each claim with the result of its write.
     Claims(Vec<(ObjectKey, Option<ResourceClaim>)>),
-    Preemption(Vec<Arc<Pod>>),
+    Preemption(Vec<Arc<PodInfo>>),
 }
 
 type Task = BoxFuture<'static, (Action, Result<(), BindError>)>;
 
 impl SchedulingLoop {
-    pub(super) fn execute(&mut self, pod: &Arc<Pod>, decision: Decision, began: Instant) {
-        if let Decision::Bind(node)
-        | Decision::BindVolumes { node, .. }
-        | Decision::WriteClaims { node: Some(node), .. }
-        | Decision::WaitForClaims { node: Some(node) } = &decision
-        {
+    pub(super) fn execute(&mut self, pod: &Arc<PodInfo>, decision: Decision, began: Instant) {
+        if let Some(node) = decision.reserved_node() {
             self.cluster.put_pod(node, pod.clone());
         }
+        let (uid, now) = (pod.uid(), Instant::now());
         let task = match decision {
             Decision::Bind(node) => self.bind(pod.clone(), node),
             Decision::BindVolumes { steps, .. } if steps.is_empty() => {
-                return self.queue.wait_for_volumes(uid(pod), began);
+                let profile = self.config.profile(pod.scheduler_name()).cloned().unwrap_or_default();
+                return self.queue.wait_for_volumes(uid, profile.volume_timeout, now);
             }
             Decision::BindVolumes { steps, .. } => self.bind_volumes(steps),
             Decision::WriteClaims { claims, .. } => self.write_claims(claims),
             Decision::WaitForClaims { node } => {
                 if let Some(node) = node {
                     let message = format!("waiting for binding conditions for device on node {node}");
-                    self.recorder.event_for(&**pod, EventType::Normal, "BindingConditionsPending", message);
+                    let recorder = self.recorder(pod, "Scheduling");
+                    recorder.event_for(&*pod.pod, EventType::Normal, "BindingConditionsPending", message);
                 }
-                return self.queue.wait(uid(pod), began);
+                return self.queue.wait(uid, Plugin::DynamicResources.into(), now);
             }
-            Decision::Preempt { node, victims, message } => {
-                self.cluster.nominated.insert(uid(pod).to_owned(), (node.clone(), pod.clone()));
-                self.metrics.observe_attempt("unschedulable", began.elapsed());
-                self.report_failure(pod, "Unschedulable", message);
+            Decision::WaitForGang { .. } => return self.queue.wait(uid, Plugin::GangScheduling.into(), now),
+            Decision::Preempt { node, victims, failure } => {
+                let plugins = failure.plugins.with(Plugin::DefaultPreemption);
+                self.nominate(pod, &node, failure, began);
                 if victims.is_empty() {
-                    return self.queue.wait(uid(pod), began);
+                    return self.queue.wait(uid, plugins, now);
                 }
                 self.preempt(pod, &node, victims)
             }
-            Decision::Unschedulable(message) => {
-                return self.reject(pod, ("unschedulable", "Unschedulable"), message, began);
+            Decision::Unschedulable(Failure { message, advice, plugins }) => {
+                self.release_nomination(pod);
+                self.queue.mark_unschedulable(uid, plugins, now);
+                self.metrics.observe_attempt("unschedulable", pod.scheduler_name(), began.elapsed());
+                return self.report_failure(pod, "Unschedulable", message, &advice);
             }
-            Decision::Error(message) => return self.reject(pod, ("error", "SchedulerError"), message, began),
+            Decision::Error(message) => {
+                self.queue.mark_unschedulable(uid, Plugin::DynamicResources.into(), now);
+                return self.report_error(pod, message, began);
+            }
+            Decision::ExtenderError(message) => {
+                self.queue.retry_with_backoff(uid, now);
+                return self.report_error(pod, message, began);
+            }
         };
         let pod = pod.clone();
         self.bindings.spawn(async move {
@@ -85,22 +89,26 @@ impl SchedulingLoop {
         });
     }
 
-    fn reject(&mut self, pod: &Arc<Pod>, (result, reason): (&str, &str), message: String, began: Instant) {
-        if self.cluster.nominated.remove(uid(pod)).is_some() {
-            self.queue.requeue_all(began);
-        }
-        self.queue.mark_unschedulable(uid(pod), Instant::now());
-        self.metrics.observe_attempt(result, began.elapsed());
-        self.report_failure(pod, reason, message);
+    fn report_error(&mut self, pod: &Arc<PodInfo>, message: String, began: Instant) {
+        self.release_nomination(pod);
+        self.metrics.observe_attempt("error", pod.scheduler_name(), began.elapsed());
+        self.report_failure(pod, "SchedulerError", message, "");
     }
 
-    fn bind(&self, pod: Arc<Pod>, node: String) -> Task {
-        let (client, recorder) = (self.client.clone(), self.recorder.clone());
+    fn bind(&mut self, pod: Arc<PodInfo>, node: String) -> Task {
+        self.queue.mark_binding(pod.uid());
+        let (client, recorder) = (self.client.clone(), self.recorder(&pod, "Binding"));
+        let extender =
+            self.config.extenders.iter().find(|own| own.binds() && own.is_interested(&pod)).cloned();
         Box::pin(async move {
-            let result = requests::create_binding(&client, &pod, &node).await;
+            let result = match extender {
+                Some(extender) => extender.bind(&pod, &node).await.map_err(BindError::from),
+                None => requests::create_binding(&client, &pod.pod, &node).await,
+            };
             if result.is_ok() {
-                let message = format!("Successfully assigned {} to {node}", ObjectKey::from_object(&*pod));
-                recorder.event_for(&*pod, EventType::Normal, "Scheduled", message);
+                let message =
+                    format!("Successfully assigned {} to {node}", ObjectKey::from_object(&*pod.pod));
+                recorder.event_for(&*pod.pod, EventType::Normal, "Scheduled", message);
             }
             (Action::Binding, result)
         })
@@ -108,7 +116,7 @@ impl SchedulingLoop {
 
     /// Binds or requests volumes for the pod's claims.
     fn bind_volumes(&mut self, steps: Vec<VolumeStep>) -> Task {
-        steps.iter().for_each(|step| self.cluster.storage.assume(step));
+        steps.iter().for_each(|step| drop(self.cluster.storage.assume(step, &mut self.cluster.nodes)));
         let client = self.client.clone();
         Box::pin(async move {
             let result = requests::execute_volume_steps(&client, &steps).await;
@@ -142,32 +150,41 @@ impl SchedulingLoop {
         })
     }
 
-    fn preempt(&mut self, pod: &Pod, node: &str, mut victims: Vec<Arc<Pod>>) -> Task {
+    fn nominate(&mut self, pod: &Arc<PodInfo>, node: &str, failure: Failure, began: Instant) {
+        if self.cluster.nominated_node(pod.uid()) != self.cluster.nodes.id(node) {
+            self.release_nomination(pod);
+        }
+        self.cluster.nominate(node, pod.clone());
+        self.metrics.observe_attempt("unschedulable", pod.scheduler_name(), began.elapsed());
+        self.report_failure(pod, "Unschedulable", failure.message, "");
+    }
+
+    fn preempt(&mut self, pod: &PodInfo, node: &str, victims: Vec<Arc<PodInfo>>) -> Task {
         self.metrics.observe_preemption(victims.len());
-        // Pods that wait for their volumes or devices only lose their reservation.
-        let count = victims.len();
-        victims
-            .retain(|victim| !(self.queue.is_waiting(uid(victim)) && self.cluster.remove_pod(uid(victim))));
-        self.cluster.preempted.extend(victims.iter().map(|victim| uid(victim).to_owned()));
+        // Pods that wait for their volumes, devices or gang only lose their reservation.
+        let (reserved, victims): (Vec<_>, Vec<_>) =
+            victims.into_iter().partition(|own| self.queue.is_waiting(own.uid()));
+        self.cluster.preempted.extend(victims.iter().map(|victim| victim.uid().to_owned()));
         // Less important pods may no longer fit the node for which they were nominated.
-        let displaced = self
-            .cluster
-            .nominated
-            .extract_if(.., |_, (own, other)| own == node && priority(other) < priority(pod));
-        if displaced.count() > 0 || victims.len() < count {
-            self.queue.requeue_all(Instant::now());
+        let nominated =
+            self.cluster.nodes.id(node).into_iter().flat_map(|id| &self.cluster.nodes.infos[id].nominated);
+        let displaced: Vec<_> = nominated.filter(|other| other.priority < pod.priority).cloned().collect();
+        for other in reserved.iter().chain(&displaced) {
+            self.release_nomination(other);
+            if self.queue.is_waiting(other.uid()) {
+                self.release(other.uid());
+                self.queue.wake_pod(other.uid(), Instant::now(), "ForceActivate");
+            }
         }
         let (client, recorder, scheduler) =
-            (self.client.clone(), self.recorder.clone(), self.scheduler_name.clone());
-        let message = format!("Preempted by pod {} on node {node}", uid(pod));
+            (self.client.clone(), self.recorder(pod, "Preempting"), pod.scheduler_name().to_owned());
+        let message = format!("Preempted by pod {} on node {node}", pod.uid());
         Box::pin(async move {
-            let deletions = victims.iter().filter(|victim| victim.metadata.deletion_timestamp.is_none()).map(
-                |victim| async {
-                    requests::delete_victim(&client, victim, &scheduler).await?;
-                    recorder.event_for(&**victim, EventType::Normal, "Preempted", message.clone());
-                    Ok(())
-                },
-            );
+            let deletions = victims.iter().filter(|victim| !victim.is_terminating).map(|victim| async {
+                requests::delete_victim(&client, &victim.pod, &scheduler).await?;
+                recorder.event_for(&*victim.pod, EventType::Normal, "Preempted", message.clone());
+                Ok(())
+            });
             let result = try_join_all(deletions).await.map(drop);
             (Action::Preemption(victims), result)
         })
@@ -183,26 +200,26 @@ impl SchedulingLoop {
             written.iter().for_each(|(key, claim)| self.cluster.devices.finish_write(key, claim.clone()));
             let frees_devices =
                 written.iter().any(|(_, claim)| claim.as_ref().and_then(allocation).is_none());
-            let is_written = |name: &str| written.iter().any(|(key, _)| &*key.name == name);
-            self.queue.requeue(now, |other| claim_names(other).any(|name| frees_devices || is_written(name)));
+            self.wake_claim_users(frees_devices, |name| written.iter().any(|(key, _)| &*key.name == name));
         }
         let Err(error) = result else {
             return match action {
-                Action::Binding => self.metrics.observe_attempt("scheduled", began.elapsed()),
-                Action::Volumes(_) | Action::Claims(_) => self.queue.claims_written(uid(&pod), now),
-                Action::Preemption(_) => self.queue.retry_with_backoff(uid(&pod), now),
+                Action::Binding => {
+                    self.metrics.observe_attempt("scheduled", pod.scheduler_name(), began.elapsed())
+                }
+                Action::Volumes(_) | Action::Claims(_) => self.queue.claims_written(pod.uid(), now),
+                Action::Preemption(_) => self.queue.retry_with_backoff(pod.uid(), now),
             };
         };
         let step = self.revert(&action, caches);
-        self.metrics.observe_attempt("error", began.elapsed());
-        tracing::info!(pod = ?pod.metadata.name, namespace = ?pod.metadata.namespace, %error, step, "scheduling failed");
+        self.metrics.observe_attempt("error", pod.scheduler_name(), began.elapsed());
+        tracing::info!(pod = pod.pod.name_any(), namespace = pod.namespace(), %error, step, "scheduling failed");
         // The request may have been applied all the same: then the watch shows the pod on its node, now or later.
-        if self.queue.contains(uid(&pod)) {
-            self.report_failure(&pod, "SchedulerError", format!("{step}: {error}"));
-            self.cluster.remove_pod(uid(&pod));
-            self.queue.retry_with_backoff(uid(&pod), now);
+        if self.queue.get(pod.uid()).is_some() {
+            self.report_failure(&pod, "SchedulerError", format!("{step}: {error}"), "");
+            self.release(pod.uid());
+            self.queue.retry_with_backoff(pod.uid(), now);
         }
-        self.queue.requeue_all(now);
     }
 
     /// Reverts what was assumed for a task that has failed. Returns its name in messages.
@@ -212,12 +229,16 @@ impl SchedulingLoop {
             Action::Claims(_) => "writing ResourceClaims",
             Action::Volumes(steps) => {
                 steps.iter().for_each(|step| self.revert_assumed(step, caches));
+                self.queue.wake(
+                    Instant::now(),
+                    "PersistentVolumeUpdate",
+                    PluginSet::from(Plugin::VolumeBinding),
+                    |_| true,
+                );
                 "binding volumes"
             }
             Action::Preemption(victims) => {
-                self.cluster
-                    .preempted
-                    .retain(|preempted| victims.iter().all(|victim| uid(victim) != preempted));
+                victims.iter().for_each(|victim| _ = self.cluster.preempted.remove(victim.uid()));
                 "preemption"
             }
         }
@@ -225,44 +246,15 @@ impl SchedulingLoop {
 
     /// Replaces the assumed result of a failed step with the cached object.
     fn revert_assumed(&mut self, step: &VolumeStep, caches: &Caches) {
-        let storage = &mut self.cluster.storage;
+        let (storage, nodes) = (&mut self.cluster.storage, &mut self.cluster.nodes);
         match step {
             VolumeStep::Bind(volume) => {
-                let name = volume.metadata.name.clone().unwrap_or_default();
-                match caches.volumes.get("", &name) {
-                    Some(cached) => storage.volumes.insert(name, cached),
-                    None => storage.volumes.remove(&name),
-                };
+                storage.set_volume(&volume.name_any(), caches.volumes.get("", &volume.name_any()), nodes);
             }
             VolumeStep::Provision(claim) => {
-                let key = claim_key(claim);
-                match caches.claims.get(&key.0, &key.1) {
-                    Some(cached) => storage.claims.insert(key, cached),
-                    None => storage.claims.remove(&key),
-                };
+                let key = ObjectKey::from_object(&**claim);
+                storage.set_claim(&key, caches.claims.get(&key.namespace, &key.name), nodes);
             }
         }
-    }
-
-    /// Records an event, and writes the PodScheduled condition and the nominated node.
-    pub(super) fn report_failure(&self, pod: &Arc<Pod>, reason: &str, message: String) {
-        self.recorder.event_for(&**pod, EventType::Warning, "FailedScheduling", message.clone());
-        let nominated = self.cluster.nominated.get(uid(pod)).map(|(node, _)| node);
-        let mut status = json!({ "nominatedNodeName": nominated });
-        match unscheduled_condition(pod, reason, message, Timestamp::now()) {
-            Some(condition) => status["conditions"] = json!([condition]),
-            None if nominated
-                == pod.status.as_ref().and_then(|status| status.nominated_node_name.as_ref()) =>
-            {
-                return;
-            }
-            None => {}
-        }
-        let (client, pod) = (self.client.clone(), pod.clone());
-        tokio::spawn(async move {
-            if let Err(error) = requests::patch_status(&client, &pod, status).await {
-                tracing::debug!(pod = ?pod.metadata.name, %error, "cannot update the PodScheduled condition");
-            }
-        });
     }
 }

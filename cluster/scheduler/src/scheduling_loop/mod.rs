@@ -1,136 +1,163 @@
 //! Scheduling loop: owns the cluster state and the queue, schedules pods, and executes the decisions in concurrent
 //! tasks.
 //!
-//! `events` applies watch events; `execute` executes decisions and applies their results; `requests` has the API requests.
+//! | file | content |
+//! |---|---|
+//! | `sources.rs` | the watches; `events.rs` and `pod_events.rs` apply their events |
+//! | `attempt.rs` | decides for a pod or for its gang |
+//! | `execute.rs` | executes decisions and applies their results; `report.rs` reports failures |
+//! | `requests.rs` | API requests |
 
+mod attempt;
 mod events;
 mod execute;
+mod pod_events;
+mod report;
 mod requests;
+mod sources;
 #[cfg(test)]
 mod tests;
 
 use crate::{
     caches::Caches,
-    cluster_state::{ClusterState, uid},
-    decision::decide,
+    config::Config,
     metrics::Metrics,
-    queue::SchedulingQueue,
+    queue::{RoomOffers, SchedulingQueue},
+    state::{ClusterState, pod_info::PodInfo},
 };
 use client::Recorder;
 use execute::Outcome;
-use futures::StreamExt;
-use jiff::Timestamp;
-use tokio::{task::JoinSet, time::Instant};
+use sources::Sources;
+use std::{
+    collections::HashMap,
+    future::poll_fn,
+    sync::Arc,
+    task::{Context, Poll},
+};
+use tokio::{sync::watch, task::JoinSet, time::Instant};
 use tokio_util::sync::CancellationToken;
 
-/// Decisions that are executed concurrently.
-const MAX_BINDINGS: usize = 64;
+/// Decisions that are executed concurrently; and, separately, reports of failures.
+const MAX_TASKS: usize = 64;
 /// Pods scheduled before watch events are handled again.
 const BATCH: usize = 32;
 
 pub(crate) struct SchedulingLoop {
     client: kube::Client,
-    /// `spec.schedulerName` of the pods that are scheduled.
-    scheduler_name: String,
+    config: Arc<Config>,
     metrics: Metrics,
-    recorder: Recorder,
+    /// By profile.
+    recorders: HashMap<String, Recorder>,
     cluster: ClusterState,
     queue: SchedulingQueue,
+    offers: RoomOffers,
+    /// Pods without a node that have scheduling gates, by uid.
+    gated: HashMap<String, Arc<PodInfo>>,
+    /// Pods without a node whose `schedulerName` is that of no profile, by uid. A new configuration may add it.
+    foreign: HashMap<String, Arc<PodInfo>>,
     bindings: JoinSet<Outcome>,
+    reports: JoinSet<()>,
 }
 
 impl SchedulingLoop {
-    /// Returns a loop that schedules the pods of `scheduler_name`.
-    pub fn new(client: kube::Client, scheduler_name: &str, metrics: Metrics) -> Self {
-        let recorder = Recorder::new(client.clone(), scheduler_name, "");
+    pub fn new(client: kube::Client, config: Arc<Config>, metrics: Metrics) -> Self {
         Self {
             client,
-            scheduler_name: scheduler_name.to_owned(),
             metrics,
-            recorder,
+            recorders: HashMap::new(),
             cluster: ClusterState::default(),
-            queue: SchedulingQueue::default(),
+            queue: SchedulingQueue::new(config.backoff),
+            offers: RoomOffers::default(),
+            gated: HashMap::new(),
+            foreign: HashMap::new(),
             bindings: JoinSet::new(),
+            reports: JoinSet::new(),
+            config,
         }
     }
 
     /// Schedules pods until `stop`.
-    pub async fn run(mut self, caches: Caches, stop: CancellationToken) {
-        let mut pods = caches.pods.changes().ready_chunks(1024);
-        let mut nodes = caches.nodes.changes().ready_chunks(1024);
-        let mut namespaces = caches.namespaces.changes().ready_chunks(1024);
-        let mut claims = caches.claims.changes().ready_chunks(1024);
-        let mut volumes = caches.volumes.changes().ready_chunks(1024);
-        let mut classes = caches.classes.changes().ready_chunks(1024);
-        let mut csi_nodes = caches.csi_nodes.changes().ready_chunks(1024);
-        let mut attachments = caches.attachments.changes().ready_chunks(1024);
-        let mut drivers = caches.drivers.changes().ready_chunks(1024);
-        let mut capacities = caches.capacities.changes().ready_chunks(1024);
-        let mut budgets = caches.budgets.changes().ready_chunks(1024);
-        let mut device_classes = caches.device_classes.changes().ready_chunks(1024);
-        let mut resource_slices = caches.resource_slices.changes().ready_chunks(1024);
-        let mut resource_claims = caches.resource_claims.changes().ready_chunks(1024);
-        // The initial lists are complete when no change is pending for the first time. Scheduling earlier would
-        // overcommit nodes whose pods are not listed yet.
-        let mut initialized = false;
+    pub async fn run(
+        mut self,
+        caches: Caches,
+        config: watch::Receiver<Arc<Config>>,
+        stop: CancellationToken,
+    ) {
+        stop.run_until_cancelled(self.schedule_forever(&caches, config)).await;
+        self.bindings.shutdown().await;
+        self.metrics.reset();
+    }
+
+    async fn schedule_forever(&mut self, caches: &Caches, mut config: watch::Receiver<Arc<Config>>) {
+        let mut sources = Sources::new(caches);
+        config.mark_changed();
+        // Scheduling before all pending events are applied, above all those of the initial lists, would overcommit nodes.
+        let mut is_caught_up = false;
         loop {
-            let more = !initialized || self.schedule_batch();
-            let deadline = self.queue.next_deadline();
-            let sleep = async {
+            let has_work = !is_caught_up || self.schedule_batch().await;
+            self.metrics.update(&mut self.queue, self.gated.len(), &self.cluster);
+            if has_work {
+                tokio::task::yield_now().await;
+            }
+            let deadline = self.queue.next_deadline().filter(|_| self.has_free_tasks());
+            let timer = async {
                 match deadline {
-                    _ if more => {}
+                    _ if has_work => {}
                     Some(at) => tokio::time::sleep_until(at).await,
                     None => std::future::pending().await,
                 }
             };
-            // Watch events first, so that decisions use the latest state.
             tokio::select! {
                 biased;
-                () = stop.cancelled() => break,
-                Some(changes) = nodes.next() => changes.iter().for_each(|change| self.on_node(change)),
-                Some(changes) = namespaces.next() => changes.iter().for_each(|change| self.on_namespace(change)),
-                Some(changes) = classes.next() => changes.iter().for_each(|change| self.on_class(change)),
-                Some(changes) = csi_nodes.next() => changes.iter().for_each(|change| self.on_csi_node(change)),
-                Some(changes) = attachments.next() => changes.iter().for_each(|change| self.on_attachment(change)),
-                Some(changes) = drivers.next() => changes.iter().for_each(|change| self.on_driver(change)),
-                Some(changes) = capacities.next() => changes.iter().for_each(|change| self.on_capacity(change)),
-                Some(changes) = volumes.next() => changes.iter().for_each(|change| self.on_volume(change)),
-                Some(changes) = claims.next() => changes.iter().for_each(|change| self.on_claim(change)),
-                Some(changes) = budgets.next() => changes.iter().for_each(|change| self.on_budget(change)),
-                Some(changes) = device_classes.next() => changes.iter().for_each(|change| self.on_device_class(change)),
-                Some(changes) = resource_slices.next() => changes.iter().for_each(|change| self.on_resource_slice(change)),
-                Some(changes) = resource_claims.next() => changes.iter().for_each(|change| self.on_resource_claim(change)),
-                Some(changes) = pods.next() => changes.iter().for_each(|change| self.on_pod(change)),
-                Some(outcome) = self.bindings.join_next() => self.on_outcome(outcome, &caches),
-                () = sleep => initialized = true,
+                Ok(()) = config.changed() => self.on_config(config.borrow_and_update().clone()),
+                is_complete = poll_fn(|context| self.poll_events(&mut sources, caches, context)) => is_caught_up = is_complete,
+                () = timer => is_caught_up = true,
             }
         }
-        self.bindings.shutdown().await;
+    }
+
+    /// Applies watch events and the results of tasks. Ready if there were any, with whether none is left.
+    fn poll_events(&mut self, sources: &mut Sources, caches: &Caches, context: &mut Context) -> Poll<bool> {
+        let mut result = sources.poll(self, context);
+        while let Poll::Ready(Some(outcome)) = self.bindings.poll_join_next(context) {
+            self.on_outcome(outcome, caches);
+            result = Poll::Ready(result != Poll::Ready(false));
+        }
+        while let Poll::Ready(Some(_)) = self.reports.poll_join_next(context) {
+            result = Poll::Ready(result != Poll::Ready(false));
+        }
+        result
     }
 
     /// Schedules up to [`BATCH`] pods. Returns whether more can be scheduled now.
-    fn schedule_batch(&mut self) -> bool {
+    async fn schedule_batch(&mut self) -> bool {
         for pod in self.queue.take_volume_timeouts(Instant::now()) {
             self.on_volume_failure(&pod, "timed out waiting for the condition");
         }
+        if self.has_free_tasks() {
+            self.offers.wake(&mut self.queue, &self.cluster, &self.config, Instant::now());
+        }
         for _ in 0..BATCH {
-            if self.bindings.len() >= MAX_BINDINGS {
+            if !self.has_free_tasks() {
                 return false;
             }
-            let began = Instant::now();
-            let Some(pod) = self.queue.pop(began) else {
-                self.metrics.set_pending(self.queue.counts());
-                return false;
-            };
-            // Resources that the pod reserved while waiting for its volumes or devices are available to it.
-            let had_reservation = self.cluster.remove_pod(uid(&pod));
-            let decision = decide(&mut self.cluster, &pod, Timestamp::now());
-            self.metrics.observe_algorithm(began.elapsed());
-            self.execute(&pod, decision, began);
-            if had_reservation && !self.cluster.has_pod(uid(&pod)) {
-                self.queue.requeue_all(began);
+            let Some(pod) = self.queue.pop(Instant::now()) else { return !self.offers.is_empty() };
+            // Extenders take long: the state would be too old for the next pod.
+            if self.schedule(pod).await.elapsed() > attempt::MAX_STATE_AGE {
+                break;
             }
         }
         true
+    }
+
+    fn has_free_tasks(&self) -> bool {
+        self.bindings.len() < MAX_TASKS && self.reports.len() < MAX_TASKS
+    }
+
+    /// Returns the recorder of the pod's profile, for events with this action.
+    fn recorder(&mut self, pod: &PodInfo, action: &'static str) -> Recorder {
+        let name = pod.scheduler_name();
+        let new = || Recorder::new(self.client.clone(), name, "");
+        self.recorders.entry(name.to_owned()).or_insert_with(new).with_action(action)
     }
 }

@@ -1,9 +1,6 @@
 //! API requests that execute decisions.
 
-use crate::{
-    preemption,
-    storage::{VolumeStep, claim_key},
-};
+use crate::{extenders::ExtenderError, preemption, state::storage::VolumeStep};
 use client::ObjectKey;
 use client::resource_claims::{FINALIZER, allocation, has_finalizer};
 use jiff::Timestamp;
@@ -11,8 +8,9 @@ use k8s_openapi::{
     api::{
         core::v1::{Binding, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod},
         resource::v1::ResourceClaim,
+        scheduling::v1alpha2::PodGroup,
     },
-    apimachinery::pkg::apis::meta::v1::Time,
+    apimachinery::pkg::apis::meta::v1::{Condition, Time},
 };
 use kube::{
     Api, ResourceExt,
@@ -29,6 +27,8 @@ const BINDING_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) enum BindError {
     #[error(transparent)]
     Api(#[from] kube::Error),
+    #[error(transparent)]
+    Extender(#[from] ExtenderError),
     #[error("request to the API server timed out after {} s", BINDING_TIMEOUT.as_secs())]
     Timeout(#[from] tokio::time::error::Elapsed),
 }
@@ -46,7 +46,7 @@ pub(super) async fn execute_volume_steps(
                 timeout(BINDING_TIMEOUT, api.replace(name, &params, volume)).await??;
             }
             VolumeStep::Provision(claim) => {
-                let (namespace, name) = claim_key(claim);
+                let (namespace, name) = (claim.namespace().unwrap_or_default(), claim.name_any());
                 let api: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), &namespace);
                 timeout(BINDING_TIMEOUT, api.replace(&name, &params, claim)).await??;
             }
@@ -86,6 +86,26 @@ pub(super) async fn patch_status(client: &kube::Client, pod: &Pod, status: Value
     timeout(
         BINDING_TIMEOUT,
         api_of(client, pod).patch_status(&pod.name_any(), &PatchParams::default(), &patch),
+    )
+    .await??;
+    Ok(())
+}
+
+pub(super) async fn patch_group_status(
+    client: &kube::Client,
+    group: &PodGroup,
+    condition: Condition,
+) -> Result<(), BindError> {
+    let api: Api<PodGroup> = Api::namespaced(client.clone(), &group.namespace().unwrap_or_default());
+    // The report of a failure must not overwrite that of a later success.
+    let version = group.resource_version().filter(|_| condition.status == "False");
+    let mut patch = json!({ "metadata": { "uid": group.uid() }, "status": { "conditions": [condition] } });
+    if let Some(version) = version {
+        patch["metadata"]["resourceVersion"] = version.into();
+    }
+    timeout(
+        BINDING_TIMEOUT,
+        api.patch_status(&group.name_any(), &PatchParams::default(), &Patch::Strategic(patch)),
     )
     .await??;
     Ok(())

@@ -1,9 +1,11 @@
 //! The scheduling loop against a minimal API server on loopback.
 
 use super::*;
-use crate::testing::{node, pod};
+use crate::{
+    queue::QueueState,
+    testing::{node, object, pod},
+};
 use client::Change;
-use k8s_openapi::api::core::v1::Pod;
 use prometheus::Registry;
 use serde_json::{Value, json};
 use std::{collections::HashMap, sync::Arc, time::Duration};
@@ -62,15 +64,14 @@ async fn no_pod_is_scheduled_before_the_initial_list_is_complete() {
     let others = (0..1100).map(|n| pod(&format!("b{n}"), json!({ "spec": { "schedulerName": "other" } })));
     let last = pod("z", json!({ "spec": { "nodeName": "n" } }));
     let pods = [pod("a", json!({}))].into_iter().chain(others).chain([last]);
-    let pods = pods.map(|pod| serde_json::to_value(&*pod).unwrap()).collect::<Vec<_>>();
+    let pods = pods.map(|pod| serde_json::to_value(&*pod.pod).unwrap()).collect::<Vec<_>>();
     let nodes = vec![serde_json::to_value(&*node("n", json!({ "pods": "1" }))).unwrap()];
     let (client, mut writes) = serve(HashMap::from([("pods", pods), ("nodes", nodes)])).await;
     let caches = Caches::start(&client);
     tokio::join!(caches.pods.synced(), caches.nodes.synced());
 
-    let metrics = Metrics::new(&Registry::new());
-    let scheduling = SchedulingLoop::new(client, "default-scheduler", metrics);
-    tokio::spawn(scheduling.run(caches, CancellationToken::new()));
+    let (_config, config) = watch::channel(Arc::default());
+    tokio::spawn(scheduling_loop(client).run(caches, config, CancellationToken::new()));
     let decision = async {
         loop {
             let write = writes.recv().await.unwrap();
@@ -83,35 +84,129 @@ async fn no_pod_is_scheduled_before_the_initial_list_is_complete() {
     assert!(decision.contains("/pods/a/status"), "the pod does not fit anywhere: {decision}");
 }
 
+fn scheduling_loop(client: kube::Client) -> SchedulingLoop {
+    SchedulingLoop::new(client, Arc::default(), Metrics::new(&Registry::new()))
+}
+
+/// Returns a loop without backoff, with nodes of 4 CPUs. Its writes get no response.
+async fn with_nodes(names: &[&str]) -> SchedulingLoop {
+    let mut scheduling = scheduling_loop(serve(HashMap::new()).await.0);
+    scheduling.queue.backoff_limits = (Duration::ZERO, Duration::ZERO);
+    names.iter().for_each(|name| _ = scheduling.cluster.put_node(node(name, json!({}))));
+    scheduling
+}
+
+impl SchedulingLoop {
+    fn put(&mut self, pod: &PodInfo) {
+        self.on_pod(&Change {
+            key: client::ObjectKey::from_object(&*pod.pod),
+            old: None,
+            new: Some(pod.pod.clone()),
+        });
+    }
+
+    fn delete(&mut self, pod: &PodInfo) {
+        self.on_pod(&Change {
+            key: client::ObjectKey::from_object(&*pod.pod),
+            old: Some(pod.pod.clone()),
+            new: None,
+        });
+    }
+
+    /// Schedules all pods that it can. Returns the names of those that are being bound.
+    async fn binding(&mut self, names: &str) -> String {
+        while self.schedule_batch().await {}
+        let is_binding = |name: &char| {
+            self.queue.get(&format!("{name}-uid")).is_some_and(|own| own.state == QueueState::Binding)
+        };
+        names.chars().filter(is_binding).collect()
+    }
+}
+
 #[tokio::test]
-async fn a_pod_with_affinity_is_woken_when_other_pods_change_their_place() {
-    let (client, _writes) = serve(HashMap::new()).await;
-    let mut scheduling = SchedulingLoop::new(client, "default-scheduler", Metrics::new(&Registry::new()));
-    scheduling.cluster.put_node(node("n1", json!({})));
+async fn a_pod_with_affinity_is_woken_only_by_pods_that_it_selects() {
+    let mut scheduling = with_nodes(&["n1"]).await;
     let term = json!({ "topologyKey": "kubernetes.io/hostname", "labelSelector": { "matchLabels": { "app": "db" } } });
     let required = json!({ "requiredDuringSchedulingIgnoredDuringExecution": [term] });
-    let waits = pod("a", json!({ "spec": { "affinity": { "podAffinity": required } } }));
-    let change = |old: Option<&Arc<Pod>>, new: &Arc<Pod>| {
-        let key = client::ObjectKey::from_object(&**new);
-        Change { key, old: old.cloned(), new: Some(new.clone()) }
-    };
-    let db = |node: Option<&str>, app: &str| {
-        pod("db", json!({ "labels": { "app": app }, "spec": { "nodeName": node } }))
-    };
-    let (pending, other) = (db(None, "other"), db(Some("n1"), "other"));
-    for pod in [&waits, &pending] {
-        scheduling.on_pod(&change(None, pod));
+    scheduling.put(&pod("a", json!({ "spec": { "affinity": { "podAffinity": required } } })));
+    assert_eq!(scheduling.binding("a").await, "");
+    let placed = |app: &str| pod("b", json!({ "labels": { "app": app }, "spec": { "nodeName": "n1" } }));
+    scheduling.put(&placed("other"));
+    assert_eq!(scheduling.queue.counts(), [0, 0, 1]);
+    scheduling.put(&placed("db"));
+    assert_eq!(scheduling.binding("a").await, "a");
+}
+
+#[tokio::test]
+async fn pods_are_woken_when_the_pod_in_their_way_leaves_or_shrinks() {
+    let term = json!({ "topologyKey": "kubernetes.io/hostname", "labelSelector": {} });
+    let repels = json!({ "affinity": { "podAntiAffinity": { "requiredDuringSchedulingIgnoredDuringExecution": [term] } } });
+    let ports = json!({ "ports": [{ "containerPort": 80, "hostPort": 80 }] });
+    let large = json!({ "cpu": "3" });
+    for (mut placed, waiting, shrinks) in [
+        (large.clone(), large.clone(), false),
+        (large.clone(), large, true),
+        (ports.clone(), ports, false),
+        (json!({ "spec": repels }), json!({}), false),
+        (json!({}), json!({ "spec": repels }), false),
+    ] {
+        let mut scheduling = with_nodes(&["n1"]).await;
+        placed["spec"]["nodeName"] = json!("n1");
+        scheduling.put(&pod("b", placed.clone()));
+        scheduling.put(&pod("a", waiting));
+        assert_eq!(scheduling.binding("a").await, "", "{placed}");
+        match shrinks {
+            true => scheduling.put(&pod("b", json!({ "cpu": "1", "spec": { "nodeName": "n1" } }))),
+            false => scheduling.delete(&pod("b", placed.clone())),
+        }
+        assert_eq!(scheduling.binding("a").await, "a", "{placed}");
     }
-    scheduling.schedule_batch();
-    let unschedulable = |scheduling: &SchedulingLoop| scheduling.queue.counts()[2];
-    assert_eq!(unschedulable(&scheduling), 1, "no pod of the app runs");
-    scheduling.on_pod(&change(Some(&pending), &other));
-    assert_eq!(unschedulable(&scheduling), 0, "a pod was bound, by this scheduler");
-    let later = scheduling.queue.next_deadline().unwrap();
-    assert_eq!(scheduling.queue.pop(later), Some(waits));
-    scheduling.queue.mark_unschedulable("a-uid", later);
-    scheduling.on_pod(&change(Some(&other), &other));
-    assert_eq!(unschedulable(&scheduling), 1, "a change of its status is irrelevant");
-    scheduling.on_pod(&change(Some(&other), &db(Some("n1"), "db")));
-    assert_eq!(unschedulable(&scheduling), 0, "its labels changed");
+}
+
+#[tokio::test]
+async fn a_gang_is_bound_when_its_group_exists_and_enough_pods_fit() {
+    let mut scheduling = with_nodes(&["n1", "n2"]).await;
+    let member =
+        |name| pod(name, json!({ "cpu": "2", "spec": { "schedulingGroup": { "podGroupName": "g" } } }));
+    let blocker = pod("x", json!({ "cpu": "4", "spec": { "nodeName": "n2" } }));
+    [&blocker, &member("a"), &member("b")].into_iter().for_each(|pod| scheduling.put(pod));
+    assert_eq!(scheduling.binding("ab").await, "", "the group does not exist");
+    let group = json!({ "metadata": { "name": "g", "uid": "g" }, "spec": { "schedulingPolicy": { "gang": { "minCount": 3 } } } });
+    scheduling.on_group(&Change {
+        key: client::ObjectKey::new("ns", "g"),
+        old: None,
+        new: Some(object(group)),
+    });
+    assert_eq!(scheduling.binding("ab").await, "", "too few pods");
+    ["c", "d", "e"].into_iter().for_each(|name| scheduling.put(&member(name)));
+    assert_eq!(scheduling.binding("abcde").await, "", "only two fit");
+    assert_eq!(scheduling.cluster.pods.len(), 1, "a waiting gang keeps no room");
+    scheduling.delete(&blocker);
+    assert_eq!(scheduling.binding("abcde").await, "abc");
+    let node = scheduling.cluster.node_name(scheduling.cluster.pods.get("a-uid").unwrap().0).to_owned();
+    scheduling.put(&pod(
+        "a",
+        json!({ "cpu": "2", "spec": { "nodeName": node, "schedulingGroup": { "podGroupName": "g" } } }),
+    ));
+    assert_eq!(scheduling.binding("de").await, "d", "further pods are scheduled one by one");
+}
+
+#[tokio::test]
+async fn a_new_configuration_adds_and_removes_profiles() {
+    let mut scheduling = with_nodes(&["n1"]).await;
+    let for_packer =
+        |name, cpu: &str| pod(name, json!({ "cpu": cpu, "spec": { "schedulerName": "packer" } }));
+    scheduling.put(&for_packer("a", "1"));
+    scheduling.put(&for_packer("b", "9"));
+    scheduling.put(&pod("c", json!({ "spec": { "schedulingGates": [{ "name": "g" }] } })));
+    assert_eq!(scheduling.binding("abc").await, "");
+    let text = "{apiVersion: kubescheduler.config.k8s.io/v1, kind: KubeSchedulerConfiguration, profiles: [{}, {schedulerName: packer}]}";
+    let mut config = Config::parse(text).unwrap();
+    config.backoff = scheduling.queue.backoff_limits;
+    scheduling.on_config(Arc::new(config));
+    assert_eq!(scheduling.binding("abc").await, "a");
+    scheduling.on_config(Arc::default());
+    scheduling.put(&pod("c", json!({})));
+    assert_eq!(scheduling.binding("abc").await, "ac");
+    assert_eq!((scheduling.foreign.len(), scheduling.gated.len(), scheduling.queue.counts()), (1, 0, [0; 3]));
 }

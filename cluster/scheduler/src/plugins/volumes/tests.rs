@@ -1,11 +1,16 @@
 use super::*;
 use crate::{
-    plan::{Decision, plan},
-    storage::claim_key,
-    testing::{node, pod},
+    decision::Decision,
+    testing::{filter_message, node, plan, pod, put_storage},
 };
-use client::volumes::{BIND_COMPLETED, claim_ref};
+use client::volumes::{BIND_COMPLETED, NO_PROVISIONER, claim_ref};
 use serde_json::{Value, json};
+
+const REASON_NO_MATCH: &str = "node(s) didn't find available persistent volumes to bind";
+const REASON_NODE_AFFINITY: &str = "node(s) didn't match PersistentVolume's node affinity";
+const REASON_CAPACITY: &str = "node(s) did not have enough free storage";
+const REASON_VOLUME_MISSING: &str =
+    "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)";
 
 fn object<K: serde::de::DeserializeOwned>(value: Value) -> K {
     serde_json::from_value(value).expect("a valid object")
@@ -19,16 +24,14 @@ fn cluster() -> ClusterState {
     for (name, provisioner) in [("dynamic", "example.com/disk"), ("static", NO_PROVISIONER)] {
         let class = json!({ "metadata": { "name": name }, "provisioner": provisioner,
             "volumeBindingMode": "WaitForFirstConsumer" });
-        cluster.storage.classes.insert(name.into(), Arc::new(object(class)));
+        put_storage(&mut cluster, "class", class);
     }
     cluster
 }
 
 fn add_claim(cluster: &mut ClusterState, annotations: Value, spec: Value) {
-    let claim: PersistentVolumeClaim =
-        object(json!({ "metadata": { "name": "c", "namespace": "ns", "uid": "c-uid",
-        "annotations": annotations }, "spec": spec }));
-    cluster.storage.claims.insert(claim_key(&claim), Arc::new(claim));
+    let metadata = json!({ "name": "c", "namespace": "ns", "uid": "c-uid", "annotations": annotations });
+    put_storage(cluster, "claim", json!({ "metadata": metadata, "spec": spec }));
 }
 
 fn add_volume(cluster: &mut ClusterState, name: &str, zone: &str) {
@@ -36,10 +39,10 @@ fn add_volume(cluster: &mut ClusterState, name: &str, zone: &str) {
         { "key": "zone", "operator": "In", "values": [zone] }] }] } });
     let volume = json!({ "metadata": { "name": name }, "spec": { "storageClassName": "static",
         "capacity": { "storage": "1Gi" }, "nodeAffinity": affinity }, "status": { "phase": "Available" } });
-    cluster.storage.volumes.insert(name.into(), Arc::new(object(volume)));
+    put_storage(cluster, "volume", volume);
 }
 
-fn pod_with_claim(name: &str) -> Arc<Pod> {
+fn pod_with_claim(name: &str) -> Arc<PodInfo> {
     let volumes = json!([{ "name": "v", "persistentVolumeClaim": { "claimName": "c" } }]);
     pod(name, json!({ "spec": { "volumes": volumes } }))
 }
@@ -64,7 +67,7 @@ fn decide(cluster: &ClusterState) -> String {
                 .collect();
             format!("volumes on {node}: {}", steps.join(", "))
         }
-        Decision::Unschedulable(message) => message,
+        Decision::Unschedulable(failure) => filter_message(&failure.message),
         other => panic!("{other:?}"),
     }
 }
@@ -97,8 +100,8 @@ fn static_volumes_are_bound_on_the_selected_node() {
     let Decision::BindVolumes { steps, .. } = plan(&cluster, &pod_with_claim("p")) else {
         panic!("no volume step")
     };
-    cluster.storage.assume(&steps[0]);
-    assert_eq!(claim_ref(&cluster.storage.volumes["v"]).unwrap().name.as_deref(), Some("c"));
+    cluster.storage.assume(&steps[0], &mut cluster.nodes);
+    assert_eq!(claim_ref(cluster.storage.volume("v").unwrap()).unwrap().name.as_deref(), Some("c"));
     assert_eq!(decide(&cluster), "volumes on n2: ", "executed steps are not repeated");
 }
 
@@ -112,9 +115,9 @@ fn dynamic_volumes_are_provisioned_on_the_selected_node() {
     add_claim(&mut cluster, json!({ SELECTED_NODE: "n2" }), json!({ "storageClassName": "dynamic" }));
     assert_eq!(decide(&cluster), "volumes on n2: ");
     let in_a = json!([{ "matchLabelExpressions": [{ "key": "zone", "values": ["a"] }] }]);
-    let mut class = StorageClass::clone(&cluster.storage.classes["dynamic"]);
-    class.allowed_topologies = Some(object(in_a));
-    cluster.storage.classes.insert("dynamic".into(), Arc::new(class));
+    let mut class = json!(cluster.storage.class("dynamic"));
+    class["allowedTopologies"] = in_a;
+    put_storage(&mut cluster, "class", class);
     add_claim(&mut cluster, json!({}), json!({ "storageClassName": "dynamic" }));
     assert_eq!(decide(&cluster), "volumes on n1: provision on n1");
 }
@@ -158,10 +161,7 @@ fn read_write_once_pod_claims_are_used_by_one_pod() {
     add_volume(&mut cluster, "v", "a");
     assert_eq!(decide(&cluster), "bind n1");
     cluster.put_pod("n1", pod_with_claim("other"));
-    assert_eq!(
-        decide(&cluster),
-        format!("0/2 nodes are available: 1 {REASON_NODE_AFFINITY}, 2 {REASON_CLAIM_IN_USE}.")
-    );
+    assert_eq!(decide(&cluster), format!("0/2 nodes are available: 2 {}.", Reason::ClaimInUse.texts()[0]));
 }
 
 #[test]
@@ -173,7 +173,7 @@ fn published_capacity_restricts_provisioning() {
         let mut published = json!({ "metadata": { "name": zone }, "storageClassName": "dynamic",
             "nodeTopology": { "matchLabels": { "zone": zone } } });
         published.as_object_mut().unwrap().extend(capacity.as_object().unwrap().clone());
-        cluster.storage.capacities.insert((String::new(), zone.into()), Arc::new(object(published)));
+        cluster.storage.capacities.insert(ObjectKey::new("", zone), Arc::new(object(published)));
     };
     publish(&mut cluster, "a", json!({ "capacity": "1Gi" }));
     publish(&mut cluster, "b", json!({ "capacity": "9Gi" }));
@@ -191,4 +191,19 @@ fn published_capacity_restricts_provisioning() {
     assert_eq!(decide(&cluster), format!("0/2 nodes are available: 2 {REASON_CAPACITY}."));
     cluster.storage.capacities.clear();
     assert_eq!(decide(&cluster), format!("0/2 nodes are available: 2 {REASON_CAPACITY}."));
+}
+
+#[test]
+fn each_node_gets_its_smallest_local_volume() {
+    let mut cluster = cluster();
+    add_claim(&mut cluster, json!({}), json!({ "storageClassName": "static" }));
+    for (name, host, size) in [("large", "n2", "9Gi"), ("small", "n2", "2Gi"), ("elsewhere", "n9", "1Gi")] {
+        let term = json!({ "matchExpressions": [{ "key": "kubernetes.io/hostname", "operator": "In", "values": [host] }] });
+        let spec = json!({ "storageClassName": "static", "capacity": { "storage": size },
+            "nodeAffinity": { "required": { "nodeSelectorTerms": [term] } } });
+        let volume =
+            json!({ "metadata": { "name": name }, "spec": spec, "status": { "phase": "Available" } });
+        put_storage(&mut cluster, "volume", volume);
+    }
+    assert_eq!(decide(&cluster), "volumes on n2: bind small");
 }

@@ -1,0 +1,132 @@
+//! Gang scheduling: the pods that a PodGroup needs are bound together, or none is.
+//!
+//! The pods are decided one after the other, and each decision is assumed for the next. At the end all assumptions are
+//! reverted. Volumes, devices and victims are requested only if enough pods fit, and no pod is bound before all are ready.
+
+#[cfg(test)]
+mod tests;
+
+use crate::{
+    decision::{Decision, Failure},
+    plugin_set::Plugin,
+    state::{ClusterState, pod_info::PodInfo, storage::VolumeStep},
+};
+use client::ObjectKey;
+use k8s_openapi::api::scheduling::v1alpha2::PodGroup;
+use kube::ResourceExt;
+use std::sync::Arc;
+
+/// Returns the number of pods that have to be bound together; 0 for a group that is no gang.
+pub(crate) fn min_count(group: &PodGroup) -> usize {
+    group.spec.scheduling_policy.gang.as_ref().map_or(0, |gang| gang.min_count.max(0) as usize)
+}
+
+/// Decisions for the pods of one gang.
+pub(crate) struct GangAttempt {
+    group: ObjectKey,
+    needed: usize,
+    /// Pods that are not decided yet, the next one last.
+    untried: Vec<Arc<PodInfo>>,
+    fitting: Vec<(Arc<PodInfo>, Decision)>,
+    /// The first pod that does not fit; with the plugins that rejected any pod.
+    failure: Option<Failure>,
+    assumed: Vec<Assumption>,
+}
+
+enum Assumption {
+    Placed(Arc<PodInfo>),
+    Preempted(String, Arc<PodInfo>),
+    /// With the step that reverts it.
+    Volume(VolumeStep),
+    Claim(ObjectKey),
+}
+
+impl GangAttempt {
+    /// Starts to place `needed` of the pods, in their order. None of them is counted on a node.
+    pub fn new(group: ObjectKey, needed: usize, pods: &[Arc<PodInfo>]) -> Self {
+        let untried = pods.iter().rev().cloned().collect();
+        Self { group, needed, untried, fitting: Vec::new(), failure: None, assumed: Vec::new() }
+    }
+
+    /// Returns the next pod to decide; `None` if the result for the gang is certain.
+    pub fn next_pod(&mut self) -> Option<Arc<PodInfo>> {
+        let missing = self.needed - self.fitting.len();
+        if missing == 0 || missing > self.untried.len() { None } else { self.untried.pop() }
+    }
+
+    pub fn record(&mut self, cluster: &mut ClusterState, pod: Arc<PodInfo>, decision: Decision) {
+        let mut node = decision.reserved_node();
+        match &decision {
+            Decision::Unschedulable(failure) => return self.add_failure(&pod, failure),
+            Decision::Error(message) => {
+                return self.add_failure(&pod, &Failure::new(Plugin::DynamicResources, message.clone()));
+            }
+            Decision::ExtenderError(message) => {
+                return self.add_failure(&pod, &Failure::new(Plugin::Extender, message.clone()));
+            }
+            Decision::BindVolumes { steps, .. } => {
+                let reverts =
+                    steps.iter().filter_map(|step| cluster.storage.assume(step, &mut cluster.nodes));
+                self.assumed.extend(reverts.map(Assumption::Volume));
+            }
+            Decision::WriteClaims { claims, .. } => {
+                claims.iter().for_each(|claim| cluster.devices.assume(claim));
+                self.assumed
+                    .extend(claims.iter().map(|claim| Assumption::Claim(ObjectKey::from_object(claim))));
+            }
+            Decision::Preempt { node: nominated, victims, .. } => {
+                let removed = victims.iter().filter_map(|victim| cluster.remove_pod(victim.uid()));
+                self.assumed
+                    .extend(removed.map(|(_, victim)| Assumption::Preempted(nominated.clone(), victim)));
+                node = Some(nominated);
+            }
+            Decision::Bind(_) | Decision::WaitForClaims { .. } | Decision::WaitForGang { .. } => {}
+        }
+        if let Some(node) = node {
+            cluster.put_pod(node, pod.clone());
+            self.assumed.push(Assumption::Placed(pod.clone()));
+        }
+        self.fitting.push((pod, decision));
+    }
+
+    fn add_failure(&mut self, pod: &PodInfo, failure: &Failure) {
+        let first = || Failure {
+            message: format!("pod {}: {}", pod.pod.name_any(), failure.message),
+            ..failure.clone()
+        };
+        let all = self.failure.get_or_insert_with(first);
+        all.plugins = all.plugins.union(failure.plugins);
+    }
+
+    /// Restores the cluster state. Returns the decisions for the needed pods, or why there are too few.
+    pub fn finish(self, cluster: &mut ClusterState) -> Result<Vec<(Arc<PodInfo>, Decision)>, Failure> {
+        for assumption in self.assumed.into_iter().rev() {
+            match assumption {
+                Assumption::Placed(pod) => drop(cluster.remove_pod(pod.uid())),
+                Assumption::Preempted(node, victim) => drop(cluster.put_pod(&node, victim)),
+                Assumption::Volume(revert) => drop(cluster.storage.assume(&revert, &mut cluster.nodes)),
+                Assumption::Claim(key) => cluster.devices.finish_write(&key, None),
+            }
+        }
+        let (name, needed, fitting) = (&self.group.name, self.needed, self.fitting.len());
+        if fitting < needed {
+            let waiting =
+                || Failure::new(Plugin::GangScheduling, "waiting for more pods to be created".to_owned());
+            let Failure { message, advice, plugins } = self.failure.unwrap_or_else(waiting);
+            let message = format!("PodGroup {name:?} needs {needed} pods at once: {message}");
+            return Err(Failure { message, advice, plugins: plugins.with(Plugin::GangScheduling) });
+        }
+        let all = |is: fn(&Decision) -> bool| self.fitting.iter().all(|(_, decision)| is(decision));
+        let is_ready = all(|decision| matches!(decision, Decision::Bind(_)));
+        // A pod whose claims are not written yet may turn out not to fit: it is too early to keep room or to preempt.
+        let is_certain = all(|decision| {
+            decision.reserved_node().is_some() || matches!(decision, Decision::Preempt { .. })
+        });
+        let hold = |decision| match decision {
+            Decision::Bind(node) if !is_ready => Decision::WaitForGang { node: is_certain.then_some(node) },
+            Decision::Preempt { .. } if !is_certain => Decision::WaitForGang { node: None },
+            other => other,
+        };
+        Ok(self.fitting.into_iter().map(|(pod, decision)| (pod, hold(decision))).collect())
+    }
+}

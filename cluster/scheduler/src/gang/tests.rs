@@ -1,0 +1,92 @@
+//! Gangs on two nodes with 4 CPUs each.
+
+use super::*;
+use crate::testing::{node, plan, pod, put_storage};
+use serde_json::{Value, json};
+
+fn cluster() -> ClusterState {
+    let mut cluster = ClusterState::default();
+    ["n1", "n2"].into_iter().for_each(|name| _ = cluster.put_node(node(name, json!({}))));
+    cluster
+}
+
+/// Decides for pods named `a`, `b` and so on. Returns each name with its kind of decision, or the failure.
+fn attempt(cluster: &mut ClusterState, needed: usize, pods: &[Value]) -> String {
+    let pods: Vec<_> =
+        pods.iter().zip('a'..).map(|(has, name)| pod(&name.to_string(), has.clone())).collect();
+    let state = |cluster: &ClusterState| {
+        (
+            cluster.nodes.infos.iter().map(|info| info.pods.clone()).collect::<Vec<_>>(),
+            cluster.storage.volume("v").cloned(),
+        )
+    };
+    let before = state(cluster);
+    let mut attempt = GangAttempt::new(ObjectKey::new("ns", "g"), needed, &pods);
+    while let Some(pod) = attempt.next_pod() {
+        let decision = plan(cluster, &pod);
+        attempt.record(cluster, pod, decision);
+    }
+    let result = attempt.finish(cluster);
+    assert_eq!(state(cluster), before);
+    let describe = |(pod, decision): &(Arc<PodInfo>, Decision)| {
+        format!("{}:{}", pod.pod.name_any(), format!("{decision:?}").split([' ', '(']).next().unwrap())
+    };
+    result.map_or_else(
+        |failure| failure.message,
+        |decisions| decisions.iter().map(describe).collect::<Vec<_>>().join(" "),
+    )
+}
+
+#[test]
+fn the_needed_pods_are_bound_or_none() {
+    let [small, large, huge] = ["1", "3", "9"].map(|cpu| json!({ "cpu": cpu }));
+    let three = [large.clone(), large.clone(), large.clone()];
+    assert_eq!(attempt(&mut cluster(), 2, &three), "a:Bind b:Bind");
+    assert_eq!(attempt(&mut cluster(), 2, &[huge, large, small]), "b:Bind c:Bind");
+    let message = attempt(&mut cluster(), 3, &three);
+    assert!(
+        message.starts_with(
+            "PodGroup \"g\" needs 3 pods at once: pod c: 0/2 nodes are available: 2 Insufficient cpu."
+        ),
+        "{message}"
+    );
+    assert_eq!(
+        attempt(&mut cluster(), 4, &three),
+        "PodGroup \"g\" needs 4 pods at once: waiting for more pods to be created"
+    );
+}
+
+#[test]
+fn a_gang_preempts_only_if_it_then_fits() {
+    let mut cluster = cluster();
+    cluster.put_pod("n1", pod("victim", json!({ "cpu": "4" })));
+    let pods = vec![json!({ "cpu": "3", "priority": 1 }); 3];
+    assert_eq!(attempt(&mut cluster, 2, &pods), "a:WaitForGang b:Preempt");
+    assert!(attempt(&mut cluster, 3, &pods).contains("needs 3 pods at once: pod c"));
+}
+
+#[test]
+fn no_pod_is_bound_before_all_have_their_volumes() {
+    let mut cluster = cluster();
+    let class = json!({ "metadata": { "name": "s" }, "provisioner": "", "volumeBindingMode": "WaitForFirstConsumer" });
+    put_storage(&mut cluster, "class", class);
+    let spec = json!({ "storageClassName": "s" });
+    put_storage(
+        &mut cluster,
+        "volume",
+        json!({ "metadata": { "name": "v" }, "spec": spec, "status": { "phase": "Available" } }),
+    );
+    let [first, second] = ["c1", "c2"].map(|name| {
+        put_storage(
+            &mut cluster,
+            "claim",
+            json!({ "metadata": { "namespace": "ns", "name": name, "uid": name }, "spec": spec }),
+        );
+        json!({ "spec": { "volumes": [{ "name": "v", "persistentVolumeClaim": { "claimName": name } }] } })
+    });
+    assert_eq!(attempt(&mut cluster, 2, &[json!({}), first.clone()]), "a:WaitForGang b:BindVolumes");
+    assert!(
+        attempt(&mut cluster, 2, &[first, second]).contains("didn't find available persistent volumes"),
+        "one volume for two"
+    );
+}

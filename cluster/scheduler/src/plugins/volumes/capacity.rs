@@ -1,0 +1,72 @@
+//! Storage capacity for dynamic provisioning, as CSI drivers publish it (CSIStorageCapacity).
+
+use crate::state::{
+    selector::{label_selector, matches_labels},
+    storage::StorageObjects,
+};
+use api::selector::{LabelSelector, Operator};
+use client::volumes::{bytes, requested};
+use k8s_openapi::api::{
+    core::v1::{Node, PersistentVolumeClaim},
+    storage::v1::{CSIStorageCapacity, StorageClass},
+};
+use kube::ResourceExt;
+use std::collections::HashMap;
+
+/// Topology segments in which a volume of a claim's size can be provisioned. Drivers of local storage publish one for each
+/// node, so they are filed by a label that they require.
+#[derive(Default)]
+pub(super) struct Segments {
+    by_label: HashMap<String, HashMap<String, Vec<LabelSelector>>>,
+    others: Vec<LabelSelector>,
+}
+
+impl Segments {
+    /// Returns `None` if the driver of `class` does not track capacity, or the claim requests none.
+    pub fn new(
+        storage: &StorageObjects,
+        class: &StorageClass,
+        claim: &PersistentVolumeClaim,
+    ) -> Option<Self> {
+        let size = requested(claim);
+        storage
+            .drivers
+            .get(&class.provisioner)?
+            .spec
+            .storage_capacity
+            .filter(|tracked| *tracked && size > 0)?;
+        let mut segments = Self::default();
+        let of_class = storage
+            .capacities
+            .values()
+            .filter(|own| Some(&own.storage_class_name) == class.metadata.name.as_ref());
+        for capacity in of_class.filter(|capacity| max_volume_size(capacity) >= Some(size)) {
+            let selector = label_selector(capacity.node_topology.as_ref());
+            let list = match selector
+                .requirements
+                .iter()
+                .find(|own| own.operator == Operator::In && own.values.len() == 1)
+            {
+                Some(own) => segments
+                    .by_label
+                    .entry(own.key.clone())
+                    .or_default()
+                    .entry(own.values[0].clone())
+                    .or_default(),
+                None => &mut segments.others,
+            };
+            list.push(selector);
+        }
+        Some(segments)
+    }
+
+    pub fn contain(&self, node: &Node) -> bool {
+        let filed = self.by_label.iter().filter_map(|(key, by_value)| by_value.get(node.labels().get(key)?));
+        filed.flatten().chain(&self.others).any(|selector| matches_labels(selector, node.labels()))
+    }
+}
+
+/// Size in bytes of the largest volume that can be provisioned; `None` if the driver publishes none.
+fn max_volume_size(capacity: &CSIStorageCapacity) -> Option<i64> {
+    capacity.maximum_volume_size.as_ref().or(capacity.capacity.as_ref()).and_then(bytes)
+}

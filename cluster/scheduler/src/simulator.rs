@@ -1,0 +1,134 @@
+//! Decisions without an API server, for benchmarks and for comparisons with kube-scheduler.
+
+use crate::{
+    config::Config,
+    decision::{Attempt, Decision},
+    extenders::Answers,
+    filter::Filters,
+    plan::decide,
+    score,
+    state::{ClusterState, pod_info::PodInfo, selector::label_selector},
+};
+use client::ObjectKey;
+use jiff::Timestamp;
+use k8s_openapi::api::{
+    apps::v1::ReplicaSet,
+    core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, Service},
+    policy::v1::PodDisruptionBudget,
+    storage::v1::CSINode,
+};
+use kube::ResourceExt;
+use serde_json::{Value, from_value};
+use std::sync::Arc;
+
+/// A cluster state in memory. Extenders are not asked.
+pub struct Simulator {
+    config: Config,
+    cluster: ClusterState,
+}
+
+/// Result of scheduling a pod.
+#[derive(Debug, PartialEq)]
+pub enum Placement {
+    Node(String),
+    /// The node, and the uids of the victims.
+    Preemption(String, Vec<String>),
+    /// With the message of the pod's condition.
+    Pending(String),
+}
+
+impl Simulator {
+    pub fn new(config: Config) -> Self {
+        Self { config, cluster: ClusterState::default() }
+    }
+
+    /// Adds or updates an object. A pod must have a node. Kinds that decisions do not depend on are ignored.
+    pub fn put(&mut self, object: Value) -> Result<(), serde_json::Error> {
+        let text = |field: &str| object["metadata"][field].as_str().unwrap_or("").to_owned();
+        let (key, uid) = (ObjectKey::new(text("namespace"), text("name")), text("uid"));
+        let ClusterState { nodes, pods, storage, workloads, .. } = &mut self.cluster;
+        match object["kind"].as_str().unwrap_or("").to_owned().as_str() {
+            "Node" => _ = self.cluster.put_node(from_value::<Arc<Node>>(object)?),
+            "Pod" => {
+                let pod = PodInfo::new(from_value(object)?);
+                self.cluster.put_pod(pod.spec().node_name.as_deref().unwrap_or(""), pod.clone());
+            }
+            "Namespace" => {
+                self.cluster.set_namespace(&key.name, Some(from_value::<Namespace>(object)?.labels()));
+            }
+            "PersistentVolume" => {
+                storage.set_volume(&key.name, Some(from_value::<Arc<PersistentVolume>>(object)?), nodes)
+            }
+            "PersistentVolumeClaim" => {
+                storage.set_claim(&key, Some(from_value::<Arc<PersistentVolumeClaim>>(object)?), nodes)
+            }
+            "CSINode" => storage.set_csi_node(&key.name, Some(from_value::<Arc<CSINode>>(object)?), nodes),
+            "PodDisruptionBudget" => {
+                workloads.set_budget(&key, Some(&from_value::<PodDisruptionBudget>(object)?), pods)
+            }
+            "Service" => {
+                let selector = from_value::<Service>(object)?.spec.and_then(|spec| spec.selector);
+                workloads.set_service(&key, selector.as_ref(), pods);
+            }
+            "ReplicaSet" => {
+                let selector =
+                    from_value::<ReplicaSet>(object)?.spec.map(|spec| label_selector(Some(&spec.selector)));
+                workloads.set_controller(uid, selector);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    pub fn remove_pod(&mut self, uid: &str) {
+        self.cluster.remove_pod(uid);
+    }
+
+    /// Decides for a pod and applies the decision: the pod takes its node, and victims leave at once.
+    pub fn schedule(&mut self, pod: Arc<Pod>) -> Placement {
+        let pod = PodInfo::new(pod);
+        let placement = self.decide_info(&pod);
+        if let Placement::Preemption(_, victims) = &placement {
+            victims.iter().for_each(|victim| self.remove_pod(victim));
+        }
+        if let Placement::Node(node) | Placement::Preemption(node, _) = &placement {
+            self.cluster.put_pod(node, pod);
+        }
+        placement
+    }
+
+    /// Decides for a pod without changing the state.
+    pub fn decide(&self, pod: Arc<Pod>) -> Placement {
+        self.decide_info(&PodInfo::new(pod))
+    }
+
+    /// Returns the feasible nodes that have the highest score for a pod.
+    pub fn best_nodes(&self, pod: Arc<Pod>) -> Vec<String> {
+        let best = |attempt: Attempt| {
+            let filters = Filters::new(attempt).ok()?;
+            let fit = filters.run();
+            let totals = score::totals(&filters, &fit);
+            let best =
+                fit.feasible.iter().zip(&totals).filter(|(_, total)| Some(*total) == totals.iter().max());
+            Some(best.map(|(node, _)| self.cluster.node_name(*node).to_owned()).collect())
+        };
+        self.attempt(&PodInfo::new(pod), best).flatten().unwrap_or_default()
+    }
+
+    fn decide_info(&self, pod: &PodInfo) -> Placement {
+        match self.attempt(pod, |attempt| decide(attempt, Timestamp::now())) {
+            Some(Ok(Decision::Preempt { node, victims, .. })) => {
+                Placement::Preemption(node, victims.iter().map(|victim| victim.uid().to_owned()).collect())
+            }
+            Some(Ok(Decision::Unschedulable(failure))) => Placement::Pending(failure.message),
+            Some(Ok(Decision::Bind(node) | Decision::BindVolumes { node, .. })) => Placement::Node(node),
+            Some(other) => Placement::Pending(format!("{other:?}")),
+            None => Placement::Pending(format!("no profile {}", pod.scheduler_name())),
+        }
+    }
+
+    fn attempt<T>(&self, pod: &PodInfo, run: impl FnOnce(Attempt) -> T) -> Option<T> {
+        let profile = self.config.profile(pod.scheduler_name())?;
+        Some(run(Attempt { cluster: &self.cluster, profile, pod, answers: &Answers::new(&[], pod) }))
+    }
+}

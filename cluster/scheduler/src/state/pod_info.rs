@@ -1,0 +1,140 @@
+//! A pod with the parts of its spec that decisions read, parsed once.
+
+use super::selector::{PodSelector, Token, add_label_keys, label_selector};
+use crate::resources::{HostPort, PodRequests, host_ports};
+use api::selector::Operator;
+use client::{ObjectKey, volumes::claims_of};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Pod, PodAffinityTerm, PodSpec, WeightedPodAffinityTerm};
+use kube::ResourceExt;
+use std::{
+    cmp::Reverse,
+    sync::{Arc, LazyLock},
+};
+
+#[derive(Debug, PartialEq)]
+pub(crate) struct PodInfo {
+    pub pod: Arc<Pod>,
+    pub priority: i32,
+    pub requests: PodRequests,
+    pub ports: Vec<HostPort>,
+    /// Terms of pod affinity and anti-affinity.
+    pub terms: Vec<AffinityTerm>,
+    /// PersistentVolumeClaims that the pod uses.
+    pub claims: Vec<ObjectKey>,
+    pub tokens: Vec<Token>,
+    pub is_terminating: bool,
+    /// Deleting a mirror pod does not stop its static pod.
+    pub is_mirror: bool,
+    started: Timestamp,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct AffinityTerm {
+    pub kind: TermKind,
+    pub topology_key: String,
+    pub selector: PodSelector,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum TermKind {
+    Affinity,
+    AntiAffinity,
+    /// With its weight; that of anti-affinity is negative.
+    Preferred(i32),
+}
+
+impl PodInfo {
+    pub fn new(pod: Arc<Pod>) -> Arc<Self> {
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or("");
+        let started = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
+        Arc::new(Self {
+            priority: pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0),
+            requests: PodRequests::new(&pod),
+            ports: host_ports(&pod),
+            terms: affinity_terms(&pod),
+            claims: claims_of(&pod).map(|name| ObjectKey::new(namespace, name)).collect(),
+            tokens: Token::from_pod(&pod),
+            is_terminating: pod.metadata.deletion_timestamp.is_some(),
+            is_mirror: pod.annotations().contains_key("kubernetes.io/config.mirror"),
+            started: started.map_or(Timestamp::MAX, |time| time.0),
+            pod,
+        })
+    }
+
+    pub fn uid(&self) -> &str {
+        self.pod.metadata.uid.as_deref().unwrap_or("")
+    }
+
+    pub fn namespace(&self) -> &str {
+        self.pod.metadata.namespace.as_deref().unwrap_or("")
+    }
+
+    pub fn spec(&self) -> &PodSpec {
+        static EMPTY: LazyLock<PodSpec> = LazyLock::new(PodSpec::default);
+        self.pod.spec.as_ref().unwrap_or_else(|| &EMPTY)
+    }
+
+    pub fn scheduler_name(&self) -> &str {
+        self.spec().scheduler_name.as_deref().unwrap_or("default-scheduler")
+    }
+
+    /// Returns the pod's PodGroup.
+    pub fn group(&self) -> Option<ObjectKey> {
+        let name = self.spec().scheduling_group.as_ref()?.pod_group_name.as_deref()?;
+        Some(ObjectKey::new(self.namespace(), name))
+    }
+
+    pub fn terms_of_kind(&self, kind: TermKind) -> impl Iterator<Item = &AffinityTerm> {
+        self.terms.iter().filter(move |term| term.kind == kind)
+    }
+
+    /// Returns a value that is higher for a higher priority, then for a pod that has run for longer.
+    pub fn importance(&self) -> (i32, Reverse<Timestamp>) {
+        (self.priority, Reverse(self.started))
+    }
+}
+
+fn affinity_terms(pod: &Pod) -> Vec<AffinityTerm> {
+    let Some(affinity) = pod.spec.as_ref().and_then(|spec| spec.affinity.as_ref()) else { return Vec::new() };
+    let mut terms = Vec::new();
+    let mut add = |kind,
+                   required: &Option<Vec<_>>,
+                   sign: i32,
+                   preferred: &Option<Vec<WeightedPodAffinityTerm>>| {
+        terms.extend(required.iter().flatten().map(|term| AffinityTerm::new(kind, term, pod)));
+        terms.extend(preferred.iter().flatten().map(|weighted| {
+            AffinityTerm::new(TermKind::Preferred(sign * weighted.weight), &weighted.pod_affinity_term, pod)
+        }));
+    };
+    if let Some(rules) = &affinity.pod_affinity {
+        let required = &rules.required_during_scheduling_ignored_during_execution;
+        add(TermKind::Affinity, required, 1, &rules.preferred_during_scheduling_ignored_during_execution);
+    }
+    if let Some(rules) = &affinity.pod_anti_affinity {
+        let required = &rules.required_during_scheduling_ignored_during_execution;
+        add(
+            TermKind::AntiAffinity,
+            required,
+            -1,
+            &rules.preferred_during_scheduling_ignored_during_execution,
+        );
+    }
+    terms
+}
+
+impl AffinityTerm {
+    fn new(kind: TermKind, term: &PodAffinityTerm, pod: &Pod) -> Self {
+        let mut labels = label_selector(term.label_selector.as_ref());
+        add_label_keys(&mut labels, &term.match_label_keys, Operator::In, pod);
+        add_label_keys(&mut labels, &term.mismatch_label_keys, Operator::NotIn, pod);
+        let namespace_selector =
+            term.namespace_selector.as_ref().map(|selector| label_selector(Some(selector)));
+        let mut namespaces = term.namespaces.clone().unwrap_or_default();
+        if namespaces.is_empty() && namespace_selector.is_none() {
+            namespaces.push(pod.namespace().unwrap_or_default());
+        }
+        let selector = PodSelector { labels, namespaces, namespace_selector };
+        Self { kind, topology_key: term.topology_key.clone(), selector }
+    }
+}

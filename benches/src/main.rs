@@ -1,4 +1,4 @@
-//! Benchmarks of the store, the API server and the node. `README.md` describes them with their targets and results.
+//! Benchmarks of the store, the API server, the scheduler and the node. `README.md` describes them with their targets and results.
 //!
 //! Store benchmarks start three processes on loopback with fsync enabled. Where etcd is compared, a second cluster of
 //! three etcd processes runs at the same time, and both are measured alternately, so that other load on the machine
@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `store_bench/` | benchmarks of the store |
 //! | `api/` | load generator for any Kubernetes API server |
+//! | `scheduling/` | benchmarks of the scheduler, and its comparison with kube-scheduler |
 //! | `node/` | benchmarks of a node: pods, containers, memory, CPU |
 //! | `load.rs`, `grpc.rs`, `frames.rs`, `wire.rs`, `values.rs` | load generator for the store and etcd |
 //! | `cluster.rs`, `member.rs`, `tls.rs` | clusters of the store and of etcd |
@@ -21,6 +22,7 @@ mod load;
 mod measure;
 mod member;
 mod node;
+mod scheduling;
 mod store_bench;
 
 mod tls;
@@ -38,13 +40,18 @@ use tokio::runtime::Builder;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 #[derive(Parser)]
-#[command(about = "Measures the store, the API server and a node, and compares them with their targets")]
+#[command(
+    about = "Measures the store, the API server, the scheduler and a node, and compares them with their targets"
+)]
 enum Command {
     /// Runs a benchmark of the store, or all.
     #[command(flatten)]
     Store(store_bench::StoreBenchmark),
     /// Measures a Kubernetes API server under load.
     Api(api::Args),
+    /// Measures the scheduler, or compares it with kube-scheduler.
+    #[command(subcommand)]
+    Scheduler(scheduling::Benchmark),
     /// Measures a node: latency of pods and containers, memory, CPU, leftovers.
     Node(node::Args),
     /// Runs one member of the store. Started by the benchmarks.
@@ -81,6 +88,9 @@ fn main() -> Result<()> {
         // A write passes many short tasks in sequence. On one thread this needs no wake-up of another core.
         Command::Member(args) => runtime(Builder::new_current_thread())?.block_on(member::run(args)),
         Command::Api(args) => runtime(Builder::new_multi_thread())?.block_on(api::run(args)),
+        Command::Scheduler(benchmark) => {
+            runtime(Builder::new_multi_thread())?.block_on(scheduling::run(benchmark))
+        }
         Command::Node(args) => runtime(Builder::new_multi_thread())?.block_on(node::run(args)),
         Command::Store(benchmark) => {
             runtime(Builder::new_multi_thread())?.block_on(store_bench::run(benchmark))

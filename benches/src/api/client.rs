@@ -45,6 +45,7 @@ impl ApiClient {
 
     /// Sends a request and returns the response as a stream.
     pub async fn open(&mut self, method: Method, path: &str, body: Bytes) -> Result<Response<Incoming>> {
+        let is_patch = method == Method::PATCH;
         let mut request = Request::builder()
             .method(method)
             .uri(path)
@@ -55,7 +56,9 @@ impl ApiClient {
             request = request.header(AUTHORIZATION, format!("Bearer {token}"));
         }
         if !body.is_empty() {
-            request = request.header(CONTENT_TYPE, "application/json");
+            let content_type =
+                if is_patch { "application/strategic-merge-patch+json" } else { "application/json" };
+            request = request.header(CONTENT_TYPE, content_type);
         }
         if self.sender.ready().await.is_err() {
             // The server has closed the idle connection. The request was not sent yet.

@@ -31,6 +31,7 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 
 use self::cluster::NodeCluster;
+pub use self::cluster::program;
 use self::table::Table;
 use crate::api::objects;
 
@@ -96,7 +97,7 @@ impl Args {
 /// Runs the benchmarks and prints the result table.
 pub async fn run(args: Args) -> Result<()> {
     println!("{}", crate::store_bench::machine());
-    let program = cluster::program(args.program.clone())?;
+    let program = program(args.program.clone())?;
     let (with_cluster, without_cluster): (Vec<NodeBenchmark>, Vec<NodeBenchmark>) =
         if args.benchmarks.is_empty() { &ALL[..] } else { &args.benchmarks }
             .iter()

@@ -1,0 +1,204 @@
+//! Pods per second through the API: created by clients, bound by a scheduler, and reported as running by simulated nodes.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use anyhow::Result;
+use futures::future::try_join_all;
+use serde_json::{Value, json};
+
+use super::fleet::{Fleet, Progress};
+use super::objects::{self, object};
+use super::servers::{Process, Programs, Servers, create_namespace, wait_for_claims};
+use super::workloads::{self, HIGH_PRIORITY, NAMESPACE, Workload};
+use crate::api::client::ApiClient;
+use crate::api::target::Target;
+use crate::measure::{Latencies, cpu_seconds, resident};
+
+const PEER: &str = "kube-scheduler";
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// Workloads to run. `preemption` needs `--placed-per-node 30`.
+    #[arg(default_value = "basic")]
+    workloads: Vec<Workload>,
+    #[command(flatten)]
+    programs: Programs,
+    #[arg(long, default_value_t = 3)]
+    servers: usize,
+    #[arg(long, default_value_t = 1000)]
+    nodes: usize,
+    /// Pods that are created on each node before the measurement.
+    #[arg(long, default_value_t = 0)]
+    placed_per_node: usize,
+    /// Pods to schedule in each workload.
+    #[arg(long, default_value_t = 5000)]
+    pods: usize,
+    /// Clients that create pods.
+    #[arg(long, default_value_t = 64)]
+    clients: usize,
+    /// Pods to create per second [default: as many as possible].
+    #[arg(long)]
+    rate: Option<f64>,
+    /// The nodes do not report pods as running, as in Kubernetes' scheduler_perf.
+    #[arg(long)]
+    bind_only: bool,
+}
+
+struct Run<'a> {
+    args: &'a Args,
+    servers: Servers,
+    fleet: Fleet,
+}
+
+pub async fn run(args: &Args) -> Result<()> {
+    let servers = Servers::start(&args.programs, args.servers, "50s")?;
+    let mut client = ApiClient::connect(&servers.target, 0).await?;
+    create_namespace(&mut client, &object("Namespace", "", NAMESPACE, Value::Null)).await?;
+    objects::create(&mut client, &objects::priority_class(HIGH_PRIORITY)).await?;
+    objects::create(&mut client, &object("CSIDriver", "", objects::DRIVER, json!({"attachRequired": false})))
+        .await?;
+    let fleet = Fleet::start(&servers.target, args.nodes, !args.bind_only).await?;
+    let mut run = Run { args, servers, fleet };
+    let placed = args.nodes * args.placed_per_node;
+    for first in (0..placed).step_by(args.nodes) {
+        let pods: Vec<_> =
+            (first..first + args.nodes).map(|number| workloads::placed_pod(number, args.nodes)).collect();
+        run.place(&pods, None).await?;
+    }
+    println!(
+        "{} servers, {} nodes, {placed} placed pods, {} pods in each workload\n",
+        args.servers, args.nodes, args.pods
+    );
+    println!(
+        "| workload | scheduler | pods/s | CPU per pod: servers, ms | kube-scheduler, ms | create p99, ms | start p99, ms |"
+    );
+    println!("|---|---|---|---|---|---|---|");
+    for workload in &args.workloads {
+        let own = run.measure(*workload, None).await?;
+        if let Some(program) = &args.programs.kube_scheduler {
+            // It runs only during its turn: otherwise its watches would cost time during Trireme's.
+            let peer = run.servers.start_peer(program, &json!([{"schedulerName": PEER}]))?;
+            let theirs = run.measure(*workload, Some(&peer)).await?;
+            println!("| {} | ratio | {:.1}x | | | | |", workload.name(), own / theirs);
+        }
+    }
+    let memory =
+        run.servers.processes.iter().map(|server| Ok(format!("{} MB", resident(server.id())? / 1_000_000)));
+    println!("\nresident memory of the servers: {}", memory.collect::<Result<Vec<_>>>()?.join(", "));
+    Ok(())
+}
+
+/// Measurements of placing some pods.
+struct Placed {
+    /// From the first request until the last binding.
+    duration: Duration,
+    creation: Latencies,
+    /// From the request until the pod is running; until it is bound with `--bind-only`.
+    start: Latencies,
+}
+
+impl Run<'_> {
+    /// Prints a row, and returns the pods per second.
+    async fn measure(&mut self, workload: Workload, peer: Option<&Process>) -> Result<f64> {
+        let (scheduler, prefix) = if peer.is_some() { (PEER, "peer") } else { ("default-scheduler", "own") };
+        let prefix = format!("{prefix}-{}", workload.name());
+        let (mut pods, others): (Vec<_>, Vec<_>) =
+            (0..self.args.pods).map(|number| workload.pod(&prefix, number, self.args.nodes)).unzip();
+        // Volumes have to exist before their claims.
+        let (claims, others): (Vec<_>, Vec<_>) =
+            others.into_iter().flatten().partition(|own| own["kind"] == "PersistentVolumeClaim");
+        for objects in [others, claims] {
+            create_all(&self.servers.target, &objects, self.args.clients, None).await?;
+        }
+        wait_for_claims(&mut ApiClient::connect(&self.servers.target, 0).await?).await?;
+        // The first pod shows that the scheduler has listed the cluster.
+        pods.insert(0, Workload::Basic.pod(&format!("{prefix}-first"), 0, 1).0);
+        pods.iter_mut().for_each(|pod| pod["spec"]["schedulerName"] = scheduler.into());
+        self.place(&pods[..1], None).await?;
+        let servers: Vec<u32> = self.servers.processes.iter().map(Process::id).collect();
+        let peers: Vec<u32> = peer.map(Process::id).into_iter().collect();
+        let before = (cpu_seconds(&servers)?, cpu_seconds(&peers)?);
+        let mut placed = self.place(&pods[1..], self.args.rate).await?;
+        let per_pod = |pids: &[u32], before: f64| {
+            cpu_seconds(pids).map(|after| (after - before) * 1000.0 / self.args.pods as f64)
+        };
+        let rate = self.args.pods as f64 / placed.duration.as_secs_f64();
+        println!(
+            "| {} | {} | {rate:.0} | {:.2} | {:.2} | {:.0} | {:.0} |",
+            workload.name(),
+            if peer.is_some() { PEER } else { "Trireme" },
+            per_pod(&servers, before.0)?,
+            per_pod(&peers, before.1)?,
+            placed.creation.percentile_ms(0.99),
+            placed.start.percentile_ms(0.99)
+        );
+        self.delete_all(&pods).await?;
+        Ok(rate)
+    }
+
+    /// Creates pods, and waits until all have started.
+    async fn place(&mut self, pods: &[Value], rate: Option<f64>) -> Result<Placed> {
+        let began = Instant::now();
+        let (mut requested, creation) =
+            create_all(&self.servers.target, pods, self.args.clients, rate).await?;
+        let mut placed = Placed { duration: Duration::ZERO, creation, start: Latencies::default() };
+        while !requested.is_empty() {
+            let (name, at) = match self.fleet.next().await? {
+                Progress::Bound(name, at) => {
+                    placed.duration = at.saturating_duration_since(began);
+                    if !self.args.bind_only {
+                        continue;
+                    }
+                    (name, at)
+                }
+                Progress::Running(name, at) => (name, at),
+            };
+            requested.remove(&name).into_iter().for_each(|request| placed.start.add(at - request));
+        }
+        Ok(placed)
+    }
+
+    async fn delete_all(&self, pods: &[Value]) -> Result<()> {
+        let clients = self.args.clients.min(pods.len());
+        let delete = async |number: usize| {
+            let mut client = ApiClient::connect(&self.servers.target, number).await?;
+            for pod in pods.iter().skip(number).step_by(clients) {
+                objects::delete(&mut client, &objects::path(pod)).await?;
+            }
+            anyhow::Ok(())
+        };
+        try_join_all((0..clients).map(delete)).await.map(drop)
+    }
+}
+
+/// Creates objects. Returns the time of the request for each name, and the latencies.
+async fn create_all(
+    target: &Target,
+    objects: &[Value],
+    clients: usize,
+    rate: Option<f64>,
+) -> Result<(HashMap<String, Instant>, Latencies)> {
+    let (began, clients) = (Instant::now(), clients.min(objects.len()));
+    let create = async |first: usize| {
+        let mut client = ApiClient::connect(target, first).await?;
+        let mut times = Vec::new();
+        for (number, object) in objects.iter().enumerate().skip(first).step_by(clients) {
+            let due = rate.map(|rate| began + Duration::from_secs_f64(number as f64 / rate));
+            if let Some(due) = due {
+                tokio::time::sleep_until(due.into()).await;
+            }
+            // A request that is late because of earlier ones counts from the time at which it was due.
+            let requested = due.unwrap_or_else(Instant::now);
+            objects::create(&mut client, object).await?;
+            times.push((objects::name(object).to_owned(), requested, requested.elapsed()));
+        }
+        anyhow::Ok(times)
+    };
+    let (mut requested, mut latencies) = (HashMap::new(), Latencies::default());
+    for (name, at, latency) in try_join_all((0..clients).map(create)).await?.into_iter().flatten() {
+        requested.insert(name, at);
+        latencies.add(latency);
+    }
+    Ok((requested, latencies))
+}

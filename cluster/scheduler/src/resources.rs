@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 /// Requests assumed for containers without any when nodes are scored: millicores and bytes.
 const DEFAULT_CPU_REQUEST: i64 = 100;
 const DEFAULT_MEMORY_REQUEST: i64 = 200 * 1024 * 1024;
-/// Larger amounts count as this one (4 PiB), so that sums and percentages do not overflow.
-const MAX_AMOUNT: i64 = 1 << 52;
+/// Larger amounts count as this one (128 TiB), so that sums and percentages do not overflow.
+const MAX_AMOUNT: i64 = 1 << 47;
 
 /// Name of a resource. CPU is counted in millicores, all others in their base unit.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

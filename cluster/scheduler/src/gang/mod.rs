@@ -9,6 +9,7 @@ mod tests;
 use crate::{
     decision::{Decision, Failure},
     plugin_set::Plugin,
+    preemption::is_preempted,
     state::{ClusterState, pod_info::PodInfo, storage::VolumeStep},
 };
 use client::ObjectKey;
@@ -75,7 +76,12 @@ impl GangAttempt {
                     .extend(claims.iter().map(|claim| Assumption::Claim(ObjectKey::from_object(claim))));
             }
             Decision::Preempt { node: nominated, victims, .. } => {
-                let removed = victims.iter().filter_map(|victim| cluster.remove_pod(victim.uid()));
+                // The victims of an earlier attempt make room for the next pods, too.
+                let on_node =
+                    cluster.nodes.id(nominated).into_iter().flat_map(|id| &cluster.nodes.infos[id].pods);
+                let leaving: Vec<_> = on_node.filter(|other| is_preempted(other, cluster)).cloned().collect();
+                let removed =
+                    victims.iter().chain(&leaving).filter_map(|victim| cluster.remove_pod(victim.uid()));
                 self.assumed
                     .extend(removed.map(|(_, victim)| Assumption::Preempted(nominated.clone(), victim)));
                 node = Some(nominated);

@@ -90,3 +90,27 @@ fn no_pod_is_bound_before_all_have_their_volumes() {
         "one volume for two"
     );
 }
+
+#[test]
+fn the_victims_of_an_earlier_attempt_make_room_for_all_pods() {
+    let mut cluster = cluster();
+    cluster.put_pod("n1", pod("v", json!({ "cpu": "4" })));
+    cluster.put_pod("n2", pod("w", json!({ "cpu": "4" })));
+    let member = json!({ "cpu": "2", "priority": 1 });
+    cluster.preempted.insert("v-uid".to_owned());
+    cluster.nominate("n1", pod("a", member.clone()));
+    assert_eq!(attempt(&mut cluster, 2, &[member.clone(), member]), "a:Preempt b:WaitForGang");
+}
+
+#[test]
+fn members_count_until_they_terminate_and_do_not_preempt_each_other() {
+    let mut cluster = cluster();
+    let member = |priority| json!({ "cpu": "4", "priority": priority, "spec": { "schedulingGroup": { "podGroupName": "g" } } });
+    cluster.put_pod("n1", pod("low", member(0)));
+    assert!(attempt(&mut cluster, 2, &[member(1), member(1)]).contains("needs 2 pods at once: pod b"));
+    assert_eq!(cluster.group_size(&ObjectKey::new("ns", "g")), 1);
+    let mut terminating = member(0);
+    terminating["terminating"] = json!(true);
+    cluster.put_pod("n1", pod("low", terminating));
+    assert_eq!(cluster.group_size(&ObjectKey::new("ns", "g")), 0);
+}

@@ -148,8 +148,11 @@ fn find_candidates(filters: &Filters, resolvable: &[NodeId]) -> (Vec<Candidate>,
 fn find_victims(filters: &Filters, node: NodeId) -> Result<Candidate, Reason> {
     let Attempt { cluster, pod, .. } = filters.attempt;
     let info = &cluster.nodes.infos[node];
-    let mut lower: Vec<_> =
-        info.pods.iter().filter(|other| other.priority < pod.priority && !other.is_mirror).collect();
+    let group = pod.group();
+    let is_possible_victim = |other: &&Arc<PodInfo>| {
+        other.priority < pod.priority && !other.is_mirror && (group.is_none() || other.group() != group)
+    };
+    let mut lower: Vec<_> = info.pods.iter().filter(is_possible_victim).collect();
     if !info.nominated.is_empty() {
         // Pods that are leaving anyway are the first victims.
         lower.sort_by_key(|other| other.is_terminating || cluster.preempted.contains(other.uid()));
@@ -201,7 +204,7 @@ pub(crate) fn harm(candidate: &Candidate) -> impl Ord + use<> {
 }
 
 /// Returns whether a pod is terminating because this scheduler or an earlier leader has preempted it.
-fn is_preempted(pod: &PodInfo, cluster: &ClusterState) -> bool {
+pub(crate) fn is_preempted(pod: &PodInfo, cluster: &ClusterState) -> bool {
     let mut conditions = pod.pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
     cluster.preempted.contains(pod.uid())
         || (pod.is_terminating && conditions.any(|condition| condition.reason.as_deref() == Some(REASON)))

@@ -201,10 +201,9 @@ impl SchedulingQueue {
         self.entry(uid).map(|(_, queued)| queued)
     }
 
-    /// Returns whether the pod needs a node, and no decision for it is being executed.
-    pub fn is_waiting(&self, uid: &str) -> bool {
-        self.get(uid)
-            .is_some_and(|queued| !matches!(queued.state, QueueState::InFlight | QueueState::Binding))
+    /// Returns whether the pod needs a node, and its binding was not requested.
+    pub fn is_unbound(&self, uid: &str) -> bool {
+        self.get(uid).is_some_and(|queued| queued.state != QueueState::Binding)
     }
 
     /// Returns the pods of a PodGroup in scheduling order.

@@ -66,12 +66,12 @@ impl SchedulingLoop {
         self.cluster.storage.set_claim(&change.key, change.new.clone(), &mut self.cluster.nodes);
         let uses = |pod: &PodInfo| pod.claims.contains(&change.key);
         let failure = change.new.as_ref().and_then(|new| provisioning_failure(change.old.as_deref(), new));
-        let Some(reason) = failure else {
-            return self.queue.wake(Instant::now(), "PersistentVolumeClaimUpdate", VOLUME_PLUGINS, uses);
-        };
-        for pod in self.queue.take_volume_failures(Instant::now(), uses) {
-            self.on_volume_failure(&pod, &reason);
+        if let Some(reason) = failure {
+            for pod in self.queue.take_volume_failures(Instant::now(), uses) {
+                self.on_volume_failure(&pod, &reason);
+            }
         }
+        self.queue.wake(Instant::now(), "PersistentVolumeClaimUpdate", VOLUME_PLUGINS, uses);
     }
 
     pub(super) fn on_volume(&mut self, change: &Change<PersistentVolume>) {

@@ -163,7 +163,7 @@ impl SchedulingLoop {
         self.metrics.observe_preemption(victims.len());
         // Pods that wait for their volumes, devices or gang only lose their reservation.
         let (reserved, victims): (Vec<_>, Vec<_>) =
-            victims.into_iter().partition(|own| self.queue.is_waiting(own.uid()));
+            victims.into_iter().partition(|own| self.queue.is_unbound(own.uid()));
         self.cluster.preempted.extend(victims.iter().map(|victim| victim.uid().to_owned()));
         // Less important pods may no longer fit the node for which they were nominated.
         let nominated =
@@ -171,7 +171,7 @@ impl SchedulingLoop {
         let displaced: Vec<_> = nominated.filter(|other| other.priority < pod.priority).cloned().collect();
         for other in reserved.iter().chain(&displaced) {
             self.release_nomination(other);
-            if self.queue.is_waiting(other.uid()) {
+            if self.queue.is_unbound(other.uid()) {
                 self.release(other.uid());
                 self.queue.wake_pod(other.uid(), Instant::now(), "ForceActivate");
             }
@@ -217,7 +217,10 @@ impl SchedulingLoop {
         // The request may have been applied all the same: then the watch shows the pod on its node, now or later.
         if self.queue.get(pod.uid()).is_some() {
             self.report_failure(&pod, "SchedulerError", format!("{step}: {error}"), "");
-            self.release(pod.uid());
+            // Until its next attempt, it keeps the room that it may have taken, or that its gang counts on.
+            if !matches!(action, Action::Binding) || (error.is_refusal() && pod.group().is_none()) {
+                self.release(pod.uid());
+            }
             self.queue.retry_with_backoff(pod.uid(), now);
         }
     }

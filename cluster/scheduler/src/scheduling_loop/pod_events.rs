@@ -57,6 +57,11 @@ impl SchedulingLoop {
         {
             self.on_departure(nominated, &pod);
         }
+        // The other pods of its gang may wait for this one.
+        let is_new = old.as_ref().is_none_or(|(_, old)| old.spec().node_name.is_none());
+        if let Some(group) = pod.group().filter(|_| is_new) {
+            self.queue.wake_group(&group, now, "AssignedPodAdd");
+        }
         let Some((old_node, old)) = old else { return self.wake_related(&pod, "AssignedPodAdd") };
         let placement = |own: &PodInfo| (own.spec().node_name.is_some(), own.is_terminating);
         if Some(old_node) != id {
@@ -66,10 +71,6 @@ impl SchedulingLoop {
         }
         if placement(&old) != placement(&pod) || old.pod.metadata.labels != pod.pod.metadata.labels {
             [&old, &pod].into_iter().for_each(|version| self.wake_related(version, "AssignedPodUpdate"));
-        }
-        // The pods beyond the minimum of a gang wait for these.
-        if let Some(group) = pod.group().filter(|_| old.spec().node_name.is_none()) {
-            self.queue.wake_group(&group, now, "AssignedPodAdd");
         }
     }
 

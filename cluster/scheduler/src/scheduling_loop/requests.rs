@@ -33,6 +33,13 @@ pub(super) enum BindError {
     Timeout(#[from] tokio::time::error::Elapsed),
 }
 
+impl BindError {
+    /// Returns whether the request was certainly not applied.
+    pub fn is_refusal(&self) -> bool {
+        matches!(self, BindError::Api(kube::Error::Api(status)) if status.code < 500)
+    }
+}
+
 pub(super) async fn execute_volume_steps(
     client: &kube::Client,
     steps: &[VolumeStep],
@@ -166,7 +173,7 @@ pub(super) async fn read_after_failure(
     key: &ObjectKey,
     error: &BindError,
 ) -> Option<ResourceClaim> {
-    if matches!(error, BindError::Api(kube::Error::Api(status)) if status.code < 500) {
+    if error.is_refusal() {
         return None;
     }
     let api: Api<ResourceClaim> = Api::namespaced(client.clone(), &key.namespace);

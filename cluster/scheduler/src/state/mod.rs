@@ -50,7 +50,7 @@ pub(crate) struct ClusterState {
     namespaces: Namespaces,
     /// Node on which each nominated pod waits for room, by uid.
     nominations: HashMap<String, NodeId>,
-    /// Number of assigned and assumed pods of each PodGroup.
+    /// Number of assigned and assumed pods of each PodGroup, without terminating ones.
     group_members: HashMap<ObjectKey, NodeCounts>,
 }
 
@@ -127,7 +127,7 @@ impl ClusterState {
 
     fn count_pod(&mut self, node: NodeId, pod: &PodInfo, change: i64) {
         self.storage.count_users(node, pod, change);
-        if let Some(group) = pod.group() {
+        if let Some(group) = pod.group().filter(|_| !pod.is_terminating) {
             columns::add_count(&mut self.group_members, &group, node, change);
         }
     }

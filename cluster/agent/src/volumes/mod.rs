@@ -219,7 +219,10 @@ impl PodVolumes {
             }
             Some(ExternalSource::Iscsi { source, read_only, is_exclusive }) => {
                 let path = self.manager.iscsi.mount(pod, &volume.name, &source, read_only).await?;
-                if !source.is_block && !read_only {
+                // An agent that adopts a running pod must not undo the modes that its application has set.
+                let has_run =
+                    pod.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Running"));
+                if !source.is_block && !read_only && !has_run {
                     let (pod, dir) = (pod.clone(), path.clone());
                     let changed = tokio::task::spawn_blocking(move || ownership::set_group(&pod, &dir)).await;
                     changed.map_err(io::Error::other).flatten().map_err(at(&path))?;

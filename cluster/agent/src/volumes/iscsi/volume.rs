@@ -85,9 +85,13 @@ impl IscsiVolume {
 
     pub fn access(&self, read_only: bool) -> Access {
         let allows = |mode: &str| self.access_modes.iter().any(|allowed| allowed == mode);
-        if allows("ReadWriteMany") {
+        // Two nodes that mount an ordinary file system destroy it, whatever their pods do.
+        let is_shareable = self.is_block || matches!(self.source.fs_type.as_deref(), Some("gfs2" | "ocfs2"));
+        if allows("ReadWriteMany") && is_shareable {
             Access::SharedWrite
-        } else if read_only && (allows("ReadOnlyMany") || self.access_modes.is_empty()) {
+        } else if read_only
+            && (allows("ReadOnlyMany") || allows("ReadWriteMany") || self.access_modes.is_empty())
+        {
             Access::SharedRead
         } else {
             Access::Exclusive
@@ -217,9 +221,14 @@ mod tests {
             (&["ReadWriteOnce"], true, Access::Exclusive),
             (&["ReadWriteOnce", "ReadOnlyMany"], false, Access::Exclusive),
             (&["ReadWriteOnce", "ReadOnlyMany"], true, Access::SharedRead),
-            (&["ReadWriteMany"], false, Access::SharedWrite),
+            (&["ReadWriteMany"], false, Access::Exclusive),
+            (&["ReadWriteMany"], true, Access::SharedRead),
         ] {
             assert_eq!(volume(json!({}), modes).access(read_only), expected, "{modes:?} {read_only}");
+        }
+        let block = IscsiVolume { is_block: true, ..volume(json!({}), &["ReadWriteMany"]) };
+        for shared in [block, volume(json!({"fsType": "gfs2"}), &["ReadWriteMany"])] {
+            assert_eq!(shared.access(false), Access::SharedWrite);
         }
     }
 

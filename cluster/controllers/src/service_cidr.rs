@@ -159,7 +159,9 @@ fn obstacle(range: &ServiceCIDR, taken: &[(IpNet, &str)]) -> Option<(&'static st
 /// Returns whether Services have addresses that only `range` contains.
 fn is_needed(range: &ServiceCIDR, all: &[Arc<ServiceCIDR>], addresses: &[Arc<IPAddress>]) -> bool {
     let own = networks(range);
-    let others = all.iter().filter(|other| other.metadata.uid != range.metadata.uid && is_in_use(other));
+    // Two ranges that are deleted together must not rely on each other.
+    let staying = all.iter().filter(|other| other.metadata.deletion_timestamp.is_none());
+    let others = staying.filter(|other| other.metadata.uid != range.metadata.uid && is_in_use(other));
     let others: Vec<IpNet> = others.flat_map(|other| networks(other)).collect();
     let is_only_here = |address: &Arc<IPAddress>| {
         let is_of_service = labels(&address.metadata).get(MANAGED_BY.0).is_some_and(|by| by == MANAGED_BY.1);

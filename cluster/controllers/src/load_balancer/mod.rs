@@ -23,7 +23,7 @@ use k8s_openapi::{
     api::core::v1::{LoadBalancerIngress, LoadBalancerStatus, Service, ServiceStatus},
     apimachinery::pkg::apis::meta::v1::Condition,
 };
-use kube::api::{Patch, PatchParams};
+use kube::api::{ListParams, Patch, PatchParams};
 use plan::{CONDITION, Outcome, assigned_message, condition, plan};
 use serde_json::json;
 use std::{cell::LazyCell, collections::HashMap, net::Ipv4Addr, time::Duration};
@@ -31,6 +31,8 @@ use tokio::sync::Mutex;
 
 /// Interval at which a Service without an address is checked again.
 const RECHECK: Duration = Duration::from_secs(30);
+/// Time for the cache to receive an assignment that it lacks.
+const CACHE_DELAY: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(context: ControllerContext, pool: Vec<AddressRange>) {
     let services = context.caches.services.clone();
@@ -92,6 +94,9 @@ impl Controller for LoadBalancerController {
         let status = desired_status(&service, &outcome, Timestamp::now());
         if service.status.as_ref() != Some(&status) {
             if let Outcome::Assigned(address) = outcome {
+                if !has_address(&service, address) && self.is_stored(address).await? {
+                    return Ok(Some(CACHE_DELAY));
+                }
                 attempts.insert(key.clone(), address);
             }
             let patch = json!({ "metadata": { "resourceVersion": service.metadata.resource_version },
@@ -108,6 +113,14 @@ impl Controller for LoadBalancerController {
 }
 
 impl LoadBalancerController {
+    /// Returns whether a Service has the address according to a consistent read. The cache of a new leader may lack the last
+    /// assignments of its predecessor.
+    async fn is_stored(&self, address: Ipv4Addr) -> Result<bool, kube::Error> {
+        let balancers = ListParams::default().fields("spec.type=LoadBalancer");
+        let stored = kube::Api::<Service>::all(self.context.client.clone()).list(&balancers).await?;
+        Ok(stored.iter().any(|service| has_address(service, address)))
+    }
+
     fn record_event(&self, service: &Service, outcome: &Outcome) {
         match outcome {
             Outcome::Assigned(address) => {
@@ -158,6 +171,11 @@ fn desired_status(service: &Service, outcome: &Outcome, now: Timestamp) -> Servi
 
 fn is_balancer(service: &Service) -> bool {
     service.spec.as_ref().is_some_and(|spec| spec.type_.as_deref() == Some("LoadBalancer"))
+}
+
+fn has_address(service: &Service, address: Ipv4Addr) -> bool {
+    let mut ingress = balancer_status(service).into_iter().flat_map(|status| status.ingress.iter().flatten());
+    ingress.any(|ingress| ingress.ip == Some(address.to_string()))
 }
 
 fn balancer_status(service: &Service) -> Option<&LoadBalancerStatus> {

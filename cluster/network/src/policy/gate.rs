@@ -75,8 +75,17 @@ impl PolicyGate {
                 );
                 0
             }
-            // Any complete list will do, also the copy on disk.
-            Ok(Err(_)) | Err(_) => 1,
+            // Any complete list will do, also the copy on disk. A node that has none has never enforced a policy, as after an
+            // upgrade: its pods must come back from a reboot without a server.
+            Ok(Err(_)) | Err(_) => {
+                if timeout(CACHE_TIMEOUT, self.policies.synced()).await.is_err() {
+                    tracing::warn!(
+                        namespace,
+                        "starting a pod without NetworkPolicies: no server has ever sent them"
+                    );
+                }
+                0
+            }
         };
         timeout(CACHE_TIMEOUT, self.policies.reached(needed))
             .await

@@ -23,7 +23,8 @@ async fn agent(cluster: &Cluster) -> (u16, Arc<AtomicUsize>) {
     let counted = requests.clone();
     tokio::spawn(async move {
         loop {
-            let mut stream = acceptor.accept(listener.accept().await.unwrap().0).await.unwrap();
+            // The server gives up a connection that takes too long.
+            let Ok(mut stream) = acceptor.accept(listener.accept().await.unwrap().0).await else { continue };
             assert!(head(&mut stream).await.starts_with("GET /metrics/resource "));
             let second = 100 + 20 * counted.fetch_add(1, Ordering::Relaxed);
             let mut text = format!(
@@ -39,7 +40,7 @@ async fn agent(cluster: &Cluster) -> (u16, Arc<AtomicUsize>) {
                 );
             }
             let response = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{text}", text.len());
-            stream.write_all(response.as_bytes()).await.unwrap();
+            _ = stream.write_all(response.as_bytes()).await;
             _ = stream.shutdown().await;
         }
     });

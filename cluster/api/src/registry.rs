@@ -165,7 +165,7 @@ mod tests {
     #[test]
     fn all_builtin_kinds_are_registered() {
         let registry = Registry::builtin();
-        assert_eq!(registry.iter().count(), 68);
+        assert_eq!(registry.iter().count(), 70);
         assert_eq!(registry.groups().len(), 20);
         let pods = registry.get("", "v1", "pods").unwrap();
         assert_eq!(pods.key("a", "b"), "/core/pods/a/b");

@@ -37,21 +37,24 @@ fn register<M: Collector + Clone + 'static>(registry: &Registry, metric: prometh
     metric
 }
 
+/// Returns the options of a histogram with `count` buckets that double from `first` on.
+fn options(name: &str, help: &str, (first, count): (f64, usize)) -> HistogramOpts {
+    HistogramOpts::new(name, help).buckets(exponential_buckets(first, 2.0, count).expect("valid buckets"))
+}
+
 impl Metrics {
     pub fn new(registry: &Registry) -> Self {
-        let counters =
-            |name, help, labels| register(registry, IntCounterVec::new(Opts::new(name, help), labels));
-        let gauges = |name, help, labels| register(registry, IntGaugeVec::new(Opts::new(name, help), labels));
-        let options = |name: &str, help: &str, (first, count)| {
-            HistogramOpts::new(name, help)
-                .buckets(exponential_buckets(first, 2.0, count).expect("valid buckets"))
+        let counters = |name, help, labels: &[&str]| {
+            register(registry, IntCounterVec::new(Opts::new(name, help), labels))
         };
+        let gauges =
+            |name, help, labels: &[&str]| register(registry, IntGaugeVec::new(Opts::new(name, help), labels));
         let histogram =
             |name, help, buckets| register(registry, Histogram::with_opts(options(name, help, buckets)));
-        let histograms = |name, help, buckets, labels| {
+        let histograms = |name, help, buckets, labels: &[&str]| {
             register(registry, HistogramVec::new(options(name, help, buckets), labels))
         };
-        let (result, short): (&[&str], _) = (&["result", "profile"], (0.0001, 16));
+        let (result, queue, short) = (&["result", "profile"], &["queue"], (0.0001, 16));
         let valid = "1 if the last content of the scheduler's configuration file was valid, else 0.";
         let preemptions =
             IntCounter::new("scheduler_preemption_attempts_total", "Preemptions that selected victims.");
@@ -79,11 +82,7 @@ impl Metrics {
                 (0.01, 20),
                 &["attempts"],
             ),
-            pod_attempts: histogram(
-                "scheduler_pod_scheduling_attempts",
-                "Attempts until a pod was bound.",
-                (1.0, 5),
-            ),
+            pod_attempts: histogram("scheduler_pod_scheduling_attempts", "Attempts per bound pod.", (1.0, 5)),
             group_attempts: counters(
                 "scheduler_podgroup_schedule_attempts_total",
                 "Attempts to schedule the pods of a gang, by result.",
@@ -95,11 +94,7 @@ impl Metrics {
                 "Number of victims of a preemption.",
                 (1.0, 7),
             ),
-            pending: gauges(
-                "scheduler_pending_pods",
-                "Pods without a node, by queue.",
-                &["queue"] as &[&str],
-            ),
+            pending: gauges("scheduler_pending_pods", "Pods without a node, by queue.", queue),
             unschedulable: gauges(
                 "scheduler_unschedulable_pods",
                 "Unschedulable pods, by the plugin that rejected a node for them.",

@@ -65,9 +65,11 @@ struct AutoscalerController {
     context: ControllerContext,
     recorder: Recorder,
     kinds: Kinds,
-    /// By namespace, then name.
-    states: Mutex<HashMap<Arc<str>, HashMap<Arc<str>, State>>>,
+    /// By namespace.
+    states: Mutex<HashMap<Arc<str>, StatesByName>>,
 }
+
+type StatesByName = HashMap<Arc<str>, State>;
 
 /// State of one autoscaler in this term of leadership.
 struct State {

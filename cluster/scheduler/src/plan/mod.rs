@@ -105,6 +105,4 @@ fn make_room(filters: &Filters, fit: &Fit) -> Step {
 }
 
 #[cfg(test)]
-mod incremental_tests;
-#[cfg(test)]
 mod tests;

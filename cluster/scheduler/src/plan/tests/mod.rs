@@ -1,3 +1,5 @@
+mod incremental;
+
 use crate::{
     config::{Config, Profile},
     decision::Decision,

@@ -36,7 +36,7 @@ pub fn run(args: &Args) -> Result<()> {
     }
     let placed = args.nodes * args.placed_per_node;
     for number in 0..placed {
-        let mut pod = workloads::placed_pod(number, args.nodes);
+        let mut pod = workloads::placed_pod(number, args.nodes, args.placed_per_node);
         if number.is_multiple_of(PODS_PER_VOLUME) {
             let name = objects::name(&pod).to_owned();
             bound_volume(NAMESPACE, &name, "ReadWriteOnce")

@@ -19,7 +19,7 @@ const PEER: &str = "kube-scheduler";
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// Workloads to run. `preemption` needs `--placed-per-node 30`.
+    /// Workloads to run. `preemption` needs `--placed-per-node`.
     #[arg(default_value = "basic")]
     workloads: Vec<Workload>,
     #[command(flatten)]
@@ -62,8 +62,9 @@ pub async fn run(args: &Args) -> Result<()> {
     let mut run = Run { args, servers, fleet };
     let placed = args.nodes * args.placed_per_node;
     for first in (0..placed).step_by(args.nodes) {
-        let pods: Vec<_> =
-            (first..first + args.nodes).map(|number| workloads::placed_pod(number, args.nodes)).collect();
+        let pods: Vec<_> = (first..first + args.nodes)
+            .map(|number| workloads::placed_pod(number, args.nodes, args.placed_per_node))
+            .collect();
         run.place(&pods, None).await?;
     }
     println!(

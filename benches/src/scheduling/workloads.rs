@@ -45,10 +45,10 @@ pub fn node(number: usize) -> Value {
 }
 
 /// Returns one of the pods that run before the measurement. They fill `nodes` nodes evenly, and each tenth application has an
-/// anti-affinity to itself. 30 of them request three quarters of a node's CPU.
-pub fn placed_pod(number: usize, nodes: usize) -> Value {
+/// anti-affinity to itself. Those on one node request three quarters of its CPU.
+pub fn placed_pod(number: usize, nodes: usize, per_node: usize) -> Value {
     let application = format!("placed-{}", number / REPLICAS);
-    let requests = json!({"cpu": "800m", "memory": "1Gi"});
+    let requests = json!({"cpu": format!("{}m", 24_000 / per_node), "memory": "1Gi"});
     let mut pod = objects::pod(NAMESPACE, &format!("placed-{number}"), json!({"app": application}), requests);
     pod["spec"]["nodeName"] = node_name(number % nodes).into();
     if (number / REPLICAS).is_multiple_of(10) {

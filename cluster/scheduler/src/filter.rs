@@ -33,6 +33,8 @@ pub(crate) struct Filters<'a> {
     /// The pod's `nodeName`.
     requested_node: Option<&'a str>,
     features: Vec<&'static str>,
+    /// Only the rules of nodes and the resources apply, as for most pods.
+    is_plain: bool,
 }
 
 /// Effect on the filters of adding pods to one node, or removing them.
@@ -67,8 +69,9 @@ impl<'a> Filters<'a> {
             (Taints::new(pod.spec(), cluster), NodeSelection::new(pod.spec(), profile, cluster));
         let spreading = Spreading { pod, profile, cluster, taints: &taints, selection: &selection };
         let has = |plugin| profile.has(plugin);
-        Ok(Self {
+        let mut filters = Self {
             attempt,
+            is_plain: false,
             volumes,
             devices: devices.map_err(|reason| (Plugin::DynamicResources, reason))?,
             resources: ResourceFit::new(pod, profile, &cluster.nodes),
@@ -92,7 +95,14 @@ impl<'a> Filters<'a> {
             },
             taints,
             selection,
-        })
+        };
+        // Volume limits, too, apply only to pods with claims.
+        filters.is_plain = pod.claims.is_empty()
+            && filters.exclusive.is_empty()
+            && filters.spread.is_empty()
+            && filters.affinity.is_none()
+            && filters.features.is_empty();
+        Ok(filters)
     }
 
     /// Filters all nodes.
@@ -104,10 +114,12 @@ impl<'a> Filters<'a> {
         let (mut fit, none) = (Fit::default(), Change::default());
         fit.feasible.reserve(candidates.len());
         for &node in candidates {
-            let reason = self.check(node, &none).or_else(|| {
-                let (_, is_resolvable) = by_extenders?.get(&nodes.infos[node].name)?;
-                Some(Reason::Extender { is_resolvable: *is_resolvable })
-            });
+            let mut reason = self.check(node, &none);
+            if let (None, Some(rejected)) = (reason, by_extenders) {
+                let rejection = rejected.get(&nodes.infos[node].name);
+                reason =
+                    rejection.map(|(_, is_resolvable)| Reason::Extender { is_resolvable: *is_resolvable });
+            }
             match (reason, &self.devices) {
                 (Some(reason), _) => fit.rejected.push((node, reason)),
                 (None, None) => fit.feasible.push(node),
@@ -127,11 +139,14 @@ impl<'a> Filters<'a> {
     ///
     /// Room that was made for a pod is not available to pods of the same or a lower priority. Such a nominated pod may still go
     /// elsewhere, so the node has to fit with it and without it.
-    #[inline]
+    #[inline(always)]
     pub fn check(&self, node: NodeId, change: &Change) -> Option<Reason> {
-        let beside_nominated =
-            self.attempt.cluster.nodes.has_nominated[node].then(|| self.check_beside_nominated(node, change));
-        beside_nominated.flatten().or_else(|| self.first_reason(node, change))
+        if self.attempt.cluster.nodes.has_nominated[node]
+            && let Some(reason) = self.check_beside_nominated(node, change)
+        {
+            return Some(reason);
+        }
+        self.first_reason(node, change)
     }
 
     #[cold]
@@ -151,9 +166,13 @@ impl<'a> Filters<'a> {
     }
 
     /// Adds a pod to the change of a node (`sign` 1), or removes it (-1).
+    #[inline]
     pub fn count(&self, other: &PodInfo, node: NodeId, sign: i64, change: &mut Change) {
         let cluster = self.attempt.cluster;
         self.resources.count(other, sign, &mut change.resources);
+        if self.is_plain {
+            return;
+        }
         self.exclusive.count(other, sign, &mut change.exclusive);
         self.limits.count(other, cluster, sign, &mut change.volumes);
         change.spread.resize(self.spread.len(), 0);
@@ -167,22 +186,33 @@ impl<'a> Filters<'a> {
 
     #[inline(always)]
     fn first_reason(&self, node: NodeId, change: &Change) -> Option<Reason> {
-        let spread = |(index, constraint): (usize, &RequiredConstraint)| {
-            constraint.check(node, change.spread.get(index).copied().unwrap_or(0))
-        };
-        let lacks_features = || {
-            !self.features.is_empty()
-                && lacks_features(self.attempt.cluster.nodes.object(node), &self.features)
-        };
-        self.check_node_rules(node)
-            .or_else(|| self.exclusive.check_ports(node, &change.exclusive))
-            .or_else(|| self.resources.check(node, &change.resources))
-            .or_else(|| self.exclusive.check_volumes(node, &change.exclusive))
-            .or_else(|| self.limits.check(node, &change.volumes))
-            .or_else(|| self.volumes.as_ref()?.check(node))
-            .or_else(|| self.spread.iter().enumerate().find_map(spread))
-            .or_else(|| self.affinity.as_ref()?.check(node, &change.affinity))
-            .or_else(|| lacks_features().then_some(Reason::Features))
+        match self.check_node_rules(node) {
+            None if self.is_plain => self.resources.check(node, &change.resources),
+            None => self.check_usage(node, change).err(),
+            reason => reason,
+        }
+    }
+
+    /// Runs the filters that follow the rules of nodes.
+    #[inline]
+    fn check_usage(&self, node: NodeId, change: &Change) -> Result<(), Reason> {
+        let pass = |reason: Option<Reason>| reason.map_or(Ok(()), Err);
+        pass(self.exclusive.check_ports(node, &change.exclusive))?;
+        pass(self.resources.check(node, &change.resources))?;
+        pass(self.exclusive.check_volumes(node, &change.exclusive))?;
+        pass(self.limits.check(node, &change.volumes))?;
+        if let Some(volumes) = &self.volumes {
+            pass(volumes.check(node))?;
+        }
+        for (index, constraint) in self.spread.iter().enumerate() {
+            pass(constraint.check(node, change.spread.get(index).copied().unwrap_or(0)))?;
+        }
+        if let Some(affinity) = &self.affinity {
+            pass(affinity.check(node, &change.affinity))?;
+        }
+        let lacks = !self.features.is_empty()
+            && lacks_features(self.attempt.cluster.nodes.object(node), &self.features);
+        pass(lacks.then_some(Reason::Features))
     }
 
     #[inline(always)]

@@ -74,6 +74,8 @@ pub(crate) struct PodRequests {
     pub amounts: Amounts,
     /// CPU and memory, with defaults for containers without requests. For scoring only.
     pub nonzero: [i64; 2],
+    /// CPU and memory as in `amounts`. Preemption reads them for thousands of pods, each of which would cost a cache miss more.
+    common: [i64; 2],
 }
 
 impl PodRequests {
@@ -92,11 +94,21 @@ impl PodRequests {
             .map(|resource| nonzero.get(resource.name()).map_or(0, |quantity| resource.amount(quantity)));
         let named = requested.iter().filter(|(name, _)| *name != "pods");
         let amounts = named.filter_map(|(name, quantity)| positive(name, quantity));
-        Self { nonzero, amounts: amounts.chain([(Resource::Pods, 1)]).collect() }
+        let common = [Resource::Cpu, Resource::Memory]
+            .map(|resource| requested.get(resource.name()).map_or(0, |quantity| resource.amount(quantity)));
+        Self { nonzero, common, amounts: amounts.chain([(Resource::Pods, 1)]).collect() }
     }
 
+    #[inline]
     pub fn amount(&self, resource: &Resource) -> i64 {
-        self.amounts.iter().find(|(own, _)| own == resource).map_or(0, |(_, amount)| *amount)
+        match resource {
+            Resource::Cpu => self.common[0],
+            Resource::Memory => self.common[1],
+            Resource::Pods => 1,
+            Resource::Other(_) => {
+                self.amounts.iter().find(|(own, _)| own == resource).map_or(0, |(_, amount)| *amount)
+            }
+        }
     }
 
     /// Returns whether these requests are lower than `old` for a resource: the pod was resized.

@@ -5,7 +5,10 @@ use crate::{
     devices::NodeDevices,
     filter::{Filters, Fit},
     plugin_set::Plugin,
-    plugins::{MAX_SCORE, image_locality, node_resources, pod_affinity, topology_spread::Spreading},
+    plugins::{
+        MAX_SCORE, image_locality, node_resources, node_rules::NodeSelection, pod_affinity,
+        topology_spread::Spreading,
+    },
     state::{
         columns::NodeId,
         nodes::{hash, tie_breaker},
@@ -36,6 +39,7 @@ pub(crate) fn totals(filters: &Filters, fit: &Fit) -> Vec<i64> {
             Plugin::TaintToleration => {
                 normalized(nodes, |node| filters.taints.soft_taints(node)).map(reversed)
             }
+            Plugin::NodeAffinity if matches!(filters.selection, NodeSelection::All) => None,
             Plugin::NodeAffinity => normalized(nodes, |node| filters.selection.preference(node)),
             Plugin::PodTopologySpread => spreading.scores(nodes),
             Plugin::InterPodAffinity => pod_affinity::scores(pod, profile, cluster, nodes),

@@ -42,6 +42,10 @@ impl<'a> ExclusiveUse<'a> {
         }
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.ports.is_empty() && self.disks.is_empty() && self.claims.is_empty()
+    }
+
     #[inline]
     pub fn check_ports(&self, node: NodeId, change: &Change) -> Option<Reason> {
         (!self.ports.is_empty() && self.port_conflicts(&self.nodes.infos[node].ports) + change.ports > 0)

@@ -41,7 +41,7 @@ impl<'a> ResourceFit<'a> {
     }
 
     /// `change` has the additional usage of each request's resource.
-    #[inline]
+    #[inline(always)]
     pub fn check(&self, node: NodeId, change: &[i64]) -> Option<Reason> {
         let (mut requests, mut exceeds_allocatable) = (0, false);
         for (index, request) in self.0.iter().enumerate() {
@@ -55,6 +55,7 @@ impl<'a> ResourceFit<'a> {
         (requests != 0).then_some(Reason::Resources { requests, exceeds_allocatable })
     }
 
+    #[inline]
     pub fn count(&self, other: &PodInfo, sign: i64, change: &mut Vec<i64>) {
         change.resize(self.0.len(), 0);
         for (request, used) in self.0.iter().zip(change) {

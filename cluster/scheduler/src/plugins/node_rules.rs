@@ -112,15 +112,21 @@ impl NodeSelection {
         self.get(node).score.into()
     }
 
+    #[inline(always)]
     fn get(&self, node: NodeId) -> NodeMatch {
         match self {
             Self::All => NodeMatch::default(),
             Self::Column(column) => column.values[node],
-            Self::Named(named) => match named.binary_search_by_key(&node, |(id, _)| *id) {
-                Ok(position) => named[position].1,
-                Err(_) => NodeMatch { violates: [false, true], score: 0 },
-            },
+            Self::Named(named) => find_named(named, node),
         }
+    }
+}
+
+#[cold]
+fn find_named(named: &[(NodeId, NodeMatch)], node: NodeId) -> NodeMatch {
+    match named.binary_search_by_key(&node, |(id, _)| *id) {
+        Ok(position) => named[position].1,
+        Err(_) => NodeMatch { violates: [false, true], score: 0 },
     }
 }
 

@@ -10,6 +10,9 @@ use api::quantity::Quantity;
 use k8s_openapi::api::core::v1::Taint;
 use serde::Deserialize;
 
+/// Highest process limit that the kernel accepts for a cgroup.
+const MAX_PIDS: u64 = 1 << 22;
+
 #[derive(clap::Args, Clone, Debug, Default, Deserialize)]
 #[group(skip)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
@@ -34,6 +37,10 @@ pub struct MachineOptions {
     #[arg(long, alias = "reserved", value_name = "RESOURCE=AMOUNT", value_delimiter = ',')]
     #[serde(alias = "reserved")]
     system_reserved: Vec<String>,
+    /// Maximum number of processes and threads per pod; -1 or 0 disables the limit [default: -1].
+    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    #[serde(alias = "podPidsLimit")]
+    pod_max_pids: Option<i64>,
     /// Hard eviction thresholds: below them pods are evicted immediately (comma-separated, repeatable) [default:
     /// memory.available<100Mi, nodefs.available<10%, nodefs.inodesFree<5%, imagefs.available<15%,
     /// imagefs.inodesFree<5%].
@@ -86,6 +93,7 @@ impl MachineOptions {
             provider_id: text(|o| &o.provider_id),
             static_pod_path: self.static_pod_path.clone().or_else(|| file.static_pod_path.clone()),
             system_reserved: list(|o| &o.system_reserved),
+            pod_max_pids: self.pod_max_pids.or(file.pod_max_pids),
             eviction_hard: list(|o| &o.eviction_hard),
             eviction_soft: list(|o| &o.eviction_soft),
             eviction_soft_grace_period: list(|o| &o.eviction_soft_grace_period),
@@ -127,6 +135,7 @@ impl MachineOptions {
         if let Some(dir) = &self.pod_logs_dir {
             config.log_dir.clone_from(dir);
         }
+        config.pod_max_pids = self.pids_limit()?;
         config.eviction = self.eviction()?;
         self.logs(&mut config.log_limits)?;
         config.shutdown_grace = self.shutdown()?;
@@ -142,6 +151,16 @@ impl MachineOptions {
             ),
         };
         Ok(CloudProvider { is_external, provider_id: self.provider_id.clone().filter(|id| !id.is_empty()) })
+    }
+
+    fn pids_limit(&self) -> Result<Option<u64>> {
+        let Some(number) = self.pod_max_pids.filter(|number| !matches!(number, -1 | 0)) else {
+            return Ok(None);
+        };
+        let limit = u64::try_from(number).ok().filter(|limit| *limit <= MAX_PIDS);
+        limit.map(Some).with_context(|| {
+            format!("invalid --pod-max-pids {number}: must be between 1 and {MAX_PIDS}, or -1 for no limit")
+        })
     }
 
     fn eviction(&self) -> Result<Eviction> {
@@ -244,6 +263,26 @@ mod tests {
             ..MachineOptions::default()
         };
         assert!(longer.shutdown().is_err());
+    }
+
+    #[test]
+    fn the_process_limit_of_pods_is_optional_and_bounded() {
+        let file = |text: &str| serde_saphyr::from_str::<MachineOptions>(text).unwrap();
+        for (text, expected) in [
+            ("{}", None),
+            ("podMaxPids: -1", None),
+            ("podMaxPids: 0", None),
+            ("podMaxPids: 100", Some(100)),
+            ("podPidsLimit: 4194304", Some(4_194_304)),
+        ] {
+            assert_eq!(MachineOptions::default().or(&file(text)).pids_limit().unwrap(), expected, "{text}");
+        }
+        for text in ["podMaxPids: -2", "podMaxPids: 4194305"] {
+            let error = file(text).pids_limit().unwrap_err().to_string();
+            assert!(error.starts_with("invalid --pod-max-pids"), "{error}");
+        }
+        let flags = MachineOptions { pod_max_pids: Some(-1), ..MachineOptions::default() };
+        assert_eq!(flags.or(&file("podMaxPids: 100")).pids_limit().unwrap(), None);
     }
 
     #[test]

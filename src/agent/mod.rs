@@ -220,6 +220,7 @@ fn agent_config(
         taints: Vec::new(),
         cloud: agent::CloudProvider::default(),
         max_pods: settings.max_pods,
+        pod_max_pids: None,
         reserved_cpu_millis: 0,
         reserved_memory_bytes: 0,
         reserved_disk_bytes: 0,

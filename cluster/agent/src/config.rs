@@ -44,6 +44,8 @@ pub struct AgentConfig {
     pub cloud: CloudProvider,
     /// Pod capacity of the node.
     pub max_pods: u32,
+    /// Maximum number of processes and threads per pod; `None`: no limit.
+    pub pod_max_pids: Option<u64>,
     /// Resources reserved for the machine, subtracted from its capacity: CPU in millicores, memory and disk in bytes.
     pub reserved_cpu_millis: u64,
     pub reserved_memory_bytes: u64,

@@ -413,6 +413,7 @@ impl Agent {
                 metrics: self.metrics.clone(),
                 node_name: self.cfg.node_name.clone(),
                 node_ip: self.cfg.node_ip,
+                pod_max_pids: self.cfg.pod_max_pids,
                 log_dir: self.cfg.log_dir.clone(),
                 resolv_conf: self.cfg.resolv_conf.clone(),
             },

@@ -29,6 +29,8 @@ pub struct SandboxManager {
     pub metrics: Metrics,
     pub node_name: String,
     pub node_ip: IpAddr,
+    /// Maximum number of processes and threads per pod. A resize leaves it unchanged.
+    pub pod_max_pids: Option<u64>,
     /// Directory of all container logs.
     pub log_dir: PathBuf,
     /// The node's `resolv.conf`.
@@ -52,7 +54,8 @@ impl SandboxManager {
         }
         let names = network_files::names(pod, &self.node_name, &self.network.dns().domain)?;
         let log_dir = logs::files::without_link(container_spec::log_dir(&self.log_dir, pod));
-        let spec = container_spec::sandbox(pod, names.hostname.clone(), attempt, log_dir);
+        let mut spec = container_spec::sandbox(pod, names.hostname.clone(), attempt, log_dir);
+        spec.cgroup.resources.pids = self.pod_max_pids;
         let in_host = spec.host_network;
         let created = self.metrics.operation("run_podsandbox", self.runtime.create_sandbox(spec)).await;
         let created = created.map_err(|e| format!("rpc error: {e}"))?;

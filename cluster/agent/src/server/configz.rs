@@ -28,6 +28,7 @@ pub fn kubelet_config(cfg: &AgentConfig, dns: &DnsSettings) -> Value {
         "clusterDomain": dns.domain, "clusterDNS": [dns.server], "resolvConf": cfg.resolv_conf,
         "providerID": cfg.cloud.provider_id.as_deref().unwrap_or_default(),
         "maxPods": cfg.max_pods, "cgroupDriver": "cgroupfs", "failSwapOn": false,
+        "podPidsLimit": cfg.pod_max_pids.map_or(json!(-1), Value::from),
         "staticPodPath": cfg.static_pod_dir, "podLogsDir": cfg.log_dir,
         "containerLogMaxSize": cfg.log_limits.max_bytes.to_string(),
         "containerLogMaxFiles": cfg.log_limits.max_files,

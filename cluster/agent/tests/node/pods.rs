@@ -126,6 +126,29 @@ async fn termination_status_has_exit_code_reason_and_message() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_process_limit_of_a_pod_survives_a_resize() {
+    let node = Node::start_tuned("max-pids", None, |cfg| cfg.pod_max_pids = Some(50)).await;
+    let memory = |amount: &str| json!({"requests": {"memory": amount}, "limits": {"memory": amount}});
+    let mut main = shell("a", "exec sleep 1000");
+    main["resources"] = memory("64Mi");
+    let path = node.bind("p", json!({"containers": [main]}));
+    let mut pod = node.ready(&path).await;
+    let limits = || {
+        let counters = node.runtime.as_ref().unwrap().sandbox_counters("uid-p").unwrap();
+        (counters.pids_limit, counters.memory_limit)
+    };
+    assert_eq!(limits(), (Some(50), Some(64 << 20)));
+    pod["spec"]["containers"][0]["resources"] = memory("128Mi");
+    pod["metadata"]["generation"] = json!(2);
+    node.api.put(&path, pod);
+    let is_resized = |p: &serde_json::Value| {
+        p["status"]["containerStatuses"][0]["resources"]["limits"]["memory"] == "128Mi"
+    };
+    node.api.wait(&path, |p| p.is_some_and(is_resized)).await;
+    assert_eq!(limits(), (Some(50), Some(128 << 20)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn probes_set_readiness_and_restart_containers() {
     let node = Node::start("probes").await;
     let mut main = shell("a", "touch /live; sleep 1000");

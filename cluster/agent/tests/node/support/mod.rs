@@ -171,6 +171,7 @@ impl Node {
             taints: Vec::new(),
             cloud: Default::default(),
             max_pods: 110,
+            pod_max_pids: None,
             reserved_cpu_millis: 0,
             reserved_memory_bytes: 0,
             reserved_disk_bytes: 0,

@@ -260,7 +260,10 @@ fn local_traffic_policy_keeps_the_client_address() {
     // Nodes without a local endpoint drop external packets, but still serve clients within the cluster.
     assert!(lab.client.tcp("192.0.2.2:30080").is_err());
     eventually("a pod of the other node is served", || a.namespace.tcp("192.0.2.2:30080").ok());
-    assert!(a.namespace.tcp("203.0.113.5:80").unwrap().starts_with("b "));
+    for frontend in ["192.0.2.2:30080", "203.0.113.5:80"] {
+        assert_eq!(a.namespace.tcp(frontend).unwrap(), format!("b {}", a.ip), "{frontend}");
+    }
+    assert!(b.namespace.tcp("203.0.113.5:80").unwrap().starts_with("b "), "hairpin traffic");
     assert!(lab.nodes[1].namespace.tcp("192.0.2.2:30080").unwrap().starts_with("b "));
 }
 

@@ -27,6 +27,7 @@ use ipnet::Ipv4Net;
 
 use super::changes::{Changes, Sets, sets};
 use super::encoding::{hairpin_bytes, interface, number};
+use super::service::Masquerade;
 use super::state::{Class, DROPPED, Delta, Scope};
 use crate::nft::{
     Batch, Comparison, DynsetOp, Element, Expression as E, FibSide, Field, Hook, Part, Register, SetKind,
@@ -284,20 +285,33 @@ pub fn apply_delta(batch: &mut Batch, delta: &Delta) {
 fn add_class(batch: &mut Batch, class: Class) {
     let name = chain_name(class);
     batch.add_chain(&name, None);
+    if class.masquerade == Masquerade::ThisNode {
+        for rule in balancing_rules(class, MASQUERADE_MARK) {
+            batch.add_rule(&name, &join([&E::is_local(FibSide::Source), &rule]));
+        }
+    }
+    let mark = if class.masquerade == Masquerade::Always { MASQUERADE_MARK } else { 0 };
+    for rule in balancing_rules(class, mark) {
+        batch.add_rule(&name, &rule);
+    }
+}
+
+/// Returns the rules that choose an endpoint, and leave the packet with `mark`.
+fn balancing_rules(class: Class, mark: u32) -> Vec<Vec<E>> {
     if let Some(seconds) = class.affinity_seconds {
-        return add_affinity_rules(batch, &name, class, u64::from(seconds) * 1000);
+        return affinity_rules(class, mark, u64::from(seconds) * 1000);
     }
     let choose = [
         E::Random { into: Register(3), modulus: class.endpoints },
         E::Lookup { map: sets(class.scope).endpoints, key: Register(0), into: Register(8) },
     ];
-    batch.add_rule(&name, &join([&frontend_key(class.any_address, 0), &choose, &translate(class)]));
+    vec![join([&frontend_key(class.any_address, 0), &choose, &translate(mark)])]
 }
 
-/// Adds the rules for session affinity: use the remembered endpoint if it still exists; else choose a random
+/// Returns the rules for session affinity: use the remembered endpoint if it still exists; else choose a random
 /// one and remember it; else (if @affinity is full) choose a random one. Registers 0-3: frontend and number;
 /// 4-7: frontend and client; 12: number of an endpoint.
-fn add_affinity_rules(batch: &mut Batch, name: &str, class: Class, timeout_ms: u64) {
+fn affinity_rules(class: Class, mark: u32, timeout_ms: u64) -> Vec<Vec<E>> {
     let key = frontend_key(class.any_address, 0);
     let mut client_key = frontend_key(class.any_address, 4).to_vec();
     client_key.push(E::Payload { field: Field::SourceAddress, into: Register(7) });
@@ -310,22 +324,20 @@ fn add_affinity_rules(batch: &mut Batch, name: &str, class: Class, timeout_ms: u
         E::Lookup { map: "affinity", key: Register(4), into: Register(13) },
         E::SetMark { from: Register(13) },
     ];
-    let known = join([&client_key, &remembered, &by_mark, &[store(DynsetOp::Update)], &translate(class)]);
-    batch.add_rule(name, &known);
+    let known = join([&client_key, &remembered, &by_mark, &[store(DynsetOp::Update)], &translate(mark)]);
     let choose = [
         E::Random { into: Register(3), modulus: class.endpoints },
         E::Lookup { map: sets(class.scope).sticky, key: Register(0), into: Register(13) },
         E::SetMark { from: Register(13) },
     ];
     let replace = [store(DynsetOp::Delete), store(DynsetOp::Add)];
-    batch.add_rule(name, &join([&key, &choose, &by_mark, &client_key, &replace, &translate(class)]));
-    batch.add_rule(name, &join([&key, &choose, &by_mark, &translate(class)]));
+    let new = join([&key, &choose, &by_mark, &client_key, &replace, &translate(mark)]);
+    vec![known, new, join([&key, &choose, &by_mark, &translate(mark)])]
 }
 
 /// Translates the destination to the endpoint in registers 8 and 9. The mark, used as a map key before, is
-/// set to whether to masquerade.
-fn translate(class: Class) -> [E; 3] {
-    let mark = if class.masquerade { MASQUERADE_MARK } else { 0 };
+/// set to `mark`.
+fn translate(mark: u32) -> [E; 3] {
     [
         E::Immediate { into: Register(15), value: number(mark) },
         E::SetMark { from: Register(15) },
@@ -345,8 +357,10 @@ pub fn chain_name(class: Class) -> String {
         Scope::Outside => name.push_str("-outside"),
         Scope::HostPort => name.push_str("-host"),
     }
-    if class.masquerade {
-        name.push_str("-masquerade");
+    match class.masquerade {
+        Masquerade::Never => {}
+        Masquerade::ThisNode => name.push_str("-masquerade-local"),
+        Masquerade::Always => name.push_str("-masquerade"),
     }
     if let Some(seconds) = class.affinity_seconds {
         name.push_str(&format!("-sticky{seconds}"));

@@ -40,6 +40,15 @@ pub enum Target {
     Reject,
 }
 
+/// Clients whose connections get source NAT: endpoints see an address of this node as the client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Masquerade {
+    Never,
+    /// Only this node itself: its source address may be that of a load balancer, to which other nodes cannot reply.
+    ThisNode,
+    Always,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Backend {
     /// Not empty, without duplicates. The index of an endpoint is its number in the kernel's map.
@@ -47,8 +56,7 @@ pub struct Backend {
     /// Timeout of the session affinity in seconds: a client keeps its endpoint until it was idle for this
     /// long.
     pub affinity_seconds: Option<u32>,
-    /// Source NAT: endpoints see an address of this node as the client.
-    pub masquerade: bool,
+    pub masquerade: Masquerade,
     /// Networks whose clients may connect, without overlaps; empty: all. In force for all clients if it is set in
     /// [`ServiceRules::inside`].
     pub sources: Vec<Ipv4Net>,
@@ -228,6 +236,8 @@ pub fn service_rules(service: &Service, slices: &[&EndpointSlice], context: &Nod
     rules.cluster_ips = addresses.cluster_ips.iter().copied().collect();
     rules.created_s = service.metadata.creation_timestamp.as_ref().map_or(0, |created| created.0.as_second());
     let affinity_seconds = affinity_seconds(spec);
+    let is_external_local = spec.external_traffic_policy.as_deref() == Some("Local");
+    let masquerade = if is_external_local { Masquerade::ThisNode } else { Masquerade::Always };
     let balance = |endpoints: &[SocketAddrV4], masquerade, sources| {
         let endpoints = endpoints.to_vec();
         let backend = Backend { endpoints, affinity_seconds, masquerade, sources };
@@ -243,9 +253,10 @@ pub fn service_rules(service: &Service, slices: &[&EndpointSlice], context: &Nod
         for &address in addresses.cluster_ips.iter().take(fitting) {
             let frontend = Frontend { address, protocol, port: port.port as u16 };
             // No entry without endpoints: the ruleset rejects all remaining traffic to the service CIDR.
-            rules.inside.extend(balance(&endpoints.internal, false, Vec::new()).map(|t| (frontend, t)));
+            rules
+                .inside
+                .extend(balance(&endpoints.internal, Masquerade::Never, Vec::new()).map(|t| (frontend, t)));
         }
-        let is_external_local = spec.external_traffic_policy.as_deref() == Some("Local");
         let cost = endpoints.cluster.len() + addresses.sources.len();
         let fitting = external_budget.take(addresses.external_ips.len(), cost);
         let external = addresses.external_ips.iter().take(fitting);
@@ -255,7 +266,7 @@ pub fn service_rules(service: &Service, slices: &[&EndpointSlice], context: &Nod
             .extend(node_port(port, protocol).filter(|_| own_budget.take(1, endpoints.cluster.len()) == 1));
         for frontend in frontends {
             let sources = addresses.sources(frontend.address);
-            match balance(&endpoints.cluster, true, sources) {
+            match balance(&endpoints.cluster, masquerade, sources) {
                 Some(target) => rules.inside.insert(frontend, target),
                 // Nothing listens on the node port, so that the kernel rejects. An external address may
                 // belong to another host.
@@ -263,7 +274,7 @@ pub fn service_rules(service: &Service, slices: &[&EndpointSlice], context: &Nod
                 None => rules.inside.insert(frontend, Target::Reject),
             };
             if is_external_local && !endpoints.cluster.is_empty() {
-                let target = balance(&endpoints.local, false, Vec::new()).unwrap_or(Target::Drop);
+                let target = balance(&endpoints.local, Masquerade::Never, Vec::new()).unwrap_or(Target::Drop);
                 rules.outside.insert(frontend, target);
             }
         }
@@ -286,7 +297,7 @@ pub fn host_port_rules(pod: Ipv4Addr, ports: &[HostPort]) -> ServiceRules {
         let backend = Backend {
             endpoints: vec![SocketAddrV4::new(pod, port.container_port)],
             affinity_seconds: None,
-            masquerade: false,
+            masquerade: Masquerade::Never,
             sources: Vec::new(),
         };
         let frontend = Frontend { address, protocol: port.protocol, port: port.host_port };

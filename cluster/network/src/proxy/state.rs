@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-use super::service::{Backend, Frontend, ServiceRules, Target};
+use super::service::{Backend, Frontend, Masquerade, ServiceRules, Target};
 use crate::Protocol;
 
 /// Owner of frontends.
@@ -38,7 +38,7 @@ pub struct Slot {
 pub struct Class {
     pub scope: Scope,
     pub any_address: bool,
-    pub masquerade: bool,
+    pub masquerade: Masquerade,
     pub affinity_seconds: Option<u32>,
     pub endpoints: u32,
 }

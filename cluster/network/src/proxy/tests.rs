@@ -9,9 +9,18 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::conntrack::{StaleFlowFilter, Tuple, flow};
-use super::service::{Backend, Frontend, NodeContext, ServiceRules, Target, host_port_rules, service_rules};
+use super::service::{
+    Backend, Frontend, Masquerade, NodeContext, ServiceRules, Target, host_port_rules, service_rules,
+};
 use super::state::{Delta, Owner, Scope, Slot, State};
 use crate::{HostPort, Protocol};
+
+fn masquerade(target: Option<&Target>) -> Masquerade {
+    match target {
+        Some(Target::Balance(backend)) => backend.masquerade,
+        other => panic!("{other:?}"),
+    }
+}
 
 fn context() -> NodeContext {
     NodeContext {
@@ -88,8 +97,8 @@ fn a_cluster_ip_leads_to_the_ready_endpoints_of_the_port() {
     assert_eq!(found.inside.len(), 2);
     assert!(found.outside.is_empty());
     assert_eq!(found.local_endpoints, BTreeSet::from([Ipv4Addr::new(10, 244, 1, 2)]));
-    let masqueraded = |f| matches!(found.inside.get(&f), Some(Target::Balance(b)) if b.masquerade);
-    assert!(!masqueraded(tcp("10.96.0.20", 80)) && masqueraded(tcp(NODE, 30080)));
+    assert_eq!(masquerade(found.inside.get(&tcp("10.96.0.20", 80))), Masquerade::Never);
+    assert_eq!(masquerade(found.inside.get(&tcp(NODE, 30080))), Masquerade::Always);
 }
 
 #[test]
@@ -150,7 +159,8 @@ fn local_traffic_policies() {
     for frontend in [tcp(NODE, 30080), tcp("203.0.113.5", 80)] {
         assert_eq!(endpoints(found.inside.get(&frontend)).len(), 2);
         assert_eq!(endpoints(found.outside.get(&frontend)), ["10.244.1.2:8080"]);
-        assert!(matches!(found.outside.get(&frontend), Some(Target::Balance(b)) if !b.masquerade));
+        assert_eq!(masquerade(found.inside.get(&frontend)), Masquerade::ThisNode, "pods keep their address");
+        assert_eq!(masquerade(found.outside.get(&frontend)), Masquerade::Never);
     }
     let found = rules(external, &remote);
     assert_eq!(found.outside.get(&tcp(NODE, 30080)), Some(&Target::Drop));
@@ -300,7 +310,7 @@ fn balancing(frontend: Frontend, to: &[&str]) -> ServiceRules {
     let backend = Backend {
         endpoints: to.iter().map(|e| address(e)).collect(),
         affinity_seconds: None,
-        masquerade: false,
+        masquerade: Masquerade::Never,
         sources: Vec::new(),
     };
     ServiceRules { inside: [(frontend, Target::Balance(backend))].into(), ..ServiceRules::default() }

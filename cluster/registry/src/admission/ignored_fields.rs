@@ -79,6 +79,11 @@ const IGNORED: &[Ignored] = &[
     },
 ];
 
+/// Annotations of pods for the CNI plugin `bandwidth`.
+const BANDWIDTH_ANNOTATIONS: [&str; 2] =
+    ["kubernetes.io/ingress-bandwidth", "kubernetes.io/egress-bandwidth"];
+const BANDWIDTH: &str = "no effect: the bandwidth of pods is not limited";
+
 /// Returns the effect of a field, if it is ignored.
 fn effect_of(parent: &str, field: &str) -> Option<&'static str> {
     let mut rows = IGNORED.iter().filter(|row| row.parent == parent && row.fields.contains(&field));
@@ -94,6 +99,8 @@ struct Path {
 #[derive(Clone, PartialEq, Eq)]
 enum Step {
     Field(Arc<str>),
+    /// One value of a map.
+    Key(&'static str),
     /// Every item of a list, or every value of a map.
     Each,
 }
@@ -131,6 +138,13 @@ fn collect(schema: &Schema) -> Vec<Path> {
             if let Some(effect) = effect_of(short_name(schema), &field.name) {
                 let last = Step::Field(field.name.clone());
                 found.push(Path { steps: steps.iter().cloned().chain([last]).collect(), effect });
+            }
+        }
+        if matches!(short_name(schema), "Pod" | "PodTemplateSpec") {
+            for key in BANDWIDTH_ANNOTATIONS {
+                let last =
+                    [Step::Field("metadata".into()), Step::Field("annotations".into()), Step::Key(key)];
+                found.push(Path { steps: steps.iter().cloned().chain(last).collect(), effect: BANDWIDTH });
             }
         }
     });
@@ -183,6 +197,7 @@ fn find(value: &Value, steps: &[Step]) -> Option<String> {
             let dot = if path.is_empty() || path.starts_with('[') { "" } else { "." };
             Some(format!("{name}{dot}{path}"))
         }
+        (Step::Key(key), _) => Some(in_brackets(key, &find(value.get(*key)?, rest)?)),
         (Step::Each, Value::Array(items)) => {
             items.iter().enumerate().find_map(|(index, item)| Some(in_brackets(&index, &find(item, rest)?)))
         }
@@ -277,9 +292,26 @@ mod tests {
     #[test]
     fn the_documentation_names_all_ignored_fields() {
         let page = include_str!("../../../../docs/limits.md");
-        let fields = IGNORED.iter().flat_map(|row| row.fields);
+        let fields = IGNORED.iter().flat_map(|row| row.fields).chain(&BANDWIDTH_ANNOTATIONS);
         let missing: Vec<_> = fields.filter(|field| !page.contains(&format!("`{field}`"))).collect();
         assert_eq!(missing, Vec::<&&str>::new());
+    }
+
+    #[test]
+    fn bandwidth_annotations_are_found_on_pods_and_their_templates() {
+        let annotated = |key: &str| json!({"metadata": {"annotations": {key: "1M"}}});
+        let found = |group: &str, kind: &str, object: Value| -> Vec<String> {
+            let schema = schema::builtin(group, "v1", kind).expect("a built-in kind");
+            collect(&schema).iter().filter_map(|path| path.find(&object)).collect()
+        };
+        for key in ["kubernetes.io/ingress-bandwidth", "kubernetes.io/egress-bandwidth"] {
+            assert_eq!(found("", "Pod", annotated(key)), [format!("metadata.annotations[{key}]")]);
+            let deployment = json!({"spec": {"template": annotated(key)}});
+            let expected = format!("spec.template.metadata.annotations[{key}]");
+            assert_eq!(found("apps", "Deployment", deployment), [expected]);
+            assert!(found("apps", "Deployment", annotated(key)).is_empty());
+        }
+        assert!(found("", "Pod", annotated("example.com/bandwidth")).is_empty());
     }
 
     #[test]

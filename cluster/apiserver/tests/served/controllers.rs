@@ -1,6 +1,6 @@
 //! Controllers beside a server: effects that depend on several of them.
 
-use crate::support::{Client, Cluster};
+use crate::support::{Client, Cluster, until};
 use serde_json::{Value, json};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
@@ -8,6 +8,7 @@ const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
 const STATEFUL_SETS: &str = "/apis/apps/v1/namespaces/default/statefulsets";
 const CRON_JOBS: &str = "/apis/batch/v1/namespaces/default/cronjobs";
 const JOBS: &str = "/apis/batch/v1/namespaces/default/jobs";
+const EVENTS: &str = "/api/v1/namespaces/default/events";
 
 /// Watches `path` until an event satisfies `is_expected`, and returns its object.
 pub async fn wait_for(admin: &Client, path: &str, is_expected: impl Fn(&Value) -> bool) -> Value {
@@ -25,6 +26,13 @@ async fn wait_since(admin: &Client, path: &str, since: &str, is_expected: impl F
         })
         .await;
     found["object"].take()
+}
+
+/// Waits for the deletion of `object` from the collection `path`.
+async fn wait_for_deletion(admin: &Client, path: &str, object: &Value) {
+    let (uid, since) = (&object["metadata"]["uid"], object["metadata"]["resourceVersion"].as_str().unwrap());
+    let is_deleted = |event: &Value| event["type"] == "DELETED" && event["object"]["metadata"]["uid"] == *uid;
+    assert!(!wait_since(admin, path, since, is_deleted).await.is_null(), "the watch ended");
 }
 
 fn pod_template() -> Value {
@@ -105,6 +113,174 @@ async fn claims_of_a_stateful_set_are_deleted_with_surplus_pods_and_with_the_set
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_owner_in_another_namespace_counts_as_absent() {
+    const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+    const SYSTEM_MAPS: &str = "/api/v1/namespaces/kube-system/configmaps";
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    let owner = admin.post(SYSTEM_MAPS, &json!({"metadata": {"name": "owner"}})).await.expect(201);
+    let owner =
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": owner["metadata"]["uid"]});
+    let dependent = json!({"metadata": {"name": "dependent", "ownerReferences": [owner]}});
+    admin.post(SYSTEM_MAPS, &dependent).await.expect(201);
+    let foreign = admin.post(MAPS, &dependent).await.expect(201);
+    let _controllers = cluster.start_controllers();
+    wait_for_deletion(&admin, MAPS, &foreign).await;
+    let event =
+        wait_for(&admin, EVENTS, |event| event["object"]["reason"] == "OwnerRefInvalidNamespace").await;
+    assert_eq!(event["involvedObject"]["uid"], foreign["metadata"]["uid"]);
+    admin.get(&format!("{SYSTEM_MAPS}/dependent")).await.expect(200);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_stateful_set_adopts_the_orphaned_pods_of_the_old_one() {
+    let cluster = Cluster::start().await;
+    let _controllers = cluster.start_controllers();
+    let admin = cluster.admin();
+    let set = |policy: &str| {
+        json!({"metadata": {"name": "db"}, "spec": {"replicas": 2, "serviceName": "db", "podManagementPolicy": policy,
+            "selector": {"matchLabels": {"app": "db"}}, "template": pod_template()}})
+    };
+    let old = admin.post(STATEFUL_SETS, &set("OrderedReady")).await.expect(201);
+    let ready = json!({"status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}});
+    let mut pods = Vec::new();
+    for name in ["db-0", "db-1"] {
+        wait_for(&admin, PODS, |event| event["object"]["metadata"]["name"] == name).await;
+        let pod = admin.merge(&format!("{PODS}/{name}/status"), &ready).await.expect(200);
+        pods.push((name, pod["metadata"]["uid"].clone()));
+    }
+    // When the garbage collector deletes this pod, it has seen the earlier ones.
+    let absent = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "absent", "uid": "absent"});
+    let mut marker = pod_template();
+    marker["metadata"] = json!({"name": "marker", "ownerReferences": [absent]});
+    let marker = admin.post(PODS, &marker).await.expect(201);
+    wait_for_deletion(&admin, PODS, &marker).await;
+
+    let deleted = admin.delete(&format!("{STATEFUL_SETS}/db?propagationPolicy=Orphan")).await;
+    assert!(deleted.code.is_success(), "{}", deleted.text);
+    wait_for_deletion(&admin, STATEFUL_SETS, &old).await;
+    let new = admin.post(STATEFUL_SETS, &set("Parallel")).await.expect(201);
+    wait_for(&admin, STATEFUL_SETS, |event| event["object"]["status"]["updatedReplicas"] == 2).await;
+    for (name, uid) in pods {
+        let is_adopted = |event: &Value| {
+            let meta = &event["object"]["metadata"];
+            meta["name"] == name && meta["ownerReferences"][0]["uid"] == new["metadata"]["uid"]
+        };
+        assert_eq!(wait_for(&admin, PODS, is_adopted).await["metadata"]["uid"], uid, "{name}");
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deployment_reports_an_exceeded_quota_until_it_is_raised() {
+    const QUOTAS: &str = "/api/v1/namespaces/default/resourcequotas";
+    const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
+    let cluster = Cluster::start().await;
+    let _controllers = cluster.start_controllers();
+    let admin = cluster.admin();
+    let quota = |pods: &str| json!({"metadata": {"name": "few"}, "spec": {"hard": {"pods": pods}}});
+    admin.post(QUOTAS, &quota("1")).await.expect(201);
+    wait_for(&admin, QUOTAS, |event| event["object"]["status"]["used"]["pods"] == "0").await;
+    let deployment = json!({"metadata": {"name": "db"},
+        "spec": {"replicas": 2, "selector": {"matchLabels": {"app": "db"}}, "template": pod_template()}});
+    admin.post(DEPLOYMENTS, &deployment).await.expect(201);
+    let failure = |deployment: &Value| {
+        let mut conditions = deployment["status"]["conditions"].as_array().into_iter().flatten();
+        conditions.find(|condition| condition["type"] == "ReplicaFailure").cloned()
+    };
+    let blocked = wait_for(&admin, DEPLOYMENTS, |event| failure(&event["object"]).is_some()).await;
+    let condition = failure(&blocked).unwrap();
+    assert_eq!(condition["reason"], "FailedCreate");
+    assert!(condition["message"].as_str().unwrap().contains("exceeded quota: few"), "{condition}");
+    admin.merge(&format!("{QUOTAS}/few"), &quota("5")).await.expect(200);
+    let has_recovered =
+        |event: &Value| event["object"]["status"]["replicas"] == 2 && failure(&event["object"]).is_none();
+    assert!(!wait_for(&admin, DEPLOYMENTS, has_recovered).await.is_null());
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_attributes_class_stays_while_a_claim_uses_it() {
+    const CLASSES: &str = "/apis/storage.k8s.io/v1/volumeattributesclasses";
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    let claim = json!({"metadata": {"name": "data"}, "spec": {"volumeAttributesClassName": "used",
+        "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
+    admin.post(CLAIMS, &claim).await.expect(201);
+    let _controllers = cluster.start_controllers();
+    let mut classes = Vec::new();
+    for name in ["used", "unused"] {
+        let class =
+            json!({"metadata": {"name": name}, "driverName": "csi.example.com", "parameters": {"iops": "1"}});
+        admin.post(CLASSES, &class).await.expect(201);
+        let is_protected = |event: &Value| {
+            let meta = &event["object"]["metadata"];
+            meta["name"] == name && meta["finalizers"][0] == "kubernetes.io/vac-protection"
+        };
+        classes.push(wait_for(&admin, CLASSES, is_protected).await);
+        assert!(admin.delete(&format!("{CLASSES}/{name}")).await.code.is_success());
+    }
+    wait_for_deletion(&admin, CLASSES, &classes[1]).await;
+    admin.get(&format!("{CLASSES}/used")).await.expect(200);
+    assert!(admin.delete(&format!("{CLAIMS}/data")).await.code.is_success());
+    wait_for_deletion(&admin, CLASSES, &classes[0]).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn budgets_report_missing_pods_and_missing_controllers() {
+    const BUDGETS: &str = "/apis/policy/v1/namespaces/default/poddisruptionbudgets";
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    // The garbage collector keeps objects whose owner has an unknown kind.
+    let unknown = json!({"apiVersion": "example.com/v1", "kind": "Unknown", "name": "u", "uid": "u", "controller": true});
+    for (name, owners) in [("unmanaged", json!([])), ("unknown", json!([unknown]))] {
+        let mut pod = pod_template();
+        pod["metadata"] = json!({"name": name, "labels": {"app": name}, "ownerReferences": owners});
+        admin.post(PODS, &pod).await.expect(201);
+    }
+    let _controllers = cluster.start_controllers();
+    for (name, reason, kind) in [
+        ("empty", "NoPods", "Normal"),
+        ("unmanaged", "UnmanagedPods", "Warning"),
+        ("unknown", "CalculateExpectedPodCountFailed", "Warning"),
+    ] {
+        let budget = json!({"metadata": {"name": name},
+            "spec": {"maxUnavailable": 1, "selector": {"matchLabels": {"app": name}}}});
+        admin.post(BUDGETS, &budget).await.expect(201);
+        let event = wait_for(&admin, EVENTS, |event| event["object"]["reason"] == reason).await;
+        assert!(event["involvedObject"]["name"] == name && event["type"] == kind, "{event}");
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn removing_a_taint_cancels_the_deletion_of_a_pod() {
+    let cluster = Cluster::start().await;
+    let _controllers = cluster.start_controllers();
+    let admin = &cluster.admin();
+    admin.post("/api/v1/nodes", &json!({"metadata": {"name": "n1"}})).await.expect(201);
+    let mut pod = pod_template();
+    pod["metadata"]["name"] = "p".into();
+    pod["spec"]["nodeName"] = "n1".into();
+    pod["spec"]["tolerations"] =
+        json!([{"operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 3600}]);
+    admin.post(PODS, &pod).await.expect(201);
+    // Repeated, because the controller does not report that it has seen the taint.
+    let add_and_remove = || async move {
+        for taints in [json!([{"key": "k", "effect": "NoExecute"}]), json!(null)] {
+            admin.merge("/api/v1/nodes/n1", &json!({"spec": {"taints": taints}})).await.expect(200);
+        }
+        admin.get(EVENTS).await
+    };
+    until(add_and_remove, |events| events.text.contains("Cancelling deletion of Pod default/p")).await;
+    let pod = admin.get(&format!("{PODS}/p")).await.expect(200);
+    assert!(pod["metadata"]["deletionTimestamp"].is_null(), "{pod}");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_cron_job_forgets_an_active_job_that_was_deleted() {
     let cluster = Cluster::start().await;
     let _controllers = cluster.start_controllers();
@@ -123,7 +299,7 @@ async fn a_cron_job_forgets_an_active_job_that_was_deleted() {
     let job = cron["status"]["active"][0]["name"].as_str().unwrap();
     admin.delete(&format!("{JOBS}/{job}?propagationPolicy=Background")).await.expect(200);
     let is_missing = |event: &Value| event["object"]["reason"] == "MissingJob";
-    let event = wait_for(&admin, "/api/v1/namespaces/default/events", is_missing).await;
+    let event = wait_for(&admin, EVENTS, is_missing).await;
     assert_eq!(event["message"], format!("Active job went missing: {job}"));
     let cron = admin.get(&format!("{CRON_JOBS}/backup")).await.expect(200);
     assert!(cron["status"]["active"].is_null(), "{cron}");

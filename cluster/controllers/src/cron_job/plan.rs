@@ -304,6 +304,23 @@ mod tests {
     }
 
     #[test]
+    fn a_clock_change_since_the_last_run_does_not_shift_the_schedule() {
+        const DAY: i64 = 86_400;
+        let (winter, summer, next_winter) = (0, 200 * DAY - 3600, 400 * DAY);
+        for (last_run, due, expected) in [
+            (winter, summer, "2026-07-20T01:00:00+02:00"),
+            (summer, next_winter, "2027-02-05T01:00:00+01:00"),
+        ] {
+            let cron = cron(json!({ "schedule": "0 1 * * *", "timeZone": "Europe/Berlin" }), Some(last_run));
+            let plan = plan(&cron, &[], at(due + DAY / 2));
+            let created = plan.create.unwrap().metadata;
+            assert_eq!(created.name, Some(format!("tick-{}", at(due).as_second() / 60)));
+            assert_eq!(created.annotations.unwrap()[SCHEDULED_TIMESTAMP], expected);
+            assert_eq!(plan.again_after, Some(Duration::from_secs(12 * 3600)));
+        }
+    }
+
+    #[test]
     fn a_job_has_its_scheduled_time_in_the_time_zone_of_the_cron_job() {
         for (zone, expected) in [
             (json!(null), "2026-01-02T01:00:00Z"),

@@ -93,6 +93,12 @@ fn type_errors_equal_those_of_go() {
         (
             "",
             "Pod",
+            json!({"status": {"startTime": ""}}),
+            r#"parsing time "" as "2006-01-02T15:04:05Z07:00": cannot parse "" as "2006""#,
+        ),
+        (
+            "",
+            "Pod",
             json!({"spec": {"containers": [{"resources": {"limits": {"cpu": "a lot"}}}]}}),
             "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'",
         ),

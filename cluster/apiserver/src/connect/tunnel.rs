@@ -35,6 +35,14 @@ pub(super) enum Forwarded {
 }
 
 impl Forwarded {
+    /// Waits for the headers of a response; `None` after their time limit.
+    async fn wait_for_headers<F: Future>(self, response: F) -> Option<F::Output> {
+        match self {
+            Self::Everything => Some(response.await),
+            _ => tokio::time::timeout(RESPONSE_HEADER_TIMEOUT, response).await.ok(),
+        }
+    }
+
     /// Returns the status of a failed exchange. For a proxy this is Kubernetes' status.
     fn error(self, status: Status) -> Status {
         match self {
@@ -78,13 +86,10 @@ async fn exchange(call: &Call, target: &Endpoint, path: &str, forwarded: Forward
         }
     });
     let request = outgoing(call, target, path, forwarded)?;
-    let sending = sender.send_request(request);
-    let response = match forwarded {
-        Forwarded::Everything => sending.await,
-        _ => tokio::time::timeout(RESPONSE_HEADER_TIMEOUT, sending).await.map_err(|_| {
-            Status::failure(504, "Timeout", format!("{} did not respond in time", target.what))
-        })?,
-    };
+    let response = forwarded
+        .wait_for_headers(sender.send_request(request))
+        .await
+        .ok_or_else(|| Status::failure(504, "Timeout", format!("{} did not respond in time", target.what)))?;
     let response = response.map_err(failed)?;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         return join_upgraded(call, response);
@@ -168,4 +173,19 @@ fn join_upgraded(call: &Call, response: http::Response<hyper::body::Incoming>) -
         }
     });
     Ok(reply)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_proxied_requests_wait_for_late_headers() {
+        for (forwarded, waits) in
+            [(Forwarded::Everything, true), (Forwarded::Upgrade, false), (Forwarded::Nothing, false)]
+        {
+            let late = tokio::time::sleep(RESPONSE_HEADER_TIMEOUT * 10);
+            assert_eq!(forwarded.wait_for_headers(late).await.is_some(), waits, "{forwarded:?}");
+        }
+    }
 }

@@ -226,3 +226,20 @@ async fn unavailable_authorization_webhooks_follow_the_failure_policy() {
     tom.get("/api/v1/nodes").await.expect(403);
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_role_for_heapster_reads_pods_but_no_secrets() {
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    let binding = json!({"metadata": {"name": "heapster"},
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "system:heapster"},
+        "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": "ada"}]});
+    admin.post(&format!("{ROLES}/clusterrolebindings"), &binding).await.expect(201);
+    let ada = cluster.user("ada", &["system:authenticated"]);
+    for path in ["/api/v1/events", "/api/v1/namespaces", "/api/v1/nodes", "/api/v1/pods"] {
+        crate::support::until(|| ada.get(path), |response| response.code == 200).await;
+    }
+    ada.get("/api/v1/secrets").await.expect(403);
+    ada.delete("/api/v1/namespaces/default/pods/p").await.expect(403);
+    cluster.stop().await;
+}

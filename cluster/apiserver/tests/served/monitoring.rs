@@ -12,7 +12,7 @@ use crate::tunnels::{connect, exchange};
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
 /// Returns the value of a sample whose labels contain all these pairs.
-fn sample(metrics: &str, name: &str, labels: &[&str]) -> Option<f64> {
+pub fn sample(metrics: &str, name: &str, labels: &[&str]) -> Option<f64> {
     let mut lines = metrics.lines().filter(|line| line.split(['{', ' ']).next() == Some(name));
     let line = lines.find(|line| labels.iter().all(|label| line.contains(label)))?;
     line.rsplit(' ').next()?.parse().ok()
@@ -53,6 +53,19 @@ async fn metrics_have_the_names_and_labels_of_kubernetes() {
     let roles = ["group=\"rbac.authorization.k8s.io\"", "resource=\"clusterroles\""];
     assert!(sample(&text, "apiserver_resource_objects", &roles) > Some(10.0));
     assert!(sample(&text, "rest_client_requests_total", &["method=\"POST\"", "code=\"201\""]) >= Some(1.0));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn requests_for_deprecated_apis_are_recorded() {
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    admin.get("/api/v1/componentstatuses").await.expect(200);
+    admin.get(PODS).await.expect(200);
+    let text = admin.get("/metrics").await.text;
+    let requested = |label: &str| sample(&text, "apiserver_requested_deprecated_apis", &[label]);
+    assert_eq!(requested("resource=\"componentstatuses\""), Some(1.0));
+    assert_eq!(requested("resource=\"pods\""), None);
     cluster.stop().await;
 }
 

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::support::Cluster;
 use http::Method;
+use http_body_util::BodyExt;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -56,6 +57,13 @@ async fn agent(cluster: &Cluster) -> (u16, mpsc::UnboundedReceiver<String>) {
             let request = head(&mut stream).await;
             let is_log = request.contains("/containerLogs/");
             let is_late = request.contains("/late");
+            if request.contains("/metrics/truncated") {
+                let answer =
+                    "HTTP/1.1 200 OK\r\ncontent-type: text/plain\r\ncontent-length: 100\r\n\r\nshort";
+                stream.write_all(answer.as_bytes()).await.unwrap();
+                stream.shutdown().await.unwrap();
+                continue;
+            }
             if request.contains("/metrics/page") {
                 tell.send(request).unwrap();
                 let answer = "HTTP/1.1 200 OK\r\ncontent-type: text/html\r\ncontent-length: 18\r\n\r\n<a href=\"/x\">x</a>";
@@ -252,6 +260,23 @@ async fn proxy_forwards_all_methods() {
     }
     let ada = cluster.user("ada", &["system:authenticated"]);
     assert_eq!(ada.request(Method::OPTIONS, path, &[], "").await.code.as_u16(), 403, "she may only get");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn aborted_responses_are_counted() {
+    let cluster = Cluster::start().await;
+    let (port, _heads) = agent(&cluster).await;
+    place_pod(&cluster, port).await;
+    let admin = cluster.admin();
+    let request =
+        http::Request::get("/api/v1/nodes/n1/proxy/metrics/truncated").body(Default::default()).unwrap();
+    let response = admin.send(request).await;
+    assert_eq!(response.status(), 200);
+    assert!(response.into_body().collect().await.is_err());
+    let metrics = admin.get("/metrics").await.text;
+    let labels = ["resource=\"nodes\"", "subresource=\"proxy\""];
+    assert_eq!(crate::monitoring::sample(&metrics, "apiserver_request_aborts_total", &labels), Some(1.0));
     cluster.stop().await;
 }
 

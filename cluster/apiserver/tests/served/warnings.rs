@@ -105,6 +105,17 @@ async fn external_ips_must_not_be_cluster_ips() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_negative_grace_period_is_stored_as_one_second() {
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    let spec = json!({"containers": [{"name": "c", "image": "i"}], "terminationGracePeriodSeconds": -5});
+    admin.post("/api/v1/namespaces/default/pods", &object("v1", "Pod", "p", &spec)).await.expect(201);
+    let stored = admin.get("/api/v1/namespaces/default/pods/p").await.expect(200);
+    assert_eq!(stored["spec"]["terminationGracePeriodSeconds"], 1);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn ignored_fields_cause_warnings() {
     let cluster = Cluster::start().await;
     let admin = cluster.admin();

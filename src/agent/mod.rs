@@ -147,6 +147,12 @@ fn owns_machine(data_dir: &Path) -> bool {
     data_dir == Defaults::default().agent()
 }
 
+/// Returns the default directory of container logs, and that of the links to them.
+fn log_dirs(data_dir: &Path) -> (PathBuf, Option<PathBuf>) {
+    let [logs, links] = LOG_DIRS.map(PathBuf::from);
+    if owns_machine(data_dir) { (logs, Some(links)) } else { (data_dir.join("pod-logs"), None) }
+}
+
 /// Links the kubelet's default data directory to this agent's, unless the path exists.
 fn link_kubelet_dir(data_dir: &Path) {
     match std::os::unix::fs::symlink(data_dir, KUBELET_DIR) {
@@ -203,15 +209,14 @@ fn agent_config(
     registry: prometheus::Registry,
     neighbours: Arc<agent::Neighbours>,
 ) -> Result<agent::AgentConfig> {
-    let owns_machine = owns_machine(&settings.data_dir);
-    let [log_dir, log_links_dir] = LOG_DIRS.map(|dir| owns_machine.then(|| PathBuf::from(dir)));
+    let (log_dir, log_links_dir) = log_dirs(&settings.data_dir);
     Ok(agent::AgentConfig {
         cdi_dirs: vec!["/etc/cdi".into(), "/var/run/cdi".into()],
         release: RELEASE.to_owned(),
         node_name: settings.name.clone(),
         node_ip: settings.node_ip,
         data_dir: settings.data_dir.clone(),
-        log_dir: log_dir.unwrap_or_else(|| settings.data_dir.join("pod-logs")),
+        log_dir,
         log_links_dir,
         log_limits: runtime::LogLimits::default(),
         listen: SocketAddr::new(settings.node_ip, settings.port),
@@ -237,4 +242,16 @@ fn agent_config(
         timings: agent::Timings::default(),
         registry,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_default_data_directory_has_its_logs_in_var_log() {
+        let machine = (PathBuf::from("/var/log/pods"), Some(PathBuf::from("/var/log/containers")));
+        assert_eq!(log_dirs(&Defaults::default().agent()), machine);
+        assert_eq!(log_dirs(Path::new("/srv/n1")), (PathBuf::from("/srv/n1/pod-logs"), None));
+    }
 }

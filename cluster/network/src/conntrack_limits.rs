@@ -20,19 +20,7 @@ type Change = Box<dyn Fn(u64) -> u64>;
 /// Sets the limits. Those of the whole machine can be set only in its initial network namespace.
 pub fn apply() {
     let cpus = std::thread::available_parallelism().map_or(1, usize::from) as u64;
-    let entries = (cpus * PER_CPU).max(MINIMUM);
-    let sysctl = |name: &str| format!("{SYSCTLS}/{name}");
-    // 0 is an unlimited table.
-    let at_least = |value: u64| move |current: u64| if current == 0 { 0 } else { current.max(value) };
-    let instead =
-        |[default, value]: [u64; 2]| move |current| if current == default { value } else { current };
-    let changes: [(String, Change); 4] = [
-        (sysctl("nf_conntrack_max"), Box::new(at_least(entries))),
-        (BUCKETS.to_owned(), Box::new(at_least(entries / 4))),
-        (sysctl("nf_conntrack_tcp_timeout_established"), Box::new(instead(ESTABLISHED_SECONDS))),
-        (sysctl("nf_conntrack_tcp_timeout_close_wait"), Box::new(instead(CLOSE_WAIT_SECONDS))),
-    ];
-    for (path, change) in changes {
+    for (path, change) in changes(cpus) {
         match update(&path, change) {
             Err(error)
                 if !matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem) =>
@@ -47,6 +35,22 @@ pub fn apply() {
     }
 }
 
+/// Returns the files of the limits with their changes, for a machine with this number of CPUs.
+fn changes(cpus: u64) -> [(String, Change); 4] {
+    let entries = (cpus * PER_CPU).max(MINIMUM);
+    let sysctl = |name: &str| format!("{SYSCTLS}/{name}");
+    // 0 is an unlimited table.
+    let at_least = |value: u64| move |current: u64| if current == 0 { 0 } else { current.max(value) };
+    let instead =
+        |[default, value]: [u64; 2]| move |current| if current == default { value } else { current };
+    [
+        (sysctl("nf_conntrack_max"), Box::new(at_least(entries))),
+        (BUCKETS.to_owned(), Box::new(at_least(entries / 4))),
+        (sysctl("nf_conntrack_tcp_timeout_established"), Box::new(instead(ESTABLISHED_SECONDS))),
+        (sysctl("nf_conntrack_tcp_timeout_close_wait"), Box::new(instead(CLOSE_WAIT_SECONDS))),
+    ]
+}
+
 /// Replaces the number in a file, unless it stays the same.
 fn update(path: &str, change: impl FnOnce(u64) -> u64) -> io::Result<()> {
     let current = fs::read_to_string(path)?.trim().parse().map_err(io::Error::other)?;
@@ -57,6 +61,25 @@ fn update(path: &str, change: impl FnOnce(u64) -> u64) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn tables_grow_with_the_cpus_and_settings_of_the_administrator_remain() {
+        for (cpus, file, current, expected) in [
+            (1, "/nf_conntrack_max", 65_536, 131_072),
+            (16, "/nf_conntrack_max", 65_536, 524_288),
+            (16, "/nf_conntrack_max", 1_000_000, 1_000_000),
+            (16, "/nf_conntrack_max", 0, 0),
+            (16, "/hashsize", 16_384, 131_072),
+            (16, "/hashsize", 262_144, 262_144),
+            (1, "/nf_conntrack_tcp_timeout_established", 432_000, 86_400),
+            (1, "/nf_conntrack_tcp_timeout_established", 600, 600),
+            (1, "/nf_conntrack_tcp_timeout_close_wait", 60, 3600),
+            (1, "/nf_conntrack_tcp_timeout_close_wait", 10, 10),
+        ] {
+            let (_, change) = changes(cpus).into_iter().find(|(path, _)| path.ends_with(file)).unwrap();
+            assert_eq!(change(current), expected, "{cpus} {file} {current}");
+        }
+    }
 
     #[test]
     fn numbers_are_replaced_only_if_they_change() {

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::support::{self, Node, container_id, eventually, phase, shell};
 use serde_json::json;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pod_gets_its_configuration_and_is_removed_completely() {
@@ -165,6 +166,31 @@ async fn probes_set_readiness_and_restart_containers() {
     node.api
         .wait(&path, |p| p.is_some_and(|p| p["status"]["containerStatuses"][0]["restartCount"] == 1))
         .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_probe_that_is_redirected_to_another_host_succeeds_with_a_warning() {
+    let node = Node::start("redirect").await;
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    tokio::spawn(async move {
+        let response = format!(
+            "HTTP/1.1 302 Found\r\nlocation: http://localhost:{port}/\r\ncontent-length: 4\r\n\r\nmove"
+        );
+        while let Ok((mut stream, _)) = listener.accept().await {
+            let mut head = BufReader::new(&mut stream).lines();
+            while head.next_line().await.is_ok_and(|line| line.is_some_and(|line| !line.is_empty())) {}
+            // The probe may have timed out.
+            let _ = stream.write_all(response.as_bytes()).await;
+        }
+    });
+    let mut main = shell("a", "exec sleep 1000");
+    main["readinessProbe"] = json!({"httpGet": {"host": "127.0.0.1", "port": port, "path": "/", "scheme": "HTTP"}, "periodSeconds": 1});
+    node.ready(&node.bind("p", json!({"containers": [main]}))).await;
+    let message = "Readiness probe warning: Probe terminated redirects, Response body: move";
+    let is_warning =
+        |event: &serde_json::Value| event["reason"] == "ProbeWarning" && event["message"] == message;
+    eventually(message, || node.api.list("/api/v1/namespaces/ns/events").iter().any(is_warning)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

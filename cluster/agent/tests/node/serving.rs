@@ -6,6 +6,8 @@ use std::time::Duration;
 use agent::spdy::frame::{Codec, Frame};
 use bytes::{Bytes, BytesMut};
 use futures::{SinkExt, StreamExt};
+use http_body_util::{BodyExt, Empty};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use serde_json::{Value, json};
@@ -19,6 +21,14 @@ use tokio_tungstenite::{WebSocketStream, client_async};
 use crate::support::{Node, POD_IP, eventually, shell};
 
 async fn connect(node: &Node, with_certificate: bool) -> TlsStream<TcpStream> {
+    connect_with_alpn(node, with_certificate, Vec::new()).await
+}
+
+async fn connect_with_alpn(
+    node: &Node,
+    with_certificate: bool,
+    protocols: Vec<Vec<u8>>,
+) -> TlsStream<TcpStream> {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(node.ca_pem.as_bytes()).unwrap()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -26,13 +36,14 @@ async fn connect(node: &Node, with_certificate: bool) -> TlsStream<TcpStream> {
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_root_certificates(roots);
-    let config = if with_certificate {
+    let mut config = if with_certificate {
         let cert = CertificateDer::from_pem_slice(node.client_pem.0.as_bytes()).unwrap();
         let key = PrivateKeyDer::from_pem_slice(node.client_pem.1.as_bytes()).unwrap();
         builder.with_client_auth_cert(vec![cert], key).unwrap()
     } else {
         builder.with_no_client_auth()
     };
+    config.alpn_protocols = protocols;
     let tcp = TcpStream::connect(("127.0.0.1", node.port)).await.unwrap();
     let name = ServerName::try_from("127.0.0.1").unwrap();
     tokio_rustls::TlsConnector::from(Arc::new(config)).connect(name, tcp).await.unwrap()
@@ -104,6 +115,32 @@ async fn logs_exec_attach_and_port_forward() {
             .contains("container_memory_working_set_bytes{container=\"a\"")
     );
     numbers(&node).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn head_over_http2_has_no_body() {
+    let node = Node::start("head").await;
+    let stream = TokioIo::new(connect_with_alpn(&node, true, vec![b"h2".to_vec()]).await);
+    let (mut sender, connection) =
+        hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+    tokio::spawn(connection);
+    let request = http::Request::head("https://n1/healthz").body(Empty::<Bytes>::new()).unwrap();
+    let response = sender.send_request(request).await.unwrap();
+    assert_eq!(response.status(), 200);
+    assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), "");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn terminated_containers_are_counted() {
+    let node = Node::start("counted").await;
+    let path =
+        node.bind("p", json!({"restartPolicy": "Never", "containers": [shell("a", "exec sleep 1000")]}));
+    node.kill(&node.ready(&path).await);
+    node.api.wait(&path, |p| crate::support::phase(p) == "Failed").await;
+    let (_, metrics) = get(&node, "/metrics", true).await;
+    let expected =
+        r#"kubelet_terminated_containers_total{container_type="container",exit_code="137",reason="Error"} 1"#;
+    assert!(metrics.lines().any(|line| line == expected), "{metrics}");
 }
 
 /// Metrics and statistics that dashboards, autoscalers and `kubectl top` read.

@@ -229,7 +229,9 @@ fn the_compression_is_detected() {
     gz.write_all(&tar).expect("gzip");
     let gz = gz.finish().expect("gzip");
     let zst = zstd::stream::encode_all(&tar[..], 1).expect("zstd");
-    for stream in [&tar, &gz, &zst] {
+    // A skippable frame: magic number, length, and two bytes of data.
+    let skippable = [&b"\x5e\x2a\x4d\x18\x02\0\0\0ab"[..], &zst[..]].concat();
+    for stream in [&tar, &gz, &zst, &skippable] {
         let dir = tempfile::tempdir().expect("tempdir");
         let unpacked = unpack(&stream[..], dir.path(), LIMITS).expect("unpack");
         assert_eq!(unpacked.digest, format!("sha256:{}", hex::encode(Sha256::digest(&tar))));

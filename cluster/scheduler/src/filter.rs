@@ -34,7 +34,7 @@ pub(crate) struct Filters<'a> {
     requested_node: Option<&'a str>,
     features: Vec<&'static str>,
     /// Only the rules of nodes and the resources apply, as for most pods.
-    is_plain: bool,
+    pub is_plain: bool,
 }
 
 /// Effect on the filters of adding pods to one node, or removing them.

@@ -13,6 +13,7 @@ use crate::{
     state::{
         ClusterState,
         columns::NodeId,
+        harm::Harm,
         nodes::{hash, tie_breaker},
         pod_info::PodInfo,
     },
@@ -20,7 +21,7 @@ use crate::{
 use std::{
     cmp::Reverse,
     collections::{BinaryHeap, HashMap},
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 
 /// Reason of the victims' `DisruptionTarget` condition.
@@ -64,12 +65,15 @@ pub(crate) fn preempt(filters: &Filters, rejected: &[(NodeId, Reason)], mut fail
     }
     let (candidates, still_rejected) = find_candidates(filters, &resolvable);
     let found = candidates.len();
-    let candidates = match &answers.victims {
-        None if found > 0 => return Err(Question::Victims(with_pods(candidates, cluster))),
-        Some(VictimAnswer::Replaced(reviewed)) => reviewed.clone(),
-        _ => candidates,
+    let with_victims = |(node, _): &(NodeId, Harm)| find_victims(filters, *node).ok();
+    let best = match &answers.victims {
+        None if found > 0 => {
+            return Err(Question::Victims(with_pods(candidates.iter().filter_map(with_victims), cluster)));
+        }
+        Some(VictimAnswer::Replaced(reviewed)) => reviewed.iter().min_by_key(|own| harm(own)).cloned(),
+        _ => candidates.iter().min_by_key(|(_, harm)| *harm).and_then(with_victims),
     };
-    if let Some(Candidate { node, victims, .. }) = candidates.into_iter().min_by_key(harm) {
+    if let Some(Candidate { node, victims, .. }) = best {
         return Ok(Decision::Preempt { node, victims, failure });
     }
     let (total, groups) = (cluster.nodes.registered.len(), diagnosis::group(&still_rejected));
@@ -105,18 +109,17 @@ fn with_result(attempt: Attempt, mut failure: Failure, result: &str) -> Failure 
     failure
 }
 
-fn with_pods(candidates: Vec<Candidate>, cluster: &ClusterState) -> Vec<(Candidate, Vec<Arc<PodInfo>>)> {
+fn with_pods(
+    candidates: impl Iterator<Item = Candidate>,
+    cluster: &ClusterState,
+) -> Vec<(Candidate, Vec<Arc<PodInfo>>)> {
     let pods = |name: &str| cluster.nodes.id(name).map(|node| cluster.nodes.infos[node].pods.clone());
-    candidates
-        .into_iter()
-        .map(|own| (pods(&own.node).unwrap_or_default(), own))
-        .map(|(pods, own)| (own, pods))
-        .collect()
+    candidates.map(|own| (pods(&own.node).unwrap_or_default(), own)).map(|(pods, own)| (own, pods)).collect()
 }
 
 /// Returns candidates, and the nodes that do not fit even without their pods of a lower priority. The nodes with the least
 /// important pods are tried first, until there are enough candidates and one of them violates no PodDisruptionBudget.
-fn find_candidates(filters: &Filters, resolvable: &[NodeId]) -> (Vec<Candidate>, Vec<(NodeId, Reason)>) {
+fn find_candidates(filters: &Filters, resolvable: &[NodeId]) -> (Vec<(NodeId, Harm)>, Vec<(NodeId, Reason)>) {
     let Attempt { cluster: ClusterState { nodes, .. }, profile, pod, .. } = filters.attempt;
     let (percentage, absolute) = profile.preemption_candidates;
     let wanted = (resolvable.len() * percentage / 100).max(absolute);
@@ -127,20 +130,43 @@ fn find_candidates(filters: &Filters, resolvable: &[NodeId]) -> (Vec<Candidate>,
     };
     let with_victims = resolvable.iter().filter(|node| nodes.lowest_priority[**node] < pod.priority);
     let mut untried: BinaryHeap<_> = with_victims.map(order).collect();
+    let harm_on = harm_by_node(filters);
     let (mut candidates, mut rejected, mut has_harmless) = (Vec::new(), Vec::new(), false);
     while let Some(Reverse((.., node))) =
         untried.pop().filter(|_| !(has_harmless && candidates.len() >= wanted))
     {
-        match find_victims(filters, node as NodeId) {
-            Ok(candidate) if candidate.victims.is_empty() => {}
-            Ok(candidate) => {
-                has_harmless |= candidate.violations == 0;
-                candidates.push(candidate);
+        let node = node as NodeId;
+        match harm_on(node) {
+            Ok(harm) if harm.victims == 0 => {}
+            Ok(harm) => {
+                has_harmless |= harm.violations == 0;
+                candidates.push((node, harm));
             }
-            Err(reason) => rejected.push((node as NodeId, reason)),
+            Err(reason) => rejected.push((node, reason)),
         }
     }
     (candidates, rejected)
+}
+
+/// Returns a function that computes the harm of making room on a node. If a pod lacks only resources, the harm depends on
+/// nothing but its requests and priority, the node's pods and the budgets: equal pods then share the result.
+fn harm_by_node<'a>(filters: &'a Filters) -> impl Fn(NodeId) -> Result<Harm, Reason> + 'a {
+    let Attempt { cluster, profile, pod, .. } = filters.attempt;
+    let is_shared = filters.is_plain && filters.devices.is_none() && pod.group().is_none();
+    let shared = is_shared.then(|| {
+        let budgets = cluster.workloads.budget_generation;
+        let key = format!("{} {} {budgets} {:?}", profile.fingerprint, pod.priority, pod.requests);
+        cluster.cached.preemption_harm.get(&key, &cluster.nodes.resource_changes, |(), _| OnceLock::new())
+    });
+    move |node| {
+        let compute = || find_victims(filters, node).map(|candidate| harm(&candidate));
+        match &shared {
+            Some(column) if !cluster.nodes.has_nominated[node] => {
+                **column.values[node].get_or_init(|| Box::new(compute()))
+            }
+            _ => compute(),
+        }
+    }
 }
 
 /// Removes all pods of a lower priority, then keeps each one beside which the pod still fits: first those that a
@@ -194,13 +220,8 @@ fn mark_protected<'a>(pods: Vec<&'a Arc<PodInfo>>, cluster: &ClusterState) -> Ve
     pods.into_iter().map(mark).collect()
 }
 
-/// Returns the criteria of kube-scheduler in their order; less is better.
-pub(crate) fn harm(candidate: &Candidate) -> impl Ord + use<> {
-    let Candidate { victims, violations, .. } = candidate;
-    let most_important = victims.iter().map(|pod| pod.importance()).max();
-    // Shifted, so that one more victim never counts as less.
-    let sum: i64 = victims.iter().map(|pod| i64::from(pod.priority) - i64::from(i32::MIN)).sum();
-    (*violations, most_important.map(|(priority, _)| priority), sum, victims.len(), most_important)
+fn harm(candidate: &Candidate) -> Harm {
+    Harm::new(&candidate.victims, candidate.violations)
 }
 
 /// Returns whether a pod is terminating because this scheduler or an earlier leader has preempted it.

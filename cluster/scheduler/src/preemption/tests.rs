@@ -97,3 +97,19 @@ fn a_nominated_pod_waits_for_its_victims_and_keeps_their_room() {
     cluster.remove_pod("c-uid");
     assert_eq!(outcome(&cluster, &nominated), "Bind(\"n1\")");
 }
+
+#[test]
+fn equal_pods_share_results_only_while_nothing_changes() {
+    let (mut cluster, first) = (cluster("a:1:4 | b:2:4"), preemptor(json!({})));
+    assert_eq!(outcome(&cluster, &first), "n1:a");
+    cluster.put_pod("n1", pod("a", json!({ "priority": 3, "cpu": "4", "labels": { "app": "a" } })));
+    assert_eq!(outcome(&cluster, &first), "n2:b");
+    let budget = json!({ "spec": { "selector": { "matchLabels": { "app": "b" } } }, "status": { "disruptionsAllowed": 0 } });
+    cluster.workloads.set_budget(&ObjectKey::new("ns", "b"), Some(&object(budget)), &cluster.pods);
+    assert_eq!(outcome(&cluster, &first), "n1:a");
+    cluster.nominate("n1", pod("ahead", json!({ "priority": 20, "cpu": "3" })));
+    assert_eq!(outcome(&cluster, &first), "n2:b");
+    cluster.remove_nomination("ahead-uid");
+    assert_eq!(outcome(&cluster, &first), "n1:a");
+    assert_eq!(outcome(&cluster, &pod("lower", json!({ "priority": 3, "cpu": "2" }))), "n2:b");
+}

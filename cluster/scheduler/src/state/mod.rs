@@ -6,11 +6,13 @@
 //! | `nodes.rs` | nodes with their pods; resources as columns |
 //! | `columns.rs` | cached columns, shared by the pods of a class |
 //! | `pods.rs`, `pod_info.rs` | pods, counted by selector and by affinity term; the parsed pod |
+//! | `harm.rs` | harm of a preemption on a node |
 //! | `selector.rs`, `topology.rs` | selectors and their index; topology domains |
 //! | `storage.rs` | claims, volumes and attachments |
 //! | `workloads.rs` | selectors of Services, controllers and PodDisruptionBudgets |
 
 pub(crate) mod columns;
+pub(crate) mod harm;
 pub(crate) mod nodes;
 pub(crate) mod pod_info;
 pub(crate) mod pods;
@@ -19,9 +21,10 @@ pub(crate) mod storage;
 pub(crate) mod topology;
 mod workloads;
 
-use crate::devices::DeviceObjects;
+use crate::{devices::DeviceObjects, reason::Reason};
 use client::ObjectKey;
 use columns::{ColumnCache, NodeCounts, NodeId};
+use harm::Harm;
 use k8s_openapi::api::{core::v1::Node, scheduling::v1alpha2::PodGroup};
 use nodes::NodeTable;
 use pod_info::PodInfo;
@@ -29,7 +32,7 @@ use pods::{PodQuery, PodTable};
 use selector::{Labels, Namespaces};
 use std::{
     collections::{HashMap, HashSet},
-    sync::Arc,
+    sync::{Arc, OnceLock},
 };
 use storage::StorageObjects;
 use topology::{Topology, TopologyCache};
@@ -63,6 +66,8 @@ pub(crate) struct CachedColumns {
     pub resource_scores: ColumnCache<i64>,
     /// By CSI driver; `None` for nodes without a limit.
     pub volume_usage: ColumnCache<Option<VolumeUsage>>,
+    /// Computed when a node is tried: preemption tries only a part of them.
+    pub preemption_harm: ColumnCache<OnceLock<Box<Result<Harm, Reason>>>>,
     topologies: TopologyCache,
 }
 

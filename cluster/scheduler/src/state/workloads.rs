@@ -20,6 +20,8 @@ pub(crate) struct Workloads {
     /// Selectors of ReplicaSets, StatefulSets and ReplicationControllers, by uid.
     controllers: HashMap<String, LabelSelector>,
     budgets: SelectorMap<ObjectKey, Budget>,
+    /// Rises with each change of a budget.
+    pub budget_generation: u64,
 }
 
 #[derive(Clone, Debug)]
@@ -47,6 +49,7 @@ impl Workloads {
     }
 
     pub fn set_budget(&mut self, key: &ObjectKey, budget: Option<&PodDisruptionBudget>, pods: &PodTable) {
+        self.budget_generation += 1;
         let Some(budget) = budget else { return self.budgets.remove(key) };
         let selector = label_selector(budget.spec.as_ref().and_then(|spec| spec.selector.as_ref()));
         let anchor = pods.rarest_anchor(&[PodSelector::in_namespace(&key.namespace, selector.clone())]);

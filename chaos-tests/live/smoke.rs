@@ -5,7 +5,7 @@
 #[allow(dead_code, reason = "this test needs one program only")]
 mod debian;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 
@@ -58,14 +58,34 @@ fn previous_program() -> Option<PathBuf> {
     extract.args(["-c", "git archive \"$1\" | tar -x -C \"$2\"", "sh", PREVIOUS_RELEASE]).arg(&source);
     extract.current_dir(repository);
     assert!(extract.status().expect("sh runs").success(), "extracting the previous release failed");
-    let mut build = Command::new(env!("CARGO"));
-    build.current_dir(&source).env("CARGO_TARGET_DIR", &target).env("CARGO_PROFILE_DEV_DEBUG", "0");
-    build.args(["build", "--locked", "--bin", "trireme"]);
-    // It runs for seconds only: without optimization, it builds sooner.
-    build.args(["--config", "profile.dev.package.\"*\".opt-level=0"]);
-    build.args(["--config", "profile.dev.package.trireme-store.opt-level=1"]);
-    assert!(build.status().expect("cargo runs").success(), "building the previous release failed");
+    build_previous(&source, &target);
     Some(built)
+}
+
+/// Builds the program in `source`. With the same build directory and profile, cargo uses the dependencies that it has
+/// compiled for today's program: most versions are the same.
+fn build_previous(source: &Path, target: &Path) {
+    let manifest = include_str!("../../Cargo.toml");
+    let profile = manifest.find("[profile.dev]").zip(manifest.find("[profile.release]"));
+    let (start, end) = profile.expect("the profiles dev and release");
+    let config = source.join("profile.toml");
+    std::fs::write(&config, &manifest[start..end]).expect("a file for the profile");
+    let mut build = Command::new(env!("CARGO"));
+    // Build scripts that read these variables would run again.
+    let is_of_test = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
+    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_of_test)) {
+        build.env_remove(name);
+    }
+    let build_dir = program().ancestors().nth(2).expect("target directory").to_owned();
+    build.current_dir(source).env("CARGO_TARGET_DIR", target).env("CARGO_BUILD_BUILD_DIR", build_dir);
+    build.args(["build", "--locked", "--bin", "trireme", "--config"]).arg(config);
+    // It runs for seconds only: without optimization, it builds sooner.
+    build.env("CARGO_INCREMENTAL", "0");
+    for package in ["trireme-api", "trireme-client", "trireme-store", "openraft"] {
+        build.args(["--config", &format!("profile.dev.package.{package}.opt-level=0")]);
+    }
+    build.args(["--config", "profile.dev.debug=0"]);
+    assert!(build.status().expect("cargo runs").success(), "building the previous release failed");
 }
 
 /// Servers of the previous release are replaced one after the other, and put back, without a lost write or event.

@@ -79,11 +79,11 @@ async fn hostile_responses_are_rejected() {
     let layer = format!(r#"{{"digest":"{digest}","size":{}}}"#, u64::MAX);
     for (what, text, expected) in [
         (
-            "a redirect to the cloud's metadata",
-            redirect("http://169.254.169.254/latest"),
+            "a redirect to a link-local address",
+            redirect("http://[fe80::1]/latest"),
             "not a valid registry address",
         ),
-        ("a token realm there", challenged("http://169.254.169.254/token"), "not a valid registry address"),
+        ("a token realm there", challenged("http://[fe80::1]/token"), "not a valid registry address"),
         ("endless redirects", redirect("/again"), "more than 10 redirects"),
         ("an unencrypted redirect", redirect("http://192.0.2.1/x"), "not configured as an insecure registry"),
         ("another protocol", redirect("file:///etc/shadow"), ""),

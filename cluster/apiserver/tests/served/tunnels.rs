@@ -308,14 +308,14 @@ async fn proxied_pages_link_to_the_proxy() {
 }
 
 /// Users control the addresses of pods, endpoints and nodes: the proxy must not connect to loopback and link-local
-/// ones.
+/// ones. None of these could be reached outside of this machine; a unit test has all ranges.
 #[tokio::test(flavor = "multi_thread")]
 async fn proxy_rejects_the_addresses_of_servers() {
     let cluster = Cluster::start().await;
     let (port, mut heads) = agent(&cluster).await;
     place_pod(&cluster, port).await;
     let admin = cluster.admin();
-    for address in ["127.0.0.1", "::ffff:127.0.0.1", "0.0.0.0", "169.254.169.254", "::ffff:a9fe:a9fe"] {
+    for address in ["127.0.0.1", "::ffff:127.0.0.1", "0.0.0.0", "fe80::1"] {
         let status = json!({"status": {"podIP": address, "podIPs": [{"ip": address}]}});
         admin.merge("/api/v1/namespaces/default/pods/p/status", &status).await.expect(200);
         let refused = admin.get(&format!("/api/v1/namespaces/default/pods/p:{port}/proxy/latest")).await;

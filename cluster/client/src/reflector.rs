@@ -5,7 +5,12 @@ use crate::{
     store::Store,
 };
 use futures::{AsyncBufReadExt, StreamExt};
-use kube::{Client, api::WatchParams, core::Request};
+use kube::{
+    Client,
+    api::{ListParams, WatchParams},
+    core::Request,
+};
+use serde_json::value::RawValue;
 use std::{sync::Arc, time::Duration};
 
 /// Timeout requested for each watch, in seconds.
@@ -17,6 +22,9 @@ const LONGEST_BACKOFF: Duration = Duration::from_secs(2);
 const IDLE_LIMIT: Duration = Duration::from_secs(WATCH_SECONDS as u64 + 5);
 /// Annotation of the bookmark that ends the initial events of a streaming list.
 const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
+
+/// Status codes with which servers refuse a streaming list. Extension API servers may be too old for it, or have it disabled.
+const NO_STREAMING_LIST: [u16; 3] = [400, 422, 500];
 
 /// Watches one resource, or a selection of it.
 pub(crate) struct Reflector {
@@ -37,17 +45,39 @@ enum WatchEnd {
     Failed(kube::Error),
 }
 
+/// Response to a list request. Its objects are not decoded yet.
+#[derive(serde::Deserialize)]
+struct List<'a> {
+    metadata: kube::core::ListMeta,
+    #[serde(borrow)]
+    items: Option<Vec<&'a RawValue>>,
+}
+
 impl Reflector {
     pub async fn run(self) {
         let mut backoff = FIRST_BACKOFF;
         let mut resume: Option<u64> = None;
         loop {
             let before = *self.store.revision.borrow();
-            match self.watch(&mut resume).await {
+            let end = match self.watch(&mut resume).await {
+                WatchEnd::Failed(kube::Error::Api(status))
+                    if resume.is_none() && NO_STREAMING_LIST.contains(&status.code) =>
+                {
+                    self.list(&mut resume).await.map_or_else(classify_error, |()| WatchEnd::Closed)
+                }
+                end => end,
+            };
+            match end {
                 WatchEnd::Closed => {}
                 WatchEnd::Expired => resume = None,
                 WatchEnd::Failed(error) => {
-                    tracing::debug!(%error, "watch failed");
+                    let resource = &self.resource_url;
+                    match error {
+                        kube::Error::Api(status) => {
+                            tracing::warn!(resource, %status.message, code = status.code, "watch refused");
+                        }
+                        error => tracing::debug!(resource, %error, "watch failed"),
+                    }
                     self.store.failed.send_replace(true);
                 }
             }
@@ -91,6 +121,26 @@ impl Reflector {
         }
     }
 
+    /// Fills the cache with an ordinary list request.
+    async fn list(&self, resume: &mut Option<u64>) -> Result<(), kube::Error> {
+        let WatchParams { label_selector, field_selector, .. } = self.params.clone();
+        let params = ListParams { label_selector, field_selector, ..ListParams::default() };
+        let request = Request::new(&self.resource_url).list(&params).map_err(kube::Error::BuildRequest)?;
+        let Ok(text) = tokio::time::timeout(IDLE_LIMIT, self.client.request_text(request)).await else {
+            return Err(kube::Error::ReadEvents(std::io::ErrorKind::TimedOut.into()));
+        };
+        let text = text?;
+        let List { metadata, items } = serde_json::from_str(&text).map_err(kube::Error::SerdeError)?;
+        let revision = metadata.resource_version.and_then(|version| version.parse().ok()).unwrap_or(0);
+        self.store.begin(true);
+        for object in items.unwrap_or_default() {
+            self.store.put(object);
+        }
+        self.store.end_list(revision);
+        self.advance(revision, resume);
+        Ok(())
+    }
+
     fn apply(&self, event: Event<'_>, is_list: &mut bool, resume: &mut Option<u64>) {
         let revision = match event {
             Event::Put(object) => self.store.put(object),
@@ -121,10 +171,6 @@ impl Reflector {
 fn classify_error(error: kube::Error) -> WatchEnd {
     match &error {
         kube::Error::Api(status) if status.code == 410 => WatchEnd::Expired,
-        kube::Error::Api(status) => {
-            tracing::warn!(%status.message, code = status.code, "watch refused");
-            WatchEnd::Failed(error)
-        }
         _ => WatchEnd::Failed(error),
     }
 }

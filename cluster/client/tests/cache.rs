@@ -33,6 +33,8 @@ struct Store {
     changed: watch::Sender<u64>,
     /// Watches from earlier revisions get 410 Gone.
     compacted: u64,
+    /// Status of all requests for a streaming list.
+    streaming_refusal: Option<StatusCode>,
 }
 
 impl Store {
@@ -85,6 +87,11 @@ impl Server {
         let object = || serde_json::from_slice::<Value>(&body).unwrap();
         let mut store = self.0.lock().unwrap();
         let (code, answer) = match parts.method {
+            Method::GET if name == "leases" => {
+                let metadata = json!({ "resourceVersion": store.revision().to_string() });
+                let items: Vec<_> = store.objects.values().collect();
+                (StatusCode::OK, json!({ "metadata": metadata, "items": items }))
+            }
             Method::GET => match store.objects.get(&name) {
                 Some(object) => (StatusCode::OK, object.clone()),
                 None => status(StatusCode::NOT_FOUND),
@@ -118,6 +125,9 @@ impl Server {
         let store = self.0.lock().unwrap();
         let revision = store.revision();
         let initial = query.contains("sendInitialEvents=true");
+        if let Some((code, body)) = store.streaming_refusal.filter(|_| initial).map(status) {
+            return reply(code, &body);
+        }
         let requested =
             query.split('&').find_map(|p| p.strip_prefix("resourceVersion=")).unwrap().parse().unwrap();
         if !initial && requested < store.compacted {
@@ -207,6 +217,22 @@ async fn a_cache_whose_revision_expired_lists_again() {
     assert_eq!(names(&cache), ["b"]);
     let received = [changes.next().await.unwrap(), changes.next().await.unwrap()];
     assert!(received.iter().any(|c| &*c.key.name == "a" && c.new.is_none()), "{received:?}");
+}
+
+#[tokio::test]
+async fn a_cache_follows_a_server_without_streaming_lists() {
+    for code in [StatusCode::UNPROCESSABLE_ENTITY, StatusCode::INTERNAL_SERVER_ERROR] {
+        let server = Server::default();
+        server.0.lock().unwrap().streaming_refusal = Some(code);
+        let api: Api<Lease> = Api::namespaced(server.client(), "kube-system");
+        api.create(&PostParams::default(), &lease("a")).await.unwrap();
+        let cache = Cache::start(api.clone());
+        tokio::time::timeout(Duration::from_secs(60), cache.synced()).await.expect("a list");
+        assert_eq!(names(&cache), ["a"], "{code}");
+        api.create(&PostParams::default(), &lease("b")).await.unwrap();
+        cache.reached(2).await;
+        assert_eq!(names(&cache), ["a", "b"], "{code}");
+    }
 }
 
 /// Longer than any operation that does not wait for the lease to expire.

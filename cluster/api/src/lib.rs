@@ -29,7 +29,7 @@
 //!   expressions; [`policy`]: admission policies and match conditions
 //! - [`selector`], [`duration`]: label and field selectors, durations
 //! - [`quantity`], [`amounts`]: resource quantities, alone and by resource name; [`pod_resources`]: effective requests
-//!   and limits of a pod, and its QoS class
+//!   and limits of a pod, and its QoS class; [`extended_resources`]: those that a DeviceClass provides
 //! - [`quota`], [`limit_range`], [`pod_security`]: limits of a namespace: ResourceQuota, LimitRange, Pod Security
 //!   Standards
 //! - [`node_restriction`], [`pod_references`]: write access of nodes, references from pods to other objects
@@ -64,6 +64,7 @@ pub mod deadline;
 pub mod delete;
 pub mod discovery;
 pub mod duration;
+pub mod extended_resources;
 pub mod field;
 mod go_regex;
 mod jsonpath;

@@ -27,7 +27,7 @@ use k8s_openapi::api::{
     networking::v1::{IPAddress, ServiceCIDR},
     policy::v1::PodDisruptionBudget,
     rbac::v1::ClusterRole,
-    resource::v1::{ResourceClaim, ResourceClaimTemplate, ResourceSlice},
+    resource::v1::{DeviceClass, ResourceClaim, ResourceClaimTemplate, ResourceSlice},
     storage::v1::{CSIDriver, CSINode, StorageClass, VolumeAttachment, VolumeAttributesClass},
 };
 use kube::{Api, api::DynamicObject};
@@ -108,6 +108,7 @@ pub(crate) struct Caches {
     pub resource_claims: Cache<ResourceClaim>,
     pub resource_slices: Cache<ResourceSlice>,
     pub claim_templates: Cache<ResourceClaimTemplate>,
+    pub device_classes: Cache<DeviceClass>,
 }
 
 /// Caches that other components of this process can share: those of the most numerous objects.
@@ -205,6 +206,7 @@ impl Caches {
             resource_claims: shared.resource_claims,
             resource_slices: shared.resource_slices,
             claim_templates: all(client),
+            device_classes: all(client),
             autoscalers: all(client),
             quotas: all(client),
             service_accounts: all(client),
@@ -280,6 +282,7 @@ impl Caches {
             self.resource_claims.synced(),
             self.resource_slices.synced(),
             self.claim_templates.synced(),
+            self.device_classes.synced(),
         );
         let reached = async {
             tokio::join!(

@@ -26,6 +26,7 @@ pub(crate) enum Decision {
     /// were requested before, the pod waits for them.
     BindVolumes { node: String, steps: Vec<VolumeStep> },
     /// Write these ResourceClaims, then decide again. With a node, they are reserved for the pod; without, released.
+    /// The claim for extended resources is created with its first reservation, and deleted with its allocation.
     WriteClaims { node: Option<String>, claims: Vec<ResourceClaim> },
     /// Wait until the pod's ResourceClaims are created, written or ready. Reserve resources on the node, if there is one.
     WaitForClaims { node: Option<String> },

@@ -17,6 +17,7 @@ use crate::{
     state::{columns::NodeId, pod_info::PodInfo},
 };
 use client::resource_claims::entries;
+use std::mem::discriminant;
 
 /// A pod's requirements, computed once for all nodes.
 pub(crate) struct Filters<'a> {
@@ -63,8 +64,13 @@ impl<'a> Filters<'a> {
         let Attempt { cluster, profile, pod, .. } = attempt;
         let volumes =
             PodVolumes::new(pod, profile, cluster).map_err(|reason| (Plugin::VolumeBinding, reason))?;
-        let has_claims = profile.has(Plugin::DynamicResources) && !entries(&pod.pod).is_empty();
-        let devices = has_claims.then(|| PodDevices::new(&pod.pod, &cluster.devices)).transpose();
+        let has_claims = !entries(&pod.pod).is_empty() || pod.extended_claim.is_some();
+        let devices = if has_claims && profile.has(Plugin::DynamicResources) {
+            let nodes = cluster.nodes.registered.iter().map(|node| &**cluster.nodes.object(*node));
+            PodDevices::new(&pod.pod, pod.extended_claim.as_ref(), &cluster.devices, nodes)
+        } else {
+            Ok(None)
+        };
         let (taints, selection) =
             (Taints::new(pod.spec(), cluster), NodeSelection::new(pod.spec(), profile, cluster));
         let spreading = Spreading { pod, profile, cluster, taints: &taints, selection: &selection };
@@ -74,7 +80,7 @@ impl<'a> Filters<'a> {
             is_plain: false,
             volumes,
             devices: devices.map_err(|reason| (Plugin::DynamicResources, reason))?,
-            resources: ResourceFit::new(pod, profile, &cluster.nodes),
+            resources: ResourceFit::new(pod, profile, cluster),
             exclusive: ExclusiveUse::new(pod, profile, cluster),
             spread: if has(Plugin::PodTopologySpread) { spreading.required() } else { Vec::new() },
             limits: if has(Plugin::NodeVolumeLimits) {
@@ -133,6 +139,41 @@ impl<'a> Filters<'a> {
             }
         }
         fit
+    }
+
+    /// Returns the filters that apply to the pod, each with the number of nodes that have reached it.
+    pub fn evaluations(&self, fit: &Fit) -> Vec<(Plugin, usize)> {
+        let Attempt { profile, pod, .. } = self.attempt;
+        let mut rejections = [0; Plugin::ALL.len()];
+        for equal in fit.rejected.chunk_by(|(_, a), (_, b)| discriminant(a) == discriminant(b)) {
+            rejections[equal[0].1.plugin() as usize] += equal.len();
+        }
+        let has_volumes = !pod.claims.is_empty();
+        let in_order = [
+            (Plugin::NodeUnschedulable, true),
+            (Plugin::NodeName, true),
+            (Plugin::TaintToleration, true),
+            (Plugin::NodeAffinity, !matches!(self.selection, NodeSelection::All)),
+            (Plugin::NodePorts, !pod.ports.is_empty()),
+            (Plugin::NodeResourcesFit, true),
+            (Plugin::VolumeRestrictions, has_volumes || exclusive_use::disks(pod).next().is_some()),
+            (Plugin::NodeVolumeLimits, has_volumes),
+            (Plugin::VolumeBinding, has_volumes),
+            (Plugin::VolumeZone, has_volumes),
+            (Plugin::PodTopologySpread, !self.spread.is_empty()),
+            (Plugin::InterPodAffinity, self.affinity.is_some()),
+            (Plugin::NodeDeclaredFeatures, !self.features.is_empty()),
+            (Plugin::Extender, false),
+            (Plugin::DynamicResources, self.devices.is_some()),
+        ];
+        let (mut left, mut evaluations) = (fit.feasible.len() + fit.rejected.len(), Vec::new());
+        for (plugin, applies) in in_order {
+            if applies && profile.has(plugin) {
+                evaluations.push((plugin, left));
+            }
+            left -= rejections[plugin as usize];
+        }
+        evaluations
     }
 
     /// Returns why the node does not fit after `change`, apart from devices and extenders.

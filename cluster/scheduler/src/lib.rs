@@ -24,12 +24,12 @@
 //! | `state/` | nodes as columns, pods in counters; `resources.rs` has the amounts |
 //! | `plan/` | the decision for one pod (`decision.rs`): `filter.rs`, then `score.rs`; `preemption/` if no node fits |
 //! | `plugins/` | each filter and score |
-//! | `devices/` | allocation of devices to ResourceClaims |
+//! | `devices/` | allocation of devices to ResourceClaims; claims for extended resources |
 //! | `gang/` | pods of a PodGroup: all or none |
 //! | `extenders/` | filters, scores and bindings over HTTP |
 //! | `reason.rs`, `diagnosis.rs`, `condition.rs` | why a node does not fit; messages and advice; conditions |
 //! | `simulator.rs` | decisions without an API server |
-//! | `metrics.rs` | `scheduler_*` metrics |
+//! | `metrics.rs`, `trace.rs` | `scheduler_*` metrics; the work of one decision |
 
 mod caches;
 mod condition;
@@ -54,6 +54,7 @@ mod simulator;
 mod state;
 #[cfg(test)]
 mod testing;
+mod trace;
 
 use client::{Elector, ElectorConfig, FailedHolder, Leadership, fenced, run_while_leading};
 use futures::future::BoxFuture;

@@ -1,15 +1,19 @@
 //! `scheduler_*` metrics, with the names and labels of kube-scheduler.
 
 use crate::{
+    config::Profile,
     plugin_set::Plugin,
     queue::{QueuedPod, SchedulingQueue},
     state::ClusterState,
+    trace::Trace,
 };
 use prometheus::{
     Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
     core::Collector, exponential_buckets,
 };
-use std::time::Duration;
+use std::{sync::LazyLock, time::Duration};
+
+static PLUGIN_NAMES: LazyLock<[String; Plugin::ALL.len()]> = LazyLock::new(|| Plugin::ALL.map(Plugin::name));
 
 #[derive(Clone)]
 pub(crate) struct Metrics {
@@ -26,6 +30,17 @@ pub(crate) struct Metrics {
     unschedulable: IntGaugeVec,
     incoming: IntCounterVec,
     cache_size: IntGaugeVec,
+    pub framework: FrameworkMetrics,
+}
+
+/// Metrics of extension points and plugins.
+#[derive(Clone)]
+pub(crate) struct FrameworkMetrics {
+    point_duration: HistogramVec,
+    evaluations: IntCounterVec,
+    permit_wait: HistogramVec,
+    tasks: IntGaugeVec,
+    claim_creations: IntCounterVec,
 }
 
 /// Registers a metric. Several servers in one process, as in tests, share the first.
@@ -106,6 +121,7 @@ impl Metrics {
                 &["queue", "event"],
             ),
             cache_size: gauges("scheduler_cache_size", "Nodes and pods in the scheduler's state.", &["type"]),
+            framework: FrameworkMetrics::new(registry),
         }
     }
 
@@ -149,13 +165,80 @@ impl Metrics {
         }
         for (profile, counts) in queue.counts_by_plugin() {
             for (plugin, count) in Plugin::ALL.iter().zip(counts) {
-                self.unschedulable.with_label_values(&[&plugin.name(), profile]).set(*count);
+                self.unschedulable.with_label_values(&[&PLUGIN_NAMES[*plugin as usize], profile]).set(*count);
             }
         }
     }
 
     /// Resets the gauges when this server stops being the leader.
     pub fn reset(&self) {
-        [&self.pending, &self.unschedulable, &self.cache_size].iter().for_each(|gauges| gauges.reset());
+        [&self.pending, &self.unschedulable, &self.cache_size, &self.framework.tasks]
+            .iter()
+            .for_each(|gauges| gauges.reset());
+    }
+}
+
+impl FrameworkMetrics {
+    fn new(registry: &Registry) -> Self {
+        let counters = |name, help, labels: &[&str]| {
+            register(registry, IntCounterVec::new(Opts::new(name, help), labels))
+        };
+        let histograms = |name, help, buckets, labels: &[&str]| {
+            register(registry, HistogramVec::new(options(name, help, buckets), labels))
+        };
+        let tasks = Opts::new("scheduler_goroutines", "Tasks that execute decisions, such as bindings.");
+        Self {
+            point_duration: histograms(
+                "scheduler_framework_extension_point_duration_seconds",
+                "Duration of all plugins of an extension point for one pod in seconds.",
+                (0.0001, 12),
+                &["extension_point", "status", "profile"],
+            ),
+            evaluations: counters(
+                "scheduler_plugin_evaluation_total",
+                "Nodes that a plugin has filtered or scored.",
+                &["plugin", "extension_point", "profile"],
+            ),
+            permit_wait: histograms(
+                "scheduler_permit_wait_duration_seconds",
+                "Time for which a pod kept its node while it waited for its gang, in seconds.",
+                (0.001, 15),
+                &["result"],
+            ),
+            tasks: register(registry, IntGaugeVec::new(tasks, &["operation"])),
+            claim_creations: counters(
+                "scheduler_resourceclaim_creates_total",
+                "Attempts to create a ResourceClaim for extended resources, by result.",
+                &["status"],
+            ),
+        }
+    }
+
+    pub fn observe_decision(&self, trace: &Trace, profile: &Profile) {
+        for (point, status, took) in &trace.phases {
+            self.observe_point(point, status, &profile.name, *took);
+        }
+        let filtered = trace.filtered.iter().map(|(plugin, nodes)| (*plugin, "Filter", *nodes));
+        let scored = profile.weights.iter().map(|(plugin, _)| (*plugin, "Score", trace.scored));
+        for (plugin, point, nodes) in filtered.chain(scored).filter(|(.., nodes)| *nodes > 0) {
+            let labels = [PLUGIN_NAMES[plugin as usize].as_str(), point, profile.name.as_str()];
+            self.evaluations.with_label_values(&labels).inc_by(nodes as u64);
+        }
+    }
+
+    pub fn observe_point(&self, point: &str, status: &str, profile: &str, took: Duration) {
+        self.point_duration.with_label_values(&[point, status, profile]).observe(took.as_secs_f64());
+    }
+
+    pub fn observe_permit_wait(&self, result: &str, took: Duration) {
+        self.permit_wait.with_label_values(&[result]).observe(took.as_secs_f64());
+    }
+
+    pub fn observe_claim_creation(&self, is_success: bool) {
+        self.claim_creations.with_label_values(&[if is_success { "success" } else { "failure" }]).inc();
+    }
+
+    pub fn set_binding_tasks(&self, count: usize) {
+        self.tasks.with_label_values(&["binding"]).set(count as i64);
     }
 }

@@ -18,9 +18,6 @@ use crate::{
 /// Returns the position of the feasible node with the highest score. A hash of pod and node breaks ties, so that pods do not
 /// all go to the first node.
 pub(crate) fn select(filters: &Filters, fit: &Fit) -> usize {
-    if fit.feasible.len() == 1 {
-        return 0;
-    }
     let (totals, own) = (totals(filters, fit), hash(filters.attempt.pod.uid()));
     let (highest, hashes) = (totals.iter().max(), &filters.attempt.cluster.nodes.name_hashes);
     let best = (0..totals.len()).filter(|position| Some(&totals[*position]) == highest);

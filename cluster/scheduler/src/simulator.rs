@@ -8,6 +8,7 @@ use crate::{
     plan::decide,
     score,
     state::{ClusterState, pod_info::PodInfo, selector::label_selector},
+    trace::Trace,
 };
 use client::ObjectKey;
 use jiff::Timestamp;
@@ -116,7 +117,7 @@ impl Simulator {
     }
 
     fn decide_info(&self, pod: &PodInfo) -> Placement {
-        match self.attempt(pod, |attempt| decide(attempt, Timestamp::now())) {
+        match self.attempt(pod, |attempt| decide(attempt, Timestamp::now(), &mut Trace::default())) {
             Some(Ok(Decision::Preempt { node, victims, .. })) => {
                 Placement::Preemption(node, victims.iter().map(|victim| victim.uid().to_owned()).collect())
             }

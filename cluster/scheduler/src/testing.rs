@@ -6,6 +6,7 @@ use crate::{
     extenders::Answers,
     plan::decide,
     state::{ClusterState, pod_info::PodInfo},
+    trace::Trace,
 };
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
@@ -63,7 +64,7 @@ pub(crate) fn plan_with(
     pod: &PodInfo,
     now: Timestamp,
 ) -> Decision {
-    decide(Attempt { cluster, profile, pod, answers: &Answers::new(&[], pod) }, now)
+    decide(Attempt { cluster, profile, pod, answers: &Answers::new(&[], pod) }, now, &mut Trace::default())
         .expect("there are no extenders")
 }
 
@@ -81,4 +82,18 @@ pub(crate) fn put_storage(cluster: &mut ClusterState, kind: &str, value: Value) 
         "class" => cluster.storage.set_class(&name, Some(object(value)), nodes),
         other => panic!("unknown kind {other}"),
     }
+}
+
+/// A pod like [`pod`] that requests these resources.
+pub(crate) fn pod_requesting(name: &str, requests: Value) -> Arc<PodInfo> {
+    let mut value = json!(*pod(name, json!({})).pod);
+    value["spec"]["containers"][0]["resources"]["requests"] = requests;
+    PodInfo::new(object(value))
+}
+
+/// Publishes one device on a node.
+pub(crate) fn put_device(cluster: &mut ClusterState, node: &str) {
+    let pool = json!({ "name": node, "generation": 1, "resourceSliceCount": 1 });
+    let spec = json!({ "driver": "gpu.io", "nodeName": node, "pool": pool, "devices": [{ "name": "d" }] });
+    cluster.devices.set_slice(node, Some(object(json!({ "spec": spec }))));
 }

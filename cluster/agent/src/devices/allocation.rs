@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use api::extended_resources::is_device_resource;
 use api::quantity::Quantity;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use tokio::sync::watch;
@@ -12,7 +13,7 @@ use super::messages::{
     AllocateResponse, ContainerPreferredAllocationRequest, DeviceIds, DeviceIdsByContainer,
     PreferredAllocationRequest,
 };
-use super::plugins::{CALL_TIMEOUT, Plugin, Resources, is_extended};
+use super::plugins::{CALL_TIMEOUT, Plugin, Resources};
 use crate::keyed_lock::KeyedLock;
 use crate::pod::spec::{self, Role};
 
@@ -24,9 +25,9 @@ pub struct Allocator {
 }
 
 /// Returns the extended resources of a container with their amounts.
-fn requests(container: &Container) -> impl Iterator<Item = (&str, usize)> {
+pub fn requests(container: &Container) -> impl Iterator<Item = (&str, usize)> {
     let limits = container.resources.iter().flat_map(|resources| resources.limits.iter().flatten());
-    let extended = limits.filter(|(name, _)| is_extended(name));
+    let extended = limits.filter(|(name, _)| is_device_resource(name));
     extended
         .map(|(name, amount)| (name.as_str(), Quantity::from(amount).value() as usize))
         .filter(|(_, count)| *count > 0)

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use client::resource_claims::is_request;
-use k8s_openapi::api::core::v1::{Container, ResourceClaim};
+use k8s_openapi::api::core::v1::{Container, ContainerExtendedResourceRequest, ResourceClaim};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -40,8 +40,11 @@ pub struct Allocation {
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub struct PreparedClaim {
     pub pod_uid: String,
-    /// Name in the pod's `spec.resourceClaims`.
+    /// Name in the pod's `spec.resourceClaims`; empty for the claim of its extended resources.
     pub entry: String,
+    /// Requests of the claim that provide the extended resources of containers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub mappings: Vec<ContainerExtendedResourceRequest>,
     pub claim: Claim,
     /// Devices by driver.
     pub devices: BTreeMap<String, Vec<PreparedDevice>>,
@@ -68,9 +71,21 @@ impl PreparedClaim {
     pub fn devices_of(&self, container: &Container) -> Vec<(&String, &PreparedDevice)> {
         let references =
             || container.resources.iter().flat_map(|resources| resources.claims.iter().flatten());
-        self.all()
-            .filter(|(_, device)| references().any(|reference| self.refers_to(reference, device)))
-            .collect()
+        let is_used = |device: &PreparedDevice| {
+            references().any(|reference| self.refers_to(reference, device))
+                || self.resources_of(container, device).next().is_some()
+        };
+        self.all().filter(|(_, device)| is_used(device)).collect()
+    }
+
+    /// Returns the extended resources of a container that a device provides.
+    pub fn resources_of<'a>(
+        &'a self,
+        container: &'a Container,
+        device: &'a PreparedDevice,
+    ) -> impl Iterator<Item = &'a String> {
+        let own = self.mappings.iter().filter(move |mapping| mapping.container_name == container.name);
+        own.filter(move |mapping| serves(device, &mapping.request_name)).map(|mapping| &mapping.resource_name)
     }
 
     /// Returns the devices of one item in a container's `resources.claims`, each with its driver.
@@ -83,12 +98,14 @@ impl PreparedClaim {
     }
 
     fn refers_to(&self, reference: &ResourceClaim, device: &PreparedDevice) -> bool {
-        let (wanted, requests) = (reference.request.as_deref().unwrap_or(""), &device.request_names);
-        reference.name == self.entry
-            && (wanted.is_empty()
-                || requests.is_empty()
-                || requests.iter().any(|request| is_request(wanted, request)))
+        let wanted = reference.request.as_deref().unwrap_or("");
+        reference.name == self.entry && (wanted.is_empty() || serves(device, wanted))
     }
+}
+
+/// Returns whether a device belongs to a request. One without names of requests belongs to all.
+fn serves(device: &PreparedDevice, wanted: &str) -> bool {
+    device.request_names.is_empty() || device.request_names.iter().any(|request| is_request(wanted, request))
 }
 
 type Change = Box<dyn FnOnce(&mut State) + Send>;

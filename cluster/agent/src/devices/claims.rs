@@ -2,11 +2,15 @@
 
 use std::sync::Arc;
 
-use client::resource_claims::{allocated_devices, check_owner, claim_name, entries, is_reserved_for};
-use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
+use api::extended_resources::claim_status;
+use client::resource_claims::{
+    allocated_devices, check_owner, claim_name, entries, is_request, is_reserved_for,
+};
+use k8s_openapi::api::core::v1::{ContainerExtendedResourceRequest, Pod, PodResourceClaim};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use kube::Api;
 
+use super::allocation::requests;
 use super::checkpoint::{Checkpoint, PreparedClaim};
 use super::dra_drivers::DraDrivers;
 use super::messages::Claim;
@@ -24,7 +28,11 @@ pub struct ClaimManager {
 impl ClaimManager {
     /// Prepares all claims of a pod. After a reboot, this needs no API server.
     pub async fn prepare(&self, pod: &Pod) -> Result<(), String> {
-        for entry in entries(pod) {
+        let extended = self.extended_claim(pod).map(|(name, _)| PodResourceClaim {
+            resource_claim_name: Some(name),
+            ..PodResourceClaim::default()
+        });
+        for entry in entries(pod).iter().chain(&extended) {
             let known = self
                 .checkpoint
                 .state()
@@ -45,6 +53,22 @@ impl ClaimManager {
             self.record(held).await?;
         }
         Ok(())
+    }
+
+    /// Returns whether a claim provides this extended resource of a pod, and not the node.
+    pub fn provides(&self, pod: &Pod, resource: &str) -> bool {
+        self.extended_claim(pod)
+            .is_some_and(|(_, mappings)| mappings.iter().any(|own| own.resource_name == resource))
+    }
+
+    /// Returns the name of the claim for the pod's extended resources, and the requests of each container in it.
+    fn extended_claim(&self, pod: &Pod) -> Option<(String, Vec<ContainerExtendedResourceRequest>)> {
+        let state = self.checkpoint.state();
+        let held = state.claims_of(spec::uid(pod)).find(|held| held.entry.is_empty());
+        held.map(|held| (held.claim.name.clone(), held.mappings.clone())).or_else(|| {
+            claim_status(pod)
+                .map(|status| (status.resource_claim_name.clone(), status.request_mappings.clone()))
+        })
     }
 
     /// Reads a claim and checks that the pod may use it. `None`: the entry needs no claim.
@@ -70,7 +94,11 @@ impl ClaimManager {
                 spec::uid(pod)
             ));
         }
+        let extended = claim_status(pod).filter(|_| entry.name.is_empty());
+        let mappings = extended.map(|status| status.request_mappings.clone()).unwrap_or_default();
+        check_counts(pod, &mappings, &claim).map_err(|lack| format!("ResourceClaim {name} {lack}"))?;
         Ok(Some(PreparedClaim {
+            mappings,
             pod_uid: spec::uid(pod).to_owned(),
             entry: entry.name.clone(),
             claim: Claim { namespace: namespace.to_owned(), uid, name: name.to_owned() },
@@ -118,4 +146,29 @@ impl ClaimManager {
         }
         Ok(())
     }
+}
+
+/// Checks that a claim has the devices of all containers, for each extended resource that it provides.
+fn check_counts(
+    pod: &Pod,
+    mappings: &[ContainerExtendedResourceRequest],
+    claim: &ResourceClaim,
+) -> Result<(), String> {
+    for (_, container) in spec::all_containers(pod) {
+        for (resource, wanted) in requests(&container) {
+            let of_resource = || mappings.iter().filter(|own| own.resource_name == resource);
+            let is_own = |request: &str| {
+                of_resource()
+                    .any(|own| own.container_name == container.name && is_request(&own.request_name, request))
+            };
+            let count = allocated_devices(claim).iter().filter(|device| is_own(&device.request)).count();
+            if count < wanted && of_resource().next().is_some() {
+                return Err(format!(
+                    "has {count} of the {wanted} {resource} that container {} requests",
+                    container.name
+                ));
+            }
+        }
+    }
+    Ok(())
 }

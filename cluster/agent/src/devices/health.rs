@@ -1,5 +1,7 @@
 //! Health of a container's devices for its status: `allocatedResourcesStatus`. Pure.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::api::core::v1::{Container, ResourceHealth, ResourceStatus};
 
 use super::checkpoint::{Allocation, State};
@@ -20,6 +22,7 @@ impl HealthSnapshot<'_> {
         let allocations = self.held.allocations_of(uid, &container.name);
         let mut all: Vec<_> =
             allocations.map(|held| (held.resource.clone(), self.of_allocation(held))).collect();
+        all.extend(self.of_extended_resources(uid, container));
         for reference in container.resources.iter().flat_map(|resources| resources.claims.iter().flatten()) {
             let name = match reference.request.as_deref().unwrap_or_default() {
                 "" => format!("claim:{}", reference.name),
@@ -33,6 +36,23 @@ impl HealthSnapshot<'_> {
         all.into_iter()
             .map(|(name, devices)| ResourceStatus { name, resources: Some(unique(devices)) })
             .collect()
+    }
+
+    /// Returns the devices of each extended resource that a claim provides.
+    fn of_extended_resources(
+        &self,
+        uid: &str,
+        container: &Container,
+    ) -> BTreeMap<String, Vec<ResourceHealth>> {
+        let mut all: BTreeMap<String, Vec<ResourceHealth>> = BTreeMap::new();
+        for held in self.held.claims_of(uid) {
+            for (driver, device) in held.devices_of(container) {
+                for resource in held.resources_of(container, device) {
+                    all.entry(resource.clone()).or_default().push(self.of_dra_device(driver, device));
+                }
+            }
+        }
+        all
     }
 
     fn of_allocation(&self, held: &Allocation) -> Vec<ResourceHealth> {

@@ -1,4 +1,5 @@
-//! Devices of pods, from device plugins (extended resources) and from DRA drivers (ResourceClaims).
+//! Devices of pods, from device plugins (extended resources) and from DRA drivers (ResourceClaims, also the one that
+//! the scheduler creates for extended resources).
 //!
 //! A pod gets its devices before its sandbox is created, and waits until all are available. Running pods do not depend on
 //! plugins or drivers.
@@ -30,6 +31,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use api::extended_resources::CLASS_PREFIX;
 use k8s_openapi::api::core::v1::{Container, Node, Pod, PodStatus};
 use runtime::{ContainerSpec, Device};
 use tokio::sync::watch;
@@ -168,20 +170,26 @@ impl DeviceManager {
         }
     }
 
-    /// Checks that this node has the extended resources of a pod, which may have bypassed the scheduler. Other schedulers
-    /// may manage resources that no node reports.
+    /// Checks that this node or a claim has the extended resources of a pod, which may have bypassed the scheduler. Other
+    /// schedulers may manage resources that no node reports.
     pub fn check_resources(&self, pod: &Pod) -> Result<(), SandboxFailure> {
         let node = self.node.borrow().clone();
         let capacity = node.as_ref().and_then(|node| node.status.as_ref()?.capacity.as_ref());
         let exists = |name: &str| capacity.is_some_and(|all| all.contains_key(name)) || self.has_plugin(name);
         let is_default =
             spec::spec(pod).scheduler_name.as_deref().is_none_or(|name| name == "default-scheduler");
-        match extended_resources(pod).into_iter().find(|name| is_default && !exists(name)) {
-            Some(name) => {
-                Err(SandboxFailure::NoDevices(format!("this node has no {name}: install its device plugin")))
-            }
-            None => Ok(()),
+        for name in extended_resources(pod) {
+            let remedy = match name.starts_with(CLASS_PREFIX) {
+                _ if exists(name) || self.claims.provides(pod, name) => continue,
+                true => {
+                    "only the scheduler allocates devices of a DeviceClass, create the pod without nodeName"
+                }
+                false if is_default => "install its device plugin",
+                false => continue,
+            };
+            return Err(SandboxFailure::NoDevices(format!("this node has no {name}: {remedy}")));
         }
+        Ok(())
     }
 
     fn has_plugin(&self, resource: &str) -> bool {
@@ -196,7 +204,7 @@ impl DeviceManager {
     /// Allocates and prepares all devices of a pod.
     pub async fn prepare(&self, pod: &Pod) -> Result<(), SandboxFailure> {
         for resource in extended_resources(pod) {
-            if self.has_plugin(resource) {
+            if self.has_plugin(resource) && !self.claims.provides(pod, resource) {
                 self.allocator.allocate(pod, resource).await.map_err(SandboxFailure::NoDevices)?;
             }
         }

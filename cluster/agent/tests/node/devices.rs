@@ -211,8 +211,8 @@ fn dra_driver(node: &Node, unprepared: Arc<AtomicUsize>, health: IsHealthy) -> A
                 version: "v1.DRAPlugin".into(),
             }),
             Some("NodePrepareResources") => {
-                let devices =
-                    vec![PreparedDevice { cdi_device_ids: vec![format!("{GPU}=0")], ..Default::default() }];
+                let (cdi_device_ids, request_names) = (vec![format!("{GPU}=0")], vec!["r".to_owned()]);
+                let devices = vec![PreparedDevice { cdi_device_ids, request_names, ..Default::default() }];
                 grpc::respond(&PrepareResponse {
                     claims: [("c".into(), PrepareResult { devices, error: String::new() })].into(),
                 })
@@ -284,5 +284,53 @@ async fn a_claim_stays_prepared_until_its_last_pod_has_ended() {
     delete(&node, &a).await;
     assert_eq!(unprepared.load(Ordering::SeqCst), 0);
     delete(&node, &b).await;
+    assert_eq!(unprepared.load(Ordering::SeqCst), 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_claim_provides_extended_resources_to_the_containers_that_request_them() {
+    const OF_CLASS: &str = "deviceclass.resource.kubernetes.io/gpu";
+    let mut node = Node::start("extended").await;
+    let consumers =
+        ["p", "greedy"].map(|name| json!({"resource": "pods", "name": name, "uid": format!("uid-{name}")}));
+    let results = json!([{"request": "r", "driver": "example.com", "pool": "n1", "device": "gpu"}]);
+    let status = json!({"allocation": {"devices": {"results": results}}, "reservedFor": consumers});
+    let claim = json!({"metadata": {"name": "gpu", "uid": "c"}, "spec": {}, "status": status});
+    node.api.put("/apis/resource.k8s.io/v1/namespaces/ns/resourceclaims/gpu", claim);
+    let spec = |resource: &str, count: &str| {
+        let mut main = shell("main", "sleep 1000");
+        main["resources"] = json!({"limits": {resource: count}});
+        let without_device = shell("init", "test ! -e /dev/gpu");
+        json!({"nodeName": "n1", "terminationGracePeriodSeconds": 1, "initContainers": [without_device], "containers": [main]})
+    };
+    let bind = |name: &str, count: &str| {
+        let mappings = json!([{"containerName": "main", "resourceName": GPU, "requestName": "r"}]);
+        let claim = json!({"resourceClaimName": "gpu", "requestMappings": mappings});
+        let path = format!("/api/v1/namespaces/ns/pods/{name}");
+        let pod = json!({"kind": "Pod", "apiVersion": "v1", "spec": spec(GPU, count),
+            "metadata": {"name": name, "uid": format!("uid-{name}"), "generation": 1},
+            "status": {"phase": "Pending", "extendedResourceClaimStatus": claim}});
+        node.api.put(&path, pod);
+        path
+    };
+    let (path, greedy) = (bind("p", "1"), bind("greedy", "2"));
+    let unscheduled = node.bind("unscheduled", spec(OF_CLASS, "1"));
+    waits(&node, &path, "DRA driver example.com is not registered").await;
+    let unprepared = Arc::new(AtomicUsize::new(0));
+    let _driver = dra_driver(&node, unprepared.clone(), IsHealthy::new(true));
+    assert_eq!(node.exec(&node.ready(&path).await, "true </dev/gpu && echo $GPU").await, "0\n");
+    has_health(&node, &path, GPU, json!({"resourceID": format!("{GPU}=0"), "health": "Healthy"})).await;
+    waits(&node, &greedy, "has 1 of the 2 example.com/gpu that container main requests").await;
+    waits(&node, &unscheduled, &format!("this node has no {OF_CLASS}")).await;
+
+    node.restart().await;
+    node.kill(&node.ready(&path).await);
+    let is_restarted = |status: &Value| status["restartCount"] == 1 && status["ready"] == true;
+    let restarted = node
+        .api
+        .wait(&path, |pod| pod.is_some_and(|pod| is_restarted(&pod["status"]["containerStatuses"][0])))
+        .await;
+    assert_eq!(node.exec(&restarted.unwrap(), "true </dev/gpu && echo $GPU").await, "0\n");
+    delete(&node, &path).await;
     assert_eq!(unprepared.load(Ordering::SeqCst), 1);
 }

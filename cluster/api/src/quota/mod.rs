@@ -3,6 +3,7 @@
 //! The API server charges a quota in the transaction that creates the object. Deletions do not reduce the usage; a
 //! controller recalculates it from the existing objects. Both use this module, so that their results agree.
 
+pub mod extended;
 mod limited;
 mod pod;
 mod scope;
@@ -11,7 +12,7 @@ pub use limited::{LimitedResource, uncovered};
 
 use serde_json::Value;
 
-use crate::amounts::{Amounts, amounts};
+use crate::amounts::{Amounts, add, amounts};
 use crate::quantity::Quantity;
 use crate::value::{get, items, text};
 
@@ -120,9 +121,21 @@ pub fn charge(
     object: &Value,
     old: Option<&Value>,
 ) -> Result<Option<Amounts>, Refusal> {
+    charge_with(quota, of, object, old, &Amounts::new())
+}
+
+/// Like [`charge`], with `more` usage that depends on other objects: [`extended::usage`].
+pub fn charge_with(
+    quota: &Value,
+    of: Of<'_>,
+    object: &Value,
+    old: Option<&Value>,
+    more: &Amounts,
+) -> Result<Option<Amounts>, Refusal> {
     let name = || text(quota, "metadata.name").to_owned();
     let hard = amounts(get(quota, "status.hard"));
-    let limited: Vec<&str> = limits(of, &hard).collect();
+    let limited_more = more.keys().filter(|name| hard.contains_key(*name)).map(String::as_str);
+    let limited: Vec<&str> = limits(of, &hard).chain(limited_more).collect();
     if limited.is_empty() || !scope::selects(quota, of, object) {
         return Ok(None);
     }
@@ -133,7 +146,9 @@ pub fn charge(
         return Err(Refusal::Unspecified { quota: name(), missing });
     }
     let before = old.filter(|old| scope::selects(quota, of, old)).map(|old| usage(of, old));
-    let delta = difference(&usage(of, object), &before.unwrap_or_default(), &limited);
+    let mut own = usage(of, object);
+    add(&mut own, more);
+    let delta = difference(&own, &before.unwrap_or_default(), &limited);
     if delta.is_empty() {
         return Ok(None);
     }

@@ -11,6 +11,7 @@ mod certificates;
 mod cluster_info;
 mod controllers;
 mod custom_resources;
+mod devices;
 mod fairness;
 mod identity;
 mod invalid_input;

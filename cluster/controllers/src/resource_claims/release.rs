@@ -4,11 +4,13 @@
 use super::POD_CLAIM_NAME;
 use crate::{
     api_errors::ignore_not_found,
+    caches::BY_CONTROLLER,
     context::ControllerContext,
     controller::{Controller, changed_keys, mapped_keys, run_controller},
     objects::{annotation, api_in, controller_of, uid, uid_precondition, update_status},
     pods::{is_deleting, is_terminal, node_name},
 };
+use api::extended_resources;
 use async_trait::async_trait;
 use client::{
     ObjectKey,
@@ -22,12 +24,19 @@ use kube::api::{Api, PostParams};
 use std::time::Duration;
 
 pub(super) async fn run(context: ControllerContext) {
-    let of_pods = mapped_keys(&context.caches.pods, |change| {
+    let claims = context.caches.resource_claims.clone();
+    let of_pods = mapped_keys(&context.caches.pods, move |change| {
         let has_ended = |pod: &Pod| {
             change.new.as_ref().is_none_or(|new| is_done(new) || new.metadata.uid != pod.metadata.uid)
         };
-        let names = change.both().filter(|pod| has_ended(pod)).flat_map(|pod| claim_names(pod));
-        names.map(|name| ObjectKey::new(change.key.namespace.clone(), name)).collect::<Vec<_>>()
+        let mut keys = Vec::new();
+        for pod in change.both().filter(|pod| has_ended(pod)) {
+            keys.extend(claim_names(pod).map(|name| ObjectKey::new(change.key.namespace.clone(), name)));
+            // The claim for its extended resources exists before the pod's status names it.
+            let owned = claims.by_index(BY_CONTROLLER, uid(&pod.metadata));
+            keys.extend(owned.iter().map(|claim| ObjectKey::from_object(&**claim)));
+        }
+        keys
     });
     let sources = vec![changed_keys(&context.caches.resource_claims), of_pods];
     run_controller(context.clone(), ClaimRelease { context }, sources).await;
@@ -36,6 +45,12 @@ pub(super) async fn run(context: ControllerContext) {
 /// Returns whether no container of the pod runs or will run.
 fn is_done(pod: &Pod) -> bool {
     is_terminal(pod) || (is_deleting(pod) && node_name(pod).is_none())
+}
+
+/// Returns whether the claim was created for one pod: from a template, or for its extended resources.
+fn is_generated(claim: &ResourceClaim) -> bool {
+    annotation(&claim.metadata, POD_CLAIM_NAME).is_some()
+        || extended_resources::owner_uid(&claim.metadata).is_some()
 }
 
 /// Returns the status of a claim without these pods; `None` if it does not change.
@@ -89,7 +104,7 @@ impl Controller for ClaimRelease {
                 ignore_not_found(api.replace(&key.name, &PostParams::default(), &changed).await)?;
             }
         } else if consumers(&claim).is_empty()
-            && let Some(owner) = controller_of(meta).filter(|_| annotation(meta, POD_CLAIM_NAME).is_some())
+            && let Some(owner) = controller_of(meta).filter(|_| is_generated(&claim))
             && let Some(pod) = self.context.caches.pods.get(&key.namespace, &owner.name)
             && uid(&pod.metadata) == owner.uid
             && is_done(&pod)

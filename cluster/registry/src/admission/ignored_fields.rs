@@ -234,7 +234,7 @@ mod tests {
     use super::*;
 
     /// Specifications whose fields must all be listed.
-    const ROOTS: [(&str, &str, &str, &[&str]); 9] = [
+    const ROOTS: [(&str, &str, &str, &[&str]); 10] = [
         ("", "v1", "Pod", &["spec"]),
         ("", "v1", "Service", &["spec"]),
         ("", "v1", "PersistentVolume", &["spec"]),
@@ -244,6 +244,7 @@ mod tests {
         ("policy", "v1", "PodDisruptionBudget", &["spec"]),
         ("storage.k8s.io", "v1", "StorageClass", &[]),
         ("storage.k8s.io", "v1", "CSIDriver", &["spec"]),
+        ("resource.k8s.io", "v1", "DeviceClass", &["spec"]),
     ];
 
     /// Definitions that every kind has in common, and whose fields are not listed.

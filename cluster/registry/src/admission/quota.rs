@@ -2,9 +2,10 @@
 //! same transaction, so that two servers cannot both use the last of a quota.
 
 use api::Status;
-use api::amounts::written;
+use api::amounts::{Amounts, written};
+use api::extended_resources::claim_prefix;
 use api::pipeline::track_update;
-use api::quota::{LimitedResource, Of, charge, uncovered};
+use api::quota::{LimitedResource, Of, charge_with, extended, uncovered};
 use serde_json::Value;
 use store::Op;
 
@@ -34,8 +35,12 @@ pub(super) fn check(
             return Err(attributes.forbid(why));
         }
     }
+    // The spec of a claim never changes.
+    let is_new_claim = of == Of::new("resource.k8s.io", "resourceclaims") && attributes.old.is_none();
+    let more =
+        if is_new_claim && !quotas.is_empty() { extended_usage(attributes, object)? } else { Amounts::new() };
     for quota in quotas {
-        let used = charge(&quota.value, of, object, attributes.old).map_err(|refusal| {
+        let used = charge_with(&quota.value, of, object, attributes.old, &more).map_err(|refusal| {
             let name = object["metadata"]["name"].as_str().unwrap_or_default();
             let resource = write.resource;
             Status::forbidden(&resource.group, &resource.plural, name, refusal.to_string())
@@ -48,6 +53,29 @@ pub(super) fn check(
         }
     }
     Ok(())
+}
+
+/// Returns the extended resources that a new ResourceClaim uses.
+fn extended_usage(attributes: &Attributes<'_>, claim: &Value) -> Result<Amounts, Status> {
+    let (view, namespace) = (attributes.view, attributes.namespace());
+    let read_all = |prefix: &str| -> Result<Vec<Value>, Status> {
+        view.range(prefix, None).map(|object| Stored::parse(object).map(|stored| stored.value)).collect()
+    };
+    let resource_name = |class: &Value| {
+        let (name, resource) = (&class["metadata"]["name"], &class["spec"]["extendedResourceName"]);
+        Some((name.as_str()?.to_owned(), resource.as_str()?.to_owned()))
+    };
+    let names: extended::ResourceNames =
+        read_all("/resource.k8s.io/deviceclasses/")?.iter().filter_map(resource_name).collect();
+    let mut covering = None;
+    if let Some((name, _)) = extended::owner(claim)
+        && let Some(pod) = Stored::read(view, &format!("/core/pods/{namespace}/{name}"))?
+    {
+        let claims =
+            read_all(&format!("/resource.k8s.io/resourceclaims/{namespace}/{}", claim_prefix(name)))?;
+        covering = Some(pod.value).filter(|pod| extended::is_covered(claim, pod, &claims));
+    }
+    Ok(extended::usage(claim, &names, covering.as_ref()))
 }
 
 fn charged(attributes: &Attributes<'_>, quota: &Stored, mut next: Value) -> Result<Op, Status> {

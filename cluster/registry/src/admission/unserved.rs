@@ -19,13 +19,6 @@ struct Unserved {
 
 const UNSERVED: &[Unserved] = &[
     Unserved {
-        group: "resource.k8s.io",
-        plural: "deviceclasses",
-        needs_it: |class| class["spec"]["extendedResourceName"].is_string(),
-        is_served: |_, _| false,
-        warning: "spec.extendedResourceName has no effect: pods get the devices of this class only with resourceClaims",
-    },
-    Unserved {
         group: "",
         plural: "services",
         needs_it: |service| service["spec"]["type"] == "LoadBalancer",

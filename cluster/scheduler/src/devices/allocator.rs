@@ -119,8 +119,8 @@ impl<'s, 'a> Search<'s, 'a> {
 
     /// Checks the constraints of the claim, and that it has no device twice.
     fn fits_claim(&self, new: &Candidate<'_>) -> bool {
-        let claim = new.request.claim;
-        let others = || self.chosen.iter().filter(|other| ptr::eq(other.request.claim, claim));
+        let claim = &*new.request.claim;
+        let others = || self.chosen.iter().filter(|other| ptr::eq(&*other.request.claim, claim));
         let constraints = claim.spec.devices.iter().flat_map(|devices| devices.constraints.iter().flatten());
         let holds = |constraint: &DeviceConstraint| {
             self.budget.spend(1 + self.chosen.len());

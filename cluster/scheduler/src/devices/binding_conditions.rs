@@ -18,15 +18,16 @@ pub(crate) enum Readiness {
     Failed,
 }
 
-/// Returns the claim of the pod that is least ready.
+/// Returns the claim of the pod that is least ready. `extended` is the one for its extended resources.
 pub(crate) fn least_ready<'a>(
     pod: &Pod,
+    extended: Option<&'a ResourceClaim>,
     objects: &'a DeviceObjects,
     now: Timestamp,
 ) -> Option<(Readiness, &'a ResourceClaim)> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or("");
     let claims = claim_names(pod).filter_map(|name| objects.claim(&ObjectKey::new(namespace, name)));
-    claims.map(|claim| (readiness(claim, now), claim)).max_by_key(|(readiness, _)| *readiness)
+    claims.chain(extended).map(|claim| (readiness(claim, now), claim)).max_by_key(|(readiness, _)| *readiness)
 }
 
 fn readiness(claim: &ResourceClaim, now: Timestamp) -> Readiness {

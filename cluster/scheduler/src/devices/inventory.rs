@@ -1,6 +1,6 @@
 //! Devices, DeviceClasses and ResourceClaims of the cluster, assumed allocations included.
 
-use api::cel::DeviceVariable;
+use api::{cel::DeviceVariable, extended_resources::CLASS_PREFIX};
 use client::{
     ObjectKey,
     placement::matches_term,
@@ -13,6 +13,7 @@ use k8s_openapi::api::{
     },
 };
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, HashMap, HashSet},
     sync::{Arc, OnceLock},
 };
@@ -20,6 +21,8 @@ use std::{
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DeviceObjects {
     pub classes: BTreeMap<String, Arc<DeviceClass>>,
+    /// Names of the nodes on which a claim must not be allocated. Only while a gang is decided.
+    pub excluded_nodes: HashMap<ObjectKey, HashSet<String>>,
     slices: BTreeMap<String, Arc<Slice>>,
     claims: HashMap<ObjectKey, Arc<ResourceClaim>>,
     /// Claims as they are being written.
@@ -64,6 +67,38 @@ impl DeviceObjects {
 
     pub fn claim(&self, key: &ObjectKey) -> Option<&ResourceClaim> {
         self.claims.get(key).map(|claim| &**claim)
+    }
+
+    pub fn shared_claim(&self, key: &ObjectKey) -> Option<&Arc<ResourceClaim>> {
+        self.claims.get(key)
+    }
+
+    /// Sets a claim regardless of its revision. Returns the previous one.
+    pub fn replace_claim(
+        &mut self,
+        key: &ObjectKey,
+        claim: Option<Arc<ResourceClaim>>,
+    ) -> Option<Arc<ResourceClaim>> {
+        match claim {
+            Some(claim) => self.claims.insert(key.clone(), claim),
+            None => self.claims.remove(key),
+        }
+    }
+
+    /// Returns the name of the DeviceClass that provides an extended resource: the newest one, then the first by name.
+    pub fn class_of(&self, resource: &str) -> Option<&str> {
+        let found = match resource.strip_prefix(CLASS_PREFIX) {
+            Some(name) => self.classes.get_key_value(name),
+            None => {
+                let classes = self.classes.iter();
+                let named = classes
+                    .filter(|(_, class)| class.spec.extended_resource_name.as_deref() == Some(resource));
+                named.min_by_key(|(_, class)| {
+                    Reverse(class.metadata.creation_timestamp.as_ref().map(|at| at.0))
+                })
+            }
+        };
+        found.map(|(name, _)| name.as_str())
     }
 
     pub fn is_being_written(&self, key: &ObjectKey) -> bool {

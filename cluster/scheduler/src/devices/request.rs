@@ -10,7 +10,7 @@ use client::{ObjectKey, resource_claims::tolerates};
 use k8s_openapi::api::resource::v1::{
     DeviceCapacity, DeviceClass, DeviceRequest, DeviceSubRequest, ExactDeviceRequest, ResourceClaim,
 };
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 /// Work to compile a selector, for the [`Budget`].
 const COMPILATION_COST: usize = 2_000;
@@ -18,7 +18,7 @@ const COMPILATION_COST_PER_BYTE: usize = 50;
 
 /// A request, or one of its subrequests (`firstAvailable`).
 pub(super) struct Request<'a> {
-    pub claim: &'a ResourceClaim,
+    pub claim: Arc<ResourceClaim>,
     /// `REQUEST` or `REQUEST/SUBREQUEST`.
     pub name: String,
     pub spec: ExactDeviceRequest,
@@ -33,7 +33,7 @@ pub(super) type Consumption = BTreeMap<String, Quantity>;
 impl<'a> Request<'a> {
     /// Returns the alternatives of a request, the preferred one first.
     pub fn alternatives(
-        claim: &'a ResourceClaim,
+        claim: &Arc<ResourceClaim>,
         request: &DeviceRequest,
         objects: &'a DeviceObjects,
         budget: &Budget,
@@ -67,7 +67,7 @@ impl<'a> Request<'a> {
     }
 
     fn new(
-        claim: &'a ResourceClaim,
+        claim: &Arc<ResourceClaim>,
         name: String,
         spec: ExactDeviceRequest,
         objects: &'a DeviceObjects,
@@ -81,7 +81,7 @@ impl<'a> Request<'a> {
         let mut selectors = Vec::new();
         for (object, list) in [
             (format!("class {class_name}"), &class.spec.selectors),
-            (format!("claim {}", ObjectKey::from_object(claim)), &spec.selectors),
+            (format!("claim {}", ObjectKey::from_object(&**claim)), &spec.selectors),
         ] {
             for (index, cel) in list.iter().flatten().filter_map(|selector| selector.cel.as_ref()).enumerate()
             {
@@ -94,7 +94,7 @@ impl<'a> Request<'a> {
                 selectors.push((origin, selector));
             }
         }
-        Ok(Request { claim, name, spec, class, selectors })
+        Ok(Request { claim: claim.clone(), name, spec, class, selectors })
     }
 
     /// Returns the number of devices; `None` for all that it selects.

@@ -13,7 +13,7 @@ use k8s_openapi::api::{
 /// Returns the allocation, without its time and with empty IDs for shares of devices.
 pub(super) fn allocation(claim: &ResourceClaim, chosen: &[Candidate<'_>], node: &str) -> AllocationResult {
     let own: Vec<&Candidate<'_>> =
-        chosen.iter().filter(|device| std::ptr::eq(device.request.claim, claim)).collect();
+        chosen.iter().filter(|device| std::ptr::eq(&*device.request.claim, claim)).collect();
     let results = Some(own.iter().copied().map(result).collect());
     let config = Some(configuration(claim, &own)).filter(|config| !config.is_empty());
     AllocationResult {

@@ -3,8 +3,8 @@
 use crate::{
     config::Profile,
     decision::Decision,
-    state::ClusterState,
-    testing::{node, object, plan_with, pod},
+    state::{ClusterState, pod_info::PodInfo},
+    testing::{node, object, plan, plan_with, pod, pod_requesting},
 };
 use client::{ObjectKey, resource_claims::allocated_devices};
 use jiff::{SignedDuration, Timestamp};
@@ -208,4 +208,115 @@ fn expensive_selectors_are_limited() {
     let devices = (0..128).map(|index| json!({ "name": format!("d{index}") })).collect();
     let message = allocate(&mut cluster(devices), "p", &exactly(json!([{ "selectors": [selector] }])));
     assert!(message.contains("timed out trying to allocate devices"), "{message}");
+}
+
+const GPU: &str = "example.com/gpu";
+
+/// A [`cluster`] with two devices, whose class has an extended resource.
+fn with_extended_resource() -> ClusterState {
+    let mut cluster = cluster(json!([{ "name": "a" }, { "name": "b" }]));
+    cluster
+        .devices
+        .classes
+        .insert("gpu".to_owned(), object(json!({ "spec": { "extendedResourceName": GPU } })));
+    cluster
+}
+
+fn set_node_status(cluster: &mut ClusterState, name: &str, field: &str, key: &str, value: &str) {
+    let mut changed = json!(*node(name, json!({})));
+    changed["status"][field][key] = json!(value);
+    cluster.put_node(object(changed));
+}
+
+/// Decides for a pod, and stores the claim that is written. Returns the node with the devices, or the failure.
+fn step(cluster: &mut ClusterState, pod: &PodInfo) -> String {
+    match plan(cluster, pod) {
+        Decision::WriteClaims { node: Some(node), claims } => {
+            store(cluster, claims[0].clone());
+            let devices: String =
+                allocated_devices(&claims[0]).iter().map(|own| own.device.as_str()).collect();
+            format!("claim {devices} on {node}")
+        }
+        Decision::WriteClaims { node: None, claims } => {
+            assert!(allocated_devices(&claims[0]).is_empty());
+            cluster.devices.set_claim(&ObjectKey::from_object(&claims[0]), None);
+            "delete".to_owned()
+        }
+        Decision::Bind(node) => format!("bind {node}"),
+        Decision::Unschedulable(failure) => failure.message,
+        other => format!("{other:?}"),
+    }
+}
+
+#[test]
+fn extended_resources_come_from_the_node_if_it_has_any_and_else_from_a_class() {
+    let implicit = "deviceclass.resource.kubernetes.io/gpu";
+    // Requests, allocatable amount on the node with the devices.
+    for (requests, allocatable, expected) in [
+        (json!({ GPU: "2" }), "0", "claim ab on n1"),
+        (json!({ GPU: "3" }), "0", "2 cannot allocate all claims"),
+        (json!({ GPU: "1", implicit: "1" }), "0", "claim ab on n1"),
+        (json!({ GPU: "1" }), "1", "bind n1"),
+        (json!({ GPU: "2" }), "1", "1 Insufficient example.com/gpu, 1 cannot allocate all claims"),
+        (json!({ GPU: "1", implicit: "1" }), "1", "claim a on n1"),
+        (json!({ GPU: "0" }), "0", "bind n"),
+        (json!({ GPU: "1", "example.com/other": "1" }), "0", "2 Insufficient example.com/other."),
+        (json!({ "deviceclass.resource.kubernetes.io/other": "1" }), "0", "2 Insufficient deviceclass."),
+    ] {
+        let mut cluster = with_extended_resource();
+        set_node_status(&mut cluster, "n1", "allocatable", GPU, allocatable);
+        let result = step(&mut cluster, &pod_requesting("p", requests.clone()));
+        assert!(result.contains(expected), "{requests} {allocatable}: {result}");
+    }
+}
+
+#[test]
+fn the_claim_for_extended_resources_is_deleted_when_it_fits_no_node() {
+    type Change = fn(&mut ClusterState);
+    let table: [(Change, &str); 4] = [
+        (|cluster| cluster.remove_node("n1"), "1 cannot allocate all claims"),
+        (|cluster| cluster.devices.classes.clear(), "2 Insufficient example.com/gpu"),
+        (|cluster| set_node_status(cluster, "n1", "allocatable", GPU, "1"), "bind n1"),
+        (|cluster| set_node_status(cluster, "n1", "allocatable", "pods", "0"), "1 Too many pods"),
+    ];
+    for (change, expected) in table {
+        let (mut cluster, pod) = (with_extended_resource(), pod_requesting("p", json!({ GPU: "1" })));
+        assert_eq!([(); 2].map(|()| step(&mut cluster, &pod)), ["claim a on n1", "bind n1"]);
+        change(&mut cluster);
+        assert_eq!(step(&mut cluster, &pod), "delete", "{expected}");
+        let result = step(&mut cluster, &pod);
+        assert!(result.contains(expected), "{result}");
+    }
+}
+
+#[test]
+fn a_foreign_claim_with_the_name_of_the_pods_own_is_not_used() {
+    let (mut cluster, pod) = (with_extended_resource(), pod_requesting("p", json!({ GPU: "1" })));
+    allocate(&mut cluster, "p-extended-resources-puid", &exactly(json!([{}])));
+    let result = step(&mut cluster, &pod);
+    assert!(result.contains("was not created for pod ns/p"), "{result}");
+}
+
+#[test]
+fn no_claim_is_allocated_for_an_agent_that_would_ignore_it() {
+    for (version, expected) in [
+        ("v1.36.2+trireme", "1 node(s) didn't match Pod's required features"),
+        ("v1.36.2+trireme.0.2.0", "claim a on n1"),
+    ] {
+        let mut cluster = with_extended_resource();
+        set_node_status(&mut cluster, "n1", "nodeInfo", "kubeletVersion", version);
+        let result = step(&mut cluster, &pod_requesting("p", json!({ GPU: "1" })));
+        assert!(result.contains(expected), "{version}: {result}");
+    }
+}
+
+#[test]
+fn the_newest_class_provides_a_resource() {
+    let mut cluster = ClusterState::default();
+    for (name, year, expected) in [("b", 2025, "b"), ("d", 2026, "d"), ("c", 2026, "c"), ("a", 2024, "c")] {
+        let metadata = json!({ "creationTimestamp": format!("{year}-01-01T00:00:00Z") });
+        let class = object(json!({ "metadata": metadata, "spec": { "extendedResourceName": GPU } }));
+        cluster.devices.classes.insert(name.to_owned(), class);
+        assert_eq!(cluster.devices.class_of(GPU), Some(expected));
+    }
 }

@@ -53,7 +53,7 @@ async fn outcome(config: &Config, pod: &PodInfo) -> String {
     let mut answers = Answers::new(&config.extenders, pod);
     loop {
         let attempt = Attempt { cluster: &cluster, profile: &config.profiles[0], pod, answers: &answers };
-        match decide(attempt, jiff::Timestamp::UNIX_EPOCH) {
+        match decide(attempt, jiff::Timestamp::UNIX_EPOCH, &mut Default::default()) {
             Ok(Decision::Bind(node)) => return node,
             Ok(Decision::Preempt { node, victims, .. }) => {
                 return format!("{node} without {}", victims[0].uid());

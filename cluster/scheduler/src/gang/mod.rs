@@ -2,9 +2,14 @@
 //!
 //! The pods are decided one after the other, and each decision is assumed for the next. At the end all assumptions are
 //! reverted. Volumes, devices and victims are requested only if enough pods fit, and no pod is bound before all are ready.
+//!
+//! If the pods of a shared claim do not fit the node of its devices, the attempt starts again without that node.
 
+mod shared_claims;
 #[cfg(test)]
 mod tests;
+
+pub(crate) use shared_claims::released_claims;
 
 use crate::{
     decision::{Decision, Failure},
@@ -12,10 +17,14 @@ use crate::{
     preemption::is_preempted,
     state::{ClusterState, pod_info::PodInfo, storage::VolumeStep},
 };
-use client::ObjectKey;
-use k8s_openapi::api::scheduling::v1alpha2::PodGroup;
+use client::{ObjectKey, resource_claims::allocation};
+use k8s_openapi::api::{resource::v1::ResourceClaim, scheduling::v1alpha2::PodGroup};
 use kube::ResourceExt;
-use std::sync::Arc;
+use shared_claims::{claim_keys, is_node_local, merge_writes, too_small_nodes};
+use std::{collections::HashMap, sync::Arc};
+
+/// Further nodes that one attempt tries for shared claims. Nodes with too few resources are skipped and do not count.
+const MAX_RESTARTS: usize = 16;
 
 /// Returns the number of pods that have to be bound together; 0 for a group that is no gang.
 pub(crate) fn min_count(group: &PodGroup) -> usize {
@@ -26,12 +35,18 @@ pub(crate) fn min_count(group: &PodGroup) -> usize {
 pub(crate) struct GangAttempt {
     group: ObjectKey,
     needed: usize,
+    pods: Vec<Arc<PodInfo>>,
     /// Pods that are not decided yet, the next one last.
     untried: Vec<Arc<PodInfo>>,
     fitting: Vec<(Arc<PodInfo>, Decision)>,
     /// The first pod that does not fit; with the plugins that rejected any pod.
     failure: Option<Failure>,
     assumed: Vec<Assumption>,
+    /// Claims that this attempt has allocated with the devices of one node, and that node.
+    local_claims: HashMap<ObjectKey, String>,
+    /// The first of these that belongs to a pod that does not fit.
+    obstacle: Option<(ObjectKey, String)>,
+    restarts: usize,
 }
 
 enum Assumption {
@@ -39,20 +54,48 @@ enum Assumption {
     Preempted(String, Arc<PodInfo>),
     /// With the step that reverts it.
     Volume(VolumeStep),
-    Claim(ObjectKey),
+    /// With the previous version of the claim.
+    Reserved(ObjectKey, Option<Arc<ResourceClaim>>),
+    Released(ObjectKey),
 }
 
 impl GangAttempt {
     /// Starts to place `needed` of the pods, in their order. None of them is counted on a node.
     pub fn new(group: ObjectKey, needed: usize, pods: &[Arc<PodInfo>]) -> Self {
-        let untried = pods.iter().rev().cloned().collect();
-        Self { group, needed, untried, fitting: Vec::new(), failure: None, assumed: Vec::new() }
+        Self {
+            group,
+            needed,
+            pods: pods.to_vec(),
+            untried: pods.iter().rev().cloned().collect(),
+            fitting: Vec::new(),
+            failure: None,
+            assumed: Vec::new(),
+            local_claims: HashMap::new(),
+            obstacle: None,
+            restarts: 0,
+        }
     }
 
     /// Returns the next pod to decide; `None` if the result for the gang is certain.
-    pub fn next_pod(&mut self) -> Option<Arc<PodInfo>> {
+    pub fn next_pod(&mut self, cluster: &mut ClusterState) -> Option<Arc<PodInfo>> {
         let missing = self.needed - self.fitting.len();
-        if missing == 0 || missing > self.untried.len() { None } else { self.untried.pop() }
+        let goes_on = missing > 0 && (missing <= self.untried.len() || self.restart(cluster));
+        if goes_on { self.untried.pop() } else { None }
+    }
+
+    /// Starts again without the node of the claim that was in the way. Returns false if there is no such claim.
+    fn restart(&mut self, cluster: &mut ClusterState) -> bool {
+        let Some((claim, node)) = self.obstacle.take().filter(|_| self.restarts < MAX_RESTARTS) else {
+            return false;
+        };
+        self.restarts += 1;
+        self.revert(cluster);
+        let too_small = too_small_nodes(&claim, &self.pods, self.needed, cluster);
+        cluster.devices.excluded_nodes.entry(claim).or_default().extend(too_small.into_iter().chain([node]));
+        self.untried = self.pods.iter().rev().cloned().collect();
+        self.fitting.clear();
+        self.local_claims.clear();
+        true
     }
 
     pub fn record(&mut self, cluster: &mut ClusterState, pod: Arc<PodInfo>, decision: Decision) {
@@ -70,10 +113,13 @@ impl GangAttempt {
                     steps.iter().filter_map(|step| cluster.storage.assume(step, &mut cluster.nodes));
                 self.assumed.extend(reverts.map(Assumption::Volume));
             }
-            Decision::WriteClaims { claims, .. } => {
+            Decision::WriteClaims { node: Some(node), claims } => {
+                claims.iter().for_each(|claim| self.reserve(cluster, claim, node));
+            }
+            Decision::WriteClaims { node: None, claims } => {
                 claims.iter().for_each(|claim| cluster.devices.assume(claim));
                 self.assumed
-                    .extend(claims.iter().map(|claim| Assumption::Claim(ObjectKey::from_object(claim))));
+                    .extend(claims.iter().map(|claim| Assumption::Released(ObjectKey::from_object(claim))));
             }
             Decision::Preempt { node: nominated, victims, .. } => {
                 // The victims of an earlier attempt make room for the next pods, too.
@@ -95,7 +141,20 @@ impl GangAttempt {
         self.fitting.push((pod, decision));
     }
 
+    /// Counts a claim as written, so that the next pods that share it are decided for the node of its devices.
+    fn reserve(&mut self, cluster: &mut ClusterState, claim: &ResourceClaim, node: &str) {
+        let key = ObjectKey::from_object(claim);
+        let previous = cluster.devices.replace_claim(&key, Some(Arc::new(claim.clone())));
+        if previous.as_deref().and_then(allocation).is_none() && is_node_local(claim) {
+            self.local_claims.insert(key.clone(), node.to_owned());
+        }
+        self.assumed.push(Assumption::Reserved(key, previous));
+    }
+
     fn add_failure(&mut self, pod: &PodInfo, failure: &Failure) {
+        if self.obstacle.is_none() {
+            self.obstacle = claim_keys(pod).find_map(|key| self.local_claims.remove_entry(&key));
+        }
         let first = || Failure {
             message: format!("pod {}: {}", pod.pod.name_any(), failure.message),
             ..failure.clone()
@@ -104,16 +163,23 @@ impl GangAttempt {
         all.plugins = all.plugins.union(failure.plugins);
     }
 
-    /// Restores the cluster state. Returns the decisions for the needed pods, or why there are too few.
-    pub fn finish(self, cluster: &mut ClusterState) -> Result<Vec<(Arc<PodInfo>, Decision)>, Failure> {
-        for assumption in self.assumed.into_iter().rev() {
+    fn revert(&mut self, cluster: &mut ClusterState) {
+        for assumption in self.assumed.drain(..).rev() {
             match assumption {
                 Assumption::Placed(pod) => drop(cluster.remove_pod(pod.uid())),
                 Assumption::Preempted(node, victim) => drop(cluster.put_pod(&node, victim)),
                 Assumption::Volume(revert) => drop(cluster.storage.assume(&revert, &mut cluster.nodes)),
-                Assumption::Claim(key) => cluster.devices.finish_write(&key, None),
+                Assumption::Reserved(key, previous) => drop(cluster.devices.replace_claim(&key, previous)),
+                Assumption::Released(key) => cluster.devices.finish_write(&key, None),
             }
         }
+    }
+
+    /// Restores the cluster state. Returns the decisions for the needed pods, or why there are too few.
+    pub fn finish(mut self, cluster: &mut ClusterState) -> Result<Vec<(Arc<PodInfo>, Decision)>, Failure> {
+        self.revert(cluster);
+        cluster.devices.excluded_nodes.clear();
+        merge_writes(&mut self.fitting);
         let (name, needed, fitting) = (&self.group.name, self.needed, self.fitting.len());
         if fitting < needed {
             let waiting =
@@ -130,7 +196,9 @@ impl GangAttempt {
         });
         let hold = |decision| match decision {
             Decision::Bind(node) if !is_ready => Decision::WaitForGang { node: is_certain.then_some(node) },
-            Decision::Preempt { .. } if !is_certain => Decision::WaitForGang { node: None },
+            Decision::Preempt { .. } | Decision::WaitForGang { .. } if !is_certain => {
+                Decision::WaitForGang { node: None }
+            }
             other => other,
         };
         Ok(self.fitting.into_iter().map(|(pod, decision)| (pod, hold(decision))).collect())

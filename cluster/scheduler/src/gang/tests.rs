@@ -1,7 +1,7 @@
 //! Gangs on two nodes with 4 CPUs each.
 
 use super::*;
-use crate::testing::{node, plan, pod, put_storage};
+use crate::testing::{node, object, plan, pod, put_device, put_storage};
 use serde_json::{Value, json};
 
 fn cluster() -> ClusterState {
@@ -18,18 +18,24 @@ fn attempt(cluster: &mut ClusterState, needed: usize, pods: &[Value]) -> String 
         (
             cluster.nodes.infos.iter().map(|info| info.pods.clone()).collect::<Vec<_>>(),
             cluster.storage.volume("v").cloned(),
+            cluster.devices.claim(&ObjectKey::new("ns", "shared")).cloned(),
+            cluster.devices.excluded_nodes.len(),
         )
     };
     let before = state(cluster);
     let mut attempt = GangAttempt::new(ObjectKey::new("ns", "g"), needed, &pods);
-    while let Some(pod) = attempt.next_pod() {
+    while let Some(pod) = attempt.next_pod(cluster) {
         let decision = plan(cluster, &pod);
         attempt.record(cluster, pod, decision);
     }
     let result = attempt.finish(cluster);
     assert_eq!(state(cluster), before);
     let describe = |(pod, decision): &(Arc<PodInfo>, Decision)| {
-        format!("{}:{}", pod.pod.name_any(), format!("{decision:?}").split([' ', '(']).next().unwrap())
+        let name = pod.pod.name_any();
+        if let Decision::WriteClaims { node: Some(node), claims } = decision {
+            return format!("{name}:{node}:{}", client::resource_claims::consumers(&claims[0]).len());
+        }
+        format!("{name}:{}", format!("{decision:?}").split([' ', '(']).next().unwrap())
     };
     result.map_or_else(
         |failure| failure.message,
@@ -113,4 +119,34 @@ fn members_count_until_they_terminate_and_do_not_preempt_each_other() {
     terminating["terminating"] = json!(true);
     cluster.put_pod("n1", pod("low", terminating));
     assert_eq!(cluster.group_size(&ObjectKey::new("ns", "g")), 0);
+}
+
+#[test]
+fn a_shared_claim_is_allocated_on_a_node_that_fits_all_its_pods() {
+    let mut cluster = ClusterState::default();
+    cluster.devices.classes.insert("gpu".to_owned(), object(json!({ "spec": {} })));
+    let requests = json!([{ "name": "r", "exactly": { "deviceClassName": "gpu" } }]);
+    let claim = json!({ "metadata": { "namespace": "ns", "name": "shared" }, "spec": { "devices": { "requests": requests } } });
+    cluster.devices.set_claim(&ObjectKey::new("ns", "shared"), Some(object(claim)));
+    // The first pod prefers any other node to `fits`. There are more small nodes than restarts.
+    let avoided = json!([{ "key": "k", "effect": "PreferNoSchedule" }]);
+    let zone = json!({ "zone": "a" });
+    let small = (0..2 * MAX_RESTARTS).map(|index| (format!("small{index}"), json!({ "labels": zone })));
+    let large = [
+        ("elsewhere", json!({ "cpu": "6" })),
+        ("fits", json!({ "cpu": "6", "labels": zone, "taints": avoided })),
+    ];
+    for (name, has) in small.chain(large.map(|(name, has)| (name.to_owned(), has))) {
+        cluster.put_node(node(&name, has));
+        put_device(&mut cluster, &name);
+    }
+    let claims = json!([{ "name": "c", "resourceClaimName": "shared" }]);
+    let first = json!({ "cpu": "3", "spec": { "resourceClaims": claims } });
+    let second = json!({ "cpu": "3", "spec": { "resourceClaims": claims, "nodeSelector": zone } });
+    assert_eq!(attempt(&mut cluster, 2, &[first.clone(), second.clone()]), "a:fits:2 b:WaitForGang");
+    let message = attempt(&mut cluster, 3, &[first.clone(), second, first]);
+    assert!(
+        message.contains("needs 3 pods at once") && message.contains("resourceclaim not available"),
+        "{message}"
+    );
 }

@@ -9,7 +9,7 @@ use crate::{
     state::{
         ClusterState,
         columns::{Column, NodeId},
-        nodes::{NodeTable, ResourceColumn},
+        nodes::ResourceColumn,
         pod_info::PodInfo,
     },
 };
@@ -22,10 +22,12 @@ struct Request<'a> {
     resource: &'a Resource,
     amount: i64,
     column: Option<&'a ResourceColumn>,
+    /// Nodes without this resource are left to the filter of devices.
+    has_class: bool,
 }
 
 impl<'a> ResourceFit<'a> {
-    pub fn new(pod: &'a PodInfo, profile: &Profile, nodes: &'a NodeTable) -> Self {
+    pub fn new(pod: &'a PodInfo, profile: &Profile, cluster: &'a ClusterState) -> Self {
         let checked = pod.requests.amounts.iter();
         let checked =
             checked.filter(|(own, _)| profile.has(Plugin::NodeResourcesFit) && !profile.ignores(own));
@@ -34,7 +36,8 @@ impl<'a> ResourceFit<'a> {
                 .map(|(resource, amount)| Request {
                     resource,
                     amount: *amount,
-                    column: nodes.resource(resource),
+                    column: cluster.nodes.resource(resource),
+                    has_class: has_device_class(resource, pod, profile, cluster),
                 })
                 .collect(),
         )
@@ -47,7 +50,9 @@ impl<'a> ResourceFit<'a> {
         for (index, request) in self.0.iter().enumerate() {
             let (allocatable, requested) =
                 request.column.map_or((0, 0), |column| (column.allocatable[node], column.requested[node]));
-            if request.amount > allocatable - requested - change.get(index).unwrap_or(&0) {
+            if request.amount > allocatable - requested - change.get(index).unwrap_or(&0)
+                && !(request.has_class && allocatable == 0)
+            {
                 requests |= bit(index);
                 exceeds_allocatable |= request.amount > allocatable && *request.resource != Resource::Pods;
             }
@@ -68,6 +73,18 @@ impl<'a> ResourceFit<'a> {
         let selected = self.0.iter().enumerate().filter(move |(index, _)| bits & bit(*index) != 0);
         selected.map(|(_, request)| (request.resource, request.amount))
     }
+}
+
+/// Returns whether a DeviceClass provides a resource of the pod on the nodes that have none of it allocatable.
+pub(crate) fn has_device_class(
+    resource: &Resource,
+    pod: &PodInfo,
+    profile: &Profile,
+    cluster: &ClusterState,
+) -> bool {
+    pod.extended_claim.is_some()
+        && profile.has(Plugin::DynamicResources)
+        && cluster.devices.class_of(resource.name()).is_some()
 }
 
 /// Further requests share the last bit.

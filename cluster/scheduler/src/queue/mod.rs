@@ -66,6 +66,8 @@ pub(crate) struct QueuedPod {
     pub state: QueueState,
     /// Hash and time of the last FailedScheduling event.
     pub last_event: Option<(u64, Instant)>,
+    /// Start of the time in which the pod has a node and waits for its gang.
+    pub waits_for_gang_since: Option<Instant>,
     /// Number of times that volumes or devices were requested for it.
     claim_writes: u32,
     /// End of the backoff after the last failed attempt.
@@ -135,6 +137,7 @@ impl SchedulingQueue {
             attempts: 0,
             state,
             last_event: None,
+            waits_for_gang_since: None,
             claim_writes: 0,
             not_before,
             volume_deadline: None,

@@ -7,7 +7,7 @@ use super::{Order, SchedulingQueue};
 use crate::{
     config::Config,
     plugin_set::Plugin,
-    plugins::node_rules::allows,
+    plugins::{node_resources::has_device_class, node_rules::allows},
     resources::Resource,
     state::{ClusterState, columns::NodeId, pod_info::PodInfo},
 };
@@ -76,7 +76,12 @@ impl Offer {
             let Some(profile) = config.profile(pod.scheduler_name()).filter(|_| *cycle <= self.cycle) else {
                 continue;
             };
-            let requests = || pod.requests.amounts.iter().filter(|(resource, _)| !profile.ignores(resource));
+            let is_claimed = |resource: &Resource| {
+                has_device_class(resource, pod, profile, cluster)
+                    && cluster.nodes.resource(resource).is_none_or(|column| column.allocatable[node] == 0)
+            };
+            let requests =
+                || pod.requests.amounts.iter().filter(|(own, _)| !profile.ignores(own) && !is_claimed(own));
             let is_strict = [Plugin::NodeUnschedulable, Plugin::TaintToleration, Plugin::NodeAffinity]
                 .map(|own| profile.has(own));
             let fits = requests().all(|(resource, amount)| {

@@ -5,11 +5,12 @@ use crate::{
     config::Profile,
     decision::{Attempt, Decision, Failure},
     extenders::Answers,
-    gang::{GangAttempt, min_count},
+    gang::{GangAttempt, min_count, released_claims},
     plan::decide,
     plugin_set::Plugin,
     queue::QueueState,
     state::{columns::NodeId, pod_info::PodInfo},
+    trace::Trace,
 };
 use client::ObjectKey;
 use jiff::Timestamp;
@@ -59,10 +60,13 @@ impl SchedulingLoop {
         let (began, config) = (Instant::now(), self.config.clone());
         let mut answers = Answers::new(&config.extenders, pod);
         let decision = loop {
-            let step =
-                decide(Attempt { cluster: &self.cluster, profile, pod, answers: &answers }, Timestamp::now());
-            let question = match step {
-                Ok(decision) => break decision,
+            let attempt = Attempt { cluster: &self.cluster, profile, pod, answers: &answers };
+            let mut trace = Trace::default();
+            let question = match decide(attempt, Timestamp::now(), &mut trace) {
+                Ok(decision) => {
+                    self.metrics.framework.observe_decision(&trace, profile);
+                    break decision;
+                }
                 Err(question) => question,
             };
             if let Err(error) = answers.ask(&config.extenders, pod, question).await {
@@ -108,7 +112,7 @@ impl SchedulingLoop {
             members.iter().filter_map(|member| self.cluster.remove_pod(member.uid())).collect();
         let mut attempt = GangAttempt::new(group.clone(), needed, &members);
         let mut has_extender_failed = false;
-        while !has_extender_failed && let Some(member) = attempt.next_pod() {
+        while !has_extender_failed && let Some(member) = attempt.next_pod(&mut self.cluster) {
             let decision = self.decide(&member, profile).await;
             has_extender_failed = matches!(decision, Decision::ExtenderError(_));
             attempt.record(&mut self.cluster, member, decision);
@@ -123,6 +127,8 @@ impl SchedulingLoop {
                     .for_each(|member| self.execute(member, Decision::Unschedulable(failure.clone()), began));
                 if has_extender_failed {
                     self.queue.retry_with_backoff(pod.uid(), Instant::now());
+                } else {
+                    self.release_claims(pod, released_claims(&members, &self.cluster));
                 }
             }
         }

@@ -128,6 +128,8 @@ impl SchedulingLoop {
             None => self.cluster.devices.classes.remove(&*change.key.name),
         };
         self.wake("DeviceClassUpdate", Plugin::DynamicResources);
+        let may_use_it = |pod: &PodInfo| pod.extended_claim.is_some();
+        self.queue.wake(Instant::now(), "DeviceClassUpdate", Plugin::NodeResourcesFit.into(), may_use_it);
     }
 
     pub(super) fn on_resource_slice(&mut self, change: &Change<ResourceSlice>) {
@@ -144,7 +146,10 @@ impl SchedulingLoop {
 
     /// Wakes the pods that have a changed ResourceClaim; all pods with claims if devices have become free.
     pub(super) fn wake_claim_users(&mut self, frees_devices: bool, has_changed: impl Fn(&str) -> bool) {
-        let is_affected = |pod: &PodInfo| frees_devices || claim_names(&pod.pod).any(&has_changed);
+        let is_affected = |pod: &PodInfo| {
+            let extended = pod.extended_claim.as_ref().map(|key| &*key.name);
+            frees_devices || claim_names(&pod.pod).chain(extended).any(&has_changed)
+        };
         self.queue.wake(Instant::now(), "ResourceClaimUpdate", Plugin::DynamicResources.into(), is_affected);
     }
 

@@ -2,11 +2,13 @@
 
 use super::{
     SchedulingLoop,
+    claims::{self, ClaimWrites, Written},
     requests::{self, BindError},
 };
 use crate::{
     caches::Caches,
     decision::{Decision, Failure},
+    devices::discarded,
     plugin_set::{Plugin, PluginSet},
     state::{pod_info::PodInfo, storage::VolumeStep},
 };
@@ -14,13 +16,15 @@ use client::{EventType, ObjectKey, resource_claims::allocation};
 use futures::future::{BoxFuture, try_join_all};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use kube::ResourceExt;
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 use tokio::{task::JoinError, time::Instant};
 
 /// Result of a task.
 pub(super) struct Outcome {
     pod: Arc<PodInfo>,
     began: Instant,
+    /// Duration of the task alone.
+    took: Duration,
     action: Action,
     result: Result<(), BindError>,
 }
@@ -29,8 +33,7 @@ pub(super) struct Outcome {
 enum Action {
     Binding,
     Volumes(Vec<VolumeStep>),
-    /// Each claim with the result of its write.
-    Claims(Vec<(ObjectKey, Option<ResourceClaim>)>),
+    Claims(Written),
     Preemption(Vec<Arc<PodInfo>>),
 }
 
@@ -41,6 +44,7 @@ impl SchedulingLoop {
         if let Some(node) = decision.reserved_node() {
             self.cluster.put_pod(node, pod.clone());
         }
+        self.observe_gang_wait(pod, &decision);
         let (uid, now) = (pod.uid(), Instant::now());
         let task = match decision {
             Decision::Bind(node) => self.bind(pod.clone(), node),
@@ -85,7 +89,7 @@ impl SchedulingLoop {
         let pod = pod.clone();
         self.bindings.spawn(async move {
             let (action, result) = task.await;
-            Outcome { pod, began, action, result }
+            Outcome { pod, began, took: now.elapsed(), action, result }
         });
     }
 
@@ -100,11 +104,18 @@ impl SchedulingLoop {
         let (client, recorder) = (self.client.clone(), self.recorder(&pod, "Binding"));
         let extender =
             self.config.extenders.iter().find(|own| own.binds() && own.is_interested(&pod)).cloned();
+        let status = claims::status_patch(&pod, &node, &self.cluster);
         Box::pin(async move {
-            let result = match extender {
-                Some(extender) => extender.bind(&pod, &node).await.map_err(BindError::from),
-                None => requests::create_binding(&client, &pod.pod, &node).await,
+            let result = async {
+                if let Some(status) = status {
+                    requests::patch_status(&client, &pod.pod, status).await?;
+                }
+                match extender {
+                    Some(extender) => extender.bind(&pod, &node).await.map_err(BindError::from),
+                    None => requests::create_binding(&client, &pod.pod, &node).await,
+                }
             };
+            let result = result.await;
             if result.is_ok() {
                 let message =
                     format!("Successfully assigned {} to {node}", ObjectKey::from_object(&*pod.pod));
@@ -124,30 +135,38 @@ impl SchedulingLoop {
         })
     }
 
-    fn write_claims(&mut self, mut claims: Vec<ResourceClaim>) -> Task {
-        let mut written = Vec::new();
-        for claim in &mut claims {
-            let key = ObjectKey::from_object(claim);
-            if self.cluster.devices.claim(&key).and_then(allocation).is_none() {
-                requests::complete_allocation(claim);
-            }
-            self.cluster.devices.assume(claim);
-            written.push((key, None));
-        }
-        let client = self.client.clone();
+    fn write_claims(&mut self, claims: Vec<ResourceClaim>) -> Task {
+        let writes = ClaimWrites::assume(claims, &mut self.cluster.devices);
+        let (client, metrics) = (self.client.clone(), self.metrics.framework.clone());
         Box::pin(async move {
-            for (index, claim) in claims.into_iter().enumerate() {
-                match requests::write_claim(&client, claim).await {
-                    Ok(claim) => written[index].1 = Some(claim),
-                    Err(error) => {
-                        written[index].1 =
-                            requests::read_after_failure(&client, &written[index].0, &error).await;
-                        return (Action::Claims(written), Err(error));
-                    }
-                }
-            }
-            (Action::Claims(written), Ok(()))
+            let (written, result) = writes.execute(&client, &metrics).await;
+            (Action::Claims(written), result)
         })
+    }
+
+    /// Writes released claims, if there are any, on behalf of a pod that has no node. Then the pod is scheduled again.
+    pub(super) fn release_claims(&mut self, pod: &Arc<PodInfo>, claims: Vec<ResourceClaim>) {
+        if !claims.is_empty() {
+            self.queue.take(pod.uid());
+            self.execute(pod, Decision::WriteClaims { node: None, claims }, Instant::now());
+        }
+    }
+
+    /// Measures the time from the first decision that keeps a node for a waiting gang until the gang is bound or fails.
+    fn observe_gang_wait(&mut self, pod: &PodInfo, decision: &Decision) {
+        let Some(queued) = self.queue.get_mut(pod.uid()) else { return };
+        let result = match decision {
+            Decision::WaitForGang { node: Some(_) } => {
+                queued.waits_for_gang_since.get_or_insert_with(Instant::now);
+                return;
+            }
+            Decision::Bind(_) => "Success",
+            Decision::Unschedulable(_) => "Unschedulable",
+            _ => return,
+        };
+        if let Some(since) = queued.waits_for_gang_since.take() {
+            self.metrics.framework.observe_permit_wait(result, since.elapsed());
+        }
     }
 
     fn nominate(&mut self, pod: &Arc<PodInfo>, node: &str, failure: Failure, began: Instant) {
@@ -191,13 +210,18 @@ impl SchedulingLoop {
     }
 
     pub(super) fn on_outcome(&mut self, outcome: Result<Outcome, JoinError>, caches: &Caches) {
-        let Outcome { pod, began, action, result } = match outcome {
+        let Outcome { pod, began, took, action, result } = match outcome {
             Ok(outcome) => outcome,
             Err(error) => return tracing::error!(%error, "binding task panicked"),
         };
         let now = Instant::now();
+        if !matches!(action, Action::Preemption(_)) {
+            let point = if matches!(action, Action::Binding) { "Bind" } else { "PreBind" };
+            let status = if result.is_ok() { "Success" } else { "Error" };
+            self.metrics.framework.observe_point(point, status, pod.scheduler_name(), took);
+        }
         if let Action::Claims(written) = &action {
-            written.iter().for_each(|(key, claim)| self.cluster.devices.finish_write(key, claim.clone()));
+            claims::finish(written, &mut self.cluster.devices, &caches.resource_claims);
             let frees_devices =
                 written.iter().any(|(_, claim)| claim.as_ref().and_then(allocation).is_none());
             self.wake_claim_users(frees_devices, |name| written.iter().any(|(key, _)| &*key.name == name));
@@ -218,10 +242,18 @@ impl SchedulingLoop {
         if self.queue.get(pod.uid()).is_some() {
             self.report_failure(&pod, "SchedulerError", format!("{step}: {error}"), "");
             // Until its next attempt, it keeps the room that it may have taken, or that its gang counts on.
-            if !matches!(action, Action::Binding) || (error.is_refusal() && pod.group().is_none()) {
+            let is_binding = matches!(action, Action::Binding);
+            let keeps_node = is_binding && (!error.is_refusal() || pod.group().is_some());
+            if !keeps_node {
                 self.release(pod.uid());
             }
             self.queue.retry_with_backoff(pod.uid(), now);
+            if let Some(key) = pod.extended_claim.as_ref().filter(|_| is_binding && !keeps_node) {
+                self.release_claims(
+                    &pod,
+                    discarded(key, &pod.pod, &self.cluster.devices).into_iter().collect(),
+                );
+            }
         }
     }
 

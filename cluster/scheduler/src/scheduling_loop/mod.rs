@@ -6,9 +6,11 @@
 //! | `sources.rs` | the watches; `events.rs` and `pod_events.rs` apply their events |
 //! | `attempt.rs` | decides for a pod or for its gang |
 //! | `execute.rs` | executes decisions and applies their results; `report.rs` reports failures |
+//! | `claims.rs` | writes of ResourceClaims, and their results |
 //! | `requests.rs` | API requests |
 
 mod attempt;
+mod claims;
 mod events;
 mod execute;
 mod pod_events;
@@ -96,6 +98,7 @@ impl SchedulingLoop {
         loop {
             let has_work = !is_caught_up || self.schedule_batch().await;
             self.metrics.update(&mut self.queue, self.gated.len(), &self.cluster);
+            self.metrics.framework.set_binding_tasks(self.bindings.len());
             if has_work {
                 tokio::task::yield_now().await;
             }

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use k8s_openapi::{
     api::{
         core::v1::{Binding, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod},
-        resource::v1::ResourceClaim,
+        resource::v1::{ResourceClaim, ResourceClaimConsumerReference},
         scheduling::v1alpha2::PodGroup,
     },
     apimachinery::pkg::apis::meta::v1::{Condition, Time},
@@ -31,12 +31,15 @@ pub(super) enum BindError {
     Extender(#[from] ExtenderError),
     #[error("request to the API server timed out after {} s", BINDING_TIMEOUT.as_secs())]
     Timeout(#[from] tokio::time::error::Elapsed),
+    #[error("pod {0} is bound already and keeps its devices")]
+    Bound(String),
 }
 
 impl BindError {
     /// Returns whether the request was certainly not applied.
     pub fn is_refusal(&self) -> bool {
         matches!(self, BindError::Api(kube::Error::Api(status)) if status.code < 500)
+            || matches!(self, BindError::Bound(_))
     }
 }
 
@@ -150,6 +153,47 @@ pub(super) fn complete_allocation(claim: &mut ResourceClaim) {
     devices
         .filter_map(|device| device.share_id.as_mut())
         .for_each(|id| *id = uuid::Uuid::new_v4().to_string());
+}
+
+/// Checks that a pod has no node. A binding whose request has timed out may have been applied.
+pub(super) async fn check_unbound(
+    client: &kube::Client,
+    namespace: &str,
+    consumer: &ResourceClaimConsumerReference,
+) -> Result<(), BindError> {
+    let api: Api<Pod> = Api::namespaced(client.clone(), namespace);
+    let pod = timeout(BINDING_TIMEOUT, api.get_opt(&consumer.name)).await??;
+    let node = pod
+        .filter(|pod| pod.metadata.uid.as_ref() == Some(&consumer.uid))
+        .and_then(|pod| pod.spec?.node_name);
+    if node.is_some_and(|name| !name.is_empty()) {
+        Err(BindError::Bound(consumer.name.clone()))
+    } else {
+        Ok(())
+    }
+}
+
+/// Creates a claim with the finalizer, and without its status.
+pub(super) async fn create_claim(
+    client: &kube::Client,
+    claim: &ResourceClaim,
+) -> Result<ResourceClaim, BindError> {
+    let api: Api<ResourceClaim> = Api::namespaced(client.clone(), &claim.namespace().unwrap_or_default());
+    let mut new = ResourceClaim { status: None, ..claim.clone() };
+    new.finalizers_mut().push(FINALIZER.to_owned());
+    Ok(timeout(BINDING_TIMEOUT, api.create(&PostParams::default(), &new)).await??)
+}
+
+/// Deletes a claim unless it has changed. Returns its last known state. A controller removes its finalizer.
+pub(super) async fn delete_claim(
+    client: &kube::Client,
+    claim: ResourceClaim,
+) -> Result<ResourceClaim, BindError> {
+    let api: Api<ResourceClaim> = Api::namespaced(client.clone(), &claim.namespace().unwrap_or_default());
+    let preconditions = Some(Preconditions { uid: claim.uid(), resource_version: claim.resource_version() });
+    let params = DeleteParams { preconditions, ..DeleteParams::default() };
+    let deleted = timeout(BINDING_TIMEOUT, api.delete(&claim.name_any(), &params)).await??;
+    Ok(deleted.left().unwrap_or(claim))
 }
 
 /// Writes the status of a claim. An allocated one gets the finalizer first.

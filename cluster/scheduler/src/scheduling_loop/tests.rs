@@ -2,8 +2,9 @@
 
 use super::*;
 use crate::{
+    decision::Decision,
     queue::QueueState,
-    testing::{node, object, pod},
+    testing::{node, object, pod, pod_requesting, put_device},
 };
 use client::Change;
 use prometheus::Registry;
@@ -209,4 +210,60 @@ async fn a_new_configuration_adds_and_removes_profiles() {
     scheduling.put(&pod("c", json!({})));
     assert_eq!(scheduling.binding("abc").await, "ac");
     assert_eq!((scheduling.foreign.len(), scheduling.gated.len(), scheduling.queue.counts()), (1, 0, [0; 3]));
+}
+
+#[tokio::test]
+async fn a_pod_with_an_extended_resource_is_woken_by_its_class_and_by_room() {
+    let mut scheduling = with_nodes(&["n1"]).await;
+    put_device(&mut scheduling.cluster, "n1");
+    let blocker = pod("x", json!({ "cpu": "4", "spec": { "nodeName": "n1" } }));
+    let [small, large] = [("a", "0"), ("b", "1")]
+        .map(|(name, cpu)| pod_requesting(name, json!({ "cpu": cpu, "example.com/gpu": "1" })));
+    let is_claiming = async |scheduling: &mut SchedulingLoop, pod: &PodInfo| {
+        scheduling.binding("").await;
+        scheduling.cluster.devices.is_being_written(pod.extended_claim.as_ref().unwrap())
+    };
+    [&blocker, &small, &large].into_iter().for_each(|pod| scheduling.put(pod));
+    assert!(!is_claiming(&mut scheduling, &small).await);
+    let class = object(json!({ "spec": { "extendedResourceName": "example.com/gpu" } }));
+    scheduling.on_device_class(&Change {
+        key: client::ObjectKey::new("", "gpu"),
+        old: None,
+        new: Some(class),
+    });
+    assert!(is_claiming(&mut scheduling, &small).await);
+    scheduling.cluster.devices.finish_write(small.extended_claim.as_ref().unwrap(), None);
+    assert!(!is_claiming(&mut scheduling, &large).await);
+    scheduling.delete(&blocker);
+    assert!(is_claiming(&mut scheduling, &large).await);
+}
+
+#[tokio::test]
+async fn metrics_count_the_work_of_plugins_and_extension_points() {
+    let (mut scheduling, registry) = (with_nodes(&["n1", "n2"]).await, Registry::new());
+    scheduling.metrics = Metrics::new(&registry);
+    scheduling
+        .cluster
+        .put_node(node("tainted", json!({ "taints": [{ "key": "k", "effect": "NoSchedule" }] })));
+    let [fitting, huge] = [("a", "1"), ("b", "9")].map(|(name, cpu)| pod(name, json!({ "cpu": cpu })));
+    [&fitting, &huge].into_iter().for_each(|pod| scheduling.put(pod));
+    assert_eq!(scheduling.binding("ab").await, "a");
+    for decision in [Decision::WaitForGang { node: Some("n1".to_owned()) }, Decision::Bind("n1".to_owned())] {
+        scheduling.execute(&huge, decision, Instant::now());
+    }
+    let text = prometheus::TextEncoder::new().encode_to_string(&registry.gather()).unwrap();
+    let text =
+        text.replace(",profile=\"default-scheduler\"", "").replace("extension_point=", "").replace('"', "");
+    for line in [
+        "scheduler_plugin_evaluation_total{Filter,plugin=TaintToleration} 6",
+        "scheduler_plugin_evaluation_total{Filter,plugin=NodeResourcesFit} 4",
+        "scheduler_plugin_evaluation_total{Score,plugin=NodeResourcesFit} 2",
+        "scheduler_framework_extension_point_duration_seconds_count{Filter,status=Success} 2",
+        "scheduler_framework_extension_point_duration_seconds_count{Score,status=Success} 1",
+        "scheduler_framework_extension_point_duration_seconds_count{PostFilter,status=Unschedulable} 1",
+        "scheduler_permit_wait_duration_seconds_count{result=Success} 1",
+    ] {
+        assert!(text.lines().any(|own| own == line), "{line} is not in {text}");
+    }
+    assert!(!text.contains("plugin=NodePorts"), "the pods have no host ports");
 }

@@ -97,7 +97,6 @@ impl NodeTable {
             self.placement_changes.touch(id);
         }
         let status = node.status.as_ref();
-        let features = |node: &Node| node.status.as_ref().and_then(|status| status.declared_features.clone());
         self.set_allocatable(id, amounts(status.and_then(|s| s.allocatable.as_ref().or(s.capacity.as_ref()))))
             || placement_differs
             || old.is_some_and(|old| features(&old) != features(&node))
@@ -238,6 +237,12 @@ pub(crate) fn is_cordoned(node: &Node) -> bool {
 
 fn placement(node: &Node) -> impl PartialEq {
     (node.labels(), taints(node), is_cordoned(node))
+}
+
+/// Returns the declared features and the release of the agent.
+fn features(node: &Node) -> impl PartialEq {
+    let status = node.status.as_ref();
+    status.map(|own| (&own.declared_features, own.node_info.as_ref().map(|info| &info.kubelet_version)))
 }
 
 fn images(node: &Node) -> &[k8s_openapi::api::core::v1::ContainerImage] {

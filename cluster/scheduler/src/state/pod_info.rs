@@ -1,7 +1,10 @@
 //! A pod with the parts of its spec that decisions read, parsed once.
 
 use super::selector::{PodSelector, Token, add_label_keys, label_selector};
-use crate::resources::{HostPort, PodRequests, host_ports};
+use crate::{
+    devices::extended,
+    resources::{HostPort, PodRequests, host_ports},
+};
 use api::selector::Operator;
 use client::{ObjectKey, volumes::claims_of};
 use jiff::Timestamp;
@@ -22,6 +25,8 @@ pub(crate) struct PodInfo {
     pub terms: Vec<AffinityTerm>,
     /// PersistentVolumeClaims that the pod uses.
     pub claims: Vec<ObjectKey>,
+    /// ResourceClaim that the pod gets if a DeviceClass provides its extended resources; `None` if it requests none.
+    pub extended_claim: Option<ObjectKey>,
     pub tokens: Vec<Token>,
     pub is_terminating: bool,
     /// Deleting a mirror pod does not stop its static pod.
@@ -54,6 +59,7 @@ impl PodInfo {
             ports: host_ports(&pod),
             terms: affinity_terms(&pod),
             claims: claims_of(&pod).map(|name| ObjectKey::new(namespace, name)).collect(),
+            extended_claim: extended::claim_key(&pod),
             tokens: Token::from_pod(&pod),
             is_terminating: pod.metadata.deletion_timestamp.is_some(),
             is_mirror: pod.annotations().contains_key("kubernetes.io/config.mirror"),

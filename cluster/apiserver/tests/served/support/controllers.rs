@@ -1,4 +1,4 @@
-//! The controllers that run beside a server.
+//! The controllers and the scheduler that run beside a server.
 
 use apiserver::Apiserver;
 use controllers::{NodeMonitoring, Options, ServerNames, SharedCaches};
@@ -28,5 +28,15 @@ pub fn start(api: &Apiserver, pki: &Pki) -> DropGuard {
     };
     let stop = CancellationToken::new();
     tokio::spawn(controllers::run(client, options, stop.clone()));
+    stop.drop_guard()
+}
+
+/// Starts the scheduler beside a server. It stops when the result is dropped.
+pub fn start_scheduler(api: &Apiserver) -> DropGuard {
+    let client = client::in_process(api.in_process("system:kube-scheduler", &["system:authenticated"]));
+    let options =
+        scheduler::Options::new(&format!("{}_scheduler", api.local_addr()), prometheus::Registry::new());
+    let stop = CancellationToken::new();
+    tokio::spawn(scheduler::run(client, options, stop.clone()));
     stop.drop_guard()
 }

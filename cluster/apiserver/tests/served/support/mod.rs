@@ -96,6 +96,11 @@ impl Cluster {
         controllers::start(&self.api, &self.pki)
     }
 
+    /// Starts the scheduler. It stops when the result is dropped.
+    pub fn start_scheduler(&self) -> DropGuard {
+        controllers::start_scheduler(&self.api)
+    }
+
     pub async fn stop(self) {
         self.api.shutdown().await;
         self.store.shutdown().await;

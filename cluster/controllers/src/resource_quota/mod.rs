@@ -1,5 +1,7 @@
 //! Usage of ResourceQuotas. The API server only adds new objects to it; this controller recalculates it after
-//! deletions.
+//! deletions. `pod_usage` keeps the usage of pods, the most numerous objects.
+
+mod pod_usage;
 
 use crate::{
     caches::CATCH_UP_LIMIT,
@@ -10,8 +12,9 @@ use crate::{
     pods::is_terminal,
 };
 use api::{
-    amounts::{amounts, written},
-    quota::{Of, counts, total, usage},
+    amounts::{Amounts, amounts, written},
+    extended_resources::claim_status,
+    quota::{Of, counts, extended, total, usage},
 };
 use async_trait::async_trait;
 use client::{Cache, Cacheable, Change, ObjectKey};
@@ -19,6 +22,7 @@ use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Pod, ResourceQuota};
 use kube::Api;
 use parking_lot::Mutex;
+use pod_usage::PodUsage;
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::{
@@ -38,23 +42,32 @@ pub(crate) async fn run(context: ControllerContext) {
     let caches = &context.caches;
     let (wake, woken) = mpsc::channel(WAITING_LIMIT);
     let woken = futures::stream::unfold(woken, async |mut woken| Some((woken.recv().await?, woken))).boxed();
+    let pod_usage = Arc::new(PodUsage::new(&caches.pods));
+    let (recording, quotas) = (pod_usage.clone(), caches.quotas.clone());
     let sources = vec![
         changed_keys(&caches.quotas),
-        in_namespace(&caches.quotas, &caches.pods, changes_pod_usage),
+        in_namespace(&caches.quotas, &caches.pods, move |change| {
+            recording.record_changes();
+            changes_pod_usage(change)
+        }),
+        mapped_keys(&caches.device_classes, move |_| {
+            quotas.list().into_iter().map(|quota| ObjectKey::from_object(&*quota))
+        }),
         in_namespace(&caches.quotas, &caches.services, |_| true),
         in_namespace(&caches.quotas, &caches.claims, |_| true),
         in_namespace(&caches.quotas, &caches.resource_claims, |_| true),
         woken,
     ];
     let metadata_caches = MetadataCaches { context: context.clone(), running: Mutex::default(), wake };
-    run_controller(context.clone(), ResourceQuotaController { context, metadata_caches }, sources).await;
+    let controller = ResourceQuotaController { context: context.clone(), metadata_caches, pod_usage };
+    run_controller(context, controller, sources).await;
 }
 
 /// Returns the quotas of each namespace with a relevant change.
 fn in_namespace<K: Cacheable>(
     quotas: &Cache<ResourceQuota>,
     cache: &Cache<K>,
-    is_relevant: fn(&Change<K>) -> bool,
+    is_relevant: impl Fn(&Change<K>) -> bool + Send + 'static,
 ) -> Keys {
     let quotas = quotas.clone();
     mapped_keys(cache, move |change| {
@@ -63,11 +76,14 @@ fn in_namespace<K: Cacheable>(
     })
 }
 
-/// Status changes are irrelevant, except the end of the pod.
+/// Status changes are irrelevant, except the end of the pod and the claim for its extended resources.
 fn changes_pod_usage(change: &Change<Pod>) -> bool {
     match (&change.old, &change.new) {
         (Some(old), Some(new)) => {
-            old.metadata.generation != new.metadata.generation || is_terminal(old) != is_terminal(new)
+            old.metadata.uid != new.metadata.uid
+                || old.metadata.generation != new.metadata.generation
+                || is_terminal(old) != is_terminal(new)
+                || claim_status(old) != claim_status(new)
         }
         _ => true,
     }
@@ -76,6 +92,7 @@ fn changes_pod_usage(change: &Change<Pod>) -> bool {
 struct ResourceQuotaController {
     context: ControllerContext,
     metadata_caches: MetadataCaches,
+    pod_usage: Arc<PodUsage>,
 }
 
 #[async_trait]
@@ -85,15 +102,25 @@ impl Controller for ResourceQuotaController {
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
-        let Some(quota) = self.context.caches.quotas.get(&key.namespace, &key.name) else { return Ok(None) };
+        let Some(quota) = self.context.caches.quotas.get(&key.namespace, &key.name) else {
+            self.pod_usage.forget(key);
+            return Ok(None);
+        };
         let current = value(&*quota);
-        let mut contents = Vec::new();
-        for (group, plural) in counted(&current) {
+        let (mut resources, mut used) = (counted(&current), Vec::new());
+        if resources.remove(&(String::new(), "pods".to_owned())) {
+            catch_up(&self.context.caches.pods, &quota).await;
+            used.push(self.pod_usage.used(key, &current));
+        } else {
+            self.pod_usage.forget(key);
+        }
+        for (group, plural) in resources {
             let of = Of::new(&group, &plural);
             let objects = self.objects(of, &key.namespace, &quota).await?;
-            contents.push(((group, plural), objects));
+            used.extend(usage_of(&current, of, &objects));
         }
-        if let Some(status) = plan(&current, &contents) {
+        used.extend(self.extended_usage(&key.namespace, &quota, &current).await);
+        if let Some(status) = plan(&current, &used) {
             let mut next = (*quota).clone();
             next.status = Some(serde_json::from_value(status).map_err(kube::Error::SerdeError)?);
             let api: Api<ResourceQuota> = api_in(&self.context.client, &key.namespace);
@@ -114,9 +141,6 @@ impl ResourceQuotaController {
     ) -> Result<Vec<Value>, kube::Error> {
         let caches = &self.context.caches;
         Ok(match (of.group, of.plural) {
-            ("", "pods") => {
-                up_to_date_objects(&caches.pods, quota, namespace).await.iter().map(|o| value(&**o)).collect()
-            }
             ("", "services") => up_to_date_objects(&caches.services, quota, namespace)
                 .await
                 .iter()
@@ -140,22 +164,62 @@ impl ResourceQuotaController {
             },
         })
     }
+
+    /// Returns the extended resources that each ResourceClaim uses, if the quota limits any of them.
+    async fn extended_usage(&self, namespace: &str, quota: &ResourceQuota, current: &Value) -> Vec<Amounts> {
+        let caches = &self.context.caches;
+        let classes = caches.device_classes.list();
+        let names: extended::ResourceNames = classes
+            .iter()
+            .filter_map(|class| class.metadata.name.clone().zip(class.spec.extended_resource_name.clone()))
+            .collect();
+        if is_scoped(current) || !extended::is_limited(&amounts(&current["spec"]["hard"]), &names) {
+            return Vec::new();
+        }
+        let claims = up_to_date_objects(&caches.resource_claims, quota, namespace).await;
+        let mut by_pod: HashMap<Option<String>, Vec<Value>> = HashMap::new();
+        for claim in claims.iter().map(|claim| value(&**claim)) {
+            by_pod.entry(extended::owner(&claim).map(|(name, _)| name.to_owned())).or_default().push(claim);
+        }
+        let mut used = Vec::new();
+        for (name, claims) in by_pod {
+            let pod = name.and_then(|name| caches.pods.get(namespace, &name)).map(|pod| value(&*pod));
+            used.extend(claims.iter().map(|claim| {
+                extended::usage(
+                    claim,
+                    &names,
+                    pod.as_ref().filter(|pod| extended::is_covered(claim, pod, &claims)),
+                )
+            }));
+        }
+        used
+    }
 }
 
-/// Returns the objects of the namespace once the cache is as new as the quota: otherwise the charge for an object
-/// that the cache does not have yet would be removed. Idle caches get only a short time to confirm that. A new quota
-/// does not wait: it has no charges, and limits nothing until it has a status.
+/// Returns whether the quota has scopes. No scope matches a ResourceClaim.
+fn is_scoped(quota: &Value) -> bool {
+    !quota["spec"]["scopes"][0].is_null() || !quota["spec"]["scopeSelector"]["matchExpressions"][0].is_null()
+}
+
+/// Returns the objects of the namespace after [`catch_up`].
 async fn up_to_date_objects<K: Cacheable>(
     cache: &Cache<K>,
     quota: &ResourceQuota,
     namespace: &str,
 ) -> Vec<Arc<K>> {
+    catch_up(cache, quota).await;
+    cache.list_in(namespace)
+}
+
+/// Returns once the cache is as new as the quota: otherwise the charge for an object that the cache does not have yet
+/// would be removed. Idle caches get only a short time to confirm that. A new quota does not wait: it has no charges,
+/// and limits nothing until it has a status.
+async fn catch_up<K: Cacheable>(cache: &Cache<K>, quota: &ResourceQuota) {
     let is_new = quota.status.as_ref().is_none_or(|status| status.used.is_none());
     let revision = quota.metadata.resource_version.as_deref().and_then(|r| r.parse().ok()).unwrap_or(0);
     if !is_new && tokio::time::timeout(CATCH_UP_LIMIT, cache.reached(revision)).await.is_err() {
         tracing::debug!(revision, "quota calculated from a cache that has not confirmed the revision");
     }
-    cache.list_in(namespace)
 }
 
 /// Cache of a resource, once it has been started.
@@ -241,19 +305,14 @@ fn counted(quota: &Value) -> BTreeSet<(String, String)> {
     found
 }
 
+/// Returns the usage of each object that the quota counts.
+fn usage_of(quota: &Value, of: Of<'_>, objects: &[Value]) -> Vec<Amounts> {
+    objects.iter().filter(|object| counts(quota, of, object)).map(|object| usage(of, object)).collect()
+}
+
 /// Returns the status to write; `None` if it is up to date.
-fn plan(quota: &Value, contents: &[((String, String), Vec<Value>)]) -> Option<Value> {
+fn plan(quota: &Value, used: &[Amounts]) -> Option<Value> {
     let hard = amounts(&quota["spec"]["hard"]);
-    let used: Vec<_> = contents
-        .iter()
-        .flat_map(|((group, plural), objects)| {
-            let of = Of::new(group, plural);
-            objects
-                .iter()
-                .filter(move |object| counts(quota, of, object))
-                .map(move |object| usage(of, object))
-        })
-        .collect();
     let used = total(&hard, used.iter());
     let reported = |list: &str| amounts(&quota["status"][list]);
     let same = reported("hard") == hard && reported("used") == used;
@@ -284,11 +343,10 @@ mod tests {
             let container = json!({"name": "c", "resources": {"requests": {"cpu": "250m"}}});
             json!({"spec": {"containers": [container]}, "status": {"phase": phase}})
         };
-        let contents = [
-            (key("", "pods"), vec![pod("Running"), pod("Succeeded"), pod("Pending")]),
-            (key("", "secrets"), vec![Value::Null; 3]),
-        ];
         let mut quota = json!({"spec": {"hard": hard}, "status": {}});
+        let mut contents =
+            usage_of(&quota, Of::new("", "pods"), &["Running", "Succeeded", "Pending"].map(pod));
+        contents.extend(usage_of(&quota, Of::new("", "secrets"), &vec![Value::Null; 3]));
         let status = plan(&quota, &contents).expect("no status yet");
         assert_eq!(status, json!({"hard": hard, "used": {"pods": "2", "cpu": "500m", "secrets": "3"}}));
         quota["status"] = status;

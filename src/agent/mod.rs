@@ -238,6 +238,7 @@ fn agent_config(
         servers: None,
         resolv_conf: settings.resolv_conf.clone(),
         security: settings.security.clone(),
+        runtime_handlers: settings.runtime_handlers.clone(),
         images: settings.images.settings()?,
         timings: agent::Timings::default(),
         registry,

@@ -82,6 +82,10 @@ pub struct Options {
     /// repeatable).
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     allowed_unsafe_sysctls: Vec<String>,
+    /// OCI runtime, such as runsc, for pods whose RuntimeClass has the handler NAME; the arguments are its global
+    /// options (repeatable).
+    #[arg(long = "runtime-handler", value_name = "NAME=PROGRAM[,ARG...]")]
+    runtime_handlers: Vec<String>,
     #[command(flatten)]
     machine: MachineOptions,
     /// IP range for Services, in CIDR notation [default: 10.96.0.0/16].
@@ -113,6 +117,7 @@ pub struct Settings {
     pub labels: Vec<(String, String)>,
     pub max_pods: u32,
     pub security: agent::SecurityConfig,
+    pub runtime_handlers: Vec<runtime::Handler>,
     pub machine: MachineOptions,
     pub service_cidr: Ipv4Net,
     pub cluster_cidr: Ipv4Net,
@@ -132,6 +137,7 @@ impl Options {
         let allowed_unsafe_sysctls = merge(&self.allowed_unsafe_sysctls, file.allowed_unsafe_sysctls);
         agent::check_allowed_sysctls(&allowed_unsafe_sysctls)
             .map_err(|reason| anyhow::anyhow!("--allowed-unsafe-sysctls: {reason}"))?;
+        let handlers = merge(&self.runtime_handlers, file.runtime_handlers);
         let data_dir = self.data_dir.clone().or(file.data_dir).unwrap_or_else(|| Defaults::default().agent());
         let detect_ip = || config::detect_address("--node-ip");
         Ok(Settings {
@@ -166,6 +172,7 @@ impl Options {
                 seccomp_default: self.seccomp_default || file.seccomp_default,
                 allowed_unsafe_sysctls,
             },
+            runtime_handlers: runtime::Handler::load_all(&handlers).context("--runtime-handler")?,
             data_dir,
             machine: self.machine.or(&file.machine),
             service_cidr: self

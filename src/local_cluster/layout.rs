@@ -30,6 +30,9 @@ pub struct Cluster {
     pub egress: bool,
     /// Registries that are accessed over HTTP, without TLS (`HOST:PORT`).
     pub insecure_registries: Vec<String>,
+    /// Runtime handlers of all nodes (`NAME=PROGRAM[,ARG...]`).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub runtime_handlers: Vec<String>,
     /// Secret with which the agents authenticate to the image gateway.
     pub gateway_secret: String,
 }
@@ -157,6 +160,7 @@ impl Cluster {
             port: 16443,
             egress: false,
             insecure_registries: vec![],
+            runtime_handlers: vec![],
             gateway_secret: "s".into(),
         }
     }

@@ -40,6 +40,10 @@ pub struct Options {
     /// Registry to access over HTTP, without TLS (repeatable).
     #[arg(long, value_name = "HOST:PORT")]
     insecure_registry: Vec<String>,
+    /// OCI runtime, such as runsc, for pods whose RuntimeClass has the handler NAME (repeatable). Replaces the handlers
+    /// of earlier runs; an empty value removes them.
+    #[arg(long, value_name = "NAME=PROGRAM[,ARG...]")]
+    runtime_handler: Vec<String>,
 }
 
 /// Creates or repairs the cluster. Returns when all nodes are ready.
@@ -83,6 +87,11 @@ fn notes(previous: &Cluster, current: &Cluster) -> Vec<String> {
             previous.port, current.port
         ));
     }
+    if previous.runtime_handlers != current.runtime_handlers {
+        notes.push(
+            "Running nodes keep their runtime handlers: run `trireme down`, then `up` again.\n".to_owned(),
+        );
+    }
     let new: Vec<String> = current.node_hosts().skip(previous.nodes.into()).map(|node| node.name).collect();
     if !new.is_empty() {
         notes.push(format!(
@@ -112,6 +121,7 @@ fn configure(files: &Files, options: &Options) -> Result<(Option<Cluster>, Clust
         Err(error) => return Err(error).with_context(|| format!("read {}", path.display())),
     };
     let cluster = merge(previous.as_ref(), options)?;
+    runtime::Handler::load_all(&cluster.runtime_handlers).context("--runtime-handler")?;
     if previous.as_ref().is_none_or(|previous| previous.port != cluster.port) {
         // A port that cannot be used must not be recorded.
         start::refuse_busy_port(cluster.port)?;
@@ -130,6 +140,7 @@ fn merge(previous: Option<&Cluster>, options: &Options) -> Result<Cluster> {
         port: 6443,
         egress: false,
         insecure_registries: vec![],
+        runtime_handlers: vec![],
         gateway_secret: hex::encode(rand::random::<[u8; 16]>()),
     };
     let mut cluster = previous.cloned().unwrap_or_else(default);
@@ -151,6 +162,10 @@ fn merge(previous: Option<&Cluster>, options: &Options) -> Result<Cluster> {
             cluster.insecure_registries.push(registry.clone());
         }
     }
+    if !options.runtime_handler.is_empty() {
+        cluster.runtime_handlers =
+            options.runtime_handler.iter().filter(|text| !text.is_empty()).cloned().collect();
+    }
     Ok(cluster)
 }
 
@@ -166,6 +181,7 @@ mod tests {
             port: None,
             egress: false,
             insecure_registry: vec!["127.0.0.1:5000".into()],
+            runtime_handler: Vec::new(),
         }
     }
 
@@ -179,6 +195,18 @@ mod tests {
         assert_eq!(merge(Some(&second), &options(None, None)).unwrap(), second);
         let refused = merge(Some(&second), &options(Some(1), None)).unwrap_err().to_string();
         assert!(refused.contains("3 servers"), "{refused}");
+    }
+
+    #[test]
+    fn runtime_handlers_are_kept_until_they_are_replaced() {
+        let mut cluster = Cluster::sample();
+        for (given, expected) in
+            [(Some("a=x"), Some("a=x")), (None, Some("a=x")), (Some("b=y"), Some("b=y")), (Some(""), None)]
+        {
+            let runtime_handler = given.into_iter().map(str::to_owned).collect();
+            cluster = merge(Some(&cluster), &Options { runtime_handler, ..options(None, None) }).unwrap();
+            assert_eq!(cluster.runtime_handlers, Vec::from_iter(expected));
+        }
     }
 
     #[test]

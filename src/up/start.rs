@@ -206,6 +206,7 @@ fn start_agents(files: &Files, cluster: &Cluster, may_join: bool) -> Result<()> 
             // much space as is free.
             "images": {"imageGcSharedDisk": true, "imageGcHighThreshold": 50, "imageGcLowThreshold": 40},
             "insecureRegistries": cluster.insecure_registries,
+            "runtimeHandlers": cluster.runtime_handlers,
             "machine": {"evictionHard": EVICTION_HARD},
         });
         if joins {

@@ -67,6 +67,8 @@ pub struct AgentConfig {
     /// `resolv.conf` of pods with `dnsPolicy: Default` and of those in the host network.
     pub resolv_conf: PathBuf,
     pub security: SecurityConfig,
+    /// External OCI runtimes that RuntimeClasses can name.
+    pub runtime_handlers: Vec<runtime::Handler>,
     /// Image pull credential verification, credential providers and garbage collection.
     pub images: ImageSettings,
     pub timings: Timings,

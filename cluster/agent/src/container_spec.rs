@@ -7,8 +7,8 @@ use k8s_openapi::api::core::v1::{
     Container, Pod, PodSecurityContext, SecurityContext, VolumeDevice, VolumeMount,
 };
 use runtime::{
-    AppArmor, CgroupSpec, ContainerSpec, Device, ImageInfo, Mount, Propagation, Resources, SandboxSpec,
-    Seccomp, UserSpec,
+    AppArmor, CgroupSpec, ContainerSpec, Device, Handler, ImageInfo, Mount, Propagation, Resources,
+    SandboxSpec, Seccomp, UserSpec,
 };
 
 use crate::env::{EnvError, ExpansionLimit, expand};
@@ -84,7 +84,13 @@ fn labels(pod: &Pod) -> BTreeMap<String, String> {
 }
 
 /// Configuration of a pod's sandbox.
-pub fn sandbox(pod: &Pod, hostname: String, attempt: u32, log_dir: PathBuf) -> SandboxSpec {
+pub fn sandbox(
+    pod: &Pod,
+    hostname: String,
+    attempt: u32,
+    log_dir: PathBuf,
+    handler: Option<Handler>,
+) -> SandboxSpec {
     let s = spec::spec(pod);
     let sysctls = s.security_context.iter().flat_map(|c| c.sysctls.iter().flatten());
     let grace = spec::seconds(s.termination_grace_period_seconds.unwrap_or(30)).as_secs().to_string();
@@ -107,6 +113,7 @@ pub fn sandbox(pod: &Pod, hostname: String, attempt: u32, log_dir: PathBuf) -> S
             resources: pod_resources(pod),
         },
         log_dir,
+        handler,
     }
 }
 

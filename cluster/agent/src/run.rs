@@ -234,6 +234,7 @@ impl Agent {
             resources: self.resources.clone(),
             version: self.runtime.version(),
             release: self.cfg.release.clone(),
+            handlers: self.cfg.runtime_handlers.clone(),
             runtime: self.runtime.clone(),
             network: self.network.clone(),
             pressures: self.pressures.subscribe(),
@@ -416,6 +417,7 @@ impl Agent {
                 pod_max_pids: self.cfg.pod_max_pids,
                 log_dir: self.cfg.log_dir.clone(),
                 resolv_conf: self.cfg.resolv_conf.clone(),
+                handlers: self.cfg.runtime_handlers.clone(),
             },
             images: self.images.clone(),
             containers: ContainerManager {

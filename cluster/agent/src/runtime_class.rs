@@ -1,15 +1,14 @@
-//! Runtime handlers of RuntimeClasses. This runtime has no sandboxes with an own kernel, such as gVisor or Kata.
+//! Selects the runtime handler of a pod by its RuntimeClass.
 
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::node::v1::RuntimeClass;
 use kube::Api;
+use runtime::{BUILT_IN_HANDLERS, Handler};
 
 use crate::pod::spec;
 
-/// Handlers that this runtime implements: the default, and the name that other runtimes give to it.
-pub const HANDLERS: [&str; 2] = ["", "runc"];
 /// Time limit for reading a RuntimeClass.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -24,11 +23,15 @@ pub enum ClassError {
     NoHandler(String),
 }
 
-/// Checks that this node has the runtime that `pod` requires.
-pub async fn check(client: &kube::Client, pod: &Pod) -> Result<(), ClassError> {
+/// Returns the handler that `pod` requires, out of the node's `handlers`; `None` for the built-in runtime.
+pub async fn select(
+    client: &kube::Client,
+    handlers: &[Handler],
+    pod: &Pod,
+) -> Result<Option<Handler>, ClassError> {
     let name = spec::spec(pod).runtime_class_name.as_deref().unwrap_or_default();
     if name.is_empty() {
-        return Ok(());
+        return Ok(None);
     }
     let api: Api<RuntimeClass> = Api::all(client.clone());
     let unavailable = |error| ClassError::Unavailable { name: name.to_owned(), error };
@@ -36,7 +39,14 @@ pub async fn check(client: &kube::Client, pod: &Pod) -> Result<(), ClassError> {
     let found = found.map_err(|_| unavailable("no response from an API server".to_owned()))?;
     match found.map_err(|error| unavailable(error.to_string()))? {
         None => Err(ClassError::NotFound(name.to_owned())),
-        Some(class) if HANDLERS.contains(&class.handler.as_str()) => Ok(()),
-        Some(class) => Err(ClassError::NoHandler(class.handler)),
+        Some(class) => find(handlers, &class.handler),
+    }
+}
+
+/// Returns the handler with this name; `None` for the built-in runtime.
+pub fn find(handlers: &[Handler], name: &str) -> Result<Option<Handler>, ClassError> {
+    match handlers.iter().find(|handler| handler.name == name) {
+        None if !BUILT_IN_HANDLERS.contains(&name) => Err(ClassError::NoHandler(name.to_owned())),
+        found => Ok(found.cloned()),
     }
 }

@@ -31,6 +31,32 @@ pub enum OpenError {
     Kernel(&'static str),
 }
 
+/// Invalid definition of a runtime handler.
+#[derive(Debug, Error)]
+pub enum HandlerError {
+    /// The definition is malformed.
+    #[error("invalid runtime handler {definition:?}: {reason}")]
+    Invalid {
+        /// The definition.
+        definition: String,
+        /// Reason.
+        reason: &'static str,
+    },
+    /// Two definitions have the same name.
+    #[error("runtime handler {0:?} is defined twice")]
+    Duplicate(String),
+    /// The program is missing or does not run.
+    #[error("runtime handler {name:?}: cannot use the program {program:?}: {reason}")]
+    Program {
+        /// Name of the handler.
+        name: String,
+        /// The program, as defined.
+        program: String,
+        /// Reason.
+        reason: String,
+    },
+}
+
 /// Failure of an operation on a sandbox or container.
 #[derive(Debug, Error)]
 pub enum RuntimeError {
@@ -47,6 +73,14 @@ pub enum RuntimeError {
         field: &'static str,
         /// Reason.
         reason: String,
+    },
+    /// The sandbox's runtime handler lacks a feature that the specification requires.
+    #[error("runtime handler {handler:?} does not support {feature}")]
+    Unsupported {
+        /// Name of the handler.
+        handler: String,
+        /// The feature, by its name in a pod.
+        feature: &'static str,
     },
     /// It already exists with another specification, or its state does not allow the operation.
     #[error("{what} {id} is {state}")]

@@ -21,12 +21,13 @@
 //! descriptors, `container` namespaces and restrictions of a container's processes, `cgroup` resource limits
 //! and metrics, [`image`] names, store, registries, archives and the built-in images, [`sysctl`] kernel
 //! parameters, `purge` removal of everything, `trash` deferred removal of directories, `tree` removal and size
-//! of directory trees, `sys` system calls.
+//! of directory trees, `sys` system calls, [`handler`] external OCI runtimes.
 
 mod cgroup;
 mod container;
 pub mod error;
 pub mod handle;
+pub mod handler;
 pub mod image;
 mod purge;
 mod scm_rights;
@@ -39,8 +40,9 @@ mod trash;
 mod tree;
 mod wire;
 
-pub use error::{ExecError, ImageError, OpenError, PullError, RuntimeError};
+pub use error::{ExecError, HandlerError, ImageError, OpenError, PullError, RuntimeError};
 pub use handle::{ExecSession, Runtime, StopRequest, stop_all};
+pub use handler::BUILT_IN_HANDLERS;
 pub use image::{ImageConfig, ImageInfo, NeededImages, PullProgress, Pulled, Pulling, Removal};
 pub use spec::*;
 pub use status::*;

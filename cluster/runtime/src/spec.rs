@@ -108,6 +108,28 @@ pub struct CgroupSpec {
     pub resources: Resources,
 }
 
+/// An external OCI runtime that runs all containers of a sandbox.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Handler {
+    /// Name in the `handler` field of RuntimeClasses.
+    pub name: String,
+    /// Absolute path of the program.
+    pub program: PathBuf,
+    /// Global options of the program, passed before each command.
+    pub args: Vec<String>,
+    /// Kind of the program.
+    pub kind: HandlerKind,
+}
+
+/// Kind of an OCI runtime.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum HandlerKind {
+    /// Containers are processes of this machine: runc, crun, youki, nvidia-container-runtime.
+    Runc,
+    /// All containers of a pod run inside one sandbox process with its own kernel: runsc.
+    Gvisor,
+}
+
 /// A pod sandbox: the namespaces, hostname and cgroup that its containers share.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SandboxSpec {
@@ -143,6 +165,9 @@ pub struct SandboxSpec {
     pub cgroup: CgroupSpec,
     /// Directory for log files, created if missing.
     pub log_dir: PathBuf,
+    /// External runtime of all its containers; `None` for the built-in one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub handler: Option<Handler>,
 }
 
 /// Mount propagation between host and container.

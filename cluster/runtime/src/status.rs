@@ -5,6 +5,8 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use crate::spec::Handler;
+
 /// A pod sandbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sandbox {
@@ -32,6 +34,8 @@ pub struct Sandbox {
     pub annotations: BTreeMap<String, String>,
     /// As in the specification.
     pub log_dir: PathBuf,
+    /// As in the specification.
+    pub handler: Option<Handler>,
 }
 
 /// State of a container: `Created -> Running -> Exited`, or `Created -> Exited` if it cannot start.

@@ -13,14 +13,13 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use network::PodNetwork;
-use runtime::{Runtime, VersionInfo};
+use runtime::{BUILT_IN_HANDLERS, Handler, Runtime, VersionInfo};
 use tokio::sync::watch;
 
 use super::cloud::{CloudProvider, PROVIDED_NODE_IP};
 use super::resources::NodeResources;
 use crate::devices;
 use crate::pressure::Pressures;
-use crate::runtime_class::HANDLERS;
 use crate::volumes::VolumesInUse;
 
 /// Limits for images in the status, and for names of each; more would make the object large.
@@ -42,6 +41,8 @@ pub struct NodeObject {
     pub cloud: CloudProvider,
     pub resources: NodeResources,
     pub version: VersionInfo,
+    /// External OCI runtimes.
+    pub handlers: Vec<Handler>,
     /// Release of this program.
     pub release: String,
     pub runtime: Arc<Runtime>,
@@ -120,7 +121,7 @@ impl NodeObject {
             images: Some(images(&self.runtime)),
             volumes_in_use: self.volumes_in_use.current().names,
             features: Some(NodeFeatures { supplemental_groups_policy: Some(true) }),
-            runtime_handlers: Some(HANDLERS.into_iter().map(runtime_handler).collect()),
+            runtime_handlers: Some(runtime_handlers(&self.handlers)),
             ..NodeStatus::default()
         }
     }
@@ -131,14 +132,16 @@ fn count(devices: usize) -> Quantity {
     (&api::quantity::Quantity::from(devices as i64)).into()
 }
 
-fn runtime_handler(name: &str) -> NodeRuntimeHandler {
-    NodeRuntimeHandler {
+fn runtime_handlers(external: &[Handler]) -> Vec<NodeRuntimeHandler> {
+    let describe = |name: &str, user_namespaces: bool| NodeRuntimeHandler {
         name: Some(name.to_owned()),
         features: Some(NodeRuntimeHandlerFeatures {
             recursive_read_only_mounts: Some(true),
-            user_namespaces: Some(true),
+            user_namespaces: Some(user_namespaces),
         }),
-    }
+    };
+    let built_in = BUILT_IN_HANDLERS.into_iter().map(|name| describe(name, true));
+    built_in.chain(external.iter().map(|handler| describe(&handler.name, false))).collect()
 }
 
 fn quantities(amounts: &BTreeMap<String, i64>) -> BTreeMap<String, Quantity> {

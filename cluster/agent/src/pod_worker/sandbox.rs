@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 use network::{HostPort, PodNetwork, PodRef, Protocol};
-use runtime::Runtime;
+use runtime::{Handler, Runtime, Sandbox};
 
 use crate::devices::DeviceManager;
 use crate::events::EventRecorder;
@@ -17,6 +17,9 @@ use crate::pod::spec;
 use crate::runtime_class;
 use crate::volumes::Layout;
 use crate::{blocking, container_spec, logs};
+
+/// File in a pod's directory with the creation time and the addresses of a sandbox that has its own network stack.
+const ADDRESSES: &str = "addresses.json";
 
 /// Creates the sandboxes of a node's pods.
 pub struct SandboxManager {
@@ -35,45 +38,89 @@ pub struct SandboxManager {
     pub log_dir: PathBuf,
     /// The node's `resolv.conf`.
     pub resolv_conf: PathBuf,
+    /// External OCI runtimes of the node.
+    pub handlers: Vec<Handler>,
 }
 
 impl SandboxManager {
     /// Creates the sandbox of `pod` and returns the pod's addresses. A sandbox of an earlier attempt is removed.
     pub async fn create(&self, pod: &Arc<Pod>, attempt: u32) -> Result<Vec<IpAddr>, SandboxFailure> {
         let uid = spec::uid(pod);
-        let is_current = self.runtime.sandbox(uid).map(|s| s.ready && s.attempt == attempt);
-        // A pod that has run on this node goes on, also if an earlier release did not check it.
-        if is_current.is_none() {
-            self.check_support(pod).await?;
-        }
-        if is_current != Some(true) {
-            self.devices.prepare(pod).await?;
-        }
-        if is_current == Some(false) {
-            self.runtime.remove_sandbox(uid).await.map_err(|e| e.to_string())?;
-        }
+        let existing = self.runtime.sandbox(uid);
+        let current = existing.as_ref().filter(|sandbox| sandbox.ready && sandbox.attempt == attempt);
+        let handler = match current {
+            // Its shim has the handler, even if the agent no longer has.
+            Some(sandbox) => sandbox.handler.clone(),
+            None => self.prepare(pod, existing.as_ref()).await?,
+        };
         let names = network_files::names(pod, &self.node_name, &self.network.dns().domain)?;
         let log_dir = logs::files::without_link(container_spec::log_dir(&self.log_dir, pod));
-        let mut spec = container_spec::sandbox(pod, names.hostname.clone(), attempt, log_dir);
+        let mut spec = container_spec::sandbox(pod, names.hostname.clone(), attempt, log_dir, handler);
         spec.cgroup.resources.pids = self.pod_max_pids;
         let in_host = spec.host_network;
         let created = self.metrics.operation("run_podsandbox", self.runtime.create_sandbox(spec)).await;
         let created = created.map_err(|e| format!("rpc error: {e}"))?;
         let ips = if in_host {
             vec![self.node_ip]
+        } else if created.handler.as_ref().is_some_and(Handler::has_own_network_stack) {
+            self.attach_once(pod, &created).await?
         } else {
-            let attached = self.network.attach(&pod_ref(pod), &created.netns, &host_ports(pod)).await;
-            attached.map_err(|e| format!("plugin type=\"trireme\" failed: {e}"))?.ips
+            self.attach(pod, &created).await?
         };
+        self.runtime.start_handler(uid).await.map_err(|e| format!("rpc error: {e}"))?;
         self.write_files(pod, &ips, names).await?;
         Ok(ips)
     }
 
-    /// Returns an error if this node lacks the devices or the runtime that `pod` requires.
-    async fn check_support(&self, pod: &Pod) -> Result<(), SandboxFailure> {
-        self.devices.check_resources(pod)?;
-        let checked = runtime_class::check(&self.client, pod).await;
-        checked.map_err(|error| SandboxFailure::NotCreated(error.to_string()))
+    /// Prepares a new sandbox: removes the `previous` one, and returns the runtime handler. Fails if this node lacks
+    /// the devices or the runtime that `pod` requires.
+    async fn prepare(
+        &self,
+        pod: &Arc<Pod>,
+        previous: Option<&Sandbox>,
+    ) -> Result<Option<Handler>, SandboxFailure> {
+        let handler = match previous {
+            // A pod that has run on this node keeps its runtime, also if an earlier release did not check it.
+            Some(sandbox) => runtime_class::find(
+                &self.handlers,
+                sandbox.handler.as_ref().map_or("", |handler| &handler.name),
+            ),
+            None => {
+                self.devices.check_resources(pod)?;
+                runtime_class::select(&self.client, &self.handlers, pod).await
+            }
+        };
+        let handler = handler.map_err(|e| e.to_string())?;
+        self.devices.prepare(pod).await?;
+        if previous.is_some() {
+            self.runtime.remove_sandbox(spec::uid(pod)).await.map_err(|e| e.to_string())?;
+        }
+        Ok(handler)
+    }
+
+    async fn attach(&self, pod: &Pod, sandbox: &Sandbox) -> Result<Vec<IpAddr>, String> {
+        let attached = self.network.attach(&pod_ref(pod), &sandbox.netns, &host_ports(pod)).await;
+        Ok(attached.map_err(|e| format!("plugin type=\"trireme\" failed: {e}"))?.ips)
+    }
+
+    /// Attaches a sandbox whose handler takes the addresses away from its network namespace, unless that was done
+    /// before the agent restarted. With the addresses restored, the kernel would reset the pod's connections.
+    async fn attach_once(&self, pod: &Pod, sandbox: &Sandbox) -> Result<Vec<IpAddr>, String> {
+        let (dir, created_at) = (self.layout.pod(&sandbox.id), sandbox.created_at.to_string());
+        let path = dir.join(ADDRESSES);
+        let record = blocking::run(move || Ok(std::fs::read(path).unwrap_or_default())).await?;
+        if let Ok((of_sandbox, ips)) = serde_json::from_slice::<(String, Vec<IpAddr>)>(&record)
+            && of_sandbox == created_at
+        {
+            return Ok(ips);
+        }
+        let ips = self.attach(pod, sandbox).await?;
+        let record = serde_json::json!([created_at, ips]).to_string();
+        blocking::run(move || {
+            std::fs::create_dir_all(&dir).and_then(|()| std::fs::write(dir.join(ADDRESSES), record))
+        })
+        .await?;
+        Ok(ips)
     }
 
     async fn write_files(&self, pod: &Arc<Pod>, ips: &[IpAddr], names: Names) -> Result<(), String> {

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -46,6 +46,8 @@ const MAX_CONNECTING: usize = 16;
 struct Target {
     /// `None`: the agent's own network namespace.
     netns: Option<PathBuf>,
+    /// The pod's address, if its loopback interface is inside a runtime handler and therefore unreachable.
+    address: Option<IpAddr>,
     pod: String,
     /// Held while a connection is established: limits of the session and of the node.
     connecting: [Arc<Semaphore>; 2],
@@ -66,17 +68,21 @@ pub async fn serve(
     let Some(worker) = server.workers.find(namespace, pod, uid) else {
         return text(StatusCode::NOT_FOUND, "pod does not exist");
     };
-    let (uid, name, in_host) = {
+    let (uid, name, in_host, ip) = {
         let view = worker.view.borrow();
         let pod = &view.state.pod;
-        (spec::uid(pod).to_owned(), spec::display(pod), spec::spec(pod).host_network == Some(true))
+        let in_host = spec::spec(pod).host_network == Some(true);
+        (spec::uid(pod).to_owned(), spec::display(pod), in_host, view.state.ips.first().copied())
     };
     let sandbox = server.runtime.sandboxes().into_iter().find(|s| s.id == uid && s.ready);
     let Some(sandbox) = sandbox else {
         return text(StatusCode::INTERNAL_SERVER_ERROR, &format!("pod {name} has no running sandbox"));
     };
     let connecting = [Arc::new(Semaphore::new(MAX_CONNECTING)), server.limits.connecting.clone()];
-    let target = Target { netns: (!in_host).then_some(sandbox.netns), pod: name, connecting };
+    let address =
+        ip.filter(|_| sandbox.handler.as_ref().is_some_and(runtime::Handler::has_own_network_stack));
+    let netns = (!in_host && address.is_none()).then_some(sandbox.netns);
+    let target = Target { netns, address, pod: name, connecting };
     if spdy::is_upgrade(&request) {
         return spdy::accept(request, PROTOCOL, guard, move |session| forward_streams(session, target));
     }
@@ -280,13 +286,16 @@ async fn forward_connection(mut data: Stream, target: &Target) -> Result<(), Str
     Ok(())
 }
 
-/// Connects to `port` on the pod's loopback address, with IPv4 or else with IPv6. Waits while too many connections are
-/// being established.
+/// Connects to `port` on the target's address, or else on the pod's loopback address, with IPv4 or else with IPv6.
+/// Waits while too many connections are being established.
 async fn connect(target: &Target, port: u16) -> io::Result<TcpStream> {
     let [of_session, of_node] = &target.connecting;
     // Neither semaphore is ever closed.
     let _session_permit = of_session.acquire().await.map_err(io::Error::other)?;
     let _node_permit = of_node.acquire().await.map_err(io::Error::other)?;
+    if let Some(address) = target.address {
+        return connect_to(target, SocketAddr::from((address, port))).await;
+    }
     let v4 = connect_to(target, SocketAddr::from((Ipv4Addr::LOCALHOST, port))).await;
     match v4 {
         Ok(stream) => Ok(stream),
@@ -335,7 +344,7 @@ mod tests {
 
     fn target(connecting: usize) -> Target {
         let connecting = [connecting, 256].map(|permits| Arc::new(Semaphore::new(permits)));
-        Target { netns: None, pod: "default/web".to_owned(), connecting }
+        Target { netns: None, address: None, pod: "default/web".to_owned(), connecting }
     }
 
     #[tokio::test]

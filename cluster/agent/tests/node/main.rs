@@ -2,6 +2,7 @@
 
 mod contact;
 mod devices;
+mod handlers;
 mod images;
 mod iscsi;
 mod logs;

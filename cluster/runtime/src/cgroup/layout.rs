@@ -94,6 +94,17 @@ impl Layout {
     }
 }
 
+/// Returns the mount points of the cgroup v1 hierarchies in which this runtime creates no cgroups.
+pub fn unused_mounts() -> Vec<PathBuf> {
+    let table = std::fs::read_to_string("/proc/thread-self/mountinfo").unwrap_or_default();
+    let unused = |line: &str| {
+        let (left, right) = line.split_once(" - cgroup ")?;
+        let is_used = right.split([' ', ',']).any(|option| USED_V1.contains(&option));
+        left.split(' ').nth(4).filter(|_| !is_used).map(PathBuf::from)
+    };
+    table.lines().filter_map(unused).collect()
+}
+
 /// Enables the controllers from the root to the parent of `path`, and creates those directories.
 pub fn delegate_to(hierarchy: &Hierarchy, path: &Path) -> io::Result<()> {
     let mut dir = hierarchy.mount.clone();

@@ -189,6 +189,17 @@ impl<'a> Group<'a> {
     }
 }
 
+/// Removes a cgroup without processes from the cgroup v1 hierarchies that only runtime handlers use. These create
+/// the parents of a container's cgroup there, and leave them behind. Failures are logged.
+pub fn remove_from_unused_hierarchies(path: &Path) {
+    let relative = path.strip_prefix("/").unwrap_or(path);
+    for dir in layout::unused_mounts().iter().map(|mount| mount.join(relative)).filter(|dir| dir.is_dir()) {
+        if let Err(error) = retry_while_busy(Instant::now() + BUSY_TIMEOUT, || remove_tree(&dir)) {
+            tracing::warn!(path = %dir.display(), %error, "cannot remove the cgroup of a runtime handler");
+        }
+    }
+}
+
 fn is_removed(removed: io::Result<()>) -> bool {
     match removed {
         Err(e) => e.kind() == io::ErrorKind::NotFound,

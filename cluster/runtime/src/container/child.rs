@@ -103,7 +103,7 @@ pub fn run_exec(
 }
 
 /// Resets signal handling, session and umask to those of a new program, and sets the OOM score.
-fn reset_process_state(parent: &ParentChannel, oom_score_adj: i32) -> Result<(), Failure> {
+pub fn reset_process_state(parent: &ParentChannel, oom_score_adj: i32) -> Result<(), Failure> {
     rustix::process::setsid().step("start a session")?;
     // SAFETY: resets dispositions and the mask to their defaults; no handler of ours remains.
     unsafe {

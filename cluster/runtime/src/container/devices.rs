@@ -71,6 +71,50 @@ impl HostDevices {
     }
 }
 
+/// A device node that a runtime handler creates.
+pub struct ListedDevice {
+    /// Absolute path in the container.
+    pub path: PathBuf,
+    /// `b` for a block device, `c` for a character device.
+    pub kind: char,
+    /// Major device number.
+    pub major: u32,
+    /// Minor device number.
+    pub minor: u32,
+    /// Permission bits.
+    pub mode: u32,
+    /// User and group.
+    pub owner: (u32, u32),
+    /// Any of `r`, `w`, `m`.
+    pub permissions: String,
+}
+
+/// Returns the devices of the specification, and for a privileged container all others of the machine.
+pub fn list(launch: &Launch) -> Result<Vec<ListedDevice>, Failure> {
+    let mut nodes = Vec::new();
+    if launch.privileged {
+        collect_nodes(Path::new("/dev"), Path::new(""), &mut nodes);
+    }
+    let paths = nodes.into_iter().map(|node| Path::new("/dev").join(node.path));
+    let paths = paths.filter(|path| launch.devices.iter().all(|device| device.container_path != *path));
+    let others =
+        paths.map(|path| Device { host_path: path.clone(), container_path: path, permissions: "rwm".into() });
+    let describe = |device: Device| {
+        let meta = std::fs::metadata(&device.host_path)
+            .step(format_args!("device {}", device.host_path.display()))?;
+        Ok(ListedDevice {
+            path: device.container_path,
+            kind: if meta.file_type().is_block_device() { 'b' } else { 'c' },
+            major: rustix::fs::major(meta.rdev()),
+            minor: rustix::fs::minor(meta.rdev()),
+            mode: meta.mode() & 0o777,
+            owner: (meta.uid(), meta.gid()),
+            permissions: device.permissions,
+        })
+    };
+    launch.devices.iter().cloned().chain(others).map(describe).collect()
+}
+
 /// Returns the cgroup rule for a device of the specification.
 pub fn cgroup_rule(device: &Device) -> io::Result<DeviceRule> {
     let meta = std::fs::metadata(&device.host_path)?;

@@ -1,6 +1,8 @@
 //! User, groups, capabilities and process limits (`rlimit`) of a container's processes.
 
 use std::io::{self, Read};
+use std::os::fd::OwnedFd;
+use std::path::Path;
 
 use rustix::fs::{FileType, Mode, OFlags};
 
@@ -12,6 +14,9 @@ use crate::spec::{Rlimit, UserSpec};
 
 /// Maximum size of /etc/passwd or /etc/group, in bytes.
 const MAX_DATABASE_BYTES: u64 = 1 << 20;
+/// Flags for opening these files: an image may have pipes or devices in their place.
+const DATABASE_FLAGS: OFlags =
+    OFlags::RDONLY.union(OFlags::NONBLOCK).union(OFlags::NOCTTY).union(OFlags::CLOEXEC);
 /// Maximum number of supplementary groups (the kernel's own limit).
 const MAX_GROUPS: usize = 65_536;
 
@@ -54,13 +59,19 @@ impl Identity {
 
 /// Looks the user up in `/etc/passwd` and `/etc/group` of the current root directory.
 pub fn resolve(image_user: &str, spec: &UserSpec) -> Result<Identity, Failure> {
-    resolve_in(image_user, spec, &read_database("/etc/passwd"), &read_database("/etc/group"))
+    let read = |path| read_database(rustix::fs::open(path, DATABASE_FLAGS, Mode::empty()).ok());
+    resolve_in(image_user, spec, &read("/etc/passwd"), &read("/etc/group"))
+}
+
+/// Looks the user up in `/etc/passwd` and `/etc/group` of a root file system.
+pub fn resolve_below(rootfs: &OwnedFd, image_user: &str, spec: &UserSpec) -> Result<Identity, Failure> {
+    let read = |path| read_database(crate::sys::open_in_root(rootfs, Path::new(path), DATABASE_FLAGS).ok());
+    resolve_in(image_user, spec, &read("/etc/passwd"), &read("/etc/group"))
 }
 
 /// Returns the content of a file; empty if it is missing or unreadable. Pipes and devices are not read.
-fn read_database(path: &str) -> String {
-    let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
-    let Ok(fd) = rustix::fs::open(path, flags, Mode::empty()) else { return String::new() };
+fn read_database(fd: Option<OwnedFd>) -> String {
+    let Some(fd) = fd else { return String::new() };
     let file = std::fs::File::from(fd);
     if !file.metadata().is_ok_and(|m| m.is_file()) {
         return String::new();

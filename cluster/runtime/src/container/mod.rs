@@ -8,7 +8,8 @@
 //! images and of the image itself, `devices` `/dev`, `hooks` programs of device drivers,
 //! `restrict` masked and read-only paths, `mount` the system calls for mounts; `identity` users,
 //! groups and process limits, `capability` capabilities, `seccomp` and `apparmor` the profiles;
-//! `pid_namespace` PID namespaces that containers share, `user_namespace` the pod's user namespace.
+//! `pid_namespace` PID namespaces that containers share, `user_namespace` the pod's user namespace;
+//! `oci` starts containers through a runtime handler instead.
 
 mod apparmor;
 mod capability;
@@ -19,6 +20,7 @@ mod hooks;
 mod identity;
 mod image_volumes;
 mod mount;
+pub mod oci;
 mod parent_channel;
 mod pid_namespace;
 mod program;
@@ -44,8 +46,8 @@ pub use image_volumes::MOUNT_POINT as IMAGE_MOUNT_POINT;
 pub use mount::{create_shm_namespace, read_only_program};
 pub use pid_namespace::SharedPidNamespace;
 pub use restrict::{default_masked, default_readonly};
-pub use seccomp::Filter;
-pub use spawn::{exec_in_container, start_container};
+pub use seccomp::{Filter, oci_profile as oci_seccomp_profile};
+pub use spawn::{SpawnedProcess, exec_in_container, is_child, start_container};
 pub use user_namespace::{IDS_PER_POD, UserNamespace};
 
 use crate::cgroup::{DeviceRule, HARMLESS_DEVICES, Layout};
@@ -83,6 +85,9 @@ pub struct Launch {
     pub target_container: Option<String>,
     /// Compiled seccomp filter.
     pub filter: Filter,
+    /// Seccomp profile for a runtime handler, which replaces `filter`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub oci_seccomp: Option<serde_json::Value>,
     /// AppArmor profile to change to, if any.
     pub apparmor: Option<String>,
     /// As specified, without image volumes; sorted by container path.
@@ -170,6 +175,15 @@ pub struct PodSandbox {
     pub host_pid: bool,
     /// The pod's user namespace, if it has one.
     pub user_namespace: Option<UserNamespace>,
+    /// The runtime handler that starts its containers, if it has one.
+    pub handler: Option<oci::OciRuntime>,
+}
+
+impl PodSandbox {
+    /// Returns its runtime handler if that is gVisor.
+    pub fn gvisor(&self) -> Option<&oci::OciRuntime> {
+        self.handler.as_ref().filter(|oci| oci.is_gvisor())
+    }
 }
 
 /// Failure to execute a program.

@@ -28,6 +28,8 @@ pub enum ChildMessage {
     User(ContainerUser),
     /// PID of the process that replaces the child inside the PID namespace.
     Successor(i32),
+    /// PID of the new process inside gVisor.
+    InnerPid(i32),
 }
 
 /// The child's connection to its parent.
@@ -77,11 +79,19 @@ impl ParentChannel {
         }
         match sys::fork_sibling()? {
             Fork::Child => rustix::process::setsid().map(drop).map_err(Into::into),
-            Fork::Parent(pid) => {
-                self.send(&ChildMessage::Successor(pid), None);
-                sys::exit_now(0)
-            }
+            Fork::Parent(pid) => self.exit_with_successor(pid),
         }
+    }
+
+    /// Reports the PID of the new process inside gVisor.
+    pub fn send_inner_pid(&self, pid: i32) {
+        self.send(&ChildMessage::InnerPid(pid), None);
+    }
+
+    /// Reports the process that replaces this one, and exits.
+    pub fn exit_with_successor(&self, pid: i32) -> ! {
+        self.send(&ChildMessage::Successor(pid), None);
+        sys::exit_now(0)
     }
 
     /// Reports why the program could not be executed, and exits.

@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use super::identity::Identity;
 use super::{Failure, Launch, error_text};
 
-const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// Search path of processes whose environment has none.
+pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Returns the program's environment: the container's variables, then `more`, then defaults such as `PATH`.
 pub fn environment(launch: &Launch, identity: &Identity, more: &[(String, String)]) -> Vec<(String, String)> {

@@ -41,6 +41,11 @@ impl SharedMounts {
         let proc = pid_namespace.map(|namespace| namespace.clone_proc(home)).transpose()?;
         Ok(SharedMounts { shm: shm.map(clone_root).transpose()?, proc })
     }
+
+    /// Returns the pod's `/dev/shm`, or else a copy of the machine's.
+    pub fn into_shm(self) -> Option<OwnedFd> {
+        self.shm.or_else(|| clone_tree(sys::CWD, "/dev/shm").ok())
+    }
 }
 
 /// Mount sources that must be opened before the process leaves the agent's root directory.

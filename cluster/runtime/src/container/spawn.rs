@@ -154,13 +154,16 @@ fn wait_until_executed(socket: &OwnedFd, pid: i32) -> Result<SpawnedProcess, Fai
                 let failure = Failure::new(format!("process {pid} is not a child of the shim"));
                 return Err(kill_child(process.pid, failure));
             }
+            // Only sent by the launchers of a runtime handler.
+            Ok(ChildMessage::InnerPid(_)) => {}
             Ok(ChildMessage::Failed(failure)) => return Err(kill_child(process.pid, failure)),
             Err(e) => return Err(kill_child(process.pid, Failure::new(format!("container setup: {e}")))),
         }
     }
 }
 
-fn is_child(pid: i32) -> bool {
+/// Returns whether a process is a child of this one that is not reaped yet.
+pub fn is_child(pid: i32) -> bool {
     use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
     let how = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
     Pid::from_raw(pid)

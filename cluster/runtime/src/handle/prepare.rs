@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 
 use super::sandbox_entry::SandboxEntry;
 use crate::container::{
-    Filter, IMAGE_MOUNT_POINT, ImageMount, Launch, default_masked, default_readonly, resolve_apparmor,
-    resolve_capabilities, volume_data_dirs,
+    Filter, IMAGE_MOUNT_POINT, ImageMount, Launch, default_masked, default_readonly, oci_seccomp_profile,
+    resolve_apparmor, resolve_capabilities, volume_data_dirs,
 };
 use crate::error::RuntimeError;
 use crate::image::{Claim, ImageConfig, Record, Store};
-use crate::spec::{ContainerSpec, Mount, SandboxSpec, Seccomp};
+use crate::spec::{ContainerSpec, HandlerKind, Mount, SandboxSpec, Seccomp};
 use crate::status::{ContainerState, ContainerStatus};
 use crate::sysctl::{self, Namespace};
 
@@ -115,14 +115,15 @@ pub fn plan_launch(
     let env = environment(&spec, image, &entry.spec.sandbox.hostname);
     check_size(&args, &env)?;
     check_targets(&spec.mounts)?;
+    let sandbox = &entry.spec.sandbox;
+    sandbox.handler.iter().try_for_each(|handler| handler.check_container(sandbox, &spec))?;
     if let Some(id) = &spec.target_container {
         check_target_container(entry, id)?;
     }
     let capabilities = resolve_capabilities(spec.privileged, &spec.cap_add, &spec.cap_drop)
         .map_err(|reason| invalid("capabilities", reason))?;
-    let seccomp = if spec.privileged { &Seccomp::Unconfined } else { &spec.seccomp };
-    let filter =
-        Filter::compile(seccomp, capabilities).map_err(|reason| invalid("seccompProfile", reason))?;
+    let (filter, oci_seccomp) =
+        seccomp(sandbox, &spec, capabilities).map_err(|reason| invalid("seccompProfile", reason))?;
     let apparmor = resolve_apparmor(&spec.apparmor, spec.privileged)
         .map_err(|reason| invalid("appArmorProfile", reason))?;
     let volumes = image_volumes(store, &spec.mounts)?;
@@ -150,6 +151,7 @@ pub fn plan_launch(
         no_new_privs: spec.no_new_privs,
         target_container: spec.target_container,
         filter,
+        oci_seccomp,
         apparmor,
         mounts: spec.mounts.into_iter().filter(|mount| mount.image.is_empty()).collect(),
         image_mounts,
@@ -165,6 +167,21 @@ pub fn plan_launch(
         log_limits: spec.log_limits,
     };
     Ok((launch, status, claims))
+}
+
+/// Returns the seccomp profile for the built-in runtime, or else for a handler. gVisor needs none: its own kernel
+/// executes the system calls.
+fn seccomp(
+    sandbox: &SandboxSpec,
+    spec: &ContainerSpec,
+    capabilities: u64,
+) -> Result<(Filter, Option<serde_json::Value>), String> {
+    let seccomp = if spec.privileged { &Seccomp::Unconfined } else { &spec.seccomp };
+    Ok(match sandbox.handler.as_ref().map(|handler| handler.kind) {
+        None => (Filter::compile(seccomp, capabilities)?, None),
+        Some(HandlerKind::Runc) => (Filter::default(), oci_seccomp_profile(seccomp, capabilities)?),
+        Some(HandlerKind::Gvisor) => (Filter::default(), None),
+    })
 }
 
 fn initial_status(entry: &SandboxEntry, spec: &ContainerSpec, id: &str, image_id: &str) -> ContainerStatus {

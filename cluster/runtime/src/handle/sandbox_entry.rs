@@ -89,6 +89,7 @@ impl SandboxEntry {
             labels: spec.labels.clone(),
             annotations: spec.annotations.clone(),
             log_dir: spec.log_dir.clone(),
+            handler: spec.handler.clone(),
         }
     }
 

@@ -16,7 +16,7 @@ use crate::error::RuntimeError;
 use crate::spec::{Resources, SandboxSpec};
 use crate::status::{ContainerState, Counters, Sandbox, Stats};
 use crate::tree::remove_tree;
-use crate::wire::{self, Request, ShimSpec};
+use crate::wire::{self, Reply, Request, ShimSpec};
 
 /// Timeout for a new shim to be ready.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -31,6 +31,7 @@ impl Runtime {
     pub async fn create_sandbox(&self, spec: SandboxSpec) -> Result<Sandbox, RuntimeError> {
         prepare::check_id(&spec.id)?;
         prepare::check_namespaces(&spec)?;
+        spec.handler.iter().try_for_each(|handler| handler.check_sandbox(&spec))?;
         let id = spec.id.clone();
         if let Ok(entry) = self.sandboxes.get(&id) {
             let sandbox = entry.sandbox();
@@ -81,6 +82,27 @@ impl Runtime {
         self.sandboxes.receive_events(&entry, connection);
         self.sandboxes.insert(entry.clone());
         Ok(entry)
+    }
+
+    /// Starts the runtime handler of a sandbox, if it has one: after its network is configured, before its first
+    /// container. Idempotent. On failure, a sandbox without running containers is stopped.
+    pub async fn start_handler(&self, id: &str) -> Result<(), RuntimeError> {
+        let entry = self.sandboxes.get(id)?;
+        if entry.spec.sandbox.handler.is_none() {
+            return Ok(());
+        }
+        // A shim of a release without handlers closes the connection, so that it never runs the containers itself.
+        let error = match entry.request(&Request::StartHandler, &[]).await {
+            Ok((Reply::Done, _)) => return Ok(()),
+            Ok((Reply::Failed { failure, .. }, _)) => RuntimeError::SandboxSetup(failure.message),
+            Ok((other, _)) => RuntimeError::Protocol { sandbox: id.to_owned(), detail: format!("{other:?}") },
+            Err(error) => error,
+        };
+        // Containers that run must not be harmed by a failed request.
+        if !self.is_sandbox_busy(id) {
+            self.stop_sandbox(id).await?;
+        }
+        Err(error)
     }
 
     /// Kills the sandbox's containers and its shim. Exit codes remain available. Idempotent.

@@ -13,7 +13,7 @@ const HELLO: &str = "trireme/hello:latest";
 pub const NAMES: [&str; 2] = [PAUSE, HELLO];
 
 /// The multi-call binary, compiled by the build script.
-const TOOLS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/tools"));
+pub const TOOLS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/tools"));
 /// Its applets, each a link in `/bin`.
 const APPLETS: &[&str] = &[
     "cat", "echo", "env", "false", "hello", "hostname", "id", "kill", "ls", "nslookup", "pause", "ps", "sh",

@@ -30,7 +30,7 @@ mod tarball;
 mod tls;
 
 pub(crate) use archive::import as import_archive;
-pub(crate) use builtin::{NAMES as BUILT_IN, install as install_builtin};
+pub(crate) use builtin::{NAMES as BUILT_IN, TOOLS, install as install_builtin};
 pub(crate) use document::architecture;
 pub use name::{normalize, redact_credentials, repository};
 pub(crate) use pull::Puller;

@@ -10,12 +10,16 @@ use rustix::fs::{Mode, OFlags};
 use super::log::LogFile;
 use super::streams::{StreamEnds, Streams};
 use crate::cgroup::Group;
-use crate::container::{self, Failure, Io, Launch, PodSandbox, SharedPidNamespace, error_text};
+use crate::container::{
+    self, Failure, Io, Launch, PodSandbox, SharedPidNamespace, SpawnedProcess, error_text, oci,
+};
 use crate::status::{ContainerState, ContainerStatus};
 
 /// Timeout for killed processes to exit, during which the shim is blocked. Those that take longer are killed
 /// when the pod ends.
 const KILL_TIMEOUT: Duration = Duration::from_millis(500);
+/// Interval at which a container of gVisor is killed again, in case the command has failed.
+const KILL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A container, managed by its shim.
 pub struct Container {
@@ -29,6 +33,14 @@ pub struct Container {
     pub kill_at: Option<Instant>,
     /// Connections waiting for its exit.
     pub waiting_for_exit: Vec<u64>,
+    /// Number of OOM kills in gVisor's sandbox before the container was created.
+    earlier_oom_kills: u64,
+}
+
+/// Streams and log file of a container that is starting.
+pub struct PendingStreams {
+    ends: StreamEnds,
+    log: LogFile,
 }
 
 /// Returns exit code and signal of a wait status.
@@ -43,8 +55,16 @@ pub fn exit_status(status: i32) -> (i32, Option<i32>) {
 
 impl Container {
     /// Creates a container that is not running yet.
-    pub fn new(launch: Launch, status: ContainerStatus) -> Container {
-        Container { launch, status, streams: None, kill_at: None, waiting_for_exit: Vec::new() }
+    pub fn new(sandbox: &PodSandbox, launch: Launch, status: ContainerStatus) -> Container {
+        let earlier_oom_kills = gvisor_oom_kills(sandbox);
+        Container {
+            launch,
+            status,
+            streams: None,
+            kill_at: None,
+            waiting_for_exit: Vec::new(),
+            earlier_oom_kills,
+        }
     }
 
     /// Returns the PID of its first process while it is running.
@@ -52,39 +72,19 @@ impl Container {
         (self.status.state == ContainerState::Running).then_some(self.status.pid as i32)
     }
 
-    /// Starts the container, in the PID namespace `target` if it has one. On failure, its state becomes
-    /// `Exited`.
+    /// Starts the container with the built-in runtime, in the PID namespace `target` if it has one.
     pub fn start(
-        &mut self,
-        sandbox: &PodSandbox,
-        target: Result<Option<SharedPidNamespace>, Failure>,
-    ) -> Result<(), Failure> {
-        match target.and_then(|target| self.try_start(sandbox, target.as_ref())) {
-            Ok(()) => Ok(()),
-            Err(failure) => {
-                let group = self.cgroup(sandbox);
-                if let Err(e) = group.destroy(KILL_TIMEOUT) {
-                    note!("container {}: {e}", self.launch.id);
-                }
-                self.streams = None;
-                self.status.state = ContainerState::Exited;
-                self.status.exit_code = Some(128);
-                self.status.message = failure.message.clone();
-                self.status.finished_at = Some(Timestamp::now());
-                Err(failure)
-            }
-        }
-    }
-
-    fn try_start(
         &mut self,
         sandbox: &PodSandbox,
         target: Option<&SharedPidNamespace>,
     ) -> Result<(), Failure> {
-        let failed = |what: &str| {
-            let what = what.to_owned();
-            move |e: io::Error| Failure::new(format!("{what}: {}", error_text(&e)))
-        };
+        let (io, streams) = self.prepare(sandbox)?;
+        let process = container::start_container(sandbox, &self.launch, target, io)?;
+        self.set_running(process, streams)
+    }
+
+    /// Creates its log file, its cgroup and its streams.
+    pub fn prepare(&self, sandbox: &PodSandbox) -> Result<(Io, PendingStreams), Failure> {
         let log = LogFile::open(&self.launch.log_path, self.launch.log_limits);
         let log = log.map_err(failed("open the log file"))?;
         let group = self.cgroup(sandbox);
@@ -93,14 +93,20 @@ impl Container {
         group.set_oom_group().map_err(failed("set limits"))?;
         let devices =
             self.launch.device_rules(sandbox.user_namespace.as_ref()).map_err(failed("look up devices"))?;
-        if let Some(rules) = devices {
+        // Runtime handlers restrict devices themselves.
+        if let Some(rules) = devices.filter(|_| sandbox.handler.is_none()) {
             group.restrict_devices(&rules).map_err(failed("restrict devices"))?;
         }
-        let (io, mut ends) = self.create_streams().map_err(failed("create streams"))?;
-        let process = container::start_container(sandbox, &self.launch, target, io)?;
+        let (io, ends) = self.create_streams().map_err(failed("create streams"))?;
+        Ok((io, PendingStreams { ends, log }))
+    }
+
+    /// Records that its first process was started, and begins to copy its streams.
+    pub fn set_running(&mut self, process: SpawnedProcess, streams: PendingStreams) -> Result<(), Failure> {
         for warning in &process.warnings {
             note!("container {}: {warning}", self.launch.id);
         }
+        let PendingStreams { mut ends, log } = streams;
         ends.master = process.terminal_master;
         self.status.user = process.user;
         self.streams = Some(Streams::new(ends, log, self.launch.stdin_once).map_err(failed("copy streams"))?);
@@ -108,6 +114,18 @@ impl Container {
         self.status.pid = process.pid as u32;
         self.status.started_at = Some(Timestamp::now());
         Ok(())
+    }
+
+    /// Records that it could not be started: its state becomes `Exited`.
+    pub fn set_failed(&mut self, sandbox: &PodSandbox, failure: &Failure) {
+        if let Err(e) = self.cgroup(sandbox).destroy(KILL_TIMEOUT) {
+            note!("container {}: {e}", self.launch.id);
+        }
+        self.streams = None;
+        self.status.state = ContainerState::Exited;
+        self.status.exit_code = Some(128);
+        self.status.message = failure.message.clone();
+        self.status.finished_at = Some(Timestamp::now());
     }
 
     fn create_streams(&self) -> io::Result<(Io, StreamEnds)> {
@@ -133,8 +151,11 @@ impl Container {
     }
 
     /// Sends a signal to its first process.
-    pub fn signal(&self, signal: i32) -> io::Result<()> {
+    pub fn signal(&self, sandbox: &PodSandbox, signal: i32) -> io::Result<()> {
         let Some(pid) = self.pid() else { return Ok(()) };
+        if let Some(oci) = sandbox.gvisor() {
+            return oci.spawn(&["kill", &self.launch.id, &signal.to_string()]).map(drop);
+        }
         // SAFETY: plain call. The process is a child of this one and not yet reaped, so that its PID was not
         // reused.
         crate::sys::check(unsafe { libc::kill(pid, signal) }).map(drop)
@@ -142,8 +163,8 @@ impl Container {
 
     /// Kills all its processes.
     pub fn kill(&mut self, sandbox: &PodSandbox) {
-        self.kill_at = None;
-        if let Err(e) = self.signal(libc::SIGKILL) {
+        self.kill_at = sandbox.gvisor().map(|_| Instant::now() + KILL_INTERVAL);
+        if let Err(e) = self.signal(sandbox, libc::SIGKILL) {
             note!("container {}: kill: {e}", self.launch.id);
         }
         self.cgroup(sandbox).kill();
@@ -153,7 +174,7 @@ impl Container {
     /// exit.
     pub fn handle_exit(&mut self, sandbox: &PodSandbox, wait_status: i32) {
         let group = self.cgroup(sandbox);
-        let oom_kills = group.oom_kills();
+        let mut oom_kills = group.oom_kills();
         // In its own PID namespace, all other processes are dead already.
         if let Err(e) = group.destroy(KILL_TIMEOUT) {
             note!("container {}: {e}", self.launch.id);
@@ -161,7 +182,14 @@ impl Container {
         if let Some(streams) = &mut self.streams {
             streams.finish();
         }
-        let (code, signal) = exit_status(wait_status);
+        let (mut code, mut signal) = exit_status(wait_status);
+        if sandbox.gvisor().is_some() {
+            const KILLED: i32 = 128 + libc::SIGKILL;
+            (code, signal) = (oci::gvisor_exit_code(sandbox, &self.launch).unwrap_or(KILLED), None);
+            if code == KILLED {
+                oom_kills = gvisor_oom_kills(sandbox).saturating_sub(self.earlier_oom_kills);
+            }
+        }
         self.kill_at = None;
         self.status.state = ContainerState::Exited;
         self.status.pid = 0;
@@ -170,6 +198,15 @@ impl Container {
         self.status.oom_killed = oom_kills > 0;
         self.status.finished_at = Some(Timestamp::now());
     }
+}
+
+fn failed(what: &'static str) -> impl FnOnce(io::Error) -> Failure {
+    move |e| Failure::new(format!("{what}: {}", error_text(&e)))
+}
+
+/// Returns how many processes of gVisor the OOM killer has killed; 0 with other runtimes.
+fn gvisor_oom_kills(sandbox: &PodSandbox) -> u64 {
+    sandbox.gvisor().map_or(0, |oci| Group::new(&sandbox.layout, &oci.cgroup).oom_kills())
 }
 
 /// Opens `/dev/null`; if it does not exist, returns a pipe without a writer.

@@ -11,6 +11,7 @@ use rustix::event::{PollFd, PollFlags};
 
 use super::connection::Connection;
 use super::container::{Container, exit_status};
+use super::handler_state::HandlerState;
 use super::setup::{self, ShimSetup};
 use super::streams::{Interests, Ready};
 use crate::status::{ContainerState, EventKind};
@@ -35,6 +36,8 @@ pub struct Shim {
     pub execs: HashMap<i32, u64>,
     /// Start of the shutdown, and the connections that wait for it.
     pub shutdown: Option<(Instant, Vec<u64>)>,
+    /// Work in progress of the runtime handler.
+    pub handler: HandlerState,
     next_connection: u64,
 }
 
@@ -47,6 +50,7 @@ pub fn run(setup: ShimSetup, agent: UnixStream) -> i32 {
         connections: BTreeMap::new(),
         execs: HashMap::new(),
         shutdown: None,
+        handler: HandlerState::default(),
         next_connection: 0,
     };
     if let Err(e) = shim.save() {
@@ -113,6 +117,7 @@ impl Shim {
                 container.kill(&self.setup.sandbox);
             }
         }
+        self.handler.enforce_deadlines(now);
         if ready.readable(&self.setup.listener) {
             self.accept();
         }
@@ -149,7 +154,7 @@ impl Shim {
             let limit = if self.any_running() { SHUTDOWN_TIMEOUT } else { LAST_REPLY_TIMEOUT };
             *since + limit
         });
-        kills.chain(stalls).chain(shutdown).min()
+        kills.chain(stalls).chain(shutdown).chain(self.handler.deadline()).min()
     }
 
     fn accept(&mut self) {
@@ -176,11 +181,10 @@ impl Shim {
                 self.handle(id, request, fds);
             }
         }
-        let closed = self.connections.extract_if(.., |_, c| c.closed);
+        let closed: Vec<_> = self.connections.extract_if(.., |_, c| c.closed).collect();
         for (_, connection) in closed {
             if let Some(pid) = connection.exec.filter(|pid| self.execs.remove(pid).is_some()) {
-                // SAFETY: plain call; the process is not reaped yet, or it would not be listed.
-                let _gone = unsafe { libc::kill(pid, libc::SIGKILL) };
+                self.kill_exec(pid);
             }
         }
     }
@@ -199,9 +203,9 @@ impl Shim {
         self.reap();
     }
 
-    /// Reaps all children that have exited: containers, processes of `Exec`, orphans.
+    /// Reaps all children that have exited: containers, processes of `Exec` and of the handler, orphans.
     fn reap(&mut self) {
-        let mut exited = Vec::new();
+        let mut containers = Vec::new();
         loop {
             let mut status = 0;
             // SAFETY: the status lives through the call.
@@ -209,22 +213,36 @@ impl Shim {
             if pid <= 0 {
                 break;
             }
-            if let Some(connection) = self.execs.remove(&pid) {
-                if let Some(connection) = self.connections.get_mut(&connection) {
-                    connection.exec = None;
-                    connection.reply(&Reply::ExecExited(exit_status(status).0));
-                }
-            } else if let Some((id, _)) = self.containers.iter().find(|(_, c)| c.pid() == Some(pid)) {
-                exited.push((id.clone(), status));
-            } else if self.setup.pause_pid == Some(pid) {
-                note!("the first process of the shared PID namespace has exited");
+            if self.containers.values().any(|c| c.pid() == Some(pid)) {
+                containers.push((pid, status));
+            } else {
+                self.handle_child_exit(pid, status);
             }
         }
-        for (id, status) in exited {
-            if let Some(container) = self.containers.get_mut(&id) {
-                container.handle_exit(&self.setup.sandbox, status);
-                self.record_exit(&id);
+        // Last, because their cgroups are busy until their other processes are reaped.
+        for (pid, status) in containers {
+            self.handle_child_exit(pid, status);
+        }
+        self.resume_deferred();
+    }
+
+    /// Handles the exit of a child that was reaped.
+    pub fn handle_child_exit(&mut self, pid: i32, wait_status: i32) {
+        if let Some(connection) = self.execs.remove(&pid) {
+            self.forget_exec(pid);
+            if let Some(connection) = self.connections.get_mut(&connection) {
+                connection.exec = None;
+                connection.reply(&Reply::ExecExited(exit_status(wait_status).0));
             }
+        } else if let Some(container) = self.containers.values_mut().find(|c| c.pid() == Some(pid)) {
+            container.handle_exit(&self.setup.sandbox, wait_status);
+            let id = container.launch.id.clone();
+            self.delete_from_handler(&id);
+            self.record_exit(&id);
+        } else if self.setup.pause_pid == Some(pid) {
+            note!("the first process of the shared PID namespace has exited");
+        } else {
+            self.handle_other_exit(pid, wait_status);
         }
     }
 
@@ -272,13 +290,14 @@ impl Shim {
     }
 
     fn any_running(&self) -> bool {
-        self.containers.values().any(|c| c.status.state == ContainerState::Running)
+        self.handler.is_busy() || self.containers.values().any(|c| c.status.state == ContainerState::Running)
     }
 
     /// Kills all containers; the shim exits afterwards.
     pub fn begin_shutdown(&mut self, connection: Option<u64>) {
         let (_, waiting) = self.shutdown.get_or_insert_with(|| (Instant::now(), Vec::new()));
         waiting.extend(connection);
+        self.kill_gvisor();
         for container in self.containers.values_mut().filter(|c| c.pid().is_some()) {
             container.kill(&self.setup.sandbox);
         }

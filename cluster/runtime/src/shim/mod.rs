@@ -8,7 +8,7 @@
 //! Map: `template` the process from which shims are forked, `setup` creates a shim's namespaces and sockets,
 //! `memory` reduces its memory, `event_loop` the main loop, `connection` a connection of the agent,
 //! `requests` the requests of the agent, `container` the lifecycle of a container, `streams` its input and
-//! output, `log` the CRI log file.
+//! output, `log` the CRI log file, `handler` and `handler_state` containers of a runtime handler.
 
 /// Writes a line to the log of this process. `eprintln` would panic if the disk is full, and so kill all
 /// containers.
@@ -22,6 +22,8 @@ macro_rules! note {
 mod connection;
 mod container;
 mod event_loop;
+mod handler;
+mod handler_state;
 mod log;
 mod memory;
 mod requests;

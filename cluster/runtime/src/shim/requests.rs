@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use super::container::Container;
 use super::event_loop::Shim;
-use crate::container::{self, Failure, Io, Launch, SharedPidNamespace};
+use super::handler_state::Subject;
+use crate::container::{self, Failure, Io, Launch, SharedPidNamespace, SpawnedProcess, oci};
 use crate::spec::UserSpec;
 use crate::status::{ContainerState, ContainerStatus, EventKind};
 use crate::wire::{Reply, Request};
@@ -13,10 +14,12 @@ use crate::wire::{Reply, Request};
 impl Shim {
     /// Handles one request of a connection.
     pub fn handle(&mut self, connection: u64, request: Request, fds: Vec<OwnedFd>) {
+        let Some(request) = self.unless_deferred(connection, request) else { return };
         let reply = match request {
+            Request::StartHandler => self.start_handler(connection),
             Request::Watch => self.watch(connection),
             Request::Create { launch, status } => self.create(*launch, *status),
-            Request::Start { id } => self.start(&id),
+            Request::Start { id } => self.start(connection, &id),
             Request::Signal { id, signal } => self.signal(&id, signal),
             Request::Stop { id, signal, grace_ms } => self.stop(connection, &id, signal, grace_ms),
             Request::Remove { id } => self.remove(&id),
@@ -42,7 +45,7 @@ impl Shim {
         if self.shutdown.is_some() {
             return Some(Reply::WrongState("shutting down".into()));
         }
-        self.containers.insert(launch.id.clone(), Container::new(launch, status));
+        self.containers.insert(launch.id.clone(), Container::new(&self.setup.sandbox, launch, status));
         Some(self.save_and_reply())
     }
 
@@ -54,34 +57,54 @@ impl Shim {
         }
     }
 
-    fn start(&mut self, id: &str) -> Option<Reply> {
-        let shutting_down = self.shutdown.is_some();
-        let target = self.target_pid_namespace(id);
-        let Some(container) = self.containers.get_mut(id) else { return Some(Reply::NotFound) };
-        if container.status.state != ContainerState::Created || shutting_down {
-            return Some(Reply::WrongState(state_name(container.status.state).into()));
+    fn start(&mut self, connection: u64, id: &str) -> Option<Reply> {
+        let Some(state) = self.containers.get(id).map(|c| c.status.state) else {
+            return Some(Reply::NotFound);
+        };
+        if state != ContainerState::Created || self.shutdown.is_some() {
+            return Some(Reply::WrongState(state_name(state).into()));
         }
-        match container.start(&self.setup.sandbox, target) {
+        if self.setup.sandbox.handler.is_some() {
+            // On success, the reply is sent when the launcher has exited.
+            let failure = self.launch_container(connection, id).err()?;
+            return Some(self.finish_start(id, Err(failure)));
+        }
+        let target = self.target_pid_namespace(id);
+        let container = self.containers.get_mut(id)?;
+        let started = target.and_then(|target| container.start(&self.setup.sandbox, target.as_ref()));
+        Some(self.finish_start(id, started))
+    }
+
+    /// Records and publishes the result of a container's start; returns the reply.
+    pub fn finish_start(&mut self, id: &str, started: Result<(), Failure>) -> Reply {
+        match started {
             Ok(()) => {
                 let reply = self.save_and_reply();
                 self.publish(id, EventKind::Started);
-                Some(if matches!(reply, Reply::Done) { self.status_of(id) } else { reply })
+                if matches!(reply, Reply::Done) { self.status_of(id) } else { reply }
             }
             Err(failure) => {
+                if let Some(container) = self.containers.get_mut(id) {
+                    container.set_failed(&self.setup.sandbox, &failure);
+                }
+                self.delete_from_handler(id);
                 self.record_exit(id);
                 let status = self.containers.get(id).map(|c| Box::new(c.status.clone()));
-                Some(Reply::Failed { failure, status })
+                Reply::Failed { failure, status }
             }
         }
     }
 
-    /// Returns the PID namespace of the target container whose processes this one shares, if it has one.
-    fn target_pid_namespace(&self, id: &str) -> Result<Option<SharedPidNamespace>, Failure> {
+    /// Returns the PID of the target container whose processes this one shares, if it has one.
+    pub fn target_pid(&self, id: &str) -> Result<Option<i32>, Failure> {
         let launch = self.containers.get(id).map(|c| &c.launch);
         let Some(target) = launch.and_then(|l| l.target_container.as_ref()) else { return Ok(None) };
         let pid = self.containers.get(target).and_then(|c| c.pid());
-        let pid = pid.ok_or_else(|| Failure::new(format!("target container {target} is not running")))?;
-        SharedPidNamespace::of_container(pid).map(Some).map_err(|e| {
+        pid.map(Some).ok_or_else(|| Failure::new(format!("target container {target} is not running")))
+    }
+
+    fn target_pid_namespace(&self, id: &str) -> Result<Option<SharedPidNamespace>, Failure> {
+        self.target_pid(id)?.map(SharedPidNamespace::of_container).transpose().map_err(|e| {
             Failure::new(format!("PID namespace of the target container: {}", container::error_text(&e)))
         })
     }
@@ -99,7 +122,7 @@ impl Shim {
         if container.pid().is_none() {
             return Some(Reply::WrongState(state_name(container.status.state).into()));
         }
-        Some(match container.signal(signal) {
+        Some(match container.signal(&self.setup.sandbox, signal) {
             Ok(()) => Reply::Done,
             Err(e) => failed(format!("send signal {signal}: {e}")),
         })
@@ -124,7 +147,7 @@ impl Shim {
             container.kill(&self.setup.sandbox);
             return None;
         }
-        if let Err(e) = container.signal(signal) {
+        if let Err(e) = container.signal(&self.setup.sandbox, signal) {
             note!("container {id}: signal {signal}: {e}");
         }
         let at = Instant::now() + Duration::from_millis(grace_ms);
@@ -173,19 +196,24 @@ impl Shim {
                 strict_groups: true,
             };
         }
-        match container::exec_in_container(&self.setup.sandbox, &launch, pid, args, env, io) {
-            Err(failure) => Some(Reply::Failed { failure, status: None }),
-            Ok(process) => {
-                let connection_id = connection;
-                let connection = self.connections.get_mut(&connection)?;
-                connection.exec = Some(process.pid);
-                self.execs.insert(process.pid, connection_id);
-                match &process.terminal_master {
-                    Some(master) => connection.reply_with(&Reply::ExecStarted, master),
-                    None => connection.reply(&Reply::ExecStarted),
-                }
-                None
-            }
+        let sandbox = &self.setup.sandbox;
+        let started = match &sandbox.handler {
+            Some(oci) => oci::launch_exec(sandbox, oci, &launch, args, env, io)
+                .map(|launcher| self.handler.add(launcher, connection, Subject::Exec { id: id.to_owned() })),
+            None => container::exec_in_container(sandbox, &launch, pid, args, env, io)
+                .map(|process| self.register_exec(connection, &process)),
+        };
+        started.err().map(|failure| Reply::Failed { failure, status: None })
+    }
+
+    /// Records a new process of `Exec`, and replies to its connection.
+    pub fn register_exec(&mut self, connection: u64, process: &SpawnedProcess) {
+        self.execs.insert(process.pid, connection);
+        let Some(connection) = self.connections.get_mut(&connection) else { return };
+        connection.exec = Some(process.pid);
+        match &process.terminal_master {
+            Some(master) => connection.reply_with(&Reply::ExecStarted, master),
+            None => connection.reply(&Reply::ExecStarted),
         }
     }
 

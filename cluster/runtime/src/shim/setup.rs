@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{Mode, OFlags};
 
 use crate::cgroup::{Group, Layout};
+use crate::container::oci::OciRuntime;
 use crate::container::{self, PodSandbox, SharedPidNamespace, UserNamespace};
 use crate::sys;
 use crate::wire::{self, ShimSpec};
@@ -63,7 +64,9 @@ fn create_resources(spec: ShimSpec, layout: Layout, dir: &Path) -> io::Result<Sh
     let user_namespace = create_namespaces(&spec)?;
     let owner = user_namespace.as_ref().map_or(0, |namespace| namespace.first_id);
     let shm = if spec.sandbox.host_ipc { None } else { Some(create_shm(&host_mounts, owner)?) };
-    let shared = if spec.sandbox.share_pid && !spec.sandbox.host_pid {
+    let handler = create_handler(&spec, &layout, dir).map_err(step("cgroup"))?;
+    let is_gvisor = handler.as_ref().is_some_and(OciRuntime::is_gvisor);
+    let shared = if spec.sandbox.share_pid && !spec.sandbox.host_pid && !is_gvisor {
         let group = Group::new(&layout, cgroup.join("pause"));
         Some(SharedPidNamespace::create(&group, dir).map_err(step("shared PID namespace"))?)
     } else {
@@ -79,8 +82,20 @@ fn create_resources(spec: ShimSpec, layout: Layout, dir: &Path) -> io::Result<Sh
         pid_namespace,
         host_pid: spec.sandbox.host_pid,
         user_namespace,
+        handler,
     };
     Ok(ShimSetup { listener, sandbox, pause_pid, signals, cgroup })
+}
+
+/// Returns the sandbox's runtime handler, if it has one, and creates the cgroup for gVisor.
+fn create_handler(spec: &ShimSpec, layout: &Layout, dir: &Path) -> io::Result<Option<OciRuntime>> {
+    let Some(handler) = spec.sandbox.handler.clone() else { return Ok(None) };
+    let (pod, cgroup) = (spec.sandbox.clone(), spec.cgroup().join("sandbox"));
+    let oci = OciRuntime { handler, pod, dir: dir.to_owned(), cgroup, shim_pid: std::process::id() };
+    if oci.is_gvisor() {
+        Group::new(layout, &oci.cgroup).create()?;
+    }
+    Ok(Some(oci))
 }
 
 /// Redirects standard input to `/dev/null`, and output and errors to `shim.log` next to the socket.

@@ -63,6 +63,8 @@ pub struct ShimState {
 pub enum Request {
     /// Subscribes to events. The reply is `State`, followed by an `Event` for every change.
     Watch,
+    /// Starts the sandbox of the runtime handler, unless it is running. Only sent to shims with a handler.
+    StartHandler,
     /// Creates a container.
     Create {
         /// Plan for starting it.

@@ -70,6 +70,7 @@ fn launch() -> Value {
 fn the_format_is_the_same_in_all_releases() {
     for request in [
         json!("Watch"),
+        json!("StartHandler"),
         json!({"Create": {"launch": launch(), "status": container_status()}}),
         json!({"Start": {"id": "c1"}}),
         json!({"Signal": {"id": "c1", "signal": 15}}),
@@ -105,4 +106,5 @@ fn the_format_is_the_same_in_all_releases() {
         },
         "root": "/root", "cgroup_parent": "pods", "created_at": "2026-01-02T03:04:05Z", "first_user": 524_288,
     }));
+    assert_format::<crate::Handler>(&json!({"name": "h", "program": "/p", "args": ["-a"], "kind": "Gvisor"}));
 }

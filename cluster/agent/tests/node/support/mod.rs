@@ -10,7 +10,7 @@ mod traces;
 use std::collections::HashSet;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use agent::{AgentConfig, AgentError, PodImages, ServingIdentity, Timings};
@@ -30,11 +30,15 @@ pub use self::traces::Traces;
 /// Second address of every pod: on loopback, where the agent reaches servers of the test.
 pub const POD_IP: &str = "127.0.0.5";
 
+/// Uids of the pods of all nodes, once for each time that they were attached to the network.
+pub static ATTACHED: Mutex<Vec<String>> = Mutex::new(Vec::new());
+
 struct NoNetwork;
 
 #[async_trait]
 impl PodNetwork for NoNetwork {
-    async fn attach(&self, _: &PodRef, _: &Path, _: &[HostPort]) -> Result<PodAddress, NetworkError> {
+    async fn attach(&self, pod: &PodRef, _: &Path, _: &[HostPort]) -> Result<PodAddress, NetworkError> {
+        ATTACHED.lock().expect("lock").push(pod.uid.clone());
         Ok(PodAddress { ips: vec!["10.244.0.5".parse().unwrap(), POD_IP.parse().unwrap()] })
     }
     async fn detach(&self, _: &str) -> Result<(), NetworkError> {
@@ -190,6 +194,7 @@ impl Node {
             servers: None,
             resolv_conf: "/etc/resolv.conf".into(),
             security: Default::default(),
+            runtime_handlers: Vec::new(),
             images: agent::ImageSettings::default(),
             timings: Timings::default(),
             registry: prometheus::Registry::new(),

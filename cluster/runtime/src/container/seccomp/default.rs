@@ -108,7 +108,7 @@ const CLONE_NAMESPACES: u64 = 0x7E02_0000;
 const PERSONALITIES: [u64; 5] = [0x0, 0x8, 0x2_0000, 0x2_0008, 0xFFFF_FFFF];
 /// Refused socket families: AF_ALG, the kernel's cryptography, whose faults (CVE-2026-31431) let containers write to
 /// files of each other's image layers; and AF_VSOCK, which is not confined to a network namespace.
-const REFUSED_SOCKETS: [u64; 2] = [38, 40];
+pub const REFUSED_SOCKETS: [u64; 2] = [38, 40];
 /// Mask for arguments that the kernel reads as 32-bit numbers, ignoring the upper half.
 const LOW_HALF: u64 = 0xFFFF_FFFF;
 

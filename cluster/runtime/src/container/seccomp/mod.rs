@@ -1,11 +1,12 @@
 //! Seccomp filters: compiled when a container is created, installed by every process that starts in it.
 //!
 //! `profile` parses the JSON format, `default` is the profile `RuntimeDefault`, `calls` has the system call
-//! numbers, `bpf` is the compiler.
+//! numbers, `bpf` is the compiler, `oci` converts profiles for runtime handlers.
 
 mod bpf;
 mod calls;
 mod default;
+mod oci;
 mod profile;
 
 use std::collections::BTreeMap;
@@ -38,14 +39,7 @@ impl Filter {
         match seccomp {
             Seccomp::Unconfined => Ok(Filter::default()),
             Seccomp::RuntimeDefault => Filter::runtime_default(capabilities),
-            Seccomp::Localhost(path) => {
-                let named = |e: String| format!("{:?}: {e}", path.display());
-                let text = read(path).map_err(|e| named(super::error_text(&e)))?;
-                let release = rustix::system::uname().release().to_string_lossy().into_owned();
-                let kernel = profile::kernel_version(&release).unwrap_or_default();
-                let target = profile::Target { capabilities, kernel };
-                profile::parse(&text, target).and_then(|p| Filter::from_profile(&p)).map_err(named)
-            }
+            Seccomp::Localhost(path) => load(path, capabilities, Filter::from_profile),
         }
     }
 
@@ -68,6 +62,11 @@ impl Filter {
             u64::from(i.code) | u64::from(i.jt) << 16 | u64::from(i.jf) << 24 | u64::from(i.k) << 32
         };
         Ok(Filter { flags: profile.flags, program: bpf::assemble(profile)?.into_iter().map(pack).collect() })
+    }
+
+    /// Returns whether it allows everything.
+    pub fn is_empty(&self) -> bool {
+        self.program.is_empty()
     }
 
     /// Installs the filter for this process and its future children. Does not set `no_new_privs`.
@@ -94,6 +93,30 @@ impl Filter {
         };
         sys::check(done as libc::c_int).map(drop)
     }
+}
+
+/// Returns the profile of a specification in the format of runtime handlers; `None` if it is unconfined. Errors are
+/// those of [`Filter::compile`].
+pub fn oci_profile(seccomp: &Seccomp, capabilities: u64) -> Result<Option<serde_json::Value>, String> {
+    match seccomp {
+        Seccomp::Unconfined => Ok(None),
+        Seccomp::RuntimeDefault => Ok(Some(oci::runtime_default(capabilities))),
+        Seccomp::Localhost(path) => load(path, capabilities, |profile| Ok(Some(oci::document(profile)))),
+    }
+}
+
+/// Reads the profile in a file and converts it.
+fn load<T>(
+    path: &Path,
+    capabilities: u64,
+    convert: impl FnOnce(&profile::Profile) -> Result<T, String>,
+) -> Result<T, String> {
+    let named = |e: String| format!("{:?}: {e}", path.display());
+    let text = read(path).map_err(|e| named(super::error_text(&e)))?;
+    let release = rustix::system::uname().release().to_string_lossy().into_owned();
+    let kernel = profile::kernel_version(&release).unwrap_or_default();
+    let target = profile::Target { capabilities, kernel };
+    profile::parse(&text, target).and_then(|profile| convert(&profile)).map_err(named)
 }
 
 fn read(path: &Path) -> io::Result<Vec<u8>> {

@@ -147,15 +147,20 @@ pub fn parse(text: &[u8], target: Target) -> Result<Profile, String> {
 /// ignored.
 fn architectures(named: &[String], families: &[Family]) -> Vec<Architecture> {
     let (native, small) = NATIVE;
-    let name = |architecture| match architecture {
+    let name = architecture_name;
+    let of_family = families.iter().filter(|f| f.architecture == name(native));
+    let mut all = named.iter().chain(of_family.flat_map(|f| f.sub_architectures.iter().flatten()));
+    if all.any(|n| n == name(small)) { vec![native, small] } else { vec![native] }
+}
+
+/// Returns the name of an architecture in profiles.
+pub fn architecture_name(architecture: Architecture) -> &'static str {
+    match architecture {
         Architecture::X86_64 => "SCMP_ARCH_X86_64",
         Architecture::X86 => "SCMP_ARCH_X86",
         Architecture::Aarch64 => "SCMP_ARCH_AARCH64",
         Architecture::Arm => "SCMP_ARCH_ARM",
-    };
-    let of_family = families.iter().filter(|f| f.architecture == name(native));
-    let mut all = named.iter().chain(of_family.flat_map(|f| f.sub_architectures.iter().flatten()));
-    if all.any(|n| n == name(small)) { vec![native, small] } else { vec![native] }
+    }
 }
 
 fn flags(named: Option<&[String]>) -> Result<u32, String> {

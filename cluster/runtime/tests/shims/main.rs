@@ -1,6 +1,8 @@
 //! Template process from which shims are forked: its death and end, the memory use of shims, and leaked processes.
 //! Needs root and Debian's busybox-static.
 
+mod handlers;
+#[path = "../support/mod.rs"]
 mod support;
 
 use std::path::Path;

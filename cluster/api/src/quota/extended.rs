@@ -60,3 +60,54 @@ pub fn is_covered(claim: &Value, pod: &Value, claims: &[Value]) -> bool {
         named => named == name && is_owned(claim),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::amounts::written;
+
+    const IMPLICIT: &str = "requests.deviceclass.resource.kubernetes.io/gpu";
+    const EXPLICIT: &str = "requests.example.com/gpu";
+
+    #[test]
+    fn a_claim_is_charged_for_the_devices_that_its_pod_is_not() {
+        let request = json!({"exactly": {"deviceClassName": "gpu", "count": 3}});
+        let claim = json!({"spec": {"devices": {"requests": [request]}}});
+        let names = ResourceNames::from([("gpu".to_owned(), "example.com/gpu".to_owned())]);
+        let pod = |count: &str| json!({"spec": {"containers": [{"name": "c", "resources": {"requests": {"example.com/gpu": count}}}]}});
+        for (names, pod, expected) in [
+            (&ResourceNames::new(), None, json!({IMPLICIT: "3"})),
+            (&names, None, json!({IMPLICIT: "3", EXPLICIT: "3"})),
+            (&names, Some(pod("1")), json!({IMPLICIT: "3", EXPLICIT: "2"})),
+            (&names, Some(pod("4")), json!({IMPLICIT: "3"})),
+        ] {
+            assert_eq!(written(&usage(&claim, names, pod.as_ref())), expected, "{pod:?}");
+        }
+    }
+
+    #[test]
+    fn a_pod_covers_at_most_one_claim() {
+        let claim = |name: &str, uid: &str| {
+            let owner =
+                json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": uid, "controller": true});
+            json!({"metadata": {"name": name, "annotations": {CLAIM_ANNOTATION: "true"}, "ownerReferences": [owner]}})
+        };
+        let (a, b) = ("p-extended-resources-a", "p-extended-resources-b");
+        // Claim, the claim in the pod's status, existing claims.
+        for (own, named, claims, expected) in [
+            (claim(a, "u"), "", vec![], true),
+            (claim(a, "u"), "", vec![claim(a, "u"), claim(b, "earlier")], true),
+            (claim(a, "u"), "", vec![claim(b, "u")], false),
+            (claim(a, "u"), a, vec![claim(b, "u")], true),
+            (claim(a, "u"), b, vec![], false),
+            (claim(a, "earlier"), a, vec![], false),
+            (claim("other", "u"), "", vec![], false),
+        ] {
+            let status = json!({"extendedResourceClaimStatus": {"resourceClaimName": named}});
+            let pod = json!({"metadata": {"name": "p", "uid": "u"}, "status": status});
+            assert_eq!(is_covered(&own, &pod, &claims), expected, "{own} {named} {claims:?}");
+        }
+    }
+}

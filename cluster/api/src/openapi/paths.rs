@@ -117,8 +117,10 @@ impl Target<'_> {
             };
             item.insert(method.into(), self.operation(verb, suffix));
         }
-        let path = if namespaced { &["namespace"][..] } else { &[] };
-        item.insert("parameters".into(), self.path_parameters(path));
+        // Clients that encode a document again drop empty lists.
+        if namespaced {
+            item.insert("parameters".into(), self.path_parameters(&["namespace"]));
+        }
         Value::Object(item)
     }
 
@@ -247,7 +249,9 @@ impl Target<'_> {
                 }
             }
         }
-        operation["parameters"] = Value::Array(parameters);
+        if !parameters.is_empty() {
+            operation["parameters"] = Value::Array(parameters);
+        }
     }
 
     fn body_types(&self, verb: &str) -> Vec<&'static str> {

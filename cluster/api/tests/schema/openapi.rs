@@ -278,3 +278,11 @@ fn the_protobuf_document_equals_that_of_gnostic() {
         .collect();
     assert!(queries.contains(&b"fieldValidation".to_vec()));
 }
+
+/// Go clients drop empty lists when they encode a document, and then find it changed.
+#[test]
+fn documents_have_no_empty_parameter_lists() {
+    let document = v3("apis/apps/v1");
+    assert!(document["paths"]["/apis/apps/v1/deployments"].is_object());
+    assert!(!document.to_string().contains("\"parameters\":[]"));
+}

@@ -39,7 +39,8 @@ pub fn set_group(pod: &Pod, volume: &Path) -> io::Result<()> {
     if checks_root_only(pod) && is_done(root.gid(), root.mode(), group) {
         return Ok(());
     }
-    walk(volume, &mut |entry| set_entry_group(entry, group))?;
+    // The path of a local volume may itself be a link; links inside of it are not followed.
+    walk(&fs::canonicalize(volume)?, &mut |entry| set_entry_group(entry, group))?;
     // The root directory last: it marks the volume as done.
     std::os::unix::fs::chown(volume, None, Some(group))?;
     fs::set_permissions(volume, fs::Permissions::from_mode((root.mode() & 0o7777) | DIRECTORIES))
@@ -101,7 +102,9 @@ mod tests {
             .unwrap()
         };
         let mode = |path: &Path| fs::metadata(path).unwrap().mode() & 0o7777;
-        set_group(&pod("Always"), &volume).unwrap();
+        let link_to_volume = dir.path().join("local");
+        std::os::unix::fs::symlink(&volume, &link_to_volume).unwrap();
+        set_group(&pod("Always"), &link_to_volume).unwrap();
         assert_eq!((mode(&volume.join("d/f")), mode(&volume.join("d"))), (0o660, 0o2775));
         assert_eq!((mode(&outside), mode(&volume) & DIRECTORIES), (0o600, DIRECTORIES));
         fs::set_permissions(volume.join("d/f"), fs::Permissions::from_mode(0o600)).unwrap();

@@ -30,6 +30,8 @@ const NOT_HELPFUL: &str = "Preemption is not helpful for scheduling";
 const NO_VICTIMS: &str = "No preemption victims found for incoming pod";
 const NEVER: &str = "not eligible due to preemptionPolicy=Never.";
 
+type ByNode<T> = Vec<(NodeId, T)>;
+
 /// Decides for a pod that cannot run on any node for a reason of its own.
 pub(crate) fn not_helpful(attempt: Attempt, failure: Failure) -> Decision {
     let total = attempt.cluster.nodes.registered.len();
@@ -119,7 +121,7 @@ fn with_pods(
 
 /// Returns candidates, and the nodes that do not fit even without their pods of a lower priority. The nodes with the least
 /// important pods are tried first, until there are enough candidates and one of them violates no PodDisruptionBudget.
-fn find_candidates(filters: &Filters, resolvable: &[NodeId]) -> (Vec<(NodeId, Harm)>, Vec<(NodeId, Reason)>) {
+fn find_candidates(filters: &Filters, resolvable: &[NodeId]) -> (ByNode<Harm>, ByNode<Reason>) {
     let Attempt { cluster: ClusterState { nodes, .. }, profile, pod, .. } = filters.attempt;
     let (percentage, absolute) = profile.preemption_candidates;
     let wanted = (resolvable.len() * percentage / 100).max(absolute);

@@ -18,4 +18,5 @@
 pub mod history;
 pub mod invariants;
 pub mod live;
+mod ports;
 pub mod sim;

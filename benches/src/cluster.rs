@@ -1,6 +1,6 @@
 //! Clusters on loopback: members of the store, or of etcd.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -9,6 +9,7 @@ use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 
 use crate::grpc::GrpcChannel;
+use crate::ports::free_address;
 use crate::tls;
 use crate::wire::{self, MessageBuilder};
 
@@ -67,10 +68,6 @@ pub fn etcd_version() -> Option<String> {
     text.lines().next().map(|line| line.replace("etcd Version: ", "etcd "))
 }
 
-fn free_port() -> Result<SocketAddr> {
-    Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?)
-}
-
 impl StoreCluster {
     /// Starts a cluster of three members and waits for a leader.
     pub async fn start(system: System, dir: &Path) -> Result<StoreCluster> {
@@ -116,7 +113,7 @@ impl StoreCluster {
     /// Starts another process of the store. Only the first is a member already.
     pub async fn add_process(&mut self) -> Result<usize> {
         let index = self.members.len();
-        let (client_addr, peer) = (free_port()?, free_port()?);
+        let (client_addr, peer) = (free_address(), free_address());
         self.members.push(MemberProcess { id: index as u64 + 1, client_addr, peer, process: None });
         self.restart(index).await?;
         Ok(index)
@@ -155,7 +152,7 @@ impl StoreCluster {
 
     fn start_etcd(&mut self) -> Result<()> {
         for id in 1..=MEMBERS as u64 {
-            let (client_addr, peer) = (free_port()?, free_port()?);
+            let (client_addr, peer) = (free_address(), free_address());
             self.members.push(MemberProcess { id, client_addr, peer, process: None });
         }
         for index in 0..MEMBERS {

@@ -22,6 +22,8 @@ mod load;
 mod measure;
 mod member;
 mod node;
+#[path = "../../chaos-tests/ports.rs"]
+mod ports;
 mod scheduling;
 mod store_bench;
 

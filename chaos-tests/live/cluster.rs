@@ -2,7 +2,7 @@
 //! end.
 
 use std::fs::File;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -35,8 +35,7 @@ impl LiveCluster {
     /// # Errors
     /// A command failed; contains its output.
     pub fn start(program: &Path, folder: &Path, disks: bool) -> Result<LiveCluster, String> {
-        let port =
-            TcpListener::bind("127.0.0.1:0").and_then(|l| l.local_addr()).map_err(|e| e.to_string())?;
+        let port = crate::ports::free_address();
         let (program, folder) = (Mutex::new(program.to_owned()), folder.to_owned());
         let mut cluster = LiveCluster { program, folder, port: port.port(), id: String::new() };
         if disks {

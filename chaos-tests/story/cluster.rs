@@ -182,8 +182,7 @@ pub fn text(output: &Output) -> String {
 }
 
 pub fn free_port() -> u16 {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-    listener.local_addr().expect("an address").port()
+    crate::ports::free_address().port()
 }
 
 fn find_cgroups(name: &str) -> Vec<PathBuf> {

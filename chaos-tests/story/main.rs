@@ -23,6 +23,8 @@ mod network;
 mod nodes;
 mod oci;
 mod outages;
+#[path = "../ports.rs"]
+mod ports;
 mod scheduling;
 mod secrets;
 mod storage;

@@ -72,8 +72,7 @@ impl OwnedCluster {
     fn up(args: &Args, program: &Path) -> Result<OwnedCluster> {
         let dir = tempfile::tempdir_in(&args.dir).with_context(|| args.dir.display().to_string())?;
         let own = OwnedCluster { program: program.to_owned(), dir };
-        // If the port is taken again before `up` binds it, `up` reports an error.
-        let port = std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
+        let port = crate::ports::free_address().port();
         let (port, servers) = (port.to_string(), args.servers.to_string());
         let begun = std::time::Instant::now();
         own.trireme(&["up", "--nodes", "1", "--servers", &servers, "--port", &port])?;

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::objects::{self, collection_path, object};
 use crate::api::client::ApiClient;
 use crate::api::target::Target;
+use crate::ports::free_address;
 
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -56,7 +57,7 @@ impl Servers {
         let kubeconfig = dir.path().join("0/admin.kubeconfig");
         let (mut processes, mut urls) = (Vec::new(), Vec::<String>::new());
         for number in 0..count {
-            let (port, peer_port) = (free_port()?, free_port()?);
+            let (port, peer_port) = (free_address().port(), free_address().port());
             let mut command = Command::new(&program);
             command.args(["server", "--advertise-address=127.0.0.1", "--cluster-cidr=10.128.0.0/9"]);
             command.args([
@@ -153,9 +154,4 @@ fn join_token(program: &Path, kubeconfig: &Path) -> Result<String> {
     let output = Command::new(program).args(arguments).env("KUBECONFIG", kubeconfig).output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(String::from_utf8(output.stdout)?.trim().to_owned())
-}
-
-/// Returns a port that is free now. If it is taken again before a server binds it, that server reports an error.
-fn free_port() -> Result<u16> {
-    Ok(std::net::TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
 }

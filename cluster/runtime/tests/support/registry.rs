@@ -24,15 +24,14 @@ impl Drop for Registry {
     }
 }
 
-async fn free_port() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0").await.expect("bind").local_addr().expect("address")
-}
+#[path = "../../../../chaos-tests/ports.rs"]
+mod ports;
 
 impl Registry {
     /// Starts a registry; `extra` is added to its configuration.
     pub async fn start(extra: &str) -> Registry {
         let dir = tempfile::tempdir().expect("tempdir");
-        let address = free_port().await;
+        let address = ports::free_address();
         // user:secret
         let password = "user:$2b$04$XlADyBiiEIg63gvgoshb.uS283KEi6WVaL3nwwiU7HNVSV/9tBvhu\n";
         std::fs::write(dir.path().join("htpasswd"), password).expect("write");

@@ -4,6 +4,8 @@
 pub mod api;
 #[path = "../../../../../chaos-tests/debian.rs"]
 pub mod debian;
+#[path = "../../../../../chaos-tests/ports.rs"]
+mod ports;
 #[path = "../../../../../chaos-tests/traces.rs"]
 mod traces;
 
@@ -335,7 +337,7 @@ pub fn shell(name: &str, script: &str) -> Value {
 }
 
 pub fn free_port() -> u16 {
-    std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
+    ports::free_address().port()
 }
 
 /// The CA of a cluster.

@@ -33,10 +33,9 @@ pub fn loopback() -> SocketAddr {
     "127.0.0.1:0".parse().unwrap()
 }
 
-/// Returns a free port: the store needs a known port before it listens.
-pub fn free_address() -> SocketAddr {
-    std::net::TcpListener::bind(loopback()).unwrap().local_addr().unwrap()
-}
+#[path = "../../../../../chaos-tests/ports.rs"]
+mod ports;
+pub use ports::free_address;
 
 impl Cluster {
     pub async fn start() -> Cluster {

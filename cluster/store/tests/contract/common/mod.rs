@@ -3,7 +3,7 @@
 pub mod disk;
 pub mod net;
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -66,9 +66,9 @@ impl Tls {
     }
 }
 
-pub fn free_port() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0").and_then(|l| l.local_addr()).expect("a free port")
-}
+#[path = "../../../../../chaos-tests/ports.rs"]
+mod ports;
+pub use ports::free_address as free_port;
 
 /// Members of a cluster, open or closed.
 pub struct Cluster {

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::BufWriter;
+use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, mpsc};
 use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
@@ -16,9 +17,11 @@ use super::scenario::Scenario;
 use crate::history;
 use crate::invariants::{self, Violation};
 
-/// Maximum real time of one seed, in addition to a tenth of its simulated time. A seed that takes longer is killed and
+/// Maximum CPU time of one seed, in addition to a tenth of its simulated time. A seed that takes longer is killed and
 /// counts as a violation.
-const SEED_TIMEOUT: Duration = Duration::from_secs(120);
+const SEED_CPU_LIMIT: Duration = Duration::from_secs(120);
+/// Maximum real time of a seed that is blocked. It is long, because seeds may run at the lowest priority.
+const SEED_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// Result of one seed, as its process prints it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -194,23 +197,30 @@ impl Batch {
             command.arg("--sabotage").arg(name);
         }
         let log = if std::env::var_os("RUST_LOG").is_some() { Stdio::inherit() } else { Stdio::null() };
+        let seconds = SEED_CPU_LIMIT.as_secs() + self.seconds() / 10;
+        let limit = libc::rlimit { rlim_cur: seconds, rlim_max: seconds };
+        // SAFETY: setrlimit is async-signal-safe. If it fails, the limit of the parent is lower already.
+        unsafe {
+            command.pre_exec(move || {
+                libc::setrlimit(libc::RLIMIT_CPU, &limit);
+                Ok(())
+            })
+        };
         let child = command.stdout(Stdio::piped()).stderr(log).spawn();
         let mut child = child.map_err(|e| format!("{}: {e}", program.display()))?;
         let started = Instant::now();
         let output = std::thread::scope(|scope| {
             let out = child.stdout.take();
+            let (reading, has_read) = mpsc::channel::<()>();
             let reader = scope.spawn(move || {
+                let _reading = reading;
                 let mut text = String::new();
                 // A read error leaves the output without a result, which is handled below.
                 drop(out.map(|mut out| std::io::Read::read_to_string(&mut out, &mut text)));
                 text
             });
-            while !reader.is_finished()
-                && started.elapsed() < SEED_TIMEOUT + Duration::from_secs(self.seconds() / 10)
-            {
-                std::thread::park_timeout(Duration::from_millis(1));
-            }
-            if !reader.is_finished() {
+            let timeout = SEED_TIMEOUT + Duration::from_secs(self.seconds() / 10);
+            if has_read.recv_timeout(timeout) == Err(mpsc::RecvTimeoutError::Timeout) {
                 // The process may have exited already.
                 drop(child.kill());
             }

@@ -2,12 +2,12 @@
 
 use crate::{
     changes::Changes,
-    contents::Index,
     disk::{self, DiskCopy},
+    entry::{Entry, Packer},
     lenient,
     object::{Cacheable, revision_of, typed, typed_ref},
     reflector::{Reflector, WATCH_SECONDS},
-    store::{Decode, Store},
+    store::{Decode, Index, Initial, Store},
 };
 use kube::{Api, api::WatchParams};
 use serde::Serialize;
@@ -35,7 +35,9 @@ pub struct CacheBuilder<K> {
     indexes: Vec<(&'static str, Index)>,
     trim: Option<fn(&mut K)>,
     is_consistent: bool,
+    is_lazy: bool,
     copy: Option<DiskCopy>,
+    packer: Option<Arc<Packer>>,
 }
 
 impl<K: Cacheable + Serialize> CacheBuilder<K> {
@@ -43,6 +45,13 @@ impl<K: Cacheable + Serialize> CacheBuilder<K> {
     /// it: see [`Cache::current`].
     pub fn keep_in(mut self, path: PathBuf) -> Self {
         self.copy = Some(DiskCopy::new::<K>(path));
+        self
+    }
+
+    /// Keeps at most `limit` objects decoded. The others are packed: kept as JSON, and decoded when they are read.
+    /// Readers of such a cache should avoid [`Cache::list`] and [`Cache::changes`], which decode all objects.
+    pub fn pack(mut self, limit: usize) -> Self {
+        self.packer = Some(Packer::new::<K>(limit));
         self
     }
 }
@@ -57,6 +66,12 @@ impl<K: Cacheable> CacheBuilder<K> {
     /// Requests consistent lists (a quorum read). Otherwise a server that has just restarted may send an old state.
     pub fn consistent(mut self) -> Self {
         self.is_consistent = true;
+        self
+    }
+
+    /// Delays the watch until a reader waits for the objects, as with [`Cache::synced`].
+    pub fn lazy(mut self) -> Self {
+        self.is_lazy = true;
         self
     }
 
@@ -87,7 +102,7 @@ impl<K: Cacheable> CacheBuilder<K> {
             drop_unused_fields(&mut object, trim);
             Some(Arc::new(object))
         });
-        let store = Arc::new(Store::new(self.indexes, decode));
+        let store = Arc::new(Store::new(self.indexes, decode, self.packer));
         let stop = CancellationToken::new();
         let reflector = Reflector {
             resource_url: self.api.resource_url().to_owned(),
@@ -101,7 +116,7 @@ impl<K: Cacheable> CacheBuilder<K> {
                 stop.clone().run_until_cancelled_owned(disk::maintain(copy, Arc::downgrade(&store))),
             );
         }
-        tokio::spawn(stop.clone().run_until_cancelled_owned(reflector.run()));
+        tokio::spawn(stop.clone().run_until_cancelled_owned(reflector.run(self.is_lazy)));
         Cache { store, trim, _watch: Arc::new(stop.drop_guard()) }
     }
 }
@@ -110,7 +125,16 @@ impl<K: Cacheable> Cache<K> {
     /// Returns the builder of a cache of all objects that `api` lists.
     pub fn builder(api: Api<K>) -> CacheBuilder<K> {
         let params = WatchParams { bookmarks: true, timeout: Some(WATCH_SECONDS), ..WatchParams::default() };
-        CacheBuilder { api, params, indexes: Vec::new(), trim: None, is_consistent: false, copy: None }
+        CacheBuilder {
+            api,
+            params,
+            indexes: Vec::new(),
+            trim: None,
+            is_consistent: false,
+            is_lazy: false,
+            copy: None,
+            packer: None,
+        }
     }
 
     /// Starts a cache of all objects that `api` lists.
@@ -120,24 +144,25 @@ impl<K: Cacheable> Cache<K> {
 
     /// Returns the object `namespace/name`; `namespace` is empty for cluster-scoped objects.
     pub fn get(&self, namespace: &str, name: &str) -> Option<Arc<K>> {
-        self.store.contents.read().get(namespace, name).cloned().map(typed)
+        let entry = self.store.contents.read().get(namespace, name).cloned();
+        entry.map(object)
     }
 
     /// Returns all objects, ordered by namespace and name.
     pub fn list(&self) -> Vec<Arc<K>> {
-        self.store.list().into_iter().map(typed).collect()
+        self.store.list().into_iter().map(object).collect()
     }
 
     /// Returns all objects of a namespace, ordered by name.
     pub fn list_in(&self, namespace: &str) -> Vec<Arc<K>> {
-        self.store.list_in(namespace).into_iter().map(typed).collect()
+        self.store.list_in(namespace).into_iter().map(object).collect()
     }
 
     /// Returns the objects with `value` in the index `index`, ordered by namespace and name. Panics if the cache
     /// was built without that index.
     pub fn by_index(&self, index: &'static str, value: &str) -> Vec<Arc<K>> {
         let objects = self.store.contents.read().by_index(index, value);
-        objects.into_iter().map(typed).collect()
+        objects.into_iter().map(object).collect()
     }
 
     /// Like [`Cache::by_index`], for several (index, value) pairs in one state of the cache. Returns each object once.
@@ -147,12 +172,17 @@ impl<K: Cacheable> Cache<K> {
     ) -> Vec<Arc<K>> {
         let lookups: Vec<_> = lookups.into_iter().collect();
         let objects = self.store.contents.read().by_any_index(&lookups);
-        objects.into_iter().map(typed).collect()
+        objects.into_iter().map(object).collect()
     }
 
     /// Returns the number of objects that [`Cache::by_index`] would return.
     pub fn count_by_index(&self, index: &'static str, value: &str) -> usize {
         self.store.contents.read().count_by_index(index, value)
+    }
+
+    /// Returns the values that at least one object has in an index, in no order.
+    pub fn index_values(&self, index: &'static str) -> Vec<String> {
+        self.store.contents.read().index_values(index)
     }
 
     /// Returns the number of objects.
@@ -194,13 +224,24 @@ impl<K: Cacheable> Cache<K> {
     /// Returns once the cache is complete up to `revision`. If the resource does not change, only bookmarks
     /// advance the revision, which may take ten seconds.
     pub async fn reached(&self, revision: u64) {
+        self.store.awaited.notify_one();
         // Cannot fail: the sender lives as long as `self`.
         let _ = self.store.revision.subscribe().wait_for(|r| *r >= revision).await;
     }
 
     /// Returns a stream of changes that starts with every object in the cache.
     pub fn changes(&self) -> Changes<K> {
-        Changes::new(self.store.subscribe())
+        Changes::new(self.store.subscribe(Initial::All))
+    }
+
+    /// Like [`Cache::changes`], but starts only with the objects that have a value in an index.
+    pub fn changes_from_index(&self, index: &'static str) -> Changes<K> {
+        Changes::new(self.store.subscribe(Initial::InIndex(index)))
+    }
+
+    /// Like [`Cache::changes`], but without the objects that are in the cache already.
+    pub fn later_changes(&self) -> Changes<K> {
+        Changes::new(self.store.subscribe(Initial::Nothing))
     }
 
     /// Stores the object that the API returned for the caller's own write, before the watch delivers it. Ignored
@@ -213,6 +254,10 @@ impl<K: Cacheable> Cache<K> {
         drop_unused_fields(&mut object, self.trim);
         self.store.update(Arc::new(object));
     }
+}
+
+fn object<K: Cacheable>(entry: Arc<Entry>) -> Arc<K> {
+    typed(entry.object())
 }
 
 /// Drops the managed fields and those that `trim` drops.

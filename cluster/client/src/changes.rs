@@ -1,6 +1,9 @@
 //! Streams of changes in a cache.
 
-use crate::object::{AnyObject, Cacheable, ObjectKey, typed};
+use crate::{
+    entry::{Entry, Stored},
+    object::{Cacheable, ObjectKey, typed},
+};
 use futures::{Stream, task::AtomicWaker};
 use parking_lot::Mutex;
 use std::{
@@ -12,6 +15,9 @@ use std::{
     task::{Context, Poll},
 };
 
+/// Number of changes for which an empty mailbox keeps its memory.
+const RETAINED_CAPACITY: usize = 1024;
+
 /// Change of one object since the subscriber last polled.
 #[derive(Clone, Debug)]
 pub struct Change<K> {
@@ -22,6 +28,8 @@ pub struct Change<K> {
     pub old: Option<Arc<K>>,
     /// Current object; `None` if it was deleted.
     pub new: Option<Arc<K>>,
+    /// The same as `new`, for subscribers that keep many objects.
+    pub stored: Option<Stored<K>>,
 }
 
 impl<K> Change<K> {
@@ -37,8 +45,7 @@ impl<K> Change<K> {
 }
 
 /// Changes of a cache, in the order in which the objects first changed. Pending changes of one object are merged,
-/// so that a slow subscriber has at most one entry per object. The stream starts with all objects of the cache as
-/// new and ends when the cache is dropped.
+/// so that a slow subscriber has at most one entry per object. The stream ends when the cache is dropped.
 pub struct Changes<K> {
     mailbox: Arc<Mailbox>,
     of: PhantomData<fn() -> K>,
@@ -46,8 +53,8 @@ pub struct Changes<K> {
 
 /// Like [`Change`], for objects of any type.
 pub(crate) struct AnyChange {
-    old: Option<Arc<dyn AnyObject>>,
-    new: Option<Arc<dyn AnyObject>>,
+    old: Option<Arc<Entry>>,
+    new: Option<Arc<Entry>>,
 }
 
 /// Pending changes of one subscriber.
@@ -68,7 +75,7 @@ impl Mailbox {
         Arc::new(Self { state: Mutex::new(state), waker: AtomicWaker::new() })
     }
 
-    pub fn push(&self, key: &ObjectKey, old: Option<&Arc<dyn AnyObject>>, new: Option<&Arc<dyn AnyObject>>) {
+    pub fn push(&self, key: &ObjectKey, old: Option<&Arc<Entry>>, new: Option<&Arc<Entry>>) {
         let mut state = self.state.lock();
         match state.pending.get_mut(key) {
             Some(change) => {
@@ -106,6 +113,9 @@ impl Mailbox {
                 return Poll::Ready(Some((key, change)));
             }
         }
+        // The initial objects may have been many.
+        state.order.shrink_to(RETAINED_CAPACITY);
+        state.pending.shrink_to(RETAINED_CAPACITY);
         if state.closed { Poll::Ready(None) } else { Poll::Pending }
     }
 }
@@ -121,7 +131,9 @@ impl<K: Cacheable> Stream for Changes<K> {
 
     fn poll_next(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Change<K>>> {
         self.mailbox.poll_next(cx).map(|next| {
-            next.map(|(key, AnyChange { old, new })| Change { key, old: old.map(typed), new: new.map(typed) })
+            let (key, AnyChange { old, new }) = next?;
+            let object = |entry: &Option<Arc<Entry>>| entry.as_ref().map(|entry| typed(entry.object()));
+            Some(Change { key, old: object(&old), new: object(&new), stored: new.map(Stored::new) })
         })
     }
 }
@@ -137,11 +149,11 @@ mod tests {
     }
 
     /// Returns a ConfigMap, and the same one as caches store it.
-    fn object(revision: &str) -> (Arc<ConfigMap>, Arc<dyn AnyObject>) {
+    fn object(revision: &str) -> (Arc<ConfigMap>, Arc<Entry>) {
         let mut object = ConfigMap::default();
         object.metadata.resource_version = Some(revision.to_owned());
         let object = Arc::new(object);
-        (object.clone(), object)
+        (object.clone(), Entry::new(object, Box::default(), None))
     }
 
     #[test]

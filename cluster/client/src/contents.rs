@@ -1,52 +1,29 @@
-//! Contents of a cache: objects by namespace and name, and by index.
+//! Contents of a cache: entries by namespace and name, and by index.
 
-use crate::object::{AnyObject, ObjectKey};
+use crate::{entry::Entry, object::ObjectKey};
 use std::{
     collections::{BTreeMap, HashMap},
     sync::Arc,
 };
 
-/// Returns the values under which an object is indexed.
-pub(crate) type Index = Box<dyn Fn(&dyn AnyObject) -> Vec<String> + Send + Sync>;
-
-/// Objects of one namespace, by name.
-type Namespace = BTreeMap<Arc<str>, Arc<dyn AnyObject>>;
+/// Entries of one namespace, by name.
+type Namespace = BTreeMap<Arc<str>, Arc<Entry>>;
+/// Entries with one value in an index.
+type Matches = BTreeMap<ObjectKey, Arc<Entry>>;
 
 pub(crate) struct Contents {
     namespaces: BTreeMap<Arc<str>, Namespace>,
-    indexes: Vec<Indexed>,
+    indexes: Vec<(&'static str, HashMap<Box<str>, Matches>)>,
     len: usize,
 }
 
-struct Indexed {
-    name: &'static str,
-    values: Index,
-    objects: HashMap<String, BTreeMap<ObjectKey, Arc<dyn AnyObject>>>,
-}
-
-impl Indexed {
-    fn remove(&mut self, key: &ObjectKey, object: &dyn AnyObject) {
-        for value in (self.values)(object) {
-            if let Some(objects) = self.objects.get_mut(&value) {
-                objects.remove(key);
-                if objects.is_empty() {
-                    self.objects.remove(&value);
-                }
-            }
-        }
-    }
-}
-
 impl Contents {
-    pub fn new(indexes: Vec<(&'static str, Index)>) -> Self {
-        let indexes = indexes
-            .into_iter()
-            .map(|(name, values)| Indexed { name, values, objects: HashMap::new() })
-            .collect();
+    pub fn new(indexes: impl Iterator<Item = &'static str>) -> Self {
+        let indexes = indexes.map(|name| (name, HashMap::new())).collect();
         Self { namespaces: BTreeMap::new(), indexes, len: 0 }
     }
 
-    pub fn get(&self, namespace: &str, name: &str) -> Option<&Arc<dyn AnyObject>> {
+    pub fn get(&self, namespace: &str, name: &str) -> Option<&Arc<Entry>> {
         self.namespaces.get(namespace)?.get(name)
     }
 
@@ -54,93 +31,105 @@ impl Contents {
         self.len
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &Arc<dyn AnyObject>> {
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<Entry>> {
         self.namespaces.values().flat_map(BTreeMap::values)
     }
 
-    pub fn iter_in(&self, namespace: &str) -> impl Iterator<Item = &Arc<dyn AnyObject>> {
+    pub fn iter_in(&self, namespace: &str) -> impl Iterator<Item = &Arc<Entry>> {
         self.namespaces.get(namespace).into_iter().flat_map(BTreeMap::values)
     }
 
-    pub fn by_index(&self, index: &'static str, value: &str) -> Vec<Arc<dyn AnyObject>> {
-        self.indexed(index, value).map(|objects| objects.values().cloned().collect()).unwrap_or_default()
+    /// Returns the entries with any value in an index, once for each of their values.
+    pub fn iter_index(&self, index: &str) -> impl Iterator<Item = &Arc<Entry>> {
+        self.index(index).values().flat_map(BTreeMap::values)
     }
 
-    /// Returns the objects of all (index, value) pairs, each once.
-    pub fn by_any_index(&self, lookups: &[(&'static str, &str)]) -> Vec<Arc<dyn AnyObject>> {
-        let found = lookups.iter().filter_map(|(index, value)| self.indexed(index, value));
+    pub fn index_values(&self, index: &str) -> Vec<String> {
+        self.index(index).keys().map(|value| value.to_string()).collect()
+    }
+
+    pub fn by_index(&self, index: &str, value: &str) -> Vec<Arc<Entry>> {
+        self.index(index).get(value).map(|entries| entries.values().cloned().collect()).unwrap_or_default()
+    }
+
+    /// Returns the entries of all (index, value) pairs, each once.
+    pub fn by_any_index(&self, lookups: &[(&str, &str)]) -> Vec<Arc<Entry>> {
+        let found = lookups.iter().filter_map(|(index, value)| self.index(index).get(*value));
         let found: BTreeMap<_, _> = found.flatten().collect();
         found.into_values().cloned().collect()
     }
 
-    pub fn count_by_index(&self, index: &'static str, value: &str) -> usize {
-        self.indexed(index, value).map_or(0, BTreeMap::len)
+    pub fn count_by_index(&self, index: &str, value: &str) -> usize {
+        self.index(index).get(value).map_or(0, BTreeMap::len)
     }
 
-    fn indexed(&self, index: &str, value: &str) -> Option<&BTreeMap<ObjectKey, Arc<dyn AnyObject>>> {
-        let indexed = self.indexes.iter().find(|i| i.name == index);
-        let indexed = indexed.unwrap_or_else(|| panic!("the cache was built without the index {index:?}"));
-        indexed.objects.get(value)
+    fn index(&self, index: &str) -> &HashMap<Box<str>, Matches> {
+        let found = self.indexes.iter().find(|(name, _)| *name == index);
+        &found.unwrap_or_else(|| panic!("the cache was built without the index {index:?}")).1
     }
 
-    /// Inserts `object`; returns the one that it replaces.
-    pub fn insert(&mut self, key: &ObjectKey, object: Arc<dyn AnyObject>) -> Option<Arc<dyn AnyObject>> {
-        let objects = self.namespaces.entry(key.namespace.clone()).or_default();
-        let old = objects.insert(key.name.clone(), object.clone());
-        for indexed in &mut self.indexes {
-            if let Some(old) = &old {
-                indexed.remove(key, &**old);
-            }
-            for value in (indexed.values)(&*object) {
-                indexed.objects.entry(value).or_default().insert(key.clone(), object.clone());
-            }
+    /// Inserts `entry`; returns the one that it replaces.
+    pub fn insert(&mut self, entry: &Arc<Entry>) -> Option<Arc<Entry>> {
+        let entries = self.namespaces.entry(entry.key.namespace.clone()).or_default();
+        let old = entries.insert(entry.key.name.clone(), entry.clone());
+        if let Some(old) = old.as_ref().filter(|old| old.index_values != entry.index_values) {
+            self.remove_from_indexes(old);
+        }
+        for (index, value) in &entry.index_values {
+            self.indexes[*index].1.entry(value.clone()).or_default().insert(entry.key.clone(), entry.clone());
         }
         self.len += usize::from(old.is_none());
         old
     }
 
-    /// Removes an object and returns it.
-    pub fn remove(&mut self, key: &ObjectKey) -> Option<Arc<dyn AnyObject>> {
-        let objects = self.namespaces.get_mut(&key.namespace)?;
-        let old = objects.remove(&key.name)?;
-        if objects.is_empty() {
+    /// Removes an entry and returns it.
+    pub fn remove(&mut self, key: &ObjectKey) -> Option<Arc<Entry>> {
+        let entries = self.namespaces.get_mut(&key.namespace)?;
+        let old = entries.remove(&key.name)?;
+        if entries.is_empty() {
             self.namespaces.remove(&key.namespace);
         }
-        for indexed in &mut self.indexes {
-            indexed.remove(key, &*old);
-        }
+        self.remove_from_indexes(&old);
         self.len -= 1;
         Some(old)
+    }
+
+    fn remove_from_indexes(&mut self, entry: &Entry) {
+        for (index, value) in &entry.index_values {
+            let (_, index) = &mut self.indexes[*index];
+            if let Some(entries) = index.get_mut(value) {
+                entries.remove(&entry.key);
+                if entries.is_empty() {
+                    index.remove(value);
+                }
+            }
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::object::typed_ref;
     use k8s_openapi::api::core::v1::ConfigMap;
 
-    /// Returns an object with `n` as its only key.
-    fn object(n: u32) -> Arc<dyn AnyObject> {
-        let data = BTreeMap::from([(n.to_string(), String::new())]);
-        Arc::new(ConfigMap { data: Some(data), ..ConfigMap::default() })
+    /// Returns an entry with the revision `n`, indexed by its parity.
+    fn entry(namespace: &str, name: &str, n: u64) -> Arc<Entry> {
+        let mut object = ConfigMap::default();
+        object.metadata.namespace = Some(namespace.to_owned());
+        object.metadata.name = Some(name.to_owned());
+        object.metadata.resource_version = Some(n.to_string());
+        Entry::new(Arc::new(object), [(0, (n % 2).to_string().into())].into(), None)
     }
 
-    fn number(object: &dyn AnyObject) -> u32 {
-        let data = typed_ref::<ConfigMap>(object).data.as_ref().expect("data");
-        data.keys().next().expect("a key").parse().expect("a number")
-    }
-
-    fn numbers<'a>(objects: impl IntoIterator<Item = &'a Arc<dyn AnyObject>>) -> Vec<u32> {
-        objects.into_iter().map(|object| number(&**object)).collect()
+    fn numbers<'a>(entries: impl IntoIterator<Item = &'a Arc<Entry>>) -> Vec<u64> {
+        entries.into_iter().map(|entry| entry.revision).collect()
     }
 
     #[test]
     fn lookups_reflect_inserts_and_removals() {
-        let parity: Index = Box::new(|object| vec![(number(object) % 2).to_string()]);
-        let mut contents = Contents::new(vec![("parity", parity)]);
+        let mut contents = Contents::new(["parity"].into_iter());
         for (namespace, name, n) in [("b", "x", 1), ("a", "y", 2), ("a", "x", 3)] {
-            contents.insert(&ObjectKey::new(namespace, name), object(n));
+            contents.insert(&entry(namespace, name, n));
         }
         assert_eq!(numbers(contents.iter()), [3, 2, 1]);
         assert_eq!(numbers(contents.iter_in("a")), [3, 2]);
@@ -148,11 +137,14 @@ mod tests {
         let lookups = [("parity", "1"), ("parity", "0"), ("parity", "1"), ("parity", "2")];
         assert_eq!(numbers(&contents.by_any_index(&lookups)), [3, 2, 1]);
         assert_eq!(lookups.map(|(index, value)| contents.count_by_index(index, value)), [2, 1, 2, 0]);
-        contents.insert(&ObjectKey::new("a", "x"), object(4));
+        contents.insert(&entry("a", "x", 4));
         assert_eq!(numbers(&contents.by_index("parity", "1")), [1]);
+        contents.insert(&entry("a", "x", 6));
+        assert_eq!(numbers(&contents.by_index("parity", "0")), [6, 2]);
         contents.remove(&ObjectKey::new("b", "x"));
-        assert!(contents.by_index("parity", "1").is_empty());
-        assert_eq!((contents.len(), numbers(contents.iter())), (2, vec![4, 2]));
+        assert_eq!(contents.index_values("parity"), ["0"]);
+        assert_eq!(numbers(contents.iter_index("parity")), [6, 2]);
+        assert_eq!((contents.len(), numbers(contents.iter())), (2, vec![6, 2]));
         assert_eq!(numbers(contents.get("a", "y")), [2]);
         assert!(contents.get("b", "x").is_none());
     }

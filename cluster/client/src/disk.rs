@@ -4,8 +4,9 @@
 //! send the objects again.
 
 use crate::{
+    entry::Entry,
     object::{AnyObject, Cacheable, typed_ref},
-    store::Store,
+    store::{Initial, Store},
 };
 use futures::FutureExt;
 use serde::{Deserialize, Serialize};
@@ -72,7 +73,7 @@ fn decode<K: Cacheable>(text: &str) -> io::Result<Vec<Arc<dyn AnyObject>>> {
 
 /// Starts from the copy if no server answers, and writes it after each change of the cache. Ends with the cache.
 pub(crate) async fn maintain(copy: DiskCopy, cache: Weak<Store>) {
-    let Some(changes) = cache.upgrade().map(|cache| cache.subscribe()) else { return };
+    let Some(changes) = cache.upgrade().map(|cache| cache.subscribe(Initial::All)) else { return };
     let mut restored = std::pin::pin!(restore(&copy, cache.clone()).fuse());
     loop {
         tokio::select! {
@@ -87,6 +88,7 @@ pub(crate) async fn maintain(copy: DiskCopy, cache: Weak<Store>) {
         let Some(items) = cache.upgrade().filter(|cache| cache.is_current()).map(|cache| cache.list()) else {
             continue;
         };
+        let items: Vec<_> = items.iter().map(Entry::object).collect();
         let (path, encode, began) = (copy.path.clone(), copy.encode, Instant::now());
         let written = tokio::task::spawn_blocking(move || write(&path, |out| encode(&items, out))).await;
         if let Ok(Err(error)) = written {

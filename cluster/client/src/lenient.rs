@@ -49,7 +49,25 @@ pub(crate) fn event(line: &str) -> Result<Option<Event<'_>>, Error> {
 
 /// Decodes an object; logs an error and returns `None` if that fails.
 pub(crate) fn decode<K: DeserializeOwned>(object: &RawValue) -> Option<K> {
-    serde_json::from_str(object.get()).or_else(|error| decode_repaired(object.get(), &error)).ok()
+    let shorter = without_managed_fields(object.get());
+    let text = shorter.as_deref().unwrap_or(object.get());
+    serde_json::from_str(text).or_else(|error| decode_repaired(text, &error)).ok()
+}
+
+/// Returns the object with `null` for its managed fields, which no cache keeps: they take longer to decode than all the
+/// rest of a pod. `None` if it has none, or if another JSON object precedes its metadata.
+fn without_managed_fields(text: &str) -> Option<String> {
+    #[derive(Deserialize)]
+    struct Metadata<'a> {
+        #[serde(borrow, rename = "managedFields")]
+        managed_fields: &'a RawValue,
+    }
+    let (head, metadata) = text.split_at(1 + text.get(1..)?.find('{')?);
+    head.strip_suffix(r#","metadata":"#)?;
+    let fields =
+        Metadata::deserialize(&mut serde_json::Deserializer::from_str(metadata)).ok()?.managed_fields.get();
+    let start = fields.as_ptr().addr() - text.as_ptr().addr();
+    Some([&text[..start], "null", &text[start + fields.len()..]].concat())
 }
 
 /// Decodes an object after filling in missing fields of its conditions.
@@ -116,6 +134,23 @@ mod tests {
         let last = read(&format!("{{\"object\":{object},\"type\":\"ADDED\"}}"));
         assert_eq!(first, last);
         first
+    }
+
+    #[test]
+    fn only_the_managed_fields_of_the_object_are_skipped() {
+        for (text, expected) in [
+            (
+                r#"{"kind":"A","metadata":{"managedFields":[{"f:a":{}}],"name":"a"},"spec":{"managedFields":[1]}}"#,
+                Some(
+                    r#"{"kind":"A","metadata":{"managedFields":null,"name":"a"},"spec":{"managedFields":[1]}}"#,
+                ),
+            ),
+            (r#"{"kind":"A","metadata":{"name":"a"},"spec":{"metadata":{"managedFields":[1]}}}"#, None),
+            (r#"{"data":{"a":1,"metadata":{"managedFields":[1]}},"metadata":{"name":"a"}}"#, None),
+            ("{}", None),
+        ] {
+            assert_eq!(without_managed_fields(text).as_deref(), expected, "{text}");
+        }
     }
 
     #[test]

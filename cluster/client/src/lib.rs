@@ -14,6 +14,7 @@
 //! - `connect.rs` the TLS client with several servers; `transport.rs` its failover and detour;
 //!   `connection.rs` one connection; `stream.rs` the stream below TLS
 //! - `cache.rs` watch-driven caches; `store.rs` the state of a running one; `contents.rs` its objects and indexes;
+//!   `entry.rs` one object, decoded or packed;
 //!   `reflector.rs` the watch that fills it; `changes.rs` streams of changes; `disk.rs` copies on disk, for a start
 //!   without a server; `object.rs` keys, revisions and erased type of objects
 //! - `lenient.rs` decoding of objects that lack required fields; `compiled_once.rs` code that other crates share
@@ -34,6 +35,7 @@ mod connection;
 mod contents;
 mod disk;
 mod elector;
+mod entry;
 mod fenced_client;
 pub mod fencing;
 mod lenient;
@@ -55,6 +57,7 @@ pub use changes::{Change, Changes};
 pub use connect::{ConnectError, Endpoints, Route, Servers, connect, connect_live, in_process, tls_config};
 pub use connection::Detour;
 pub use elector::{Elector, ElectorConfig, FailedHolder, Leadership, run_while_leading};
+pub use entry::Stored;
 pub use fenced_client::{FENCE_HEADER, fenced};
 pub use object::{Cacheable, ObjectKey};
 pub use queue::{Queue, QueueMetrics};

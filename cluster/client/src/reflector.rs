@@ -54,7 +54,11 @@ struct List<'a> {
 }
 
 impl Reflector {
-    pub async fn run(self) {
+    /// If `is_lazy`, it first waits for a reader.
+    pub async fn run(self, is_lazy: bool) {
+        if is_lazy {
+            self.store.awaited.notified().await;
+        }
         let mut backoff = FIRST_BACKOFF;
         let mut resume: Option<u64> = None;
         loop {

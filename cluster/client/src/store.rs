@@ -2,7 +2,8 @@
 
 use crate::{
     changes::Mailbox,
-    contents::{Contents, Index},
+    contents::Contents,
+    entry::{Entry, Packer},
     object::{AnyObject, ObjectKey, revision_of},
 };
 use parking_lot::RwLock;
@@ -12,16 +13,28 @@ use std::{
     sync::{Arc, Weak},
     time::Duration,
 };
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 /// Decodes an object and drops its unused fields; `None` if that fails.
 pub(crate) type Decode = Box<dyn Fn(&RawValue) -> Option<Arc<dyn AnyObject>> + Send + Sync>;
+
+/// Returns the values under which an object is indexed.
+pub(crate) type Index = Box<dyn Fn(&dyn AnyObject) -> Vec<String> + Send + Sync>;
+
+/// Objects with which a stream of changes starts.
+#[derive(Clone, Copy)]
+pub(crate) enum Initial {
+    All,
+    /// Those with a value in this index.
+    InIndex(&'static str),
+    Nothing,
+}
 
 /// Objects of a cache, its state of synchronization, and the subscribers to its changes.
 pub(crate) struct Store {
     pub contents: RwLock<Contents>,
     /// Objects of a complete list that a server is sending.
-    list: parking_lot::Mutex<Option<BTreeMap<ObjectKey, Arc<dyn AnyObject>>>>,
+    list: parking_lot::Mutex<Option<BTreeMap<ObjectKey, Arc<Entry>>>>,
     subscribers: parking_lot::Mutex<Vec<Weak<Mailbox>>>,
     /// Revision up to which the cache is complete; 0 before the first complete list.
     pub revision: watch::Sender<u64>,
@@ -29,7 +42,11 @@ pub(crate) struct Store {
     current: watch::Sender<bool>,
     /// Set after a failed watch.
     pub failed: watch::Sender<bool>,
+    /// Notified when a reader waits for the objects.
+    pub awaited: Notify,
     decode: Decode,
+    indexes: Vec<Index>,
+    packer: Option<Arc<Packer>>,
 }
 
 impl Drop for Store {
@@ -43,34 +60,40 @@ impl Drop for Store {
 
 impl Store {
     /// Returns an empty store.
-    pub fn new(indexes: Vec<(&'static str, Index)>, decode: Decode) -> Self {
+    pub fn new(indexes: Vec<(&'static str, Index)>, decode: Decode, packer: Option<Arc<Packer>>) -> Self {
         Self {
-            contents: RwLock::new(Contents::new(indexes)),
+            contents: RwLock::new(Contents::new(indexes.iter().map(|(name, _)| *name))),
             list: parking_lot::Mutex::default(),
             subscribers: parking_lot::Mutex::default(),
             revision: watch::Sender::new(0),
             current: watch::Sender::new(false),
             failed: watch::Sender::new(false),
+            awaited: Notify::new(),
             decode,
+            indexes: indexes.into_iter().map(|(_, values)| values).collect(),
+            packer,
         }
     }
 
-    /// Returns the changes for a new subscriber, see [`crate::Cache::changes`].
-    pub fn subscribe(&self) -> Arc<Mailbox> {
+    /// Returns the changes for a new subscriber.
+    pub fn subscribe(&self, initial: Initial) -> Arc<Mailbox> {
         let mailbox = Mailbox::new();
         let contents = self.contents.read();
-        for object in contents.iter() {
-            mailbox.push(&ObjectKey::from_metadata(object.metadata()), None, Some(object));
+        let push = |entry: &Arc<Entry>| mailbox.push(&entry.key, None, Some(entry));
+        match initial {
+            Initial::All => contents.iter().for_each(push),
+            Initial::InIndex(index) => contents.iter_index(index).for_each(push),
+            Initial::Nothing => {}
         }
         self.subscribers.lock().push(Arc::downgrade(&mailbox));
         mailbox
     }
 
-    pub fn list(&self) -> Vec<Arc<dyn AnyObject>> {
+    pub fn list(&self) -> Vec<Arc<Entry>> {
         self.contents.read().iter().cloned().collect()
     }
 
-    pub fn list_in(&self, namespace: &str) -> Vec<Arc<dyn AnyObject>> {
+    pub fn list_in(&self, namespace: &str) -> Vec<Arc<Entry>> {
         self.contents.read().iter_in(namespace).cloned().collect()
     }
 
@@ -80,6 +103,7 @@ impl Store {
 
     /// Returns once a server has sent a complete list.
     pub async fn current(&self) {
+        self.awaited.notify_one();
         // Cannot fail: the sender lives as long as `self`.
         let _ = self.current.subscribe().wait_for(|is| *is).await;
     }
@@ -103,70 +127,63 @@ impl Store {
         if self.is_current() {
             return;
         }
-        for object in objects {
-            let key = ObjectKey::from_metadata(object.metadata());
-            if contents.get(&key.namespace, &key.name).is_none() {
-                contents.insert(&key, object.clone());
-                self.notify(&key, None, Some(&object));
+        for entry in objects.into_iter().map(|object| self.entry(object)) {
+            if contents.get(&entry.key.namespace, &entry.key.name).is_none() {
+                contents.insert(&entry);
+                self.notify(&entry.key, None, Some(&entry));
             }
         }
         drop(contents);
         self.advance_revision(1);
     }
 
-    /// Stores `object` and notifies the subscribers, unless the stored one is as new.
-    pub fn update(&self, object: Arc<dyn AnyObject>) {
-        let mut contents = self.contents.write();
-        let key = ObjectKey::from_metadata(object.metadata());
-        let revision = revision_of(object.metadata());
-        if contents.get(&key.namespace, &key.name).is_some_and(|old| revision_of(old.metadata()) >= revision)
-        {
-            return;
+    fn entry(&self, object: Arc<dyn AnyObject>) -> Arc<Entry> {
+        let mut values = Vec::new();
+        for (position, index) in self.indexes.iter().enumerate() {
+            values.extend(index(&*object).into_iter().map(|value| (position, value.into())));
         }
-        let old = contents.insert(&key, object.clone());
-        self.notify(&key, old.as_ref(), Some(&object));
+        Entry::new(object, values.into(), self.packer.clone())
     }
 
-    /// Removes `object` and notifies the subscribers, unless the stored one is newer.
-    fn remove(&self, object: &dyn AnyObject) {
-        let mut contents = self.contents.write();
-        let key = ObjectKey::from_metadata(object.metadata());
-        let newer = |old: &Arc<dyn AnyObject>| revision_of(old.metadata()) > revision_of(object.metadata());
-        if contents.get(&key.namespace, &key.name).is_some_and(newer) {
-            return;
+    /// Stores `object` and notifies the subscribers, unless the stored one is as new. Returns its revision.
+    pub fn update(&self, object: Arc<dyn AnyObject>) -> u64 {
+        let entry = self.entry(object);
+        self.insert_if_newer(&mut self.contents.write(), &entry);
+        entry.revision
+    }
+
+    fn insert_if_newer(&self, contents: &mut Contents, entry: &Arc<Entry>) {
+        let key = &entry.key;
+        if contents.get(&key.namespace, &key.name).is_none_or(|old| old.revision < entry.revision) {
+            let old = contents.insert(entry);
+            self.notify(key, old.as_ref(), Some(entry));
         }
-        if let Some(old) = contents.remove(&key) {
-            self.notify(&key, Some(&old), None);
+    }
+
+    /// Removes an object and notifies the subscribers, unless the stored one is newer than `revision`.
+    fn remove(&self, key: &ObjectKey, revision: u64) {
+        let mut contents = self.contents.write();
+        if contents.get(&key.namespace, &key.name).is_some_and(|old| old.revision <= revision) {
+            let old = contents.remove(key);
+            self.notify(key, old.as_ref(), None);
         }
     }
 
     /// Replaces the contents with a complete list at `revision`; objects recorded at later revisions stay.
-    fn replace(&self, mut list: BTreeMap<ObjectKey, Arc<dyn AnyObject>>, revision: u64) {
+    fn replace(&self, list: BTreeMap<ObjectKey, Arc<Entry>>, revision: u64) {
         let mut contents = self.contents.write();
-        let removed: Vec<ObjectKey> = contents
-            .iter()
-            .filter(|old| revision_of(old.metadata()) <= revision)
-            .map(|old| ObjectKey::from_metadata(old.metadata()))
-            .filter(|key| !list.contains_key(key))
-            .collect();
-        for key in removed {
-            let old = contents.remove(&key);
-            self.notify(&key, old.as_ref(), None);
+        let is_removed = |old: &&Arc<Entry>| old.revision <= revision && !list.contains_key(&old.key);
+        for old in contents.iter().filter(is_removed).cloned().collect::<Vec<_>>() {
+            contents.remove(&old.key);
+            self.notify(&old.key, Some(&old), None);
         }
-        while let Some((key, object)) = list.pop_first() {
-            let old = contents.get(&key.namespace, &key.name);
-            if old.is_some_and(|old| revision_of(old.metadata()) >= revision_of(object.metadata())) {
-                continue;
-            }
-            let old = contents.insert(&key, object.clone());
-            self.notify(&key, old.as_ref(), Some(&object));
-        }
+        list.into_values().for_each(|entry| self.insert_if_newer(&mut contents, &entry));
         // Under the lock: subscribers have received the whole list by now.
         self.current.send_replace(true);
     }
 
     /// Sends a change to all subscribers. Called under the lock of the contents, so that all receive the same order.
-    fn notify(&self, key: &ObjectKey, old: Option<&Arc<dyn AnyObject>>, new: Option<&Arc<dyn AnyObject>>) {
+    fn notify(&self, key: &ObjectKey, old: Option<&Arc<Entry>>, new: Option<&Arc<Entry>>) {
         self.subscribers.lock().retain(|subscriber| match subscriber.upgrade() {
             Some(mailbox) => {
                 mailbox.push(key, old, new);
@@ -194,23 +211,23 @@ impl Store {
     pub fn put(&self, object: &RawValue) -> Option<u64> {
         let object = (self.decode)(object)?;
         if let Some(list) = &mut *self.list.lock() {
-            list.insert(ObjectKey::from_metadata(object.metadata()), object);
+            let entry = self.entry(object);
+            list.insert(entry.key.clone(), entry);
             return None;
         }
-        let revision = revision_of(object.metadata());
-        self.update(object);
-        Some(revision)
+        Some(self.update(object))
     }
 
     /// Removes an object that a server deleted. Returns its revision if it is not part of a list.
     pub fn delete(&self, object: &RawValue) -> Option<u64> {
         let object = (self.decode)(object)?;
+        let (key, revision) = (ObjectKey::from_metadata(object.metadata()), revision_of(object.metadata()));
         if let Some(list) = &mut *self.list.lock() {
-            list.remove(&ObjectKey::from_metadata(object.metadata()));
+            list.remove(&key);
             return None;
         }
-        self.remove(&*object);
-        Some(revision_of(object.metadata()))
+        self.remove(&key, revision);
+        Some(revision)
     }
 
     /// Replaces the contents with the list at `revision`.

@@ -195,6 +195,30 @@ async fn a_cache_follows_the_server_and_stores_own_writes_at_once() {
 }
 
 #[tokio::test]
+async fn a_lazy_packed_cache_starts_when_it_is_awaited() {
+    let server = Server::default();
+    let api: Api<Lease> = Api::namespaced(server.client(), "kube-system");
+    for name in ["a", "b", "c"] {
+        api.create(&PostParams::default(), &lease(name)).await.unwrap();
+    }
+    let only_b = |lease: &Lease| lease.metadata.name.iter().filter(|name| *name == "b").cloned().collect();
+    let cache = Cache::builder(api.clone()).lazy().pack(1).index("b", only_b).start();
+    // This one starts later, and has its list already.
+    Cache::start(api.clone()).synced().await;
+    assert!(!cache.is_synced());
+    cache.synced().await;
+    assert_eq!(names(&cache), ["a", "b", "c"]);
+
+    let (mut indexed, mut later) = (cache.changes_from_index("b"), cache.later_changes());
+    api.delete("a", &DeleteParams::default()).await.unwrap();
+    assert_eq!(indexed.next().await.unwrap().stored.unwrap().get().metadata.name.as_deref(), Some("b"));
+    for changes in [&mut indexed, &mut later] {
+        let client::Change { old, new, .. } = changes.next().await.unwrap();
+        assert_eq!((old.unwrap().metadata.name.as_deref(), new), (Some("a"), None));
+    }
+}
+
+#[tokio::test]
 async fn a_cache_whose_revision_expired_lists_again() {
     let server = Server::default();
     let api: Api<Lease> = Api::namespaced(server.client(), "kube-system");

@@ -1,4 +1,4 @@
-//! Caches shared by all controllers; kept up to date while another server leads, too.
+//! Caches shared by all controllers; kept up to date while another server leads, too, except that of pods.
 
 pub(crate) use crate::indexes::{BY_CONTROLLER, ORPHANS};
 use crate::{
@@ -37,6 +37,12 @@ use std::time::Duration;
 pub(crate) const BY_JOB: &str = "job";
 /// Index of pods and volume attachments by node.
 pub(crate) const BY_NODE: &str = "node";
+/// Index of pods that have ended or are about to: [`TERMINATED`], or [`STOPPING`].
+pub(crate) const BY_ENDING: &str = "ending";
+/// Value in [`BY_ENDING`] of pods that have succeeded or failed, and are not being deleted.
+pub(crate) const TERMINATED: &str = "terminated";
+/// Value in [`BY_ENDING`] of pods that are being deleted, or have the condition `DisruptionTarget`.
+const STOPPING: &str = "stopping";
 /// Index of EndpointSlices by `NAMESPACE/SERVICE`.
 pub(crate) const BY_SERVICE: &str = "service";
 /// Index of pods and volumes by `NAMESPACE/CLAIM`, and of attachments by volume name.
@@ -60,6 +66,9 @@ pub(crate) const CLUSTER_INFO: &str = "cluster-info";
 /// Longest time that a new leader waits for idle caches to confirm that they have all writes of its predecessor.
 /// The writes themselves arrive long before.
 pub(crate) const CATCH_UP_LIMIT: Duration = Duration::from_millis(150);
+
+/// Number of pods that are kept decoded: enough for a DaemonSet in the largest cluster. The others are kept as JSON.
+const DECODED_PODS: usize = 6000;
 
 pub(crate) struct Caches {
     pub pods: Cache<Pod>,
@@ -137,7 +146,12 @@ impl SharedCaches {
     pub fn start(client: &kube::Client) -> Self {
         let on_node = |pod: &Pod| pods::node_name(pod).map(str::to_owned).into_iter().collect();
         Self {
+            // Pods are the most numerous objects and change most often: only a leader pays for them.
             pods: Cache::builder(Api::all(client.clone()))
+                .lazy()
+                .consistent()
+                .pack(DECODED_PODS)
+                .index(BY_ENDING, ending_of_pod)
                 .index(BY_CONTROLLER, controller_uid)
                 .index(ORPHANS, orphan_values)
                 .index(BY_LABEL, label_values)
@@ -354,6 +368,14 @@ fn selector_of_replication_controller(controller: &ReplicationController) -> Vec
 fn job_of_tracked_pod(pod: &Pod) -> Vec<String> {
     let job = pods::job_of(pod).filter(|_| pods::is_tracked(pod));
     job.map(|(name, _)| format!("{}/{name}", crate::objects::namespace(&pod.metadata))).into_iter().collect()
+}
+
+fn ending_of_pod(pod: &Pod) -> Vec<String> {
+    match (pods::is_deleting(pod), pods::is_terminal(pod)) {
+        (false, true) => vec![TERMINATED.to_owned()],
+        (false, false) if pods::condition(pod, "DisruptionTarget").is_none() => Vec::new(),
+        _ => vec![STOPPING.to_owned()],
+    }
 }
 
 fn claims_of_pod(pod: &Pod) -> Vec<String> {

@@ -6,8 +6,9 @@ use crate::{
 };
 use api::panics;
 use async_trait::async_trait;
-use client::{Cache, Cacheable, Change, ObjectKey, Queue};
+use client::{Cache, Cacheable, Change, Changes, ObjectKey, Queue};
 use futures::{StreamExt, stream::BoxStream};
+use k8s_openapi::api::core::v1::Pod;
 use std::{sync::Arc, time::Duration};
 use tokio::task::JoinSet;
 
@@ -27,16 +28,33 @@ pub(crate) trait Controller: Send + Sync + 'static {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error>;
 }
 
-/// Returns the keys that `keys` maps each change of `cache` to.
-pub(crate) fn mapped_keys<K, I>(
-    cache: &Cache<K>,
+/// Returns the keys that `keys` maps each change of `cache` to, starting with all its objects.
+pub(crate) fn mapped_keys<K, I>(cache: &Cache<K>, keys: impl FnMut(&Change<K>) -> I + Send + 'static) -> Keys
+where
+    K: Cacheable,
+    I: IntoIterator<Item = ObjectKey>,
+{
+    keys_of_changes(cache.changes(), keys)
+}
+
+/// Returns the keys that `keys` maps each later change of a pod to. Most pods are packed, and reading all of them takes
+/// seconds in a large cluster. Their owners, Services and other related objects are reconciled at the start anyway.
+pub(crate) fn pod_keys<I>(pods: &Cache<Pod>, keys: impl FnMut(&Change<Pod>) -> I + Send + 'static) -> Keys
+where
+    I: IntoIterator<Item = ObjectKey>,
+{
+    keys_of_changes(pods.later_changes(), keys)
+}
+
+/// Returns the keys that `keys` maps each of the changes to.
+pub(crate) fn keys_of_changes<K, I>(
+    changes: Changes<K>,
     mut keys: impl FnMut(&Change<K>) -> I + Send + 'static,
 ) -> Keys
 where
     K: Cacheable,
     I: IntoIterator<Item = ObjectKey>,
 {
-    let changes = cache.changes();
     changes
         .flat_map(move |change| futures::stream::iter(keys(&change).into_iter().collect::<Vec<_>>()))
         .boxed()

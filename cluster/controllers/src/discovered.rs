@@ -1,15 +1,54 @@
 //! Discovery of the resources that the API serves, including custom ones.
 
 use kube::{
-    Client,
-    api::DynamicObject,
-    core::{ApiResource, PartialObjectMeta},
+    Client, Resource,
+    core::{ApiResource, DynamicResourceScope, ObjectMeta},
     discovery::{ApiCapabilities, ApiGroup, Discovery, Scope},
 };
-use std::collections::BTreeMap;
+use serde::{Deserialize, Serialize};
+use std::{borrow::Cow, collections::BTreeMap};
 
 /// Object of any kind, of which only the metadata is read.
-pub(crate) type Meta = PartialObjectMeta<DynamicObject>;
+///
+/// Unlike `PartialObjectMeta`, it skips all other fields without decoding them.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Meta {
+    #[serde(default)]
+    pub metadata: ObjectMeta,
+}
+
+impl Resource for Meta {
+    type DynamicType = ApiResource;
+    type Scope = DynamicResourceScope;
+
+    fn kind(resource: &ApiResource) -> Cow<'_, str> {
+        resource.kind.as_str().into()
+    }
+
+    fn group(resource: &ApiResource) -> Cow<'_, str> {
+        resource.group.as_str().into()
+    }
+
+    fn version(resource: &ApiResource) -> Cow<'_, str> {
+        resource.version.as_str().into()
+    }
+
+    fn plural(resource: &ApiResource) -> Cow<'_, str> {
+        resource.plural.as_str().into()
+    }
+
+    fn metadata_api() -> bool {
+        true
+    }
+
+    fn meta(&self) -> &ObjectMeta {
+        &self.metadata
+    }
+
+    fn meta_mut(&mut self) -> &mut ObjectMeta {
+        &mut self.metadata
+    }
+}
 
 /// Resource whose objects can be listed and deleted.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

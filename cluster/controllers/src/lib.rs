@@ -2,7 +2,7 @@
 //!
 //! Invariants
 //! - Only the holder of the Lease `kube-system/kube-controller-manager` is active, and all its writes carry its
-//!   epoch: a deposed leader cannot write. Standbys keep their caches up to date.
+//!   epoch: a deposed leader cannot write. Standbys keep their caches up to date, except that of pods.
 //! - Each controller consists of a pure `plan(snapshot, now)` and a thin runner that receives a *key*, reads the
 //!   caches, plans, and acts through the API. The same path serves start, failover and changes.
 //! - A controller stores the results of its writes in its caches at once, so that it never acts on a state older

@@ -3,7 +3,7 @@
 use crate::{
     api_errors::{has_status_code, ignore_not_found},
     context::ControllerContext,
-    controller::{Controller, changed_keys, mapped_keys, run_controller},
+    controller::{Controller, changed_keys, pod_keys, run_controller},
     discovered::{Discovered, Meta, discover},
     objects::{name, time},
 };
@@ -31,7 +31,7 @@ const CONCURRENT_DELETIONS: usize = 16;
 
 pub(crate) async fn run(context: ControllerContext) {
     let namespaces = context.caches.namespaces.clone();
-    let pods = mapped_keys(&context.caches.pods, move |change| {
+    let pods = pod_keys(&context.caches.pods, move |change| {
         let is_deleted = change.new.is_none();
         let namespace = namespaces.get("", &change.key.namespace).filter(|_| is_deleted)?;
         namespace

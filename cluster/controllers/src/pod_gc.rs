@@ -3,15 +3,16 @@
 
 use crate::{
     api_errors::{has_status_code, ignore_not_found},
-    caches::BY_NODE,
+    caches::{BY_ENDING, BY_NODE, Caches, TERMINATED},
     context::ControllerContext,
-    controller::{Controller, mapped_keys, run_controller},
+    controller::{Controller, keys_of_changes, mapped_keys, run_controller},
     node::{eviction::add_disruption_target, lifecycle::force_delete},
     objects::{api_in, creation_time, name, namespace},
     pods::{is_deleting, is_terminal, node_name},
 };
 use async_trait::async_trait;
 use client::{ObjectKey, placement::taints};
+use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::{
     Api,
@@ -27,9 +28,12 @@ const QUARANTINE: Duration = Duration::from_secs(40);
 /// Taint with which administrators declare that a node is shut down.
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
+/// Reading all terminated pods is followed by a pause that is this many times as long.
+const PAUSE_FACTOR: u32 = 20;
+
 /// Runs the controller: at most `terminated_pod_threshold` terminated pods are kept, all if it is 0.
 pub(crate) async fn run(context: ControllerContext, terminated_pod_threshold: usize) {
-    let pods = mapped_keys(&context.caches.pods, |change| {
+    let pods = keys_of_changes(context.caches.pods.changes_from_index(BY_ENDING), |change| {
         let mut keys = vec![change.key.clone()];
         let is_ended = |pod: &Option<Arc<Pod>>| pod.as_deref().is_some_and(is_terminal);
         if is_ended(&change.new) && !is_ended(&change.old) {
@@ -50,7 +54,16 @@ pub(crate) async fn run(context: ControllerContext, terminated_pod_threshold: us
         }
         pods.iter().map(|pod| ObjectKey::from_object(&**pod)).collect::<Vec<_>>()
     });
-    run_controller(context, controller, vec![pods, nodes]).await;
+    let orphans = futures::stream::iter(on_missing_nodes(&context.caches)).boxed();
+    run_controller(context, controller, vec![pods, nodes, orphans]).await;
+}
+
+/// Returns the pods whose node is not in the cache.
+fn on_missing_nodes(caches: &Caches) -> Vec<ObjectKey> {
+    let mut nodes = caches.pods.index_values(BY_NODE);
+    nodes.retain(|node| caches.nodes.get("", node).is_none());
+    let pods = nodes.iter().flat_map(|node| caches.pods.by_index(BY_NODE, node));
+    pods.map(|pod| ObjectKey::from_object(&*pod)).collect()
 }
 
 /// Missing nodes to which pods refer, with the time when each was first missed. Clones share it.
@@ -172,10 +185,17 @@ impl PodGcController {
 
     /// Deletes the oldest terminated pods beyond the limit.
     async fn delete_terminated(&self) -> Result<Option<Duration>, kube::Error> {
-        let limit = self.terminated_pod_threshold;
-        for pod in beyond_limit(self.context.caches.pods.list(), limit) {
+        let (pods, limit) = (&self.context.caches.pods, self.terminated_pod_threshold);
+        if limit == 0 || pods.count_by_index(BY_ENDING, TERMINATED) <= limit {
+            return Ok(None);
+        }
+        let began = Instant::now();
+        let surplus = beyond_limit(pods.by_index(BY_ENDING, TERMINATED), limit);
+        let pause = began.elapsed() * PAUSE_FACTOR;
+        for pod in surplus {
             force_delete(&self.context, &pod).await?;
         }
+        tokio::time::sleep(pause).await;
         Ok(None)
     }
 }

@@ -156,7 +156,7 @@ impl<'a> Filters<'a> {
             (Plugin::NodeAffinity, !matches!(self.selection, NodeSelection::All)),
             (Plugin::NodePorts, !pod.ports.is_empty()),
             (Plugin::NodeResourcesFit, true),
-            (Plugin::VolumeRestrictions, has_volumes || exclusive_use::disks(pod).next().is_some()),
+            (Plugin::VolumeRestrictions, has_volumes || !pod.disks.is_empty()),
             (Plugin::NodeVolumeLimits, has_volumes),
             (Plugin::VolumeBinding, has_volumes),
             (Plugin::VolumeZone, has_volumes),

@@ -5,7 +5,7 @@
 //!
 //! Guarantees
 //! - Only the holder of the Lease `kube-system/kube-scheduler` binds pods. Every Binding carries the Lease's epoch, so
-//!   that a deposed leader cannot bind. Standbys keep warm caches.
+//!   that a deposed leader cannot bind. Standbys keep warm caches, except that of pods.
 //! - A decision is a pure function of the cluster state and the pod. Its result is assumed at once, before the watch
 //!   shows the binding, so that no resource is allocated twice.
 //! - An unschedulable pod waits for a cluster event that may make it schedulable, at most 5 minutes. The reason is in its PodScheduled

@@ -6,7 +6,7 @@ use crate::{
     api_errors::{error_message, ignore_not_found},
     batch::slow_start_batch,
     context::ControllerContext,
-    controller::{Controller, changed_keys, mapped_keys, run_controller},
+    controller::{Controller, changed_keys, mapped_keys, pod_keys, run_controller},
     history::{construct_history, delete_revisions, revisions_of},
     indexes::claimable,
     objects::{
@@ -28,7 +28,7 @@ use std::time::Duration;
 
 pub(crate) async fn run(context: ControllerContext) {
     let caches = &context.caches;
-    let pods = mapped_keys(&caches.pods, |change| {
+    let pods = pod_keys(&caches.pods, |change| {
         change.both().filter_map(|pod| controller_key(&**pod, "DaemonSet")).collect::<Vec<_>>()
     });
     let all = caches.daemon_sets.clone();

@@ -9,7 +9,7 @@ use crate::{
     api_errors::{error_message, has_status_code, ignore_not_found},
     caches::BY_CONTROLLER,
     context::ControllerContext,
-    controller::{Controller, Keys, changed_keys, mapped_keys, run_controller},
+    controller::{Controller, Keys, changed_keys, mapped_keys, pod_keys, run_controller},
     indexes::{claimable, selecting},
     objects::{
         adopt_and_release, annotation, api_in, controller_key, controller_of, labels, name, namespace,
@@ -55,7 +55,7 @@ fn from_sets(context: &ControllerContext) -> Keys {
 fn from_pods(context: &ControllerContext) -> Keys {
     let sets = context.caches.replica_sets.clone();
     let deployments = context.caches.deployments.clone();
-    mapped_keys(&context.caches.pods, move |change| {
+    pod_keys(&context.caches.pods, move |change| {
         let ended = change.new.as_ref().is_none_or(|pod| crate::pods::is_terminal(pod));
         let key = controller_key(&**change.latest(), "ReplicaSet").filter(|_| ended);
         let set = key.and_then(|key| sets.get(&key.namespace, &key.name));

@@ -6,7 +6,7 @@ pub(crate) mod stale_condition;
 
 use crate::{
     context::ControllerContext,
-    controller::{Controller, changed_keys, mapped_keys, run_controller},
+    controller::{Controller, changed_keys, pod_keys, run_controller},
     indexes::{selectable, selecting},
     objects::{api_in, labels, remaining, selector, update_status},
 };
@@ -24,7 +24,7 @@ const GRANTED_LIMIT: Duration = Duration::from_secs(120);
 
 pub(crate) async fn run(context: ControllerContext) {
     let budgets = context.caches.budgets.clone();
-    let pods = mapped_keys(&context.caches.pods, move |change| {
+    let pods = pod_keys(&context.caches.pods, move |change| {
         let budgets: Vec<_> = change.both().flat_map(|pod| selecting(&budgets, &pod.metadata)).collect();
         let selects = |budget: &PodDisruptionBudget| {
             let selector = selector(budget.spec.as_ref()?.selector.as_ref()?)?;

@@ -3,8 +3,9 @@
 use super::GRANTED_LIMIT;
 use crate::{
     api_errors::ignore_not_found,
+    caches::BY_ENDING,
     context::ControllerContext,
-    controller::{Controller, mapped_keys, run_controller},
+    controller::{Controller, keys_of_changes, run_controller},
     objects::{api_in, remaining, time},
     pods::{condition, is_active},
 };
@@ -24,7 +25,7 @@ const DISRUPTION_TARGET: &str = "DisruptionTarget";
 const TERMINATION_BY_KUBELET: &str = "TerminationByKubelet";
 
 pub(crate) async fn run(context: ControllerContext) {
-    let pods = mapped_keys(&context.caches.pods, |change| {
+    let pods = keys_of_changes(context.caches.pods.changes_from_index(BY_ENDING), |change| {
         let is_target = |pod: &Pod| disrupted_since(pod).is_some();
         change.new.as_deref().is_some_and(is_target).then(|| change.key.clone())
     });

@@ -19,6 +19,9 @@ const DISCOVERY_RETRY: Duration = Duration::from_secs(1);
 /// Resources whose objects neither have nor are owners, but change constantly.
 const IGNORED: [&str; 2] = ["events", "events.events.k8s.io"];
 
+/// Number of objects of each resource that are kept decoded. Only changes read them.
+const DECODED_OBJECTS: usize = 256;
+
 pub(crate) struct Watches {
     collector: Collector,
     running: HashMap<Discovered, Watch>,
@@ -108,7 +111,7 @@ impl Watches {
 
     fn watch(&self, resource: &Discovered) -> Watch {
         let api: Api<Meta> = Api::all_with(self.collector.client.clone(), &resource.resource);
-        let cache = Cache::builder(api).trim(trim).start();
+        let cache = Cache::builder(api).trim(trim).pack(DECODED_OBJECTS).start();
         let (collector, resource) = (self.collector.clone(), Arc::new(resource.clone()));
         let (loaded, when_loaded) = oneshot::channel();
         let stop = CancellationToken::new();

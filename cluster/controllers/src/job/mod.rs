@@ -12,7 +12,7 @@ use crate::{
     batch::slow_start_batch,
     caches::BY_JOB,
     context::ControllerContext,
-    controller::{Controller, changed_keys, mapped_keys, run_controller},
+    controller::{Controller, changed_keys, keys_of_changes, run_controller},
     indexes::claimable,
     objects::{
         adopt_and_release, api_in, name, namespace, owner_reference, selector, uid_precondition,
@@ -33,7 +33,7 @@ use plan::{Plan, plan};
 use std::time::Duration;
 
 pub(crate) async fn run(context: ControllerContext) {
-    let pods = mapped_keys(&context.caches.pods, |change| {
+    let pods = keys_of_changes(context.caches.pods.changes_from_index(BY_JOB), |change| {
         let key = |pod: &Pod| Some(ObjectKey::new(namespace(&pod.metadata), job_of(pod)?.0));
         change.both().filter_map(|pod| key(pod)).collect::<Vec<_>>()
     });

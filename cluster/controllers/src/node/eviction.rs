@@ -5,7 +5,7 @@ use crate::{
     api_errors::ignore_not_found,
     caches::BY_NODE,
     context::ControllerContext,
-    controller::{Controller, mapped_keys, run_controller},
+    controller::{Controller, mapped_keys, pod_keys, run_controller},
     objects::{api_in, name, namespace, remaining, time, uid_precondition},
     pods::{is_active, node_name},
 };
@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use std::{collections::HashMap, time::Duration};
 
 pub(crate) async fn run(context: ControllerContext) {
-    let pods = mapped_keys(&context.caches.pods, |change| {
+    let pods = pod_keys(&context.caches.pods, |change| {
         // Only the assignment to a node and the deletion of a pod are relevant.
         let node = |pod: &Pod| node_name(pod).map(str::to_owned);
         let moved = change.old.as_deref().and_then(node) != change.new.as_deref().and_then(node);

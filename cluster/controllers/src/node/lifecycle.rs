@@ -14,7 +14,7 @@ use crate::{
     api_errors::ignore_not_found,
     caches::{BY_NODE, NODE_LEASES},
     context::ControllerContext,
-    controller::{Controller, Keys, mapped_keys, run_controller},
+    controller::{Controller, Keys, mapped_keys, pod_keys, run_controller},
     objects::{api_in, labels, name, namespace, time, uid_precondition},
     pods::{is_deleting, is_ready, node_name},
 };
@@ -56,7 +56,7 @@ pub(crate) async fn run(context: ControllerContext, heartbeats: Heartbeats, opti
         let zones = (relevant(&change.old) != relevant(&change.new)).then(all_zones);
         zones.into_iter().chain([change.key.clone()])
     });
-    let terminating = mapped_keys(&caches.pods, |change| {
+    let terminating = pod_keys(&caches.pods, |change| {
         let pod = change.new.as_ref().filter(|pod| is_deleting(pod))?;
         node_name(pod).map(|node| ObjectKey::new("", node))
     });
@@ -129,7 +129,9 @@ impl Controller for NodeLifecycleController {
                 self.context.caches.nodes.record_write(patched);
             }
         }
-        let pods = self.context.caches.pods.by_index(BY_NODE, &key.name);
+        let is_affected = plan.unready_pods || plan.release_pods;
+        let pods =
+            if is_affected { self.context.caches.pods.by_index(BY_NODE, &key.name) } else { Vec::new() };
         for pod in pods.iter().filter(|pod| plan.unready_pods && is_ready(pod)) {
             self.mark_not_ready(pod).await?;
         }

@@ -11,7 +11,7 @@ use crate::{
     batch::{slow_start_batch, wait_for_all},
     caches::BY_CONTROLLER,
     context::ControllerContext,
-    controller::{Controller, Keys, changed_keys, mapped_keys, run_controller},
+    controller::{Controller, Keys, changed_keys, pod_keys, run_controller},
     indexes::{claimable, selecting},
     objects::{
         adopt_and_release, api_in, controller_key, controller_of, labels, name, namespace, selector, uid,
@@ -75,7 +75,7 @@ fn from_pods(
     kind: &'static str,
     adopters: impl Fn(&Pod) -> Vec<ObjectKey> + Send + 'static,
 ) -> Keys {
-    mapped_keys(&context.caches.pods, move |change| {
+    pod_keys(&context.caches.pods, move |change| {
         let mut keys: Vec<ObjectKey> = change.both().filter_map(|pod| controller_key(&**pod, kind)).collect();
         if let Some(pod) = change.new.as_ref().filter(|pod| controller_of(&pod.metadata).is_none()) {
             keys.extend(adopters(pod));

@@ -5,7 +5,7 @@ use crate::{
     api_errors::error_message,
     caches::{BY_CONTROLLER, BY_RESOURCE_CLAIM, claim_key},
     context::ControllerContext,
-    controller::{Controller, Keys, mapped_keys, run_controller},
+    controller::{Controller, Keys, keys_of_changes, mapped_keys, run_controller},
     objects::{annotation, api_in, name, namespace, owner_reference, uid, update_status},
     pods::{is_active, node_name},
 };
@@ -29,7 +29,7 @@ const MAX_PREFIX: usize = 55;
 
 pub(super) async fn run(context: ControllerContext) {
     let caches = &context.caches;
-    let pods = mapped_keys(&caches.pods, |change| {
+    let pods = keys_of_changes(caches.pods.changes_from_index(BY_RESOURCE_CLAIM), |change| {
         (!entries(change.latest()).is_empty()).then(|| change.key.clone())
     });
     let sources = vec![

@@ -6,7 +6,7 @@ use crate::{
     api_errors::ignore_not_found,
     caches::BY_CONTROLLER,
     context::ControllerContext,
-    controller::{Controller, changed_keys, mapped_keys, run_controller},
+    controller::{Controller, changed_keys, pod_keys, run_controller},
     objects::{annotation, api_in, controller_of, uid, uid_precondition, update_status},
     pods::{is_deleting, is_terminal, node_name},
 };
@@ -25,7 +25,7 @@ use std::time::Duration;
 
 pub(super) async fn run(context: ControllerContext) {
     let claims = context.caches.resource_claims.clone();
-    let of_pods = mapped_keys(&context.caches.pods, move |change| {
+    let of_pods = pod_keys(&context.caches.pods, move |change| {
         let has_ended = |pod: &Pod| {
             change.new.as_ref().is_none_or(|new| is_done(new) || new.metadata.uid != pod.metadata.uid)
         };

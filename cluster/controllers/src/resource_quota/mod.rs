@@ -6,7 +6,7 @@ mod pod_usage;
 use crate::{
     caches::CATCH_UP_LIMIT,
     context::ControllerContext,
-    controller::{Controller, Keys, changed_keys, mapped_keys, run_controller},
+    controller::{Controller, Keys, changed_keys, keys_of_changes, mapped_keys, run_controller},
     discovered::{Meta, discover},
     objects::{api_in, update_status},
     pods::is_terminal,
@@ -17,7 +17,7 @@ use api::{
     quota::{Of, counts, extended, total, usage},
 };
 use async_trait::async_trait;
-use client::{Cache, Cacheable, Change, ObjectKey};
+use client::{Cache, Cacheable, Change, Changes, ObjectKey};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Pod, ResourceQuota};
 use kube::Api;
@@ -46,16 +46,16 @@ pub(crate) async fn run(context: ControllerContext) {
     let (recording, quotas) = (pod_usage.clone(), caches.quotas.clone());
     let sources = vec![
         changed_keys(&caches.quotas),
-        in_namespace(&caches.quotas, &caches.pods, move |change| {
+        in_namespace(&caches.quotas, caches.pods.later_changes(), move |change| {
             recording.record_changes();
             changes_pod_usage(change)
         }),
         mapped_keys(&caches.device_classes, move |_| {
             quotas.list().into_iter().map(|quota| ObjectKey::from_object(&*quota))
         }),
-        in_namespace(&caches.quotas, &caches.services, |_| true),
-        in_namespace(&caches.quotas, &caches.claims, |_| true),
-        in_namespace(&caches.quotas, &caches.resource_claims, |_| true),
+        in_namespace(&caches.quotas, caches.services.later_changes(), |_| true),
+        in_namespace(&caches.quotas, caches.claims.later_changes(), |_| true),
+        in_namespace(&caches.quotas, caches.resource_claims.later_changes(), |_| true),
         woken,
     ];
     let metadata_caches = MetadataCaches { context: context.clone(), running: Mutex::default(), wake };
@@ -66,11 +66,11 @@ pub(crate) async fn run(context: ControllerContext) {
 /// Returns the quotas of each namespace with a relevant change.
 fn in_namespace<K: Cacheable>(
     quotas: &Cache<ResourceQuota>,
-    cache: &Cache<K>,
+    changes: Changes<K>,
     is_relevant: impl Fn(&Change<K>) -> bool + Send + 'static,
 ) -> Keys {
     let quotas = quotas.clone();
-    mapped_keys(cache, move |change| {
+    keys_of_changes(changes, move |change| {
         let found = if is_relevant(change) { quotas.list_in(&change.key.namespace) } else { Vec::new() };
         found.iter().map(|quota| ObjectKey::from_object(&**quota)).collect::<Vec<_>>()
     })
@@ -254,7 +254,7 @@ impl MetadataCaches {
         let api: Api<Meta> = Api::all_with(self.context.client.clone(), &found.ok_or(None)?.resource);
         let cache = Cache::builder(api).trim(trim).start();
         cache.synced().await;
-        let mut changed = in_namespace(&self.context.caches.quotas, &cache, is_created_or_deleted);
+        let mut changed = in_namespace(&self.context.caches.quotas, cache.changes(), is_created_or_deleted);
         let (wake, stop) = (self.wake.clone(), self.context.stop.clone());
         tokio::spawn(async move {
             let forward = async {

@@ -43,7 +43,7 @@ struct Total {
 
 impl PodUsage {
     pub fn new(pods: &Cache<Pod>) -> Self {
-        let changed = ChangedPods { changes: pods.changes(), names: HashMap::new() };
+        let changed = ChangedPods { changes: pods.later_changes(), names: HashMap::new() };
         Self { pods: pods.clone(), changed: Mutex::new(changed), totals: Mutex::default() }
     }
 

@@ -11,7 +11,7 @@ use crate::{
     backends::selector,
     caches::{BY_SERVICE, service_key},
     context::ControllerContext,
-    controller::{Controller, Keys, changed_keys, mapped_keys, run_controller},
+    controller::{Controller, Keys, changed_keys, mapped_keys, pod_keys, run_controller},
     indexes::{selectable, selecting},
     objects::{api_in, labels, name, uid_precondition},
 };
@@ -42,7 +42,7 @@ pub(crate) async fn run(context: ControllerContext) {
 /// Returns the Services that select a changed pod, before or after the change.
 pub(crate) fn selected_by(context: &ControllerContext) -> Keys {
     let services = context.caches.services.clone();
-    mapped_keys(&context.caches.pods, move |change| {
+    pod_keys(&context.caches.pods, move |change| {
         let selected_by = |pod: &Arc<Pod>| {
             let mut found = selecting(&services, &pod.metadata);
             found.retain(|service| selector(service).is_some_and(|s| s.matches(labels(&pod.metadata))));

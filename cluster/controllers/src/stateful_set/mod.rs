@@ -6,7 +6,7 @@ mod plan;
 use crate::{
     api_errors::{error_message, has_status_code, ignore_not_found},
     context::ControllerContext,
-    controller::{Controller, changed_keys, mapped_keys, run_controller},
+    controller::{Controller, changed_keys, mapped_keys, pod_keys, run_controller},
     history::{construct_history, delete_revisions, hash_of, revisions_of, template_of},
     indexes::claimable,
     objects::{
@@ -30,7 +30,7 @@ use plan::{Plan, Revisions, Snapshot, has_claim, plan};
 use std::{sync::Arc, time::Duration};
 
 pub(crate) async fn run(context: ControllerContext) {
-    let pods = mapped_keys(&context.caches.pods, |change| {
+    let pods = pod_keys(&context.caches.pods, |change| {
         change.both().filter_map(|pod| controller_key(&**pod, "StatefulSet")).collect::<Vec<_>>()
     });
     // A pod may wait for the deletion of its claim, or for the next claim.

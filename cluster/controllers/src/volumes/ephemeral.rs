@@ -4,7 +4,7 @@ use crate::{
     api_errors::{error_message, has_status_code},
     caches::{BY_CLAIM, claim_key},
     context::ControllerContext,
-    controller::{Controller, mapped_keys, run_controller},
+    controller::{Controller, keys_of_changes, mapped_keys, run_controller},
     objects::{api_in, name, namespace, owner_reference},
     pods::is_deleting,
 };
@@ -18,7 +18,7 @@ use kube::api::{Api, ObjectMeta, PostParams};
 use std::time::Duration;
 
 pub(crate) async fn run(context: ControllerContext) {
-    let pods = mapped_keys(&context.caches.pods, |change| {
+    let pods = keys_of_changes(context.caches.pods.changes_from_index(BY_CLAIM), |change| {
         let has_claims = change.new.as_ref().filter(|pod| !claims(pod).is_empty());
         has_claims.map(|_| change.key.clone())
     });

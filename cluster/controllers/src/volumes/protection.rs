@@ -5,7 +5,7 @@ use crate::{
     api_errors::ignore_not_found,
     caches::{BY_CLAIM, claim_key},
     context::ControllerContext,
-    controller::{Controller, changed_keys, mapped_keys, run_controller},
+    controller::{Controller, changed_keys, pod_keys, run_controller},
     objects::{api_in, name, namespace},
     pods::node_name,
 };
@@ -26,7 +26,7 @@ const VOLUME_FINALIZER: &str = "kubernetes.io/pv-protection";
 
 /// Keys with a namespace are claims, those without are volumes.
 pub(crate) async fn run(context: ControllerContext) {
-    let pods = mapped_keys(&context.caches.pods, |change| {
+    let pods = pod_keys(&context.caches.pods, |change| {
         let ends = change.new.as_ref().is_none_or(|pod| crate::pods::is_deleting(pod));
         let pod = change.latest();
         let claims = claims_of(pod).filter(|_| ends);

@@ -222,12 +222,12 @@ impl Extender {
         let by_uid = self.settings.node_cache_capable;
         let describe = |(candidate, _): &(Candidate, _)| {
             let victim =
-                |pod: &Arc<PodInfo>| if by_uid { json!({ "UID": pod.uid() }) } else { json!(pod.pod) };
+                |pod: &Arc<PodInfo>| if by_uid { json!({ "UID": pod.uid() }) } else { json!(*pod.pod) };
             let pods: Vec<Value> = candidate.victims.iter().map(victim).collect();
             (candidate.node.clone(), json!({ "Pods": pods, "NumPDBViolations": candidate.violations }))
         };
         let key = if by_uid { "NodeNameToMetaVictims" } else { "NodeNameToVictims" };
-        let body = json!({ "Pod": pod.pod, key: candidates.iter().map(describe).collect::<Map<_, _>>() });
+        let body = json!({ "Pod": *pod.pod, key: candidates.iter().map(describe).collect::<Map<_, _>>() });
         let result = self.post(&self.settings.preempt_verb, body).await?;
         let mut reviewed = Vec::new();
         for (Candidate { node, .. }, pods) in candidates.iter() {
@@ -253,9 +253,9 @@ impl Extender {
     fn node_arguments(&self, pod: &PodInfo, nodes: &[Arc<Node>]) -> Value {
         match self.settings.node_cache_capable {
             true => {
-                json!({ "Pod": pod.pod, "NodeNames": nodes.iter().map(|node| node.name_any()).collect::<Value>() })
+                json!({ "Pod": *pod.pod, "NodeNames": nodes.iter().map(|node| node.name_any()).collect::<Value>() })
             }
-            false => json!({ "Pod": pod.pod, "Nodes": { "metadata": {}, "items": nodes } }),
+            false => json!({ "Pod": *pod.pod, "Nodes": { "metadata": {}, "items": nodes } }),
         }
     }
 

@@ -36,7 +36,7 @@ impl<'a> ExclusiveUse<'a> {
         Self {
             nodes: &cluster.nodes,
             ports: if profile.has(Plugin::NodePorts) { &pod.ports } else { &[] },
-            disks: disks(pod).filter(|_| is_restricted).collect(),
+            disks: pod.disks.iter().filter(|_| is_restricted).collect(),
             claim_users: claims.iter().map(|key| cluster.storage.user_count(key)).sum(),
             claims,
         }
@@ -81,7 +81,8 @@ impl<'a> ExclusiveUse<'a> {
     }
 
     fn disk_conflicts(&self, other: &PodInfo) -> i64 {
-        self.disks.iter().filter(|own| disks(other).any(|used| disks_conflict(own, used))).count() as i64
+        self.disks.iter().filter(|own| other.disks.iter().any(|used| disks_conflict(own, used))).count()
+            as i64
     }
 }
 
@@ -91,16 +92,6 @@ fn is_for_one_pod(claim: &PersistentVolumeClaim) -> bool {
         .iter()
         .flat_map(|spec| spec.access_modes.iter().flatten())
         .any(|mode| mode == "ReadWriteOncePod")
-}
-
-/// Returns the volumes of the pod that name a disk.
-pub(crate) fn disks(pod: &PodInfo) -> impl Iterator<Item = &Volume> {
-    pod.spec().volumes.iter().flatten().filter(|volume| {
-        volume.iscsi.is_some()
-            || volume.rbd.is_some()
-            || volume.gce_persistent_disk.is_some()
-            || volume.aws_elastic_block_store.is_some()
-    })
 }
 
 fn disks_conflict(a: &Volume, b: &Volume) -> bool {

@@ -91,7 +91,7 @@ impl<'a> PodAffinity<'a> {
         let conflicts = |owner: &PodInfo, target: &PodInfo| {
             let terms = owner.terms_of_kind(TermKind::AntiAffinity).filter(|term| {
                 let labels = kube::ResourceExt::labels(&**self.cluster.nodes.object(node));
-                term.selector.matches(&target.pod, namespaces) && labels.contains_key(&term.topology_key)
+                target.matches(&term.selector, namespaces) && labels.contains_key(&term.topology_key)
             });
             terms.count() as i64
         };
@@ -112,8 +112,8 @@ fn query<'a>(terms: impl IntoIterator<Item = &'a AffinityTerm>) -> PodQuery {
 /// Returns whether required terms make the nodes that fit `pod` depend on the place of `other`.
 pub(crate) fn are_related(pod: &PodInfo, other: &PodInfo, namespaces: &Namespaces) -> bool {
     let mut required = pod.terms.iter().filter(|term| !matches!(term.kind, TermKind::Preferred(_)));
-    required.any(|term| term.selector.matches(&other.pod, namespaces))
-        || other.terms_of_kind(TermKind::AntiAffinity).any(|term| term.selector.matches(&pod.pod, namespaces))
+    required.any(|term| other.matches(&term.selector, namespaces))
+        || other.terms_of_kind(TermKind::AntiAffinity).any(|term| pod.matches(&term.selector, namespaces))
 }
 
 /// Returns the score of each of the `feasible` nodes by the preferred terms of the pod, and by the terms of other pods that

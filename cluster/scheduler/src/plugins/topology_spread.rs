@@ -18,7 +18,6 @@ use crate::{
 };
 use api::selector::{LabelSelector, Operator};
 use k8s_openapi::api::core::v1::TopologySpreadConstraint;
-use kube::ResourceExt;
 use std::sync::LazyLock;
 
 const HOSTNAME: &str = "kubernetes.io/hostname";
@@ -154,7 +153,7 @@ impl<'a> Spreading<'a, '_> {
             Constraint {
                 spec,
                 topology: self.cluster.topology(&spec.topology_key),
-                matches_self: matches_labels(&labels, self.pod.pod.labels()),
+                matches_self: matches_labels(&labels, &self.pod.labels),
                 query: (!labels.is_empty()).then(|| PodQuery {
                     selectors: vec![PodSelector::in_namespace(self.pod.namespace(), labels)],
                     includes_terminating: false,
@@ -226,5 +225,5 @@ pub(crate) fn may_count(pod: &PodInfo, other: &PodInfo) -> bool {
     let mut required = own.iter().filter(|constraint| constraint.when_unsatisfiable == REQUIRED);
     pod.namespace() == other.namespace()
         && (own.is_empty()
-            || required.any(|constraint| matches_labels(&selector(constraint, pod), other.pod.labels())))
+            || required.any(|constraint| matches_labels(&selector(constraint, pod), &other.labels)))
 }

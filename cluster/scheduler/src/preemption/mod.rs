@@ -228,7 +228,7 @@ fn harm(candidate: &Candidate) -> Harm {
 
 /// Returns whether a pod is terminating because this scheduler or an earlier leader has preempted it.
 pub(crate) fn is_preempted(pod: &PodInfo, cluster: &ClusterState) -> bool {
-    let mut conditions = pod.pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let conditions = || pod.pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
     cluster.preempted.contains(pod.uid())
-        || (pod.is_terminating && conditions.any(|condition| condition.reason.as_deref() == Some(REASON)))
+        || (pod.is_terminating && conditions().any(|condition| condition.reason.as_deref() == Some(REASON)))
 }

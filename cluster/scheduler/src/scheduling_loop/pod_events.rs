@@ -4,7 +4,7 @@ use super::SchedulingLoop;
 use crate::{
     config::Config,
     plugin_set::{Plugin, PluginSet},
-    plugins::{exclusive_use::disks, pod_affinity::are_related, topology_spread::may_count},
+    plugins::{pod_affinity::are_related, topology_spread::may_count},
     queue::{Event, QueueState},
     state::{columns::NodeId, pod_info::PodInfo},
 };
@@ -27,7 +27,10 @@ impl SchedulingLoop {
         let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref()).unwrap_or("Pending");
         match node {
             _ if matches!(phase, "Succeeded" | "Failed") => self.remove_pod(&uid),
-            Some(node) => self.on_assigned(PodInfo::new(pod.clone()), node),
+            Some(node) => {
+                let packed = change.stored.clone().map(|stored| PodInfo::packed(pod, stored));
+                self.on_assigned(packed.unwrap_or_else(|| PodInfo::new(pod.clone())), node);
+            }
             None if pod.metadata.deletion_timestamp.is_some() => self.remove_pod(&uid),
             None => self.on_pending(PodInfo::new(pod.clone())),
         }
@@ -58,18 +61,18 @@ impl SchedulingLoop {
             self.on_departure(nominated, &pod);
         }
         // The other pods of its gang may wait for this one.
-        let is_new = old.as_ref().is_none_or(|(_, old)| old.spec().node_name.is_none());
+        let is_new = old.as_ref().is_none_or(|(_, old)| !old.is_bound);
         if let Some(group) = pod.group().filter(|_| is_new) {
             self.queue.wake_group(&group, now, "AssignedPodAdd");
         }
         let Some((old_node, old)) = old else { return self.wake_related(&pod, "AssignedPodAdd") };
-        let placement = |own: &PodInfo| (own.spec().node_name.is_some(), own.is_terminating);
+        let placement = |own: &PodInfo| (own.is_bound, own.is_terminating);
         if Some(old_node) != id {
             self.on_departure(old_node, &old);
         } else if pod.requests.is_below(&old.requests) {
             self.offers.offer(old_node, &self.queue);
         }
-        if placement(&old) != placement(&pod) || old.pod.metadata.labels != pod.pod.metadata.labels {
+        if placement(&old) != placement(&pod) || old.labels != pod.labels {
             [&old, &pod].into_iter().for_each(|version| self.wake_related(version, "AssignedPodUpdate"));
         }
     }
@@ -135,7 +138,7 @@ impl SchedulingLoop {
             (true, Plugin::Extender),
             (!pod.ports.is_empty(), Plugin::NodePorts),
             (!pod.claims.is_empty(), Plugin::NodeVolumeLimits),
-            (!pod.claims.is_empty() || disks(pod).next().is_some(), Plugin::VolumeRestrictions),
+            (!pod.claims.is_empty() || !pod.disks.is_empty(), Plugin::VolumeRestrictions),
         ];
         let plugins: PluginSet =
             plugins.into_iter().filter(|(is_used, _)| *is_used).map(|(_, plugin)| plugin).collect();

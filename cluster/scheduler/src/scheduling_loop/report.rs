@@ -32,7 +32,7 @@ impl SchedulingLoop {
             None if nominated == stored => return,
             None => {}
         }
-        let (client, pod) = (self.client.clone(), pod.pod.clone());
+        let (client, pod) = (self.client.clone(), pod.pod.shared().clone());
         self.reports.spawn(async move {
             if let Err(error) = requests::patch_status(&client, &pod, status).await {
                 tracing::debug!(pod = ?pod.metadata.name, %error, "cannot update the PodScheduled condition");

@@ -100,16 +100,18 @@ async fn with_nodes(names: &[&str]) -> SchedulingLoop {
 impl SchedulingLoop {
     fn put(&mut self, pod: &PodInfo) {
         self.on_pod(&Change {
+            stored: None,
             key: client::ObjectKey::from_object(&*pod.pod),
             old: None,
-            new: Some(pod.pod.clone()),
+            new: Some(pod.pod.shared().clone()),
         });
     }
 
     fn delete(&mut self, pod: &PodInfo) {
         self.on_pod(&Change {
+            stored: None,
             key: client::ObjectKey::from_object(&*pod.pod),
-            old: Some(pod.pod.clone()),
+            old: Some(pod.pod.shared().clone()),
             new: None,
         });
     }
@@ -174,6 +176,7 @@ async fn a_gang_is_bound_when_its_group_exists_and_enough_pods_fit() {
     assert_eq!(scheduling.binding("ab").await, "", "the group does not exist");
     let group = json!({ "metadata": { "name": "g", "uid": "g" }, "spec": { "schedulingPolicy": { "gang": { "minCount": 3 } } } });
     scheduling.on_group(&Change {
+        stored: None,
         key: client::ObjectKey::new("ns", "g"),
         old: None,
         new: Some(object(group)),
@@ -227,6 +230,7 @@ async fn a_pod_with_an_extended_resource_is_woken_by_its_class_and_by_room() {
     assert!(!is_claiming(&mut scheduling, &small).await);
     let class = object(json!({ "spec": { "extendedResourceName": "example.com/gpu" } }));
     scheduling.on_device_class(&Change {
+        stored: None,
         key: client::ObjectKey::new("", "gpu"),
         old: None,
         new: Some(class),

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `nodes.rs` | nodes with their pods; resources as columns |
 //! | `columns.rs` | cached columns, shared by the pods of a class |
-//! | `pods.rs`, `pod_info.rs` | pods, counted by selector and by affinity term; the parsed pod |
+//! | `pods.rs`, `pod_info.rs`, `lazy_pod.rs` | pods, counted by selector and by affinity term; the parsed pod; its object |
 //! | `harm.rs` | harm of a preemption on a node |
 //! | `selector.rs`, `topology.rs` | selectors and their index; topology domains |
 //! | `storage.rs` | claims, volumes and attachments |
@@ -13,6 +13,7 @@
 
 pub(crate) mod columns;
 pub(crate) mod harm;
+mod lazy_pod;
 pub(crate) mod nodes;
 pub(crate) mod pod_info;
 pub(crate) mod pods;

@@ -1,23 +1,34 @@
 //! A pod with the parts of its spec that decisions read, parsed once.
 
-use super::selector::{PodSelector, Token, add_label_keys, label_selector};
+use super::{
+    lazy_pod::LazyPod,
+    selector::{Labels, Namespaces, PodSelector, Token, add_label_keys, label_selector},
+};
 use crate::{
     devices::extended,
     resources::{HostPort, PodRequests, host_ports},
 };
 use api::selector::Operator;
-use client::{ObjectKey, volumes::claims_of};
+use client::{ObjectKey, Stored, volumes::claims_of};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Pod, PodAffinityTerm, PodSpec, WeightedPodAffinityTerm};
+use k8s_openapi::api::core::v1::{Pod, PodAffinityTerm, PodSpec, Volume, WeightedPodAffinityTerm};
 use kube::ResourceExt;
 use std::{
     cmp::Reverse,
-    sync::{Arc, LazyLock},
+    sync::{Arc, LazyLock, OnceLock},
 };
 
 #[derive(Debug, PartialEq)]
 pub(crate) struct PodInfo {
-    pub pod: Arc<Pod>,
+    pub pod: LazyPod,
+    pub key: ObjectKey,
+    uid: Box<str>,
+    pub labels: Labels,
+    group: Option<ObjectKey>,
+    /// Volumes that name a disk, which pods of one node may not be able to share.
+    pub disks: Vec<Volume>,
+    /// Has `spec.nodeName`.
+    pub is_bound: bool,
     pub priority: i32,
     pub requests: PodRequests,
     pub ports: Vec<HostPort>,
@@ -51,29 +62,47 @@ pub(crate) enum TermKind {
 
 impl PodInfo {
     pub fn new(pod: Arc<Pod>) -> Arc<Self> {
+        Self::parse(&pod.clone(), LazyPod::Decoded(pod))
+    }
+
+    /// Like [`PodInfo::new`], but lets the cache pack the pod.
+    pub fn packed(pod: &Pod, stored: Stored<Pod>) -> Arc<Self> {
+        Self::parse(pod, LazyPod::Packed(stored, OnceLock::new()))
+    }
+
+    fn parse(pod: &Pod, object: LazyPod) -> Arc<Self> {
+        let spec = pod.spec.as_ref();
+        let group = spec.and_then(|spec| spec.scheduling_group.as_ref()?.pod_group_name.as_deref());
+        let volumes = spec.into_iter().flat_map(|spec| spec.volumes.iter().flatten());
         let namespace = pod.metadata.namespace.as_deref().unwrap_or("");
         let started = pod.status.as_ref().and_then(|status| status.start_time.as_ref());
         Arc::new(Self {
-            priority: pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0),
-            requests: PodRequests::new(&pod),
-            ports: host_ports(&pod),
-            terms: affinity_terms(&pod),
-            claims: claims_of(&pod).map(|name| ObjectKey::new(namespace, name)).collect(),
-            extended_claim: extended::claim_key(&pod),
-            tokens: Token::from_pod(&pod),
+            pod: object,
+            key: ObjectKey::from_object(pod),
+            uid: pod.metadata.uid.as_deref().unwrap_or("").into(),
+            labels: pod.labels().clone(),
+            group: group.map(|name| ObjectKey::new(namespace, name)),
+            disks: volumes.filter(|volume| is_disk(volume)).cloned().collect(),
+            is_bound: spec.is_some_and(|spec| spec.node_name.is_some()),
+            priority: spec.and_then(|spec| spec.priority).unwrap_or(0),
+            requests: PodRequests::new(pod),
+            ports: host_ports(pod),
+            terms: affinity_terms(pod),
+            claims: claims_of(pod).map(|name| ObjectKey::new(namespace, name)).collect(),
+            extended_claim: extended::claim_key(pod),
+            tokens: Token::from_pod(pod),
             is_terminating: pod.metadata.deletion_timestamp.is_some(),
             is_mirror: pod.annotations().contains_key("kubernetes.io/config.mirror"),
             started: started.map_or(Timestamp::MAX, |time| time.0),
-            pod,
         })
     }
 
     pub fn uid(&self) -> &str {
-        self.pod.metadata.uid.as_deref().unwrap_or("")
+        &self.uid
     }
 
     pub fn namespace(&self) -> &str {
-        self.pod.metadata.namespace.as_deref().unwrap_or("")
+        &self.key.namespace
     }
 
     pub fn spec(&self) -> &PodSpec {
@@ -87,8 +116,11 @@ impl PodInfo {
 
     /// Returns the pod's PodGroup.
     pub fn group(&self) -> Option<ObjectKey> {
-        let name = self.spec().scheduling_group.as_ref()?.pod_group_name.as_deref()?;
-        Some(ObjectKey::new(self.namespace(), name))
+        self.group.clone()
+    }
+
+    pub fn matches(&self, selector: &PodSelector, namespaces: &Namespaces) -> bool {
+        selector.matches(self.namespace(), &self.labels, namespaces)
     }
 
     pub fn terms_of_kind(&self, kind: TermKind) -> impl Iterator<Item = &AffinityTerm> {
@@ -99,6 +131,13 @@ impl PodInfo {
     pub fn importance(&self) -> (i32, Reverse<Timestamp>) {
         (self.priority, Reverse(self.started))
     }
+}
+
+fn is_disk(volume: &Volume) -> bool {
+    volume.iscsi.is_some()
+        || volume.rbd.is_some()
+        || volume.gce_persistent_disk.is_some()
+        || volume.aws_elastic_block_store.is_some()
 }
 
 fn affinity_terms(pod: &Pod) -> Vec<AffinityTerm> {

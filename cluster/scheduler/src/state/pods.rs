@@ -25,7 +25,7 @@ pub(crate) struct PodQuery {
 impl PodQuery {
     pub fn matches(&self, pod: &PodInfo, namespaces: &Namespaces) -> bool {
         (self.includes_terminating || !pod.is_terminating)
-            && self.selectors.iter().all(|selector| selector.matches(&pod.pod, namespaces))
+            && self.selectors.iter().all(|selector| pod.matches(selector, namespaces))
     }
 }
 
@@ -90,7 +90,7 @@ impl PodTable {
         namespaces: &Namespaces,
     ) -> Vec<(Arc<AffinityTerm>, &NodeCounts)> {
         let terms = self.terms.candidates(&pod.tokens).into_iter();
-        let matching = terms.filter(|term| term.selector.matches(&pod.pod, namespaces));
+        let matching = terms.filter(|term| pod.matches(&term.selector, namespaces));
         matching.filter_map(|term| self.terms.get(&term).map(|counts| (term, counts))).collect()
     }
 

@@ -27,14 +27,13 @@ impl PodSelector {
         Self { labels, namespaces: vec![namespace.to_owned()], namespace_selector: None }
     }
 
-    pub fn matches(&self, pod: &Pod, namespaces: &Namespaces) -> bool {
-        let namespace = pod.metadata.namespace.as_deref().unwrap_or("");
+    pub fn matches(&self, namespace: &str, labels: &Labels, namespaces: &Namespaces) -> bool {
         let selects_namespace = |selector: &LabelSelector| {
             matches_labels(selector, namespaces.get(namespace).unwrap_or(&Labels::new()))
         };
         (self.namespaces.iter().any(|own| own == namespace)
             || self.namespace_selector.as_ref().is_some_and(selects_namespace))
-            && matches_labels(&self.labels, pod.labels())
+            && matches_labels(&self.labels, labels)
     }
 
     /// Returns the alternatives to file this selector under: every matching pod has one token of each.

@@ -62,7 +62,7 @@ impl Workloads {
     /// Returns the selector of the pods that belong to all of the pod's Services and to its controller; empty if it has
     /// neither.
     pub fn siblings(&self, pod: &PodInfo) -> LabelSelector {
-        let own = pod.pod.labels();
+        let own = &pod.labels;
         let mut labels = std::collections::BTreeMap::new();
         for key in
             self.services.candidates(&pod.tokens).iter().filter(|key| &*key.namespace == pod.namespace())
@@ -86,9 +86,8 @@ impl Workloads {
         }
         let counting = |key: Arc<ObjectKey>| {
             let budget = self.budgets.get(&key).filter(|_| &*key.namespace == pod.namespace())?;
-            let is_counted =
-                pod.pod.metadata.name.as_ref().is_some_and(|name| budget.disrupted.contains(name));
-            (!is_counted && matches_labels(&budget.selector, pod.pod.labels()))
+            let is_counted = budget.disrupted.contains(&*pod.key.name);
+            (!is_counted && matches_labels(&budget.selector, &pod.labels))
                 .then_some((key, budget.disruptions_allowed))
         };
         self.budgets.candidates(&pod.tokens).into_iter().filter_map(counting).collect()

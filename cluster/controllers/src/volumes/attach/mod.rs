@@ -8,7 +8,7 @@ use crate::{
     api_errors::{has_status_code, ignore_not_found},
     caches::{BY_CLAIM, BY_NODE, claim_key},
     context::ControllerContext,
-    controller::{Controller, Keys, changed_keys, mapped_keys, run_controller},
+    controller::{Controller, Keys, changed_keys, mapped_keys, pod_keys, run_controller},
     objects::{name, namespace, uid, uid_precondition},
     pods::{is_terminal, node_name},
 };
@@ -62,7 +62,7 @@ pub(crate) async fn run(context: ControllerContext) {
 /// claim references, as the claim may be deleted before the deletion of the pod is received.
 fn on_pods(context: &ControllerContext) -> Keys {
     let volumes = context.caches.volumes.clone();
-    mapped_keys(&context.caches.pods, move |change| {
+    pod_keys(&context.caches.pods, move |change| {
         let state =
             |pod: &Option<Arc<Pod>>| pod.as_ref().map(|pod| (node_name(pod).is_some(), is_terminal(pod)));
         if state(&change.old) == state(&change.new) {

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | `store_bench/` | benchmarks of the store |
 //! | `api/` | load generator for any Kubernetes API server |
+//! | `pairs.rs`, `control_plane/` | the same requests for Trireme and for Kubernetes; their processes |
 //! | `scheduling/` | benchmarks of the scheduler, and its comparison with kube-scheduler |
 //! | `node/` | benchmarks of a node: pods, containers, memory, CPU |
 //! | `load.rs`, `grpc.rs`, `frames.rs`, `wire.rs`, `values.rs` | load generator for the store and etcd |
@@ -16,12 +17,14 @@
 
 mod api;
 mod cluster;
+mod control_plane;
 mod frames;
 mod grpc;
 mod load;
 mod measure;
 mod member;
 mod node;
+mod pairs;
 #[path = "../../chaos-tests/ports.rs"]
 mod ports;
 mod scheduling;
@@ -51,6 +54,8 @@ enum Command {
     Store(store_bench::StoreBenchmark),
     /// Measures a Kubernetes API server under load.
     Api(api::Args),
+    /// Compares the requests per second, CPU time and memory of Trireme and Kubernetes in one run.
+    Pairs(pairs::Args),
     /// Measures the scheduler, or compares it with kube-scheduler.
     #[command(subcommand)]
     Scheduler(scheduling::Benchmark),
@@ -90,6 +95,7 @@ fn main() -> Result<()> {
         // A write passes many short tasks in sequence. On one thread this needs no wake-up of another core.
         Command::Member(args) => runtime(Builder::new_current_thread())?.block_on(member::run(args)),
         Command::Api(args) => runtime(Builder::new_multi_thread())?.block_on(api::run(args)),
+        Command::Pairs(args) => runtime(Builder::new_multi_thread())?.block_on(pairs::run(args)),
         Command::Scheduler(benchmark) => {
             runtime(Builder::new_multi_thread())?.block_on(scheduling::run(benchmark))
         }

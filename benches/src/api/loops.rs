@@ -12,6 +12,7 @@ use serde_json::Value;
 use super::Bench;
 use super::client::ApiClient;
 use super::objects::{config_map, config_maps, fill};
+use super::target::Target;
 use crate::measure::{Latencies, cpu_seconds};
 
 /// Number of objects for `get` and `update`.
@@ -23,7 +24,7 @@ const LIST_CLIENTS: usize = 4;
 
 /// Request that clients repeat.
 #[derive(Clone, Copy)]
-enum Work {
+pub enum Work {
     Create,
     Get,
     Update,
@@ -41,31 +42,68 @@ struct LoopState {
     conflicts: AtomicUsize,
 }
 
-pub async fn create(bench: &Bench, clients: usize) -> Result<()> {
-    run(bench, &format!("create, {clients} clients"), Work::Create, clients).await
+/// Result of repeating one kind of request.
+pub struct Measurement {
+    pub per_second: f64,
+    pub p50_ms: f64,
+    pub p99_ms: f64,
+    /// CPU time of the servers for each request.
+    pub cpu_us: f64,
+    bytes_per_second: f64,
+    conflicts: usize,
 }
 
-pub async fn get(bench: &Bench) -> Result<()> {
-    fill(&bench.target, config_maps(), KEYS, key).await?;
-    run(bench, &format!("get, {} clients", bench.args.clients), Work::Get, bench.args.clients).await
+impl Work {
+    /// Returns the number of clients: `usual`, except for lists.
+    pub fn clients(self, usual: usize) -> usize {
+        if matches!(self, Work::List) { LIST_CLIENTS } else { usual }
+    }
 }
 
-pub async fn update(bench: &Bench) -> Result<()> {
-    fill(&bench.target, config_maps(), KEYS, key).await?;
-    let name = format!("read-modify-write, {} clients over {KEYS} keys", bench.args.clients);
-    run(bench, &name, Work::Update, bench.args.clients).await
+/// Creates the objects that `work` needs.
+pub async fn prepare(target: &Target, work: Work) -> Result<()> {
+    match work {
+        Work::Create => Ok(()),
+        Work::Get | Work::Update => fill(target, config_maps(), KEYS, key).await,
+        Work::List => {
+            fill(target, config_maps(), LISTED, |n| config_map(&format!("l-{n}"), "list", "0")).await
+        }
+    }
 }
 
-pub async fn list(bench: &Bench) -> Result<()> {
-    fill(&bench.target, config_maps(), LISTED, |n| config_map(&format!("l-{n}"), "list", "0")).await?;
-    run(bench, &format!("list of {LISTED} objects, {LIST_CLIENTS} clients"), Work::List, LIST_CLIENTS).await
+/// Measures `work`, and prints the result.
+pub(super) async fn run(bench: &Bench, work: Work, clients: usize) -> Result<()> {
+    prepare(&bench.target, work).await?;
+    let clients = work.clients(clients);
+    let measured = measure(&bench.target, &bench.args.pids, work, clients, bench.time()).await?;
+    let Measurement { per_second, p50_ms, p99_ms, cpu_us, bytes_per_second, conflicts } = measured;
+    let (name, details) = match work {
+        Work::Create => ("create".to_owned(), String::new()),
+        Work::Get => ("get".to_owned(), String::new()),
+        Work::Update => {
+            (format!("read-modify-write over {KEYS} keys"), format!(", {conflicts} conflicts retried"))
+        }
+        Work::List => (format!("list of {LISTED} objects"), format!(", {:.0} MB/s", bytes_per_second / 1e6)),
+    };
+    println!(
+        "{name}, {clients} clients: {per_second:.0}/s, p50 {p50_ms:.2} ms, p99 {p99_ms:.2} ms, \
+         {cpu_us:.0} us CPU of the servers each{details}"
+    );
+    Ok(())
 }
 
 fn key(n: usize) -> Bytes {
     config_map(&format!("k-{n}"), "keys", "0")
 }
 
-async fn run(bench: &Bench, name: &str, work: Work, clients: usize) -> Result<()> {
+/// Repeats `work` for `time`. `pids` are the processes of the servers.
+pub async fn measure(
+    target: &Target,
+    pids: &[u32],
+    work: Work,
+    clients: usize,
+    time: Duration,
+) -> Result<Measurement> {
     let run = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?.as_millis() as u64;
     let shared = Arc::new(LoopState {
         work,
@@ -77,10 +115,10 @@ async fn run(bench: &Bench, name: &str, work: Work, clients: usize) -> Result<()
     });
     let mut connected = Vec::new();
     for n in 0..clients {
-        connected.push(ApiClient::connect(&bench.target, n).await?);
+        connected.push(ApiClient::connect(target, n).await?);
     }
-    let cpu = cpu_seconds(&bench.args.pids)?;
-    let (started, time) = (Instant::now(), bench.time());
+    let cpu = cpu_seconds(pids)?;
+    let started = Instant::now();
     let running: Vec<_> = connected
         .into_iter()
         .map(|client| tokio::spawn(run_client(client, shared.clone(), started, time)))
@@ -91,20 +129,14 @@ async fn run(bench: &Bench, name: &str, work: Work, clients: usize) -> Result<()
     }
     let seconds = started.elapsed().as_secs_f64();
     let count = latencies.len() as f64;
-    let cpu = (cpu_seconds(&bench.args.pids)? - cpu) / count * 1e6;
-    println!(
-        "{name}: {:.0}/s, p50 {:.2} ms, p99 {:.2} ms, {cpu:.0} us CPU of the servers each",
-        count / seconds,
-        latencies.percentile_ms(0.5),
-        latencies.percentile_ms(0.99),
-    );
-    let (bytes, conflicts) = (shared.bytes.load(Ordering::Relaxed), shared.conflicts.load(Ordering::Relaxed));
-    match work {
-        Work::List => println!("  {:.0} MB/s", bytes as f64 / seconds / 1e6),
-        Work::Update => println!("  {conflicts} conflicts, retried"),
-        Work::Create | Work::Get => {}
-    }
-    Ok(())
+    Ok(Measurement {
+        per_second: count / seconds,
+        p50_ms: latencies.percentile_ms(0.5),
+        p99_ms: latencies.percentile_ms(0.99),
+        cpu_us: (cpu_seconds(pids)? - cpu) / count * 1e6,
+        bytes_per_second: shared.bytes.load(Ordering::Relaxed) as f64 / seconds,
+        conflicts: shared.conflicts.load(Ordering::Relaxed),
+    })
 }
 
 async fn run_client(

@@ -12,7 +12,7 @@
 
 pub mod client;
 mod flood;
-mod loops;
+pub mod loops;
 pub mod objects;
 mod pods;
 pub mod target;
@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
+use self::loops::Work;
 use self::target::Target;
 use crate::measure::resident;
 
@@ -114,11 +115,11 @@ pub async fn run(args: Args) -> Result<()> {
     objects::make_namespace(&bench.target).await.context("creating the namespace failed")?;
     for benchmark in benchmarks {
         match benchmark {
-            ApiBenchmark::Create => loops::create(&bench, bench.args.clients).await?,
-            ApiBenchmark::CreateOne => loops::create(&bench, 1).await?,
-            ApiBenchmark::Get => loops::get(&bench).await?,
-            ApiBenchmark::Update => loops::update(&bench).await?,
-            ApiBenchmark::List => loops::list(&bench).await?,
+            ApiBenchmark::Create => loops::run(&bench, Work::Create, bench.args.clients).await?,
+            ApiBenchmark::CreateOne => loops::run(&bench, Work::Create, 1).await?,
+            ApiBenchmark::Get => loops::run(&bench, Work::Get, bench.args.clients).await?,
+            ApiBenchmark::Update => loops::run(&bench, Work::Update, bench.args.clients).await?,
+            ApiBenchmark::List => loops::run(&bench, Work::List, bench.args.clients).await?,
             ApiBenchmark::Watch => watch::run(&bench).await?,
             ApiBenchmark::Memory => memory(&bench)?,
             ApiBenchmark::Pods => pods::run(&bench).await?,

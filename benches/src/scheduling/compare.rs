@@ -12,10 +12,9 @@ use serde_json::{Value, json};
 
 use super::objects::{self, collection_path, object};
 use super::random::{self, Case, NAMESPACES};
-use super::servers::{
-    Programs, Servers, create_namespace, poll, scheduler_config, wait_for_claims, wait_for_nodes,
-};
+use super::servers::{Programs, create_namespace, poll, scheduler_config, wait_for_claims, wait_for_nodes};
 use crate::api::client::ApiClient;
+use crate::control_plane::ControlPlane;
 
 /// Time for kube-scheduler's watches to deliver the objects of a case.
 const SETTLE_TIME: Duration = Duration::from_millis(500);
@@ -93,7 +92,7 @@ fn preemption(node: &str, mut victims: Vec<String>) -> String {
 
 /// Returns the decisions of kube-scheduler, one on each line.
 async fn record(args: &Args, peer: &Path) -> Result<String> {
-    let servers = Servers::start(&args.programs, 1, "1h")?;
+    let servers = ControlPlane::start(args.programs.program.clone(), 1, "1h")?;
     let client = &mut ApiClient::connect(&servers.target, 0).await?;
     for namespace in NAMESPACES {
         create_namespace(client, &random::namespace(namespace)).await?;
@@ -102,7 +101,7 @@ async fn record(args: &Args, peer: &Path) -> Result<String> {
     for object in (0..random::PODS).map(objects::priority_class).chain([driver]) {
         objects::create(client, &object).await?;
     }
-    let _peer = servers.start_peer(peer, &random::profiles())?;
+    let _peer = super::servers::start_peer(&servers, peer, &random::profiles())?;
     let mut lines =
         "# Decisions of kube-scheduler 1.36 for the cases of src/scheduling/random.rs, from seed 0 on.\n"
             .to_owned();

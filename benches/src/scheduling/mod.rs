@@ -6,7 +6,7 @@
 //! | `decisions.rs` | decisions alone, in this process |
 //! | `throughput.rs`, `fleet.rs` | through the API of three servers; simulated nodes |
 //! | `compare.rs`, `random.rs` | equal decisions for random clusters |
-//! | `servers.rs` | processes of the servers and of kube-scheduler |
+//! | `servers.rs` | kube-scheduler; waiting for controllers |
 
 mod compare;
 mod decisions;

@@ -1,18 +1,20 @@
 //! Pods per second through the API: created by clients, bound by a scheduler, and reported as running by simulated nodes.
 
 use std::collections::HashMap;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
 use serde_json::{Value, json};
 
 use super::fleet::{Fleet, Progress};
 use super::objects::{self, object};
-use super::servers::{Process, Programs, Servers, create_namespace, wait_for_claims};
+use super::servers::{Programs, create_namespace, poll, wait_for_claims};
 use super::workloads::{self, HIGH_PRIORITY, NAMESPACE, Workload};
 use crate::api::client::ApiClient;
 use crate::api::target::Target;
+use crate::control_plane::{ControlPlane, Process};
 use crate::measure::{Latencies, cpu_seconds, resident};
 
 const PEER: &str = "kube-scheduler";
@@ -43,23 +45,53 @@ pub struct Args {
     /// The nodes do not report pods as running, as in Kubernetes' scheduler_perf.
     #[arg(long)]
     bind_only: bool,
+    /// Directory with etcd, kube-apiserver, kube-controller-manager and kube-scheduler, which get the same workloads
+    /// afterwards.
+    #[arg(long, value_name = "DIR", conflicts_with = "kube_scheduler")]
+    kubernetes: Option<PathBuf>,
+    /// Kills the server of the scheduler at the end, and measures the time until the next pod is bound.
+    #[arg(long)]
+    failover: bool,
 }
 
 struct Run<'a> {
     args: &'a Args,
-    servers: Servers,
+    /// Name of the control plane in the table.
+    name: &'static str,
+    servers: ControlPlane,
     fleet: Fleet,
 }
 
 pub async fn run(args: &Args) -> Result<()> {
-    let servers = Servers::start(&args.programs, args.servers, "50s")?;
+    ensure!(!args.failover || args.servers >= 3, "--failover needs at least three servers");
+    let servers = ControlPlane::start(args.programs.program.clone(), args.servers, "50s")?;
+    let (servers, own) = run_workloads(args, "Trireme", servers).await?;
+    match args.failover {
+        true => fail_over(servers).await?,
+        false => drop(servers),
+    }
+    let Some(programs) = &args.kubernetes else { return Ok(()) };
+    let servers = ControlPlane::start_kubernetes(programs, args.servers).await?;
+    let (_, theirs) = run_workloads(args, "Kubernetes", servers).await?;
+    for (workload, (own, theirs)) in args.workloads.iter().zip(own.iter().zip(theirs)) {
+        println!("{}: {:.1}x the pods per second of Kubernetes", workload.name(), own / theirs);
+    }
+    Ok(())
+}
+
+/// Prints a table. Returns the pods per second of each workload.
+async fn run_workloads(
+    args: &Args,
+    name: &'static str,
+    servers: ControlPlane,
+) -> Result<(ControlPlane, Vec<f64>)> {
     let mut client = ApiClient::connect(&servers.target, 0).await?;
     create_namespace(&mut client, &object("Namespace", "", NAMESPACE, Value::Null)).await?;
     objects::create(&mut client, &objects::priority_class(HIGH_PRIORITY)).await?;
     objects::create(&mut client, &object("CSIDriver", "", objects::DRIVER, json!({"attachRequired": false})))
         .await?;
     let fleet = Fleet::start(&servers.target, args.nodes, !args.bind_only).await?;
-    let mut run = Run { args, servers, fleet };
+    let mut run = Run { args, name, servers, fleet };
     let placed = args.nodes * args.placed_per_node;
     for first in (0..placed).step_by(args.nodes) {
         let pods: Vec<_> = (first..first + args.nodes)
@@ -75,19 +107,41 @@ pub async fn run(args: &Args) -> Result<()> {
         "| workload | scheduler | pods/s | CPU per pod: servers, ms | kube-scheduler, ms | create p99, ms | start p99, ms |"
     );
     println!("|---|---|---|---|---|---|---|");
+    let mut rates = Vec::new();
     for workload in &args.workloads {
         let own = run.measure(*workload, None).await?;
+        rates.push(own);
         if let Some(program) = &args.programs.kube_scheduler {
             // It runs only during its turn: otherwise its watches would cost time during Trireme's.
-            let peer = run.servers.start_peer(program, &json!([{"schedulerName": PEER}]))?;
+            let peer = super::servers::start_peer(&run.servers, program, &json!([{"schedulerName": PEER}]))?;
             let theirs = run.measure(*workload, Some(&peer)).await?;
             println!("| {} | ratio | {:.1}x | | | | |", workload.name(), own / theirs);
         }
     }
-    let memory =
-        run.servers.processes.iter().map(|server| Ok(format!("{} MB", resident(server.id())? / 1_000_000)));
-    println!("\nresident memory of the servers: {}", memory.collect::<Result<Vec<_>>>()?.join(", "));
+    print_memory(&run.servers)?;
+    Ok((run.servers, rates))
+}
+
+fn print_memory(servers: &ControlPlane) -> Result<()> {
+    let memory = servers.pids().into_iter().map(|pid| Ok(format!("{} MB", resident(pid)? / 1_000_000)));
+    println!("\nresident memory of the servers: {}\n", memory.collect::<Result<Vec<_>>>()?.join(", "));
     Ok(())
+}
+
+/// Kills the scheduler's leader, and prints the time until another server has bound a pod.
+async fn fail_over(mut servers: ControlPlane) -> Result<()> {
+    let path = objects::path(&object("Lease", "kube-system", "kube-scheduler", Value::Null));
+    let lease = objects::get(&mut ApiClient::connect(&servers.target, 0).await?, &path).await?;
+    let holder = lease["spec"]["holderIdentity"].as_str().unwrap_or_default();
+    let leader = (0..servers.processes.len()).find(|number| holder.starts_with(&format!("server-{number}_")));
+    let leader = leader.with_context(|| format!("unexpected holder of the scheduler's Lease: {holder:?}"))?;
+    let mut client = ApiClient::connect(&servers.target, leader + 1).await?;
+    let (pod, began) = (Workload::Basic.pod("failover", 0, 1).0, Instant::now());
+    drop(servers.processes.remove(leader));
+    objects::create(&mut client, &pod).await?;
+    poll(&mut client, &objects::path(&pod), |pod| pod["spec"]["nodeName"].is_string()).await?;
+    println!("first binding after kill -9 of the scheduler's server: {:.2} s", began.elapsed().as_secs_f64());
+    print_memory(&servers)
 }
 
 /// Measurements of placing some pods.
@@ -117,7 +171,7 @@ impl Run<'_> {
         pods.insert(0, Workload::Basic.pod(&format!("{prefix}-first"), 0, 1).0);
         pods.iter_mut().for_each(|pod| pod["spec"]["schedulerName"] = scheduler.into());
         self.place(&pods[..1], None).await?;
-        let servers: Vec<u32> = self.servers.processes.iter().map(Process::id).collect();
+        let servers: Vec<u32> = self.servers.pids();
         let peers: Vec<u32> = peer.map(Process::id).into_iter().collect();
         let before = (cpu_seconds(&servers)?, cpu_seconds(&peers)?);
         let mut placed = self.place(&pods[1..], self.args.rate).await?;
@@ -128,7 +182,7 @@ impl Run<'_> {
         println!(
             "| {} | {} | {rate:.0} | {:.2} | {:.2} | {:.0} | {:.0} |",
             workload.name(),
-            if peer.is_some() { PEER } else { "Trireme" },
+            if peer.is_some() { PEER } else { self.name },
             per_pod(&servers, before.0)?,
             per_pod(&peers, before.1)?,
             placed.creation.percentile_ms(0.99),

@@ -9,8 +9,8 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr as UnixAddr, UnixDatagram};
 use std::sync::{Mutex, PoisonError};
 
-/// Below the node ports and the kernel's ephemeral ports.
-const PORTS: Range<u16> = 15_000..30_000;
+/// Above the fixed ports of tests; below the node ports and the kernel's ephemeral ports.
+const PORTS: Range<u16> = 20_000..30_000;
 const BLOCK_SIZE: u16 = 100;
 
 /// Ports of the current block that have not been returned yet.

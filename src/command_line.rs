@@ -3,7 +3,7 @@
 use anyhow::Result;
 use clap::{CommandFactory, Parser, Subcommand};
 
-use crate::{admin, agent, balancer, down, image, node, server, status, up};
+use crate::{admin, agent, balancer, down, image, node, server, status, up, why};
 
 /// Kubernetes, rowed by three: a Kubernetes-compatible cluster in one binary.
 #[derive(Parser, Debug)]
@@ -21,6 +21,8 @@ enum Command {
     Down(down::Options),
     /// Show the servers and nodes on this machine.
     Status(status::Options),
+    /// Explain what holds up a pod, workload, Service, claim, node or namespace.
+    Why(why::Options),
     /// Run commands in the network of a server or node of the local cluster.
     #[command(subcommand)]
     Node(node::Action),
@@ -56,6 +58,7 @@ impl Arguments {
             Command::Up(options) => up::run(&options),
             Command::Down(options) => down::run(&options),
             Command::Status(options) => status::run(&options),
+            Command::Why(options) => why::run(&options),
             Command::Node(action) => node::run(action),
             Command::Image(action) => image::run(action),
             Command::Server(options) => server::run(&options),

@@ -2,6 +2,7 @@
 //!
 //! - a local cluster: `up`, `down`, `status`, `node`, `balancer`, with `local_cluster`
 //! - a real cluster: `server`, `agent`, `admin`
+//! - `why` finds what holds up an object
 //! - images of nodes: `image` is the command, `image_api` its connection to the agents
 //! - shared: `config`, `data_dir`, `duration`, `errors`, `host`, `kubeconfig`, `private_files`, `progress`, `release`, `signals`
 //! - `reference`: tests that generate the reference pages in `docs`
@@ -30,6 +31,7 @@ mod server;
 mod signals;
 mod status;
 mod up;
+mod why;
 
 use std::process::ExitCode;
 

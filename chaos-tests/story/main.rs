@@ -31,6 +31,7 @@ mod storage;
 mod survival;
 mod tools;
 mod verbs;
+mod why;
 mod writer;
 
 use std::sync::Mutex;
@@ -58,6 +59,7 @@ const STORY: &[Step] = &[
     ("preemption: only the pod that is in the way is deleted", scheduling::preemption),
     ("ResourceClaims: a device passes from one pod to the next", scheduling::resource_claims),
     ("a gang starts when all its pods fit", scheduling::gang),
+    ("`trireme why` finds the cause in broken situations", why::broken_objects),
     ("kubectl commands", verbs::all),
     ("authentication and authorization: RBAC, tokens, certificates", identity::all),
     ("admission: limits, policies, a webhook that times out", admission::all),

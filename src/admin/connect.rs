@@ -13,7 +13,7 @@ use crate::{kubeconfig, local_cluster};
 /// Selects the cluster.
 #[derive(clap::Args, Debug)]
 pub struct Target {
-    /// Kubeconfig of an administrator [default: $KUBECONFIG, else the local cluster's, else that of the server on
+    /// Kubeconfig of the cluster [default: $KUBECONFIG, else the local cluster's, else that of the server on
     /// this machine].
     #[arg(long, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,

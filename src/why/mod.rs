@@ -1,0 +1,85 @@
+//! `trireme why`: follows an object to the cause that holds it up, and names a command that helps.
+//!
+//! `objects` reads the API, `answer` is the result. The other files each examine one kind, and call each other where the
+//! chain continues: `service` and `workload` lead to `pod`, which leads to `container`, `claim` and `node`.
+
+mod answer;
+mod claim;
+mod container;
+mod namespace;
+mod node;
+mod objects;
+mod pod;
+mod service;
+mod workload;
+
+use anyhow::{Context, Result, bail};
+
+use crate::admin::connect::Target;
+use answer::Answer;
+use objects::{Kind, Lookup, Object, Objects};
+
+/// Options of `trireme why`.
+#[derive(clap::Args, Debug)]
+pub struct Options {
+    /// Object as KIND/NAME. Kinds: pod, deployment, replicaset, statefulset, daemonset, job, service, pvc, node, namespace.
+    #[arg(value_name = "KIND/NAME")]
+    object: String,
+    /// Name of the object, if the first argument is only its kind.
+    name: Option<String>,
+    /// Namespace of the object.
+    #[arg(long, short, default_value = "default")]
+    namespace: String,
+    #[command(flatten)]
+    target: Target,
+}
+
+type Examine = fn(&Objects, &Object) -> Result<Answer>;
+
+/// Kinds with their short names in kubectl.
+const KINDS: [(Kind, &str, Examine); 10] = [
+    (objects::POD, "po", pod::examine),
+    (objects::DEPLOYMENT, "deploy", workload::examine),
+    (objects::REPLICA_SET, "rs", workload::examine),
+    (objects::STATEFUL_SET, "sts", workload::examine),
+    (objects::DAEMON_SET, "ds", workload::examine),
+    (objects::JOB, "job", workload::examine),
+    (objects::SERVICE, "svc", service::examine),
+    (objects::CLAIM, "persistentvolumeclaim", claim::examine),
+    (objects::NODE, "no", node::examine),
+    (objects::NAMESPACE, "ns", namespace::examine),
+];
+
+/// Prints the answer.
+pub fn run(options: &Options) -> Result<()> {
+    let (kind, name) = match &options.name {
+        Some(name) => (options.object.as_str(), name.as_str()),
+        None => options.object.split_once('/').context("name the object as KIND/NAME, such as pod/web")?,
+    };
+    let (kind, examine) = find_kind(kind)?;
+    for name in [name, &options.namespace] {
+        if let Some(reason) = api::names::subdomain(name).first() {
+            bail!("invalid name {name:?}: {reason}");
+        }
+    }
+    let objects = Objects::connect(&options.target)?;
+    let place =
+        if kind.is_namespaced { format!(" in the namespace {}", options.namespace) } else { String::new() };
+    match objects.get(kind, &options.namespace, name)? {
+        Lookup::Found(object) => println!("{}", examine(&objects, &object)?),
+        Lookup::Missing => bail!("{}/{name} does not exist{place}", kind.name),
+        Lookup::Forbidden(message) => bail!("{message}"),
+    }
+    Ok(())
+}
+
+/// Accepts names as kubectl prints and reads them: `deployment.apps`, `deployments`, `deploy`.
+fn find_kind(text: &str) -> Result<(Kind, Examine)> {
+    let name = text.split('.').next().unwrap_or(text).to_lowercase();
+    let found =
+        KINDS.iter().find(|(kind, other, _)| [kind.name, kind.plural, other].contains(&name.as_str()));
+    let known = || KINDS.map(|(kind, ..)| kind.name).join(", ");
+    found
+        .map(|(kind, _, examine)| (*kind, *examine))
+        .with_context(|| format!("unknown kind {text:?}: use {}", known()))
+}

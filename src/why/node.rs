@@ -1,0 +1,65 @@
+//! Nodes: readiness, pressure, and what keeps a drain from ending.
+
+use anyhow::Result;
+use kube::api::ListParams;
+
+use super::answer::Answer;
+use super::objects::{BUDGET, Object, Objects, POD, text};
+
+pub fn examine(objects: &Objects, node: &Object) -> Result<Answer> {
+    if let Some(answer) = Answer::for_finalizers(node).or_else(|| not_ready(node)) {
+        return Ok(answer);
+    }
+    for (kind, help) in [
+        ("DiskPressure", "Free disk space on its machine: df -h /var/lib/trireme"),
+        ("MemoryPressure", "Limit the pods that use the most memory: kubectl top pods -A --sort-by=memory"),
+        ("PIDPressure", "Find the program with the most processes on its machine: ps -eLf"),
+        ("NetworkUnavailable", "Check the pods of the network plugin: kubectl get pods -A -o wide"),
+    ] {
+        if let Some(condition) = node.condition(kind, "True") {
+            return Ok(Answer::held_up(node, format!("has {kind}: {}", text(&condition["message"])), help));
+        }
+    }
+    if node["spec"]["unschedulable"] != true {
+        return Ok(Answer::fine(node, "is ready"));
+    }
+    let on_node = ListParams::default().fields(&format!("spec.nodeName={}", node.name()));
+    let pods = objects.list(POD, "", &on_node)?;
+    let budgets = objects.list(BUDGET, "", &ListParams::default())?;
+    for budget in budgets.iter().filter(|budget| budget["status"]["disruptionsAllowed"] == 0) {
+        let is_protected = |pod: &&Object| {
+            pod.namespace() == budget.namespace()
+                && !pod.has_ended()
+                && pod.matches(&budget["spec"]["selector"])
+        };
+        if let Some(pod) = pods.iter().find(is_protected) {
+            let help = format!(
+                "Add ready replicas on other nodes, or relax the budget: {}",
+                budget.kubectl("edit", "")
+            );
+            return Ok(Answer::held_up(
+                budget,
+                format!("allows no eviction of {pod}, so a drain waits"),
+                help,
+            )
+            .via(node));
+        }
+    }
+    Ok(Answer::held_up(
+        node,
+        "is cordoned: it gets no new pods",
+        format!("When it is ready for them: kubectl uncordon {}", node.name()),
+    ))
+}
+
+/// Returns the answer for a node that is not ready.
+pub fn not_ready(node: &Object) -> Option<Answer> {
+    if node.condition("Ready", "True").is_some() {
+        return None;
+    }
+    let cause = match node.condition("Ready", "False") {
+        Some(condition) => format!("is not ready: {}", text(&condition["message"])),
+        None => "its agent does not report to the servers".to_owned(),
+    };
+    Some(Answer::held_up(node, cause, "On its machine: trireme status; journalctl -u trireme-agent"))
+}

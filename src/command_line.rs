@@ -3,7 +3,7 @@
 use anyhow::Result;
 use clap::{CommandFactory, Parser, Subcommand};
 
-use crate::{admin, agent, balancer, down, image, node, server, status, up, why};
+use crate::{admin, agent, balancer, down, gateway, image, node, server, status, up, why};
 
 /// Kubernetes, rowed by three: a Kubernetes-compatible cluster in one binary.
 #[derive(Parser, Debug)]
@@ -33,6 +33,8 @@ enum Command {
     Server(Box<server::Options>),
     /// Run a node agent.
     Agent(Box<agent::Options>),
+    /// Run the proxy of a Gateway or an IngressClass. The servers start it in pods.
+    Gateway(gateway::Options),
     /// Administer a cluster: members, snapshots, certificates, tokens, encryption keys, recovery.
     #[command(subcommand)]
     Admin(admin::Action),
@@ -49,7 +51,10 @@ enum Command {
 impl Arguments {
     /// Returns whether the command is a long-running process, whose memory use matters.
     pub fn is_daemon(&self) -> bool {
-        matches!(self.command, Command::Server(_) | Command::Agent(_) | Command::Balancer(_))
+        matches!(
+            self.command,
+            Command::Server(_) | Command::Agent(_) | Command::Gateway(_) | Command::Balancer(_)
+        )
     }
 
     /// Runs the command.
@@ -63,6 +68,7 @@ impl Arguments {
             Command::Image(action) => image::run(action),
             Command::Server(options) => server::run(&options),
             Command::Agent(options) => agent::run(&options),
+            Command::Gateway(options) => gateway::run(options),
             Command::Admin(action) => admin::run(action),
             Command::Balancer(options) => balancer::run(options),
             Command::Completion { shell } => {

@@ -1,7 +1,7 @@
 //! `trireme`: Kubernetes, rowed by three. This file prepares the process; `command_line` selects the subcommand.
 //!
 //! - a local cluster: `up`, `down`, `status`, `node`, `balancer`, with `local_cluster`
-//! - a real cluster: `server`, `agent`, `admin`
+//! - a real cluster: `server`, `agent`, `gateway`, `admin`
 //! - `why` finds what holds up an object
 //! - images of nodes: `image` is the command, `image_api` its connection to the agents
 //! - shared: `config`, `data_dir`, `duration`, `errors`, `host`, `kubeconfig`, `private_files`, `progress`, `release`, `signals`
@@ -16,6 +16,7 @@ mod data_dir;
 mod down;
 mod duration;
 mod errors;
+mod gateway;
 mod host;
 mod image;
 mod image_api;

@@ -19,6 +19,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("trireme-backup", &["trireme-api", "trireme-client", "trireme-pki", "trireme-store"]),
     // Signs certificates and rotates keys.
     ("trireme-controllers", &["trireme-api", "trireme-client", "trireme-pki"]),
+    ("trireme-gateway", &["trireme-api", "trireme-client"]),
     ("trireme-scheduler", &["trireme-api", "trireme-client"]),
     ("trireme-runtime", &[]),
     ("trireme-network", &["trireme-api", "trireme-client"]),

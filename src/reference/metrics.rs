@@ -13,7 +13,8 @@ A metric appears with its first sample. [Paths and permissions](operations.md#me
 ";
 
 /// Headings of the page, and the source files whose metrics are below them. The first match applies.
-const SECTIONS: [(&str, &str); 6] = [
+const SECTIONS: [(&str, &str); 7] = [
+    ("Gateways: `/metrics` on port 10254 of their pods", "cluster/gateway/"),
     ("Probes: `/metrics/probes` of nodes", "cluster/agent/src/server/info.rs"),
     ("Containers: `/metrics/cadvisor` of nodes", "cluster/agent/src/server/stats/cadvisor.rs"),
     ("Resources: `/metrics/resource` of nodes", "cluster/agent/src/server/stats/resource.rs"),

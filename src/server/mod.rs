@@ -5,6 +5,7 @@
 //! - `member`: identity of this server as a member of the store; `member_record`: protection against a second cluster
 //! - `admin_kubeconfig`: kubeconfig of the administrator; `leaders`: previous leaders;
 //!   `service_range`: addresses of Services; `load_balancer`: those of load balancers; `disk`: detection of disk errors
+//! - `gateways`: the controller of Ingresses and Gateways
 
 mod admin_kubeconfig;
 mod admission;
@@ -12,6 +13,7 @@ mod audit;
 mod backup_options;
 mod disk;
 mod eviction;
+mod gateways;
 mod identity;
 mod leaders;
 mod load_balancer;
@@ -353,6 +355,7 @@ fn start_components(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<toki
         },
         registry: registry.clone(),
         failed_holder: Some(lost.clone()),
+        external: vec![gateways::controller(&shared)],
         shared,
         node_monitoring: settings.eviction.node_monitoring.clone(),
         terminated_pod_gc_threshold: settings.eviction.terminated_pod_gc_threshold,

@@ -16,7 +16,7 @@
 //! requests, groups of requests, objects, pods, pod templates and API discovery; `builtin.rs` lists the built-in
 //! resources; `backends.rs` resolves the pods of a Service; `history.rs` keeps the revisions of templates;
 //! `servers.rs` finds the API servers, `key_changes.rs` follows the cluster's keys, `bootstrap_tokens.rs` and
-//! `definitions.rs` read bootstrap tokens and custom resource definitions.
+//! `definitions.rs` read bootstrap tokens and custom resource definitions; `external.rs` serves controllers of other crates.
 //!
 //! Controllers:
 //! - workloads: `deployment`, `replicas` (ReplicaSet, ReplicationController), `stateful_set`, `daemon_set`, `job`,
@@ -52,6 +52,7 @@ mod deployment;
 mod discovered;
 mod disruption;
 mod endpoints;
+mod external;
 mod flow_control;
 mod gc;
 mod history;
@@ -87,6 +88,7 @@ use caches::Caches;
 pub use caches::SharedCaches;
 use client::{Elector, ElectorConfig, FailedHolder, Leadership, QueueMetrics, fenced, run_while_leading};
 use context::ControllerContext;
+pub use external::{ExternalController, Term};
 use futures::future::BoxFuture;
 pub use load_balancer::AddressRange;
 use node::heartbeats::Heartbeats;
@@ -121,6 +123,8 @@ pub struct Options {
     pub node_monitoring: NodeMonitoring,
     /// Number of terminated pods above which the oldest are deleted; 0 keeps all.
     pub terminated_pod_gc_threshold: usize,
+    /// Controllers of other crates.
+    pub external: Vec<ExternalController>,
 }
 
 /// Runs the controllers while this server leads, until `shutdown`; then releases the lease.
@@ -209,6 +213,7 @@ async fn run_term(
         Box::pin(volumes::class_protection::run(context.clone())),
     ];
     let mut tasks: JoinSet<()> = controllers.into_iter().collect();
+    tasks.extend(options.external.iter().map(|run| run(Term::new(&context))));
     while let Some(ended) = tasks.join_next().await {
         if let Err(error) = ended {
             tracing::error!(%error, "controller ended abnormally");

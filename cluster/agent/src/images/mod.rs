@@ -195,6 +195,13 @@ impl ImageManager {
             self.events.object(about, EventType::Warning, "InspectFailed", message.clone());
             return Err(PullFailure { reason: "InvalidImageName", message });
         };
+        if runtime::image::normalize(image).is_ok_and(|name| name == runtime::image::GATEWAY_IMAGE)
+            && let Err(error) = self.runtime.make_gateway_image().await
+        {
+            let message = format!("Failed to make the built-in image \"{image}\": {error}");
+            self.events.object(about, EventType::Warning, "Failed", message.clone());
+            return Err(PullFailure { reason: "ErrImagePull", message });
+        }
         let present = self.runtime.image(image);
         let built_in = present.as_ref().is_some_and(is_built_in);
         let mut credentials = None;

@@ -1014,6 +1014,24 @@ pub(super) const ROLES: &[Role] = &[
         aggregates: "",
         rules: &[Rule::of("create delete get list update watch", "core", "configmaps")],
     },
+    // Serves Ingresses and Gateways. Their proxies have no permissions.
+    Role {
+        namespace: "",
+        name: "trireme:gateway-controller",
+        aggregate_to: "",
+        aggregates: "",
+        rules: &[
+            Rule::of("create delete get patch", "core", "secrets services"),
+            Rule::of("create delete get patch", "apps", "deployments"),
+            Rule::of("patch", "networking.k8s.io", "ingresses/status"),
+            Rule::of("create", "gateway.networking.k8s.io", "gatewayclasses"),
+            Rule::of(
+                "patch",
+                "gateway.networking.k8s.io",
+                "backendtlspolicies/status gatewayclasses/status gateways/status grpcroutes/status httproutes/status tcproutes/status tlsroutes/status udproutes/status",
+            ),
+        ],
+    },
     // Nodes enforce NetworkPolicies.
     Role {
         namespace: "",
@@ -1459,6 +1477,13 @@ pub(super) const BINDINGS: &[Binding] = &[
         name: "trireme:kube-controller-manager",
         role_kind: "ClusterRole",
         role: "trireme:kube-controller-manager",
+        subjects: "user:system:kube-controller-manager",
+    },
+    Binding {
+        namespace: "",
+        name: "trireme:gateway-controller",
+        role_kind: "ClusterRole",
+        role: "trireme:gateway-controller",
         subjects: "user:system:kube-controller-manager",
     },
     // Kubernetes leaves the approval of nodes' serving certificates to other controllers.

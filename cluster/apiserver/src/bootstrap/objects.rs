@@ -27,12 +27,26 @@ pub(super) fn cluster_objects(cfg: &Config) -> Batch {
     ));
     batch.push(("services", kubernetes_service(cfg)));
     batch.push(("services", dns_service(cfg)));
+    batch.push(("ingressclasses", ingress_class(false)));
     batch
 }
 
 /// Objects created only in a new cluster, so that users can delete them.
 pub(super) fn only_in_new_cluster() -> Batch {
-    vec![("storageclasses", storage_class())]
+    vec![("storageclasses", storage_class()), ("ingressclasses", ingress_class(true))]
+}
+
+/// The class of the built-in Ingress controller. It is the default only in a new cluster: in an upgraded or imported
+/// one, another controller may serve the Ingresses without a class.
+fn ingress_class(is_default: bool) -> Value {
+    json!({
+        "apiVersion": "networking.k8s.io/v1", "kind": "IngressClass",
+        "metadata": {
+            "name": "trireme",
+            "annotations": {"ingressclass.kubernetes.io/is-default-class": is_default.to_string()},
+        },
+        "spec": {"controller": "trireme.io/gateway"},
+    })
 }
 
 fn priority_classes() -> Batch {

@@ -273,6 +273,7 @@ async fn default_classes_are_applied() {
         "apiVersion": "networking.k8s.io/v1", "kind": "IngressClass", "spec": {"controller": "example.com/x"},
         "metadata": {"name": "web", "annotations": {"ingressclass.kubernetes.io/is-default-class": "true"}},
     });
+    admin.delete("/apis/networking.k8s.io/v1/ingressclasses/trireme").await.expect(200);
     admin.post("/apis/networking.k8s.io/v1/ingressclasses", &class).await.expect(201);
     let ingress = json!({
         "apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "metadata": {"name": "i"},

@@ -56,6 +56,9 @@ async fn objects_without_a_controller_cause_warnings() {
     assert!(!has_warning(&admin.post(scalers, &scaler).await));
 
     let ingresses = format!("{NETWORKING}/namespaces/default/ingresses");
+    assert!(!has_warning(&admin.post(&ingresses, &ingress("default", None)).await));
+    let no_default = json!({"metadata": {"annotations": null}});
+    admin.merge(&format!("{NETWORKING}/ingressclasses/trireme"), &no_default).await.expect(200);
     assert!(has_warning(&admin.post(&ingresses, &ingress("none", None)).await));
     let label = json!({"metadata": {"labels": {"a": "b"}}});
     assert!(!has_warning(&admin.merge(&format!("{ingresses}/none"), &label).await), "only once");

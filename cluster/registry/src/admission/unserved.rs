@@ -31,12 +31,14 @@ const UNSERVED: &[Unserved] = &[
         plural: "ingresses",
         needs_it: |_| true,
         is_served: has_ingress_controller,
-        warning: "Ingress is stored but not served: no IngressClass names a controller for it",
+        warning: "Ingress is stored but not served: no IngressClass names a controller for it. The class of the \
+                  built-in controller is \"trireme\"",
     },
 ];
 
 const SERVICES: &str = "/core/services/";
 const INGRESS_CLASSES: &str = "/networking.k8s.io/ingressclasses/";
+const BUILT_IN_CONTROLLER: &str = "trireme.io/gateway";
 /// Annotation that selects the controller of an Ingress without an IngressClass.
 const INGRESS_CLASS: &str = "kubernetes.io/ingress.class";
 
@@ -66,7 +68,7 @@ fn has_load_balancer(attributes: &Attributes<'_>, service: &Value) -> bool {
     })
 }
 
-/// An Ingress without a class may be handled by the controller of any IngressClass.
+/// An Ingress without a class may be handled by any controller except the built-in one, which needs a default class.
 fn has_ingress_controller(attributes: &Attributes<'_>, ingress: &Value) -> bool {
     let view = attributes.view;
     if ingress["metadata"]["annotations"][INGRESS_CLASS].is_string() {
@@ -74,6 +76,9 @@ fn has_ingress_controller(attributes: &Attributes<'_>, ingress: &Value) -> bool 
     }
     match ingress["spec"]["ingressClassName"].as_str() {
         Some(class) => view.get(&format!("{INGRESS_CLASSES}{class}")).is_some(),
-        None => view.count(INGRESS_CLASSES) > 0,
+        None => view
+            .range(INGRESS_CLASSES, None)
+            .filter_map(|class| class.parse::<Value>().ok())
+            .any(|class| class["spec"]["controller"] != BUILT_IN_CONTROLLER),
     }
 }

@@ -24,6 +24,17 @@ impl Runtime {
         Ok(self.begin_pull(image, auth)?.finish().await?.image)
     }
 
+    /// Makes the image [`image::GATEWAY_IMAGE`] from the running program, unless it is present and up to date.
+    pub async fn make_gateway_image(&self) -> Result<(), ImageError> {
+        let mut is_current = self.has_gateway_image.lock().await;
+        if !*is_current || self.image(image::GATEWAY_IMAGE).is_none() {
+            let store = self.images.clone();
+            blocking(move || image::install_program(&store)).await?;
+            *is_current = true;
+        }
+        Ok(())
+    }
+
     /// Returns a present image, found by name, digest or id.
     pub fn image(&self, image: &str) -> Option<ImageInfo> {
         self.images.find(image).map(|record| record.info)

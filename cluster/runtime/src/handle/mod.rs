@@ -52,6 +52,8 @@ pub struct Runtime {
     user_ids: UserIdRanges,
     images: Arc<Store>,
     puller: Puller,
+    /// Whether the image of this program has been made since the start. Held while it is made.
+    has_gateway_image: tokio::sync::Mutex<bool>,
     trash: Arc<Trash>,
     _lock: File,
 }

@@ -71,6 +71,7 @@ pub async fn open(cfg: RuntimeConfig) -> Result<Arc<Runtime>, OpenError> {
         shim_spawner,
         user_ids: UserIdRanges::default(),
         images,
+        has_gateway_image: false.into(),
         trash,
         _lock: lock,
     });

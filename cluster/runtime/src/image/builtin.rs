@@ -24,7 +24,7 @@ const GROUP: &str = "root:x:0:\nnogroup:x:65534:\n";
 const NSSWITCH: &str = "hosts: files dns\n";
 /// Directories of each layer. As in most images, they include the usual mount points, so that containers need
 /// not create them.
-const DIRECTORIES: &[(&str, u32)] = &[
+pub(super) const DIRECTORIES: &[(&str, u32)] = &[
     ("bin/", 0o755),
     ("dev/", 0o755),
     ("etc/", 0o755),
@@ -39,7 +39,7 @@ const DIRECTORIES: &[(&str, u32)] = &[
     ("var/run/secrets/kubernetes.io/serviceaccount/", 0o755),
 ];
 /// Files of each layer, with their content.
-const FILES: &[(&str, &str)] = &[
+pub(super) const FILES: &[(&str, &str)] = &[
     ("etc/passwd", PASSWD),
     ("etc/group", GROUP),
     ("etc/nsswitch.conf", NSSWITCH),
@@ -53,7 +53,7 @@ pub fn install(store: &Store) -> Result<(), ImageError> {
     let layer = layer().map_err(|e| ImageError::Document(format!("built-in layer: {e}")))?;
     let diff_id = sha256_digest(&layer);
     for (name, command) in [(PAUSE, "/bin/pause"), (HELLO, "/bin/hello")] {
-        let config = config(&diff_id, command)?;
+        let config = config(&diff_id, &[command], &[])?;
         let present = store.find(name).is_some_and(|r| r.info.id == sha256_digest(&config));
         if present && store.has_layer(&diff_id) {
             continue;
@@ -65,10 +65,10 @@ pub fn install(store: &Store) -> Result<(), ImageError> {
     Ok(())
 }
 
-fn config(diff_id: &str, command: &str) -> Result<Vec<u8>, ImageError> {
+pub(super) fn config(diff_id: &str, command: &[&str], env: &[&str]) -> Result<Vec<u8>, ImageError> {
     let run = RunConfig {
-        entrypoint: Some(vec![command.to_owned()]),
-        env: Some(vec!["PATH=/bin".to_owned()]),
+        entrypoint: Some(command.iter().map(|word| (*word).to_owned()).collect()),
+        env: Some(["PATH=/bin"].iter().chain(env).map(|entry| (*entry).to_owned()).collect()),
         working_dir: Some("/".to_owned()),
         ..RunConfig::default()
     };
@@ -97,8 +97,8 @@ fn layer() -> std::io::Result<Vec<u8>> {
     builder.into_inner()
 }
 
-fn append(
-    builder: &mut tar::Builder<Vec<u8>>,
+pub(super) fn append(
+    builder: &mut tar::Builder<impl std::io::Write>,
     kind: tar::EntryType,
     path: &str,
     mode: u32,

@@ -10,7 +10,7 @@
 //! imply, `archive` imports archives; `hosts` registry endpoints and mirrors, `registry` the HTTP client
 //! (with `challenge`, `tls`, `redirects` and `address`), `download` the download of a blob, `pull` the pull of
 //! an image;
-//! `builtin` the images included in this program.
+//! `builtin` the images included in this program, `program` the image of the program itself.
 
 mod address;
 mod archive;
@@ -22,6 +22,7 @@ mod hosts;
 mod implied;
 mod layer;
 mod name;
+mod program;
 mod pull;
 mod redirects;
 mod registry;
@@ -33,6 +34,8 @@ pub(crate) use archive::import as import_archive;
 pub(crate) use builtin::{NAMES as BUILT_IN, TOOLS, install as install_builtin};
 pub(crate) use document::architecture;
 pub use name::{normalize, redact_credentials, repository};
+pub use program::NAME as GATEWAY_IMAGE;
+pub(crate) use program::install as install_program;
 pub(crate) use pull::Puller;
 pub use pull::{PullProgress, Pulled, Pulling};
 pub(crate) use store::{Claim, Record, Store, UnfinishedPulls};

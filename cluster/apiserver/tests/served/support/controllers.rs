@@ -22,6 +22,7 @@ pub fn start(api: &Apiserver, pki: &Pki) -> DropGuard {
         },
         registry: prometheus::Registry::new(),
         failed_holder: None,
+        external: Vec::new(),
         shared: SharedCaches::start(&client),
         node_monitoring: NodeMonitoring::default(),
         terminated_pod_gc_threshold: 0,

@@ -1,0 +1,130 @@
+//! Writes statuses and events.
+
+use super::watches::Watches;
+use crate::plan::{Kind, Plan, StatusUpdate, Warning};
+use client::{EventType, Recorder};
+use futures::{FutureExt, StreamExt, stream};
+use k8s_openapi::api::networking::v1::Ingress;
+use kube::{
+    Api, ResourceExt,
+    api::{DynamicObject, Patch, PatchParams, PostParams},
+};
+use serde_json::{Value, json};
+use std::{collections::HashMap, time::Duration};
+use tokio::time::Instant;
+
+/// A warning that still applies is repeated at this interval, because events expire.
+pub const EVENT_INTERVAL: Duration = Duration::from_secs(20 * 60);
+/// Number of statuses that are written concurrently, and in one round: changed endpoints must not wait for thousands.
+const CONCURRENT_WRITES: usize = 16;
+const WRITES_PER_ROUND: usize = 256;
+
+pub struct Reporter {
+    client: kube::Client,
+    recorder: Recorder,
+    /// Time of the last event of each current warning, by the UID of its object and its message.
+    warned: HashMap<(Option<String>, String), Instant>,
+    /// Where the next round continues, so that statuses that cannot be written do not block the others.
+    offset: usize,
+}
+
+impl Reporter {
+    pub fn new(client: kube::Client) -> Self {
+        let recorder = Recorder::new(client.clone(), "gateway-controller", "");
+        Self { client, recorder, warned: HashMap::new(), offset: 0 }
+    }
+
+    /// Returns whether all statuses were written.
+    pub async fn report(&mut self, plan: &Plan, watches: &Watches) -> bool {
+        self.warn(&plan.warnings);
+        let client = &self.client;
+        let mut writes = Vec::new();
+        writes.extend(plan.new_class.iter().map(|class| create_class(client, watches, class).boxed()));
+        writes.extend(plan.statuses.iter().map(|update| write_status(client, watches, update).boxed()));
+        writes.extend(
+            plan.ingress_statuses.iter().map(|(o, list)| write_addresses(client, watches, o, list).boxed()),
+        );
+        let total = writes.len();
+        if total > WRITES_PER_ROUND {
+            self.offset = (self.offset + WRITES_PER_ROUND) % total;
+            writes.rotate_left(self.offset);
+            writes.truncate(WRITES_PER_ROUND);
+        }
+        let results: Vec<_> = stream::iter(writes).buffer_unordered(CONCURRENT_WRITES).collect().await;
+        let written = results.into_iter().map(|result| usize::from(succeeded(result, "write a status")));
+        written.sum::<usize>() == total
+    }
+
+    fn warn(&mut self, warnings: &[Warning]) {
+        let mut before = std::mem::take(&mut self.warned);
+        before.retain(|_, time| time.elapsed() < EVENT_INTERVAL);
+        for Warning { object, reason, message } in warnings {
+            self.warned.entry((object.uid.clone(), message.clone())).or_insert_with_key(|key| {
+                before.remove(key).unwrap_or_else(|| {
+                    self.recorder.event(object, EventType::Warning, reason, message);
+                    Instant::now()
+                })
+            });
+        }
+    }
+}
+
+async fn create_class(client: &kube::Client, watches: &Watches, class: &Value) -> Result<(), kube::Error> {
+    let Some((resource, cache)) = watches.custom.get(&Kind::Class) else { return Ok(()) };
+    let class: DynamicObject = serde_json::from_value(class.clone()).map_err(kube::Error::SerdeError)?;
+    cache.record_write(Api::all_with(client.clone(), resource).create(&PostParams::default(), &class).await?);
+    Ok(())
+}
+
+async fn write_status(
+    client: &kube::Client,
+    watches: &Watches,
+    update: &StatusUpdate,
+) -> Result<(), kube::Error> {
+    let StatusUpdate { kind, object, status } = update;
+    let Some((resource, cache)) = watches.custom.get(kind) else { return Ok(()) };
+    let api: Api<DynamicObject> = match &object.metadata.namespace {
+        Some(namespace) => Api::namespaced_with(client.clone(), namespace, resource),
+        None => Api::all_with(client.clone(), resource),
+    };
+    let patch = json!({"metadata": {"resourceVersion": object.metadata.resource_version}, "status": status});
+    cache.record_write(
+        api.patch_status(&object.name_any(), &PatchParams::default(), &Patch::Merge(patch)).await?,
+    );
+    Ok(())
+}
+
+async fn write_addresses(
+    client: &kube::Client,
+    watches: &Watches,
+    ingress: &Ingress,
+    addresses: &Value,
+) -> Result<(), kube::Error> {
+    let api = Api::<Ingress>::namespaced(client.clone(), &ingress.namespace().unwrap_or_default());
+    let patch = Patch::Merge(json!({
+        "metadata": {"resourceVersion": ingress.metadata.resource_version},
+        "status": {"loadBalancer": {"ingress": addresses}},
+    }));
+    watches
+        .ingresses
+        .record_write(api.patch_status(&ingress.name_any(), &PatchParams::default(), &patch).await?);
+    Ok(())
+}
+
+/// Logs a failed write, unless its object has changed meanwhile.
+pub fn succeeded(result: Result<(), kube::Error>, action: &str) -> bool {
+    match &result {
+        Ok(()) => {}
+        Err(kube::Error::Api(status)) if matches!(status.code, 404 | 409) => {}
+        Err(error) => tracing::warn!(error = message(error), "gateway controller cannot {action}, retrying"),
+    }
+    result.is_ok()
+}
+
+/// Returns the API's error message without the client's additions.
+pub fn message(error: &kube::Error) -> String {
+    match error {
+        kube::Error::Api(status) => status.message.clone(),
+        other => other.to_string(),
+    }
+}

@@ -1,0 +1,114 @@
+//! Writes the objects of proxies with server-side apply, so that users can set all other fields.
+
+use super::{reports::message, watches::Watches};
+use crate::plan::{
+    Removal,
+    workload::{RELEASE, REPLICAS, Workload, is_managed},
+};
+use k8s_openapi::api::{
+    apps::v1::Deployment,
+    core::v1::{Secret, Service},
+};
+use kube::{
+    Api,
+    api::{ApiResource, DeleteParams, DynamicObject, Patch, PatchParams},
+};
+use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
+
+const FIELD_MANAGER: &str = "trireme-gateway-controller";
+/// Annotation with the hash of the applied fields. It shows that a field has to be removed.
+const HASH: &str = "trireme.io/applied-hash";
+
+pub struct Writer<'a> {
+    pub client: &'a kube::Client,
+    pub watches: &'a Watches,
+}
+
+impl Writer<'_> {
+    pub async fn write(&self, workload: &Workload) -> Result<(), String> {
+        let Workload { namespace, name, .. } = workload;
+        let secret = self.watches.secrets.as_ref().and_then(|secrets| secrets.get(namespace, name));
+        if workload.ports.is_empty() && secret.is_none() {
+            return Ok(());
+        }
+        self.apply(workload, ApiResource::erase::<Secret>(&()), workload.secret()?, json!(secret)).await?;
+        if workload.ports.is_empty() {
+            return Ok(());
+        }
+        let service = self.watches.shared.services.get(namespace, name);
+        self.apply(workload, ApiResource::erase::<Service>(&()), workload.service(), json!(service)).await?;
+        let old = self.watches.shared.deployments.get(namespace, name);
+        let spec = old.as_ref().and_then(|deployment| deployment.spec.as_ref());
+        let old_release =
+            spec.and_then(|spec| spec.template.metadata.as_ref()?.annotations.as_ref()?.get(RELEASE));
+        let release = self.watches.common_release().or_else(|| old_release.cloned()).unwrap_or_default();
+        let deployment =
+            workload.deployment(spec.and_then(|spec| spec.replicas).unwrap_or(REPLICAS), &release);
+        self.apply(workload, ApiResource::erase::<Deployment>(&()), deployment, json!(old)).await
+    }
+
+    /// Applies `wanted`, unless the cached object has its fields.
+    async fn apply(
+        &self,
+        workload: &Workload,
+        resource: ApiResource,
+        mut wanted: Value,
+        cached: Value,
+    ) -> Result<(), String> {
+        let Workload { namespace, name, .. } = workload;
+        let replicas = wanted.pointer_mut("/spec/replicas").map(Value::take);
+        wanted["metadata"]["annotations"][HASH] =
+            hex::encode(&Sha256::digest(wanted.to_string())[..8]).into();
+        if let Some(replicas) = replicas {
+            wanted["spec"]["replicas"] = replicas;
+        }
+        if contains(&cached, &wanted) {
+            return Ok(());
+        }
+        let failed = |why: String| format!("Cannot write {} {namespace}/{name}: {why}", resource.kind);
+        let api = Api::<DynamicObject>::namespaced_with(self.client.clone(), namespace, &resource);
+        if let Some(stored) = api.get_opt(name).await.map_err(|error| failed(message(&error)))? {
+            if !is_managed(&stored.metadata) {
+                return Err(failed(
+                    "it exists and belongs to someone else. Delete it, or use another name".into(),
+                ));
+            }
+            // The cache may lack a recent scaling.
+            if let Some(replicas) = wanted.pointer_mut("/spec/replicas") {
+                replicas.clone_from(&stored.data["spec"]["replicas"]);
+            }
+        }
+        let applied =
+            api.patch(name, &PatchParams::apply(FIELD_MANAGER).force(), &Patch::Apply(wanted)).await;
+        applied.map(drop).map_err(|error| failed(message(&error)))
+    }
+
+    pub async fn remove(
+        &self,
+        Removal { namespace, name, with_service }: &Removal,
+    ) -> Result<(), kube::Error> {
+        let service = with_service.then(|| ApiResource::erase::<Service>(&()));
+        // The Deployment comes last: plans ask for the removal while it exists.
+        let others = [ApiResource::erase::<Secret>(&()), ApiResource::erase::<Deployment>(&())];
+        for resource in service.into_iter().chain(others) {
+            let api = Api::<DynamicObject>::namespaced_with(self.client.clone(), namespace, &resource);
+            if api.get_opt(name).await?.is_some_and(|stored| is_managed(&stored.metadata)) {
+                api.delete(name, &DeleteParams::background()).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns whether `stored` has all fields and list items of `wanted`.
+fn contains(stored: &Value, wanted: &Value) -> bool {
+    match wanted {
+        Value::Object(fields) => fields.iter().all(|(name, value)| contains(&stored[name], value)),
+        Value::Array(items) => items
+            .iter()
+            .all(|item| stored.as_array().into_iter().flatten().any(|stored| contains(stored, item))),
+        Value::String(text) if text.is_empty() => stored.is_null() || stored == wanted,
+        _ => stored == wanted,
+    }
+}

@@ -1,0 +1,42 @@
+//! Result of planning.
+
+use super::{status::StatusUpdate, workload::Workload};
+use k8s_openapi::api::{core::v1::ObjectReference, networking::v1::Ingress};
+use serde_json::Value;
+use std::sync::Arc;
+
+#[derive(Default)]
+pub struct Plan {
+    /// All proxies, whether they have changed or not.
+    pub workloads: Vec<Workload>,
+    pub removals: Vec<Removal>,
+    /// GatewayClass to create.
+    pub new_class: Option<Value>,
+    pub statuses: Vec<StatusUpdate>,
+    /// Ingresses with a new `status.loadBalancer.ingress`.
+    pub ingress_statuses: Vec<(Arc<Ingress>, Value)>,
+    /// All current warnings. Ingresses have no conditions.
+    pub warnings: Vec<Warning>,
+    /// Whether the plan may change in a few seconds although no object does.
+    pub is_provisional: bool,
+}
+
+/// A proxy that is no longer needed.
+pub struct Removal {
+    pub namespace: String,
+    pub name: String,
+    pub with_service: bool,
+}
+
+#[derive(Clone)]
+pub struct Warning {
+    pub object: ObjectReference,
+    pub reason: &'static str,
+    pub message: String,
+}
+
+impl Plan {
+    pub(super) fn remove(&mut self, namespace: &str, name: String, with_service: bool) {
+        self.removals.push(Removal { namespace: namespace.to_owned(), name, with_service });
+    }
+}

@@ -1,0 +1,144 @@
+//! A TCP connection of a client: TLS, then HTTP or a tunnel.
+
+use super::{
+    record::{Client, Handshake},
+    request,
+    socket::Stream,
+    state::State,
+    tunnel::Tunnel,
+};
+use crate::config::Protocol;
+use hyper::service::service_fn;
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo},
+    server::conn::auto,
+};
+use rustls::server::Acceptor;
+use std::{
+    convert::Infallible,
+    io::{self, Cursor},
+    net::IpAddr,
+    pin::pin,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+use tokio::{
+    io::AsyncReadExt,
+    net::TcpStream,
+    time::{Instant, interval_at, timeout},
+};
+use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
+
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(15);
+const CLIENT_HELLO_BYTES: usize = 64 << 10;
+/// An HTTP connection is closed after a whole interval without a request. That also limits the time for headers.
+const IDLE_INTERVAL: Duration = Duration::from_secs(75);
+const HEADER_BYTES: u32 = 64 << 10;
+
+/// What a connection carries.
+enum Payload {
+    Http(Option<Handshake>),
+    /// With the server name, and whether its TLS is terminated.
+    Bytes(String, bool),
+}
+
+/// `close` ends an HTTP connection after its current requests.
+pub async fn serve(
+    state: Arc<State>,
+    stream: TcpStream,
+    client: IpAddr,
+    (port, protocol): (u16, Protocol),
+    close: CancellationToken,
+) {
+    state.metrics.connections.inc();
+    let accepted = match protocol {
+        Protocol::Http => Ok((Box::new(stream) as Stream, Payload::Http(None))),
+        Protocol::Tls => {
+            let handshake = timeout(HANDSHAKE_TIMEOUT, Box::pin(accept_tls(&state, stream, port)));
+            handshake.await.unwrap_or_else(|late| Err(late.into()))
+        }
+        _ => Ok((Box::new(stream) as Stream, Payload::Bytes(String::new(), false))),
+    };
+    match accepted {
+        Ok((stream, Payload::Http(tls))) => {
+            serve_http(Arc::new(Client::new(state.clone(), client, port, tls)), stream, close).await;
+        }
+        Ok((stream, Payload::Bytes(host, is_terminated))) => {
+            Box::pin(Tunnel { state: &state, client, port, protocol, host, is_terminated }.serve(stream))
+                .await;
+        }
+        Err(error) => {
+            state.metrics.handshake_failures.inc();
+            tracing::debug!(%client, %error, "TLS handshake failed");
+        }
+    }
+    state.metrics.connections.dec();
+}
+
+async fn accept_tls(state: &State, mut stream: TcpStream, port: u16) -> io::Result<(Stream, Payload)> {
+    let (server_name, hello) = read_hello(&mut stream).await?;
+    let (reader, writer) = stream.into_split();
+    let stream = tokio::io::join(Cursor::new(hello).chain(reader), writer);
+    let routing = state.routing.load_full();
+    let listener = routing.listener(port, Protocol::Tls, &server_name);
+    let listener = listener.ok_or_else(|| io::Error::other(format!("no listener for {server_name:?}")))?;
+    let Some(index) = listener.tls else { return Ok((Box::new(stream), Payload::Bytes(server_name, false))) };
+    let stream = Box::new(TlsAcceptor::from(routing.servers[index].clone()).accept(stream).await?);
+    let termination = &routing.config.terminations[index];
+    if !termination.is_http {
+        return Ok((stream, Payload::Bytes(server_name, true)));
+    }
+    Ok((stream, Payload::Http(Some(Handshake { server_name, validation: termination.clients.clone() }))))
+}
+
+/// Returns the server name of the ClientHello, and all bytes that were read.
+async fn read_hello(stream: &mut TcpStream) -> io::Result<(String, Vec<u8>)> {
+    let (mut acceptor, mut bytes) = (Acceptor::default(), Vec::with_capacity(2048));
+    while bytes.len() < CLIENT_HELLO_BYTES {
+        let start = bytes.len();
+        if stream.read_buf(&mut bytes).await? == 0 {
+            break;
+        }
+        let mut unread = &bytes[start..];
+        while !unread.is_empty() && acceptor.read_tls(&mut unread)? > 0 {
+            if let Some(accepted) = acceptor.accept().map_err(|(error, _)| io::Error::other(error))? {
+                let name = accepted.client_hello().server_name().unwrap_or_default().to_ascii_lowercase();
+                return Ok((name, bytes));
+            }
+        }
+    }
+    Err(io::Error::other("incomplete ClientHello"))
+}
+
+async fn serve_http(client: Arc<Client>, stream: Stream, close: CancellationToken) {
+    let for_requests = client.clone();
+    let service = service_fn(move |request| {
+        let response = request::handle(for_requests.clone(), request);
+        // Boxed: idle connections would reserve its memory.
+        Box::pin(futures::FutureExt::map(response, Ok::<_, Infallible>))
+    });
+    let mut builder = auto::Builder::new(TokioExecutor::new());
+    builder.http2().max_header_list_size(HEADER_BYTES);
+    let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
+    let mut closed = pin!(close.cancelled());
+    let mut checks = interval_at(Instant::now() + IDLE_INTERVAL, IDLE_INTERVAL);
+    let (mut ended_before, mut is_closing) = (0, false);
+    loop {
+        tokio::select! {
+            biased;
+            _ = &mut connection => return,
+            () = &mut closed, if !is_closing => {}
+            _ = checks.tick() => {
+                let ended = std::mem::replace(&mut ended_before, client.ended_requests.load(Relaxed));
+                if client.started_requests.load(Relaxed) != ended {
+                    continue;
+                } else if is_closing {
+                    return;
+                }
+            }
+        }
+        is_closing = true;
+        connection.as_mut().graceful_shutdown();
+    }
+}

@@ -1,0 +1,235 @@
+//! Sends a request to an upstream: failover, retries and time limits.
+
+use super::{
+    body::{BodyError, RequestBody},
+    exchange::Outgoing,
+    metrics::Metrics,
+    pool::{CONNECT_TIMEOUT, Connect, Endpoint, Pool, Sender},
+    response::{Response, ResponseBody},
+};
+use crate::config::{Retry, Timeouts};
+use http::{Request, StatusCode, Uri, header};
+use http_body::Body;
+use http_body_util::BodyExt;
+use std::{error::Error, io, sync::Arc, time::Duration};
+use tokio::time::{Instant, sleep, timeout_at};
+
+/// Further attempts that need no `retry` in the rule, because no backend can have acted on the request twice.
+pub const FAILOVERS: u32 = 2;
+/// Bodies up to this length are kept for retries. Requests with others are sent only once.
+const RETRY_BODY_BYTES: u64 = 64 << 10;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Failure {
+    #[error("the backend has no ready endpoint")]
+    NoEndpoint,
+    #[error("cannot connect: {0}")]
+    Connect(io::Error),
+    /// A connection from the pool was closed, and the request can be repeated.
+    #[error("the backend closed the connection: {0}")]
+    Stale(hyper::Error),
+    #[error("invalid or missing response: {0}")]
+    Response(hyper::Error),
+    #[error("timed out")]
+    Timeout,
+    #[error("{1}")]
+    Request(StatusCode, String),
+}
+
+impl Failure {
+    pub fn status(&self) -> StatusCode {
+        match self {
+            Self::NoEndpoint => StatusCode::SERVICE_UNAVAILABLE,
+            Self::Connect(_) | Self::Stale(_) | Self::Response(_) => StatusCode::BAD_GATEWAY,
+            Self::Timeout => StatusCode::GATEWAY_TIMEOUT,
+            Self::Request(status, _) => *status,
+        }
+    }
+
+    pub fn count(&self, metrics: &Metrics) {
+        let reason = match self {
+            Self::NoEndpoint => "no_endpoint",
+            Self::Connect(_) => "connect",
+            Self::Stale(_) | Self::Response(_) => "response",
+            Self::Timeout => "timeout",
+            Self::Request(..) => return,
+        };
+        metrics.failures.with_label_values(&[reason]).inc();
+    }
+}
+
+impl From<&BodyError> for Failure {
+    fn from(error: &BodyError) -> Self {
+        let is_too_large = matches!(error, BodyError::TooLarge);
+        let status = if is_too_large { StatusCode::PAYLOAD_TOO_LARGE } else { StatusCode::BAD_REQUEST };
+        Self::Request(status, error.to_string())
+    }
+}
+
+pub struct Forward<'a> {
+    pub pool: &'a Pool,
+    pub metrics: &'a Metrics,
+    pub timeouts: Timeouts,
+    pub retry: Option<&'a Retry>,
+    /// The endpoint to try first; afterwards, the last one that was tried.
+    pub endpoint: Option<&'a Arc<Endpoint>>,
+}
+
+impl<'a> Forward<'a> {
+    /// For requests that the proxy makes itself.
+    pub fn within(limit: Duration, pool: &'a Pool, metrics: &'a Metrics) -> Self {
+        let timeouts = Timeouts { request_ms: u64::try_from(limit.as_millis()).ok(), ..Timeouts::default() };
+        Self { pool, metrics, timeouts, retry: None, endpoint: None }
+    }
+
+    pub async fn send(&mut self, request: &mut Outgoing) -> Result<Response, Failure> {
+        let deadline = after(self.timeouts.request_ms);
+        let attempts = self.attempts(request, deadline);
+        let Some(deadline) = deadline else { return attempts.await };
+        let result = timeout_at(deadline, Box::pin(attempts)).await;
+        result.map_err(|_| Failure::Timeout).inspect_err(|failure| failure.count(self.metrics))?
+    }
+
+    async fn attempts(
+        &mut self,
+        request: &mut Outgoing,
+        deadline: Option<Instant>,
+    ) -> Result<Response, Failure> {
+        if self.retry.is_some()
+            && request.body.size_hint().exact().is_some_and(|n| (1..=RETRY_BODY_BYTES).contains(&n))
+        {
+            let body = request.body.for_attempt().collect().await.map_err(|error| Failure::from(&error))?;
+            request.body = RequestBody::Whole(Some(body.to_bytes()));
+        }
+        let mut retries =
+            self.retry.filter(|_| request.body.is_repeatable()).map_or(0, |retry| retry.attempts);
+        let (mut failovers, mut may_reuse) = (FAILOVERS, true);
+        let mut pinned = self.endpoint.take();
+        loop {
+            self.endpoint = pinned.take().or_else(|| self.pool.choose());
+            let deadline = after(self.timeouts.backend_ms).into_iter().chain(deadline).min();
+            let result = match (self.endpoint, deadline) {
+                (None, _) => Err(Failure::NoEndpoint),
+                (Some(endpoint), None) => self.attempt(endpoint, request, may_reuse).await,
+                (Some(endpoint), Some(deadline)) => {
+                    let attempt = Box::pin(self.attempt(endpoint, request, may_reuse));
+                    timeout_at(deadline, attempt).await.unwrap_or(Err(Failure::Timeout))
+                }
+            };
+            let is_retried = match result.as_ref().inspect_err(|failure| failure.count(self.metrics)) {
+                Err(Failure::Connect(_)) if failovers > 0 && self.pool.endpoints.len() > 1 => {
+                    failovers -= 1;
+                    continue;
+                }
+                Err(Failure::Stale(_)) if may_reuse => {
+                    (may_reuse, pinned) = (false, self.endpoint);
+                    continue;
+                }
+                Err(Failure::Request(..)) => false,
+                Err(_) => true,
+                Ok(response) => {
+                    self.retry.is_some_and(|retry| retry.codes.contains(&response.status().as_u16()))
+                }
+            };
+            let Some(retry) = self.retry.filter(|_| is_retried && retries > 0) else {
+                let mut response = result?;
+                response.body_mut().deadline = deadline;
+                response.body_mut().read_timeout = self.timeouts.read_ms.map(Duration::from_millis);
+                return Ok(response);
+            };
+            drop(result);
+            retries -= 1;
+            sleep(Duration::from_millis(retry.backoff_ms)).await;
+        }
+    }
+
+    async fn attempt(
+        &self,
+        endpoint: &Arc<Endpoint>,
+        request: &mut Outgoing,
+        may_reuse: bool,
+    ) -> Result<Response, Failure> {
+        let is_http2 = self.pool.is_http2 && !request.headers.contains_key(header::UPGRADE);
+        let reused = may_reuse.then(|| endpoint.reuse(is_http2)).flatten();
+        let is_reused = reused.is_some();
+        let sender = match reused {
+            Some(sender) => sender,
+            None => {
+                let timeout = self.timeouts.connect_ms.map_or(CONNECT_TIMEOUT, Duration::from_millis);
+                let options = Connect { timeout, is_http2, with_tls: true };
+                Box::pin(self.pool.handshake(endpoint, options)).await.map_err(Failure::Connect)?
+            }
+        };
+        let is_repeatable = request.body.is_repeatable() && request.method.is_idempotent();
+        let mut message = self.message(request, is_http2)?;
+        let result = match self.timeouts.read_ms {
+            None => exchange(sender, message).await,
+            Some(limit) => {
+                let end = message.body_mut().on_end();
+                let silence = async {
+                    _ = futures::future::OptionFuture::from(end).await;
+                    sleep(Duration::from_millis(limit)).await;
+                };
+                tokio::select! {
+                    result = Box::pin(exchange(sender, message)) => result,
+                    () = silence => return Err(Failure::Timeout),
+                }
+            }
+        };
+        result.map_err(|(error, unsent)| {
+            let mut causes = std::iter::successors(error.source(), |cause| (*cause).source());
+            if let Some(error) = causes.find_map(|cause| cause.downcast_ref::<BodyError>()) {
+                return error.into();
+            }
+            let is_stale = is_reused && !error.is_parse() && (is_repeatable || unsent.is_some());
+            if let Some(body) = unsent {
+                request.body = body;
+            }
+            if is_stale { Failure::Stale(error) } else { Failure::Response(error) }
+        })
+    }
+
+    fn message(&self, request: &mut Outgoing, is_http2: bool) -> Result<Request<RequestBody>, Failure> {
+        let (mut headers, mut uri) = (request.headers.clone(), request.target.clone());
+        if is_http2 {
+            let invalid = |error: http::Error| Failure::Request(StatusCode::BAD_REQUEST, error.to_string());
+            let host = headers.remove(header::HOST);
+            let builder = Uri::builder().scheme(if self.pool.has_tls() { "https" } else { "http" });
+            let builder = builder.authority(host.as_ref().map_or(&b""[..], |host| host.as_bytes()));
+            uri = builder
+                .path_and_query(uri.path_and_query().map_or("/", |p| p.as_str()))
+                .build()
+                .map_err(invalid)?;
+        } else if request.body.size_hint().exact().is_none() && !headers.contains_key(header::CONTENT_LENGTH)
+        {
+            // Otherwise the library would drop the body of a GET.
+            headers.insert(header::TRANSFER_ENCODING, header::HeaderValue::from_static("chunked"));
+        }
+        let mut message = Request::new(request.body.for_attempt());
+        (*message.method_mut(), *message.uri_mut(), *message.headers_mut()) =
+            (request.method.clone(), uri, headers);
+        Ok(message)
+    }
+}
+
+/// On failure, returns the body if nothing was sent.
+async fn exchange(
+    sender: Sender,
+    message: Request<RequestBody>,
+) -> Result<Response, (hyper::Error, Option<RequestBody>)> {
+    let (result, lease) = match sender {
+        Sender::Http1(mut lease) => (lease.sender().try_send_request(message).await, Some(lease)),
+        Sender::Http2(mut sender) => (sender.try_send_request(message).await, None),
+    };
+    match result {
+        Ok(response) => Ok(response.map(|body| ResponseBody::from_backend(body, lease))),
+        Err(mut error) => {
+            let unsent = error.take_message().map(Request::into_body);
+            Err((error.into_error(), unsent))
+        }
+    }
+}
+
+fn after(milliseconds: Option<u64>) -> Option<Instant> {
+    milliseconds.and_then(|ms| Instant::now().checked_add(Duration::from_millis(ms)))
+}

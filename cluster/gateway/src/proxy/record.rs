@@ -1,0 +1,99 @@
+//! A connection of a client, and the record of each of its requests for metrics and the access log.
+
+use super::{
+    access_log::{Line, RequestLine, milliseconds},
+    metrics::RouteMetrics,
+    pool::Endpoint,
+    state::State,
+};
+use crate::config::{ClientValidation, Protocol};
+use http::{HeaderValue, Method, StatusCode, Uri};
+use std::{
+    net::IpAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Instant,
+};
+
+/// Status in logs if the client left before the response, as in nginx.
+const CLIENT_CLOSED: u16 = 499;
+
+/// An HTTP connection of a client.
+pub struct Client {
+    pub state: Arc<State>,
+    pub address: IpAddr,
+    pub port: u16,
+    pub tls: Option<Handshake>,
+    /// Address and port as values of headers.
+    pub headers: (HeaderValue, HeaderValue),
+    pub started_requests: AtomicU64,
+    pub ended_requests: AtomicU64,
+}
+
+pub struct Handshake {
+    pub server_name: String,
+    /// How the client's certificate was checked.
+    pub validation: Option<ClientValidation>,
+}
+
+impl Client {
+    pub fn new(state: Arc<State>, address: IpAddr, port: u16, tls: Option<Handshake>) -> Self {
+        let headers = (address.to_string().try_into().expect("an address is a valid header"), port.into());
+        Self { state, address, port, tls, headers, started_requests: 0.into(), ended_requests: 0.into() }
+    }
+
+    pub fn protocol(&self) -> Protocol {
+        if self.tls.is_some() { Protocol::Tls } else { Protocol::Http }
+    }
+
+    pub fn scheme(&self) -> &'static str {
+        if self.tls.is_some() { "https" } else { "http" }
+    }
+}
+
+/// Is written when it is dropped: at the end of the response, or when the client leaves.
+pub struct Record {
+    client: Arc<Client>,
+    started: Instant,
+    method: Method,
+    uri: Uri,
+    pub authority: Option<HeaderValue>,
+    pub route: Option<Arc<RouteMetrics>>,
+    pub endpoint: Option<Arc<Endpoint>>,
+    pub status: Option<StatusCode>,
+    pub bytes_sent: u64,
+    pub error: Option<String>,
+}
+
+impl Record {
+    pub fn new(client: Arc<Client>, method: Method, uri: Uri) -> Self {
+        client.started_requests.fetch_add(1, Relaxed);
+        let (started, bytes_sent) = (Instant::now(), 0);
+        let (authority, route, endpoint, status, error) = (None, None, None, None, None);
+        Self { client, started, method, uri, authority, route, endpoint, status, bytes_sent, error }
+    }
+}
+
+impl Drop for Record {
+    fn drop(&mut self) {
+        let (state, duration) = (&self.client.state, self.started.elapsed());
+        self.client.ended_requests.fetch_add(1, Relaxed);
+        let route = self.route.as_ref().unwrap_or(&state.metrics.unrouted);
+        state.metrics.observe(route, self.status.unwrap_or(StatusCode::BAD_REQUEST), duration);
+        let Some(log) = &state.access_log else { return };
+        let status = self.status.map_or(CLIENT_CLOSED, |status| status.as_u16());
+        log.write(&Line {
+            time: jiff::Timestamp::now(),
+            client: self.client.address,
+            host: self.authority.as_ref().and_then(|authority| authority.to_str().ok()).unwrap_or_default(),
+            request: Some(RequestLine { method: self.method.as_str(), path: self.uri.path(), status }),
+            bytes_sent: self.bytes_sent,
+            duration_ms: milliseconds(duration),
+            route: &route.name,
+            endpoint: self.endpoint.as_ref().map(|endpoint| endpoint.name.as_str()),
+            error: self.error.as_deref(),
+        });
+    }
+}

@@ -1,0 +1,53 @@
+//! Session persistence. A session is `ENDPOINT.START`: proxies keep no state about it.
+
+use super::{pool::Endpoint, routing::Routing};
+use crate::config::{Backend, Rule, Session};
+use http::{HeaderMap, header};
+use std::sync::Arc;
+
+/// Returns the backend and endpoint of the request's session, if that has not expired and they still serve.
+pub fn resume<'r>(
+    routing: &'r Routing,
+    rule: &'r Rule,
+    request: &HeaderMap,
+) -> Option<(&'r Backend, &'r Arc<Endpoint>)> {
+    let session = rule.session.as_ref()?;
+    let value = match session.cookie {
+        None => request.get(&*session.name)?.to_str().ok()?,
+        Some(_) => {
+            let headers = request.get_all(header::COOKIE).into_iter().filter_map(|value| value.to_str().ok());
+            let mut cookies =
+                headers.flat_map(|value| value.split(';')).filter_map(|pair| pair.trim().split_once('='));
+            cookies.find(|(name, _)| *name == session.name.text())?.1
+        }
+    };
+    let (id, start) = value.split_once('.')?;
+    let start: u64 = start.parse().ok()?;
+    if session.lifetime_seconds.is_some_and(|lifetime| start.saturating_add(lifetime) <= now()) {
+        return None;
+    }
+    rule.backends.iter().find_map(|backend| {
+        let mut endpoints = routing.pools[backend.upstream?].endpoints.iter();
+        endpoints
+            .find(|endpoint| endpoint.id == id && !endpoint.is_avoided())
+            .map(|endpoint| (backend, endpoint))
+    })
+}
+
+pub fn begin(session: &Session, endpoint: &Endpoint, is_tls: bool, response: &mut HeaderMap) {
+    let value = format!("{}.{}", endpoint.id, now());
+    let (name, value) = match &session.cookie {
+        None => ((*session.name).clone(), value),
+        Some(attributes) => {
+            let secure = if is_tls && !attributes.ends_with("; Secure") { "; Secure" } else { "" };
+            (header::SET_COOKIE, format!("{}={value}; {attributes}{secure}", session.name.text()))
+        }
+    };
+    if let Ok(value) = value.try_into() {
+        response.append(name, value);
+    }
+}
+
+fn now() -> u64 {
+    jiff::Timestamp::now().as_second().unsigned_abs()
+}

@@ -1,0 +1,38 @@
+//! State that all connections of a proxy share.
+
+use super::{access_log::AccessLog, metrics::Metrics, routing::Routing};
+use arc_swap::ArcSwap;
+use std::sync::{Arc, atomic::AtomicBool};
+use tokio::sync::Semaphore;
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+/// Mirrored requests in progress. Further requests are not mirrored.
+const MIRRORS: usize = 1024;
+
+pub struct State {
+    pub routing: ArcSwap<Routing>,
+    pub metrics: Metrics,
+    pub access_log: Option<AccessLog>,
+    /// Set at the termination signal: responses ask clients to reconnect.
+    pub is_draining: AtomicBool,
+    /// Cancelled when the ports close.
+    pub closing: CancellationToken,
+    /// Connections of clients, including upgraded ones.
+    pub connections: TaskTracker,
+    pub mirrors: Arc<Semaphore>,
+}
+
+impl State {
+    pub fn new(has_access_log: bool) -> Result<Self, prometheus::Error> {
+        let metrics = Metrics::new()?;
+        Ok(Self {
+            routing: ArcSwap::default(),
+            access_log: has_access_log.then(|| AccessLog::start(metrics.dropped_lines.clone())),
+            metrics,
+            is_draining: AtomicBool::new(false),
+            closing: CancellationToken::new(),
+            connections: TaskTracker::new(),
+            mirrors: Arc::new(Semaphore::new(MIRRORS)),
+        })
+    }
+}

@@ -1,0 +1,7 @@
+//! Tests of the whole crate, except for the controller's I/O: the end-to-end test covers that.
+
+mod gateways;
+mod ingresses;
+mod lab;
+mod objects;
+mod traffic;

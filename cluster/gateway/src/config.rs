@@ -34,6 +34,8 @@ pub struct Config {
     pub upstreams: Vec<Upstream>,
     /// Presented to backends.
     pub client_certificate: Option<KeyPair>,
+    /// Thumbprints of ACME accounts, by the hosts whose challenges the proxy answers.
+    pub acme: BTreeMap<String, String>,
 }
 
 pub type Table = BTreeMap<String, Vec<Entry>>;
@@ -117,10 +119,11 @@ pub struct Termination {
 }
 
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct ClientValidation {
-    /// CA certificates in PEM.
-    pub ca: String,
+pub enum ClientValidation {
+    /// Clients need a certificate from one of these CAs, which are in PEM.
+    Required(String),
+    /// Clients are asked for a certificate, and admitted with any or none.
+    Optional,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -240,6 +243,12 @@ pub enum Filter {
     },
     Cors(Cors),
     Auth(Auth),
+}
+
+impl Filter {
+    pub fn is_restriction(&self) -> bool {
+        matches!(self, Self::Refuse(_) | Self::Sources { .. } | Self::Auth(_))
+    }
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]

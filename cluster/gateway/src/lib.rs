@@ -9,7 +9,7 @@
 //!
 //! Map
 //! - `config.rs` the routing table; `text.rs` its values that are parsed from text; `hosts.rs`, `path.rs` and
-//!   `variables.rs` the rules for host names, paths and URL templates; `certificates.rs` PEM
+//!   `variables.rs` the rules for host names, paths and URL templates; `certificates.rs` PEM; `tls.rs` TLS settings
 //! - `plan/` objects -> routing tables, workloads, statuses and warnings
 //! - `controller/` watches the objects and executes plans
 //! - `proxy/` serves a routing table
@@ -24,4 +24,5 @@ pub mod proxy;
 #[cfg(test)]
 mod tests;
 mod text;
+mod tls;
 mod variables;

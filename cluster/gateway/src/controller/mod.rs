@@ -1,9 +1,10 @@
 //! The controller of Ingresses and Gateways: after each relevant change it plans everything, and writes what differs.
 //!
 //! - `watches`: the caches and their changes; `lookup`: reads them for a plan
-//! - `workloads`: writes the objects of proxies; `reports`: writes statuses and events
+//! - `workloads`: writes the objects of proxies; `reports`: writes statuses and events; `orders`: gets certificates
 
 mod lookup;
+mod orders;
 mod reports;
 mod watches;
 mod workloads;
@@ -13,6 +14,7 @@ pub use watches::SharedCaches;
 use crate::plan::{self, Plan};
 use futures::{StreamExt, future::BoxFuture, stream};
 use lookup::CacheLookup;
+use orders::Orders;
 use reports::Reporter;
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::{Instant, sleep, timeout};
@@ -33,8 +35,10 @@ const CONCURRENT_PROXIES: usize = 8;
 pub fn run(client: kube::Client, caches: SharedCaches, stop: CancellationToken) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let watches = Watches::start(client.clone(), caches);
-        let reporter = Reporter::new(client.clone());
-        let controller = Controller { client, watches, reporter, failures: BTreeMap::new() };
+        let recorder = client::Recorder::new(client.clone(), "gateway-controller", "");
+        let reporter = Reporter::new(client.clone(), recorder.clone());
+        let orders = Orders::new(client.clone(), recorder);
+        let controller = Controller { client, watches, reporter, orders, failures: BTreeMap::new() };
         stop.run_until_cancelled(controller.run()).await;
     })
 }
@@ -43,6 +47,7 @@ struct Controller {
     client: kube::Client,
     watches: Watches,
     reporter: Reporter,
+    orders: Orders,
     /// Reasons why proxies could not be written in the last round.
     failures: BTreeMap<(String, String), String>,
 }
@@ -104,6 +109,7 @@ impl Controller {
             is_complete &= reports::succeeded(writer.remove(removal).await, "remove a proxy");
         }
         self.failures = failures;
+        self.orders.update(&plan.orders);
         self.reporter.report(plan, &self.watches).await && is_complete
     }
 }

@@ -29,8 +29,7 @@ pub struct Reporter {
 }
 
 impl Reporter {
-    pub fn new(client: kube::Client) -> Self {
-        let recorder = Recorder::new(client.clone(), "gateway-controller", "");
+    pub fn new(client: kube::Client, recorder: Recorder) -> Self {
         Self { client, recorder, warned: HashMap::new(), offset: 0 }
     }
 

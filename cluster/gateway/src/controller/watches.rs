@@ -2,7 +2,7 @@
 //! ConfigMaps while there is something to serve.
 
 use super::lookup::{CacheLookup, CheckedPairs, Dependency};
-use crate::plan::{self, CA_KEY, CERTIFICATE_KEY, GROUP, Kind, PRIVATE_KEY, Snapshot, workload};
+use crate::plan::{self, CA_KEY, CERTIFICATE_KEY, GROUP, Kind, PRIVATE_KEY, Snapshot, acme, workload};
 use client::{Cache, Cacheable, Change, ObjectKey};
 use futures::{
     FutureExt, StreamExt,
@@ -253,7 +253,7 @@ fn served_version(definition: &Value) -> Option<&'static str> {
 }
 
 fn trim_secret(secret: &mut Secret) {
-    let keys = [CERTIFICATE_KEY, PRIVATE_KEY, CA_KEY, workload::ROUTES_KEY];
+    let keys = [CERTIFICATE_KEY, PRIVATE_KEY, CA_KEY, workload::ROUTES_KEY, acme::THUMBPRINT_KEY];
     secret.data.iter_mut().for_each(|data| data.retain(|key, _| keys.contains(&key.as_str())));
     if !workload::is_managed(&secret.metadata) {
         secret.metadata.annotations = None;
@@ -261,6 +261,7 @@ fn trim_secret(secret: &mut Secret) {
 }
 
 fn trim_config_map(map: &mut ConfigMap) {
-    map.data.iter_mut().for_each(|data| data.retain(|key, _| key == CA_KEY));
+    let is_settings = map.metadata.name.as_deref() == Some(acme::SETTINGS.1);
+    map.data.iter_mut().for_each(|data| data.retain(|key, _| is_settings || key == CA_KEY));
     (map.binary_data, map.metadata.annotations) = (None, None);
 }

@@ -1,6 +1,7 @@
 //! Gateways: the routing table, the workload and the status of each.
 
 use super::{
+    acme,
     backend_tls::Policies,
     builder::Builder,
     classes,
@@ -19,7 +20,10 @@ use crate::{
     hosts::{self, Flavor},
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use kube::api::DynamicObject;
+use kube::{
+    Resource,
+    api::{ApiResource, DynamicObject, GroupVersionKind},
+};
 use serde_json::{Value, json};
 use std::{net::IpAddr, sync::Arc};
 
@@ -53,7 +57,9 @@ pub fn plan(snapshot: &Snapshot, lookup: &dyn Lookup, plan: &mut Plan) {
     for gateway in served(snapshot, lookup) {
         let namespace = namespace(&gateway.metadata);
         let referrer = Referrer { snapshot, lookup, kind: Kind::Gateway, namespace };
-        let (workload, status) = plan_gateway(gateway, referrer, &mut routes, &mut policies);
+        let (mut workload, status) = plan_gateway(gateway, referrer, &mut routes, &mut policies);
+        let is_serving = workload.observe(snapshot, lookup).1.is_none();
+        acme::plan(acme_requests(gateway), &mut workload, is_serving, (snapshot, lookup), plan);
         plan.workloads.push(workload);
         plan.statuses.extend(StatusUpdate::new(Kind::Gateway, gateway, status));
     }
@@ -124,6 +130,26 @@ fn plan_gateway(
         "listeners": listeners.iter().map(listener_status).collect::<Vec<_>>(),
     });
     (workload, status)
+}
+
+/// Returns the first certificate of each listener that is a Secret in the namespace of the Gateway.
+fn acme_requests(gateway: &DynamicObject) -> Vec<acme::Request> {
+    let metadata = &gateway.metadata;
+    if !acme::is_requested(metadata) {
+        return Vec::new();
+    }
+    let object = gateway.object_ref(&ApiResource::from_gvk(&GroupVersionKind::gvk(GROUP, "v1", "Gateway")));
+    let request = |listener: spec::Listener| {
+        let first = listener.tls.certificate_refs.into_iter().next()?;
+        let is_own = first.namespace.is_none_or(|other| other == namespace(metadata))
+            && first.kind.is_none_or(|kind| kind == "Secret");
+        is_own.then(|| acme::Request {
+            object: object.clone(),
+            secret: first.name,
+            hosts: vec![listener.hostname],
+        })
+    };
+    spec::parse::<spec::Gateway>(gateway).spec.listeners.into_iter().filter_map(request).collect()
 }
 
 fn requested(gateway: &spec::Gateway) -> impl Iterator<Item = &str> {

@@ -116,7 +116,9 @@ impl<'a> Listener<'a> {
                 self.refusal.get_or_insert(problem("NoValidCACertificate", message));
             }
             self.unresolved = self.unresolved.take().or(unresolved);
-            clients = (validation.mode != INSECURE_FALLBACK).then_some(ClientValidation { ca });
+            let is_optional = validation.mode == INSECURE_FALLBACK;
+            clients =
+                Some(if is_optional { ClientValidation::Optional } else { ClientValidation::Required(ca) });
         }
         self.termination = Some(Termination { certificates, clients, is_http });
     }

@@ -3,7 +3,7 @@
 use super::{status::StatusUpdate, workload::Workload};
 use k8s_openapi::api::{core::v1::ObjectReference, networking::v1::Ingress};
 use serde_json::Value;
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 #[derive(Default)]
 pub struct Plan {
@@ -17,6 +17,8 @@ pub struct Plan {
     pub ingress_statuses: Vec<(Arc<Ingress>, Value)>,
     /// All current warnings. Ingresses have no conditions.
     pub warnings: Vec<Warning>,
+    /// Certificates that are due, and whether their proxy can answer challenges.
+    pub orders: Vec<(Order, bool)>,
     /// Whether the plan may change in a few seconds although no object does.
     pub is_provisional: bool,
 }
@@ -33,6 +35,19 @@ pub struct Warning {
     pub object: ObjectReference,
     pub reason: &'static str,
     pub message: String,
+}
+
+/// A certificate to get from an ACME server.
+#[derive(Clone, PartialEq)]
+pub struct Order {
+    /// The Ingress or Gateway.
+    pub object: ObjectReference,
+    pub namespace: String,
+    pub secret: String,
+    pub hosts: BTreeSet<String>,
+    pub directory: String,
+    /// CAs of the ACME server in PEM, in place of the public ones.
+    pub ca: Option<String>,
 }
 
 impl Plan {

@@ -115,7 +115,7 @@ pub fn key_pair(lookup: &dyn Lookup, namespace: &str, name: &str) -> Result<KeyP
     Ok(pair)
 }
 
-fn text(secret: &Secret, key: &str) -> String {
+pub fn text(secret: &Secret, key: &str) -> String {
     let bytes = secret.data.as_ref().and_then(|data| data.get(key));
     bytes.map(|bytes| String::from_utf8_lossy(&bytes.0).into_owned()).unwrap_or_default()
 }

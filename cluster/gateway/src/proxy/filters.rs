@@ -18,7 +18,7 @@ use http_body_util::BodyExt;
 use std::time::Duration;
 
 const MIRROR_TIMEOUT: Duration = Duration::from_secs(30);
-const ACME_CHALLENGES: &str = "/.well-known/acme-challenge/";
+pub const ACME_CHALLENGES: &str = "/.well-known/acme-challenge/";
 
 pub struct Filters<'a> {
     pub routing: &'a Routing,
@@ -82,7 +82,9 @@ impl Filters<'_> {
             Filter::Cors(cors) => return cors::preflight(cors, &request.method, &request.headers),
             Filter::RequestHeaders(changes) => change(changes, &mut request.headers),
             Filter::Rewrite { host, path } => {
-                request.headers.extend(host.iter().map(|host| (header::HOST, HeaderValue::clone(host))));
+                if let Some(host) = host {
+                    request.headers.insert(header::HOST, HeaderValue::clone(host));
+                }
                 if let Some(change) = path {
                     let uri =
                         self.changed_path(change).and_then(|path| target.with_query(&path).try_into().ok());

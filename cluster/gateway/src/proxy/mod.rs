@@ -2,7 +2,7 @@
 //!
 //! - process: `state` is shared by all connections; `routing` is one loaded table; `reload` follows the file;
 //!   `ports` listens; `admin` serves health and metrics; `metrics`, `access_log`, `record` observe requests
-//! - connections: `socket`, `connection` (TLS and HTTP of clients), `tunnel`, `udp`; `tls` has the settings
+//! - connections: `socket`, `connection` (TLS and HTTP of clients), `tunnel`, `udp`
 //! - requests: `request` runs the steps `matching`, `filters` (with `cors`, `auth`) and `forward` on an `exchange`;
 //!   `body` and `response` stream; `session` pins clients; `pool` has the connections to backends
 
@@ -27,7 +27,6 @@ mod routing;
 mod session;
 pub(crate) mod socket;
 mod state;
-pub(crate) mod tls;
 mod tunnel;
 mod udp;
 

@@ -3,11 +3,11 @@
 use super::{
     body::RequestBody,
     socket::{self, Stream},
-    tls,
 };
 use crate::{
     certificates::KeyPair,
     config::{Address, Upstream},
+    tls,
 };
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};

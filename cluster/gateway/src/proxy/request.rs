@@ -3,16 +3,16 @@
 use super::{
     body::RequestBody,
     exchange::{Outgoing, Target, remove_hop_by_hop, requested_upgrade, set_upgrade},
-    filters::Filters,
+    filters::{ACME_CHALLENGES, Filters},
     forward::Forward,
     matching,
     pool::Endpoint,
     record::{Client, Record},
-    response::{Response, local},
+    response::{self, Response, local},
     routing::choose_backend,
     session,
 };
-use crate::config::{Backend, Rule};
+use crate::config::{Backend, Config, Rule};
 use http::{HeaderValue, Method, Request, StatusCode, Version, header};
 use http_body::Body;
 use hyper::{body::Incoming, upgrade::OnUpgrade};
@@ -57,6 +57,9 @@ async fn route(
     let target = Target::new(&parts).ok_or(StatusCode::BAD_REQUEST)?;
     record.authority = Some(target.authority.clone());
     let routing = client.state.routing.load_full();
+    if let Some(answer) = acme_answer(&routing.config, &target) {
+        return Ok(response::with_text(StatusCode::OK, answer));
+    }
     let entry = matching::find(&routing, client, &target, &parts)?;
     let rule = &routing.config.rules[entry.rule];
     record.route = Some(routing.routes[entry.rule].clone());
@@ -90,6 +93,13 @@ async fn route(
     filters.on_response(&rule.filters, response.headers_mut());
     record.error = filters.error;
     Ok(response)
+}
+
+/// Returns the answer to an HTTP-01 challenge (RFC 8555, section 8.3).
+fn acme_answer(config: &Config, target: &Target) -> Option<String> {
+    let token = target.path.strip_prefix(ACME_CHALLENGES)?;
+    let is_valid = token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+    config.acme.get(&target.host).filter(|_| is_valid).map(|thumbprint| format!("{token}.{thumbprint}"))
 }
 
 /// The backend of a request, and the endpoint of its session.

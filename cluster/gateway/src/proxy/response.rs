@@ -30,7 +30,10 @@ pub struct ResponseBody {
 
 /// Returns a response with the status as its text.
 pub fn local(status: StatusCode) -> Response {
-    let text = format!("{status}\n");
+    with_text(status, format!("{status}\n"))
+}
+
+pub fn with_text(status: StatusCode, text: String) -> Response {
     let mut response = Response::new(ResponseBody { text: Some(text.into()), ..ResponseBody::default() });
     *response.status_mut() = status;
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));

@@ -1,9 +1,9 @@
 //! A loaded routing table. It takes over the connections, TLS sessions and metrics of the previous one.
 
-use super::{metrics::RouteMetrics, pool::Pool, tls};
+use super::{metrics::RouteMetrics, pool::Pool};
 use crate::{
     config::{Backend, Config, Entry, Listener, Protocol, Rule},
-    hosts,
+    hosts, tls,
 };
 use rustls::ServerConfig;
 use std::{

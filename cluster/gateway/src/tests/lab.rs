@@ -5,7 +5,8 @@ use crate::{
     certificates::KeyPair,
     config::{ADMIN_PORT, Termination, Trust, UpstreamTls},
     plan::Lookup,
-    proxy::{self, Options, socket::Stream, tls},
+    proxy::{self, Options, socket::Stream},
+    tls,
 };
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response};

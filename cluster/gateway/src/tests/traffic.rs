@@ -45,12 +45,11 @@ fn route(name: &str, spec: &str) -> String {
     format!("{{kind: HTTPRoute, name: {name}, spec: {{parentRefs: [{{name: gw}}], {spec}}}}}")
 }
 
-#[tokio::test]
-async fn ingresses_route_by_host_and_path() {
-    let (mut objects, mut a, _b) =
-        with_backends(Objects::new("").certificate("app", "tls", "tls.test")).await;
+fn ingresses() -> Objects {
+    let mut objects = Objects::new("").certificate("app", "tls", "tls.test");
     let regex = ("ImplementationSpecific", "/app(/|$)(.*)");
     let canary = [("canary", "true"), ("canary-by-header", "x-new"), ("canary-by-cookie", "new")];
+    let restricted = [("use-regex", "true"), ("denylist-source-range", "10.0.0.1")];
     let mut secure = ingress("secure", "tls.test", ("Prefix", "/"), "a", &[]);
     secure["spec"]["tls"] = json!([{"hosts": ["tls.test"], "secretName": "tls"}]);
     for object in [
@@ -75,10 +74,17 @@ async fn ingresses_route_by_host_and_path() {
             "a",
             &[("permanent-redirect", "https://new.test$request_uri")],
         ),
+        ingress("pcre", "a.test", ("Prefix", "/inner/?(?!open)"), "b", &restricted),
         secure,
     ] {
         objects.add(object);
     }
+    objects
+}
+
+#[tokio::test]
+async fn ingresses_route_by_host_and_path() {
+    let (objects, mut a, _b) = with_backends(ingresses()).await;
     let proxy = Proxy::start(&objects).await;
     let rows: &[(&str, &[&str])] = &[
         ("GET A.test:80/x?y|x-forwarded-for: 10.0.0.1", &["a HTTP/1.1 GET /x?y", "for: 127.", "!10.0.0.1"]),
@@ -88,9 +94,10 @@ async fn ingresses_route_by_host_and_path() {
         ("GET a.test/x/..//%61dmin%2fy", &["403"]),
         ("GET a.test/x/..%2fadmin", &["400"]),
         ("GET a.test/administrator", &["a HTTP"]),
+        ("GET a.test/Innermost", &["503"]),
         ("GET a.test/private/x", &["503"]),
         ("GET a.test/admin/open|origin: http://o", &["b HTTP", "allow-origin: http://o", "!credentials"]),
-        ("GET a.test/APP/x%2Fy?z", &["b HTTP/1.1 GET /v1/x%2Fy?z", "> host: inner"]),
+        ("GET a.test/APP/x%2Fy?z", &["b HTTP/1.1 GET /v1/x%2Fy?z", "> host: inner", "!> host: a.test"]),
         ("GET a.test/x|x-new: always", &["b HTTP"]),
         ("GET a.test/x|cookie: old=1; new=always", &["b HTTP"]),
         ("GET a.test/x|x-new: never|cookie: new=always", &["a HTTP"]),

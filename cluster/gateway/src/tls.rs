@@ -2,17 +2,20 @@
 
 use crate::{
     certificates::{KeyPair, roots},
-    config::{Termination, Trust, UpstreamTls},
+    config::{ClientValidation, Termination, Trust, UpstreamTls},
 };
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, ServerConfig,
-    SignatureScheme,
+    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
+    ServerConfig, SignatureScheme,
     client::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_cert_signed_by_trust_anchor, verify_server_name,
     },
     crypto::{self, WebPkiSupportedAlgorithms, ring},
-    server::{ClientHello, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier},
+    server::{
+        ClientHello, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier,
+        danger::{ClientCertVerified, ClientCertVerifier},
+    },
     sign::{CertifiedKey, SingleCertAndKey},
 };
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
@@ -37,9 +40,9 @@ pub fn server(termination: &Termination) -> Result<Arc<ServerConfig>, String> {
     }
     let clients = match &termination.clients {
         None => WebPkiClientVerifier::no_client_auth(),
-        Some(clients) => {
-            let verifier =
-                WebPkiClientVerifier::builder_with_provider(roots(&clients.ca)?.into(), provider.clone());
+        Some(ClientValidation::Optional) => Arc::new(AnyClient(provider.signature_verification_algorithms)),
+        Some(ClientValidation::Required(ca)) => {
+            let verifier = WebPkiClientVerifier::builder_with_provider(roots(ca)?.into(), provider.clone());
             verifier.build().map_err(text)?
         }
     };
@@ -69,6 +72,51 @@ impl ResolvesServerCert for Certificates {
             .find(|key| key.cert.first().is_some_and(|leaf| has_name(leaf, name)))
             .or(usable().next())
             .cloned()
+    }
+}
+
+/// Asks for a client certificate, and accepts any or none.
+#[derive(Debug)]
+struct AnyClient(WebPkiSupportedAlgorithms);
+
+impl ClientCertVerifier for AnyClient {
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        crypto::verify_tls12_signature(message, certificate, signature, &self.0)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        crypto::verify_tls13_signature(message, certificate, signature, &self.0)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_schemes()
     }
 }
 

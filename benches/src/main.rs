@@ -11,6 +11,7 @@
 //! | `pairs.rs`, `control_plane/` | the same requests for Trireme and for Kubernetes; their processes |
 //! | `scheduling/` | benchmarks of the scheduler, and its comparison with kube-scheduler |
 //! | `node/` | benchmarks of a node: pods, containers, memory, CPU |
+//! | `gateway.rs` | benchmark of the proxy of Ingresses and Gateways |
 //! | `load.rs`, `grpc.rs`, `frames.rs`, `wire.rs`, `values.rs` | load generator for the store and etcd |
 //! | `cluster.rs`, `member.rs`, `tls.rs` | clusters of the store and of etcd |
 //! | `measure.rs` | percentiles, CPU time and memory |
@@ -19,6 +20,7 @@ mod api;
 mod cluster;
 mod control_plane;
 mod frames;
+mod gateway;
 mod grpc;
 mod load;
 mod measure;
@@ -61,6 +63,8 @@ enum Command {
     Scheduler(scheduling::Benchmark),
     /// Measures a node: latency of pods and containers, memory, CPU, leftovers.
     Node(node::Args),
+    /// Measures the proxy of Ingresses and Gateways beside nginx and HAProxy.
+    Gateway(gateway::Args),
     /// Runs one member of the store. Started by the benchmarks.
     #[command(hide = true)]
     Member(member::Args),
@@ -100,6 +104,7 @@ fn main() -> Result<()> {
             runtime(Builder::new_multi_thread())?.block_on(scheduling::run(benchmark))
         }
         Command::Node(args) => runtime(Builder::new_multi_thread())?.block_on(node::run(args)),
+        Command::Gateway(args) => gateway::run(&args),
         Command::Store(benchmark) => {
             runtime(Builder::new_multi_thread())?.block_on(store_bench::run(benchmark))
         }

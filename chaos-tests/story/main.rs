@@ -14,6 +14,7 @@ mod cluster;
 mod containers;
 mod errors;
 mod failover;
+mod gateways;
 mod governance;
 mod hello;
 mod identity;
@@ -50,6 +51,7 @@ const STORY: &[Step] = &[
     ("NetworkPolicies: labels, named ports, DNS", network::policies),
     ("LoadBalancer Services: addresses from the pool, announced by nodes", network::load_balancers),
     ("images: import, pull, a missing one", images::import_and_pull),
+    ("an Ingress and a Gateway: proxies start, serve and are removed", gateways::all),
     ("an autoscaler gets a busy pod", autoscaling::start_load),
     ("exec, logs, cp, port-forward, attach", containers::streams),
     ("a killed container is restarted", containers::restarts),

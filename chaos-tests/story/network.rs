@@ -131,7 +131,7 @@ fn from_nodes(cluster: &Cluster, address: &str) {
     cluster.k("-n hello delete service hello-port");
 }
 
-fn until_answered(cluster: &Cluster, node: &str, target: &str) -> String {
+pub fn until_answered(cluster: &Cluster, node: &str, target: &str) -> String {
     let deadline = std::time::Instant::now() + crate::kubectl::PATIENCE;
     loop {
         let response = fetch(cluster, node, target);

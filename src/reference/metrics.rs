@@ -8,7 +8,7 @@ use super::page::{header, row};
 
 const INTRODUCTION: &str = "# Metrics
 
-All metrics of servers and nodes. Metrics that Kubernetes, etcd or cAdvisor have, too, have the same names and labels.
+All metrics of servers, nodes and gateways. Metrics that Kubernetes, etcd or cAdvisor have, too, have the same names and labels.
 A metric appears with its first sample. [Paths and permissions](operations.md#metrics-and-health)
 ";
 

@@ -1,6 +1,7 @@
 //! Accepts connections of peers and handles their requests. `snapshot_receiver.rs` receives snapshots, over several
-//! connections if necessary.
+//! connections if necessary; `append_streams.rs` keeps log entries in order.
 
+mod append_streams;
 mod snapshot_receiver;
 
 use std::io;
@@ -14,6 +15,7 @@ use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 
+use self::append_streams::AppendStreams;
 pub(crate) use self::snapshot_receiver::SnapshotReceiver;
 use self::snapshot_receiver::SnapshotTransfer;
 use crate::batcher::Batcher;
@@ -117,8 +119,14 @@ async fn handle_connection(
     let (reader, writer) = tokio::io::split(socket);
     let (responses, outgoing) = mpsc::channel(RESPONSE_QUEUE_CAPACITY);
     let write = write_responses(writer, outgoing, server.metrics.clone());
-    let session =
-        Session { server, from: hello.from, responses, cancel, append_stream: None, snapshot: None };
+    let session = Session {
+        server,
+        from: hello.from,
+        responses,
+        cancel,
+        append_streams: AppendStreams::new(),
+        snapshot: None,
+    };
     tokio::select! {
         ended = session.read(reader) => ended,
         ended = write => ended,
@@ -147,8 +155,7 @@ struct Session {
     from: MemberId,
     responses: mpsc::Sender<Vec<u8>>,
     cancel: CancellationToken,
-    /// Current stream of log entries.
-    append_stream: Option<(u64, mpsc::Sender<AppendRequest>)>,
+    append_streams: AppendStreams<mpsc::Sender<AppendRequest>>,
     snapshot: Option<SnapshotTransfer>,
 }
 
@@ -188,20 +195,22 @@ impl Session {
 
     async fn append(&mut self, frame: Frame) -> io::Result<()> {
         let request = AppendRef::decode(&frame.body).map_err(io::Error::other)?;
-        if self.append_stream.as_ref().is_none_or(|(id, _)| *id != frame.id) {
-            self.append_stream = Some((frame.id, self.start_append_stream(frame.id)));
-        }
-        if let Some((_, requests)) = &self.append_stream {
-            // A stream that ended in a conflict accepts no more requests; the leader has already been notified.
-            drop(requests.send(request).await);
-        }
+        let start = || Self::start_append_stream(&self.server, &self.responses, &self.cancel, frame.id);
+        let requests = self.append_streams.get(frame.id, !request.entries.is_empty(), start);
+        // A stream that ended in a conflict accepts no more requests; the leader has already been notified.
+        drop(requests.send(request).await);
         Ok(())
     }
 
-    fn start_append_stream(&self, id: u64) -> mpsc::Sender<AppendRequest> {
+    fn start_append_stream(
+        server: &PeerServer,
+        responses: &mpsc::Sender<Vec<u8>>,
+        cancel: &CancellationToken,
+        id: u64,
+    ) -> mpsc::Sender<AppendRequest> {
         let (sender, requests) = mpsc::channel(APPEND_QUEUE_CAPACITY);
-        let results = self.server.raft.stream_append(ReceiverStream::new(requests));
-        let (responses, cancel) = (self.responses.clone(), self.cancel.clone());
+        let results = server.raft.stream_append(ReceiverStream::new(requests));
+        let (responses, cancel) = (responses.clone(), cancel.clone());
         tokio::spawn(async move {
             let work = async {
                 let mut results = std::pin::pin!(results);

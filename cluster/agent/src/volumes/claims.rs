@@ -9,6 +9,8 @@ use k8s_openapi::api::core::v1::{
 use kube::Api;
 
 use super::iscsi::IscsiVolume;
+use super::layout::Layout;
+use super::local_volume::LocalVolume;
 use super::nfs::NfsVolume;
 use crate::pod::spec;
 
@@ -40,15 +42,8 @@ pub enum ClaimError {
 /// Volume behind a claim.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Backing {
-    HostPath {
-        path: String,
-        kind: String,
-    },
-    /// Directory of this node, or a block device.
-    Local {
-        path: PathBuf,
-        is_block: bool,
-    },
+    HostPath { path: String, kind: String },
+    Local(LocalVolume),
     Nfs(NfsVolume),
     Iscsi(Box<IscsiVolume>),
     Csi(Box<CsiVolume>),
@@ -76,6 +71,14 @@ pub struct ClaimedVolume {
     pub read_only: bool,
     /// Excludes use of the volume by other nodes at the same time.
     pub is_exclusive: bool,
+}
+
+impl ClaimedVolume {
+    /// Returns the local volume, if its expansion is completed through this pod.
+    pub fn expandable(&self, layout: &Layout) -> Option<&LocalVolume> {
+        let Backing::Local(local) = &self.backing else { return None };
+        (!self.read_only && local.is_expanded_by_node(layout)).then_some(local)
+    }
 }
 
 /// Resolves the claim behind `volume` with the API; `None` if the volume has no claim. Nodes may read the claims of
@@ -159,11 +162,19 @@ fn backing(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<B
     if let Some(volume) = IscsiVolume::persistent(&has) {
         return Ok(Backing::Iscsi(Box::new(volume)));
     }
+    let size = has.capacity.and_then(|mut all| all.remove("storage")).map_or(String::new(), |size| size.0);
     if let Some(host) = has.host_path {
         return Ok(Backing::HostPath { path: host.path, kind: host.type_.unwrap_or_default() });
     }
     if let Some(local) = has.local {
-        return Ok(Backing::Local { path: PathBuf::from(local.path), is_block });
+        return Ok(Backing::Local(LocalVolume {
+            path: PathBuf::from(local.path),
+            is_block,
+            fs_type: local.fs_type.filter(|name| !name.is_empty()),
+            mount_options: has.mount_options.unwrap_or_default(),
+            size,
+            claim: Box::new(claim.clone()),
+        }));
     }
     if let Some(nfs) = has.nfs {
         return Ok(Backing::Nfs(NfsVolume::new(&nfs, has.mount_options.unwrap_or_default())));
@@ -175,7 +186,7 @@ fn backing(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<B
         access_modes: has.access_modes.unwrap_or_default(),
         mount_options: has.mount_options.unwrap_or_default(),
         is_block,
-        size: has.capacity.and_then(|mut all| all.remove("storage")).map_or(String::new(), |size| size.0),
+        size,
         claim: Some(Box::new(claim.clone())),
     })))
 }
@@ -185,7 +196,7 @@ fn is_read_only(backing: &Backing) -> bool {
         Backing::Csi(volume) => volume.source.read_only == Some(true),
         Backing::Nfs(volume) => volume.read_only,
         Backing::Iscsi(volume) => volume.is_read_only(),
-        Backing::HostPath { .. } | Backing::Local { .. } => false,
+        Backing::HostPath { .. } | Backing::Local(_) => false,
     }
 }
 
@@ -255,7 +266,7 @@ mod tests {
 
     #[test]
     fn volumes_for_one_node_at_a_time() {
-        let local = Backing::Local { path: "/d".into(), is_block: false };
+        let local = Backing::Local(LocalVolume::default());
         let driver = Backing::Csi(Box::default());
         let nfs = Backing::Nfs(NfsVolume::new(&Default::default(), Vec::new()));
         for (mode, backing, expected) in [
@@ -279,7 +290,14 @@ mod tests {
             spec["claimRef"] = json!({"name": "c", "uid": uid});
             of(json!({"metadata": {"name": "v"}, "spec": spec}))
         };
-        let local = |is_block| Backing::Local { path: "/d".into(), is_block };
+        let local = |is_block| {
+            Backing::Local(LocalVolume {
+                path: "/d".into(),
+                is_block,
+                claim: Box::new(claim.clone()),
+                ..Default::default()
+            })
+        };
         for (spec, expected) in [
             (json!({"local": {"path": "/d"}}), local(false)),
             (json!({"local": {"path": "/d"}, "volumeMode": "Block"}), local(true)),

@@ -75,6 +75,11 @@ impl Layout {
         self.pod(uid).join("volumes/kubernetes.io~local-volume")
     }
 
+    /// Mount points of a pod's local volumes whose path is a block device.
+    pub fn local_devices(&self, uid: &str) -> PathBuf {
+        self.pod(uid).join("volumes/trireme~local-device")
+    }
+
     /// Mount point of a pod's NFS volume.
     pub fn nfs(&self, uid: &str, volume: &str) -> PathBuf {
         self.pod(uid).join("volumes/kubernetes.io~nfs").join(volume)
@@ -243,7 +248,7 @@ fn points_below(mountinfo: &str, dir: &Path) -> Vec<PathBuf> {
 
 /// Decodes the octal escapes that the kernel uses for some characters. The backslash comes last, because it starts the
 /// others.
-fn unescaped(text: &str) -> PathBuf {
+pub fn unescaped(text: &str) -> PathBuf {
     let all = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
     PathBuf::from(all.iter().fold(text.to_owned(), |text, (from, to)| text.replace(from, to)))
 }

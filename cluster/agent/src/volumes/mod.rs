@@ -4,8 +4,10 @@
 //!   the same time
 //! - [`content`]: files from ConfigMaps, Secrets and the downward API (pure); `atomic`: their atomic update; `token`:
 //!   service account tokens
-//! - [`empty_dir`], `host_path`, `nfs`, [`iscsi`]; `claims`: persistent volumes; [`local`]: volumes of the node's own
-//!   provisioner; `in_use`: volumes in use, as reported to the cluster
+//! - [`empty_dir`], `host_path`, `nfs`, [`iscsi`]; `claims`: persistent volumes; `expand`: their expansion; `in_use`:
+//!   volumes in use, as reported to the cluster
+//! - `local_volume`: PersistentVolumes of type `local`; `local_device`: those on block devices; [`local`]: those of the
+//!   node's own provisioner; `file_system`: formatting and mounting of devices; `programs`: programs of the machine
 //! - [`csi`]: volumes of CSI drivers; `ownership`: `fsGroup`; [`stats`]: usage of volumes; `record`: locations of a
 //!   pod's volumes, for an agent that starts while no API server answers
 //!
@@ -17,13 +19,18 @@ mod claims;
 pub mod content;
 pub mod csi;
 mod empty_dir;
+mod expand;
+mod file_system;
 mod host_path;
 mod in_use;
 pub mod iscsi;
 pub mod layout;
 pub mod local;
+mod local_device;
+mod local_volume;
 mod nfs;
 mod ownership;
+mod programs;
 mod record;
 mod removal;
 pub mod stats;
@@ -53,13 +60,14 @@ use host_path::HostPathError;
 pub use in_use::VolumesInUse;
 use iscsi::{Iscsi, IscsiError, IscsiVolume};
 pub use layout::Layout;
+use local_volume::LocalVolumeError;
 use nfs::{NfsError, NfsVolume};
-use ownership::fs_group;
+use ownership::{fs_group, has_run};
 use record::VolumeRecord;
 use token::Tokens;
 
-/// Check interval for volumes of CSI drivers. Nodes may not watch claims.
-const CSI_CHECK_INTERVAL: SignedDuration = SignedDuration::from_secs(60);
+/// Check interval for local volumes and those of CSI drivers. Nodes may not watch claims.
+const CHECK_INTERVAL: SignedDuration = SignedDuration::from_secs(60);
 /// Delay before files that could not be written are written again.
 const RETRY: SignedDuration = SignedDuration::from_secs(10);
 const CLOSED: &str = "the pod's volumes are being removed";
@@ -75,6 +83,8 @@ pub enum VolumeError {
     Nfs(#[from] NfsError),
     #[error(transparent)]
     Iscsi(#[from] IscsiError),
+    #[error(transparent)]
+    Local(#[from] LocalVolumeError),
     #[error(transparent)]
     EmptyDir(#[from] EmptyDirError),
     #[error(transparent)]
@@ -212,24 +222,27 @@ impl PodVolumes {
     ) -> Result<Option<ResolvedVolume>, VolumeError> {
         match self.external_source(pod, volume).await? {
             Some(ExternalSource::Csi { mount, is_exclusive }) => {
-                work.next_run = Some(Timestamp::now() + CSI_CHECK_INTERVAL);
+                work.next_run = Some(Timestamp::now() + CHECK_INTERVAL);
                 let path = self.manager.csi.mount(pod, &mount, &mut work.tokens).await?;
                 let volume = VolumePath { path, read_only: mount.read_only };
                 Ok(Some(ResolvedVolume::Mounted { volume, is_exclusive }))
             }
             Some(ExternalSource::Iscsi { source, read_only, is_exclusive }) => {
                 let path = self.manager.iscsi.mount(pod, &volume.name, &source, read_only).await?;
-                // An agent that adopts a running pod must not undo the modes that its application has set.
-                let has_run =
-                    pod.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Running"));
-                if !source.is_block && !read_only && !has_run {
+                if !source.is_block && !read_only && !has_run(pod) {
                     let (pod, dir) = (pod.clone(), path.clone());
                     let changed = tokio::task::spawn_blocking(move || ownership::set_group(&pod, &dir)).await;
                     changed.map_err(io::Error::other).flatten().map_err(at(&path))?;
                 }
                 Ok(Some(ResolvedVolume::Mounted { volume: VolumePath { path, read_only }, is_exclusive }))
             }
-            Some(ExternalSource::Claim(claimed)) => Ok(Some(ResolvedVolume::Claimed(claimed))),
+            Some(ExternalSource::Claim(claimed)) => {
+                if let Some(local) = claimed.expandable(&self.manager.layout) {
+                    let delay = local.pending_expansion().map_or(CHECK_INTERVAL, |_| SignedDuration::ZERO);
+                    work.next_run = work.next_run.into_iter().chain([Timestamp::now() + delay]).min();
+                }
+                Ok(Some(ResolvedVolume::Claimed(claimed)))
+            }
             None => Ok(None),
         }
     }
@@ -265,7 +278,7 @@ impl PodVolumes {
     }
 
     /// Updates the files from ConfigMaps, Secrets, the downward API and tokens. Also calls the CSI drivers that are
-    /// due.
+    /// due, and expands local volumes.
     pub async fn refresh(
         &self,
         pod: &Arc<Pod>,
@@ -280,13 +293,19 @@ impl PodVolumes {
         if work.closed || work.next_run.is_none_or(|next| next > now) {
             return written;
         }
-        work.next_run = Some(now + CSI_CHECK_INTERVAL);
-        let csi = &self.manager.csi;
+        work.next_run = Some(now + CHECK_INTERVAL);
+        let VolumeManager { csi, client, layout, .. } = &self.manager;
         for volume in spec::spec(pod).volumes.iter().flatten() {
             let maintained = match self.external_source(pod, volume).await {
                 Ok(Some(ExternalSource::Csi { mount, .. })) => {
                     csi.maintain(pod, &mount, &mut work.tokens).await.map_err(VolumeError::from)
                 }
+                Ok(Some(ExternalSource::Claim(claimed))) => match claimed.expandable(layout) {
+                    Some(local) => {
+                        local.expand(client, layout, pod, &volume.name).await.map_err(VolumeError::from)
+                    }
+                    None => Ok(()),
+                },
                 other => other.map(drop),
             };
             if let Err(error) = maintained {
@@ -441,14 +460,7 @@ fn set_up(
             host_path::check(path, kind)?;
             PathBuf::from(path)
         }
-        Backing::Local { path, is_block } => {
-            local::link(layout, spec::uid(input.pod), &volume.name, path).map_err(at(path))?;
-            host_path::check(&path.to_string_lossy(), if *is_block { "BlockDevice" } else { "Directory" })?;
-            if !is_block && !read_only {
-                ownership::set_group(input.pod, path).map_err(at(path))?;
-            }
-            path.clone()
-        }
+        Backing::Local(source) => source.set_up(layout, input.pod, &volume.name, *read_only)?,
         Backing::Nfs(source) => {
             source.mount(&nfs_dir)?;
             nfs_dir

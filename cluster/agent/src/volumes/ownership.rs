@@ -22,6 +22,17 @@ pub fn fs_group(pod: &Pod) -> Option<u32> {
     context.fs_group.and_then(|g| u32::try_from(g).ok())
 }
 
+/// Returns whether the pod's containers have started. An agent that adopts such a pod must not undo the modes that its
+/// application has set.
+pub fn has_run(pod: &Pod) -> bool {
+    pod.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Running"))
+}
+
+/// Returns whether the pod has run with `volume` as it is: a reboot may have replaced the directory of a local volume.
+pub fn is_adopted(pod: &Pod, volume: &Path) -> bool {
+    has_run(pod) && fs::metadata(volume).is_ok_and(|root| Some(root.gid()) == fs_group(pod))
+}
+
 /// Returns whether `fsGroupChangePolicy` skips volumes whose root directory already has the right owner and mode.
 fn checks_root_only(pod: &Pod) -> bool {
     let context = spec::spec(pod).security_context.as_ref();

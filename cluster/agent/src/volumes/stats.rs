@@ -65,7 +65,12 @@ impl VolumeStatsProvider {
         let (layout, pod) = (self.layout.clone(), pod.clone());
         let work = move || {
             let uid = spec::uid(&pod);
-            let dirs = [layout.local_links(uid), layout.iscsi(uid), layout.iscsi_links(uid)];
+            let dirs = [
+                layout.local_devices(uid),
+                layout.local_links(uid),
+                layout.iscsi(uid),
+                layout.iscsi_links(uid),
+            ];
             let one = |volume: &Volume| {
                 let usage = match layout.volume(uid, volume).filter(|_| is_api_data(volume)) {
                     Some(dir) => dir_usage(&dir),

@@ -1,13 +1,13 @@
 //! iSCSI volumes: real file systems on loop devices, with a script in place of open-iscsi.
 
 use std::fs;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
-use crate::support::{Node, debian, eventually, phase, shell};
+use crate::support::disk::{Disk, WAIT, delete, waits};
+use crate::support::{Node, eventually, shell};
 
 const IQN: &str = "iqn.2026-01.test:disks";
 const IN_USE: &str = "kubernetes.io/iscsi/127.0.0.1:3260:iqn.2026-01.test:disks:1";
@@ -15,36 +15,22 @@ const IN_USE: &str = "kubernetes.io/iscsi/127.0.0.1:3260:iqn.2026-01.test:disks:
 /// Target at 127.0.0.1 with a blank logical unit 1.
 struct Target {
     root: tempfile::TempDir,
-    device: PathBuf,
-}
-
-impl Drop for Target {
-    fn drop(&mut self) {
-        run("losetup", &["--detach".as_ref(), &self.device]);
-    }
-}
-
-fn run(program: &str, arguments: &[&Path]) -> String {
-    let done = Command::new(program).args(arguments).output().unwrap();
-    assert!(done.status.success(), "{program}: {}", String::from_utf8_lossy(&done.stderr));
-    String::from_utf8(done.stdout).unwrap().trim().to_owned()
+    disk: Disk,
 }
 
 impl Target {
     fn new() -> Target {
-        debian::installed("mkfs.ext4", "e2fsprogs");
         let root = tempfile::tempdir().unwrap();
         let path = |name: &str| root.path().join(name);
-        fs::File::create(path("disk")).unwrap().set_len(16 << 20).unwrap();
-        let device = PathBuf::from(run("losetup", &["--find".as_ref(), "--show".as_ref(), &path("disk")]));
+        let disk = Disk::blank();
         for dir in ["bin", "targets/127.0.0.1"] {
             fs::create_dir_all(path(dir)).unwrap();
         }
-        fs::write(path("targets/127.0.0.1/1"), device.file_name().unwrap().as_encoded_bytes()).unwrap();
+        fs::write(path("targets/127.0.0.1/1"), disk.device.file_name().unwrap().as_encoded_bytes()).unwrap();
         std::os::unix::fs::symlink("/dev", path("dev")).unwrap();
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/node/support/iscsiadm.sh");
         std::os::unix::fs::symlink(script, path("bin/iscsiadm")).unwrap();
-        Target { root, device }
+        Target { root, disk }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -69,10 +55,6 @@ impl Target {
     fn has_session(&self) -> bool {
         self.path("sys/class/iscsi_host/host1").exists()
     }
-
-    fn is_mounted(&self) -> bool {
-        fs::File::options().read(true).custom_flags(libc::O_EXCL).open(&self.device).is_err()
-    }
 }
 
 /// Returns a pod with the logical unit at `/v`. `source` has more fields of the volume.
@@ -84,24 +66,9 @@ fn user(script: &str, mut source: Value) -> Value {
         "securityContext": {"runAsUser": 1000, "fsGroup": 2000}})
 }
 
-async fn waits(node: &Node, path: &str, reason: &str) {
-    let gives_reason =
-        |event: &Value| event["message"].as_str().is_some_and(|message| message.contains(reason));
-    eventually(reason, || node.api.list("/api/v1/events").iter().any(gives_reason)).await;
-    assert_eq!(phase(node.api.get(path).as_ref()), "Pending");
-}
-
-async fn delete(node: &Node, path: &str) {
-    node.delete(path).await;
-    node.api.wait(path, |pod| pod.is_none()).await;
-}
-
 async fn reports_in_use(node: &Node, names: Value) {
     node.api.wait("/api/v1/nodes/n1", |n| n.is_some_and(|n| n["status"]["volumesInUse"] == names)).await;
 }
-
-/// Ends at once when the pod is deleted.
-const WAIT: &str = "trap exit TERM; sleep 1000 & wait";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pods_share_a_disk_until_the_last_one_logs_out() {
@@ -144,7 +111,7 @@ async fn pods_share_a_disk_until_the_last_one_logs_out() {
     assert_eq!((target.calls(""), target.has_session()), (calls, true));
 
     delete(&node, &reader).await;
-    assert_eq!((target.has_session(), target.is_mounted()), (false, false));
+    assert_eq!((target.has_session(), target.disk.is_mounted()), (false, false));
     let records = fs::read_dir(target.path("records")).unwrap().map(|entry| entry.unwrap().file_name());
     assert_eq!(records.filter(|name| !name.to_string_lossy().starts_with("discoverydb")).count(), 0);
     reports_in_use(&node, json!([])).await;
@@ -190,7 +157,7 @@ async fn a_disk_waits_for_other_nodes_and_is_mounted_again_after_a_reboot() {
 async fn unknown_data_is_not_formatted_and_sessions_of_other_devices_remain() {
     let target = Target::new();
     let mut node = target.start_node("iscsi-data").await;
-    let disk = fs::File::options().write(true).open(&target.device).unwrap();
+    let disk = fs::File::options().write(true).open(&target.disk.device).unwrap();
     disk.write_all_at(b"precious", 0).and_then(|()| disk.sync_all()).unwrap();
     let path = node.bind("mounts", user(WAIT, json!({})));
     waits(&node, &path, "it contains data of an unknown format").await;

@@ -1,20 +1,26 @@
 //! Persistent volumes.
 
 use std::fs;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 
 use serde_json::{Value, json};
 
 use crate::serving::ask;
+use crate::support::disk::{Disk, WAIT, delete, waits};
 use crate::support::{Node, eventually, shell};
 
 /// Creates the claim `ns/c`, bound to the local volume at `path`.
 fn claim(node: &Node, path: &std::path::Path, mode: &str) {
-    let reference = json!({"kind": "PersistentVolumeClaim", "namespace": "ns", "name": "c", "uid": "c-uid"});
+    claim_volume(node, json!({"local": {"path": path}, "volumeMode": mode}));
+}
+
+fn claim_volume(node: &Node, mut spec: Value) {
+    spec["claimRef"] =
+        json!({"kind": "PersistentVolumeClaim", "namespace": "ns", "name": "c", "uid": "c-uid"});
     node.api.put(
         "/api/v1/persistentvolumes/v",
         json!({"kind": "PersistentVolume", "apiVersion": "v1", "metadata": {"name": "v"},
-            "spec": {"local": {"path": path}, "claimRef": reference, "volumeMode": mode}}),
+            "spec": spec}),
     );
     node.api.put(
         "/api/v1/namespaces/ns/persistentvolumeclaims/c",
@@ -135,4 +141,67 @@ async fn block_volumes_are_devices_in_the_container() {
     })
     .await;
     node.delete(&path).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn blank_local_devices_are_formatted_and_shared() {
+    let disk = Disk::blank();
+    let mut node = Node::start("local-device").await;
+    let link = node.dir.join("by-id");
+    std::os::unix::fs::symlink(&disk.device, &link).unwrap();
+    claim_volume(&node, json!({"local": {"path": link, "fsType": "ext3"}, "mountOptions": ["noatime"]}));
+    let (first, second) = (node.bind("first", user(WAIT, false)), node.bind("second", user(WAIT, false)));
+    let mount = node.exec(&node.ready(&second).await, "grep ' /v ' /proc/mounts").await;
+    assert!(mount.contains(" ext3 rw,") && mount.contains("noatime"), "{mount}");
+    node.exec(&node.ready(&first).await, "echo kept > /v/file; chmod 600 /v/file").await;
+
+    node.restart().await;
+    let reader = node.bind("reader", user(WAIT, true));
+    let read = "cat /v/file; stat -c '%g %a' /v/file; touch /v/other";
+    let expected = "kept\n4242 600\ntouch: /v/other: Read-only file system\n";
+    assert_eq!(node.exec(&node.ready(&reader).await, read).await, expected);
+    delete(&node, &first).await;
+    delete(&node, &second).await;
+    assert_eq!(node.exec(&node.ready(&reader).await, read).await, expected, "adoption keeps the modes");
+    delete(&node, &reader).await;
+    eventually("the device is unmounted", || !disk.is_mounted()).await;
+
+    let reader = node.bind("later-reader", user(WAIT, true));
+    assert_eq!(node.exec(&node.ready(&reader).await, read).await, expected);
+    let writer = node.bind("later-writer", user("grep kept /v/file && touch /v/other", false));
+    waits(&node, &writer, "it is in use as a read-only file system").await;
+    delete(&node, &reader).await;
+    node.api.wait(&writer, |p| crate::support::phase(p) == "Succeeded").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn local_devices_in_use_or_with_data_are_not_formatted() {
+    let disk = Disk::blank();
+    let node = Node::start("local-data").await;
+    claim(&node, &disk.device, "Filesystem");
+    let held = disk.hold().unwrap();
+    let path = node.bind("p", user("true", false));
+    waits(&node, &path, "it is in use, for example by LVM").await;
+    fs::File::options().write(true).open(&disk.device).unwrap().write_all_at(b"data", 1 << 20).unwrap();
+    let before = fs::read(&disk.device).unwrap();
+    drop(held);
+    waits(&node, &path, "it contains data of an unknown format").await;
+    delete(&node, &path).await;
+    assert!(fs::read(&disk.device).unwrap() == before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_node_completes_the_expansion_of_local_volumes() {
+    const CLAIM: &str = "/api/v1/namespaces/ns/persistentvolumeclaims/c";
+    let node = Node::start("local-expansion").await;
+    let dir = tempfile::tempdir().unwrap();
+    claim_volume(&node, json!({"local": {"path": dir.path()}, "capacity": {"storage": "2Gi"}}));
+    let mut claim = node.api.get(CLAIM).unwrap();
+    claim["status"] = json!({"phase": "Bound", "capacity": {"storage": "1Gi"}, "allocatedResources": {"storage": "2Gi"},
+        "allocatedResourceStatuses": {"storage": "NodeResizePending"}});
+    node.api.put(CLAIM, claim);
+    node.bind("p", user(WAIT, false));
+    let has_grown = |claim: &Value| claim["status"]["capacity"]["storage"] == "2Gi";
+    let claim = node.api.wait(CLAIM, |claim| claim.is_some_and(has_grown)).await.unwrap();
+    assert_eq!(claim["status"]["allocatedResourceStatuses"]["storage"], Value::Null);
 }

@@ -68,11 +68,6 @@ const IGNORED: &[Ignored] = &[
         effect: "no node can mount this volume: this source is not supported",
     },
     Ignored {
-        parent: "LocalVolumeSource",
-        fields: &["fsType"],
-        effect: "no effect: the path must be a mounted file system",
-    },
-    Ignored {
         parent: "CSIDriverSpec",
         fields: &["preventPodSchedulingIfMissing"],
         effect: "no effect: pods are also placed on nodes without the driver",

@@ -2,13 +2,12 @@
 //! longer needed.
 //!
 //! - `registry`: registered drivers; `node_service`: calls to drivers; `messages`: their messages
-//! - `journal`: record of the mounted volumes; `expand`: volume expansion
+//! - `journal`: record of the mounted volumes
 //! - `driver_call`: parameters of a driver's calls for one pod
 //!
 //! SELinux contexts are not passed as mount options: a driver's `seLinuxMount` has no effect.
 
 mod driver_call;
-mod expand;
 mod journal;
 mod messages;
 mod node_service;
@@ -34,6 +33,7 @@ use serde_json::Value;
 use tokio::sync::watch;
 
 use super::claims::CsiVolume;
+use super::expand::{self, StatusReport, Step};
 use super::in_use::VolumesInUse;
 use super::layout::Layout;
 use super::ownership;
@@ -45,7 +45,6 @@ use crate::pod::spec;
 use crate::service_account_token::TokenError;
 use driver_call::DriverCall;
 pub use driver_call::inline;
-use expand::{StatusReport, Step};
 use journal::JournalEntry;
 pub use node_service::VolumeUsage;
 use registry::Drivers;

@@ -7,9 +7,9 @@ use std::path::PathBuf;
 
 use rustix::fs::StatVfsMountFlags;
 
+use super::super::file_system::{self, FileSystem};
 use super::super::layout::{Layout, is_mount_point};
 use super::error::{IscsiError, at};
-use super::file_system;
 use super::host::IscsiHost;
 use super::initiator::{Credentials, Initiator};
 use super::journal::{self, Entry};
@@ -100,7 +100,9 @@ impl Disks {
                 return Err(IscsiError::Busy(device));
             }
             self.record(&mounted)?;
-            file_system::mount(&self.host, &device, &path, volume, read_only)?;
+            let wanted =
+                FileSystem { fs_type: volume.fs_type(), mount_options: &volume.mount_options, read_only };
+            file_system::mount(self.host.programs(), &device, &path, wanted)?;
         }
         Ok(path)
     }

@@ -2,7 +2,9 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::ExitStatus;
+
+use super::super::file_system::FileSystemError;
+use super::super::programs::ProgramError;
 
 /// Error of an iSCSI volume.
 #[derive(Debug, thiserror::Error)]
@@ -22,18 +24,16 @@ pub enum IscsiError {
     NotReported,
     #[error("iscsi: another pod of this node uses the volume with {0}")]
     Conflict(&'static str),
-    #[error("cannot run {program}: {source}. Is it installed on the node?")]
-    NotRun { program: String, source: io::Error },
-    #[error("{command} failed ({status}): {output}")]
-    Failed { command: String, status: ExitStatus, output: String },
+    #[error(transparent)]
+    Program(#[from] ProgramError),
     #[error("iscsi: the target {iqn} has no LUN {lun} for this node")]
     NoDevice { iqn: String, lun: i32 },
     #[error("iscsi: {0} is no longer the device of the volume. Delete the pods of this node that use it")]
     Lost(PathBuf),
     #[error("iscsi: {0} is in use outside of the pods of this node")]
     Busy(PathBuf),
-    #[error("{device} is neither mounted nor formatted: {reason}")]
-    Unusable { device: PathBuf, reason: String },
+    #[error(transparent)]
+    FileSystem(#[from] FileSystemError),
     #[error("API request failed: {0}")]
     Api(#[from] kube::Error),
     #[error("{path}: {source}")]
@@ -49,6 +49,6 @@ pub fn at(path: &Path) -> impl FnOnce(io::Error) -> IscsiError + '_ {
 impl IscsiError {
     /// Returns the exit code of a program that has failed.
     pub fn exit_code(&self) -> Option<i32> {
-        if let IscsiError::Failed { status, .. } = self { status.code() } else { None }
+        if let IscsiError::Program(error) = self { error.exit_code() } else { None }
     }
 }

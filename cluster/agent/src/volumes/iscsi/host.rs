@@ -5,8 +5,8 @@ use std::fs;
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
+use super::super::programs::Programs;
 use super::error::{IscsiError, at};
 use super::volume::Disk;
 
@@ -61,21 +61,8 @@ impl Session {
 }
 
 impl IscsiHost {
-    /// Runs a program and returns its output.
-    pub(super) fn run(&self, program: &str, arguments: &[&str]) -> Result<String, IscsiError> {
-        let mut command = Command::new(program);
-        command.args(arguments).envs(self.search_path.iter().map(|path| ("PATH", path)));
-        let done =
-            command.output().map_err(|source| IscsiError::NotRun { program: program.to_owned(), source })?;
-        if done.status.success() {
-            return Ok(String::from_utf8_lossy(&done.stdout).into_owned());
-        }
-        let output = String::from_utf8_lossy(&[done.stdout, done.stderr].concat()).trim().to_owned();
-        Err(IscsiError::Failed {
-            command: format!("{program} {}", arguments.join(" ")),
-            status: done.status,
-            output,
-        })
+    pub(super) fn programs(&self) -> Programs<'_> {
+        Programs { search_path: self.search_path.as_deref() }
     }
 
     /// Returns the sessions through which a disk can be reached, in the order of its portals.

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::Secret;
 
+use super::super::programs::ProgramError;
 use super::error::IscsiError;
 use super::host::IscsiHost;
 use super::volume::{Disk, IscsiVolume};
@@ -105,7 +106,7 @@ impl Initiator<'_> {
     pub fn disconnect(&self, others: &[&Disk]) -> Result<(), IscsiError> {
         let Initiator { host, disk } = self;
         if let Some(device) = host.multipath_device(&host.paths(disk)?)? {
-            host.run("multipath", &["-f", &device.to_string_lossy()])?;
+            host.programs().run("multipath", &["-f", &device.to_string_lossy()])?;
         }
         let mut unused = disk.portals.clone();
         unused.retain(|portal| !others.iter().any(|other| other.shares_session(disk, *portal)));
@@ -173,11 +174,13 @@ impl Initiator<'_> {
     fn set_credentials(&self, record: &[String], settings: &Settings) -> Result<(), IscsiError> {
         settings.iter().try_for_each(|(name, value)| {
             self.set(record, name, value).map_err(|error| match error {
-                IscsiError::Failed { status, output, .. } => IscsiError::Failed {
-                    command: format!("iscsiadm {} -o update -n {name}", record.join(" ")),
-                    status,
-                    output: output.replace(value, "[redacted]"),
-                },
+                IscsiError::Program(ProgramError::Failed { status, output, .. }) => {
+                    IscsiError::Program(ProgramError::Failed {
+                        command: format!("iscsiadm {} -o update -n {name}", record.join(" ")),
+                        status,
+                        output: output.replace(value, "[redacted]"),
+                    })
+                }
                 other => other,
             })
         })
@@ -198,7 +201,7 @@ impl Initiator<'_> {
     fn iscsiadm(&self, record: &[String], operation: &[&str]) -> Result<String, IscsiError> {
         let arguments: Vec<&str> =
             record.iter().map(String::as_str).chain(operation.iter().copied()).collect();
-        self.host.run("iscsiadm", &arguments)
+        Ok(self.host.programs().run("iscsiadm", &arguments)?)
     }
 }
 

@@ -1,7 +1,7 @@
 //! iSCSI volumes, through the machine's open-iscsi.
 //!
 //! - `volume`: description of a volume; `journal`: volumes of all pods; `disks`: their devices and mounts on this node
-//! - `initiator`: login and logout; `file_system`: formatting and mounting; `host`: programs and sysfs; `error`
+//! - `initiator`: login and logout; `host`: programs and sysfs; `error`
 //!
 //! A target lets any number of nodes write to a logical unit, which destroys its file system. A node therefore first
 //! reports a volume in `volumesInUse`, and then checks that no other Node does. Of two nodes that do so at the same time,
@@ -9,7 +9,6 @@
 
 mod disks;
 mod error;
-mod file_system;
 mod host;
 mod initiator;
 pub mod journal;

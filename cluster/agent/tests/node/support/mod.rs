@@ -4,6 +4,7 @@
 pub mod api;
 #[path = "../../../../../chaos-tests/debian.rs"]
 pub mod debian;
+pub mod disk;
 #[path = "../../../../../chaos-tests/ports.rs"]
 mod ports;
 #[path = "../../../../../chaos-tests/traces.rs"]
@@ -158,6 +159,10 @@ impl Node {
             cgroup_parent: self.cgroup.clone(),
             ..RuntimeConfig::default()
         };
+        // A child process of another test has the lock of the previous runtime, too, until it executes its program.
+        let is_held = |lock: std::fs::File| lock.try_lock().is_err() || lock.unlock().is_err();
+        let path = config.root.join("lock");
+        eventually("the runtime's lock is free", || !std::fs::File::open(&path).is_ok_and(is_held)).await;
         self.runtime = Some(Runtime::open(config).await.expect("runtime"));
     }
 

@@ -3,14 +3,12 @@
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::mount::UnmountFlags;
 
-use super::super::layout::is_mount_point;
-use super::error::{IscsiError, at};
-use super::host::IscsiHost;
-use super::volume::IscsiVolume;
+use super::layout::is_mount_point;
+use super::programs::{ProgramError, Programs};
 
 const DEFAULT_TYPE: &str = "ext4";
 /// Bytes at each end of a device that must be zero for it to be formatted. Superblocks, partition tables and headers of
@@ -20,6 +18,34 @@ const BLANK_BYTES: u64 = 4 << 20;
 const NOTHING_FOUND: i32 = 2;
 /// Bit in the exit code of `fsck`.
 const ERRORS_LEFT: i32 = 4;
+
+/// Error of a file system on a device.
+#[derive(Debug, thiserror::Error)]
+pub enum FileSystemError {
+    #[error("invalid fsType {0:?}: must consist of letters, digits and the characters .-_")]
+    InvalidType(String),
+    #[error("{device} is neither mounted nor formatted: {reason}")]
+    Unusable { device: PathBuf, reason: String },
+    #[error("cannot expand the file system at {dir}: {reason}")]
+    NotExpanded { dir: PathBuf, reason: String },
+    #[error(transparent)]
+    Program(#[from] ProgramError),
+    #[error("{path}: {source}")]
+    Io { path: PathBuf, source: io::Error },
+}
+
+pub fn at(path: &Path) -> impl FnOnce(io::Error) -> FileSystemError + '_ {
+    move |source| FileSystemError::Io { path: path.to_owned(), source }
+}
+
+/// File system as a volume requests it.
+#[derive(Clone, Copy)]
+pub struct FileSystem<'a> {
+    /// `None`: the type that the device has, or ext4 if it is blank.
+    pub fs_type: Option<&'a str>,
+    pub mount_options: &'a [String],
+    pub read_only: bool,
+}
 
 /// Content of a device.
 #[derive(Debug, PartialEq, Eq)]
@@ -58,28 +84,33 @@ fn plan<'a>(content: &'a Content, fs_type: Option<&'a str>, read_only: bool) -> 
 
 /// Mounts a device that is not in use at `dir`. Formats it if it is blank.
 pub fn mount(
-    host: &IscsiHost,
+    programs: Programs<'_>,
     device: &Path,
     dir: &Path,
-    volume: &IscsiVolume,
-    read_only: bool,
-) -> Result<(), IscsiError> {
-    let unusable = |reason| IscsiError::Unusable { device: device.to_owned(), reason };
-    let (content, source) = (probe(host, device)?, device.to_string_lossy());
-    let fs_type = match plan(&content, volume.fs_type(), read_only).map_err(unusable)? {
+    wanted: FileSystem<'_>,
+) -> Result<(), FileSystemError> {
+    // The type becomes part of a program's name.
+    if let Some(name) =
+        wanted.fs_type.filter(|name| !name.chars().all(|c| c.is_alphanumeric() || ".-_".contains(c)))
+    {
+        return Err(FileSystemError::InvalidType(name.to_owned()));
+    }
+    let unusable = |reason| FileSystemError::Unusable { device: device.to_owned(), reason };
+    let (content, source) = (probe(programs, device)?, device.to_string_lossy());
+    let fs_type = match plan(&content, wanted.fs_type, wanted.read_only).map_err(unusable)? {
         Plan::Format(fs_type) => {
             tracing::info!(device = %source, fs_type, "formatting a blank device");
             // No blocks are reserved for root.
             let arguments: &[&str] =
                 if fs_type.starts_with("ext") { &["-F", "-m0", &source] } else { &[&source] };
-            host.run(&format!("mkfs.{fs_type}"), arguments)?;
+            programs.run(&format!("mkfs.{fs_type}"), arguments)?;
             fs_type
         }
-        Plan::Keep(fs_type) if read_only => fs_type,
+        Plan::Keep(fs_type) if wanted.read_only => fs_type,
         Plan::Keep(fs_type) => {
-            match host.run("fsck", &["-a", &source]) {
+            match programs.run("fsck", &["-a", &source]) {
                 Err(error) if error.exit_code().is_some_and(|code| code & ERRORS_LEFT != 0) => {
-                    return Err(error);
+                    return Err(error.into());
                 }
                 Err(error) => tracing::info!(%error, "file system repaired, or not checked"),
                 Ok(_) => {}
@@ -87,11 +118,36 @@ pub fn mount(
             fs_type
         }
     };
-    let mode = if read_only { "ro" } else { "rw" };
-    let options: Vec<&str> = volume.mount_options.iter().map(String::as_str).chain([mode]).collect();
+    run_mount(programs, device, dir, fs_type, wanted)
+}
+
+/// Mounts a device that is mounted elsewhere at `dir`, too. Neither formats nor checks it.
+pub fn mount_again(
+    programs: Programs<'_>,
+    device: &Path,
+    dir: &Path,
+    wanted: FileSystem<'_>,
+) -> Result<(), FileSystemError> {
+    let unusable = |reason| FileSystemError::Unusable { device: device.to_owned(), reason };
+    match plan(&probe(programs, device)?, wanted.fs_type, wanted.read_only).map_err(unusable)? {
+        Plan::Format(_) => Err(unusable("it is in use, but has no file system".to_owned())),
+        Plan::Keep(fs_type) => run_mount(programs, device, dir, fs_type, wanted),
+    }
+}
+
+fn run_mount(
+    programs: Programs<'_>,
+    device: &Path,
+    dir: &Path,
+    fs_type: &str,
+    wanted: FileSystem<'_>,
+) -> Result<(), FileSystemError> {
+    let mode = if wanted.read_only { "ro" } else { "rw" };
+    let options: Vec<&str> = wanted.mount_options.iter().map(String::as_str).chain([mode]).collect();
     fs::create_dir_all(dir).map_err(at(dir))?;
-    host.run("mount", &["-t", fs_type, "-o", &options.join(","), "--", &source, &dir.to_string_lossy()])
-        .map(drop)
+    let (source, target) = (device.to_string_lossy(), dir.to_string_lossy());
+    programs.run("mount", &["-t", fs_type, "-o", &options.join(","), "--", &source, &target])?;
+    Ok(())
 }
 
 /// Writes all data to the device, unmounts `dir` and removes it. The removal also detaches copies of the mount in other
@@ -116,8 +172,8 @@ pub fn is_busy(device: &Path) -> bool {
     opened.is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy)
 }
 
-fn probe(host: &IscsiHost, device: &Path) -> Result<Content, IscsiError> {
-    let found = match host.run("blkid", &["-p", "-o", "export", &device.to_string_lossy()]) {
+fn probe(programs: Programs<'_>, device: &Path) -> Result<Content, FileSystemError> {
+    let found = match programs.run("blkid", &["-p", "-o", "export", &device.to_string_lossy()]) {
         Err(error) if error.exit_code() == Some(NOTHING_FOUND) => String::new(),
         other => other?,
     };
@@ -169,8 +225,18 @@ mod tests {
     }
 
     #[test]
+    fn types_are_not_paths() {
+        let wanted = FileSystem { fs_type: Some("/../bin/sh"), mount_options: &[], read_only: false };
+        let none = Path::new("/nonexistent");
+        assert!(matches!(
+            mount(Programs::default(), none, none, wanted),
+            Err(FileSystemError::InvalidType(_))
+        ));
+    }
+
+    #[test]
     fn devices_with_any_data_or_read_errors_are_not_blank() {
-        let host = IscsiHost::default();
+        let programs = Programs::default();
         let other = |data: &str| Content::Other(data.to_owned());
         for (offset, bytes, expected) in [
             (0, &b""[..], Content::Blank),
@@ -181,8 +247,8 @@ mod tests {
             let device = tempfile::NamedTempFile::new().unwrap();
             device.as_file().set_len(16 << 20).unwrap();
             device.as_file().write_all_at(bytes, offset).unwrap();
-            assert_eq!(probe(&host, device.path()).unwrap(), expected, "{offset}");
+            assert_eq!(probe(programs, device.path()).unwrap(), expected, "{offset}");
         }
-        assert!(probe(&host, Path::new("/nonexistent")).is_err());
+        assert!(probe(programs, Path::new("/nonexistent")).is_err());
     }
 }

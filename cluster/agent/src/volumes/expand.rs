@@ -19,7 +19,7 @@ pub enum Step {
     Nothing,
     /// The volume has this size in bytes, and nothing needs to be done on this node.
     RecordSize(i64),
-    /// The driver has to expand the volume to `bytes`.
+    /// The node has to expand the volume to `bytes`.
     Expand {
         bytes: i64,
         size: String,

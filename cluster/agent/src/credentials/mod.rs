@@ -38,6 +38,8 @@ const ANNOTATION: &str = "trireme.io/certificates";
 const ROOT_CA: &str = "kube-root-ca.crt";
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+/// Time for which a joining node retries while the servers are unreachable or busy.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// Longest interval between two checks of the certificates' expiry, because the clock may be set.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 
@@ -64,7 +66,16 @@ pub fn join<'a>(
     dir: &'a Path,
 ) -> BoxFuture<'a, Result<Credentials, CredentialsError>> {
     Box::pin(async move {
-        let identity = obtain(client, node_name, &CLIENT, &[]).await?;
+        let deadline = tokio::time::Instant::now() + JOIN_TIMEOUT;
+        let identity = loop {
+            match obtain(client, node_name, &CLIENT, &[]).await {
+                Err(error) if error.is_transient() && tokio::time::Instant::now() < deadline => {
+                    tracing::warn!(%error, "client certificate not issued, retrying");
+                    tokio::time::sleep(FIRST_PAUSE).await;
+                }
+                result => break result?,
+            }
+        };
         let credentials = Credentials { ca_pem: ca_pem.to_owned(), client: identity, serving: None };
         credentials.store(dir)?;
         Ok(credentials)
@@ -254,6 +265,22 @@ async fn next_bundle(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn joining_is_retried_until_a_server_refuses_it() {
+        let mut responses = [None, Some(503), Some(403)].into_iter();
+        let service = tower::service_fn(move |_| {
+            let response = responses.next().expect("no request after a refusal").map(|code: u16| {
+                let status = json!({"kind": "Status", "status": "Failure", "code": code, "message": format!("code {code}")});
+                let body = kube::client::Body::from(status.to_string().into_bytes());
+                http::Response::builder().status(code).body(body).unwrap()
+            });
+            std::future::ready(response.ok_or_else(|| std::io::Error::other("unreachable")))
+        });
+        let (client, dir) = (kube::Client::new(service, "default"), tempfile::tempdir().unwrap());
+        let error = join(&client, "", "n1", dir.path()).await.err().expect("refused");
+        assert!(error.to_string().contains("code 403"), "{error}");
+    }
 
     #[test]
     fn certificates_are_renewed_after_a_third_of_their_lifetime_or_with_a_new_ca() {

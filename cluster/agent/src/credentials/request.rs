@@ -53,6 +53,20 @@ pub enum RequestError {
     TimedOut { name: String, signer: &'static str },
 }
 
+impl RequestError {
+    /// Returns whether a new request may succeed: no server was reached, or it was busy.
+    pub(super) fn is_transient(&self) -> bool {
+        match self {
+            RequestError::Api(error) => match &**error {
+                kube::Error::Api(status) => matches!(status.code, 429 | 503 | 504),
+                _ => true,
+            },
+            RequestError::Watch { .. } => true,
+            RequestError::Key(_) | RequestError::Rejected { .. } | RequestError::TimedOut { .. } => false,
+        }
+    }
+}
+
 impl From<kube::Error> for RequestError {
     fn from(error: kube::Error) -> Self {
         RequestError::Api(Box::new(error))

@@ -9,6 +9,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
+use kube::ResourceExt;
 
 use crate::{HostPort, Protocol};
 
@@ -19,9 +20,10 @@ const DEFAULT_AFFINITY_SECONDS: u32 = 10_800;
 const MAX_COST: usize = 100_000;
 /// Minimum cost of a frontend: it needs more memory in the agent than an endpoint.
 const FRONTEND_COST: usize = 10;
-/// Services with one of these labels are implemented by another proxy, or have none.
-const EXCLUDING_LABELS: [&str; 2] =
-    ["service.kubernetes.io/service-proxy-name", "service.kubernetes.io/headless"];
+/// Label of Services that another proxy implements.
+const PROXY_NAME_LABEL: &str = "service.kubernetes.io/service-proxy-name";
+/// Label of EndpointSlices that are for DNS only. On a Service it has no effect.
+const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
 
 /// Address, protocol and port of a Service. The address 0.0.0.0 stands for all addresses of the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -154,9 +156,7 @@ impl Addresses {
     /// Returns the addresses of a Service; `None` if this proxy does not serve it.
     fn new(service: &Service, spec: &ServiceSpec, context: &NodeContext) -> Option<Addresses> {
         let mut cluster_ips = cluster_ips(spec);
-        let is_excluded =
-            |label: &&str| service.metadata.labels.as_ref().is_some_and(|l| l.contains_key(*label));
-        let is_excluded = EXCLUDING_LABELS.iter().any(is_excluded);
+        let is_excluded = service.labels().contains_key(PROXY_NAME_LABEL);
         if is_excluded || spec.type_.as_deref() == Some("ExternalName") || cluster_ips.is_empty() {
             return None;
         }
@@ -233,6 +233,11 @@ pub fn service_rules(service: &Service, slices: &[&EndpointSlice], context: &Nod
     let mut rules = ServiceRules::default();
     let Some(spec) = &service.spec else { return rules };
     let Some(addresses) = Addresses::new(service, spec, context) else { return rules };
+    let slices: &[_] = &slices
+        .iter()
+        .copied()
+        .filter(|slice| !slice.labels().contains_key(HEADLESS_LABEL))
+        .collect::<Vec<_>>();
     rules.cluster_ips = addresses.cluster_ips.iter().copied().collect();
     rules.created_s = service.metadata.creation_timestamp.as_ref().map_or(0, |created| created.0.as_second());
     let affinity_seconds = affinity_seconds(spec);

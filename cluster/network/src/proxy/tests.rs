@@ -134,12 +134,23 @@ fn services_that_are_not_proxied() {
     for spec in cases {
         assert_eq!(rules(spec.clone(), &slices).inside, Default::default(), "{spec}");
     }
-    for label in ["service.kubernetes.io/service-proxy-name", "service.kubernetes.io/headless"] {
-        let mut labelled = service(json!({"clusterIP": "10.96.0.20", "ports": ports()}));
-        labelled.metadata.labels = Some([(label.to_owned(), "x".to_owned())].into());
-        let found = service_rules(&labelled, &slices.iter().collect::<Vec<_>>(), &context());
-        assert_eq!(found, ServiceRules::default(), "{label}");
-    }
+    let mut labelled = service(json!({"clusterIP": "10.96.0.20", "ports": ports()}));
+    labelled.metadata.labels =
+        Some([("service.kubernetes.io/service-proxy-name".to_owned(), "x".to_owned())].into());
+    assert_eq!(service_rules(&labelled, &[&slices[0]], &context()), ServiceRules::default());
+}
+
+#[test]
+fn the_headless_label_excludes_slices_but_not_services() {
+    let mut service = service(json!({"clusterIP": "10.96.0.20", "ports": ports()}));
+    let mut slice = slice(&[("10.244.1.2", "n1", true, true, false)]);
+    service.metadata.labels = Some([("service.kubernetes.io/headless".to_owned(), String::new())].into());
+    let target = |slice: &EndpointSlice| {
+        service_rules(&service, &[slice], &context()).inside.remove(&tcp("10.96.0.20", 80))
+    };
+    assert!(matches!(target(&slice), Some(Target::Balance(_))));
+    slice.metadata.labels.clone_from(&service.metadata.labels);
+    assert_eq!(target(&slice), None);
 }
 
 #[test]

@@ -16,6 +16,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 const DISCOVERY_DELAY: Duration = Duration::from_millis(200);
 /// Delay before discovery is retried after a failure.
 const DISCOVERY_RETRY: Duration = Duration::from_secs(1);
+/// Interval of discoveries while the initial objects are loaded.
+const REDISCOVERY_INTERVAL: Duration = Duration::from_secs(5);
 /// Resources whose objects neither have nor are owners, but change constantly.
 const IGNORED: [&str; 2] = ["events", "events.events.k8s.io"];
 
@@ -62,25 +64,35 @@ impl Watches {
 
     /// Returns when the graph has all existing objects.
     pub async fn wait_for_objects(&mut self) {
-        while let Err(error) = self.refresh().await {
-            tracing::warn!(%error, "cannot discover API resources, retrying");
-            tokio::time::sleep(DISCOVERY_RETRY).await;
+        loop {
+            self.refresh_until_success().await;
+            // A resource that is removed before its first list never loads: the next discovery stops its watch.
+            let receivers = self.running.values_mut().map(|watch| &mut watch.when_loaded);
+            let loaded = futures::future::join_all(receivers.filter(|receiver| !receiver.is_terminated()));
+            if tokio::time::timeout(REDISCOVERY_INTERVAL, loaded).await.is_ok() {
+                return;
+            }
+            let waiting = self.running.iter().filter(|(_, watch)| !watch.when_loaded.is_terminated());
+            let resources: Vec<_> = waiting.map(|(resource, _)| resource.name()).collect();
+            tracing::warn!(?resources, "garbage collection waits for the first list of these resources");
         }
-        futures::future::join_all(self.running.values_mut().map(|watch| &mut watch.when_loaded)).await;
     }
 
     /// Starts and stops watches as resources are added and removed.
     pub async fn follow_resources(&mut self) {
         while self.changed.recv().await.is_some() {
             tokio::time::sleep(DISCOVERY_DELAY).await;
-            if let Err(error) = self.refresh().await {
-                tracing::warn!(%error, "cannot discover API resources");
-                tokio::time::sleep(DISCOVERY_RETRY).await;
-                continue;
-            }
+            self.refresh_until_success().await;
             // The API can now return owners of kinds that were not served before.
             let owned = self.collector.graph.lock().with_owners();
             owned.into_iter().for_each(|uid| self.collector.queue.add(uid));
+        }
+    }
+
+    async fn refresh_until_success(&mut self) {
+        while let Err(error) = self.refresh().await {
+            tracing::warn!(%error, "cannot discover API resources, retrying");
+            tokio::time::sleep(DISCOVERY_RETRY).await;
         }
     }
 

@@ -11,9 +11,13 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     // Replaces a dependency of openraft.
     ("base2histogram", &[]),
     ("trireme-client", &["trireme-api"]),
+    ("trireme-corefile", &[]),
     ("trireme-grpc", &[]),
     ("trireme-pki", &["trireme-api"]),
-    ("trireme-registry", &["trireme-api", "trireme-store", "trireme-pki", "trireme-grpc"]),
+    (
+        "trireme-registry",
+        &["trireme-api", "trireme-store", "trireme-pki", "trireme-grpc", "trireme-corefile"],
+    ),
     ("trireme-import", &["trireme-api", "trireme-store", "trireme-pki", "trireme-registry"]),
     ("trireme-apiserver", &["trireme-api", "trireme-store", "trireme-pki", "trireme-registry"]),
     ("trireme-backup", &["trireme-api", "trireme-client", "trireme-pki", "trireme-store"]),
@@ -22,7 +26,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("trireme-gateway", &["trireme-api", "trireme-client"]),
     ("trireme-scheduler", &["trireme-api", "trireme-client"]),
     ("trireme-runtime", &[]),
-    ("trireme-network", &["trireme-api", "trireme-client"]),
+    ("trireme-network", &["trireme-api", "trireme-client", "trireme-corefile"]),
     (
         "trireme-agent",
         &["trireme-api", "trireme-client", "trireme-runtime", "trireme-network", "trireme-grpc"],

@@ -1,11 +1,14 @@
 //! Prometheus metrics of the service proxy, NetworkPolicies and the cluster DNS. The names are those of
 //! kube-proxy and CoreDNS, so that existing dashboards work.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
-use hickory_proto::op::ResponseCode;
+use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::RecordType;
-use prometheus::{Gauge, Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, Opts, Registry};
+use prometheus::{
+    Gauge, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, Opts, Registry,
+};
 
 /// Histogram buckets in seconds, from a DNS response to a full rewrite of a large table.
 const BUCKETS: [f64; 14] =
@@ -104,13 +107,55 @@ pub struct DnsMetrics {
     requests: IntCounterVec,
     responses: IntCounterVec,
     duration: Histogram,
+    upstream_duration: HistogramVec,
+    cache_requests: IntCounter,
+    cache_hits: IntCounterVec,
+    cache_misses: IntCounter,
+    pub rejected: IntCounter,
+    pub loops: IntCounter,
+    pub reload_failures: IntCounter,
 }
 
 impl DnsMetrics {
     pub fn register(registry: &Registry) -> Result<Self, prometheus::Error> {
         let requests = Opts::new("coredns_dns_requests_total", "DNS requests by protocol and type");
         let responses = Opts::new("coredns_dns_responses_total", "DNS responses by response code");
+        let upstream = HistogramOpts::new(
+            "coredns_proxy_request_duration_seconds",
+            "Time of requests to upstream DNS servers",
+        );
+        let hits = Opts::new("coredns_cache_hits_total", "Forwarded DNS queries that the cache answered");
         let metrics = Self {
+            upstream_duration: HistogramVec::new(
+                upstream.buckets(BUCKETS.to_vec()),
+                &["proxy_name", "to", "rcode"],
+            )?,
+            cache_requests: counter(
+                registry,
+                "coredns_cache_requests_total",
+                "Lookups in the cache of forwarded DNS queries",
+            )?,
+            cache_hits: IntCounterVec::new(hits, &["type"])?,
+            cache_misses: counter(
+                registry,
+                "coredns_cache_misses_total",
+                "Forwarded DNS queries that were not in the cache",
+            )?,
+            rejected: counter(
+                registry,
+                "coredns_forward_max_concurrent_rejects_total",
+                "DNS queries that failed because too many were being forwarded",
+            )?,
+            loops: counter(
+                registry,
+                "trireme_dns_forwarding_loops_total",
+                "Forwarded DNS queries that an upstream server sent back",
+            )?,
+            reload_failures: counter(
+                registry,
+                "coredns_reload_failed_total",
+                "Corefiles that were not applied because of an error",
+            )?,
             requests: IntCounterVec::new(requests, &["proto", "type"])?,
             responses: IntCounterVec::new(responses, &["rcode"])?,
             duration: histogram("coredns_dns_request_duration_seconds", "Time to answer a DNS request")?,
@@ -118,6 +163,8 @@ impl DnsMetrics {
         registry.register(Box::new(metrics.requests.clone()))?;
         registry.register(Box::new(metrics.responses.clone()))?;
         registry.register(Box::new(metrics.duration.clone()))?;
+        registry.register(Box::new(metrics.upstream_duration.clone()))?;
+        registry.register(Box::new(metrics.cache_hits.clone()))?;
         Ok(metrics)
     }
 
@@ -135,21 +182,46 @@ impl DnsMetrics {
             Some(RecordType::ANY) => "ANY",
             _ => "other",
         };
-        let code = match code {
-            ResponseCode::NoError => "NOERROR",
-            ResponseCode::NXDomain => "NXDOMAIN",
-            ResponseCode::ServFail => "SERVFAIL",
-            ResponseCode::Refused => "REFUSED",
-            ResponseCode::FormErr => "FORMERR",
-            ResponseCode::NotImp => "NOTIMP",
-            _ => "other",
-        };
         self.requests.with_label_values(&[if udp { "udp" } else { "tcp" }, kind]).inc();
-        self.responses.with_label_values(&[code]).inc();
+        self.responses.with_label_values(&[code_label(code)]).inc();
         self.duration.observe(duration.as_secs_f64());
+    }
+
+    /// Records one request to an upstream server. `code`: `None` without a response.
+    pub fn observe_upstream(&self, server: SocketAddr, code: Option<ResponseCode>, duration: Duration) {
+        let labels = ["forward", &server.to_string(), code.map_or("none", code_label)];
+        self.upstream_duration.with_label_values(&labels).observe(duration.as_secs_f64());
+    }
+
+    /// Records the result of a lookup in the cache.
+    pub fn observe_cache(&self, found: Option<&Message>) {
+        self.cache_requests.inc();
+        match found.map(|response| if response.answers.is_empty() { "denial" } else { "success" }) {
+            Some(kind) => self.cache_hits.with_label_values(&[kind]).inc(),
+            None => self.cache_misses.inc(),
+        }
+    }
+}
+
+fn code_label(code: ResponseCode) -> &'static str {
+    match code {
+        ResponseCode::NoError => "NOERROR",
+        ResponseCode::NXDomain => "NXDOMAIN",
+        ResponseCode::ServFail => "SERVFAIL",
+        ResponseCode::Refused => "REFUSED",
+        ResponseCode::FormErr => "FORMERR",
+        ResponseCode::NotImp => "NOTIMP",
+        _ => "other",
     }
 }
 
 fn histogram(name: &str, help: &str) -> Result<Histogram, prometheus::Error> {
     Histogram::with_opts(HistogramOpts::new(name, help).buckets(BUCKETS.to_vec()))
+}
+
+/// Registers a counter.
+fn counter(registry: &Registry, name: &str, help: &str) -> Result<IntCounter, prometheus::Error> {
+    let counter = IntCounter::new(name, help)?;
+    registry.register(Box::new(counter.clone()))?;
+    Ok(counter)
 }

@@ -2,7 +2,7 @@
 
 use futures::future::BoxFuture;
 use std::collections::HashSet;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use crate::announce::AnnouncementController;
 use crate::caches::Caches;
 use crate::controllers::{OverlayController, ProxyController};
-use crate::dns::{DnsServer, DnsServerConfig, Zone, ZoneConfig};
+use crate::dns::{COREFILE_COPY, DnsServer, DnsServerConfig, NodeDns, Zone, ZoneConfig, follow_corefile};
 use crate::health::HealthServer;
 use crate::kernel::{Kernel, KernelError};
 use crate::metrics::{DnsMetrics, PolicyMetrics, ProxyMetrics, register_announced_addresses};
@@ -62,7 +62,8 @@ async fn start_all(
 
     let zone = Arc::new(RwLock::new(new_zone(&cfg)));
     let (loaded, is_loaded) = watch::channel(false);
-    let dns = start_dns(&cfg, &kernel, addresses.dns_ip, (zone.clone(), is_loaded), &shutdown).await?;
+    let dns =
+        start_dns(&cfg, (&kernel, &caches), addresses.dns_ip, (zone.clone(), is_loaded), &shutdown).await?;
 
     let proxy = Arc::new(open_proxy(&cfg, &addresses, dns)?);
     apply_rules(&proxy, leases.all().map(host_port_change).collect()).await?;
@@ -186,7 +187,7 @@ pub async fn cleanup(state_dir: &Path) -> Result<(), NetworkError> {
         let loopback = loopback(&kernel).await.map_err(NetworkError::Node)?;
         kernel.delete_address(loopback, address).await.map_err(NetworkError::Node)?;
     }
-    for path in [address_file, state_dir.join("leases")] {
+    for path in [address_file, state_dir.join("leases"), state_dir.join(COREFILE_COPY)] {
         let removed =
             if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) };
         match removed {
@@ -229,7 +230,7 @@ impl Addresses {
 /// Starts the cluster DNS. Returns the socket address on which it listens.
 async fn start_dns(
     cfg: &NetworkConfig,
-    kernel: &Kernel,
+    (kernel, caches): (&Kernel, &Caches),
     dns_ip: Ipv4Addr,
     (zone, loaded): (Arc<RwLock<Zone>>, watch::Receiver<bool>),
     shutdown: &CancellationToken,
@@ -245,9 +246,10 @@ async fn start_dns(
     kernel.add_address(loopback, dns_ip, true).await.map_err(NetworkError::Node)?;
     let mut address = SocketAddrV4::new(dns_ip, DNS_PORT);
     let metrics = DnsMetrics::register(&cfg.registry)?;
-    let upstream =
-        cfg.upstream_dns.iter().copied().filter(|server| *server != SocketAddr::V4(address)).collect();
-    let config = DnsServerConfig { listen: address.into(), zone, loaded, upstream, metrics };
+    let node =
+        NodeDns { upstream: cfg.upstream_dns.clone(), own_ip: dns_ip.into(), metrics: metrics.clone() };
+    let routes = follow_corefile(&caches.client, &cfg.state_dir, node, shutdown);
+    let config = DnsServerConfig { listen: address.into(), zone, loaded, routes, metrics };
     let mut bound = DnsServer::bind(config.clone()).await;
     if bound.as_ref().is_err_and(|error| error.kind() == std::io::ErrorKind::AddrInUse) {
         tracing::info!(

@@ -372,6 +372,44 @@ fn pods_resolve_names() {
 }
 
 #[test]
+fn nodes_keep_the_last_valid_corefile() {
+    let Some(mut lab) = Lab::new(1) else { return };
+    let (a, api) = (lab.nodes[0].pod("a", &[]), lab.api.clone());
+    let put = |text: &str| {
+        let metadata = json!({"name": "coredns", "namespace": "kube-system"});
+        api.put("configmaps", json!({"metadata": metadata, "data": {"Corefile": text}}));
+    };
+    let resolve = |name: &str| a.namespace.resolve(name, lab::TIMEOUT).unwrap().answers.len();
+    put(&format!("lan {{\n hosts {{\n 192.0.2.7 printer.lan\n }}\n}}\nloop {{\n forward . {}\n}}", a.ip));
+    eventually("the host is resolved", || (resolve("printer.lan.") == 1).then_some(()));
+
+    // The pod is the upstream server, and asks the cluster DNS in turn.
+    let upstream = a.namespace.run(|| std::net::UdpSocket::bind("0.0.0.0:53").unwrap());
+    std::thread::scope(|scope| {
+        scope.spawn(|| resolve("a.loop."));
+        upstream.recv(&mut [0; 512]).unwrap();
+        assert_eq!(resolve("a.loop."), 0);
+        assert_eq!(lab.nodes[0].metric("trireme_dns_forwarding_loops_total"), 1);
+        drop(upstream);
+    });
+
+    put("lan {");
+    eventually("the error is counted", || {
+        (lab.nodes[0].metric("coredns_reload_failed_total") == 1).then_some(())
+    });
+    for file in ["nodes.json", "services.json", "endpointslices.json"] {
+        eventually(file, || lab.nodes[0].cache_file(file).contains("items").then_some(()));
+    }
+    for is_down in [true, false] {
+        api.set_down(is_down);
+        lab.nodes[0].restart(&api);
+        assert_eq!(resolve("printer.lan."), 1);
+    }
+    api.delete("configmaps", "coredns");
+    eventually("the host is removed", || (resolve("printer.lan.") == 0).then_some(()));
+}
+
+#[test]
 fn the_cluster_dns_runs_beside_a_dns_server_of_the_machine() {
     let Some(mut lab) = Lab::new(1) else { return };
     let (a, api) = (lab.nodes[0].pod("a", &[]), lab.api.clone());

@@ -1032,6 +1032,14 @@ pub(super) const ROLES: &[Role] = &[
             ),
         ],
     },
+    // Nodes configure the cluster DNS.
+    Role {
+        namespace: "kube-system",
+        name: "trireme:corefile-reader",
+        aggregate_to: "",
+        aggregates: "",
+        rules: &[Rule::named("get list watch", "core", "configmaps", "coredns")],
+    },
     // Nodes enforce NetworkPolicies.
     Role {
         namespace: "",
@@ -1521,6 +1529,13 @@ pub(super) const BINDINGS: &[Binding] = &[
         name: "trireme:root-ca-reader",
         role_kind: "Role",
         role: "trireme:root-ca-reader",
+        subjects: "group:system:nodes",
+    },
+    Binding {
+        namespace: "kube-system",
+        name: "trireme:corefile-reader",
+        role_kind: "Role",
+        role: "trireme:corefile-reader",
         subjects: "group:system:nodes",
     },
     Binding {

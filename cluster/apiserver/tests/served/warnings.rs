@@ -38,6 +38,21 @@ fn ingress(name: &str, class: Option<&str>) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn problems_of_the_corefile_cause_warnings() {
+    let cluster = Cluster::start().await;
+    let path = "/api/v1/namespaces/kube-system/configmaps?dryRun=All";
+    for (name, directive, warns) in
+        [("coredns", "log", false), ("coredns", "acl", true), ("other", "acl", false)]
+    {
+        let map =
+            json!({"metadata": {"name": name}, "data": {"Corefile": format!(". {{\n {directive}\n}}")}});
+        let answer = cluster.admin().post(path, &map).await;
+        assert_eq!(has_warning(&answer), warns, "{name} {directive}");
+        assert!(!warns || answer.headers["warning"].to_str().unwrap().contains("Corefile line 2"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn objects_without_a_controller_cause_warnings() {
     let cluster = Cluster::start().await;
     let admin = cluster.admin();

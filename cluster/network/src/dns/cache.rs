@@ -7,8 +7,6 @@ use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::{RData, Record};
 use lru::LruCache;
 
-/// Maximum time that a response is cached, in seconds.
-const MAX_TTL_SECONDS: u32 = 30;
 /// Maximum number of responses; the least recently used ones are dropped.
 const MAX_ENTRIES: NonZeroUsize = NonZeroUsize::new(4096).expect("not zero");
 /// Responses with more records are not cached.
@@ -67,9 +65,9 @@ impl Cache {
         Some(response)
     }
 
-    /// Stores a response if it may be cached.
-    pub fn insert(&mut self, key: Key, response: &Message, now: Instant) {
-        if let Some(seconds) = ttl_seconds(response) {
+    /// Stores a response if it may be cached, for at most `max_seconds`.
+    pub fn insert(&mut self, key: Key, response: &Message, max_seconds: u32, now: Instant) {
+        if let Some(seconds) = ttl_seconds(response, max_seconds) {
             let ttl = Duration::from_secs(seconds.into());
             self.0.put(key, Entry { response: response.clone(), stored: now, ttl });
         }
@@ -81,7 +79,7 @@ fn records_mut(response: &mut Message) -> impl Iterator<Item = &mut Record> {
 }
 
 /// Returns how long a response may be cached. Negative ones need an SOA record, which limits the time (RFC 2308).
-fn ttl_seconds(response: &Message) -> Option<u32> {
+fn ttl_seconds(response: &Message, max_seconds: u32) -> Option<u32> {
     let is_final = matches!(response.metadata.response_code, ResponseCode::NoError | ResponseCode::NXDomain);
     let records = || response.answers.iter().chain(&response.authorities);
     let negative = response.authorities.iter().find_map(|record| match &record.data {
@@ -93,7 +91,7 @@ fn ttl_seconds(response: &Message) -> Option<u32> {
         && records().count() + response.additionals.len() <= MAX_RECORDS
         && (negative.is_some() || !response.answers.is_empty());
     let shortest = records().map(|record| record.ttl).chain(negative).min()?;
-    Some(shortest.min(MAX_TTL_SECONDS)).filter(|ttl| is_cacheable && *ttl > 0)
+    Some(shortest.min(max_seconds)).filter(|ttl| is_cacheable && *ttl > 0)
 }
 
 #[cfg(test)]
@@ -144,7 +142,7 @@ mod tests {
             (response(ServFail, &[], &[soa(60, 60)], false), None),
             (response(NoError, &vec![address(9); 65], &[], false), None),
         ] {
-            assert_eq!(ttl_seconds(&response), expected, "{response:?}");
+            assert_eq!(ttl_seconds(&response, 30), expected, "{response:?}");
         }
     }
 
@@ -155,7 +153,7 @@ mod tests {
         let mut response = query("a.example.").into_response();
         response.answers = vec![address(10), address(300)];
         let start = Instant::now();
-        cache.insert(key("a.example."), &response, start);
+        cache.insert(key("a.example."), &response, 30, start);
         let ttls = |response: Option<Message>| {
             response.map(|r| r.answers.iter().map(|record| record.ttl).collect::<Vec<_>>())
         };

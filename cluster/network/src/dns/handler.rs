@@ -1,11 +1,13 @@
-//! Answers DNS requests from the zone and from the upstream servers.
+//! Answers DNS requests from the Corefile, the zone and the upstream servers.
 
-use std::net::SocketAddr;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
-use hickory_proto::op::{Edns, Header, HeaderCounts, Message, MessageType, Metadata, OpCode, ResponseCode};
+use hickory_proto::op::{
+    Edns, Header, HeaderCounts, Message, MessageType, Metadata, OpCode, Query, ResponseCode,
+};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use hickory_server::net::runtime::Time;
 use hickory_server::net::xfer::Protocol;
@@ -16,7 +18,8 @@ use rand::seq::SliceRandom;
 use tokio::sync::watch;
 
 use super::limiter::ClientLimiter;
-use super::upstream::{Transport, UpstreamError, Upstreams};
+use super::routes::{Route, Routes};
+use super::upstream::{Transport, UpstreamError};
 use super::zone::{Answer, Zone};
 use crate::metrics::DnsMetrics;
 
@@ -26,6 +29,8 @@ const MAX_FORWARDED: usize = 1000;
 const MAX_FORWARDED_PER_CLIENT: usize = 200;
 /// Maximum wait of a query for an unknown name until all Services are loaded; shorter than the timeout of clients.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(4);
+/// Maximum number of CNAMEs that are followed between the zone, the Corefile and upstream servers.
+const MAX_ALIASES: usize = 4;
 /// EDNS UDP payload size offered to clients (DNS flag day 2020).
 const EDNS_PAYLOAD_BYTES: u16 = 1232;
 
@@ -34,7 +39,7 @@ const EDNS_PAYLOAD_BYTES: u16 = 1232;
 pub struct Handler {
     zone: Arc<RwLock<Zone>>,
     loaded: watch::Receiver<bool>,
-    upstreams: Arc<Upstreams>,
+    routes: watch::Receiver<Arc<Routes>>,
     forward_limiter: ClientLimiter,
     metrics: DnsMetrics,
 }
@@ -48,11 +53,17 @@ struct Reply {
     answers: Vec<Record>,
     authorities: Vec<Record>,
     additionals: Vec<Record>,
+    /// Target of the last CNAME in `answers`, if its records are still missing.
+    alias: Option<Name>,
 }
 
 impl Reply {
     fn error(code: ResponseCode) -> Self {
         Self { code, ..Self::default() }
+    }
+
+    fn authoritative(code: ResponseCode, answers: Vec<Record>) -> Self {
+        Self { code, authoritative: true, answers, ..Self::default() }
     }
 
     fn forwarded(message: Message) -> Self {
@@ -63,20 +74,20 @@ impl Reply {
             answers: message.answers,
             authorities: message.authorities,
             additionals: message.additionals,
+            alias: None,
         }
     }
 }
 
 impl Handler {
-    /// `upstream`: servers for names outside the cluster.
     pub fn new(
         zone: Arc<RwLock<Zone>>,
         loaded: watch::Receiver<bool>,
-        upstream: Vec<SocketAddr>,
+        routes: watch::Receiver<Arc<Routes>>,
         metrics: DnsMetrics,
     ) -> Self {
         let forward_limiter = ClientLimiter::new(MAX_FORWARDED, MAX_FORWARDED_PER_CLIENT);
-        Self { zone, loaded, upstreams: Arc::new(Upstreams::new(upstream)), forward_limiter, metrics }
+        Self { zone, loaded, routes, forward_limiter, metrics }
     }
 
     async fn reply(&self, request: &Request) -> Reply {
@@ -84,14 +95,52 @@ impl Handler {
             return Reply::error(ResponseCode::NotImp);
         }
         let Ok(info) = request.request_info() else { return Reply::error(ResponseCode::FormErr) };
-        let kind = info.query.query_type();
         if info.query.query_class() != DNSClass::IN {
             return Reply::error(ResponseCode::Refused);
         }
-        let name = info.query.original().name();
+        let kind = info.query.query_type();
+        let mut reply = self.resolve(request, info.query.original().name(), kind).await;
+        // The stub resolvers of C libraries do not follow CNAMEs.
+        for _ in 0..MAX_ALIASES {
+            let Some(target) = reply.alias.take() else { break };
+            let Reply { answers, alias, truncated, .. } = self.resolve(request, &target, kind).await;
+            reply.answers.extend(answers);
+            (reply.alias, reply.truncated) = (alias, truncated);
+        }
+        reply
+    }
+
+    async fn resolve(&self, request: &Request, name: &Name, kind: RecordType) -> Reply {
+        let routes = self.routes.borrow().clone();
+        let Some(mut route) = routes.route(name, kind) else { return Reply::error(ResponseCode::ServFail) };
+        let mut reply = match route.fixed.take() {
+            Some((code, answers)) => {
+                let alias = answers.iter().find_map(|record| match &record.data {
+                    RData::CNAME(target) if kind != RecordType::CNAME => Some(target.0.clone()),
+                    _ => None,
+                });
+                Reply { alias, ..Reply::authoritative(code, answers) }
+            }
+            None => match self.answer_from_zone(&route, kind).await {
+                Some(reply) => reply,
+                None => self.forward(request, &route, kind).await,
+            },
+        };
+        // Clients discard records of another name than that of their query.
+        for record in reply.answers.iter_mut().filter(|record| record.name == route.name) {
+            record.name = name.clone();
+        }
+        if route.is_logged {
+            tracing::info!(client = %request.src(), name = name.to_ascii(), %kind, code = ?reply.code, "DNS query");
+        }
+        reply
+    }
+
+    /// Returns `None` if the name is to be forwarded.
+    async fn answer_from_zone(&self, route: &Route, kind: RecordType) -> Option<Reply> {
         let lookup = || {
             let zone = self.zone.read();
-            (zone.answer(name, kind), zone.soa())
+            (zone.answer(&route.name, kind), zone.soa())
         };
         let (mut answer, mut soa) = lookup();
         if matches!(answer, Answer::NxDomain) && !*self.loaded.borrow() {
@@ -99,59 +148,59 @@ impl Handler {
             let mut loaded = self.loaded.clone();
             let wait = async { drop(loaded.wait_for(|is_loaded| *is_loaded).await) };
             if tokio::time::timeout(LOAD_TIMEOUT, wait).await.is_err() {
-                return Reply::error(ResponseCode::ServFail);
+                return Some(Reply::error(ResponseCode::ServFail));
             }
             (answer, soa) = lookup();
         }
-        match answer {
-            Answer::Records { answers, additionals } => {
-                Reply { authoritative: true, answers, additionals, ..Reply::default() }
-            }
-            Answer::NoData => Reply { authoritative: true, authorities: vec![soa], ..Reply::default() },
-            Answer::NxDomain => {
-                Reply { authoritative: true, authorities: vec![soa], ..Reply::error(ResponseCode::NXDomain) }
-            }
-            Answer::Cname { .. } | Answer::OutsideZone => {
-                let Some(_permit) = self.forward_limiter.try_acquire(request.src().ip()) else {
-                    return Reply::error(ResponseCode::ServFail);
-                };
-                match answer {
-                    Answer::Cname { answers, target } => {
-                        self.resolve_cname_target(answers, target, kind).await
-                    }
-                    _ => self.forward(request).await,
-                }
-            }
+        let is_delegated = || route.zone.as_ref().is_some_and(|zone| self.zone.read().delegates_to(zone));
+        let found = |answers| Reply::authoritative(ResponseCode::NoError, answers);
+        let negative = |code| Reply { authorities: vec![soa], ..Reply::authoritative(code, Vec::new()) };
+        let mut reply = match answer {
+            Answer::Records { answers, additionals } => Reply { additionals, ..found(answers) },
+            Answer::Cname { answers, target } => Reply { alias: Some(target), ..found(answers) },
+            Answer::NoData => negative(ResponseCode::NoError),
+            Answer::NxDomain if route.forward.is_some() && is_delegated() => return None,
+            Answer::NxDomain => negative(ResponseCode::NXDomain),
+            Answer::OutsideZone => return None,
+        };
+        for record in reply.answers.iter_mut().chain(&mut reply.additionals) {
+            record.ttl = route.cluster_ttl.unwrap_or(record.ttl);
         }
+        Some(reply)
     }
 
-    /// Resolves the target of a CNAME: the stub resolvers of C libraries do not do it.
-    async fn resolve_cname_target(&self, mut answers: Vec<Record>, target: Name, kind: RecordType) -> Reply {
-        match self.upstreams.resolve(target, kind).await {
-            Ok(message) => {
-                answers.extend(message.answers);
-                Reply { authoritative: true, answers, ..Reply::default() }
-            }
-            Err(error) => {
-                tracing::debug!(%error, "cluster DNS: cannot resolve the target of a CNAME");
-                Reply { authoritative: true, answers, ..Reply::default() }
-            }
-        }
-    }
-
-    async fn forward(&self, request: &Request) -> Reply {
-        let Ok(query) = Message::from_vec(request.as_slice()) else {
+    async fn forward(&self, request: &Request, route: &Route, kind: RecordType) -> Reply {
+        let Some((upstreams, cache_seconds)) = &route.forward else {
+            return Reply::error(ResponseCode::ServFail);
+        };
+        let client: IpAddr = request.src().ip();
+        let Some(_permit) = self.forward_limiter.try_acquire(client) else {
+            self.metrics.rejected.inc();
+            return Reply::error(ResponseCode::ServFail);
+        };
+        let Ok(mut query) = Message::from_vec(request.as_slice()) else {
             return Reply::error(ResponseCode::FormErr);
         };
+        query.queries = vec![Query::query(route.name.clone(), kind)];
         let transport = if request.protocol() == Protocol::Udp { Transport::Udp } else { Transport::Tcp };
-        match self.upstreams.query(&query, transport).await {
-            Ok(message) => Reply::forwarded(message),
-            Err(UpstreamError::NotConfigured) => Reply::error(ResponseCode::Refused),
-            Err(error) => {
-                tracing::debug!(%error, "cluster DNS: cannot forward a query");
-                Reply::error(ResponseCode::ServFail)
+        let error = match upstreams.query(query, (client, transport), *cache_seconds).await {
+            Ok(message) => return Reply::forwarded(message),
+            Err(error) => error,
+        };
+        match *error {
+            UpstreamError::NotConfigured => return Reply::error(ResponseCode::Refused),
+            UpstreamError::Loop(_) => {
+                self.metrics.loops.inc();
+                if self.metrics.loops.get().is_power_of_two() {
+                    tracing::warn!(
+                        name = route.name.to_ascii(),
+                        "cluster DNS: {error}. Forward to another server"
+                    );
+                }
             }
+            _ => tracing::debug!(%error, "cluster DNS: cannot forward a query"),
         }
+        Reply::error(ResponseCode::ServFail)
     }
 }
 

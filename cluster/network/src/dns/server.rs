@@ -11,18 +11,19 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::handler::Handler;
+use super::routes::Routes;
 use super::tcp;
 use super::zone::Zone;
 use crate::metrics::DnsMetrics;
 
-/// Listen address, zone and upstream servers.
+/// Listen address, zone and routes.
 #[derive(Clone)]
 pub struct DnsServerConfig {
     pub listen: SocketAddr,
     pub zone: Arc<RwLock<Zone>>,
     /// Set once the zone contains all Services.
     pub loaded: watch::Receiver<bool>,
-    pub upstream: Vec<SocketAddr>,
+    pub routes: watch::Receiver<Arc<Routes>>,
     pub metrics: DnsMetrics,
 }
 
@@ -38,8 +39,7 @@ impl DnsServer {
     pub async fn bind(config: DnsServerConfig) -> io::Result<Self> {
         let udp = UdpSocket::bind(config.listen).await?;
         let tcp = TcpListener::bind(config.listen).await?;
-        let upstream = config.upstream.into_iter().filter(|s| *s != config.listen).collect();
-        let handler = Handler::new(config.zone, config.loaded, upstream, config.metrics);
+        let handler = Handler::new(config.zone, config.loaded, config.routes, config.metrics);
         let mut server = Server::new(handler.clone());
         server.register_socket(udp);
         Ok(Self { server, tcp, handler })

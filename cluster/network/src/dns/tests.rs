@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::entry;
+use super::routes::{NodeDns, Routes};
 use super::server::{DnsServer, DnsServerConfig};
 use super::zone::{Answer, Zone, ZoneConfig};
 use crate::metrics::DnsMetrics;
@@ -168,13 +169,18 @@ fn removed_services_have_no_records() {
 
 /// Starts a server on the loopback interface whose only upstream is `upstream`.
 async fn serve(upstream: Vec<SocketAddr>) -> (SocketAddr, CancellationToken) {
-    serve_zone(Arc::new(RwLock::new(zone())), watch::channel(true).1, upstream).await
+    serve_zone(Arc::new(RwLock::new(zone())), watch::channel(true).1, upstream, "").await
+}
+
+async fn serve_corefile(text: &str, upstream: Vec<SocketAddr>) -> (SocketAddr, CancellationToken) {
+    serve_zone(Arc::new(RwLock::new(zone())), watch::channel(true).1, upstream, text).await
 }
 
 async fn serve_zone(
     zone: Arc<RwLock<Zone>>,
     loaded: watch::Receiver<bool>,
     upstream: Vec<SocketAddr>,
+    corefile: &str,
 ) -> (SocketAddr, CancellationToken) {
     // A port that is free for UDP may be in use for TCP; then another one is tried.
     let (listen, server) = loop {
@@ -183,7 +189,11 @@ async fn serve_zone(
         drop(probe);
         let metrics = DnsMetrics::register(&prometheus::Registry::new()).unwrap();
         let (zone, loaded, upstream) = (zone.clone(), loaded.clone(), upstream.clone());
-        let config = DnsServerConfig { listen, zone, loaded, upstream, metrics };
+        let corefile =
+            corefile::Corefile::parse(&[("Corefile".to_owned(), corefile.to_owned())].into()).unwrap();
+        let node = NodeDns { upstream, own_ip: "10.96.0.10".parse().unwrap(), metrics: metrics.clone() };
+        let routes = watch::channel(Arc::new(Routes::new(corefile, &node))).1;
+        let config = DnsServerConfig { listen, zone, loaded, routes, metrics };
         match DnsServer::bind(config).await {
             Ok(server) => break (listen, server),
             Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::AddrInUse),
@@ -241,7 +251,7 @@ async fn unknown_names_wait_until_all_services_are_loaded() {
         own_networks: vec!["10.96.0.0/16".parse().unwrap()],
     };
     let (empty, loaded) = (Arc::new(RwLock::new(Zone::new(config))), watch::Sender::new(false));
-    let (server, shutdown) = serve_zone(empty.clone(), loaded.subscribe(), vec![]).await;
+    let (server, shutdown) = serve_zone(empty.clone(), loaded.subscribe(), vec![], "").await;
     let web = query("web.shop.svc.cluster.local.", RecordType::A);
     let (answer, ()) = tokio::join!(query_udp(server, &web), async {
         // Other queries are answered meanwhile.
@@ -254,21 +264,110 @@ async fn unknown_names_wait_until_all_services_are_loaded() {
     shutdown.cancel();
 }
 
-#[tokio::test]
-async fn external_names_are_forwarded_and_cnames_resolved() {
-    let upstream = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-    let address = upstream.local_addr().unwrap();
+/// Starts a server that answers all queries with the address 203.0.113.`last`.
+async fn upstream(last: u8) -> SocketAddr {
+    let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let address = socket.local_addr().unwrap();
     tokio::spawn(async move {
         let mut buffer = [0; 4096];
-        while let Ok((len, client)) = upstream.recv_from(&mut buffer).await {
+        while let Ok((len, client)) = socket.recv_from(&mut buffer).await {
             let query = Message::from_vec(&buffer[..len]).unwrap();
             let name = query.queries[0].name().clone();
-            let data = hickory_proto::rr::RData::A(std::net::Ipv4Addr::new(203, 0, 113, 9).into());
+            let data = hickory_proto::rr::RData::A(std::net::Ipv4Addr::new(203, 0, 113, last).into());
             let mut answer = query.into_response();
             answer.add_answer(hickory_proto::rr::Record::from_rdata(name, 60, data));
-            upstream.send_to(&answer.to_vec().unwrap(), client).await.unwrap();
+            socket.send_to(&answer.to_vec().unwrap(), client).await.unwrap();
         }
     });
+    address
+}
+
+#[tokio::test]
+async fn a_corefile_chooses_the_source_of_answers() {
+    use RecordType::{A, AAAA, PTR};
+    let (node, stub) = (upstream(1).await, upstream(2).await);
+    let text = format!(
+        r#"org {{
+            rewrite name suffix .shop.org .shop.svc.cluster.local
+            rewrite name moved.org example.org
+            template IN AAAA v4.org
+            template ANY ANY blocked.org {{
+                rcode NXDOMAIN
+            }}
+            template IN A alias.org {{
+                answer "{{{{ .Name }}}} 60 IN CNAME printer.lan"
+            }}
+            forward example.org {stub} {{
+                except www.example.org
+            }}
+            forward . /etc/resolv.conf
+        }}
+        lan 192.0.2.0/24 {{
+            hosts {{
+                192.0.2.7 printer.lan
+            }}
+            forward . {stub}
+        }}
+        old.cluster.local {{
+            forward . {stub}
+        }}
+        self {{
+            forward . 10.96.0.10
+        }}"#
+    );
+    let (server, shutdown) = serve_corefile(&text, vec![node]).await;
+    for (name, kind, expected) in [
+        ("example.com.", A, "NoError 203.0.113.1"),
+        ("example.org.", A, "NoError 203.0.113.2"),
+        ("www.example.org.", A, "NoError 203.0.113.1"),
+        ("Moved.org.", A, "NoError 203.0.113.2"),
+        ("web.shop.org.", A, "NoError 10.96.0.20"),
+        ("missing.shop.org.", A, "NXDomain"),
+        ("ext.shop.svc.cluster.local.", A, "NoError example.org. 203.0.113.2"),
+        ("a.old.cluster.local.", A, "NoError 203.0.113.2"),
+        ("a.new.cluster.local.", A, "NXDomain"),
+        ("a.v4.org.", AAAA, "NoError"),
+        ("a.v4.org.", A, "NoError 203.0.113.1"),
+        ("a.blocked.org.", A, "NXDomain"),
+        ("a.alias.org.", A, "NoError printer.lan. 192.0.2.7"),
+        ("printer.lan.", AAAA, "NoError"),
+        ("7.2.0.192.in-addr.arpa.", PTR, "NoError printer.lan."),
+        ("other.lan.", A, "ServFail"),
+        ("a.self.", A, "Refused"),
+    ] {
+        let answer = query_udp(server, &query(name, kind)).await;
+        let data: String = answer.answers.iter().flat_map(|r| [" ".to_owned(), r.data.to_string()]).collect();
+        assert_eq!(format!("{:?}{data}", answer.metadata.response_code), expected, "{name} {kind}");
+        assert!(answer.answers.first().is_none_or(|record| record.name.to_ascii() == name), "{answer}");
+    }
+    shutdown.cancel();
+}
+
+#[tokio::test]
+async fn a_query_that_comes_back_is_not_forwarded_again() {
+    let relay = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let (server, shutdown) = serve(vec![relay.local_addr().unwrap()]).await;
+    let (looping, mut rounds) = (query("example.org.", RecordType::A), 0);
+    let send_back = async {
+        let mut buffer = [0; 4096];
+        while let Ok((len, from)) = relay.recv_from(&mut buffer).await {
+            if from != server {
+                rounds += 1;
+                relay.send_to(&buffer[..len], server).await.unwrap();
+            }
+        }
+    };
+    tokio::select! {
+        answer = query_udp(server, &looping) => assert_eq!(answer.metadata.response_code, ResponseCode::ServFail),
+        () = send_back => panic!("cannot receive"),
+    }
+    assert!((1..=3).contains(&rounds), "only the retries of the first query: {rounds}");
+    shutdown.cancel();
+}
+
+#[tokio::test]
+async fn external_names_are_forwarded_and_cnames_resolved() {
+    let address = upstream(9).await;
     let (server, shutdown) = serve(vec![address]).await;
     let answer = query_udp(server, &query("example.org.", RecordType::A)).await;
     assert_eq!(answer.answers[0].data.to_string(), "203.0.113.9");

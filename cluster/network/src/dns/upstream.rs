@@ -1,19 +1,25 @@
 //! Forwards queries to upstream servers, and caches the responses. Packets can get lost, so a query is sent again, to
 //! each server in turn, until its time is over. A server that failed is tried last for a while.
+//!
+//! A question is forwarded once at a time: equal queries wait for its response. So a query that comes back through a
+//! forwarding loop is not sent again.
 
 use std::collections::HashMap;
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use hickory_proto::op::{Message, Query, ResponseCode};
-use hickory_proto::rr::{Name, RecordType};
+use hickory_proto::op::{Message, ResponseCode};
 use parking_lot::Mutex;
+use rand::seq::SliceRandom;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
+use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::cache::{Cache, Key};
+use crate::metrics::DnsMetrics;
 
 /// Time limit of a query; the usual timeout of clients.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -21,6 +27,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const FIRST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for which a server that failed is tried last.
 const FAILURE_PENALTY: Duration = Duration::from_secs(5);
+/// Time for which the timeout of a shared query also answers equal ones: the retries of a forwarding loop end with it.
+const TIMEOUT_HOLD: Duration = Duration::from_secs(2);
 /// Largest UDP response accepted; a longer one is fetched over TCP.
 const MAX_UDP_RESPONSE_BYTES: u16 = 4096;
 
@@ -37,39 +45,106 @@ pub enum UpstreamError {
     InvalidResponse { server: SocketAddr },
     #[error("cannot encode the query")]
     Encoding,
+    #[error("forwarding loop: the upstream server {0} has sent a query back to the cluster DNS")]
+    Loop(IpAddr),
+    #[error("the agent is stopping")]
+    Stopped,
 }
 
 /// Transport of the client's query; also used to forward it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Transport {
     Udp,
     Tcp,
 }
 
+/// Servers, and how they are used.
+pub struct UpstreamConfig {
+    pub servers: Vec<SocketAddr>,
+    /// They are tried in their order, not in a random one.
+    pub is_sequential: bool,
+    pub forces_tcp: bool,
+}
+
+type Outcome = Result<Message, Arc<UpstreamError>>;
+
 /// Upstream servers for names outside the cluster.
 pub struct Upstreams {
-    servers: Vec<SocketAddr>,
+    config: UpstreamConfig,
     /// Servers that failed, with the time of the last failure.
     failed: Mutex<HashMap<SocketAddr, Instant>>,
     cache: Mutex<Cache>,
+    in_flight: Mutex<HashMap<(Key, Transport), watch::Sender<Option<Outcome>>>>,
+    metrics: DnsMetrics,
 }
 
 impl Upstreams {
-    pub fn new(servers: Vec<SocketAddr>) -> Self {
-        Self { servers, failed: Mutex::default(), cache: Mutex::default() }
+    pub fn new(config: UpstreamConfig, metrics: DnsMetrics) -> Self {
+        Self {
+            config,
+            failed: Mutex::default(),
+            cache: Mutex::default(),
+            in_flight: Mutex::default(),
+            metrics,
+        }
     }
 
-    /// Answers a query from the cache, or forwards it. The ID of the response is not that of the query.
-    pub async fn query(&self, query: &Message, transport: Transport) -> Result<Message, UpstreamError> {
-        let key = Key::new(query);
-        if let Some(known) = key.as_ref().and_then(|key| self.cache.lock().get(key, Instant::now())) {
-            return Ok(known);
+    /// Answers a query of `client` from the cache, or forwards it. The ID of the response is not that of the query.
+    pub async fn query(
+        self: &Arc<Self>,
+        query: Message,
+        (client, transport): (IpAddr, Transport),
+        cache_seconds: u32,
+    ) -> Outcome {
+        let key = Key::new(&query).ok_or(UpstreamError::Encoding)?;
+        if cache_seconds > 0 {
+            let known = self.cache.lock().get(&key, Instant::now());
+            self.metrics.observe_cache(known.as_ref());
+            if let Some(known) = known {
+                return Ok(known);
+            }
         }
-        let response = self.forward(query, transport).await?;
-        if let Some(key) = key {
-            self.cache.lock().insert(key, &response, Instant::now());
+        let key = (key, if self.config.forces_tcp { Transport::Tcp } else { transport });
+        let mut outcome = {
+            let mut in_flight = self.in_flight.lock();
+            match in_flight.get(&key) {
+                // Processes of the node share its loopback addresses with a resolver there.
+                Some(_) if !client.is_loopback() && self.config.servers.iter().any(|s| s.ip() == client) => {
+                    return Err(UpstreamError::Loop(client).into());
+                }
+                Some(sender) => sender.subscribe(),
+                None => {
+                    let (sender, receiver) = watch::channel(None);
+                    in_flight.insert(key.clone(), sender.clone());
+                    tokio::spawn(self.clone().fetch(query, key, cache_seconds, sender));
+                    receiver
+                }
+            }
+        };
+        let outcome = outcome.wait_for(Option::is_some).await.ok().and_then(|outcome| outcome.clone());
+        outcome.unwrap_or_else(|| Err(UpstreamError::Stopped.into()))
+    }
+
+    /// Forwards a query for all that wait for it.
+    async fn fetch(
+        self: Arc<Self>,
+        query: Message,
+        key: (Key, Transport),
+        cache_seconds: u32,
+        waiting: watch::Sender<Option<Outcome>>,
+    ) {
+        let result = self.forward(&query, key.1).await;
+        if let Ok(response) = &result {
+            self.cache.lock().insert(key.0.clone(), response, cache_seconds, Instant::now());
         }
-        Ok(response)
+        if matches!(result, Err(UpstreamError::Timeout { .. })) && waiting.receiver_count() > 1 {
+            waiting.send_replace(Some(result.map_err(Arc::new)));
+            tokio::time::sleep(TIMEOUT_HOLD).await;
+            self.in_flight.lock().remove(&key);
+        } else {
+            self.in_flight.lock().remove(&key);
+            waiting.send_replace(Some(result.map_err(Arc::new)));
+        }
     }
 
     /// Forwards a query. A SERVFAIL or REFUSED response is returned only if no other server has a better one.
@@ -84,8 +159,11 @@ impl Upstreams {
                 if remaining.is_zero() {
                     return last;
                 }
+                let started = Instant::now();
                 let result =
                     query_server(server, query, transport, remaining.min(FIRST_TIMEOUT * round)).await;
+                let code = result.as_ref().ok().map(|response| response.metadata.response_code);
+                self.metrics.observe_upstream(server, code, started.elapsed());
                 match &result {
                     Ok(response) if !is_server_failure(response) => {
                         self.failed.lock().remove(&server);
@@ -107,22 +185,13 @@ impl Upstreams {
         last
     }
 
-    /// Resolves one name.
-    pub async fn resolve(&self, name: Name, kind: RecordType) -> Result<Message, UpstreamError> {
-        let mut query = Message::query();
-        query.metadata.recursion_desired = true;
-        query.add_query(Query::query(name, kind));
-        let response = self.query(&query, Transport::Udp).await?;
-        match response.metadata.truncation {
-            true => self.query(&query, Transport::Tcp).await,
-            false => Ok(response),
-        }
-    }
-
     fn servers_by_preference(&self) -> Vec<SocketAddr> {
         let mut failed = self.failed.lock();
         failed.retain(|_, since| since.elapsed() < FAILURE_PENALTY);
-        let mut servers = self.servers.clone();
+        let mut servers = self.config.servers.clone();
+        if !self.config.is_sequential {
+            servers.shuffle(&mut rand::rng());
+        }
         servers.sort_by_key(|s| failed.contains_key(s));
         servers
     }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use corefile::Domain;
 use hickory_proto::rr::rdata::{A, AAAA, CNAME, NS, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use ipnet::IpNet;
@@ -125,6 +126,13 @@ impl Zone {
     pub fn contains(&self, name: &Name) -> bool {
         let labels = labels(name);
         labels.len() >= self.domain.len() && labels.ends_with(&self.domain)
+    }
+
+    /// Returns whether the server block of `zone` gets the names that the cluster does not have: it is for a part of the
+    /// cluster domain, or for reverse lookups.
+    pub fn delegates_to(&self, zone: &Domain) -> bool {
+        let domain = Domain::new(&self.config.domain);
+        zone.is_reverse() || (domain.contains(zone) && domain != *zone)
     }
 
     fn answer_name(&self, name: &Name, kind: RecordType) -> Answer {
@@ -302,7 +310,7 @@ fn record(name: Name, data: RData) -> Record {
     Record::from_rdata(name, TTL_SECONDS, data)
 }
 
-fn address_data(address: IpAddr) -> RData {
+pub fn address_data(address: IpAddr) -> RData {
     match address {
         IpAddr::V4(a) => RData::A(A(a)),
         IpAddr::V6(a) => RData::AAAA(AAAA(a)),
@@ -311,7 +319,7 @@ fn address_data(address: IpAddr) -> RData {
 
 /// Converts text to a fully qualified name. Invalid names (the API server rejects them) become the root,
 /// which has no addresses.
-fn fqdn(text: &str) -> Name {
+pub fn fqdn(text: &str) -> Name {
     let mut name = Name::from_ascii(text).unwrap_or_else(|_| Name::root());
     name.set_fqdn(true);
     name

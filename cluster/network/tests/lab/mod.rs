@@ -346,10 +346,14 @@ impl Node {
 
     /// Returns the number of load balancer addresses that the node announces.
     pub fn announced_addresses(&self) -> u32 {
+        self.metric("trireme_load_balancer_announced_addresses")
+    }
+
+    /// Returns the value of a metric without labels.
+    pub fn metric(&self, name: &str) -> u32 {
         let families = self.running.as_ref().unwrap().registry.gather();
         let text = prometheus::TextEncoder::new().encode_to_string(&families).unwrap();
-        let mut values =
-            text.lines().filter_map(|line| line.strip_prefix("trireme_load_balancer_announced_addresses "));
+        let mut values = text.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         values.next().unwrap().parse().unwrap()
     }
 

@@ -19,6 +19,7 @@ mod classes;
 mod config;
 mod configured;
 mod definition;
+mod dns_config;
 mod dynamic;
 mod enabled;
 mod escalation;

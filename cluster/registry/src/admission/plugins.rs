@@ -14,9 +14,9 @@ use super::images::ImageReviews;
 use super::optional::ClusterTolerations;
 use super::tolerations::DefaultTolerations;
 use super::{
-    admin_access, certificates, claim_status, classes, escalation, event_limits, images, limit_range,
-    namespace, node_restriction, nodes, optional, policy, priority, runtime_class, service_account,
-    service_addresses,
+    admin_access, certificates, claim_status, classes, dns_config, escalation, event_limits, images,
+    limit_range, namespace, node_restriction, nodes, optional, policy, priority, runtime_class,
+    service_account, service_addresses,
 };
 use crate::write::{Operation, TxnAdditions};
 
@@ -258,6 +258,13 @@ const PLUGINS: &[Plugin] = &[
     always(
         |a| a.target() == ("resource.k8s.io", "resourceclaims", "status"),
         Step::Check(|_, a, claim| Box::pin(claim_status::check(a, claim))),
+    ),
+    always(
+        dns_config::is_target,
+        Step::Validate(|_, a, config_map, _| {
+            dns_config::warn(a, config_map);
+            Ok(())
+        }),
     ),
     always(services, Step::Validate(|_, a, service, _| service_addresses::check(a, service))),
     always(

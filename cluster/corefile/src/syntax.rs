@@ -1,0 +1,158 @@
+//! Syntax of a Corefile: lines of words, each with an optional block in braces.
+
+use std::str::FromStr;
+
+use regex::{Regex, RegexBuilder};
+
+/// Maximum number of blocks around a line.
+const MAX_DEPTH: usize = 4;
+/// Maximum number of words.
+const MAX_WORDS: usize = 100_000;
+/// Maximum number of regular expressions, and the maximum size of each after compilation.
+const MAX_PATTERNS: usize = 200;
+const MAX_PATTERN_BYTES: usize = 1 << 20;
+
+/// An error or a warning.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("Corefile line {line}: {message}")]
+pub struct Problem {
+    pub line: usize,
+    pub message: String,
+}
+
+/// A line with its block. It has at least one word.
+#[derive(Debug)]
+pub struct Directive {
+    line: usize,
+    words: Vec<String>,
+    pub block: Vec<Directive>,
+}
+
+impl Directive {
+    pub fn words(&self) -> Vec<&str> {
+        self.words.iter().map(String::as_str).collect()
+    }
+
+    pub fn problem(&self, message: impl Into<String>) -> Problem {
+        Problem { line: self.line, message: message.into() }
+    }
+
+    /// Returns the error for a line that does not have the form `usage`.
+    pub fn expected(&self, usage: &str) -> Problem {
+        self.problem(format!("invalid or unsupported `{}`: expected {usage}", self.words.join(" ")))
+    }
+
+    /// Returns the warning for a line without effect.
+    pub fn ignored(&self) -> Problem {
+        self.problem(format!("`{}` is not supported, and is ignored", self.words.join(" ")))
+    }
+
+    pub fn number<T: FromStr>(&self, word: &str) -> Result<T, Problem> {
+        word.parse().map_err(|_| self.expected(&format!("a number in place of {word:?}")))
+    }
+
+    pub fn pattern(&self, word: &str) -> Result<Regex, Problem> {
+        RegexBuilder::new(word).size_limit(MAX_PATTERN_BYTES).build().map_err(|error| {
+            let reason = error.to_string();
+            self.problem(format!(
+                "invalid regular expression {word:?}: {}",
+                reason.lines().last().unwrap_or("")
+            ))
+        })
+    }
+}
+
+enum Token {
+    Word(String),
+    Open,
+    Close,
+    LineEnd,
+}
+
+/// Returns the directives at the top level.
+pub fn parse(text: &str) -> Result<Vec<Directive>, Problem> {
+    let tokens = tokens(text)?;
+    let is_pattern =
+        |(_, token): &&(usize, Token)| matches!(token, Token::Word(w) if w == "regex" || w == "match");
+    if let Some((line, _)) = tokens.iter().filter(is_pattern).nth(MAX_PATTERNS) {
+        return Err(Problem {
+            line: *line,
+            message: format!("more than {MAX_PATTERNS} regular expressions"),
+        });
+    }
+    block(&mut tokens.into_iter(), None, 0)
+}
+
+/// Reads up to the end of the block that begins at the line `opened`.
+fn block(
+    tokens: &mut impl Iterator<Item = (usize, Token)>,
+    opened: Option<usize>,
+    depth: usize,
+) -> Result<Vec<Directive>, Problem> {
+    let error = |line, message: &str| Err(Problem { line, message: message.to_owned() });
+    let (mut all, mut is_in_line) = (Vec::<Directive>::new(), false);
+    while let Some((line, token)) = tokens.next() {
+        match (token, all.last_mut()) {
+            (Token::Word(word), Some(last)) if is_in_line => last.words.push(word),
+            (Token::Word(word), _) => {
+                all.push(Directive { line, words: vec![word], block: Vec::new() });
+                is_in_line = true;
+            }
+            // A list of zones continues after a comma.
+            (Token::LineEnd, last) => {
+                is_in_line &=
+                    depth == 0 && last.and_then(|d| d.words.last()).is_some_and(|w| w.ends_with(','));
+            }
+            (Token::Open, _) if depth == MAX_DEPTH => return error(line, "blocks are nested too deeply"),
+            (Token::Open, Some(last)) if last.block.is_empty() => {
+                last.block = block(tokens, Some(line), depth + 1)?;
+                is_in_line = false;
+            }
+            (Token::Open, _) => return error(line, "unexpected `{`: a block needs a zone or a directive"),
+            (Token::Close, _) if opened.is_some() => return Ok(all),
+            (Token::Close, _) => return error(line, "unexpected `}`: no block is open"),
+        }
+    }
+    opened.map_or(Ok(all), |line| error(line, "this block has no closing `}`"))
+}
+
+fn tokens(text: &str) -> Result<Vec<(usize, Token)>, Problem> {
+    let mut all = Vec::new();
+    for (line, mut rest) in (1..).zip(text.lines()) {
+        let error = |message: String| Err(Problem { line, message });
+        loop {
+            rest = rest.trim_start();
+            if rest.is_empty() || rest.starts_with('#') {
+                break;
+            }
+            let (word, after) = match rest.strip_prefix('"') {
+                Some(quoted) => match quoted.split_once('"') {
+                    Some(parts) => parts,
+                    None => return error("a quotation mark is not closed".to_owned()),
+                },
+                None => {
+                    rest.split_at(rest.find(|c: char| c.is_whitespace() || c == '#').unwrap_or(rest.len()))
+                }
+            };
+            if word.contains("{$") {
+                return error(format!(
+                    "environment variables are not supported: replace {word} by its value"
+                ));
+            }
+            if all.len() >= MAX_WORDS {
+                return error(format!("more than {MAX_WORDS} words"));
+            }
+            let token = match word {
+                "{" => Token::Open,
+                "}" => Token::Close,
+                _ => Token::Word(word.to_owned()),
+            };
+            all.push((line, token));
+            rest = after;
+        }
+        if !matches!(all.last(), None | Some((_, Token::LineEnd))) {
+            all.push((line, Token::LineEnd));
+        }
+    }
+    Ok(all)
+}

@@ -1,0 +1,106 @@
+//! Follows the Corefile in the ConfigMap `kube-system/coredns`. The last valid one is kept on disk, and stays in force while
+//! the ConfigMap is invalid or no server answers.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use client::Cache;
+use corefile::{CONFIG_MAP, Corefile};
+use futures::StreamExt;
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::Api;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::routes::{NodeDns, Routes};
+
+/// File in the state directory with the data of the ConfigMap.
+pub const COREFILE_COPY: &str = "corefile.json";
+
+type Data = BTreeMap<String, String>;
+
+/// Returns the current routes, beginning with those of the copy in `state_dir`.
+pub fn follow_corefile(
+    client: &kube::Client,
+    state_dir: &Path,
+    node: NodeDns,
+    shutdown: &CancellationToken,
+) -> watch::Receiver<Arc<Routes>> {
+    let path = state_dir.join(COREFILE_COPY);
+    let (seen, corefile) = read(&path).unwrap_or_else(|error| {
+        if error.kind() != io::ErrorKind::NotFound {
+            tracing::warn!(path = %path.display(), %error, "cluster DNS: cannot read the copy of the Corefile");
+        }
+        Default::default()
+    });
+    let (routes, receiver) = watch::channel(Arc::new(Routes::new(corefile, &node)));
+    let (namespace, name) = CONFIG_MAP;
+    let builder = Cache::builder(Api::namespaced(client.clone(), namespace));
+    let cache = builder.fields(&format!("metadata.name={name}")).consistent().start();
+    let reloader = Reloader { cache, path, node, seen, routes };
+    tokio::spawn(shutdown.clone().run_until_cancelled_owned(reloader.run()));
+    receiver
+}
+
+struct Reloader {
+    cache: Cache<ConfigMap>,
+    path: PathBuf,
+    node: NodeDns,
+    /// Data that was last applied or rejected.
+    seen: Data,
+    routes: watch::Sender<Arc<Routes>>,
+}
+
+impl Reloader {
+    async fn run(mut self) {
+        let mut changes = self.cache.changes();
+        self.cache.current().await;
+        loop {
+            let data = self
+                .cache
+                .get(CONFIG_MAP.0, CONFIG_MAP.1)
+                .and_then(|map| map.data.clone())
+                .unwrap_or_default();
+            if data != self.seen {
+                self.seen = data;
+                self.apply().await;
+            }
+            if changes.next().await.is_none() {
+                return;
+            }
+        }
+    }
+
+    async fn apply(&self) {
+        let corefile = match Corefile::parse(&self.seen) {
+            Ok(corefile) => corefile,
+            Err(problem) => {
+                self.node.metrics.reload_failures.inc();
+                return tracing::error!("cluster DNS: keeping the last valid configuration. {problem}");
+            }
+        };
+        corefile.warnings.iter().for_each(|warning| tracing::warn!("cluster DNS: {warning}"));
+        let (path, data) = (self.path.clone(), self.seen.clone());
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || write(&path, &data)).await {
+            tracing::warn!(path = %self.path.display(), %error, "cluster DNS: cannot write the copy of the Corefile");
+        }
+        tracing::info!(server_blocks = corefile.servers.len(), "cluster DNS: configuration applied");
+        self.routes.send_replace(Arc::new(Routes::new(corefile, &self.node)));
+    }
+}
+
+fn read(path: &Path) -> io::Result<(Data, Corefile)> {
+    let data = serde_json::from_slice(&std::fs::read(path)?)?;
+    let corefile = Corefile::parse(&data).map_err(io::Error::other)?;
+    Ok((data, corefile))
+}
+
+fn write(path: &Path, data: &Data) -> io::Result<()> {
+    let staged = path.with_extension("new");
+    let mut file = std::fs::File::create(&staged)?;
+    file.write_all(&serde_json::to_vec(data)?)?;
+    file.sync_all()?;
+    std::fs::rename(staged, path)
+}

@@ -1,8 +1,9 @@
 //! `trireme agent`: runs one node with its containers, pod network, service proxy and DNS.
 //!
-//! - `options`, with `images` and `machine`: flags and configuration file; `registries`: `registries.yaml`
+//! - `options`, with `add_ons`, `images` and `machine`: flags and configuration file; `registries`: `registries.yaml`
 //! - `join`: credentials of the node
 
+mod add_ons;
 mod images;
 mod join;
 mod machine;
@@ -197,6 +198,10 @@ fn network_config(settings: &Settings, registry: &prometheus::Registry) -> Resul
         cluster_cidr: settings.cluster_cidr.into(),
         cluster_domain: settings.cluster_domain.clone(),
         dns_ip: config::dns_address(settings.service_cidr)?.into(),
+        external_dns: settings.add_ons.cluster_dns,
+        has_service_proxy: settings.add_ons.has_service_proxy,
+        uses_cni: settings.add_ons.uses_cni,
+        cni: settings.add_ons.cni.clone(),
         upstream_dns,
         healthz_address: settings.healthz_address,
         registry: registry.clone(),

@@ -7,6 +7,7 @@ use anyhow::{Context, Result, bail};
 use ipnet::Ipv4Net;
 use serde::Deserialize;
 
+use super::add_ons::{AddOnOptions, AddOns};
 use super::images::ImageOptions;
 use super::machine::MachineOptions;
 use crate::config;
@@ -97,6 +98,8 @@ pub struct Options {
     /// DNS domain of the cluster [default: cluster.local].
     #[arg(long, value_name = "DOMAIN")]
     cluster_domain: Option<String>,
+    #[command(flatten)]
+    network: AddOnOptions,
 }
 
 /// Resolved options, with defaults.
@@ -122,6 +125,7 @@ pub struct Settings {
     pub service_cidr: Ipv4Net,
     pub cluster_cidr: Ipv4Net,
     pub cluster_domain: String,
+    pub add_ons: AddOns,
 }
 
 impl Options {
@@ -174,6 +178,7 @@ impl Options {
             },
             runtime_handlers: runtime::Handler::load_all(&handlers).context("--runtime-handler")?,
             data_dir,
+            add_ons: self.network.resolve(&file.network),
             machine: self.machine.or(&file.machine),
             service_cidr: self
                 .service_cidr

@@ -23,15 +23,14 @@ use crate::overlay::{Overlay, Peers, peer, pod_cidr};
 use crate::proxy::{Change, NodeContext, Owner, Proxy, SyncError, service_rules};
 use crate::reserved::{depends_on_reserved, reserved_frontends};
 use crate::service_ranges::service_ranges;
+use crate::service_routes::ServiceRoutes;
 
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 
-/// Keeps the overlay in sync with the Nodes and the ServiceCIDRs.
+/// Keeps the overlay in sync with the Nodes.
 pub struct OverlayController {
     pub node_name: String,
     pub nodes: Cache<Node>,
-    pub service_cidr: Ipv4Net,
-    pub service_cidrs: Cache<ServiceCIDR>,
     pub overlay: Overlay,
     pub pod_cidr: watch::Sender<Option<Ipv4Net>>,
 }
@@ -39,18 +38,15 @@ pub struct OverlayController {
 impl OverlayController {
     /// Runs until `shutdown` is cancelled.
     pub async fn run(mut self, shutdown: CancellationToken) {
-        let mut changes =
-            futures::stream::select(self.nodes.changes().map(drop), self.service_cidrs.changes().map(drop));
+        let mut changes = self.nodes.changes().map(drop);
         let mut backoff = Backoff::new();
         let mut applied = None;
         let sync = async {
-            tokio::join!(self.nodes.synced(), wait_for_service_cidrs(&self.service_cidrs));
+            self.nodes.synced().await;
             loop {
-                let desired = (service_ranges(self.service_cidr, &self.service_cidrs.list()), self.desired());
+                let desired = self.desired();
                 if applied.as_ref() != Some(&desired) {
-                    let ranges = Some(&desired.0[..])
-                        .filter(|new| applied.as_ref().is_none_or(|(old, _): &(Vec<_>, _)| old != new));
-                    match self.apply(ranges, &desired.1).await {
+                    match self.apply(&desired).await {
                         Ok(()) => {
                             applied = Some(desired);
                             backoff = Backoff::new();
@@ -85,15 +81,7 @@ impl OverlayController {
         Some((own, others.collect()))
     }
 
-    /// `changed_ranges`: the ranges of cluster IPs, if they may differ from those in the kernel.
-    async fn apply(
-        &mut self,
-        changed_ranges: Option<&[Ipv4Net]>,
-        desired: &Option<(Ipv4Net, Peers)>,
-    ) -> Result<(), KernelError> {
-        if let Some(ranges) = changed_ranges {
-            self.overlay.set_service_ranges(ranges).await?;
-        }
+    async fn apply(&mut self, desired: &Option<(Ipv4Net, Peers)>) -> Result<(), KernelError> {
         // A deleted Node object is created again by the agent: the configuration stays until then.
         let Some((own, peers)) = desired else { return Ok(()) };
         if *self.pod_cidr.borrow() != Some(*own) {
@@ -110,7 +98,11 @@ impl OverlayController {
 pub struct ProxyController {
     pub node_name: String,
     pub node_ip: Ipv4Addr,
-    pub dns_ip: Ipv4Addr,
+    /// Address of the built-in cluster DNS.
+    pub dns_ip: Option<Ipv4Addr>,
+    /// False: another program implements Services.
+    pub is_enabled: bool,
+    pub routes: ServiceRoutes,
     pub service_cidr: Ipv4Net,
     pub service_cidrs: Cache<ServiceCIDR>,
     pub nodes: Cache<Node>,
@@ -125,14 +117,14 @@ pub struct ProxyController {
 
 impl ProxyController {
     /// Runs until `shutdown` is cancelled.
-    pub async fn run(self, shutdown: CancellationToken) {
+    pub async fn run(mut self, shutdown: CancellationToken) {
         tokio::select! {
             () = shutdown.cancelled() => {}
             () = self.sync_changes() => tracing::error!("service proxy controller ended: a cache has stopped"),
         }
     }
 
-    async fn sync_changes(&self) {
+    async fn sync_changes(&mut self) {
         let mut service_changes = self.services.changes();
         let mut slice_changes = self.slices.changes();
         let mut context_changes =
@@ -195,10 +187,11 @@ impl ProxyController {
     fn node_context(&self) -> NodeContext {
         let node = self.nodes.get("", &self.node_name);
         let zone = node.and_then(|n| n.metadata.labels.as_ref()?.get(ZONE_LABEL).cloned());
-        let service_ranges = service_ranges(self.service_cidr, &self.service_cidrs.list());
+        let mut service_ranges = service_ranges(self.service_cidr, &self.service_cidrs.list());
+        service_ranges.retain(|_| self.is_enabled);
         let api_servers = self.slices.get("default", "kubernetes");
         let reserved = reserved_frontends(api_servers.as_deref(), &self.nodes.list());
-        let (node_ip, dns_ip) = (Some(self.node_ip), Some(self.dns_ip));
+        let (node_ip, dns_ip) = (Some(self.node_ip), self.dns_ip);
         NodeContext { node_name: self.node_name.clone(), node_ip, zone, dns_ip, service_ranges, reserved }
     }
 
@@ -209,6 +202,7 @@ impl ProxyController {
         let slices: Vec<&EndpointSlice> = slices.iter().map(|s| &**s).collect();
         let entry = service.as_ref().map(|s| dns::entry(s, &slices));
         self.zone.write().set(&key.namespace, &key.name, entry);
+        let service = service.filter(|_| self.is_enabled);
         let check = service.as_ref().and_then(|s| service_check(s, &slices, &self.node_name));
         self.health.set(key, check);
         let owner = Owner::Service { namespace: key.namespace.to_string(), name: key.name.to_string() };
@@ -219,7 +213,16 @@ impl ProxyController {
         (owner, rules)
     }
 
-    async fn apply(&self, changes: Vec<Change>, ranges: Vec<Ipv4Net>, loaded: bool) -> Result<(), SyncError> {
+    async fn apply(
+        &mut self,
+        changes: Vec<Change>,
+        ranges: Vec<Ipv4Net>,
+        loaded: bool,
+    ) -> Result<(), SyncError> {
+        // Services work without the routes on nodes with a default route.
+        if let Err(error) = self.routes.set(&ranges).await {
+            tracing::warn!(%error, "cannot update the routes to Services");
+        }
         let proxy = self.proxy.clone();
         let work = move || {
             proxy.set_service_ranges(ranges)?;

@@ -15,8 +15,8 @@ use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkLayerType, Lin
 use rtnetlink::packet_route::neighbour::{
     NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
 };
-use rtnetlink::packet_route::route::{RouteMessage, RouteProtocol};
-use rtnetlink::{Handle, MulticastGroup, RouteMessageBuilder};
+use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol};
+use rtnetlink::{Handle, LinkUnspec, MulticastGroup, RouteMessageBuilder};
 
 use crate::netlink::RequestError;
 
@@ -169,6 +169,13 @@ impl Kernel {
         self.handle.link().set(link).execute().await.map_err(request("change a link"))
     }
 
+    /// Sets the loopback interface up. Returns its index.
+    pub async fn set_loopback_up(&self) -> Result<u32, KernelError> {
+        let index = self.link("lo").await?.ok_or(KernelError::NoInterface("lo".into()))?.header.index;
+        self.set_link(LinkUnspec::new_with_index(index).up().build()).await?;
+        Ok(index)
+    }
+
     /// Deletes a link; succeeds if it does not exist.
     pub async fn delete_link(&self, index: u32) -> Result<(), KernelError> {
         match self.handle.link().del(index).execute().await {
@@ -315,6 +322,20 @@ pub fn mac_for(address: IpAddr) -> [u8; 6] {
         }
     };
     [0x0a, 0x58, suffix[0], suffix[1], suffix[2], suffix[3]]
+}
+
+/// Returns the destination of a route.
+pub fn destination(route: &RouteMessage) -> Option<Ipv4Net> {
+    route.attributes.iter().find_map(|attribute| match attribute {
+        RouteAttribute::Destination(RouteAddress::Inet(address)) => {
+            Ipv4Net::new(*address, route.header.destination_prefix_length).ok()
+        }
+        _ => None,
+    })
+}
+
+pub fn has_gateway(route: &RouteMessage) -> bool {
+    route.attributes.iter().any(|attribute| matches!(attribute, RouteAttribute::Gateway(_)))
 }
 
 pub fn link_name(link: &LinkMessage) -> Option<&str> {

@@ -16,9 +16,11 @@
 //!
 //! Map:
 //! - `pod_network.rs` the interface for the agent
-//! - `node.rs` starts all parts; `caches.rs` the API objects they use, persisted on disk; `controllers.rs`
+//! - `node.rs` starts all parts: `built_in.rs` the pod network, or `cni/` plugins in its place; `node_services.rs` the others
+//! - `caches.rs` the API objects they use, persisted on disk; `controllers.rs`
 //!   applies their changes; `reserved.rs` the addresses that no Service may use; `ports.rs` ports of pods
-//! - `service_ranges.rs` address ranges of Services; `ranges.rs` sets of addresses; `backoff.rs` delays of retries
+//! - `service_ranges.rs` address ranges of Services; `service_routes.rs` the routes to them
+//! - `ranges.rs` sets of addresses; `backoff.rs` delays of retries
 //! - `policy/` NetworkPolicies in nftables; `identity.rs` the properties of pods that they refer to
 //! - `pods/` address leases and veth pairs; `overlay/` VXLAN between nodes
 //! - `proxy/` Services in nftables; `dns/` the cluster DNS; `metrics.rs` all metrics
@@ -30,7 +32,9 @@
 
 mod announce;
 mod backoff;
+mod built_in;
 mod caches;
+mod cni;
 mod conntrack_limits;
 mod controllers;
 mod dns;
@@ -44,6 +48,7 @@ mod netlink;
 mod netns;
 mod nft;
 mod node;
+mod node_services;
 mod overlay;
 mod pod_network;
 mod pods;
@@ -53,8 +58,10 @@ mod proxy;
 mod ranges;
 mod reserved;
 mod service_ranges;
+mod service_routes;
 
 pub use caches::Caches;
+pub use cni::{CniConfig, CniError};
 pub use identity::{NamedPort, PodAttributes};
 pub use kernel::KernelError;
 pub use netlink::RequestError;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use ipnet::IpNet;
 
+use crate::cni::{CniConfig, CniError};
 use crate::identity::PodAttributes;
 use crate::kernel::KernelError;
 use crate::netlink::RequestError;
@@ -61,6 +62,13 @@ pub struct NetworkConfig {
     /// Cluster domain without a trailing dot, for example `cluster.local`.
     pub cluster_domain: String,
     pub dns_ip: IpAddr,
+    /// Name server of pods in place of the built-in cluster DNS, which then does not run.
+    pub external_dns: Option<IpAddr>,
+    /// False: another program implements Services.
+    pub has_service_proxy: bool,
+    /// CNI plugins connect the pods, in place of the built-in pod network.
+    pub uses_cni: bool,
+    pub cni: CniConfig,
     /// DNS servers for names outside the cluster. If empty, queries for such names are refused at once.
     pub upstream_dns: Vec<SocketAddr>,
     /// Listen address for health checks of the service proxy; `None` disables them.
@@ -101,6 +109,13 @@ pub enum NetworkError {
     Policy(#[source] Arc<RequestError>),
     #[error("cluster DNS on {address}: {source}")]
     Dns { address: SocketAddr, source: std::io::Error },
+    #[error(transparent)]
+    Cni(#[from] CniError),
+    #[error(
+        "{pods} pods of this node run with --pod-network={network}: start the agent with that option. To change it, drain \
+         the node and reboot it"
+    )]
+    OtherPodNetwork { network: &'static str, pods: usize },
     #[error("metrics: {0}")]
     Metrics(#[from] prometheus::Error),
 }

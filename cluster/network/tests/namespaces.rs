@@ -1,6 +1,7 @@
 //! Pod network and Services in the real kernel: nodes and pods are network namespaces that exchange packets.
 
-#[allow(dead_code, reason = "these tests need only nft")]
+mod add_ons;
+#[allow(dead_code, reason = "these tests need no busybox")]
 #[path = "../../../chaos-tests/debian.rs"]
 mod debian;
 mod lab;

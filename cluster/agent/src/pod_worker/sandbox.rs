@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
-use network::{HostPort, PodNetwork, PodRef, Protocol};
+use network::{HostPort, NetworkError, PodNetwork, PodRef, Protocol};
 use runtime::{Handler, Runtime, Sandbox};
 
 use crate::devices::DeviceManager;
@@ -99,8 +99,12 @@ impl SandboxManager {
     }
 
     async fn attach(&self, pod: &Pod, sandbox: &Sandbox) -> Result<Vec<IpAddr>, String> {
+        let describe = |error| match error {
+            NetworkError::Cni(error) => error.to_string(),
+            error => format!("plugin type=\"trireme\" failed: {error}"),
+        };
         let attached = self.network.attach(&pod_ref(pod), &sandbox.netns, &host_ports(pod)).await;
-        Ok(attached.map_err(|e| format!("plugin type=\"trireme\" failed: {e}"))?.ips)
+        Ok(attached.map_err(describe)?.ips)
     }
 
     /// Attaches a sandbox whose handler takes the addresses away from its network namespace, unless that was done

@@ -8,7 +8,7 @@ use ipnet::Ipv4Net;
 use parking_lot::Mutex;
 use rtnetlink::packet_route::link::{InfoData, InfoVxlan, LinkAttribute, LinkInfo, LinkMessage};
 use rtnetlink::packet_route::neighbour::{NeighbourAddress, NeighbourAttribute, NeighbourMessage};
-use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteScope};
+use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage};
 use rtnetlink::{LinkUnspec, LinkVxlan, RouteMessageBuilder};
 
 use super::firewall::{self, Firewall, VXLAN_PORT};
@@ -35,8 +35,7 @@ pub struct OverlayConfig {
 /// The VXLAN link of this network namespace.
 pub struct Overlay {
     kernel: Kernel,
-    config: OverlayConfig,
-    index: u32,
+    pub index: u32,
     /// MTU of pod interfaces, in bytes.
     pub mtu: u32,
     /// Peers configured in the kernel; `None` if unknown.
@@ -77,22 +76,7 @@ impl Overlay {
         kernel::disable_ipv6(INTERFACE)?;
         kernel.set_link(LinkUnspec::new_with_index(index).mtu(mtu).up().build()).await?;
         let firewall = Arc::new(Mutex::new(Firewall::open(config.cluster_cidr)?));
-        Ok(Self { kernel, config, index, mtu, applied: None, firewall })
-    }
-
-    /// Routes exactly these ranges of cluster IPs to the link: the node needs a route to send packets to a Service,
-    /// although they are translated before they reach the link.
-    pub async fn set_service_ranges(&self, ranges: &[Ipv4Net]) -> Result<(), KernelError> {
-        for range in ranges {
-            self.kernel.add_route(self.service_route(*range)).await?;
-        }
-        for route in self.kernel.routes().await? {
-            let is_service_route = self.is_own(&route) && route.header.scope == RouteScope::Link;
-            if is_service_route && !destination(&route).is_some_and(|range| ranges.contains(&range)) {
-                self.kernel.delete_route(route).await?;
-            }
-        }
-        Ok(())
+        Ok(Self { kernel, index, mtu, applied: None, firewall })
     }
 
     fn is_own(&self, route: &RouteMessage) -> bool {
@@ -170,8 +154,8 @@ impl Overlay {
     async fn remove_stale_peers(&self, desired: &BTreeSet<Peer>) -> Result<(), KernelError> {
         let is_peer = |address: Ipv4Addr| desired.iter().any(|p| p.overlay_ip() == address);
         for route in self.kernel.routes().await? {
-            let is_peer_route = self.is_own(&route) && route.header.scope != RouteScope::Link;
-            if is_peer_route && !destination(&route).is_some_and(|range| is_peer(range.addr())) {
+            let is_peer_route = self.is_own(&route) && kernel::has_gateway(&route);
+            if is_peer_route && !kernel::destination(&route).is_some_and(|range| is_peer(range.addr())) {
                 self.kernel.delete_route(route).await?;
             }
         }
@@ -211,16 +195,6 @@ impl Overlay {
             None => route.build(),
         }
     }
-
-    fn service_route(&self, services: Ipv4Net) -> RouteMessage {
-        RouteMessageBuilder::<Ipv4Addr>::new()
-            .destination_prefix(services.network(), services.prefix_len())
-            .output_interface(self.index)
-            .pref_source(self.config.node_ip)
-            .scope(RouteScope::Link)
-            .protocol(kernel::ROUTE_PROTOCOL)
-            .build()
-    }
 }
 
 /// Removes the link, and with it its routes and entries.
@@ -230,15 +204,6 @@ pub async fn remove(kernel: &Kernel) -> Result<(), KernelError> {
         Some(link) => kernel.delete_link(link.header.index).await,
         None => Ok(()),
     }
-}
-
-fn destination(route: &RouteMessage) -> Option<Ipv4Net> {
-    route.attributes.iter().find_map(|attribute| match attribute {
-        RouteAttribute::Destination(RouteAddress::Inet(address)) => {
-            Ipv4Net::new(*address, route.header.destination_prefix_length).ok()
-        }
-        _ => None,
-    })
 }
 
 /// Compares the properties that cannot be changed on an existing link.

@@ -160,12 +160,15 @@ impl Leases {
     }
 
     fn path(&self, uid: &str) -> Result<PathBuf, NetworkError> {
-        let is_valid =
-            !uid.is_empty() && uid.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_');
-        match is_valid {
-            true => Ok(self.directory.join(format!("{uid}.json"))),
-            false => Err(NetworkError::InvalidUid(uid.to_owned())),
-        }
+        check_uid(uid).map(|()| self.directory.join(format!("{uid}.json")))
+    }
+}
+
+/// Checks that a uid can be a file name.
+pub fn check_uid(uid: &str) -> Result<(), NetworkError> {
+    match !uid.is_empty() && uid.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_') {
+        true => Ok(()),
+        false => Err(NetworkError::InvalidUid(uid.to_owned())),
     }
 }
 

@@ -90,14 +90,22 @@ pub async fn detach(kernel: &Kernel, lease: &Lease) -> Result<(), KernelError> {
     }
 }
 
+/// Returns the indexes of the links of all pods.
+pub async fn all_links(kernel: &Kernel) -> Result<Vec<u32>, KernelError> {
+    let is_of_pod =
+        |name: &str| name.starts_with(NODE_LINK_PREFIX) && name.len() == NODE_LINK_PREFIX.len() + 8;
+    let links = kernel.links().await?;
+    Ok(links
+        .iter()
+        .filter(|link| kernel::link_name(link).is_some_and(is_of_pod))
+        .map(|l| l.header.index)
+        .collect())
+}
+
 /// Deletes the links of all pods.
 pub async fn remove_all(kernel: &Kernel) -> Result<(), KernelError> {
-    for link in kernel.links().await? {
-        if kernel::link_name(&link)
-            .is_some_and(|n| n.starts_with(NODE_LINK_PREFIX) && n.len() == NODE_LINK_PREFIX.len() + 8)
-        {
-            kernel.delete_link(link.header.index).await?;
-        }
+    for index in all_links(kernel).await? {
+        kernel.delete_link(index).await?;
     }
     Ok(())
 }
@@ -150,8 +158,7 @@ async fn configure_pod(namespace: &File, config: &PodLinkConfig) -> Result<(), K
     let address = config.lease.address;
     netns::run(namespace, move || async move {
         let pod = Kernel::open()?;
-        let loopback = pod.link("lo").await?.ok_or(KernelError::NoInterface("lo".into()))?;
-        pod.set_link(LinkUnspec::new_with_index(loopback.header.index).up().build()).await?;
+        pod.set_loopback_up().await?;
         let link = pod.link(POD_INTERFACE).await?.ok_or(KernelError::NoInterface(POD_INTERFACE.into()))?;
         let index = link.header.index;
         pod.set_link(LinkUnspec::new_with_index(index).up().build()).await?;

@@ -33,8 +33,8 @@ const MAX_REQUESTS: usize = 256;
 /// Settings of the policy controller.
 pub struct PolicyConfig {
     pub node_name: String,
-    /// Socket address on which the cluster DNS listens.
-    pub dns: SocketAddrV4,
+    /// Socket address on which the built-in cluster DNS listens.
+    pub dns: Option<SocketAddrV4>,
     pub cluster_cidr: Ipv4Net,
     pub metrics: PolicyMetrics,
 }

@@ -33,7 +33,7 @@ pub struct Snapshot {
 pub struct Enforcer {
     pub directory: Directory,
     socket: Socket,
-    dns: SocketAddrV4,
+    dns: Option<SocketAddrV4>,
     cluster_cidr: Ipv4Net,
     metrics: PolicyMetrics,
     /// `None` if this process has not written it, or has removed it.
@@ -47,7 +47,11 @@ pub struct Enforcer {
 
 impl Enforcer {
     /// Opens the current network namespace. Tables of earlier processes stay in force until a snapshot is complete.
-    pub fn open(dns: SocketAddrV4, cluster_cidr: Ipv4Net, metrics: PolicyMetrics) -> io::Result<Self> {
+    pub fn open(
+        dns: Option<SocketAddrV4>,
+        cluster_cidr: Ipv4Net,
+        metrics: PolicyMetrics,
+    ) -> io::Result<Self> {
         Ok(Self {
             directory: Directory::default(),
             socket: Socket::open()?,
@@ -121,7 +125,7 @@ impl Enforcer {
             leases: &snapshot.leases,
             subjects: (!snapshot.is_complete).then_some(&self.new_pods),
             nodes: &snapshot.nodes,
-            dns_ip: *self.dns.ip(),
+            dns_ip: self.dns.map(|dns| *dns.ip()),
             cluster_cidr: self.cluster_cidr,
         };
         plan(&inputs, &mut self.directory)

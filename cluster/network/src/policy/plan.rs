@@ -25,7 +25,7 @@ pub struct Inputs<'a> {
     /// Pods that the plan is for, by uid; `None`: all.
     pub subjects: Option<&'a BTreeSet<String>>,
     pub nodes: &'a [Peer],
-    pub dns_ip: Ipv4Addr,
+    pub dns_ip: Option<Ipv4Addr>,
     pub cluster_cidr: Ipv4Net,
 }
 
@@ -183,16 +183,17 @@ const DNS_PROTOCOLS: [Protocol; 2] = [Protocol::Udp, Protocol::Tcp];
 /// Returns whether an egress rule allows queries to the cluster DNS. It runs in the agent, but policies are written for
 /// the pods of CoreDNS: it has their namespace, label and port names, and is somewhere in the pod network.
 fn allows_dns(rule: &Rule, protocol: Protocol, inputs: &Inputs, namespaces: &NamespaceLabels) -> bool {
+    let Some(dns_ip) = inputs.dns_ip else { return false };
     let name = if protocol == Protocol::Udp { "dns" } else { "dns-tcp" };
     let server = Candidate {
         namespace: "kube-system",
         labels: &Labels::from([("k8s-app".to_owned(), "kube-dns".to_owned())]),
-        address: inputs.dns_ip,
+        address: dns_ip,
         ports: &[NamedPort { name: name.to_owned(), protocol, port: DNS_PORT }],
     };
     let is_peer = rule.peers.as_ref().is_none_or(|peers| {
         namespaces.selects(&peers.pods, server)
-            || peers.addresses.contains_address(inputs.dns_ip)
+            || peers.addresses.contains_address(dns_ip)
             || Ranges::from_networks([inputs.cluster_cidr]).without(&peers.addresses).is_empty()
     });
     let is_port = rule.ports.as_ref().is_none_or(|ports| {

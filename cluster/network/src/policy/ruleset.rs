@@ -39,7 +39,7 @@ const ACCEPT: E = E::Verdict(Verdict::Accept);
 const DROP: E = E::Verdict(Verdict::Drop);
 
 /// Replaces the whole table by the fixed chains. `dns`: the socket address of the cluster DNS.
-pub fn reset_table(batch: &mut Batch, dns: SocketAddrV4) {
+pub fn reset_table(batch: &mut Batch, dns: Option<SocketAddrV4>) {
     batch.add_table();
     batch.delete_table();
     batch.add_table();
@@ -56,7 +56,9 @@ pub fn reset_table(batch: &mut Batch, dns: SocketAddrV4) {
     for (name, number, _) in chains {
         batch.add_chain(name, Some(Hook { kind: "filter", number, priority: PRIORITY }));
     }
-    dns_rules(batch, dns);
+    if let Some(dns) = dns {
+        dns_rules(batch, dns);
+    }
     for (name, _, direction) in chains {
         let dispatch = E::VerdictMap { map: pod_map(direction), key: R0 };
         batch.add_rule(name, &[own_end(direction), dispatch.clone()]);

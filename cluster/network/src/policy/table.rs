@@ -20,7 +20,7 @@ const MAX_COMMENT_BYTES: usize = 127;
 /// A policy table of this network namespace.
 pub struct Table {
     name: String,
-    dns: SocketAddrV4,
+    dns: Option<SocketAddrV4>,
     /// Contents of the kernel's table; `None` if unknown.
     written: Option<Plan>,
     numbers: Numbers,
@@ -51,7 +51,7 @@ impl Numbers {
 
 impl Table {
     /// Returns a table whose first write replaces any other of this name.
-    pub fn new(name: String, dns: SocketAddrV4) -> Self {
+    pub fn new(name: String, dns: Option<SocketAddrV4>) -> Self {
         Self { name, dns, written: None, numbers: Numbers::default() }
     }
 

@@ -77,7 +77,7 @@ fn plan_for(specs: &[Value], directory: &mut Directory, subjects: Option<&BTreeS
         leases: &PODS[..LOCAL].iter().map(lease).collect::<Vec<_>>(),
         subjects,
         nodes: &[Peer { pod_cidr: "10.244.2.0/24".parse().unwrap(), node_ip: address("192.0.2.2") }],
-        dns_ip: address("10.96.0.10"),
+        dns_ip: Some(address("10.96.0.10")),
         cluster_cidr: "10.244.0.0/16".parse().unwrap(),
     };
     plan(&inputs, directory)

@@ -57,7 +57,7 @@ pub struct StaleFlowFilter<'a> {
     pub removed: &'a BTreeSet<Frontend>,
     pub service_ranges: &'a [Ipv4Net],
     /// Address of the cluster DNS, whose port may be translated.
-    pub dns_ip: Ipv4Addr,
+    pub dns_ip: Option<Ipv4Addr>,
     /// Addresses at which node ports are reachable.
     pub node_addresses: &'a [Ipv4Addr],
 }
@@ -84,7 +84,8 @@ pub fn reconcile(socket: &Socket, filter: &StaleFlowFilter) -> Result<usize, Req
 impl StaleFlowFilter<'_> {
     /// Returns whether a new flow with the same first packet would be translated differently. Pure.
     pub fn is_stale(&self, flow: &Flow) -> bool {
-        if flow.original.protocol != libc::IPPROTO_UDP as u8 || *flow.original.destination.ip() == self.dns_ip
+        if flow.original.protocol != libc::IPPROTO_UDP as u8
+            || Some(*flow.original.destination.ip()) == self.dns_ip
         {
             return false;
         }

@@ -53,8 +53,12 @@ const NUMBER: [Part; 1] = [Part::Number];
 #[derive(Clone, Debug)]
 pub struct RulesetConfig {
     pub cluster_cidr: Ipv4Net,
-    /// Socket address on which the cluster DNS listens.
-    pub dns: SocketAddrV4,
+    /// Socket address on which the built-in cluster DNS listens.
+    pub dns: Option<SocketAddrV4>,
+    /// False: another program implements Services.
+    pub has_services: bool,
+    /// False: CNI plugins connect the pods, and decide about their source NAT.
+    pub has_pods: bool,
 }
 
 /// Replaces the whole table by fixed chains and empty maps.
@@ -82,8 +86,10 @@ pub fn reset_table(batch: &mut Batch, config: &RulesetConfig) {
     batch.add_chain("outside", None);
     batch.add_chain("refuse", None);
     service_rules(batch, config);
-    postrouting_rules(batch, config);
-    reject_rules(batch, config);
+    if config.has_services || config.has_pods {
+        postrouting_rules(batch, config);
+        reject_rules(batch, config);
+    }
     raw_rules(batch, config);
 }
 
@@ -126,7 +132,9 @@ fn service_rules(batch: &mut Batch, config: &RulesetConfig) {
     let host_ports = dispatch(Scope::HostPort);
     let from_outside = E::within(Field::SourceAddress, config.cluster_cidr, Comparison::NotEqual);
 
-    dns_rules(batch, config.dns);
+    if let Some(dns) = config.dns {
+        dns_rules(batch, dns);
+    }
     let refused_source = [
         E::Contains { set: "restricted".into(), key: Register(0) },
         E::Payload { field: Field::SourceAddress, into: Register(3) },
@@ -189,7 +197,9 @@ fn postrouting_rules(batch: &mut Batch, config: &RulesetConfig) {
         &E::within(Field::DestinationAddress, multicast, Comparison::NotEqual),
         &[E::Masquerade],
     ]);
-    batch.add_rule(name, &egress);
+    if config.has_pods {
+        batch.add_rule(name, &egress);
+    }
     let loopback = Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8);
     let leaving = [E::OutputInterface { into: r }, E::not_equal(r, interface("lo"))];
     let from_loopback = E::within(Field::SourceAddress, loopback, Comparison::Equal);
@@ -204,12 +214,11 @@ fn reject_rules(batch: &mut Batch, config: &RulesetConfig) {
     let reject = || E::Verdict(Verdict::Goto("refuse".into()));
     for (name, number) in [("filter-forward", hook::FORWARD), ("filter-output", hook::OUTPUT)] {
         batch.add_chain(name, Some(Hook { kind: "filter", number, priority: 0 }));
-        let to_service = [
+        let mut to_service = vec![
             E::Payload { field: Field::DestinationAddress, into: r },
             E::Contains { set: SERVICE_RANGES.into(), key: r },
-            E::Payload { field: Field::DestinationAddress, into: r },
-            E::not_equal(r, config.dns.ip().octets()),
         ];
+        to_service.extend(config.dns.map(|dns| E::not_equal(r, dns.ip().octets())));
         batch.add_rule(name, &join([&to_service, &[reject()]]));
         let rejected = E::Contains { set: "rejected".into(), key: Register(0) };
         batch.add_rule(name, &join([&frontend_key(false, 0), &[rejected, reject()]]));
@@ -225,15 +234,13 @@ fn raw_rules(batch: &mut Batch, config: &RulesetConfig) {
     for (name, number) in chains {
         batch.add_chain(name, Some(Hook { kind: "filter", number, priority: -300 }));
         // A translated port needs connection tracking.
-        if config.dns.port() != DNS_PORT {
-            continue;
-        }
+        let Some(dns) = config.dns.filter(|dns| dns.port() == DNS_PORT) else { continue };
         let sides =
             [(Field::DestinationAddress, Field::DestinationPort), (Field::SourceAddress, Field::SourcePort)];
         for (address, port) in sides {
             let expressions = [
                 E::Payload { field: address, into: r },
-                E::equal(r, config.dns.ip().octets()),
+                E::equal(r, dns.ip().octets()),
                 E::L4Protocol { into: r },
                 E::equal(r, [libc::IPPROTO_UDP as u8]),
                 E::Payload { field: port, into: r },

@@ -210,7 +210,7 @@ impl Proxy {
             state: &inner.state,
             removed: &removed,
             service_ranges: &inner.service_ranges,
-            dns_ip: *self.config.dns.ip(),
+            dns_ip: self.config.dns.map(|dns| *dns.ip()),
             node_addresses: &self.node_addresses,
         };
         let deleted = conntrack::reconcile(&inner.socket, &filter).map_err(SyncError::Conntrack)?;

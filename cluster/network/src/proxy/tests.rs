@@ -512,7 +512,7 @@ fn stale_udp_flows() {
         state: &state,
         removed: &removed,
         service_ranges: &["10.96.0.0/16".parse().unwrap()],
-        dns_ip: Ipv4Addr::new(10, 96, 0, 10),
+        dns_ip: Some(Ipv4Addr::new(10, 96, 0, 10)),
         node_addresses: &[Ipv4Addr::new(192, 0, 2, 1)],
     };
     let cases = [

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use api::Api;
 use hickory_proto::op::{Message, Query};
 use hickory_proto::rr::{Name, RecordType};
-use network::{HostPort, NetworkConfig, PodAttributes, PodNetwork, PodRef};
+use network::{CniConfig, HostPort, NetworkConfig, NetworkError, PodAttributes, PodNetwork, PodRef};
 use rtnetlink::packet_route::link::{InfoData, InfoVeth};
 use rtnetlink::{LinkBridge, LinkMessageBuilder, LinkUnspec, LinkVeth};
 use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space, unshare_unsafe};
@@ -187,7 +187,9 @@ pub struct Node {
     pub name: String,
     pub ip: Ipv4Addr,
     pub namespace: Namespace,
-    state: tempfile::TempDir,
+    pub state: tempfile::TempDir,
+    /// Changes the configuration at each start.
+    pub configure: fn(&mut NetworkConfig),
     running: Option<Running>,
 }
 
@@ -234,10 +236,17 @@ impl Lab {
             api.put(
                 "nodes",
                 serde_json::json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name},
-                    "spec": {"podCIDR": format!("10.244.{number}.0/24")},
+                    "spec": {"podCIDRs": [format!("10.244.{number}.0/24")]},
                     "status": {"addresses": [{"type": "InternalIP", "address": ip.to_string()}]}}),
             );
-            let mut node = Node { name, ip, namespace, state: tempfile::tempdir().unwrap(), running: None };
+            let mut node = Node {
+                name,
+                ip,
+                namespace,
+                state: tempfile::tempdir().unwrap(),
+                configure: |_| (),
+                running: None,
+            };
             node.start(&api);
             all.push(node);
         }
@@ -295,7 +304,13 @@ async fn link_index(links: &rtnetlink::Handle, name: &str) -> u32 {
 
 impl Node {
     fn start(&mut self, api: &Api) {
-        let config = NetworkConfig {
+        self.try_start(api).unwrap();
+    }
+
+    /// Starts the node's network without waiting for its readiness.
+    pub fn try_start(&mut self, api: &Api) -> Result<(), NetworkError> {
+        let dir = |name: &str| self.state.path().join(name);
+        let mut config = NetworkConfig {
             node_name: self.name.clone(),
             node_ip: self.ip.into(),
             interface: None,
@@ -304,10 +319,19 @@ impl Node {
             cluster_cidr: "10.244.0.0/16".parse().unwrap(),
             cluster_domain: "cluster.local".into(),
             dns_ip: "10.96.0.10".parse().unwrap(),
+            external_dns: None,
+            has_service_proxy: true,
+            uses_cni: false,
+            cni: CniConfig {
+                conf_dir: dir("net.d"),
+                bin_dirs: vec![dir("bin"), "/usr/lib/cni".into()],
+                netns_dir: dir("netns"),
+            },
             upstream_dns: vec![],
             healthz_address: Some("0.0.0.0:10256".parse().unwrap()),
             registry: prometheus::Registry::new(),
         };
+        (self.configure)(&mut config);
         let (shutdown, registry) = (CancellationToken::new(), config.registry.clone());
         let (client, token) = (api.clone(), shutdown.clone());
         // The runtime's threads inherit the namespace of the thread that creates the runtime.
@@ -318,10 +342,11 @@ impl Node {
                 let caches = network::Caches::start(&client.client(), &config.state_dir.join("cluster"));
                 network::start(config, caches, token).await
             });
-            let network = runtime.block_on(task).unwrap().unwrap();
+            let network = runtime.block_on(task).unwrap();
             (runtime, network)
         });
-        self.running = Some(Running { runtime, network, registry, shutdown });
+        self.running = Some(Running { runtime, network: network?, registry, shutdown });
+        Ok(())
     }
 
     /// Restarts the node's network, as a restart of the agent would.
@@ -433,5 +458,9 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         self.stop();
+        // A failed test leaves the pins of its pods.
+        for pin in std::fs::read_dir(self.state.path().join("netns")).into_iter().flatten().flatten() {
+            let _ = rustix::mount::unmount(pin.path(), rustix::mount::UnmountFlags::DETACH);
+        }
     }
 }

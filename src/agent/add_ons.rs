@@ -1,0 +1,68 @@
+//! Options of `trireme agent` that replace parts of its network by add-ons. In the configuration file they are below
+//! `network`.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use serde::Deserialize;
+
+#[derive(clap::Args, Clone, Debug, Default, Deserialize)]
+#[group(skip)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub struct AddOnOptions {
+    /// What connects pods and enforces NetworkPolicies: builtin [default], or cni for CNI plugins.
+    #[arg(long, value_name = "KIND", hide_possible_values = true)]
+    pod_network: Option<PodNetwork>,
+    /// Directory of the CNI configuration [default: /etc/cni/net.d].
+    #[arg(long, value_name = "DIR")]
+    cni_conf_dir: Option<PathBuf>,
+    /// Directory of the CNI plugins (repeatable) [default: /opt/cni/bin and /usr/lib/cni].
+    #[arg(long = "cni-bin-dir", value_name = "DIR")]
+    cni_bin_dirs: Vec<PathBuf>,
+    /// What implements Services: builtin [default], or off for another program, such as kube-proxy.
+    #[arg(long, value_name = "KIND", hide_possible_values = true)]
+    service_proxy: Option<ServiceProxy>,
+    /// Name server of pods, in place of the built-in cluster DNS.
+    #[arg(long, value_name = "IP")]
+    cluster_dns: Option<IpAddr>,
+}
+
+#[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum PodNetwork {
+    Builtin,
+    Cni,
+}
+
+#[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum ServiceProxy {
+    Builtin,
+    Off,
+}
+
+/// Resolved options.
+pub struct AddOns {
+    pub uses_cni: bool,
+    pub cni: network::CniConfig,
+    pub has_service_proxy: bool,
+    pub cluster_dns: Option<IpAddr>,
+}
+
+impl AddOnOptions {
+    /// Merges the flags with the configuration file, which they override, and fills in the defaults.
+    pub fn resolve(&self, file: &Self) -> AddOns {
+        let bin_dirs = [&self.cni_bin_dirs, &file.cni_bin_dirs].into_iter().find(|dirs| !dirs.is_empty());
+        let conf_dir = self.cni_conf_dir.clone().or(file.cni_conf_dir.clone());
+        AddOns {
+            uses_cni: self.pod_network.or(file.pod_network) == Some(PodNetwork::Cni),
+            cni: network::CniConfig {
+                conf_dir: conf_dir.unwrap_or("/etc/cni/net.d".into()),
+                bin_dirs: bin_dirs.cloned().unwrap_or(vec!["/opt/cni/bin".into(), "/usr/lib/cni".into()]),
+                netns_dir: "/var/run/netns".into(),
+            },
+            has_service_proxy: self.service_proxy.or(file.service_proxy) != Some(ServiceProxy::Off),
+            cluster_dns: self.cluster_dns.or(file.cluster_dns),
+        }
+    }
+}

@@ -1050,6 +1050,18 @@ pub(super) const ROLES: &[Role] = &[
             Rule::of("list watch", "core", "namespaces"),
             Rule::of("list watch", "networking.k8s.io", "networkpolicies"),
             Rule::of("watch", "network.trireme.io", "podidentities"),
+            Rule::of(
+                "list watch",
+                "policy.networking.k8s.io",
+                "adminnetworkpolicies baselineadminnetworkpolicies clusternetworkpolicies",
+            ),
+            Rule::named(
+                "list watch",
+                "apiextensions.k8s.io",
+                "customresourcedefinitions",
+                "adminnetworkpolicies.policy.networking.k8s.io baselineadminnetworkpolicies.policy.networking.k8s.io \
+                 clusternetworkpolicies.policy.networking.k8s.io",
+            ),
         ],
     },
     // Nodes watch the cluster's CAs, so that they accept new ones during a rotation.

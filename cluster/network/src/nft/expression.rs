@@ -23,6 +23,8 @@ pub enum Verdict {
     /// Ends the evaluation of the hook's chain.
     Accept,
     Drop,
+    /// Continues after the jump to this chain.
+    Return,
     Jump(String),
     Goto(String),
 }
@@ -271,6 +273,7 @@ impl Verdict {
         let (code, chain) = match self {
             Verdict::Accept => (n::verdict::ACCEPT, None),
             Verdict::Drop => (n::verdict::DROP, None),
+            Verdict::Return => (n::verdict::RETURN, None),
             Verdict::Jump(chain) => (n::verdict::JUMP, Some(chain)),
             Verdict::Goto(chain) => (n::verdict::GOTO, Some(chain)),
         };

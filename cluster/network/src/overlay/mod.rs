@@ -14,4 +14,4 @@ mod peers;
 
 pub use firewall::VXLAN_PORT;
 pub use link::{Overlay, OverlayConfig, remove};
-pub use peers::{Peer, Peers, peer, pod_cidr};
+pub use peers::{Peers, peer, pod_cidr};

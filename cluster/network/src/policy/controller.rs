@@ -1,28 +1,30 @@
 //! Control loop that applies changes of policies, pods, namespaces and leases.
 
 use std::io;
-use std::net::SocketAddrV4;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
 use client::Changes;
 use futures::{FutureExt, StreamExt};
 use ipnet::Ipv4Net;
+use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
+use super::cluster_watches::ClusterWatches;
 use super::directory::Directory;
 use super::enforcer::{Enforcer, Snapshot};
 use super::gate::{PolicyGate, SyncRequest};
+use super::nodes::NodeIdentity;
 use super::peers::{PeerChange, PeerWatches};
 use crate::backoff::Backoff;
 use crate::caches::Caches;
 use crate::metrics::PolicyMetrics;
 use crate::netlink::RequestError;
-use crate::overlay::peer;
 use crate::pods::{Lease, Leases};
 
 /// Interval at which the tables are checked: `nft flush ruleset` removes them.
@@ -48,10 +50,13 @@ pub fn start(
 ) -> io::Result<PolicyGate> {
     let (sender, requests) = mpsc::channel(MAX_REQUESTS);
     let released = Arc::new(Notify::new());
+    let cluster = Arc::new(ClusterWatches::start(caches));
     let controller = PolicyController {
         node_name: config.node_name,
         caches: caches.clone(),
         policy_changes: caches.policies.changes(),
+        cluster: cluster.clone(),
+        dns_ip: config.dns.map(|dns| *dns.ip()),
         peers: None,
         leases,
         enforcer: Arc::new(Mutex::new(Enforcer::open(config.dns, config.cluster_cidr, config.metrics)?)),
@@ -64,6 +69,7 @@ pub fn start(
     Ok(PolicyGate {
         client: caches.client.clone(),
         policies: caches.policies.clone(),
+        cluster,
         requests: sender,
         released,
     })
@@ -73,6 +79,8 @@ struct PolicyController {
     node_name: String,
     caches: Caches,
     policy_changes: Changes<NetworkPolicy>,
+    cluster: Arc<ClusterWatches>,
+    dns_ip: Option<Ipv4Addr>,
     /// `None` while there is no policy.
     peers: Option<PeerWatches>,
     leases: Arc<Mutex<Leases>>,
@@ -127,6 +135,7 @@ impl PolicyController {
         tokio::select! {
             Some(request) = self.requests.recv() => self.waiting.push(request),
             Some(_) = self.policy_changes.next() => {}
+            () = self.cluster.changed.notified() => {}
             () = self.caches.policies.current(), if !current.policies => {}
             () = self.released.notified(), if has_policies => {}
             change = next_peer_change(self.peers.as_mut(), current.peers) => {
@@ -162,18 +171,19 @@ impl PolicyController {
         while let Some(Some(_)) = self.policy_changes.next().now_or_never() {}
         let has_current_policies = self.caches.policies.is_current();
         let policies = self.caches.policies.list();
+        let (cluster_policies, has_current_cluster) = self.cluster.snapshot();
+        let is_complete = has_current_policies && has_current_cluster;
         let mut enforcer = self.enforcer.lock();
         for uid in self.waiting.iter_mut().filter_map(|request| request.new_pod.take()) {
             enforcer.add_new_pod(uid);
         }
-        if policies.is_empty() {
+        if policies.is_empty() && cluster_policies.is_empty() {
             if let Some(peers) = self.peers.take() {
                 peers.stop(&self.caches.dir);
                 enforcer.directory = Directory::default();
             }
             let leases = self.leases.lock().all().cloned().collect();
-            let snapshot =
-                Snapshot { policies, leases, nodes: Vec::new(), is_complete: has_current_policies };
+            let snapshot = Snapshot { policies, cluster_policies, leases, nodes: Vec::new(), is_complete };
             return (snapshot, Current { policies: has_current_policies, peers: true });
         }
         let peers = self.peers.get_or_insert_with(|| PeerWatches::start(&self.caches));
@@ -182,8 +192,18 @@ impl PolicyController {
             change.record(&mut enforcer.directory, &self.node_name);
         }
         let leases = refresh_leases(&mut self.leases.lock(), peers);
-        let nodes = self.caches.nodes.list().iter().filter_map(|node| peer(node)).collect();
-        (Snapshot { policies, leases, nodes, is_complete: current.policies && current.peers }, current)
+        let identity = |node: &Arc<Node>| {
+            let mut identity = NodeIdentity::from_node(node);
+            identity
+                .aliases
+                .extend(self.dns_ip.filter(|_| node.metadata.name.as_ref() == Some(&self.node_name)));
+            identity
+        };
+        let nodes = self.caches.nodes.list().iter().map(identity).collect();
+        (
+            Snapshot { policies, cluster_policies, leases, nodes, is_complete: is_complete && current.peers },
+            current,
+        )
     }
 
     /// Runs `work` on a thread that may block; `None` if the tokio runtime is shutting down.

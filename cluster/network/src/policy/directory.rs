@@ -63,6 +63,13 @@ impl NamespaceLabels {
         selectors.iter().any(|s| self.matches(&s.namespaces, pod.namespace) && s.labels.matches(pod.labels))
     }
 
+    /// Returns whether [`Self::selects`] needs the labels of a namespace that has not arrived yet.
+    pub fn lacks(&self, selectors: &BTreeSet<PodSelector>, namespace: &str) -> bool {
+        let needs_labels =
+            |s: &PodSelector| matches!(&s.namespaces, Namespaces::Matching(labels) if !labels.matches_all());
+        !self.0.contains_key(namespace) && selectors.iter().any(needs_labels)
+    }
+
     /// Returns the members that a pod contributes to a group.
     pub fn members(&self, group: &Group, pod: Candidate) -> Vec<Member> {
         match &group.port_names {

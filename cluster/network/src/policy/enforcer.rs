@@ -12,19 +12,21 @@ use std::sync::Arc;
 use ipnet::Ipv4Net;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 
+use super::cluster_rules::ClusterPolicy;
 use super::directory::Directory;
+use super::nodes::NodeIdentity;
 use super::plan::{Inputs, Plan, plan};
 use super::table::{TABLE, Table, remove_tables_except};
 use crate::metrics::PolicyMetrics;
 use crate::netlink::{RequestError, Socket};
-use crate::overlay::Peer;
 use crate::pods::Lease;
 
 /// Objects to enforce, besides those in the directory.
 pub struct Snapshot {
     pub policies: Vec<Arc<NetworkPolicy>>,
+    pub cluster_policies: Vec<ClusterPolicy>,
     pub leases: Vec<Lease>,
-    pub nodes: Vec<Peer>,
+    pub nodes: Vec<NodeIdentity>,
     /// A server has sent all objects that the policies depend on.
     pub is_complete: bool,
 }
@@ -91,7 +93,7 @@ impl Enforcer {
     fn write_main(&mut self, snapshot: &Snapshot) -> Result<(), RequestError> {
         let plan = self.plan(snapshot);
         let isolated: BTreeSet<_> = plan.pods.keys().map(|(_, address)| *address).collect();
-        if snapshot.policies.is_empty() {
+        if snapshot.policies.is_empty() && snapshot.cluster_policies.is_empty() {
             self.has_other_tables |= self.main.take().is_some();
         } else {
             self.main
@@ -122,6 +124,7 @@ impl Enforcer {
     fn plan(&mut self, snapshot: &Snapshot) -> Plan {
         let inputs = Inputs {
             policies: &snapshot.policies,
+            cluster_policies: &snapshot.cluster_policies,
             leases: &snapshot.leases,
             subjects: (!snapshot.is_complete).then_some(&self.new_pods),
             nodes: &snapshot.nodes,

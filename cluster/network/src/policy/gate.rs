@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::Cache;
+use client::{Cache, Cacheable};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::Api;
 use kube::api::ListParams;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::timeout;
 
+use super::cluster_watches::ClusterWatches;
 use crate::NetworkError;
 use crate::identity::revision;
 use crate::netlink::RequestError;
@@ -30,6 +31,7 @@ pub struct SyncRequest {
 pub struct PolicyGate {
     pub(super) client: kube::Client,
     pub(super) policies: Cache<NetworkPolicy>,
+    pub(super) cluster: Arc<ClusterWatches>,
     pub(super) requests: mpsc::Sender<SyncRequest>,
     pub(super) released: Arc<Notify>,
 }
@@ -40,16 +42,20 @@ impl PolicyGate {
     pub async fn enforce(&self, namespace: &str, uid: &str, is_new: bool) -> Result<(), NetworkError> {
         // A connected pod has its rules already, and must not depend on a server.
         if is_new {
-            self.catch_up(namespace).await?;
+            let own = catch_up(Api::namespaced(self.client.clone(), namespace), &self.policies);
+            tokio::try_join!(own, self.catch_up_with_cluster())?;
         }
-        if self.policies.is_empty() {
+        let has_cluster_policies = self.cluster.installed().iter().any(|kind| !kind.policies.is_empty());
+        if self.policies.is_empty() && !has_cluster_policies {
             return Ok(());
         }
         let (done, result) = oneshot::channel();
         let request = SyncRequest { new_pod: is_new.then(|| uid.to_owned()), done };
         self.requests.send(request).await.map_err(|_| NetworkError::ShuttingDown)?;
         match result.await.map_err(|_| NetworkError::ShuttingDown)? {
-            Err(error) if is_new && !self.policies.list_in(namespace).is_empty() => {
+            Err(error)
+                if is_new && (has_cluster_policies || !self.policies.list_in(namespace).is_empty()) =>
+            {
                 Err(NetworkError::Policy(error))
             }
             // The controller has logged the error, and tries again.
@@ -62,33 +68,44 @@ impl PolicyGate {
         self.released.notify_one();
     }
 
-    /// Waits until the cache has the policies of a namespace: a pod may arrive before a policy that was created earlier,
-    /// since they have separate watches.
-    async fn catch_up(&self, namespace: &str) -> Result<(), NetworkError> {
-        let api: Api<NetworkPolicy> = Api::namespaced(self.client.clone(), namespace);
-        let needed = match timeout(LIST_TIMEOUT, api.list_metadata(&ListParams::default())).await {
-            Ok(Ok(list)) => list.iter().map(|policy| revision(&policy.metadata)).max().unwrap_or(0),
-            Ok(Err(kube::Error::Api(status))) if status.code == 403 => {
-                tracing::warn!(
-                    namespace,
-                    "starting a pod with the last known NetworkPolicies: this node may not list them. Upgrade the servers"
-                );
-                0
-            }
-            // Any complete list will do, also the copy on disk. A node that has none has never enforced a policy, as after an
-            // upgrade: its pods must come back from a reboot without a server.
-            Ok(Err(_)) | Err(_) => {
-                if timeout(CACHE_TIMEOUT, self.policies.synced()).await.is_err() {
-                    tracing::warn!(
-                        namespace,
-                        "starting a pod without NetworkPolicies: no server has ever sent them"
-                    );
-                }
-                0
-            }
-        };
-        timeout(CACHE_TIMEOUT, self.policies.reached(needed))
-            .await
-            .map_err(|_| NetworkError::PoliciesNotReceived)
+    async fn catch_up_with_cluster(&self) -> Result<(), NetworkError> {
+        if timeout(CACHE_TIMEOUT, self.cluster.definitions_synced()).await.is_err() {
+            tracing::warn!(
+                "starting a pod without cluster-wide policies: no server has ever sent their definitions"
+            );
+        }
+        let kinds = self.cluster.installed();
+        let all = kinds
+            .iter()
+            .map(|kind| catch_up(Api::all_with(self.client.clone(), &kind.resource), &kind.policies));
+        futures::future::try_join_all(all).await.map(drop)
     }
+}
+
+/// Waits until the cache has the policies that `api` lists: a pod may arrive before a policy that was created earlier,
+/// since they have separate watches.
+async fn catch_up<K: Cacheable>(api: Api<K>, cache: &Cache<K>) -> Result<(), NetworkError> {
+    let resource = api.resource_url();
+    let needed = match timeout(LIST_TIMEOUT, api.list_metadata(&ListParams::default())).await {
+        Ok(Ok(list)) => list.iter().map(|policy| revision(&policy.metadata)).max().unwrap_or(0),
+        Ok(Err(kube::Error::Api(status))) if status.code == 403 => {
+            tracing::warn!(
+                resource,
+                "starting a pod with the last known NetworkPolicies: this node may not list them. Upgrade the servers"
+            );
+            0
+        }
+        // Any complete list will do, also the copy on disk. A node that has none has never enforced a policy, as after an
+        // upgrade: its pods must come back from a reboot without a server.
+        Ok(Err(_)) | Err(_) => {
+            if timeout(CACHE_TIMEOUT, cache.synced()).await.is_err() {
+                tracing::warn!(
+                    resource,
+                    "starting a pod without NetworkPolicies: no server has ever sent them"
+                );
+            }
+            0
+        }
+    };
+    timeout(CACHE_TIMEOUT, cache.reached(needed)).await.map_err(|_| NetworkError::PoliciesNotReceived)
 }

@@ -1,6 +1,8 @@
 //! NetworkPolicies: each node filters the connections from and to its own pods in nftables.
 //!
 //! - `selector.rs` pure: label selectors; `rules.rs` pure: the rules of one NetworkPolicy
+//! - `cluster_rules.rs` pure: those of a cluster-wide policy; `cluster_watches.rs` the watches of these
+//! - `nodes.rs` pure: nodes as peers
 //! - `directory.rs` pure: pods of other nodes and namespaces, and the pods that rules select
 //! - `plan.rs` pure: chains and sets for the pods of this node
 //! - `ruleset.rs` the fixed chains of a table, and the encoding of rules and sets; `table.rs` writes the difference
@@ -10,15 +12,18 @@
 //! - `gate.rs` delays a new pod until its policies are in force
 //!
 //! Invariants:
-//! - without a NetworkPolicy in the cluster there is no table, and no watch of pods or namespaces;
+//! - without a policy in the cluster there is no table, and no watch of pods or namespaces;
 //! - the rules of running pods are written only from complete lists of a server. Until these arrive, the table of an
 //!   earlier process stays in force, and new pods get a provisional table from the last known objects;
 //! - every packet is checked, not only the first of a connection.
 
+mod cluster_rules;
+mod cluster_watches;
 mod controller;
 mod directory;
 mod enforcer;
 mod gate;
+mod nodes;
 mod peers;
 mod plan;
 mod rules;

@@ -1,4 +1,4 @@
-//! Watches of the objects that policies select. They run only while the cluster has a NetworkPolicy.
+//! Watches of the objects that policies select. They run only while the cluster has a policy.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -9,9 +9,9 @@ use k8s_openapi::api::core::v1::{Namespace, Node};
 use kube::Api;
 
 use super::directory::Directory;
+use super::nodes::NodeIdentity;
 use crate::caches::Caches;
 use crate::identity::{PodIdentity, revision};
-use crate::overlay::peer;
 use crate::pods::Lease;
 
 const PODS_FILE: &str = "podidentities.json";
@@ -112,7 +112,8 @@ impl PeerChange {
                 directory.set_namespace(&change.key.name, labels)
             }
             PeerChange::Node(change) => {
-                change.old.as_deref().and_then(peer) != change.new.as_deref().and_then(peer)
+                change.old.as_deref().map(NodeIdentity::from_node)
+                    != change.new.as_deref().map(NodeIdentity::from_node)
             }
         }
     }

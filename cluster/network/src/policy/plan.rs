@@ -8,11 +8,12 @@ use client::ObjectKey;
 use ipnet::Ipv4Net;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 
+use super::cluster_rules::{ClusterPolicy, Tier};
 use super::directory::{Candidate, Directory, Group, Member, NamespaceLabels};
-use super::rules::{Direction, Namespaces, Peers, PodSelector, PortNames, Ports, Rule, rules};
+use super::nodes::NodeIdentity;
+use super::rules::{Action, Direction, Peers, PodSelector, PortNames, Ports, Rule, rules};
 use super::selector::Selector;
-use crate::identity::{Labels, NamedPort};
-use crate::overlay::Peer;
+use crate::identity::{Labels, NamedPort, PodAttributes};
 use crate::pods::Lease;
 use crate::ports::{DNS_PORT, Protocol};
 use crate::ranges::Ranges;
@@ -20,11 +21,13 @@ use crate::ranges::Ranges;
 /// Objects that a plan depends on, besides the [`Directory`].
 pub struct Inputs<'a> {
     pub policies: &'a [Arc<NetworkPolicy>],
+    /// In their order within a tier.
+    pub cluster_policies: &'a [ClusterPolicy],
     /// All pods of this node.
     pub leases: &'a [Lease],
     /// Pods that the plan is for, by uid; `None`: all.
     pub subjects: Option<&'a BTreeSet<String>>,
-    pub nodes: &'a [Peer],
+    pub nodes: &'a [NodeIdentity],
     pub dns_ip: Option<Ipv4Addr>,
     pub cluster_cidr: Ipv4Net,
 }
@@ -32,19 +35,46 @@ pub struct Inputs<'a> {
 /// Desired contents of a table.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// Isolated pods, and the policies that select them.
-    pub pods: BTreeMap<(Direction, Ipv4Addr), Vec<ObjectKey>>,
-    /// Connections that these policies allow.
-    pub policies: BTreeMap<(Direction, ObjectKey), Vec<Allow>>,
+    /// Pods that policies select, and their chains in the order of evaluation.
+    pub pods: BTreeMap<(Direction, Ipv4Addr), Vec<Chain>>,
+    /// Rules of these chains.
+    pub policies: BTreeMap<(Direction, Chain), Vec<Filter>>,
     /// Sets of the policies. Those of addresses and port numbers have no members: they are their own contents.
     pub sets: BTreeMap<Set, Members>,
     /// Pods that may not query the cluster DNS with this protocol.
     pub dns_denied: BTreeSet<(Ipv4Addr, Protocol)>,
 }
 
-/// Allows connections whose other end and destination port are in these sets; `None` matches all.
+/// Origin of a list of rules.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Chain {
+    /// Cluster-wide policies of a tier, by name. They share a chain, which the action `Pass` leaves.
+    Tier(Tier, Vec<String>),
+    /// A NetworkPolicy. A pod with one denies the connections that no rule accepts.
+    Policy(ObjectKey),
+    /// Denies everything until the labels of the pod's namespace show which policies select it.
+    UnknownNamespace,
+}
+
+impl std::fmt::Display for Chain {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Chain::Tier(_, names) => f.write_str(&names.join(" ")),
+            Chain::Policy(key) => write!(f, "{key}"),
+            Chain::UnknownNamespace => f.write_str("waiting for the labels of the namespace"),
+        }
+    }
+}
+
+/// Returns whether a pod with these chains denies the connections that no rule accepts.
+pub fn isolates(chains: &[Chain]) -> bool {
+    chains.iter().any(|chain| !matches!(chain, Chain::Tier(..)))
+}
+
+/// Applies to connections whose other end and destination port are in these sets; `None` matches all.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Allow {
+pub struct Filter {
+    pub action: Action,
     pub peer: Option<Set>,
     pub port: Option<Set>,
 }
@@ -72,36 +102,36 @@ pub struct Members {
 pub fn plan(inputs: &Inputs, directory: &mut Directory) -> Plan {
     let mut plan = Plan::default();
     let is_subject = |lease: &&Lease| inputs.subjects.is_none_or(|uids| uids.contains(&lease.uid));
-    let mut subjects: BTreeMap<&str, Vec<&Lease>> = BTreeMap::new();
+    let mut subjects = Subjects::new();
     for lease in inputs.leases.iter().filter(is_subject) {
         subjects.entry(&lease.namespace).or_default().push(lease);
     }
-    let mut dns_allowed = BTreeSet::new();
-    for policy in inputs.policies {
-        let namespace = policy.metadata.namespace.as_deref().unwrap_or_default();
-        let (Some(spec), Some(pods)) = (&policy.spec, subjects.get(namespace)) else { continue };
-        let selector = spec.pod_selector.as_ref().map(Selector::from_api).unwrap_or_default();
-        let selected = pods.iter().filter(|pod| selector.matches(&pod.attributes.labels));
-        let selected: Vec<Ipv4Addr> = selected.map(|pod| pod.address).collect();
-        for direction in Direction::BOTH.into_iter().filter(|_| !selected.is_empty()) {
-            let Some(rules) = rules(namespace, spec, direction) else { continue };
-            let key = ObjectKey::from_object(&**policy);
-            for address in &selected {
-                plan.pods.entry((direction, *address)).or_default().push(key.clone());
-            }
-            let allows = rules.iter().flat_map(|rule| allows(rule, direction, inputs.nodes));
-            plan.policies.insert((direction, key), allows.collect());
-            for protocol in DNS_PROTOCOLS.into_iter().filter(|_| direction == Direction::Egress) {
-                if rules.iter().any(|rule| allows_dns(rule, protocol, inputs, &directory.namespaces)) {
-                    dns_allowed.extend(selected.iter().map(|address| (*address, protocol)));
-                }
+    let mut chains = Chains::default();
+    for direction in Direction::BOTH {
+        chains.add_tier(Tier::Admin, direction, inputs, &subjects, &directory.namespaces);
+        chains.add_policies(direction, inputs, &subjects);
+        chains.add_tier(Tier::Baseline, direction, inputs, &subjects, &directory.namespaces);
+    }
+    for ((direction, address), of_pod) in chains.pods.iter().filter(|((d, _), _)| *d == Direction::Egress) {
+        for protocol in DNS_PROTOCOLS {
+            let decide = |chain: &Chain| {
+                let mut rules = chains.rules[&(*direction, chain.clone())].iter();
+                let first = rules.find(|rule| matches_dns(rule, protocol, inputs, &directory.namespaces));
+                first.map(|rule| rule.action).filter(|action| *action != Action::Pass)
+            };
+            if of_pod.iter().find_map(decide).map_or(isolates(of_pod), |action| action == Action::Deny) {
+                plan.dns_denied.insert((*address, protocol));
             }
         }
     }
-    let isolated = plan.pods.keys().filter(|(direction, _)| *direction == Direction::Egress);
-    let queries = isolated.flat_map(|(_, address)| DNS_PROTOCOLS.map(|protocol| (*address, protocol)));
-    plan.dns_denied = queries.filter(|query| !dns_allowed.contains(query)).collect();
-    for set in plan.policies.values().flatten().flat_map(|allow| allow.peer.iter().chain(&allow.port)) {
+    for ((direction, chain), rules) in chains.rules {
+        // The egress rules of a NetworkPolicy allow only the addresses that they name.
+        let has_aliases = direction == Direction::Ingress || matches!(chain, Chain::Tier(..));
+        let filters = rules.iter().flat_map(|rule| filters(rule, direction, has_aliases, inputs.nodes));
+        plan.policies.insert((direction, chain), filters.collect());
+    }
+    plan.pods = chains.pods;
+    for set in plan.policies.values().flatten().flat_map(|filter| filter.peer.iter().chain(&filter.port)) {
         if !plan.sets.contains_key(set) {
             plan.sets.insert(set.clone(), members(set, inputs.leases, directory));
         }
@@ -110,30 +140,101 @@ pub fn plan(inputs: &Inputs, directory: &mut Directory) -> Plan {
     plan
 }
 
+/// Pods by namespace.
+type Subjects<'a> = BTreeMap<&'a str, Vec<&'a Lease>>;
+
+/// Chains of pods, and their rules.
+#[derive(Default)]
+struct Chains {
+    pods: BTreeMap<(Direction, Ipv4Addr), Vec<Chain>>,
+    rules: BTreeMap<(Direction, Chain), Vec<Rule>>,
+}
+
+impl Chains {
+    fn add(&mut self, direction: Direction, pod: &Lease, chain: Chain, rules: impl FnOnce() -> Vec<Rule>) {
+        self.pods.entry((direction, pod.address)).or_default().push(chain.clone());
+        self.rules.entry((direction, chain)).or_insert_with(rules);
+    }
+
+    fn add_policies(&mut self, direction: Direction, inputs: &Inputs, subjects: &Subjects) {
+        for policy in inputs.policies {
+            let namespace = policy.metadata.namespace.as_deref().unwrap_or_default();
+            let (Some(spec), Some(pods)) = (&policy.spec, subjects.get(namespace)) else { continue };
+            let Some(rules) = rules(namespace, spec, direction) else { continue };
+            let selector = spec.pod_selector.as_ref().map(Selector::from_api).unwrap_or_default();
+            for pod in pods.iter().filter(|pod| selector.matches(&pod.attributes.labels)) {
+                self.add(direction, pod, Chain::Policy(ObjectKey::from_object(&**policy)), || rules.clone());
+            }
+        }
+    }
+
+    fn add_tier(
+        &mut self,
+        tier: Tier,
+        direction: Direction,
+        inputs: &Inputs,
+        subjects: &Subjects,
+        namespaces: &NamespaceLabels,
+    ) {
+        let policies =
+            inputs.cluster_policies.iter().filter(|p| p.tier == tier && !p.rules(direction).is_empty());
+        for pod in subjects.values().flatten() {
+            if self.pods.get(&(direction, pod.address)).is_some_and(|chains| isolates(chains)) {
+                continue;
+            }
+            if policies.clone().any(|policy| namespaces.lacks(&policy.subject, &pod.namespace)) {
+                let deny = || vec![Rule { action: Action::Deny, peers: None, ports: None }];
+                self.add(direction, pod, Chain::UnknownNamespace, deny);
+                continue;
+            }
+            let selecting: Vec<_> =
+                policies.clone().filter(|p| namespaces.selects(&p.subject, candidate(pod))).collect();
+            if !selecting.is_empty() {
+                let chain = Chain::Tier(tier, selecting.iter().map(|policy| policy.name.clone()).collect());
+                self.add(direction, pod, chain, || {
+                    selecting.iter().flat_map(|p| p.rules(direction)).cloned().collect()
+                });
+            }
+        }
+    }
+}
+
+fn candidate(lease: &Lease) -> Candidate<'_> {
+    let PodAttributes { labels, ports, .. } = &lease.attributes;
+    Candidate { namespace: &lease.namespace, labels, address: lease.address, ports }
+}
+
 /// Returns every combination of a kind of peer and a kind of port of a rule: at most four.
-fn allows(rule: &Rule, direction: Direction, nodes: &[Peer]) -> Vec<Allow> {
-    let peers = rule.peers.as_ref().map_or(vec![None], |peers| peer_sets(peers, direction, nodes));
+fn filters(rule: &Rule, direction: Direction, has_aliases: bool, nodes: &[NodeIdentity]) -> Vec<Filter> {
+    let peers = rule.peers.as_ref().map_or(vec![None], |peers| peer_sets(peers, has_aliases, nodes));
     let ports =
         rule.ports.as_ref().map_or(vec![None], |ports| port_sets(ports, rule.peers.as_ref(), direction));
-    let with_ports = |peer: &Option<Set>| -> Vec<Allow> {
-        ports.iter().map(|port| Allow { peer: peer.clone(), port: port.clone() }).collect()
+    let with_ports = |peer: &Option<Set>| -> Vec<Filter> {
+        ports
+            .iter()
+            .map(|port| Filter { action: rule.action, peer: peer.clone(), port: port.clone() })
+            .collect()
     };
     peers.iter().flat_map(with_ports).collect()
 }
 
-fn peer_sets(peers: &Peers, direction: Direction, nodes: &[Peer]) -> Vec<Option<Set>> {
+/// `has_aliases`: the address of a node also stands for those that pods see of it.
+fn peer_sets(peers: &Peers, has_aliases: bool, nodes: &[NodeIdentity]) -> Vec<Option<Set>> {
     let mut sets = Vec::new();
     if !peers.pods.is_empty() {
         sets.push(Some(Set::Pods(Group { selectors: peers.pods.clone(), port_names: None })));
     }
-    if !peers.addresses.is_empty() {
-        // Connections from another node arrive with its overlay address, but policies name its node address.
-        let allowed = nodes.iter().filter(|node| peers.addresses.contains_address(node.node_ip));
-        let aliases =
-            allowed.filter(|_| direction == Direction::Ingress).map(|node| u32::from(node.overlay_ip()));
-        let addresses = peers.addresses.iter().chain(aliases.map(|address| (address, address)));
-        sets.push(Some(Set::Addresses(Ranges::new(addresses))));
+    let mut more: Vec<Ipv4Addr> = Vec::new();
+    for node in nodes {
+        if peers.nodes.iter().any(|selector| selector.matches(&node.labels)) {
+            more.extend(node.addresses.iter().chain(&node.aliases));
+        } else if has_aliases && node.addresses.iter().any(|ip| peers.addresses.contains_address(*ip)) {
+            more.extend(&node.aliases);
+        }
     }
+    let addresses =
+        Ranges::new(peers.addresses.iter().chain(more.iter().map(|ip| (ip.to_bits(), ip.to_bits()))));
+    sets.extend((!addresses.is_empty()).then_some(Some(Set::Addresses(addresses))));
     sets
 }
 
@@ -150,8 +251,7 @@ fn port_sets(ports: &Ports, peers: Option<&Peers>, direction: Direction) -> Vec<
             sets.push(Some(Set::Pods(Group { selectors: peers.pods.clone(), port_names: Some(names) })));
         }
         (Direction::Egress, _) => {
-            let namespaces = Namespaces::Matching(Selector::default());
-            let selectors = BTreeSet::from([PodSelector { namespaces, labels: Selector::default() }]);
+            let selectors = BTreeSet::from([PodSelector::all()]);
             sets.push(Some(Set::Pods(Group { selectors, port_names: Some(names) })));
         }
     }
@@ -160,12 +260,7 @@ fn port_sets(ports: &Ports, peers: Option<&Peers>, direction: Direction) -> Vec<
 
 /// Pods of this node come from its leases, so that they are members before their status has an address.
 fn members(set: &Set, leases: &[Lease], directory: &mut Directory) -> Members {
-    let pods = leases.iter().map(|lease| Candidate {
-        namespace: &lease.namespace,
-        labels: &lease.attributes.labels,
-        address: lease.address,
-        ports: &lease.attributes.ports,
-    });
+    let pods = leases.iter().map(candidate);
     match set {
         Set::Addresses(_) | Set::Ports(_) => Members::default(),
         Set::LocalPorts(names) => {
@@ -180,9 +275,9 @@ fn members(set: &Set, leases: &[Lease], directory: &mut Directory) -> Members {
 
 const DNS_PROTOCOLS: [Protocol; 2] = [Protocol::Udp, Protocol::Tcp];
 
-/// Returns whether an egress rule allows queries to the cluster DNS. It runs in the agent, but policies are written for
+/// Returns whether an egress rule matches queries to the cluster DNS. It runs in the agent, but policies are written for
 /// the pods of CoreDNS: it has their namespace, label and port names, and is somewhere in the pod network.
-fn allows_dns(rule: &Rule, protocol: Protocol, inputs: &Inputs, namespaces: &NamespaceLabels) -> bool {
+fn matches_dns(rule: &Rule, protocol: Protocol, inputs: &Inputs, namespaces: &NamespaceLabels) -> bool {
     let Some(dns_ip) = inputs.dns_ip else { return false };
     let name = if protocol == Protocol::Udp { "dns" } else { "dns-tcp" };
     let server = Candidate {

@@ -23,9 +23,20 @@ impl Direction {
     pub const BOTH: [Direction; 2] = [Direction::Ingress, Direction::Egress];
 }
 
-/// Allows connections that match both the peers and the ports.
+/// Effect of a rule.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Deserialize)]
+pub enum Action {
+    #[serde(alias = "Allow")]
+    Accept,
+    Deny,
+    /// Skips the remaining rules of the tier.
+    Pass,
+}
+
+/// Applies to connections that match both the peers and the ports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rule {
+    pub action: Action,
     /// `None`: all addresses.
     pub peers: Option<Peers>,
     /// `None`: all protocols and ports.
@@ -33,8 +44,9 @@ pub struct Rule {
 }
 
 /// Alternatives for the other end of a connection.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Peers {
+    pub nodes: Vec<Selector>,
     pub pods: BTreeSet<PodSelector>,
     pub addresses: Ranges,
 }
@@ -44,6 +56,12 @@ pub struct Peers {
 pub struct PodSelector {
     pub namespaces: Namespaces,
     pub labels: Selector,
+}
+
+impl PodSelector {
+    pub fn all() -> Self {
+        Self { namespaces: Namespaces::Matching(Selector::default()), labels: Selector::default() }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,12 +77,33 @@ pub struct Ports {
     pub names: PortNames,
 }
 
+impl Ports {
+    /// `numbers`: inclusive ranges.
+    pub fn new(numbers: &[(Protocol, (u16, u16))], names: PortNames) -> Self {
+        let ranges = |protocol: Protocol| {
+            let own = numbers.iter().filter(|(other, _)| *other == protocol);
+            (protocol, Ranges::new(own.map(|(_, (first, last))| ((*first).into(), (*last).into()))))
+        };
+        Self {
+            numbers: numbers
+                .iter()
+                .map(|(protocol, _)| *protocol)
+                .collect::<BTreeSet<_>>()
+                .into_iter()
+                .map(ranges)
+                .collect(),
+            names,
+        }
+    }
+}
+
 /// Names of container ports of the destination pod.
 pub type PortNames = BTreeSet<(Protocol, String)>;
 
 /// Returns the rules of a policy in `namespace`; `None` if it does not isolate its pods in this direction.
 pub fn rules(namespace: &str, spec: &NetworkPolicySpec, direction: Direction) -> Option<Vec<Rule>> {
     let rule = |peers: &Option<Vec<NetworkPolicyPeer>>, ports: &Option<Vec<NetworkPolicyPort>>| Rule {
+        action: Action::Accept,
         peers: peers.as_deref().filter(|all| !all.is_empty()).map(|all| read_peers(namespace, all)),
         ports: ports.as_deref().filter(|all| !all.is_empty()).map(read_ports),
     };
@@ -90,7 +129,11 @@ fn read_peers(namespace: &str, peers: &[NetworkPolicyPeer]) -> Peers {
         labels: peer.pod_selector.as_ref().map(Selector::from_api).unwrap_or_default(),
     });
     let blocks: Vec<Ranges> = peers.iter().filter_map(|peer| read_block(peer.ip_block.as_ref()?)).collect();
-    Peers { pods: pods.collect(), addresses: Ranges::new(blocks.iter().flat_map(Ranges::iter)) }
+    Peers {
+        nodes: Vec::new(),
+        pods: pods.collect(),
+        addresses: Ranges::new(blocks.iter().flat_map(Ranges::iter)),
+    }
 }
 
 fn read_block(block: &IPBlock) -> Option<Ranges> {
@@ -103,23 +146,20 @@ fn read_block(block: &IPBlock) -> Option<Ranges> {
 }
 
 fn read_ports(ports: &[NetworkPolicyPort]) -> Ports {
-    let mut numbers: BTreeMap<Protocol, Vec<(u32, u32)>> = BTreeMap::new();
+    let mut numbers = Vec::new();
     let mut names = PortNames::new();
-    let number = |port: i32| u16::try_from(port).ok().map(u32::from);
+    let number = |port: i32| u16::try_from(port).ok();
     for port in ports {
         let Some(protocol) = Protocol::from_api(port.protocol.as_deref()) else { continue };
         let range = match &port.port {
-            None => Some((0, u16::MAX.into())),
+            None => Some((0, u16::MAX)),
             Some(IntOrString::Int(first)) => number(*first).zip(number(port.end_port.unwrap_or(*first))),
             Some(IntOrString::String(name)) => {
                 names.insert((protocol, name.clone()));
                 continue;
             }
         };
-        numbers.entry(protocol).or_default().extend(range);
+        numbers.extend(range.map(|range| (protocol, range)));
     }
-    Ports {
-        numbers: numbers.into_iter().map(|(protocol, all)| (protocol, Ranges::new(all))).collect(),
-        names,
-    }
+    Ports::new(&numbers, names)
 }

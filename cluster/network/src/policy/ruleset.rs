@@ -6,8 +6,8 @@
 //! output:     response of the cluster DNS                              -> accept
 //! input, output, forward-egress: client in @egress                     -> egress-ADDRESS
 //! forward-ingress:               server in @ingress                    -> ingress-ADDRESS
-//! egress-ADDRESS, ingress-ADDRESS: the pod itself -> accept; jump to each policy-N; drop
-//! policy-N:   other end in @set-N, destination port in @set-M          -> accept
+//! egress-ADDRESS, ingress-ADDRESS: the pod itself -> accept; jump to each policy-N; drop if it is isolated
+//! policy-N:   other end in @set-N, destination port in @set-M          -> accept, drop or return
 //! ```
 //!
 //! Client, server and port are those of the packet's connection, not of its header: the source of the first packet and
@@ -21,7 +21,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 
 use super::directory::Member;
 use super::plan::Set;
-use super::rules::Direction;
+use super::rules::{Action, Direction};
 use crate::nft::{
     Batch, Element, Expression as E, Field, Hook, Part, Register, SetKind, Value, Verdict, hook,
 };
@@ -123,7 +123,12 @@ pub fn allow_itself(direction: Direction, address: Ipv4Addr) -> [E; 3] {
 }
 
 /// Returns a rule of a policy. `peer` and `port` are sets with their names.
-pub fn allow(direction: Direction, peer: Option<(&Set, String)>, port: Option<(&Set, String)>) -> Vec<E> {
+pub fn filter(
+    direction: Direction,
+    action: Action,
+    peer: Option<(&Set, String)>,
+    port: Option<(&Set, String)>,
+) -> Vec<E> {
     // Only packets with a connection match, even if the rule allows everything.
     let mut rule = vec![other_end(direction)];
     rule.extend(peer.map(|(_, name)| E::Contains { set: name.into(), key: R0 }));
@@ -134,7 +139,11 @@ pub fn allow(direction: Direction, peer: Option<(&Set, String)>, port: Option<(&
         rule.extend([E::ConnectionProtocol { into: Register(at) }, E::ServerPort { into: Register(at + 1) }]);
         rule.push(E::Contains { set: name.into(), key: R0 });
     }
-    rule.push(ACCEPT);
+    rule.push(match action {
+        Action::Accept => ACCEPT,
+        Action::Deny => DROP,
+        Action::Pass => E::Verdict(Verdict::Return),
+    });
     rule
 }
 

@@ -3,10 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddrV4};
 
-use client::ObjectKey;
-
 use super::directory::Member;
-use super::plan::{Members, Plan, Set};
+use super::plan::{Chain, Members, Plan, Set, isolates};
 use super::rules::Direction;
 use super::ruleset::{self, DNS_DENIED, pod_map};
 use crate::netlink::{RequestError, Socket};
@@ -30,7 +28,7 @@ pub struct Table {
 #[derive(Default)]
 struct Numbers {
     last: u64,
-    policies: BTreeMap<(Direction, ObjectKey), u64>,
+    policies: BTreeMap<(Direction, Chain), u64>,
     sets: BTreeMap<Set, u64>,
 }
 
@@ -40,7 +38,7 @@ impl Numbers {
         self.last
     }
 
-    fn chain(&self, policy: &(Direction, ObjectKey)) -> String {
+    fn chain(&self, policy: &(Direction, Chain)) -> String {
         format!("policy-{}", self.policies[policy])
     }
 
@@ -111,9 +109,9 @@ impl Table {
     }
 
     fn write_policies(&mut self, batch: &mut Batch, old: &Plan, new: &Plan) {
-        for (policy, allows) in &new.policies {
+        for (policy, filters) in &new.policies {
             match old.policies.get(policy) {
-                Some(before) if before == allows => continue,
+                Some(before) if before == filters => continue,
                 Some(_) => batch.flush_chain(&self.numbers.chain(policy)),
                 None => {
                     let number = self.numbers.next();
@@ -121,10 +119,13 @@ impl Table {
                     batch.add_chain(&self.numbers.chain(policy), None);
                 }
             }
-            for allow in allows {
+            for filter in filters {
                 let [peer, port] =
-                    [&allow.peer, &allow.port].map(|s| s.as_ref().map(|s| (s, self.numbers.set(s))));
-                batch.add_rule(&self.numbers.chain(policy), &ruleset::allow(policy.0, peer, port));
+                    [&filter.peer, &filter.port].map(|s| s.as_ref().map(|s| (s, self.numbers.set(s))));
+                batch.add_rule(
+                    &self.numbers.chain(policy),
+                    &ruleset::filter(policy.0, filter.action, peer, port),
+                );
             }
         }
     }
@@ -154,7 +155,9 @@ impl Table {
                     &name[..name.floor_char_boundary(MAX_COMMENT_BYTES)],
                 );
             }
-            batch.add_rule(&chain, &[E::Verdict(Verdict::Drop)]);
+            // No rule of a policy matches a packet without a connection.
+            let condition = if isolates(policies) { &[][..] } else { &E::has_no_connection() };
+            batch.add_rule(&chain, &[condition, &[E::Verdict(Verdict::Drop)]].concat());
         }
     }
 

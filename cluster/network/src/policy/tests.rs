@@ -8,11 +8,12 @@ use client::ObjectKey;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use serde_json::{Value, json};
 
+use super::cluster_rules::ClusterPolicy;
 use super::directory::{Directory, Member};
-use super::plan::{Inputs, Plan, Set, plan};
-use super::rules::Direction;
+use super::nodes::NodeIdentity;
+use super::plan::{Chain, Filter, Inputs, Plan, Set, isolates, plan};
+use super::rules::{Action, Direction};
 use crate::identity::{Labels, NamedPort, PodAttributes, PodIdentity};
-use crate::overlay::Peer;
 use crate::pods::Lease;
 use crate::ports::Protocol::{self, Sctp, Tcp, Udp};
 
@@ -58,11 +59,14 @@ fn directory() -> Directory {
     directory
 }
 
-/// Returns the plan for policies in the namespace `x`.
+/// Returns the plan for policies in the namespace `x`, and for cluster-wide ones, which have a `kind`.
 fn plan_for(specs: &[Value], directory: &mut Directory, subjects: Option<&BTreeSet<String>>) -> Plan {
     let policy = |(index, spec): (usize, &Value)| -> Arc<NetworkPolicy> {
         let object = json!({"metadata": {"namespace": "x", "name": format!("p{index}")}, "spec": spec});
         Arc::new(serde_json::from_value(object).unwrap())
+    };
+    let cluster_policy = |(index, spec): (usize, &Value)| {
+        Some(ClusterPolicy::read(spec["kind"].as_str()?, &index.to_string(), spec))
     };
     let lease = |name: &&str| Lease {
         uid: (*name).into(),
@@ -73,10 +77,20 @@ fn plan_for(specs: &[Value], directory: &mut Directory, subjects: Option<&BTreeS
         attributes: attributes(name),
     };
     let inputs = Inputs {
-        policies: &specs.iter().enumerate().map(policy).collect::<Vec<_>>(),
+        policies: &specs
+            .iter()
+            .enumerate()
+            .filter(|(_, spec)| spec["kind"].is_null())
+            .map(policy)
+            .collect::<Vec<_>>(),
+        cluster_policies: &specs.iter().enumerate().filter_map(cluster_policy).collect::<Vec<_>>(),
         leases: &PODS[..LOCAL].iter().map(lease).collect::<Vec<_>>(),
         subjects,
-        nodes: &[Peer { pod_cidr: "10.244.2.0/24".parse().unwrap(), node_ip: address("192.0.2.2") }],
+        nodes: &[NodeIdentity {
+            labels: labels("node", "2"),
+            addresses: vec![address("192.0.2.2")],
+            aliases: vec![address("10.244.2.0")],
+        }],
         dns_ip: Some(address("10.96.0.10")),
         cluster_cidr: "10.244.0.0/16".parse().unwrap(),
     };
@@ -92,12 +106,17 @@ fn allows(plan: &Plan, direction: Direction, peer: &str, port: (Protocol, u16)) 
         Set::Ports(ports) => ports.get(&port.0).is_some_and(|numbers| numbers.contains(port.1.into())),
         _ => plan.sets[set].local.contains(&member) || plan.sets[set].remote.contains(&member),
     };
-    plan.pods.get(&(direction, own)).is_none_or(|policies| {
-        policies.iter().flat_map(|key| &plan.policies[&(direction, key.clone())]).any(|allow| {
-            allow.peer.iter().all(|set| contains(set, Member { address: peer, port: None }))
-                && allow.port.iter().all(|set| contains(set, Member { address: server, port: Some(port) }))
-        })
-    })
+    let matches = |filter: &&Filter| {
+        filter.peer.iter().all(|set| contains(set, Member { address: peer, port: None }))
+            && filter.port.iter().all(|set| contains(set, Member { address: server, port: Some(port) }))
+    };
+    let decide = |chain: &Chain| {
+        let action = plan.policies[&(direction, chain.clone())].iter().find(matches)?.action;
+        (action != Action::Pass).then_some(action == Action::Accept)
+    };
+    plan.pods
+        .get(&(direction, own))
+        .is_none_or(|chains| chains.iter().find_map(decide).unwrap_or(!isolates(chains)))
 }
 
 /// Returns the other pods that `xa` may have connections with.
@@ -288,4 +307,88 @@ fn a_plan_for_some_pods_leaves_the_others_alone() {
     let specs = [json!({"podSelector": {}, "policyTypes": ["Ingress"]})];
     let plan = plan_for(&specs, &mut directory(), Some(&BTreeSet::from(["xb".to_owned()])));
     assert_eq!(plan.pods.into_keys().collect::<Vec<_>>(), [(Direction::Ingress, address("xb"))]);
+}
+
+/// Returns a ClusterNetworkPolicy for the namespace `x` with these egress rules.
+fn tier(tier: &str, rules: Value) -> Value {
+    json!({"kind": "ClusterNetworkPolicy", "tier": tier, "subject": {"namespaces": is("ns", "x")}, "egress": rules})
+}
+
+fn to(action: &str, namespace: &str) -> Value {
+    json!({"name": "rule", "action": action, "to": [{"namespaces": is("ns", namespace)}]})
+}
+
+#[test]
+fn tiers_come_before_and_after_network_policies() {
+    let admin = |rules: &[Value]| tier("Admin", json!(rules));
+    let deny_all = json!({"action": "Deny", "to": [{"networks": ["0.0.0.0/0", "::/0"]}]});
+    let (baseline, isolated) = (tier("Baseline", json!([deny_all])), policy(Direction::Egress, json!([])));
+    let unknown = |action: &str| json!({"action": action, "to": [{"serviceAccounts": {}}]});
+    let domains =
+        json!({"action": "Accept", "to": [{"domainNames": ["a.org"]}, {"namespaces": is("ns", "z")}]});
+    let old = json!({"kind": "BaselineAdminNetworkPolicy", "egress": [to("Allow", "y"), deny_all],
+        "subject": {"pods": {"namespaceSelector": {}, "podSelector": is("pod", "a")}}});
+    let mut of_unknown_pods = admin(&[to("Accept", "y"), to("Deny", "y")]);
+    of_unknown_pods["subject"] = json!({});
+    // Policies, the reachable pods, and whether the cluster DNS is reachable.
+    for (specs, expected, has_dns) in [
+        (vec![admin(&[to("Deny", "y")])], "xb xc za", true),
+        (vec![admin(&[to("Deny", "y")]), policy(Direction::Egress, json!([{}]))], "xb xc za", true),
+        (vec![admin(&[to("Accept", "y"), to("Deny", "y")]), isolated.clone()], "ya yb", false),
+        (vec![admin(&[to("Pass", "y")]), admin(std::slice::from_ref(&deny_all))], "ya yb", false),
+        (vec![admin(&[to("Pass", "y"), to("Accept", "y")]), isolated], "", false),
+        (vec![baseline.clone(), admin(&[to("Accept", "kube-system"), to("Pass", "y")])], "", true),
+        (vec![baseline.clone(), policy(Direction::Egress, json!([{}]))], ALL, true),
+        (vec![old], "ya yb", false),
+        (vec![admin(&[unknown("Accept")]), baseline.clone()], "", false),
+        (vec![admin(&[to("Accept", "z"), unknown("Pass")])], "za", false),
+        (vec![admin(&[to("Log", "z")])], "", false),
+        (vec![admin(&[domains]), baseline], "za", false),
+        (vec![of_unknown_pods], "xb xc za", true),
+    ] {
+        let plan = plan_for(&specs, &mut directory(), None);
+        assert_eq!(peers(&plan, Direction::Egress, (Tcp, 80)), expected, "{specs:?}");
+        assert_eq!(!plan.dns_denied.contains(&(address("xa"), Udp)), has_dns, "{specs:?}");
+        assert_eq!(peers(&plan, Direction::Ingress, (Tcp, 80)), ALL, "{specs:?}");
+    }
+}
+
+#[test]
+fn cluster_policies_match_ports_and_nodes() {
+    let probes = [(Tcp, 80), (Tcp, 81), (Tcp, 83), (Udp, 80), (Sctp, 80)];
+    for (field, port, expected) in [
+        ("protocols", json!({"tcp": {"destinationPort": {"number": 80}}}), "-++++"),
+        ("protocols", json!({"tcp": {"destinationPort": {"range": {"start": 81, "end": 83}}}}), "+--++"),
+        ("protocols", json!({"udp": {}}), "+++-+"),
+        ("protocols", json!({"destinationNamedPort": "web"}), "+-+++"),
+        ("protocols", json!({"tcp": {"flags": "syn"}}), "-----"),
+        ("ports", json!({"portNumber": {"protocol": "SCTP", "port": 80}}), "++++-"),
+        ("ports", json!({"portRange": {"start": 80, "end": 81}}), "--+++"),
+        ("ports", json!({"namedPort": "web"}), "+-+++"),
+    ] {
+        let mut rule = to("Deny", "y");
+        rule[field] = json!([port]);
+        let plan = plan_for(&[tier("Admin", json!([rule]))], &mut directory(), None);
+        let found = probes.map(|port| if allows(&plan, Direction::Egress, "yb", port) { '+' } else { '-' });
+        assert_eq!(String::from_iter(found), expected, "{rule}");
+    }
+    for (peer, is_allowed) in [
+        (json!({"nodes": is("node", "2")}), false),
+        (json!({"nodes": is("node", "1")}), true),
+        (json!({"networks": ["192.0.2.0/24"]}), false),
+    ] {
+        let plan =
+            plan_for(&[tier("Admin", json!([{"action": "Deny", "to": [peer]}]))], &mut directory(), None);
+        for address in ["192.0.2.2", "10.244.2.0"] {
+            assert_eq!(allows(&plan, Direction::Egress, address, (Tcp, 22)), is_allowed, "{peer} {address}");
+        }
+    }
+}
+
+#[test]
+fn a_pod_is_closed_until_the_labels_of_its_namespace_are_known() {
+    let mut directory = directory();
+    directory.set_namespace("x", None);
+    let specs = [tier("Admin", json!([to("Deny", "y")])), policy(Direction::Egress, json!([{}]))];
+    assert_eq!(peers(&plan_for(&specs, &mut directory, None), Direction::Egress, (Tcp, 80)), "");
 }

@@ -125,6 +125,73 @@ fn egress_covers_pods_services_nodes_the_outside_and_dns() {
     converges(&probes([false, true, true, true, false]));
 }
 
+#[test]
+fn cluster_policies_apply_once_their_kind_is_defined() {
+    let Some(mut lab) = Lab::new(1) else { return };
+    let api = lab.api.clone();
+    namespace(&lab, "default", "shop");
+    let server = pod(&lab, 0, "default", "server", "server");
+    let (monitor, client) =
+        (pod(&lab, 0, "default", "monitor", "monitor"), pod(&lab, 0, "default", "client", "client"));
+    lab.nodes[0].namespace.serve("node", 9000);
+    let probes = |server: &Pod, [web, other, node]: [bool; 3]| {
+        [
+            ("monitor", &monitor.namespace, to("tcp", server, 8081), true),
+            ("web", &client.namespace, to("tcp", server, 8080), web),
+            ("other port", &client.namespace, to("tcp", server, 8081), other),
+            ("node", &client.namespace, "tcp 192.0.2.1:9000".to_owned(), node),
+            ("node at the DNS address", &client.namespace, "tcp 10.96.0.10:9000".to_owned(), node),
+            ("DNS", &client.namespace, "dns a.default.svc.cluster.local.".to_owned(), true),
+        ]
+    };
+    let put = |name: &str, tier: &str, priority: u8, ingress, egress| {
+        let spec = json!({"tier": tier, "priority": priority, "subject": {"namespaces": team("shop")},
+            "ingress": ingress, "egress": egress});
+        api.put("clusternetworkpolicies", json!({"metadata": {"name": name}, "spec": spec}));
+    };
+    let monitors = json!({"pods": {"podSelector": role("monitor")}});
+    let from_all = |action: &str| json!({"action": action, "from": [{"namespaces": {}}]});
+    let mut web = from_all("Pass");
+    web["protocols"] = json!([{"destinationNamedPort": "web"}]);
+    put("a", "Admin", 9, json!([from_all("Deny")]), json!([{"action": "Deny", "to": [{"nodes": {}}]}]));
+    put("b", "Admin", 1, json!([{"action": "Accept", "from": [monitors]}, web]), json!([]));
+    converges(&probes(&server, [true; 3]));
+    assert!(!api.was_watched("clusternetworkpolicies"));
+    api.put(
+        "customresourcedefinitions",
+        json!({"metadata": {"name": "clusternetworkpolicies.policy.networking.k8s.io"},
+            "spec": {"versions": [{"name": "v1alpha2", "served": true}]},
+            "status": {"conditions": [{"type": "Established", "status": "True"}]}}),
+    );
+    converges(&probes(&server, [true, false, false]));
+    put("last", "Baseline", 0, json!([from_all("Deny")]), json!([]));
+    converges(&probes(&server, [false; 3]));
+    policy(&lab, "open", "server", "Ingress", json!([{}]));
+    converges(&probes(&server, [true, false, false]));
+
+    // After a reboot without a server.
+    for (file, text) in [
+        ("clusternetworkpolicies.json", "last"),
+        ("clusternetworkpolicies-definition.json", "v1alpha2"),
+        ("adminnetworkpolicies-definition.json", "items"),
+        ("baselineadminnetworkpolicies-definition.json", "items"),
+        ("networkpolicies.json", "open"),
+        ("namespaces.json", "shop"),
+        ("nodes.json", "n1"),
+        ("services.json", "items"),
+        ("endpointslices.json", "items"),
+    ] {
+        eventually(file, || lab.nodes[0].cache_file(file).contains(text).then_some(()));
+    }
+    api.set_down(true);
+    lab.nodes[0].restart(&api);
+    let late = pod(&lab, 0, "default", "late", "server");
+    converges(&[probes(&server, [true, false, false]), probes(&late, [true, false, false])].concat());
+    api.set_down(false);
+    api.delete("customresourcedefinitions", "clusternetworkpolicies.policy.networking.k8s.io");
+    converges(&probes(&server, [true; 3]));
+}
+
 /// Returns whether a byte that is written to one end of a connection arrives at the other.
 fn passes(mut from: &TcpStream, mut to: &TcpStream, timeout: std::time::Duration) -> bool {
     from.write_all(b"x").unwrap();

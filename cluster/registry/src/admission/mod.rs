@@ -16,6 +16,7 @@ mod attributes;
 mod certificates;
 mod claim_status;
 mod classes;
+mod cluster_policies;
 mod config;
 mod configured;
 mod definition;

@@ -14,9 +14,9 @@ use super::images::ImageReviews;
 use super::optional::ClusterTolerations;
 use super::tolerations::DefaultTolerations;
 use super::{
-    admin_access, certificates, claim_status, classes, dns_config, escalation, event_limits, images,
-    limit_range, namespace, node_restriction, nodes, optional, policy, priority, runtime_class,
-    service_account, service_addresses,
+    admin_access, certificates, claim_status, classes, cluster_policies, dns_config, escalation,
+    event_limits, images, limit_range, namespace, node_restriction, nodes, optional, policy, priority,
+    runtime_class, service_account, service_addresses,
 };
 use crate::write::{Operation, TxnAdditions};
 
@@ -263,6 +263,13 @@ const PLUGINS: &[Plugin] = &[
         dns_config::is_target,
         Step::Validate(|_, a, config_map, _| {
             dns_config::warn(a, config_map);
+            Ok(())
+        }),
+    ),
+    always(
+        cluster_policies::is_target,
+        Step::Validate(|_, a, policy, _| {
+            cluster_policies::warn(a, policy);
             Ok(())
         }),
     ),

@@ -1,0 +1,29 @@
+//! Nodes as peers of policies. Pure.
+
+use std::net::Ipv4Addr;
+
+use k8s_openapi::api::core::v1::Node;
+
+use crate::identity::Labels;
+use crate::overlay::pod_cidr;
+
+/// Properties of a node that policies refer to.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodeIdentity {
+    pub labels: Labels,
+    /// Addresses in its status.
+    pub addresses: Vec<Ipv4Addr>,
+    /// Its addresses towards pods, which policies do not name: that in the overlay, and that of the cluster DNS.
+    pub aliases: Vec<Ipv4Addr>,
+}
+
+impl NodeIdentity {
+    pub fn from_node(node: &Node) -> Self {
+        let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+        Self {
+            labels: node.metadata.labels.clone().unwrap_or_default(),
+            addresses: addresses.filter_map(|entry| entry.address.parse().ok()).collect(),
+            aliases: pod_cidr(node).iter().map(|cidr| cidr.network()).collect(),
+        }
+    }
+}

@@ -16,7 +16,8 @@
 //!
 //! Map:
 //! - `pod_network.rs` the interface for the agent
-//! - `node.rs` starts all parts: `built_in.rs` the pod network, or `cni/` plugins in its place; `node_services.rs` the others
+//! - `node.rs` starts all parts: `built_in.rs` the pod network, or `cni/` plugins in its place (`cni_config.rs`);
+//!   `node_services.rs` the others
 //! - `caches.rs` the API objects they use, persisted on disk; `controllers.rs`
 //!   applies their changes; `reserved.rs` the addresses that no Service may use; `ports.rs` ports of pods
 //! - `service_ranges.rs` address ranges of Services; `service_routes.rs` the routes to them
@@ -35,6 +36,7 @@ mod backoff;
 mod built_in;
 mod caches;
 mod cni;
+mod cni_config;
 mod conntrack_limits;
 mod controllers;
 mod dns;
@@ -61,7 +63,7 @@ mod service_ranges;
 mod service_routes;
 
 pub use caches::Caches;
-pub use cni::{CniConfig, CniError};
+pub use cni_config::{CniConfig, CniError};
 pub use identity::{NamedPort, PodAttributes};
 pub use kernel::KernelError;
 pub use netlink::RequestError;

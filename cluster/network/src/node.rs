@@ -7,9 +7,9 @@ use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
 use crate::caches::Caches;
-use crate::cni::{self, Attachments, CniNetwork};
+use crate::cni::{Attachments, CniNetwork};
 use crate::kernel::Kernel;
-use crate::{NetworkConfig, NetworkError, PodNetwork, built_in, node_services, pods};
+use crate::{NetworkConfig, NetworkError, PodNetwork, built_in, cni_config, node_services, pods};
 
 /// Starts the network of this node in the current network namespace; returns as soon as all parts run. Waits
 /// for the node's pod CIDR in the background. When `shutdown` is cancelled, everything stops, but pods stay
@@ -36,7 +36,7 @@ async fn start_all(
     let attachments = Attachments::new(&cfg.state_dir);
     refuse_pods_of("cni", attachments.count_pinned()?)?;
     attachments.remove_all()?;
-    if let Some(path) = cni::first_file(&cfg.cni.conf_dir) {
+    if let Some(path) = cni_config::first_file(&cfg.cni.conf_dir) {
         tracing::info!(path = %path.display(), "a CNI configuration is present, but unused without --pod-network=cni");
     }
     built_in::start(&cfg, &caches, kernel, shutdown).await

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use ipnet::IpNet;
 
-use crate::cni::{CniConfig, CniError};
+use crate::cni_config::{CniConfig, CniError};
 use crate::identity::PodAttributes;
 use crate::kernel::KernelError;
 use crate::netlink::RequestError;

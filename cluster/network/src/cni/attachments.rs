@@ -11,7 +11,7 @@ use rustix::mount::{UnmountFlags, mount_bind, unmount};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::config::{CniError, Network};
+use crate::cni_config::{CniError, Network};
 
 /// Parameters of the plugins for one pod. It is recorded before they first run.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -14,8 +14,8 @@ use tokio::sync::{RwLock, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::attachments::{Attachment, Attachments};
-use super::config::{CniConfig, CniError, Network};
 use super::plugins::{Plugins, addresses};
+use crate::cni_config::{CniConfig, CniError, Network};
 use crate::kernel::Kernel;
 use crate::pods::check_uid;
 use crate::{DnsSettings, HostPort, NetworkConfig, NetworkError, PodAddress, PodNetwork, PodRef, netns};

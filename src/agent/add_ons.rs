@@ -10,8 +10,8 @@ use serde::Deserialize;
 #[group(skip)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct AddOnOptions {
-    /// What connects pods and enforces NetworkPolicies: builtin [default], or cni for CNI plugins.
-    #[arg(long, value_name = "KIND", hide_possible_values = true)]
+    /// What connects pods and enforces NetworkPolicies: the agent, or CNI plugins [default: builtin].
+    #[arg(long, value_name = "KIND")]
     pod_network: Option<PodNetwork>,
     /// Directory of the CNI configuration [default: /etc/cni/net.d].
     #[arg(long, value_name = "DIR")]
@@ -19,8 +19,8 @@ pub struct AddOnOptions {
     /// Directory of the CNI plugins (repeatable) [default: /opt/cni/bin and /usr/lib/cni].
     #[arg(long = "cni-bin-dir", value_name = "DIR")]
     cni_bin_dirs: Vec<PathBuf>,
-    /// What implements Services: builtin [default], or off for another program, such as kube-proxy.
-    #[arg(long, value_name = "KIND", hide_possible_values = true)]
+    /// What implements Services: the agent, or another program such as kube-proxy [default: builtin].
+    #[arg(long, value_name = "KIND")]
     service_proxy: Option<ServiceProxy>,
     /// Name server of pods, in place of the built-in cluster DNS.
     #[arg(long, value_name = "IP")]

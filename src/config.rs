@@ -1,10 +1,9 @@
 //! Shared by `trireme server` and `trireme agent`: the configuration file, and defaults detected from the machine.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
-use ipnet::Ipv4Net;
 use serde::de::DeserializeOwned;
 
 /// Reads a YAML configuration file. Without a path it returns the defaults; unknown fields are errors.
@@ -42,21 +41,15 @@ pub fn host_name() -> Result<String> {
 
 /// Detects this machine's address from the default route, without sending a packet. `option`: the option that sets
 /// the address instead.
-pub fn detect_address(option: &str) -> Result<IpAddr> {
-    let local = UdpSocket::bind("0.0.0.0:0")
-        .and_then(|socket| socket.connect("192.0.2.1:9").and_then(|()| socket.local_addr()));
+pub fn detect_address(option: &str, is_ipv6: bool) -> Result<IpAddr> {
+    let (any, far, family) =
+        if is_ipv6 { ("[::]:0", "[2001:db8::1]:9", "IPv6 ") } else { ("0.0.0.0:0", "192.0.2.1:9", "") };
+    let local =
+        UdpSocket::bind(any).and_then(|socket| socket.connect(far).and_then(|()| socket.local_addr()));
     match local {
         Ok(address) if !address.ip().is_unspecified() => Ok(address.ip()),
-        _ => bail!("Cannot detect this machine's address: no default route. Set {option}"),
+        _ => bail!("Cannot detect this machine's {family}address: no default route. Set {option}"),
     }
-}
-
-/// Returns the address of the cluster DNS: the tenth in the Service range.
-pub fn dns_address(service_cidr: Ipv4Net) -> Result<Ipv4Addr> {
-    if service_cidr.prefix_len() > 24 {
-        bail!("--service-cidr {service_cidr} is too small: the prefix length must be at most 24");
-    }
-    Ok(Ipv4Addr::from(u32::from(service_cidr.network()) + 10))
 }
 
 /// The machine's resolv.conf. It can name a resolver that only processes of the machine itself can reach.
@@ -130,16 +123,6 @@ mod tests {
         for other in ["nameserver 127.0.0.53\nnameserver 10.0.0.2\n", "search example.org\n", ""] {
             std::fs::write(&usual, other).unwrap();
             assert_eq!(chosen(), usual, "{other:?}");
-        }
-    }
-
-    #[test]
-    fn the_dns_address_is_the_tenth() {
-        let cases =
-            [("10.96.0.0/16", Some("10.96.0.10")), ("10.0.5.0/24", Some("10.0.5.10")), ("10.0.0.0/30", None)];
-        for (range, expected) in cases {
-            let found = dns_address(range.parse().unwrap()).ok().map(|address| address.to_string());
-            assert_eq!(found.as_deref(), expected);
         }
     }
 }

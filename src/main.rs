@@ -4,7 +4,8 @@
 //! - a real cluster: `server`, `agent`, `gateway`, `admin`
 //! - `why` finds what holds up an object
 //! - images of nodes: `image` is the command, `image_api` its connection to the agents
-//! - shared: `config`, `data_dir`, `duration`, `errors`, `host`, `kubeconfig`, `private_files`, `progress`, `release`, `signals`
+//! - shared: `config`, `data_dir`, `duration`, `errors`, `families`, `host`, `kubeconfig`, `private_files`, `progress`,
+//!   `release`, `signals`
 //! - `reference`: tests that generate the reference pages in `docs`
 
 mod admin;
@@ -16,6 +17,7 @@ mod data_dir;
 mod down;
 mod duration;
 mod errors;
+mod families;
 mod gateway;
 mod host;
 mod image;

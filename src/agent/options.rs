@@ -1,10 +1,10 @@
 //! Options of `trireme agent`, from flags or a configuration file.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use serde::Deserialize;
 
 use super::add_ons::{AddOnOptions, AddOns};
@@ -12,9 +12,7 @@ use super::images::ImageOptions;
 use super::machine::MachineOptions;
 use crate::config;
 use crate::data_dir::Defaults;
-
-/// Listen address of kube-proxy's `/healthz`, which load balancers of clouds check.
-const DEFAULT_HEALTHZ_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 10256);
+use crate::families::{self, PerFamily};
 
 /// Options of `trireme agent`. The configuration file has the same options in camelCase.
 #[derive(clap::Args, Clone, Debug, Default, Deserialize)]
@@ -39,9 +37,10 @@ pub struct Options {
     /// File that contains the join token.
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// IP address at which other machines reach this node [default: detected from the default route].
-    #[arg(long, value_name = "IP")]
-    node_ip: Option<IpAddr>,
+    /// IP address at which other machines reach this node; with dual stack one of each family [default: detected from the
+    /// default route].
+    #[arg(long, value_name = "IP[,IP]")]
+    node_ip: Option<PerFamily<IpAddr>>,
     /// Port of the node's kubelet API [default: 10250].
     #[arg(long, value_name = "PORT")]
     port: Option<u16>,
@@ -63,7 +62,7 @@ pub struct Options {
     #[arg(long, value_name = "FILE")]
     resolv_conf: Option<PathBuf>,
     /// Address for health checks of the service proxy by load balancers (/healthz); port 0 disables them [default:
-    /// 0.0.0.0:10256].
+    /// 0.0.0.0:10256, or :: with IPv6].
     #[arg(long, value_name = "IP:PORT")]
     healthz_bind_address: Option<SocketAddr>,
     /// Labels to register the node with (comma-separated, repeatable).
@@ -89,12 +88,12 @@ pub struct Options {
     runtime_handlers: Vec<String>,
     #[command(flatten)]
     machine: MachineOptions,
-    /// IP range for Services, in CIDR notation [default: 10.96.0.0/16].
-    #[arg(long, value_name = "CIDR")]
-    service_cidr: Option<Ipv4Net>,
-    /// IP range for pods, in CIDR notation [default: 10.244.0.0/16].
-    #[arg(long, value_name = "CIDR")]
-    cluster_cidr: Option<Ipv4Net>,
+    /// IP range for Services, as on the servers [default: 10.96.0.0/16, fd00:10:96::/112 for IPv6].
+    #[arg(long, value_name = "CIDR[,CIDR]")]
+    service_cidr: Option<PerFamily<IpNet>>,
+    /// IP range for pods, as on the servers [default: 10.244.0.0/16].
+    #[arg(long, value_name = "CIDR[,CIDR]")]
+    cluster_cidr: Option<PerFamily<IpNet>>,
     /// DNS domain of the cluster [default: cluster.local].
     #[arg(long, value_name = "DOMAIN")]
     cluster_domain: Option<String>,
@@ -108,7 +107,8 @@ pub struct Settings {
     pub data_dir: PathBuf,
     pub join: Vec<String>,
     pub token: Option<String>,
-    pub node_ip: IpAddr,
+    /// One for each address family; not empty.
+    pub stacks: Vec<network::Stack>,
     pub port: u16,
     pub cgroup_parent: String,
     pub image_proxy: Option<String>,
@@ -122,8 +122,6 @@ pub struct Settings {
     pub security: agent::SecurityConfig,
     pub runtime_handlers: Vec<runtime::Handler>,
     pub machine: MachineOptions,
-    pub service_cidr: Ipv4Net,
-    pub cluster_cidr: Ipv4Net,
     pub cluster_domain: String,
     pub add_ons: AddOns,
 }
@@ -132,6 +130,7 @@ impl Options {
     /// Reads the configuration file, merges it with the flags, which override it, and fills in the defaults.
     pub fn resolve(&self) -> Result<Settings> {
         let file: Options = config::read(self.config.as_deref())?;
+        let stacks = self.stacks(&file);
         let join = merge(&self.join, file.join);
         if join.is_empty() {
             bail!("--join is required: the URL of an API server, such as https://HOST:6443");
@@ -143,12 +142,12 @@ impl Options {
             .map_err(|reason| anyhow::anyhow!("--allowed-unsafe-sysctls: {reason}"))?;
         let handlers = merge(&self.runtime_handlers, file.runtime_handlers);
         let data_dir = self.data_dir.clone().or(file.data_dir).unwrap_or_else(|| Defaults::default().agent());
-        let detect_ip = || config::detect_address("--node-ip");
+        let has_ipv6 = stacks.iter().flatten().any(|stack| stack.node_ip.is_ipv6());
         Ok(Settings {
             name: self.name.clone().or(file.name).map_or_else(config::host_name, Ok)?,
             join,
             token: config::token(self.token.clone().or(file.token), token_file.as_deref())?,
-            node_ip: self.node_ip.or(file.node_ip).map_or_else(detect_ip, Ok)?,
+            stacks: stacks?,
             port: self.port.or(file.port).unwrap_or(10250),
             cgroup_parent: self
                 .cgroup_parent
@@ -163,7 +162,7 @@ impl Options {
             healthz_address: self
                 .healthz_bind_address
                 .or(file.healthz_bind_address)
-                .or(Some(DEFAULT_HEALTHZ_ADDRESS))
+                .or(Some(default_healthz_address(has_ipv6)))
                 .filter(|address| address.port() != 0),
             labels: labels.iter().map(|label| parse_label(label)).collect::<Result<_>>()?,
             max_pods: self.max_pods.or(file.max_pods).unwrap_or(110),
@@ -180,14 +179,6 @@ impl Options {
             data_dir,
             add_ons: self.network.resolve(&file.network),
             machine: self.machine.or(&file.machine),
-            service_cidr: self
-                .service_cidr
-                .or(file.service_cidr)
-                .map_or_else(|| "10.96.0.0/16".parse(), Ok)?,
-            cluster_cidr: self
-                .cluster_cidr
-                .or(file.cluster_cidr)
-                .map_or_else(|| "10.244.0.0/16".parse(), Ok)?,
             cluster_domain: self
                 .cluster_domain
                 .clone()
@@ -195,6 +186,27 @@ impl Options {
                 .unwrap_or_else(|| "cluster.local".into()),
         })
     }
+
+    fn stacks(&self, file: &Options) -> Result<Vec<network::Stack>> {
+        let pods = families::cluster_cidrs(self.cluster_cidr.clone().or(file.cluster_cidr.clone()))?;
+        let services =
+            self.service_cidr.as_ref().or(file.service_cidr.as_ref()).map_or(&[][..], |all| &all.0);
+        let services = families::service_cidrs(&pods, services)?;
+        let ips = self.node_ip.as_ref().or(file.node_ip.as_ref()).map_or(&[][..], |all| &all.0);
+        let detect = |is_ipv6| config::detect_address("--node-ip", is_ipv6);
+        let ips = families::for_each_family(&pods, ("--node-ip", ips), detect)?;
+        let stack = |i: usize| network::Stack {
+            node_ip: ips[i],
+            service_cidr: services[i].trunc(),
+            cluster_cidr: pods[i].trunc(),
+        };
+        Ok((0..pods.len()).map(stack).collect())
+    }
+}
+
+/// Returns the listen address of kube-proxy's `/healthz`, which load balancers of clouds check.
+fn default_healthz_address(has_ipv6: bool) -> SocketAddr {
+    SocketAddr::new(if has_ipv6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() }, 10256)
 }
 
 fn merge<T: Clone>(flags: &[T], file: Vec<T>) -> Vec<T> {

@@ -1,6 +1,6 @@
 //! Names, addresses and files of a local cluster. No I/O.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -33,8 +33,31 @@ pub struct Cluster {
     /// Runtime handlers of all nodes (`NAME=PROGRAM[,ARG...]`).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub runtime_handlers: Vec<String>,
+    #[serde(default)]
+    pub ip_family: IpFamily,
     /// Secret with which the agents authenticate to the image gateway.
     pub gateway_secret: String,
+}
+
+/// Address families of pods, Services and nodes.
+#[derive(clap::ValueEnum, Clone, Copy, Debug, Default, Serialize, Deserialize, PartialEq, Eq)]
+#[serde(rename_all = "lowercase")]
+pub enum IpFamily {
+    #[default]
+    Ipv4,
+    Ipv6,
+    Dual,
+}
+
+impl IpFamily {
+    /// Returns those of a value for IPv4 and one for IPv6 that apply.
+    pub fn select<T>(self, [ipv4, ipv6]: [T; 2]) -> Vec<T> {
+        match self {
+            IpFamily::Ipv4 => vec![ipv4],
+            IpFamily::Ipv6 => vec![ipv6],
+            IpFamily::Dual => vec![ipv4, ipv6],
+        }
+    }
 }
 
 /// Server or node: one process with its own network namespace.
@@ -80,8 +103,13 @@ impl Cluster {
         format!("trireme-{}/{node}", self.id)
     }
 
+    /// Addresses of a host in the families of the cluster. Its IPv4 address also exists without that family, for image pulls.
+    pub fn addresses(&self, host: &Host) -> Vec<IpAddr> {
+        self.ip_family.select([host.address.into(), ipv6_address(host.address).into()])
+    }
+
     pub fn api_addresses(&self) -> Vec<SocketAddr> {
-        self.server_hosts().map(|server| SocketAddr::from((server.address, API_PORT))).collect()
+        self.server_hosts().map(|server| SocketAddr::new(self.addresses(&server)[0], API_PORT)).collect()
     }
 
     /// URL of the API on this machine, through the balancer.
@@ -108,7 +136,14 @@ pub fn switch_address() -> Ipv4Addr {
 }
 
 /// Addresses for Services of type LoadBalancer: those after the last node's.
-pub const LOAD_BALANCER_ADDRESSES: &str = "10.200.0.201-10.200.0.254";
+pub const LOAD_BALANCER_ADDRESSES: [&str; 2] =
+    ["10.200.0.201-10.200.0.254", "fd00:10:200::201-fd00:10:200::254"];
+
+/// Returns the IPv6 address of a host or the switch, which ends in the same digits: fd00:10:200::101 for 10.200.0.101.
+pub fn ipv6_address(address: Ipv4Addr) -> Ipv6Addr {
+    let last = u16::from(address.octets()[3]);
+    Ipv6Addr::new(0xfd00, 0x10, 0x200, 0, 0, 0, 0, last / 100 * 0x100 + last / 10 % 10 * 0x10 + last % 10)
+}
 
 /// Prefix length of the hosts' network.
 pub const PREFIX_LENGTH: u8 = 24;
@@ -161,6 +196,7 @@ impl Cluster {
             egress: false,
             insecure_registries: vec![],
             runtime_handlers: vec![],
+            ip_family: IpFamily::Ipv4,
             gateway_secret: "s".into(),
         }
     }

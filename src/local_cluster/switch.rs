@@ -11,7 +11,7 @@ use anyhow::{Context, Result};
 use futures::TryStreamExt;
 use rtnetlink::{LinkBridge, LinkUnspec, LinkVeth, RouteMessageBuilder};
 
-use super::layout::{Cluster, Host, NETNS_DIR, PREFIX_LENGTH, switch_address};
+use super::layout::{Cluster, Host, IpFamily, NETNS_DIR, PREFIX_LENGTH, ipv6_address, switch_address};
 use crate::host::netns;
 
 const BRIDGE: &str = "switch";
@@ -26,6 +26,16 @@ pub fn ensure(cluster: &Cluster) -> Result<()> {
     for host in cluster.hosts() {
         ensure_host(cluster, &switch, &host)
             .with_context(|| format!("create the network of {}", host.name))?;
+    }
+    if cluster.ip_family != IpFamily::Ipv4 {
+        let hosts =
+            cluster.hosts().into_iter().map(|host| (cluster.netns_path(&host.name), INTERFACE, host.address));
+        for (path, link, address) in hosts.chain([(switch, BRIDGE, switch_address())]) {
+            let added = in_namespace(&path, move |links| async move {
+                links.address(links.up(link).await?, ipv6_address(address), 64).await
+            });
+            added.context("--ip-family needs IPv6 in the kernel")?;
+        }
     }
     Ok(())
 }
@@ -95,8 +105,13 @@ impl Links {
         Ok(index)
     }
 
-    pub async fn address(&self, index: u32, address: Ipv4Addr, prefix: u8) -> Result<()> {
-        let request = self.handle.address().add(index, IpAddr::V4(address), prefix);
+    pub async fn address(&self, index: u32, address: impl Into<IpAddr>, prefix: u8) -> Result<()> {
+        let address = address.into();
+        let mut request = self.handle.address().add(index, address, prefix);
+        if address.is_ipv6() {
+            // It could not be used during duplicate address detection.
+            request.message_mut().header.flags = netlink_packet_route::address::AddressHeaderFlags::Nodad;
+        }
         match request.execute().await {
             Err(rtnetlink::Error::NetlinkError(error)) if error.raw_code() == -libc::EEXIST => Ok(()),
             other => other.with_context(|| format!("add address {address}/{prefix}")),

@@ -52,8 +52,10 @@ pub fn metrics_of(text: &str) -> Result<BTreeMap<String, Metric>, String> {
     let constructors = KINDS.iter().flat_map(|(name, _)| {
         ["::new(", "::with_opts(", "Vec::new("].map(|constructor| format!("{name}{constructor}"))
     });
-    let definitions: usize =
+    let calls: usize =
         constructors.chain([".family(".to_owned()]).map(|call| code.matches(&call).count()).sum();
+    // Without arguments it is the family of an address.
+    let definitions = calls - code.matches(".family()").count();
     let mut evaluator = Evaluator::default();
     if definitions > 0 {
         let file = syn::parse_file(code).map_err(|error| error.to_string())?;

@@ -2,20 +2,21 @@
 
 use anyhow::{Result, anyhow, bail};
 use controllers::AddressRange;
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 
 /// Parses the ranges, which must be outside the pod network.
-pub(super) fn parse(texts: &[String], cluster_cidr: Ipv4Net) -> Result<Vec<AddressRange>> {
+pub(super) fn parse(texts: &[String], cluster_cidrs: &[IpNet]) -> Result<Vec<AddressRange>> {
     let parsed =
         texts.iter().map(|text| text.parse().map_err(|why| anyhow!("--load-balancer-addresses: {why}")));
     let ranges = parsed.collect::<Result<Vec<_>>>()?;
-    check_outside(&ranges, cluster_cidr, "--cluster-cidr")?;
+    check_outside(&ranges, cluster_cidrs, "--cluster-cidr")?;
     Ok(ranges)
 }
 
-/// Returns an error if a range overlaps `network`, the value of the option `option`.
-pub(super) fn check_outside(ranges: &[AddressRange], network: Ipv4Net, option: &str) -> Result<()> {
-    if let Some(range) = ranges.iter().find(|range| range.overlaps(network)) {
+/// Returns an error if a range overlaps one of `networks`, the values of the option `option`.
+pub(super) fn check_outside(ranges: &[AddressRange], networks: &[IpNet], option: &str) -> Result<()> {
+    let mut pairs = ranges.iter().flat_map(|range| networks.iter().map(move |network| (range, *network)));
+    if let Some((range, network)) = pairs.find(|(range, network)| range.overlaps(*network)) {
         bail!(
             "--load-balancer-addresses: {range} overlaps {option} {network}. Use addresses of the nodes' network"
         );
@@ -29,11 +30,9 @@ mod tests {
 
     #[test]
     fn errors_name_the_option_and_the_reason() {
-        let parse = |text: &str| parse(&[text.to_owned()], "10.244.0.0/16".parse().unwrap());
+        let parse = |text: &str| parse(&[text.to_owned()], &["10.244.0.0/16".parse().unwrap()]);
         assert_eq!(parse("192.0.2.16/28").unwrap().len(), 1);
-        for (text, reason) in
-            [("192.0.2", "expected IPv4 addresses"), ("10.0.0.0/8", "overlaps --cluster-cidr")]
-        {
+        for (text, reason) in [("192.0.2", "expected addresses"), ("10.0.0.0/8", "overlaps --cluster-cidr")] {
             let error = parse(text).unwrap_err().to_string();
             assert!(error.starts_with("--load-balancer-addresses") && error.contains(reason), "{error}");
         }

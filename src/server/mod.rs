@@ -33,11 +33,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use futures::future::BoxFuture;
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use pki::{self, Pki};
 use tokio_util::sync::CancellationToken;
 
-use crate::config;
 use crate::data_dir::KUBECONFIG_FILE;
 use crate::host::notify;
 use crate::host::process_record::ProcessRecord;
@@ -107,15 +106,15 @@ async fn serve(settings: &Settings, stop: &CancellationToken) -> Result<()> {
     member_record::update(&settings.member_record_dir, &settings.data_dir, member.id);
     ProcessRecord::write(&settings.data_dir, &settings.name, settings.urls());
     let range = stop.run_until_cancelled(service_range::of_cluster(settings, &store)).await;
-    let Some(service_cidr) = range.transpose()? else {
+    let Some(service_cidrs) = range.transpose()? else {
         store.shutdown().await;
         return Ok(());
     };
-    load_balancer::check_outside(&settings.load_balancer_addresses, service_cidr, "--service-cidr")?;
-    let api = start_api(settings, service_cidr, &pki, &registry, &store).await?;
+    load_balancer::check_outside(&settings.load_balancer_addresses, &service_cidrs, "--service-cidr")?;
+    let api = start_api(settings, &service_cidrs, &pki, &registry, &store).await?;
     let mut components = Components::default();
     let (id, pki, registry) = (member.id, &pki, &registry);
-    let serving = Serving { settings, service_cidr, id, pki, registry, store: &store, api: &api, stop };
+    let serving = Serving { settings, service_cidrs, id, pki, registry, store: &store, api: &api, stop };
     let result = tokio::select! {
         result = run_until_stopped(&serving, &mut components) => result,
         reason = store.stopped() => Err(anyhow::Error::new(reason).context("the store stopped")),
@@ -154,7 +153,7 @@ async fn stop_in_order(
 /// Parts of a running server.
 struct Serving<'a> {
     settings: &'a Settings,
-    service_cidr: Ipv4Net,
+    service_cidrs: Vec<IpNet>,
     id: u64,
     pki: &'a Pki,
     registry: &'a prometheus::Registry,
@@ -281,7 +280,7 @@ async fn create_or_join(settings: &Settings, pki: &Pki, store: &store::Store, id
 
 async fn start_api(
     settings: &Settings,
-    service_cidr: Ipv4Net,
+    service_cidrs: &[IpNet],
     pki: &Pki,
     registry: &prometheus::Registry,
     store: &store::Store,
@@ -296,8 +295,8 @@ async fn start_api(
     );
     config.release = RELEASE.to_owned();
     config.options = settings.options.clone();
-    config.service_cidr = service_cidr;
-    config.dns_ip = config::dns_address(service_cidr)?;
+    config.service_cidrs = service_cidrs.to_vec();
+    config.dns_ip = crate::families::dns_address(service_cidrs[0])?;
     config.cluster_domain = settings.cluster_domain.clone();
     config.extra_names = settings.tls_san.clone();
     config.encryption_config = settings.encryption_provider_config.clone();
@@ -311,7 +310,7 @@ async fn start_api(
 }
 
 fn start_components(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<tokio::task::JoinHandle<()>> {
-    let Serving { settings, service_cidr, id, pki, registry, store, api, .. } = serving;
+    let Serving { settings, service_cidrs, id, pki, registry, store, api, .. } = serving;
     let registry = *registry;
     let controller_client =
         client::in_process(api.in_process("system:kube-controller-manager", &["system:authenticated"]));
@@ -344,14 +343,13 @@ fn start_components(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<toki
     };
     let options = controllers::Options {
         identity: identity.clone(),
-        node_cidr_mask_size: settings.node_cidr_mask_size,
-        cluster_cidr: settings.cluster_cidr.into(),
+        cluster_cidrs: settings.cluster_cidrs.clone(),
         load_balancer_addresses: settings.load_balancer_addresses.clone(),
         pki: (*pki).clone(),
         server_names: controllers::ServerNames {
             advertised: SocketAddr::new(settings.advertise_address, settings.listen.port()).to_string(),
             certificate: api.serving_names(),
-            service_cidr: *service_cidr,
+            service_cidrs: service_cidrs.clone(),
         },
         registry: registry.clone(),
         failed_holder: Some(lost.clone()),

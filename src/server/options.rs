@@ -3,11 +3,12 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use super::backup_options::BackupOptions;
 use super::eviction::EvictionOptions;
+use crate::families::PerFamily;
 
 /// Options of `trireme server`. The configuration file has the same options in camelCase.
 #[derive(clap::Args, Clone, Debug, Default, Deserialize, Serialize)]
@@ -23,13 +24,13 @@ pub struct Options {
     /// Data directory: keys, Raft log, snapshots [default: /var/lib/trireme/server].
     #[arg(long, value_name = "DIR")]
     pub(super) data_dir: Option<PathBuf>,
-    /// Address and port to serve the API on [default: 0.0.0.0:6443].
+    /// Address and port to serve the API on [default: 0.0.0.0:6443, or :: for IPv6].
     #[arg(long, value_name = "IP:PORT")]
     pub(super) listen: Option<SocketAddr>,
     /// IP address at which nodes and other servers reach this server [default: detected from the default route].
     #[arg(long, value_name = "IP")]
     pub(super) advertise_address: Option<IpAddr>,
-    /// Address and port for Raft connections from other servers [default: 0.0.0.0:2380].
+    /// Address and port for Raft connections from other servers [default: 0.0.0.0:2380, or :: for IPv6].
     #[arg(long, value_name = "IP:PORT")]
     pub(super) peer_listen: Option<SocketAddr>,
     /// Servers of the cluster to join (https://HOST:PORT, repeatable). Without it, a server with an empty data
@@ -55,12 +56,13 @@ pub struct Options {
     /// /etc/trireme/members].
     #[arg(long, value_name = "DIR")]
     pub(super) member_record_dir: Option<PathBuf>,
-    /// IP range for Services, in CIDR notation [default: that of the cluster, 10.96.0.0/16 for a new one].
-    #[arg(long, value_name = "CIDR")]
-    pub(super) service_cidr: Option<Ipv4Net>,
-    /// IP range for pods, in CIDR notation; each node gets a part of it [default: 10.244.0.0/16].
-    #[arg(long, value_name = "CIDR")]
-    pub(super) cluster_cidr: Option<Ipv4Net>,
+    /// IP range for Services, one for each family of --cluster-cidr [default: that of the cluster; for a new one
+    /// 10.96.0.0/16, fd00:10:96::/112 for IPv6].
+    #[arg(long, value_name = "CIDR[,CIDR]")]
+    pub(super) service_cidr: Option<PerFamily<IpNet>>,
+    /// IP range for pods, IPv4 or IPv6, or both for dual stack; each node gets a part of it [default: 10.244.0.0/16].
+    #[arg(long, value_name = "CIDR[,CIDR]")]
+    pub(super) cluster_cidr: Option<PerFamily<IpNet>>,
     /// Unused addresses of the nodes' network for Services of type LoadBalancer: FIRST-LAST, a CIDR or one address
     /// (repeatable).
     #[arg(long, value_name = "RANGE")]
@@ -68,6 +70,9 @@ pub struct Options {
     /// Prefix length of the range for the pods of each new node, from 16 to 28 [default: 24].
     #[arg(long, value_name = "BITS")]
     pub(super) node_cidr_mask_size: Option<u8>,
+    /// The same for IPv6, from 48 to 120 [default: 64].
+    #[arg(long, value_name = "BITS")]
+    pub(super) node_cidr_mask_size_ipv6: Option<u8>,
     /// DNS domain of the cluster [default: cluster.local].
     #[arg(long, value_name = "DOMAIN")]
     pub(super) cluster_domain: Option<String>,

@@ -3,37 +3,40 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use serde_json::Value;
 use store::{Consistency, ReadError, Store, View};
 
 use super::settings::Settings;
+use crate::families::service_cidrs;
 
-const DEFAULT: &str = "10.96.0.0/16";
 /// Store key of the ServiceCIDR with the range of the cluster. Its first server creates it.
 const CLUSTER_RANGE: &str = "/networking.k8s.io/servicecidrs/kubernetes";
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Returns the range that `--service-cidr` sets. Without it, a cluster keeps the range that it was created or imported
+/// Returns the ranges that `--service-cidr` sets. Without it, a cluster keeps the ranges that it was created or imported
 /// with.
-pub(super) async fn of_cluster(settings: &Settings, store: &Store) -> Result<Ipv4Net> {
-    if let Some(range) = settings.service_cidr {
-        return Ok(range);
+pub(super) async fn of_cluster(settings: &Settings, store: &Store) -> Result<Vec<IpNet>> {
+    if let Some(ranges) = &settings.service_cidrs {
+        return Ok(ranges.clone());
     }
+    let pods: Vec<IpNet> = settings.cluster_cidrs.iter().map(|(cidr, _)| *cidr).collect();
     // The local state is available without a quorum. A server that has just joined may not have the object yet.
     let mut view = store.view(Consistency::Local).await.context("read the range of Services")?;
     if view.get(CLUSTER_RANGE).is_none() {
         view = current_view(store).await?;
     }
-    let Some(object) = view.get(CLUSTER_RANGE) else { return Ok(DEFAULT.parse()?) };
-    if let Some(range) = first_range(&object.value) {
-        return Ok(range);
+    let Some(object) = view.get(CLUSTER_RANGE) else { return service_cidrs(&pods, &[]) };
+    let stored = ranges(&object.value, &pods);
+    let ranges = service_cidrs(&pods, &stored)?;
+    if stored.is_empty() {
+        tracing::warn!(
+            "cannot read the range of Services: the ServiceCIDR kubernetes is encrypted or has no range in the families of \
+             --cluster-cidr. Using {}; if the cluster has another range, set --service-cidr",
+            ranges[0]
+        );
     }
-    tracing::warn!(
-        "cannot read the range of Services: the ServiceCIDR kubernetes is encrypted or has no IPv4 range. Using \
-         {DEFAULT}; if the cluster has another range, set --service-cidr"
-    );
-    Ok(DEFAULT.parse()?)
+    Ok(ranges)
 }
 
 /// Returns the current state of the cluster. Waits for a quorum, and until this server has caught up.
@@ -50,10 +53,16 @@ async fn current_view(store: &Store) -> Result<View> {
     }
 }
 
-/// Returns the first IPv4 range of a ServiceCIDR.
-fn first_range(object: &[u8]) -> Option<Ipv4Net> {
-    let object: Value = serde_json::from_slice(object).ok()?;
-    object["spec"]["cidrs"].as_array()?.iter().find_map(|range| range.as_str()?.parse().ok())
+/// Returns the ranges of a ServiceCIDR in the families of `pods`.
+fn ranges(object: &[u8], pods: &[IpNet]) -> Vec<IpNet> {
+    let object: Value = serde_json::from_slice(object).unwrap_or_default();
+    let all = object["spec"]["cidrs"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(|range| range.as_str()?.parse().ok());
+    all.filter(|range: &IpNet| pods.iter().any(|cidr| cidr.addr().is_ipv4() == range.addr().is_ipv4()))
+        .collect()
 }
 
 #[cfg(test)]
@@ -61,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_ipv4_range_is_used() {
+    fn only_ranges_in_the_families_of_pods_are_used() {
         let table = [
             (r#"{"spec": {"cidrs": ["10.43.0.0/16"]}}"#, Some("10.43.0.0/16")),
             (r#"{"spec": {"cidrs": ["fd00::/112", "10.96.0.0/12"]}}"#, Some("10.96.0.0/12")),
@@ -69,7 +78,8 @@ mod tests {
             ("encrypted", None),
         ];
         for (object, expected) in table {
-            assert_eq!(first_range(object.as_bytes()).map(|range| range.to_string()).as_deref(), expected);
+            let found = ranges(object.as_bytes(), &["10.244.0.0/16".parse().unwrap()]);
+            assert_eq!(found, Vec::from_iter(expected.map(|range| range.parse::<IpNet>().unwrap())));
         }
     }
 }

@@ -1,11 +1,11 @@
 //! Settings of a server: its options merged with the configuration file, with defaults.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
 use anyhow::Result;
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 
 use super::backup_options::BackupSettings;
 use super::eviction::EvictionSettings;
@@ -15,6 +15,7 @@ use super::set_options::set_options;
 use super::{admission, audit, load_balancer, member_record};
 use crate::config;
 use crate::data_dir::Defaults;
+use crate::families;
 
 /// Resolved options of `trireme server`.
 pub(super) struct Settings {
@@ -30,11 +31,11 @@ pub(super) struct Settings {
     pub token: Option<String>,
     pub tls_san: Vec<String>,
     pub member_record_dir: PathBuf,
-    /// `None`: the range in the store, or the default of a new cluster.
-    pub service_cidr: Option<Ipv4Net>,
-    pub cluster_cidr: Ipv4Net,
+    /// `None`: the ranges in the store, or the defaults of a new cluster.
+    pub service_cidrs: Option<Vec<IpNet>>,
+    /// One for each address family, with the prefix length of a node's part; not empty.
+    pub cluster_cidrs: Vec<(IpNet, u8)>,
     pub load_balancer_addresses: Vec<controllers::AddressRange>,
-    pub node_cidr_mask_size: u8,
     pub cluster_domain: String,
     pub encryption_provider_config: Option<PathBuf>,
     pub admission: apiserver::AdmissionConfig,
@@ -58,21 +59,21 @@ impl Settings {
             true => file.clone(),
             false => flags.clone(),
         };
+        let cluster_cidrs = cluster_cidrs(flags, &file)?;
+        let pods: Vec<IpNet> = cluster_cidrs.iter().map(|(cidr, _)| *cidr).collect();
+        let services = flags.service_cidr.clone().or(file.service_cidr);
         let token_file = flags.token_file.clone().or(file.token_file);
         let token = flags.token.clone().or(file.token);
-        let cluster_cidr =
-            flags.cluster_cidr.or(file.cluster_cidr).map_or_else(|| "10.244.0.0/16".parse(), Ok)?;
         let pool = load_balancer::parse(
             &merge(&flags.load_balancer_addresses, &file.load_balancer_addresses),
-            cluster_cidr,
+            &pods,
         )?;
         let admission = admission::config(
             &merge(&flags.enable_admission_plugins, &file.enable_admission_plugins),
             &merge(&flags.disable_admission_plugins, &file.disable_admission_plugins),
             flags.admission_control_config_file.clone().or(file.admission_control_config_file).as_deref(),
         )?;
-        let detect_address = || config::detect_address("--advertise-address");
-        let any_address = |port: u16| SocketAddr::from(([0, 0, 0, 0], port));
+        let any_address = |port: u16| SocketAddr::new(unspecified(pods[0]), port);
         let data_dir =
             flags.data_dir.clone().or(file.data_dir).unwrap_or_else(|| Defaults::default().server());
         Ok(Settings {
@@ -89,10 +90,10 @@ impl Settings {
             backup: flags.backup.resolve(&file.backup, &data_dir)?,
             data_dir,
             listen: flags.listen.or(file.listen).unwrap_or_else(|| any_address(6443)),
-            advertise_address: flags
-                .advertise_address
-                .or(file.advertise_address)
-                .map_or_else(detect_address, Ok)?,
+            advertise_address: advertise_address(
+                flags.advertise_address.or(file.advertise_address),
+                pods[0],
+            )?,
             peer_listen: flags.peer_listen.or(file.peer_listen).unwrap_or_else(|| any_address(2380)),
             join: merge(&flags.join, &file.join),
             learner: flags.learner || file.learner,
@@ -103,9 +104,8 @@ impl Settings {
                 .clone()
                 .or(file.member_record_dir)
                 .unwrap_or(member_record::DEFAULT_DIR.into()),
-            service_cidr: flags.service_cidr.or(file.service_cidr),
-            node_cidr_mask_size: node_cidr_mask_size(flags.node_cidr_mask_size.or(file.node_cidr_mask_size))?,
-            cluster_cidr,
+            service_cidrs: services.map(|given| families::service_cidrs(&pods, &given.0)).transpose()?,
+            cluster_cidrs,
             cluster_domain: flags
                 .cluster_domain
                 .clone()
@@ -142,10 +142,40 @@ fn max_requests(flags: &Options, file: &Options) -> Option<usize> {
     reads.or(writes).map(|_| reads.unwrap_or(0) + writes.unwrap_or(0))
 }
 
-fn node_cidr_mask_size(given: Option<u8>) -> Result<u8> {
-    let size = given.unwrap_or(24);
+fn cluster_cidrs(flags: &Options, file: &Options) -> Result<Vec<(IpNet, u8)>> {
+    let size = flags.node_cidr_mask_size.or(file.node_cidr_mask_size).unwrap_or(24);
     anyhow::ensure!((16..=28).contains(&size), "--node-cidr-mask-size must be from 16 to 28, not {size}");
-    Ok(size)
+    let size_ipv6 = flags.node_cidr_mask_size_ipv6.or(file.node_cidr_mask_size_ipv6).unwrap_or(64);
+    let with_size = |cidr: IpNet| match cidr {
+        IpNet::V4(_) => Ok((cidr, size)),
+        IpNet::V6(_) if (48..=120).contains(&size_ipv6) && size_ipv6 > cidr.prefix_len() => {
+            Ok((cidr, size_ipv6))
+        }
+        IpNet::V6(_) => anyhow::bail!(
+            "--node-cidr-mask-size-ipv6 must be from 48 to 120 and longer than the prefix of --cluster-cidr {cidr}, not {size_ipv6}"
+        ),
+    };
+    families::cluster_cidrs(flags.cluster_cidr.clone().or(file.cluster_cidr.clone()))?
+        .into_iter()
+        .map(with_size)
+        .collect()
+}
+
+/// Pods reach the servers through a Service of the first family, whose range is `pods`.
+fn advertise_address(given: Option<IpAddr>, pods: IpNet) -> Result<IpAddr> {
+    match given {
+        Some(address) if address.is_ipv4() && pods.addr().is_ipv6() => {
+            anyhow::bail!(
+                "--advertise-address {address} must be an IPv6 address, like the first range of --cluster-cidr"
+            )
+        }
+        Some(address) => Ok(address),
+        None => config::detect_address("--advertise-address", pods.addr().is_ipv6()),
+    }
+}
+
+fn unspecified(family: IpNet) -> IpAddr {
+    if family.addr().is_ipv6() { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() }
 }
 
 fn scheduler_config(path: Option<&PathBuf>) -> Result<scheduler::Config> {

@@ -1,5 +1,6 @@
 //! Status of a local cluster.
 
+use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 
 use anyhow::Result;
@@ -32,8 +33,9 @@ pub(super) fn show(dir: &Path, runtime: &tokio::runtime::Runtime) -> Result<()> 
     };
     let mut table = table();
     for host in cluster.hosts() {
-        let state = if running { state(&host, &reported) } else { State::default() };
-        table.add_row(row(&files.process(&host.name), &host.name, &host.address.to_string(), &state));
+        let address = cluster.addresses(&host)[0];
+        let state = if running { state(&host, address, &reported) } else { State::default() };
+        table.add_row(row(&files.process(&host.name), &host.name, &address.to_string(), &state));
     }
     table.add_row(row(
         &files.process("balancer"),
@@ -61,11 +63,11 @@ async fn fetch(files: &Files, cluster: &Cluster) -> Result<Reported> {
     Ok(Reported { members, nodes: nodes.items, backups })
 }
 
-fn state(host: &Host, reported: &Reported) -> State {
+fn state(host: &Host, address: IpAddr, reported: &Reported) -> State {
     let found = match host.role {
         Role::Server => {
-            let address = format!("{}:", host.address);
-            reported.members.iter().find(|member| member.addr.starts_with(&address)).map(State::of_server)
+            let is_here = |addr: &str| addr.parse::<SocketAddr>().is_ok_and(|addr| addr.ip() == address);
+            reported.members.iter().find(|member| is_here(&member.addr)).map(State::of_server)
         }
         Role::Node => {
             let mut nodes = reported.nodes.iter();

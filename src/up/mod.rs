@@ -15,7 +15,7 @@ use anyhow::{Context, Result, bail};
 
 use crate::data_dir;
 use crate::host::privilege;
-use crate::local_cluster::layout::{Cluster, Files, NODES_MAX, SERVERS_MAX};
+use crate::local_cluster::layout::{Cluster, Files, IpFamily, NODES_MAX, SERVERS_MAX};
 use crate::local_cluster::{self, egress, lock, switch};
 use crate::progress;
 
@@ -34,6 +34,9 @@ pub struct Options {
     /// Port of the API on the host's loopback address [default: 6443].
     #[arg(long, value_name = "PORT")]
     port: Option<u16>,
+    /// Address families of a new cluster [default: ipv4].
+    #[arg(long, value_name = "FAMILY")]
+    ip_family: Option<IpFamily>,
     /// Allow pods to connect to outside networks, through NAT on the host (`trireme down` removes it).
     #[arg(long)]
     egress: bool,
@@ -141,6 +144,7 @@ fn merge(previous: Option<&Cluster>, options: &Options) -> Result<Cluster> {
         egress: false,
         insecure_registries: vec![],
         runtime_handlers: vec![],
+        ip_family: options.ip_family.unwrap_or_default(),
         gateway_secret: hex::encode(rand::random::<[u8; 16]>()),
     };
     let mut cluster = previous.cloned().unwrap_or_else(default);
@@ -154,6 +158,11 @@ fn merge(previous: Option<&Cluster>, options: &Options) -> Result<Cluster> {
             );
         }
         *current = requested;
+    }
+    if options.ip_family.is_some_and(|family| family != cluster.ip_family) {
+        bail!(
+            "--ip-family of a cluster cannot change: delete it with `trireme down --purge`, or use another --data-dir"
+        );
     }
     cluster.port = options.port.unwrap_or(cluster.port);
     cluster.egress |= options.egress;
@@ -179,6 +188,7 @@ mod tests {
             servers,
             nodes,
             port: None,
+            ip_family: None,
             egress: false,
             insecure_registry: vec!["127.0.0.1:5000".into()],
             runtime_handler: Vec::new(),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io::{Read, Seek, SeekFrom};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -9,10 +10,11 @@ use anyhow::{Context, Result, bail};
 use pki::{JoinRole, TokenOptions};
 
 use crate::data_dir::Defaults;
+use crate::families::{CLUSTER_CIDRS, PerFamily};
 use crate::host::notify::Listener;
 use crate::host::process::{Process, Spawn};
 use crate::local_cluster::layout::{
-    API_PORT, Cluster, Files, GATEWAY_PORT, Host, LOAD_BALANCER_ADDRESSES, Role, switch_address,
+    API_PORT, Cluster, Files, GATEWAY_PORT, Host, IpFamily, LOAD_BALANCER_ADDRESSES, Role, switch_address,
 };
 use crate::local_cluster::{connect, load_pki};
 use crate::{admin, agent, config, private_files, progress, server};
@@ -166,16 +168,18 @@ fn server_configuration(
     server: &Host,
     creates_cluster: bool,
 ) -> Result<serde_json::Value> {
+    let address = cluster.addresses(server)[0];
     let mut configuration = serde_json::json!({
         "name": server.name,
         "dataDir": files.host(&server.name),
-        "listen": format!("{}:{API_PORT}", server.address),
-        "advertiseAddress": server.address,
-        "peerListen": format!("{}:2380", server.address),
+        "listen": SocketAddr::new(address, API_PORT),
+        "advertiseAddress": address,
+        "peerListen": SocketAddr::new(address, 2380),
         "tlsSan": ["127.0.0.1", "localhost"],
         "memberRecordDir": files.members(),
-        "loadBalancerAddresses": [LOAD_BALANCER_ADDRESSES],
+        "loadBalancerAddresses": cluster.ip_family.select(LOAD_BALANCER_ADDRESSES),
     });
+    set_families(&mut configuration, cluster);
     if !creates_cluster && !server::has_state(&files.host(&server.name)) {
         configuration["join"] = join_urls(cluster).into();
         if !server::has_keys(&files.host(&server.name)) {
@@ -198,7 +202,7 @@ fn start_agents(files: &Files, cluster: &Cluster, may_join: bool) -> Result<()> 
             "name": node.name,
             "dataDir": files.host(&node.name),
             "join": join_urls(cluster),
-            "nodeIp": node.address,
+            "nodeIp": PerFamily(cluster.addresses(&node)),
             "upstreamDns": upstream_dns,
             "cgroupParent": cluster.cgroup_parent(&node.name),
             "imageProxy": cluster.gateway_url(),
@@ -209,12 +213,19 @@ fn start_agents(files: &Files, cluster: &Cluster, may_join: bool) -> Result<()> 
             "runtimeHandlers": cluster.runtime_handlers,
             "machine": {"evictionHard": EVICTION_HARD},
         });
+        set_families(&mut configuration, cluster);
         if joins {
             configuration["token"] = create_token(files, cluster, JoinRole::Node, &node.name)?.into();
         }
         launch(files, cluster, &node, "agent", &configuration, None)?;
     }
     Ok(())
+}
+
+fn set_families(configuration: &mut serde_json::Value, cluster: &Cluster) {
+    if cluster.ip_family != IpFamily::Ipv4 {
+        configuration["clusterCidr"] = cluster.ip_family.select(CLUSTER_CIDRS).join(",").into();
+    }
 }
 
 fn launch(

@@ -25,6 +25,8 @@ pub struct AgentConfig {
     pub node_name: String,
     /// The node's `InternalIP`; also the address of its pods in the host network.
     pub node_ip: IpAddr,
+    /// Its address of the other family, in a cluster with both.
+    pub second_node_ip: Option<IpAddr>,
     /// The agent's data directory: pod volumes, hosts files, tokens.
     pub data_dir: PathBuf,
     /// Container logs, one directory per pod. On a machine `/var/log/pods`.
@@ -73,6 +75,12 @@ pub struct AgentConfig {
     pub images: ImageSettings,
     pub timings: Timings,
     pub registry: prometheus::Registry,
+}
+
+impl AgentConfig {
+    pub(crate) fn node_ips(&self) -> Vec<IpAddr> {
+        [self.node_ip].into_iter().chain(self.second_node_ip).collect()
+    }
 }
 
 /// Intervals and timeouts of the agent. By default a node is unreachable after 5 s without a heartbeat, and its pods

@@ -226,7 +226,7 @@ impl Agent {
     fn node_reporter(&self) -> NodeReporter {
         let object = NodeObject {
             name: self.cfg.node_name.clone(),
-            ip: self.cfg.node_ip,
+            ips: self.cfg.node_ips(),
             port: self.cfg.listen.port(),
             labels: self.cfg.labels.clone(),
             taints: self.cfg.taints.clone(),
@@ -365,7 +365,7 @@ impl Agent {
     fn node_values(&self) -> NodeValues {
         NodeValues {
             pod_ips: Vec::new(),
-            host_ips: vec![self.cfg.node_ip.to_string()],
+            host_ips: self.cfg.node_ips().iter().map(ToString::to_string).collect(),
             cpu_milli: self.resources.allocatable("cpu"),
             memory_bytes: self.resources.allocatable("memory"),
             disk_bytes: self.resources.allocatable("ephemeral-storage"),
@@ -413,7 +413,7 @@ impl Agent {
                 events: events.clone(),
                 metrics: self.metrics.clone(),
                 node_name: self.cfg.node_name.clone(),
-                node_ip: self.cfg.node_ip,
+                node_ips: self.cfg.node_ips(),
                 pod_max_pids: self.cfg.pod_max_pids,
                 log_dir: self.cfg.log_dir.clone(),
                 resolv_conf: self.cfg.resolv_conf.clone(),

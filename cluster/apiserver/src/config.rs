@@ -1,12 +1,12 @@
 //! Configuration of a server, and errors at start.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 
 use crate::audit::AuditConfig;
 use pki::Pki;
@@ -29,13 +29,14 @@ pub struct Config {
     /// Data directory of this server.
     pub data_dir: PathBuf,
     /// Range of Services' cluster IPs. The first address is that of the `kubernetes` Service.
-    pub service_cidr: Ipv4Net,
+    /// One for each address family of the cluster; not empty.
+    pub service_cidrs: Vec<IpNet>,
     /// Port range of NodePort Services.
     pub node_ports: RangeInclusive<u16>,
     /// DNS domain of the cluster.
     pub cluster_domain: String,
     /// Cluster IP of the `kube-dns` Service.
-    pub dns_ip: Ipv4Addr,
+    pub dns_ip: IpAddr,
     /// Additional names and addresses in the serving certificate.
     pub extra_names: Vec<String>,
     /// Accepted issuers of service-account tokens. The first one signs new tokens. Empty: the cluster's default
@@ -111,6 +112,14 @@ impl TokenWebhookConfig {
 }
 
 impl Config {
+    /// Returns the cluster IP of the `kubernetes` Service: the first of its range.
+    pub(crate) fn api_service_ip(&self) -> IpAddr {
+        match self.service_cidrs[0].network() {
+            IpAddr::V4(network) => Ipv4Addr::from(network.to_bits() | 1).into(),
+            IpAddr::V6(network) => Ipv6Addr::from(network.to_bits() | 1).into(),
+        }
+    }
+
     /// Returns the defaults for a server of this name.
     pub fn new(name: &str, listen: SocketAddr, advertise: &str, data_dir: PathBuf, pki: Pki) -> Self {
         Self {
@@ -120,10 +129,10 @@ impl Config {
             advertise: advertise.to_owned(),
             name: name.to_owned(),
             data_dir,
-            service_cidr: Ipv4Net::new_assert(Ipv4Addr::new(10, 96, 0, 0), 16),
+            service_cidrs: vec![IpNet::new_assert([10, 96, 0, 0].into(), 16)],
             node_ports: 30000..=32767,
             cluster_domain: "cluster.local".to_owned(),
-            dns_ip: Ipv4Addr::new(10, 96, 0, 10),
+            dns_ip: [10, 96, 0, 10].into(),
             extra_names: Vec::new(),
             service_account_issuers: Vec::new(),
             service_account_jwks_uri: None,

@@ -104,10 +104,8 @@ use tokio_util::sync::CancellationToken;
 pub struct Options {
     /// Identity in the Lease: unique for each start of a server, for example `server-1_UUID`.
     pub identity: String,
-    /// Address range of all pods.
-    pub cluster_cidr: ipnet::IpNet,
-    /// Prefix length of the part of it that a new node gets.
-    pub node_cidr_mask_size: u8,
+    /// Address range of all pods in each family, with the prefix length of the part of it that a new node gets.
+    pub cluster_cidrs: Vec<(ipnet::IpNet, u8)>,
     /// Addresses for Services of type LoadBalancer.
     pub load_balancer_addresses: Vec<AddressRange>,
     /// CAs and signing keys of the cluster.
@@ -173,7 +171,10 @@ async fn run_term(
         Box::pin(slices::run(context.clone())),
         Box::pin(slices::run_mirror(context.clone())),
         Box::pin(endpoints::run(context.clone())),
-        Box::pin(service_cidr::run(context.clone(), options.cluster_cidr)),
+        Box::pin(service_cidr::run(
+            context.clone(),
+            options.cluster_cidrs.iter().map(|(cidr, _)| *cidr).collect(),
+        )),
         Box::pin(load_balancer::run(context.clone(), options.load_balancer_addresses.clone())),
         Box::pin(namespace::run(context.clone())),
         Box::pin(gc::run(context.clone())),
@@ -182,7 +183,7 @@ async fn run_term(
         Box::pin(node::lifecycle::run(context.clone(), heartbeats, options.node_monitoring.clone())),
         Box::pin(node::eviction::run(context.clone())),
         Box::pin(pod_gc::run(context.clone(), options.terminated_pod_gc_threshold)),
-        Box::pin(node::ipam::run(context.clone(), options.cluster_cidr, options.node_cidr_mask_size)),
+        Box::pin(node::ipam::run(context.clone(), options.cluster_cidrs.clone())),
         Box::pin(node::secret_ttl::run(context.clone())),
         Box::pin(daemon_set::run(context.clone())),
         Box::pin(stateful_set::run(context.clone())),

@@ -1,6 +1,6 @@
 //! API servers and members of the store, from the cluster's own routes below `/trireme/v1/`.
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use kube::Client;
 use serde::{Deserialize, de::DeserializeOwned};
 
@@ -11,8 +11,8 @@ pub struct ServerNames {
     pub advertised: String,
     /// DNS names and IP addresses in the servers' certificates.
     pub certificate: Vec<String>,
-    /// Address range of the Services, which also has an address of the API.
-    pub service_cidr: Ipv4Net,
+    /// Address ranges of the Services, which also have an address of the API.
+    pub service_cidrs: Vec<IpNet>,
 }
 
 /// A running API server.

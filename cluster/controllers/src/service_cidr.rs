@@ -30,13 +30,15 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 const DEFAULT: &str = "kubernetes";
 /// Interval at which a range that cannot be used is checked again.
 const RECHECK: Duration = Duration::from_secs(30);
+/// Use of the taken networks that also show the families of the cluster.
+const POD_NETWORK: &str = "the pod network";
 const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
 /// Time between the deletion and the removal of the finalizer, in which all servers stop the allocation of addresses.
 const DELETION_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// Label of the addresses of Services, and its value.
 const MANAGED_BY: (&str, &str) = ("ipaddress.kubernetes.io/managed-by", "ipallocator.k8s.io");
 
-pub(crate) async fn run(context: ControllerContext, cluster_cidr: IpNet) {
+pub(crate) async fn run(context: ControllerContext, cluster_cidrs: Vec<IpNet>) {
     // One ServiceCIDR may contain the addresses of another: each change concerns all. There are few.
     let all = context.caches.service_cidrs.clone();
     let ranges = mapped_keys(&context.caches.service_cidrs, move |_| keys(&all.list()));
@@ -46,8 +48,12 @@ pub(crate) async fn run(context: ControllerContext, cluster_cidr: IpNet) {
         ranges.retain(|range| change.new.is_none() && range.metadata.deletion_timestamp.is_some());
         keys(&ranges)
     });
-    run_controller(context.clone(), ServiceCidrController { context, cluster_cidr }, vec![ranges, addresses])
-        .await;
+    run_controller(
+        context.clone(),
+        ServiceCidrController { context, cluster_cidrs },
+        vec![ranges, addresses],
+    )
+    .await;
 }
 
 fn keys(ranges: &[Arc<ServiceCIDR>]) -> Vec<ObjectKey> {
@@ -56,7 +62,7 @@ fn keys(ranges: &[Arc<ServiceCIDR>]) -> Vec<ObjectKey> {
 
 struct ServiceCidrController {
     context: ControllerContext,
-    cluster_cidr: IpNet,
+    cluster_cidrs: Vec<IpNet>,
 }
 
 #[async_trait]
@@ -69,7 +75,7 @@ impl Controller for ServiceCidrController {
         let caches = &self.context.caches;
         let Some(range) = caches.service_cidrs.get("", &key.name) else { return Ok(None) };
         let used = used_addresses(caches, None).into_iter().map(|(address, usage)| (address.into(), usage));
-        let taken: Vec<_> = [(self.cluster_cidr, "the pod network")].into_iter().chain(used).collect();
+        let taken: Vec<_> = self.cluster_cidrs.iter().map(|cidr| (*cidr, POD_NETWORK)).chain(used).collect();
         let steps =
             plan(&range, &caches.service_cidrs.list(), &caches.ip_addresses.list(), &taken, Timestamp::now());
         let api: Api<ServiceCIDR> = Api::all(self.context.client.clone());
@@ -147,12 +153,23 @@ fn is_in_use(range: &ServiceCIDR) -> bool {
 
 /// Returns the reason and the message why a range cannot become ready.
 fn obstacle(range: &ServiceCIDR, taken: &[(IpNet, &str)]) -> Option<(&'static str, String)> {
-    let Some(own) = networks(range).into_iter().find(|network| network.addr().is_ipv4()) else {
-        return Some(("NotSupported", "Services have only IPv4 addresses".to_owned()));
-    };
-    let loopback = "127.0.0.0/8".parse().map(|network: IpNet| (network, "the loopback network"));
-    let mut taken = taken.iter().copied().chain(loopback);
-    let (other, usage) = taken.find(|(other, _)| own.contains(other) || other.contains(&own))?;
+    let mut own = networks(range);
+    own.retain(|own| {
+        taken
+            .iter()
+            .any(|(pods, usage)| *usage == POD_NETWORK && pods.addr().is_ipv4() == own.addr().is_ipv4())
+    });
+    if own.is_empty() {
+        return Some(("NotSupported", "The cluster has no addresses of this family".to_owned()));
+    }
+    let loopback = ["127.0.0.0/8", "::1/128"]
+        .into_iter()
+        .flat_map(str::parse)
+        .map(|network: IpNet| (network, "the loopback network"));
+    let mut pairs =
+        taken.iter().copied().chain(loopback).flat_map(|other| own.iter().map(move |own| (own, other)));
+    let (own, (other, usage)) =
+        pairs.find(|(own, (other, _))| own.contains(other) || other.contains(*own))?;
     Some(("Conflict", format!("{own} overlaps {other}, {usage}: create a ServiceCIDR with another range")))
 }
 
@@ -223,7 +240,8 @@ mod tests {
 
     #[test]
     fn a_range_becomes_ready_unless_its_addresses_are_taken() {
-        let taken = [("10.244.0.0/16".parse().unwrap(), "pods"), ("192.0.2.1/32".parse().unwrap(), "a node")];
+        let taken =
+            [("10.244.0.0/16".parse().unwrap(), POD_NETWORK), ("192.0.2.1/32".parse().unwrap(), "a node")];
         for (cidr, was_ready, status, reason) in [
             ("10.97.0.0/24", false, "True", ""),
             ("10.244.1.0/24", false, "False", "Conflict"),

@@ -1,22 +1,23 @@
 //! The built-in pod network: veth pairs, the overlay and NetworkPolicies.
 
 use std::collections::HashSet;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::caches::Caches;
 use crate::controllers::OverlayController;
+use crate::family::Stack;
 use crate::kernel::Kernel;
 use crate::metrics::PolicyMetrics;
-use crate::node_services::{self, Addresses};
-use crate::overlay::{Overlay, OverlayConfig};
+use crate::node_services::{self};
+use crate::overlay::Overlay;
 use crate::pods::{self, Lease, Leases, PodLinkConfig};
 use crate::policy::{self, PolicyConfig, PolicyGate};
 use crate::proxy::{Change, Owner, Proxy, host_port_rules};
@@ -32,31 +33,39 @@ pub async fn start(
     kernel: Kernel,
     shutdown: CancellationToken,
 ) -> Result<Arc<dyn PodNetwork>, NetworkError> {
-    let Addresses { node_ip, cluster_cidr, .. } = Addresses::from_config(cfg)?;
-    let overlay_config = OverlayConfig { node_ip, interface: cfg.interface.clone(), cluster_cidr };
-    let overlay = Overlay::open(kernel.clone(), overlay_config).await.map_err(NetworkError::Node)?;
+    let overlay = Overlay::open(kernel.clone(), &cfg.stacks, cfg.interface.as_deref())
+        .await
+        .map_err(NetworkError::Node)?;
     let leases = Leases::open(&cfg.state_dir)?;
     let host_ports = leases.all().map(host_port_change).collect();
     let services = node_services::start(cfg, (caches, &kernel), overlay.index, host_ports, &shutdown).await?;
 
     let (leases, node_name) = (Arc::new(Mutex::new(leases)), cfg.node_name.clone());
     let metrics = PolicyMetrics::register(&cfg.registry)?;
-    let config =
-        PolicyConfig { node_name: node_name.clone(), dns: services.dns_socket, cluster_cidr, metrics };
+    let config = PolicyConfig {
+        node_name: node_name.clone(),
+        dns: services.dns_socket,
+        stacks: cfg.stacks.clone(),
+        metrics,
+    };
     let policies =
         policy::start(config, caches, leases.clone(), &shutdown).map_err(|e| NetworkError::Node(e.into()))?;
 
-    let ((pod_cidr, pod_cidr_updates), mtu) = (watch::channel(None), overlay.mtu);
-    let controller = OverlayController { node_name, nodes: caches.nodes.clone(), overlay, pod_cidr };
+    let ((pod_cidrs, pod_cidr_updates), mtu) = (watch::channel(Vec::new()), overlay.mtu);
+    let families = cfg.stacks.iter().map(Stack::family).collect();
+    let controller =
+        OverlayController { node_name, nodes: caches.nodes.clone(), overlay, families, pod_cidrs };
     tokio::spawn(controller.run(shutdown.clone()));
-    tokio::spawn(shutdown.clone().run_until_cancelled_owned(host_firewall::run(cluster_cidr)));
+    for stack in &cfg.stacks {
+        tokio::spawn(shutdown.clone().run_until_cancelled_owned(host_firewall::run(stack.cluster_cidr)));
+    }
     Ok(Arc::new(BuiltInNetwork {
         kernel,
         proxy: services.proxy,
         leases,
         policies,
-        pod_cidr: pod_cidr_updates,
-        node_ip,
+        pod_cidrs: pod_cidr_updates,
+        node_ips: cfg.stacks.iter().map(|stack| stack.node_ip).collect(),
         mtu,
         dns: services.dns,
         shutdown,
@@ -73,7 +82,7 @@ pub async fn remove(kernel: &Kernel, state_dir: &Path) -> Result<(), NetworkErro
 }
 
 fn host_port_change(lease: &Lease) -> Change {
-    let rules = (!lease.ports.is_empty()).then(|| host_port_rules(lease.address, &lease.ports));
+    let rules = (!lease.ports.is_empty()).then(|| host_port_rules(lease.addresses(), &lease.ports));
     (Owner::Pod(lease.uid.clone()), rules)
 }
 
@@ -91,23 +100,18 @@ struct BuiltInNetwork {
     proxy: Arc<Proxy>,
     leases: Arc<Mutex<Leases>>,
     policies: PolicyGate,
-    pod_cidr: watch::Receiver<Option<Ipv4Net>>,
-    node_ip: Ipv4Addr,
+    pod_cidrs: watch::Receiver<Vec<IpNet>>,
+    node_ips: Vec<IpAddr>,
     mtu: u32,
     dns: DnsSettings,
     shutdown: CancellationToken,
 }
 
 impl BuiltInNetwork {
-    async fn pod_cidr(&self) -> Result<Ipv4Net, NetworkError> {
-        let mut pod_cidr = self.pod_cidr.clone();
-        tokio::select! {
-            () = self.shutdown.cancelled() => Err(NetworkError::ShuttingDown),
-            found = pod_cidr.wait_for(Option::is_some) => match found.map(|cidr| *cidr) {
-                Ok(Some(cidr)) => Ok(cidr),
-                _ => Err(NetworkError::ShuttingDown),
-            },
-        }
+    async fn pod_cidrs(&self) -> Result<Vec<IpNet>, NetworkError> {
+        let mut cidrs = self.pod_cidrs.clone();
+        let found = self.shutdown.run_until_cancelled(cidrs.wait_for(|cidrs| !cidrs.is_empty())).await;
+        found.and_then(Result::ok).map(|cidrs| cidrs.clone()).ok_or(NetworkError::ShuttingDown)
     }
 }
 
@@ -119,12 +123,12 @@ impl PodNetwork for BuiltInNetwork {
         netns: &Path,
         ports: &[HostPort],
     ) -> Result<PodAddress, NetworkError> {
-        let network = self.pod_cidr().await?;
+        let networks = self.pod_cidrs().await?;
         let namespace =
             netns::open(netns).map_err(|source| NetworkError::Namespace { path: netns.into(), source })?;
         let had_host_ports = self.leases.lock().get(&pod.uid).is_some_and(|l| !l.ports.is_empty());
-        let lease = self.leases.lock().acquire(pod, network, ports)?;
-        let link = PodLinkConfig { lease: lease.clone(), node_ip: self.node_ip, mtu: self.mtu };
+        let lease = self.leases.lock().acquire(pod, &networks, ports)?;
+        let link = PodLinkConfig { lease: lease.clone(), node_ips: self.node_ips.clone(), mtu: self.mtu };
         let failed = |source| NetworkError::Pod { uid: pod.uid.clone(), source };
         let is_new = !pods::is_attached(&self.kernel, &lease).await.map_err(failed)?;
         self.policies.enforce(&pod.namespace, &pod.uid, is_new).await?;
@@ -133,7 +137,7 @@ impl PodNetwork for BuiltInNetwork {
             apply_rules(&self.proxy, vec![host_port_change(&lease)]).await?;
         }
         tracing::debug!(uid = pod.uid, pod = format!("{}/{}", pod.namespace, pod.name), address = %lease.address, "pod attached");
-        Ok(PodAddress { ips: vec![lease.address.into()] })
+        Ok(PodAddress { ips: lease.addresses().collect() })
     }
 
     async fn detach(&self, uid: &str) -> Result<(), NetworkError> {
@@ -162,7 +166,7 @@ impl PodNetwork for BuiltInNetwork {
     }
 
     fn ready(&self) -> Result<(), String> {
-        if self.pod_cidr.borrow().is_none() {
+        if self.pod_cidrs.borrow().is_empty() {
             return Err("the node has no pod CIDR yet".into());
         }
         if !self.proxy.is_synced() {
@@ -172,7 +176,7 @@ impl PodNetwork for BuiltInNetwork {
     }
 
     async fn ready_changed(&self, known: &Result<(), String>) {
-        let (mut pod_cidr, mut synced) = (self.pod_cidr.clone(), self.proxy.synced());
+        let (mut pod_cidr, mut synced) = (self.pod_cidrs.clone(), self.proxy.synced());
         while self.ready() == *known {
             // A closed channel does not change any more; the other one may.
             tokio::select! {

@@ -1,12 +1,12 @@
 //! Control loops that apply changes of the caches to the kernel and the DNS zone.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use client::{Cache, ObjectKey};
 use futures::{FutureExt, StreamExt};
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::ServiceCIDR;
@@ -17,9 +17,10 @@ use tokio_util::sync::CancellationToken;
 use crate::backoff::Backoff;
 use crate::caches::{SLICES_BY_SERVICE, service_of_slice, wait_for_service_cidrs};
 use crate::dns::{self, Zone};
+use crate::family::Family;
 use crate::health::{HealthServer, service_check};
 use crate::kernel::KernelError;
-use crate::overlay::{Overlay, Peers, peer, pod_cidr};
+use crate::overlay::{Overlay, Peer, peers, pod_cidrs};
 use crate::proxy::{Change, NodeContext, Owner, Proxy, SyncError, service_rules};
 use crate::reserved::{depends_on_reserved, reserved_frontends};
 use crate::service_ranges::service_ranges;
@@ -32,7 +33,9 @@ pub struct OverlayController {
     pub node_name: String,
     pub nodes: Cache<Node>,
     pub overlay: Overlay,
-    pub pod_cidr: watch::Sender<Option<Ipv4Net>>,
+    pub families: Vec<Family>,
+    /// Empty until the overlay has them.
+    pub pod_cidrs: watch::Sender<Vec<IpNet>>,
 }
 
 impl OverlayController {
@@ -46,7 +49,7 @@ impl OverlayController {
             loop {
                 let desired = self.desired();
                 if applied.as_ref() != Some(&desired) {
-                    match self.apply(&desired).await {
+                    match self.apply(&desired.0, &desired.1).await {
                         Ok(()) => {
                             applied = Some(desired);
                             backoff = Backoff::new();
@@ -71,25 +74,34 @@ impl OverlayController {
         }
     }
 
-    /// Returns the node's own pod CIDR and its peers; `None` while it has no pod CIDR.
-    fn desired(&self) -> Option<(Ipv4Net, Peers)> {
-        let own = pod_cidr(&*self.nodes.get("", &self.node_name)?)?;
-        let others = self.nodes.list().into_iter().filter_map(|node| {
-            let name = node.metadata.name.clone().filter(|n| *n != self.node_name)?;
-            Some((name, peer(&node)?))
-        });
-        Some((own, others.collect()))
+    /// Returns the node's own pod CIDRs and its peers.
+    fn desired(&self) -> (Vec<IpNet>, Vec<Peer>) {
+        let own = self.nodes.get("", &self.node_name).map(|node| pod_cidrs(&node, &self.families));
+        let others =
+            self.nodes.list().into_iter().filter(|node| node.metadata.name.as_ref() != Some(&self.node_name));
+        (own.unwrap_or_default(), others.flat_map(|node| peers(&node, &self.families)).collect())
     }
 
-    async fn apply(&mut self, desired: &Option<(Ipv4Net, Peers)>) -> Result<(), KernelError> {
+    async fn apply(&mut self, own: &[IpNet], peers: &[Peer]) -> Result<(), KernelError> {
         // A deleted Node object is created again by the agent: the configuration stays until then.
-        let Some((own, peers)) = desired else { return Ok(()) };
-        if *self.pod_cidr.borrow() != Some(*own) {
-            self.overlay.set_pod_cidr(*own).await?;
+        if own.is_empty() {
+            return Ok(());
         }
-        self.overlay.set_peers(*own, peers).await?;
-        self.pod_cidr.send_if_modified(|cidr| cidr.replace(*own) != Some(*own));
-        tracing::debug!(%own, peers = peers.len(), "overlay updated");
+        let has_changed = *self.pod_cidrs.borrow() != own;
+        if has_changed {
+            self.overlay.set_pod_cidrs(own).await?;
+        }
+        self.overlay.set_peers(own, peers).await?;
+        if has_changed {
+            self.pod_cidrs.send_replace(own.to_vec());
+            if let Some(family) = self.families.get(own.len()) {
+                let family = family.name();
+                tracing::warn!(
+                    "pods get no {family} address: this node has no such pod CIDR. Check --cluster-cidr of the servers"
+                );
+            }
+        }
+        tracing::debug!(?own, peers = peers.len(), "overlay updated");
         Ok(())
     }
 }
@@ -97,13 +109,14 @@ impl OverlayController {
 /// Keeps the service proxy and the DNS zone in sync with the Services.
 pub struct ProxyController {
     pub node_name: String,
-    pub node_ip: Ipv4Addr,
+    pub node_ips: Vec<IpAddr>,
     /// Address of the built-in cluster DNS.
-    pub dns_ip: Option<Ipv4Addr>,
+    pub dns_ip: Option<IpAddr>,
     /// False: another program implements Services.
     pub is_enabled: bool,
     pub routes: ServiceRoutes,
-    pub service_cidr: Ipv4Net,
+    /// Those of the cluster, without further ServiceCIDRs.
+    pub service_ranges: Vec<IpNet>,
     pub service_cidrs: Cache<ServiceCIDR>,
     pub nodes: Cache<Node>,
     pub services: Cache<Service>,
@@ -187,12 +200,12 @@ impl ProxyController {
     fn node_context(&self) -> NodeContext {
         let node = self.nodes.get("", &self.node_name);
         let zone = node.and_then(|n| n.metadata.labels.as_ref()?.get(ZONE_LABEL).cloned());
-        let mut service_ranges = service_ranges(self.service_cidr, &self.service_cidrs.list());
+        let mut service_ranges = service_ranges(&self.service_ranges, &self.service_cidrs.list());
         service_ranges.retain(|_| self.is_enabled);
         let api_servers = self.slices.get("default", "kubernetes");
         let reserved = reserved_frontends(api_servers.as_deref(), &self.nodes.list());
-        let (node_ip, dns_ip) = (Some(self.node_ip), self.dns_ip);
-        NodeContext { node_name: self.node_name.clone(), node_ip, zone, dns_ip, service_ranges, reserved }
+        let (node_ips, dns_ip) = (self.node_ips.clone(), self.dns_ip);
+        NodeContext { node_name: self.node_name.clone(), node_ips, zone, dns_ip, service_ranges, reserved }
     }
 
     /// Returns the current proxy rules of a Service, and updates its DNS entry and health check.
@@ -216,7 +229,7 @@ impl ProxyController {
     async fn apply(
         &mut self,
         changes: Vec<Change>,
-        ranges: Vec<Ipv4Net>,
+        ranges: Vec<IpNet>,
         loaded: bool,
     ) -> Result<(), SyncError> {
         // Services work without the routes on nodes with a default route.

@@ -10,8 +10,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 
+use crate::family::{Address, Family};
 use crate::netlink::{RequestError, Socket};
 use crate::nft::{
     BaseChain, Batch, Comparison, Expression as E, Field, Verdict, dump_base_chains, dump_rules, hook,
@@ -28,7 +29,7 @@ const COMMENT: &str = "trireme pods";
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Keeps the rules in place until the future is dropped.
-pub async fn run(cluster_cidr: Ipv4Net) {
+pub async fn run(cluster_cidr: IpNet) {
     let mut ticks = tokio::time::interval(CHECK_INTERVAL);
     let mut has_warned = false;
     let mut reported = BTreeSet::new();
@@ -51,11 +52,14 @@ pub async fn run(cluster_cidr: Ipv4Net) {
 }
 
 /// Adds the rules if the policy is to drop and they are missing. Returns the warnings about other firewalls.
-fn check(cluster_cidr: Ipv4Net) -> Result<BTreeSet<String>, RequestError> {
+fn check(cluster_cidr: IpNet) -> Result<BTreeSet<String>, RequestError> {
     let socket = Socket::open()?;
-    let chains = dump_base_chains(&socket)?;
-    if chains.iter().any(|chain| is_of_iptables(chain) && chain.drops) && own_rules(&socket)?.is_empty() {
-        let mut batch = Batch::new(TABLE);
+    let (family, mut chains) = (cluster_cidr.family(), dump_base_chains(&socket)?);
+    chains.retain(|chain| chain.family == "inet" || chain.family == family.nft_name());
+    if chains.iter().any(|chain| is_of_iptables(chain) && chain.drops)
+        && own_rules(&socket, family)?.is_empty()
+    {
+        let mut batch = Batch::new(family, TABLE);
         for field in [Field::SourceAddress, Field::DestinationAddress] {
             let mut rule = E::within(field, cluster_cidr, Comparison::Equal).to_vec();
             rule.push(E::Verdict(Verdict::Accept));
@@ -72,12 +76,12 @@ fn check(cluster_cidr: Ipv4Net) -> Result<BTreeSet<String>, RequestError> {
 }
 
 fn is_of_iptables(chain: &BaseChain) -> bool {
-    (chain.family, chain.table.as_str(), chain.name.as_str(), chain.hook)
-        == ("ip", TABLE, CHAIN, hook::FORWARD)
+    chain.family != "inet"
+        && (chain.table.as_str(), chain.name.as_str(), chain.hook) == (TABLE, CHAIN, hook::FORWARD)
 }
 
 /// Returns the warning for a chain that may drop forwarded packets of pods, with the commands that allow them.
-fn warning(chain: &BaseChain, pods: Ipv4Net) -> Option<String> {
+fn warning(chain: &BaseChain, pods: IpNet) -> Option<String> {
     let BaseChain { family, table, name, .. } = chain;
     if chain.hook != hook::FORWARD || is_of_iptables(chain) {
         return None;
@@ -88,11 +92,12 @@ fn warning(chain: &BaseChain, pods: Ipv4Net) -> Option<String> {
              firewall-cmd --permanent --zone=trusted --add-source={pods} && firewall-cmd --reload"
         ));
     }
+    let ip = pods.family().nft_name();
     chain.drops.then(|| {
         format!(
             "the nftables chain `{family} {table} {name}` drops forwarded packets, also those of pods unless a rule \
              accepts them. If none does, add these to the chain and to its configuration file: \
-             `ip saddr {pods} accept` and `ip daddr {pods} accept`"
+             `{ip} saddr {pods} accept` and `{ip} daddr {pods} accept`"
         )
     })
 }
@@ -100,18 +105,19 @@ fn warning(chain: &BaseChain, pods: Ipv4Net) -> Option<String> {
 /// Removes the rules from the current network namespace.
 pub fn remove() -> Result<(), RequestError> {
     let socket = Socket::open()?;
-    let handles = own_rules(&socket)?;
-    if handles.is_empty() {
-        return Ok(());
+    for family in [Family::V4, Family::V6] {
+        let mut batch = Batch::new(family, TABLE);
+        own_rules(&socket, family)?.into_iter().for_each(|handle| batch.delete_rule(CHAIN, handle));
+        if !batch.is_empty() {
+            batch.commit(&socket)?;
+        }
     }
-    let mut batch = Batch::new(TABLE);
-    handles.into_iter().for_each(|handle| batch.delete_rule(CHAIN, handle));
-    batch.commit(&socket)
+    Ok(())
 }
 
 /// Returns the handles of the rules in the chain; none if it does not exist.
-fn own_rules(socket: &Socket) -> Result<Vec<u64>, RequestError> {
-    let rules = match dump_rules(socket, TABLE, CHAIN) {
+fn own_rules(socket: &Socket, family: Family) -> Result<Vec<u64>, RequestError> {
+    let rules = match dump_rules(socket, family, TABLE, CHAIN) {
         Err(error) if error.errno() == Some(libc::ENOENT) => return Ok(Vec::new()),
         rules => rules?,
     };

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::{ContainerPort, Pod};
@@ -67,7 +67,10 @@ pub struct PodIdentity {
     pub metadata: ObjectMeta,
     pub node_name: String,
     /// `None` for pods that have no address yet, have ended, or use the host's network.
-    pub address: Option<Ipv4Addr>,
+    pub address: Option<IpAddr>,
+    /// Address of the other family.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub second_address: Option<IpAddr>,
     pub ports: Vec<NamedPort>,
 }
 

@@ -3,25 +3,31 @@
 
 use std::fs;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use rtnetlink::packet_route::AddressFamily;
-use rtnetlink::packet_route::address::{AddressAttribute, AddressScope};
+use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressScope, CacheInfo};
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkLayerType, LinkMessage, State};
 use rtnetlink::packet_route::neighbour::{
     NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
 };
-use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol};
-use rtnetlink::{Handle, LinkUnspec, MulticastGroup, RouteMessageBuilder};
+use rtnetlink::packet_route::route::{
+    RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
+};
+use rtnetlink::{Handle, LinkUnspec, MulticastGroup};
 
+use crate::family::{Address, Family};
 use crate::netlink::RequestError;
 
 /// Routing protocol number of the routes added by this crate (unassigned in `/etc/iproute2/rt_protos`).
 pub const ROUTE_PROTOCOL: RouteProtocol = RouteProtocol::Other(98);
+
+/// Name prefix of the node's ends of the links of pods.
+pub const NODE_LINK_PREFIX: &str = "trp";
 
 /// Timeout for a link's carrier. It usually takes milliseconds; the kernel may delay it by up to a second.
 const CARRIER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -57,13 +63,13 @@ impl KernelError {
     }
 }
 
-/// An IPv4 address of an Ethernet interface.
+/// An address of an Ethernet interface.
 #[derive(Clone, Copy, Debug)]
 pub struct Interface {
     pub index: u32,
     pub mac: [u8; 6],
     /// The address with the prefix length of its subnet.
-    pub address: Ipv4Net,
+    pub address: IpNet,
     pub has_carrier: bool,
 }
 
@@ -129,15 +135,14 @@ impl Kernel {
         links.try_next().await.map_err(request("find a link"))?.ok_or(KernelError::NoInterfaceWith(address))
     }
 
-    /// Returns the IPv4 addresses of the interfaces that use Ethernet and ARP.
+    /// Returns the addresses of the interfaces that use Ethernet and ARP, without link-local ones of IPv6.
     pub async fn ethernet_interfaces(&self) -> Result<Vec<Interface>, KernelError> {
-        let mut list = self.handle.address().get();
-        list.message_mut().header.family = AddressFamily::Inet;
+        let list = self.handle.address().get();
         let all: Vec<_> = list.execute().try_collect().await.map_err(request("list addresses"))?;
         let mut interfaces = Vec::new();
         for message in all {
             let (index, prefix_len) = (message.header.index, message.header.prefix_len);
-            let Some(address) = address_of(&message).and_then(|ip| Ipv4Net::new(ip, prefix_len).ok()) else {
+            let Some(address) = address_of(&message).and_then(|ip| IpNet::new(ip, prefix_len).ok()) else {
                 continue;
             };
             let link = self.handle.link().get().match_index(index).execute().try_next().await;
@@ -184,18 +189,27 @@ impl Kernel {
         }
     }
 
-    /// Adds or replaces a /32 address. `host`: with host scope, so that it is not chosen as source address
-    /// for other hosts.
-    pub async fn add_address(&self, index: u32, address: Ipv4Addr, host: bool) -> Result<(), KernelError> {
-        let mut add = self.handle.address().add(index, address.into(), 32).replace();
-        if host {
-            add.message_mut().header.scope = AddressScope::Host;
+    /// Adds or replaces an address without a subnet. `host`: it is not chosen as source address for other hosts.
+    pub async fn add_address(&self, index: u32, address: IpAddr, host: bool) -> Result<(), KernelError> {
+        let mut add = self.handle.address().add(index, address, 8 * address.family().address_len()).replace();
+        let message = add.message_mut();
+        if address.is_ipv6() {
+            // It could not be used during duplicate address detection.
+            message.header.flags = AddressHeaderFlags::Nodad;
+        }
+        if host && address.is_ipv4() {
+            message.header.scope = AddressScope::Host;
+        } else if host {
+            // IPv6 ignores the scope, but avoids addresses whose preferred lifetime is over.
+            let mut lifetimes = CacheInfo::default();
+            lifetimes.ifa_valid = u32::MAX;
+            message.attributes.push(AddressAttribute::CacheInfo(lifetimes));
         }
         add.execute().await.map_err(request("add an address"))
     }
 
     /// Removes an address from a link; succeeds if it does not exist.
-    pub async fn delete_address(&self, index: u32, address: Ipv4Addr) -> Result<(), KernelError> {
+    pub async fn delete_address(&self, index: u32, address: IpAddr) -> Result<(), KernelError> {
         for message in self.addresses(index).await? {
             if address_of(&message) != Some(address) {
                 continue;
@@ -210,8 +224,8 @@ impl Kernel {
         Ok(())
     }
 
-    /// Returns the IPv4 addresses of a link.
-    pub async fn ipv4_addresses(&self, index: u32) -> Result<Vec<Ipv4Addr>, KernelError> {
+    /// Returns the addresses of a link, without link-local ones of IPv6.
+    pub async fn ip_addresses(&self, index: u32) -> Result<Vec<IpAddr>, KernelError> {
         Ok(self.addresses(index).await?.iter().filter_map(address_of).collect())
     }
 
@@ -224,26 +238,21 @@ impl Kernel {
     }
 
     /// Adds a permanent neighbour entry, which maps an address to a MAC address.
-    pub async fn add_neighbour(
-        &self,
-        index: u32,
-        address: Ipv4Addr,
-        mac: [u8; 6],
-    ) -> Result<(), KernelError> {
-        let add = self.handle.neighbours().add(index, address.into()).link_layer_address(&mac);
+    pub async fn add_neighbour(&self, index: u32, address: IpAddr, mac: [u8; 6]) -> Result<(), KernelError> {
+        let add = self.handle.neighbours().add(index, address).link_layer_address(&mac);
         add.state(NeighbourState::Permanent).replace().execute().await.map_err(request("add a neighbour"))
     }
 
     /// Adds a forwarding database entry, which maps a MAC address to the node behind the VXLAN link.
-    pub async fn add_forwarding(&self, index: u32, mac: [u8; 6], node: Ipv4Addr) -> Result<(), KernelError> {
-        let add = self.handle.neighbours().add_bridge(index, &mac).destination(node.into());
+    pub async fn add_forwarding(&self, index: u32, mac: [u8; 6], node: IpAddr) -> Result<(), KernelError> {
+        let add = self.handle.neighbours().add_bridge(index, &mac).destination(node);
         let flags = NeighbourFlags::Own;
         add.flags(flags).replace().execute().await.map_err(request("add a forwarding entry"))
     }
 
     /// Returns the permanent neighbour entries of a link.
     pub async fn neighbours(&self, index: u32) -> Result<Vec<NeighbourMessage>, KernelError> {
-        let all = self.handle.neighbours().get().set_address_family(AddressFamily::Inet).execute();
+        let all = self.handle.neighbours().get().execute();
         let all: Vec<NeighbourMessage> = all.try_collect().await.map_err(request("list neighbours"))?;
         Ok(all
             .into_iter()
@@ -284,11 +293,24 @@ impl Kernel {
         }
     }
 
-    /// Returns the IPv4 routes with [`ROUTE_PROTOCOL`].
+    /// Returns the routes with [`ROUTE_PROTOCOL`].
     pub async fn routes(&self) -> Result<Vec<RouteMessage>, KernelError> {
-        let all = self.handle.route().get(RouteMessageBuilder::<Ipv4Addr>::new().build()).execute();
-        let all: Vec<RouteMessage> = all.try_collect().await.map_err(request("list routes"))?;
-        Ok(all.into_iter().filter(|r| r.header.protocol == ROUTE_PROTOCOL).collect())
+        let mut own = Vec::new();
+        let has_ipv6 = std::path::Path::new("/proc/sys/net/ipv6").exists();
+        for family in [AddressFamily::Inet].into_iter().chain(has_ipv6.then_some(AddressFamily::Inet6)) {
+            let mut dump = RouteMessage::default();
+            dump.header.address_family = family;
+            let all: Vec<RouteMessage> = self
+                .handle
+                .route()
+                .get(dump)
+                .execute()
+                .try_collect()
+                .await
+                .map_err(request("list routes"))?;
+            own.extend(all.into_iter().filter(|route| route.header.protocol == ROUTE_PROTOCOL));
+        }
+        Ok(own)
     }
 }
 
@@ -303,35 +325,68 @@ pub fn set_sysctl(name: &str, value: &str) -> Result<(), KernelError> {
     fs::write(&path, value).map_err(error)
 }
 
-/// Disables IPv6 on a link that is used for IPv4 only: duplicate address detection would send useless packets.
-pub fn disable_ipv6(link: &str) -> Result<(), KernelError> {
-    match set_sysctl(&format!("net/ipv6/conf/{link}/disable_ipv6"), "1") {
+/// Enables or disables IPv6 on a link of this crate. It has permanent neighbours, and so needs neither a link-local address
+/// nor router advertisements.
+pub fn configure_ipv6(link: &str, is_enabled: bool) -> Result<(), KernelError> {
+    let set = |name: &str, value| set_sysctl(&format!("net/ipv6/conf/{link}/{name}"), value);
+    if is_enabled {
+        return set("addr_gen_mode", "1").and(set("accept_ra", "0")).and(set("disable_ipv6", "0"));
+    }
+    match set("disable_ipv6", "1") {
         // The kernel has no IPv6.
         Err(error) if error.errno() == Some(libc::ENOENT) => Ok(()),
         result => result,
     }
 }
 
-/// Derives a locally administered MAC address from an IP address.
+/// Lets the node forward packets of a family. `uplink`: the interface with its address.
+pub fn enable_forwarding(family: Family, uplink: &str) -> Result<(), KernelError> {
+    if family == Family::V4 {
+        return set_sysctl("net/ipv4/ip_forward", "1");
+    }
+    // With 1, a router ignores advertisements: the node would lose its default route.
+    let accept_ra = format!("net/ipv6/conf/{uplink}/accept_ra");
+    if fs::read_to_string(format!("/proc/sys/{accept_ra}")).is_ok_and(|value| value.trim() == "1") {
+        set_sysctl(&accept_ra, "2")?;
+    }
+    set_sysctl("net/ipv6/conf/all/forwarding", "1")
+}
+
+/// Derives a locally administered MAC address from an IP address. Those of IPv6 are folded into 40 bits, so addresses
+/// that differ only within 40 consecutive bits get different ones.
 pub fn mac_for(address: IpAddr) -> [u8; 6] {
-    let suffix: [u8; 4] = match address {
-        IpAddr::V4(a) => a.octets(),
-        IpAddr::V6(a) => {
-            let octets = a.octets();
-            [octets[12], octets[13], octets[14], octets[15]]
-        }
+    let bits = address.bits();
+    let [.., a, b, c, d, e] = (bits ^ bits >> 40 ^ bits >> 80 ^ bits >> 120).to_be_bytes();
+    if address.is_ipv4() { [0x0a, 0x58, b, c, d, e] } else { [0x0e, a, b, c, d, e] }
+}
+
+/// Returns a route with [`ROUTE_PROTOCOL`]. `gateway` is taken to be on the link; `source` is for packets of this host.
+pub fn route(to: IpNet, link: u32, gateway: Option<IpAddr>, source: Option<IpAddr>) -> RouteMessage {
+    let mut route = RouteMessage::default();
+    route.header = RouteHeader {
+        address_family: to.family().number().into(),
+        destination_prefix_length: to.prefix_len(),
+        table: RouteHeader::RT_TABLE_MAIN,
+        protocol: ROUTE_PROTOCOL,
+        scope: if gateway.is_some() { RouteScope::Universe } else { RouteScope::Link },
+        kind: RouteType::Unicast,
+        flags: if gateway.is_some() { RouteFlags::Onlink } else { RouteFlags::empty() },
+        ..RouteHeader::default()
     };
-    [0x0a, 0x58, suffix[0], suffix[1], suffix[2], suffix[3]]
+    route.attributes = vec![RouteAttribute::Destination(to.network().into()), RouteAttribute::Oif(link)];
+    route.attributes.extend(gateway.map(|address| RouteAttribute::Gateway(address.into())));
+    route.attributes.extend(source.map(|address| RouteAttribute::PrefSource(address.into())));
+    route
 }
 
 /// Returns the destination of a route.
-pub fn destination(route: &RouteMessage) -> Option<Ipv4Net> {
-    route.attributes.iter().find_map(|attribute| match attribute {
-        RouteAttribute::Destination(RouteAddress::Inet(address)) => {
-            Ipv4Net::new(*address, route.header.destination_prefix_length).ok()
-        }
+pub fn destination(route: &RouteMessage) -> Option<IpNet> {
+    let address = route.attributes.iter().find_map(|attribute| match attribute {
+        RouteAttribute::Destination(RouteAddress::Inet(address)) => Some(IpAddr::V4(*address)),
+        RouteAttribute::Destination(RouteAddress::Inet6(address)) => Some(IpAddr::V6(*address)),
         _ => None,
-    })
+    });
+    IpNet::new(address?, route.header.destination_prefix_length).ok()
 }
 
 pub fn has_gateway(route: &RouteMessage) -> bool {
@@ -352,11 +407,10 @@ pub fn link_mtu(link: &LinkMessage) -> Option<u32> {
     })
 }
 
-fn address_of(message: &rtnetlink::packet_route::address::AddressMessage) -> Option<Ipv4Addr> {
+fn address_of(message: &rtnetlink::packet_route::address::AddressMessage) -> Option<IpAddr> {
     message.attributes.iter().find_map(|a| match a {
-        AddressAttribute::Local(IpAddr::V4(address)) | AddressAttribute::Address(IpAddr::V4(address)) => {
-            Some(*address)
-        }
+        AddressAttribute::Address(IpAddr::V6(address)) if address.is_unicast_link_local() => None,
+        AddressAttribute::Local(address) | AddressAttribute::Address(address) => Some(*address),
         _ => None,
     })
 }

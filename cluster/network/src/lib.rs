@@ -12,7 +12,8 @@
 //! - decisions are pure (Services to frontends, frontends to deltas, Nodes to peers, queries to answers);
 //!   only the controllers use netlink.
 //!
-//! Only IPv4 is supported.
+//! A node has one address family or both. The first one is used between nodes and for the cluster DNS; each has its own
+//! nftables tables, which the same code writes (`family.rs`).
 //!
 //! Map:
 //! - `pod_network.rs` the interface for the agent
@@ -40,6 +41,7 @@ mod cni_config;
 mod conntrack_limits;
 mod controllers;
 mod dns;
+mod family;
 mod health;
 mod host_firewall;
 mod identity;
@@ -64,6 +66,7 @@ mod service_routes;
 
 pub use caches::Caches;
 pub use cni_config::{CniConfig, CniError};
+pub use family::Stack;
 pub use identity::{NamedPort, PodAttributes};
 pub use kernel::KernelError;
 pub use netlink::RequestError;

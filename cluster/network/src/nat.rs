@@ -3,6 +3,7 @@
 use ipnet::Ipv4Net;
 
 use crate::RequestError;
+use crate::family::Family;
 use crate::netlink::Socket;
 use crate::nft::{Batch, Comparison, Expression, Field, Hook, hook};
 
@@ -15,7 +16,7 @@ const CHAIN: &str = "postrouting";
 /// Creates the nftables table `table`, which contains nothing else; an existing one is replaced.
 pub fn masquerade(table: &'static str, source: Ipv4Net) -> Result<(), RequestError> {
     let socket = Socket::open()?;
-    let mut batch = Batch::new(table);
+    let mut batch = Batch::new(Family::V4, table);
     batch.add_table();
     batch.delete_table();
     batch.add_table();
@@ -24,8 +25,8 @@ pub fn masquerade(table: &'static str, source: Ipv4Net) -> Result<(), RequestErr
         Some(Hook { kind: "nat", number: hook::POSTROUTING, priority: PRIORITY_SOURCE_NAT }),
     );
     let mut rule = Vec::new();
-    rule.extend(Expression::within(Field::SourceAddress, source, Comparison::Equal));
-    rule.extend(Expression::within(Field::DestinationAddress, source, Comparison::NotEqual));
+    rule.extend(Expression::within(Field::SourceAddress, source.into(), Comparison::Equal));
+    rule.extend(Expression::within(Field::DestinationAddress, source.into(), Comparison::NotEqual));
     rule.push(Expression::Masquerade);
     batch.add_rule(CHAIN, &rule);
     batch.commit(&socket)
@@ -34,7 +35,7 @@ pub fn masquerade(table: &'static str, source: Ipv4Net) -> Result<(), RequestErr
 /// Removes a table created by [`masquerade`]; succeeds if it does not exist.
 pub fn remove(table: &'static str) -> Result<(), RequestError> {
     let socket = Socket::open()?;
-    let mut batch = Batch::new(table);
+    let mut batch = Batch::new(Family::V4, table);
     batch.add_table();
     batch.delete_table();
     batch.commit(&socket)

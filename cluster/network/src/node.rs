@@ -51,7 +51,8 @@ async fn start_with_cni(
     refuse_pods_of("builtin", pods::all_links(kernel).await.map_err(NetworkError::Node)?.len())?;
     built_in::remove(kernel, &cfg.state_dir).await?;
     tracing::info!("CNI plugins connect the pods: the agent does not enforce NetworkPolicies");
-    let link = kernel.link_with_address(cfg.node_ip).await.map_err(NetworkError::Node)?.header.index;
+    let link =
+        kernel.link_with_address(cfg.stacks[0].node_ip).await.map_err(NetworkError::Node)?.header.index;
     let services = node_services::start(cfg, (caches, kernel), link, Vec::new(), shutdown).await?;
     let sources = (caches.nodes.clone(), services.proxy.synced());
     Ok(CniNetwork::start(cfg.cni.clone(), cfg, sources, services.dns, shutdown)?)

@@ -1,11 +1,10 @@
 //! Starts the parts that do not depend on how pods are connected: the cluster DNS, the service proxy, its health checks and
 //! the announcements of load balancers.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use ipnet::{IpNet, Ipv4Net};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -14,13 +13,14 @@ use crate::announce::AnnouncementController;
 use crate::caches::Caches;
 use crate::controllers::ProxyController;
 use crate::dns::{COREFILE_COPY, DnsServer, DnsServerConfig, NodeDns, Zone, ZoneConfig, follow_corefile};
+use crate::family::Address;
 use crate::health::HealthServer;
 use crate::kernel::Kernel;
 use crate::metrics::{DnsMetrics, ProxyMetrics, register_announced_addresses};
 use crate::ports::DNS_PORT;
 use crate::proxy::{self, Change, Proxy, RulesetConfig};
 use crate::service_routes::ServiceRoutes;
-use crate::{DnsSettings, NetworkConfig, NetworkError, conntrack_limits};
+use crate::{DnsSettings, NetworkConfig, NetworkError, Stack, conntrack_limits};
 
 /// Port of the cluster DNS if another program listens on port 53 of its address. The service proxy redirects queries to it.
 const SECOND_DNS_PORT: u16 = 10053;
@@ -32,7 +32,7 @@ pub struct NodeServices {
     pub proxy: Arc<Proxy>,
     pub dns: DnsSettings,
     /// Socket address on which the built-in cluster DNS listens.
-    pub dns_socket: Option<SocketAddrV4>,
+    pub dns_socket: Option<SocketAddr>,
 }
 
 /// `link`: index of the link for the routes to Services. `host_ports`: rules of the running pods.
@@ -43,25 +43,23 @@ pub async fn start(
     host_ports: Vec<Change>,
     shutdown: &CancellationToken,
 ) -> Result<NodeServices, NetworkError> {
-    let Addresses { node_ip, dns_ip, service_cidr, cluster_cidr } = Addresses::from_config(cfg)?;
-    let own_networks = vec![cfg.service_cidr, cfg.cluster_cidr];
+    let node_ips: Vec<IpAddr> = cfg.stacks.iter().map(|stack| stack.node_ip).collect();
+    let own_networks = cfg.stacks.iter().flat_map(|stack| [stack.service_cidr, stack.cluster_cidr]).collect();
     let zone = Zone::new(ZoneConfig { domain: cfg.cluster_domain.clone(), dns_ip: cfg.dns_ip, own_networks });
     let (zone, (loaded, is_loaded)) = (Arc::new(RwLock::new(zone)), watch::channel(false));
     let dns = match cfg.external_dns {
-        None => Some(start_dns(cfg, (kernel, caches), dns_ip, (zone.clone(), is_loaded), shutdown).await?),
+        None => Some(start_dns(cfg, (kernel, caches), (zone.clone(), is_loaded), shutdown).await?),
         Some(_) => remove_dns(kernel, &cfg.state_dir).await.map(|()| None)?,
     };
 
-    let ruleset =
-        RulesetConfig { cluster_cidr, dns, has_services: cfg.has_service_proxy, has_pods: !cfg.uses_cni };
-    let proxy = Proxy::open(ruleset, vec![node_ip], ProxyMetrics::register(&cfg.registry)?);
+    let proxy = Proxy::open(rulesets(cfg, dns), node_ips.clone(), ProxyMetrics::register(&cfg.registry)?);
     let proxy = Arc::new(proxy.map_err(|e| NetworkError::Netfilter(e.into()))?);
     // Only recorded: they reach the kernel with the Services.
     proxy.apply(host_ports)?;
 
     let announcements = AnnouncementController {
         node_name: cfg.node_name.clone(),
-        node_ip,
+        node_ips: node_ips.clone(),
         caches: caches.clone(),
         kernel: kernel.clone(),
         proxy_synced: proxy.synced(),
@@ -71,20 +69,27 @@ pub async fn start(
 
     let Caches { nodes, services, slices, service_cidrs, .. } = caches.clone();
     let (node_cache, node_name) = (nodes.clone(), cfg.node_name.clone());
+    let has_ipv6 = node_ips.iter().any(IpAddr::is_ipv6);
     let healthz = cfg.healthz_address.filter(|_| cfg.has_service_proxy);
     let controller = ProxyController {
         node_name: cfg.node_name.clone(),
-        node_ip,
-        dns_ip: dns.map(|dns| *dns.ip()),
+        dns_ip: dns.map(|dns| dns.ip()),
         is_enabled: cfg.has_service_proxy,
-        routes: ServiceRoutes::new(kernel.clone(), link, node_ip),
-        service_cidr,
+        routes: ServiceRoutes::new(kernel.clone(), link, node_ips.clone()),
+        node_ips,
+        service_ranges: cfg.stacks.iter().map(|stack| stack.service_cidr.trunc()).collect(),
         service_cidrs,
         nodes,
         services,
         slices,
         proxy: proxy.clone(),
-        health: HealthServer::start(proxy.clone(), healthz, move || node_cache.get("", &node_name), shutdown),
+        health: HealthServer::start(
+            proxy.clone(),
+            healthz,
+            has_ipv6,
+            move || node_cache.get("", &node_name),
+            shutdown,
+        ),
         zone,
         loaded,
     };
@@ -93,6 +98,16 @@ pub async fn start(
     let settings =
         DnsSettings { server: cfg.external_dns.unwrap_or(cfg.dns_ip), domain: cfg.cluster_domain.clone() };
     Ok(NodeServices { proxy, dns: settings, dns_socket: dns })
+}
+
+fn rulesets(cfg: &NetworkConfig, dns: Option<SocketAddr>) -> Vec<RulesetConfig> {
+    let ruleset = |stack: &Stack| RulesetConfig {
+        cluster_cidr: stack.cluster_cidr.trunc(),
+        dns: dns.filter(|dns| dns.ip().family() == stack.family()),
+        has_services: cfg.has_service_proxy,
+        has_pods: !cfg.uses_cni,
+    };
+    cfg.stacks.iter().map(ruleset).collect()
 }
 
 /// Removes the rules of the service proxy, the routes to Services, and the address and files of the cluster DNS.
@@ -121,62 +136,33 @@ async fn limit_conntrack(mut synced: watch::Receiver<bool>) {
     }
 }
 
-/// Addresses of the configuration, converted to IPv4, the only supported family.
-pub struct Addresses {
-    pub node_ip: Ipv4Addr,
-    pub dns_ip: Ipv4Addr,
-    pub service_cidr: Ipv4Net,
-    pub cluster_cidr: Ipv4Net,
-}
-
-impl Addresses {
-    pub fn from_config(cfg: &NetworkConfig) -> Result<Self, NetworkError> {
-        let address = |what, value: IpAddr| match value {
-            IpAddr::V4(address) => Ok(address),
-            IpAddr::V6(_) => Err(NetworkError::NotIpv4 { what, value: value.to_string() }),
-        };
-        let network = |what, value: IpNet| match value {
-            IpNet::V4(network) => Ok(network.trunc()),
-            IpNet::V6(_) => Err(NetworkError::NotIpv4 { what, value: value.to_string() }),
-        };
-        Ok(Self {
-            node_ip: address("the node IP", cfg.node_ip)?,
-            dns_ip: address("the DNS IP", cfg.dns_ip)?,
-            service_cidr: network("the service CIDR", cfg.service_cidr)?,
-            cluster_cidr: network("the cluster CIDR", cfg.cluster_cidr)?,
-        })
-    }
-}
-
 /// Starts the cluster DNS. Returns the socket address on which it listens.
 async fn start_dns(
     cfg: &NetworkConfig,
     (kernel, caches): (&Kernel, &Caches),
-    dns_ip: Ipv4Addr,
     (zone, loaded): (Arc<RwLock<Zone>>, watch::Receiver<bool>),
     shutdown: &CancellationToken,
-) -> Result<SocketAddrV4, NetworkError> {
-    let path = cfg.state_dir.join(DNS_ADDRESS_FILE);
+) -> Result<SocketAddr, NetworkError> {
+    let (dns_ip, path) = (cfg.dns_ip, cfg.state_dir.join(DNS_ADDRESS_FILE));
     let written =
         std::fs::create_dir_all(&cfg.state_dir).and_then(|()| std::fs::write(&path, dns_ip.to_string()));
     written.map_err(|source| NetworkError::File { path, source })?;
     let loopback = kernel.set_loopback_up().await.map_err(NetworkError::Node)?;
     kernel.add_address(loopback, dns_ip, true).await.map_err(NetworkError::Node)?;
-    let mut address = SocketAddrV4::new(dns_ip, DNS_PORT);
+    let mut address = SocketAddr::new(dns_ip, DNS_PORT);
     let metrics = DnsMetrics::register(&cfg.registry)?;
-    let node =
-        NodeDns { upstream: cfg.upstream_dns.clone(), own_ip: dns_ip.into(), metrics: metrics.clone() };
+    let node = NodeDns { upstream: cfg.upstream_dns.clone(), own_ip: dns_ip, metrics: metrics.clone() };
     let routes = follow_corefile(&caches.client, &cfg.state_dir, node, shutdown);
-    let config = DnsServerConfig { listen: address.into(), zone, loaded, routes, metrics };
+    let config = DnsServerConfig { listen: address, zone, loaded, routes, metrics };
     let mut bound = DnsServer::bind(config.clone()).await;
     if bound.as_ref().is_err_and(|error| error.kind() == std::io::ErrorKind::AddrInUse) {
         tracing::info!(
             "another program listens on {address}: redirecting the cluster DNS to port {SECOND_DNS_PORT}"
         );
         address.set_port(SECOND_DNS_PORT);
-        bound = DnsServer::bind(DnsServerConfig { listen: address.into(), ..config }).await;
+        bound = DnsServer::bind(DnsServerConfig { listen: address, ..config }).await;
     }
-    let server = bound.map_err(|source| NetworkError::Dns { address: address.into(), source })?;
+    let server = bound.map_err(|source| NetworkError::Dns { address: address, source })?;
     tokio::spawn(server.run(shutdown.clone()));
     Ok(address)
 }

@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use ipnet::IpNet;
 
 use crate::cni_config::{CniConfig, CniError};
+use crate::family::Stack;
 use crate::identity::PodAttributes;
 use crate::kernel::KernelError;
 use crate::netlink::RequestError;
@@ -51,14 +52,12 @@ impl DnsSettings {
 #[derive(Clone, Debug)]
 pub struct NetworkConfig {
     pub node_name: String,
-    /// Address of this node (its `InternalIP`), through which it reaches the other nodes.
-    pub node_ip: IpAddr,
-    /// Interface with the address `node_ip`; detected by that address if `None`.
+    /// One for each address family of the cluster; not empty. The node reaches other nodes with the first.
+    pub stacks: Vec<Stack>,
+    /// Interface with the first address of the node; detected by that address if `None`.
     pub interface: Option<String>,
     /// Directory of the address leases.
     pub state_dir: PathBuf,
-    pub service_cidr: IpNet,
-    pub cluster_cidr: IpNet,
     /// Cluster domain without a trailing dot, for example `cluster.local`.
     pub cluster_domain: String,
     pub dns_ip: IpAddr,
@@ -87,8 +86,6 @@ pub enum NetworkError {
     InvalidUid(String),
     #[error("the network is shutting down")]
     ShuttingDown,
-    #[error("{what} is {value}: only IPv4 is supported")]
-    NotIpv4 { what: &'static str, value: String },
     #[error("{path}: {source}")]
     File { path: PathBuf, source: std::io::Error },
     #[error("lease file {path}: {source}")]

@@ -1,7 +1,7 @@
 //! Addresses and ports that no Service may use: those of API servers, agents and the overlay.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Service};
@@ -15,19 +15,18 @@ use crate::proxy::Frontend;
 pub fn reserved_frontends(api_servers: Option<&EndpointSlice>, nodes: &[Arc<Node>]) -> BTreeSet<Frontend> {
     let mut found: BTreeSet<Frontend> = api_servers.map(endpoint_frontends).unwrap_or_default();
     for agent in nodes.iter().filter_map(|node| client::nodes::agent_address(node)) {
-        if let IpAddr::V4(address) = agent.ip() {
-            found.insert(Frontend { address, protocol: Protocol::Tcp, port: agent.port() });
-            found.insert(Frontend { address, protocol: Protocol::Udp, port: VXLAN_PORT });
-        }
+        let address = agent.ip();
+        found.insert(Frontend { address, protocol: Protocol::Tcp, port: agent.port() });
+        found.insert(Frontend { address, protocol: Protocol::Udp, port: VXLAN_PORT });
     }
     found
 }
 
 fn endpoint_frontends(slice: &EndpointSlice) -> BTreeSet<Frontend> {
     let ips = slice.endpoints.iter().flatten().flat_map(|endpoint| &endpoint.addresses);
-    let ips: Vec<Ipv4Addr> = ips.filter_map(|ip| ip.parse().ok()).collect();
+    let ips: Vec<IpAddr> = ips.filter_map(|ip| ip.parse().ok()).collect();
     let ports = slice.ports.iter().flatten().filter_map(|port| u16::try_from(port.port?).ok());
-    let frontend = |port, address: &Ipv4Addr| Frontend { address: *address, protocol: Protocol::Tcp, port };
+    let frontend = |port, address: &IpAddr| Frontend { address: *address, protocol: Protocol::Tcp, port };
     ports.flat_map(|port| ips.iter().map(move |ip| frontend(port, ip))).collect()
 }
 

@@ -1,42 +1,37 @@
 //! Routes to the ranges of cluster IPs: the node needs a route to send packets to a Service, although they are translated
 //! before they reach its link.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
-use ipnet::Ipv4Net;
-use rtnetlink::RouteMessageBuilder;
-use rtnetlink::packet_route::route::{RouteAttribute, RouteScope};
+use ipnet::IpNet;
+use rtnetlink::packet_route::route::RouteAttribute;
 
+use crate::family::Address;
 use crate::kernel::{self, Kernel, KernelError};
 
 /// The routes through one link.
 pub struct ServiceRoutes {
     kernel: Kernel,
     link: u32,
-    node_ip: Ipv4Addr,
+    node_ips: Vec<IpAddr>,
     /// Ranges in the kernel; `None` if unknown.
-    applied: Option<Vec<Ipv4Net>>,
+    applied: Option<Vec<IpNet>>,
 }
 
 impl ServiceRoutes {
-    pub fn new(kernel: Kernel, link: u32, node_ip: Ipv4Addr) -> Self {
-        Self { kernel, link, node_ip, applied: None }
+    pub fn new(kernel: Kernel, link: u32, node_ips: Vec<IpAddr>) -> Self {
+        Self { kernel, link, node_ips, applied: None }
     }
 
     /// Routes exactly these ranges to the link.
-    pub async fn set(&mut self, ranges: &[Ipv4Net]) -> Result<(), KernelError> {
+    pub async fn set(&mut self, ranges: &[IpNet]) -> Result<(), KernelError> {
         if self.applied.as_deref() == Some(ranges) {
             return Ok(());
         }
         self.applied = None;
         for range in ranges {
-            let route = RouteMessageBuilder::<Ipv4Addr>::new()
-                .destination_prefix(range.network(), range.prefix_len())
-                .output_interface(self.link)
-                .pref_source(self.node_ip)
-                .scope(RouteScope::Link)
-                .protocol(kernel::ROUTE_PROTOCOL);
-            self.kernel.add_route(route.build()).await?;
+            let source = self.node_ips.iter().copied().find(|ip| ip.family() == range.family());
+            self.kernel.add_route(kernel::route(*range, self.link, None, source)).await?;
         }
         for route in self.kernel.routes().await? {
             let is_own =

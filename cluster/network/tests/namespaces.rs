@@ -4,6 +4,7 @@ mod add_ons;
 #[allow(dead_code, reason = "these tests need no busybox")]
 #[path = "../../../chaos-tests/debian.rs"]
 mod debian;
+mod ipv6;
 mod lab;
 mod load_balancers;
 mod policies;

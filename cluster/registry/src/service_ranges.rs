@@ -1,21 +1,30 @@
 //! Ranges from which Services get their cluster IPs.
 
-use ipnet::Ipv4Net;
+use std::net::IpAddr;
+
+use ipnet::IpNet;
 use serde_json::Value;
 
 use crate::storage::View;
 
 const SERVICE_CIDRS: &str = "/networking.k8s.io/servicecidrs/";
 
-/// Returns the range of the cluster, then those of the other ServiceCIDRs that are ready.
-pub(crate) fn service_ranges(first: Ipv4Net, view: &View) -> Vec<Ipv4Net> {
-    let mut ranges = vec![first];
+/// Returns the ranges of the cluster, then those of the same families in the other ServiceCIDRs that are ready.
+pub(crate) fn service_ranges(first: &[IpNet], view: &View) -> Vec<IpNet> {
+    let mut ranges = first.to_vec();
     for object in view.range(SERVICE_CIDRS, None).filter_map(|object| object.parse().ok()).filter(is_ready) {
         let cidrs = object["spec"]["cidrs"].as_array().into_iter().flatten();
-        let parsed = cidrs.filter_map(|cidr| cidr.as_str()?.parse::<Ipv4Net>().ok());
-        ranges.extend(parsed.filter(|range| *range != first));
+        let parsed = cidrs.filter_map(|cidr| cidr.as_str()?.parse::<IpNet>().ok());
+        ranges.extend(parsed.filter(|range| {
+            !first.contains(range) && first.iter().any(|own| family(own.addr()) == family(range.addr()))
+        }));
     }
     ranges
+}
+
+/// Returns the name of an address's family in the API.
+pub(crate) fn family(address: IpAddr) -> &'static str {
+    if address.is_ipv4() { "IPv4" } else { "IPv6" }
 }
 
 fn is_ready(range: &Value) -> bool {

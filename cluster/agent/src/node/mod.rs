@@ -125,7 +125,7 @@ impl NodeReporter {
 
     /// Reports addresses from a cloud controller that make this node unreachable, unless `last` is the same warning.
     fn check_addresses(&self, known: &NodeStatus, last: &mut Option<String>) {
-        let warning = self.object.cloud.address_warning(self.object.ip, known);
+        let warning = self.object.cloud.address_warning(self.object.ips[0], known);
         if let Some(message) = warning.as_ref().filter(|_| warning != *last) {
             tracing::warn!("{message}");
             self.events.node(true, "InvalidNodeAddress", message.clone());

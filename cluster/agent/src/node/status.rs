@@ -31,7 +31,8 @@ const ATTACHED_BY_CONTROLLER: &str = "volumes.kubernetes.io/controller-managed-a
 /// The Node object of this node, and what its status reports on.
 pub struct NodeObject {
     pub name: String,
-    pub ip: IpAddr,
+    /// One for each address family; not empty.
+    pub ips: Vec<IpAddr>,
     /// Port of the agent's HTTPS server.
     pub port: u16,
     /// Labels besides the well-known ones.
@@ -72,7 +73,10 @@ impl NodeObject {
         let mut annotations = BTreeMap::from([(ATTACHED_BY_CONTROLLER.to_owned(), "true".to_owned())]);
         if self.cloud.is_external {
             // Also for a detected address: the node's certificate and the pod network depend on it.
-            annotations.insert(PROVIDED_NODE_IP.to_owned(), self.ip.to_string());
+            annotations.insert(
+                PROVIDED_NODE_IP.to_owned(),
+                self.ips.iter().map(ToString::to_string).collect::<Vec<_>>().join(","),
+            );
         }
         Node {
             metadata: ObjectMeta {
@@ -109,7 +113,8 @@ impl NodeObject {
         }
         NodeStatus {
             addresses: (!self.cloud.owns_addresses(known)).then(|| {
-                vec![address("InternalIP", self.ip.to_string()), address("Hostname", self.name.clone())]
+                let internal = self.ips.iter().map(|ip| address("InternalIP", ip.to_string()));
+                internal.chain([address("Hostname", self.name.clone())]).collect()
             }),
             capacity: Some(capacity),
             allocatable: Some(allocatable),

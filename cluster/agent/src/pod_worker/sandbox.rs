@@ -31,7 +31,7 @@ pub struct SandboxManager {
     pub events: EventRecorder,
     pub metrics: Metrics,
     pub node_name: String,
-    pub node_ip: IpAddr,
+    pub node_ips: Vec<IpAddr>,
     /// Maximum number of processes and threads per pod. A resize leaves it unchanged.
     pub pod_max_pids: Option<u64>,
     /// Directory of all container logs.
@@ -61,7 +61,7 @@ impl SandboxManager {
         let created = self.metrics.operation("run_podsandbox", self.runtime.create_sandbox(spec)).await;
         let created = created.map_err(|e| format!("rpc error: {e}"))?;
         let ips = if in_host {
-            vec![self.node_ip]
+            self.node_ips.clone()
         } else if created.handler.as_ref().is_some_and(Handler::has_own_network_stack) {
             self.attach_once(pod, &created).await?
         } else {

@@ -30,7 +30,7 @@ pub(crate) fn serving_names(cfg: &Config) -> Vec<String> {
             .to_vec();
     names.push(format!("kubernetes.default.svc.{domain}"));
     names.push(cfg.name.clone());
-    names.extend(cfg.service_cidr.hosts().next().map(|first| first.to_string()));
+    names.push(cfg.api_service_ip().to_string());
     names.push(host_of(&cfg.advertise).to_owned());
     if !cfg.listen.ip().is_unspecified() {
         names.push(cfg.listen.ip().to_string());

@@ -22,7 +22,7 @@ pub(super) fn cluster_objects(cfg: &Config) -> Batch {
         json!({
             "apiVersion": "networking.k8s.io/v1", "kind": "ServiceCIDR",
             "metadata": {"name": "kubernetes"},
-            "spec": {"cidrs": [cfg.service_cidr.to_string()]},
+            "spec": {"cidrs": cfg.service_cidrs},
         }),
     ));
     batch.push(("services", kubernetes_service(cfg)));
@@ -79,7 +79,7 @@ fn storage_class() -> Value {
 }
 
 fn kubernetes_service(cfg: &Config) -> Value {
-    let first = cfg.service_cidr.hosts().next().map(|a| a.to_string());
+    let first = cfg.api_service_ip();
     let port = cfg.advertise.rsplit_once(':').and_then(|(_, p)| p.parse::<u16>().ok()).unwrap_or(6443);
     json!({
         "apiVersion": "v1", "kind": "Service",

@@ -69,11 +69,11 @@ fn services(cfg: Config, store: store::Store, stages: &Stages) -> Result<Service
         webhook_metrics: WebhookMetrics::new(&cfg.registry)?,
         policy_metrics: PolicyMetrics::new(&cfg.registry)?,
         stages: stages.clone(),
-        service_cidr: cfg.service_cidr,
+        service_cidrs: cfg.service_cidrs.clone(),
         has_load_balancer: cfg.admission.has_load_balancer,
     };
     let admission = Admission::new(handles, &cfg.admission)?;
-    let ranges = Ranges::new(cfg.service_cidr, cfg.node_ports.clone());
+    let ranges = Ranges::new(cfg.service_cidrs.clone(), cfg.node_ports.clone());
     let writer = Writer::new(store.clone(), served.clone(), admission, webhooks.clone(), ranges);
     let writer = Arc::new(writer);
     let authn = Authn::new(writer.clone(), cfg.pki.clone(), authentication_settings(&cfg), &cfg.registry)?;

@@ -124,7 +124,7 @@ async fn write_endpoints(services: &Arc<Services>, running: &BTreeSet<(IpAddr, u
             "name": "kubernetes", "namespace": "default",
             "labels": {"kubernetes.io/service-name": "kubernetes"},
         },
-        "addressType": "IPv4",
+        "addressType": if services.cfg.api_service_ip().is_ipv4() { "IPv4" } else { "IPv6" },
         "endpoints": addresses.iter().map(|ip| json!({"addresses": [ip], "conditions": ready})).collect::<Vec<_>>(),
         "ports": [{"name": "https", "port": port, "protocol": "TCP"}],
     });

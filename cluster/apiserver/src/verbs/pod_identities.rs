@@ -4,7 +4,7 @@
 //! stored and not in discovery: it is a watch of all pods in JSON, without their other fields.
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use api::Status;
@@ -75,7 +75,10 @@ fn identity(stored: &[u8]) -> Value {
     });
     let (spec, status) = (spec.unwrap_or_default(), status.unwrap_or_default());
     let has_ended = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
-    let address = status.pod_ip.and_then(|ip| ip.parse::<Ipv4Addr>().ok());
+    let owned = |ip: Option<String>| {
+        ip?.parse::<IpAddr>().ok().filter(|_| !has_ended && spec.host_network != Some(true))
+    };
+    let second = status.pod_ips.into_iter().flatten().nth(1).and_then(|entry| entry.ip);
     let init = spec.init_containers.iter().flatten();
     let sidecars = init.filter(|container| container.restart_policy.as_deref() == Some("Always"));
     let ports = spec.containers.iter().flatten().chain(sidecars).flat_map(|c| c.ports.iter().flatten());
@@ -84,14 +87,18 @@ fn identity(stored: &[u8]) -> Value {
         Some(json!({"name": name, "protocol": port.protocol.as_deref().unwrap_or("TCP"), "port": number}))
     });
     let Metadata { name, namespace, uid, labels } = metadata;
-    json!({
+    let mut identity = json!({
         "apiVersion": format!("{GROUP}/v1"),
         "kind": "PodIdentity",
         "metadata": {"name": name, "namespace": namespace, "uid": uid, "labels": labels},
         "nodeName": spec.node_name.as_deref().unwrap_or_default(),
-        "address": address.filter(|_| !has_ended && spec.host_network != Some(true)),
+        "address": owned(status.pod_ip),
         "ports": ports.collect::<Vec<_>>(),
-    })
+    });
+    if let Some(address) = owned(second) {
+        identity["secondAddress"] = json!(address);
+    }
+    identity
 }
 
 /// The fields of a pod that its identity depends on. The others are skipped without allocations.
@@ -139,6 +146,13 @@ struct PodStatus {
     phase: Option<String>,
     #[serde(rename = "podIP")]
     pod_ip: Option<String>,
+    #[serde(rename = "podIPs")]
+    pod_ips: Option<Vec<PodIp>>,
+}
+
+#[derive(Deserialize)]
+struct PodIp {
+    ip: Option<String>,
 }
 
 #[cfg(test)]
@@ -156,7 +170,8 @@ mod tests {
             (true, "Running", json!("192.0.2.1"), json!(null)),
         ] {
             let pod = json!({"metadata": {"name": "p"}, "spec": {"hostNetwork": host_network},
-                "status": {"phase": phase, "podIP": ip}});
+                "status": {"phase": phase, "podIP": ip, "podIPs": [{"ip": ip}, {"ip": ip}]}});
+            assert_eq!(identity(pod.to_string().as_bytes())["secondAddress"], expected, "{pod}");
             assert_eq!(identity(pod.to_string().as_bytes())["address"], expected, "{pod}");
         }
     }

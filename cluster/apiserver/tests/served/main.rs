@@ -12,6 +12,7 @@ mod cluster_info;
 mod controllers;
 mod custom_resources;
 mod devices;
+mod dual_stack;
 mod fairness;
 mod identity;
 mod invalid_input;

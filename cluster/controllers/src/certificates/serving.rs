@@ -9,7 +9,7 @@ use crate::{
     servers::{RunningServer, ServerNames, host_of, members, running_servers},
 };
 use client::Cache;
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 use std::{
@@ -24,7 +24,7 @@ pub(super) struct OwnNames {
     servers: Vec<RunningServer>,
     /// Names and addresses of servers.
     reserved: BTreeSet<String>,
-    services: Ipv4Net,
+    services: Vec<IpNet>,
 }
 
 /// Names and addresses in a node's status.
@@ -63,7 +63,7 @@ impl OwnNames {
         let names = own.certificate.iter().map(|name| normalized(name));
         let running = servers.iter().map(|server| normalized(host_of(&server.address)));
         let reserved = hosts.chain(names).chain(running).collect();
-        Ok(OwnNames { nodes, servers, reserved, services: own.service_cidr })
+        Ok(OwnNames { nodes, servers, reserved, services: own.service_cidrs.clone() })
     }
 
     /// Checks the names and addresses that `node` requests.
@@ -101,7 +101,7 @@ impl OwnNames {
         if self.reserved.contains(&text) && !self.has_server_at(node, &text) {
             return Err("an address is that of a server on another machine");
         }
-        let is_service = matches!(address, IpAddr::V4(v4) if self.services.contains(&v4));
+        let is_service = self.services.iter().any(|range| range.contains(&address));
         match address.is_loopback() || address.is_unspecified() || address.is_multicast() || is_service {
             true => Err("an address cannot be a node's"),
             false => Ok(()),
@@ -166,7 +166,7 @@ mod tests {
                 server("s4", "10.0.0.4:6443", "m4"),
             ],
             reserved: reserved.into_iter().chain(["api.example.com", "s1"]).map(str::to_owned).collect(),
-            services: "10.96.0.0/16".parse().unwrap(),
+            services: vec!["10.96.0.0/16".parse().unwrap()],
         }
     }
 

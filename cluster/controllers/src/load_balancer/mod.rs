@@ -1,11 +1,12 @@
-//! LoadBalancer Services: assigns addresses from the servers' pool. Nodes announce them with ARP.
+//! LoadBalancer Services: assigns addresses from the servers' pool. Nodes announce them with ARP or neighbour discovery.
 //!
 //! The statuses of the Services are the only record of assigned addresses.
 //!
-//! - `pool`: ranges of addresses; `plan`: the address of one Service
+//! - `pool`: ranges of addresses; `plan`: the address of one Service; `sharing`: Services with the same address
 
 mod plan;
 mod pool;
+mod sharing;
 
 pub use pool::AddressRange;
 
@@ -26,7 +27,7 @@ use k8s_openapi::{
 use kube::api::{ListParams, Patch, PatchParams};
 use plan::{CONDITION, Outcome, assigned_message, condition, plan};
 use serde_json::json;
-use std::{cell::LazyCell, collections::HashMap, net::Ipv4Addr, time::Duration};
+use std::{cell::LazyCell, collections::HashMap, net::IpAddr, time::Duration};
 use tokio::sync::Mutex;
 
 /// Interval at which a Service without an address is checked again.
@@ -61,7 +62,7 @@ struct LoadBalancerController {
     pool: Vec<AddressRange>,
     recorder: Recorder,
     /// Addresses of failed writes, which may have been applied nevertheless. The lock serializes assignments.
-    attempts: Mutex<HashMap<ObjectKey, Ipv4Addr>>,
+    attempts: Mutex<HashMap<ObjectKey, Vec<IpAddr>>>,
 }
 
 #[async_trait]
@@ -79,25 +80,34 @@ impl Controller for LoadBalancerController {
             let used = LazyCell::new(|| {
                 let mut used = used_addresses(caches, Some(key));
                 used.extend(
-                    attempts.values().map(|address| ((*address).into(), "being assigned to another Service")),
+                    attempts
+                        .values()
+                        .flatten()
+                        .map(|address| (*address, "being assigned to another Service")),
                 );
                 used
             });
             let ranges = caches.service_cidrs.list();
-            plan(&service, &self.pool, &|address| {
-                let is_cluster_ip = ranges.iter().any(|range| is_served_in(range, address.into()));
-                used.get(&address.into())
-                    .copied()
-                    .or(is_cluster_ip.then_some("in the range of a ServiceCIDR"))
+            let shared = sharing::shared_addresses(&service, || caches.services.list());
+            let pool: Vec<_> =
+                shared.iter().copied().map(AddressRange::from).chain(self.pool.iter().copied()).collect();
+            plan(&service, &pool, &|address| {
+                if shared.contains(&address) && !attempts.values().flatten().any(|other| *other == address) {
+                    return None;
+                }
+                let is_cluster_ip = ranges.iter().any(|range| is_served_in(range, address));
+                used.get(&address).copied().or(is_cluster_ip.then_some("in the range of a ServiceCIDR"))
             })
         };
         let status = desired_status(&service, &outcome, Timestamp::now());
         if service.status.as_ref() != Some(&status) {
-            if let Outcome::Assigned(address) = outcome {
-                if !has_address(&service, address) && self.is_stored(address).await? {
-                    return Ok(Some(CACHE_DELAY));
+            if let Outcome::Assigned(addresses) = &outcome {
+                for &address in addresses {
+                    if !has_address(&service, address) && self.is_stored(address, &service).await? {
+                        return Ok(Some(CACHE_DELAY));
+                    }
                 }
-                attempts.insert(key.clone(), address);
+                attempts.insert(key.clone(), addresses.clone());
             }
             let patch = json!({ "metadata": { "resourceVersion": service.metadata.resource_version },
                 "status": { "loadBalancer": status.load_balancer, "conditions": status.conditions } });
@@ -113,18 +123,20 @@ impl Controller for LoadBalancerController {
 }
 
 impl LoadBalancerController {
-    /// Returns whether a Service has the address according to a consistent read. The cache of a new leader may lack the last
-    /// assignments of its predecessor.
-    async fn is_stored(&self, address: Ipv4Addr) -> Result<bool, kube::Error> {
+    /// Returns whether a Service that cannot share it has the address, according to a consistent read. The cache of a new
+    /// leader may lack the last assignments of its predecessor.
+    async fn is_stored(&self, address: IpAddr, wanting: &Service) -> Result<bool, kube::Error> {
         let balancers = ListParams::default().fields("spec.type=LoadBalancer");
         let stored = kube::Api::<Service>::all(self.context.client.clone()).list(&balancers).await?;
-        Ok(stored.iter().any(|service| has_address(service, address)))
+        Ok(stored
+            .iter()
+            .any(|service| has_address(service, address) && !sharing::can_share(wanting, service)))
     }
 
     fn record_event(&self, service: &Service, outcome: &Outcome) {
         match outcome {
-            Outcome::Assigned(address) => {
-                self.recorder.event_for(service, EventType::Normal, "Assigned", assigned_message(*address));
+            Outcome::Assigned(addresses) => {
+                self.recorder.event_for(service, EventType::Normal, "Assigned", assigned_message(addresses));
             }
             Outcome::Pending(reason, message) => {
                 self.recorder.event_for(service, EventType::Warning, reason, message)
@@ -144,11 +156,15 @@ fn desired_status(service: &Service, outcome: &Outcome, now: Timestamp) -> Servi
             return status;
         }
         Outcome::Pending(reason, message) => ("False", *reason, message.clone()),
-        Outcome::Assigned(address) => {
-            let (ip, ip_mode) = (Some(address.to_string()), Some("VIP".to_owned()));
-            let ingress = Some(vec![LoadBalancerIngress { ip, ip_mode, ..Default::default() }]);
+        Outcome::Assigned(addresses) => {
+            let entry = |ip: &IpAddr| LoadBalancerIngress {
+                ip: Some(ip.to_string()),
+                ip_mode: Some("VIP".to_owned()),
+                ..Default::default()
+            };
+            let ingress = Some(addresses.iter().map(entry).collect());
             status.load_balancer = Some(LoadBalancerStatus { ingress });
-            ("True", "Assigned", assigned_message(*address))
+            ("True", "Assigned", assigned_message(addresses))
         }
     };
     let since =
@@ -173,7 +189,7 @@ fn is_balancer(service: &Service) -> bool {
     service.spec.as_ref().is_some_and(|spec| spec.type_.as_deref() == Some("LoadBalancer"))
 }
 
-fn has_address(service: &Service, address: Ipv4Addr) -> bool {
+fn has_address(service: &Service, address: IpAddr) -> bool {
     let mut ingress = balancer_status(service).into_iter().flat_map(|status| status.ingress.iter().flatten());
     ingress.any(|ingress| ingress.ip == Some(address.to_string()))
 }

@@ -1,8 +1,8 @@
-//! Decides the address of one LoadBalancer Service.
+//! Decides the addresses of one LoadBalancer Service.
 
 use super::pool::AddressRange;
 use k8s_openapi::{api::core::v1::Service, apimachinery::pkg::apis::meta::v1::Condition};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 /// Type of the condition of a Service that this controller handles. Nodes announce its address if it is true.
 pub(super) const CONDITION: &str = "trireme.io/AddressAssigned";
@@ -14,7 +14,8 @@ const CLASS: &str = "trireme.io/layer2";
 pub(super) enum Outcome {
     /// The Service is not one of this controller, and has no condition of it.
     Foreign,
-    Assigned(Ipv4Addr),
+    /// At most one for each family of the Service; not empty.
+    Assigned(Vec<IpAddr>),
     /// It has no address: the reason and the message.
     Pending(&'static str, String),
 }
@@ -25,38 +26,56 @@ pub(super) enum Outcome {
 pub(super) fn plan(
     service: &Service,
     pool: &[AddressRange],
-    user_of: &dyn Fn(Ipv4Addr) -> Option<&'static str>,
+    user_of: &dyn Fn(IpAddr) -> Option<&'static str>,
 ) -> Outcome {
     let Some(spec) = service.spec.as_ref().filter(|spec| spec.type_.as_deref() == Some("LoadBalancer"))
     else {
         return Outcome::Foreign;
     };
     let ingress =
-        service.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref()?.first());
-    let current = ingress.and_then(|ingress| ingress.ip.as_ref()?.parse().ok());
-    let current =
-        current.filter(|address| condition(service).is_some_and(|c| c.message == assigned_message(*address)));
+        service.status.iter().filter_map(|status| status.load_balancer.as_ref()?.ingress.as_ref()).flatten();
+    let mut current: Vec<IpAddr> =
+        ingress.clone().filter_map(|ingress| ingress.ip.as_ref()?.parse().ok()).collect();
+    if condition(service).is_none_or(|condition| condition.message != assigned_message(&current)) {
+        current.clear();
+    }
     let is_requested = match spec.load_balancer_class.as_deref() {
         Some(class) => class == CLASS,
-        None => !pool.is_empty() || current.is_some(),
+        None => !pool.is_empty() || !current.is_empty(),
     };
     // An address without this condition is that of another controller.
-    if !is_requested || (ingress.is_some() && current.is_none()) {
+    if !is_requested || (ingress.count() > 0 && current.is_empty()) {
         return Outcome::Foreign;
     }
-    let chosen = match spec.load_balancer_ip.as_deref().filter(|text| !text.is_empty()) {
-        Some(text) if text.parse().ok() != current || current.is_none() => requested(text, pool, user_of),
-        _ => current.map_or_else(|| first_free(pool, user_of), Outcome::Assigned),
+    // A cluster with one family accepts Services that ask for both.
+    let served = spec.cluster_ips.as_ref().map_or(1, Vec::len);
+    let mut families: Vec<bool> =
+        spec.ip_families.iter().flatten().take(served).map(|name| name == "IPv4").collect();
+    families.extend(families.is_empty().then_some(true));
+    let request = spec.load_balancer_ip.as_deref().filter(|text| !text.is_empty());
+    let choose = |is_ipv4: bool| {
+        let current = current.iter().copied().find(|address| address.is_ipv4() == is_ipv4);
+        let pool: Vec<_> = pool.iter().copied().filter(|range| range.is_ipv4() == is_ipv4).collect();
+        let chosen = match request.filter(|text| families.len() == 1 || text.contains(':') != is_ipv4) {
+            Some(text) if text.parse().ok() != current || current.is_none() => {
+                requested(text, &pool, user_of)
+            }
+            _ => current.map_or_else(|| first_free(&pool, user_of), Ok),
+        };
+        chosen.or_else(|pending| current.ok_or(pending))
     };
-    match (chosen, current) {
-        (Outcome::Pending(..), Some(address)) => Outcome::Assigned(address),
-        (chosen, _) => chosen,
+    let mut chosen: Vec<_> = families.iter().map(|is_ipv4| choose(*is_ipv4)).collect();
+    let addresses: Vec<IpAddr> = chosen.iter().flatten().copied().collect();
+    match chosen.swap_remove(0) {
+        Err(pending) if addresses.is_empty() => pending,
+        _ => Outcome::Assigned(addresses),
     }
 }
 
-/// Returns the message of the condition for an address. It identifies the addresses that this controller has assigned.
-pub(super) fn assigned_message(address: Ipv4Addr) -> String {
-    format!("Assigned the address {address}")
+/// Returns the message of the condition for addresses. It identifies those that this controller has assigned.
+pub(super) fn assigned_message(addresses: &[IpAddr]) -> String {
+    let list: Vec<String> = addresses.iter().map(ToString::to_string).collect();
+    format!("Assigned the address{} {}", if list.len() > 1 { "es" } else { "" }, list.join(" and "))
 }
 
 /// Returns the condition of this controller.
@@ -67,26 +86,29 @@ pub(super) fn condition(service: &Service) -> Option<&Condition> {
 fn requested(
     text: &str,
     pool: &[AddressRange],
-    user_of: &dyn Fn(Ipv4Addr) -> Option<&'static str>,
-) -> Outcome {
+    user_of: &dyn Fn(IpAddr) -> Option<&'static str>,
+) -> Result<IpAddr, Outcome> {
     let Some(address) = text.parse().ok().filter(|address| pool.iter().any(|range| range.contains(*address)))
     else {
         let message =
             format!("spec.loadBalancerIP {text} is not among the servers' --load-balancer-addresses");
-        return Outcome::Pending("AddressNotInPool", message);
+        return Err(Outcome::Pending("AddressNotInPool", message));
     };
     match user_of(address) {
-        Some(user) => Outcome::Pending("AddressInUse", format!("spec.loadBalancerIP {text} is {user}")),
-        None => Outcome::Assigned(address),
+        Some(user) => Err(Outcome::Pending("AddressInUse", format!("spec.loadBalancerIP {text} is {user}"))),
+        None => Ok(address),
     }
 }
 
-fn first_free(pool: &[AddressRange], user_of: &dyn Fn(Ipv4Addr) -> Option<&'static str>) -> Outcome {
+fn first_free(
+    pool: &[AddressRange],
+    user_of: &dyn Fn(IpAddr) -> Option<&'static str>,
+) -> Result<IpAddr, Outcome> {
     match pool.iter().flat_map(AddressRange::addresses).find(|address| user_of(*address).is_none()) {
-        Some(address) => Outcome::Assigned(address),
+        Some(address) => Ok(address),
         None => {
             let message = "No address is free: add a range to the servers' --load-balancer-addresses";
-            Outcome::Pending("PoolExhausted", message.to_owned())
+            Err(Outcome::Pending("PoolExhausted", message.to_owned()))
         }
     }
 }
@@ -96,6 +118,21 @@ mod tests {
     use super::*;
     use crate::testing::{START, object};
     use serde_json::json;
+
+    #[test]
+    fn a_service_gets_an_address_for_each_of_its_families() {
+        let pool = ["192.0.2.1", "fd00::/126"].map(|range| range.parse().unwrap());
+        for (pool, families, request, expected) in [
+            (&pool[..], &["IPv6", "IPv4"][..], "", &["fd00::1", "192.0.2.1"][..]),
+            (&pool, &["IPv4", "IPv6"], "fd00::3", &["192.0.2.1", "fd00::3"]),
+            (&pool, &["IPv6"], "", &["fd00::1"]),
+            (&pool[..1], &["IPv6", "IPv4"], "", &["192.0.2.1"]),
+        ] {
+            let spec = json!({ "type": "LoadBalancer", "ipFamilies": families, "clusterIPs": families, "loadBalancerIP": request });
+            let expected = Outcome::Assigned(expected.iter().map(|text| text.parse().unwrap()).collect());
+            assert_eq!(plan(&object(json!({ "spec": spec })), pool, &|_| None), expected, "{spec}");
+        }
+    }
 
     #[test]
     fn services_get_and_keep_addresses() {
@@ -125,18 +162,18 @@ mod tests {
             ("", class, None, None, "PoolExhausted"),
         ] {
             spec.as_object_mut().unwrap().entry("type").or_insert("LoadBalancer".into());
-            let address = |last: u8| Ipv4Addr::new(192, 0, 2, last);
+            let address = |last: u8| IpAddr::from([192, 0, 2, last]);
             let ingress = status.map(|last| [json!({ "ip": address(last).to_string() })]);
             let conditions = condition.map(|last| {
                 [json!({ "type": CONDITION, "status": "True", "reason": "Assigned", "lastTransitionTime": START,
-                    "message": assigned_message(address(last)) })]
+                    "message": assigned_message(&[address(last)]) })]
             });
             let service = json!({ "spec": spec, "status": { "loadBalancer": { "ingress": ingress }, "conditions": conditions } });
             let pool = Vec::from_iter(pool.parse().ok());
             let found =
                 match plan(&object(service.clone()), &pool, &|ip| (ip == address(1)).then_some("taken")) {
                     Outcome::Foreign => "foreign".to_owned(),
-                    Outcome::Assigned(address) => address.to_string(),
+                    Outcome::Assigned(addresses) => addresses[0].to_string(),
                     Outcome::Pending(reason, _) => reason.to_owned(),
                 };
             assert_eq!(found, expected, "{service}");

@@ -16,8 +16,8 @@ use kube::{
 use std::{collections::HashSet, sync::Arc, time::Duration};
 use tokio::sync::Mutex;
 
-/// Runs the controller: every node gets a range of `cluster_cidr` with the prefix length `mask_size`.
-pub(crate) async fn run(context: ControllerContext, cluster_cidr: IpNet, mask_size: u8) {
+/// Runs the controller: every node gets a range of each network, with the prefix length beside it.
+pub(crate) async fn run(context: ControllerContext, cluster_cidrs: Vec<(IpNet, u8)>) {
     let nodes = context.caches.nodes.clone();
     // A released range is assigned to nodes that wait for one.
     let waiting = nodes.clone();
@@ -26,15 +26,14 @@ pub(crate) async fn run(context: ControllerContext, cluster_cidr: IpNet, mask_si
         None => waiting
             .list()
             .iter()
-            .filter(|n| range_of(n).is_none())
+            .filter(|n| ranges_of(n).is_empty())
             .map(|n| ObjectKey::from_object(&**n))
             .collect(),
     });
     let recorder = context.recorder("cidrAllocator");
     let controller = NodeIpamController {
         context: context.clone(),
-        cluster_cidr,
-        mask_size,
+        cluster_cidrs,
         recorder,
         one_at_a_time: Mutex::new(()),
     };
@@ -43,8 +42,7 @@ pub(crate) async fn run(context: ControllerContext, cluster_cidr: IpNet, mask_si
 
 struct NodeIpamController {
     context: ControllerContext,
-    cluster_cidr: IpNet,
-    mask_size: u8,
+    cluster_cidrs: Vec<(IpNet, u8)>,
     recorder: Recorder,
     /// Serializes assignments: two at a time would choose the same range.
     one_at_a_time: Mutex<()>,
@@ -59,25 +57,30 @@ impl Controller for NodeIpamController {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
         let nodes = &self.context.caches.nodes;
         let _guard = self.one_at_a_time.lock().await;
-        let Some(node) = nodes.get("", &key.name).filter(|n| range_of(n).is_none()) else { return Ok(None) };
-        let Some(range) = plan(self.cluster_cidr, self.mask_size, &nodes.list()) else {
+        let Some(node) = nodes.get("", &key.name).filter(|n| ranges_of(n).is_empty()) else {
+            return Ok(None);
+        };
+        let all = nodes.list();
+        let ranges: Option<Vec<IpNet>> =
+            self.cluster_cidrs.iter().map(|(cidr, size)| plan(*cidr, *size, &all)).collect();
+        let Some(ranges) = ranges else {
             let message = format!("Node {} has no pod addresses: all ranges are in use", key.name);
             self.recorder.event_for(&*node, EventType::Warning, "CIDRNotAvailable", message);
             return Ok(None);
         };
-        let range = range.to_string();
         let patch = serde_json::json!({ "metadata": { "uid": node.metadata.uid },
-            "spec": { "podCIDR": range, "podCIDRs": [range] } });
+            "spec": { "podCIDR": ranges[0], "podCIDRs": ranges } });
         let api: Api<Node> = Api::all(self.context.client.clone());
         let patched = api.patch(name(&node.metadata), &PatchParams::default(), &Patch::Merge(patch)).await?;
-        tracing::info!(node = %key.name, %range, "pod address range assigned");
+        tracing::info!(node = %key.name, ?ranges, "pod address range assigned");
         nodes.record_write(patched);
         Ok(None)
     }
 }
 
-fn range_of(node: &Node) -> Option<IpNet> {
-    node.spec.as_ref()?.pod_cidr.as_deref()?.parse().ok()
+fn ranges_of(node: &Node) -> Vec<IpNet> {
+    let texts = node.spec.iter().flat_map(|spec| spec.pod_cidr.iter().chain(spec.pod_cidrs.iter().flatten()));
+    texts.filter_map(|text| text.parse().ok()).collect()
 }
 
 /// Returns the first range of the cluster that no node has.
@@ -85,7 +88,7 @@ fn plan(cluster: IpNet, mask_size: u8, nodes: &[Arc<Node>]) -> Option<IpNet> {
     let length = mask_size.max(cluster.prefix_len());
     // Ranges of another size exist if nodes were created manually.
     let (same_length, other_lengths): (HashSet<IpNet>, HashSet<IpNet>) =
-        nodes.iter().filter_map(|node| range_of(node)).partition(|range| range.prefix_len() == length);
+        nodes.iter().flat_map(|node| ranges_of(node)).partition(|range| range.prefix_len() == length);
     let overlaps =
         |range: &IpNet| other_lengths.iter().any(|other| other.contains(range) || range.contains(other));
     cluster.subnets(length).ok()?.find(|range| !same_length.contains(range) && !overlaps(range))
@@ -111,6 +114,9 @@ mod tests {
         assert_eq!(next(&all[1..]).as_deref(), Some("10.244.0.0/24"));
         let manual = [node("10.244.0.0/22"), node("10.244.4.128/25"), node("10.9.0.0/16")];
         assert_eq!(next(&manual).as_deref(), Some("10.244.5.0/24"));
+        let dual =
+            Arc::new(object::<Node>(json!({ "spec": { "podCIDRs": ["10.244.0.0/24", "fd00::/64"] } })));
+        assert_eq!(plan("fd00::/56".parse().unwrap(), 64, &[dual]), "fd00:0:0:1::/64".parse().ok());
         assert_eq!(plan(cluster, 25, &manual), "10.244.4.0/25".parse().ok());
     }
 }

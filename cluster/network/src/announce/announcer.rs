@@ -1,8 +1,9 @@
 //! Runs the election on one interface.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
+use std::os::fd::OwnedFd;
 use std::time::Instant;
 
 use prometheus::IntGauge;
@@ -11,7 +12,7 @@ use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 use super::election::{Election, Frame, Station, TICK};
-use super::frames::{ETHERTYPE_ADVERTISEMENT, ETHERTYPE_ARP, Mac, Payload};
+use super::frames::{ETHERTYPE_ADVERTISEMENT, ETHERTYPE_ARP, ETHERTYPE_IPV6, Mac, Payload};
 use super::socket::PacketSocket;
 
 /// Number of waiting frames of each socket that are read before a tick.
@@ -21,17 +22,20 @@ const MAX_BACKLOG: usize = 1000;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Assignment {
     /// Addresses that this node may announce.
-    pub addresses: BTreeSet<Ipv4Addr>,
+    pub addresses: BTreeSet<IpAddr>,
     /// Addresses of the nodes that the servers cannot reach.
-    pub unreachable: BTreeSet<Ipv4Addr>,
+    pub unreachable: BTreeSet<IpAddr>,
 }
 
 pub struct Announcer {
     election: Election,
+    /// For ARP or neighbour discovery, as the family of the station requires.
     arp: PacketSocket,
+    /// Multicast memberships of IPv6 addresses.
+    groups: BTreeMap<IpAddr, OwnedFd>,
     advertisements: PacketSocket,
     /// Owned addresses, as last logged and counted.
-    reported: BTreeSet<Ipv4Addr>,
+    reported: BTreeSet<IpAddr>,
     announced: IntGauge,
 }
 
@@ -39,7 +43,11 @@ impl Announcer {
     pub fn open(interface: u32, own: Station, announced: IntGauge) -> io::Result<Self> {
         Ok(Self {
             election: Election::new(own),
-            arp: PacketSocket::open(interface, ETHERTYPE_ARP)?,
+            arp: PacketSocket::open(
+                interface,
+                if own.interface_ip.is_ipv4() { ETHERTYPE_ARP } else { ETHERTYPE_IPV6 },
+            )?,
+            groups: BTreeMap::new(),
             advertisements: PacketSocket::open(interface, ETHERTYPE_ADVERTISEMENT)?,
             reported: BTreeSet::new(),
             announced,
@@ -69,6 +77,14 @@ impl Announcer {
     }
 
     fn assign(&mut self, assignment: &Assignment) {
+        self.groups.retain(|address, _| assignment.addresses.contains(address));
+        for &address in &assignment.addresses {
+            let (IpAddr::V6(ipv6), false) = (address, self.groups.contains_key(&address)) else { continue };
+            match self.arp.join_solicitations(ipv6) {
+                Ok(member) => self.groups.extend([(address, member)]),
+                Err(error) => tracing::warn!(%address, %error, "cannot receive neighbour solicitations"),
+            }
+        }
         let now = Instant::now();
         self.election.set_unreachable(&assignment.unreachable, now);
         let frames = self.election.set_addresses(&assignment.addresses, now);
@@ -103,8 +119,9 @@ impl Announcer {
     fn send(&self, frames: impl IntoIterator<Item = Frame>) {
         for (to, payload) in frames {
             let socket = if matches!(payload, Payload::Arp(_)) { &self.arp } else { &self.advertisements };
+            let (to, bytes) = payload.encode(to);
             // Like a lost frame: the election repeats or tolerates it.
-            if let Err(error) = socket.send(to, &payload.encode()) {
+            if let Err(error) = socket.send(to, &bytes) {
                 tracing::debug!(%error, "cannot send a frame");
             }
         }

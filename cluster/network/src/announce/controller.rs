@@ -1,7 +1,7 @@
 //! Control loop that gives each interface the addresses that this node may announce on it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use client::ObjectKey;
@@ -13,10 +13,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::announcer::{Announcer, Assignment};
 use super::election::Station;
-use super::eligible::{eligible_address, is_unreachable};
+use super::eligible::{eligible_addresses, is_unreachable};
 use crate::caches::{Caches, SERVICES_TO_ANNOUNCE, SLICES_BY_SERVICE};
+use crate::family::Address;
 use crate::kernel::{Interface, Kernel, KernelError};
-use crate::overlay::peer;
+use crate::overlay::node_ip;
 
 /// Interval at which the interfaces are read while there are addresses.
 const INTERFACES_INTERVAL: Duration = Duration::from_millis(500);
@@ -24,7 +25,8 @@ const INTERFACES_INTERVAL: Duration = Duration::from_millis(500);
 /// Keeps the announcers in sync with the Services and the interfaces.
 pub struct AnnouncementController {
     pub node_name: String,
-    pub node_ip: Ipv4Addr,
+    /// One for each family; the first identifies the node.
+    pub node_ips: Vec<IpAddr>,
     pub caches: Caches,
     pub kernel: Kernel,
     /// Set while the service proxy has the rules of all Services.
@@ -78,22 +80,26 @@ impl AnnouncementController {
         interfaces: &[Interface],
         shutdown: &CancellationToken,
     ) -> Result<(), KernelError> {
-        let mut desired: BTreeMap<(u32, Station), BTreeSet<Ipv4Addr>> = BTreeMap::new();
+        let mut desired: BTreeMap<(u32, Station), BTreeSet<IpAddr>> = BTreeMap::new();
         for address in self.addresses() {
+            let Some(&own_ip) = self.node_ips.iter().find(|ip| ip.family() == address.family()) else {
+                continue;
+            };
             // An address outside all subnets needs a route of the clients to the nodes' segment.
             let in_subnet = interfaces.iter().filter(|interface| interface.address.contains(&address));
-            let own = || interfaces.iter().find(|interface| interface.address.addr() == self.node_ip);
+            let own = || interfaces.iter().find(|interface| interface.address.addr() == own_ip);
             let found = in_subnet.max_by_key(|interface| interface.address.prefix_len()).or_else(own);
             if let Some(Interface { index, mac, address: own, .. }) = found.filter(|found| found.has_carrier)
             {
-                let station = Station { node_ip: self.node_ip, interface_ip: own.addr(), mac: *mac };
+                let station = Station { node_ip: self.node_ips[0], interface_ip: own.addr(), mac: *mac };
                 desired.entry((*index, station)).or_default().insert(address);
             }
         }
         announcers.retain(|key, _| desired.contains_key(key));
         let nodes = self.caches.nodes.list();
-        let unreachable = nodes.iter().filter(|node| is_unreachable(node)).filter_map(|node| peer(node));
-        let unreachable: BTreeSet<Ipv4Addr> = unreachable.map(|node| node.node_ip).collect();
+        let unreachable = nodes.iter().filter(|node| is_unreachable(node));
+        let unreachable: BTreeSet<IpAddr> =
+            unreachable.filter_map(|node| node_ip(node, self.node_ips[0].family())).collect();
         for (key, addresses) in desired {
             let assignment = Assignment { addresses, unreachable: unreachable.clone() };
             if let Some(sender) = announcers.get(&key) {
@@ -109,15 +115,15 @@ impl AnnouncementController {
     }
 
     /// Returns the addresses that this node may announce.
-    fn addresses(&self) -> Vec<Ipv4Addr> {
+    fn addresses(&self) -> Vec<IpAddr> {
         let Some(node) = self.caches.nodes.get("", &self.node_name) else { return Vec::new() };
         let services = self.caches.services.by_index(SERVICES_TO_ANNOUNCE, "");
-        let eligible = services.iter().filter_map(|service| {
+        let eligible = services.iter().flat_map(|service| {
             let slices = self
                 .caches
                 .slices
                 .by_index(SLICES_BY_SERVICE, &ObjectKey::from_object(&**service).to_string());
-            eligible_address(service, &slices.iter().map(|slice| &**slice).collect::<Vec<_>>(), &node)
+            eligible_addresses(service, &slices.iter().map(|slice| &**slice).collect::<Vec<_>>(), &node)
         });
         eligible.collect()
     }

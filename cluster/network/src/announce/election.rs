@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use super::frames::{Advertisement, Arp, BROADCAST, MAX_CLAIMS, Mac, Payload};
@@ -35,8 +35,8 @@ const ANNOUNCEMENTS: u32 = 5;
 /// A node's interface on the segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Station {
-    pub node_ip: Ipv4Addr,
-    pub interface_ip: Ipv4Addr,
+    pub node_ip: IpAddr,
+    pub interface_ip: IpAddr,
     pub mac: Mac,
 }
 
@@ -46,9 +46,9 @@ pub type Frame = (Mac, Payload);
 /// State of the addresses that this node may announce on one interface.
 pub struct Election {
     own: Station,
-    addresses: BTreeMap<Ipv4Addr, Address>,
+    addresses: BTreeMap<IpAddr, Address>,
     /// Addresses of the nodes that the API servers report as unreachable.
-    unreachable: BTreeSet<Ipv4Addr>,
+    unreachable: BTreeSet<IpAddr>,
     ticks: u32,
 }
 
@@ -100,12 +100,12 @@ impl Election {
     }
 
     /// Returns the addresses that this node owns.
-    pub fn owned(&self) -> BTreeSet<Ipv4Addr> {
+    pub fn owned(&self) -> BTreeSet<IpAddr> {
         self.claims().map(|(address, _)| address).collect()
     }
 
     /// Sets the addresses that this node may announce. Returns the release of others that it has owned.
-    pub fn set_addresses(&mut self, addresses: &BTreeSet<Ipv4Addr>, now: Instant) -> Vec<Frame> {
+    pub fn set_addresses(&mut self, addresses: &BTreeSet<IpAddr>, now: Instant) -> Vec<Frame> {
         let released: Vec<_> = self.claims().filter(|(address, _)| !addresses.contains(address)).collect();
         self.addresses.retain(|address, _| addresses.contains(address));
         for address in addresses {
@@ -115,7 +115,7 @@ impl Election {
     }
 
     /// Sets the nodes that the servers cannot reach. Such an owner has outdated endpoints, and may not reach them.
-    pub fn set_unreachable(&mut self, nodes: &BTreeSet<Ipv4Addr>, now: Instant) {
+    pub fn set_unreachable(&mut self, nodes: &BTreeSet<IpAddr>, now: Instant) {
         for address in self.addresses.values_mut() {
             let Role::Standby(standby) = &mut address.role else { continue };
             if !nodes.contains(&standby.owner.node_ip) {
@@ -227,12 +227,12 @@ impl Election {
         ))
     }
 
-    fn claims(&self) -> impl Iterator<Item = (Ipv4Addr, u32)> {
+    fn claims(&self) -> impl Iterator<Item = (IpAddr, u32)> {
         let owned = self.addresses.iter().filter(|(_, address)| matches!(address.role, Role::Owner { .. }));
         owned.map(|(ip, address)| (*ip, address.term))
     }
 
-    fn advertise(&self, claims: &[(Ipv4Addr, u32)], is_release: bool) -> Vec<Frame> {
+    fn advertise(&self, claims: &[(IpAddr, u32)], is_release: bool) -> Vec<Frame> {
         let Station { node_ip, interface_ip, .. } = self.own;
         let advertisement =
             |claims: &[_]| Advertisement { is_release, node_ip, interface_ip, claims: claims.to_vec() };
@@ -244,7 +244,7 @@ impl Election {
 }
 
 /// Returns a node's own delay for an address. It spreads the addresses over the nodes.
-fn skew(node: Ipv4Addr, address: Ipv4Addr) -> Duration {
+fn skew(node: IpAddr, address: IpAddr) -> Duration {
     let mut hasher = DefaultHasher::new();
     (node, address).hash(&mut hasher);
     Duration::from_millis(hasher.finish() % MAX_SKEW_MS)

@@ -1,7 +1,7 @@
 //! Announces the addresses of LoadBalancer Services on the nodes' Ethernet segments: for each address one elected node
-//! answers ARP requests, and its service proxy forwards the connections.
+//! answers ARP requests or neighbour solicitations, and its service proxy forwards the connections.
 //!
-//! - `frames.rs` pure: ARP packets, and the advertisements of the election
+//! - `frames.rs` pure: ARP, neighbour discovery, and the advertisements of the election
 //! - `election.rs` pure: the state of each address on one interface
 //! - `eligible.rs` pure: the addresses that this node may announce
 //! - `socket.rs` packet sockets; `announcer.rs` runs the election on one interface

@@ -1,11 +1,13 @@
 //! A packet socket for one EtherType on one interface (`man 7 packet`). The kernel adds and removes Ethernet headers.
 
 use std::io;
+use std::net::Ipv6Addr;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 
+use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with, sockopt};
 use tokio::io::unix::AsyncFd;
 
-use super::frames::{Mac, Payload};
+use super::frames::{ETHERTYPE_IPV6, ICMPV6, Mac, NEIGHBOUR_ADVERTISEMENT, Payload, SOLICITATION};
 
 const ADDRESS_LEN: libc::socklen_t = size_of::<libc::sockaddr_ll>() as libc::socklen_t;
 
@@ -27,6 +29,9 @@ impl PacketSocket {
         // SAFETY: nothing else owns the new descriptor, and it stays open until the socket is dropped.
         let socket =
             Self { fd: unsafe { AsyncFd::register(OwnedFd::from_raw_fd(fd)) }?, interface, ethertype };
+        if ethertype == ETHERTYPE_IPV6 {
+            socket.receive_only_neighbour_discovery()?;
+        }
         let address = socket.address([0; 6]);
         // SAFETY: the address has the given length and outlives the call.
         check(unsafe { libc::bind(fd, (&raw const address).cast(), ADDRESS_LEN) } as isize)?;
@@ -64,12 +69,47 @@ impl PacketSocket {
             libc::recvfrom(fd, bytes, buffer.len(), 0, (&raw mut from).cast(), &raw mut from_len)
         })?;
         // Frames of a VLAN interface also reach the sockets of its parent.
-        let is_for_us = matches!(from.sll_pkttype, libc::PACKET_HOST | libc::PACKET_BROADCAST)
-            && from.sll_ifindex == self.interface as libc::c_int;
+        let is_for_us =
+            matches!(from.sll_pkttype, libc::PACKET_HOST | libc::PACKET_BROADCAST | libc::PACKET_MULTICAST)
+                && from.sll_ifindex == self.interface as libc::c_int;
         let [source @ .., _, _] = from.sll_addr;
-        Ok(Payload::decode(self.ethertype, &buffer[..len])
+        Ok(Payload::decode(self.ethertype, source, &buffer[..len])
             .filter(|_| is_for_us)
             .map(|payload| (source, payload)))
+    }
+
+    /// Lets the kernel skip all other IPv6 packets, with a classic BPF program.
+    fn receive_only_neighbour_discovery(&self) -> io::Result<()> {
+        use libc::{BPF_ABS, BPF_B, BPF_JEQ, BPF_JMP, BPF_LD, BPF_RET};
+        let step = |code: u32, jt, jf, k| libc::sock_filter { code: code as u16, jt, jf, k };
+        let load = |offset| step(BPF_LD | BPF_B | BPF_ABS, 0, 0, offset);
+        let skip_by =
+            |value: u8, if_equal, otherwise| step(BPF_JMP | BPF_JEQ, if_equal, otherwise, value.into());
+        let mut steps = [
+            load(6),
+            skip_by(ICMPV6, 0, 4),
+            load(40),
+            skip_by(SOLICITATION, 1, 0),
+            skip_by(NEIGHBOUR_ADVERTISEMENT, 0, 1),
+            step(BPF_RET, 0, 0, u32::MAX),
+            step(BPF_RET, 0, 0, 0),
+        ];
+        let program = libc::sock_fprog { len: steps.len() as u16, filter: steps.as_mut_ptr() };
+        let (fd, len) = (self.fd.as_raw_fd(), size_of::<libc::sock_fprog>() as libc::socklen_t);
+        // SAFETY: the program and its steps have the given lengths and outlive the call.
+        let result = unsafe {
+            libc::setsockopt(fd, libc::SOL_SOCKET, libc::SO_ATTACH_FILTER, (&raw const program).cast(), len)
+        };
+        check(result as isize).map(drop)
+    }
+
+    /// Joins the multicast group to which solicitations for `address` are sent, until the result is dropped.
+    pub fn join_solicitations(&self, address: Ipv6Addr) -> io::Result<OwnedFd> {
+        let group = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 1, 0xff00, 0)
+            | Ipv6Addr::from_bits(address.to_bits() & 0xff_ffff);
+        let member = socket_with(AddressFamily::INET6, SocketType::DGRAM, SocketFlags::CLOEXEC, None)?;
+        sockopt::set_ipv6_add_membership(&member, &group, self.interface)?;
+        Ok(member)
     }
 
     fn address(&self, [a, b, c, d, e, f]: Mac) -> libc::sockaddr_ll {

@@ -1,26 +1,26 @@
 //! Elections on a simulated Ethernet segment, frames, and eligibility.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 
 use serde_json::json;
 
 use super::election::{Election, Frame, Station, TICK};
-use super::eligible::eligible_address;
+use super::eligible::eligible_addresses;
 use super::frames::{Advertisement, Arp, BROADCAST, ETHERTYPE_ADVERTISEMENT, ETHERTYPE_ARP, Mac, Payload};
 
 const NODES: usize = 3;
-const CLIENT: (Mac, Ipv4Addr) = ([2, 0, 0, 0, 0, 100], Ipv4Addr::new(192, 0, 2, 100));
+const CLIENT: (Mac, IpAddr) = ([2, 0, 0, 0, 0, 100], IpAddr::V4(Ipv4Addr::new(192, 0, 2, 100)));
 
 fn station(node: usize) -> Station {
-    let ip = Ipv4Addr::new(192, 0, 2, node as u8 + 1);
+    let ip = IpAddr::V4(Ipv4Addr::new(192, 0, 2, node as u8 + 1));
     Station { node_ip: ip, interface_ip: ip, mac: [2, 0, 0, 0, 0, node as u8] }
 }
 
 /// Nodes that elect the owner of one address.
 struct Segment {
-    address: Ipv4Addr,
+    address: IpAddr,
     /// `None`: the agent is stopped, but the kernel answers ARP requests for the node's address.
     agents: [Option<Election>; NODES],
     is_connected: [bool; NODES],
@@ -34,7 +34,7 @@ impl Segment {
     fn all() -> impl Iterator<Item = (Segment, usize)> {
         (200..250).map(|last| {
             let mut segment = Segment {
-                address: Ipv4Addr::new(192, 0, 2, last),
+                address: IpAddr::V4(Ipv4Addr::new(192, 0, 2, last)),
                 agents: Default::default(),
                 is_connected: [true; NODES],
                 now: Instant::now(),
@@ -165,12 +165,12 @@ fn an_address_leaves_an_unreachable_node_whose_cache_is_outdated() {
 
 #[test]
 fn frames_have_fixed_bytes() {
-    let (node, address) = (station(0), Ipv4Addr::new(192, 0, 2, 200));
+    let (node, address) = (station(0), IpAddr::V4(Ipv4Addr::new(192, 0, 2, 200)));
     let arp = Payload::Arp(Arp { is_reply: true, sender: (node.mac, address), target: CLIENT });
     let advertisement = Payload::Advertisement(Advertisement {
         is_release: true,
         node_ip: node.node_ip,
-        interface_ip: Ipv4Addr::new(10, 0, 0, 1),
+        interface_ip: IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1)),
         claims: vec![(address, 258)],
     });
     let table: [(u16, Payload, &[u8]); 2] = [
@@ -186,9 +186,9 @@ fn frames_have_fixed_bytes() {
         ),
     ];
     for (ethertype, payload, bytes) in table {
-        assert_eq!(payload.encode(), bytes);
-        assert_eq!(Payload::decode(ethertype, &[bytes, &[0; 18]].concat()), Some(payload));
-        assert!((0..bytes.len()).all(|len| Payload::decode(ethertype, &bytes[..len]).is_none()));
+        assert_eq!(payload.encode(BROADCAST).1, bytes);
+        assert_eq!(Payload::decode(ethertype, node.mac, &[bytes, &[0; 18]].concat()), Some(payload));
+        assert!((0..bytes.len()).all(|len| Payload::decode(ethertype, node.mac, &bytes[..len]).is_none()));
     }
 }
 
@@ -210,11 +210,11 @@ fn nodes_announce_addresses_that_they_can_serve() {
         let slice =
             json!({"addressType": "IPv4", "endpoints": [endpoint("n1", here), endpoint("n2", there)]});
         let node = json!({"metadata": {"name": "n1", "labels": labels}});
-        let found = eligible_address(
+        let found = eligible_addresses(
             &serde_json::from_value(service).unwrap(),
             &[&serde_json::from_value(slice).unwrap()],
             &serde_json::from_value(node).unwrap(),
         );
-        assert_eq!(found.is_some(), expected, "{policy} {here} {there}");
+        assert_eq!(!found.is_empty(), expected, "{policy} {here} {there}");
     }
 }

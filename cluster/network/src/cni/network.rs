@@ -63,7 +63,7 @@ impl CniNetwork {
             proxy_synced,
             nodes,
             node_name: node.node_name.clone(),
-            node_ip: node.node_ip,
+            node_ip: node.stacks[0].node_ip,
             dns,
         });
         tokio::spawn(shutdown.clone().run_until_cancelled_owned(network.clone().wait_until_usable()));

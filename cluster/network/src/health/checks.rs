@@ -95,8 +95,10 @@ pub fn service_check(service: &Service, slices: &[&EndpointSlice], node_name: &s
         return None;
     }
     let port = spec.health_check_node_port.and_then(|p| u16::try_from(p).ok()).filter(|p| *p != 0)?;
+    // A pod is an endpoint in each family.
+    let family = spec.ip_families.iter().flatten().next().map_or("IPv4", String::as_str);
     let endpoints =
-        slices.iter().filter(|s| s.address_type == "IPv4").flat_map(|s| s.endpoints.iter().flatten());
+        slices.iter().filter(|s| s.address_type == family).flat_map(|s| s.endpoints.iter().flatten());
     let ready = endpoints.filter(|e| {
         e.node_name.as_deref() == Some(node_name)
             && e.conditions.as_ref().and_then(|c| c.ready).unwrap_or(true)

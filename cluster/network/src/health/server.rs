@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::convert::Infallible;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::checks::{Response, ServiceCheck, proxy_response, status_response};
+use crate::family::Family;
 use crate::proxy::Proxy;
 
 /// Port of kube-proxy's `/proxyMode`.
@@ -38,6 +39,8 @@ type Respond = Arc<dyn Fn(&str) -> Response + Send + Sync>;
 /// Health checks of this node.
 pub struct HealthServer {
     proxy: Arc<Proxy>,
+    /// That of IPv6 accepts connections of both families.
+    any_address: IpAddr,
     services: Mutex<HashMap<ObjectKey, ServedCheck>>,
     shutdown: CancellationToken,
 }
@@ -53,6 +56,7 @@ impl HealthServer {
     pub fn start(
         proxy: Arc<Proxy>,
         address: Option<SocketAddr>,
+        has_ipv6: bool,
         node: impl Fn() -> Option<Arc<Node>> + Send + Sync + 'static,
         shutdown: &CancellationToken,
     ) -> HealthServer {
@@ -65,7 +69,8 @@ impl HealthServer {
             let status = serve((Ipv4Addr::LOCALHOST, STATUS_PORT).into(), Arc::new(status_response));
             tokio::spawn(shutdown.clone().run_until_cancelled_owned(status));
         }
-        HealthServer { proxy, services: Mutex::default(), shutdown: shutdown.clone() }
+        let any_address = if has_ipv6 { Family::V6 } else { Family::V4 }.unspecified();
+        HealthServer { proxy, any_address, services: Mutex::default(), shutdown: shutdown.clone() }
     }
 
     /// Opens, updates or closes the health check node port of a Service.
@@ -93,7 +98,7 @@ impl HealthServer {
             check.respond(&service.namespace, &service.name, &proxy.status())
         });
         let stop = self.shutdown.child_token();
-        let listener = serve((Ipv4Addr::UNSPECIFIED, check.port).into(), respond);
+        let listener = serve((self.any_address, check.port).into(), respond);
         tokio::spawn(stop.clone().run_until_cancelled_owned(listener));
         ServedCheck { check: sender, _listener: stop.drop_guard() }
     }

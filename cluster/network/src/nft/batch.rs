@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::dump::comment_data;
 use super::expression::{Expression, Verdict};
 use super::numbers as n;
+use crate::family::{Address, Family};
 use crate::netlink::{Message, RequestError, Socket};
 
 const NLM_F_REQUEST: u16 = 0x1;
@@ -13,7 +14,6 @@ const NLM_F_CREATE: u16 = 0x400;
 const NLM_F_APPEND: u16 = 0x800;
 /// Maximum size of an element list in bytes: a list is one attribute, which has at most 65,535 bytes.
 const ELEMENTS_BYTES: usize = 60_000;
-const FAMILY: u8 = libc::NFPROTO_IPV4 as u8;
 
 /// Netfilter hook of a base chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +44,7 @@ pub enum SetKind {
     },
 }
 
-/// Part of a key or value. Each occupies four bytes.
+/// Part of a key or value. Each occupies whole words of four bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
     Address,
@@ -56,9 +56,10 @@ pub enum Part {
 
 impl Part {
     /// Length without padding, in bytes.
-    fn len(self) -> u32 {
+    fn len(self, family: Family) -> u32 {
         match self {
-            Part::Address | Part::Number => 4,
+            Part::Address => family.address_len().into(),
+            Part::Number => 4,
             Part::Protocol => 1,
             Part::Port => 2,
         }
@@ -66,8 +67,9 @@ impl Part {
 }
 
 /// Returns the data type that `nft` uses to display the parts. The kernel ignores it.
-fn type_of(parts: &[Part]) -> u32 {
+fn type_of(parts: &[Part], family: Family) -> u32 {
     let number = |part: &Part| match part {
+        Part::Address if family == Family::V6 => n::data::TYPE_IPV6_ADDRESS,
         Part::Address => n::data::TYPE_IPV4_ADDRESS,
         Part::Protocol => n::data::TYPE_PROTOCOL,
         Part::Port => n::data::TYPE_PORT,
@@ -76,8 +78,8 @@ fn type_of(parts: &[Part]) -> u32 {
     parts.iter().fold(0, |all, part| all << n::data::TYPE_BITS | number(part))
 }
 
-fn len_of(parts: &[Part]) -> u32 {
-    4 * parts.len() as u32
+fn len_of(parts: &[Part], family: Family) -> u32 {
+    parts.iter().map(|part| part.len(family).next_multiple_of(4)).sum()
 }
 
 /// Value of an element.
@@ -99,8 +101,10 @@ pub struct Element {
     pub value: Value,
 }
 
-/// A transaction for one table.
+/// A transaction for the tables of one name.
 pub struct Batch {
+    /// Family of the table that changes apply to.
+    pub family: Family,
     table: Arc<str>,
     message: Message,
     sequence: u32,
@@ -108,8 +112,9 @@ pub struct Batch {
 }
 
 impl Batch {
-    pub fn new(table: &str) -> Self {
-        let mut batch = Self { table: table.into(), message: Message::default(), sequence: 0, sets: 0 };
+    pub fn new(family: Family, table: &str) -> Self {
+        let mut batch =
+            Self { family, table: table.into(), message: Message::default(), sequence: 0, sets: 0 };
         batch.frame(n::BATCH_BEGIN);
         batch
     }
@@ -166,21 +171,21 @@ impl Batch {
 
     /// Appends a rule to a chain.
     pub fn add_rule(&mut self, chain: &str, expressions: &[Expression]) {
-        let table = &self.table.clone();
+        let (table, family) = (&self.table.clone(), self.family);
         self.push(n::message::NEW_RULE, NLM_F_CREATE | NLM_F_APPEND, |m| {
             m.string(n::rule::TABLE, table);
             m.string(n::rule::CHAIN, chain);
-            m.nested(n::rule::EXPRESSIONS, |m| expressions.iter().for_each(|e| e.encode(m)));
+            m.nested(n::rule::EXPRESSIONS, |m| expressions.iter().for_each(|e| e.encode(m, family)));
         });
     }
 
     /// Appends a rule with a comment to a chain.
     pub fn append_rule(&mut self, chain: &str, expressions: &[Expression], comment: &str) {
-        let table = &self.table.clone();
+        let (table, family) = (&self.table.clone(), self.family);
         self.push(n::message::NEW_RULE, NLM_F_CREATE | NLM_F_APPEND, |m| {
             m.string(n::rule::TABLE, table);
             m.string(n::rule::CHAIN, chain);
-            m.nested(n::rule::EXPRESSIONS, |m| expressions.iter().for_each(|e| e.encode(m)));
+            m.nested(n::rule::EXPRESSIONS, |m| expressions.iter().for_each(|e| e.encode(m, family)));
             m.attribute(n::rule::USER_DATA, &comment_data(comment));
         });
     }
@@ -198,24 +203,24 @@ impl Batch {
     pub fn add_set(&mut self, name: &str, key: &[Part], kind: SetKind) {
         let table = &self.table.clone();
         self.sets += 1;
-        let id = self.sets;
+        let (id, family) = (self.sets, self.family);
         let (flags, data) = match kind {
             SetKind::Set => (0, None),
             SetKind::Ranges => (n::set::FLAG_INTERVAL | n::set::FLAG_CONCATENATION, None),
             SetKind::Intervals => (n::set::FLAG_INTERVAL, None),
-            SetKind::Map(value) => (n::set::FLAG_MAP, Some((type_of(value), len_of(value)))),
+            SetKind::Map(value) => (n::set::FLAG_MAP, Some((type_of(value, family), len_of(value, family)))),
             SetKind::VerdictMap => (n::set::FLAG_MAP, Some((n::data::TYPE_VERDICT, 16))),
             SetKind::DynamicMap { value, .. } => {
                 let flags = n::set::FLAG_MAP | n::set::FLAG_TIMEOUT | n::set::FLAG_DYNAMIC;
-                (flags, Some((type_of(value), len_of(value))))
+                (flags, Some((type_of(value, family), len_of(value, family))))
             }
         };
         self.push(n::message::NEW_SET, NLM_F_CREATE, |m| {
             m.string(n::set::TABLE, table);
             m.string(n::set::NAME, name);
             m.be32(n::set::FLAGS, flags);
-            m.be32(n::set::KEY_TYPE, type_of(key));
-            m.be32(n::set::KEY_LEN, len_of(key));
+            m.be32(n::set::KEY_TYPE, type_of(key, family));
+            m.be32(n::set::KEY_LEN, len_of(key, family));
             if let Some((data_type, len)) = data {
                 m.be32(n::set::DATA_TYPE, data_type);
                 m.be32(n::set::DATA_LEN, len);
@@ -225,7 +230,7 @@ impl Batch {
                 SetKind::DynamicMap { size, .. } => {
                     m.nested(n::set::DESCRIPTION, |m| m.be32(n::set::DESCRIPTION_SIZE, size));
                 }
-                SetKind::Ranges => m.nested(n::set::DESCRIPTION, |m| describe_parts(m, key)),
+                SetKind::Ranges => m.nested(n::set::DESCRIPTION, |m| describe_parts(m, key, family)),
                 SetKind::Set | SetKind::Intervals | SetKind::Map(_) | SetKind::VerdictMap => {}
             }
         });
@@ -236,12 +241,14 @@ impl Batch {
     }
 
     /// Adds inclusive ranges, which must not overlap, to a set of the kind [`SetKind::Intervals`].
-    pub fn add_intervals(&mut self, set: &str, ranges: impl IntoIterator<Item = (u32, u32)>) {
-        let element = |key: u32, value| Element { key: key.to_be_bytes().to_vec(), value };
+    pub fn add_intervals(&mut self, set: &str, ranges: impl IntoIterator<Item = (u128, u128)>) {
+        let family = self.family;
+        let element = |key: u128, value| Element { key: family.address(key).bytes(), value };
         let bounds = ranges.into_iter().flat_map(|(first, last)| {
+            let is_last_address = last == family.address(u128::MAX).bits();
             [
                 Some(element(first, Value::Nothing)),
-                last.checked_add(1).map(|end| element(end, Value::IntervalEnd)),
+                (!is_last_address).then(|| element(last + 1, Value::IntervalEnd)),
             ]
         });
         self.add_elements(set, bounds.flatten());
@@ -310,7 +317,7 @@ impl Batch {
         let acknowledge = if self.sequence == 1 { NLM_F_ACK } else { 0 };
         let flags = NLM_F_REQUEST | acknowledge | flags;
         self.message.push(n::SUBSYSTEM << 8 | kind, flags, self.sequence, |m| {
-            m.raw(&[FAMILY, 0, 0, 0]);
+            m.raw(&[self.family.number(), 0, 0, 0]);
             body(m);
         });
         self.sequence += 1;
@@ -324,10 +331,10 @@ impl Batch {
 }
 
 /// Encodes the lengths of a key's parts.
-fn describe_parts(m: &mut Message, key: &[Part]) {
+fn describe_parts(m: &mut Message, key: &[Part], family: Family) {
     m.nested(n::set::DESCRIPTION_PARTS, |m| {
         for part in key {
-            m.nested(n::set::LIST_PART, |m| m.be32(n::set::PART_LEN, part.len()));
+            m.nested(n::set::LIST_PART, |m| m.be32(n::set::PART_LEN, part.len(family)));
         }
     });
 }

@@ -1,6 +1,10 @@
 //! Reads chains and rules, also those of other programs.
 
+use std::collections::BTreeSet;
+
+use super::batch::Batch;
 use super::numbers as n;
+use crate::family::Family;
 use crate::netlink::{Attributes, Message, RequestError, Socket};
 
 const NLM_F_REQUEST: u16 = 0x1;
@@ -9,7 +13,7 @@ const NLM_F_DUMP: u16 = 0x300;
 /// A chain that is attached to a netfilter hook.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BaseChain {
-    /// `ip` or `inet`.
+    /// `ip`, `ip6` or `inet`.
     pub family: &'static str,
     pub table: String,
     pub name: String,
@@ -27,7 +31,7 @@ pub struct Rule {
     pub comment: String,
 }
 
-/// Returns the base chains of all tables that IPv4 packets pass.
+/// Returns the base chains of all tables that IP packets pass.
 pub fn dump_base_chains(socket: &Socket) -> Result<Vec<BaseChain>, RequestError> {
     let mut chains = Vec::new();
     socket.dump(&request(n::message::GET_CHAIN, libc::NFPROTO_UNSPEC, |_| ()), |body| {
@@ -36,9 +40,33 @@ pub fn dump_base_chains(socket: &Socket) -> Result<Vec<BaseChain>, RequestError>
     Ok(chains)
 }
 
+/// Removes the tables with base chains that `is_unwanted` accepts, by their family and name.
+pub fn remove_tables(
+    socket: &Socket,
+    is_unwanted: impl Fn(Family, &str) -> bool,
+) -> Result<(), RequestError> {
+    let tables: BTreeSet<_> =
+        dump_base_chains(socket)?.into_iter().map(|chain| (chain.family, chain.table)).collect();
+    for (family_name, name) in tables {
+        let family = [Family::V4, Family::V6].into_iter().find(|family| family.nft_name() == family_name);
+        if let Some(family) = family.filter(|family| is_unwanted(*family, &name)) {
+            let mut batch = Batch::new(family, &name);
+            batch.add_table();
+            batch.delete_table();
+            batch.commit(socket)?;
+        }
+    }
+    Ok(())
+}
+
 /// Returns the rules of a chain.
-pub fn dump_rules(socket: &Socket, table: &str, chain: &str) -> Result<Vec<Rule>, RequestError> {
-    let request = request(n::message::GET_RULE, libc::NFPROTO_IPV4, |m| {
+pub fn dump_rules(
+    socket: &Socket,
+    family: Family,
+    table: &str,
+    chain: &str,
+) -> Result<Vec<Rule>, RequestError> {
+    let request = request(n::message::GET_RULE, family.number().into(), |m| {
         m.string(n::rule::TABLE, table);
         m.string(n::rule::CHAIN, chain);
     });
@@ -69,6 +97,7 @@ fn decode_chain(body: &[u8]) -> Option<BaseChain> {
     let attributes = Attributes(body.get(4..)?);
     let family = match libc::c_int::from(*body.first()?) {
         libc::NFPROTO_IPV4 => "ip",
+        libc::NFPROTO_IPV6 => "ip6",
         libc::NFPROTO_INET => "inet",
         _ => return None,
     };

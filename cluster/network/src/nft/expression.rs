@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use super::numbers as n;
+use crate::family::{Address, Family};
 use crate::netlink::Message;
 
 /// One of the sixteen 32-bit registers. Longer values occupy consecutive registers.
@@ -82,7 +83,7 @@ pub enum Expression {
     ConntrackState {
         into: Register,
     },
-    /// Loads the destination IPv4 address of the connection's first packet.
+    /// Loads the destination address of the connection's first packet.
     OriginalDestination {
         into: Register,
     },
@@ -172,10 +173,10 @@ pub enum Expression {
 
 impl Expression {
     /// Encodes the expression as one element of a rule's expression list.
-    pub(super) fn encode(&self, m: &mut Message) {
+    pub(super) fn encode(&self, m: &mut Message, family: Family) {
         m.nested(n::rule::LIST_ELEMENT, |m| {
             m.string(n::rule::EXPRESSION_NAME, self.name());
-            m.nested(n::rule::EXPRESSION_DATA, |m| self.encode_data(m));
+            m.nested(n::rule::EXPRESSION_DATA, |m| self.encode_data(m, family));
         });
     }
 
@@ -208,10 +209,14 @@ impl Expression {
         }
     }
 
-    fn encode_data(&self, m: &mut Message) {
+    fn encode_data(&self, m: &mut Message, family: Family) {
         use Expression::*;
+        let (source, destination, unreachable) = match family {
+            Family::V4 => (n::ct::SOURCE_IPV4, n::ct::DESTINATION_IPV4, n::reject::PORT_UNREACHABLE),
+            Family::V6 => (n::ct::SOURCE_IPV6, n::ct::DESTINATION_IPV6, n::reject::PORT_UNREACHABLE_IPV6),
+        };
         match self {
-            Payload { field, into } => encode_payload(m, *field, *into),
+            Payload { field, into } => encode_payload(m, family, *field, *into),
             L4Protocol { into } => encode_meta(m, n::meta::L4PROTO, *into),
             InputInterface { into } => encode_meta(m, n::meta::IIFNAME, *into),
             OutputInterface { into } => encode_meta(m, n::meta::OIFNAME, *into),
@@ -221,11 +226,9 @@ impl Expression {
                 m.be32(n::meta::SREG, from.number());
             }
             ConntrackState { into } => encode_ct(m, n::ct::STATE, None, *into),
-            OriginalDestination { into } => {
-                encode_ct(m, n::ct::DESTINATION_IPV4, Some(n::ct::ORIGINAL), *into)
-            }
-            ClientAddress { into } => encode_ct(m, n::ct::SOURCE_IPV4, Some(n::ct::ORIGINAL), *into),
-            ServerAddress { into } => encode_ct(m, n::ct::SOURCE_IPV4, Some(n::ct::REPLY), *into),
+            OriginalDestination { into } => encode_ct(m, destination, Some(n::ct::ORIGINAL), *into),
+            ClientAddress { into } => encode_ct(m, source, Some(n::ct::ORIGINAL), *into),
+            ServerAddress { into } => encode_ct(m, source, Some(n::ct::REPLY), *into),
             ServerPort { into } => encode_ct(m, n::ct::SOURCE_PORT, Some(n::ct::REPLY), *into),
             ConnectionProtocol { into } => encode_ct(m, n::ct::PROTOCOL, None, *into),
             ReversePath { into } => {
@@ -255,12 +258,12 @@ impl Expression {
             }
             Random { into, modulus } => encode_random(m, *into, *modulus),
             AddressType { side, into } => encode_fib(m, *side, *into),
-            Dnat { address, port } => encode_dnat(m, *address, *port),
+            Dnat { address, port } => encode_dnat(m, family, *address, *port),
             Masquerade => m.be32(n::nat::MASQUERADE_FLAGS, n::nat::RANDOM_FULLY),
             RejectWithReset => m.be32(n::reject::TYPE, n::reject::TCP_RESET),
             RejectWithPortUnreachable => {
                 m.be32(n::reject::TYPE, n::reject::ICMP_UNREACHABLE);
-                m.attribute(n::reject::ICMP_CODE, &[n::reject::PORT_UNREACHABLE]);
+                m.attribute(n::reject::ICMP_CODE, &[unreachable]);
             }
             Untracked => {}
         }
@@ -286,10 +289,12 @@ impl Verdict {
     }
 }
 
-fn encode_payload(m: &mut Message, field: Field, into: Register) {
+fn encode_payload(m: &mut Message, family: Family, field: Field, into: Register) {
+    // The destination follows the source.
+    let (source, address_len) = (if family == Family::V4 { 12 } else { 8 }, u32::from(family.address_len()));
     let (base, offset, len) = match field {
-        Field::SourceAddress => (n::payload::NETWORK_HEADER, 12, 4),
-        Field::DestinationAddress => (n::payload::NETWORK_HEADER, 16, 4),
+        Field::SourceAddress => (n::payload::NETWORK_HEADER, source, address_len),
+        Field::DestinationAddress => (n::payload::NETWORK_HEADER, source + address_len, address_len),
         Field::SourcePort => (n::payload::TRANSPORT_HEADER, 0, 2),
         Field::DestinationPort => (n::payload::TRANSPORT_HEADER, 2, 2),
     };
@@ -373,9 +378,9 @@ fn encode_fib(m: &mut Message, side: FibSide, into: Register) {
     );
 }
 
-fn encode_dnat(m: &mut Message, address: Register, port: Register) {
+fn encode_dnat(m: &mut Message, family: Family, address: Register, port: Register) {
     m.be32(n::nat::TYPE, n::nat::DNAT);
-    m.be32(n::nat::FAMILY, libc::NFPROTO_IPV4 as u32);
+    m.be32(n::nat::FAMILY, family.number().into());
     m.be32(n::nat::REG_ADDRESS, address.number());
     m.be32(n::nat::REG_PORT, port.number());
 }
@@ -421,18 +426,13 @@ impl Expression {
         ]
     }
 
-    /// Matches an address inside (or outside) a network. Uses the last register.
-    pub fn within(field: Field, network: ipnet::Ipv4Net, comparison: Comparison) -> [Self; 3] {
-        let r = Register(15);
+    /// Matches an address inside (or outside) a network. Uses the last registers.
+    pub fn within(field: Field, network: ipnet::IpNet, comparison: Comparison) -> [Self; 3] {
+        let (r, mask) = (Register(16 - network.family().words()), network.netmask().bytes());
         [
             Expression::Payload { field, into: r },
-            Expression::Bitwise {
-                from: r,
-                into: r,
-                mask: network.netmask().octets().to_vec(),
-                xor: vec![0; 4],
-            },
-            Expression::Compare { register: r, comparison, with: network.network().octets().to_vec() },
+            Expression::Bitwise { from: r, into: r, xor: vec![0; mask.len()], mask },
+            Expression::Compare { register: r, comparison, with: network.bytes() },
         ]
     }
 }

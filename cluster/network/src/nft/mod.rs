@@ -1,9 +1,9 @@
 //! Encoder for nf_tables: turns typed expressions and verdicts into one atomic batch of netlink messages.
 //!
-//! Supports only the parts of nf_tables that this crate uses, for the `ip` family (IPv4).
+//! Supports only the parts of nf_tables that this crate uses, for the families `ip` and `ip6`.
 //! - `numbers.rs` constants of the kernel's interface
 //! - `expression.rs` expressions and verdicts of rules
-//! - `dump.rs` reads chains and rules
+//! - `dump.rs` reads chains and rules, and removes tables
 //! - `batch.rs` transactions on tables, chains, rules, sets and their elements
 
 mod batch;
@@ -12,7 +12,7 @@ mod expression;
 mod numbers;
 
 pub use batch::{Batch, Element, Hook, Part, SetKind, Value};
-pub use dump::{BaseChain, dump_base_chains, dump_rules};
+pub use dump::{BaseChain, dump_base_chains, dump_rules, remove_tables};
 pub use expression::{Comparison, DynsetOp, Expression, FibSide, Field, Register, Verdict};
 pub use numbers::hook;
 

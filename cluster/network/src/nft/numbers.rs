@@ -98,6 +98,7 @@ pub mod data {
     // Data types of the `nft` command; a concatenation has six bits for each part.
     pub const TYPE_BITS: u32 = 6;
     pub const TYPE_IPV4_ADDRESS: u32 = 7;
+    pub const TYPE_IPV6_ADDRESS: u32 = 8;
     pub const TYPE_PROTOCOL: u32 = 12;
     pub const TYPE_PORT: u32 = 13;
     pub const TYPE_MARK: u32 = 19;
@@ -139,6 +140,8 @@ pub mod ct {
     pub const SOURCE_PORT: u32 = 11;
     pub const SOURCE_IPV4: u32 = 19;
     pub const DESTINATION_IPV4: u32 = 20;
+    pub const SOURCE_IPV6: u32 = 21;
+    pub const DESTINATION_IPV6: u32 = 22;
     pub const ORIGINAL: u8 = 0;
     pub const REPLY: u8 = 1;
     /// `NF_CT_STATE_INVALID_BIT`.
@@ -204,6 +207,7 @@ pub mod reject {
     pub const ICMP_UNREACHABLE: u32 = 0;
     pub const TCP_RESET: u32 = 1;
     pub const PORT_UNREACHABLE: u8 = 3;
+    pub const PORT_UNREACHABLE_IPV6: u8 = 4;
 }
 
 pub mod numgen {

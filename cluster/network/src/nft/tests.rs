@@ -1,6 +1,7 @@
 //! Golden tests of the encoded bytes, according to the layouts of `nf_tables.h`.
 
 use super::{Batch, Element, Expression, Field, Hook, Part, Register, SetKind, Value, Verdict};
+use crate::family::Family;
 
 /// Formats bytes as hexadecimal words of four bytes.
 fn words(bytes: &[u8]) -> String {
@@ -13,7 +14,7 @@ fn words(bytes: &[u8]) -> String {
 
 #[test]
 fn a_batch_has_a_frame_and_requests_one_acknowledgement() {
-    let mut batch = Batch::new("trireme");
+    let mut batch = Batch::new(Family::V4, "trireme");
     batch.add_table();
     batch.delete_table();
     assert_eq!(
@@ -27,7 +28,7 @@ fn a_batch_has_a_frame_and_requests_one_acknowledgement() {
 
 #[test]
 fn a_rule_is_a_list_of_expressions() {
-    let mut batch = Batch::new("t");
+    let mut batch = Batch::new(Family::V4, "t");
     let expressions = [
         Expression::Payload { field: Field::DestinationPort, into: Register(2) },
         Expression::equal(Register(2), 53u16.to_be_bytes()),
@@ -47,7 +48,7 @@ fn a_rule_is_a_list_of_expressions() {
 
 #[test]
 fn hooks_sets_and_elements() {
-    let mut batch = Batch::new("t");
+    let mut batch = Batch::new(Family::V4, "t");
     batch.add_chain("c", Some(Hook { kind: "nat", number: 0, priority: -100 }));
     batch.add_set("s", &[Part::Address, Part::Protocol, Part::Port], SetKind::VerdictMap);
     batch.add_elements("s", [Element { key: vec![1, 2, 3, 4], value: Value::Bytes(vec![5, 6]) }]);
@@ -73,7 +74,7 @@ fn hooks_sets_and_elements() {
 
 #[test]
 fn many_elements_are_split_into_messages() {
-    let mut batch = Batch::new("t");
+    let mut batch = Batch::new(Family::V4, "t");
     batch.add_elements(
         "s",
         (0..10_000u32).map(|i| Element { key: i.to_be_bytes().to_vec(), value: Value::Nothing }),

@@ -12,15 +12,17 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 
+use crate::family::Address;
+use crate::kernel::NODE_LINK_PREFIX;
 use crate::netlink::{RequestError, Socket};
 use crate::nft::{
     Batch, Comparison, Element, Expression as E, Field, Hook, Part, Register, SetKind, Value, Verdict, hook,
+    remove_tables,
 };
-use crate::pods::NODE_LINK_PREFIX;
 
 /// UDP port of the overlay.
 pub const VXLAN_PORT: u16 = 8472;
@@ -30,21 +32,21 @@ const NODES: &str = "nodes";
 /// The firewall of this network namespace.
 pub struct Firewall {
     socket: Socket,
-    cluster_cidr: Ipv4Net,
+    cluster_cidr: IpNet,
     /// Addresses in the kernel's set; `None` if unknown.
-    nodes: Option<BTreeSet<Ipv4Addr>>,
+    nodes: Option<BTreeSet<IpAddr>>,
 }
 
 impl Firewall {
     /// Opens the current network namespace. The table of an earlier process stays in force until
     /// [`Self::set_nodes`].
-    pub fn open(cluster_cidr: Ipv4Net) -> io::Result<Self> {
+    pub fn open(cluster_cidr: IpNet) -> io::Result<Self> {
         Ok(Self { socket: Socket::open()?, cluster_cidr, nodes: None })
     }
 
     /// Accepts frames from exactly these addresses. Blocks until the kernel has applied the change.
-    pub fn set_nodes(&mut self, nodes: BTreeSet<Ipv4Addr>) -> Result<(), RequestError> {
-        let mut batch = Batch::new(TABLE);
+    pub fn set_nodes(&mut self, nodes: BTreeSet<IpAddr>) -> Result<(), RequestError> {
+        let mut batch = Batch::new(self.cluster_cidr.family(), TABLE);
         let current = match self.nodes.take() {
             Some(current) if current == nodes => {
                 self.nodes = Some(current);
@@ -56,8 +58,8 @@ impl Firewall {
                 BTreeSet::new()
             }
         };
-        batch.delete_elements(NODES, current.difference(&nodes).map(|node| node.octets().to_vec()));
-        let element = |node: &Ipv4Addr| Element { key: node.octets().to_vec(), value: Value::Nothing };
+        batch.delete_elements(NODES, current.difference(&nodes).map(|node| node.bytes()));
+        let element = |node: &IpAddr| Element { key: node.bytes(), value: Value::Nothing };
         batch.add_elements(NODES, nodes.difference(&current).map(element));
         batch.commit(&self.socket)?;
         self.nodes = Some(nodes);
@@ -94,8 +96,5 @@ impl Firewall {
 
 /// Removes the table from the current network namespace.
 pub fn remove() -> Result<(), RequestError> {
-    let mut batch = Batch::new(TABLE);
-    batch.add_table();
-    batch.delete_table();
-    batch.commit(&Socket::open()?)
+    remove_tables(&Socket::open()?, |_, name| name == TABLE)
 }

@@ -1,36 +1,26 @@
 //! The VXLAN link, and its peers in the kernel.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use parking_lot::Mutex;
 use rtnetlink::packet_route::link::{InfoData, InfoVxlan, LinkAttribute, LinkInfo, LinkMessage};
-use rtnetlink::packet_route::neighbour::{NeighbourAddress, NeighbourAttribute, NeighbourMessage};
-use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage};
-use rtnetlink::{LinkUnspec, LinkVxlan, RouteMessageBuilder};
+use rtnetlink::packet_route::neighbour::{NeighbourAddress, NeighbourAttribute};
+use rtnetlink::packet_route::route::RouteAttribute;
+use rtnetlink::{LinkUnspec, LinkVxlan};
 
 use super::firewall::{self, Firewall, VXLAN_PORT};
-use super::peers::{Peer, Peers};
+use super::peers::Peer;
+use crate::family::{Address, Family, Stack};
 use crate::kernel::{self, Kernel, KernelError};
 
 /// Name of the VXLAN link.
 pub const INTERFACE: &str = "trireme-vxlan";
 const VNI: u32 = 1;
-/// Size of the outer IPv4, UDP, VXLAN and Ethernet headers.
-const OVERHEAD_BYTES: u32 = 50;
-const MIN_MTU: u32 = 576;
-
-/// Configuration of the VXLAN link.
-#[derive(Clone, Debug)]
-pub struct OverlayConfig {
-    pub node_ip: Ipv4Addr,
-    /// Interface with the address `node_ip`; detected by that address if `None`.
-    pub interface: Option<String>,
-    /// Pod CIDR of the whole cluster.
-    pub cluster_cidr: Ipv4Net,
-}
+/// Size of the outer UDP, VXLAN and Ethernet headers.
+const OVERHEAD_BYTES: u32 = 30;
 
 /// The VXLAN link of this network namespace.
 pub struct Overlay {
@@ -45,58 +35,75 @@ pub struct Overlay {
 
 impl Overlay {
     /// Creates the link, or reuses an existing one with the same configuration.
-    pub async fn open(kernel: Kernel, config: OverlayConfig) -> Result<Self, KernelError> {
-        let underlay = match &config.interface {
-            Some(name) => kernel.link(name).await?.ok_or_else(|| KernelError::NoInterface(name.clone()))?,
-            None => kernel.link_with_address(config.node_ip.into()).await?,
+    /// `interface`: that with the first address of the node; detected by that address if `None`.
+    pub async fn open(
+        kernel: Kernel,
+        stacks: &[Stack],
+        interface: Option<&str>,
+    ) -> Result<Self, KernelError> {
+        let Stack { node_ip, cluster_cidr, .. } = stacks[0];
+        let has_ipv6 = stacks.iter().any(|stack| stack.family() == Family::V6);
+        let underlay = match interface {
+            Some(name) => {
+                kernel.link(name).await?.ok_or_else(|| KernelError::NoInterface(name.to_owned()))?
+            }
+            None => kernel.link_with_address(node_ip).await?,
         };
-        let mtu =
-            kernel::link_mtu(&underlay).unwrap_or(1500).saturating_sub(OVERHEAD_BYTES).clamp(MIN_MTU, 65_000);
+        let overhead = OVERHEAD_BYTES + if node_ip.is_ipv4() { 20 } else { 40 };
+        let mtu = kernel::link_mtu(&underlay).unwrap_or(1500).saturating_sub(overhead);
+        let mtu = mtu.clamp(if has_ipv6 { 1280 } else { 576 }, 65_000);
         let existing = kernel.link(INTERFACE).await?;
-        if let Some(link) = existing.as_ref().filter(|l| !matches_config(l, &config, &underlay)) {
+        if let Some(link) = existing.as_ref().filter(|l| !matches_config(l, node_ip, &underlay)) {
             kernel.delete_link(link.header.index).await?;
         }
-        if !existing.is_some_and(|l| matches_config(&l, &config, &underlay)) {
-            let link = LinkVxlan::new(INTERFACE, VNI)
-                .dev(underlay.header.index)
-                .local(config.node_ip)
-                .port(VXLAN_PORT)
-                .learning(false)
-                .mtu(mtu)
-                .build();
-            kernel.add_link(link).await?;
+        if !existing.is_some_and(|l| matches_config(&l, node_ip, &underlay)) {
+            let link =
+                LinkVxlan::new(INTERFACE, VNI).dev(underlay.header.index).port(VXLAN_PORT).learning(false);
+            let link = match node_ip {
+                IpAddr::V4(address) => link.local(address),
+                IpAddr::V6(address) => link.local6(address),
+            };
+            kernel.add_link(link.mtu(mtu).build()).await?;
         }
         let link = kernel.link(INTERFACE).await?.ok_or(KernelError::NoInterface(INTERFACE.into()))?;
         let index = link.header.index;
-        kernel::set_sysctl("net/ipv4/ip_forward", "1")?;
+        for stack in stacks {
+            let uplink = if stack.node_ip == node_ip {
+                underlay.clone()
+            } else {
+                kernel.link_with_address(stack.node_ip).await?
+            };
+            kernel::enable_forwarding(stack.family(), kernel::link_name(&uplink).unwrap_or_default())?;
+        }
         // Loose reverse path filtering, because responses may take another path than requests; local routing
         // of 127.0.0.0/8, because Services may be used at 127.0.0.1 of this node.
         kernel::set_sysctl(&format!("net/ipv4/conf/{INTERFACE}/rp_filter"), "2")?;
         kernel::set_sysctl(&format!("net/ipv4/conf/{INTERFACE}/route_localnet"), "1")?;
-        kernel::disable_ipv6(INTERFACE)?;
+        kernel::configure_ipv6(INTERFACE, has_ipv6)?;
         kernel.set_link(LinkUnspec::new_with_index(index).mtu(mtu).up().build()).await?;
-        let firewall = Arc::new(Mutex::new(Firewall::open(config.cluster_cidr)?));
+        let firewall = Arc::new(Mutex::new(Firewall::open(cluster_cidr)?));
         Ok(Self { kernel, index, mtu, applied: None, firewall })
     }
 
-    fn is_own(&self, route: &RouteMessage) -> bool {
-        route.attributes.contains(&RouteAttribute::Oif(self.index))
-    }
-
-    /// Assigns the node's own overlay address: the first address of its pod CIDR.
-    pub async fn set_pod_cidr(&self, pod_cidr: Ipv4Net) -> Result<(), KernelError> {
-        let overlay_ip = pod_cidr.network();
-        let mac = kernel::mac_for(overlay_ip.into());
+    /// Assigns the node's own overlay addresses: the first one of each pod CIDR. There must be one.
+    pub async fn set_pod_cidrs(&mut self, pod_cidrs: &[IpNet]) -> Result<(), KernelError> {
+        let own: Vec<IpAddr> = pod_cidrs.iter().map(IpNet::network).collect();
+        // A new MAC address removes the neighbours, and routes have the old addresses as their source.
+        self.applied = None;
+        let mac = kernel::mac_for(own[0]);
         self.kernel.set_link(LinkUnspec::new_with_index(self.index).address(mac.to_vec()).build()).await?;
-        for old in self.kernel.ipv4_addresses(self.index).await?.into_iter().filter(|a| *a != overlay_ip) {
+        for old in self.kernel.ip_addresses(self.index).await?.into_iter().filter(|a| !own.contains(a)) {
             self.kernel.delete_address(self.index, old).await?;
         }
-        self.kernel.add_address(self.index, overlay_ip, false).await
+        for address in own {
+            self.kernel.add_address(self.index, address, false).await?;
+        }
+        Ok(())
     }
 
-    /// Configures exactly these peers in the kernel. `own`: this node's pod CIDR.
-    pub async fn set_peers(&mut self, own: Ipv4Net, peers: &Peers) -> Result<(), KernelError> {
-        let desired: BTreeSet<Peer> = peers.values().copied().filter(|p| p.pod_cidr != own).collect();
+    /// Configures exactly these peers in the kernel. `own`: this node's pod CIDRs.
+    pub async fn set_peers(&mut self, own: &[IpNet], peers: &[Peer]) -> Result<(), KernelError> {
+        let desired: BTreeSet<Peer> = peers.iter().copied().filter(|p| !own.contains(&p.pod_cidr)).collect();
         let nodes = desired.iter().map(|peer| peer.node_ip).collect();
         let firewall = self.firewall.clone();
         match tokio::task::spawn_blocking(move || firewall.lock().set_nodes(nodes)).await {
@@ -104,96 +111,60 @@ impl Overlay {
             // The tokio runtime is shutting down.
             Err(_) => return Ok(()),
         }
-        let applied = match self.applied.take() {
-            Some(applied) => applied,
-            // After a start or an error, the state of the kernel is unknown.
-            None => {
-                self.remove_stale_peers(&desired).await?;
-                BTreeSet::new()
-            }
-        };
-        for peer in applied.difference(&desired) {
-            // The overlay address of a node that only changed its node address stays: it is replaced below.
-            if !desired.iter().any(|p| p.pod_cidr == peer.pod_cidr) {
-                self.remove_peer(peer).await?;
-            }
+        // After a start or an error, the state of the kernel is unknown.
+        let applied = self.applied.take();
+        if applied.as_ref().is_none_or(|applied| !applied.is_subset(&desired)) {
+            self.remove_stale_peers(&desired).await?;
         }
-        for peer in desired.difference(&applied) {
-            self.add_peer(peer, own).await?;
+        for peer in desired.difference(&applied.unwrap_or_default()) {
+            self.kernel.add_forwarding(self.index, peer.mac, peer.node_ip).await?;
+            self.kernel.add_neighbour(self.index, peer.overlay_ip(), peer.mac).await?;
+            // Packets of the node itself need a source address whose responses return through the overlay.
+            let source = own.iter().find(|own| own.family() == peer.pod_cidr.family()).map(IpNet::network);
+            self.kernel
+                .add_route(kernel::route(peer.pod_cidr, self.index, Some(peer.overlay_ip()), source))
+                .await?;
         }
         self.applied = Some(desired);
         Ok(())
     }
 
-    async fn add_peer(&self, peer: &Peer, own: Ipv4Net) -> Result<(), KernelError> {
-        let mac = kernel::mac_for(peer.overlay_ip().into());
-        self.kernel.add_forwarding(self.index, mac, peer.node_ip).await?;
-        self.kernel.add_neighbour(self.index, peer.overlay_ip(), mac).await?;
-        self.kernel.add_route(self.peer_route(peer, Some(own))).await
-    }
-
-    async fn remove_peer(&self, peer: &Peer) -> Result<(), KernelError> {
-        self.kernel.delete_route(self.peer_route(peer, None)).await?;
-        let overlay_ip = NeighbourAddress::Inet(peer.overlay_ip());
-        let mac = kernel::mac_for(peer.overlay_ip().into());
-        let has = |n: &NeighbourMessage, attribute: &NeighbourAttribute| n.attributes.contains(attribute);
-        for neighbour in self.kernel.neighbours(self.index).await? {
-            if has(&neighbour, &NeighbourAttribute::Destination(overlay_ip.clone())) {
-                self.kernel.delete_neighbour(neighbour).await?;
-            }
-        }
-        for entry in self.kernel.forwarding(self.index).await? {
-            if has(&entry, &NeighbourAttribute::LinkLayerAddress(mac.to_vec())) {
-                self.kernel.delete_neighbour(entry).await?;
-            }
-        }
-        Ok(())
-    }
-
     /// Removes the routes, neighbours and forwarding entries of nodes that no longer exist.
     async fn remove_stale_peers(&self, desired: &BTreeSet<Peer>) -> Result<(), KernelError> {
-        let is_peer = |address: Ipv4Addr| desired.iter().any(|p| p.overlay_ip() == address);
+        let cidrs: BTreeSet<IpNet> = desired.iter().map(|peer| peer.pod_cidr).collect();
         for route in self.kernel.routes().await? {
-            let is_peer_route = self.is_own(&route) && kernel::has_gateway(&route);
-            if is_peer_route && !kernel::destination(&route).is_some_and(|range| is_peer(range.addr())) {
+            let is_peer_route =
+                route.attributes.contains(&RouteAttribute::Oif(self.index)) && kernel::has_gateway(&route);
+            if is_peer_route && !kernel::destination(&route).is_some_and(|range| cidrs.contains(&range)) {
                 self.kernel.delete_route(route).await?;
             }
         }
+        let overlay_ips: BTreeSet<IpAddr> = desired.iter().map(Peer::overlay_ip).collect();
         for neighbour in self.kernel.neighbours(self.index).await? {
             let overlay_ip = neighbour.attributes.iter().find_map(|a| match a {
-                NeighbourAttribute::Destination(NeighbourAddress::Inet(address)) => Some(*address),
+                NeighbourAttribute::Destination(NeighbourAddress::Inet(address)) => {
+                    Some(IpAddr::V4(*address))
+                }
+                NeighbourAttribute::Destination(NeighbourAddress::Inet6(address)) => {
+                    Some(IpAddr::V6(*address))
+                }
                 _ => None,
             });
-            if !overlay_ip.is_some_and(is_peer) {
+            if !overlay_ip.is_some_and(|address| overlay_ips.contains(&address)) {
                 self.kernel.delete_neighbour(neighbour).await?;
             }
         }
-        let macs: BTreeSet<Vec<u8>> =
-            desired.iter().map(|p| kernel::mac_for(p.overlay_ip().into()).to_vec()).collect();
+        let macs: BTreeSet<&[u8]> = desired.iter().map(|peer| &peer.mac[..]).collect();
         for entry in self.kernel.forwarding(self.index).await? {
             let mac = entry.attributes.iter().find_map(|a| match a {
-                NeighbourAttribute::LinkLayerAddress(mac) => Some(mac),
+                NeighbourAttribute::LinkLayerAddress(mac) => Some(&mac[..]),
                 _ => None,
             });
-            if !mac.is_some_and(|m| macs.contains(m)) {
+            if !mac.is_some_and(|mac| macs.contains(mac)) {
                 self.kernel.delete_neighbour(entry).await?;
             }
         }
         Ok(())
-    }
-
-    fn peer_route(&self, peer: &Peer, own: Option<Ipv4Net>) -> RouteMessage {
-        let route = RouteMessageBuilder::<Ipv4Addr>::new()
-            .destination_prefix(peer.pod_cidr.network(), peer.pod_cidr.prefix_len())
-            .gateway(peer.overlay_ip())
-            .onlink()
-            .output_interface(self.index)
-            .protocol(kernel::ROUTE_PROTOCOL);
-        match own {
-            // Packets of the node itself need a source address whose responses return through the overlay.
-            Some(own) => route.pref_source(own.network()).build(),
-            None => route.build(),
-        }
     }
 }
 
@@ -207,7 +178,7 @@ pub async fn remove(kernel: &Kernel) -> Result<(), KernelError> {
 }
 
 /// Compares the properties that cannot be changed on an existing link.
-fn matches_config(link: &LinkMessage, config: &OverlayConfig, underlay: &LinkMessage) -> bool {
+fn matches_config(link: &LinkMessage, node_ip: IpAddr, underlay: &LinkMessage) -> bool {
     let infos = link.attributes.iter().filter_map(|a| match a {
         LinkAttribute::LinkInfo(infos) => Some(infos),
         _ => None,
@@ -220,7 +191,10 @@ fn matches_config(link: &LinkMessage, config: &OverlayConfig, underlay: &LinkMes
     let expected = [
         InfoVxlan::Id(VNI),
         InfoVxlan::Port(VXLAN_PORT),
-        InfoVxlan::Local(config.node_ip),
+        match node_ip {
+            IpAddr::V4(address) => InfoVxlan::Local(address),
+            IpAddr::V6(address) => InfoVxlan::Local6(address),
+        },
         InfoVxlan::Link(underlay.header.index),
         InfoVxlan::Learning(false),
     ];

@@ -7,12 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
+use crate::family::{Address, Family};
 use crate::{HostPort, NetworkError, PodAttributes, PodRef};
 
 /// Address and host ports assigned to a pod.
@@ -21,20 +22,33 @@ pub struct Lease {
     pub uid: String,
     pub namespace: String,
     pub name: String,
-    pub address: Ipv4Addr,
+    pub address: IpAddr,
+    /// Address of the other family.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub second_address: Option<IpAddr>,
     #[serde(default)]
     pub ports: Vec<HostPort>,
     #[serde(default)]
     pub attributes: PodAttributes,
 }
 
+impl Lease {
+    pub fn addresses(&self) -> impl Iterator<Item = IpAddr> + use<> {
+        [self.address].into_iter().chain(self.second_address)
+    }
+
+    pub fn address_in(&self, family: Family) -> Option<IpAddr> {
+        self.addresses().find(|address| address.family() == family)
+    }
+}
+
 /// All leases of this node.
 pub struct Leases {
     directory: PathBuf,
     by_uid: BTreeMap<String, Lease>,
-    used: BTreeSet<Ipv4Addr>,
-    /// Last assigned address: a released address is reused as late as possible.
-    last: Option<Ipv4Addr>,
+    used: BTreeSet<IpAddr>,
+    /// Last assigned address of each family: a released address is reused as late as possible.
+    last: BTreeMap<Family, IpAddr>,
 }
 
 impl Leases {
@@ -42,13 +56,15 @@ impl Leases {
     pub fn open(state_dir: &Path) -> Result<Self, NetworkError> {
         let directory = state_dir.join("leases");
         fs::create_dir_all(&directory).map_err(|e| file_error(&directory, e))?;
-        let mut leases = Self { directory, by_uid: BTreeMap::new(), used: BTreeSet::new(), last: None };
+        let mut leases =
+            Self { directory, by_uid: BTreeMap::new(), used: BTreeSet::new(), last: BTreeMap::new() };
         for entry in fs::read_dir(&leases.directory).map_err(|e| file_error(&leases.directory, e))? {
             let path = entry.map_err(|e| file_error(&leases.directory, e))?.path();
             let bytes = fs::read(&path).map_err(|e| file_error(&path, e))?;
             match serde_json::from_slice::<Lease>(&bytes) {
                 Ok(lease)
-                    if path.extension().is_some_and(|e| e == "json") && leases.used.insert(lease.address) =>
+                    if path.extension().is_some_and(|e| e == "json")
+                        && lease.addresses().all(|address| leases.used.insert(address)) =>
                 {
                     leases.by_uid.insert(lease.uid.clone(), lease);
                 }
@@ -58,37 +74,40 @@ impl Leases {
                 }
             }
         }
-        leases.last = leases.used.last().copied();
+        leases.last = leases.used.iter().map(|address| (address.family(), *address)).collect();
         Ok(leases)
     }
 
-    /// Returns the pod's lease, or a new one from `network`. Its host ports and attributes are replaced.
+    /// Returns the pod's lease, or a new one with an address of each of `networks`, which is not empty. Its host ports and attributes are replaced.
     pub fn acquire(
         &mut self,
         pod: &PodRef,
-        network: Ipv4Net,
+        networks: &[IpNet],
         ports: &[HostPort],
     ) -> Result<Lease, NetworkError> {
         self.check_ports(&pod.uid, ports)?;
         let existing = self.by_uid.get(&pod.uid);
-        let address = match existing {
+        let free =
+            |network: &IpNet| self.next_free_address(*network).ok_or(NetworkError::NoFreeAddress(*network));
+        let (address, second_address) = match existing {
             Some(lease) if lease.ports == ports && lease.attributes == pod.attributes => {
                 return Ok(lease.clone());
             }
-            Some(lease) => lease.address,
-            None => self.next_free_address(network).ok_or(NetworkError::NoFreeAddress(network.into()))?,
+            Some(lease) => (lease.address, lease.second_address),
+            None => (free(&networks[0])?, networks.get(1).map(free).transpose()?),
         };
         let lease = Lease {
             uid: pod.uid.clone(),
             namespace: pod.namespace.clone(),
             name: pod.name.clone(),
             address,
+            second_address,
             ports: ports.to_vec(),
             attributes: pod.attributes.clone(),
         };
         self.write(&lease)?;
-        self.used.insert(address);
-        self.last = Some(address);
+        self.used.extend(lease.addresses());
+        self.last.extend(lease.addresses().map(|address| (address.family(), address)));
         self.by_uid.insert(pod.uid.clone(), lease.clone());
         Ok(lease)
     }
@@ -107,7 +126,9 @@ impl Leases {
     pub fn release(&mut self, uid: &str) -> Result<Option<Lease>, NetworkError> {
         let Some(lease) = self.by_uid.get(uid) else { return Ok(None) };
         remove(&self.path(uid)?)?;
-        self.used.remove(&lease.address);
+        for address in lease.addresses() {
+            self.used.remove(&address);
+        }
         Ok(self.by_uid.remove(uid))
     }
 
@@ -120,15 +141,16 @@ impl Leases {
     }
 
     /// Returns the first free address after the last assigned one. The first address of the network is the
-    /// node's own, the last is the broadcast address.
-    fn next_free_address(&self, network: Ipv4Net) -> Option<Ipv4Addr> {
-        let (first, last) =
-            (u32::from(network.network()) + 1, u32::from(network.broadcast()).checked_sub(1)?);
-        let start = match self.last.map(u32::from) {
+    /// node's own, the last is the broadcast address. Only the lower 32 bits vary, since they name the pod's link.
+    fn next_free_address(&self, network: IpNet) -> Option<IpAddr> {
+        let family = network.family();
+        let (first, last) = (network.bits() + 1, network.broadcast().bits().checked_sub(1)?);
+        let last = last.min(network.bits() | u128::from(u32::MAX));
+        let start = match self.last.get(&family).map(|address| address.bits()) {
             Some(last_assigned) if (first..last).contains(&last_assigned) => last_assigned + 1,
             _ => first,
         };
-        (start..=last).chain(first..start).map(Ipv4Addr::from).find(|a| !self.used.contains(a))
+        (start..=last).chain(first..start).map(|bits| family.address(bits)).find(|a| !self.used.contains(a))
     }
 
     fn check_ports(&self, uid: &str, ports: &[HostPort]) -> Result<(), NetworkError> {
@@ -197,8 +219,8 @@ mod tests {
         }
     }
 
-    fn net(text: &str) -> Ipv4Net {
-        text.parse().unwrap()
+    fn net(text: &str) -> Vec<IpNet> {
+        text.split(',').map(|cidr| cidr.parse().unwrap()).collect()
     }
 
     fn port(host_ip: Option<&str>, host_port: u16, protocol: Protocol) -> HostPort {
@@ -209,17 +231,31 @@ mod tests {
     fn leases_survive_a_restart_until_they_are_released() {
         let dir = tempfile::tempdir().unwrap();
         let mut leases = Leases::open(dir.path()).unwrap();
-        let a = leases.acquire(&pod("a"), net("10.244.1.0/24"), &[]).unwrap();
-        let b = leases.acquire(&pod("b"), net("10.244.1.0/24"), &[]).unwrap();
-        assert_eq!(a.address, Ipv4Addr::new(10, 244, 1, 1));
-        assert_eq!(b.address, Ipv4Addr::new(10, 244, 1, 2));
-        assert_eq!(leases.acquire(&pod("a"), net("10.244.1.0/24"), &[]).unwrap(), a);
+        let a = leases.acquire(&pod("a"), &net("10.244.1.0/24"), &[]).unwrap();
+        let b = leases.acquire(&pod("b"), &net("10.244.1.0/24"), &[]).unwrap();
+        assert_eq!(a.address, IpAddr::from([10, 244, 1, 1]));
+        assert_eq!(b.address, IpAddr::from([10, 244, 1, 2]));
+        assert_eq!(leases.acquire(&pod("a"), &net("10.244.1.0/24"), &[]).unwrap(), a);
 
         let mut leases = Leases::open(dir.path()).unwrap();
         assert_eq!(leases.get("a"), Some(&a));
         assert_eq!(leases.release("a").unwrap(), Some(a));
         assert_eq!(leases.release("a").unwrap(), None);
         assert_eq!(Leases::open(dir.path()).unwrap().all().cloned().collect::<Vec<_>>(), [b]);
+    }
+
+    #[test]
+    fn a_lease_has_an_address_of_each_family() {
+        let dir = tempfile::tempdir().unwrap();
+        let addresses = |uid: &str, networks: &str| {
+            let lease = Leases::open(dir.path()).unwrap().acquire(&pod(uid), &net(networks), &[]).unwrap();
+            lease.addresses().map(|address| address.to_string()).collect::<Vec<_>>().join(",")
+        };
+        assert_eq!(addresses("a", "10.244.1.0/24"), "10.244.1.1");
+        for (uid, expected) in [("a", "10.244.1.1"), ("b", "10.244.1.2,fd00::1"), ("c", "10.244.1.3,fd00::2")]
+        {
+            assert_eq!(addresses(uid, "10.244.1.0/24,fd00::/64"), expected);
+        }
     }
 
     #[test]
@@ -231,7 +267,7 @@ mod tests {
         let attributes = PodAttributes { labels: [("a".into(), "b".into())].into(), ..Default::default() };
         Leases::open(dir.path()).unwrap().set_attributes("a", attributes.clone()).unwrap();
         let lease = Leases::open(dir.path()).unwrap().get("a").cloned().unwrap();
-        assert_eq!((lease.address, lease.attributes), (Ipv4Addr::new(10, 244, 1, 7), attributes));
+        assert_eq!((lease.address, lease.attributes), (IpAddr::from([10, 244, 1, 7]), attributes));
     }
 
     #[test]
@@ -240,7 +276,7 @@ mod tests {
         let mut leases = Leases::open(dir.path()).unwrap();
         let network = net("10.244.1.0/29"); // .1 to .6
         let address = |leases: &mut Leases, uid: &str| {
-            leases.acquire(&pod(uid), network, &[]).unwrap().address.octets()[3]
+            leases.acquire(&pod(uid), &network, &[]).unwrap().address.bytes()[3]
         };
         assert_eq!(address(&mut leases, "a"), 1);
         leases.release("a").unwrap();
@@ -249,7 +285,7 @@ mod tests {
             [2, 3, 4, 5, 6]
         );
         assert_eq!(address(&mut leases, "b"), 1);
-        let error = leases.acquire(&pod("c"), network, &[]).unwrap_err();
+        let error = leases.acquire(&pod("c"), &network, &[]).unwrap_err();
         assert!(matches!(error, NetworkError::NoFreeAddress(_)), "{error}");
     }
 
@@ -262,7 +298,7 @@ mod tests {
         let mut leases = Leases::open(dir.path()).unwrap();
         assert_eq!(leases.all().count(), 0);
         assert_eq!(fs::read_dir(dir.path().join("leases")).unwrap().count(), 0);
-        let error = leases.acquire(&pod("../x"), net("10.244.1.0/24"), &[]).unwrap_err();
+        let error = leases.acquire(&pod("../x"), &net("10.244.1.0/24"), &[]).unwrap_err();
         assert!(matches!(error, NetworkError::InvalidUid(_)), "{error}");
     }
 
@@ -271,10 +307,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut leases = Leases::open(dir.path()).unwrap();
         let network = net("10.244.1.0/24");
-        leases.acquire(&pod("a"), network, &[port(Some("127.0.0.1"), 8080, Protocol::Tcp)]).unwrap();
-        leases.acquire(&pod("b"), network, &[port(Some("10.0.0.1"), 8080, Protocol::Tcp)]).unwrap();
-        leases.acquire(&pod("c"), network, &[port(Some("127.0.0.1"), 8080, Protocol::Udp)]).unwrap();
-        let error = leases.acquire(&pod("d"), network, &[port(None, 8080, Protocol::Tcp)]).unwrap_err();
+        leases.acquire(&pod("a"), &network, &[port(Some("127.0.0.1"), 8080, Protocol::Tcp)]).unwrap();
+        leases.acquire(&pod("b"), &network, &[port(Some("10.0.0.1"), 8080, Protocol::Tcp)]).unwrap();
+        leases.acquire(&pod("c"), &network, &[port(Some("127.0.0.1"), 8080, Protocol::Udp)]).unwrap();
+        let error = leases.acquire(&pod("d"), &network, &[port(None, 8080, Protocol::Tcp)]).unwrap_err();
         assert!(matches!(error, NetworkError::HostPortTaken { port: 8080, .. }), "{error}");
         assert!(leases.get("d").is_none());
     }

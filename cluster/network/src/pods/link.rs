@@ -3,34 +3,33 @@
 //! The pod has a /32 address and a default route through 169.254.1.1, an address that no interface has; a
 //! permanent neighbour entry maps it to the node's end. The node has a /32 route to the pod, also with a
 //! permanent neighbour entry. There is no bridge and no ARP: every packet passes routing and nftables.
+//! IPv6 is the same with /128 and fe80::1.
 
 use std::fs::File;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::os::fd::AsRawFd;
 
+use ipnet::IpNet;
 use rtnetlink::packet_route::link::{InfoData, InfoVeth, LinkAttribute, LinkMessage};
-use rtnetlink::packet_route::route::RouteScope;
-use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder};
+use rtnetlink::packet_route::route::{RouteFlags, RouteProtocol};
+use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkVeth};
 
 use super::Lease;
-use crate::kernel::{self, Kernel, KernelError};
+use crate::family::{Address, Family};
+use crate::kernel::{self, Kernel, KernelError, NODE_LINK_PREFIX};
 use crate::netns;
 
-/// Default gateway of pods: a link-local address that no interface has.
-const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
 /// MAC address of the node's end of every pair. It only needs to be unique within the pair.
 const NODE_MAC: [u8; 6] = [0x02, 0x74, 0x72, 0x69, 0x72, 0x65];
 /// Name of the interface in a pod.
 const POD_INTERFACE: &str = "eth0";
-/// Name prefix of the node's ends.
-pub const NODE_LINK_PREFIX: &str = "trp";
 
 /// Configuration of a pod's link.
 #[derive(Clone, Debug)]
 pub struct PodLinkConfig {
     pub lease: Lease,
-    /// Source address of packets that the node itself sends to the pod.
-    pub node_ip: Ipv4Addr,
+    /// Source addresses of packets that the node itself sends to the pod.
+    pub node_ips: Vec<IpAddr>,
     pub mtu: u32,
 }
 
@@ -41,8 +40,16 @@ impl PodLinkConfig {
     }
 }
 
-fn interface_name(address: Ipv4Addr) -> String {
-    format!("{NODE_LINK_PREFIX}{:08x}", u32::from(address))
+fn interface_name(address: IpAddr) -> String {
+    format!("{NODE_LINK_PREFIX}{:08x}", address.bits() as u32)
+}
+
+/// Returns the default gateway of pods: a link-local address that no interface has.
+fn gateway(family: Family) -> IpAddr {
+    match family {
+        Family::V4 => [169, 254, 1, 1].into(),
+        Family::V6 => [0xfe80, 0, 0, 0, 0, 0, 0, 1].into(),
+    }
 }
 
 /// Creates the pod's link, or repairs it.
@@ -142,7 +149,7 @@ async fn delete_pod_interface(namespace: &File) -> Result<(), KernelError> {
 async fn create(kernel: &Kernel, namespace: &File, config: &PodLinkConfig) -> Result<(), KernelError> {
     let peer = LinkMessageBuilder::<LinkUnspec>::new()
         .name(POD_INTERFACE)
-        .address(pod_mac(config.lease.address).to_vec())
+        .address(kernel::mac_for(config.lease.address).to_vec())
         .mtu(config.mtu)
         .setns_by_fd(namespace.as_raw_fd())
         .build();
@@ -155,22 +162,27 @@ async fn create(kernel: &Kernel, namespace: &File, config: &PodLinkConfig) -> Re
 }
 
 async fn configure_pod(namespace: &File, config: &PodLinkConfig) -> Result<(), KernelError> {
-    let address = config.lease.address;
+    let addresses = config.lease.addresses();
     netns::run(namespace, move || async move {
         let pod = Kernel::open()?;
         pod.set_loopback_up().await?;
         let link = pod.link(POD_INTERFACE).await?.ok_or(KernelError::NoInterface(POD_INTERFACE.into()))?;
         let index = link.header.index;
         pod.set_link(LinkUnspec::new_with_index(index).up().build()).await?;
-        pod.add_address(index, address, false).await?;
-        pod.add_neighbour(index, GATEWAY, NODE_MAC).await?;
-        let gateway = RouteMessageBuilder::<Ipv4Addr>::new()
-            .destination_prefix(GATEWAY, 32)
-            .output_interface(index)
-            .scope(RouteScope::Link);
-        pod.add_route(gateway.build()).await?;
-        let default = RouteMessageBuilder::<Ipv4Addr>::new().gateway(GATEWAY).output_interface(index);
-        pod.add_route(default.build()).await
+        for address in addresses {
+            let (gateway, all) =
+                (gateway(address.family()), IpNet::new_assert(address.family().unspecified(), 0));
+            pod.add_address(index, address, false).await?;
+            pod.add_neighbour(index, gateway, NODE_MAC).await?;
+            for mut route in [
+                kernel::route(gateway.into(), index, None, None),
+                kernel::route(all, index, Some(gateway), None),
+            ] {
+                (route.header.protocol, route.header.flags) = (RouteProtocol::Static, RouteFlags::empty());
+                pod.add_route(route).await?;
+            }
+        }
+        Ok(())
     })
     .await?
 }
@@ -183,21 +195,14 @@ async fn configure_node(kernel: &Kernel, config: &PodLinkConfig) -> Result<(), K
     // makes host ports reachable at 127.0.0.1.
     kernel::set_sysctl(&format!("net/ipv4/conf/{name}/rp_filter"), "1")?;
     kernel::set_sysctl(&format!("net/ipv4/conf/{name}/route_localnet"), "1")?;
-    kernel::disable_ipv6(&name)?;
+    kernel::configure_ipv6(&name, config.lease.address_in(Family::V6).is_some())?;
     // The kernel does not accept an alias when a link is created. A link without one is incomplete and is
     // created again.
     kernel.set_link(LinkUnspec::new_with_index(index).alias(config.lease.uid.clone()).up().build()).await?;
-    kernel.add_neighbour(index, config.lease.address, pod_mac(config.lease.address)).await?;
-    let route = RouteMessageBuilder::<Ipv4Addr>::new()
-        .destination_prefix(config.lease.address, 32)
-        .output_interface(index)
-        .pref_source(config.node_ip)
-        .scope(RouteScope::Link)
-        .protocol(kernel::ROUTE_PROTOCOL);
-    kernel.add_route(route.build()).await
-}
-
-/// Returns the MAC address for an IP address of a pod or of a node's end of the overlay.
-pub fn pod_mac(address: Ipv4Addr) -> [u8; 6] {
-    kernel::mac_for(IpAddr::V4(address))
+    for address in config.lease.addresses() {
+        kernel.add_neighbour(index, address, kernel::mac_for(config.lease.address)).await?;
+        let source = config.node_ips.iter().copied().find(|ip| ip.family() == address.family());
+        kernel.add_route(kernel::route(address.into(), index, None, source)).await?;
+    }
+    Ok(())
 }

@@ -7,4 +7,4 @@ mod lease;
 mod link;
 
 pub use lease::{Lease, Leases, check_uid};
-pub use link::{NODE_LINK_PREFIX, PodLinkConfig, all_links, attach, detach, is_attached, remove_all};
+pub use link::{PodLinkConfig, all_links, attach, detach, is_attached, remove_all};

@@ -14,7 +14,6 @@ use serde_json::Value;
 use super::rules::{Action, Direction, Namespaces, Peers, PodSelector, PortNames, Ports, Rule};
 use super::selector::Selector;
 use crate::ports::Protocol;
-use crate::ranges::Ranges;
 
 /// Position relative to NetworkPolicies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -163,21 +162,19 @@ impl RuleFields {
     /// `report` gets the reasons for peers that match nothing.
     fn rule(self, report: &mut dyn FnMut(String)) -> Result<Rule, String> {
         const NO_DOMAINS: &str = "domainNames is not supported";
-        let (mut peers, mut networks) = (Peers::default(), Vec::new());
+        let mut peers = Peers::default();
         for peer in self.peers {
             match peer {
                 Peer::Namespaces(selector) => peers.pods.extend([Pods::Namespaces(selector).selector()]),
                 Peer::Pods(pods) => peers.pods.extend([Pods::Pods(pods).selector()]),
                 Peer::Nodes(selector) => peers.nodes.push(Selector::from_api(&selector)),
-                Peer::Networks(more) => networks.extend(more),
+                Peer::Networks(networks) => {
+                    peers.blocks.extend(networks.into_iter().map(|network| (network, Vec::new())))
+                }
                 Peer::DomainNames(_) if self.action == Action::Accept => report(NO_DOMAINS.to_owned()),
                 Peer::DomainNames(_) => return Err(NO_DOMAINS.to_owned()),
             }
         }
-        peers.addresses = Ranges::from_networks(networks.into_iter().filter_map(|network| match network {
-            IpNet::V4(network) => Some(network),
-            IpNet::V6(_) => None,
-        }));
         Ok(Rule {
             action: self.action,
             peers: Some(peers),

@@ -1,13 +1,12 @@
 //! Control loop that applies changes of policies, pods, namespaces and leases.
 
 use std::io;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use client::Changes;
 use futures::{FutureExt, StreamExt};
-use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use parking_lot::Mutex;
@@ -23,6 +22,7 @@ use super::nodes::NodeIdentity;
 use super::peers::{PeerChange, PeerWatches};
 use crate::backoff::Backoff;
 use crate::caches::Caches;
+use crate::family::Stack;
 use crate::metrics::PolicyMetrics;
 use crate::netlink::RequestError;
 use crate::pods::{Lease, Leases};
@@ -36,8 +36,8 @@ const MAX_REQUESTS: usize = 256;
 pub struct PolicyConfig {
     pub node_name: String,
     /// Socket address on which the built-in cluster DNS listens.
-    pub dns: Option<SocketAddrV4>,
-    pub cluster_cidr: Ipv4Net,
+    pub dns: Option<SocketAddr>,
+    pub stacks: Vec<Stack>,
     pub metrics: PolicyMetrics,
 }
 
@@ -56,10 +56,10 @@ pub fn start(
         caches: caches.clone(),
         policy_changes: caches.policies.changes(),
         cluster: cluster.clone(),
-        dns_ip: config.dns.map(|dns| *dns.ip()),
+        dns_ip: config.dns.map(|dns| dns.ip()),
         peers: None,
         leases,
-        enforcer: Arc::new(Mutex::new(Enforcer::open(config.dns, config.cluster_cidr, config.metrics)?)),
+        enforcer: Arc::new(Mutex::new(Enforcer::open(config.dns, config.stacks, config.metrics)?)),
         requests,
         released: released.clone(),
         waiting: Vec::new(),
@@ -80,7 +80,7 @@ struct PolicyController {
     caches: Caches,
     policy_changes: Changes<NetworkPolicy>,
     cluster: Arc<ClusterWatches>,
-    dns_ip: Option<Ipv4Addr>,
+    dns_ip: Option<IpAddr>,
     /// `None` while there is no policy.
     peers: Option<PeerWatches>,
     leases: Arc<Mutex<Leases>>,

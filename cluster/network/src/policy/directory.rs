@@ -4,18 +4,20 @@
 //! of a namespace.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use client::ObjectKey;
 
 use super::rules::{Namespaces, PodSelector, PortNames};
+use crate::family::{Address, Family};
 use crate::identity::{Labels, NamedPort, PodIdentity};
 use crate::ports::Protocol;
 
 /// Pods that one of the selectors matches, or their ports with one of the names.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Group {
+    pub family: Family,
     pub selectors: BTreeSet<PodSelector>,
     /// `None`: the members are addresses without a port.
     pub port_names: Option<PortNames>,
@@ -24,7 +26,7 @@ pub struct Group {
 /// Member of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Member {
-    pub address: Ipv4Addr,
+    pub address: IpAddr,
     pub port: Option<(Protocol, u16)>,
 }
 
@@ -33,14 +35,16 @@ pub struct Member {
 pub struct Candidate<'a> {
     pub namespace: &'a str,
     pub labels: &'a Labels,
-    pub address: Ipv4Addr,
+    pub address: IpAddr,
     pub ports: &'a [NamedPort],
 }
 
 impl<'a> Candidate<'a> {
-    fn from_identity(pod: &'a PodIdentity) -> Option<Self> {
+    fn from_identity(pod: &'a PodIdentity, family: Family) -> Option<Self> {
         let namespace = pod.metadata.namespace.as_deref()?;
-        Some(Self { namespace, labels: pod.labels(), address: pod.address?, ports: &pod.ports })
+        let address =
+            pod.address.into_iter().chain(pod.second_address).find(|address| address.family() == family)?;
+        Some(Self { namespace, labels: pod.labels(), address, ports: &pod.ports })
     }
 
     /// Returns its ports that have one of the names.
@@ -122,10 +126,10 @@ impl Directory {
         if in_namespace.is_empty() {
             self.pods.remove(&key.namespace);
         }
-        let [old, new] = [&old, &pod].map(|pod| pod.as_deref().and_then(Candidate::from_identity));
         let count = self.resolved.len();
         self.resolved.retain(|group, _| {
-            let [old, new] = [old, new].map(|pod| pod.map(|pod| self.namespaces.members(group, pod)));
+            let candidates = [&old, &pod].map(|pod| Candidate::from_identity(pod.as_deref()?, group.family));
+            let [old, new] = candidates.map(|pod| pod.map(|pod| self.namespaces.members(group, pod)));
             old.unwrap_or_default() == new.unwrap_or_default()
         });
         self.resolved.len() < count
@@ -139,7 +143,7 @@ impl Directory {
         let is_selected =
             |name: &str| group.selectors.iter().any(|s| self.namespaces.matches(&s.namespaces, name));
         let pods = self.pods.iter().filter(|(name, _)| is_selected(name)).flat_map(|(_, pods)| pods.values());
-        let candidates = pods.filter_map(|pod| Candidate::from_identity(pod));
+        let candidates = pods.filter_map(|pod| Candidate::from_identity(pod, group.family));
         let members = Arc::new(candidates.flat_map(|pod| self.namespaces.members(group, pod)).collect());
         self.resolved.entry(group.clone()).or_insert(members).clone()
     }

@@ -4,12 +4,11 @@
 //! may be older than the kernel's rules, and a missing peer would interrupt running pods. Pods that start before these lists
 //! arrive get a provisional table of this process, in force beside the tables of earlier ones.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::SocketAddrV4;
+use std::net::SocketAddr;
 use std::sync::Arc;
 
-use ipnet::Ipv4Net;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 
 use super::cluster_rules::ClusterPolicy;
@@ -17,6 +16,7 @@ use super::directory::Directory;
 use super::nodes::NodeIdentity;
 use super::plan::{Inputs, Plan, plan};
 use super::table::{TABLE, Table, remove_tables_except};
+use crate::family::{Address, Family, Stack};
 use crate::metrics::PolicyMetrics;
 use crate::netlink::{RequestError, Socket};
 use crate::pods::Lease;
@@ -35,12 +35,12 @@ pub struct Snapshot {
 pub struct Enforcer {
     pub directory: Directory,
     socket: Socket,
-    dns: Option<SocketAddrV4>,
-    cluster_cidr: Ipv4Net,
+    dns: Option<SocketAddr>,
+    stacks: Vec<Stack>,
     metrics: PolicyMetrics,
-    /// `None` if this process has not written it, or has removed it.
-    main: Option<Table>,
-    provisional: Option<Table>,
+    /// Empty if this process has not written them, or has removed them.
+    main: BTreeMap<Family, Table>,
+    provisional: BTreeMap<Family, Table>,
     /// Pods that have started since the last complete snapshot, by uid.
     new_pods: BTreeSet<String>,
     /// The kernel may have tables other than `main`.
@@ -49,19 +49,15 @@ pub struct Enforcer {
 
 impl Enforcer {
     /// Opens the current network namespace. Tables of earlier processes stay in force until a snapshot is complete.
-    pub fn open(
-        dns: Option<SocketAddrV4>,
-        cluster_cidr: Ipv4Net,
-        metrics: PolicyMetrics,
-    ) -> io::Result<Self> {
+    pub fn open(dns: Option<SocketAddr>, stacks: Vec<Stack>, metrics: PolicyMetrics) -> io::Result<Self> {
         Ok(Self {
             directory: Directory::default(),
             socket: Socket::open()?,
             dns,
-            cluster_cidr,
+            stacks,
             metrics,
-            main: None,
-            provisional: None,
+            main: BTreeMap::new(),
+            provisional: BTreeMap::new(),
             new_pods: BTreeSet::new(),
             has_other_tables: true,
         })
@@ -84,27 +80,32 @@ impl Enforcer {
     /// Returns whether the tables still exist. The next snapshot writes those that another program has removed.
     pub fn check_tables(&mut self) -> Result<bool, RequestError> {
         let mut all_exist = true;
-        for table in self.main.iter_mut().chain(&mut self.provisional) {
+        for table in self.main.values_mut().chain(self.provisional.values_mut()) {
             all_exist &= table.check(&self.socket)?;
         }
         Ok(all_exist)
     }
 
     fn write_main(&mut self, snapshot: &Snapshot) -> Result<(), RequestError> {
-        let plan = self.plan(snapshot);
-        let isolated: BTreeSet<_> = plan.pods.keys().map(|(_, address)| *address).collect();
-        if snapshot.policies.is_empty() && snapshot.cluster_policies.is_empty() {
-            self.has_other_tables |= self.main.take().is_some();
-        } else {
-            self.main
-                .get_or_insert_with(|| Table::new(TABLE.to_owned(), self.dns))
-                .write(&self.socket, plan)?;
+        let has_policies = !snapshot.policies.is_empty() || !snapshot.cluster_policies.is_empty();
+        let families = if has_policies { self.families(snapshot) } else { Vec::new() };
+        let (mut isolated, mut result) = (0, Ok(()));
+        for &family in &families {
+            let plan = self.plan(snapshot, family);
+            isolated =
+                isolated.max(plan.pods.keys().map(|(_, address)| address).collect::<BTreeSet<_>>().len());
+            let table =
+                self.main.entry(family).or_insert_with(|| Table::new(family, TABLE.to_owned(), self.dns));
+            result = result.and(table.write(&self.socket, plan));
         }
-        self.metrics.isolated_pods.set(isolated.len() as i64);
+        result?;
+        self.has_other_tables |= self.main.len() > families.len();
+        self.main.retain(|family, _| families.contains(family));
+        self.metrics.isolated_pods.set(isolated as i64);
         self.new_pods.clear();
-        self.provisional = None;
+        self.provisional.clear();
         if self.has_other_tables {
-            remove_tables_except(&self.socket, self.main.as_ref().map(|_| TABLE))?;
+            remove_tables_except(&self.socket, &families)?;
             self.has_other_tables = false;
         }
         Ok(())
@@ -112,24 +113,35 @@ impl Enforcer {
 
     fn write_provisional(&mut self, snapshot: &Snapshot) -> Result<(), RequestError> {
         self.new_pods.retain(|uid| snapshot.leases.iter().any(|lease| lease.uid == *uid));
-        let plan = self.plan(snapshot);
-        if plan.pods.is_empty() && self.provisional.is_none() {
-            return Ok(());
+        for family in self.families(snapshot) {
+            let plan = self.plan(snapshot, family);
+            if plan.pods.is_empty() && !self.provisional.contains_key(&family) {
+                continue;
+            }
+            self.has_other_tables = true;
+            let new_table =
+                || Table::new(family, format!("{TABLE}-provisional-{:08x}", rand::random::<u32>()), self.dns);
+            self.provisional.entry(family).or_insert_with(new_table).write(&self.socket, plan)?;
         }
-        self.has_other_tables = true;
-        let new_table = || Table::new(format!("{TABLE}-provisional-{:08x}", rand::random::<u32>()), self.dns);
-        self.provisional.get_or_insert_with(new_table).write(&self.socket, plan)
+        Ok(())
     }
 
-    fn plan(&mut self, snapshot: &Snapshot) -> Plan {
+    /// Returns the families of the node, and those that running pods still have from an earlier configuration.
+    fn families(&self, snapshot: &Snapshot) -> Vec<Family> {
+        let of_pods = snapshot.leases.iter().flat_map(Lease::addresses).map(Address::family);
+        self.stacks.iter().map(Stack::family).chain(of_pods).collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    fn plan(&mut self, snapshot: &Snapshot, family: Family) -> Plan {
+        let dns = self.dns.map(|dns| (dns.ip(), self.stacks[0].cluster_cidr));
         let inputs = Inputs {
             policies: &snapshot.policies,
             cluster_policies: &snapshot.cluster_policies,
             leases: &snapshot.leases,
             subjects: (!snapshot.is_complete).then_some(&self.new_pods),
             nodes: &snapshot.nodes,
-            dns_ip: self.dns.map(|dns| *dns.ip()),
-            cluster_cidr: self.cluster_cidr,
+            family,
+            dns: dns.filter(|(ip, _)| ip.family() == family),
         };
         plan(&inputs, &mut self.directory)
     }

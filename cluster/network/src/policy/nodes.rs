@@ -1,9 +1,10 @@
 //! Nodes as peers of policies. Pure.
 
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::Node;
 
+use crate::family::Family;
 use crate::identity::Labels;
 use crate::overlay::pod_cidr;
 
@@ -12,9 +13,9 @@ use crate::overlay::pod_cidr;
 pub struct NodeIdentity {
     pub labels: Labels,
     /// Addresses in its status.
-    pub addresses: Vec<Ipv4Addr>,
+    pub addresses: Vec<IpAddr>,
     /// Its addresses towards pods, which policies do not name: that in the overlay, and that of the cluster DNS.
-    pub aliases: Vec<Ipv4Addr>,
+    pub aliases: Vec<IpAddr>,
 }
 
 impl NodeIdentity {
@@ -23,7 +24,11 @@ impl NodeIdentity {
         Self {
             labels: node.metadata.labels.clone().unwrap_or_default(),
             addresses: addresses.filter_map(|entry| entry.address.parse().ok()).collect(),
-            aliases: pod_cidr(node).iter().map(|cidr| cidr.network()).collect(),
+            aliases: [Family::V4, Family::V6]
+                .into_iter()
+                .filter_map(|family| pod_cidr(node, family))
+                .map(|cidr| cidr.network())
+                .collect(),
         }
     }
 }

@@ -1,11 +1,11 @@
 //! Computes the chains and sets that enforce NetworkPolicies for pods of this node. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use client::ObjectKey;
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 
 use super::cluster_rules::{ClusterPolicy, Tier};
@@ -13,6 +13,7 @@ use super::directory::{Candidate, Directory, Group, Member, NamespaceLabels};
 use super::nodes::NodeIdentity;
 use super::rules::{Action, Direction, Peers, PodSelector, PortNames, Ports, Rule, rules};
 use super::selector::Selector;
+use crate::family::{Address, Family};
 use crate::identity::{Labels, NamedPort, PodAttributes};
 use crate::pods::Lease;
 use crate::ports::{DNS_PORT, Protocol};
@@ -28,21 +29,23 @@ pub struct Inputs<'a> {
     /// Pods that the plan is for, by uid; `None`: all.
     pub subjects: Option<&'a BTreeSet<String>>,
     pub nodes: &'a [NodeIdentity],
-    pub dns_ip: Option<Ipv4Addr>,
-    pub cluster_cidr: Ipv4Net,
+    /// Family of the table.
+    pub family: Family,
+    /// Address of the built-in cluster DNS and the pod network, if they are of this family.
+    pub dns: Option<(IpAddr, IpNet)>,
 }
 
 /// Desired contents of a table.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     /// Pods that policies select, and their chains in the order of evaluation.
-    pub pods: BTreeMap<(Direction, Ipv4Addr), Vec<Chain>>,
+    pub pods: BTreeMap<(Direction, IpAddr), Vec<Chain>>,
     /// Rules of these chains.
     pub policies: BTreeMap<(Direction, Chain), Vec<Filter>>,
     /// Sets of the policies. Those of addresses and port numbers have no members: they are their own contents.
     pub sets: BTreeMap<Set, Members>,
     /// Pods that may not query the cluster DNS with this protocol.
-    pub dns_denied: BTreeSet<(Ipv4Addr, Protocol)>,
+    pub dns_denied: BTreeSet<(IpAddr, Protocol)>,
 }
 
 /// Origin of a list of rules.
@@ -103,8 +106,8 @@ pub fn plan(inputs: &Inputs, directory: &mut Directory) -> Plan {
     let mut plan = Plan::default();
     let is_subject = |lease: &&Lease| inputs.subjects.is_none_or(|uids| uids.contains(&lease.uid));
     let mut subjects = Subjects::new();
-    for lease in inputs.leases.iter().filter(is_subject) {
-        subjects.entry(&lease.namespace).or_default().push(lease);
+    for pod in inputs.leases.iter().filter(is_subject).filter_map(|lease| candidate(lease, inputs.family)) {
+        subjects.entry(pod.namespace).or_default().push(pod);
     }
     let mut chains = Chains::default();
     for direction in Direction::BOTH {
@@ -127,31 +130,39 @@ pub fn plan(inputs: &Inputs, directory: &mut Directory) -> Plan {
     for ((direction, chain), rules) in chains.rules {
         // The egress rules of a NetworkPolicy allow only the addresses that they name.
         let has_aliases = direction == Direction::Ingress || matches!(chain, Chain::Tier(..));
-        let filters = rules.iter().flat_map(|rule| filters(rule, direction, has_aliases, inputs.nodes));
+        let filters = rules.iter().flat_map(|rule| filters(rule, direction, has_aliases, inputs));
         plan.policies.insert((direction, chain), filters.collect());
     }
     plan.pods = chains.pods;
     for set in plan.policies.values().flatten().flat_map(|filter| filter.peer.iter().chain(&filter.port)) {
         if !plan.sets.contains_key(set) {
-            plan.sets.insert(set.clone(), members(set, inputs.leases, directory));
+            plan.sets.insert(set.clone(), members(set, inputs, directory));
         }
     }
-    directory.retain_groups(|group| plan.sets.contains_key(&Set::Pods(group.clone())));
+    directory.retain_groups(|group| {
+        group.family != inputs.family || plan.sets.contains_key(&Set::Pods(group.clone()))
+    });
     plan
 }
 
 /// Pods by namespace.
-type Subjects<'a> = BTreeMap<&'a str, Vec<&'a Lease>>;
+type Subjects<'a> = BTreeMap<&'a str, Vec<Candidate<'a>>>;
 
 /// Chains of pods, and their rules.
 #[derive(Default)]
 struct Chains {
-    pods: BTreeMap<(Direction, Ipv4Addr), Vec<Chain>>,
+    pods: BTreeMap<(Direction, IpAddr), Vec<Chain>>,
     rules: BTreeMap<(Direction, Chain), Vec<Rule>>,
 }
 
 impl Chains {
-    fn add(&mut self, direction: Direction, pod: &Lease, chain: Chain, rules: impl FnOnce() -> Vec<Rule>) {
+    fn add(
+        &mut self,
+        direction: Direction,
+        pod: &Candidate,
+        chain: Chain,
+        rules: impl FnOnce() -> Vec<Rule>,
+    ) {
         self.pods.entry((direction, pod.address)).or_default().push(chain.clone());
         self.rules.entry((direction, chain)).or_insert_with(rules);
     }
@@ -162,7 +173,7 @@ impl Chains {
             let (Some(spec), Some(pods)) = (&policy.spec, subjects.get(namespace)) else { continue };
             let Some(rules) = rules(namespace, spec, direction) else { continue };
             let selector = spec.pod_selector.as_ref().map(Selector::from_api).unwrap_or_default();
-            for pod in pods.iter().filter(|pod| selector.matches(&pod.attributes.labels)) {
+            for pod in pods.iter().filter(|pod| selector.matches(pod.labels)) {
                 self.add(direction, pod, Chain::Policy(ObjectKey::from_object(&**policy)), || rules.clone());
             }
         }
@@ -182,13 +193,13 @@ impl Chains {
             if self.pods.get(&(direction, pod.address)).is_some_and(|chains| isolates(chains)) {
                 continue;
             }
-            if policies.clone().any(|policy| namespaces.lacks(&policy.subject, &pod.namespace)) {
+            if policies.clone().any(|policy| namespaces.lacks(&policy.subject, pod.namespace)) {
                 let deny = || vec![Rule { action: Action::Deny, peers: None, ports: None }];
                 self.add(direction, pod, Chain::UnknownNamespace, deny);
                 continue;
             }
             let selecting: Vec<_> =
-                policies.clone().filter(|p| namespaces.selects(&p.subject, candidate(pod))).collect();
+                policies.clone().filter(|p| namespaces.selects(&p.subject, *pod)).collect();
             if !selecting.is_empty() {
                 let chain = Chain::Tier(tier, selecting.iter().map(|policy| policy.name.clone()).collect());
                 self.add(direction, pod, chain, || {
@@ -199,16 +210,18 @@ impl Chains {
     }
 }
 
-fn candidate(lease: &Lease) -> Candidate<'_> {
+fn candidate(lease: &Lease, family: Family) -> Option<Candidate<'_>> {
     let PodAttributes { labels, ports, .. } = &lease.attributes;
-    Candidate { namespace: &lease.namespace, labels, address: lease.address, ports }
+    Some(Candidate { namespace: &lease.namespace, labels, address: lease.address_in(family)?, ports })
 }
 
 /// Returns every combination of a kind of peer and a kind of port of a rule: at most four.
-fn filters(rule: &Rule, direction: Direction, has_aliases: bool, nodes: &[NodeIdentity]) -> Vec<Filter> {
-    let peers = rule.peers.as_ref().map_or(vec![None], |peers| peer_sets(peers, has_aliases, nodes));
-    let ports =
-        rule.ports.as_ref().map_or(vec![None], |ports| port_sets(ports, rule.peers.as_ref(), direction));
+fn filters(rule: &Rule, direction: Direction, has_aliases: bool, inputs: &Inputs) -> Vec<Filter> {
+    let peers = rule.peers.as_ref().map_or(vec![None], |peers| peer_sets(peers, has_aliases, inputs));
+    let ports = rule
+        .ports
+        .as_ref()
+        .map_or(vec![None], |ports| port_sets(ports, rule.peers.as_ref(), direction, inputs.family));
     let with_ports = |peer: &Option<Set>| -> Vec<Filter> {
         ports
             .iter()
@@ -219,26 +232,28 @@ fn filters(rule: &Rule, direction: Direction, has_aliases: bool, nodes: &[NodeId
 }
 
 /// `has_aliases`: the address of a node also stands for those that pods see of it.
-fn peer_sets(peers: &Peers, has_aliases: bool, nodes: &[NodeIdentity]) -> Vec<Option<Set>> {
-    let mut sets = Vec::new();
+fn peer_sets(peers: &Peers, has_aliases: bool, inputs: &Inputs) -> Vec<Option<Set>> {
+    let (family, mut sets) = (inputs.family, Vec::new());
     if !peers.pods.is_empty() {
-        sets.push(Some(Set::Pods(Group { selectors: peers.pods.clone(), port_names: None })));
+        sets.push(Some(Set::Pods(Group { family, selectors: peers.pods.clone(), port_names: None })));
     }
-    let mut more: Vec<Ipv4Addr> = Vec::new();
-    for node in nodes {
+    let (blocks, mut more) = (peers.addresses(family), Vec::<IpAddr>::new());
+    for node in inputs.nodes {
         if peers.nodes.iter().any(|selector| selector.matches(&node.labels)) {
             more.extend(node.addresses.iter().chain(&node.aliases));
-        } else if has_aliases && node.addresses.iter().any(|ip| peers.addresses.contains_address(*ip)) {
+        } else if has_aliases
+            && node.addresses.iter().any(|ip| ip.family() == family && blocks.contains_address(*ip))
+        {
             more.extend(&node.aliases);
         }
     }
-    let addresses =
-        Ranges::new(peers.addresses.iter().chain(more.iter().map(|ip| (ip.to_bits(), ip.to_bits()))));
+    more.retain(|ip| ip.family() == family);
+    let addresses = Ranges::new(blocks.iter().chain(more.iter().map(|ip| (ip.bits(), ip.bits()))));
     sets.extend((!addresses.is_empty()).then_some(Some(Set::Addresses(addresses))));
     sets
 }
 
-fn port_sets(ports: &Ports, peers: Option<&Peers>, direction: Direction) -> Vec<Option<Set>> {
+fn port_sets(ports: &Ports, peers: Option<&Peers>, direction: Direction, family: Family) -> Vec<Option<Set>> {
     let mut sets = Vec::new();
     if !ports.numbers.is_empty() {
         sets.push(Some(Set::Ports(ports.numbers.clone())));
@@ -247,20 +262,24 @@ fn port_sets(ports: &Ports, peers: Option<&Peers>, direction: Direction) -> Vec<
     match (direction, peers) {
         _ if names.is_empty() => {}
         (Direction::Ingress, _) => sets.push(Some(Set::LocalPorts(names))),
-        (Direction::Egress, Some(peers)) if peers.addresses.is_empty() => {
-            sets.push(Some(Set::Pods(Group { selectors: peers.pods.clone(), port_names: Some(names) })));
+        (Direction::Egress, Some(peers)) if peers.blocks.is_empty() => {
+            sets.push(Some(Set::Pods(Group {
+                family,
+                selectors: peers.pods.clone(),
+                port_names: Some(names),
+            })));
         }
         (Direction::Egress, _) => {
             let selectors = BTreeSet::from([PodSelector::all()]);
-            sets.push(Some(Set::Pods(Group { selectors, port_names: Some(names) })));
+            sets.push(Some(Set::Pods(Group { family, selectors, port_names: Some(names) })));
         }
     }
     sets
 }
 
 /// Pods of this node come from its leases, so that they are members before their status has an address.
-fn members(set: &Set, leases: &[Lease], directory: &mut Directory) -> Members {
-    let pods = leases.iter().map(candidate);
+fn members(set: &Set, inputs: &Inputs, directory: &mut Directory) -> Members {
+    let pods = inputs.leases.iter().filter_map(|lease| candidate(lease, inputs.family));
     match set {
         Set::Addresses(_) | Set::Ports(_) => Members::default(),
         Set::LocalPorts(names) => {
@@ -278,7 +297,7 @@ const DNS_PROTOCOLS: [Protocol; 2] = [Protocol::Udp, Protocol::Tcp];
 /// Returns whether an egress rule matches queries to the cluster DNS. It runs in the agent, but policies are written for
 /// the pods of CoreDNS: it has their namespace, label and port names, and is somewhere in the pod network.
 fn matches_dns(rule: &Rule, protocol: Protocol, inputs: &Inputs, namespaces: &NamespaceLabels) -> bool {
-    let Some(dns_ip) = inputs.dns_ip else { return false };
+    let Some((dns_ip, cluster_cidr)) = inputs.dns else { return false };
     let name = if protocol == Protocol::Udp { "dns" } else { "dns-tcp" };
     let server = Candidate {
         namespace: "kube-system",
@@ -287,9 +306,10 @@ fn matches_dns(rule: &Rule, protocol: Protocol, inputs: &Inputs, namespaces: &Na
         ports: &[NamedPort { name: name.to_owned(), protocol, port: DNS_PORT }],
     };
     let is_peer = rule.peers.as_ref().is_none_or(|peers| {
+        let addresses = peers.addresses(inputs.family);
         namespaces.selects(&peers.pods, server)
-            || peers.addresses.contains_address(dns_ip)
-            || Ranges::from_networks([inputs.cluster_cidr]).without(&peers.addresses).is_empty()
+            || addresses.contains_address(dns_ip)
+            || Ranges::from_networks([cluster_cidr]).without(&addresses).is_empty()
     });
     let is_port = rule.ports.as_ref().is_none_or(|ports| {
         ports.numbers.get(&protocol).is_some_and(|numbers| numbers.contains(DNS_PORT.into()))

@@ -1,14 +1,15 @@
 //! Reads the rules of one NetworkPolicy. Pure.
 //!
-//! A peer or port that cannot be read, or that is not IPv4, allows nothing.
+//! A peer or port that cannot be read allows nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ipnet::{IpNet, Ipv4Net};
+use ipnet::IpNet;
 use k8s_openapi::api::networking::v1::{IPBlock, NetworkPolicyPeer, NetworkPolicyPort, NetworkPolicySpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::selector::Selector;
+use crate::family::{Address, Family};
 use crate::ports::Protocol;
 use crate::ranges::Ranges;
 
@@ -48,7 +49,23 @@ pub struct Rule {
 pub struct Peers {
     pub nodes: Vec<Selector>,
     pub pods: BTreeSet<PodSelector>,
-    pub addresses: Ranges,
+    /// Networks, each with its exceptions.
+    pub blocks: Vec<(IpNet, Vec<IpNet>)>,
+}
+
+impl Peers {
+    /// Returns the addresses of the blocks in a family.
+    pub fn addresses(&self, family: Family) -> Ranges {
+        let ranges = |networks: &[IpNet]| {
+            Ranges::from_networks(networks.iter().copied().filter(|n| n.family() == family))
+        };
+        let blocks: Vec<Ranges> = self
+            .blocks
+            .iter()
+            .map(|(network, except)| ranges(&[*network]).without(&ranges(except)))
+            .collect();
+        Ranges::new(blocks.iter().flat_map(Ranges::iter))
+    }
 }
 
 /// Pods that match both selectors.
@@ -128,21 +145,13 @@ fn read_peers(namespace: &str, peers: &[NetworkPolicyPeer]) -> Peers {
         },
         labels: peer.pod_selector.as_ref().map(Selector::from_api).unwrap_or_default(),
     });
-    let blocks: Vec<Ranges> = peers.iter().filter_map(|peer| read_block(peer.ip_block.as_ref()?)).collect();
-    Peers {
-        nodes: Vec::new(),
-        pods: pods.collect(),
-        addresses: Ranges::new(blocks.iter().flat_map(Ranges::iter)),
-    }
+    let blocks = peers.iter().filter_map(|peer| read_block(peer.ip_block.as_ref()?)).collect();
+    Peers { nodes: Vec::new(), pods: pods.collect(), blocks }
 }
 
-fn read_block(block: &IPBlock) -> Option<Ranges> {
-    let network = |text: &String| match text.parse().ok()? {
-        IpNet::V4(network) => Some(network),
-        IpNet::V6(_) => None,
-    };
-    let excepted: Vec<Ipv4Net> = block.except.iter().flatten().map(network).collect::<Option<_>>()?;
-    Some(Ranges::from_networks([network(&block.cidr)?]).without(&Ranges::from_networks(excepted)))
+fn read_block(block: &IPBlock) -> Option<(IpNet, Vec<IpNet>)> {
+    let except = block.except.iter().flatten().map(|text| text.parse().ok()).collect::<Option<_>>()?;
+    Some((block.cidr.parse().ok()?, except))
 }
 
 fn read_ports(ports: &[NetworkPolicyPort]) -> Ports {

@@ -17,15 +17,16 @@
 //! An accept ends only its own base chain: a connection between two pods of this node has to pass both forward chains.
 //! Connections of the node itself to its pods pass no ingress chain.
 
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 
 use super::directory::Member;
 use super::plan::Set;
 use super::rules::{Action, Direction};
+use crate::family::{Address, Family};
+use crate::kernel::NODE_LINK_PREFIX;
 use crate::nft::{
     Batch, Element, Expression as E, Field, Hook, Part, Register, SetKind, Value, Verdict, hook,
 };
-use crate::pods::NODE_LINK_PREFIX;
 use crate::ports::Protocol;
 
 /// Set of the pods that may not query the cluster DNS.
@@ -39,7 +40,7 @@ const ACCEPT: E = E::Verdict(Verdict::Accept);
 const DROP: E = E::Verdict(Verdict::Drop);
 
 /// Replaces the whole table by the fixed chains. `dns`: the socket address of the cluster DNS.
-pub fn reset_table(batch: &mut Batch, dns: Option<SocketAddrV4>) {
+pub fn reset_table(batch: &mut Batch, dns: Option<SocketAddr>) {
     batch.add_table();
     batch.delete_table();
     batch.add_table();
@@ -84,12 +85,12 @@ pub fn reset_table(batch: &mut Batch, dns: Option<SocketAddrV4>) {
     );
 }
 
-fn dns_rules(batch: &mut Batch, dns: SocketAddrV4) {
+fn dns_rules(batch: &mut Batch, dns: SocketAddr) {
     for protocol in [Protocol::Udp, Protocol::Tcp] {
         let is_dns = |address, port| {
             [
                 E::Payload { field: address, into: R0 },
-                E::equal(R0, dns.ip().octets()),
+                E::equal(R0, dns.ip().bytes()),
                 E::L4Protocol { into: R0 },
                 E::equal(R0, [protocol.number()]),
                 E::Payload { field: port, into: R0 },
@@ -99,7 +100,7 @@ fn dns_rules(batch: &mut Batch, dns: SocketAddrV4) {
         let query = is_dns(Field::DestinationAddress, Field::DestinationPort);
         let denied = [
             E::Payload { field: Field::SourceAddress, into: R0 },
-            E::L4Protocol { into: Register(1) },
+            E::L4Protocol { into: Register(dns.ip().family().words()) },
             E::Contains { set: DNS_DENIED.into(), key: R0 },
             DROP,
         ];
@@ -118,12 +119,13 @@ pub fn pod_map(direction: Direction) -> &'static str {
 }
 
 /// Returns the rule that lets a pod reach itself through a Service.
-pub fn allow_itself(direction: Direction, address: Ipv4Addr) -> [E; 3] {
-    [other_end(direction), E::equal(R0, address.octets()), ACCEPT]
+pub fn allow_itself(direction: Direction, address: IpAddr) -> [E; 3] {
+    [other_end(direction), E::equal(R0, address.bytes()), ACCEPT]
 }
 
 /// Returns a rule of a policy. `peer` and `port` are sets with their names.
 pub fn filter(
+    family: Family,
     direction: Direction,
     action: Action,
     peer: Option<(&Set, String)>,
@@ -135,7 +137,7 @@ pub fn filter(
     if let Some((set, name)) = port {
         let has_address = !matches!(set, Set::Ports(_));
         rule.extend(has_address.then_some(E::ServerAddress { into: R0 }));
-        let at = u8::from(has_address);
+        let at = if has_address { family.words() } else { 0 };
         rule.extend([E::ConnectionProtocol { into: Register(at) }, E::ServerPort { into: Register(at + 1) }]);
         rule.push(E::Contains { set: name.into(), key: R0 });
     }
@@ -157,7 +159,7 @@ pub fn add_set(batch: &mut Batch, name: &str, set: &Set) {
         Set::Ports(ports) => {
             batch.add_set(name, &[Part::Protocol, Part::Port], SetKind::Ranges);
             for (protocol, numbers) in ports {
-                let key = |port: u32| port_key(*protocol, port as u16).to_vec();
+                let key = |port: u128| port_key(*protocol, port as u16).to_vec();
                 let element = |(first, last)| Element { key: key(first), value: Value::UpTo(key(last)) };
                 batch.add_elements(name, numbers.iter().map(element));
             }
@@ -170,14 +172,14 @@ pub fn add_set(batch: &mut Batch, name: &str, set: &Set) {
 }
 
 pub fn member_key(member: &Member) -> Vec<u8> {
-    let mut key = member.address.octets().to_vec();
+    let mut key = member.address.bytes();
     key.extend(member.port.into_iter().flat_map(|(protocol, port)| port_key(protocol, port)));
     key
 }
 
 /// Returns the key of an element of [`DNS_DENIED`].
-pub fn dns_key((address, protocol): &(Ipv4Addr, Protocol)) -> Vec<u8> {
-    [address.octets(), [protocol.number(), 0, 0, 0]].concat()
+pub fn dns_key((address, protocol): &(IpAddr, Protocol)) -> Vec<u8> {
+    [address.bytes(), vec![protocol.number(), 0, 0, 0]].concat()
 }
 
 fn port_key(protocol: Protocol, port: u16) -> [u8; 8] {

@@ -1,14 +1,15 @@
 //! Writes plans to an nftables table: only the chains and elements that differ from the last one, in one transaction.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 
 use super::directory::Member;
 use super::plan::{Chain, Members, Plan, Set, isolates};
 use super::rules::Direction;
 use super::ruleset::{self, DNS_DENIED, pod_map};
+use crate::family::{Address, Family};
 use crate::netlink::{RequestError, Socket};
-use crate::nft::{Batch, Element, Expression as E, Value, Verdict, dump_base_chains};
+use crate::nft::{self, BaseChain, Batch, Element, Expression as E, Value, Verdict, dump_base_chains};
 
 /// Name of the main table, and the beginning of the names of provisional ones.
 pub const TABLE: &str = "trireme-policy";
@@ -17,8 +18,9 @@ const MAX_COMMENT_BYTES: usize = 127;
 
 /// A policy table of this network namespace.
 pub struct Table {
+    family: Family,
     name: String,
-    dns: Option<SocketAddrV4>,
+    dns: Option<SocketAddr>,
     /// Contents of the kernel's table; `None` if unknown.
     written: Option<Plan>,
     numbers: Numbers,
@@ -49,14 +51,15 @@ impl Numbers {
 
 impl Table {
     /// Returns a table whose first write replaces any other of this name.
-    pub fn new(name: String, dns: Option<SocketAddrV4>) -> Self {
-        Self { name, dns, written: None, numbers: Numbers::default() }
+    pub fn new(family: Family, name: String, dns: Option<SocketAddr>) -> Self {
+        let dns = dns.filter(|dns| dns.ip().family() == family);
+        Self { family, name, dns, written: None, numbers: Numbers::default() }
     }
 
     /// Makes the kernel's table match the plan. After an error the old rules stay in force, and the next call writes the
     /// whole table.
     pub fn write(&mut self, socket: &Socket, plan: Plan) -> Result<(), RequestError> {
-        let mut batch = Batch::new(&self.name);
+        let mut batch = Batch::new(self.family, &self.name);
         let old = self.written.take().unwrap_or_else(|| {
             self.numbers = Numbers::default();
             ruleset::reset_table(&mut batch, self.dns);
@@ -76,7 +79,8 @@ impl Table {
 
     /// Checks that the table still exists. If not, returns false, and the next write creates it again.
     pub fn check(&mut self, socket: &Socket) -> Result<bool, RequestError> {
-        if self.written.is_some() && !dump_base_chains(socket)?.iter().any(|chain| chain.table == self.name) {
+        let is_own = |chain: &BaseChain| chain.table == self.name && chain.family == self.family.nft_name();
+        if self.written.is_some() && !dump_base_chains(socket)?.iter().any(is_own) {
             self.written = None;
             return Ok(false);
         }
@@ -124,7 +128,7 @@ impl Table {
                     [&filter.peer, &filter.port].map(|s| s.as_ref().map(|s| (s, self.numbers.set(s))));
                 batch.add_rule(
                     &self.numbers.chain(policy),
-                    &ruleset::filter(policy.0, filter.action, peer, port),
+                    &ruleset::filter(self.family, policy.0, filter.action, peer, port),
                 );
             }
         }
@@ -139,10 +143,7 @@ impl Table {
                 None => {
                     batch.add_chain(&chain, None);
                     let value = Value::Verdict(Verdict::Goto(chain.clone()));
-                    batch.add_elements(
-                        pod_map(direction),
-                        [Element { key: address.octets().to_vec(), value }],
-                    );
+                    batch.add_elements(pod_map(direction), [Element { key: address.bytes(), value }]);
                 }
             }
             batch.add_rule(&chain, &ruleset::allow_itself(direction, address));
@@ -163,7 +164,7 @@ impl Table {
 
     fn delete_unused(&mut self, batch: &mut Batch, old: &Plan, new: &Plan) {
         for &(direction, address) in old.pods.keys().filter(|pod| !new.pods.contains_key(pod)) {
-            batch.delete_elements(pod_map(direction), [address.octets().to_vec()]);
+            batch.delete_elements(pod_map(direction), [address.bytes()]);
             batch.delete_chain(&pod_chain(direction, address));
         }
         for policy in old.policies.keys().filter(|policy| !new.policies.contains_key(policy)) {
@@ -179,19 +180,14 @@ impl Table {
 
 /// Removes all policy tables from the current network namespace.
 pub fn remove_tables() -> Result<(), RequestError> {
-    remove_tables_except(&Socket::open()?, None)
+    remove_tables_except(&Socket::open()?, &[])
 }
 
-/// Removes the policy tables of this and earlier processes, except the one named `kept`.
-pub fn remove_tables_except(socket: &Socket, kept: Option<&str>) -> Result<(), RequestError> {
-    let names: BTreeSet<String> = dump_base_chains(socket)?.into_iter().map(|chain| chain.table).collect();
-    for name in names.iter().filter(|name| name.starts_with(TABLE) && Some(name.as_str()) != kept) {
-        let mut batch = Batch::new(name);
-        batch.add_table();
-        batch.delete_table();
-        batch.commit(socket)?;
-    }
-    Ok(())
+/// Removes the policy tables of this and earlier processes, except the main ones of the families `kept`.
+pub fn remove_tables_except(socket: &Socket, kept: &[Family]) -> Result<(), RequestError> {
+    nft::remove_tables(socket, |family, name| {
+        name.starts_with(TABLE) && !(name == TABLE && kept.contains(&family))
+    })
 }
 
 /// Returns the members of `these` that `others` lacks. An outdated pod of another node may have the address of a local one.
@@ -205,6 +201,7 @@ fn element(key: Vec<u8>) -> Element {
     Element { key, value: Value::Nothing }
 }
 
-fn pod_chain(direction: Direction, address: Ipv4Addr) -> String {
-    format!("{}-{address}", pod_map(direction))
+fn pod_chain(direction: Direction, address: IpAddr) -> String {
+    // `nft` reads no colons in names.
+    format!("{}-{address}", pod_map(direction)).replace(':', "_")
 }

@@ -1,7 +1,7 @@
 //! Tables of policies and the connections that their plans allow.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use client::ObjectKey;
@@ -13,6 +13,7 @@ use super::directory::{Directory, Member};
 use super::nodes::NodeIdentity;
 use super::plan::{Chain, Filter, Inputs, Plan, Set, isolates, plan};
 use super::rules::{Action, Direction};
+use crate::family::Family;
 use crate::identity::{Labels, NamedPort, PodAttributes, PodIdentity};
 use crate::pods::Lease;
 use crate::ports::Protocol::{self, Sctp, Tcp, Udp};
@@ -21,9 +22,9 @@ use crate::ports::Protocol::{self, Sctp, Tcp, Udp};
 const PODS: [&str; 6] = ["xa", "xb", "xc", "ya", "yb", "za"];
 const LOCAL: usize = 2;
 
-fn address(name: &str) -> Ipv4Addr {
+fn address(name: &str) -> IpAddr {
     match PODS.iter().position(|pod| *pod == name) {
-        Some(index) => Ipv4Addr::new(10, 244, if index < LOCAL { 1 } else { 2 }, index as u8 + 1),
+        Some(index) => IpAddr::from([10, 244, if index < LOCAL { 1 } else { 2 }, index as u8 + 1]),
         None => name.parse().unwrap(),
     }
 }
@@ -73,6 +74,7 @@ fn plan_for(specs: &[Value], directory: &mut Directory, subjects: Option<&BTreeS
         namespace: name[..1].into(),
         name: name[1..].into(),
         address: address(name),
+        second_address: None,
         ports: Vec::new(),
         attributes: attributes(name),
     };
@@ -91,8 +93,8 @@ fn plan_for(specs: &[Value], directory: &mut Directory, subjects: Option<&BTreeS
             addresses: vec![address("192.0.2.2")],
             aliases: vec![address("10.244.2.0")],
         }],
-        dns_ip: Some(address("10.96.0.10")),
-        cluster_cidr: "10.244.0.0/16".parse().unwrap(),
+        family: Family::V4,
+        dns: Some((address("10.96.0.10"), "10.244.0.0/16".parse().unwrap())),
     };
     plan(&inputs, directory)
 }

@@ -1,9 +1,9 @@
 //! Changes of the kernel's sets that apply a delta. Pure.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddrV4;
+use std::net::SocketAddr;
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 
 use super::encoding::{endpoint_bytes, endpoint_key_bytes, frontend_bytes, number, source_bytes};
 use super::service::Target;
@@ -77,7 +77,7 @@ impl Changes {
     }
 
     /// Restricts the clients of a frontend to the networks `new`; empty: no restriction.
-    fn sources(&mut self, slot: Slot, old: &[Ipv4Net], new: &[Ipv4Net]) {
+    fn sources(&mut self, slot: Slot, old: &[IpNet], new: &[IpNet]) {
         let key = || frontend_bytes(slot.frontend);
         match (old.is_empty(), new.is_empty()) {
             (true, false) => self.add("restricted", key(), Value::Nothing),
@@ -112,7 +112,7 @@ impl Changes {
 /// Value for the index of an endpoint.
 #[derive(PartialEq, Eq)]
 enum EndpointValue {
-    Endpoint(SocketAddrV4),
+    Endpoint(SocketAddr),
     /// Number of the endpoint in @sticky-endpoints.
     Sticky(u32),
 }
@@ -135,7 +135,7 @@ fn endpoint_values(installed: Option<&InstalledTarget>) -> Vec<EndpointValue> {
     }
 }
 
-fn endpoints(installed: Option<&InstalledTarget>) -> &[SocketAddrV4] {
+fn endpoints(installed: Option<&InstalledTarget>) -> &[SocketAddr] {
     match installed {
         Some(InstalledTarget { target: Target::Balance(backend), .. }) => &backend.endpoints,
         _ => &[],
@@ -143,7 +143,7 @@ fn endpoints(installed: Option<&InstalledTarget>) -> &[SocketAddrV4] {
 }
 
 /// Returns the networks whose clients may connect to the frontend; empty: all.
-fn sources(slot: Slot, installed: Option<&InstalledTarget>) -> &[Ipv4Net] {
+fn sources(slot: Slot, installed: Option<&InstalledTarget>) -> &[IpNet] {
     match installed {
         Some(InstalledTarget { target: Target::Balance(backend), .. }) if slot.scope == Scope::Inside => {
             &backend.sources

@@ -5,13 +5,14 @@
 //! the deleted endpoint.
 
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 
 use super::service::{Frontend, Target};
 use super::state::{Scope, State};
 use crate::Protocol;
+use crate::family::{Address, Family};
 use crate::netlink::{Attributes, Message, RequestError, Socket};
 
 const NLM_F_REQUEST: u16 = 0x1;
@@ -27,8 +28,9 @@ mod cta {
     pub const ID: u16 = 12;
     pub const TUPLE_IP: u16 = 1;
     pub const TUPLE_PROTOCOL: u16 = 2;
-    pub const IPV4_SOURCE: u16 = 1;
-    pub const IPV4_DESTINATION: u16 = 2;
+    /// Source and destination.
+    pub const IPV4: [u16; 2] = [1, 2];
+    pub const IPV6: [u16; 2] = [3, 4];
     pub const PROTOCOL_NUMBER: u16 = 1;
     pub const SOURCE_PORT: u16 = 2;
     pub const DESTINATION_PORT: u16 = 3;
@@ -38,8 +40,8 @@ mod cta {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tuple {
     pub protocol: u8,
-    pub source: SocketAddrV4,
-    pub destination: SocketAddrV4,
+    pub source: SocketAddr,
+    pub destination: SocketAddr,
 }
 
 /// A flow: its original direction, and the reply direction after translation.
@@ -55,17 +57,17 @@ pub struct StaleFlowFilter<'a> {
     pub state: &'a State,
     /// Frontends that have just been removed.
     pub removed: &'a BTreeSet<Frontend>,
-    pub service_ranges: &'a [Ipv4Net],
+    pub service_ranges: &'a [IpNet],
     /// Address of the cluster DNS, whose port may be translated.
-    pub dns_ip: Option<Ipv4Addr>,
+    pub dns_ip: Option<IpAddr>,
     /// Addresses at which node ports are reachable.
-    pub node_addresses: &'a [Ipv4Addr],
+    pub node_addresses: &'a [IpAddr],
 }
 
 /// Deletes the UDP flows that would be translated differently now. Returns their number.
-pub fn reconcile(socket: &Socket, filter: &StaleFlowFilter) -> Result<usize, RequestError> {
+pub fn reconcile(socket: &Socket, family: Family, filter: &StaleFlowFilter) -> Result<usize, RequestError> {
     let mut stale = Vec::new();
-    socket.dump(&dump_request(), |body| {
+    socket.dump(&dump_request(family), |body| {
         if let Some(flow) = decode(body).filter(|flow| filter.is_stale(flow)) {
             stale.push(flow);
         }
@@ -85,16 +87,16 @@ impl StaleFlowFilter<'_> {
     /// Returns whether a new flow with the same first packet would be translated differently. Pure.
     pub fn is_stale(&self, flow: &Flow) -> bool {
         if flow.original.protocol != libc::IPPROTO_UDP as u8
-            || Some(*flow.original.destination.ip()) == self.dns_ip
+            || Some(flow.original.destination.ip()) == self.dns_ip
         {
             return false;
         }
-        let (address, port) = (*flow.original.destination.ip(), flow.original.destination.port());
+        let (address, port) = (flow.original.destination.ip(), flow.original.destination.port());
         let endpoint = flow.reply.source;
         let is_translated = endpoint != flow.original.destination;
         let is_node_address =
             is_translated || address.is_loopback() || self.node_addresses.contains(&address);
-        let addresses = [Some(address), is_node_address.then_some(Ipv4Addr::UNSPECIFIED)];
+        let addresses = [Some(address), is_node_address.then_some(address.family().unspecified())];
         let frontends: Vec<Frontend> = addresses
             .into_iter()
             .flatten()
@@ -116,16 +118,16 @@ impl StaleFlowFilter<'_> {
     }
 }
 
-fn dump_request() -> Message {
+fn dump_request(family: Family) -> Message {
     let mut message = Message::default();
-    message.push(cta::GET, NLM_F_REQUEST | NLM_F_DUMP, 1, |m| m.raw(&[libc::AF_INET as u8, 0, 0, 0]));
+    message.push(cta::GET, NLM_F_REQUEST | NLM_F_DUMP, 1, |m| m.raw(&[family.number(), 0, 0, 0]));
     message
 }
 
 fn delete_request(flow: &Flow) -> Message {
     let mut message = Message::default();
     message.push(cta::DELETE, NLM_F_REQUEST | NLM_F_ACK, 1, |m| {
-        m.raw(&[libc::AF_INET as u8, 0, 0, 0]);
+        m.raw(&[flow.original.source.ip().family().number(), 0, 0, 0]);
         m.nested(cta::TUPLE_ORIGINAL, |m| encode(m, &flow.original));
         m.attribute(cta::ID, &flow.id);
     });
@@ -134,8 +136,9 @@ fn delete_request(flow: &Flow) -> Message {
 
 fn encode(m: &mut Message, tuple: &Tuple) {
     m.nested(cta::TUPLE_IP, |m| {
-        m.attribute(cta::IPV4_SOURCE, &tuple.source.ip().octets());
-        m.attribute(cta::IPV4_DESTINATION, &tuple.destination.ip().octets());
+        let [source, destination] = if tuple.source.is_ipv4() { cta::IPV4 } else { cta::IPV6 };
+        m.attribute(source, &tuple.source.ip().bytes());
+        m.attribute(destination, &tuple.destination.ip().bytes());
     });
     m.nested(cta::TUPLE_PROTOCOL, |m| {
         m.attribute(cta::PROTOCOL_NUMBER, &[tuple.protocol]);
@@ -144,7 +147,7 @@ fn encode(m: &mut Message, tuple: &Tuple) {
     });
 }
 
-/// Decodes a flow from the body of a message; `None` for flows without ports and for other address families.
+/// Decodes a flow from the body of a message; `None` for flows without ports.
 fn decode(body: &[u8]) -> Option<Flow> {
     let attributes = Attributes(body.get(4..)?);
     Some(Flow {
@@ -156,12 +159,15 @@ fn decode(body: &[u8]) -> Option<Flow> {
 
 fn decode_tuple(attributes: Attributes) -> Option<Tuple> {
     let (ip, protocol) = (attributes.nested(cta::TUPLE_IP)?, attributes.nested(cta::TUPLE_PROTOCOL)?);
-    let address = |kind| Some(Ipv4Addr::from(<[u8; 4]>::try_from(ip.find(kind)?).ok()?));
+    let address = |side: usize| match ip.find(cta::IPV4[side]) {
+        Some(bytes) => <[u8; 4]>::try_from(bytes).ok().map(IpAddr::from),
+        None => <[u8; 16]>::try_from(ip.find(cta::IPV6[side])?).ok().map(IpAddr::from),
+    };
     let port = |kind| Some(u16::from_be_bytes(protocol.find(kind)?.try_into().ok()?));
     Some(Tuple {
         protocol: *protocol.find(cta::PROTOCOL_NUMBER)?.first()?,
-        source: SocketAddrV4::new(address(cta::IPV4_SOURCE)?, port(cta::SOURCE_PORT)?),
-        destination: SocketAddrV4::new(address(cta::IPV4_DESTINATION)?, port(cta::DESTINATION_PORT)?),
+        source: SocketAddr::new(address(0)?, port(cta::SOURCE_PORT)?),
+        destination: SocketAddr::new(address(1)?, port(cta::DESTINATION_PORT)?),
     })
 }
 

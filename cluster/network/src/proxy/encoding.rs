@@ -1,11 +1,12 @@
 //! Encodes keys and values of the kernel's sets: every part occupies whole words of four bytes.
 
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 
 use super::service::Frontend;
 use super::state::Slot;
+use crate::family::Address;
 
 /// Encodes a number or mark in the byte order of the kernel's registers.
 pub(super) fn number(number: u32) -> Vec<u8> {
@@ -22,7 +23,7 @@ pub(super) fn interface(name: &str) -> Vec<u8> {
 /// Encodes the key of a frontend.
 pub(super) fn frontend_bytes(frontend: Frontend) -> Vec<u8> {
     let mut key = Vec::with_capacity(24);
-    key.extend_from_slice(&frontend.address.octets());
+    key.extend_from_slice(&frontend.address.bytes());
     key.extend_from_slice(&[frontend.protocol.number(), 0, 0, 0]);
     key.extend_from_slice(&frontend.port.to_be_bytes());
     key.extend_from_slice(&[0; 2]);
@@ -37,19 +38,19 @@ pub(super) fn endpoint_key_bytes(slot: Slot, index: usize) -> Vec<u8> {
 }
 
 /// Encodes the first and the last key for clients of a frontend from this network.
-pub(super) fn source_bytes(frontend: Frontend, network: Ipv4Net) -> [Vec<u8>; 2] {
+pub(super) fn source_bytes(frontend: Frontend, network: IpNet) -> [Vec<u8>; 2] {
     [network.network(), network.broadcast()]
-        .map(|client| [&frontend_bytes(frontend)[..], &client.octets()].concat())
+        .map(|client| [&frontend_bytes(frontend)[..], &client.bytes()].concat())
 }
 
-pub(super) fn endpoint_bytes(endpoint: SocketAddrV4) -> Vec<u8> {
-    let mut bytes = endpoint.ip().octets().to_vec();
+pub(super) fn endpoint_bytes(endpoint: SocketAddr) -> Vec<u8> {
+    let mut bytes = endpoint.ip().bytes();
     bytes.extend_from_slice(&endpoint.port().to_be_bytes());
     bytes.extend_from_slice(&[0; 2]);
     bytes
 }
 
 /// Encodes the source and destination of a pod that connects to itself.
-pub(super) fn hairpin_bytes(address: Ipv4Addr) -> Vec<u8> {
-    [address.octets(), address.octets()].concat()
+pub(super) fn hairpin_bytes(address: IpAddr) -> Vec<u8> {
+    [address.bytes(), address.bytes()].concat()
 }

@@ -1,4 +1,4 @@
-//! Service proxy: implements Services and EndpointSlices in one nftables table.
+//! Service proxy: implements Services and EndpointSlices in one nftables table for each address family.
 //!
 //! - `service.rs` pure: computes the frontends of one Service and their targets from its EndpointSlices
 //! - `state.rs` pure: all frontends; computes the delta for the kernel when an owner's rules change

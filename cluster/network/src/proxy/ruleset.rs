@@ -1,4 +1,4 @@
-//! The nftables table `trireme`: its fixed chains, and the elements and balancing chains for a delta.
+//! The nftables table `trireme` of each family: its fixed chains, and the elements and balancing chains for a delta.
 //!
 //! ```text
 //! nat prerouting, output -> services:
@@ -14,21 +14,24 @@
 //! nat postrouting: marked, to a cluster IP from outside the cluster, hairpin, pods leaving the cluster,
 //!   127.0.0.1 leaving the node                                  -> masquerade
 //! filter forward, output: remaining traffic to @service-ranges, or @rejected -> reject
-//! raw prerouting, output: 127.0.0.0/8 not from `lo` is dropped; cluster DNS on port 53 is not tracked
+//! raw prerouting, output: 127.0.0.0/8 not from `lo` is dropped; cluster DNS on port 53 is not tracked;
+//!   IPv6 from a pod with a source address that is not its own is dropped
 //! ```
 //!
 //! A frontend leads to its chain in two steps, because the kernel checks the whole table for loops whenever a
 //! verdict map changes: @classes has one element per chain, and chains are few. The value found in one map is
 //! passed to the next as the packet's mark, because `nft` aborts when it has to display a map of maps.
 
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 
 use super::changes::{Changes, Sets, sets};
 use super::encoding::{hairpin_bytes, interface, number};
 use super::service::Masquerade;
 use super::state::{Class, DROPPED, Delta, Scope};
+use crate::family::{Address, Family};
+use crate::kernel::NODE_LINK_PREFIX;
 use crate::nft::{
     Batch, Comparison, DynsetOp, Element, Expression as E, FibSide, Field, Hook, Part, Register, SetKind,
     Value, Verdict, hook,
@@ -49,12 +52,18 @@ const FRONTEND: [Part; 3] = [Part::Address, Part::Protocol, Part::Port];
 const ENDPOINT: [Part; 2] = [Part::Address, Part::Port];
 const NUMBER: [Part; 1] = [Part::Number];
 
+/// First register of a chosen endpoint, after those of the longest key.
+const CHOSEN: Register = Register(10);
+/// Register of a mark, after the longest endpoint.
+const MARK: Register = Register(15);
+const LOOPBACK: IpNet = IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(127, 0, 0, 0)), 8);
+
 /// Configuration of the fixed chains.
 #[derive(Clone, Debug)]
 pub struct RulesetConfig {
-    pub cluster_cidr: Ipv4Net,
+    pub cluster_cidr: IpNet,
     /// Socket address on which the built-in cluster DNS listens.
-    pub dns: Option<SocketAddrV4>,
+    pub dns: Option<SocketAddr>,
     /// False: another program implements Services.
     pub has_services: bool,
     /// False: CNI plugins connect the pods, and decide about their source NAT.
@@ -94,23 +103,24 @@ pub fn reset_table(batch: &mut Batch, config: &RulesetConfig) {
 }
 
 /// Replaces the ranges of cluster IPs.
-pub fn set_service_ranges(batch: &mut Batch, ranges: &[Ipv4Net]) {
+pub fn set_service_ranges(batch: &mut Batch, ranges: &[IpNet]) {
     batch.flush_set(SERVICE_RANGES);
-    batch.add_intervals(SERVICE_RANGES, Ranges::from_networks(ranges.iter().copied()).iter());
+    let own = Ranges::from_networks(ranges.iter().copied().filter(|range| range.family() == batch.family));
+    batch.add_intervals(SERVICE_RANGES, own.iter());
 }
 
-fn dns_rules(batch: &mut Batch, dns: SocketAddrV4) {
+fn dns_rules(batch: &mut Batch, dns: SocketAddr) {
     let r = Register(0);
-    let to_dns = [E::Payload { field: Field::DestinationAddress, into: r }, E::equal(r, dns.ip().octets())];
+    let to_dns = [E::Payload { field: Field::DestinationAddress, into: r }, E::equal(r, dns.ip().bytes())];
     for protocol in [Protocol::Udp, Protocol::Tcp].into_iter().filter(|_| dns.port() != DNS_PORT) {
         let redirect = [
             E::L4Protocol { into: r },
             E::equal(r, [protocol.number()]),
             E::Payload { field: Field::DestinationPort, into: r },
             E::equal(r, DNS_PORT.to_be_bytes()),
-            E::Immediate { into: Register(8), value: dns.ip().octets().to_vec() },
-            E::Immediate { into: Register(9), value: dns.port().to_be_bytes().to_vec() },
-            E::Dnat { address: Register(8), port: Register(9) },
+            E::Immediate { into: Register(4), value: dns.ip().bytes() },
+            E::Immediate { into: Register(8), value: dns.port().to_be_bytes().to_vec() },
+            E::Dnat { address: Register(4), port: Register(8) },
         ];
         batch.add_rule("services", &join([&to_dns, &redirect]));
     }
@@ -119,13 +129,14 @@ fn dns_rules(batch: &mut Batch, dns: SocketAddrV4) {
 }
 
 fn service_rules(batch: &mut Batch, config: &RulesetConfig) {
-    let [key, any_key] = [frontend_key(false, 0), frontend_key(true, 0)];
+    let family = batch.family;
+    let [key, any_key] = [frontend_key(family, false), frontend_key(family, true)];
     let dispatch = |scope| {
         [
-            E::Lookup { map: sets(scope).frontends, key: Register(0), into: Register(4) },
-            E::SetMark { from: Register(4) },
-            E::Mark { into: Register(5) },
-            E::VerdictMap { map: "classes", key: Register(5) },
+            E::Lookup { map: sets(scope).frontends, key: Register(0), into: MARK },
+            E::SetMark { from: MARK },
+            E::Mark { into: MARK },
+            E::VerdictMap { map: "classes", key: MARK },
         ]
     };
     let (inside, outside) = (dispatch(Scope::Inside), dispatch(Scope::Outside));
@@ -135,9 +146,15 @@ fn service_rules(batch: &mut Batch, config: &RulesetConfig) {
     if let Some(dns) = config.dns {
         dns_rules(batch, dns);
     }
+    if family == Family::V6 {
+        // Unlike 127.0.0.1, this address cannot be routed to a pod: clients are refused, and try the other one.
+        let to_loopback =
+            E::within(Field::DestinationAddress, IpAddr::V6(Ipv6Addr::LOCALHOST).into(), Comparison::Equal);
+        batch.add_rule("services", &join([&to_loopback, &[E::Verdict(Verdict::Accept)]]));
+    }
     let refused_source = [
         E::Contains { set: "restricted".into(), key: Register(0) },
-        E::Payload { field: Field::SourceAddress, into: Register(3) },
+        E::Payload { field: Field::SourceAddress, into: after_frontend(family) },
         E::Lacks { set: "allowed-sources", key: Register(0) },
         E::Verdict(Verdict::Drop),
     ];
@@ -184,13 +201,16 @@ fn postrouting_rules(batch: &mut Batch, config: &RulesetConfig) {
     batch.add_rule(name, &join([&to_cluster_ip, &from_outside, &[E::Masquerade]]));
     let addresses = [
         E::Payload { field: Field::SourceAddress, into: Register(0) },
-        E::Payload { field: Field::DestinationAddress, into: Register(1) },
+        E::Payload { field: Field::DestinationAddress, into: Register(batch.family.words()) },
     ];
     batch.add_rule(
         name,
         &join([&addresses, &[E::Contains { set: "hairpin".into(), key: Register(0) }, E::Masquerade]]),
     );
-    let multicast = Ipv4Net::new_assert(Ipv4Addr::new(224, 0, 0, 0), 4);
+    let multicast = match batch.family {
+        Family::V4 => IpNet::new_assert([224, 0, 0, 0].into(), 4),
+        Family::V6 => IpNet::new_assert([0xff00, 0, 0, 0, 0, 0, 0, 0].into(), 8),
+    };
     let egress = join([
         &E::within(Field::SourceAddress, config.cluster_cidr, Comparison::Equal),
         &E::within(Field::DestinationAddress, config.cluster_cidr, Comparison::NotEqual),
@@ -200,10 +220,11 @@ fn postrouting_rules(batch: &mut Batch, config: &RulesetConfig) {
     if config.has_pods {
         batch.add_rule(name, &egress);
     }
-    let loopback = Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8);
-    let leaving = [E::OutputInterface { into: r }, E::not_equal(r, interface("lo"))];
-    let from_loopback = E::within(Field::SourceAddress, loopback, Comparison::Equal);
-    batch.add_rule(name, &join([&leaving, &from_loopback, &[E::Masquerade]]));
+    if batch.family == Family::V4 {
+        let leaving = [E::OutputInterface { into: r }, E::not_equal(r, interface("lo"))];
+        let from_loopback = E::within(Field::SourceAddress, LOOPBACK, Comparison::Equal);
+        batch.add_rule(name, &join([&leaving, &from_loopback, &[E::Masquerade]]));
+    }
 }
 
 fn reject_rules(batch: &mut Batch, config: &RulesetConfig) {
@@ -218,10 +239,10 @@ fn reject_rules(batch: &mut Batch, config: &RulesetConfig) {
             E::Payload { field: Field::DestinationAddress, into: r },
             E::Contains { set: SERVICE_RANGES.into(), key: r },
         ];
-        to_service.extend(config.dns.map(|dns| E::not_equal(r, dns.ip().octets())));
+        to_service.extend(config.dns.map(|dns| E::not_equal(r, dns.ip().bytes())));
         batch.add_rule(name, &join([&to_service, &[reject()]]));
         let rejected = E::Contains { set: "rejected".into(), key: Register(0) };
-        batch.add_rule(name, &join([&frontend_key(false, 0), &[rejected, reject()]]));
+        batch.add_rule(name, &join([&frontend_key(batch.family, false), &[rejected, reject()]]));
     }
     // A packet outside the TCP window would pass untranslated, and the receiver would reset the client's
     // connection.
@@ -240,7 +261,7 @@ fn raw_rules(batch: &mut Batch, config: &RulesetConfig) {
         for (address, port) in sides {
             let expressions = [
                 E::Payload { field: address, into: r },
-                E::equal(r, dns.ip().octets()),
+                E::equal(r, dns.ip().bytes()),
                 E::L4Protocol { into: r },
                 E::equal(r, [libc::IPPROTO_UDP as u8]),
                 E::Payload { field: port, into: r },
@@ -250,31 +271,38 @@ fn raw_rules(batch: &mut Batch, config: &RulesetConfig) {
             batch.add_rule(name, &expressions);
         }
     }
+    if batch.family == Family::V6 {
+        // IPv6 has no reverse path filter.
+        let from_pod = [E::InputInterface { into: r }, E::equal(r, NODE_LINK_PREFIX)];
+        let is_spoofed = [E::ReversePath { into: r }, E::equal(r, [0; 4]), E::Verdict(Verdict::Drop)];
+        return batch.add_rule("raw-prerouting", &join([&from_pod, &is_spoofed]));
+    }
     // Pod links have local routing of 127.0.0.0/8 for host ports; packets from outside must not use it.
     let from_network = [E::InputInterface { into: r }, E::not_equal(r, interface("lo"))];
-    let loopback = Ipv4Net::new_assert(Ipv4Addr::new(127, 0, 0, 0), 8);
-    let to_loopback = E::within(Field::DestinationAddress, loopback, Comparison::Equal);
+    let to_loopback = E::within(Field::DestinationAddress, LOOPBACK, Comparison::Equal);
     batch.add_rule("raw-prerouting", &join([&from_network, &to_loopback, &[E::Verdict(Verdict::Drop)]]));
 }
 
-/// Writes the changes that apply `delta` to the table.
+/// Writes the changes that apply `delta` to the table of the batch's family.
 pub fn apply_delta(batch: &mut Batch, delta: &Delta) {
-    let mut changes = Changes::default();
-    for (class, id) in &delta.new_classes {
+    let (family, mut changes) = (batch.family, Changes::default());
+    let old_classes = || delta.old_classes.iter().filter(|(class, _)| class.family == family);
+    for (class, id) in delta.new_classes.iter().filter(|(class, _)| class.family == family) {
         add_class(batch, *class);
         let verdict = Value::Verdict(Verdict::Goto(chain_name(*class)));
         changes.add("classes", number(*id), verdict);
     }
-    for id in delta.old_classes.values() {
+    for (_, id) in old_classes() {
         changes.delete("classes", number(*id));
     }
-    for (slot, (old, new)) in &delta.slots {
+    for (slot, (old, new)) in delta.slots.iter().filter(|(slot, _)| slot.frontend.address.family() == family)
+    {
         changes.slot(*slot, old.as_ref(), new.as_ref());
     }
-    for address in &delta.old_local {
+    for address in delta.old_local.iter().filter(|address| address.family() == family) {
         changes.delete("hairpin", hairpin_bytes(*address));
     }
-    for address in &delta.new_local {
+    for address in delta.new_local.iter().filter(|address| address.family() == family) {
         changes.add("hairpin", hairpin_bytes(*address), Value::Nothing);
     }
     for (set, keys) in changes.deleted {
@@ -283,7 +311,7 @@ pub fn apply_delta(batch: &mut Batch, delta: &Delta) {
     for (set, elements) in changes.added {
         batch.add_elements(set, elements);
     }
-    for class in delta.old_classes.keys() {
+    for (class, _) in old_classes() {
         batch.delete_chain(&chain_name(*class));
     }
 }
@@ -309,46 +337,38 @@ fn balancing_rules(class: Class, mark: u32) -> Vec<Vec<E>> {
         return affinity_rules(class, mark, u64::from(seconds) * 1000);
     }
     let choose = [
-        E::Random { into: Register(3), modulus: class.endpoints },
-        E::Lookup { map: sets(class.scope).endpoints, key: Register(0), into: Register(8) },
+        E::Random { into: after_frontend(class.family), modulus: class.endpoints },
+        E::Lookup { map: sets(class.scope).endpoints, key: Register(0), into: CHOSEN },
     ];
-    vec![join([&frontend_key(class.any_address, 0), &choose, &translate(mark)])]
+    vec![join([&frontend_key(class.family, class.any_address), &choose, &translate(class.family, mark)])]
 }
 
 /// Returns the rules for session affinity: use the remembered endpoint if it still exists; else choose a random
-/// one and remember it; else (if @affinity is full) choose a random one. Registers 0-3: frontend and number;
-/// 4-7: frontend and client; 12: number of an endpoint.
+/// one and remember it; else (if @affinity is full) choose a random one. The mark is the number of an endpoint.
 fn affinity_rules(class: Class, mark: u32, timeout_ms: u64) -> Vec<Vec<E>> {
-    let key = frontend_key(class.any_address, 0);
-    let mut client_key = frontend_key(class.any_address, 4).to_vec();
-    client_key.push(E::Payload { field: Field::SourceAddress, into: Register(7) });
-    let by_mark = [
-        E::Mark { into: Register(12) },
-        E::Lookup { map: "sticky-endpoints", key: Register(12), into: Register(8) },
-    ];
-    let store = |op| E::Dynset { map: "affinity", op, key: Register(4), value: Register(12), timeout_ms };
-    let remembered = [
-        E::Lookup { map: "affinity", key: Register(4), into: Register(13) },
-        E::SetMark { from: Register(13) },
-    ];
-    let known = join([&client_key, &remembered, &by_mark, &[store(DynsetOp::Update)], &translate(mark)]);
+    let (key, translate) = (frontend_key(class.family, class.any_address), translate(class.family, mark));
+    let client_key =
+        join([&key, &[E::Payload { field: Field::SourceAddress, into: after_frontend(class.family) }]]);
+    let by_mark = [E::Mark { into: MARK }, E::Lookup { map: "sticky-endpoints", key: MARK, into: CHOSEN }];
+    let store = |op| E::Dynset { map: "affinity", op, key: Register(0), value: MARK, timeout_ms };
+    let remembered = [E::Lookup { map: "affinity", key: Register(0), into: MARK }, E::SetMark { from: MARK }];
+    let known = join([&client_key, &remembered, &by_mark, &[store(DynsetOp::Update)], &translate]);
     let choose = [
-        E::Random { into: Register(3), modulus: class.endpoints },
-        E::Lookup { map: sets(class.scope).sticky, key: Register(0), into: Register(13) },
-        E::SetMark { from: Register(13) },
+        E::Random { into: after_frontend(class.family), modulus: class.endpoints },
+        E::Lookup { map: sets(class.scope).sticky, key: Register(0), into: MARK },
+        E::SetMark { from: MARK },
     ];
     let replace = [store(DynsetOp::Delete), store(DynsetOp::Add)];
-    let new = join([&key, &choose, &by_mark, &client_key, &replace, &translate(mark)]);
-    vec![known, new, join([&key, &choose, &by_mark, &translate(mark)])]
+    let new = join([&key, &choose, &by_mark, &client_key, &replace, &translate]);
+    vec![known, new, join([&key, &choose, &by_mark, &translate])]
 }
 
-/// Translates the destination to the endpoint in registers 8 and 9. The mark, used as a map key before, is
-/// set to `mark`.
-fn translate(mark: u32) -> [E; 3] {
+/// Translates the destination to the chosen endpoint. The mark, used as a map key before, is set to `mark`.
+fn translate(family: Family, mark: u32) -> [E; 3] {
     [
-        E::Immediate { into: Register(15), value: number(mark) },
-        E::SetMark { from: Register(15) },
-        E::Dnat { address: Register(8), port: Register(9) },
+        E::Immediate { into: MARK, value: number(mark) },
+        E::SetMark { from: MARK },
+        E::Dnat { address: CHOSEN, port: Register(CHOSEN.0 + family.words()) },
     ]
 }
 
@@ -375,17 +395,20 @@ pub fn chain_name(class: Class) -> String {
     name
 }
 
-/// Loads the packet's frontend into three registers.
-fn frontend_key(any_address: bool, at: u8) -> [E; 3] {
-    let address = Register(at);
+/// Loads the packet's frontend into the first registers.
+fn frontend_key(family: Family, any_address: bool) -> [E; 3] {
     [
         match any_address {
-            true => E::Immediate { into: address, value: vec![0; 4] },
-            false => E::Payload { field: Field::DestinationAddress, into: address },
+            true => E::Immediate { into: Register(0), value: family.unspecified().bytes() },
+            false => E::Payload { field: Field::DestinationAddress, into: Register(0) },
         },
-        E::L4Protocol { into: Register(at + 1) },
-        E::Payload { field: Field::DestinationPort, into: Register(at + 2) },
+        E::L4Protocol { into: Register(family.words()) },
+        E::Payload { field: Field::DestinationPort, into: Register(family.words() + 1) },
     ]
+}
+
+fn after_frontend(family: Family) -> Register {
+    Register(family.words() + 2)
 }
 
 fn join<const N: usize>(parts: [&[E]; N]) -> Vec<E> {

@@ -4,13 +4,14 @@
 //! none is ready; `internalTrafficPolicy` and `externalTrafficPolicy`; topology hints; `loadBalancerSourceRanges`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use kube::ResourceExt;
 
+use crate::family::{Address, Family};
 use crate::{HostPort, Protocol};
 
 /// Default of `sessionAffinityConfig.clientIP.timeoutSeconds`.
@@ -25,10 +26,10 @@ const PROXY_NAME_LABEL: &str = "service.kubernetes.io/service-proxy-name";
 /// Label of EndpointSlices that are for DNS only. On a Service it has no effect.
 const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
 
-/// Address, protocol and port of a Service. The address 0.0.0.0 stands for all addresses of the node.
+/// Address, protocol and port of a Service. An unspecified address stands for all of the node in its family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Frontend {
-    pub address: Ipv4Addr,
+    pub address: IpAddr,
     pub protocol: Protocol,
     pub port: u16,
 }
@@ -54,14 +55,14 @@ pub enum Masquerade {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Backend {
     /// Not empty, without duplicates. The index of an endpoint is its number in the kernel's map.
-    pub endpoints: Vec<SocketAddrV4>,
+    pub endpoints: Vec<SocketAddr>,
     /// Timeout of the session affinity in seconds: a client keeps its endpoint until it was idle for this
     /// long.
     pub affinity_seconds: Option<u32>,
     pub masquerade: Masquerade,
     /// Networks whose clients may connect, without overlaps; empty: all. In force for all clients if it is set in
     /// [`ServiceRules::inside`].
-    pub sources: Vec<Ipv4Net>,
+    pub sources: Vec<IpNet>,
 }
 
 /// Proxy rules of one Service.
@@ -75,11 +76,11 @@ pub struct ServiceRules {
     pub host_ports: BTreeMap<Frontend, Target>,
     /// Endpoints on this node: a pod that reaches itself through the Service must be masqueraded (hairpin
     /// traffic).
-    pub local_endpoints: BTreeSet<Ipv4Addr>,
+    pub local_endpoints: BTreeSet<IpAddr>,
     /// Number of frontends that were omitted because the Service exceeds its maximum cost.
     pub omitted: usize,
     /// Cluster IPs of the Service: they take precedence over the external addresses of other Services.
-    pub cluster_ips: BTreeSet<Ipv4Addr>,
+    pub cluster_ips: BTreeSet<IpAddr>,
     /// Creation time of the Service in Unix seconds: if two Services have the same external address, the
     /// older one gets it.
     pub created_s: i64,
@@ -99,15 +100,16 @@ impl ServiceRules {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeContext {
     pub node_name: String,
-    pub node_ip: Option<Ipv4Addr>,
+    /// One address for each family that the proxy serves.
+    pub node_ips: Vec<IpAddr>,
     /// Value of the label `topology.kubernetes.io/zone`.
     pub zone: Option<String>,
     /// Address of the cluster DNS. Frontends with this address are omitted, because the node itself serves
     /// it.
-    pub dns_ip: Option<Ipv4Addr>,
+    pub dns_ip: Option<IpAddr>,
     /// Ranges of cluster IPs. External addresses in them are omitted, because they may be the cluster IP of another
     /// Service.
-    pub service_ranges: Vec<Ipv4Net>,
+    pub service_ranges: Vec<IpNet>,
     /// API servers, agents and the overlay. External addresses of Services do not replace them: nodes would lose the
     /// control plane or each other.
     pub reserved: BTreeSet<Frontend>,
@@ -115,7 +117,7 @@ pub struct NodeContext {
 
 #[derive(Clone, Debug)]
 struct Candidate<'a> {
-    address: SocketAddrV4,
+    address: SocketAddr,
     endpoint: &'a Endpoint,
     is_local: bool,
 }
@@ -144,66 +146,80 @@ impl Budget {
 
 /// Addresses of a Service that this proxy serves.
 struct Addresses {
-    cluster_ips: Vec<Ipv4Addr>,
-    external_ips: BTreeSet<Ipv4Addr>,
+    cluster_ips: Vec<IpAddr>,
+    external_ips: BTreeSet<IpAddr>,
     /// Addresses of load balancers, which only `sources` can reach. They are external addresses, too.
-    balancer_ips: BTreeSet<Ipv4Addr>,
+    balancer_ips: BTreeSet<IpAddr>,
     /// Networks of the clients that may connect to `balancer_ips`; empty: all.
-    sources: Vec<Ipv4Net>,
+    sources: Vec<IpNet>,
 }
 
 impl Addresses {
-    /// Returns the addresses of a Service; `None` if this proxy does not serve it.
-    fn new(service: &Service, spec: &ServiceSpec, context: &NodeContext) -> Option<Addresses> {
-        let mut cluster_ips = cluster_ips(spec);
+    /// Returns the addresses of a Service in a family; `None` if this proxy does not serve it there.
+    fn new(
+        service: &Service,
+        spec: &ServiceSpec,
+        family: Family,
+        context: &NodeContext,
+    ) -> Option<Addresses> {
+        let mut cluster_ips = cluster_ips(spec, family);
         let is_excluded = service.labels().contains_key(PROXY_NAME_LABEL);
         if is_excluded || spec.type_.as_deref() == Some("ExternalName") || cluster_ips.is_empty() {
             return None;
         }
-        let balancer_ips = balancer_ips(service);
-        let external = spec.external_ips.iter().flatten().filter_map(|a| a.parse().ok());
-        let mut external_ips: BTreeSet<Ipv4Addr> = external.chain(balancer_ips.iter().copied()).collect();
-        let is_allowed = |address: &Ipv4Addr| Some(*address) != context.dns_ip;
+        let balancer_ips = balancer_ips(service, family);
+        let external = spec.external_ips.iter().flatten().filter_map(|a| family.parse(a));
+        let mut external_ips: BTreeSet<IpAddr> = external.chain(balancer_ips.iter().copied()).collect();
+        let is_allowed = |address: &IpAddr| Some(*address) != context.dns_ip;
         cluster_ips.retain(is_allowed);
         let is_in_service_cidr =
-            |address: &Ipv4Addr| context.service_ranges.iter().any(|range| range.contains(address));
+            |address: &IpAddr| context.service_ranges.iter().any(|range| range.contains(address));
         external_ips.retain(|address| is_allowed(address) && !is_in_service_cidr(address));
-        let sources = sources(spec, &balancer_ips, context);
+        let sources = sources(spec, family, &balancer_ips, context);
         Some(Addresses { cluster_ips, external_ips, balancer_ips, sources })
     }
 
     /// Returns the networks whose clients may connect to `address`; empty: all.
-    fn sources(&self, address: Ipv4Addr) -> Vec<Ipv4Net> {
+    fn sources(&self, address: IpAddr) -> Vec<IpNet> {
         if self.balancer_ips.contains(&address) { self.sources.clone() } else { Vec::new() }
     }
 }
 
 /// Returns the addresses of load balancers that deliver packets with their own address as the destination.
-fn balancer_ips(service: &Service) -> BTreeSet<Ipv4Addr> {
+fn balancer_ips(service: &Service, family: Family) -> BTreeSet<IpAddr> {
     let status = service.status.iter().filter_map(|s| s.load_balancer.as_ref());
     let ingress = status.flat_map(|l| l.ingress.iter().flatten());
     let ingress = ingress.filter(|i| i.ip_mode.as_deref() != Some("Proxy")).filter_map(|i| i.ip.as_deref());
-    ingress.filter_map(|a| a.parse().ok()).collect()
+    ingress.filter_map(|a| family.parse(a)).collect()
 }
 
 /// Returns `loadBalancerSourceRanges` without overlaps; empty if they allow all clients.
-fn sources(spec: &ServiceSpec, balancer_ips: &BTreeSet<Ipv4Addr>, context: &NodeContext) -> Vec<Ipv4Net> {
+fn sources(
+    spec: &ServiceSpec,
+    family: Family,
+    balancer_ips: &BTreeSet<IpAddr>,
+    context: &NodeContext,
+) -> Vec<IpNet> {
     let ranges = spec.load_balancer_source_ranges.iter().flatten();
-    let mut ranges: Vec<Ipv4Net> = ranges.filter_map(|r| r.trim().parse().ok()).collect();
+    let mut ranges: Vec<IpNet> = ranges.filter_map(|r| r.trim().parse().ok()).collect();
+    // Ranges of only one family must not open a Service with both to all clients of the other.
+    let is_restricted = !ranges.is_empty() && spec.cluster_ips.as_ref().is_some_and(|ips| ips.len() > 1);
+    ranges.retain(|range| range.family() == family);
     // If a load balancer announces its address on this node, connections of the node itself have it as their source.
-    if context.node_ip.is_some_and(|ip| ranges.iter().any(|range| range.contains(&ip))) {
-        ranges.extend(balancer_ips.iter().map(|ip| Ipv4Net::from(*ip)));
+    let has_node = context.node_ips.iter().any(|ip| ranges.iter().any(|range| range.contains(ip)));
+    if has_node || (is_restricted && ranges.is_empty()) {
+        ranges.extend(balancer_ips.iter().map(|ip| IpNet::from(*ip)));
     }
-    let ranges = Ipv4Net::aggregate(&ranges);
+    let ranges = IpNet::aggregate(&ranges);
     if ranges.iter().any(|range| range.prefix_len() == 0) { Vec::new() } else { ranges }
 }
 
 /// Endpoints of one port of a Service.
 struct PortEndpoints {
     /// For clients in the cluster.
-    internal: Vec<SocketAddrV4>,
-    cluster: Vec<SocketAddrV4>,
-    local: Vec<SocketAddrV4>,
+    internal: Vec<SocketAddr>,
+    cluster: Vec<SocketAddr>,
+    local: Vec<SocketAddr>,
 }
 
 impl PortEndpoints {
@@ -217,7 +233,7 @@ impl PortEndpoints {
         let mut candidates = candidates(port, protocol, slices, context);
         // Through a node port, other machines could send frames to the overlay of a node.
         candidates.retain(|_, c| {
-            let frontend = Frontend { address: *c.address.ip(), protocol, port: c.address.port() };
+            let frontend = Frontend { address: c.address.ip(), protocol, port: c.address.port() };
             protocol != Protocol::Udp || !context.reserved.contains(&frontend)
         });
         let cluster = apply_topology_hints(&candidates, &usable(&candidates, |_| true), context);
@@ -231,19 +247,31 @@ impl PortEndpoints {
 /// Computes the rules of `service` from its EndpointSlices.
 pub fn service_rules(service: &Service, slices: &[&EndpointSlice], context: &NodeContext) -> ServiceRules {
     let mut rules = ServiceRules::default();
-    let Some(spec) = &service.spec else { return rules };
-    let Some(addresses) = Addresses::new(service, spec, context) else { return rules };
-    let slices: &[_] = &slices
-        .iter()
-        .copied()
-        .filter(|slice| !slice.labels().contains_key(HEADLESS_LABEL))
-        .collect::<Vec<_>>();
-    rules.cluster_ips = addresses.cluster_ips.iter().copied().collect();
+    for family in context.node_ips.iter().map(|ip| ip.family()) {
+        let is_served = |slice: &&EndpointSlice| {
+            slice.address_type == family.name() && !slice.labels().contains_key(HEADLESS_LABEL)
+        };
+        let slices: Vec<_> = slices.iter().copied().filter(is_served).collect();
+        add_family(&mut rules, service, &slices, family, context);
+    }
+    rules
+}
+
+fn add_family(
+    rules: &mut ServiceRules,
+    service: &Service,
+    slices: &[&EndpointSlice],
+    family: Family,
+    context: &NodeContext,
+) {
+    let Some(spec) = &service.spec else { return };
+    let Some(addresses) = Addresses::new(service, spec, family, context) else { return };
+    rules.cluster_ips.extend(&addresses.cluster_ips);
     rules.created_s = service.metadata.creation_timestamp.as_ref().map_or(0, |created| created.0.as_second());
     let affinity_seconds = affinity_seconds(spec);
     let is_external_local = spec.external_traffic_policy.as_deref() == Some("Local");
     let masquerade = if is_external_local { Masquerade::ThisNode } else { Masquerade::Always };
-    let balance = |endpoints: &[SocketAddrV4], masquerade, sources| {
+    let balance = |endpoints: &[SocketAddr], masquerade, sources| {
         let endpoints = endpoints.to_vec();
         let backend = Backend { endpoints, affinity_seconds, masquerade, sources };
         (!backend.endpoints.is_empty()).then_some(Target::Balance(backend))
@@ -253,7 +281,7 @@ pub fn service_rules(service: &Service, slices: &[&EndpointSlice], context: &Nod
     for port in spec.ports.iter().flatten() {
         let Some(protocol) = Protocol::from_api(port.protocol.as_deref()) else { continue };
         let endpoints = PortEndpoints::new(spec, port, protocol, slices, context);
-        rules.local_endpoints.extend(endpoints.local.iter().map(|e| *e.ip()));
+        rules.local_endpoints.extend(endpoints.local.iter().map(|e| e.ip()));
         let fitting = own_budget.take(addresses.cluster_ips.len(), endpoints.internal.len());
         for &address in addresses.cluster_ips.iter().take(fitting) {
             let frontend = Frontend { address, protocol, port: port.port as u16 };
@@ -267,8 +295,9 @@ pub fn service_rules(service: &Service, slices: &[&EndpointSlice], context: &Nod
         let external = addresses.external_ips.iter().take(fitting);
         let external = external.map(|&address| Frontend { address, protocol, port: port.port as u16 });
         let mut frontends: Vec<_> = external.filter(|f| !context.reserved.contains(f)).collect();
-        frontends
-            .extend(node_port(port, protocol).filter(|_| own_budget.take(1, endpoints.cluster.len()) == 1));
+        frontends.extend(
+            node_port(port, protocol, family).filter(|_| own_budget.take(1, endpoints.cluster.len()) == 1),
+        );
         for frontend in frontends {
             let sources = addresses.sources(frontend.address);
             match balance(&endpoints.cluster, masquerade, sources) {
@@ -284,23 +313,20 @@ pub fn service_rules(service: &Service, slices: &[&EndpointSlice], context: &Nod
             }
         }
     }
-    rules.omitted = own_budget.omitted + external_budget.omitted;
-    rules
+    rules.omitted += own_budget.omitted + external_budget.omitted;
 }
 
 /// Computes the rules for a pod's host ports.
-pub fn host_port_rules(pod: Ipv4Addr, ports: &[HostPort]) -> ServiceRules {
+pub fn host_port_rules(addresses: impl IntoIterator<Item = IpAddr>, ports: &[HostPort]) -> ServiceRules {
     // The latest possible creation time gives precedence to Services.
     let mut rules = ServiceRules { created_s: i64::MAX, ..ServiceRules::default() };
-    for port in ports {
-        let address = match port.host_ip {
-            None => Ipv4Addr::UNSPECIFIED,
-            Some(IpAddr::V4(address)) => address,
-            Some(IpAddr::V6(address)) if address.is_unspecified() => Ipv4Addr::UNSPECIFIED,
-            Some(IpAddr::V6(_)) => continue,
-        };
+    for (pod, port) in addresses.into_iter().flat_map(|pod| ports.iter().map(move |port| (pod, port))) {
+        let address = port.host_ip.filter(|ip| !ip.is_unspecified()).unwrap_or(pod.family().unspecified());
+        if address.family() != pod.family() {
+            continue;
+        }
         let backend = Backend {
-            endpoints: vec![SocketAddrV4::new(pod, port.container_port)],
+            endpoints: vec![SocketAddr::new(pod, port.container_port)],
             affinity_seconds: None,
             masquerade: Masquerade::Never,
             sources: Vec::new(),
@@ -313,17 +339,17 @@ pub fn host_port_rules(pod: Ipv4Addr, ports: &[HostPort]) -> ServiceRules {
     rules
 }
 
-/// Returns the IPv4 cluster IPs; none for a headless Service.
-fn cluster_ips(spec: &ServiceSpec) -> Vec<Ipv4Addr> {
+/// Returns the cluster IPs of a family; none for a headless Service.
+fn cluster_ips(spec: &ServiceSpec, family: Family) -> Vec<IpAddr> {
     let one = spec.cluster_ip.iter();
     let all = spec.cluster_ips.iter().flatten();
-    let addresses: BTreeSet<Ipv4Addr> = one.chain(all).filter_map(|a| a.parse().ok()).collect();
+    let addresses: BTreeSet<IpAddr> = one.chain(all).filter_map(|a| family.parse(a)).collect();
     addresses.into_iter().collect()
 }
 
-fn node_port(port: &ServicePort, protocol: Protocol) -> Option<Frontend> {
+fn node_port(port: &ServicePort, protocol: Protocol, family: Family) -> Option<Frontend> {
     let number = port.node_port.and_then(|p| u16::try_from(p).ok()).filter(|p| *p != 0)?;
-    Some(Frontend { address: Ipv4Addr::UNSPECIFIED, protocol, port: number })
+    Some(Frontend { address: family.unspecified(), protocol, port: number })
 }
 
 fn affinity_seconds(spec: &ServiceSpec) -> Option<u32> {
@@ -344,9 +370,9 @@ fn candidates<'a>(
     port_protocol: Protocol,
     slices: &[&'a EndpointSlice],
     context: &NodeContext,
-) -> BTreeMap<SocketAddrV4, Candidate<'a>> {
+) -> BTreeMap<SocketAddr, Candidate<'a>> {
     let mut found = BTreeMap::new();
-    for slice in slices.iter().filter(|s| s.address_type == "IPv4") {
+    for slice in slices {
         let port_name = port.name.as_deref().unwrap_or("");
         let number = slice.ports.iter().flatten().find_map(|p| {
             let is_match = p.name.as_deref().unwrap_or("") == port_name
@@ -358,8 +384,9 @@ fn candidates<'a>(
             let is_local = endpoint.node_name.as_deref() == Some(&context.node_name);
             // The addresses of an endpoint are fungible; according to the API documentation, clients use the
             // first.
-            let Some(address) = endpoint.addresses.first().and_then(|a| a.parse().ok()) else { continue };
-            let address = SocketAddrV4::new(address, number);
+            let address = endpoint.addresses.first().and_then(|a| a.parse::<IpAddr>().ok());
+            let Some(address) = address.filter(|a| a.family().name() == slice.address_type) else { continue };
+            let address = SocketAddr::new(address, number);
             let candidate = Candidate { address, endpoint, is_local };
             // An address may be in two slices while it is moved between them: a ready entry takes precedence.
             match found.get(&address) {
@@ -384,10 +411,10 @@ fn is_serving_while_terminating(candidate: &Candidate) -> bool {
 }
 
 fn usable(
-    candidates: &BTreeMap<SocketAddrV4, Candidate>,
+    candidates: &BTreeMap<SocketAddr, Candidate>,
     is_eligible: impl Fn(&Candidate) -> bool,
-) -> Vec<SocketAddrV4> {
-    let select = |condition: fn(&Candidate) -> bool| -> Vec<SocketAddrV4> {
+) -> Vec<SocketAddr> {
+    let select = |condition: fn(&Candidate) -> bool| -> Vec<SocketAddr> {
         candidates.values().filter(|c| is_eligible(c) && condition(c)).map(|c| c.address).collect()
     };
     let ready = select(is_ready);
@@ -397,12 +424,12 @@ fn usable(
 /// Applies topology hints: returns the endpoints for this node, else for this zone, else all. Hints are
 /// ignored unless every ready endpoint has them.
 fn apply_topology_hints(
-    candidates: &BTreeMap<SocketAddrV4, Candidate>,
-    cluster_endpoints: &[SocketAddrV4],
+    candidates: &BTreeMap<SocketAddr, Candidate>,
+    cluster_endpoints: &[SocketAddr],
     context: &NodeContext,
-) -> Vec<SocketAddrV4> {
+) -> Vec<SocketAddr> {
     let ready: Vec<&Candidate> = candidates.values().filter(|c| is_ready(c)).collect();
-    let select = |is_hinted: &dyn Fn(&Candidate) -> Option<bool>| -> Option<Vec<SocketAddrV4>> {
+    let select = |is_hinted: &dyn Fn(&Candidate) -> Option<bool>| -> Option<Vec<SocketAddr>> {
         let hinted: Option<Vec<bool>> = ready.iter().map(|c| is_hinted(c)).collect();
         let selected = ready
             .iter()

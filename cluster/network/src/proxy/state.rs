@@ -1,10 +1,11 @@
 //! Desired state of the kernel's table, and the deltas between two states. Pure.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 
 use super::service::{Backend, Frontend, Masquerade, ServiceRules, Target};
 use crate::Protocol;
+use crate::family::{Address, Family};
 
 /// Owner of frontends.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -36,6 +37,7 @@ pub struct Slot {
 /// Properties that determine a balancing chain. Frontends of the same class share a chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Class {
+    pub family: Family,
     pub scope: Scope,
     pub any_address: bool,
     pub masquerade: Masquerade,
@@ -63,8 +65,8 @@ pub struct Delta {
     pub slots: BTreeMap<Slot, (Option<InstalledTarget>, Option<InstalledTarget>)>,
     pub new_classes: BTreeMap<Class, u32>,
     pub old_classes: BTreeMap<Class, u32>,
-    pub new_local: BTreeSet<Ipv4Addr>,
-    pub old_local: BTreeSet<Ipv4Addr>,
+    pub new_local: BTreeSet<IpAddr>,
+    pub old_local: BTreeSet<IpAddr>,
 }
 
 impl Delta {
@@ -85,7 +87,7 @@ pub struct State {
     slots: HashMap<Slot, Claims>,
     classes: HashMap<Class, Chain>,
     /// Number of owners with this endpoint on this node.
-    local: HashMap<Ipv4Addr, usize>,
+    local: HashMap<IpAddr, usize>,
     /// Last number assigned to a class or an endpoint.
     last_id: u32,
 }
@@ -125,7 +127,7 @@ impl State {
     /// Replaces the rules of the given owners (`None` removes them) and returns the resulting delta.
     pub fn update(&mut self, changes: impl IntoIterator<Item = (Owner, Option<ServiceRules>)>) -> Delta {
         let mut changed = BTreeSet::new();
-        let mut local_before: BTreeMap<Ipv4Addr, bool> = BTreeMap::new();
+        let mut local_before: BTreeMap<IpAddr, bool> = BTreeMap::new();
         for (owner, rules) in changes {
             self.set_rules(owner, rules, &mut changed, &mut local_before);
         }
@@ -180,7 +182,7 @@ impl State {
         owner: Owner,
         rules: Option<ServiceRules>,
         changed: &mut BTreeSet<Slot>,
-        local_before: &mut BTreeMap<Ipv4Addr, bool>,
+        local_before: &mut BTreeMap<IpAddr, bool>,
     ) {
         let old = self.owners.remove(&owner).unwrap_or_default();
         let new = rules.unwrap_or_default();
@@ -255,7 +257,7 @@ impl State {
         let Target::Balance(Backend { endpoints, affinity_seconds: Some(_), .. }) = target else {
             return Vec::new();
         };
-        let known: HashMap<SocketAddrV4, u32> = match old {
+        let known: HashMap<SocketAddr, u32> = match old {
             Some(InstalledTarget { target: Target::Balance(b), endpoint_ids, .. }) => {
                 b.endpoints.iter().copied().zip(endpoint_ids.iter().copied()).collect()
             }
@@ -293,6 +295,7 @@ impl State {
 pub fn class_of(slot: Slot, target: &Target) -> Option<Class> {
     let Target::Balance(backend) = target else { return None };
     Some(Class {
+        family: slot.frontend.address.family(),
         scope: slot.scope,
         any_address: slot.frontend.address.is_unspecified(),
         masquerade: backend.masquerade,
@@ -314,12 +317,12 @@ fn with_stable_order(current: Option<&Target>, new: &Target) -> Target {
     let (Some(Target::Balance(current)), Target::Balance(new)) = (current, new) else {
         return new.clone();
     };
-    let new_endpoints: BTreeSet<SocketAddrV4> = new.endpoints.iter().copied().collect();
-    let mut ordered: Vec<Option<SocketAddrV4>> = vec![None; new_endpoints.len()];
+    let new_endpoints: BTreeSet<SocketAddr> = new.endpoints.iter().copied().collect();
+    let mut ordered: Vec<Option<SocketAddr>> = vec![None; new_endpoints.len()];
     for (slot, endpoint) in ordered.iter_mut().zip(&current.endpoints) {
         *slot = Some(*endpoint).filter(|e| new_endpoints.contains(e));
     }
-    let kept: BTreeSet<SocketAddrV4> = ordered.iter().flatten().copied().collect();
+    let kept: BTreeSet<SocketAddr> = ordered.iter().flatten().copied().collect();
     let mut added = new_endpoints.difference(&kept).copied();
     let endpoints = ordered.into_iter().filter_map(|endpoint| endpoint.or_else(|| added.next())).collect();
     Target::Balance(Backend { endpoints, ..new.clone() })

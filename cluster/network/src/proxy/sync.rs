@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -14,9 +14,10 @@ use super::conntrack::{self, StaleFlowFilter};
 use super::ruleset::{self, RulesetConfig, TABLE};
 use super::service::{Frontend, ServiceRules};
 use super::state::{Delta, Owner, State};
+use crate::family::Address;
 use crate::metrics::ProxyMetrics;
 use crate::netlink::{RequestError, Socket};
-use crate::nft::Batch;
+use crate::nft::{Batch, remove_tables};
 
 /// New rules of an owner; `None` removes them.
 pub type Change = (Owner, Option<ServiceRules>);
@@ -32,8 +33,9 @@ pub enum SyncError {
 
 /// The service proxy of this network namespace.
 pub struct Proxy {
-    config: RulesetConfig,
-    node_addresses: Vec<Ipv4Addr>,
+    /// One for the table of each family; not empty.
+    configs: Vec<RulesetConfig>,
+    node_addresses: Vec<IpAddr>,
     metrics: ProxyMetrics,
     inner: Mutex<Inner>,
     /// Set while the kernel's table matches the Services.
@@ -71,7 +73,7 @@ struct Inner {
     state: State,
     table: TableState,
     /// Ranges of cluster IPs.
-    service_ranges: Vec<Ipv4Net>,
+    service_ranges: Vec<IpNet>,
 }
 
 /// State of the kernel's table.
@@ -89,8 +91,8 @@ impl Proxy {
     /// Opens the proxy of the current network namespace. `node_addresses`: addresses at which node ports are
     /// reachable from outside.
     pub fn open(
-        config: RulesetConfig,
-        node_addresses: Vec<Ipv4Addr>,
+        configs: Vec<RulesetConfig>,
+        node_addresses: Vec<IpAddr>,
         metrics: ProxyMetrics,
     ) -> io::Result<Self> {
         let inner = Inner {
@@ -101,7 +103,7 @@ impl Proxy {
         };
         let synced = watch::Sender::new(false);
         let last_sync = Mutex::new(LastSync { at: None, unsynced_since: Some(Instant::now()) });
-        Ok(Self { config, node_addresses, metrics, inner: Mutex::new(inner), synced, last_sync })
+        Ok(Self { configs, node_addresses, metrics, inner: Mutex::new(inner), synced, last_sync })
     }
 
     /// Applies changes. Before the first [`Self::load`], they are only recorded and reach the kernel with it.
@@ -118,15 +120,14 @@ impl Proxy {
     }
 
     /// Sets the ranges of cluster IPs. Unless the table is in sync, they reach the kernel when it is written as a whole.
-    pub fn set_service_ranges(&self, ranges: Vec<Ipv4Net>) -> Result<(), SyncError> {
+    pub fn set_service_ranges(&self, ranges: Vec<IpNet>) -> Result<(), SyncError> {
         let mut inner = self.inner.lock();
         let has_changed = inner.service_ranges != ranges;
         inner.service_ranges = ranges;
         if !has_changed || inner.table != TableState::Synced {
             return Ok(());
         }
-        let mut batch = Batch::new(TABLE);
-        ruleset::set_service_ranges(&mut batch, &inner.service_ranges);
+        let batch = self.batch(|batch, _| ruleset::set_service_ranges(batch, &inner.service_ranges));
         batch.commit(&inner.socket).map_err(|error| self.fail(&mut inner, error))
     }
 
@@ -134,7 +135,20 @@ impl Proxy {
     pub fn load(&self, changes: Vec<Change>) -> Result<(), SyncError> {
         let mut inner = self.inner.lock();
         let delta = inner.state.update(changes);
-        self.rewrite(&mut inner, &delta)
+        self.rewrite(&mut inner, &delta)?;
+        let is_used = |family| self.configs.iter().any(|config| config.cluster_cidr.family() == family);
+        remove_tables(&inner.socket, |family, name| name == TABLE && !is_used(family))
+            .map_err(SyncError::Nftables)
+    }
+
+    /// Returns one transaction with the changes that `write` makes in the table of each family.
+    fn batch(&self, write: impl Fn(&mut Batch, &RulesetConfig)) -> Batch {
+        let mut batch = Batch::new(self.configs[0].cluster_cidr.family(), TABLE);
+        for config in &self.configs {
+            batch.family = config.cluster_cidr.family();
+            write(&mut batch, config);
+        }
+        batch
     }
 
     /// Returns whether the kernel's table matches the Services.
@@ -187,15 +201,16 @@ impl Proxy {
     fn commit(&self, inner: &mut Inner, delta: &Delta, is_full: bool) -> Result<(), SyncError> {
         let result = {
             let _timer = self.metrics.sync_duration.start_timer();
-            let mut batch = Batch::new(TABLE);
-            if is_full {
-                ruleset::reset_table(&mut batch, &self.config);
-                ruleset::set_service_ranges(&mut batch, &inner.service_ranges);
-                ruleset::apply_delta(&mut batch, &inner.state.full_delta());
-            } else {
-                ruleset::apply_delta(&mut batch, delta);
-            }
-            batch.commit(&inner.socket)
+            let full = is_full.then(|| inner.state.full_delta());
+            let batch = self.batch(|batch, config| {
+                if is_full {
+                    ruleset::reset_table(batch, config);
+                    ruleset::set_service_ranges(batch, &inner.service_ranges);
+                }
+                ruleset::apply_delta(batch, full.as_ref().unwrap_or(delta));
+            });
+            // Host ports of a family without a table change nothing.
+            if batch.is_empty() { Ok(()) } else { batch.commit(&inner.socket) }
         };
         result.map_err(|error| self.fail(inner, error))?;
         self.set_table_state(inner, TableState::Synced);
@@ -210,20 +225,18 @@ impl Proxy {
             state: &inner.state,
             removed: &removed,
             service_ranges: &inner.service_ranges,
-            dns_ip: self.config.dns.map(|dns| *dns.ip()),
+            dns_ip: self.configs[0].dns.map(|dns| dns.ip()),
             node_addresses: &self.node_addresses,
         };
-        let deleted = conntrack::reconcile(&inner.socket, &filter).map_err(SyncError::Conntrack)?;
-        self.metrics.stale_flows.inc_by(deleted as u64);
+        for config in &self.configs {
+            let deleted = conntrack::reconcile(&inner.socket, config.cluster_cidr.family(), &filter);
+            self.metrics.stale_flows.inc_by(deleted.map_err(SyncError::Conntrack)? as u64);
+        }
         Ok(())
     }
 }
 
 /// Removes the table from the current network namespace.
 pub fn remove_table() -> Result<(), RequestError> {
-    let socket = Socket::open()?;
-    let mut batch = Batch::new(TABLE);
-    batch.add_table();
-    batch.delete_table();
-    batch.commit(&socket)
+    remove_tables(&Socket::open()?, |_, name| name == TABLE)
 }

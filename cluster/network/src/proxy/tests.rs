@@ -1,7 +1,7 @@
 //! Table tests: rules and deltas for given Services and EndpointSlices.
 
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr};
 
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -25,13 +25,13 @@ fn masquerade(target: Option<&Target>) -> Masquerade {
 fn context() -> NodeContext {
     NodeContext {
         node_name: "n1".into(),
-        node_ip: Some(Ipv4Addr::new(192, 0, 2, 1)),
+        node_ips: vec![IpAddr::from([192, 0, 2, 1])],
         zone: Some("z1".into()),
-        dns_ip: Some(Ipv4Addr::new(10, 96, 0, 10)),
+        dns_ip: Some(IpAddr::from([10, 96, 0, 10])),
         service_ranges: vec!["10.96.0.0/16".parse().unwrap()],
         reserved: [
-            Frontend { address: Ipv4Addr::new(192, 0, 2, 1), protocol: Protocol::Tcp, port: 6443 },
-            Frontend { address: Ipv4Addr::new(192, 0, 2, 2), protocol: Protocol::Udp, port: 5353 },
+            Frontend { address: IpAddr::from([192, 0, 2, 1]), protocol: Protocol::Tcp, port: 6443 },
+            Frontend { address: IpAddr::from([192, 0, 2, 2]), protocol: Protocol::Udp, port: 5353 },
         ]
         .into(),
     }
@@ -96,7 +96,7 @@ fn a_cluster_ip_leads_to_the_ready_endpoints_of_the_port() {
     assert_eq!(endpoints(found.inside.get(&tcp(NODE, 30080))), ["10.244.1.2:8080"]);
     assert_eq!(found.inside.len(), 2);
     assert!(found.outside.is_empty());
-    assert_eq!(found.local_endpoints, BTreeSet::from([Ipv4Addr::new(10, 244, 1, 2)]));
+    assert_eq!(found.local_endpoints, BTreeSet::from([IpAddr::from([10, 244, 1, 2])]));
     assert_eq!(masquerade(found.inside.get(&tcp("10.96.0.20", 80))), Masquerade::Never);
     assert_eq!(masquerade(found.inside.get(&tcp(NODE, 30080))), Masquerade::Always);
 }
@@ -222,7 +222,8 @@ fn source_ranges_restrict_the_addresses_of_load_balancers() {
 #[test]
 fn a_service_with_too_many_frontends_keeps_its_own_addresses() {
     let slices = [slice(&[("10.244.1.2", "n1", true, true, false)])];
-    let addresses = |n: u32| (0..n).map(|i| Ipv4Addr::from(0xcb00_7100 + i).to_string()).collect::<Vec<_>>();
+    let addresses =
+        |n: u32| (0..n).map(|i| std::net::Ipv4Addr::from(0xcb00_7100 + i).to_string()).collect::<Vec<_>>();
     for (ports, external, is_whole) in [(1500, 1500, false), (1500, 2, true), (2, 1500, true), (0, 0, true)] {
         let all: Vec<Value> = (1..=ports).map(|port| json!({"name": "http", "port": port})).collect();
         let spec = json!({"clusterIP": "10.96.0.20", "ports": all, "externalIPs": addresses(external)});
@@ -301,7 +302,7 @@ fn host_ports_are_frontends_too() {
         container_port: 80,
     };
     let found = host_port_rules(
-        Ipv4Addr::new(10, 244, 1, 2),
+        [IpAddr::from([10, 244, 1, 2])],
         &[port(None), port(Some("127.0.0.1")), port(Some("::1"))],
     );
     assert_eq!(endpoints(found.inside.get(&tcp(NODE, 8080))), ["10.244.1.2:80"]);
@@ -313,7 +314,7 @@ fn owner(name: &str) -> Owner {
     Owner::Service { namespace: "default".into(), name: name.into() }
 }
 
-fn address(text: &str) -> SocketAddrV4 {
+fn address(text: &str) -> SocketAddr {
     text.parse().unwrap()
 }
 
@@ -424,7 +425,7 @@ fn external_addresses_in_the_service_range_are_ignored() {
     let found = service_rules(&taking, &slices.iter().collect::<Vec<_>>(), &context());
     let addresses: BTreeSet<String> = found.inside.keys().map(|f| f.address.to_string()).collect();
     assert_eq!(addresses, ["0.0.0.0", "10.96.0.20", "203.0.113.5"].map(str::to_owned).into());
-    assert_eq!((found.cluster_ips, found.created_s), ([Ipv4Addr::new(10, 96, 0, 20)].into(), 100));
+    assert_eq!((found.cluster_ips, found.created_s), ([IpAddr::from([10, 96, 0, 20])].into(), 100));
 }
 
 #[test]
@@ -459,7 +460,7 @@ fn the_overlay_port_of_a_node_is_never_an_endpoint() {
 fn local_endpoints_are_counted() {
     let mut state = State::default();
     let local = |name: &str| {
-        let pod = Ipv4Addr::new(10, 244, 1, 2);
+        let pod = IpAddr::from([10, 244, 1, 2]);
         (owner(name), Some(ServiceRules { local_endpoints: [pod].into(), ..ServiceRules::default() }))
     };
     assert_eq!(state.update([local("a")]).new_local.len(), 1);
@@ -505,15 +506,15 @@ fn stale_udp_flows() {
         container_port: 5353,
     };
     let host_ports = ["192.0.2.1", "127.0.0.1", "198.51.100.1"].map(port);
-    let pod = Ipv4Addr::new(10, 244, 1, 2);
-    state.update([(Owner::Pod("uid".into()), Some(host_port_rules(pod, &host_ports)))]);
+    let pod = IpAddr::from([10, 244, 1, 2]);
+    state.update([(Owner::Pod("uid".into()), Some(host_port_rules([pod], &host_ports)))]);
     let removed = BTreeSet::from([udp("203.0.113.5", 53)]);
     let filter = StaleFlowFilter {
         state: &state,
         removed: &removed,
         service_ranges: &["10.96.0.0/16".parse().unwrap()],
-        dns_ip: Some(Ipv4Addr::new(10, 96, 0, 10)),
-        node_addresses: &[Ipv4Addr::new(192, 0, 2, 1)],
+        dns_ip: Some(IpAddr::from([10, 96, 0, 10])),
+        node_addresses: &[IpAddr::from([192, 0, 2, 1])],
     };
     let cases = [
         ("an existing endpoint", "10.96.0.20:53", "10.244.1.2:5353", false),

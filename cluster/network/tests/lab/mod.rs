@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use api::Api;
 use hickory_proto::op::{Message, Query};
 use hickory_proto::rr::{Name, RecordType};
-use network::{CniConfig, HostPort, NetworkConfig, NetworkError, PodAttributes, PodNetwork, PodRef};
+use network::{CniConfig, HostPort, NetworkConfig, NetworkError, PodAttributes, PodNetwork, PodRef, Stack};
 use rtnetlink::packet_route::link::{InfoData, InfoVeth};
 use rtnetlink::{LinkBridge, LinkMessageBuilder, LinkUnspec, LinkVeth};
 use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space, unshare_unsafe};
@@ -95,13 +95,31 @@ impl Namespace {
         });
     }
 
+    pub fn add_ipv6_address(&self, address: IpAddr, prefix_len: u8) {
+        self.links(|links| async move {
+            let mut add = links.address().add(link_index(&links, "eth0").await, address, prefix_len);
+            add.message_mut().header.flags = rtnetlink::packet_route::address::AddressHeaderFlags::Nodad;
+            add.execute().await.unwrap();
+        });
+    }
+
     /// Queries the cluster DNS over UDP for the addresses of `name`.
     pub fn resolve(&self, name: &str, timeout: Duration) -> io::Result<Message> {
-        let socket = self.udp_client("10.96.0.10:53");
+        self.query("10.96.0.10:53", name, RecordType::A, timeout)
+    }
+
+    pub fn query(
+        &self,
+        server: &str,
+        name: &str,
+        kind: RecordType,
+        timeout: Duration,
+    ) -> io::Result<Message> {
+        let socket = self.udp_client(server);
         socket.set_read_timeout(Some(timeout))?;
         let mut question = Message::query();
         question.metadata.recursion_desired = true;
-        question.add_query(Query::query(Name::from_ascii(name).unwrap(), RecordType::A));
+        question.add_query(Query::query(Name::from_ascii(name).unwrap(), kind));
         socket.send(&question.to_vec().unwrap())?;
         let mut answer = [0; 1500];
         let len = socket.recv(&mut answer)?;
@@ -135,7 +153,8 @@ impl Namespace {
 
     /// Returns a connected UDP socket, which keeps its source port.
     pub fn udp_client(&self, to: &str) -> UdpSocket {
-        let socket = self.run(|| UdpSocket::bind("0.0.0.0:0").unwrap());
+        let socket =
+            self.run(|| UdpSocket::bind(if to.starts_with('[') { "[::]:0" } else { "0.0.0.0:0" }).unwrap());
         socket.set_read_timeout(Some(CONNECT_TIMEOUT)).unwrap();
         self.run(|| socket.connect(to).unwrap());
         socket
@@ -143,20 +162,24 @@ impl Namespace {
 
     /// Responds to every connection and datagram on `port` with `name` and the client's address.
     pub fn serve(&self, name: &str, port: u16) {
-        let any = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
+        self.serve_on(name, (Ipv4Addr::UNSPECIFIED, port).into());
+    }
+
+    /// `any`: an unspecified address; that of IPv6 serves both families.
+    pub fn serve_on(&self, name: &str, any: SocketAddr) {
         let (tcp, udp) = self.run(|| (TcpListener::bind(any).unwrap(), UdpSocket::bind(any).unwrap()));
         let tcp_name = name.to_owned();
         std::thread::spawn(move || {
             while let Ok((mut stream, peer)) = tcp.accept() {
                 // Fails if the client has disconnected.
-                let _ = stream.write_all(format!("{tcp_name} {}", peer.ip()).as_bytes());
+                let _ = stream.write_all(format!("{tcp_name} {}", peer.ip().to_canonical()).as_bytes());
             }
         });
         let udp_name = name.to_owned();
         std::thread::spawn(move || {
             let mut buffer = [0; 64];
             while let Ok((_, peer)) = udp.recv_from(&mut buffer) {
-                let _ = udp.send_to(format!("{udp_name} {}", peer.ip()).as_bytes(), peer);
+                let _ = udp.send_to(format!("{udp_name} {}", peer.ip().to_canonical()).as_bytes(), peer);
             }
         });
     }
@@ -186,6 +209,7 @@ pub fn eventually<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
 pub struct Node {
     pub name: String,
     pub ip: Ipv4Addr,
+    stacks: Vec<Stack>,
     pub namespace: Namespace,
     pub state: tempfile::TempDir,
     /// Changes the configuration at each start.
@@ -204,7 +228,9 @@ struct Running {
 pub struct Pod {
     pub reference: PodRef,
     pub namespace: Namespace,
+    /// Unspecified without IPv4.
     pub ip: Ipv4Addr,
+    pub ips: Vec<IpAddr>,
 }
 
 /// The whole lab. Fields are dropped in order.
@@ -220,28 +246,41 @@ impl Lab {
     /// Creates a lab with this many nodes, with addresses from 192.0.2.1 on. Pods of the first node are in
     /// 10.244.1.0/24.
     pub fn new(nodes: u8) -> Option<Self> {
+        Self::with_families(nodes, &[4])
+    }
+
+    /// `families`: 4 and 6 in the order of the cluster. With 6, nodes have fd00::1 and so on, the external host has fd00::64,
+    /// and pods of the first node are in fd00:244:0:1::/64.
+    pub fn with_families(nodes: u8, families: &[u8]) -> Option<Self> {
         let switch = Namespace::new()?;
         switch.links(|links| async move {
             links.link().add(LinkBridge::new("switch").up().build()).execute().await.unwrap();
         });
         let client = Namespace::new()?;
-        connect_to_switch(&switch, &client, Ipv4Addr::new(192, 0, 2, 100));
+        connect_to_switch(&switch, &client, Ipv4Addr::new(192, 0, 2, 100), families.contains(&6));
         let api = Api::default();
         let mut all = Vec::new();
         for number in 1..=nodes {
             let ip = Ipv4Addr::new(192, 0, 2, number);
             let namespace = Namespace::new()?;
-            connect_to_switch(&switch, &namespace, ip);
+            connect_to_switch(&switch, &namespace, ip, families.contains(&6));
+            let (stacks, pod_cidrs): (Vec<_>, Vec<_>) =
+                families.iter().map(|family| stack(*family, number)).unzip();
+            let addresses: Vec<_> = stacks
+                .iter()
+                .map(|s| serde_json::json!({"type": "InternalIP", "address": s.node_ip}))
+                .collect();
             let name = format!("n{number}");
             api.put(
                 "nodes",
                 serde_json::json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name},
-                    "spec": {"podCIDRs": [format!("10.244.{number}.0/24")]},
-                    "status": {"addresses": [{"type": "InternalIP", "address": ip.to_string()}]}}),
+                    "spec": {"podCIDRs": pod_cidrs},
+                    "status": {"addresses": addresses}}),
             );
             let mut node = Node {
                 name,
                 ip,
+                stacks,
                 namespace,
                 state: tempfile::tempdir().unwrap(),
                 configure: |_| (),
@@ -272,8 +311,26 @@ impl Lab {
     }
 }
 
+/// Returns the addresses of a node in a family, and its pod CIDR.
+fn stack(family: u8, node: u8) -> (Stack, String) {
+    let (ip, services, cluster, pods) = match family {
+        4 => (format!("192.0.2.{node}"), "10.96.0.0/16", "10.244.0.0/16", format!("10.244.{node}.0/24")),
+        _ => {
+            (format!("fd00::{node:x}"), "fd00:96::/112", "fd00:244::/56", format!("fd00:244:0:{node:x}::/64"))
+        }
+    };
+    (
+        Stack {
+            node_ip: ip.parse().unwrap(),
+            service_cidr: services.parse().unwrap(),
+            cluster_cidr: cluster.parse().unwrap(),
+        },
+        pods,
+    )
+}
+
 /// Connects a namespace to the switch as `eth0`.
-fn connect_to_switch(switch: &Namespace, host: &Namespace, ip: Ipv4Addr) {
+fn connect_to_switch(switch: &Namespace, host: &Namespace, ip: Ipv4Addr, has_ipv6: bool) {
     let target = host.0.as_raw_fd();
     let port = format!("port{}", ip.octets()[3]);
     switch.links(|links| async move {
@@ -294,6 +351,9 @@ fn connect_to_switch(switch: &Namespace, host: &Namespace, ip: Ipv4Addr) {
         let index = link_index(&links, "eth0").await;
         links.address().add(index, ip.into(), 24).execute().await.unwrap();
     });
+    if has_ipv6 {
+        host.add_ipv6_address(stack(6, ip.octets()[3]).0.node_ip, 64);
+    }
 }
 
 async fn link_index(links: &rtnetlink::Handle, name: &str) -> u32 {
@@ -312,13 +372,13 @@ impl Node {
         let dir = |name: &str| self.state.path().join(name);
         let mut config = NetworkConfig {
             node_name: self.name.clone(),
-            node_ip: self.ip.into(),
+            stacks: self.stacks.clone(),
             interface: None,
             state_dir: self.state.path().to_owned(),
-            service_cidr: "10.96.0.0/16".parse().unwrap(),
-            cluster_cidr: "10.244.0.0/16".parse().unwrap(),
             cluster_domain: "cluster.local".into(),
-            dns_ip: "10.96.0.10".parse().unwrap(),
+            dns_ip: if self.stacks[0].node_ip.is_ipv4() { "10.96.0.10" } else { "fd00:96::a" }
+                .parse()
+                .unwrap(),
             external_dns: None,
             has_service_proxy: true,
             uses_cni: false,
@@ -405,19 +465,28 @@ impl Node {
     }
 
     pub fn connect(&self, reference: PodRef, ports: &[HostPort]) -> Pod {
-        let mut pod = Pod { reference, namespace: Namespace::new().unwrap(), ip: Ipv4Addr::UNSPECIFIED };
-        pod.ip = self.attach(&pod, ports);
+        let mut pod = Pod {
+            reference,
+            namespace: Namespace::new().unwrap(),
+            ip: Ipv4Addr::UNSPECIFIED,
+            ips: Vec::new(),
+        };
+        pod.ips = self.attach_all(&pod, ports);
+        pod.ip = pod.ips.iter().find_map(|ip| ip.to_string().parse().ok()).unwrap_or(pod.ip);
         pod
     }
 
     pub fn attach(&self, pod: &Pod, ports: &[HostPort]) -> Ipv4Addr {
-        let (network, reference, path) = (self.network(), pod.reference.clone(), pod.namespace.path());
-        let ports = ports.to_vec();
-        let address = self.block_on(async move { network.attach(&reference, &path, &ports).await }).unwrap();
-        match address.ips[..] {
+        match self.attach_all(pod, ports)[..] {
             [IpAddr::V4(ip)] => ip,
             ref other => panic!("{other:?}"),
         }
+    }
+
+    pub fn attach_all(&self, pod: &Pod, ports: &[HostPort]) -> Vec<IpAddr> {
+        let (network, reference, path) = (self.network(), pod.reference.clone(), pod.namespace.path());
+        let ports = ports.to_vec();
+        self.block_on(async move { network.attach(&reference, &path, &ports).await }).unwrap().ips
     }
 
     pub fn detach(&self, pod: &Pod) {

@@ -1,6 +1,6 @@
 //! NetworkPolicies in the real kernel.
 
-mod probes;
+pub mod probes;
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream, UdpSocket};

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 
 use super::enabled::EnabledPlugins;
 use super::metrics::{PolicyMetrics, WebhookMetrics};
@@ -24,8 +24,8 @@ pub struct Handles {
     pub webhook_metrics: WebhookMetrics,
     pub policy_metrics: PolicyMetrics,
     pub stages: Stages,
-    /// Range of Services' cluster IPs.
-    pub service_cidr: Ipv4Net,
+    /// Ranges of Services' cluster IPs, one for each family.
+    pub service_cidrs: Vec<IpNet>,
     /// The servers have addresses for Services of type LoadBalancer.
     pub has_load_balancer: bool,
 }

@@ -44,6 +44,7 @@ mod quota;
 mod runtime_class;
 mod service_account;
 mod service_addresses;
+mod service_families;
 mod tolerations;
 mod unserved;
 mod webhooks;

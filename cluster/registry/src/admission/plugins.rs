@@ -16,7 +16,7 @@ use super::tolerations::DefaultTolerations;
 use super::{
     admin_access, certificates, claim_status, classes, cluster_policies, dns_config, escalation,
     event_limits, images, limit_range, namespace, node_restriction, nodes, optional, policy, priority,
-    runtime_class, service_account, service_addresses,
+    runtime_class, service_account, service_addresses, service_families,
 };
 use crate::write::{Operation, TxnAdditions};
 
@@ -270,6 +270,13 @@ const PLUGINS: &[Plugin] = &[
         cluster_policies::is_target,
         Step::Validate(|_, a, policy, _| {
             cluster_policies::warn(a, policy);
+            Ok(())
+        }),
+    ),
+    always(
+        |a| a.target() == ("", "services", ""),
+        Step::Mutate(|_, a, service| {
+            service_families::mutate(a, service);
             Ok(())
         }),
     ),

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use std::net::IpAddr;
 
 use api::{FieldError, Status};
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use serde_json::Value;
 
 use super::Attributes;
@@ -19,7 +19,7 @@ pub(super) fn check(attributes: &Attributes<'_>, service: &Value) -> Result<(), 
     if addresses(service).next().is_none() {
         return Ok(());
     }
-    let ranges = service_ranges(attributes.handles.service_cidr, attributes.view);
+    let ranges = service_ranges(&attributes.handles.service_cidrs, attributes.view);
     let errors: Vec<_> =
         ranges.into_iter().flat_map(|range| problems(range, service, attributes.old)).collect();
     match errors.is_empty() {
@@ -28,11 +28,9 @@ pub(super) fn check(attributes: &Attributes<'_>, service: &Value) -> Result<(), 
     }
 }
 
-fn problems(range: Ipv4Net, service: &Value, old: Option<&Value>) -> Vec<FieldError> {
+fn problems(range: IpNet, service: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let known: HashSet<IpAddr> = old.into_iter().flat_map(addresses).map(|(_, address)| address).collect();
-    let is_refused = |address: &IpAddr| {
-        matches!(address, IpAddr::V4(v4) if range.contains(v4)) && !known.contains(address)
-    };
+    let is_refused = |address: &IpAddr| range.contains(address) && !known.contains(address);
     let refused = addresses(service).filter(|(_, address)| is_refused(address));
     let why = format!("must not be in the range of cluster IPs ({range})");
     refused.map(|(path, address)| FieldError::invalid(path, address.to_string(), why.clone())).collect()

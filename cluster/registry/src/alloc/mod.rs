@@ -11,16 +11,18 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use api::{Ctx, Registry, Resource, Status};
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use serde_json::{Value, json};
 use store::Put;
 
+use crate::service_ranges::family;
 use crate::storage::View;
 use crate::write::{TxnAdditions, Write};
 
 /// Ranges from which addresses and ports are allocated.
 pub struct Ranges {
-    service_cidr: Ipv4Net,
+    /// One for each family of the cluster.
+    service_cidrs: Vec<IpNet>,
     node_ports: RangeInclusive<u16>,
     /// The resource of the objects that reserve addresses.
     ip_addresses: Arc<Resource>,
@@ -29,14 +31,14 @@ pub struct Ranges {
 impl Ranges {
     /// # Panics
     /// Never: IPAddress is a built-in kind.
-    pub fn new(service_cidr: Ipv4Net, node_ports: RangeInclusive<u16>) -> Self {
+    pub fn new(service_cidrs: Vec<IpNet>, node_ports: RangeInclusive<u16>) -> Self {
         let builtin = Registry::builtin();
         let ip_addresses = builtin.get("networking.k8s.io", "v1", "ipaddresses").expect("a built-in kind");
-        Self { service_cidr, node_ports, ip_addresses: ip_addresses.clone() }
+        Self { service_cidrs, node_ports, ip_addresses: ip_addresses.clone() }
     }
 }
 
-/// Returns the objects that reserve the address and the node ports of a Service, as its creation would write them: for
+/// Returns the objects that reserve the addresses and the node ports of a Service, as its creation would write them: for
 /// Services that were stored by another API server.
 ///
 /// # Errors
@@ -44,11 +46,12 @@ impl Ranges {
 pub fn reservations(ip_addresses: &Arc<Resource>, service: &Value, ctx: &Ctx) -> Result<Vec<Put>, Status> {
     let text = |field: &str| service["metadata"][field].as_str().unwrap_or_default();
     let (namespace, name) = (text("namespace"), text("name"));
-    let address = ip::address_of(service);
-    let address = address.map(|address| ip::reservation(ip_addresses, address, namespace, name, ctx));
+    let addresses = ip::addresses_of(service);
+    let addresses =
+        addresses.iter().map(|address| ip::reservation(ip_addresses, address, namespace, name, ctx));
     let ports = port::node_ports_of(service);
     let ports = ports.into_iter().map(|port| Ok(port::reservation(port, namespace, &name.into())));
-    address.into_iter().chain(ports).collect()
+    addresses.chain(ports).collect()
 }
 
 fn is_service(resource: &Resource) -> bool {
@@ -68,7 +71,7 @@ pub fn allocate(
     if !is_service(write.storage) || write.subresource.is_some() {
         return Ok(());
     }
-    families(service);
+    families(ranges, write, service, old)?;
     ip::allocate(ranges, write, view, service, old, additions)?;
     port::allocate(ranges, write, view, service, old, additions)
 }
@@ -81,18 +84,46 @@ pub fn release(resource: &Resource, view: &View, service: &Value, additions: &mu
     }
 }
 
-/// Sets the default IP family. Only IPv4 is supported.
-fn families(service: &mut Value) {
+/// Makes the IP families of a Service match its policy, in a cluster with both.
+fn families(
+    ranges: &Ranges,
+    write: &Write<'_>,
+    service: &mut Value,
+    old: Option<&Value>,
+) -> Result<(), Status> {
     let spec = &mut service["spec"];
     if spec["type"] == "ExternalName" {
-        return;
+        return Ok(());
     }
     if spec["ipFamilyPolicy"].is_null() {
         spec["ipFamilyPolicy"] = "SingleStack".into();
     }
     if spec["ipFamilies"].as_array().is_none_or(Vec::is_empty) {
-        spec["ipFamilies"] = json!(["IPv4"]);
+        spec["ipFamilies"] = json!([family(ranges.service_cidrs[0].addr())]);
     }
+    if ranges.service_cidrs.len() == 1 {
+        return Ok(());
+    }
+    if spec["ipFamilyPolicy"] != "SingleStack" {
+        if spec["ipFamilies"][1].is_null() {
+            spec["ipFamilies"] =
+                json!([spec["ipFamilies"][0], if spec["ipFamilies"][0] == "IPv4" { "IPv6" } else { "IPv4" }]);
+        }
+        return Ok(());
+    }
+    for (field, what) in [("clusterIPs", "cluster IPs"), ("ipFamilies", "IP families")] {
+        if spec[field][1].is_null() {
+            continue;
+        }
+        // An update that only changes the policy gives the second family up.
+        if old.is_none_or(|old| old["spec"][field] != spec[field]) {
+            let why =
+                format!("must be 'RequireDualStack' or 'PreferDualStack' when multiple {what} are specified");
+            return Err(invalid(write, service, "spec.ipFamilyPolicy", "SingleStack".into(), why));
+        }
+        spec[field] = json!([spec[field][0]]);
+    }
+    Ok(())
 }
 
 fn invalid(write: &Write<'_>, service: &Value, path: &str, value: Value, why: String) -> Status {

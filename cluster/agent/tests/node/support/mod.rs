@@ -172,6 +172,7 @@ impl Node {
             release: env!("CARGO_PKG_VERSION").into(),
             node_name: "n1".into(),
             node_ip: IpAddr::from([127, 0, 0, 1]),
+            second_node_ip: None,
             data_dir: self.dir.join("agent"),
             log_dir: self.dir.join("logs"),
             log_links_dir: Some(self.dir.join("log-links")),

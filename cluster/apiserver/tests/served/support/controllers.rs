@@ -11,14 +11,13 @@ pub fn start(api: &Apiserver, pki: &Pki) -> DropGuard {
     let client = client::in_process(api.in_process("system:kube-controller-manager", &groups));
     let options = Options {
         identity: format!("{}_controllers", api.local_addr()),
-        node_cidr_mask_size: 24,
-        cluster_cidr: "10.244.0.0/16".parse().unwrap(),
+        cluster_cidrs: vec![("10.244.0.0/16".parse().unwrap(), 24)],
         load_balancer_addresses: Vec::new(),
         pki: pki.clone(),
         server_names: ServerNames {
             advertised: "10.0.0.1:6443".to_owned(),
             certificate: api.serving_names(),
-            service_cidr: "10.96.0.0/16".parse().unwrap(),
+            service_cidrs: vec!["10.96.0.0/16".parse().unwrap()],
         },
         registry: prometheus::Registry::new(),
         failed_holder: None,

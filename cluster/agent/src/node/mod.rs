@@ -189,6 +189,12 @@ impl NodeReporter {
     }
 
     async fn write(&self, api: &Api<Node>, status: &NodeStatus) -> kube::Result<Node> {
+        let mut status = json!(status);
+        // Addresses are merged by their type, which is the same for both families.
+        let addresses = status.get_mut("addresses").and_then(|list| list.as_array_mut());
+        if let Some(list) = addresses.filter(|list| list.len() > 2) {
+            list.push(json!({"$patch": "replace"}));
+        }
         let patch = Patch::Strategic(json!({"status": status}));
         api.patch_status(&self.object.name, &PatchParams::default(), &patch).await
     }

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use super::dump::comment_data;
 use super::expression::{Expression, Verdict};
 use super::numbers as n;
 use crate::family::{Address, Family};
@@ -350,4 +349,12 @@ impl Element {
             Value::Verdict(verdict) => m.nested(n::element::DATA, |m| verdict.encode(m)),
         }
     }
+}
+
+/// Encodes a comment as `nft` stores it in a rule's user data: type, length, NUL-terminated text.
+pub(super) fn comment_data(comment: &str) -> Vec<u8> {
+    let mut data = vec![n::rule::USER_DATA_COMMENT, comment.len() as u8 + 1];
+    data.extend(comment.as_bytes());
+    data.push(0);
+    data
 }

@@ -116,14 +116,6 @@ fn decode_rule(body: &[u8]) -> Option<Rule> {
     Some(Rule { handle, comment: attributes.find(n::rule::USER_DATA).and_then(comment).unwrap_or_default() })
 }
 
-/// Encodes a comment as `nft` stores it in a rule's user data: type, length, NUL-terminated text.
-pub(super) fn comment_data(comment: &str) -> Vec<u8> {
-    let mut data = vec![n::rule::USER_DATA_COMMENT, comment.len() as u8 + 1];
-    data.extend(comment.as_bytes());
-    data.push(0);
-    data
-}
-
 fn comment(data: &[u8]) -> Option<String> {
     let [kind, length, rest @ ..] = data else { return None };
     let (own, others) = rest.split_at_checked(usize::from(*length))?;
@@ -132,6 +124,7 @@ fn comment(data: &[u8]) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::batch::comment_data;
     use super::*;
 
     #[test]

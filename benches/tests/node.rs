@@ -28,6 +28,7 @@ fn all_node_benchmarks_run() {
         "agent, CPU",
         "leftovers of 1,000 pods",
         "log throughput of one container",
+        "trireme agent",
     ] {
         assert!(
             shown.lines().any(|line| line.starts_with("| ") && line.contains(row)),

@@ -14,6 +14,7 @@
 //! | `leftovers.rs` | kernel resources and directories that are left after 1,000 pods |
 //! | `container_runtime.rs` | container start without a cluster, compared with crun or runc (`oci_runtime.rs`) |
 //! | `logs.rs` | log throughput of a container |
+//! | `service_proxy.rs` | the service proxy with many Services, compared with kube-proxy |
 
 mod cluster;
 mod container_runtime;
@@ -24,6 +25,7 @@ mod logs;
 mod oci_runtime;
 mod pod_benchmarks;
 mod pods;
+mod service_proxy;
 mod table;
 
 use std::path::PathBuf;
@@ -59,6 +61,9 @@ pub struct Args {
     /// Image of the pods. Must exit on SIGTERM and contain the command `true`.
     #[arg(long, default_value = "trireme/pause")]
     image: String,
+    /// kube-proxy, to run beside the service proxy. Needs the programs `nft` and `ip`.
+    #[arg(long, value_name = "FILE")]
+    kube_proxy: Option<PathBuf>,
 }
 
 /// Benchmark of the node.
@@ -76,15 +81,18 @@ enum NodeBenchmark {
     Runtime,
     /// Measures the log throughput of a container.
     Logs,
+    /// Changes a Service among 30,000, on a cluster of its own.
+    Proxy,
 }
 
-const ALL: [NodeBenchmark; 6] = [
+const ALL: [NodeBenchmark; 7] = [
     NodeBenchmark::Pod,
     NodeBenchmark::Exec,
     NodeBenchmark::Burst,
     NodeBenchmark::Leftovers,
     NodeBenchmark::Runtime,
     NodeBenchmark::Logs,
+    NodeBenchmark::Proxy,
 ];
 
 impl Args {
@@ -99,9 +107,9 @@ pub async fn run(args: Args) -> Result<()> {
     println!("{}", crate::store_bench::machine());
     let program = program(args.program.clone())?;
     let (with_cluster, without_cluster): (Vec<NodeBenchmark>, Vec<NodeBenchmark>) =
-        if args.benchmarks.is_empty() { &ALL[..] } else { &args.benchmarks }
-            .iter()
-            .partition(|benchmark| !matches!(benchmark, NodeBenchmark::Runtime | NodeBenchmark::Logs));
+        if args.benchmarks.is_empty() { &ALL[..] } else { &args.benchmarks }.iter().partition(|benchmark| {
+            !matches!(benchmark, NodeBenchmark::Runtime | NodeBenchmark::Logs | NodeBenchmark::Proxy)
+        });
     let mut table = Table::default();
     if !with_cluster.is_empty() {
         let cluster = NodeCluster::open(&args, &program)?;
@@ -111,6 +119,7 @@ pub async fn run(args: Args) -> Result<()> {
     for benchmark in without_cluster {
         match benchmark {
             NodeBenchmark::Logs => logs::run(&args, &program, &mut table).await?,
+            NodeBenchmark::Proxy => service_proxy::run(&args, &program).await?,
             _ => container_runtime::run(&args, &program, &mut table).await?,
         }
     }

@@ -34,7 +34,7 @@ pub async fn run(
                 Some(local_node) => leftovers::run(args, local_node, &mut pods, table).await?,
                 None => println!("\nleftovers are not measured: the cluster was not started by `trireme up`"),
             },
-            NodeBenchmark::Runtime | NodeBenchmark::Logs => {}
+            NodeBenchmark::Runtime | NodeBenchmark::Logs | NodeBenchmark::Proxy => {}
         }
     }
     Ok(())

@@ -26,6 +26,8 @@ const SERVER_TIMEOUT: Duration = Duration::from_secs(2);
 const WRITE_DELAY: Duration = Duration::from_millis(300);
 /// Limits writing to one `WRITE_SHARE`th of the time.
 const WRITE_SHARE: u32 = 50;
+/// Longest pause after a write: one slow write must not leave the copy outdated for minutes.
+const LONGEST_PAUSE: Duration = Duration::from_secs(20);
 
 type Encode = fn(&[Arc<dyn AnyObject>], &mut dyn Write) -> serde_json::Result<()>;
 type Decode = fn(&str) -> io::Result<Vec<Arc<dyn AnyObject>>>;
@@ -94,7 +96,7 @@ pub(crate) async fn maintain(copy: DiskCopy, cache: Weak<Store>) {
         if let Ok(Err(error)) = written {
             tracing::warn!(path = %copy.path.display(), %error, "cannot write the copy of a cache");
         }
-        tokio::time::sleep(began.elapsed() * WRITE_SHARE).await;
+        tokio::time::sleep(LONGEST_PAUSE.min(began.elapsed() * WRITE_SHARE)).await;
     }
 }
 

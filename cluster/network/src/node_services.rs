@@ -162,7 +162,7 @@ async fn start_dns(
         address.set_port(SECOND_DNS_PORT);
         bound = DnsServer::bind(DnsServerConfig { listen: address, ..config }).await;
     }
-    let server = bound.map_err(|source| NetworkError::Dns { address: address, source })?;
+    let server = bound.map_err(|source| NetworkError::Dns { address, source })?;
     tokio::spawn(server.run(shutdown.clone()));
     Ok(address)
 }

@@ -278,7 +278,7 @@ mod tests {
             std::future::ready(response.ok_or_else(|| std::io::Error::other("unreachable")))
         });
         let (client, dir) = (kube::Client::new(service, "default"), tempfile::tempdir().unwrap());
-        let error = join(&client, "", "n1", dir.path()).await.err().expect("refused");
+        let error = join(&client, "", "n1", dir.path()).await.expect_err("refused");
         assert!(error.to_string().contains("code 403"), "{error}");
     }
 

@@ -67,6 +67,8 @@ pub struct UpstreamConfig {
 }
 
 type Outcome = Result<Message, Arc<UpstreamError>>;
+/// Passes the outcome of a query to the equal ones that wait for it.
+type Waiters = watch::Sender<Option<Outcome>>;
 
 /// Upstream servers for names outside the cluster.
 pub struct Upstreams {
@@ -74,7 +76,7 @@ pub struct Upstreams {
     /// Servers that failed, with the time of the last failure.
     failed: Mutex<HashMap<SocketAddr, Instant>>,
     cache: Mutex<Cache>,
-    in_flight: Mutex<HashMap<(Key, Transport), watch::Sender<Option<Outcome>>>>,
+    in_flight: Mutex<HashMap<(Key, Transport), Waiters>>,
     metrics: DnsMetrics,
 }
 

@@ -5,6 +5,7 @@ use std::fs;
 use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt};
@@ -19,6 +20,7 @@ use rtnetlink::packet_route::route::{
     RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
 };
 use rtnetlink::{Handle, LinkUnspec, MulticastGroup};
+use tokio::sync::Mutex;
 
 use crate::family::{Address, Family};
 use crate::netlink::RequestError;
@@ -77,6 +79,8 @@ pub struct Interface {
 #[derive(Clone)]
 pub struct Kernel {
     handle: Handle,
+    /// Held while objects are listed: the kernel refuses a second dump on the same socket with EBUSY.
+    dump: Arc<Mutex<()>>,
 }
 
 impl Kernel {
@@ -84,7 +88,7 @@ impl Kernel {
     pub fn open() -> io::Result<Self> {
         let (connection, handle, _) = rtnetlink::new_connection()?;
         tokio::spawn(connection);
-        Ok(Self { handle })
+        Ok(Self { handle, dump: Arc::default() })
     }
 
     /// Waits until a link that is up has a queueing discipline: the kernel attaches it asynchronously, and
@@ -123,22 +127,26 @@ impl Kernel {
     }
 
     pub async fn links(&self) -> Result<Vec<LinkMessage>, KernelError> {
+        let _dump = self.dump.lock().await;
         self.handle.link().get().execute().try_collect().await.map_err(request("list links"))
     }
 
     /// Returns the link that has the address.
     pub async fn link_with_address(&self, address: IpAddr) -> Result<LinkMessage, KernelError> {
-        let mut found = self.handle.address().get().set_address_filter(address).execute();
-        let index = found.try_next().await.map_err(request("find an address"))?.map(|a| a.header.index);
-        let index = index.ok_or(KernelError::NoInterfaceWith(address))?;
+        let _dump = self.dump.lock().await;
+        let found = self.handle.address().get().set_address_filter(address).execute();
+        let found: Vec<_> = found.try_collect().await.map_err(request("find an address"))?;
+        let index = found.first().map(|a| a.header.index).ok_or(KernelError::NoInterfaceWith(address))?;
         let mut links = self.handle.link().get().match_index(index).execute();
         links.try_next().await.map_err(request("find a link"))?.ok_or(KernelError::NoInterfaceWith(address))
     }
 
     /// Returns the addresses of the interfaces that use Ethernet and ARP, without link-local ones of IPv6.
     pub async fn ethernet_interfaces(&self) -> Result<Vec<Interface>, KernelError> {
+        let dump = self.dump.lock().await;
         let list = self.handle.address().get();
         let all: Vec<_> = list.execute().try_collect().await.map_err(request("list addresses"))?;
+        drop(dump);
         let mut interfaces = Vec::new();
         for message in all {
             let (index, prefix_len) = (message.header.index, message.header.prefix_len);
@@ -233,6 +241,7 @@ impl Kernel {
         &self,
         index: u32,
     ) -> Result<Vec<rtnetlink::packet_route::address::AddressMessage>, KernelError> {
+        let _dump = self.dump.lock().await;
         let found = self.handle.address().get().set_link_index_filter(index).execute();
         found.try_collect().await.map_err(request("list addresses"))
     }
@@ -252,6 +261,7 @@ impl Kernel {
 
     /// Returns the permanent neighbour entries of a link.
     pub async fn neighbours(&self, index: u32) -> Result<Vec<NeighbourMessage>, KernelError> {
+        let _dump = self.dump.lock().await;
         let all = self.handle.neighbours().get().execute();
         let all: Vec<NeighbourMessage> = all.try_collect().await.map_err(request("list neighbours"))?;
         Ok(all
@@ -262,6 +272,7 @@ impl Kernel {
 
     /// Returns the forwarding database entries of a link.
     pub async fn forwarding(&self, index: u32) -> Result<Vec<NeighbourMessage>, KernelError> {
+        let _dump = self.dump.lock().await;
         let mut get = self.handle.neighbours().get().set_address_family(AddressFamily::Bridge);
         get.message_mut().header.ifindex = index;
         let all: Vec<NeighbourMessage> =
@@ -295,6 +306,7 @@ impl Kernel {
 
     /// Returns the routes with [`ROUTE_PROTOCOL`].
     pub async fn routes(&self) -> Result<Vec<RouteMessage>, KernelError> {
+        let _dump = self.dump.lock().await;
         let mut own = Vec::new();
         let has_ipv6 = std::path::Path::new("/proc/sys/net/ipv6").exists();
         for family in [AddressFamily::Inet].into_iter().chain(has_ipv6.then_some(AddressFamily::Inet6)) {
@@ -423,5 +435,17 @@ fn errno(error: &rtnetlink::Error) -> Option<i32> {
     match error {
         rtnetlink::Error::NetlinkError(message) => message.code.map(|code| -code.get()),
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn tasks_can_list_at_the_same_time() {
+        let kernel = Kernel::open().unwrap();
+        let list = async |_| futures::try_join!(kernel.routes(), kernel.links(), kernel.ip_addresses(1));
+        futures::future::try_join_all((0..8).map(list)).await.unwrap();
     }
 }

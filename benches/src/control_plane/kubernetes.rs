@@ -103,7 +103,7 @@ impl Layout<'_> {
             ("--etcd-keyfile", key),
             ("--tls-cert-file", certificate),
             ("--tls-private-key-file", key),
-            ("--service-account-key-file", key),
+            ("--service-account-key-file", certificate),
             ("--service-account-signing-key-file", key),
         ] {
             command.arg(option).arg(file);

@@ -1,7 +1,6 @@
 //! Pods per second through the API: created by clients, bound by a scheduler, and reported as running by simulated nodes.
 
 use std::collections::HashMap;
-use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -45,10 +44,6 @@ pub struct Args {
     /// The nodes do not report pods as running, as in Kubernetes' scheduler_perf.
     #[arg(long)]
     bind_only: bool,
-    /// Directory with etcd, kube-apiserver, kube-controller-manager and kube-scheduler, which get the same workloads
-    /// afterwards.
-    #[arg(long, value_name = "DIR", conflicts_with = "kube_scheduler")]
-    kubernetes: Option<PathBuf>,
     /// Kills the server of the scheduler at the end, and measures the time until the next pod is bound.
     #[arg(long)]
     failover: bool,
@@ -56,8 +51,6 @@ pub struct Args {
 
 struct Run<'a> {
     args: &'a Args,
-    /// Name of the control plane in the table.
-    name: &'static str,
     servers: ControlPlane,
     fleet: Fleet,
 }
@@ -65,33 +58,13 @@ struct Run<'a> {
 pub async fn run(args: &Args) -> Result<()> {
     ensure!(!args.failover || args.servers >= 3, "--failover needs at least three servers");
     let servers = ControlPlane::start(args.programs.program.clone(), args.servers, "50s")?;
-    let (servers, own) = run_workloads(args, "Trireme", servers).await?;
-    match args.failover {
-        true => fail_over(servers).await?,
-        false => drop(servers),
-    }
-    let Some(programs) = &args.kubernetes else { return Ok(()) };
-    let servers = ControlPlane::start_kubernetes(programs, args.servers).await?;
-    let (_, theirs) = run_workloads(args, "Kubernetes", servers).await?;
-    for (workload, (own, theirs)) in args.workloads.iter().zip(own.iter().zip(theirs)) {
-        println!("{}: {:.1}x the pods per second of Kubernetes", workload.name(), own / theirs);
-    }
-    Ok(())
-}
-
-/// Prints a table. Returns the pods per second of each workload.
-async fn run_workloads(
-    args: &Args,
-    name: &'static str,
-    servers: ControlPlane,
-) -> Result<(ControlPlane, Vec<f64>)> {
     let mut client = ApiClient::connect(&servers.target, 0).await?;
     create_namespace(&mut client, &object("Namespace", "", NAMESPACE, Value::Null)).await?;
     objects::create(&mut client, &objects::priority_class(HIGH_PRIORITY)).await?;
     objects::create(&mut client, &object("CSIDriver", "", objects::DRIVER, json!({"attachRequired": false})))
         .await?;
     let fleet = Fleet::start(&servers.target, args.nodes, !args.bind_only).await?;
-    let mut run = Run { args, name, servers, fleet };
+    let mut run = Run { args, servers, fleet };
     let placed = args.nodes * args.placed_per_node;
     for first in (0..placed).step_by(args.nodes) {
         let pods: Vec<_> = (first..first + args.nodes)
@@ -107,10 +80,8 @@ async fn run_workloads(
         "| workload | scheduler | pods/s | CPU per pod: servers, ms | kube-scheduler, ms | create p99, ms | start p99, ms |"
     );
     println!("|---|---|---|---|---|---|---|");
-    let mut rates = Vec::new();
     for workload in &args.workloads {
         let own = run.measure(*workload, None).await?;
-        rates.push(own);
         if let Some(program) = &args.programs.kube_scheduler {
             // It runs only during its turn: otherwise its watches would cost time during Trireme's.
             let peer = super::servers::start_peer(&run.servers, program, &json!([{"schedulerName": PEER}]))?;
@@ -119,7 +90,8 @@ async fn run_workloads(
         }
     }
     print_memory(&run.servers)?;
-    Ok((run.servers, rates))
+    drop(run.fleet);
+    if args.failover { fail_over(run.servers).await } else { Ok(()) }
 }
 
 fn print_memory(servers: &ControlPlane) -> Result<()> {
@@ -182,7 +154,7 @@ impl Run<'_> {
         println!(
             "| {} | {} | {rate:.0} | {:.2} | {:.2} | {:.0} | {:.0} |",
             workload.name(),
-            if peer.is_some() { PEER } else { self.name },
+            if peer.is_some() { PEER } else { "Trireme" },
             per_pod(&servers, before.0)?,
             per_pod(&peers, before.1)?,
             placed.creation.percentile_ms(0.99),

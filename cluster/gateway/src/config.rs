@@ -114,7 +114,7 @@ pub struct Termination {
     /// Without any, the proxy presents a self-signed certificate.
     pub certificates: Vec<KeyPair>,
     pub clients: Option<ClientValidation>,
-    /// Whether the connection carries HTTP, and not a stream of bytes.
+    /// True for HTTP, false for a byte stream.
     pub is_http: bool,
 }
 

@@ -24,7 +24,7 @@ pub struct Reporter {
     recorder: Recorder,
     /// Time of the last event of each current warning, by the UID of its object and its message.
     warned: HashMap<(Option<String>, String), Instant>,
-    /// Where the next round continues, so that statuses that cannot be written do not block the others.
+    /// Start position of the next round, so that failing status updates do not block the others.
     offset: usize,
 }
 

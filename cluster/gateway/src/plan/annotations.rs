@@ -49,7 +49,7 @@ pub struct Annotations<'a> {
     unread: BTreeMap<&'a str, &'a str>,
     /// Reasons and messages of events.
     pub warnings: Vec<(&'static str, String)>,
-    /// Whether a restriction cannot be enforced.
+    /// True if an access restriction is unsupported: requests are refused.
     pub is_closed: bool,
 }
 

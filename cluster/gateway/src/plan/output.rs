@@ -19,7 +19,7 @@ pub struct Plan {
     pub warnings: Vec<Warning>,
     /// Certificates that are due, and whether their proxy can answer challenges.
     pub orders: Vec<(Order, bool)>,
-    /// Whether the plan may change in a few seconds although no object does.
+    /// True if the plan depends on the time, and must be computed again soon.
     pub is_provisional: bool,
 }
 

@@ -36,7 +36,7 @@ const CLIENT_HELLO_BYTES: usize = 64 << 10;
 const IDLE_INTERVAL: Duration = Duration::from_secs(75);
 const HEADER_BYTES: u32 = 64 << 10;
 
-/// What a connection carries.
+/// Protocol of a connection.
 enum Payload {
     Http(Option<Handshake>),
     /// With the server name, and whether its TLS is terminated.

@@ -24,7 +24,7 @@ pub const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-pro
 const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
-/// What the client requested.
+/// Target of the client's request.
 pub struct Target {
     pub uri: Uri,
     pub authority: HeaderValue,
@@ -34,7 +34,7 @@ pub struct Target {
     pub path: String,
 }
 
-/// What a backend receives.
+/// Request to a backend.
 pub struct Outgoing {
     pub method: Method,
     /// Path and query.

@@ -52,7 +52,7 @@ pub struct Runtime {
     user_ids: UserIdRanges,
     images: Arc<Store>,
     puller: Puller,
-    /// Whether the image of this program has been made since the start. Held while it is made.
+    /// True once the gateway image has been built since the start. Locked during the build.
     has_gateway_image: tokio::sync::Mutex<bool>,
     trash: Arc<Trash>,
     _lock: File,

@@ -175,7 +175,7 @@ pub(super) async fn write_condition(
             let decoded = Decoded::new(kind, next, Vec::new());
             let valid = aggregator.services.writer.prepare(decoded, write, &view, Some(&old)).await?;
             valid
-                .update(&aggregator.services.writer, write, &view, &old, false)
+                .update(&aggregator.services.writer, write, &view, old, false)
                 .await
                 .map_err(Failure::conflict_as_final)?;
             Ok(Some(was_available))

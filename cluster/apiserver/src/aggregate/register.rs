@@ -200,7 +200,7 @@ async fn apply(aggregator: &Arc<Aggregator>, action: Action) -> Result<(), Statu
                     let decoded = Decoded::new(kind, next, Vec::new());
                     let valid = aggregator.services.writer.prepare(decoded, write, &view, Some(&old)).await?;
                     valid
-                        .update(&aggregator.services.writer, write, &view, &old, false)
+                        .update(&aggregator.services.writer, write, &view, old, false)
                         .await
                         .map(|_| ())
                         .map_err(Failure::conflict_as_final)

@@ -120,7 +120,7 @@ async fn write(aggregator: &Arc<Aggregator>) -> Result<(), Status> {
             next["data"] = wanted.into();
             let decoded = Decoded::new(maps, next, Vec::new());
             let valid = aggregator.services.writer.prepare(decoded, write, &view, Some(&old)).await?;
-            valid.update(&aggregator.services.writer, write, &view, &old, false).await.map(|_| ())
+            valid.update(&aggregator.services.writer, write, &view, old, false).await.map(|_| ())
         })
         .await
 }

@@ -46,7 +46,7 @@ pub(super) async fn reconcile_existing(
             let Some(next) = revise(&write.storage.plural, &old.value, wanted) else { return Ok(()) };
             let decoded = Decoded::new(write.resource, next, Vec::new());
             let valid = writer.prepare(decoded, write, &view, Some(&old)).await?;
-            valid.update(writer, write, &view, &old, false).await.map(|_| ())
+            valid.update(writer, write, &view, old, false).await.map(|_| ())
         })
         .await
 }

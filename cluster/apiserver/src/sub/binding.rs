@@ -3,7 +3,7 @@
 use api::Status;
 use api::codec::{OwnKind, decode_as};
 use http::StatusCode;
-use registry::write::{Stored, Write};
+use registry::write::Stored;
 use serde_json::{Value, json};
 
 use crate::call::Call;
@@ -40,8 +40,8 @@ pub(crate) async fn bind_pod(call: &Call) -> Result<Reply, Status> {
     writer
         .attempt(|view| async move {
             let old = Stored::read(&view, &write.key(name))?.ok_or_else(|| write.not_found(name))?;
-            let next = assign_node(write, &old.value, binding, name, target)?;
-            writer.overwrite(write, &old, &next).await.map_err(Failure::conflict_as_final)
+            let next = assign_node(old.value, binding, name, target)?;
+            writer.overwrite(write, &old.object, next).await.map_err(Failure::conflict_as_final)
         })
         .await?;
     let status =
@@ -50,13 +50,8 @@ pub(crate) async fn bind_pod(call: &Call) -> Result<Reply, Status> {
 }
 
 /// Returns the bound pod. Refuses pods that are already bound, terminating or gated, or have another uid.
-fn assign_node(
-    write: &Write<'_>,
-    pod: &Value,
-    binding: &Value,
-    name: &str,
-    target: &str,
-) -> Result<Value, Status> {
+/// As in Kubernetes, the changed fields get no manager.
+fn assign_node(pod: Value, binding: &Value, name: &str, target: &str) -> Result<Value, Status> {
     let conflict = |why: String| Status::conflict("", "pods", name, why);
     let uid = pod["metadata"]["uid"].as_str().unwrap_or_default();
     if let Some(wanted) = binding["metadata"]["uid"].as_str().filter(|w| !w.is_empty() && *w != uid) {
@@ -73,7 +68,7 @@ fn assign_node(
     if pod["spec"]["schedulingGates"].as_array().is_some_and(|g| !g.is_empty()) {
         return Err(conflict(format!("pod {name} has non-empty .spec.schedulingGates")));
     }
-    let mut next = pod.clone();
+    let mut next = pod;
     next["spec"]["nodeName"] = target.into();
     if let Some(annotations) = binding["metadata"]["annotations"].as_object() {
         for (key, value) in annotations {
@@ -86,18 +81,10 @@ fn assign_node(
             next["metadata"]["labels"][key] = value.clone();
         }
     }
-    set_pod_scheduled_condition(&mut next, write.ctx().now);
+    set_pod_scheduled_condition(&mut next, jiff::Timestamp::now());
     if let Some(status) = next["status"].as_object_mut() {
         status.remove("nominatedNodeName");
     }
-    api::pipeline::track_update(
-        write.storage,
-        Some("binding"),
-        Some(pod),
-        &mut next,
-        write.manager,
-        write.ctx().now,
-    );
     Ok(next)
 }
 

@@ -49,11 +49,11 @@ pub(crate) async fn evict(call: &Call) -> Result<Reply, Status> {
             match before_delete(write.storage, &updated, options, &ctx)? {
                 Deletion::Remove => writer.remove_with(write, &view, &pod, budget_update).await.map(|_| ()),
                 Deletion::Update(next) => {
-                    writer.overwrite_with(write, &pod, &next, budget_update).await.map(|_| ())
+                    writer.overwrite_with(write, &pod.object, next, budget_update).await.map(|_| ())
                 }
                 Deletion::Pending if updated == pod.value => Ok(()),
                 Deletion::Pending => {
-                    writer.overwrite_with(write, &pod, &updated, budget_update).await.map(|_| ())
+                    writer.overwrite_with(write, &pod.object, updated, budget_update).await.map(|_| ())
                 }
             }
         })

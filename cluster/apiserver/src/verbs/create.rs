@@ -1,20 +1,19 @@
 //! The verb `create`.
 
 use api::Status;
-use api::pipeline::decode;
 use registry::write::Write;
 
+use super::sent::SentObject;
 use crate::call::Call;
 use crate::reply::Reply;
 use registry::authorization::{Attributes, Target};
 
 pub(crate) async fn create(call: &Call) -> Result<Reply, Status> {
-    let (body, content_type) = call.request.read_body().await?;
-    let decoded = decode(&body, content_type, &call.resource, call.field_validation()?)?;
+    let sent = SentObject::read(call).await?;
     let manager = call.field_manager();
     let write = call.write(&manager, None)?;
-    let mut committed = call.writer().create(&write, decoded.object).await?;
-    committed.warnings.splice(0..0, decoded.warnings);
+    let mut committed = call.writer().create_from(&write, sent.generates_name, &|| sent.take()).await?;
+    committed.warnings.splice(0..0, sent.warnings);
     call.committed_reply(committed).await
 }
 

@@ -11,6 +11,7 @@ mod patch;
 mod pod_identities;
 mod scale;
 mod select;
+mod sent;
 mod update;
 mod watch;
 mod watch_encode;

@@ -52,7 +52,7 @@ pub(crate) async fn patch(call: &Call, subresource: Option<&str>) -> Result<Repl
             match patch {
                 Patch::Diff(patch) => {
                     let old = old.ok_or_else(|| write.not_found(name))?;
-                    patch_object(call, write, &view, &old, patch).await
+                    patch_object(call, write, &view, old, patch).await
                 }
                 Patch::Apply { object, force, warnings } => {
                     apply(call, write, &view, old, object, *force, warnings).await
@@ -133,11 +133,15 @@ async fn patch_object(
     call: &Call,
     write: &Write<'_>,
     view: &View,
-    old: &Stored,
+    old: Stored,
     patch: &Diff,
 ) -> Result<Committed, Failure> {
-    let current = write.resource.convert_stored(old.value.clone());
-    let patched = apply_patch(write.resource, patch.kind, &current, &patch.bytes)?;
+    let patched = apply_patch(
+        write.resource,
+        patch.kind,
+        &write.resource.convert_stored(old.value.clone()),
+        &patch.bytes,
+    )?;
     let name = old.value["metadata"]["name"].as_str().unwrap_or_default();
     // A resourceVersion in the patch is a precondition; the object's own one is not.
     match patched["metadata"]["resourceVersion"].as_str().unwrap_or_default() {
@@ -153,8 +157,8 @@ async fn patch_object(
         patch.validation,
     )?;
     let decoded = Decoded::new(write.resource, decoded.object, decoded.warnings);
-    let mut valid = call.writer().prepare(decoded, write, view, Some(old)).await?;
-    valid.yield_across_versions(call.writer(), write, old).await?;
+    let mut valid = call.writer().prepare(decoded, write, view, Some(&old)).await?;
+    valid.yield_across_versions(call.writer(), write, &old).await?;
     valid.update(call.writer(), write, view, old, false).await
 }
 
@@ -197,6 +201,7 @@ async fn apply(
         force,
         now,
     )?;
+    drop(current);
     let decoded = Decoded::applied(write.resource, merged);
     let mut valid = call.writer().prepare(decoded, write, view, old.as_ref()).await?;
     if let Some(old) = &old
@@ -208,7 +213,7 @@ async fn apply(
     if old.is_none() {
         refuse_terminating(write)?;
     }
-    let mut committed = match &old {
+    let mut committed = match old {
         None => match valid.create(call.writer(), write, None).await {
             // The object was created concurrently: merge with it.
             Err(Failure::Final(status)) if status.reason == "AlreadyExists" => {

@@ -62,7 +62,7 @@ pub(crate) async fn scale(call: &Call) -> Result<Reply, Status> {
             let decoded = Decoded::new(write.resource, next, Vec::new());
             let mut valid = call.writer().prepare(decoded, write, &view, Some(&old)).await?;
             valid.yield_across_versions(call.writer(), write, &old).await?;
-            valid.update(call.writer(), write, &view, &old, conditional).await
+            valid.update(call.writer(), write, &view, old, conditional).await
         })
         .await?;
     let scale = read(&call.resource, &call.to_requested_version(&committed.bytes).await?)?;
@@ -115,7 +115,7 @@ async fn apply(call: &Call) -> Result<Reply, Status> {
             {
                 return Err(Failure::Final(with_scale_version(conflicts, &write.resource.api_version())));
             }
-            valid.update(call.writer(), write, &view, &old, false).await
+            valid.update(call.writer(), write, &view, old, false).await
         })
         .await?;
     let scale = read(&call.resource, &call.to_requested_version(&committed.bytes).await?)?;

@@ -1,11 +1,11 @@
 //! The verb `update`: PUT of the whole object, or of the part that a subresource owns.
 
 use api::Status;
-use api::pipeline::decode;
 use registry::convert;
 use registry::write::{Stored, Write};
 use serde_json::Value;
 
+use super::sent::SentObject;
 use crate::call::Call;
 use crate::reply::Reply;
 use registry::failure::Failure;
@@ -13,29 +13,22 @@ use registry::pipeline::{Committed, Decoded};
 use registry::storage::View;
 
 pub(crate) async fn update(call: &Call, subresource: Option<&str>) -> Result<Reply, Status> {
-    let (body, content_type) = call.request.read_body().await?;
-    let decoded = decode(&body, content_type, &call.resource, call.field_validation()?)?;
-    let mut object = decoded.object;
-    check_identity(call, &mut object)?;
+    let sent = SentObject::read(call).await?;
     let manager = call.field_manager();
     let write = call.write(&manager, subresource)?;
-    let (write, object, name) = (&write, &object, call.name());
+    let (write, source, name) = (&write, &sent, call.name());
     let mut committed = call
         .writer()
         .attempt_write(write, |view| async move {
+            let mut object = source.take()?;
+            check_identity(call, &mut object)?;
             match Stored::read(&view, &write.key(name))? {
                 Some(old) => {
-                    replace(
-                        call,
-                        write,
-                        &view,
-                        &convert::for_write(&call.services.webhooks, old, write).await?,
-                        object,
-                    )
-                    .await
+                    let old = convert::for_write(&call.services.webhooks, old, write).await?;
+                    replace(call, write, &view, old, object).await
                 }
                 None if write.resource.create_on_update && subresource.is_none() => {
-                    check_uid(write, name, "", object)?;
+                    check_uid(write, name, "", &object)?;
                     super::create::authorize_create(call, write, name).await?;
                     create_missing(call, write, &view, object).await
                 }
@@ -43,7 +36,7 @@ pub(crate) async fn update(call: &Call, subresource: Option<&str>) -> Result<Rep
             }
         })
         .await?;
-    committed.warnings.splice(0..0, decoded.warnings);
+    committed.warnings.splice(0..0, sent.warnings);
     call.committed_reply(committed).await
 }
 
@@ -79,13 +72,13 @@ async fn replace(
     call: &Call,
     write: &Write<'_>,
     view: &View,
-    old: &Stored,
-    object: &Value,
+    old: Stored,
+    object: Value,
 ) -> Result<Committed, Failure> {
-    let conditional = check_preconditions(write, old, object)?;
-    let decoded = Decoded::new(write.resource, object.clone(), Vec::new());
-    let mut valid = call.writer().prepare(decoded, write, view, Some(old)).await?;
-    valid.yield_across_versions(call.writer(), write, old).await?;
+    let conditional = check_preconditions(write, &old, &object)?;
+    let decoded = Decoded::new(write.resource, object, Vec::new());
+    let mut valid = call.writer().prepare(decoded, write, view, Some(&old)).await?;
+    valid.yield_across_versions(call.writer(), write, &old).await?;
     valid.update(call.writer(), write, view, old, conditional).await
 }
 
@@ -118,9 +111,9 @@ async fn create_missing(
     call: &Call,
     write: &Write<'_>,
     view: &View,
-    object: &Value,
+    object: Value,
 ) -> Result<Committed, Failure> {
-    let decoded = Decoded::new(write.resource, object.clone(), Vec::new());
+    let decoded = Decoded::new(write.resource, object, Vec::new());
     let valid = call.writer().prepare(decoded, write, view, None).await?;
     valid.create(call.writer(), write, None).await
 }

@@ -24,9 +24,8 @@ pub(super) fn taint(node: &mut Value) {
 /// Returns the zone and region labels of a node.
 fn topology(view: &View, node: &str) -> Vec<(&'static str, Value)> {
     let found = view.get(&format!("/core/nodes/{node}"));
-    let node: Value = found.and_then(|o| o.parse().ok()).unwrap_or_default();
-    let labels = &node["metadata"]["labels"];
-    INHERITED.into_iter().map(|key| (key, labels[key].clone())).filter(|(_, v)| v.is_string()).collect()
+    let Some(labels) = found.as_ref().and_then(|node| node.selectable().ok()) else { return Vec::new() };
+    INHERITED.into_iter().filter_map(|key| Some((key, labels.label(key)?.into()))).collect()
 }
 
 /// Adds the topology labels to a pod that is created with a node name.

@@ -66,7 +66,7 @@ impl Writer {
             let decoded = Decoded::new(write.resource, next, Vec::new());
             let admitted = decoded.admit(self, write, &view, Some(&old)).await?;
             let valid = admitted.validate(self, write, &view, Some(&old)).await?;
-            valid.update(self, write, &view, &old, false).await.map(|_| ())
+            valid.update(self, write, &view, old, false).await.map(|_| ())
         })
         .await
     }

@@ -1,4 +1,7 @@
 //! Last stage of a write: the transaction.
+//!
+//! Parsed objects are dropped before the wait for the commit. The next request then reuses their memory while it is in the
+//! processor's cache.
 
 use api::Status;
 use api::codec::depth_of;
@@ -59,6 +62,7 @@ impl Valid {
         if write.dry_run {
             return Ok(Committed::now(put.value, true, self.warnings));
         }
+        drop(self.object);
         let outcome =
             propose(writer, write, Guard::Absent { key }, Op::Put(put), self.additions, taken).await;
         let applied = outcome.map_err(Failure::conflict_as_final)?;
@@ -72,14 +76,14 @@ impl Valid {
         writer: &Writer,
         write: &Write<'_>,
         view: &View,
-        old: &Stored,
+        old: Stored,
         conditional: bool,
     ) -> Result<Committed, Failure> {
         let done = |bytes, warnings| Committed::now(bytes, false, warnings);
         let finished = finished_by_update(write.storage, &self.object, &old.value);
         let unchanged = !old.stale && same(&self.object, &old.value);
         if !finished && self.additions.ops.is_empty() && unchanged {
-            confirm_unchanged(writer, write, old).await?;
+            confirm_unchanged(writer, write, &old).await?;
             let revision = old.object.revision;
             return Ok(Committed { revision, ..done(old.object.bytes()?, self.warnings) });
         }
@@ -96,8 +100,9 @@ impl Valid {
         } else {
             Op::Put(put)
         };
-        let name = old.value["metadata"]["name"].as_str().unwrap_or_default();
-        let outcome = propose(writer, write, old.guard(), op, additions, || write.modified(name)).await;
+        let guard = old.guard();
+        drop((self.object, old.value));
+        let outcome = propose(writer, write, guard, op, additions, || modified(write, &old.object)).await;
         let applied = match outcome {
             Err(Failure::Conflict(status)) if !conditional => return Err(Failure::Stale(status)),
             other => other.map_err(Failure::conflict_as_final)?,
@@ -133,8 +138,8 @@ impl Writer {
         }
     }
 
-    /// Updates an object that is being deleted but still kept. Returns its new bytes.
-    pub async fn overwrite(&self, write: &Write<'_>, old: &Stored, next: &Value) -> Result<Bytes, Failure> {
+    /// Replaces an object without admission and validation, as bindings and deletions do. Returns its new bytes.
+    pub async fn overwrite(&self, write: &Write<'_>, old: &Object, next: Value) -> Result<Bytes, Failure> {
         self.overwrite_with(write, old, next, TxnAdditions::default()).await
     }
 
@@ -142,16 +147,17 @@ impl Writer {
     pub async fn overwrite_with(
         &self,
         write: &Write<'_>,
-        old: &Stored,
-        next: &Value,
+        old: &Object,
+        next: Value,
         additions: TxnAdditions,
     ) -> Result<Bytes, Failure> {
-        let put = converted_put(self, write, old.object.key.to_string(), next).await?;
+        let put = converted_put(self, write, old.key.to_string(), &next).await?;
         if write.dry_run {
-            return Ok(with_version(&put, old.object.revision));
+            return Ok(with_version(&put, old.revision));
         }
-        let name = old.value["metadata"]["name"].as_str().unwrap_or_default();
-        let outcome = propose(self, write, old.guard(), Op::Put(put), additions, || write.modified(name));
+        drop(next);
+        let guard = Guard::AtRevision { key: old.key.to_string(), revision: old.revision };
+        let outcome = propose(self, write, guard, Op::Put(put), additions, || modified(write, old));
         match outcome.await {
             Ok(applied) => first(&applied),
             Err(Failure::Conflict(status)) => Err(Failure::Stale(status)),
@@ -181,6 +187,11 @@ async fn propose(
         WriteError::Rejected(Rejection::Conflict { .. }) => Failure::Stale(write_error_status(error)),
         other => Failure::Final(write_error_status(other)),
     })
+}
+
+/// Returns the conflict for an object that has changed.
+fn modified(write: &Write<'_>, object: &Object) -> Status {
+    write.modified(object.key.rsplit('/').next().unwrap_or_default())
 }
 
 fn first(applied: &Applied) -> Result<Bytes, Failure> {

@@ -11,16 +11,25 @@ use crate::write::Write;
 /// Maximum number of generated names that are tried (Kubernetes' RetryGenerateName).
 const MAX_GENERATED_NAMES: usize = 8;
 
+type Source<'s> = &'s (dyn Fn() -> Result<Value, Status> + Sync);
+
 impl Writer {
     /// Creates a decoded object.
     pub async fn create(&self, write: &Write<'_>, object: Value) -> Result<Committed, Status> {
-        let meta = &object["metadata"];
-        let generated = meta["name"].as_str().unwrap_or_default().is_empty()
-            && meta["generateName"].as_str().is_some_and(|n| !n.is_empty());
+        self.create_from(write, generates_name(&object), &|| Ok(object.clone())).await
+    }
+
+    /// Creates the object that `source` returns for each attempt.
+    pub async fn create_from(
+        &self,
+        write: &Write<'_>,
+        generates_name: bool,
+        source: Source<'_>,
+    ) -> Result<Committed, Status> {
         let mut last = None;
-        for _ in 0..if generated { MAX_GENERATED_NAMES } else { 1 } {
-            match self.create_once(write, &object).await {
-                Err(status) if generated && status.reason == "AlreadyExists" => last = Some(status),
+        for _ in 0..if generates_name { MAX_GENERATED_NAMES } else { 1 } {
+            match self.create_once(write, source).await {
+                Err(status) if generates_name && status.reason == "AlreadyExists" => last = Some(status),
                 other => return other,
             }
         }
@@ -28,10 +37,10 @@ impl Writer {
         Err(Status::generate_name_conflict(&write.resource.group, &write.resource.plural, &name))
     }
 
-    async fn create_once(&self, write: &Write<'_>, object: &Value) -> Result<Committed, Status> {
+    async fn create_once(&self, write: &Write<'_>, source: Source<'_>) -> Result<Committed, Status> {
         refuse_terminating(write)?;
         self.attempt_write(write, |view| async move {
-            let decoded = Decoded::new(write.resource, object.clone(), Vec::new());
+            let decoded = Decoded::new(write.resource, source()?, Vec::new());
             let admitted = decoded.admit(self, write, &view, None).await?;
             let had_version = admitted.had_version;
             let valid = admitted.validate(self, write, &view, None).await?;
@@ -45,6 +54,12 @@ impl Writer {
         })
         .await
     }
+}
+
+/// Returns whether an object has a `generateName` in place of a name.
+pub fn generates_name(object: &Value) -> bool {
+    let is_set = |field: &str| object["metadata"][field].as_str().is_some_and(|name| !name.is_empty());
+    !is_set("name") && is_set("generateName")
 }
 
 /// Refuses new objects of a definition that is being deleted.

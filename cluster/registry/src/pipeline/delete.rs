@@ -50,7 +50,7 @@ impl Writer {
                 Ok(Deleted { object: object.bytes()?, gone: true })
             }
             Deletion::Update(next) => {
-                Ok(Deleted { object: self.overwrite(write, old, &next).await?, gone: false })
+                Ok(Deleted { object: self.overwrite(write, &old.object, next).await?, gone: false })
             }
             Deletion::Pending => Ok(Deleted { object: old.object.bytes()?, gone: false }),
         }

@@ -14,7 +14,7 @@ mod stages;
 
 pub use change::{ObjectRef, server_write};
 pub use commit::Committed;
-pub use create::refuse_terminating;
+pub use create::{generates_name, refuse_terminating};
 pub use delete::Deleted;
 pub use stages::{Decoded, Valid};
 

@@ -28,6 +28,9 @@ type ObjectKey = Arc<str>;
 #[derive(Default)]
 pub(crate) struct Graph {
     pods: HashMap<ObjectKey, BoundPod>,
+    /// JSON of the bound pods whose references are not indexed yet, by node and key. A node sends its requests to one server,
+    /// so the others never parse its pods.
+    unparsed: HashMap<Box<str>, HashMap<Box<str>, Bytes>>,
     /// For each kind in [`KINDS`]: object to nodes, with the number of pods on the node that refer to it.
     users: [HashMap<ObjectKey, HashMap<Arc<str>, u32>>; KINDS.len()],
     volumes: HashMap<Arc<str>, Volume>,
@@ -74,9 +77,10 @@ impl Graph {
         match prefix {
             PODS => {
                 self.pods.clear();
+                self.unparsed.clear();
                 self.users.iter_mut().for_each(HashMap::clear);
                 let all = view.range(PODS, None);
-                all.for_each(|pod| self.set_pod(&pod.key, None, Some((node_of(&pod), &bytes_of(&pod)))));
+                all.for_each(|pod| self.set_pod(&pod.key, None, Some((node_of(&pod), bytes_of(&pod)))));
             }
             _ => {
                 self.volumes.clear();
@@ -90,9 +94,10 @@ impl Graph {
     /// Updates the index after a change of a pod.
     pub(crate) fn pod_changed(&mut self, event: &Event) {
         let pod = &event.object;
-        let before = event.previous.as_ref().map(node_of);
+        let before =
+            event.previous.as_ref().or((event.kind == EventKind::Delete).then_some(pod)).map(node_of);
         let bytes = (event.kind == EventKind::Put).then(|| bytes_of(pod));
-        self.set_pod(&pod.key, before, bytes.as_deref().map(|bytes| (node_of(pod), bytes)));
+        self.set_pod(&pod.key, before, bytes.map(|bytes| (node_of(pod), bytes)));
     }
 
     /// Updates the index after a change of a persistent volume.
@@ -103,16 +108,26 @@ impl Graph {
 
     /// Updates the references of a pod. `before`: node of the pod before the change (empty: none); `now`: its current
     /// node and bytes, none if it was deleted.
-    pub(super) fn set_pod(&mut self, key: &str, before: Option<&str>, now: Option<(&str, &[u8])>) {
+    pub(super) fn set_pod(&mut self, key: &str, before: Option<&str>, now: Option<(&str, Bytes)>) {
+        let was_unparsed = before.is_some_and(|node| self.remove_unparsed(node, key));
         let Some((node, bytes)) = now else { return self.remove_pod(key) };
-        let may_have_new_references = || MUTABLE_REFERENCE_FIELDS.iter().any(|field| contains(bytes, field));
-        if before == Some(node) && (node.is_empty() || !may_have_new_references()) {
+        let may_have_new_references = || MUTABLE_REFERENCE_FIELDS.iter().any(|field| contains(&bytes, field));
+        if before == Some(node) && !was_unparsed && (node.is_empty() || !may_have_new_references()) {
             return;
         }
         self.remove_pod(key);
         if !node.is_empty() {
-            self.add_pod(key, node, bytes);
+            self.unparsed.entry(node.into()).or_default().insert(key.into(), bytes);
         }
+    }
+
+    fn remove_unparsed(&mut self, node: &str, key: &str) -> bool {
+        let Some(pods) = self.unparsed.get_mut(node) else { return false };
+        let was_present = pods.remove(key).is_some();
+        if pods.is_empty() {
+            self.unparsed.remove(node);
+        }
+        was_present
     }
 
     fn add_pod(&mut self, key: &str, node: &str, bytes: &[u8]) {
@@ -186,7 +201,10 @@ impl Graph {
     }
 
     /// Returns whether a pod on the node refers to the object, directly or through a volume.
-    pub(super) fn is_related(&self, node: &str, kind: Kind, namespace: &str, name: &str) -> bool {
+    pub(super) fn is_related(&mut self, node: &str, kind: Kind, namespace: &str, name: &str) -> bool {
+        for (key, bytes) in self.unparsed.remove(node).unwrap_or_default() {
+            self.add_pod(&key, node, &bytes);
+        }
         match kind {
             Kind::Volume => self.has_volume(node, name),
             Kind::Secret => {
@@ -213,7 +231,11 @@ impl Graph {
     #[cfg(test)]
     pub(super) fn is_empty(&self) -> bool {
         let no_users = self.users.iter().all(HashMap::is_empty);
-        no_users && self.pods.is_empty() && self.volumes.is_empty() && self.by_secret.is_empty()
+        no_users
+            && self.pods.is_empty()
+            && self.unparsed.is_empty()
+            && self.volumes.is_empty()
+            && self.by_secret.is_empty()
     }
 
     /// Returns the volumes that refer to a secret.

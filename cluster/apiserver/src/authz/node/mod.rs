@@ -250,7 +250,7 @@ async fn related(
         Kind::Pod | Kind::VolumeAttachment | Kind::ResourceSlice => {
             is_related(graph, &store.local_view().await?, node, kind, (namespace, name))
         }
-        _ => graph.read().is_related(node, kind, namespace, name),
+        _ => graph.write().is_related(node, kind, namespace, name),
     };
     if known || is_related(graph, &store.fresh_view().await?, node, kind, (namespace, name)) {
         return Ok(Decision::allow(""));

@@ -143,7 +143,7 @@ fn change(graph: &mut Graph, old: Option<&Value>, new: Option<&Value>) {
     let before = old.map(node);
     let now = new.map(|pod| (node(pod), pod.to_string()));
     let now = now.as_ref().map(|(node, text)| (node.as_str(), text.as_bytes()));
-    graph.set_pod(POD, before.as_deref(), now);
+    graph.set_pod(POD, before.as_deref(), now.map(|(node, bytes)| (node, bytes.to_vec().into())));
 }
 
 #[test]
@@ -177,6 +177,18 @@ fn nodes_are_related_to_objects_of_their_pods() {
     assert!(graph.is_related("n1", Kind::Secret, "shop", "s"));
     change(&mut graph, Some(&debugged), None);
     assert!(graph.is_empty(), "nothing is kept for ever");
+}
+
+#[test]
+fn pods_may_change_and_leave_before_their_node_asks() {
+    let (mut graph, bound) = (Graph::default(), pod("n1", "s"));
+    change(&mut graph, None, Some(&bound));
+    change(&mut graph, Some(&bound), Some(&bound));
+    assert!(graph.is_related("n1", Kind::Secret, "shop", "s"));
+    change(&mut graph, Some(&bound), None);
+    change(&mut graph, None, Some(&bound));
+    change(&mut graph, Some(&bound), None);
+    assert!(graph.is_empty() && !graph.is_related("n1", Kind::Secret, "shop", "s"));
 }
 
 #[test]

@@ -391,27 +391,27 @@ pub fn encode(resource: &Resource, object: &Value) -> Encoded {
     let map = object.as_object().unwrap_or(&empty);
     let storage = &resource.storage;
     let api_version = crate::resource::api_version(&storage.group, &storage.version);
-    let mut out = String::with_capacity(1024);
-    out.push_str("{\"kind\":");
-    push(&mut out, &Value::from(storage.kind.as_str()));
-    out.push_str(",\"apiVersion\":");
-    push(&mut out, &Value::from(api_version));
-    out.push_str(",\"metadata\":{\"resourceVersion\":\"");
+    let mut out = Vec::with_capacity(1024);
+    out.extend(b"{\"kind\":");
+    push(&mut out, &storage.kind);
+    out.extend(b",\"apiVersion\":");
+    push(&mut out, &api_version);
+    out.extend(b",\"metadata\":{\"resourceVersion\":\"");
     let splice_at = u32::try_from(out.len()).unwrap_or(u32::MAX);
-    out.push('"');
+    out.push(b'"');
     let metadata = map.get("metadata").and_then(Value::as_object);
     for (key, value) in metadata.into_iter().flatten() {
         if key != "resourceVersion" {
             push_member(&mut out, key, value);
         }
     }
-    out.push('}');
+    out.push(b'}');
     for (key, value) in map {
         if !matches!(key.as_str(), "kind" | "apiVersion" | "metadata") {
             push_member(&mut out, key, value);
         }
     }
-    out.push('}');
+    out.push(b'}');
     Encoded {
         bytes: out.into(),
         splice_at,
@@ -420,13 +420,13 @@ pub fn encode(resource: &Resource, object: &Value) -> Encoded {
     }
 }
 
-fn push_member(out: &mut String, key: &str, value: &Value) {
-    out.push(',');
-    push(out, &Value::from(key));
-    out.push(':');
+fn push_member(out: &mut Vec<u8>, key: &str, value: &Value) {
+    out.push(b',');
+    push(out, key);
+    out.push(b':');
     push(out, value);
 }
 
-fn push(out: &mut String, value: &Value) {
-    out.push_str(&value.to_string());
+fn push(out: &mut Vec<u8>, value: &(impl serde::Serialize + ?Sized)) {
+    serde_json::to_writer(out, value).expect("strings and JSON values can be encoded");
 }

@@ -12,14 +12,15 @@ static NULL: Value = Value::Null;
 /// Nearly all validation reads objects through this function, so it also enforces the request's time limit.
 pub fn get<'a>(object: &'a Value, path: &str) -> &'a Value {
     crate::deadline::check();
-    let mut at = object;
-    for part in path.split('.') {
-        match at.get(part) {
-            Some(next) => at = next,
-            None => return &NULL,
-        }
+    let (mut at, mut rest) = (object, path);
+    // `split` takes longer than the lookups.
+    while let Value::Object(map) = at {
+        let Some(dot) = rest.bytes().position(|byte| byte == b'.') else {
+            return map.get(rest).unwrap_or(&NULL);
+        };
+        (at, rest) = (map.get(&rest[..dot]).unwrap_or(&NULL), &rest[dot + 1..]);
     }
-    at
+    &NULL
 }
 
 /// Returns the string at `path`, or "".

@@ -32,7 +32,7 @@ impl Element {
     /// `f:spec`, `k:{"name":"a"}`, `v:"a"`, `i:0`.
     fn encode(&self) -> String {
         match self {
-            Self::Field(name) => format!("f:{name}"),
+            Self::Field(name) => ["f:", name].concat(),
             Self::Key(keys) => {
                 let keys: Map<String, Value> = keys.iter().cloned().collect();
                 format!("k:{}", Value::Object(keys))

@@ -75,8 +75,10 @@ pub fn warnings(pod: &Value, path: &str) -> Vec<String> {
         for (_, name, words) in VOLUMES.iter().filter(|(field, ..)| has(volume, field)) {
             found.push(format!("{at}.{name}: {words}"));
         }
-        let claim = get(volume, "ephemeral.volumeClaimTemplate.spec");
-        warn::claim_spec(claim, &format!("{at}.ephemeral.volumeClaimTemplate.spec"), &mut found);
+        if has(volume, "ephemeral") {
+            let claim = get(volume, "ephemeral.volumeClaimTemplate.spec");
+            warn::claim_spec(claim, &format!("{at}.ephemeral.volumeClaimTemplate.spec"), &mut found);
+        }
     }
     for volume in items(spec, "volumes") {
         overlaps(volume, &mut found);
@@ -135,7 +137,7 @@ fn labels_of_nodes(spec: &Value, path: &str, found: &mut Vec<String>) {
 }
 
 fn affinity(spec: &Value, path: &str, found: &mut Vec<String>) {
-    for kind in ["podAffinity", "podAntiAffinity"] {
+    for kind in ["podAffinity", "podAntiAffinity"].into_iter().filter(|_| has(spec, "affinity")) {
         for (list, term) in [
             ("requiredDuringSchedulingIgnoredDuringExecution", ""),
             ("preferredDuringSchedulingIgnoredDuringExecution", "podAffinityTerm."),
@@ -171,6 +173,9 @@ fn repeated(spec: &Value, path: &str, found: &mut Vec<String>) {
 /// Warns about annotations that were replaced by fields, if the fields are not set.
 fn profiles(pod: &Value, path: &str, found: &mut Vec<String>) {
     let (spec, annotations) = (get(pod, "spec"), get(pod, "metadata.annotations"));
+    if annotations.is_null() {
+        return;
+    }
     let mut say = |key: &str, words: &str| {
         if annotations.get(key).is_some() {
             found.push(format!("{path}metadata.annotations[{key}]: {words}"));

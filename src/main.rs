@@ -10,6 +10,7 @@
 
 mod admin;
 mod agent;
+mod allocator;
 mod balancer;
 mod command_line;
 mod config;
@@ -44,7 +45,7 @@ use command_line::Arguments;
 use tracing_subscriber::EnvFilter;
 
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: allocator::Allocator = allocator::Allocator;
 
 fn main() -> ExitCode {
     // The shim must start before any thread exists. Only the agent runs it.

@@ -16,6 +16,8 @@
 //! | `cluster.rs`, `member.rs`, `tls.rs` | clusters of the store and of etcd |
 //! | `measure.rs` | percentiles, CPU time and memory |
 
+#[path = "../../src/allocator.rs"]
+mod allocator;
 mod api;
 mod cluster;
 mod control_plane;
@@ -44,7 +46,7 @@ use tokio::runtime::Builder;
 
 /// The same allocator as in the product.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: allocator::Allocator = allocator::Allocator;
 
 #[derive(Parser)]
 #[command(

@@ -1,0 +1,171 @@
+//! The memory allocator: mimalloc, behind a cache of each thread's freed small blocks.
+//!
+//! A request allocates and frees thousands of small blocks. mimalloc reuses a freed block only after all others of its page,
+//! when it has left the processor's cache. This cache returns the most recently freed block first.
+
+use std::alloc::{GlobalAlloc, Layout};
+use std::cell::Cell;
+use std::ptr::{self, null_mut};
+
+use mimalloc::MiMalloc;
+
+/// Alignment of cached blocks, and the step between their sizes.
+const STEP: usize = 16;
+/// Number of sizes. The largest is 1 KiB.
+const CLASSES: usize = 64;
+/// Maximum number of cached blocks of one size.
+const MAX_BLOCKS: u16 = 256;
+
+pub struct Allocator;
+
+/// Linked lists of free blocks by size. The first bytes of a block point to the next one.
+struct FreeLists {
+    heads: [Cell<*mut u8>; CLASSES],
+    lengths: [Cell<u16>; CLASSES],
+}
+
+thread_local! {
+    static FREE: FreeLists = const {
+        FreeLists { heads: [const { Cell::new(null_mut()) }; CLASSES], lengths: [const { Cell::new(0) }; CLASSES] }
+    };
+}
+
+impl FreeLists {
+    #[inline]
+    fn pop(&self, class: usize) -> Option<*mut u8> {
+        let block = Some(self.heads[class].get()).filter(|block| !block.is_null())?;
+        // SAFETY: `push` has written the pointer, and the list owns the block.
+        self.heads[class].set(unsafe { block.cast::<*mut u8>().read() });
+        self.lengths[class].update(|length| length - 1);
+        Some(block)
+    }
+
+    /// Returns false if the list is full.
+    ///
+    /// # Safety
+    /// The block has the layout of `class`, and is no longer used.
+    #[inline]
+    unsafe fn push(&self, class: usize, block: *mut u8) -> bool {
+        let has_room = self.lengths[class].get() < MAX_BLOCKS;
+        if has_room {
+            // SAFETY: each class has the size and alignment for a pointer.
+            unsafe { block.cast::<*mut u8>().write(self.heads[class].replace(block)) };
+            self.lengths[class].update(|length| length + 1);
+        }
+        has_room
+    }
+}
+
+impl Drop for FreeLists {
+    fn drop(&mut self) {
+        for class in 0..CLASSES {
+            while let Some(block) = self.pop(class) {
+                // SAFETY: mimalloc has allocated all blocks of the class with this layout.
+                unsafe { MiMalloc.dealloc(block, layout_of(class)) };
+            }
+        }
+    }
+}
+
+/// Returns `None` for blocks that are not cached.
+#[inline]
+fn class_of(layout: Layout) -> Option<usize> {
+    Some(layout.size().wrapping_sub(1) / STEP).filter(|class| *class < CLASSES && layout.align() <= STEP)
+}
+
+#[inline]
+fn layout_of(class: usize) -> Layout {
+    // SAFETY: `STEP` is a power of two, and the size is small.
+    unsafe { Layout::from_size_align_unchecked((class + 1) * STEP, STEP) }
+}
+
+// SAFETY: all blocks come from mimalloc, those of a class always with its layout, and a block is in at most one list. While a
+// thread ends, `try_with` fails and mimalloc is used directly.
+unsafe impl GlobalAlloc for Allocator {
+    #[inline]
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        let class = class_of(layout);
+        let cached = class.and_then(|class| FREE.try_with(|free| free.pop(class)).ok()?);
+        // SAFETY: the size is not zero.
+        cached.unwrap_or_else(|| unsafe { MiMalloc.alloc(class.map_or(layout, layout_of)) })
+    }
+
+    #[inline]
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        // SAFETY: the size is not zero.
+        unsafe { MiMalloc.alloc_zeroed(class_of(layout).map_or(layout, layout_of)) }
+    }
+
+    #[inline]
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        let class = class_of(layout);
+        // SAFETY: the caller gives up a block that was allocated for this layout.
+        unsafe {
+            if !class.is_some_and(|class| FREE.try_with(|free| free.push(class, block)) == Ok(true)) {
+                MiMalloc.dealloc(block, class.map_or(layout, layout_of));
+            }
+        }
+    }
+
+    #[inline]
+    unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        // SAFETY: the caller passes a valid size, and a block that was allocated for `layout`.
+        unsafe {
+            let resized = Layout::from_size_align_unchecked(size, layout.align());
+            match (class_of(layout), class_of(resized)) {
+                (None, None) => MiMalloc.realloc(block, layout, size),
+                (old, new) if old == new => block,
+                _ => {
+                    let moved = self.alloc(resized);
+                    if !moved.is_null() {
+                        ptr::copy_nonoverlapping(block, moved, size.min(layout.size()));
+                        self.dealloc(block, layout);
+                    }
+                    moved
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_freed_block_of_a_size_is_reused_first() {
+        let [first, second] = [100, 112].map(Vec::<u8>::with_capacity);
+        let addresses = [second.as_ptr(), first.as_ptr()];
+        drop((first, second));
+        let reused = [97, 100].map(Vec::<u8>::with_capacity);
+        assert_eq!(reused.each_ref().map(Vec::as_ptr), addresses);
+    }
+
+    #[test]
+    fn blocks_keep_their_content_and_alignment_across_sizes_and_threads() {
+        let sizes = [1, 16, 17, 1024, 1025, 70_000];
+        for (align, old, new) in [1, 16, 64]
+            .into_iter()
+            .flat_map(|a| sizes.into_iter().flat_map(move |o| sizes.map(|n| (a, o, n))))
+        {
+            let layout = |size| Layout::from_size_align(size, align).unwrap();
+            // SAFETY: each block is used within its size, and freed once with its layout.
+            unsafe {
+                let block = Allocator.alloc_zeroed(layout(old));
+                assert!(std::slice::from_raw_parts(block, old).iter().all(|byte| *byte == 0));
+                block.write_bytes(7, old);
+                let block = Allocator.realloc(block, layout(old), new);
+                assert!(block.addr().is_multiple_of(align), "{align} {old} {new}");
+                assert!(std::slice::from_raw_parts(block, old.min(new)).iter().all(|byte| *byte == 7));
+                block.write_bytes(9, new);
+                Allocator.dealloc(block, layout(new));
+            }
+        }
+        let many: Vec<Box<usize>> = (0..usize::from(MAX_BLOCKS) * 4).map(Box::new).collect();
+        let free = move || {
+            assert!(many.into_iter().enumerate().all(|(position, value)| position == *value));
+            FREE.with(|free| free.lengths[0].get())
+        };
+        assert_eq!(std::thread::spawn(free).join().unwrap(), MAX_BLOCKS);
+    }
+}

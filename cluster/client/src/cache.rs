@@ -96,11 +96,11 @@ impl<K: Cacheable> CacheBuilder<K> {
 
     /// Starts the watch. Must be called within a tokio runtime.
     pub fn start(self) -> Cache<K> {
-        let trim = self.trim;
+        let (trim, keeps_text) = (self.trim, self.packer.is_some() && self.trim.is_none());
         let decode: Decode = Box::new(move |object| {
-            let mut object: K = lenient::decode(object)?;
+            let (mut object, text) = lenient::decode::<K>(object)?;
             drop_unused_fields(&mut object, trim);
-            Some(Arc::new(object))
+            Some((Arc::new(object), text.filter(|_| keeps_text)))
         });
         let store = Arc::new(Store::new(self.indexes, decode, self.packer));
         let stop = CancellationToken::new();
@@ -252,7 +252,7 @@ impl<K: Cacheable> Cache<K> {
             return;
         }
         drop_unused_fields(&mut object, self.trim);
-        self.store.update(Arc::new(object));
+        self.store.update(Arc::new(object), None);
     }
 }
 

@@ -153,7 +153,7 @@ mod tests {
         let mut object = ConfigMap::default();
         object.metadata.resource_version = Some(revision.to_owned());
         let object = Arc::new(object);
-        (object.clone(), Entry::new(object, Box::default(), None))
+        (object.clone(), Entry::new(object, None, Box::default(), None))
     }
 
     #[test]

@@ -118,7 +118,7 @@ mod tests {
         object.metadata.namespace = Some(namespace.to_owned());
         object.metadata.name = Some(name.to_owned());
         object.metadata.resource_version = Some(n.to_string());
-        Entry::new(Arc::new(object), [(0, (n % 2).to_string().into())].into(), None)
+        Entry::new(Arc::new(object), None, [(0, (n % 2).to_string().into())].into(), None)
     }
 
     fn numbers<'a>(entries: impl IntoIterator<Item = &'a Arc<Entry>>) -> Vec<u64> {

@@ -31,13 +31,15 @@ struct Forms {
 }
 
 impl Entry {
+    /// `text` saves encoding the object when it is packed.
     pub fn new(
         object: Arc<dyn AnyObject>,
+        text: Option<String>,
         index_values: Box<[IndexValue]>,
         packer: Option<Arc<Packer>>,
     ) -> Arc<Self> {
         let (key, revision) = (ObjectKey::from_metadata(object.metadata()), revision_of(object.metadata()));
-        let forms = Mutex::new(Forms { decoded: Some(object), text: None });
+        let forms = Mutex::new(Forms { decoded: Some(object), text: text.map(String::into_boxed_str) });
         let entry = Arc::new(Self { key, revision, index_values, forms, packer });
         entry.count_as_decoded();
         entry
@@ -142,7 +144,8 @@ mod tests {
                 "spec": { "containers": [container], "securityContext": {} } });
             serde_json::from_value::<Pod>(pod).unwrap()
         });
-        let entries = pods.clone().map(|pod| Entry::new(Arc::new(pod), Box::default(), Some(packer.clone())));
+        let entries =
+            pods.clone().map(|pod| Entry::new(Arc::new(pod), None, Box::default(), Some(packer.clone())));
         let decoded = || entries.each_ref().map(|entry| entry.forms.lock().decoded.is_some());
         assert_eq!(decoded(), [false, false, true, true]);
         assert_eq!(*Stored::<Pod>::new(entries[0].clone()).get(), pods[0]);

@@ -47,11 +47,15 @@ pub(crate) fn event(line: &str) -> Result<Option<Event<'_>>, Error> {
     }
 }
 
-/// Decodes an object; logs an error and returns `None` if that fails.
-pub(crate) fn decode<K: DeserializeOwned>(object: &RawValue) -> Option<K> {
+/// Decodes an object; logs an error and returns `None` if that fails. Also returns its text without managed fields, if it had
+/// any and needs no repair.
+pub(crate) fn decode<K: DeserializeOwned>(object: &RawValue) -> Option<(K, Option<String>)> {
     let shorter = without_managed_fields(object.get());
     let text = shorter.as_deref().unwrap_or(object.get());
-    serde_json::from_str(text).or_else(|error| decode_repaired(text, &error)).ok()
+    match serde_json::from_str(text) {
+        Ok(object) => Some((object, shorter)),
+        Err(error) => Some((decode_repaired(text, &error).ok()?, None)),
+    }
 }
 
 /// Returns the object with `null` for its managed fields, which no cache keeps: they take longer to decode than all the
@@ -127,7 +131,7 @@ mod tests {
 
     fn added(object: &Value) -> Option<Service> {
         let read = |line: &str| match event(line).expect("an event") {
-            Some(Event::Put(object)) => decode(object),
+            Some(Event::Put(object)) => decode(object).map(|(service, _)| service),
             _ => panic!("no object: {line}"),
         };
         let first = read(&format!("{{\"type\":\"ADDED\",\"object\":{object}}}"));

@@ -23,7 +23,7 @@ use tokio::{
     time::{Instant, sleep, timeout_at},
 };
 
-/// Maximum number of events that wait to be written; further ones are dropped.
+/// Maximum number of events that wait to be written, unless the recorder has another; further ones are dropped.
 const WAITING_LIMIT: usize = 1000;
 /// Events are written when none has arrived for this long: the requests that caused them are mostly still in
 /// flight, and go first.
@@ -82,7 +82,12 @@ impl Recorder {
     /// Returns a recorder for `component` (for example `kubelet`) on `host` (empty for none). Must be called
     /// within a tokio runtime. Waiting events are still written after the last clone is dropped.
     pub fn new(client: kube::Client, component: &str, host: &str) -> Self {
-        let (sender, receiver) = mpsc::channel(WAITING_LIMIT);
+        Self::with_capacity(client, component, host, WAITING_LIMIT)
+    }
+
+    /// Like [`Recorder::new`], with room for `capacity` waiting events.
+    pub fn with_capacity(client: kube::Client, component: &str, host: &str, capacity: usize) -> Self {
+        let (sender, receiver) = mpsc::channel(capacity);
         let writer =
             Writer { client, component: component.into(), host: host.into(), written: HashMap::new() };
         tokio::spawn(writer.run(receiver));
@@ -170,9 +175,11 @@ async fn collect_until_pause(receiver: &mut mpsc::Receiver<PendingEvent>, events
 /// Merges equal events, in the order of their first occurrence.
 fn count_duplicates(events: Vec<PendingEvent>) -> Vec<CountedEvent> {
     let mut counted: Vec<CountedEvent> = Vec::with_capacity(events.len());
+    let mut positions = HashMap::new();
     for event in events {
         let key = event_key(&event);
-        match counted.iter_mut().find(|earlier| earlier.key == key) {
+        let position = *positions.entry(key.clone()).or_insert(counted.len());
+        match counted.get_mut(position) {
             Some(earlier) => {
                 earlier.last = event.at;
                 earlier.count += 1;
@@ -238,9 +245,10 @@ impl Writer {
 
     fn remember(&mut self, key: EventKey, written: WrittenEvent) {
         if self.written.len() >= WRITTEN_LIMIT {
-            let now = written.last;
-            self.written
-                .retain(|_, known| now.duration_since(known.last).as_secs() < COUNT_WINDOW_SECONDS / 10);
+            // The older half is dropped at once, so that the next events need no scan.
+            let mut times: Vec<Timestamp> = self.written.values().map(|known| known.last).collect();
+            let median = *times.select_nth_unstable(WRITTEN_LIMIT / 2).1;
+            self.written.retain(|_, known| known.last > median);
         }
         self.written.insert(key, written);
     }

@@ -15,8 +15,8 @@ use std::{
 };
 use tokio::sync::{Notify, watch};
 
-/// Decodes an object and drops its unused fields; `None` if that fails.
-pub(crate) type Decode = Box<dyn Fn(&RawValue) -> Option<Arc<dyn AnyObject>> + Send + Sync>;
+/// Decodes an object and drops its unused fields; `None` if that fails. May also return the text to pack it with.
+pub(crate) type Decode = Box<dyn Fn(&RawValue) -> Option<(Arc<dyn AnyObject>, Option<String>)> + Send + Sync>;
 
 /// Returns the values under which an object is indexed.
 pub(crate) type Index = Box<dyn Fn(&dyn AnyObject) -> Vec<String> + Send + Sync>;
@@ -127,7 +127,7 @@ impl Store {
         if self.is_current() {
             return;
         }
-        for entry in objects.into_iter().map(|object| self.entry(object)) {
+        for entry in objects.into_iter().map(|object| self.entry(object, None)) {
             if contents.get(&entry.key.namespace, &entry.key.name).is_none() {
                 contents.insert(&entry);
                 self.notify(&entry.key, None, Some(&entry));
@@ -137,17 +137,17 @@ impl Store {
         self.advance_revision(1);
     }
 
-    fn entry(&self, object: Arc<dyn AnyObject>) -> Arc<Entry> {
+    fn entry(&self, object: Arc<dyn AnyObject>, text: Option<String>) -> Arc<Entry> {
         let mut values = Vec::new();
         for (position, index) in self.indexes.iter().enumerate() {
             values.extend(index(&*object).into_iter().map(|value| (position, value.into())));
         }
-        Entry::new(object, values.into(), self.packer.clone())
+        Entry::new(object, text, values.into(), self.packer.clone())
     }
 
     /// Stores `object` and notifies the subscribers, unless the stored one is as new. Returns its revision.
-    pub fn update(&self, object: Arc<dyn AnyObject>) -> u64 {
-        let entry = self.entry(object);
+    pub fn update(&self, object: Arc<dyn AnyObject>, text: Option<String>) -> u64 {
+        let entry = self.entry(object, text);
         self.insert_if_newer(&mut self.contents.write(), &entry);
         entry.revision
     }
@@ -209,18 +209,18 @@ impl Store {
 
     /// Adds or changes an object that a server sent. Returns its revision if it is not part of a list.
     pub fn put(&self, object: &RawValue) -> Option<u64> {
-        let object = (self.decode)(object)?;
+        let (object, text) = (self.decode)(object)?;
         if let Some(list) = &mut *self.list.lock() {
-            let entry = self.entry(object);
+            let entry = self.entry(object, text);
             list.insert(entry.key.clone(), entry);
             return None;
         }
-        Some(self.update(object))
+        Some(self.update(object, text))
     }
 
     /// Removes an object that a server deleted. Returns its revision if it is not part of a list.
     pub fn delete(&self, object: &RawValue) -> Option<u64> {
-        let object = (self.decode)(object)?;
+        let (object, _) = (self.decode)(object)?;
         let (key, revision) = (ObjectKey::from_metadata(object.metadata()), revision_of(object.metadata()));
         if let Some(list) = &mut *self.list.lock() {
             list.remove(&key);

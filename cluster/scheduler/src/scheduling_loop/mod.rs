@@ -40,7 +40,9 @@ use tokio::{sync::watch, task::JoinSet, time::Instant};
 use tokio_util::sync::CancellationToken;
 
 /// Decisions that are executed concurrently; and, separately, reports of failures.
-const MAX_TASKS: usize = 64;
+const MAX_TASKS: usize = 256;
+/// Events that wait to be written, at about 500 bytes each. In a burst bindings go first, and their events follow.
+const WAITING_EVENTS: usize = 50_000;
 /// Pods scheduled before watch events are handled again.
 const BATCH: usize = 32;
 
@@ -160,7 +162,7 @@ impl SchedulingLoop {
     /// Returns the recorder of the pod's profile, for events with this action.
     fn recorder(&mut self, pod: &PodInfo, action: &'static str) -> Recorder {
         let name = pod.scheduler_name();
-        let new = || Recorder::new(self.client.clone(), name, "");
+        let new = || Recorder::with_capacity(self.client.clone(), name, "", WAITING_EVENTS);
         self.recorders.entry(name.to_owned()).or_insert_with(new).with_action(action)
     }
 }

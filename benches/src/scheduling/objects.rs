@@ -123,12 +123,29 @@ pub fn path(object: &Value) -> String {
     format!("{}/{}", collection_of(object), name(object))
 }
 
-/// Creates an object, unless it exists. The servers set its uid, and the annotations of a bound claim.
+/// Encoded request that creates an object, unless it exists.
+pub struct Creation {
+    pub name: String,
+    path: String,
+    body: Bytes,
+}
+
+impl Creation {
+    /// The servers set the object's uid, and the annotations of a bound claim.
+    pub fn new(object: &Value) -> Self {
+        let mut object = object.clone();
+        object["metadata"]["uid"].take();
+        object["metadata"]["annotations"].take();
+        Self { name: name(&object).to_owned(), path: collection_of(&object), body: object.to_string().into() }
+    }
+
+    pub async fn send(&self, client: &mut ApiClient) -> Result<()> {
+        client.expect(Method::POST, &self.path, self.body.clone(), &[409]).await.map(drop)
+    }
+}
+
 pub async fn create(client: &mut ApiClient, object: &Value) -> Result<()> {
-    let mut object = object.clone();
-    object["metadata"]["uid"].take();
-    object["metadata"]["annotations"].take();
-    client.expect(Method::POST, &collection_of(&object), object.to_string().into(), &[409]).await.map(drop)
+    Creation::new(object).send(client).await
 }
 
 pub async fn get(client: &mut ApiClient, path: &str) -> Result<Value> {

@@ -46,9 +46,13 @@ pub async fn create_namespace(client: &mut ApiClient, namespace: &Value) -> Resu
     objects::create(client, &object("ServiceAccount", objects::name(namespace), "default", Value::Null)).await
 }
 
-/// Returns when the controllers have removed the taint of new nodes.
+/// Returns when the controllers have given the nodes pod CIDRs and removed their taints.
 pub async fn wait_for_nodes(client: &mut ApiClient) -> Result<()> {
-    let is_ready = |nodes: &Value| !nodes.to_string().contains("node.kubernetes.io/not-ready");
+    let has_cidr = |node: &Value| node["spec"]["podCIDR"].is_string();
+    let is_ready = |nodes: &Value| {
+        nodes["items"].as_array().is_some_and(|all| all.iter().all(has_cidr))
+            && !nodes.to_string().contains("node.kubernetes.io/not-ready")
+    };
     poll(client, &collection_path("Node", ""), is_ready).await.map(drop)
 }
 

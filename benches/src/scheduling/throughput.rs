@@ -8,7 +8,7 @@ use futures::future::try_join_all;
 use serde_json::{Value, json};
 
 use super::fleet::{Fleet, Progress};
-use super::objects::{self, object};
+use super::objects::{self, Creation, object};
 use super::servers::{Programs, create_namespace, poll, wait_for_claims};
 use super::workloads::{self, HIGH_PRIORITY, NAMESPACE, Workload};
 use crate::api::client::ApiClient;
@@ -77,16 +77,16 @@ pub async fn run(args: &Args) -> Result<()> {
         args.servers, args.nodes, args.pods
     );
     println!(
-        "| workload | scheduler | pods/s | CPU per pod: servers, ms | kube-scheduler, ms | create p99, ms | start p99, ms |"
+        "| workload | scheduler | pods/s | CPU per pod: servers, ms | kube-scheduler, ms | create p99, ms | start p99, ms | events | pods/s until the last event |"
     );
-    println!("|---|---|---|---|---|---|---|");
+    println!("|---|---|---|---|---|---|---|---|---|");
     for workload in &args.workloads {
         let own = run.measure(*workload, None).await?;
         if let Some(program) = &args.programs.kube_scheduler {
             // It runs only during its turn: otherwise its watches would cost time during Trireme's.
             let peer = super::servers::start_peer(&run.servers, program, &json!([{"schedulerName": PEER}]))?;
             let theirs = run.measure(*workload, Some(&peer)).await?;
-            println!("| {} | ratio | {:.1}x | | | | |", workload.name(), own / theirs);
+            println!("| {} | ratio | {:.1}x | | | | | | |", workload.name(), own / theirs);
         }
     }
     print_memory(&run.servers)?;
@@ -118,6 +118,7 @@ async fn fail_over(mut servers: ControlPlane) -> Result<()> {
 
 /// Measurements of placing some pods.
 struct Placed {
+    began: Instant,
     /// From the first request until the last binding.
     duration: Duration,
     creation: Latencies,
@@ -136,6 +137,7 @@ impl Run<'_> {
         let (claims, others): (Vec<_>, Vec<_>) =
             others.into_iter().flatten().partition(|own| own["kind"] == "PersistentVolumeClaim");
         for objects in [others, claims] {
+            let objects: Vec<Creation> = objects.iter().map(Creation::new).collect();
             create_all(&self.servers.target, &objects, self.args.clients, None).await?;
         }
         wait_for_claims(&mut ApiClient::connect(&self.servers.target, 0).await?).await?;
@@ -145,18 +147,21 @@ impl Run<'_> {
         self.place(&pods[..1], None).await?;
         let servers: Vec<u32> = self.servers.pids();
         let peers: Vec<u32> = peer.map(Process::id).into_iter().collect();
+        let events_before = self.count_events().await?;
         let before = (cpu_seconds(&servers)?, cpu_seconds(&peers)?);
         let mut placed = self.place(&pods[1..], self.args.rate).await?;
         let per_pod = |pids: &[u32], before: f64| {
             cpu_seconds(pids).map(|after| (after - before) * 1000.0 / self.args.pods as f64)
         };
         let rate = self.args.pods as f64 / placed.duration.as_secs_f64();
+        let (own_cpu, peer_cpu) = (per_pod(&servers, before.0)?, per_pod(&peers, before.1)?);
+        let (events, last_event) = self.wait_for_events(events_before + self.args.pods as u64).await?;
+        let events = events - events_before;
+        let with_events = self.args.pods as f64 / (last_event - placed.began).as_secs_f64();
         println!(
-            "| {} | {} | {rate:.0} | {:.2} | {:.2} | {:.0} | {:.0} |",
+            "| {} | {} | {rate:.0} | {own_cpu:.2} | {peer_cpu:.2} | {:.0} | {:.0} | {events} | {with_events:.0} |",
             workload.name(),
             if peer.is_some() { PEER } else { "Trireme" },
-            per_pod(&servers, before.0)?,
-            per_pod(&peers, before.1)?,
             placed.creation.percentile_ms(0.99),
             placed.start.percentile_ms(0.99)
         );
@@ -164,12 +169,34 @@ impl Run<'_> {
         Ok(rate)
     }
 
+    /// Waits until the namespace has `wanted` events, or no more arrive: schedulers drop those for which they have no room.
+    /// Returns their number, and the time at which it was reached.
+    async fn wait_for_events(&self, wanted: u64) -> Result<(u64, Instant)> {
+        let (mut count, mut changed) = (self.count_events().await?, Instant::now());
+        while count < wanted && changed.elapsed() < Duration::from_secs(3) {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            let now = self.count_events().await?;
+            if now != count {
+                (count, changed) = (now, Instant::now());
+            }
+        }
+        Ok((count, changed))
+    }
+
+    async fn count_events(&self) -> Result<u64> {
+        let path = format!("/api/v1/namespaces/{NAMESPACE}/events?limit=1");
+        let list = objects::get(&mut ApiClient::connect(&self.servers.target, 0).await?, &path).await?;
+        Ok(list["items"].as_array().map_or(0, Vec::len) as u64
+            + list["metadata"]["remainingItemCount"].as_u64().unwrap_or(0))
+    }
+
     /// Creates pods, and waits until all have started.
     async fn place(&mut self, pods: &[Value], rate: Option<f64>) -> Result<Placed> {
+        let requests: Vec<Creation> = pods.iter().map(Creation::new).collect();
         let began = Instant::now();
         let (mut requested, creation) =
-            create_all(&self.servers.target, pods, self.args.clients, rate).await?;
-        let mut placed = Placed { duration: Duration::ZERO, creation, start: Latencies::default() };
+            create_all(&self.servers.target, &requests, self.args.clients, rate).await?;
+        let mut placed = Placed { began, duration: Duration::ZERO, creation, start: Latencies::default() };
         while !requested.is_empty() {
             let (name, at) = match self.fleet.next().await? {
                 Progress::Bound(name, at) => {
@@ -202,7 +229,7 @@ impl Run<'_> {
 /// Creates objects. Returns the time of the request for each name, and the latencies.
 async fn create_all(
     target: &Target,
-    objects: &[Value],
+    objects: &[Creation],
     clients: usize,
     rate: Option<f64>,
 ) -> Result<(HashMap<String, Instant>, Latencies)> {
@@ -217,8 +244,8 @@ async fn create_all(
             }
             // A request that is late because of earlier ones counts from the time at which it was due.
             let requested = due.unwrap_or_else(Instant::now);
-            objects::create(&mut client, object).await?;
-            times.push((objects::name(object).to_owned(), requested, requested.elapsed()));
+            object.send(&mut client).await?;
+            times.push((object.name.clone(), requested, requested.elapsed()));
         }
         anyhow::Ok(times)
     };

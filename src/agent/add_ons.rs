@@ -1,25 +1,31 @@
-//! Options of `trireme agent` that replace parts of its network by add-ons. In the configuration file they are below
-//! `network`.
+//! Options of `trireme agent` for its pod network, and for add-ons that replace parts of it. In the configuration file they
+//! are below `network`.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use anyhow::{Result, ensure};
+use network::Encryption;
 use serde::Deserialize;
 
 #[derive(clap::Args, Clone, Debug, Default, Deserialize)]
 #[group(skip)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
 pub struct AddOnOptions {
-    /// What connects pods and enforces NetworkPolicies: the agent, or CNI plugins [default: builtin].
+    /// Implementation of the pod network and of NetworkPolicies: the agent, or CNI plugins [default: builtin].
     #[arg(long, value_name = "KIND")]
     pod_network: Option<PodNetwork>,
+    /// Encrypt the traffic between pods of different nodes. Nodes without this option are reached unencrypted (preferred) or
+    /// not at all (required) [default: off].
+    #[arg(long, value_name = "MODE")]
+    wireguard: Option<WireGuard>,
     /// Directory of the CNI configuration [default: /etc/cni/net.d].
     #[arg(long, value_name = "DIR")]
     cni_conf_dir: Option<PathBuf>,
     /// Directory of the CNI plugins (repeatable) [default: /opt/cni/bin and /usr/lib/cni].
     #[arg(long = "cni-bin-dir", value_name = "DIR")]
     cni_bin_dirs: Vec<PathBuf>,
-    /// What implements Services: the agent, or another program such as kube-proxy [default: builtin].
+    /// Implementation of Services: the agent, or another program such as kube-proxy [default: builtin].
     #[arg(long, value_name = "KIND")]
     service_proxy: Option<ServiceProxy>,
     /// Name server of pods, in place of the built-in cluster DNS.
@@ -41,8 +47,17 @@ enum ServiceProxy {
     Off,
 }
 
+#[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum WireGuard {
+    Off,
+    Preferred,
+    Required,
+}
+
 /// Resolved options.
 pub struct AddOns {
+    pub encryption: Encryption,
     pub uses_cni: bool,
     pub cni: network::CniConfig,
     pub has_service_proxy: bool,
@@ -51,11 +66,22 @@ pub struct AddOns {
 
 impl AddOnOptions {
     /// Merges the flags with the configuration file, which they override, and fills in the defaults.
-    pub fn resolve(&self, file: &Self) -> AddOns {
+    pub fn resolve(&self, file: &Self) -> Result<AddOns> {
         let bin_dirs = [&self.cni_bin_dirs, &file.cni_bin_dirs].into_iter().find(|dirs| !dirs.is_empty());
         let conf_dir = self.cni_conf_dir.clone().or(file.cni_conf_dir.clone());
-        AddOns {
-            uses_cni: self.pod_network.or(file.pod_network) == Some(PodNetwork::Cni),
+        let uses_cni = self.pod_network.or(file.pod_network) == Some(PodNetwork::Cni);
+        let encryption = match self.wireguard.or(file.wireguard) {
+            None | Some(WireGuard::Off) => Encryption::Off,
+            Some(WireGuard::Preferred) => Encryption::Preferred,
+            Some(WireGuard::Required) => Encryption::Required,
+        };
+        ensure!(
+            !uses_cni || encryption == Encryption::Off,
+            "--wireguard needs the built-in pod network: with --pod-network=cni, enable encryption in the CNI plugin"
+        );
+        Ok(AddOns {
+            encryption,
+            uses_cni,
             cni: network::CniConfig {
                 conf_dir: conf_dir.unwrap_or("/etc/cni/net.d".into()),
                 bin_dirs: bin_dirs.cloned().unwrap_or(vec!["/opt/cni/bin".into(), "/usr/lib/cni".into()]),
@@ -63,6 +89,6 @@ impl AddOnOptions {
             },
             has_service_proxy: self.service_proxy.or(file.service_proxy) != Some(ServiceProxy::Off),
             cluster_dns: self.cluster_dns.or(file.cluster_dns),
-        }
+        })
     }
 }

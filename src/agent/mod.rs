@@ -4,6 +4,7 @@
 //! - `join`: credentials of the node
 
 mod add_ons;
+mod bgp;
 mod images;
 mod join;
 mod machine;
@@ -200,6 +201,8 @@ fn network_config(settings: &Settings, registry: &prometheus::Registry) -> Resul
         has_service_proxy: settings.add_ons.has_service_proxy,
         uses_cni: settings.add_ons.uses_cni,
         cni: settings.add_ons.cni.clone(),
+        encryption: settings.add_ons.encryption,
+        bgp: settings.bgp.clone(),
         upstream_dns,
         healthz_address: settings.healthz_address,
         registry: registry.clone(),

@@ -8,6 +8,7 @@ use ipnet::IpNet;
 use serde::Deserialize;
 
 use super::add_ons::{AddOnOptions, AddOns};
+use super::bgp::BgpOptions;
 use super::images::ImageOptions;
 use super::machine::MachineOptions;
 use crate::config;
@@ -99,6 +100,8 @@ pub struct Options {
     cluster_domain: Option<String>,
     #[command(flatten)]
     network: AddOnOptions,
+    #[command(flatten)]
+    bgp: BgpOptions,
 }
 
 /// Resolved options, with defaults.
@@ -124,6 +127,7 @@ pub struct Settings {
     pub machine: MachineOptions,
     pub cluster_domain: String,
     pub add_ons: AddOns,
+    pub bgp: Option<network::BgpConfig>,
 }
 
 impl Options {
@@ -142,12 +146,14 @@ impl Options {
             .map_err(|reason| anyhow::anyhow!("--allowed-unsafe-sysctls: {reason}"))?;
         let handlers = merge(&self.runtime_handlers, file.runtime_handlers);
         let data_dir = self.data_dir.clone().or(file.data_dir).unwrap_or_else(|| Defaults::default().agent());
-        let has_ipv6 = stacks.iter().flatten().any(|stack| stack.node_ip.is_ipv6());
+        let stacks = stacks?;
+        let has_ipv6 = stacks.iter().any(|stack| stack.node_ip.is_ipv6());
         Ok(Settings {
             name: self.name.clone().or(file.name).map_or_else(config::host_name, Ok)?,
             join,
             token: config::token(self.token.clone().or(file.token), token_file.as_deref())?,
-            stacks: stacks?,
+            bgp: self.bgp.resolve(&file.bgp, &stacks)?,
+            stacks,
             port: self.port.or(file.port).unwrap_or(10250),
             cgroup_parent: self
                 .cgroup_parent
@@ -177,7 +183,7 @@ impl Options {
             },
             runtime_handlers: runtime::Handler::load_all(&handlers).context("--runtime-handler")?,
             data_dir,
-            add_ons: self.network.resolve(&file.network),
+            add_ons: self.network.resolve(&file.network)?,
             machine: self.machine.or(&file.machine),
             cluster_domain: self
                 .cluster_domain

@@ -16,7 +16,7 @@ override the file. [Example](real-machines.md#run-as-a-service)
 ";
 
 /// Sections of the agent's file. Keys outside of them are at the top level.
-const SECTIONS: [&str; 4] = ["", "images", "network", "machine"];
+const SECTIONS: [&str; 5] = ["", "images", "network", "bgp", "machine"];
 
 pub fn page() -> String {
     let server = keys::<server::Options>("trireme server");

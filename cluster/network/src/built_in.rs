@@ -12,18 +12,17 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::caches::Caches;
-use crate::controllers::OverlayController;
 use crate::family::Stack;
 use crate::kernel::Kernel;
-use crate::metrics::PolicyMetrics;
+use crate::metrics::{PolicyMetrics, register_nodes_without_key};
 use crate::node_services::{self};
-use crate::overlay::Overlay;
+use crate::overlay::{KEY_FILE, LocalNode, Overlay, OverlayController, PrivateKey};
 use crate::pods::{self, Lease, Leases, PodLinkConfig};
 use crate::policy::{self, PolicyConfig, PolicyGate};
 use crate::proxy::{Change, Owner, Proxy, host_port_rules};
 use crate::{
-    DnsSettings, HostPort, NetworkConfig, NetworkError, PodAddress, PodNetwork, PodRef, host_firewall, netns,
-    overlay,
+    DnsSettings, Encryption, HostPort, NetworkConfig, NetworkError, PodAddress, PodNetwork, PodRef,
+    host_firewall, netns, overlay,
 };
 
 /// Starts the pod network, with Services and the cluster DNS.
@@ -33,7 +32,10 @@ pub async fn start(
     kernel: Kernel,
     shutdown: CancellationToken,
 ) -> Result<Arc<dyn PodNetwork>, NetworkError> {
-    let overlay = Overlay::open(kernel.clone(), &cfg.stacks, cfg.interface.as_deref())
+    let path = cfg.state_dir.join(KEY_FILE);
+    let key = (cfg.encryption != Encryption::Off).then(|| PrivateKey::load(&path)).transpose();
+    let key = key.map_err(|source| NetworkError::File { path, source })?;
+    let overlay = Overlay::open(kernel.clone(), &cfg.stacks, cfg.interface.as_deref(), key.as_ref())
         .await
         .map_err(NetworkError::Node)?;
     let leases = Leases::open(&cfg.state_dir)?;
@@ -53,9 +55,15 @@ pub async fn start(
 
     let ((pod_cidrs, pod_cidr_updates), mtu) = (watch::channel(Vec::new()), overlay.mtu);
     let families = cfg.stacks.iter().map(Stack::family).collect();
-    let controller =
-        OverlayController { node_name, nodes: caches.nodes.clone(), overlay, families, pod_cidrs };
-    tokio::spawn(controller.run(shutdown.clone()));
+    let key = key.map(|key| key.public_key());
+    let controller = OverlayController {
+        local: LocalNode { name: node_name, families, encryption: cfg.encryption, key },
+        nodes: caches.nodes.clone(),
+        api: kube::Api::all(caches.client.clone()),
+        pod_cidrs,
+        nodes_without_key: register_nodes_without_key(&cfg.registry)?,
+    };
+    tokio::spawn(controller.run(overlay, shutdown.clone()));
     for stack in &cfg.stacks {
         tokio::spawn(shutdown.clone().run_until_cancelled_owned(host_firewall::run(stack.cluster_cidr)));
     }
@@ -72,12 +80,13 @@ pub async fn start(
     }))
 }
 
-/// Removes the links, routes, rules and leases of the pod network.
+/// Removes the links, routes, rules, leases and the key of the pod network.
 pub async fn remove(kernel: &Kernel, state_dir: &Path) -> Result<(), NetworkError> {
     pods::remove_all(kernel).await.map_err(NetworkError::Node)?;
     overlay::remove(kernel).await.map_err(NetworkError::Node)?;
     policy::remove_tables().map_err(NetworkError::Netfilter)?;
     host_firewall::remove().map_err(NetworkError::Netfilter)?;
+    node_services::remove_path(state_dir.join(KEY_FILE))?;
     node_services::remove_path(state_dir.join("leases"))
 }
 

@@ -17,94 +17,13 @@ use tokio_util::sync::CancellationToken;
 use crate::backoff::Backoff;
 use crate::caches::{SLICES_BY_SERVICE, service_of_slice, wait_for_service_cidrs};
 use crate::dns::{self, Zone};
-use crate::family::Family;
 use crate::health::{HealthServer, service_check};
-use crate::kernel::KernelError;
-use crate::overlay::{Overlay, Peer, peers, pod_cidrs};
 use crate::proxy::{Change, NodeContext, Owner, Proxy, SyncError, service_rules};
 use crate::reserved::{depends_on_reserved, reserved_frontends};
 use crate::service_ranges::service_ranges;
 use crate::service_routes::ServiceRoutes;
 
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
-
-/// Keeps the overlay in sync with the Nodes.
-pub struct OverlayController {
-    pub node_name: String,
-    pub nodes: Cache<Node>,
-    pub overlay: Overlay,
-    pub families: Vec<Family>,
-    /// Empty until the overlay has them.
-    pub pod_cidrs: watch::Sender<Vec<IpNet>>,
-}
-
-impl OverlayController {
-    /// Runs until `shutdown` is cancelled.
-    pub async fn run(mut self, shutdown: CancellationToken) {
-        let mut changes = self.nodes.changes().map(drop);
-        let mut backoff = Backoff::new();
-        let mut applied = None;
-        let sync = async {
-            self.nodes.synced().await;
-            loop {
-                let desired = self.desired();
-                if applied.as_ref() != Some(&desired) {
-                    match self.apply(&desired.0, &desired.1).await {
-                        Ok(()) => {
-                            applied = Some(desired);
-                            backoff = Backoff::new();
-                        }
-                        Err(error) => {
-                            tracing::warn!(%error, "cannot update the overlay, retrying");
-                            applied = None;
-                            backoff.wait().await;
-                            continue;
-                        }
-                    }
-                }
-                if changes.next().await.is_none() {
-                    return;
-                }
-                while let Some(Some(())) = changes.next().now_or_never() {}
-            }
-        };
-        tokio::select! {
-            () = shutdown.cancelled() => {}
-            () = sync => tracing::error!("overlay controller ended: the node cache has stopped"),
-        }
-    }
-
-    /// Returns the node's own pod CIDRs and its peers.
-    fn desired(&self) -> (Vec<IpNet>, Vec<Peer>) {
-        let own = self.nodes.get("", &self.node_name).map(|node| pod_cidrs(&node, &self.families));
-        let others =
-            self.nodes.list().into_iter().filter(|node| node.metadata.name.as_ref() != Some(&self.node_name));
-        (own.unwrap_or_default(), others.flat_map(|node| peers(&node, &self.families)).collect())
-    }
-
-    async fn apply(&mut self, own: &[IpNet], peers: &[Peer]) -> Result<(), KernelError> {
-        // A deleted Node object is created again by the agent: the configuration stays until then.
-        if own.is_empty() {
-            return Ok(());
-        }
-        let has_changed = *self.pod_cidrs.borrow() != own;
-        if has_changed {
-            self.overlay.set_pod_cidrs(own).await?;
-        }
-        self.overlay.set_peers(own, peers).await?;
-        if has_changed {
-            self.pod_cidrs.send_replace(own.to_vec());
-            if let Some(family) = self.families.get(own.len()) {
-                let family = family.name();
-                tracing::warn!(
-                    "pods get no {family} address: this node has no such pod CIDR. Check --cluster-cidr of the servers"
-                );
-            }
-        }
-        tracing::debug!(?own, peers = peers.len(), "overlay updated");
-        Ok(())
-    }
-}
 
 /// Keeps the service proxy and the DNS zone in sync with the Services.
 pub struct ProxyController {

@@ -3,7 +3,7 @@
 
 use std::fs;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,6 +49,10 @@ pub enum KernelError {
     Sysctl { path: PathBuf, source: io::Error },
     #[error("nftables: {0}")]
     Netfilter(#[from] RequestError),
+    #[error("the kernel has no WireGuard: load its module (`modprobe wireguard`), or remove --wireguard")]
+    NoWireGuard,
+    #[error("WireGuard: {0}")]
+    WireGuard(#[source] RequestError),
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -59,7 +63,8 @@ impl KernelError {
         match self {
             KernelError::Request { source, .. } => errno(source),
             KernelError::Sysctl { source, .. } | KernelError::Io(source) => source.raw_os_error(),
-            KernelError::Netfilter(source) => source.errno(),
+            KernelError::Netfilter(source) | KernelError::WireGuard(source) => source.errno(),
+            KernelError::NoWireGuard => None,
             KernelError::NoInterface(_) | KernelError::NoInterfaceWith(_) | KernelError::NoCarrier(_) => None,
         }
     }
@@ -348,6 +353,24 @@ pub fn configure_ipv6(link: &str, is_enabled: bool) -> Result<(), KernelError> {
         // The kernel has no IPv6.
         Err(error) if error.errno() == Some(libc::ENOENT) => Ok(()),
         result => result,
+    }
+}
+
+/// Configures a link to other nodes: loose reverse path filtering, because responses may take another path than requests;
+/// local routing of 127.0.0.0/8, because Services may be used at 127.0.0.1 of this node.
+pub fn configure_overlay_link(link: &str, has_ipv6: bool) -> Result<(), KernelError> {
+    set_sysctl(&format!("net/ipv4/conf/{link}/rp_filter"), "2")?;
+    set_sysctl(&format!("net/ipv4/conf/{link}/route_localnet"), "1")?;
+    configure_ipv6(link, has_ipv6)
+}
+
+/// Returns the bytes of a `struct sockaddr_in` or `struct sockaddr_in6`.
+pub fn socket_address(address: SocketAddr) -> Vec<u8> {
+    let (ip, port) = (address.ip(), address.port().to_be_bytes());
+    let family = u16::from(ip.family().number()).to_ne_bytes();
+    match ip.family() {
+        Family::V4 => [&family[..], &port, &ip.bytes(), &[0; 8]].concat(),
+        Family::V6 => [&family[..], &port, &[0; 4], &ip.bytes(), &[0; 4]].concat(),
     }
 }
 

@@ -24,9 +24,10 @@
 //! - `service_ranges.rs` address ranges of Services; `service_routes.rs` the routes to them
 //! - `ranges.rs` sets of addresses; `backoff.rs` delays of retries
 //! - `policy/` NetworkPolicies in nftables; `identity.rs` the properties of pods that they refer to
-//! - `pods/` address leases and veth pairs; `overlay/` VXLAN between nodes
+//! - `pods/` address leases and veth pairs; `overlay/` VXLAN and WireGuard between nodes
 //! - `proxy/` Services in nftables; `dns/` the cluster DNS; `metrics.rs` all metrics
-//! - `announce/` ARP for the addresses of LoadBalancer Services; `health/` health checks for external load balancers
+//! - `announce/` ARP for the addresses of LoadBalancer Services; `bgp/` routes to them (`bgp_config.rs`)
+//! - `health/` health checks for external load balancers
 //! - `kernel.rs` links, addresses, routes; `netns.rs` work in other network namespaces
 //! - `conntrack_limits.rs` size of the connection tracking table; `host_firewall.rs` rules in the machine's firewall
 //! - `nat.rs` source NAT for traffic that leaves a local cluster
@@ -34,6 +35,8 @@
 
 mod announce;
 mod backoff;
+mod bgp;
+mod bgp_config;
 mod built_in;
 mod caches;
 mod cni;
@@ -64,6 +67,7 @@ mod reserved;
 mod service_ranges;
 mod service_routes;
 
+pub use bgp_config::{BgpConfig, BgpPassword, BgpPeer};
 pub use caches::Caches;
 pub use cni_config::{CniConfig, CniError};
 pub use family::Stack;
@@ -71,6 +75,6 @@ pub use identity::{NamedPort, PodAttributes};
 pub use kernel::KernelError;
 pub use netlink::RequestError;
 pub use node::{cleanup, start};
-pub use pod_network::{DnsSettings, NetworkConfig, NetworkError, PodAddress, PodNetwork, PodRef};
+pub use pod_network::{DnsSettings, Encryption, NetworkConfig, NetworkError, PodAddress, PodNetwork, PodRef};
 pub use ports::{HostPort, Protocol};
 pub use proxy::SyncError;

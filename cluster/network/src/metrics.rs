@@ -7,7 +7,8 @@ use std::time::Duration;
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::RecordType;
 use prometheus::{
-    Gauge, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, Opts, Registry,
+    Gauge, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts,
+    Registry,
 };
 
 /// Histogram buckets in seconds, from a DNS response to a full rewrite of a large table.
@@ -99,6 +100,43 @@ pub fn register_announced_addresses(registry: &Registry) -> Result<IntGauge, pro
     )?;
     registry.register(Box::new(gauge.clone()))?;
     Ok(gauge)
+}
+
+/// Registers the number of nodes with which traffic cannot be encrypted.
+pub fn register_nodes_without_key(registry: &Registry) -> Result<IntGauge, prometheus::Error> {
+    let gauge = IntGauge::new(
+        "trireme_wireguard_nodes_without_key",
+        "Other nodes that have no WireGuard key of their own; 0 without `--wireguard`",
+    )?;
+    registry.register(Box::new(gauge.clone()))?;
+    Ok(gauge)
+}
+
+/// Metrics of the BGP sessions.
+pub struct BgpMetrics {
+    pub session_up: IntGaugeVec,
+    pub announced: IntGaugeVec,
+}
+
+impl BgpMetrics {
+    pub fn register(registry: &Registry) -> Result<Self, prometheus::Error> {
+        let metrics = Self {
+            session_up: IntGaugeVec::new(
+                Opts::new("trireme_bgp_session_up", "1 while the BGP session is established"),
+                &["peer"],
+            )?,
+            announced: IntGaugeVec::new(
+                Opts::new(
+                    "trireme_bgp_announced_addresses",
+                    "Addresses that this node announces to the peer",
+                ),
+                &["peer"],
+            )?,
+        };
+        registry.register(Box::new(metrics.session_up.clone()))?;
+        registry.register(Box::new(metrics.announced.clone()))?;
+        Ok(metrics)
+    }
 }
 
 /// Metrics of the cluster DNS.

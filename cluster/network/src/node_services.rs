@@ -10,13 +10,14 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::announce::AnnouncementController;
+use crate::bgp::BgpController;
 use crate::caches::Caches;
 use crate::controllers::ProxyController;
 use crate::dns::{COREFILE_COPY, DnsServer, DnsServerConfig, NodeDns, Zone, ZoneConfig, follow_corefile};
 use crate::family::Address;
 use crate::health::HealthServer;
 use crate::kernel::Kernel;
-use crate::metrics::{DnsMetrics, ProxyMetrics, register_announced_addresses};
+use crate::metrics::{BgpMetrics, DnsMetrics, ProxyMetrics, register_announced_addresses};
 use crate::ports::DNS_PORT;
 use crate::proxy::{self, Change, Proxy, RulesetConfig};
 use crate::service_routes::ServiceRoutes;
@@ -57,15 +58,7 @@ pub async fn start(
     // Only recorded: they reach the kernel with the Services.
     proxy.apply(host_ports)?;
 
-    let announcements = AnnouncementController {
-        node_name: cfg.node_name.clone(),
-        node_ips: node_ips.clone(),
-        caches: caches.clone(),
-        kernel: kernel.clone(),
-        proxy_synced: proxy.synced(),
-        announced: register_announced_addresses(&cfg.registry)?,
-    };
-    tokio::spawn(shutdown.clone().run_until_cancelled_owned(announcements.run(shutdown.clone())));
+    start_announcements(cfg, (caches, kernel), &proxy, shutdown)?;
 
     let Caches { nodes, services, slices, service_cidrs, .. } = caches.clone();
     let (node_cache, node_name) = (nodes.clone(), cfg.node_name.clone());
@@ -98,6 +91,37 @@ pub async fn start(
     let settings =
         DnsSettings { server: cfg.external_dns.unwrap_or(cfg.dns_ip), domain: cfg.cluster_domain.clone() };
     Ok(NodeServices { proxy, dns: settings, dns_socket: dns })
+}
+
+fn start_announcements(
+    cfg: &NetworkConfig,
+    (caches, kernel): (&Caches, &Kernel),
+    proxy: &Proxy,
+    shutdown: &CancellationToken,
+) -> Result<(), NetworkError> {
+    let node_ips: Vec<IpAddr> = cfg.stacks.iter().map(|stack| stack.node_ip).collect();
+    if let Some(config) = cfg.bgp.clone() {
+        let controller = BgpController {
+            config,
+            node_name: cfg.node_name.clone(),
+            node_ips: node_ips.clone(),
+            caches: caches.clone(),
+            proxy_synced: proxy.synced(),
+            metrics: BgpMetrics::register(&cfg.registry)?,
+        };
+        tokio::spawn(shutdown.clone().run_until_cancelled_owned(controller.run()));
+    }
+    let controller = AnnouncementController {
+        node_name: cfg.node_name.clone(),
+        node_ips,
+        caches: caches.clone(),
+        kernel: kernel.clone(),
+        proxy_synced: proxy.synced(),
+        announced: register_announced_addresses(&cfg.registry)?,
+        has_bgp: cfg.bgp.is_some(),
+    };
+    tokio::spawn(shutdown.clone().run_until_cancelled_owned(controller.run(shutdown.clone())));
+    Ok(())
 }
 
 fn rulesets(cfg: &NetworkConfig, dns: Option<SocketAddr>) -> Vec<RulesetConfig> {

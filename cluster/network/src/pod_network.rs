@@ -8,6 +8,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use ipnet::IpNet;
 
+use crate::bgp_config::BgpConfig;
 use crate::cni_config::{CniConfig, CniError};
 use crate::family::Stack;
 use crate::identity::PodAttributes;
@@ -48,6 +49,16 @@ impl DnsSettings {
     }
 }
 
+/// Use of WireGuard between the pods of different nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Encryption {
+    Off,
+    /// Nodes without a key are reached without encryption.
+    Preferred,
+    /// The pods of nodes without a key are unreachable.
+    Required,
+}
+
 /// Configuration of a node's network.
 #[derive(Clone, Debug)]
 pub struct NetworkConfig {
@@ -68,6 +79,10 @@ pub struct NetworkConfig {
     /// CNI plugins connect the pods, in place of the built-in pod network.
     pub uses_cni: bool,
     pub cni: CniConfig,
+    /// Applies to the built-in pod network.
+    pub encryption: Encryption,
+    /// Routers to which the addresses of load balancers are announced.
+    pub bgp: Option<BgpConfig>,
     /// DNS servers for names outside the cluster. If empty, queries for such names are refused at once.
     pub upstream_dns: Vec<SocketAddr>,
     /// Listen address for health checks of the service proxy; `None` disables them.

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 use crate::Protocol;
-use crate::overlay::VXLAN_PORT;
+use crate::overlay::{VXLAN_PORT, WIREGUARD_PORT};
 use crate::proxy::Frontend;
 
 /// Returns the reserved frontends. `api_servers` is the EndpointSlice `default/kubernetes`.
@@ -17,7 +17,11 @@ pub fn reserved_frontends(api_servers: Option<&EndpointSlice>, nodes: &[Arc<Node
     for agent in nodes.iter().filter_map(|node| client::nodes::agent_address(node)) {
         let address = agent.ip();
         found.insert(Frontend { address, protocol: Protocol::Tcp, port: agent.port() });
-        found.insert(Frontend { address, protocol: Protocol::Udp, port: VXLAN_PORT });
+        found.extend([VXLAN_PORT, WIREGUARD_PORT].map(|port| Frontend {
+            address,
+            protocol: Protocol::Udp,
+            port,
+        }));
     }
     found
 }
@@ -64,6 +68,7 @@ mod tests {
                 ("10.0.0.1".to_owned(), Protocol::Tcp, 6443),
                 ("10.0.0.2".to_owned(), Protocol::Tcp, 10250),
                 ("10.0.0.2".to_owned(), Protocol::Udp, 8472),
+                ("10.0.0.2".to_owned(), Protocol::Udp, 51871),
             ]
         );
     }

@@ -1,9 +1,11 @@
 //! Pod network and Services in the real kernel: nodes and pods are network namespaces that exchange packets.
 
 mod add_ons;
+mod bgp;
 #[allow(dead_code, reason = "these tests need no busybox")]
 #[path = "../../../chaos-tests/debian.rs"]
 mod debian;
+mod encryption;
 mod ipv6;
 mod lab;
 mod load_balancers;

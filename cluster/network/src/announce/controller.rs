@@ -32,6 +32,8 @@ pub struct AnnouncementController {
     /// Set while the service proxy has the rules of all Services.
     pub proxy_synced: watch::Receiver<bool>,
     pub announced: IntGauge,
+    /// Routers reach addresses outside the node's subnets by BGP.
+    pub has_bgp: bool,
 }
 
 /// Running announcers, by the index of their interface and this node's addresses on it.
@@ -81,13 +83,14 @@ impl AnnouncementController {
         shutdown: &CancellationToken,
     ) -> Result<(), KernelError> {
         let mut desired: BTreeMap<(u32, Station), BTreeSet<IpAddr>> = BTreeMap::new();
-        for address in self.addresses() {
+        for address in own_addresses(&self.caches, &self.node_name) {
             let Some(&own_ip) = self.node_ips.iter().find(|ip| ip.family() == address.family()) else {
                 continue;
             };
             // An address outside all subnets needs a route of the clients to the nodes' segment.
             let in_subnet = interfaces.iter().filter(|interface| interface.address.contains(&address));
-            let own = || interfaces.iter().find(|interface| interface.address.addr() == own_ip);
+            let own =
+                || interfaces.iter().find(|interface| interface.address.addr() == own_ip && !self.has_bgp);
             let found = in_subnet.max_by_key(|interface| interface.address.prefix_len()).or_else(own);
             if let Some(Interface { index, mac, address: own, .. }) = found.filter(|found| found.has_carrier)
             {
@@ -113,18 +116,16 @@ impl AnnouncementController {
         }
         Ok(())
     }
+}
 
-    /// Returns the addresses that this node may announce.
-    fn addresses(&self) -> Vec<IpAddr> {
-        let Some(node) = self.caches.nodes.get("", &self.node_name) else { return Vec::new() };
-        let services = self.caches.services.by_index(SERVICES_TO_ANNOUNCE, "");
-        let eligible = services.iter().flat_map(|service| {
-            let slices = self
-                .caches
-                .slices
-                .by_index(SLICES_BY_SERVICE, &ObjectKey::from_object(&**service).to_string());
-            eligible_addresses(service, &slices.iter().map(|slice| &**slice).collect::<Vec<_>>(), &node)
-        });
-        eligible.collect()
-    }
+/// Returns the addresses that a node may announce.
+pub fn own_addresses(caches: &Caches, node_name: &str) -> Vec<IpAddr> {
+    let Some(node) = caches.nodes.get("", node_name) else { return Vec::new() };
+    let services = caches.services.by_index(SERVICES_TO_ANNOUNCE, "");
+    let eligible = services.iter().flat_map(|service| {
+        let slices =
+            caches.slices.by_index(SLICES_BY_SERVICE, &ObjectKey::from_object(&**service).to_string());
+        eligible_addresses(service, &slices.iter().map(|slice| &**slice).collect::<Vec<_>>(), &node)
+    });
+    eligible.collect()
 }

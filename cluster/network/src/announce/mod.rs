@@ -16,7 +16,7 @@ mod eligible;
 mod frames;
 mod socket;
 
-pub use controller::AnnouncementController;
+pub use controller::{AnnouncementController, own_addresses};
 
 #[cfg(test)]
 mod tests;

@@ -1,6 +1,6 @@
-//! Netlink for netfilter: messages, attributes and a synchronous socket.
+//! Netlink for netfilter and WireGuard: messages, attributes and a synchronous socket.
 //!
-//! The kernel processes a netfilter request within `sendmsg`: when the call returns, all responses are in the
+//! The kernel processes such a request within `sendmsg`: when the call returns, all responses are in the
 //! receive queue. The socket is therefore synchronous, and its calls take microseconds; long batches are sent
 //! from a thread that may block.
 

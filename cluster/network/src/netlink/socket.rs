@@ -3,7 +3,7 @@
 use std::io;
 use std::os::fd::AsRawFd;
 
-use netlink_sys::protocols::NETLINK_NETFILTER;
+use netlink_sys::protocols::{NETLINK_GENERIC, NETLINK_NETFILTER};
 use netlink_sys::{Socket as RawSocket, SocketAddr};
 
 use super::message::{Attributes, Message, messages};
@@ -41,14 +41,24 @@ impl RequestError {
     }
 }
 
-/// A netfilter socket. It stays in the network namespace in which it was opened, whichever thread uses it.
+/// A netlink socket. It stays in the network namespace in which it was opened, whichever thread uses it.
 pub struct Socket {
     raw: RawSocket,
 }
 
 impl Socket {
+    /// Opens a socket for netfilter.
     pub fn open() -> io::Result<Self> {
-        let mut raw = RawSocket::new(NETLINK_NETFILTER)?;
+        Self::open_for(NETLINK_NETFILTER)
+    }
+
+    /// Opens a socket for generic netlink.
+    pub fn open_generic() -> io::Result<Self> {
+        Self::open_for(NETLINK_GENERIC)
+    }
+
+    fn open_for(protocol: isize) -> io::Result<Self> {
+        let mut raw = RawSocket::new(protocol)?;
         raw.bind_auto()?;
         raw.connect(&SocketAddr::new(0, 0))?;
         raw.set_ext_ack(true)?;

@@ -1,6 +1,6 @@
-//! The VXLAN link, and its peers in the kernel.
+//! The VXLAN link with its peers, and the routes to the pods of other nodes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -12,7 +12,10 @@ use rtnetlink::packet_route::route::RouteAttribute;
 use rtnetlink::{LinkUnspec, LinkVxlan};
 
 use super::firewall::{self, Firewall, VXLAN_PORT};
+use super::keys::PrivateKey;
 use super::peers::Peer;
+use super::plan::Plan;
+use super::wireguard::{self, WireGuard};
 use crate::family::{Address, Family, Stack};
 use crate::kernel::{self, Kernel, KernelError};
 
@@ -28,18 +31,24 @@ pub struct Overlay {
     pub index: u32,
     /// MTU of pod interfaces, in bytes.
     pub mtu: u32,
-    /// Peers configured in the kernel; `None` if unknown.
-    applied: Option<BTreeSet<Peer>>,
+    /// Peers and routes configured in the kernel; `None` if unknown.
+    peers: Option<BTreeSet<Peer>>,
+    routes: Option<Routes>,
     firewall: Arc<Mutex<Firewall>>,
+    wireguard: Option<Arc<Mutex<WireGuard>>>,
 }
+
+/// Link of each pod CIDR.
+type Routes = BTreeMap<IpNet, u32>;
 
 impl Overlay {
     /// Creates the link, or reuses an existing one with the same configuration.
-    /// `interface`: that with the first address of the node; detected by that address if `None`.
+    /// `interface`: that with the first address of the node; detected by that address if `None`. `key` enables encryption.
     pub async fn open(
         kernel: Kernel,
         stacks: &[Stack],
         interface: Option<&str>,
+        key: Option<&PrivateKey>,
     ) -> Result<Self, KernelError> {
         let Stack { node_ip, cluster_cidr, .. } = stacks[0];
         let has_ipv6 = stacks.iter().any(|stack| stack.family() == Family::V6);
@@ -49,9 +58,16 @@ impl Overlay {
             }
             None => kernel.link_with_address(node_ip).await?,
         };
-        let overhead = OVERHEAD_BYTES + if node_ip.is_ipv4() { 20 } else { 40 };
-        let mtu = kernel::link_mtu(&underlay).unwrap_or(1500).saturating_sub(overhead);
-        let mtu = mtu.clamp(if has_ipv6 { 1280 } else { 576 }, 65_000);
+        let inner_mtu = |overhead: u32| {
+            let overhead = overhead + if node_ip.is_ipv4() { 20 } else { 40 };
+            let mtu = kernel::link_mtu(&underlay).unwrap_or(1500).saturating_sub(overhead);
+            mtu.clamp(if has_ipv6 { 1280 } else { 576 }, 65_000)
+        };
+        let (mtu, encrypted_mtu) = (inner_mtu(OVERHEAD_BYTES), inner_mtu(wireguard::OVERHEAD_BYTES));
+        let wireguard = match key {
+            Some(key) => Some(WireGuard::open(&kernel, key, encrypted_mtu, has_ipv6).await?),
+            None => wireguard::remove(&kernel).await.map(|()| None)?,
+        };
         let existing = kernel.link(INTERFACE).await?;
         if let Some(link) = existing.as_ref().filter(|l| !matches_config(l, node_ip, &underlay)) {
             kernel.delete_link(link.header.index).await?;
@@ -75,70 +91,95 @@ impl Overlay {
             };
             kernel::enable_forwarding(stack.family(), kernel::link_name(&uplink).unwrap_or_default())?;
         }
-        // Loose reverse path filtering, because responses may take another path than requests; local routing
-        // of 127.0.0.0/8, because Services may be used at 127.0.0.1 of this node.
-        kernel::set_sysctl(&format!("net/ipv4/conf/{INTERFACE}/rp_filter"), "2")?;
-        kernel::set_sysctl(&format!("net/ipv4/conf/{INTERFACE}/route_localnet"), "1")?;
-        kernel::configure_ipv6(INTERFACE, has_ipv6)?;
+        kernel::configure_overlay_link(INTERFACE, has_ipv6)?;
         kernel.set_link(LinkUnspec::new_with_index(index).mtu(mtu).up().build()).await?;
         let firewall = Arc::new(Mutex::new(Firewall::open(cluster_cidr)?));
-        Ok(Self { kernel, index, mtu, applied: None, firewall })
+        let mtu = if key.is_some() { encrypted_mtu } else { mtu };
+        let wireguard = wireguard.map(|link| Arc::new(Mutex::new(link)));
+        Ok(Self { kernel, index, mtu, peers: None, routes: None, firewall, wireguard })
     }
 
     /// Assigns the node's own overlay addresses: the first one of each pod CIDR. There must be one.
     pub async fn set_pod_cidrs(&mut self, pod_cidrs: &[IpNet]) -> Result<(), KernelError> {
         let own: Vec<IpAddr> = pod_cidrs.iter().map(IpNet::network).collect();
         // A new MAC address removes the neighbours, and routes have the old addresses as their source.
-        self.applied = None;
+        (self.peers, self.routes) = (None, None);
         let mac = kernel::mac_for(own[0]);
         self.kernel.set_link(LinkUnspec::new_with_index(self.index).address(mac.to_vec()).build()).await?;
-        for old in self.kernel.ip_addresses(self.index).await?.into_iter().filter(|a| !own.contains(a)) {
-            self.kernel.delete_address(self.index, old).await?;
-        }
-        for address in own {
-            self.kernel.add_address(self.index, address, false).await?;
+        // Masquerading takes the address of the outgoing link.
+        for link in [self.index].into_iter().chain(self.wireguard_index()) {
+            for old in self.kernel.ip_addresses(link).await?.into_iter().filter(|a| !own.contains(a)) {
+                self.kernel.delete_address(link, old).await?;
+            }
+            for address in &own {
+                self.kernel.add_address(link, *address, false).await?;
+            }
         }
         Ok(())
     }
 
-    /// Configures exactly these peers in the kernel. `own`: this node's pod CIDRs.
-    pub async fn set_peers(&mut self, own: &[IpNet], peers: &[Peer]) -> Result<(), KernelError> {
-        let desired: BTreeSet<Peer> = peers.iter().copied().filter(|p| !own.contains(&p.pod_cidr)).collect();
+    fn wireguard_index(&self) -> Option<u32> {
+        self.wireguard.as_ref().map(|link| link.lock().index)
+    }
+
+    /// Configures exactly the peers of a plan on both links.
+    pub async fn accept_peers(&mut self, plan: &Plan) -> Result<(), KernelError> {
+        let (desired, tunnels) = (&plan.vxlan, plan.tunnels.clone());
         let nodes = desired.iter().map(|peer| peer.node_ip).collect();
-        let firewall = self.firewall.clone();
-        match tokio::task::spawn_blocking(move || firewall.lock().set_nodes(nodes)).await {
-            Ok(allowed) => allowed?,
+        let (firewall, wireguard) = (self.firewall.clone(), self.wireguard.clone());
+        let configure = move || {
+            firewall.lock().set_nodes(nodes)?;
+            wireguard.map_or(Ok(()), |link| link.lock().set_tunnels(&tunnels)).map_err(KernelError::WireGuard)
+        };
+        match tokio::task::spawn_blocking(configure).await {
+            Ok(configured) => configured?,
             // The tokio runtime is shutting down.
             Err(_) => return Ok(()),
         }
         // After a start or an error, the state of the kernel is unknown.
-        let applied = self.applied.take();
-        if applied.as_ref().is_none_or(|applied| !applied.is_subset(&desired)) {
-            self.remove_stale_peers(&desired).await?;
+        let applied = self.peers.take();
+        if applied.as_ref().is_none_or(|applied| !applied.is_subset(desired)) {
+            self.remove_stale_peers(desired).await?;
         }
         for peer in desired.difference(&applied.unwrap_or_default()) {
             self.kernel.add_forwarding(self.index, peer.mac, peer.node_ip).await?;
             self.kernel.add_neighbour(self.index, peer.overlay_ip(), peer.mac).await?;
-            // Packets of the node itself need a source address whose responses return through the overlay.
-            let source = own.iter().find(|own| own.family() == peer.pod_cidr.family()).map(IpNet::network);
-            self.kernel
-                .add_route(kernel::route(peer.pod_cidr, self.index, Some(peer.overlay_ip()), source))
-                .await?;
         }
-        self.applied = Some(desired);
+        self.peers = Some(desired.clone());
         Ok(())
     }
 
-    /// Removes the routes, neighbours and forwarding entries of nodes that no longer exist.
-    async fn remove_stale_peers(&self, desired: &BTreeSet<Peer>) -> Result<(), KernelError> {
-        let cidrs: BTreeSet<IpNet> = desired.iter().map(|peer| peer.pod_cidr).collect();
-        for route in self.kernel.routes().await? {
-            let is_peer_route =
-                route.attributes.contains(&RouteAttribute::Oif(self.index)) && kernel::has_gateway(&route);
-            if is_peer_route && !kernel::destination(&route).is_some_and(|range| cidrs.contains(&range)) {
-                self.kernel.delete_route(route).await?;
+    /// Configures exactly the routes of a plan.
+    pub async fn set_routes(&mut self, plan: &Plan) -> Result<(), KernelError> {
+        let wireguard = self.wireguard_index();
+        let mut desired: Routes = plan.vxlan.iter().map(|peer| (peer.pod_cidr, self.index)).collect();
+        desired.extend(plan.encrypted.iter().filter_map(|cidr| Some((*cidr, wireguard?))));
+        let applied = self.routes.take();
+        if applied.as_ref().is_none_or(|applied| applied.keys().any(|cidr| !desired.contains_key(cidr))) {
+            for route in self.kernel.routes().await? {
+                let is_on = |link: u32| route.attributes.contains(&RouteAttribute::Oif(link));
+                let is_peer_route =
+                    (is_on(self.index) && kernel::has_gateway(&route)) || wireguard.is_some_and(is_on);
+                if is_peer_route
+                    && !kernel::destination(&route).is_some_and(|range| desired.contains_key(&range))
+                {
+                    self.kernel.delete_route(route).await?;
+                }
             }
         }
+        let applied = applied.unwrap_or_default();
+        for (cidr, link) in desired.iter().filter(|(cidr, link)| applied.get(cidr) != Some(link)) {
+            // Packets of the node itself need a source address whose responses return through the overlay.
+            let source = plan.own.iter().find(|own| own.family() == cidr.family()).map(IpNet::network);
+            let gateway = (*link == self.index).then(|| cidr.network());
+            self.kernel.add_route(kernel::route(*cidr, *link, gateway, source)).await?;
+        }
+        self.routes = Some(desired);
+        Ok(())
+    }
+
+    /// Removes the neighbours and forwarding entries of nodes that are no longer peers.
+    async fn remove_stale_peers(&self, desired: &BTreeSet<Peer>) -> Result<(), KernelError> {
         let overlay_ips: BTreeSet<IpAddr> = desired.iter().map(Peer::overlay_ip).collect();
         for neighbour in self.kernel.neighbours(self.index).await? {
             let overlay_ip = neighbour.attributes.iter().find_map(|a| match a {
@@ -168,9 +209,10 @@ impl Overlay {
     }
 }
 
-/// Removes the link, and with it its routes and entries.
+/// Removes the links, and with them their routes and entries.
 pub async fn remove(kernel: &Kernel) -> Result<(), KernelError> {
     firewall::remove()?;
+    wireguard::remove(kernel).await?;
     match kernel.link(INTERFACE).await? {
         Some(link) => kernel.delete_link(link.header.index).await,
         None => Ok(()),

@@ -5,14 +5,25 @@
 //! through the node's overlay address 10.244.7.0, whose MAC address is derived from that IP address, behind
 //! 192.0.2.7. There is no address learning, no ARP, and nothing to publish besides the Node. Frames travel between
 //! the node addresses of the first family, and carry packets of both.
-//! - `peers.rs` pure: computes the peers from the Nodes
-//! - `link.rs` the link, and its peers in the kernel
+//!
+//! With encryption, the routes to nodes that have published a key lead to a WireGuard link instead.
+//! - `peers.rs` pure: computes the peers from the Nodes; `plan.rs` pure: chooses their links
+//! - `controller.rs` applies the plan
+//! - `link.rs` the VXLAN link, and the routes to peers; `wireguard.rs` the WireGuard link; `keys.rs` its keys
 //! - `firewall.rs` drops frames that do not come from a node
 
+mod controller;
 mod firewall;
+mod keys;
 mod link;
 mod peers;
+mod plan;
+mod wireguard;
 
+pub use controller::OverlayController;
 pub use firewall::VXLAN_PORT;
+pub use keys::{KEY_FILE, PrivateKey};
 pub use link::{Overlay, remove};
-pub use peers::{Peer, node_ip, peers, pod_cidr, pod_cidrs};
+pub use peers::{node_ip, pod_cidr};
+pub use plan::LocalNode;
+pub use wireguard::WIREGUARD_PORT;

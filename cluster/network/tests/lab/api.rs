@@ -1,4 +1,4 @@
-//! Minimal API with watches and lists of any resource.
+//! Minimal API with watches and lists of any resource, and annotations of nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -13,6 +13,17 @@ use hyper::body::Frame;
 use kube::client::Body;
 use serde_json::{Value, json};
 use tokio::sync::watch;
+
+type Reply = Response<StreamBody<BoxStream<'static, Result<Frame<Bytes>, Infallible>>>>;
+
+fn reply(status: u16, texts: BoxStream<'static, String>) -> Reply {
+    let body = StreamBody::new(texts.map(|text| Ok(Frame::data(Bytes::from(text)))).boxed());
+    Response::builder().status(status).body(body).unwrap()
+}
+
+fn whole(body: Value) -> BoxStream<'static, String> {
+    futures::stream::iter([body.to_string()]).boxed()
+}
 
 /// Clones share the objects.
 #[derive(Clone, Default)]
@@ -85,7 +96,13 @@ impl Api {
         let api = self.clone();
         client::in_process(tower::service_fn(move |request: Request<Body>| {
             let api = api.clone();
-            async move { Ok::<_, Infallible>(api.respond(&request)) }
+            async move {
+                let (head, body) = request.into_parts();
+                if head.method == http::Method::PATCH {
+                    return Ok(api.annotate_node(head.uri.path(), &body.collect_bytes().await.unwrap()));
+                }
+                Ok::<_, Infallible>(api.respond(&head.uri))
+            }
         }))
     }
 
@@ -106,21 +123,28 @@ impl Api {
         self.0.lock().unwrap().lists
     }
 
-    fn respond(
-        &self,
-        request: &Request<Body>,
-    ) -> Response<impl http_body::Body<Data = Bytes, Error = Infallible> + use<>> {
-        let resource = request.uri().path().rsplit('/').next().unwrap().to_owned();
-        let query = request.uri().query().unwrap_or_default();
-        let whole = |body: Value| futures::stream::iter([body.to_string()]).boxed();
+    /// Replaces the annotations of a node by those of a merge patch.
+    fn annotate_node(&self, path: &str, patch: &[u8]) -> Reply {
+        let key = ("nodes".to_owned(), path.rsplit('/').next().unwrap().to_owned());
+        let mut node = self.0.lock().unwrap().objects[&key].clone();
+        let mut annotations =
+            serde_json::from_slice::<Value>(patch).unwrap()["metadata"]["annotations"].take();
+        annotations.as_object_mut().unwrap().retain(|_, value| !value.is_null());
+        node["metadata"]["annotations"] = annotations;
+        self.put("nodes", node.clone());
+        reply(200, whole(node))
+    }
+
+    fn respond(&self, uri: &http::Uri) -> Reply {
+        let resource = uri.path().rsplit('/').next().unwrap().to_owned();
+        let query = uri.query().unwrap_or_default();
         let is_down = self.0.lock().unwrap().is_down;
         let (status, texts) = match query.contains("watch=true") {
             _ if is_down => (503, whole(json!({"kind": "Status", "status": "Failure", "code": 503}))),
             true => (200, self.watch(resource, query)),
-            false => (200, whole(self.list(&resource, request.uri().path()))),
+            false => (200, whole(self.list(&resource, uri.path()))),
         };
-        let body = StreamBody::new(texts.map(|text| Ok(Frame::data(Bytes::from(text)))));
-        Response::builder().status(status).body(body).unwrap()
+        reply(status, texts)
     }
 
     /// Lists the metadata of the objects in the namespace of `path`.

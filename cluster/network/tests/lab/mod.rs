@@ -387,6 +387,8 @@ impl Node {
                 bin_dirs: vec![dir("bin"), "/usr/lib/cni".into()],
                 netns_dir: dir("netns"),
             },
+            encryption: network::Encryption::Off,
+            bgp: None,
             upstream_dns: vec![],
             healthz_address: Some("0.0.0.0:10256".parse().unwrap()),
             registry: prometheus::Registry::new(),

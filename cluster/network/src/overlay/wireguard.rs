@@ -1,0 +1,209 @@
+//! The WireGuard link, and its peers in the kernel. They are configured over generic netlink (`linux/wireguard.h`).
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+
+use ipnet::IpNet;
+use rtnetlink::{LinkUnspec, LinkWireguard};
+
+use super::keys::{PrivateKey, PublicKey};
+use crate::family::Address;
+use crate::kernel::{self, Kernel, KernelError};
+use crate::netlink::{Attributes, Message, RequestError, Socket};
+
+/// Name of the WireGuard link.
+pub const INTERFACE: &str = "trireme-wg";
+/// UDP port. It is not WireGuard's usual one, which a VPN of the machine may have.
+pub const WIREGUARD_PORT: u16 = 51871;
+/// Size of the outer UDP and WireGuard headers.
+pub const OVERHEAD_BYTES: u32 = 40;
+
+/// Length of `struct genlmsghdr`.
+const HEADER_LEN: usize = 4;
+const REQUEST: u16 = (libc::NLM_F_REQUEST | libc::NLM_F_ACK) as u16;
+const DUMP: u16 = (libc::NLM_F_REQUEST | libc::NLM_F_DUMP) as u16;
+const GET_DEVICE: u8 = 0;
+const SET_DEVICE: u8 = 1;
+const DEVICE_INDEX: u16 = 1;
+const DEVICE_PRIVATE_KEY: u16 = 3;
+const DEVICE_PORT: u16 = 6;
+const DEVICE_PEERS: u16 = 8;
+const PEER_KEY: u16 = 1;
+const PEER_FLAGS: u16 = 3;
+const PEER_ENDPOINT: u16 = 4;
+const PEER_ALLOWED_IPS: u16 = 9;
+const REMOVE_PEER: u32 = 1;
+const REPLACE_ALLOWED_IPS: u32 = 2;
+const ALLOWED_FAMILY: u16 = 1;
+const ALLOWED_ADDRESS: u16 = 2;
+const ALLOWED_PREFIX_LEN: u16 = 3;
+
+/// Another node. The kernel accepts from it only packets with a source in its pod CIDRs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Tunnel {
+    pub node_ip: IpAddr,
+    pub pod_cidrs: Vec<IpNet>,
+}
+
+pub type Tunnels = BTreeMap<PublicKey, Tunnel>;
+
+/// The WireGuard link of this network namespace.
+pub struct WireGuard {
+    pub index: u32,
+    socket: Socket,
+    /// Number of WireGuard's family in generic netlink.
+    family: u16,
+    /// Peers configured in the kernel; `None` if unknown.
+    applied: Option<Tunnels>,
+}
+
+impl WireGuard {
+    /// Creates the link, or reuses an existing one with its peers and their sessions.
+    pub async fn open(
+        kernel: &Kernel,
+        key: &PrivateKey,
+        mtu: u32,
+        has_ipv6: bool,
+    ) -> Result<Self, KernelError> {
+        if kernel.link(INTERFACE).await?.is_none() {
+            match kernel.add_link(LinkWireguard::new(INTERFACE).build()).await {
+                Err(error) if error.errno() == Some(libc::EOPNOTSUPP) => {
+                    return Err(KernelError::NoWireGuard);
+                }
+                result => result?,
+            }
+        }
+        let index =
+            kernel.link(INTERFACE).await?.ok_or(KernelError::NoInterface(INTERFACE.into()))?.header.index;
+        let socket = Socket::open_generic()?;
+        let family = family_number(&socket, b"wireguard\0").map_err(KernelError::WireGuard)?;
+        let family = family.ok_or(KernelError::NoWireGuard)?;
+        let request = device_request((family, index), SET_DEVICE, |message| {
+            message.attribute(DEVICE_PRIVATE_KEY, key.as_bytes());
+            message.attribute(DEVICE_PORT, &WIREGUARD_PORT.to_ne_bytes());
+        });
+        socket.transact(&request).map_err(KernelError::WireGuard)?;
+        kernel::configure_overlay_link(INTERFACE, has_ipv6)?;
+        kernel.set_link(LinkUnspec::new_with_index(index).mtu(mtu).up().build()).await?;
+        Ok(Self { index, socket, family, applied: None })
+    }
+
+    /// Configures exactly these peers. Those that remain keep their sessions.
+    pub fn set_tunnels(&mut self, desired: &Tunnels) -> Result<(), RequestError> {
+        let applied = self.applied.take();
+        let present = match &applied {
+            Some(applied) => applied.keys().copied().collect(),
+            None => self.peer_keys()?,
+        };
+        let removed = present.iter().filter(|key| !desired.contains_key(key)).map(|key| (key, None));
+        let applied = applied.unwrap_or_default();
+        let changed = desired.iter().filter(|(key, tunnel)| applied.get(key) != Some(tunnel));
+        for (key, tunnel) in removed.chain(changed.map(|(key, tunnel)| (key, Some(tunnel)))) {
+            self.socket.transact(&peer_request((self.family, self.index), key, tunnel))?;
+        }
+        self.applied = Some(desired.clone());
+        Ok(())
+    }
+
+    fn peer_keys(&self) -> Result<Vec<PublicKey>, RequestError> {
+        let mut keys = Vec::new();
+        self.socket.dump(&device_request((self.family, self.index), GET_DEVICE, |_| ()), |body| {
+            let peers = attributes(body).nested(DEVICE_PEERS).into_iter().flatten();
+            keys.extend(
+                peers.filter_map(|(_, peer)| Attributes(peer).find(PEER_KEY)?.try_into().ok().map(PublicKey)),
+            );
+        })?;
+        Ok(keys)
+    }
+}
+
+/// Removes the link, and with it its routes and peers.
+pub async fn remove(kernel: &Kernel) -> Result<(), KernelError> {
+    match kernel.link(INTERFACE).await? {
+        Some(link) => kernel.delete_link(link.header.index).await,
+        None => Ok(()),
+    }
+}
+
+/// Returns the number of a family of generic netlink, if the kernel has it.
+fn family_number(socket: &Socket, name: &[u8]) -> Result<Option<u16>, RequestError> {
+    let (mut request, mut found) = (Message::default(), None);
+    request.push(libc::GENL_ID_CTRL as u16, DUMP, 1, |body| {
+        body.raw(&[libc::CTRL_CMD_GETFAMILY as u8, 1, 0, 0])
+    });
+    socket.dump(&request, |body| {
+        if attributes(body).find(libc::CTRL_ATTR_FAMILY_NAME as u16) == Some(name) {
+            let number = attributes(body).find(libc::CTRL_ATTR_FAMILY_ID as u16);
+            found = number.and_then(|bytes| bytes.try_into().ok()).map(u16::from_ne_bytes);
+        }
+    })?;
+    Ok(found)
+}
+
+fn attributes(body: &[u8]) -> Attributes<'_> {
+    Attributes(body.get(HEADER_LEN..).unwrap_or_default())
+}
+
+fn device_request((family, index): (u16, u32), command: u8, body: impl FnOnce(&mut Message)) -> Message {
+    let mut request = Message::default();
+    request.push(family, if command == GET_DEVICE { DUMP } else { REQUEST }, 1, |message| {
+        message.raw(&[command, 1, 0, 0]);
+        message.attribute(DEVICE_INDEX, &index.to_ne_bytes());
+        body(message);
+    });
+    request
+}
+
+/// Returns the request that sets a peer, or removes it.
+fn peer_request(device: (u16, u32), key: &PublicKey, tunnel: Option<&Tunnel>) -> Message {
+    let allowed = |message: &mut Message, cidr: &IpNet| {
+        message.attribute(ALLOWED_FAMILY, &u16::from(cidr.family().number()).to_ne_bytes());
+        message.attribute(ALLOWED_ADDRESS, &cidr.bytes());
+        message.attribute(ALLOWED_PREFIX_LEN, &[cidr.prefix_len()]);
+    };
+    let peer = |message: &mut Message| {
+        message.attribute(PEER_KEY, &key.0);
+        let Some(tunnel) = tunnel else { return message.attribute(PEER_FLAGS, &REMOVE_PEER.to_ne_bytes()) };
+        message.attribute(PEER_FLAGS, &REPLACE_ALLOWED_IPS.to_ne_bytes());
+        message.attribute(
+            PEER_ENDPOINT,
+            &kernel::socket_address(SocketAddr::new(tunnel.node_ip, WIREGUARD_PORT)),
+        );
+        message.nested(PEER_ALLOWED_IPS, |list| {
+            tunnel.pod_cidrs.iter().for_each(|cidr| list.nested(0, |item| allowed(item, cidr)));
+        });
+    };
+    device_request(device, SET_DEVICE, |message| message.nested(DEVICE_PEERS, |list| list.nested(0, peer)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peer_is_encoded_for_the_kernel() {
+        let tunnel = Tunnel {
+            node_ip: "192.0.2.7".parse().unwrap(),
+            pod_cidrs: vec!["10.244.7.0/24".parse().unwrap()],
+        };
+        let key = PublicKey([7; 32]);
+        #[rustfmt::skip]
+        let expected = [
+            &[132, 0, 0, 0, 30, 0, 5, 0, 1, 0, 0, 0, 0, 0, 0, 0, 1, 1, 0, 0][..],
+            &[8, 0, 1, 0, 9, 0, 0, 0],
+            &[104, 0, 8, 0x80, 100, 0, 0, 0x80, 36, 0, 1, 0], &key.0,
+            &[8, 0, 3, 0, 2, 0, 0, 0],
+            &[20, 0, 4, 0, 2, 0, 0xca, 0x9f, 192, 0, 2, 7, 0, 0, 0, 0, 0, 0, 0, 0],
+            &[32, 0, 9, 0x80, 28, 0, 0, 0x80, 6, 0, 1, 0, 2, 0, 0, 0, 8, 0, 2, 0, 10, 244, 7, 0, 5, 0, 3, 0, 24, 0, 0, 0],
+        ];
+        assert_eq!(peer_request((30, 9), &key, Some(&tunnel)).as_bytes(), expected.concat());
+        assert!(peer_request((30, 9), &key, None).as_bytes().ends_with(&[8, 0, 3, 0, 1, 0, 0, 0]));
+    }
+
+    #[test]
+    fn families_of_generic_netlink_are_found_by_name() {
+        let socket = Socket::open_generic().unwrap();
+        assert_eq!(family_number(&socket, b"nlctrl\0").unwrap(), Some(libc::GENL_ID_CTRL as u16));
+        assert_eq!(family_number(&socket, b"other\0").unwrap(), None);
+    }
+}

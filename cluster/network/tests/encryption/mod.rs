@@ -1,0 +1,103 @@
+//! WireGuard between nodes. On a kernel without it, only the refusal is tested.
+
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+
+use network::{Encryption, NetworkConfig};
+use serde_json::json;
+
+use crate::lab::{Lab, Node, Pod, TIMEOUT, eventually};
+use crate::policies::probes::SILENCE;
+
+const WIREGUARD: &str = "trireme-wg";
+
+fn restart(lab: &mut Lab, node: usize, configure: fn(&mut NetworkConfig)) {
+    lab.nodes[node].configure = configure;
+    lab.nodes[node].restart(&lab.api);
+}
+
+/// Returns the links of a node's routes to the pods of other nodes, for IPv4 and IPv6.
+fn links(node: &Node) -> Vec<String> {
+    let tables = node.namespace.run(|| {
+        ["route", "ipv6_route"]
+            .map(|name| std::fs::read_to_string(format!("/proc/thread-self/net/{name}")).unwrap())
+    });
+    let rows =
+        tables.iter().flat_map(|table| table.lines()).map(|row| row.split_whitespace().collect::<Vec<_>>());
+    let link = |row: Vec<&str>| match row[..] {
+        [link, to, _, _, _, _, _, "00FFFFFF", ..] if to.ends_with("F40A") => Some(link.to_owned()),
+        [to, "40", .., link] if to.starts_with("fd000244") => Some(link.to_owned()),
+        _ => None,
+    };
+    rows.filter_map(link).collect()
+}
+
+fn wait_for_links(lab: &Lab, link: &str) {
+    eventually(link, || lab.nodes.iter().all(|node| links(node) == [link, link]).then_some(()));
+}
+
+fn reach_each_other(pods: &[Pod; 2]) {
+    for (from, to) in [(&pods[0], &pods[1]), (&pods[1], &pods[0])] {
+        for (source, target) in from.ips.iter().zip(&to.ips) {
+            let (address, expected) =
+                (std::net::SocketAddr::new(*target, 8080), format!("{} {source}", to.reference.name));
+            eventually(&expected, || {
+                from.namespace.tcp(&address.to_string()).ok().filter(|text| *text == expected)
+            });
+        }
+    }
+}
+
+#[test]
+fn encryption_is_enabled_and_disabled_node_by_node_or_refused_by_the_kernel() {
+    let Some(mut lab) = Lab::with_families(2, &[4, 6]) else { return };
+    let pods = [0, 1].map(|node| lab.nodes[node].pod(&format!("pod{node}"), &[]));
+    pods.iter().for_each(|pod| pod.namespace.serve_on(&pod.reference.name, "[::]:8080".parse().unwrap()));
+    wait_for_links(&lab, "trireme-vxlan");
+    lab.nodes[0].stop();
+    lab.nodes[0].configure = |config| config.encryption = Encryption::Preferred;
+    if let Err(error) = lab.nodes[0].try_start(&lab.api) {
+        assert!(error.to_string().contains("the kernel has no WireGuard"), "{error}");
+        eprintln!("skipped in part: the kernel has no WireGuard");
+        return reach_each_other(&pods);
+    }
+    eventually("a node without a key", || {
+        (lab.nodes[0].metric("trireme_wireguard_nodes_without_key") == 1).then_some(())
+    });
+    reach_each_other(&pods);
+
+    let listener = pods[1].namespace.run(|| TcpListener::bind("0.0.0.0:9000").unwrap());
+    let mut sender = pods[0].namespace.run(|| TcpStream::connect((pods[1].ip, 9000)).unwrap());
+    let mut receiver = listener.accept().unwrap().0;
+    receiver.set_read_timeout(Some(TIMEOUT)).unwrap();
+    // Full segments: these pods have the larger MTU of VXLAN.
+    let mut transfer = || {
+        sender.write_all(&[7; 8000]).unwrap();
+        receiver.read_exact(&mut [0; 8000]).unwrap();
+    };
+    restart(&mut lab, 1, |config| config.encryption = Encryption::Preferred);
+    wait_for_links(&lab, WIREGUARD);
+    transfer();
+    for node in [0, 1] {
+        restart(&mut lab, node, |config| config.encryption = Encryption::Required);
+        transfer();
+    }
+    reach_each_other(&pods);
+    lab.api.service("web", crate::spec(json!({"type": "NodePort"})));
+    lab.api.endpoints("web", &[(pods[1].ip, "n2")]);
+    eventually("a node port", || {
+        lab.client.tcp("192.0.2.1:30080").ok().filter(|text| text == "pod1 10.244.1.0")
+    });
+
+    restart(&mut lab, 1, |_| ());
+    eventually("a node without a key", || {
+        (lab.nodes[0].metric("trireme_wireguard_nodes_without_key") == 1).then_some(())
+    });
+    for (from, to) in [(&pods[0], &pods[1]), (&pods[1], &pods[0])] {
+        assert!(from.namespace.run(|| TcpStream::connect_timeout(&(to.ip, 8080).into(), SILENCE)).is_err());
+    }
+    restart(&mut lab, 0, |_| ());
+    wait_for_links(&lab, "trireme-vxlan");
+    transfer();
+    assert!(!lab.nodes[0].link_names().contains(&WIREGUARD.to_owned()));
+}

@@ -4,7 +4,7 @@
 //! other; each file has the steps of one topic. Needs root. Installs kubectl, a registry and a static busybox if they
 //! are missing.
 //!
-//! A second cluster shows what faults do to running applications (`outages/`).
+//! A second cluster shows what faults do to running applications (`outages/`), a third one has IPv6 (`dual_stack.rs`).
 
 mod admin;
 mod admission;
@@ -12,6 +12,7 @@ mod autoscaling;
 mod clients;
 mod cluster;
 mod containers;
+mod dual_stack;
 mod errors;
 mod failover;
 mod gateways;
@@ -85,6 +86,13 @@ static MACHINE: Mutex<()> = Mutex::new(());
 fn faults_leave_applications_alone() {
     let _alone = MACHINE.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     outages::all();
+}
+
+#[test]
+fn the_host_reaches_a_dual_stack_cluster() {
+    let _alone = MACHINE.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    // In a thread of its own, which enters another network namespace.
+    std::thread::spawn(dual_stack::all).join().unwrap();
 }
 
 #[test]

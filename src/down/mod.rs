@@ -15,7 +15,7 @@ use crate::data_dir;
 use crate::host::privilege;
 use crate::host::process::Process;
 use crate::local_cluster::layout::{Cluster, Files};
-use crate::local_cluster::{self, egress, lock, switch};
+use crate::local_cluster::{self, egress, host_link, lock, switch};
 use crate::progress;
 
 /// Time that a process has to stop before it is killed.
@@ -109,6 +109,7 @@ fn remove_cgroups(name: &str) -> Result<()> {
 
 fn remove_network(files: &Files, cluster: &Cluster) -> Result<()> {
     egress::remove(files, cluster)?;
+    host_link::remove(cluster)?;
     switch::remove(&cluster.id)?;
     let dir = PathBuf::from(format!("/run/trireme-{}", cluster.id));
     match std::fs::remove_dir_all(&dir) {

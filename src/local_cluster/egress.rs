@@ -1,6 +1,6 @@
 //! Optional egress for pods: a veth pair between the host and the virtual switch, with NAT at both ends.
 //!
-//! This is the only part of a local cluster that changes the host's network; `remove` undoes it.
+//! It changes the host's network; `remove` undoes it.
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};

@@ -28,6 +28,9 @@ pub struct Cluster {
     pub port: u16,
     /// Connections of pods to outside networks, through NAT on the host.
     pub egress: bool,
+    /// The host has an interface on the switch.
+    #[serde(default)]
+    pub connects_host: bool,
     /// Registries that are accessed over HTTP, without TLS (`HOST:PORT`).
     pub insecure_registries: Vec<String>,
     /// Runtime handlers of all nodes (`NAME=PROGRAM[,ARG...]`).
@@ -135,6 +138,11 @@ pub fn switch_address() -> Ipv4Addr {
     Ipv4Addr::new(10, 200, 0, 1)
 }
 
+/// Address of the host, if it is connected to the switch.
+pub fn host_address() -> Ipv4Addr {
+    Ipv4Addr::new(10, 200, 0, 2)
+}
+
 /// Addresses for Services of type LoadBalancer: those after the last node's.
 pub const LOAD_BALANCER_ADDRESSES: [&str; 2] =
     ["10.200.0.201-10.200.0.254", "fd00:10:200::201-fd00:10:200::254"];
@@ -194,6 +202,7 @@ impl Cluster {
             nodes: 2,
             port: 16443,
             egress: false,
+            connects_host: false,
             insecure_registries: vec![],
             runtime_handlers: vec![],
             ip_family: IpFamily::Ipv4,

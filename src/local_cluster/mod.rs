@@ -2,9 +2,11 @@
 //!
 //! - `layout`: names, addresses and files
 //! - `lock`: prevents concurrent changes
-//! - `switch`: virtual switch that connects the hosts; `egress`: connection of pods to outside networks
+//! - `switch`: virtual switch that connects the hosts; `egress`: connection of pods to outside networks;
+//!   `host_link`: connection of the host to the switch
 
 pub mod egress;
+pub mod host_link;
 pub mod layout;
 pub mod lock;
 pub mod switch;

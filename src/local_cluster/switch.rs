@@ -9,6 +9,8 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 use futures::TryStreamExt;
+use ipnet::IpNet;
+use netlink_packet_route::route::{RouteAddress, RouteAttribute, RouteMessage};
 use rtnetlink::{LinkBridge, LinkUnspec, LinkVeth, RouteMessageBuilder};
 
 use super::layout::{Cluster, Host, IpFamily, NETNS_DIR, PREFIX_LENGTH, ipv6_address, switch_address};
@@ -131,6 +133,11 @@ impl Links {
     /// Connects a host to the bridge: creates a veth pair whose far end is the host's `eth0`.
     async fn connect_host(&self, host: &str, target: &Path) -> Result<()> {
         self.ensure_veth(host, INTERFACE, target).await?;
+        self.add_to_bridge(host).await
+    }
+
+    /// Makes the interface that leads to a host a port of the bridge.
+    pub async fn add_to_bridge(&self, host: &str) -> Result<()> {
         let bridge = self.existing_index(BRIDGE).await?;
         let index = self.existing_index(host).await?;
         let change = LinkUnspec::new_with_index(index).controller(bridge).up().build();
@@ -151,6 +158,23 @@ impl Links {
         let peer = LinkUnspec::new_with_name(far).setns_by_fd(namespace.as_raw_fd()).build();
         let pair = LinkVeth::new(near, far).set_info_data(veth_peer(peer)).build();
         self.handle.link().add(pair).execute().await.with_context(|| format!("create the veth pair {near}"))
+    }
+
+    /// Returns the destinations of the IPv4 routes, except those through the interface `name`.
+    pub async fn other_routes(&self, name: &str) -> Result<Vec<IpNet>> {
+        let own = self.index(name).await?.map(RouteAttribute::Oif);
+        let list = self.handle.route().get(RouteMessageBuilder::<Ipv4Addr>::new().build()).execute();
+        let routes: Vec<RouteMessage> = list.try_collect().await.context("list routes")?;
+        let destination = |route: &RouteMessage| {
+            route.attributes.iter().find_map(|attribute| match attribute {
+                RouteAttribute::Destination(RouteAddress::Inet(address)) => {
+                    IpNet::new((*address).into(), route.header.destination_prefix_length).ok()
+                }
+                _ => None,
+            })
+        };
+        let is_own = |route: &RouteMessage| own.as_ref().is_some_and(|own| route.attributes.contains(own));
+        Ok(routes.iter().filter(|route| !is_own(route)).filter_map(destination).collect())
     }
 
     /// Removes an interface. Succeeds if it does not exist.

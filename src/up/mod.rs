@@ -16,7 +16,7 @@ use anyhow::{Context, Result, bail};
 use crate::data_dir;
 use crate::host::privilege;
 use crate::local_cluster::layout::{Cluster, Files, IpFamily, NODES_MAX, SERVERS_MAX};
-use crate::local_cluster::{self, egress, lock, switch};
+use crate::local_cluster::{self, egress, host_link, lock, switch};
 use crate::progress;
 
 /// Options of `trireme up`.
@@ -40,6 +40,9 @@ pub struct Options {
     /// Allow pods to connect to outside networks, through NAT on the host (`trireme down` removes it).
     #[arg(long)]
     egress: bool,
+    /// Connect the host to the cluster's network, so that it reaches load balancers and node ports; `=false` disconnects it.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    connect_host: Option<bool>,
     /// Registry to access over HTTP, without TLS (repeatable).
     #[arg(long, value_name = "HOST:PORT")]
     insecure_registry: Vec<String>,
@@ -63,6 +66,11 @@ pub fn run(options: &Options) -> Result<()> {
     progress::step("network", || switch::ensure(&cluster))?;
     if cluster.egress {
         progress::step("egress", || egress::ensure(&files, &cluster))?;
+    }
+    if cluster.connects_host {
+        progress::step("host link", || host_link::ensure(&cluster))?;
+    } else if previous.as_ref().is_some_and(|previous| previous.connects_host) {
+        host_link::remove(&cluster)?;
     }
     start::all(&files, &cluster)?;
     let kubeconfig = start::write_kubeconfig(&files, &cluster)?;
@@ -125,6 +133,9 @@ fn configure(files: &Files, options: &Options) -> Result<(Option<Cluster>, Clust
     };
     let cluster = merge(previous.as_ref(), options)?;
     runtime::Handler::load_all(&cluster.runtime_handlers).context("--runtime-handler")?;
+    if cluster.connects_host {
+        host_link::check(&cluster)?;
+    }
     if previous.as_ref().is_none_or(|previous| previous.port != cluster.port) {
         // A port that cannot be used must not be recorded.
         start::refuse_busy_port(cluster.port)?;
@@ -142,6 +153,7 @@ fn merge(previous: Option<&Cluster>, options: &Options) -> Result<Cluster> {
         nodes: 2,
         port: 6443,
         egress: false,
+        connects_host: false,
         insecure_registries: vec![],
         runtime_handlers: vec![],
         ip_family: options.ip_family.unwrap_or_default(),
@@ -166,6 +178,7 @@ fn merge(previous: Option<&Cluster>, options: &Options) -> Result<Cluster> {
     }
     cluster.port = options.port.unwrap_or(cluster.port);
     cluster.egress |= options.egress;
+    cluster.connects_host = options.connect_host.unwrap_or(cluster.connects_host);
     for registry in &options.insecure_registry {
         if !cluster.insecure_registries.contains(registry) {
             cluster.insecure_registries.push(registry.clone());
@@ -190,6 +203,7 @@ mod tests {
             port: None,
             ip_family: None,
             egress: false,
+            connect_host: None,
             insecure_registry: vec!["127.0.0.1:5000".into()],
             runtime_handler: Vec::new(),
         }

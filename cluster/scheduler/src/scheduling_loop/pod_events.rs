@@ -50,7 +50,8 @@ impl SchedulingLoop {
         let (uid, now) = (pod.uid(), Instant::now());
         self.gated.remove(uid);
         self.foreign.remove(uid);
-        if let Some(queued) = self.queue.remove(uid).filter(|queued| queued.state == QueueState::Binding) {
+        let was_binding = self.queue.get(uid).is_some_and(|queued| queued.state == QueueState::Binding);
+        if let Some(queued) = self.queue.remove(uid).filter(|_| was_binding) {
             self.metrics.observe_bound(&queued);
         }
         let old = self.cluster.put_pod(node, pod.clone());

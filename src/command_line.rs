@@ -3,7 +3,7 @@
 use anyhow::Result;
 use clap::{CommandFactory, Parser, Subcommand};
 
-use crate::{admin, agent, balancer, down, gateway, image, node, server, status, up, why};
+use crate::{admin, agent, balancer, down, gateway, image, logs, node, server, status, up, why};
 
 /// Kubernetes, rowed by three: a Kubernetes-compatible cluster in one binary.
 #[derive(Parser, Debug)]
@@ -23,6 +23,8 @@ enum Command {
     Status(status::Options),
     /// Explain what holds up a pod, workload, Service, claim, node or namespace.
     Why(why::Options),
+    /// Search the logs of all pods, also of deleted ones.
+    Logs(logs::Options),
     /// Run commands in the network of a server or node of the local cluster.
     #[command(subcommand)]
     Node(node::Action),
@@ -64,6 +66,7 @@ impl Arguments {
             Command::Down(options) => down::run(&options),
             Command::Status(options) => status::run(&options),
             Command::Why(options) => why::run(&options),
+            Command::Logs(options) => logs::run(&options),
             Command::Node(action) => node::run(action),
             Command::Image(action) => image::run(action),
             Command::Server(options) => server::run(&options),

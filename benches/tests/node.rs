@@ -29,6 +29,7 @@ fn all_node_benchmarks_run() {
         "leftovers of 1,000 pods",
         "log throughput of one container",
         "trireme agent",
+        "`refused`",
     ] {
         assert!(
             shown.lines().any(|line| line.starts_with("| ") && line.contains(row)),

@@ -13,13 +13,24 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("trireme-client", &["trireme-api"]),
     ("trireme-corefile", &[]),
     ("trireme-grpc", &[]),
+    ("trireme-observe", &["trireme-api"]),
     ("trireme-pki", &["trireme-api"]),
     (
         "trireme-registry",
-        &["trireme-api", "trireme-store", "trireme-pki", "trireme-grpc", "trireme-corefile"],
+        &[
+            "trireme-api",
+            "trireme-store",
+            "trireme-pki",
+            "trireme-grpc",
+            "trireme-corefile",
+            "trireme-observe",
+        ],
     ),
     ("trireme-import", &["trireme-api", "trireme-store", "trireme-pki", "trireme-registry"]),
-    ("trireme-apiserver", &["trireme-api", "trireme-store", "trireme-pki", "trireme-registry"]),
+    (
+        "trireme-apiserver",
+        &["trireme-api", "trireme-store", "trireme-pki", "trireme-registry", "trireme-observe"],
+    ),
     ("trireme-backup", &["trireme-api", "trireme-client", "trireme-pki", "trireme-store"]),
     // Signs certificates and rotates keys.
     ("trireme-controllers", &["trireme-api", "trireme-client", "trireme-pki"]),
@@ -29,7 +40,14 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("trireme-network", &["trireme-api", "trireme-client", "trireme-corefile"]),
     (
         "trireme-agent",
-        &["trireme-api", "trireme-client", "trireme-runtime", "trireme-network", "trireme-grpc"],
+        &[
+            "trireme-api",
+            "trireme-client",
+            "trireme-runtime",
+            "trireme-network",
+            "trireme-grpc",
+            "trireme-observe",
+        ],
     ),
 ];
 

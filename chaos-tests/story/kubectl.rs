@@ -100,12 +100,21 @@ impl Cluster {
 
     /// Starts kubectl in the background and reads its output line by line.
     pub fn k_follow(&self, line: &str) -> Follow {
-        let mut child = self
-            .kubectl(&words(line))
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("kubectl runs");
+        Follow::start(self.kubectl(&words(line)))
+    }
+}
+
+/// A command in the background. Killed when dropped.
+pub struct Follow {
+    child: Child,
+    lines: Receiver<String>,
+    line: String,
+}
+
+impl Follow {
+    pub fn start(mut command: Command) -> Follow {
+        let mut child =
+            command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("the command runs");
         let (sender, lines) = channel();
         let (out, err) = (child.stdout.take().expect("a pipe"), child.stderr.take().expect("a pipe"));
         let copy = sender.clone();
@@ -120,18 +129,9 @@ impl Cluster {
                 let _ = copy.send(format!("stderr: {line}"));
             }
         });
-        Follow { child, lines, line: line.to_owned() }
+        Follow { child, lines, line: format!("{command:?}") }
     }
-}
 
-/// A kubectl in the background. Killed when dropped.
-pub struct Follow {
-    child: Child,
-    lines: Receiver<String>,
-    line: String,
-}
-
-impl Follow {
     /// Returns the first line that matches; panics after `PATIENCE` with all lines received.
     pub fn wait_for(&self, matches: impl Fn(&str) -> bool) -> String {
         let deadline = Instant::now() + PATIENCE;
@@ -141,10 +141,10 @@ impl Follow {
                 Ok(line) if matches(&line) => return line,
                 Ok(line) => received.push(line),
                 Err(RecvTimeoutError::Timeout) => {
-                    panic!("kubectl {}: timed out after {received:#?}", self.line)
+                    panic!("{}: timed out after {received:#?}", self.line)
                 }
                 Err(RecvTimeoutError::Disconnected) => {
-                    panic!("kubectl {}: exited after {received:#?}", self.line)
+                    panic!("{}: exited after {received:#?}", self.line)
                 }
             }
         }

@@ -4,7 +4,8 @@
 //! other; each file has the steps of one topic. Needs root. Installs kubectl, a registry and a static busybox if they
 //! are missing.
 //!
-//! A second cluster shows what faults do to running applications (`outages/`), a third one has IPv6 (`dual_stack.rs`).
+//! A second cluster shows what faults do to running applications (`outages/`), a third one has IPv6 (`dual_stack.rs`), and
+//! a fourth one is watched with Prometheus and the console (`observability/`).
 
 mod admin;
 mod admission;
@@ -23,6 +24,7 @@ mod images;
 mod kubectl;
 mod network;
 mod nodes;
+mod observability;
 mod oci;
 mod outages;
 #[path = "../ports.rs"]
@@ -93,6 +95,12 @@ fn the_host_reaches_a_dual_stack_cluster() {
     let _alone = MACHINE.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
     // In a thread of its own, which enters another network namespace.
     std::thread::spawn(dual_stack::all).join().unwrap();
+}
+
+#[test]
+fn metrics_logs_and_the_console_show_the_cluster() {
+    let _alone = MACHINE.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    observability::all();
 }
 
 #[test]

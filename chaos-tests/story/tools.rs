@@ -33,3 +33,22 @@ pub fn docker_registry() -> PathBuf {
 pub fn iproute(program: &str) -> PathBuf {
     debian::installed(program, "iproute2")
 }
+
+pub fn prometheus() -> PathBuf {
+    debian::installed("prometheus", "prometheus")
+}
+
+pub fn promtool() -> PathBuf {
+    debian::installed("promtool", "prometheus")
+}
+
+/// Chromium, with a font and the Python that drives it.
+pub fn chromium() -> PathBuf {
+    debian::brought(Path::new("/usr/share/fonts/truetype/dejavu/DejaVuSans.ttf"), "fonts-dejavu-core");
+    debian::brought(Path::new("/usr/bin/python3"), "python3");
+    debian::installed("chromium", "chromium")
+}
+
+pub fn openssl() -> PathBuf {
+    debian::installed("openssl", "openssl")
+}

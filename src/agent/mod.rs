@@ -7,6 +7,7 @@ mod add_ons;
 mod bgp;
 mod images;
 mod join;
+mod logs;
 mod machine;
 mod options;
 mod registries;
@@ -99,6 +100,10 @@ async fn run_node(settings: Settings) -> Result<()> {
     if owns_machine(&settings.data_dir) {
         link_kubelet_dir(&settings.data_dir);
     }
+    if let Some(url) = &settings.tracing_endpoint {
+        observe::trace::start(url, "kubelet", &settings.name, 0)
+            .map_err(|reason| anyhow::anyhow!("invalid --tracing-endpoint {url:?}: {reason}"))?;
+    }
     let containers = open_runtime(&settings).await?;
     let credentials = join::load_or_join(&settings).await?;
     ProcessRecord::write(&settings.data_dir, &settings.name, settings.join.clone());
@@ -119,6 +124,7 @@ async fn run_node(settings: Settings) -> Result<()> {
     let published = agent::follow_servers(settings.name.clone(), slices, join, endpoints.clone());
     tokio::spawn(stop.clone().run_until_cancelled_owned(published));
     let (serving, tls) = watch::channel(credentials::serving_identity(&credentials));
+    let registry = prometheus::Registry::new();
     let renewer = CertificateManager {
         node_name: settings.name.clone(),
         addresses: vec![settings.stacks[0].node_ip],
@@ -127,12 +133,13 @@ async fn run_node(settings: Settings) -> Result<()> {
         endpoints,
         serving,
         credentials,
+        metrics: credentials::CertificateMetrics::register(&registry)?,
     };
-    let registry = prometheus::Registry::new();
     let network = network::start(network_config(&settings, &registry)?, caches, stop.clone()).await?;
     let mut config = agent_config(&settings, tls, registry, neighbours)?;
     config.servers = Some(servers);
     settings.machine.apply(&mut config, &settings.data_dir)?;
+    settings.logs.apply(&mut config)?;
     let pod_images = agent::PodImages::new(&client, &settings.name, config.static_pod_dir.clone());
     let socket = settings.data_dir.join(AGENT_SOCKET);
     let image_api = crate::image_api::serve(&socket, containers.clone(), pod_images.clone())?;
@@ -226,6 +233,8 @@ fn agent_config(
         log_dir,
         log_links_dir,
         log_limits: runtime::LogLimits::default(),
+        log_retention: observe::logs::retention::Retention::DEFAULT,
+        log_archive: None,
         listen: SocketAddr::new(settings.stacks[0].node_ip, settings.port),
         tls,
         labels: settings.labels.iter().cloned().collect(),

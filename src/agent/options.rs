@@ -10,6 +10,7 @@ use serde::Deserialize;
 use super::add_ons::{AddOnOptions, AddOns};
 use super::bgp::BgpOptions;
 use super::images::ImageOptions;
+use super::logs::LogOptions;
 use super::machine::MachineOptions;
 use crate::config;
 use crate::data_dir::Defaults;
@@ -89,6 +90,11 @@ pub struct Options {
     runtime_handlers: Vec<String>,
     #[command(flatten)]
     machine: MachineOptions,
+    #[command(flatten)]
+    logs: LogOptions,
+    /// OTLP/HTTP receiver of traces, such as `http://collector:4318` [default: no tracing].
+    #[arg(long, value_name = "URL")]
+    tracing_endpoint: Option<String>,
     /// IP range for Services, as on the servers [default: 10.96.0.0/16, fd00:10:96::/112 for IPv6].
     #[arg(long, value_name = "CIDR[,CIDR]")]
     service_cidr: Option<PerFamily<IpNet>>,
@@ -125,6 +131,8 @@ pub struct Settings {
     pub security: agent::SecurityConfig,
     pub runtime_handlers: Vec<runtime::Handler>,
     pub machine: MachineOptions,
+    pub logs: LogOptions,
+    pub tracing_endpoint: Option<String>,
     pub cluster_domain: String,
     pub add_ons: AddOns,
     pub bgp: Option<network::BgpConfig>,
@@ -184,6 +192,8 @@ impl Options {
             runtime_handlers: runtime::Handler::load_all(&handlers).context("--runtime-handler")?,
             data_dir,
             add_ons: self.network.resolve(&file.network)?,
+            logs: self.logs.or(&file.logs),
+            tracing_endpoint: self.tracing_endpoint.clone().or_else(|| file.tracing_endpoint.clone()),
             machine: self.machine.or(&file.machine),
             cluster_domain: self
                 .cluster_domain

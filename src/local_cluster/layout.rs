@@ -36,6 +36,11 @@ pub struct Cluster {
     /// Runtime handlers of all nodes (`NAME=PROGRAM[,ARG...]`).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub runtime_handlers: Vec<String>,
+    /// Further command-line options of all servers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub server_arguments: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub agent_arguments: Vec<String>,
     #[serde(default)]
     pub ip_family: IpFamily,
     /// Secret with which the agents authenticate to the image gateway.
@@ -205,6 +210,8 @@ impl Cluster {
             connects_host: false,
             insecure_registries: vec![],
             runtime_handlers: vec![],
+            server_arguments: vec![],
+            agent_arguments: vec![],
             ip_family: IpFamily::Ipv4,
             gateway_secret: "s".into(),
         }

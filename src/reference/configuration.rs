@@ -16,7 +16,7 @@ override the file. [Example](real-machines.md#run-as-a-service)
 ";
 
 /// Sections of the agent's file. Keys outside of them are at the top level.
-const SECTIONS: [&str; 5] = ["", "images", "network", "bgp", "machine"];
+const SECTIONS: [&str; 6] = ["", "images", "network", "bgp", "machine", "logs"];
 
 pub fn page() -> String {
     let server = keys::<server::Options>("trireme server");

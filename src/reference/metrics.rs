@@ -9,7 +9,7 @@ use super::page::{header, row};
 const INTRODUCTION: &str = "# Metrics
 
 All metrics of servers, nodes and gateways. Metrics that Kubernetes, etcd or cAdvisor have, too, have the same names and labels.
-A metric appears with its first sample. [Paths and permissions](operations.md#metrics-and-health)
+A metric appears with its first sample. [Paths and permissions](monitoring.md#paths)
 ";
 
 /// Headings of the page, and the source files whose metrics are below them. The first match applies.
@@ -38,6 +38,11 @@ pub fn page(root: &Path) -> String {
         for (name, metric) in metrics {
             page += &row(&[&format!("`{name}`"), &metric.kind, &metric.labels.join(", "), &metric.help]);
         }
+    }
+    page += "\n## Objects: `/metrics/state` of servers\n\nThe labels are those of kube-state-metrics.\n\n";
+    page += &header(&["metric", "type", "meaning"]);
+    for family in observe::state::KINDS.iter().flat_map(|kind| kind.families) {
+        page += &row(&[&format!("`{}`", family.name), family.metric_type(), family.help]);
     }
     page
 }

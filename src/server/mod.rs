@@ -19,6 +19,7 @@ mod leaders;
 mod load_balancer;
 mod member;
 mod member_record;
+mod observability;
 mod oidc;
 mod options;
 mod service_range;
@@ -304,6 +305,7 @@ async fn start_api(
     config.admission = settings.admission.clone();
     config.admission.default_tolerations = settings.eviction.default_tolerations;
     settings.identity.apply(&mut config);
+    settings.observability.apply(&settings.name, &mut config)?;
     config.audit = settings.audit.clone();
     config.concurrency = settings.max_requests.unwrap_or(config.concurrency);
     Ok(apiserver::start(config, store.clone()).await?)

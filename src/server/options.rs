@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::backup_options::BackupOptions;
 use super::eviction::EvictionOptions;
+use super::observability::ObservabilityOptions;
 use crate::families::PerFamily;
 
 /// Options of `trireme server`. The configuration file has the same options in camelCase.
@@ -223,6 +224,10 @@ pub struct Options {
     #[command(flatten)]
     #[serde(flatten)]
     pub(super) backup: BackupOptions,
+    /// Console and logs.
+    #[command(flatten)]
+    #[serde(flatten)]
+    pub(super) observability: ObservabilityOptions,
     /// Node monitoring and pod eviction.
     #[command(flatten)]
     #[serde(flatten)]

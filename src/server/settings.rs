@@ -10,6 +10,7 @@ use ipnet::IpNet;
 use super::backup_options::BackupSettings;
 use super::eviction::EvictionSettings;
 use super::identity::Identity;
+use super::observability::ObservabilityOptions;
 use super::options::Options;
 use super::set_options::set_options;
 use super::{admission, audit, load_balancer, member_record};
@@ -46,6 +47,7 @@ pub(super) struct Settings {
     pub quota_backend_bytes: Option<u64>,
     pub eviction: EvictionSettings,
     pub backup: BackupSettings,
+    pub observability: ObservabilityOptions,
 }
 
 impl Settings {
@@ -88,6 +90,7 @@ impl Settings {
             quota_backend_bytes: flags.quota_backend_bytes.or(file.quota_backend_bytes),
             name: flags.name.clone().or(file.name).map_or_else(config::host_name, Ok)?,
             backup: flags.backup.resolve(&file.backup, &data_dir)?,
+            observability: flags.observability.resolve(&file.observability)?,
             data_dir,
             listen: flags.listen.or(file.listen).unwrap_or_else(|| any_address(6443)),
             advertise_address: advertise_address(

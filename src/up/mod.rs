@@ -50,6 +50,13 @@ pub struct Options {
     /// of earlier runs; an empty value removes them.
     #[arg(long, value_name = "NAME=PROGRAM[,ARG...]")]
     runtime_handler: Vec<String>,
+    /// Option for every `trireme server`, such as --server-arg=--console=false (repeatable). Replaces those of earlier runs; an
+    /// empty value removes them.
+    #[arg(long, value_name = "OPTION")]
+    server_arg: Vec<String>,
+    /// The same for every `trireme agent`.
+    #[arg(long, value_name = "OPTION")]
+    agent_arg: Vec<String>,
 }
 
 /// Creates or repairs the cluster. Returns when all nodes are ready.
@@ -101,6 +108,14 @@ fn notes(previous: &Cluster, current: &Cluster) -> Vec<String> {
     if previous.runtime_handlers != current.runtime_handlers {
         notes.push(
             "Running nodes keep their runtime handlers: run `trireme down`, then `up` again.\n".to_owned(),
+        );
+    }
+    if (&previous.server_arguments, &previous.agent_arguments)
+        != (&current.server_arguments, &current.agent_arguments)
+    {
+        notes.push(
+            "Running servers and agents keep their options: run `trireme down`, then `up` again.\n"
+                .to_owned(),
         );
     }
     let new: Vec<String> = current.node_hosts().skip(previous.nodes.into()).map(|node| node.name).collect();
@@ -156,6 +171,8 @@ fn merge(previous: Option<&Cluster>, options: &Options) -> Result<Cluster> {
         connects_host: false,
         insecure_registries: vec![],
         runtime_handlers: vec![],
+        server_arguments: vec![],
+        agent_arguments: vec![],
         ip_family: options.ip_family.unwrap_or_default(),
         gateway_secret: hex::encode(rand::random::<[u8; 16]>()),
     };
@@ -184,9 +201,14 @@ fn merge(previous: Option<&Cluster>, options: &Options) -> Result<Cluster> {
             cluster.insecure_registries.push(registry.clone());
         }
     }
-    if !options.runtime_handler.is_empty() {
-        cluster.runtime_handlers =
-            options.runtime_handler.iter().filter(|text| !text.is_empty()).cloned().collect();
+    for (kept, given) in [
+        (&mut cluster.runtime_handlers, &options.runtime_handler),
+        (&mut cluster.server_arguments, &options.server_arg),
+        (&mut cluster.agent_arguments, &options.agent_arg),
+    ] {
+        if !given.is_empty() {
+            *kept = given.iter().filter(|text| !text.is_empty()).cloned().collect();
+        }
     }
     Ok(cluster)
 }
@@ -206,6 +228,8 @@ mod tests {
             connect_host: None,
             insecure_registry: vec!["127.0.0.1:5000".into()],
             runtime_handler: Vec::new(),
+            server_arg: Vec::new(),
+            agent_arg: Vec::new(),
         }
     }
 

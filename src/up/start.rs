@@ -240,8 +240,10 @@ fn launch(
     let path = files.config(&host.name);
     // JSON is valid YAML, so this is an ordinary configuration file.
     private_files::write(&path, &serde_json::to_vec_pretty(configuration)?)?;
+    let further =
+        if host.role == Role::Server { &cluster.server_arguments } else { &cluster.agent_arguments };
     let spawn = Spawn {
-        arguments: vec![subcommand.into(), format!("--config={}", path.display())],
+        arguments: [&[subcommand.into(), format!("--config={}", path.display())], &further[..]].concat(),
         environment: notify.map(Listener::variable).into_iter().collect(),
         namespace: Some(&cluster.netns_path(&host.name)),
         log: &files.log(&host.name),

@@ -4,6 +4,7 @@ use std::fmt;
 
 use super::objects::{Object, items, text};
 
+#[derive(serde::Serialize)]
 pub struct Answer {
     /// As `KIND/NAME`, from the object in question to the one with the cause.
     chain: Vec<String>,

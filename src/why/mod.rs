@@ -14,6 +14,9 @@ mod service;
 mod workload;
 
 use anyhow::{Context, Result, bail};
+use api::Status;
+use futures::future::BoxFuture;
+use serde_json::Value;
 
 use crate::admin::connect::Target;
 use answer::Answer;
@@ -62,7 +65,9 @@ pub fn run(options: &Options) -> Result<()> {
             bail!("invalid name {name:?}: {reason}");
         }
     }
-    let objects = Objects::connect(&options.target)?;
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    let client = runtime.block_on(async { options.target.client() })?;
+    let objects = Objects { runtime: runtime.handle().clone(), client };
     let place =
         if kind.is_namespaced { format!(" in the namespace {}", options.namespace) } else { String::new() };
     match objects.get(kind, &options.namespace, name)? {
@@ -71,6 +76,31 @@ pub fn run(options: &Options) -> Result<()> {
         Lookup::Forbidden(message) => bail!("{message}"),
     }
     Ok(())
+}
+
+/// Answers in a server, for the console. `api` has the permissions of the user.
+pub fn explain(
+    api: apiserver::ApiService,
+    [resource, namespace, name]: [String; 3],
+) -> BoxFuture<'static, Result<Value, Status>> {
+    let objects = Objects { runtime: tokio::runtime::Handle::current(), client: client::in_process(api) };
+    let examine = move || {
+        let failed = |error: anyhow::Error| Status::service_unavailable(format!("{error:#}"));
+        let (kind, examine) = find_kind(&resource).map_err(failed)?;
+        let is_valid =
+            [&name, &namespace].iter().all(|name| name.is_empty() || api::names::subdomain(name).is_empty());
+        match if is_valid { objects.get(kind, &namespace, &name).map_err(failed)? } else { Lookup::Missing } {
+            Lookup::Found(object) => Ok(serde_json::json!(examine(&objects, &object).map_err(failed)?)),
+            Lookup::Missing => Err(Status::not_found("", &resource, &name)),
+            Lookup::Forbidden(message) => Err(Status::failure(403, "Forbidden", message)),
+        }
+    };
+    let caught = move || {
+        api::panics::catch(examine).unwrap_or_else(|_| Err(Status::internal("the examination panicked")))
+    };
+    Box::pin(async {
+        tokio::task::spawn_blocking(caught).await.map_err(|error| Status::internal(error.to_string()))?
+    })
 }
 
 /// Accepts names as kubectl prints and reads them: `deployment.apps`, `deployments`, `deploy`.

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use kube::api::ListParams;
 use serde_json::Value;
 
-use crate::admin::connect::{Target, request};
+use crate::admin::connect::request;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -60,17 +60,12 @@ pub enum Lookup {
 }
 
 pub struct Objects {
-    runtime: tokio::runtime::Runtime,
-    client: kube::Client,
+    /// Runtime with worker threads. The methods block, and must be called outside of it.
+    pub runtime: tokio::runtime::Handle,
+    pub client: kube::Client,
 }
 
 impl Objects {
-    pub fn connect(target: &Target) -> Result<Objects> {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let client = runtime.block_on(async { target.client() })?;
-        Ok(Objects { runtime, client })
-    }
-
     /// `namespace` is ignored for cluster-scoped kinds.
     pub fn get(&self, kind: Kind, namespace: &str, name: &str) -> Result<Lookup> {
         self.send(kind, request("GET", &format!("{}/{name}", kind.path(namespace)), None)?)

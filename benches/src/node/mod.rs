@@ -21,6 +21,7 @@ mod container_runtime;
 mod exec;
 mod footprint;
 mod leftovers;
+mod log_search;
 mod logs;
 mod oci_runtime;
 mod pod_benchmarks;
@@ -64,6 +65,9 @@ pub struct Args {
     /// kube-proxy, to run beside the service proxy. Needs the programs `nft` and `ip`.
     #[arg(long, value_name = "FILE")]
     kube_proxy: Option<PathBuf>,
+    /// Services of `proxy`, with 25 endpoints for every three. With the default, kube-proxy occupies the kernel for minutes.
+    #[arg(long, value_name = "N", default_value_t = 30_000)]
+    services: usize,
 }
 
 /// Benchmark of the node.
@@ -81,17 +85,20 @@ enum NodeBenchmark {
     Runtime,
     /// Measures the log throughput of a container.
     Logs,
+    /// Searches 1 GB of logs, compared with grep.
+    LogSearch,
     /// Changes a Service among 30,000, on a cluster of its own.
     Proxy,
 }
 
-const ALL: [NodeBenchmark; 7] = [
+const ALL: [NodeBenchmark; 8] = [
     NodeBenchmark::Pod,
     NodeBenchmark::Exec,
     NodeBenchmark::Burst,
     NodeBenchmark::Leftovers,
     NodeBenchmark::Runtime,
     NodeBenchmark::Logs,
+    NodeBenchmark::LogSearch,
     NodeBenchmark::Proxy,
 ];
 
@@ -108,7 +115,13 @@ pub async fn run(args: Args) -> Result<()> {
     let program = program(args.program.clone())?;
     let (with_cluster, without_cluster): (Vec<NodeBenchmark>, Vec<NodeBenchmark>) =
         if args.benchmarks.is_empty() { &ALL[..] } else { &args.benchmarks }.iter().partition(|benchmark| {
-            !matches!(benchmark, NodeBenchmark::Runtime | NodeBenchmark::Logs | NodeBenchmark::Proxy)
+            !matches!(
+                benchmark,
+                NodeBenchmark::Runtime
+                    | NodeBenchmark::Logs
+                    | NodeBenchmark::LogSearch
+                    | NodeBenchmark::Proxy
+            )
         });
     let mut table = Table::default();
     if !with_cluster.is_empty() {
@@ -119,6 +132,7 @@ pub async fn run(args: Args) -> Result<()> {
     for benchmark in without_cluster {
         match benchmark {
             NodeBenchmark::Logs => logs::run(&args, &program, &mut table).await?,
+            NodeBenchmark::LogSearch => log_search::run(&args)?,
             NodeBenchmark::Proxy => service_proxy::run(&args, &program).await?,
             _ => container_runtime::run(&args, &program, &mut table).await?,
         }

@@ -34,7 +34,10 @@ pub async fn run(
                 Some(local_node) => leftovers::run(args, local_node, &mut pods, table).await?,
                 None => println!("\nleftovers are not measured: the cluster was not started by `trireme up`"),
             },
-            NodeBenchmark::Runtime | NodeBenchmark::Logs | NodeBenchmark::Proxy => {}
+            NodeBenchmark::Runtime
+            | NodeBenchmark::Logs
+            | NodeBenchmark::LogSearch
+            | NodeBenchmark::Proxy => {}
         }
     }
     Ok(())

@@ -70,7 +70,8 @@ pub async fn run(args: &Args, program: &Path) -> Result<()> {
     change(&mut client, &proxies, PORTS[1]).await?;
     let rates_before = proxies.iter().map(rate).collect::<Result<Vec<_>>>()?;
 
-    let (services, endpoints, changes) = args.size((30_000, 250_000, 100), (30, 250, 4));
+    let (services, endpoints, changes) =
+        args.size((args.services, args.services * 25 / 3, 100), (30, 250, 4));
     let creators = (0..CLIENTS).map(|first| create_services(&cluster, first, services, endpoints));
     futures::future::try_join_all(creators).await?;
     change(&mut client, &proxies, PORTS[0]).await?;

@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Taint;
+use observe::logs::archive::Archive;
+use observe::logs::retention::Retention;
 use tokio::sync::watch;
 
 use crate::contact::neighbours::{MONITOR_GRACE, Neighbours};
@@ -35,6 +37,10 @@ pub struct AgentConfig {
     pub log_links_dir: Option<PathBuf>,
     /// Size at which a container's log file is rotated, and number of files kept.
     pub log_limits: runtime::LogLimits,
+    /// Limits of the logs of removed pods and containers.
+    pub log_retention: Retention,
+    /// Archive to which all logs are copied.
+    pub log_archive: Option<Arc<dyn Archive>>,
     /// Listen address of the agent's HTTPS server; its port is published in the Node object.
     pub listen: SocketAddr,
     /// Serving certificate, updated on renewal. While there is none, connections are refused.

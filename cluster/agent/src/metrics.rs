@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use prometheus::core::Collector;
 use prometheus::{
-    Histogram, HistogramOpts, HistogramVec, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
+    Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
 };
 
 #[derive(Clone)]
@@ -27,6 +27,8 @@ pub struct Metrics {
     pub preemptions: IntCounterVec,
     pub rejections: IntCounterVec,
     pub probes: Arc<Probes>,
+    pub archived_until: IntGauge,
+    pub fenced_pods: IntCounter,
 }
 
 /// Probe results by pod. Removed with their pod, so that the number of time series stays limited.
@@ -147,6 +149,14 @@ impl Metrics {
                 &["reason"],
             )?,
             probes: Arc::default(),
+            fenced_pods: registrar.register(IntCounter::new(
+                "trireme_fenced_pods_total",
+                "Pods that were stopped because the node was isolated and they must not run twice.",
+            )?)?,
+            archived_until: registrar.register(IntGauge::new(
+                "trireme_log_archive_timestamp_seconds",
+                "Time up to which the logs of this node are in the archive; 0 without one.",
+            )?)?,
         })
     }
 

@@ -48,8 +48,14 @@ impl OrphanCleanup {
             known.ok().and_then(Result::ok).unwrap_or_default().into_iter().collect();
         deleted.extend(self.pods.devices.pods());
         deleted.retain(|uid| !live.contains(uid) && !running.contains(uid));
-        let (log_dir, uids) = (self.log_dir.clone(), deleted.clone());
-        let removed = move || logs::files::remove_orphans(&log_dir, |uid| uids.contains(uid));
+        let (log_dir, uids, history) = (self.log_dir.clone(), deleted.clone(), self.pods.log_history.clone());
+        let removed = move || {
+            logs::files::remove_orphans(
+                &log_dir,
+                |uid| uids.contains(uid),
+                |dir| history.retain(dir, |_| true),
+            )
+        };
         if let Ok(Err(error)) = tokio::task::spawn_blocking(removed).await {
             tracing::warn!(%error, "logs of deleted pods not removed");
         }

@@ -8,7 +8,7 @@ use runtime::Runtime;
 
 use crate::blocking;
 use crate::devices::DeviceManager;
-use crate::logs::{self, LogLinks};
+use crate::logs::{self, LogHistory, LogLinks};
 use crate::metrics::Metrics;
 use crate::volumes::Layout;
 use crate::volumes::csi::Csi;
@@ -24,6 +24,7 @@ pub struct PodCleanup {
     pub layout: Layout,
     pub metrics: Metrics,
     pub log_links: LogLinks,
+    pub log_history: LogHistory,
 }
 
 impl PodCleanup {
@@ -48,9 +49,14 @@ impl PodCleanup {
     pub async fn remove_container(&self, id: &str) -> Result<(), String> {
         let log_path = self.runtime.container(id).map(|c| c.log_path);
         self.runtime.remove_container(id).await.map_err(|e| e.to_string())?;
-        let links = self.log_links.clone();
+        let (links, history) = (self.log_links.clone(), self.log_history.clone());
         blocking::run(move || {
-            log_path.iter().try_for_each(|path| logs::files::remove_container(path))?;
+            if let Some((path, pod_dir)) =
+                log_path.as_deref().and_then(|path| Some((path, path.ancestors().nth(2)?)))
+            {
+                history.retain(pod_dir, |file| logs::files::belongs_to(file, path));
+                logs::files::remove_container(path)?;
+            }
             links.remove_dead()
         })
         .await
@@ -62,8 +68,9 @@ impl PodCleanup {
             tracing::warn!(uid, %error, "sandbox not removed");
         }
         let (layout, log_dir, id) = (self.layout.clone(), log_dir.to_owned(), uid.to_owned());
-        let links = self.log_links.clone();
+        let (links, history) = (self.log_links.clone(), self.log_history.clone());
         let removed = blocking::run(move || {
+            history.retain(&log_dir, |_| true);
             // The logs first: those of pods without a directory are never removed.
             logs::files::remove_pod(&log_dir)?;
             layout.remove_pod(&id)?;

@@ -22,7 +22,7 @@ use crate::disk_usage::DiskUsageProvider;
 use crate::env::{self, NodeValues};
 use crate::events::EventRecorder;
 use crate::images::{self, ImageManager, PodImages};
-use crate::logs::LogLinks;
+use crate::logs::{LogHistory, LogLinks};
 use crate::manager::{Fencing, PodManager};
 use crate::metrics::Metrics;
 use crate::node::{Heartbeat, NodeObject, NodeReporter, NodeResources, Reserved, ShutdownManager};
@@ -35,7 +35,7 @@ use crate::pod_worker::{
     ContainerManager, ContainerStopper, EffectExecutor, Prober, SandboxManager, WorkerStarter,
 };
 use crate::pressure::{EvictionManager, Pressures};
-use crate::server::{self, Auth, CpuRates, Relay, Server, StatsProvider};
+use crate::server::{self, Auth, CpuRates, LogSearch, Relay, Server, StatsProvider, UsageHistory};
 use crate::sources::Sources;
 use crate::static_pods::{self, MirrorPods, StaticPods};
 use crate::volumes::csi::Csi;
@@ -80,6 +80,8 @@ struct Agent {
     disk_usage: Arc<DiskUsageProvider>,
     record: Arc<ContactRecord>,
     log_links: LogLinks,
+    log_history: LogHistory,
+    usage_history: UsageHistory,
     resources: NodeResources,
     /// The Node object as last read or written; `None` until it is registered.
     node: watch::Sender<Option<Arc<Node>>>,
@@ -134,6 +136,13 @@ impl Agent {
                 cfg.log_dir.clone(),
             )),
             log_links,
+            log_history: LogHistory::new(
+                cfg.node_name.clone(),
+                cfg.log_dir.clone(),
+                cfg.log_retention,
+                workers.clone(),
+            ),
+            usage_history: UsageHistory::default(),
             record: Arc::new(ContactRecord::open(&cfg.data_dir)),
             resources: NodeResources::new(&runtime.capacity(), cfg.max_pods, reserved, &cfg.eviction),
             images: Arc::new(images),
@@ -170,6 +179,7 @@ impl Agent {
             memory_bytes: self.resources.allocatable("memory"),
         };
         let plugins = [self.devices.registrations(), vec![self.csi.registration()]].concat();
+        let (archive, archived_until) = (cfg.log_archive.as_deref(), &self.metrics.archived_until);
         tokio::select! {
             () = self.node_reporter().run() => ended(shutdown, "node status"),
             () = self.heartbeat().run() => ended(shutdown, "heartbeat"),
@@ -184,6 +194,8 @@ impl Agent {
             () = self.pod_manager(static_pods).run(contact) => ended(shutdown, "pod manager"),
             () = plugin_registry::run(self.layout.registry(), plugins) => ended(shutdown, "plug-in registry"),
             () = self.devices.run(self.workers.clone(), &cfg.node_name) => ended(shutdown, "devices"),
+            () = self.log_history.run(archive, &cfg.data_dir, archived_until) => ended(shutdown, "log history"),
+            () = self.usage_history.run(&self.runtime, &self.workers) => ended(shutdown, "usage history"),
             () = serving => ended(shutdown, "server"),
             () = shutdown.cancelled() => Ok(()),
         }
@@ -208,6 +220,7 @@ impl Agent {
                 disk_usage: self.disk_usage.clone(),
                 volumes,
                 cpu_rates: CpuRates::default(),
+                history: self.usage_history.clone(),
                 node_name: self.cfg.node_name.clone(),
                 version: self.runtime.version(),
                 data_dir: self.cfg.data_dir.clone(),
@@ -216,6 +229,7 @@ impl Agent {
             registry: self.cfg.registry.clone(),
             layout: self.layout.clone(),
             log_dir: self.cfg.log_dir.clone(),
+            log_search: LogSearch::new(self.log_history.clone()),
             relay: Relay { record: self.record.clone(), servers: self.cfg.servers.clone() },
             configz: server::kubelet_config(&self.cfg, &self.network.dns()),
             auth: Auth::new(self.client.clone(), &self.cfg.node_name),
@@ -294,7 +308,7 @@ impl Agent {
             images: self.images.clone(),
             disk_usage: self.disk_usage.clone(),
             data_dir: self.cfg.data_dir.clone(),
-            log_dir: self.cfg.log_dir.clone(),
+            log_history: self.log_history.clone(),
             events: self.events.clone(),
             metrics: self.metrics.clone(),
             pressures: self.pressures.clone(),
@@ -312,6 +326,7 @@ impl Agent {
             layout: self.layout.clone(),
             metrics: self.metrics.clone(),
             log_links: self.log_links.clone(),
+            log_history: self.log_history.clone(),
         });
         PodManager {
             runtime: self.runtime.clone(),
@@ -339,6 +354,7 @@ impl Agent {
                 layout: self.layout.clone(),
                 grace: self.monitor_grace(),
                 fence_grace: self.cfg.timings.fence_grace,
+                fenced_pods: self.metrics.fenced_pods.clone(),
             },
             record: self.record.clone(),
             probes: self.metrics.probes.clone(),

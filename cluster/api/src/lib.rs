@@ -96,7 +96,7 @@ pub mod selector;
 pub mod status;
 pub mod table;
 pub mod user;
-mod value;
+pub mod value;
 
 pub use context::Ctx;
 pub use field::{FieldError, FieldErrorKind};

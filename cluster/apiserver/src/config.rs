@@ -4,11 +4,16 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures::future::BoxFuture;
 use ipnet::IpNet;
+use observe::logs::archive::Archive;
 
 use crate::audit::AuditConfig;
+use crate::in_process::ApiService;
 use pki::Pki;
 use registry::admission::AdmissionConfig;
 
@@ -82,9 +87,18 @@ pub struct Config {
     pub admission: AdmissionConfig,
     /// Audit policy and backends; `None`: no audit events.
     pub audit: Option<AuditConfig>,
+    /// Files of the web console by name; empty: it is disabled, and so are the tokens with which it signs in.
+    pub console: Vec<(&'static str, Bytes)>,
+    /// Archive of container logs that searches include.
+    pub log_archive: Option<Arc<dyn Archive>>,
+    /// Explains what holds an object up.
+    pub explain: Option<Explain>,
     /// Keys and certificates of the cluster.
     pub pki: Pki,
 }
+
+/// Gets the API with the user's permissions, and resource, namespace and name of an object. Returns the response.
+type Explain = fn(ApiService, [String; 3]) -> BoxFuture<'static, Result<serde_json::Value, api::Status>>;
 
 /// Configuration of the token authentication webhook.
 #[derive(Clone, Debug)]
@@ -154,6 +168,9 @@ impl Config {
             encryption_config: None,
             admission: AdmissionConfig::default(),
             audit: None,
+            console: Vec::new(),
+            log_archive: None,
+            explain: None,
             pki,
         }
     }

@@ -46,8 +46,10 @@ mod bootstrap;
 mod call;
 mod config;
 mod connect;
+mod console;
 mod encryption;
 mod fairness;
+mod in_process;
 mod join;
 mod key_reports;
 mod meta;
@@ -68,6 +70,7 @@ mod store_administration;
 mod sub;
 mod verbs;
 mod version;
+mod views;
 
 pub use audit::{
     AuditConfig, AuditError, Batching, LogConfig, Mode as AuditMode, Rotation, Truncation, WebhookConfig,
@@ -76,8 +79,9 @@ pub use authn::AuthenticationError;
 pub use authz::AuthorizationError;
 pub use body::{ApiBody, BoxError};
 pub use config::{Config, TokenReviewVersion, TokenWebhookConfig};
+pub use in_process::ApiService;
 pub use registry::admission::{AdmissionConfig, DefaultTolerations, EventLimits, ImagePolicy};
 pub use registry::webhook::WebhookCredentials;
 pub use routes::non_resource_routes;
-pub use service::{ApiService, Apiserver, start};
+pub use service::{Apiserver, start};
 pub use start_error::StartError;

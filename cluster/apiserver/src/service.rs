@@ -2,17 +2,11 @@
 
 use futures::future::BoxFuture;
 use std::net::SocketAddr;
-use std::sync::Arc;
-use std::task::{Context, Poll};
-use std::time::Instant;
 
-use bytes::Bytes;
-
-use crate::body::{ApiBody, BoxError};
 use crate::bootstrap;
 use crate::config::Config;
-use crate::request::{Peer, RequestBody};
-use crate::server::{Running, Server, handle};
+use crate::in_process::ApiService;
+use crate::server::{Running, service_for};
 use crate::start_error::StartError;
 use api::User;
 
@@ -36,8 +30,7 @@ impl Apiserver {
     /// Returns an in-process client of the API with this identity, without a socket.
     #[must_use]
     pub fn in_process(&self, user: &str, groups: &[&str]) -> ApiService {
-        let user = Arc::new(User::new(user, groups));
-        ApiService { server: self.running.server.clone(), user }
+        service_for(&self.running.server, User::new(user, groups))
     }
 
     /// Returns the DNS names and IP addresses in this server's certificate.
@@ -63,47 +56,4 @@ impl Apiserver {
     pub fn shutdown(self) -> BoxFuture<'static, ()> {
         Box::pin(async { self.running.stop().await })
     }
-}
-
-/// The API as a tower service with a fixed identity. `kube::Client::new` accepts it.
-#[derive(Clone)]
-pub struct ApiService {
-    server: Arc<Server>,
-    user: Arc<User>,
-}
-
-impl<B> tower::Service<http::Request<B>> for ApiService
-where
-    B: http_body::Body<Data = Bytes> + Send + 'static,
-    B::Error: Into<BoxError>,
-{
-    type Response = http::Response<ApiBody>;
-    type Error = BoxError;
-    type Future = BoxFuture<'static, Result<Self::Response, BoxError>>;
-
-    fn poll_ready(&mut self, _cx: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: http::Request<B>) -> Self::Future {
-        let server = self.server.clone();
-        let peer = Peer { address: None, user: Some((*self.user).clone()), front_proxy: None, shown: None };
-        let (parts, body) = request.into_parts();
-        answer(server, parts, RequestBody::new(body), peer)
-    }
-}
-
-/// Separate from the generic `call`, whose code is generated again in each calling crate.
-fn answer(
-    server: Arc<Server>,
-    parts: http::request::Parts,
-    body: RequestBody,
-    peer: Peer,
-) -> BoxFuture<'static, Result<http::Response<ApiBody>, BoxError>> {
-    Box::pin(async move {
-        let (services, method, start) = (server.services.clone(), parts.method.clone(), Instant::now());
-        let reply = handle(server, parts, body, peer, None).await;
-        services.metrics.client.observe(&method, reply.status(), start.elapsed());
-        Ok(reply)
-    })
 }

@@ -23,6 +23,7 @@
 #![forbid(unsafe_code)]
 
 mod authority;
+mod certificate_token;
 mod change;
 mod client_certificate;
 mod der;
@@ -52,6 +53,7 @@ mod tls;
 mod token;
 mod verify;
 
+pub use certificate_token::CERTIFICATE_TOKEN;
 pub use change::{KeyUpdate, NewKeys};
 pub use client_certificate::{ClientCertificate, ClientTrust};
 pub use error::PkiError;

@@ -24,4 +24,6 @@ pub struct RequestContext {
     pub waited: WaitTime,
     /// CPU load of the request.
     pub load: Load,
+    /// `None` while tracing is off.
+    pub span: Option<Box<observe::trace::Span>>,
 }

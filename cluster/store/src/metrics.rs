@@ -31,6 +31,7 @@ pub(crate) struct Metrics {
     pub revision: IntGauge,
     pub objects: IntGauge,
     pub bytes: IntGauge,
+    pub max_bytes: IntGauge,
     pub history_bytes: IntGauge,
     pub history_revisions: IntGauge,
     pub history_seconds: IntGauge,
@@ -89,6 +90,10 @@ impl Metrics {
             revision: make.gauge("trireme_store_revision", "Newest revision on this member")?,
             objects: make.gauge("trireme_store_objects", "Number of objects")?,
             bytes: make.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Bytes of all objects")?,
+            max_bytes: make.gauge(
+                "etcd_server_quota_backend_bytes",
+                "Limit of this member for the bytes of all objects",
+            )?,
             history_bytes: make
                 .gauge("trireme_store_history_bytes", "Bytes referenced only by the history")?,
             history_revisions: make

@@ -46,6 +46,7 @@ const LOG_CACHE_BYTES: usize = 8 << 20;
 pub(crate) async fn open(cfg: StoreConfig, env: Environment) -> Result<Arc<Components>, OpenError> {
     check(&cfg)?;
     let metrics = Metrics::new(&cfg.registry).map_err(|e| OpenError::Config { problem: e.to_string() })?;
+    metrics.max_bytes.set(cfg.limits.total_bytes.try_into().unwrap_or(i64::MAX));
     let files = {
         let (cfg, env, metrics) = (cfg.clone(), env.clone(), metrics.clone());
         let blocking = env.blocking.clone();

@@ -7,9 +7,10 @@
 //! credentials without interruption. An annotation of the Node lists the trusted CAs and the certificates in use; the
 //! rotation of the CAs waits for it.
 //!
-//! - `files`: storage; `request`: certificate signing requests; this file: renewal
+//! - `files`: storage; `request`: certificate signing requests; `metrics`; this file: renewal
 
 mod files;
+mod metrics;
 mod request;
 
 use std::net::IpAddr;
@@ -30,6 +31,7 @@ use tokio_util::sync::CancellationToken;
 
 use files::CertificateInfo;
 pub use files::{Credentials, FilesError, Identity, load};
+pub use metrics::CertificateMetrics;
 pub use request::RequestError;
 use request::{CLIENT, SERVING, obtain};
 
@@ -42,6 +44,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// Longest interval between two checks of the certificates' expiry, because the clock may be set.
 const MAX_CHECK_INTERVAL: Duration = Duration::from_secs(6 * 3600);
+const METRICS_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Error of obtaining a node's credentials.
 #[derive(Debug, thiserror::Error)]
@@ -103,6 +106,7 @@ pub struct CertificateManager {
     /// Receives new certificates for the agent's HTTPS server.
     pub serving: watch::Sender<Option<ServingIdentity>>,
     pub credentials: Credentials,
+    pub metrics: CertificateMetrics,
 }
 
 /// Certificates for the agent's HTTPS server; `None` before the first serving certificate is issued.
@@ -156,8 +160,15 @@ impl CertificateManager {
                     pause
                 }
             };
+            let update_metrics = async {
+                loop {
+                    self.metrics.update(&self.credentials);
+                    tokio::time::sleep(METRICS_INTERVAL).await;
+                }
+            };
             let bundle = tokio::select! {
                 bundle = next_bundle(&mut changes) => bundle,
+                () = update_metrics => continue,
                 () = tokio::time::sleep(sleep) => continue,
             };
             if let Err(error) = self.set_ca(bundle) {
@@ -196,14 +207,15 @@ impl CertificateManager {
         let now = Timestamp::now();
         let issuing = files::describe_all(&self.credentials.ca_pem)?.swap_remove(0).subject;
         if is_due(&self.credentials.client.info()?, &issuing, now) {
-            self.credentials.client = obtain(&self.client, &self.node_name, &CLIENT, &[]).await?;
+            let identity = obtain(&self.client, &self.node_name, &CLIENT, &[]).await;
+            self.credentials.client = identity.inspect_err(|_| self.metrics.renew_errors[0].inc())?;
             self.publish()?;
             tracing::info!("the node has a new client certificate");
         }
         let serving = self.credentials.serving.as_ref().map(Identity::info).transpose()?;
         if serving.is_none_or(|certificate| is_due(&certificate, &issuing, now)) {
-            let identity = obtain(&self.client, &self.node_name, &SERVING, &self.addresses).await?;
-            self.credentials.serving = Some(identity);
+            let identity = obtain(&self.client, &self.node_name, &SERVING, &self.addresses).await;
+            self.credentials.serving = Some(identity.inspect_err(|_| self.metrics.renew_errors[1].inc())?);
             self.publish()?;
             tracing::info!("the node has a new serving certificate");
         }

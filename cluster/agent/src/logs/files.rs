@@ -31,22 +31,31 @@ pub fn remove_pod(dir: &Path) -> io::Result<()> {
 
 /// Removes the logs of one container: the file at `path`, and the files rotated from it.
 pub fn remove_container(path: &Path) -> io::Result<()> {
-    let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else { return Ok(()) };
-    let rotated = format!("{}.", name.to_string_lossy());
-    for entry in entries(dir)? {
-        if entry.file_name() == name || entry.file_name().to_string_lossy().starts_with(&rotated) {
-            std::fs::remove_file(entry.path())?;
-        }
-    }
-    Ok(())
+    let Some(dir) = path.parent() else { return Ok(()) };
+    entries(dir)?
+        .iter()
+        .map(std::fs::DirEntry::path)
+        .filter(|file| belongs_to(file, path))
+        .try_for_each(std::fs::remove_file)
 }
 
-/// Removes the logs of deleted pods. Other agents and kubelets may have theirs in the same directory.
-pub fn remove_orphans(base: &Path, is_deleted: impl Fn(&str) -> bool) -> io::Result<()> {
+/// Returns whether a file is the log at `path`, or was rotated from it.
+pub fn belongs_to(file: &Path, path: &Path) -> bool {
+    file == path || file.with_extension("") == path
+}
+
+/// Removes the logs of deleted pods, each after a call of `retain`. Other agents and kubelets may have theirs in the same
+/// directory.
+pub fn remove_orphans(
+    base: &Path,
+    is_deleted: impl Fn(&str) -> bool,
+    retain: impl Fn(&Path),
+) -> io::Result<()> {
     for entry in entries(base)? {
         let name = entry.file_name().to_string_lossy().into_owned();
         let uid = name.splitn(3, '_').nth(2);
         if uid.is_some_and(&is_deleted) {
+            retain(&entry.path());
             remove_pod(&entry.path())?;
         }
     }
@@ -78,9 +87,9 @@ mod tests {
         for name in ["ns_a_1", "ns_b_2", "other"] {
             std::fs::create_dir_all(dir.path().join(name).join("c")).unwrap();
         }
-        remove_orphans(dir.path(), |uid| uid == "2").unwrap();
+        remove_orphans(dir.path(), |uid| uid == "2", |_| ()).unwrap();
         assert_eq!(names(dir.path()), ["ns_a_1", "other"]);
-        assert!(remove_orphans(&dir.path().join("none"), |_| true).is_ok());
+        assert!(remove_orphans(&dir.path().join("none"), |_| true, |_| ()).is_ok());
     }
 
     #[test]
@@ -99,7 +108,7 @@ mod tests {
             assert_eq!(std::fs::read_to_string(new.join(pod).join("c/0.log")).unwrap(), "line");
         }
         remove_pod(&new.join("ns_a_1")).unwrap();
-        remove_orphans(&new, |uid| uid == "2").unwrap();
+        remove_orphans(&new, |uid| uid == "2", |_| ()).unwrap();
         assert_eq!((names(&old), names(&new)), (vec![], vec!["ns_c_3".to_owned()]));
     }
 

@@ -3,14 +3,17 @@
 //! - this file: records and their selection (pure)
 //! - `follow`: reads a growing file without polling
 //! - `files`: removal of log files; `links`: links through which log collectors find them
+//! - `history`: logs of removed pods, and the archive
 
 pub mod files;
 mod follow;
+mod history;
 mod links;
 
 use jiff::Timestamp;
 
 pub use follow::stream;
+pub use history::{LogHistory, WRITE_DELAY};
 pub use links::LogLinks;
 
 /// Record of a log file.

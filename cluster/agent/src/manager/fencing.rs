@@ -28,6 +28,7 @@ pub struct Fencing {
     pub grace: MonitorGrace,
     /// Grace period of the pods that are stopped.
     pub fence_grace: Duration,
+    pub fenced_pods: prometheus::IntCounter,
 }
 
 impl Fencing {
@@ -55,6 +56,7 @@ impl Fencing {
             tracing::warn!(pod = %spec::display(&state.pod),
                 "stopping a pod that must not run twice: it may have been replaced on another node");
             self.layout.set_fenced(state.uid(), true);
+            self.fenced_pods.inc();
             worker.send(Input::Fenced { grace_s: self.fence_grace.as_secs() as i64 });
         }
         next

@@ -1,7 +1,7 @@
 //! Pod workers: one for each pod. They execute the effects that the pod's state machine requests, return the results as
 //! inputs, and publish the pod's state.
 //!
-//! - `worker`: one pod's loop; `context`: what belongs to the pod; `effects`: execution of one effect
+//! - `worker`: one pod's loop; `context`: what belongs to the pod; `effects`: execution of one effect; `trace`: its span
 //! - `sandbox`, `container`, `stop`, `resize`: sandboxes and containers; `exit`: termination status; `prober`: probes
 
 mod container;
@@ -12,6 +12,7 @@ mod prober;
 mod resize;
 mod sandbox;
 mod stop;
+mod trace;
 mod worker;
 
 pub use container::ContainerManager;

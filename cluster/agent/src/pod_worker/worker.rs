@@ -232,7 +232,11 @@ impl Worker {
                 other => {
                     let (shared, context) = (self.shared.clone(), self.context.clone());
                     let state = self.state.clone();
-                    self.tasks.spawn(async move { shared.executor.execute(&context, &state, other).await });
+                    self.tasks.spawn(async move {
+                        let work = super::trace::begin(&state, &other);
+                        shared.executor.execute(&context, &state, other).await;
+                        work.inspect(|work| work.end(&state));
+                    });
                 }
             }
         }

@@ -24,6 +24,7 @@ use tokio::sync::watch;
 use crate::disk_usage::DiskUsageProvider;
 use crate::events::EventRecorder;
 use crate::images::ImageManager;
+use crate::logs::LogHistory;
 use crate::metrics::Metrics;
 use crate::pod::input::Input;
 use crate::pod::spec::Role;
@@ -73,8 +74,7 @@ pub struct EvictionManager {
     pub disk_usage: Arc<DiskUsageProvider>,
     /// Data directory of the agent.
     pub data_dir: PathBuf,
-    /// Directory of all container logs.
-    pub log_dir: PathBuf,
+    pub log_history: LogHistory,
     pub events: EventRecorder,
     pub metrics: Metrics,
     pub pressures: watch::Sender<Pressures>,
@@ -152,7 +152,7 @@ impl EvictionManager {
         self.events.node(true, "EvictionThresholdMet", format!("Attempting to reclaim {resource}"));
         if signal.is_disk() {
             let removed =
-                reclaim::remove_unused(&self.runtime, &self.workers, &self.images, &self.log_dir).await;
+                reclaim::remove_unused(&self.runtime, &self.workers, &self.images, &self.log_history).await;
             if removed || plan::is_relieved(&self.settings, &self.observe()) {
                 return Relief::Reclaimed;
             }

@@ -1,34 +1,37 @@
-//! Frees disk space before any pod is evicted: removes dead containers of ended pods, and unused images.
+//! Frees disk space before any pod is evicted: removes retained logs, dead containers of ended pods, and unused images.
 
 use std::path::Path;
 
+use observe::logs::retention::Retention;
 use runtime::Runtime;
 
 use crate::images::{self, ImageManager};
+use crate::logs::LogHistory;
 use crate::pod::spec;
 use crate::pod::state::Stage;
 use crate::pod::workers::{PodView, PodWorkers};
 use crate::{container_spec, logs};
 
 /// Removes unused data. Returns whether there was any. Errors are only logged: the next check shows whether it was
-/// enough. `log_dir`: directory of all container logs.
+/// enough.
 pub async fn remove_unused(
     runtime: &Runtime,
     workers: &PodWorkers,
     images: &ImageManager,
-    log_dir: &Path,
+    history: &LogHistory,
 ) -> bool {
+    let had_logs = history.trim(Retention::NONE).await;
     let count = || (runtime.containers().len(), runtime.images().len());
     let before = count();
     for view in workers.views().iter().filter(|view| view.state.stage == Stage::Finished) {
-        remove_dead_containers(runtime, log_dir, view).await;
+        remove_dead_containers(runtime, &history.log_dir, view).await;
     }
     images::gc::remove_unused(images).await;
     // Data that is still being deleted would look like a reason to evict a pod.
     if let Err(error) = runtime.free_removed().await {
         tracing::warn!(%error, "files of removed containers and images not deleted");
     }
-    count() < before
+    had_logs || count() < before
 }
 
 /// Removes an ended pod's containers and logs. Its status remains.

@@ -2,7 +2,7 @@
 //!
 //! - this file: connections and routes; `tls`: validity of client certificates; `limits`: connection and session
 //!   limits; `auth`: authentication and authorization; `response`: response bodies and query parameters
-//! - `container_logs`; `exec`: exec and attach; `remote_command`: their data, independent of the transport; `ws` and
+//! - `container_logs`; `log_search`; `exec`: exec and attach; `remote_command`: their data, independent of the transport; `ws` and
 //!   `spdy`: the two transports; `port_forward` and `dial`: ports of pods
 //! - `relay`: connections of other nodes to the API servers
 //! - `local_volumes`: directories for the cluster's provisioner
@@ -16,6 +16,7 @@ mod exec;
 mod info;
 mod limits;
 mod local_volumes;
+mod log_search;
 mod port_forward;
 mod relay;
 mod remote_command;
@@ -51,12 +52,13 @@ use auth::Caller;
 pub use configz::kubelet_config;
 pub use limits::Limits;
 use limits::{ConnectionSlot, SessionGuard};
+pub use log_search::LogSearch;
 pub use relay::Relay;
 use response::{Body, Query, json, text};
-pub use stats::{CpuRates, StatsProvider};
+pub use stats::{CpuRates, StatsProvider, UsageHistory};
 use tls::{ClientCertificate, Tls};
 
-const PATHS: [&str; 14] = [
+const PATHS: [&str; 15] = [
     "attach",
     "configz",
     "contact",
@@ -65,6 +67,7 @@ const PATHS: [&str; 14] = [
     "exec",
     "healthz",
     "localVolumes",
+    "logSearch",
     "metrics",
     "pods",
     "portForward",
@@ -91,6 +94,7 @@ pub struct Server {
     pub layout: Layout,
     /// Directory of all container logs.
     pub log_dir: PathBuf,
+    pub log_search: LogSearch,
     pub relay: Relay,
     /// Response of `/configz`, see [`kubelet_config`].
     pub configz: Value,
@@ -225,6 +229,8 @@ impl Server {
             (&Method::PUT | &Method::DELETE, "localVolumes") => {
                 local_volumes::serve(&self.layout, request.method(), &parts).await
             }
+            (&Method::GET, "stats") if parts.get(1) == Some(&"history") => self.usage_history(&query),
+            (&Method::GET, "logSearch") => self.log_search.serve(request.uri()),
             (&Method::GET, "containerLogs") => container_logs::serve(self, &parts, &query).await,
             (&Method::GET | &Method::POST, "exec" | "attach" | "portForward") => {
                 let pod = parts.get(1..3).unwrap_or_default().join("/");
@@ -265,6 +271,19 @@ impl Server {
         let long_running = matches!(path, "exec" | "attach" | "portForward");
         let labels = [method, path, "readwrite", if long_running { "true" } else { "false" }];
         self.metrics.http_requests.with_label_values(&labels).inc();
+    }
+
+    /// Returns the usage of the pod in the query, or else of the node.
+    fn usage_history(&self, query: &Query) -> Response<Body> {
+        let Some(name) = query.get("pod") else { return json(&self.stats.history.points("")) };
+        let pod = self
+            .workers
+            .find(query.get("namespace").unwrap_or_default(), name, None)
+            .map(|worker| worker.pod());
+        json(
+            &pod.and_then(|pod| Some(self.stats.history.points(pod.metadata.uid.as_ref()?)))
+                .unwrap_or_default(),
+        )
     }
 
     async fn metrics(&self, parts: &[&str]) -> Response<Body> {

@@ -110,6 +110,16 @@ async fn authenticate_credentials(authn: &Arc<Authn>, request: &Request) -> Resu
         })?,
     };
     match token {
+        // Not among the token authenticators: TokenReviews must not accept it.
+        Some(token)
+            if authn.settings.accepts_certificate_tokens && token.starts_with(pki::CERTIFICATE_TOKEN) =>
+        {
+            let user = authn.pki.user_of_certificate_token(&token, rustls_pki_types::UnixTime::now());
+            user.map(User::authenticated).map_err(|why| {
+                tracing::debug!(why, "rejected the token of a certificate");
+                Status::unauthorized()
+            })
+        }
         Some(token) => {
             let found = authenticate_token(authn, &token, &[]).await?;
             if let Some(stale) = found.stale {

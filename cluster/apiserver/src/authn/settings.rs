@@ -69,6 +69,8 @@ pub(crate) struct Settings {
     /// Accepted issuers of service-account tokens: the first one signs new tokens. They are also the audiences of this
     /// API.
     pub issuers: Vec<String>,
+    /// Accepts the tokens with which the console signs in for a kubeconfig.
+    pub accepts_certificate_tokens: bool,
 }
 
 /// Authenticators and their state, used by every request.

@@ -3,12 +3,16 @@
 
 mod discovery;
 mod health;
+mod object_metrics;
+mod targets;
 mod zpages;
 
 pub(crate) use discovery::{
     core_versions, group, groups, openapi_v2, openapi_v3, openapi_v3_index, resources,
 };
 pub(crate) use health::health;
+pub(crate) use object_metrics::object_metrics;
+pub(crate) use targets::targets;
 pub(crate) use zpages::{flagz, statusz};
 
 use std::collections::BTreeSet;
@@ -49,6 +53,7 @@ pub(crate) async fn metrics(services: &Arc<Services>) -> Result<Reply, Status> {
     let serving = services.served.get();
     let stored = serving.registry.iter().filter(|r| r.is_stored());
     let counts = stored.map(|resource| (&**resource, view.count(&resource.key_prefix())));
+    services.metrics.certificates.update(&view, services.store.status().id);
     let fairness = &services.fairness;
     metrics_reply(services.metrics.render(fairness.executing(), fairness.queued(), counts))
 }

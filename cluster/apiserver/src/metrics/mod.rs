@@ -2,8 +2,9 @@
 //! input.
 //!
 //! `labels`: labels of requests; `process`: usage of this process; `health`: results of health checks; `client`: requests
-//! of controllers and scheduler
+//! of controllers and scheduler; `certificates`: their expiry and rotation
 
+mod certificates;
 mod client;
 mod health;
 mod labels;
@@ -20,6 +21,7 @@ use prometheus::{
     Encoder, HistogramOpts, HistogramVec, IntCounterVec, IntGaugeVec, Opts, Registry, TextEncoder,
 };
 
+use self::certificates::CertificateMetrics;
 use self::client::ClientMetrics;
 use self::health::HealthMetrics;
 use self::labels::{long_running_verb, values};
@@ -47,6 +49,7 @@ pub(crate) struct Metrics {
     registry: Registry,
     pub(crate) health: HealthMetrics,
     pub(crate) client: ClientMetrics,
+    pub(crate) certificates: CertificateMetrics,
     requests: RequestMetrics,
     in_flight: IntGaugeVec,
     in_queue: IntGaugeVec,
@@ -148,6 +151,7 @@ impl Metrics {
         let metrics = Self {
             registry: registry.clone(),
             health: HealthMetrics::new(started)?,
+            certificates: CertificateMetrics::new(registry)?,
             client: ClientMetrics::new(registry, address)?,
             requests: RequestMetrics::new(registry)?,
             in_flight: IntGaugeVec::new(

@@ -2,14 +2,17 @@
 //!
 //! - `endpoint`: an address; `target`: resolves the agent of a node, the address of a pod, an endpoint of a service;
 //!   `address`: addresses that users may reach
-//! - `dial`: connects; `routes`: agents through which pods are reached
+//! - `dial`: connects; `get`: requests to agents; `routes`: agents through which pods are reached
 
 mod address;
 mod dial;
 mod endpoint;
+mod get;
 mod routes;
 mod target;
 
 pub(crate) use dial::{Agents, insecure_tls};
 pub(crate) use endpoint::Endpoint;
-pub(crate) use target::{ProxyName, agent_endpoint, agent_of_pod, node_target, pod_target, service_target};
+pub(crate) use target::{
+    ProxyName, agent_of_node, agent_of_pod, node_target, pod_target, reachable_agent, service_target,
+};

@@ -29,6 +29,17 @@ pub(crate) fn agent_of_node(view: &View, name: &str) -> Result<Endpoint, Status>
     agent_endpoint(name, &node.parse()?)
 }
 
+/// Returns the agent of a node, or the reason why a request to it would fail.
+pub(crate) fn reachable_agent(view: &View, name: &str) -> Result<Endpoint, String> {
+    let node = view.get(&format!("/core/nodes/{name}")).ok_or("it does not exist")?;
+    let node: Value = node.parse().map_err(|error| error.to_string())?;
+    let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
+    if conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "Unknown") {
+        return Err("it is unreachable".to_owned());
+    }
+    agent_endpoint(name, &node).map_err(|status| status.message)
+}
+
 /// Returns the agent described by the status of a Node.
 pub(crate) fn agent_endpoint(name: &str, node: &Value) -> Result<Endpoint, Status> {
     let address = |kind: &str| {

@@ -3,6 +3,8 @@
 use api::Status;
 use http::Method;
 
+use super::view::{self, View};
+
 /// Attributes of a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RequestInfo {
@@ -24,6 +26,8 @@ pub(crate) struct RequestInfo {
     pub name: String,
     /// Path after the subresource (the path behind a proxy), with its leading slash.
     pub rest: String,
+    /// The request is for a view. The other fields name the object that it is authorized as.
+    pub view: Option<View>,
     /// No route can match: a path segment is empty, or a path for watches is used for another verb.
     no_route: bool,
 }
@@ -70,6 +74,7 @@ impl RequestInfo {
         let (group, version, mut rest) = match segments.as_slice() {
             ["api", version, rest @ ..] if !rest.is_empty() => ("", *version, rest),
             ["apis", group, version, rest @ ..] if !rest.is_empty() => (*group, *version, rest),
+            ["trireme", "v1", rest @ ..] if plain.verb == "get" => return plain.with_view(rest),
             _ => return plain,
         };
         let mut info = Self {
@@ -107,6 +112,15 @@ impl RequestInfo {
         info.no_route =
             path[..path.len() - info.rest.len()].contains("//") || is_watch_path && info.verb != "watch";
         info
+    }
+
+    /// `segments`: those after `/trireme/v1`.
+    fn with_view(self, segments: &[&str]) -> Self {
+        let Some((view, namespace, object)) = view::parse(segments) else { return self };
+        let [group, resource, name, subresource] = object.map(decoded);
+        let version = if view == View::Usage { "v1beta1" } else { "v1" }.to_owned();
+        let (namespace, view) = (decoded(namespace), Some(view));
+        Self { is_resource: true, group, version, namespace, resource, subresource, name, view, ..self }
     }
 
     fn set_collection_verb(&mut self, watch: bool, field_name: Option<&str>) {

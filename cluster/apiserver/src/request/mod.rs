@@ -4,11 +4,13 @@ mod body;
 mod info;
 mod negotiate;
 mod query;
+mod view;
 
 pub(crate) use body::RequestBody;
 pub(crate) use info::RequestInfo;
 pub(crate) use negotiate::{MediaType, Negotiated, Representation, ResponseKind, ZPage};
 pub(crate) use query::{Query, VersionMatch};
+pub(crate) use view::View;
 
 use registry::authorization::{Attributes, Decision, Target};
 use registry::request_context::RequestContext;

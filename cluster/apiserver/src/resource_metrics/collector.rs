@@ -5,17 +5,12 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::future::join_all;
-use http::header::HOST;
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::usage::{NodeUsage, Reading};
-use crate::body::BoxError;
 use crate::nodes::{Agents, Endpoint};
 
 /// Time for which the usage of a node is served without asking it again.
@@ -145,27 +140,7 @@ impl Collector {
     async fn read(&self, agent: &Endpoint) -> Result<Reading, String> {
         // The semaphore is never closed.
         let _permit = self.reads.acquire().await;
-        match timeout(READ_TIMEOUT, self.get(agent)).await {
-            Ok(Ok(body)) => Ok(Reading::parse(&String::from_utf8_lossy(&body))),
-            Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err(format!("no response within {} s", READ_TIMEOUT.as_secs())),
-        }
-    }
-
-    async fn get(&self, agent: &Endpoint) -> Result<Bytes, BoxError> {
-        let stream = self.agents.connect_agent(agent).await.map_err(|status| status.message)?;
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        let host = pki::https::authority(&agent.host, agent.port);
-        let request =
-            http::Request::get("/metrics/resource").header(HOST, host).body(Empty::<Bytes>::new())?;
-        let exchange = async move {
-            let response = sender.send_request(request).await?;
-            if !response.status().is_success() {
-                return Err(format!("{} returned {}", agent.what, response.status()).into());
-            }
-            Ok(Limited::new(response.into_body(), MAX_RESPONSE_BYTES).collect().await?.to_bytes())
-        };
-        // The connection ends when the exchange drops its sender; its errors reach the exchange, too.
-        tokio::join!(exchange, connection).0
+        let body = self.agents.read(agent, "/metrics/resource", MAX_RESPONSE_BYTES, READ_TIMEOUT).await?;
+        Ok(Reading::parse(&String::from_utf8_lossy(&body)))
     }
 }

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use super::collector::{Collector, Measured};
 use super::documents::{self, GROUP, Item};
 use super::usage::NodeUsage;
-use crate::nodes::{Endpoint, agent_endpoint};
+use crate::nodes::{Endpoint, reachable_agent};
 use crate::reply::{self, Reply};
 use crate::request::{Negotiated, Representation, Request, ResponseKind};
 
@@ -126,18 +126,9 @@ fn select(view: &View, resource: &Resource, request: &Request) -> Result<Vec<Sub
 
 /// Returns the agents of the subjects' nodes, and the reasons for nodes that are not asked.
 fn agents_of(view: &View, subjects: &[Subject]) -> (Vec<(String, Endpoint)>, BTreeMap<String, Measured>) {
-    let agent = |name: &str| {
-        let node = view.get(&format!("/core/nodes/{name}")).ok_or("it does not exist")?;
-        let node: Value = node.parse().map_err(|error| error.to_string())?;
-        let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
-        if conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "Unknown") {
-            return Err("it is unreachable".to_owned());
-        }
-        agent_endpoint(name, &node).map_err(|status| status.message)
-    };
     let (mut agents, mut unreachable) = (Vec::new(), BTreeMap::new());
     for name in subjects.iter().map(|subject| &subject.node).collect::<BTreeSet<_>>() {
-        match agent(name) {
+        match reachable_agent(view, name) {
             Ok(agent) => agents.push((name.clone(), agent)),
             Err(why) => drop(unreachable.insert(name.clone(), Err(why))),
         }

@@ -4,21 +4,40 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use api::{Resource, Status};
+use api::{Resource, Status, User};
 use http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE, HeaderValue};
 use http::request::Parts;
+use observe::trace::Span;
 
 use super::Server;
 use crate::audit::Audited;
+use crate::in_process::ApiService;
 use crate::metrics::{self, Outcome, RequestLabels};
 use crate::reply::{self, Reply};
 use crate::request::{Negotiated, Peer, Query, Request, RequestBody, RequestInfo, StageResults};
-use crate::{audit, authn, authz, fairness, routes};
+use crate::{audit, authn, authz, console, fairness, routes, views};
 use registry::offload;
 use registry::request_context::RequestContext;
 
 /// Kubernetes' message.
 const PANIC_MESSAGE: &str = "This request caused apiserver to panic. Look in the logs for details.";
+
+/// Returns an in-process client with this identity.
+pub(crate) fn service_for(server: &Arc<Server>, user: User) -> ApiService {
+    let server = server.clone();
+    ApiService(Arc::new(move |parts, body| {
+        let (server, peer) = (
+            server.clone(),
+            Peer { address: None, user: Some(user.clone()), front_proxy: None, shown: None },
+        );
+        Box::pin(async move {
+            let (services, method, start) = (server.services.clone(), parts.method.clone(), Instant::now());
+            let reply = handle(server, parts, body, peer, None).await;
+            services.metrics.client.observe(&method, reply.status(), start.elapsed());
+            Ok(reply)
+        })
+    }))
+}
 
 /// Answers one request.
 pub(crate) async fn handle(
@@ -28,6 +47,9 @@ pub(crate) async fn handle(
     peer: Peer,
     upgrade: Option<hyper::upgrade::OnUpgrade>,
 ) -> Reply {
+    if let Some(file) = console::serve(&server.services.cfg.console, &parts.method, parts.uri.path()) {
+        return file;
+    }
     let start = Instant::now();
     let query = Query::parse(parts.uri.query());
     let name = query.name_in_field_selector();
@@ -38,7 +60,7 @@ pub(crate) async fn handle(
     let header = |name| parts.headers.get(name).cloned();
     let (accept, encodings) = (header(ACCEPT), header(ACCEPT_ENCODING));
     let audit_id = audit::audit_id(&parts.headers);
-    let context = new_context(&info, &query);
+    let context = new_context(&parts, &info, &query);
     let request = Request {
         method: parts.method,
         authority: parts.uri.authority().cloned(),
@@ -75,6 +97,7 @@ pub(crate) async fn handle(
         Some(what) => audit::record_panic(&audited, &record, &stage_results, &what).await,
     }
     unanswered.end();
+    end_span(&record, &stage_results, &reply);
     if record.is_resource {
         reply::compress(&mut reply, header_text(encodings.as_ref()));
     }
@@ -98,13 +121,24 @@ fn metric_labels(server: &Server, parts: &Parts, info: &Arc<RequestInfo>, query:
     }
 }
 
-fn new_context(info: &RequestInfo, query: &Query) -> RequestContext {
+fn new_context(parts: &Parts, info: &RequestInfo, query: &Query) -> RequestContext {
     RequestContext {
         verb: info.verb,
         field_manager: query.get("fieldManager").to_owned(),
         field_validation: query.get("fieldValidation").to_owned(),
+        span: Span::of_request(|| header_text(parts.headers.get("traceparent"))),
         ..RequestContext::default()
     }
+}
+
+/// Anonymous clients cannot fill the collector.
+fn end_span(info: &RequestInfo, results: &StageResults, reply: &Reply) {
+    let span = results.context.span.as_ref().filter(|span| span.is_sampled());
+    let user = results.user.get().filter(|user| user.name != User::anonymous().name);
+    let (Some(span), Some(user)) = (span, user) else { return };
+    let name = format!("{} {}/{}", info.verb, info.resource, info.subresource);
+    let attributes = [("url.path", &*info.path), ("user.name", &user.name)];
+    span.end(name.trim_end_matches(['/', ' ']).to_owned(), &attributes, Some(reply.status().as_u16()));
 }
 
 fn header_text(header: Option<&HeaderValue>) -> &str {
@@ -112,11 +146,17 @@ fn header_text(header: Option<&HeaderValue>) -> &str {
 }
 
 /// Answers the request within the timeout of the client or the server.
-async fn run_with_timeout(server: &Server, audited: &Audited, request: Request) -> Result<Reply, Status> {
+async fn run_with_timeout(
+    server: &Arc<Server>,
+    audited: &Audited,
+    request: Request,
+) -> Result<Reply, Status> {
     request.info.check()?;
     let max_timeout = server.services.cfg.request_timeout;
     // Requests between servers and about the store take as long as the store needs.
-    if request.info.is_long_running() || request.info.path.starts_with("/trireme/") {
+    if request.info.is_long_running()
+        || (request.info.view.is_none() && request.info.path.starts_with("/trireme/"))
+    {
         return run_stages(server, audited, request, max_timeout).await;
     }
     let limit = request.query.timeout()?.filter(|requested| *requested < max_timeout).unwrap_or(max_timeout);
@@ -134,7 +174,7 @@ async fn run_with_timeout(server: &Server, audited: &Audited, request: Request) 
 }
 
 async fn run_stages(
-    server: &Server,
+    server: &Arc<Server>,
     audited: &Audited,
     request: Request,
     limit: Duration,
@@ -152,7 +192,13 @@ async fn run_stages(
     server.stages.observe("authorize", start);
     let is_watch = permitted.request.info.verb == "watch";
     // Boxed, so that the verbs' state does not enlarge the futures around it.
-    let reply = Box::pin(routes::dispatch(services, &server.aggregation, permitted)).await?;
+    let reply = match permitted.request.info.view {
+        None => Box::pin(routes::dispatch(services, &server.aggregation, permitted)).await?,
+        Some(view) => {
+            let api = service_for(server, permitted.user.clone());
+            Box::pin(views::serve(services, view, permitted, api)).await?
+        }
+    };
     Ok(match seat {
         // The initial part of a watch is over: further events arrive at the rate of changes.
         Some(seat) if !is_watch => reply.map(|body| seat.hold_until_sent(body)),

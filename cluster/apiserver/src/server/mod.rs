@@ -7,7 +7,7 @@ mod handle;
 mod identity_lease;
 mod key_rotation;
 
-pub(crate) use handle::handle;
+pub(crate) use handle::{handle, service_for};
 
 use std::sync::Arc;
 

@@ -40,6 +40,7 @@ pub(crate) async fn bind_pod(call: &Call) -> Result<Reply, Status> {
     writer
         .attempt(|view| async move {
             let old = Stored::read(&view, &write.key(name))?.ok_or_else(|| write.not_found(name))?;
+            registry::pipeline::join_trace(write, &old.value);
             let next = assign_node(old.value, binding, name, target)?;
             writer.overwrite(write, &old.object, next).await.map_err(Failure::conflict_as_final)
         })

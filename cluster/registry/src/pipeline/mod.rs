@@ -11,12 +11,14 @@ mod create;
 mod delete;
 mod owners;
 mod stages;
+mod trace;
 
 pub use change::{ObjectRef, server_write};
 pub use commit::Committed;
 pub use create::{generates_name, refuse_terminating};
 pub use delete::Deleted;
 pub use stages::{Decoded, Valid};
+pub use trace::join_trace;
 
 use std::sync::Arc;
 

@@ -76,6 +76,7 @@ impl Decoded {
             Some(old) => prepare_update(write.storage, write.subresource, &mut self.object, old, &ctx)?,
         }
         writer.admission.complete(write, view, &mut self.object, old);
+        super::trace::propagate(write, view, &mut self.object, old);
         Ok(Admitted { object: self.object, had_version, warnings: self.warnings })
     }
 

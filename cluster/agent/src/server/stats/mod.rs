@@ -3,9 +3,10 @@
 //!
 //! - this file: collection; `summary`, `resource`, `cadvisor`: the three output formats; `text`: Prometheus text format
 //! - `volumes`: usage of volumes with claims
-//! - `machine`: the node as a whole; `process`: the agent's process; `rates`: recent CPU usage
+//! - `machine`: the node as a whole; `process`: the agent's process; `rates`: recent CPU usage; `history`: usage of the last day
 
 mod cadvisor;
+mod history;
 mod machine;
 mod process;
 mod rates;
@@ -25,6 +26,7 @@ use crate::pod::workers::{PodView, PodWorkers};
 use crate::volumes::stats::VolumeStatsProvider;
 
 pub use cadvisor::cadvisor;
+pub use history::UsageHistory;
 pub use process::process;
 pub use rates::CpuRates;
 pub use resource::resource;
@@ -39,6 +41,7 @@ pub struct StatsProvider {
     pub disk_usage: Arc<DiskUsageProvider>,
     pub volumes: VolumeStatsProvider,
     pub cpu_rates: CpuRates,
+    pub history: UsageHistory,
     pub node_name: String,
     pub version: VersionInfo,
     /// Data directory of the agent.

@@ -176,6 +176,8 @@ impl Node {
             data_dir: self.dir.join("agent"),
             log_dir: self.dir.join("logs"),
             log_links_dir: Some(self.dir.join("log-links")),
+            log_retention: observe::logs::retention::Retention::NONE,
+            log_archive: None,
             log_limits: Default::default(),
             listen: ([127, 0, 0, 1], self.port).into(),
             tls: self.serving.subscribe(),

@@ -1,0 +1,147 @@
+//! `/trireme/v1/[namespaces/NAMESPACE/]logs`: searches the logs on all nodes and in the archive, and merges the results.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::Status;
+use bytes::Bytes;
+use futures::{Stream, StreamExt, TryStreamExt, stream};
+use http::StatusCode;
+use http_body_util::BodyExt;
+use jiff::Timestamp;
+use observe::logs::{Line, Newest, Query, archive};
+use registry::offload;
+use registry::storage::View;
+use serde_json::Value;
+use tokio_util::codec::{FramedRead, LinesCodec};
+use tokio_util::io::StreamReader;
+
+use crate::body::ApiBody;
+use crate::nodes::{Endpoint, reachable_agent};
+use crate::reply::{self, Reply};
+use crate::request::Request;
+use crate::services::Services;
+
+/// Time limit for the response of one node. Agents end their search earlier.
+const NODE_TIMEOUT: Duration = Duration::from_secs(30);
+const MAX_CONCURRENT_NODES: usize = 32;
+/// Size of an encoded line: 16 KiB of control characters fit.
+const MAX_LINE_BYTES: usize = 128 << 10;
+const MAX_WARNINGS: usize = 10;
+
+/// A node with its agent, or the reason why it is not asked.
+type Node = (String, Result<Endpoint, String>);
+
+pub(super) async fn search(services: &Arc<Services>, request: &Request) -> Result<Reply, Status> {
+    let parameters = request.query.pairs().iter().map(|(name, value)| (name.as_str(), value.as_str()));
+    let mut query = Query::parse(parameters).map_err(Status::bad_request)?;
+    let busy = |_| {
+        Status::failure(429, "TooManyRequests", "too many log searches on this server").with_retry_after(1)
+    };
+    let permit = services.log_searches.clone().try_acquire_owned().map_err(busy)?;
+    let view = services.store.local_view().await?;
+    restrict_to_namespace(&mut query, &request.info.namespace, &view)?;
+    let nodes = offload::run_blocking_if(true, || nodes(&view, &query.node));
+    drop(view);
+    let now = Timestamp::now();
+    let mut past = query.clone();
+    if query.follow {
+        (past.follow, past.until, query.since) = (false, Some(now), query.since.max(Some(now)));
+    }
+    let lines = Bytes::from(search_all(services, &nodes, &past).await.into_lines(!query.follow));
+    let mut reply = reply::bytes(StatusCode::OK, "application/jsonl", lines.clone());
+    if query.follow {
+        let reachable = nodes.into_iter().filter(|(_, agent)| agent.is_ok());
+        let new = stream::select_all(reachable.map(|node| follow(services, node, &query).boxed()));
+        let all = stream::iter([lines]).chain(new).take_until(services.stop.clone().cancelled_owned());
+        *reply.body_mut() = ApiBody::stream(all.map(Ok)).keep(permit);
+    }
+    Ok(reply)
+}
+
+/// Limits a search to the namespace of its path, if it has one. Logs of an earlier namespace with the same name are excluded.
+fn restrict_to_namespace(query: &mut Query, namespace: &str, view: &View) -> Result<(), Status> {
+    if namespace.is_empty() {
+        return Ok(());
+    }
+    let object = view.get(&format!("/core/namespaces/{namespace}"));
+    let object: Value = object.ok_or_else(|| Status::not_found("", "namespaces", namespace))?.parse()?;
+    let created = object["metadata"]["creationTimestamp"].as_str().and_then(|time| time.parse().ok());
+    (query.namespace, query.since) = (namespace.to_owned(), query.since.max(created));
+    Ok(())
+}
+
+/// Returns the node with this name; all if it is empty.
+fn nodes(view: &View, name: &str) -> Vec<Node> {
+    let names = view.range("/core/nodes/", None).map(|node| node.key["/core/nodes/".len()..].to_owned());
+    let names = if name.is_empty() { names.collect() } else { vec![name.to_owned()] };
+    names.into_iter().map(|name| (name.clone(), reachable_agent(view, &name))).collect()
+}
+
+async fn search_all(services: &Arc<Services>, nodes: &[Node], query: &Query) -> Newest {
+    let results = parking_lot::Mutex::new(Newest::new(query.limit));
+    let add = |line| match line {
+        Line::Entry(entry) => results.lock().add(entry),
+        Line::Warning { warning } => results.lock().warnings.push(warning),
+    };
+    let ask = |node: Node| async move {
+        let name = node.0.clone();
+        let lines = lines_of(services.clone(), node, query.clone()).for_each(|line| async move { add(line) });
+        if tokio::time::timeout(NODE_TIMEOUT, lines).await.is_err() {
+            add(missing(&name, &format!("no response within {} s", NODE_TIMEOUT.as_secs())));
+        }
+    };
+    stream::iter(nodes.to_vec()).for_each_concurrent(MAX_CONCURRENT_NODES, ask).await;
+    let mut results = results.into_inner();
+    if results.warnings.len() > MAX_WARNINGS {
+        let more = results.warnings.drain(MAX_WARNINGS..).count();
+        results.warnings.push(format!("{more} more warnings about nodes"));
+    }
+    match &services.cfg.log_archive {
+        Some(archive) => archive::search(&**archive, query, results).await,
+        None => results,
+    }
+}
+
+/// Returns the new lines of a node, and a warning when they end.
+fn follow(services: &Arc<Services>, node: Node, query: &Query) -> impl Stream<Item = Bytes> + use<> {
+    let end = Line::Warning { warning: format!("node {} is no longer followed", node.0) };
+    lines_of(services.clone(), node, query.clone()).chain(stream::iter([end])).map(|line| {
+        let mut bytes = Vec::new();
+        line.write(&mut bytes);
+        bytes.into()
+    })
+}
+
+/// Returns the lines of one node. An error ends them with a warning.
+fn lines_of(services: Arc<Services>, (node, agent): Node, query: Query) -> impl Stream<Item = Line> {
+    let path = format!("/logSearch?{}", query.encode());
+    let open = async move {
+        let body =
+            services.agents.get(&agent?, &path).await?.into_data_stream().map_err(std::io::Error::other);
+        let texts = FramedRead::new(StreamReader::new(body), LinesCodec::new_with_max_length(MAX_LINE_BYTES));
+        Ok::<_, String>(texts.map_err(|error| error.to_string()))
+    };
+    let parse =
+        |text: Result<String, String>| serde_json::from_str(&text?).map_err(|error| error.to_string());
+    let checked = stream::once(open).try_flatten().map(parse).scan(false, move |has_failed, line| {
+        let line = match line {
+            _ if *has_failed => None,
+            // A node speaks only for itself, and only about the requested namespace.
+            Ok(Line::Entry(entry))
+                if entry.node != node
+                    || !(query.namespace.is_empty() || entry.namespace == query.namespace) =>
+            {
+                Some(Err("it has sent lines that were not requested".to_owned()))
+            }
+            line => Some(line),
+        };
+        *has_failed = !matches!(line, Some(Ok(_)));
+        std::future::ready(line.map(|line| line.unwrap_or_else(|reason| missing(&node, &reason))))
+    });
+    checked.boxed()
+}
+
+fn missing(node: &str, reason: &str) -> Line {
+    Line::Warning { warning: format!("no logs from node {node}: {reason}") }
+}

@@ -1,0 +1,12 @@
+//! Observability that servers and agents share: metrics about objects, search in container logs, the history of
+//! resource usage, and traces.
+//!
+//! - `state/` the metrics of kube-state-metrics
+//! - `logs/` search in the log files of a node, and in the archive
+//! - `history.rs` CPU, memory and network usage of the last day
+//! - `trace.rs` spans for OpenTelemetry
+
+pub mod history;
+pub mod logs;
+pub mod state;
+pub mod trace;

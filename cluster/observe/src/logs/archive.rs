@@ -1,0 +1,213 @@
+//! The archive: each agent writes the new lines of its node as segments, and servers search them.
+//!
+//! A segment is `HOUR/UNTIL_PART_NODE.zst`, such as `2026-01-02T15/1767366250000_0_node-1.zst`. It has lines of that hour up to
+//! `UNTIL`, in milliseconds since 1970. Its text consists of sections: a line of JSON that names a container, then CRI records.
+
+use std::io::{self, Read, Write};
+use std::ops::ControlFlow;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use jiff::Timestamp;
+use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
+
+use super::files::{NodeLogs, read_backwards};
+use super::query::Query;
+use super::results::{Newest, Source, time_text};
+use super::retention::entries;
+use super::scan::{Scanner, time_of};
+
+const HOUR_MS: i64 = 3_600_000;
+/// Size of the text at which a segment ends, in bytes.
+const SEGMENT_BYTES: usize = 4 << 20;
+/// Size of the text that is read of a segment, in bytes.
+const MAX_SEGMENT_BYTES: u64 = 32 << 20;
+/// Time that a search without `since` looks back.
+const DEFAULT_RANGE_MS: i64 = 24 * HOUR_MS;
+/// Time after which a search returns what it has found.
+const TIME_LIMIT: Duration = Duration::from_secs(20);
+
+/// Storage of files in directories.
+#[async_trait]
+pub trait Archive: std::fmt::Debug + Send + Sync {
+    /// Writes a file. It appears only when it is complete.
+    async fn write(&self, dir: &str, name: &str, bytes: Vec<u8>) -> io::Result<()>;
+
+    /// Returns the names in a directory; none if it does not exist.
+    async fn list(&self, dir: &str) -> io::Result<Vec<String>>;
+
+    async fn read(&self, dir: &str, name: &str) -> io::Result<Vec<u8>>;
+}
+
+/// An archive in a file system that all agents and servers share.
+#[derive(Debug)]
+pub struct Directory(pub PathBuf);
+
+#[async_trait]
+impl Archive for Directory {
+    async fn write(&self, dir: &str, name: &str, bytes: Vec<u8>) -> io::Result<()> {
+        let (dir, name) = (self.0.join(dir), name.to_owned());
+        let write = move || {
+            // Without its parent, the shared file system is probably not mounted.
+            std::fs::create_dir(&dir).or_else(|error| if dir.is_dir() { Ok(()) } else { Err(error) })?;
+            let temporary = dir.join(format!(".{name}.new"));
+            let mut file = std::fs::File::create(&temporary)?;
+            file.write_all(&bytes)?;
+            file.sync_all()?;
+            std::fs::rename(temporary, dir.join(name))
+        };
+        spawn_blocking(write).await?
+    }
+
+    async fn list(&self, dir: &str) -> io::Result<Vec<String>> {
+        let (root, dir) = (self.0.clone(), self.0.join(dir));
+        let found = spawn_blocking(move || std::fs::metadata(root).and_then(|_| entries(&dir))).await??;
+        Ok(found.into_iter().filter_map(|entry| entry.file_name().into_string().ok()).collect())
+    }
+
+    async fn read(&self, dir: &str, name: &str) -> io::Result<Vec<u8>> {
+        tokio::fs::read(self.0.join(dir).join(name)).await
+    }
+}
+
+/// Copies the lines after `since` to the archive: up to `now`, or to the end of their hour. Returns that time.
+///
+/// # Errors
+/// A file cannot be read or written. Lines that are copied again later appear only once in a search.
+pub async fn copy(
+    archive: &dyn Archive,
+    logs: NodeLogs,
+    since: Timestamp,
+    now: Timestamp,
+) -> io::Result<Timestamp> {
+    let hour = since.as_millisecond().div_euclid(HOUR_MS);
+    let until_ms = now.as_millisecond().min((hour + 1) * HOUR_MS);
+    let until = Timestamp::from_millisecond(until_ms).map_err(io::Error::other)?;
+    let (node, (sender, mut segments)) = (logs.node.clone(), mpsc::channel(1));
+    let reader = spawn_blocking(move || read_segments(&logs, (since, until), &sender));
+    for part in 0.. {
+        let Some(segment) = segments.recv().await else { break };
+        archive.write(&hour_name(hour), &format!("{until_ms}_{part}_{node}.zst"), segment).await?;
+    }
+    reader.await?.map(|()| until)
+}
+
+/// Sends the compressed segments for the lines of a time range.
+fn read_segments(
+    logs: &NodeLogs,
+    (since, until): (Timestamp, Timestamp),
+    segments: &mpsc::Sender<Vec<u8>>,
+) -> io::Result<()> {
+    let mut query = Query::parse([]).map_err(io::Error::other)?;
+    query.since = Some(since);
+    let (since, until, mut text) = (time_text(since), time_text(until), Vec::new());
+    let flush = |text: &mut Vec<u8>| {
+        let segment = zstd::bulk::compress(&std::mem::take(text), 1)?;
+        segments.blocking_send(segment).map_err(|_| io::Error::other("the archive is not being written"))
+    };
+    logs.for_each_file(&query, |source, file, _| {
+        let (header, mut flushed) = (serde_json::to_vec(source)?, Ok(()));
+        read_backwards(file, |block| {
+            let is_new = |line: &&[u8]| {
+                time_of(line).is_some_and(|time| time > since.as_str() && time <= until.as_str())
+            };
+            let mut lines = block.split_inclusive(|byte| *byte == b'\n').filter(is_new).peekable();
+            if lines.peek().is_some() {
+                [&header[..], b"\n"].into_iter().chain(lines).for_each(|line| text.extend_from_slice(line));
+            }
+            if text.len() >= SEGMENT_BYTES {
+                flushed = flush(&mut text);
+            }
+            let is_done = flushed.is_err() || time_of(block).is_some_and(|oldest| oldest <= since.as_str());
+            if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })?;
+        flushed
+    })?;
+    if text.is_empty() { Ok(()) } else { flush(&mut text) }
+}
+
+/// Adds the matching lines of the archive to the results. Errors become their warnings.
+pub async fn search(archive: &dyn Archive, query: &Query, mut results: Newest) -> Newest {
+    let (began, query) = (Instant::now(), Arc::new(query.clone()));
+    let until_ms =
+        query.until.map_or(i64::MAX, Timestamp::as_millisecond).min(Timestamp::now().as_millisecond());
+    let since_ms = query.since.map_or(until_ms - DEFAULT_RANGE_MS, Timestamp::as_millisecond);
+    let is_too_old = |time_ms: i64, results: &Newest| {
+        time_ms < since_ms
+            || Timestamp::from_millisecond(time_ms)
+                .is_ok_and(|time| time_text(time).as_str() < results.cutoff())
+    };
+    for hour in (since_ms.div_euclid(HOUR_MS)..=until_ms.div_euclid(HOUR_MS)).rev() {
+        let dir = hour_name(hour);
+        if is_too_old((hour + 1) * HOUR_MS, &results) {
+            break;
+        }
+        let names = match within(began, archive.list(&dir)).await {
+            Ok(names) => names,
+            Err(error) => return with_warning(results, &dir, &error),
+        };
+        for (end_ms, name) in newest_first(names, &query.node) {
+            if is_too_old(end_ms, &results) {
+                break;
+            }
+            let bytes = match within(began, archive.read(&dir, &name)).await {
+                Ok(bytes) => bytes,
+                Err(error) => return with_warning(results, &dir, &error),
+            };
+            let (query, path) = (query.clone(), format!("{dir}/{name}"));
+            let scan = move || match scan_segment(&bytes, &query, &mut results) {
+                Ok(()) => results,
+                Err(error) => with_warning(results, &path, &error),
+            };
+            // The task is cancelled only when the process ends.
+            results = spawn_blocking(scan).await.unwrap_or_else(|_| Newest::new(0));
+        }
+    }
+    results
+}
+
+async fn within<T>(began: Instant, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let left = TIME_LIMIT.checked_sub(began.elapsed());
+    let late = || io::Error::other("time limit reached: narrow the search by node or time");
+    tokio::time::timeout(left.ok_or_else(late)?, work).await.map_err(|_| late())?
+}
+
+fn with_warning(mut results: Newest, path: &str, error: &io::Error) -> Newest {
+    results.warnings.push(format!("the archive is incomplete at {path}: {error}"));
+    results
+}
+
+/// Returns the segments of a node, or of all, each with the end of its time range.
+fn newest_first(names: Vec<String>, node: &str) -> Vec<(i64, String)> {
+    let end = |name: &str| {
+        let mut parts = name.strip_suffix(".zst")?.splitn(3, '_');
+        let end = parts.next()?.parse().ok()?;
+        parts.nth(1).filter(|own| node.is_empty() || *own == node).map(|_| end)
+    };
+    let mut segments: Vec<(i64, String)> =
+        names.into_iter().filter_map(|name| Some((end(&name)?, name))).collect();
+    segments.sort_unstable_by(|a, b| b.cmp(a));
+    segments
+}
+
+fn scan_segment(compressed: &[u8], query: &Query, results: &mut Newest) -> io::Result<()> {
+    let (scanner, mut text) = (Scanner::new(query), Vec::new());
+    zstd::Decoder::new(compressed)?.take(MAX_SEGMENT_BYTES).read_to_end(&mut text)?;
+    let mut rest = &text[..];
+    while let Some(header_end) = memchr::memchr(b'\n', rest) {
+        let source: Source = serde_json::from_slice(&rest[..header_end])?;
+        let end = memchr::memmem::find(rest, b"\n{").map_or(rest.len(), |newline| newline + 1);
+        if query.selects(&source) {
+            scanner.scan(&rest[header_end + 1..end], &source, results);
+        }
+        rest = &rest[end..];
+    }
+    Ok(())
+}
+
+fn hour_name(hour: i64) -> String {
+    Timestamp::from_millisecond(hour * HOUR_MS).unwrap_or_default().strftime("%Y-%m-%dT%H").to_string()
+}

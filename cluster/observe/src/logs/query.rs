@@ -1,0 +1,115 @@
+//! Parameters of a search.
+
+use api::selector::LabelSelector;
+use jiff::Timestamp;
+use regex::bytes::{Regex, RegexBuilder};
+
+use super::results::{Source, time_text};
+
+const DEFAULT_LIMIT: usize = 200;
+/// Maximum number of lines that one search returns.
+pub const MAX_LIMIT: usize = 5000;
+/// Maximum size of a compiled regular expression, in bytes.
+const MAX_PATTERN_BYTES: usize = 1 << 20;
+
+/// A search. Empty texts select everything.
+#[derive(Clone, Debug)]
+pub struct Query {
+    pub namespace: String,
+    pub pod: String,
+    pub container: String,
+    pub node: String,
+    /// Only later lines.
+    pub since: Option<Timestamp>,
+    /// Only lines up to this time.
+    pub until: Option<Timestamp>,
+    pub limit: usize,
+    pub follow: bool,
+    labels: (String, LabelSelector),
+    pub(super) pattern: Option<Regex>,
+}
+
+impl Query {
+    /// Parses the parameters of a URL.
+    ///
+    /// # Errors
+    /// The parameter that is invalid or unknown, with the reason.
+    pub fn parse<'p>(parameters: impl IntoIterator<Item = (&'p str, &'p str)>) -> Result<Self, String> {
+        let selector = |text: &str| {
+            LabelSelector::parse(text)
+                .map(|parsed| (text.to_owned(), parsed))
+                .map_err(|status| status.message)
+        };
+        let mut query = Self {
+            namespace: String::new(),
+            pod: String::new(),
+            container: String::new(),
+            node: String::new(),
+            since: None,
+            until: None,
+            limit: DEFAULT_LIMIT,
+            follow: false,
+            labels: selector("")?,
+            pattern: None,
+        };
+        for (name, value) in parameters.into_iter().filter(|(_, value)| !value.is_empty()) {
+            let invalid = |reason: &str| format!("invalid {name} {value:?}: {reason}");
+            let time = || value.parse().map(Some).map_err(|_| invalid("must be like 2026-01-02T15:04:05Z"));
+            match name {
+                "namespace" => query.namespace = value.to_owned(),
+                "pod" => query.pod = value.to_owned(),
+                "container" => query.container = value.to_owned(),
+                "node" => query.node = value.to_owned(),
+                "labelSelector" => query.labels = selector(value).map_err(|reason| invalid(&reason))?,
+                "pattern" => {
+                    let built =
+                        RegexBuilder::new(value).multi_line(true).size_limit(MAX_PATTERN_BYTES).build();
+                    query.pattern = Some(built.map_err(|error| invalid(&error.to_string()))?);
+                }
+                "since" => query.since = time()?,
+                "until" => query.until = time()?,
+                "limit" => {
+                    let limit = value.parse().ok().filter(|limit| (1..=MAX_LIMIT).contains(limit));
+                    query.limit = limit.ok_or_else(|| invalid(&format!("must be 1 to {MAX_LIMIT}")))?;
+                }
+                "follow" => query.follow = value.parse().map_err(|_| invalid("must be true or false"))?,
+                // Added by clients of the Kubernetes API.
+                "timeout" => {}
+                _ => return Err(format!("unknown parameter {name:?}")),
+            }
+        }
+        if query.follow && query.until.is_some() {
+            return Err("until cannot be combined with follow".to_owned());
+        }
+        Ok(query)
+    }
+
+    /// Returns the query of a URL, which [`Query::parse`] accepts.
+    pub fn encode(&self) -> String {
+        let time = |time: Option<Timestamp>| time.map(time_text).unwrap_or_default();
+        let parameters = [
+            ("namespace", self.namespace.as_str()),
+            ("pod", &self.pod),
+            ("container", &self.container),
+            ("node", &self.node),
+            ("labelSelector", &self.labels.0),
+            ("pattern", self.pattern.as_ref().map_or("", Regex::as_str)),
+            ("since", &time(self.since)),
+            ("until", &time(self.until)),
+            ("limit", &self.limit.to_string()),
+            ("follow", &self.follow.to_string()),
+        ];
+        form_urlencoded::Serializer::new(String::new()).extend_pairs(parameters).finish()
+    }
+
+    pub(super) fn selects(&self, source: &Source) -> bool {
+        let names = [
+            (&self.namespace, &source.namespace),
+            (&self.pod, &source.pod),
+            (&self.container, &source.container),
+            (&self.node, &source.node),
+        ];
+        names.iter().all(|(wanted, name)| wanted.is_empty() || wanted == name)
+            && self.labels.1.matches_by(|key| source.labels.get(key).map(String::as_str))
+    }
+}

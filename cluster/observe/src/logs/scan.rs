@@ -1,0 +1,102 @@
+//! Finds lines in a block of complete CRI records (`TIME STREAM TAG TEXT`). Pure.
+
+use std::ops::Range;
+
+use memchr::{memchr, memrchr};
+use regex::bytes::Regex;
+
+use super::query::Query;
+use super::results::{Entry, Newest, Source, time_text};
+
+const TIME_LEN: usize = "2026-01-02T03:04:05.000000006Z".len();
+/// Length of time, stream and tag.
+const HEAD_LEN: usize = TIME_LEN + " stdout F ".len();
+
+/// Returns the time of the record at the start of `bytes`; `None` if there is none.
+pub(super) fn time_of(bytes: &[u8]) -> Option<&str> {
+    let (time, rest) = bytes.get(..HEAD_LEN)?.split_at(TIME_LEN);
+    let is_record = time.ends_with(b"Z") && (rest.starts_with(b" stdout ") || rest.starts_with(b" stderr "));
+    std::str::from_utf8(time).ok().filter(|_| is_record)
+}
+
+pub(super) struct Scanner<'q> {
+    pattern: Option<&'q Regex>,
+    /// The pattern can be searched in a whole block, which is much faster than in each line.
+    skips_lines: bool,
+    pub since: String,
+    pub until: String,
+}
+
+impl<'q> Scanner<'q> {
+    pub fn new(query: &'q Query) -> Self {
+        // These would refer to the record or the block instead of the text.
+        let is_anchored =
+            |pattern: &Regex| ["^", "\\A", "\\z", "(?-"].iter().any(|part| pattern.as_str().contains(part));
+        Self {
+            pattern: query.pattern.as_ref(),
+            skips_lines: query.pattern.as_ref().is_some_and(|pattern| !is_anchored(pattern)),
+            since: query.since.map(time_text).unwrap_or_default(),
+            // Later than all times.
+            until: query.until.map_or("~".to_owned(), time_text),
+        }
+    }
+
+    /// Returns whether lines up to this time are too old for the results.
+    pub fn is_too_old(&self, time: &str, results: &Newest) -> bool {
+        time <= self.since.as_str() || time < results.cutoff()
+    }
+
+    /// Adds the matching lines of a block. It must not begin or end between lines of the same time.
+    pub fn scan(&self, block: &[u8], source: &Source, results: &mut Newest) {
+        let mut found: Vec<(Range<usize>, u32)> = Vec::new();
+        for line in self.candidates(block) {
+            let Some(time) = time_of(&block[line.clone()]) else { continue };
+            if time <= self.until.as_str()
+                && !self.is_too_old(time, results)
+                && self
+                    .pattern
+                    .is_none_or(|pattern| pattern.is_match(&block[line.start + HEAD_LEN..line.end]))
+            {
+                let previous =
+                    found.last().filter(|(previous, _)| block[previous.start..].starts_with(time.as_bytes()));
+                found.push((line, previous.map_or(0, |(_, index)| index + 1)));
+            }
+        }
+        for (line, index) in found.into_iter().rev() {
+            let text =
+                |range: Range<usize>| String::from_utf8_lossy(&block[line.clone()][range]).into_owned();
+            let time = text(0..TIME_LEN);
+            if self.is_too_old(&time, results) {
+                break;
+            }
+            results.add(Entry {
+                time,
+                node: source.node.clone(),
+                namespace: source.namespace.clone(),
+                pod: source.pod.clone(),
+                container: source.container.clone(),
+                index,
+                stream: text(TIME_LEN + 1..TIME_LEN + 7),
+                text: text(HEAD_LEN..line.len()),
+            });
+        }
+    }
+
+    /// Returns the lines that may match, without their newlines.
+    fn candidates<'b>(&'b self, block: &'b [u8]) -> impl Iterator<Item = Range<usize>> + 'b {
+        let mut next = 0;
+        std::iter::from_fn(move || {
+            let rest = block.get(next..).filter(|rest| !rest.is_empty())?;
+            // The end of the match that ends first. It cannot be after the first line that matches by itself.
+            let inside = match self.pattern.filter(|_| self.skips_lines) {
+                Some(pattern) => pattern.shortest_match(rest)?,
+                None => 0,
+            };
+            let start = memrchr(b'\n', &rest[..inside]).map_or(0, |newline| newline + 1);
+            let end = inside + memchr(b'\n', &rest[inside..])?;
+            let line = next + start..next + end;
+            next += end + 1;
+            Some(line)
+        })
+    }
+}

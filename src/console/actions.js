@@ -1,0 +1,92 @@
+// Actions on an object: scale, restart, roll back, cordon, drain, delete. Each does what its kubectl command does.
+
+import {json, patch, pathOf, pause, query, resources, selectorText} from './api.js';
+import {confirm, h} from './dom.js';
+
+const ROLLOUTS = ['deployments.apps', 'statefulsets.apps', 'daemonsets.apps'];
+
+async function scale(path, {metadata}) {
+  const {spec} = await json(`${path}/scale`);
+  const input = h('input', {type: 'number', min: 0, required: true, value: spec.replicas ?? 0});
+  confirm(`Scale ${metadata.name}`, h('label', null, 'Replicas', input), 'Scale', () => patch(`${path}/scale`, {spec: {replicas: +input.value}}));
+  input.select();
+}
+
+function restart(path, {metadata, spec}) {
+  if (spec.paused) throw new Error('The rollout is paused: resume it first.');
+  const change = () => ({spec: {template: {metadata: {annotations: {'kubectl.kubernetes.io/restartedAt': new Date().toISOString()}}}}});
+  confirm(`Restart ${metadata.name}`, h('p', null, 'All its pods are replaced, as in a rollout.'), 'Restart', () => patch(path, change()));
+}
+
+async function rollBack(path, {metadata, spec}, resource) {
+  if (spec.paused) throw new Error('The rollout is paused: resume it first.');
+  const isDeployment = resource.id === 'deployments.apps';
+  const history = resources.get(isDeployment ? 'replicasets.apps' : 'controllerrevisions.apps');
+  const {items} = await json(`${pathOf(history, {namespace: metadata.namespace})}?${query({labelSelector: selectorText(spec.selector)})}`);
+  const number = item => +(item.revision ?? item.metadata.annotations?.['deployment.kubernetes.io/revision']);
+  const earlier = items.filter(item => item.metadata.ownerReferences?.some(owner => owner.uid === metadata.uid))
+    .sort((a, b) => number(b) - number(a)).slice(1);
+  if (!earlier.length) throw new Error('It has no earlier revision.');
+  const images = item => (item.data ?? item).spec.template.spec.containers.map(container => container.image).join(', ');
+  const choice = h('select', null, earlier.map(item => h('option', null, `${number(item)}: ${images(item)}`)));
+  confirm(`Roll back ${metadata.name}`, h('label', null, 'Revision', choice), 'Roll back', () => {
+    const item = earlier[choice.selectedIndex];
+    if (!isDeployment) return patch(path, item.data, 'strategic-merge');
+    delete item.spec.template.metadata.labels['pod-template-hash'];
+    return patch(path, [{op: 'replace', path: '/spec/template', value: item.spec.template}], 'json');
+  });
+}
+
+const cordon = (path, unschedulable) => patch(path, {spec: {unschedulable}});
+
+async function drain(path, {metadata}) {
+  const pods = resources.get('pods');
+  const stays = pod => pod.metadata.annotations?.['kubernetes.io/config.mirror'] || pod.metadata.ownerReferences?.some(owner => owner.kind === 'DaemonSet');
+  const leaving = async () => (await json(`${pathOf(pods)}?${query({fieldSelector: `spec.nodeName=${metadata.name}`})}`)).items.filter(pod => !stays(pod));
+  const first = await leaving();
+  const warn = (text, isAffected) => first.some(isAffected) && h('p.bad', null, `${text}: ${first.filter(isAffected).map(pod => pod.metadata.name).join(', ')}`);
+  const content = [h('p', null, `The node is cordoned, and ${first.length} pods are evicted within their disruption budgets.`),
+    warn('Not replaced, as they have no controller', pod => !pod.metadata.ownerReferences?.some(owner => owner.controller)),
+    warn('Lose the data of emptyDir volumes', pod => pod.spec.volumes?.some(volume => volume.emptyDir))];
+  confirm(`Drain ${metadata.name}`, content, 'Drain', async (show, closed) => {
+    await cordon(path, true);
+    // Pods that tolerate the cordon come back, and are not evicted again.
+    const uids = new Set((await leaving()).map(pod => pod.metadata.uid));
+    for (let left; !closed.aborted && (left = (await leaving()).filter(pod => uids.has(pod.metadata.uid))).length; await pause(1000)) {
+      let reason = '';
+      for (const {metadata: {name, namespace, uid, deletionTimestamp}} of left) {
+        if (deletionTimestamp || closed.aborted) continue;
+        const body = {apiVersion: 'policy/v1', kind: 'Eviction', metadata: {name, namespace}, deleteOptions: {preconditions: {uid}}};
+        await json(`${pathOf(pods, {namespace, name})}/eviction`, {method: 'POST', body}).catch(error => {
+          if (error.code === 429) reason = `${name}: ${error.message}`;
+          else if (![404, 409].includes(error.code)) throw error;
+        });
+      }
+      show(`${left.length} pods are left. ${reason}`);
+    }
+  });
+}
+
+function remove(path, {metadata}, resource) {
+  const body = {propagationPolicy: 'Background', preconditions: {uid: metadata.uid}};
+  confirm(`Delete ${resource.kind} ${metadata.name}`, h('p', null, 'The objects that it owns or contains are deleted, too. This cannot be undone.'), 'Delete', async () => {
+    await json(path, {method: 'DELETE', body});
+    location.hash = `#/${resource.id}`;
+  });
+}
+
+/** Returns the buttons for an object. `current` returns its newest version, and `error` shows failures. */
+export function actions(resource, current, error) {
+  const [isNode, isCordoned, rollsOut] = [resource.id === 'nodes', current().spec?.unschedulable, ROLLOUTS.includes(resource.id)];
+  const all = {
+    'Scale': resource.canScale && scale,
+    'Restart': rollsOut && restart,
+    'Roll back': rollsOut && rollBack,
+    [isCordoned ? 'Uncordon' : 'Cordon']: isNode && (path => cordon(path, !isCordoned)),
+    'Drain': isNode && drain,
+    'Delete': resource.verbs.includes('delete') && remove,
+  };
+  const run = async action => action(pathOf(resource, current().metadata), current(), resource);
+  return Object.entries(all).filter(([, action]) => action)
+    .map(([label, action]) => h('button', {onclick: () => run(action).catch(failure => { error.textContent = failure.message; })}, label));
+}

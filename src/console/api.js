@@ -1,0 +1,116 @@
+// Requests, discovery and watches. The console has no permissions of its own: each request carries the user's token.
+
+const TABLE = 'application/json;as=Table;g=meta.k8s.io;v=v1';
+const DISCOVERY = 'application/json;as=APIGroupDiscoveryList;g=apidiscovery.k8s.io;v=v2';
+
+export const token = () => sessionStorage.getItem('token');
+
+export function signOut() {
+  sessionStorage.clear();
+  location.reload();
+}
+
+/** Returns the response, or throws an error with the server's message and `code`. */
+export async function send(path, {method, body, type = 'application/json', accept, signal, bearer} = {}) {
+  const headers = {Authorization: `Bearer ${bearer ?? token()}`, 'Content-Type': type, Accept: accept ?? 'application/json'};
+  body = typeof body === 'object' ? JSON.stringify(body) : body;
+  const response = await fetch(path, {method, body, headers, signal, credentials: 'omit'});
+  if (response.ok) return response;
+  if (response.status === 401 && !bearer) signOut();
+  const text = await response.text();
+  let message = text || `status ${response.status}`;
+  try { message = JSON.parse(text).message ?? message; } catch { /* Not a Status in JSON: its text is shown. */ }
+  throw Object.assign(new Error(message), {code: response.status});
+}
+
+export const json = async (path, options) => (await send(path, options)).json();
+
+export const patch = (path, body, kind = 'merge') =>
+  json(`${path}?fieldManager=console`, {method: 'PATCH', body, type: `application/${kind}-patch+json`});
+
+export const query = parameters => new URLSearchParams(Object.entries(parameters).filter(([, value]) => value)).toString();
+
+export const pause = milliseconds => new Promise(resolve => setTimeout(resolve, milliseconds));
+
+/** Yields the objects of a response in JSON Lines. */
+export async function* lines(response) {
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+  for (let rest = '', piece; !(piece = await reader.read()).done;) {
+    const texts = (rest + piece.value).split('\n');
+    rest = texts.pop();
+    for (const text of texts) yield JSON.parse(text);
+  }
+}
+
+/** Resources that can be listed, by their names in kubectl: `pods`, `deployments.apps`. */
+export const resources = new Map();
+
+export async function discover() {
+  const documents = await Promise.all(['/api', '/apis'].map(path => json(path, {accept: DISCOVERY})));
+  for (const group of documents.flatMap(document => document.items)) {
+    const name = group.metadata?.name ?? '';
+    for (const {version, resources: all = []} of group.versions) {
+      for (const {resource, responseKind, scope, verbs = [], shortNames = [], subresources = []} of all) {
+        const id = name ? `${resource}.${name}` : resource;
+        if (resources.has(id) || !verbs.includes('list')) continue;
+        resources.set(id, {
+          id, resource, verbs, shortNames, group: name, kind: responseKind.kind, isNamespaced: scope === 'Namespaced',
+          prefix: name ? `/apis/${name}/${version}` : `/api/${version}`,
+          canScale: subresources.some(own => own.subresource === 'scale'),
+        });
+      }
+    }
+  }
+}
+
+export function resourceOf({apiVersion, kind}) {
+  const group = apiVersion?.includes('/') ? apiVersion.split('/')[0] : '';
+  return [...resources.values()].find(own => own.kind === kind && own.group === group);
+}
+
+/** Returns the path of a collection or an object. `prefix` replaces that of its API group. */
+export function pathOf(resource, {namespace, name} = {}, prefix = resource.prefix) {
+  const parts = [resource.isNamespaced && namespace && ['namespaces', namespace], resource.resource, name];
+  return [prefix, ...parts.flat().filter(Boolean).map(encodeURIComponent)].join('/');
+}
+
+export const linkTo = (resource, {namespace, name}, tab = '') =>
+  `#/${[resource.id, (resource.isNamespaced && namespace) || '-', name, tab].map(encodeURIComponent).join('/')}`;
+
+/**
+ * Keeps a list current until `signal` aborts. `changed` gets its `rows` by uid, each with `cells` and `object`, its `columns`,
+ * and an `error` while it is out of date. Rows have only the metadata of their objects, unless `isWhole`.
+ */
+export async function watch(resource, {namespace, labelSelector, fieldSelector, isWhole}, signal, changed) {
+  const path = extra => `${pathOf(resource, {namespace})}?` +
+    query({labelSelector, fieldSelector, includeObject: isWhole ? 'Object' : 'Metadata', ...extra});
+  const state = {rows: new Map(), columns: [], error: null};
+  const idOf = ({object: {metadata}}) => metadata.uid ?? `${metadata.namespace}/${metadata.name}`;
+  while (!signal.aborted) {
+    try {
+      const list = await json(path(), {accept: TABLE, signal});
+      Object.assign(state, {rows: new Map((list.rows ?? []).map(row => [idOf(row), row])), columns: list.columnDefinitions, error: null});
+      changed(state);
+      if (!resource.verbs.includes('watch')) return;
+      const events = await send(path({watch: true, resourceVersion: list.metadata.resourceVersion}), {accept: TABLE, signal});
+      for await (const {type, object} of lines(events)) {
+        if (type === 'ERROR') break;
+        for (const row of object.rows ?? []) type === 'DELETED' ? state.rows.delete(idOf(row)) : state.rows.set(idOf(row), row);
+        changed(state);
+      }
+    } catch (error) {
+      if (signal.aborted) return;
+      changed(Object.assign(state, {error: error.code ? error : new Error('No connection to the server: retrying. The data may be out of date.')}));
+      if ([400, 403, 404].includes(error.code)) return;
+    }
+    await pause(1000);
+  }
+}
+
+/** Returns the text of a LabelSelector, or of the labels that a Service selects. */
+export function selectorText(selector = {}) {
+  const {matchLabels, matchExpressions = [], ...plain} = selector;
+  const requirement = ({key, operator, values}) =>
+    ({Exists: key, DoesNotExist: `!${key}`})[operator] ?? `${key} ${operator.toLowerCase()} (${values})`;
+  return [...Object.entries(matchLabels ?? plain).map(pair => pair.join('=')), ...matchExpressions.map(requirement)].join();
+}

@@ -1,0 +1,37 @@
+// Charts of the CPU, memory and network usage of a pod or node during the last day.
+
+import {json, pathOf, pause} from './api.js';
+import {bytes, fill, h, section} from './dom.js';
+
+const CHARTS = [
+  ['CPU', ['cpu'], cores => cores < 1 ? `${+(cores * 1000).toPrecision(2)}m` : `${+cores.toPrecision(3)} cores`],
+  ['Memory', ['memory'], bytes],
+  ['Network', ['received', 'sent'], rate => `${bytes(rate)}/s`],
+];
+
+function chart(points, [title, fields, format]) {
+  const [first, last] = [points[0], points.at(-1)];
+  const peak = Math.max(...points.flatMap(point => fields.map(field => point[field])));
+  const position = (point, field) => `${100 * (point.time - first.time) / (last.time - first.time || 1)},${99 - 85 * point[field] / (peak || 1)}`;
+  // A single point is drawn as a level line.
+  const line = field => h('polyline', {points: points.map(point => position(point, field)).join(' ') + ` 100,${position(last, field).split(',')[1]}`});
+  const now = fields.map(field => format(last[field]) + (fields.length > 1 ? ` ${field}` : '')).join(', ');
+  const clock = ({time}) => new Date(time * 1000).toLocaleString([], {weekday: 'short', hour: '2-digit', minute: '2-digit'});
+  return section(title, h('p', null, now), h('p.muted', null, `Peak: ${format(peak)}`),
+    h('svg.chart', {viewBox: '0 0 100 100', preserveAspectRatio: 'none', role: 'img', 'aria-label': `${title}: now ${now}, peak ${format(peak)}`},
+      [14, 56.5, 99].map(y => h('line', {x1: 0, x2: 100, y1: y, y2: y})), fields.map(line)),
+    h('div.bar.muted', null, h('span.grow', null, clock(first)), clock(last)));
+}
+
+export function charts(resource, metadata, signal) {
+  const element = h('div.cards.wide');
+  (async () => {
+    while (!signal.aborted) {
+      const points = await json(`${pathOf(resource, metadata, '/trireme/v1')}/usage`, {signal}).catch(error => error);
+      fill(element, points.length ? CHARTS.map(own => chart(points, own)) :
+        section('Usage', h('p.muted', null, points.message ?? 'The first point appears within a minute after the start.')));
+      await pause(points.length ? 30000 : 5000);
+    }
+  })();
+  return element;
+}

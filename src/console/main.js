@@ -1,0 +1,113 @@
+// The frame of the console: navigation, keyboard shortcuts, and the page for each address.
+//
+// Pages: overview.js, list.js, object.js (with summary.js, charts.js, actions.js), editor.js (diff.js), logs.js, terminal.js (screen.js).
+// Shared: api.js, dom.js, health.js. Signing in: sign_in.js, credentials.js.
+// A page gets a signal that aborts when the user leaves it, which ends its requests.
+
+import {discover, json, resources, signOut, token} from './api.js';
+import {confirm, errorBox, fill, h, table} from './dom.js';
+import {creator} from './editor.js';
+import {list} from './list.js';
+import {logs} from './logs.js';
+import {objectPage} from './object.js';
+import {overview} from './overview.js';
+import {signIn, userName} from './sign_in.js';
+
+const MENU = {
+  '': {Overview: '', Logs: 'logs', Events: 'events'},
+  Workloads: {Pods: 'pods', Deployments: 'deployments.apps', StatefulSets: 'statefulsets.apps', DaemonSets: 'daemonsets.apps', Jobs: 'jobs.batch', CronJobs: 'cronjobs.batch'},
+  Network: {Services: 'services', Ingresses: 'ingresses.networking.k8s.io', Gateways: 'gateways.gateway.networking.k8s.io', HTTPRoutes: 'httproutes.gateway.networking.k8s.io'},
+  'Storage and settings': {Claims: 'persistentvolumeclaims', Volumes: 'persistentvolumes', ConfigMaps: 'configmaps', Secrets: 'secrets'},
+  Cluster: {Nodes: 'nodes', Namespaces: 'namespaces', 'All resources': 'resources', 'Create an object': 'create'},
+};
+const PAGES = {
+  '': overview,
+  logs: ({namespace, signal}) => [h('h1', null, 'Logs'), logs({namespace}, signal)],
+  create: creator,
+  resources: async () => {
+    await discover();
+    const cells = resource => [h('a', {href: `#/${resource.id}`}, resource.resource), resource.kind, resource.group];
+    return [h('h1', null, 'All resources'), h('section.panel', null, table(['Resource', 'Kind', 'Group'], [...resources.values()].map(cells)))];
+  },
+};
+const SHORTCUTS = [[':', 'Go to a resource, by its name or short name'], ['/', 'Filter or search'], ['n', 'Choose a namespace'],
+  ['j, k, arrows', 'Move in a list'], ['Enter', 'Open'], ['1 to 4', 'Tabs of an object'], ['Ctrl+Enter', 'Preview changes of YAML'], ['?', 'This list']];
+
+const main = h('main.stack', {tabindex: -1});
+const side = h('nav.side', {'aria-label': 'Main'});
+const namespace = h('input', {list: 'namespaces', placeholder: 'All namespaces (n)', 'aria-label': 'Namespace', value: sessionStorage.getItem('namespace'),
+  onchange: () => { sessionStorage.setItem('namespace', namespace.value); show(); }});
+let leaving = new AbortController();
+
+async function page([id = '', objectNamespace, name, tab], signal) {
+  const context = {namespace: namespace.value.trim(), signal};
+  if (Object.hasOwn(PAGES, id)) return PAGES[id](context);
+  if (!resources.has(id)) await discover();
+  const resource = resources.get(id);
+  if (!resource) throw new Error(`The cluster has no resource ${id}.`);
+  return name ? objectPage(resource, {namespace: resource.isNamespaced && objectNamespace, name}, tab, signal) : list(resource, context);
+}
+
+async function show() {
+  leaving.abort();
+  leaving = new AbortController();
+  const [{signal}, parts] = [leaving, location.hash.slice(2).split('/').map(decodeURIComponent)];
+  const link = ([label, id]) => (id in PAGES || resources.has(id)) && h('a', {href: `#/${id}`, 'aria-current': id === parts[0] && 'page'}, label);
+  fill(side, Object.entries(MENU).map(([title, links]) => [title && h('h2', null, title), Object.entries(links).map(link)]));
+  side.parentElement.classList.remove('open');
+  document.title = `${parts[2] || parts[0] || 'Overview'} · Trireme`;
+  fill(main, h('p.muted', null, 'Loading…')).focus();
+  const content = await page(parts, signal).catch(error => fill(errorBox(), error.message));
+  if (!signal.aborted) fill(main, content);
+}
+
+function goTo() {
+  const input = h('input', {list: 'resources', required: true});
+  const options = h('datalist', {id: 'resources'}, [...resources.keys()].map(id => h('option', {value: id})));
+  confirm('Go to', h('label', null, 'Resource, such as pods or deploy', input, options), 'Go', async () => {
+    await discover();
+    const name = input.value.trim().toLowerCase();
+    const found = [...resources.values()].find(own => [own.id, own.resource, own.kind.toLowerCase(), ...own.shortNames].includes(name));
+    if (!found && !Object.hasOwn(PAGES, name)) throw new Error(`The cluster has no resource ${name}.`);
+    location.hash = `#/${found?.id ?? name}`;
+  });
+}
+
+const showShortcuts = () => confirm('Keyboard', table(['Key', 'Action'], SHORTCUTS), 'OK', () => {});
+
+function onKey(event) {
+  if (event.target.matches('input, textarea, select') || event.ctrlKey || event.metaKey || event.altKey || document.querySelector('dialog')) return;
+  const action = {':': goTo, '/': () => main.querySelector('[type=search]')?.focus(), n: () => namespace.select(), '?': showShortcuts}[event.key] ??
+    (/^[1-4]$/.test(event.key) && (() => main.querySelectorAll('.tabs a')[event.key - 1]?.click()));
+  if (!action) return;
+  event.preventDefault();
+  action();
+}
+
+function toggleTheme() {
+  const root = document.documentElement.dataset;
+  const isDark = root.theme ? root.theme === 'dark' : matchMedia('(prefers-color-scheme: dark)').matches;
+  localStorage.setItem('theme', root.theme = isDark ? 'light' : 'dark');
+}
+
+async function start() {
+  document.documentElement.dataset.theme = localStorage.getItem('theme') ?? '';
+  if (!token()) await signIn();
+  const [user] = await Promise.all([userName(), discover()]);
+  const names = h('datalist', {id: 'namespaces'});
+  // A user who may not list namespaces types the name.
+  const loadNames = () => json('/api/v1/namespaces').then(({items}) => fill(names, items.map(item => h('option', {value: item.metadata.name}))), () => {});
+  namespace.addEventListener('focus', loadNames);
+  fill(document.body, h('div.shell', null,
+    h('header.bar', null,
+      h('button.menu', {onclick: () => side.parentElement.classList.toggle('open')}, 'Menu'),
+      h('a.brand', {href: '#/'}, h('img', {src: 'icon.svg', alt: '', width: 24}), 'Trireme'), namespace, names,
+      h('span.grow.wide-only'), h('span.muted.wide-only', null, user), h('button.wide-only', {onclick: showShortcuts}, 'Keyboard'),
+      h('button', {onclick: toggleTheme}, 'Theme'), h('button', {onclick: signOut}, 'Sign out')),
+    side, main));
+  addEventListener('hashchange', show);
+  addEventListener('keydown', onKey);
+  show();
+}
+
+start().catch(error => fill(document.body, h('main.stack', null, fill(errorBox(), error.message), h('button', {onclick: signOut}, 'Sign in again'))));

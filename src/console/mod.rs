@@ -1,0 +1,29 @@
+//! The web console: an API client in plain JavaScript, which browsers run as it is. `main.js` has a map of its modules.
+
+macro_rules! files {
+    ($($name:literal),*) => { &[$(($name, include_str!($name))),*] };
+}
+
+/// Names and contents of the files that servers serve below `/console`.
+pub const FILES: &[(&str, &str)] = files![
+    "index.html",
+    "style.css",
+    "icon.svg",
+    "main.js",
+    "dom.js",
+    "api.js",
+    "sign_in.js",
+    "credentials.js",
+    "health.js",
+    "overview.js",
+    "list.js",
+    "object.js",
+    "summary.js",
+    "actions.js",
+    "editor.js",
+    "diff.js",
+    "logs.js",
+    "charts.js",
+    "terminal.js",
+    "screen.js"
+];

@@ -66,7 +66,7 @@ impl Arguments {
             Command::Down(options) => down::run(&options),
             Command::Status(options) => status::run(&options),
             Command::Why(options) => why::run(&options),
-            Command::Logs(options) => logs::run(&options),
+            Command::Logs(options) => logs::run(options),
             Command::Node(action) => node::run(action),
             Command::Image(action) => image::run(action),
             Command::Server(options) => server::run(&options),

@@ -7,7 +7,7 @@ use anyhow::{Result, anyhow};
 use async_trait::async_trait;
 use backup::{Storage, Target};
 use futures::TryStreamExt;
-use observe::logs::archive::{Archive, Directory};
+use observe::logs::archive::{Archive, Directory, MAX_SEGMENT_BYTES};
 
 /// Opens the archive. Nothing is read or written yet: an archive that is away must not keep a process from starting.
 pub fn open(text: &str) -> Result<Arc<dyn Archive>> {
@@ -47,6 +47,14 @@ impl Archive for Bucket {
 
     async fn read(&self, dir: &str, name: &str) -> io::Result<Vec<u8>> {
         let content = self.open(dir)?.read(name).await.map_err(io::Error::other)?;
-        content.map_ok(Vec::from).try_concat().await
+        let append = async |mut bytes: Vec<u8>, piece: bytes::Bytes| {
+            bytes.extend_from_slice(&piece);
+            if bytes.len() as u64 > MAX_SEGMENT_BYTES {
+                Err(io::Error::other("the file is too large"))
+            } else {
+                Ok(bytes)
+            }
+        };
+        content.try_fold(Vec::new(), append).await
     }
 }

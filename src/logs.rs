@@ -5,9 +5,11 @@ use std::io::Write;
 use anyhow::{Context, Result, anyhow, bail};
 use futures::{AsyncBufReadExt, TryStreamExt};
 use jiff::Timestamp;
-use observe::logs::{Entry, Line, Query};
+use observe::logs::{Entry, Line, MAX_LIMIT, Query};
 
 use crate::admin::connect::{Target, request};
+
+const RECONNECT_DELAY: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// Options of `trireme logs`.
 #[derive(clap::Args, Debug)]
@@ -49,39 +51,50 @@ pub struct Options {
 }
 
 /// Prints the lines, the newest first. Warnings about missing logs go to standard error.
-pub fn run(options: &Options) -> Result<()> {
-    let path = options.path(Timestamp::now())?;
+pub fn run(mut options: Options) -> Result<()> {
+    let now = Timestamp::now();
+    options.path(now)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let client = options.target.client()?;
-        let body =
-            client.request_stream(request("GET", &path, None)?).await.map_err(|error| match error {
-                kube::Error::Api(status) if status.code == 403 && options.namespace.is_none() => {
-                    anyhow!("{}. Select a namespace with -n", status.message)
-                }
-                kube::Error::Api(status) => anyhow!("{}", status.message),
-                error => error.into(),
-            })?;
-        let mut lines = std::pin::pin!(body.lines());
-        while let Some(text) = lines.try_next().await.context("the connection to the server broke")? {
-            let shown = match serde_json::from_str(&text).context("unexpected response")? {
-                Line::Warning { warning } => {
-                    eprintln!("warning: {}", printable(&warning));
-                    continue;
-                }
-                Line::Entry(_) if options.json => text,
-                Line::Entry(entry) => format(&entry),
-            };
-            match writeln!(std::io::stdout(), "{shown}") {
-                Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => return Ok(()),
-                written => written?,
+        loop {
+            let last_time = print(&client, &options, &options.path(now)?).await?;
+            if !options.follow {
+                return Ok(());
             }
+            // Servers end the response after some minutes.
+            (options.since, options.limit) =
+                (last_time.or(options.since.take()), Some(MAX_LIMIT.to_string()));
+            tokio::time::sleep(RECONNECT_DELAY).await;
         }
-        if options.follow {
-            bail!("the server has ended the response: run the command again");
-        }
-        Ok(())
     })
+}
+
+/// Prints one response. Returns the newest time of its lines.
+async fn print(client: &kube::Client, options: &Options, path: &str) -> Result<Option<String>> {
+    let body = client.request_stream(request("GET", path, None)?).await.map_err(|error| match error {
+        kube::Error::Api(status) if status.code == 403 && options.namespace.is_none() => {
+            anyhow!("{}. Select a namespace with -n", status.message)
+        }
+        kube::Error::Api(status) => anyhow!("{}", status.message),
+        error => error.into(),
+    })?;
+    let (mut lines, mut newest) = (std::pin::pin!(body.lines()), None);
+    while let Some(text) = lines.try_next().await.context("the connection to the server broke")? {
+        let entry = match serde_json::from_str(&text).context("unexpected response")? {
+            Line::Warning { warning } => {
+                eprintln!("warning: {}", printable(&warning));
+                continue;
+            }
+            Line::Entry(entry) => entry,
+        };
+        match writeln!(std::io::stdout(), "{}", if options.json { text } else { format(&entry) }) {
+            Err(error) if error.kind() == std::io::ErrorKind::BrokenPipe => std::process::exit(0),
+            written => written?,
+        }
+        newest = newest.max(Some(entry.time));
+    }
+    Ok(newest)
 }
 
 impl Options {

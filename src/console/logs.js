@@ -1,6 +1,6 @@
 // Searches and follows logs: of a pod, a workload, a node, a namespace or the whole cluster. The newest line is first.
 
-import {lines, query, send} from './api.js';
+import {lines, pause, query, send} from './api.js';
 import {errorBox, fill, h, throttled} from './dom.js';
 
 const LIMIT = 500;
@@ -42,7 +42,8 @@ export function logs({namespace, ...source}, signal) {
         line.warning ? error.textContent = `${error.textContent}${line.warning}\n`.slice(-1000) : waiting.push(line);
         show();
       }
-      if (isFollowed) error.textContent += 'No longer following: search again.';
+      // Servers end the response after some minutes.
+      if (isFollowed) await pause(1000).then(() => stop.aborted || search());
     } catch (failure) {
       if (!stop.aborted) [error.textContent, status.textContent] = [failure.message, ''];
     }

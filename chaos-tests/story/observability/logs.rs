@@ -76,7 +76,29 @@ pub fn search(cluster: &Cluster) {
 }
 
 pub fn outlive_their_node(cluster: &Cluster) {
-    write(cluster, "last", "node-2");
+    let signals = cluster.scratch("signals");
+    std::fs::create_dir(&signals).expect("a directory");
+    let script = "echo before; until [ -e /signals/go ]; do sleep 0.1; done; echo without an agent; touch /signals/done";
+    let container = json!({"name": "c", "image": BUSYBOX, "command": ["sh", "-c", script], "volumeMounts": [{"name": "v", "mountPath": "/signals"}]});
+    let spec = json!({"containers": [container], "nodeName": "node-2", "restartPolicy": "Never", "volumes": [{"name": "v", "hostPath": {"path": signals}}]});
+    cluster.k_create(
+        "-n shop",
+        &json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "last"}, "spec": spec}),
+    );
+    finds(cluster, "-n shop --pod=last", &["before"]);
+    cluster.kill("node-2");
+    std::fs::write(signals.join("go"), "").expect("a file");
+    let deadline = Instant::now() + PATIENCE;
+    // The archive leaves out the newest lines for a moment: the line must be older at the agent's start.
+    let is_old = |done: std::fs::Metadata| {
+        done.modified().is_ok_and(|time| time.elapsed().is_ok_and(|age| age.as_secs() >= 1))
+    };
+    while !std::fs::metadata(signals.join("done")).is_ok_and(is_old) {
+        assert!(Instant::now() < deadline, "the pod has not written its line");
+        std::thread::park_timeout(Duration::from_millis(100));
+    }
+    let output = cluster.run_up();
+    assert!(output.status.success(), "{}", text(&output));
     let written = jiff::Timestamp::now().as_second();
     cluster.k_until("get --raw /api/v1/nodes/node-2/proxy/metrics", |metrics| {
         let archived =
@@ -84,6 +106,6 @@ pub fn outlive_their_node(cluster: &Cluster) {
         archived.expect("the metric").parse::<i64>().expect("a number") > written
     });
     cluster.kill("node-2");
-    let warnings = finds(cluster, "-n shop --pod=last", &["order of last failed", "hello from last"]);
+    let warnings = finds(cluster, "-n shop --pod=last", &["without an agent", "before"]);
     assert!(warnings.contains("node-2"), "{warnings}");
 }

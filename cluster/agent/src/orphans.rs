@@ -59,6 +59,7 @@ impl OrphanCleanup {
         if let Ok(Err(error)) = tokio::task::spawn_blocking(removed).await {
             tracing::warn!(%error, "logs of deleted pods not removed");
         }
+        self.pods.log_history.set_pods_known();
         for uid in deleted {
             tokio::spawn(self.clone().remove_volumes(uid));
         }

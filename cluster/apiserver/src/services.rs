@@ -8,7 +8,7 @@ use registry::pipeline::Writer;
 use registry::served::ServedCell;
 use registry::storage::Store;
 use registry::webhook::Webhooks;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::authn::Authn;
@@ -36,8 +36,7 @@ pub(crate) struct Services {
     pub fairness: Arc<Fairness>,
     pub agents: Arc<Agents>,
     pub resource_metrics: Arc<Collector>,
-    /// Permits for running searches of logs, which priority and fairness does not limit.
-    pub log_searches: Arc<Semaphore>,
+    pub log_searches: crate::log_searches::LogSearches,
     pub metrics: Metrics,
     pub stall_monitor: Arc<StallMonitor>,
     /// Cancelled when the server stops: ends long-running responses.

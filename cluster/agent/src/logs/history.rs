@@ -11,6 +11,7 @@ use observe::logs::archive::{self, Archive};
 use observe::logs::retention::{self, Retention};
 use parking_lot::Mutex;
 use prometheus::IntGauge;
+use tokio_util::sync::CancellationToken;
 
 use crate::blocking;
 use crate::pod::workers::PodWorkers;
@@ -32,11 +33,20 @@ pub struct LogHistory {
     retention: Retention,
     /// Held while retained files are added or removed.
     lock: Arc<Mutex<()>>,
+    /// Cancelled when each log directory of this node belongs to a known pod or is retained.
+    pods_known: CancellationToken,
 }
 
 impl LogHistory {
     pub fn new(node_name: String, log_dir: PathBuf, retention: Retention, workers: PodWorkers) -> Self {
-        Self { node_name, log_dir, workers, retention, lock: Arc::default() }
+        Self {
+            node_name,
+            log_dir,
+            workers,
+            retention,
+            lock: Arc::default(),
+            pods_known: CancellationToken::new(),
+        }
     }
 
     /// Enforces the retention and writes the archive. Never returns.
@@ -48,6 +58,11 @@ impl LogHistory {
             )),
             None => self.enforce_retention().await,
         }
+    }
+
+    /// Lets the archive continue after a start. Before, it would skip the logs of pods that are not listed yet.
+    pub fn set_pods_known(&self) {
+        self.pods_known.cancel();
     }
 
     /// Returns the logs with the current labels of the pods.
@@ -96,6 +111,8 @@ impl LogHistory {
         let path = data_dir.join(PROGRESS_FILE);
         let recorded = std::fs::read_to_string(&path).ok().and_then(|text| text.parse().ok());
         let (mut since, mut last_error) = (recorded.unwrap_or_else(Timestamp::now), None);
+        archived_until.set(since.as_second());
+        self.pods_known.cancelled().await;
         loop {
             let now = Timestamp::now() - WRITE_DELAY;
             // After the clock was set back, lines are copied from the new time on.

@@ -30,9 +30,6 @@ use crate::services::Services;
 use crate::stall_monitor::StallMonitor;
 use crate::start_error::StartError;
 
-/// Searches of logs that run or follow at the same time.
-const MAX_LOG_SEARCHES: usize = 32;
-
 pub(super) fn server(cfg: Config, store: store::Store) -> Result<Server, StartError> {
     let audit = cfg.audit.as_ref().map(|audit| Audit::open(audit, &cfg.registry)).transpose()?;
     let stages = Stages::new(&cfg.registry)?;
@@ -94,7 +91,7 @@ fn services(cfg: Config, store: store::Store, stages: &Stages) -> Result<Service
         fairness,
         resource_metrics: Collector::new(agents.clone()),
         agents,
-        log_searches: Arc::new(tokio::sync::Semaphore::new(MAX_LOG_SEARCHES)),
+        log_searches: Default::default(),
         metrics: Metrics::new(&cfg.registry, started, &cfg.release, &cfg.advertise)?,
         stall_monitor: StallMonitor::new(&cfg.registry)?,
         stop: CancellationToken::new(),

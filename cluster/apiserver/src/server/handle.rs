@@ -14,7 +14,7 @@ use crate::audit::Audited;
 use crate::in_process::ApiService;
 use crate::metrics::{self, Outcome, RequestLabels};
 use crate::reply::{self, Reply};
-use crate::request::{Negotiated, Peer, Query, Request, RequestBody, RequestInfo, StageResults};
+use crate::request::{Negotiated, Peer, Query, Request, RequestBody, RequestInfo, StageResults, View};
 use crate::{audit, authn, authz, console, fairness, routes, views};
 use registry::offload;
 use registry::request_context::RequestContext;
@@ -196,7 +196,9 @@ async fn run_stages(
         None => Box::pin(routes::dispatch(services, &server.aggregation, permitted)).await?,
         Some(view) => {
             let api = service_for(server, permitted.user.clone());
-            Box::pin(views::serve(services, view, permitted, api)).await?
+            // The requests of `api` need seats of their own.
+            let _seat = seat.filter(|_| view != View::Why);
+            return Box::pin(views::serve(services, view, permitted, api)).await;
         }
     };
     Ok(match seat {

@@ -1,9 +1,10 @@
 //! `/trireme/v1/[namespaces/NAMESPACE/]logs`: searches the logs on all nodes and in the archive, and merges the results.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use api::Status;
+use api::{Status, User};
 use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use http::StatusCode;
@@ -28,17 +29,20 @@ const MAX_CONCURRENT_NODES: usize = 32;
 /// Size of an encoded line: 16 KiB of control characters fit.
 const MAX_LINE_BYTES: usize = 128 << 10;
 const MAX_WARNINGS: usize = 10;
+/// Time after which a client has to ask again, so that it needs its permission again.
+const MAX_FOLLOW_TIME: Duration = Duration::from_secs(300);
 
 /// A node with its agent, or the reason why it is not asked.
 type Node = (String, Result<Endpoint, String>);
 
-pub(super) async fn search(services: &Arc<Services>, request: &Request) -> Result<Reply, Status> {
+pub(super) async fn search(
+    services: &Arc<Services>,
+    request: &Request,
+    user: &User,
+) -> Result<Reply, Status> {
     let parameters = request.query.pairs().iter().map(|(name, value)| (name.as_str(), value.as_str()));
     let mut query = Query::parse(parameters).map_err(Status::bad_request)?;
-    let busy = |_| {
-        Status::failure(429, "TooManyRequests", "too many log searches on this server").with_retry_after(1)
-    };
-    let permit = services.log_searches.clone().try_acquire_owned().map_err(busy)?;
+    let permit = services.log_searches.acquire(&user.name)?;
     let view = services.store.local_view().await?;
     restrict_to_namespace(&mut query, &request.info.namespace, &view)?;
     let nodes = offload::run_blocking_if(true, || nodes(&view, &query.node));
@@ -49,13 +53,13 @@ pub(super) async fn search(services: &Arc<Services>, request: &Request) -> Resul
         (past.follow, past.until, query.since) = (false, Some(now), query.since.max(Some(now)));
     }
     let lines = Bytes::from(search_all(services, &nodes, &past).await.into_lines(!query.follow));
-    let mut reply = reply::bytes(StatusCode::OK, "application/jsonl", lines.clone());
-    if query.follow {
-        let reachable = nodes.into_iter().filter(|(_, agent)| agent.is_ok());
-        let new = stream::select_all(reachable.map(|node| follow(services, node, &query).boxed()));
-        let all = stream::iter([lines]).chain(new).take_until(services.stop.clone().cancelled_owned());
-        *reply.body_mut() = ApiBody::stream(all.map(Ok)).keep(permit);
-    }
+    let followed = nodes.into_iter().filter(|(_, agent)| query.follow && agent.is_ok());
+    let new = stream::select_all(followed.map(|node| follow(services, node, &query).boxed()));
+    let new = new
+        .take_until(tokio::time::sleep(MAX_FOLLOW_TIME))
+        .take_until(services.stop.clone().cancelled_owned());
+    let mut reply = reply::bytes(StatusCode::OK, "application/jsonl", "");
+    *reply.body_mut() = ApiBody::stream(stream::iter([lines]).chain(new).map(Ok)).keep(permit);
     Ok(reply)
 }
 
@@ -80,9 +84,13 @@ fn nodes(view: &View, name: &str) -> Vec<Node> {
 
 async fn search_all(services: &Arc<Services>, nodes: &[Node], query: &Query) -> Newest {
     let results = parking_lot::Mutex::new(Newest::new(query.limit));
+    let warnings = AtomicUsize::new(0);
     let add = |line| match line {
         Line::Entry(entry) => results.lock().add(entry),
-        Line::Warning { warning } => results.lock().warnings.push(warning),
+        Line::Warning { warning } if warnings.fetch_add(1, Ordering::Relaxed) < MAX_WARNINGS => {
+            results.lock().warnings.push(warning)
+        }
+        Line::Warning { .. } => {}
     };
     let ask = |node: Node| async move {
         let name = node.0.clone();
@@ -93,8 +101,7 @@ async fn search_all(services: &Arc<Services>, nodes: &[Node], query: &Query) -> 
     };
     stream::iter(nodes.to_vec()).for_each_concurrent(MAX_CONCURRENT_NODES, ask).await;
     let mut results = results.into_inner();
-    if results.warnings.len() > MAX_WARNINGS {
-        let more = results.warnings.drain(MAX_WARNINGS..).count();
+    if let more @ 1.. = warnings.into_inner().saturating_sub(MAX_WARNINGS) {
         results.warnings.push(format!("{more} more warnings about nodes"));
     }
     match &services.cfg.log_archive {

@@ -24,8 +24,8 @@ pub(crate) async fn serve(
     api: ApiService,
 ) -> Result<Reply, Status> {
     match view {
-        View::Logs => logs::search(services, &permitted.request).await,
+        View::Logs => logs::search(services, &permitted.request, &permitted.user).await,
         View::Usage => usage::history(services, &permitted.request.info).await,
-        View::Why => why::explain(services, &permitted.request.info, api).await,
+        View::Why => why::explain(services, &permitted.request, api).await,
     }
 }

@@ -5,14 +5,23 @@ use http::StatusCode;
 
 use crate::in_process::ApiService;
 use crate::reply::{self, Reply};
-use crate::request::{Negotiated, RequestInfo};
+use crate::request::{Negotiated, Request};
 use crate::services::Services;
 
 pub(super) async fn explain(
     services: &Services,
-    info: &RequestInfo,
+    request: &Request,
     api: ApiService,
 ) -> Result<Reply, Status> {
+    // The requests for other objects would have all permissions of the impersonated user.
+    if request.stage_results.impersonation_constraint.get().is_some() {
+        return Err(Status::failure(
+            403,
+            "Forbidden",
+            "this path is not available with constrained impersonation",
+        ));
+    }
+    let info = &request.info;
     let explain = services.cfg.explain.ok_or_else(Status::no_such_path)?;
     let answer = explain(api, [&info.resource, &info.namespace, &info.name].map(String::clone)).await?;
     Ok(reply::value(StatusCode::OK, Negotiated::JSON, &answer, false))

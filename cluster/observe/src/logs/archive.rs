@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use jiff::Timestamp;
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 use tokio::task::spawn_blocking;
 
 use super::files::{NodeLogs, read_backwards};
@@ -23,12 +23,20 @@ use super::scan::{Scanner, time_of};
 const HOUR_MS: i64 = 3_600_000;
 /// Size of the text at which a segment ends, in bytes.
 const SEGMENT_BYTES: usize = 4 << 20;
-/// Size of the text that is read of a segment, in bytes.
-const MAX_SEGMENT_BYTES: u64 = 32 << 20;
+/// Size that is read of a segment, and of its text, in bytes.
+pub const MAX_SEGMENT_BYTES: u64 = 32 << 20;
 /// Time that a search without `since` looks back.
 const DEFAULT_RANGE_MS: i64 = 24 * HOUR_MS;
 /// Time after which a search returns what it has found.
 const TIME_LIMIT: Duration = Duration::from_secs(20);
+
+/// Threads for searches. A file system that hangs keeps them, and must not take those of the store.
+static THREADS: Semaphore = Semaphore::const_new(4);
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
+    let permit = THREADS.acquire().await.map_err(io::Error::other)?;
+    Ok(spawn_blocking(move || (work(), permit).0).await?)
+}
 
 /// Storage of files in directories.
 #[async_trait]
@@ -64,12 +72,16 @@ impl Archive for Directory {
 
     async fn list(&self, dir: &str) -> io::Result<Vec<String>> {
         let (root, dir) = (self.0.clone(), self.0.join(dir));
-        let found = spawn_blocking(move || std::fs::metadata(root).and_then(|_| entries(&dir))).await??;
+        let found = blocking(move || std::fs::metadata(root).and_then(|_| entries(&dir))).await??;
         Ok(found.into_iter().filter_map(|entry| entry.file_name().into_string().ok()).collect())
     }
 
     async fn read(&self, dir: &str, name: &str) -> io::Result<Vec<u8>> {
-        tokio::fs::read(self.0.join(dir).join(name)).await
+        let (path, mut bytes) = (self.0.join(dir).join(name), Vec::new());
+        blocking(move || {
+            std::fs::File::open(path)?.take(MAX_SEGMENT_BYTES).read_to_end(&mut bytes).map(|_| bytes)
+        })
+        .await?
     }
 }
 
@@ -158,7 +170,7 @@ pub async fn search(archive: &dyn Archive, query: &Query, mut results: Newest) -
                 Err(error) => return with_warning(results, &dir, &error),
             };
             let (query, path) = (query.clone(), format!("{dir}/{name}"));
-            let scan = move || match scan_segment(&bytes, &query, &mut results) {
+            let scan = move || match scan_segment(&bytes, &query, began + TIME_LIMIT, &mut results) {
                 Ok(()) => results,
                 Err(error) => with_warning(results, &path, &error),
             };
@@ -169,9 +181,12 @@ pub async fn search(archive: &dyn Archive, query: &Query, mut results: Newest) -
     results
 }
 
+fn late() -> io::Error {
+    io::Error::other("time limit reached: narrow the search by node or time")
+}
+
 async fn within<T>(began: Instant, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     let left = TIME_LIMIT.checked_sub(began.elapsed());
-    let late = || io::Error::other("time limit reached: narrow the search by node or time");
     tokio::time::timeout(left.ok_or_else(late)?, work).await.map_err(|_| late())?
 }
 
@@ -193,8 +208,8 @@ fn newest_first(names: Vec<String>, node: &str) -> Vec<(i64, String)> {
     segments
 }
 
-fn scan_segment(compressed: &[u8], query: &Query, results: &mut Newest) -> io::Result<()> {
-    let (scanner, mut text) = (Scanner::new(query), Vec::new());
+fn scan_segment(compressed: &[u8], query: &Query, deadline: Instant, results: &mut Newest) -> io::Result<()> {
+    let (scanner, mut text) = (Scanner::new(query, deadline), Vec::new());
     zstd::Decoder::new(compressed)?.take(MAX_SEGMENT_BYTES).read_to_end(&mut text)?;
     let mut rest = &text[..];
     while let Some(header_end) = memchr::memchr(b'\n', rest) {
@@ -205,7 +220,7 @@ fn scan_segment(compressed: &[u8], query: &Query, results: &mut Newest) -> io::R
         }
         rest = &rest[end..];
     }
-    Ok(())
+    if Instant::now() < deadline { Ok(()) } else { Err(late()) }
 }
 
 fn hour_name(hour: i64) -> String {

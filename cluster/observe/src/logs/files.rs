@@ -40,7 +40,8 @@ pub struct NodeLogs {
 impl NodeLogs {
     /// Returns the newest matching lines. Files that cannot be read cause a warning.
     pub fn search(&self, query: &Query) -> Newest {
-        let (scanner, mut results, began) = (Scanner::new(query), Newest::new(query.limit), Instant::now());
+        let began = Instant::now();
+        let (scanner, mut results) = (Scanner::new(query, began + TIME_LIMIT), Newest::new(query.limit));
         let outcome = self.for_each_file(query, |source, file, modified| {
             if scanner.is_too_old(modified, &results) {
                 return Ok(());

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-/// Size of the lines that one search keeps, in bytes.
-const MAX_BYTES: usize = 16 << 20;
+/// Size of the encoded lines that one search keeps, in bytes.
+const MAX_BYTES: usize = 8 << 20;
 
 pub type Labels = BTreeMap<String, String>;
 
@@ -34,6 +34,16 @@ pub struct Entry {
     /// `stdout` or `stderr`.
     pub stream: String,
     pub text: String,
+}
+
+impl Entry {
+    /// Returns an upper bound for the size of its texts in JSON.
+    fn encoded_size(&self) -> usize {
+        let size = |byte: u8| if byte < b' ' { 6 } else { 1 + usize::from(matches!(byte, b'"' | b'\\')) };
+        let texts =
+            [&self.time, &self.node, &self.namespace, &self.pod, &self.container, &self.stream, &self.text];
+        texts.iter().flat_map(|text| text.bytes()).map(size).sum()
+    }
 }
 
 /// A line of a response, which is JSON Lines.
@@ -69,10 +79,10 @@ impl Newest {
     }
 
     pub fn add(&mut self, entry: Entry) {
-        let bytes = entry.text.len();
+        let bytes = entry.encoded_size();
         self.bytes += if self.entries.insert(entry) { bytes } else { 0 };
         while self.entries.len() > self.limit || self.bytes > MAX_BYTES {
-            self.bytes -= self.entries.pop_first().map_or(0, |oldest| oldest.text.len());
+            self.bytes -= self.entries.pop_first().map_or(0, |oldest| oldest.encoded_size());
             self.has_dropped = true;
         }
     }

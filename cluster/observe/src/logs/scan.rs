@@ -1,6 +1,7 @@
-//! Finds lines in a block of complete CRI records (`TIME STREAM TAG TEXT`). Pure.
+//! Finds lines in a block of complete CRI records (`TIME STREAM TAG TEXT`).
 
 use std::ops::Range;
+use std::time::Instant;
 
 use memchr::{memchr, memrchr};
 use regex::bytes::Regex;
@@ -11,6 +12,8 @@ use super::results::{Entry, Newest, Source, time_text};
 const TIME_LEN: usize = "2026-01-02T03:04:05.000000006Z".len();
 /// Length of time, stream and tag.
 const HEAD_LEN: usize = TIME_LEN + " stdout F ".len();
+/// Size of the text that is searched between two looks at the clock, in bytes. Some patterns are very slow.
+const SLICE_BYTES: usize = 16 << 10;
 
 /// Returns the time of the record at the start of `bytes`; `None` if there is none.
 pub(super) fn time_of(bytes: &[u8]) -> Option<&str> {
@@ -25,14 +28,17 @@ pub(super) struct Scanner<'q> {
     skips_lines: bool,
     pub since: String,
     pub until: String,
+    /// Time from which no more lines are found.
+    deadline: Instant,
 }
 
 impl<'q> Scanner<'q> {
-    pub fn new(query: &'q Query) -> Self {
+    pub fn new(query: &'q Query, deadline: Instant) -> Self {
         // These would refer to the record or the block instead of the text.
         let is_anchored =
             |pattern: &Regex| ["^", "\\A", "\\z", "(?-"].iter().any(|part| pattern.as_str().contains(part));
         Self {
+            deadline,
             pattern: query.pattern.as_ref(),
             skips_lines: query.pattern.as_ref().is_some_and(|pattern| !is_anchored(pattern)),
             since: query.since.map(time_text).unwrap_or_default(),
@@ -86,11 +92,17 @@ impl<'q> Scanner<'q> {
     fn candidates<'b>(&'b self, block: &'b [u8]) -> impl Iterator<Item = Range<usize>> + 'b {
         let mut next = 0;
         std::iter::from_fn(move || {
-            let rest = block.get(next..).filter(|rest| !rest.is_empty())?;
-            // The end of the match that ends first. It cannot be after the first line that matches by itself.
-            let inside = match self.pattern.filter(|_| self.skips_lines) {
-                Some(pattern) => pattern.shortest_match(rest)?,
-                None => 0,
+            let (rest, inside) = loop {
+                let rest =
+                    block.get(next..).filter(|rest| !rest.is_empty() && Instant::now() < self.deadline)?;
+                let Some(pattern) = self.pattern.filter(|_| self.skips_lines) else { break (rest, 0) };
+                let further = rest.get(SLICE_BYTES..).and_then(|tail| memchr(b'\n', tail));
+                let slice = further.map_or(rest, |newline| &rest[..SLICE_BYTES + newline]);
+                // The end of the match that ends first. It cannot be after the first line that matches by itself.
+                match pattern.shortest_match(slice) {
+                    Some(inside) => break (rest, inside),
+                    None => next += slice.len() + 1,
+                }
             };
             let start = memrchr(b'\n', &rest[..inside]).map_or(0, |newline| newline + 1);
             let end = inside + memchr(b'\n', &rest[inside..])?;

@@ -118,6 +118,15 @@ fn lines_keep_their_order_across_blocks() {
         numbers.iter().rev().map(String::as_str).filter(|text| text.ends_with('7')).collect();
     assert_eq!(node.search("container=big&limit=5000&pattern=7$"), expected.join("|"));
     assert_eq!(node.search("container=big&limit=2"), "line 39999|line 39998");
+    assert_eq!(node.search("container=big&pattern= (3|20000|39999)$"), "line 39999|line 20000|line 3");
+}
+
+#[test]
+fn control_characters_count_with_their_size_in_a_response() {
+    let (node, text) = (Node::new(), "\x01".repeat(16 << 10));
+    node.write("shop_db_2/big/0.log", &Vec::from_iter((10..210).map(|second| (second, text.as_str()))));
+    let response = node.logs.search(&query("container=big")).into_lines(true);
+    assert!((7 << 20..9 << 20).contains(&response.len()), "{}", response.len());
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Passes the trace of a request on to the work that its write causes, from a workload down to its pods.
 
-use api::value::{flag, items, text};
+use api::value::{flag, items, members, text};
 use observe::trace::ANNOTATION;
 use serde_json::Value;
 
@@ -15,6 +15,9 @@ const WORKLOADS: [(&str, &str); 5] = [
     ("DaemonSet", "/apps/daemonsets/"),
     ("Job", "/batch/jobs/"),
 ];
+
+/// In bytes. With more, the annotation could exceed the limit of 256 KiB.
+const MAX_OTHER_ANNOTATIONS: usize = 255 << 10;
 
 fn annotation(object: &Value) -> &str {
     object["metadata"]["annotations"][ANNOTATION].as_str().unwrap_or_default()
@@ -43,9 +46,7 @@ pub(super) fn propagate(write: &Write<'_>, view: &View, object: &mut Value, old:
             Some(format!("{prefix}{}/{}", write.namespace, text(owner, "name")))
         });
     let value = match (old, owner) {
-        (Some(old), owner)
-            if owner.is_some() || old["metadata"]["generation"] == object["metadata"]["generation"] =>
-        {
+        (Some(old), owner) if owner.is_some() || old["spec"] == object["spec"] => {
             join_trace(write, old);
             None
         }
@@ -55,7 +56,10 @@ pub(super) fn propagate(write: &Write<'_>, view: &View, object: &mut Value, old:
         }
         (_, None) => span.annotation(),
     };
-    if let Some(value) = value {
+    let size: usize = members(object, "metadata.annotations")
+        .map(|(key, text)| key.len() + text.as_str().map_or(0, str::len))
+        .sum();
+    if let Some(value) = value.filter(|_| size <= MAX_OTHER_ANNOTATIONS) {
         api::value::ensure(object, "metadata.annotations").insert(ANNOTATION.to_owned(), value.into());
     }
 }

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
-use observe::logs::{NodeLogs, Query};
+use observe::logs::{Labels, NodeLogs, Query};
 
 use super::Args;
 
@@ -19,7 +19,8 @@ pub fn run(args: &Args) -> Result<()> {
     let dir = tempfile::tempdir_in(&args.dir)?;
     let bytes = args.size(1_000_000_000, 1_000_000);
     let files = (0..PODS).map(|pod| write_log(dir.path(), pod, bytes / PODS)).collect::<Result<Vec<_>>>()?;
-    let logs = NodeLogs { node: "node".to_owned(), base: dir.path().to_owned(), pods: Default::default() };
+    let pods = (0..PODS).map(|uid| (uid.to_string(), Labels::new())).collect();
+    let logs = NodeLogs { node: "node".to_owned(), base: dir.path().to_owned(), pods };
     println!(
         "\n| search in {} MB of logs | Trireme, s | grep, s | ratio |\n|---|---|---|---|",
         bytes / 1_000_000

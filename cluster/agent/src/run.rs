@@ -93,6 +93,14 @@ struct Agent {
     shutdown: CancellationToken,
 }
 
+fn reserved(cfg: &AgentConfig) -> Reserved {
+    Reserved {
+        cpu_milli: cfg.reserved_cpu_millis,
+        memory_bytes: cfg.reserved_memory_bytes,
+        disk_bytes: cfg.reserved_disk_bytes,
+    }
+}
+
 impl Agent {
     fn new(
         mut cfg: AgentConfig,
@@ -120,11 +128,6 @@ impl Agent {
         let csi = Csi::new(&layout, &client, &recorder, &cfg.node_name, node.subscribe());
         let iscsi = Iscsi::open(&layout, &cfg.iscsi, &client, &cfg.node_name, csi.in_use.clone())
             .map_err(|source| AgentError::File { path: layout.pods(), source })?;
-        let reserved = Reserved {
-            cpu_milli: cfg.reserved_cpu_millis,
-            memory_bytes: cfg.reserved_memory_bytes,
-            disk_bytes: cfg.reserved_disk_bytes,
-        };
         let workers = PodWorkers::default();
         let agent = Agent {
             metrics: Metrics::register(&cfg.registry)?,
@@ -144,7 +147,7 @@ impl Agent {
             ),
             usage_history: UsageHistory::default(),
             record: Arc::new(ContactRecord::open(&cfg.data_dir)),
-            resources: NodeResources::new(&runtime.capacity(), cfg.max_pods, reserved, &cfg.eviction),
+            resources: NodeResources::new(&runtime.capacity(), cfg.max_pods, reserved(&cfg), &cfg.eviction),
             images: Arc::new(images),
             csi: Arc::new(csi),
             iscsi: Arc::new(iscsi),

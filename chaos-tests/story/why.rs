@@ -60,7 +60,8 @@ pub fn broken_objects(cluster: &Cluster) {
     cluster.k("-n why delete pod finalizer --wait=false");
     ANSWERS.iter().for_each(|expected| expect(cluster, *expected));
 
-    cluster.k("-n why create poddisruptionbudget all --selector=app=healthy --min-available=1");
+    let budget = json!({"minAvailable": 1, "selector": {"matchLabels": {"app": "healthy"}}});
+    cluster.k_create("-n why", &object("policy/v1", "PodDisruptionBudget", "all", budget));
     cluster.k("cordon node-1");
     expect(
         cluster,

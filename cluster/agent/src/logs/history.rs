@@ -87,17 +87,16 @@ impl LogHistory {
         }
     }
 
-    /// Removes the retained logs that exceed these limits. Returns whether there were any.
-    pub async fn trim(&self, limits: Retention) -> bool {
+    /// Removes the retained logs that exceed these limits.
+    pub async fn trim(&self, limits: Retention) {
         let own = self.clone();
         let trimmed = blocking::run(move || {
             let _changing = own.lock.lock();
             limits.enforce(&own.log_dir, SystemTime::now())
         });
-        trimmed
-            .await
-            .inspect_err(|error| tracing::warn!(error, "retained logs not removed"))
-            .is_ok_and(|files| files > 0)
+        if let Err(error) = trimmed.await {
+            tracing::warn!(error, "retained logs not removed");
+        }
     }
 
     async fn enforce_retention(&self) {

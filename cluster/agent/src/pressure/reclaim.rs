@@ -20,7 +20,8 @@ pub async fn remove_unused(
     images: &ImageManager,
     history: &LogHistory,
 ) -> bool {
-    let had_logs = history.trim(Retention::NONE).await;
+    // Retained logs do not count as removed data: on a busy node there are new ones at each check, and no pod would be evicted.
+    history.trim(Retention::NONE).await;
     let count = || (runtime.containers().len(), runtime.images().len());
     let before = count();
     for view in workers.views().iter().filter(|view| view.state.stage == Stage::Finished) {
@@ -31,7 +32,7 @@ pub async fn remove_unused(
     if let Err(error) = runtime.free_removed().await {
         tracing::warn!(%error, "files of removed containers and images not deleted");
     }
-    had_logs || count() < before
+    count() < before
 }
 
 /// Removes an ended pod's containers and logs. Its status remains.

@@ -1,8 +1,11 @@
 //! Node pressure: disk, process IDs, and pods that can be evicted.
 
+use std::cell::Cell;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use agent::{Eviction, EvictionOptions};
+use observe::logs::retention::Retention;
 use serde_json::{Value, json};
 
 use crate::support::{Node, eventually, is_true, phase, shell};
@@ -78,6 +81,54 @@ async fn unused_images_are_removed_before_any_pod_is_evicted() {
     recovers(&node, "DiskPressure").await;
     assert!(runtime.image("busybox").is_some(), "an image that is used stays");
     assert_eq!(restarts(&node.api.get(&small).unwrap()), ("Running", &json!(0)));
+}
+
+/// Starts a node that retains logs. Also returns the directory for those of a deleted pod's container.
+async fn with_retention(name: &str) -> (Node, PathBuf) {
+    let node = Node::start_tuned(name, Some(160), |cfg| {
+        (cfg.eviction, cfg.log_retention) = (below("nodefs.available<64Mi"), Retention::DEFAULT);
+    })
+    .await;
+    let dir = node.dir.join("logs/.retained/default_gone_1/a");
+    (node, dir)
+}
+
+/// Moves a new file into `dir`, unless the last one is still there.
+fn retain(node: &Node, dir: &Path, bytes: usize) -> bool {
+    let (new, log) = (node.dir.join("new.log"), dir.join("0.log"));
+    let write = || std::fs::write(&new, vec![1; bytes]).and_then(|()| std::fs::create_dir_all(dir));
+    !log.exists() && write().and_then(|()| std::fs::rename(&new, &log)).is_ok()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retained_logs_are_removed_before_any_pod_is_evicted() {
+    let (node, dir) = with_retention("retained").await;
+    let small = node.bind("small", json!({"containers": [shell("a", "sleep 1000")]}));
+    node.ready(&small).await;
+    // Below the threshold with the log, above it without.
+    eventually("a log is retained", || retain(&node, &dir, 30 << 20)).await;
+    let free = rustix::fs::statvfs(&node.dir).map(|disk| disk.f_bavail * disk.f_frsize).unwrap();
+    std::fs::write(node.dir.join("ballast"), vec![1; free as usize - (56 << 20)]).unwrap();
+    eventually("the log is gone", || !dir.join("0.log").exists()).await;
+    eventually("the pressure is reported", || threshold_events(&node).0 > 0).await;
+    recovers(&node, "DiskPressure").await;
+    assert_eq!(restarts(&node.api.get(&small).unwrap()), ("Running", &json!(0)));
+}
+
+/// On a node whose containers restart all the time, each check finds another retained log.
+#[tokio::test(flavor = "multi_thread")]
+async fn retained_logs_delay_no_eviction() {
+    let (node, dir) = with_retention("restarts").await;
+    let large = shell("a", "busybox head -c 110000000 /dev/zero > /file; sleep 1000");
+    let (large, checks) = (node.bind("large", json!({"containers": [large]})), Cell::new(0));
+    eventually("the pod is evicted", || {
+        checks.update(|count| count + u32::from(retain(&node, &dir, 1)));
+        assert!(checks.get() <= 10, "the removal of logs delays the eviction");
+        phase(node.api.get(&large).as_ref()) == "Failed"
+    })
+    .await;
+    let status = &node.api.get(&large).unwrap()["status"];
+    assert!(status["message"].as_str().unwrap().starts_with("The node was low on resource"), "{status}");
 }
 
 /// Available process IDs as the agent counts them: the kernel's limit minus existing processes.

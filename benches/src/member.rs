@@ -191,7 +191,7 @@ impl ClientApi {
         let mut response = MessageBuilder::new(object.as_ref().map_or(64, |o| o.value.len() + 128));
         response.bytes(1, wire::header(self.id, view.revision(), 0).inner());
         if let Some(o) = object {
-            let kv = wire::key_value(o.key.as_bytes(), o.create_revision, o.revision, &o.value);
+            let kv = wire::key_value(o.key.as_bytes(), o.create_revision, o.revision, &o.value.bytes());
             response.bytes(2, kv.inner()).int(4, 1);
         }
         Ok(response.finish())
@@ -312,7 +312,7 @@ fn open_stream(out: &mut Vec<u8>, stream: u32) {
 
 fn encode(event: &Event) -> Bytes {
     let o = &event.object;
-    let kv = wire::key_value(o.key.as_bytes(), o.create_revision, o.revision, &o.value);
+    let kv = wire::key_value(o.key.as_bytes(), o.create_revision, o.revision, &o.value.bytes());
     let mut inner = MessageBuilder::new(kv.inner().len() + 16);
     inner.int(1, u64::from(event.kind == EventKind::Delete)).bytes(2, kv.inner());
     let mut message = MessageBuilder::new(inner.inner().len() + 16);

@@ -60,7 +60,7 @@ fn hash_of(view: &View) -> u64 {
         add(object.key.as_bytes());
         add(&object.revision.to_le_bytes());
         add(&object.create_revision.to_le_bytes());
-        add(&object.value);
+        add(&object.value.bytes());
     }
     hash
 }
@@ -181,7 +181,8 @@ pub fn record_item(world: &World, watch: u64, item: &WatchItem) -> u64 {
 /// Token in an object's value; 0 if there is none.
 #[must_use]
 pub fn token_of(object: &Object) -> Token {
-    let text = String::from_utf8_lossy(&object.value);
+    let value = object.value.bytes();
+    let text = String::from_utf8_lossy(&value);
     let digits = text.split_once("\"token\":").map(|(_, rest)| rest.split(',').next().unwrap_or(""));
     digits.and_then(|digits| digits.parse().ok()).unwrap_or(0)
 }

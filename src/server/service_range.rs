@@ -27,7 +27,7 @@ pub(super) async fn of_cluster(settings: &Settings, store: &Store) -> Result<Vec
         view = current_view(store).await?;
     }
     let Some(object) = view.get(CLUSTER_RANGE) else { return service_cidrs(&pods, &[]) };
-    let stored = ranges(&object.value, &pods);
+    let stored = ranges(&object.value.bytes(), &pods);
     let ranges = service_cidrs(&pods, &stored)?;
     if stored.is_empty() {
         tracing::warn!(

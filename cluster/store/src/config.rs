@@ -87,6 +87,10 @@ pub struct Limits {
     pub key_bytes: usize,
     /// Total size of all objects, in bytes, above which writes that grow the store are refused.
     pub total_bytes: u64,
+    /// Total size of all objects, in bytes, above which new values are kept on the disk instead of in memory.
+    pub objects_in_memory: u64,
+    /// The same for the values that only the history references.
+    pub history_in_memory: u64,
     /// Key prefixes below which small writes are accepted even above that size: leases and registered servers.
     /// Without them no component could delete objects to free space.
     pub vital: &'static [&'static str],
@@ -130,6 +134,8 @@ impl Default for Limits {
             txn_ops: 1024,
             key_bytes: 2048,
             total_bytes: 8 << 30,
+            objects_in_memory: 1 << 30,
+            history_in_memory: 4 << 20,
             vital: &[],
             proposals_waiting: 16_384,
             watch_backlog: 16_384,
@@ -156,7 +162,8 @@ impl Limits {
         let limits = Limits::default();
         let usable = memory::usable(Path::new("/"));
         let total_bytes = usable.map_or(limits.total_bytes, |bytes| memory::share(bytes, limits.total_bytes));
-        Limits { total_bytes, ..limits }
+        let objects_in_memory = usable.map_or(limits.objects_in_memory, memory::share_of_values);
+        Limits { total_bytes, objects_in_memory, ..limits }
     }
 }
 

@@ -31,6 +31,14 @@ pub trait Disk: Send + Sync + 'static {
     fn open_read_only(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         self.open(path)
     }
+    /// Creates a file without a name on the disk of a directory. Its space is freed when it is dropped, or the process ends.
+    ///
+    /// # Errors
+    /// I/O errors of the operating system.
+    fn temporary(&self, dir: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        let _ = dir;
+        Err(io::ErrorKind::Unsupported.into())
+    }
     /// Removes a directory with its contents, if it exists.
     ///
     /// # Errors
@@ -128,6 +136,8 @@ pub trait DiskFile: Send + Sync + 'static {
     /// Called after a failed sync: later reads must come from the disk, not from cached data that was never
     /// written to it.
     fn drop_cache(&self) {}
+    /// Starts reading a range into the page cache, without waiting.
+    fn prefetch(&self, _position: u64, _len: u64) {}
 }
 
 /// Reads a whole file.
@@ -174,6 +184,10 @@ impl Disk for HostDisk {
 
     fn open_read_only(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
         Ok(Arc::new(File::open(path)?))
+    }
+
+    fn temporary(&self, dir: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        Ok(Arc::new(tempfile::tempfile_in(dir)?))
     }
 
     fn remove_dir(&self, path: &Path) -> io::Result<()> {
@@ -283,6 +297,13 @@ impl DiskFile for File {
     fn drop_cache(&self) {
         if let Err(error) = rustix::fs::fadvise(self, 0, None, rustix::fs::Advice::DontNeed) {
             tracing::warn!(%error, "cannot drop a file from the page cache");
+        }
+    }
+
+    fn prefetch(&self, position: u64, len: u64) {
+        if let Some(len) = std::num::NonZeroU64::new(len) {
+            // Only a hint: the read that follows reports errors.
+            let _ = rustix::fs::fadvise(self, position, Some(len), rustix::fs::Advice::WillNeed);
         }
     }
 }

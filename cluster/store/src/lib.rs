@@ -63,7 +63,8 @@
 //!   reports why ([`Store::stopped`], [`OpenError`]); it never guesses. A torn tail of the log that was never
 //!   acknowledged is truncated at start. A member whose data directory was restored to an older state is refused
 //!   by every peer that has met a later start of that directory, and stops for good if the leader has acknowledgements of log
-//!   entries that it lacks. A leader whose disk hangs transfers its leadership.
+//!   entries that it lacks. A leader whose disk hangs transfers its leadership. A value file that cannot be read aborts
+//!   the process ([`Value::bytes`]).
 //!
 //! Not guaranteed: the order of proposals that wait at the same time; that a `Local` view after a power failure is
 //! as new as before it.
@@ -78,15 +79,16 @@
 //! # Files, in layers: each imports only those above it
 //! | file | content |
 //! |---|---|
+//! | `blocking.rs`, `disk.rs` | blocking operations on threads or in simulated time; the disk behind a trait |
 //! | `member.rs`, `object/`, `error.rs` | members; objects and transactions; errors |
 //! | `memory.rs`, `config.rs` | memory limit for objects; configuration and limits |
 //! | `version.rs`, `leadership.rs`, `view.rs` | the cluster version; the current leader; objects at one revision |
 //! | `codec.rs`, `raft.rs` | encoding; openraft's types and log entries |
 //! | `metrics.rs`, `sabotage.rs` | metrics; fault injection for the simulator |
 //! | `locks/` | mutexes; in unit tests, a simulator of the threads that use them |
-//! | `blocking.rs`, `disk.rs` | blocking operations on threads or in simulated time; the disk behind a trait |
 //! | `disk_space.rs`, `member_file.rs` | free disk space; the owner of a data directory |
-//! | `state/`, `snapshot/`, `wal/` | the state and its changes by log entries; snapshots; the log |
+//! | `state/`, `value_files/` | the state and its changes by log entries; its values on the disk |
+//! | `snapshot/`, `wal/` | snapshots; the log |
 //! | `clock.rs`, `watch/` | time in log entries; watches |
 //! | `pending.rs`, `state_machine/`, `consensus.rs` | pending proposals; openraft's state machine; the Raft handle |
 //! | `peer/` | connections to the other members |
@@ -137,6 +139,7 @@ mod state_machine;
 mod store;
 mod tasks;
 mod validation;
+mod value_files;
 mod version;
 mod view;
 mod wal;
@@ -153,7 +156,10 @@ pub use error::{
 pub use inspect::LogRecord;
 pub use leadership::Leadership;
 pub use member::{Member, MemberId};
-pub use object::{Applied, EventKind, Guard, Head, Object, Op, Pairs, Put, Revision, SpliceRange, Txn};
+pub use object::{
+    Applied, EventKind, Guard, Head, Object, Op, PREFETCH_DISTANCE, Pairs, Put, Revision, SpliceRange, Txn,
+    Value,
+};
 pub use open::Environment;
 pub use peer::{CertificateCheck, Incoming, Listener, Network, Socket};
 #[cfg(feature = "sabotage")]

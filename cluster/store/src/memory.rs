@@ -1,17 +1,24 @@
-//! Memory limit for the objects, which are all held in memory.
+//! Limits for the objects that depend on the memory of the machine.
 
 use std::fs;
 use std::path::Path;
 
-/// Divisor of the memory that gives the share of the objects; the rest is for their history and for other parts of
-/// the process.
+/// Divisor of the memory that gives the limit of all objects. Their values need not be in memory, but the controllers keep
+/// copies of pods and other kinds.
 const SHARE_DIVISOR: u64 = 3;
+/// Divisor of the memory that gives the size of the objects whose values stay in memory.
+const VALUES_DIVISOR: u64 = 8;
 /// Minimum limit in bytes: a smaller one would be useless for any cluster.
 const MIN_LIMIT: u64 = 256 << 20;
 
 /// Returns the limit for all objects, given `usable` bytes of memory; at most `max`.
 pub(crate) fn share(usable: u64, max: u64) -> u64 {
     (usable / SHARE_DIVISOR).max(MIN_LIMIT).min(max)
+}
+
+/// Returns the size of the objects whose values stay in memory, given `usable` bytes of it.
+pub(crate) fn share_of_values(usable: u64) -> u64 {
+    usable / VALUES_DIVISOR
 }
 
 /// Returns the memory available to this process in bytes: that of the machine, or less if a cgroup (v1 or v2)

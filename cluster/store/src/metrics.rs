@@ -152,6 +152,7 @@ pub(crate) struct Sizes {
     pub kind_bytes: IntGaugeVec,
     pub kind_objects: IntGaugeVec,
     pub snapshot_bytes: IntGauge,
+    pub value_files_bytes: IntGauge,
     pub disk_free: IntGauge,
     pub disk_low: IntGauge,
     pub state_differs: IntGauge,
@@ -174,6 +175,10 @@ impl Sizes {
             voters: make.gauge("trireme_store_voters", "Number of voters")?,
             learners: make.gauge("trireme_store_learners", "Number of learners")?,
             snapshot_bytes: make.gauge("trireme_store_snapshot_bytes", "Bytes of the snapshot on disk")?,
+            value_files_bytes: make.gauge(
+                "trireme_store_value_files_bytes",
+                "Bytes of the temporary files with values that are not in memory",
+            )?,
         })
     }
 }

@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 use crate::blocking::BlockingExecutor;
 use crate::clock::{Clock, log_clock};
 use crate::components::{self, Components, Core};
-use crate::config::StoreConfig;
+use crate::config::{Limits, StoreConfig};
 use crate::consensus::{Raft, raft_config};
 use crate::disk::{Disk, Layout, OUTDATED};
 use crate::disk_space::DiskSpaceMonitor;
@@ -23,6 +23,7 @@ use crate::pending::PendingProposals;
 use crate::snapshot::SnapshotFiles;
 use crate::state::{ComparisonPoints, HistoryLimits, Published, State};
 use crate::state_machine::{KindMetrics, StateMachine};
+use crate::value_files::{ValueFiles, ValueLimits, ValueMover};
 use crate::version::Version;
 use crate::wal::{Wal, WalConfig};
 
@@ -39,8 +40,8 @@ pub struct Environment {
     pub blocking: BlockingExecutor,
 }
 
-/// Size of the log entries cached in memory, in bytes.
-const LOG_CACHE_BYTES: usize = 8 << 20;
+/// Size of the log entries cached in memory, in bytes: at least those in flight.
+const LOG_CACHE_BYTES: usize = 3 << 20;
 
 /// Opens the data directory and starts all tasks.
 pub(crate) async fn open(cfg: StoreConfig, env: Environment) -> Result<Arc<Components>, OpenError> {
@@ -89,7 +90,7 @@ async fn start_raft(
     env: &Environment,
 ) -> Result<Core, OpenError> {
     let blocking = env.blocking.clone();
-    let Files { lock, disk_space, member, snapshots, state, wal, .. } = files;
+    let Files { lock, disk_space, member, snapshots, state, values, wal, .. } = files;
     let boot = member.boot;
     let pending = Arc::new(PendingProposals::default());
     // Another state is selected only when the last one was compared.
@@ -105,6 +106,7 @@ async fn start_raft(
             changes: cfg.limits.history_events,
             bytes: cfg.limits.history_bytes,
         },
+        values,
         published: published.clone(),
         pending: pending.clone(),
         files: snapshots.clone(),
@@ -165,6 +167,7 @@ struct Files {
     known_peers: KnownPeers,
     snapshots: Arc<SnapshotFiles>,
     state: State,
+    values: ValueMover,
     wal: Wal,
 }
 
@@ -193,7 +196,12 @@ fn open_files(cfg: &StoreConfig, env: &Environment, metrics: Arc<Metrics>) -> Re
         DiskSpaceMonitor::open(disk.clone(), layout.root.clone(), ballast_bytes, metrics.clone());
     let member = MemberFile::record_start(disk.as_ref(), &layout, cfg.id, &disk_space)?;
     let known_peers = known_peers::read(disk.as_ref(), &layout)?;
-    let (snapshots, state) = SnapshotFiles::open(disk.clone(), layout.snapshots(), disk_space.clone())?;
+    let Limits { objects_in_memory, history_in_memory, .. } = cfg.limits;
+    let limits = ValueLimits { objects_in_memory, history_in_memory };
+    let size = metrics.sizes.value_files_bytes.clone();
+    let mut values = ValueMover::new(ValueFiles::new(disk.clone(), layout.root.clone(), limits, size));
+    let (snapshots, state) =
+        SnapshotFiles::open(disk.clone(), layout.snapshots(), disk_space.clone(), Some(&mut values))?;
     let (found, supported) = (state.root.cluster_version(), version_of(cfg)?);
     if found > supported {
         return Err(OpenError::ClusterVersion { path: layout.root, found, supported });
@@ -218,5 +226,5 @@ fn open_files(cfg: &StoreConfig, env: &Environment, metrics: Arc<Metrics>) -> Re
     for directory in layout.root.ancestors().take(2).filter(|path| !path.as_os_str().is_empty()) {
         disk.sync_dir(directory).map_err(OpenError::io("sync", directory))?;
     }
-    Ok(Files { lock, disk_space, member, known_peers, snapshots, state, wal })
+    Ok(Files { lock, disk_space, member, known_peers, snapshots, state, values, wal })
 }

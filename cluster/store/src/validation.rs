@@ -121,7 +121,7 @@ mod tests {
                 let (value, splice) = spliced(&vec![b' '; len], &[], revision);
                 Arc::new(Object {
                     head: Head { key: "/leases/x".into(), revision, create_revision: 1, expires_ms: None },
-                    value,
+                    value: value.into(),
                     labels: Pairs::default(),
                     fields: Pairs::default(),
                     splice: Some(splice),

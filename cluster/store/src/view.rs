@@ -118,7 +118,7 @@ mod tests {
         let object = |key: &str| {
             let head = Head { key: Arc::from(key), revision: 1, create_revision: 1, expires_ms: None };
             let pairs = Pairs::default();
-            Object { head, value: Bytes::new(), labels: pairs.clone(), fields: pairs, splice: None }
+            Object { head, value: Bytes::new().into(), labels: pairs.clone(), fields: pairs, splice: None }
         };
         let objects = keys.iter().map(|key| (Arc::from(*key), Arc::new(object(key)))).collect();
         let view = View { revision: 1, objects };

@@ -123,7 +123,7 @@ async fn all_servers_have_the_encryption_keys_and_store_no_plaintext() {
         check_secrets(&member.admin()).await;
         let raw = member.store.view(Consistency::Local).await.unwrap();
         let sealed = raw.get("/core/secrets/default/kept").unwrap();
-        assert!(sealed.value.starts_with(b"\0tE\x01") && sealed.label("planted").is_none());
+        assert!(sealed.value.bytes().starts_with(b"\0tE\x01") && sealed.label("planted").is_none());
     }
     for member in members {
         member.stop().await;
@@ -157,7 +157,7 @@ fn configuration(resources: &str, providers: &str) -> String {
 /// Returns whether an object is encrypted in the store.
 async fn is_encrypted(cluster: &Cluster, key: &str) -> bool {
     let view = cluster.store.view(Consistency::Local).await.unwrap();
-    view.get(key).unwrap().value.starts_with(b"\0tE\x01")
+    view.get(key).unwrap().value.bytes().starts_with(b"\0tE\x01")
 }
 
 async fn wait_until_encrypted(cluster: &Cluster, key: &str, sealed: bool) {

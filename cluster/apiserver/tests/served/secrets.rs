@@ -59,7 +59,7 @@ impl Server {
         let mut all = Vec::new();
         for object in view.range("/", None) {
             all.extend_from_slice(object.key.as_bytes());
-            all.extend_from_slice(&object.value);
+            all.extend_from_slice(&object.value.bytes());
             all.extend_from_slice(format!("{:?} {:?}", object.labels, object.fields).as_bytes());
         }
         all
@@ -244,7 +244,7 @@ async fn ciphertext_moved_to_another_key_is_rejected() {
     let admin = cluster.admin();
     admin.post(SECRETS, &secret("mine", "one", "x")).await.expect(201);
     let view = cluster.store.view(Consistency::Local).await.unwrap();
-    let sealed = view.get("/core/secrets/default/mine").unwrap().value.clone();
+    let sealed = view.get("/core/secrets/default/mine").unwrap().value.bytes();
     let put = |key: &str, value: Bytes| {
         let put = Put { key: key.to_owned(), value, ..Put::default() };
         cluster.store.propose(Txn { guards: Vec::new(), ops: vec![Op::Put(put)] })
@@ -266,7 +266,7 @@ async fn ciphertext_moved_to_another_key_is_rejected() {
         assert!(refused.text.contains("cannot be decrypted"), "{method} {path}: {}", refused.text);
     }
     let view = cluster.store.view(Consistency::Local).await.unwrap();
-    assert_eq!(view.get("/core/secrets/default/yours").unwrap().value, sealed, "it is still there");
+    assert_eq!(view.get("/core/secrets/default/yours").unwrap().value.bytes(), sealed, "it is still there");
     delete_unreadable(&cluster).await;
     cluster.stop().await;
 }

@@ -223,7 +223,7 @@ impl Vault {
         if self.keys.load().is_newer(revision) {
             return;
         }
-        let ring = found.map(|object| Keyring::parse(&object.value)).transpose();
+        let ring = found.map(|object| Keyring::parse(&object.value.bytes())).transpose();
         let ring = ring.unwrap_or_else(|reason| {
             tracing::error!(reason, "cannot read the cluster's keyring: encrypted objects are unavailable");
             None
@@ -345,12 +345,12 @@ impl Vault {
 
     /// Returns an encrypted object's JSON at any revision.
     pub fn open_at(&self, object: &Object, revision: Revision) -> Result<Bytes, DecryptError> {
-        Ok(self.with(object, |dek| dek.open(&object.key, &object.value))?.at(revision))
+        Ok(self.with(object, |dek| dek.open(&object.key, &object.value.bytes()))?.at(revision))
     }
 
     /// Returns the JSON without a revision, which can be encrypted again.
     pub fn opened(&self, object: &Object) -> Result<Opened, DecryptError> {
-        self.with(object, |dek| dek.open(&object.key, &object.value))
+        self.with(object, |dek| dek.open(&object.key, &object.value.bytes()))
     }
 
     /// Checks that the data key of an encrypted object can be used.
@@ -359,7 +359,7 @@ impl Vault {
     }
 
     pub fn open_pairs(&self, object: &Object) -> Result<SealedPairs, DecryptError> {
-        self.with(object, |dek| dek.open_pairs(&object.key, &object.value))
+        self.with(object, |dek| dek.open_pairs(&object.key, &object.value.bytes()))
     }
 
     fn with<T>(
@@ -376,7 +376,7 @@ impl Vault {
 
     fn dek_for<'k>(&self, object: &Object, keys: &'k Keys) -> Result<&'k Arc<Dek>, DecryptError> {
         let key = || object.key.to_string();
-        let id = dek_of(&object.value).ok_or_else(|| DecryptError::UnknownFormat { key: key() })?;
+        let id = dek_of(&object.value.bytes()).ok_or_else(|| DecryptError::UnknownFormat { key: key() })?;
         keys.dek(id).map_err(|reason| DecryptError::KeyUnavailable {
             key: key(),
             dek: id.to_string(),

@@ -43,9 +43,14 @@ impl Object {
     /// Returns the object's JSON, including its revision.
     pub fn bytes(&self) -> Result<Bytes, DecryptError> {
         match &self.vault {
-            None => Ok(self.stored.value.clone()),
+            None => Ok(self.stored.value.bytes()),
             Some(vault) => vault.open(&self.stored),
         }
+    }
+
+    /// See [`store::Value::prefetch`].
+    pub fn prefetch(&self) {
+        self.stored.value.prefetch();
     }
 
     /// Checks that the object can be decrypted, before a response with many objects starts.
@@ -55,25 +60,13 @@ impl Object {
 
     /// Parses the object's JSON.
     pub fn parse<T: DeserializeOwned>(&self) -> Result<T, DecryptError> {
-        let opened;
-        let bytes: &[u8] = match &self.vault {
-            None => &self.stored.value,
-            Some(vault) => {
-                opened = vault.open(&self.stored)?;
-                &opened
-            }
-        };
-        serde_json::from_slice(bytes)
+        serde_json::from_slice(&self.bytes()?)
             .map_err(|source| DecryptError::NotJson { key: self.key.to_string(), reason: source.to_string() })
     }
 
     /// Returns whether the object's JSON contains a text. Avoids parsing objects that do not.
     pub fn contains_text(&self, text: &str) -> Result<bool, DecryptError> {
-        let has = |bytes: &[u8]| std::str::from_utf8(bytes).is_ok_and(|json| json.contains(text));
-        match &self.vault {
-            None => Ok(has(&self.stored.value)),
-            Some(vault) => Ok(has(&vault.open(&self.stored)?)),
-        }
+        Ok(std::str::from_utf8(&self.bytes()?).is_ok_and(|json| json.contains(text)))
     }
 
     /// Returns the object's JSON with another revision.
@@ -81,18 +74,19 @@ impl Object {
         if let Some(vault) = &self.vault {
             return vault.open_at(&self.stored, revision);
         }
-        let Some(range) = self.stored.splice else { return Ok(self.stored.value.clone()) };
+        let Some(range) = self.stored.splice else { return Ok(self.stored.value.bytes()) };
         let (start, end) = (range.at as usize, (range.at + range.len) as usize);
-        let mut bytes = BytesMut::with_capacity(self.stored.value.len() + 4);
-        bytes.extend_from_slice(&self.stored.value[..start]);
+        let value = self.stored.value.bytes();
+        let mut bytes = BytesMut::with_capacity(value.len() + 4);
+        bytes.extend_from_slice(&value[..start]);
         bytes.extend_from_slice(revision.to_string().as_bytes());
-        bytes.extend_from_slice(&self.stored.value[end..]);
+        bytes.extend_from_slice(&value[end..]);
         Ok(bytes.freeze())
     }
 
     /// Returns the ID of the data key, or `None` if the object is not encrypted.
     pub fn dek_id(&self) -> Option<DekId> {
-        self.vault.as_ref().and_then(|_| dek_of(&self.stored.value))
+        self.vault.as_ref().and_then(|_| dek_of(&self.stored.value.bytes()))
     }
 
     /// Returns whether the object would be encrypted differently if it was written now.
@@ -107,10 +101,11 @@ impl Object {
                 let opened = vault.opened(&self.stored)?;
                 (opened.json, opened.splice_at)
             }
-            (None, None) => (self.stored.value.clone(), None),
+            (None, None) => (self.stored.value.bytes(), None),
             (None, Some(range)) => {
                 let (start, end) = (range.at as usize, (range.at + range.len) as usize);
-                let parts = [&self.stored.value[..start], &self.stored.value[end..]];
+                let value = self.stored.value.bytes();
+                let parts = [&value[..start], &value[end..]];
                 (Bytes::from(parts.concat()), Some(range.at))
             }
         };

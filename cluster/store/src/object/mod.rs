@@ -1,6 +1,7 @@
 //! Objects, and the transactions that change them.
 
 mod pairs;
+mod value;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,6 +9,8 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 
 pub use self::pairs::Pairs;
+pub(crate) use self::value::ValueFile;
+pub use self::value::{PREFETCH_DISTANCE, Value};
 
 /// Revision counter of the store: +1 for each committed write. Also every object's `resourceVersion`.
 pub type Revision = u64;
@@ -49,7 +52,7 @@ pub struct Object {
     /// Key and revisions.
     pub head: Head,
     /// Final bytes, including [`Head::revision`].
-    pub value: Bytes,
+    pub value: Value,
     /// Labels for selection by readers.
     pub labels: Pairs,
     /// Fields for selection by readers and for the index of watchers.
@@ -87,8 +90,9 @@ impl Object {
         if let Some(range) = self.splice {
             let start = range.at as usize;
             let end = start + range.len as usize;
-            let (value, splice) = spliced(&self.value[..start], &self.value[end..], revision);
-            next.value = value;
+            let old = next.value.bytes();
+            let (value, splice) = spliced(&old[..start], &old[end..], revision);
+            next.value = value.into();
             next.splice = Some(splice);
         }
         next
@@ -97,7 +101,7 @@ impl Object {
     /// Returns the bytes that count for this object against [`crate::Limits::total_bytes`].
     #[must_use]
     pub(crate) fn memory_bytes(&self) -> u64 {
-        let pairs = self.labels.iter().chain(self.fields.iter()).map(|(k, v)| k.len() + v.len());
+        let pairs = self.labels.iter_bytes().chain(self.fields.iter_bytes()).map(|(k, v)| k.len() + v.len());
         memory_bytes(self.key.len(), self.value.len(), pairs)
     }
 }

@@ -20,6 +20,12 @@ impl Pairs {
 
     /// Returns names and values, in the order in which they were written.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.iter_bytes()
+            .filter_map(|(name, value)| Some((str::from_utf8(name).ok()?, str::from_utf8(value).ok()?)))
+    }
+
+    /// Like [`Pairs::iter`], without the cost of checking UTF-8.
+    pub(crate) fn iter_bytes(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         let mut rest = self.0.as_deref().unwrap_or_default();
         std::iter::from_fn(move || Some((take(&mut rest)?, take(&mut rest)?)))
     }
@@ -27,7 +33,8 @@ impl Pairs {
     /// Returns the value of a name.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.iter().find(|(found, _)| *found == name).map(|(_, value)| value)
+        let (_, value) = self.iter_bytes().find(|(found, _)| *found == name.as_bytes())?;
+        str::from_utf8(value).ok()
     }
 }
 
@@ -48,7 +55,7 @@ fn put(out: &mut Vec<u8>, text: &str) {
     out.extend_from_slice(text.as_bytes());
 }
 
-fn take<'a>(rest: &mut &'a [u8]) -> Option<&'a str> {
+fn take<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let (mut len, mut shift) = (0, 0);
     loop {
         let (&byte, after) = rest.split_first()?;
@@ -61,7 +68,7 @@ fn take<'a>(rest: &mut &'a [u8]) -> Option<&'a str> {
     }
     let (text, after) = rest.split_at_checked(len)?;
     *rest = after;
-    std::str::from_utf8(text).ok()
+    Some(text)
 }
 
 #[cfg(test)]

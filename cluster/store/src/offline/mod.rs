@@ -28,6 +28,7 @@ use crate::raft::{LeaderId, LogId, Membership, Peer, StoredMembership, Vote};
 use crate::sabotage::{self, Sabotage};
 use crate::snapshot::{self, SnapshotFiles};
 use crate::state::{HistoryLimits, State};
+use crate::value_files::ValueMover;
 use crate::wal::{self, OfflineLog, WalConfig};
 
 /// Minimum number of revisions that a restored cluster skips.
@@ -61,17 +62,18 @@ pub struct SnapshotSummary {
 /// # Errors
 /// The file cannot be read, is damaged or incomplete.
 pub fn verify(file: &Path) -> Result<SnapshotSummary, OpenError> {
-    load(file, open(file)?).map(|state| summary(&state))
+    load(file, open(file)?, ValueMover::offline(Arc::new(HostDisk), parent(file)))
+        .map(|state| summary(&state))
 }
 
 fn open(file: &Path) -> Result<std::fs::File, OpenError> {
     std::fs::File::open(file).map_err(OpenError::io("open", file))
 }
 
-fn load(file: &Path, opened: impl io::Read) -> Result<State, OpenError> {
+fn load(file: &Path, opened: impl io::Read, mut values: ValueMover) -> Result<State, OpenError> {
     let mut reader = io::BufReader::with_capacity(1 << 20, opened);
     let damaged = |problem: String| OpenError::Unusable { path: file.to_owned(), problem };
-    let state = snapshot::read(&mut reader).map_err(|error| match error.kind() {
+    let state = snapshot::read(&mut reader, Some(&mut values)).map_err(|error| match error.kind() {
         io::ErrorKind::UnexpectedEof => damaged("the file is truncated".to_owned()),
         _ => damaged(error.to_string()),
     })?;
@@ -125,7 +127,7 @@ pub fn restore_on(
     id: MemberId,
     now_ms: u64,
 ) -> Result<SnapshotSummary, OpenError> {
-    let mut state = load(file, content)?;
+    let mut state = load(file, content, ValueMover::offline(disk.clone(), parent(into)))?;
     let revision = restored_revision(state.root.revision, state.root.clock_ms, now_ms);
     state.reset_history(revision);
     create_cluster(disk, into, id, state, None)
@@ -171,7 +173,7 @@ pub fn import(
         let pairs =
             |list: &[(String, String)]| Pairs::new(list.iter().map(|(k, v)| (k.as_str(), v.as_str())));
         let (labels, fields) = (pairs(&put.labels), pairs(&put.fields));
-        state.load_object(Arc::new(Object { head, value, labels, fields, splice }));
+        state.load_object(Arc::new(Object { head, value: value.into(), labels, fields, splice }));
     }
     state.reset_history(restored_revision(revision, made_ms, now_ms));
     create_cluster(Arc::new(HostDisk), into, id, state, None)
@@ -207,7 +209,7 @@ fn create_cluster(
     state.root.membership = StoredMembership::new(Some(log_id), membership);
     state.sessions.clear();
     let config = wal_config(disk.clone(), &layout, id)?;
-    let (files, _) = SnapshotFiles::open(disk.clone(), layout.snapshots(), config.disk_space.clone())?;
+    let (files, _) = SnapshotFiles::open(disk.clone(), layout.snapshots(), config.disk_space.clone(), None)?;
     files.save(&state).map_err(OpenError::io("write a snapshot to", &layout.snapshots()))?;
     wal::create(config, Vote::new(leader.term, id), log_id)?;
     disk.sync_dir(&temporary).map_err(OpenError::io("sync", &temporary))?;
@@ -279,6 +281,7 @@ pub struct StoppedReplica {
     pub replica: Replica,
     disk: Arc<dyn Disk>,
     state: State,
+    values: ValueMover,
     log: OfflineLog,
     _lock: Box<dyn Send + Sync>,
 }
@@ -323,7 +326,9 @@ pub fn inspect_on(writable: Arc<dyn Disk>, dir: &Path) -> Result<StoppedReplica,
         problem: "the file is empty".to_owned(),
     })?;
     let config = wal_config(disk.clone(), &layout, member.id)?;
-    let (_, state) = SnapshotFiles::open(disk, layout.snapshots(), config.disk_space.clone())?;
+    let mut values = ValueMover::offline(writable.clone(), parent(dir));
+    let (_, state) =
+        SnapshotFiles::open(disk, layout.snapshots(), config.disk_space.clone(), Some(&mut values))?;
     let log = wal::read(config, state.root.applied)?;
     let last = log.last.max(state.root.applied);
     let replica = Replica {
@@ -337,7 +342,7 @@ pub fn inspect_on(writable: Arc<dyn Disk>, dir: &Path) -> Result<StoppedReplica,
             |membership| membership.get_joint_config().clone(),
         ),
     };
-    Ok(StoppedReplica { replica, disk: writable, state, log, _lock: lock })
+    Ok(StoppedReplica { replica, disk: writable, state, values, log, _lock: lock })
 }
 
 /// Plan for recovering a cluster that lost its quorum.
@@ -380,10 +385,13 @@ pub fn recover(
     may_lose: bool,
     now_ms: u64,
 ) -> Result<(PathBuf, SnapshotSummary), OpenError> {
-    let StoppedReplica { replica, disk, mut state, log, _lock } = stopped;
+    let StoppedReplica { replica, disk, mut state, mut values, log, _lock } = stopped;
     let dir = &replica.path;
     let failed = OpenError::io("read the log of", dir);
-    log.replay(state.root.applied, |entry| state.apply_entry(&entry, 0, |_, _| {})).map_err(failed)?;
+    let replayed = log.replay(state.root.applied, |entry| {
+        state.apply_entry(&entry, 0, |_, _| {}).map(|()| values.changes_loaded(&state.root))
+    });
+    replayed.map_err(failed)?;
     let limits = Limits::default();
     state.trim_history(&HistoryLimits {
         window: DEFAULT_HISTORY.max(Duration::from_secs(1)),

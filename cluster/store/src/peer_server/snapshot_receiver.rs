@@ -144,7 +144,7 @@ impl SnapshotTransfer {
             Err(io::Error::new(io::ErrorKind::UnexpectedEof, problem))
         } else if self.resumed {
             let reader = file.reader();
-            let read = move || snapshot::read(&mut io::BufReader::with_capacity(1 << 20, reader)).map(drop);
+            let read = move || snapshot::verify_items(&mut io::BufReader::with_capacity(1 << 20, reader));
             self.receiver.blocking.run(read).await?
         } else {
             let reader = file.reader();

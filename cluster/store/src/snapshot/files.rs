@@ -18,6 +18,7 @@ use crate::member::MemberId;
 use crate::raft::SnapshotMeta;
 use crate::sabotage::{self, Sabotage};
 use crate::state::{Root, Session, State};
+use crate::value_files::ValueMover;
 
 const SNAPSHOT_SUFFIX: &str = ".snap";
 const TEMPORARY_SUFFIX: &str = ".aside";
@@ -97,6 +98,7 @@ impl SnapshotFiles {
         disk: Arc<dyn Disk>,
         dir: PathBuf,
         disk_space: Arc<DiskSpaceMonitor>,
+        mover: Option<&mut ValueMover>,
     ) -> Result<(Arc<SnapshotFiles>, State), OpenError> {
         disk.create_dir(&dir).map_err(OpenError::io("create", &dir))?;
         let mut newest = None;
@@ -117,12 +119,11 @@ impl SnapshotFiles {
             let path = files.dir.join(name);
             let file = files.disk.open(&path).map_err(OpenError::io("open", &path))?;
             let snapshot = SnapshotFile { path: path.clone(), file };
-            state = format::read(&mut io::BufReader::with_capacity(1 << 20, snapshot.reader())).map_err(
-                |error| match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+            state = format::read(&mut io::BufReader::with_capacity(1 << 20, snapshot.reader()), mover)
+                .map_err(|error| match error.get_ref().and_then(|inner| inner.downcast_ref()) {
                     Some(version) => OpenError::undecodable(&path, 0, version),
                     None => OpenError::Damaged { path: path.clone(), offset: 0, problem: error.to_string() },
-                },
-            )?;
+                })?;
             let meta = SnapshotMeta {
                 last_log_id: state.root.applied,
                 last_membership: state.root.membership.clone(),

@@ -20,7 +20,8 @@ use crate::member::MemberId;
 use crate::object::{self, EventKind, Object, Pairs, Revision, SpliceRange};
 use crate::raft::{LogId, StoredMembership};
 use crate::sabotage::{self, Sabotage};
-use crate::state::{Change, Root, Session, State};
+use crate::state::{Change, Root, Session, State, prefetched};
+use crate::value_files::ValueMover;
 
 const MAGIC: &[u8; 7] = b"TRSNAP\0";
 const VERSION: u8 = 1;
@@ -74,13 +75,13 @@ struct ObjectRef<'a> {
 }
 
 impl<'a> ObjectRef<'a> {
-    fn of(object: &'a Object) -> Self {
+    fn of(object: &'a Object, value: &'a [u8]) -> Self {
         let pairs = |p: &'a Pairs| p.iter().collect();
         ObjectRef {
             key: &object.key,
             revision: object.revision,
             create_revision: object.create_revision,
-            value: Raw(&object.value),
+            value: Raw(value),
             labels: pairs(&object.labels),
             fields: pairs(&object.fields),
             splice: object.splice.map(|range| (range.at, range.len)),
@@ -98,7 +99,7 @@ impl<'a> ObjectRef<'a> {
         };
         Arc::new(Object {
             head,
-            value: bytes::Bytes::copy_from_slice(self.value.0),
+            value: bytes::Bytes::copy_from_slice(self.value.0).into(),
             labels: pairs(&self.labels),
             fields: pairs(&self.fields),
             splice: self.splice.map(|(at, len)| SpliceRange { at, len }),
@@ -124,8 +125,8 @@ pub(crate) fn write(
         clock_ms: root.clock_ms,
         sessions: sessions.clone(),
     })))?;
-    for (_, object) in &base.objects {
-        writer.put(&Item::Object(ObjectRef::of(object)))?;
+    for object in prefetched(&base.objects) {
+        writer.put(&Item::Object(ObjectRef::of(object, &object.value.bytes())))?;
     }
     let omitted = usize::from(sabotage::is(Sabotage::SnapshotWithoutTail));
     for index in root.position_after(root.oldest_revision)..root.history.len().saturating_sub(omitted) {
@@ -134,7 +135,8 @@ pub(crate) fn write(
         if delete && sabotage::is(Sabotage::SnapshotWithoutDeletes) {
             continue;
         }
-        let object = ObjectRef::of(&change.object);
+        let value = change.object.value.bytes();
+        let object = ObjectRef::of(&change.object, &value);
         writer.put(&Item::Change(ChangeRef { at_ms: change.at_ms, delete, object }))?;
     }
     writer.finish()
@@ -186,8 +188,20 @@ pub(crate) fn verify(input: &mut dyn io::Read) -> io::Result<()> {
     Ok(())
 }
 
-/// Reads the whole state and verifies all checksums; blocking.
-pub(crate) fn read(input: &mut dyn io::Read) -> io::Result<State> {
+/// Like [`verify`], and also decodes all items, without keeping them.
+pub(crate) fn verify_items(input: &mut dyn io::Read) -> io::Result<()> {
+    let mut reader = Reader::start(input)?;
+    while let Some(block) = reader.next_block()? {
+        for item in items(&block) {
+            item?;
+            reader.items = reader.items.wrapping_add(1);
+        }
+    }
+    reader.check_count()
+}
+
+/// Reads the whole state and verifies all checksums; blocking. Without a mover, all values stay in memory.
+pub(crate) fn read(input: &mut dyn io::Read, mut mover: Option<&mut ValueMover>) -> io::Result<State> {
     let mut reader = Reader::start(input)?;
     let mut state = State::default();
     let mut head: Option<Head> = None;
@@ -200,13 +214,18 @@ pub(crate) fn read(input: &mut dyn io::Read) -> io::Result<State> {
                     state.root.revision = found.oldest_revision;
                     head = Some(*found);
                 }
-                Item::Object(object) => state.load_object(object.to_object()),
+                Item::Object(object) => {
+                    let object = object.to_object();
+                    state.load_object(object.clone());
+                    mover.iter_mut().for_each(|mover| mover.object_loaded(&state.root, &object));
+                }
                 Item::Change(ChangeRef { at_ms, delete, object }) => {
                     let object = object.to_object();
                     let kind = if delete { EventKind::Delete } else { EventKind::Put };
                     let previous = state.root.objects.get(&object.key).cloned();
                     if object.revision > state.root.revision {
                         state.checkpoint();
+                        mover.iter_mut().for_each(|mover| mover.changes_loaded(&state.root));
                     }
                     state.root.revision = object.revision;
                     state.apply_change(Change { revision: object.revision, at_ms, kind, object, previous });
@@ -214,9 +233,7 @@ pub(crate) fn read(input: &mut dyn io::Read) -> io::Result<State> {
             }
         }
     }
-    if reader.expected_items != reader.items {
-        return Err(damaged("wrong number of items"));
-    }
+    reader.check_count()?;
     let head = head.ok_or_else(|| damaged("the head is missing"))?;
     state.root.applied = head.last_log_id;
     state.root.membership = head.membership;
@@ -244,6 +261,11 @@ impl<'a> Reader<'a> {
             return Err(io::Error::new(io::ErrorKind::InvalidData, error));
         }
         Ok(Reader { input, items: 0, expected_items: 0 })
+    }
+
+    /// Checks at the end that all items were read.
+    fn check_count(&self) -> io::Result<()> {
+        if self.expected_items == self.items { Ok(()) } else { Err(damaged("wrong number of items")) }
     }
 
     fn next_block(&mut self) -> io::Result<Option<Vec<u8>>> {

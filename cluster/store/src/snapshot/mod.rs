@@ -13,6 +13,6 @@ mod tests;
 pub(crate) use self::files::{SnapshotFile, SnapshotFiles};
 #[cfg(test)]
 pub(crate) use self::format::write;
-pub(crate) use self::format::{read, verify};
+pub(crate) use self::format::{read, verify, verify_items};
 pub use self::stream::SnapshotStream;
 pub(crate) use self::stream::stream;

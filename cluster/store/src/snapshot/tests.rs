@@ -18,7 +18,7 @@ use crate::state::State;
 fn open(dir: &Path, disk: Arc<dyn Disk>) -> Result<(Arc<SnapshotFiles>, State), OpenError> {
     let metrics = Metrics::new(&prometheus::Registry::new()).expect("metrics");
     let disk_space = DiskSpaceMonitor::open(disk.clone(), dir.to_owned(), 0, metrics);
-    SnapshotFiles::open(disk, dir.to_owned(), disk_space)
+    SnapshotFiles::open(disk, dir.to_owned(), disk_space, None)
 }
 
 fn state_at(index: u64) -> State {

@@ -1,4 +1,4 @@
-//! Application of log entries: deterministic, without clock and I/O.
+//! Application of log entries: deterministic, without a clock. The only I/O is reading the value of a deleted object.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -362,7 +362,7 @@ fn object_of(
     };
     Object {
         head,
-        value,
+        value: value.into(),
         labels: shared_pairs(&put.labels, old.map(|o| &o.labels)),
         fields: shared_pairs(&put.fields, old.map(|o| &o.fields)),
         splice,
@@ -372,7 +372,11 @@ fn object_of(
 /// Returns the pairs of an object, shared with its previous version if they are equal.
 fn shared_pairs(pairs: &[(&str, &str)], old: Option<&Pairs>) -> Pairs {
     match old {
-        Some(old) if old.iter().eq(pairs.iter().copied()) => old.clone(),
+        Some(old)
+            if old.iter_bytes().eq(pairs.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()))) =>
+        {
+            old.clone()
+        }
         _ => Pairs::new(pairs.iter().copied()),
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
-use crate::state::root::Root;
+use crate::state::root::{Root, prefetched};
 
 /// Checksum of the objects after a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,9 +20,9 @@ impl StateChecksum {
     /// Reads all objects; blocking.
     pub(crate) fn of(root: &Root) -> StateChecksum {
         let mut hasher = crc32fast::Hasher::new();
-        for object in root.objects.values() {
+        for object in prefetched(&root.objects) {
             // With its length, so that two objects cannot exchange bytes.
-            for bytes in [object.key.as_bytes(), &object.value] {
+            for bytes in [object.key.as_bytes(), &object.value.bytes()] {
                 hasher.update(&(bytes.len() as u64).to_le_bytes());
                 hasher.update(bytes);
             }

@@ -1,7 +1,7 @@
 //! State of the store, and its changes by log entries.
 //!
-//! `root.rs` is the immutable state that readers share; `apply.rs` applies log entries to it, deterministically and
-//! without I/O; `published.rs` is the newest state that readers see; `checksum.rs` compares the objects of replicas.
+//! `root.rs` is the immutable state that readers share; `apply.rs` applies log entries to it, deterministically;
+//! `published.rs` is the newest state that readers see; `checksum.rs` compares the objects of replicas.
 
 mod apply;
 mod checksum;
@@ -13,4 +13,4 @@ mod tests;
 pub(crate) use self::apply::{HistoryLimits, Outcome, Session, State};
 pub(crate) use self::checksum::{ComparisonPoints, StateChecksum};
 pub(crate) use self::published::{LogTime, Published};
-pub(crate) use self::root::{Change, Root};
+pub(crate) use self::root::{Change, Root, prefetched};

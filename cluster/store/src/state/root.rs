@@ -6,13 +6,19 @@ use imbl::{OrdMap, Vector};
 
 use crate::error::Compacted;
 use crate::member::MemberId;
-use crate::object::{EventKind, Object, Revision};
+use crate::object::{EventKind, Object, PREFETCH_DISTANCE, Revision};
 use crate::raft::{LogId, StoredMembership};
 use crate::version::{CLUSTER_VERSION_KEY, Version};
 use crate::view::View;
 
 /// All objects, by key.
 pub(crate) type Objects = OrdMap<Arc<str>, Arc<Object>>;
+
+/// Iterates over objects whose values are all going to be read.
+pub(crate) fn prefetched(objects: &Objects) -> impl Iterator<Item = &Arc<Object>> {
+    let mut ahead = objects.values().skip(PREFETCH_DISTANCE);
+    objects.values().inspect(move |_| ahead.next().into_iter().for_each(|object| object.value.prefetch()))
+}
 
 /// One change of one object in the history.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -109,7 +115,8 @@ impl Root {
     /// Returns the cluster version.
     pub(crate) fn cluster_version(&self) -> Version {
         let stored = self.objects.get(CLUSTER_VERSION_KEY);
-        let stored = stored.and_then(|object| Version::parse(std::str::from_utf8(&object.value).ok()?));
+        let stored =
+            stored.and_then(|object| Version::parse(std::str::from_utf8(&object.value.bytes()).ok()?));
         stored.unwrap_or(Version::FIRST)
     }
 

@@ -127,12 +127,12 @@ fn the_revision_is_spliced_into_the_bytes() {
         sim.put("a", "()");
     }
     let object = sim.put("a", "()");
-    assert_eq!((&*object.value, object.revision, object.create_revision), (&b"(11)"[..], 11, 1));
+    assert_eq!((&*object.value.bytes(), object.revision, object.create_revision), (&b"(11)"[..], 11, 1));
     for _ in 0..88 {
         sim.put("b", "()");
     }
     let deleted = sim.txn(&Txn { guards: vec![], ops: vec![delete("a")] }).expect("deleted");
-    assert_eq!((&*deleted.objects[0].value, deleted.objects[0].revision), (&b"(100)"[..], 100));
+    assert_eq!((&*deleted.objects[0].value.bytes(), deleted.objects[0].revision), (&b"(100)"[..], 100));
 }
 
 #[test]
@@ -234,7 +234,7 @@ fn a_snapshot_contains_state_history_and_sessions() {
     sim.state.trim_history(&HistoryLimits { changes: 700, ..limits() });
     let mut bytes = Vec::new();
     snapshot::write(&sim.state.root, &sim.state.sessions, &mut bytes).expect("written");
-    let read = snapshot::read(&mut bytes.as_slice()).expect("read");
+    let read = snapshot::read(&mut bytes.as_slice(), None).expect("read");
     let (old, new) = (&sim.state.root, &read.root);
     assert_eq!((&new.objects, &new.history), (&old.objects, &old.history));
     assert_eq!(
@@ -255,8 +255,11 @@ fn a_snapshot_contains_state_history_and_sessions() {
     for at in (0..bytes.len()).step_by(13) {
         let mut damaged = bytes.clone();
         damaged[at] ^= 1;
-        assert!(snapshot::read(&mut damaged.as_slice()).is_err(), "flipped bit of byte {at} not detected");
-        assert!(snapshot::read(&mut &bytes[..at]).is_err(), "truncated at byte {at}");
+        assert!(
+            snapshot::read(&mut damaged.as_slice(), None).is_err(),
+            "flipped bit of byte {at} not detected"
+        );
+        assert!(snapshot::read(&mut &bytes[..at], None).is_err(), "truncated at byte {at}");
     }
 }
 
@@ -274,7 +277,7 @@ fn history_survives_a_jump_of_the_clock() {
     assert_eq!(sim.state.root.oldest_revision, 0);
     let mut bytes = Vec::new();
     snapshot::write(&sim.state.root, &sim.state.sessions, &mut bytes).expect("written");
-    let read = snapshot::read(&mut bytes.as_slice()).expect("read");
+    let read = snapshot::read(&mut bytes.as_slice(), None).expect("read");
     assert_eq!(read.root.history_ms, sim.state.root.history_ms);
 }
 

@@ -22,6 +22,7 @@ use crate::raft::{Entry, LeaderId, LogId, Peer, SnapshotMeta, StoredMembership, 
 use crate::sabotage::{self, Sabotage};
 use crate::snapshot::{self, SnapshotFile, SnapshotFiles};
 use crate::state::{ComparisonPoints, HistoryLimits, Outcome, Published, Root, Session, State};
+use crate::value_files::ValueMover;
 use crate::version::Version;
 
 /// Entries applied before their state is published.
@@ -37,6 +38,7 @@ pub(crate) struct StateMachine {
     pub boot: u64,
     pub state: State,
     pub history: HistoryLimits,
+    pub values: ValueMover,
     pub published: Arc<Published>,
     pub pending: Arc<PendingProposals>,
     pub files: Arc<SnapshotFiles>,
@@ -50,6 +52,7 @@ impl StateMachine {
     /// Publishes the state, and then settles the applied proposals.
     pub(crate) fn publish(&mut self, applied: &mut Vec<(Ticket, Outcome)>) {
         self.kind_metrics.update(&self.state.root);
+        self.values.select_from_changes(&self.state.root);
         self.state.trim_history(&self.history);
         self.published.publish(&self.state.root);
         let root = &self.state.root;
@@ -118,12 +121,14 @@ impl RaftStateMachine<Types> for StateMachine {
                 self.publish(&mut applied);
                 responders.drain(..).for_each(|responder| responder.send(()));
                 unpublished = 0;
+                self.values.move_selected(&self.state.root, &self.blocking).await;
             }
         }
         self.check_version()?;
         self.publish(&mut applied);
         responders.into_iter().for_each(|responder| responder.send(()));
         self.metrics.apply.observe(started.elapsed().as_secs_f64());
+        self.values.move_selected(&self.state.root, &self.blocking).await;
         Ok(())
     }
 
@@ -144,14 +149,15 @@ impl RaftStateMachine<Types> for StateMachine {
     ) -> Result<(), io::Error> {
         tracing::info!(last = ?meta.last_log_id, "installing a snapshot");
         let files = self.files.clone();
-        let read = move || -> io::Result<(State, SnapshotFile)> {
-            let state = snapshot::read(&mut io::BufReader::new(snapshot.reader()))?;
-            Ok((state, snapshot))
+        let mut values = self.values.for_new_state();
+        let read = move || -> io::Result<(State, ValueMover, SnapshotFile)> {
+            let state = snapshot::read(&mut io::BufReader::new(snapshot.reader()), Some(&mut values))?;
+            Ok((state, values, snapshot))
         };
-        let (state, snapshot) = self.blocking.run(read).await??;
+        let (state, values, snapshot) = self.blocking.run(read).await??;
         let installed = meta.clone();
         self.blocking.run(move || files.install(&installed, &snapshot)).await??;
-        self.state = state;
+        (self.state, self.values) = (state, values);
         self.check_version()?;
         self.kind_metrics.recount(&self.state.root);
         self.publish(&mut Vec::new());

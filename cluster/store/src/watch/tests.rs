@@ -371,7 +371,7 @@ async fn a_watch_survives_a_snapshot_whose_history_reaches_back_far_enough() {
     // As after an install: another state, with the history since.
     let mut bytes = Vec::new();
     crate::snapshot::write(&sim.state.root, &sim.state.sessions, &mut bytes).expect("written");
-    sim.state = crate::snapshot::read(&mut bytes.as_slice()).expect("read");
+    sim.state = crate::snapshot::read(&mut bytes.as_slice(), None).expect("read");
     sim.dispatch();
     assert_eq!(available(&mut stream), ["/k@2", "/k@3", "/k@4"]);
     for _ in 0..3 {

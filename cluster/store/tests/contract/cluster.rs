@@ -15,11 +15,11 @@ async fn one_member_writes_and_reads() {
     let store = cluster.store(0);
     let applied = apply(store, create("/core/pods/default/a", "1")).await.expect("created");
     assert_eq!(applied.revision, 1);
-    assert_eq!(&*applied.objects[0].value, br#"{"resourceVersion":"1","data":"1"}"#);
+    assert_eq!(&*applied.objects[0].value.bytes(), br#"{"resourceVersion":"1","data":"1"}"#);
     let view = linearizable(store).await;
     assert_eq!(data(&view, "/core/pods/default/a").as_deref(), Some("1"));
     let deleted = apply(store, delete("/core/pods/default/a")).await.expect("deleted");
-    assert_eq!(&*deleted.objects[0].value, br#"{"resourceVersion":"2","data":"1"}"#);
+    assert_eq!(&*deleted.objects[0].value.bytes(), br#"{"resourceVersion":"2","data":"1"}"#);
     assert_eq!(store.view(Consistency::Local).await.expect("a view").count(""), 0);
     store.init_cluster().await.expect("again is no error");
     cluster.shutdown().await;
@@ -202,6 +202,38 @@ async fn a_new_member_gets_a_snapshot() {
     cluster.kill(1).await;
     cluster.open(1).await;
     assert_eq!(linearizable(cluster.store(1)).await.count("/k/"), 99);
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn values_on_the_disk_reach_new_and_restarted_members() {
+    let mut cluster = Cluster::empty();
+    let limits = &mut cluster.limits;
+    (limits.snapshot_entries, limits.snapshot_trail, limits.retained_log_bytes) = (40, 0, 0);
+    (limits.objects_in_memory, limits.history_in_memory) = (0, 0);
+    let mut cluster = cluster.grown(1).await;
+    let values: Vec<String> = (0..150).map(|_| crate::common::noise(40_000)).collect();
+    for (index, value) in values.iter().enumerate() {
+        apply(cluster.store(0), write(put(&format!("/k/{}", index % 50), value))).await.expect("written");
+    }
+    cluster.addrs.push(crate::common::free_port());
+    cluster.stores.push(None);
+    for is_new in [true, false] {
+        let config = cluster.config(1);
+        let registry = config.registry.clone();
+        let store = Store::open(config).await.expect("opens");
+        if is_new {
+            cluster.store(0).add_member(2, cluster.addrs[1].to_string()).await.expect("added");
+        }
+        linearizable(&store).await;
+        let size = || crate::metrics::value(&registry, "trireme_store_value_files_bytes", None);
+        until("values in files", async || size().filter(|bytes| *bytes > 3e6)).await;
+        for (index, value) in values.iter().enumerate() {
+            let view = store.view_at(index as u64 + 1).expect("in the history");
+            assert!(data(&view, &format!("/k/{}", index % 50)).as_ref() == Some(value), "{index}");
+        }
+        store.kill().await;
+    }
     cluster.shutdown().await;
 }
 

@@ -5,7 +5,7 @@ use prometheus::Registry;
 use store::{Store, StoreConfig};
 
 /// Returns the value of a gauge or counter, optionally for one label value.
-fn value(registry: &Registry, name: &str, label: Option<&str>) -> Option<f64> {
+pub fn value(registry: &Registry, name: &str, label: Option<&str>) -> Option<f64> {
     let families = registry.gather();
     let family = families.iter().find(|family| family.name() == name)?;
     let fits = |metric: &&prometheus::proto::Metric| {

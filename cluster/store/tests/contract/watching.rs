@@ -87,7 +87,7 @@ async fn an_event_is_encoded_once_for_all_watchers() {
         .await;
         event.encoding_or_init(0, || {
             encoded += 1;
-            event.object.value.clone()
+            event.object.value.bytes()
         });
     }
     assert_eq!(encoded, 1);

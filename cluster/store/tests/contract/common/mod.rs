@@ -278,7 +278,7 @@ pub async fn linearizable(store: &Store) -> View {
 /// Returns the data that [`put`] wrote.
 pub fn data(view: &View, key: &str) -> Option<String> {
     let object = view.get(key)?;
-    let text = String::from_utf8(object.value.to_vec()).expect("text");
+    let text = String::from_utf8(object.value.bytes().to_vec()).expect("text");
     let (_, rest) = text.split_once("\"data\":\"")?;
     Some(rest.trim_end_matches("\"}").to_owned())
 }

@@ -1,0 +1,158 @@
+//! The bytes of an object, in memory or in a value file.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use crate::disk::DiskFile;
+
+/// Number of values that a scan prefetches before the one that it reads.
+pub const PREFETCH_DISTANCE: usize = 64;
+
+/// Bytes of one version of an object. They never change, but can move to a file while readers share the object.
+pub struct Value {
+    location: Mutex<Location>,
+    len: u32,
+}
+
+enum Location {
+    Memory(Bytes),
+    File(FileRange),
+}
+
+/// Temporary file with values. It is only appended to.
+pub(crate) struct ValueFile {
+    pub file: Arc<dyn DiskFile>,
+    /// Bytes that were written.
+    pub len: AtomicU64,
+    /// Bytes of the values that are still in use. The others are garbage.
+    live_bytes: AtomicU64,
+}
+
+/// Position of one value in a file.
+#[derive(Clone)]
+struct FileRange {
+    file: Arc<ValueFile>,
+    at: u32,
+    checksum: u32,
+}
+
+impl ValueFile {
+    pub(crate) fn new(file: Arc<dyn DiskFile>) -> Arc<ValueFile> {
+        Arc::new(ValueFile { file, len: 0.into(), live_bytes: 0.into() })
+    }
+
+    pub(crate) fn live_bytes(&self) -> u64 {
+        self.live_bytes.load(Ordering::Relaxed)
+    }
+}
+
+impl Value {
+    /// Returns the length in bytes, without reading the value.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.len as usize
+    }
+
+    /// Returns whether the value has no bytes.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// Returns the bytes; blocks if they must be read from the disk.
+    ///
+    /// Aborts the process if the disk fails or returns other bytes: this member no longer has all objects. The next start
+    /// restores them from the snapshot and the log.
+    #[must_use]
+    pub fn bytes(&self) -> Bytes {
+        self.read().unwrap_or_else(|error| {
+            tracing::error!(%error, "cannot read an object from the disk of the data directory: check that disk, then start the server again");
+            std::process::abort()
+        })
+    }
+
+    pub(crate) fn read(&self) -> io::Result<Bytes> {
+        let range = match &*self.location.lock() {
+            Location::Memory(bytes) => return Ok(bytes.clone()),
+            Location::File(range) => range.clone(),
+        };
+        let mut bytes = vec![0; self.len()];
+        range.file.file.read_at(&mut bytes, range.at.into())?;
+        if crc32fast::hash(&bytes) != range.checksum {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "checksum mismatch in a value file"));
+        }
+        Ok(bytes.into())
+    }
+
+    /// Starts reading the bytes if they are on the disk, so that it can work on several values at once.
+    pub fn prefetch(&self) {
+        let Location::File(range) = &*self.location.lock() else { return };
+        range.file.file.prefetch(range.at.into(), self.len.into());
+    }
+
+    /// Appends the bytes to a buffer, if they are in memory. Returns whether they are.
+    pub(crate) fn append_from_memory(&self, buffer: &mut Vec<u8>) -> bool {
+        let Location::Memory(bytes) = &*self.location.lock() else { return false };
+        buffer.extend_from_slice(bytes);
+        true
+    }
+
+    /// Returns whether the value is in a file for which `condition` holds.
+    pub(crate) fn is_in_file(&self, condition: impl FnOnce(&ValueFile) -> bool) -> bool {
+        matches!(&*self.location.lock(), Location::File(range) if condition(&range.file))
+    }
+
+    /// Frees the present location. The bytes, which have this CRC-32, must have been written to the new one.
+    pub(crate) fn move_to(&self, file: &Arc<ValueFile>, at: u32, checksum: u32) {
+        file.live_bytes.fetch_add(self.len.into(), Ordering::Relaxed);
+        let location = Location::File(FileRange { file: file.clone(), at, checksum });
+        let old = std::mem::replace(&mut *self.location.lock(), location);
+        old.release(self.len);
+    }
+}
+
+impl Location {
+    /// Counts a value of this length as garbage in its file.
+    fn release(&self, len: u32) {
+        if let Location::File(range) = self {
+            range.file.live_bytes.fetch_sub(len.into(), Ordering::Relaxed);
+        }
+    }
+}
+
+impl Drop for Value {
+    fn drop(&mut self) {
+        self.location.get_mut().release(self.len);
+    }
+}
+
+impl From<Bytes> for Value {
+    fn from(bytes: Bytes) -> Value {
+        let len = u32::try_from(bytes.len()).expect("values are limited to megabytes");
+        Value { location: Mutex::new(Location::Memory(bytes)), len }
+    }
+}
+
+impl Clone for Value {
+    fn clone(&self) -> Value {
+        self.bytes().into()
+    }
+}
+
+impl PartialEq for Value {
+    fn eq(&self, other: &Value) -> bool {
+        self.bytes() == other.bytes()
+    }
+}
+
+impl Eq for Value {}
+
+impl std::fmt::Debug for Value {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.read().fmt(f)
+    }
+}

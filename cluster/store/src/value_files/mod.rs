@@ -1,0 +1,14 @@
+//! Value files: keep the values of the history and of a large store out of memory.
+//!
+//! Keys, labels and fields stay in memory. The files are temporary and have no names: the log and the snapshots alone make
+//! objects durable, and each start writes the files again. Members therefore decide independently which values they move.
+//!
+//! `writer.rs` appends values to the files and compacts them; `mover.rs` selects the values, after each change of the state.
+
+mod mover;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+pub(crate) use self::mover::ValueMover;
+pub(crate) use self::writer::{ValueFiles, ValueLimits};

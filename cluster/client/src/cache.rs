@@ -6,7 +6,7 @@ use crate::{
     entry::{Entry, Packer},
     lenient,
     object::{Cacheable, revision_of, typed, typed_ref},
-    reflector::{Reflector, WATCH_SECONDS},
+    reflector::{Reflector, default_params},
     store::{Decode, Index, Initial, Store},
 };
 use kube::{Api, api::WatchParams};
@@ -109,14 +109,20 @@ impl<K: Cacheable> CacheBuilder<K> {
             client: self.api.into_client(),
             params: self.params,
             is_consistent: self.is_consistent,
-            store: store.clone(),
+            handler: store.clone(),
         };
         if let Some(copy) = self.copy {
             tokio::spawn(
                 stop.clone().run_until_cancelled_owned(disk::maintain(copy, Arc::downgrade(&store))),
             );
         }
-        tokio::spawn(stop.clone().run_until_cancelled_owned(reflector.run(self.is_lazy)));
+        let lazy = self.is_lazy.then(|| store.clone());
+        tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
+            if let Some(store) = lazy {
+                store.awaited.notified().await;
+            }
+            reflector.run().await;
+        }));
         Cache { store, trim, _watch: Arc::new(stop.drop_guard()) }
     }
 }
@@ -124,10 +130,9 @@ impl<K: Cacheable> CacheBuilder<K> {
 impl<K: Cacheable> Cache<K> {
     /// Returns the builder of a cache of all objects that `api` lists.
     pub fn builder(api: Api<K>) -> CacheBuilder<K> {
-        let params = WatchParams { bookmarks: true, timeout: Some(WATCH_SECONDS), ..WatchParams::default() };
         CacheBuilder {
             api,
-            params,
+            params: default_params(),
             indexes: Vec::new(),
             trim: None,
             is_consistent: false,

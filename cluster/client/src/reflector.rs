@@ -1,12 +1,9 @@
-//! Reflector: the watch that keeps a cache current.
+//! Reflector: the watch that keeps a cache, or another copy of a resource, current.
 
-use crate::{
-    lenient::{self, Event},
-    store::Store,
-};
+use crate::lenient::{self, Event};
 use futures::{AsyncBufReadExt, StreamExt};
 use kube::{
-    Client,
+    Api, Client, Resource,
     api::{ListParams, WatchParams},
     core::Request,
 };
@@ -14,7 +11,7 @@ use serde_json::value::RawValue;
 use std::{sync::Arc, time::Duration};
 
 /// Timeout requested for each watch, in seconds.
-pub(crate) const WATCH_SECONDS: u32 = 290;
+const WATCH_SECONDS: u32 = 290;
 /// Backoff before a failed watch is retried: the first, doubled up to the longest.
 const FIRST_BACKOFF: Duration = Duration::from_millis(50);
 const LONGEST_BACKOFF: Duration = Duration::from_secs(2);
@@ -26,6 +23,33 @@ const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
 /// Status codes with which servers refuse a streaming list. Extension API servers may be too old for it, or have it disabled.
 const NO_STREAMING_LIST: [u16; 3] = [400, 422, 500];
 
+/// Receives the objects of a watch, one call after the other.
+pub trait WatchHandler: Send + Sync {
+    /// Starts a watch. If `is_list`, the following objects are a complete list until [`WatchHandler::end_list`].
+    fn begin(&self, is_list: bool);
+    /// Adds or changes an object. Returns its revision if it is not part of a list.
+    fn put(&self, object: &RawValue) -> Option<u64>;
+    /// Removes an object. Returns its revision if it is not part of a list.
+    fn delete(&self, object: &RawValue) -> Option<u64>;
+    /// Ends the list at `revision`: objects that it did not contain were deleted.
+    fn end_list(&self, revision: u64);
+    /// All changes up to this revision were delivered.
+    fn advance_revision(&self, _revision: u64) {}
+    /// A watch has failed; it is retried.
+    fn watch_failed(&self) {}
+}
+
+/// Delivers all objects that `api` lists, and then their changes, without a cache. Never returns.
+pub async fn follow<K: Resource>(api: Api<K>, handler: Arc<dyn WatchHandler>) {
+    let resource_url = api.resource_url().to_owned();
+    let client = api.into_client();
+    Reflector { resource_url, client, params: default_params(), is_consistent: false, handler }.run().await;
+}
+
+pub(crate) fn default_params() -> WatchParams {
+    WatchParams { bookmarks: true, timeout: Some(WATCH_SECONDS), ..WatchParams::default() }
+}
+
 /// Watches one resource, or a selection of it.
 pub(crate) struct Reflector {
     pub resource_url: String,
@@ -33,7 +57,7 @@ pub(crate) struct Reflector {
     pub params: WatchParams,
     /// Lists are quorum reads.
     pub is_consistent: bool,
-    pub store: Arc<Store>,
+    pub handler: Arc<dyn WatchHandler>,
 }
 
 /// Reason for the end of one watch request.
@@ -54,15 +78,11 @@ struct List<'a> {
 }
 
 impl Reflector {
-    /// If `is_lazy`, it first waits for a reader.
-    pub async fn run(self, is_lazy: bool) {
-        if is_lazy {
-            self.store.awaited.notified().await;
-        }
+    pub async fn run(self) {
         let mut backoff = FIRST_BACKOFF;
         let mut resume: Option<u64> = None;
+        let mut newest = None;
         loop {
-            let before = *self.store.revision.borrow();
             let end = match self.watch(&mut resume).await {
                 WatchEnd::Failed(kube::Error::Api(status))
                     if resume.is_none() && NO_STREAMING_LIST.contains(&status.code) =>
@@ -71,6 +91,9 @@ impl Reflector {
                 }
                 end => end,
             };
+            if resume > newest {
+                (newest, backoff) = (resume, FIRST_BACKOFF);
+            }
             match end {
                 WatchEnd::Closed => {}
                 WatchEnd::Expired => resume = None,
@@ -82,11 +105,8 @@ impl Reflector {
                         }
                         error => tracing::debug!(resource, %error, "watch failed"),
                     }
-                    self.store.failed.send_replace(true);
+                    self.handler.watch_failed();
                 }
-            }
-            if *self.store.revision.borrow() > before {
-                backoff = FIRST_BACKOFF;
             }
             tokio::time::sleep(backoff).await;
             backoff = (backoff * 2).min(LONGEST_BACKOFF);
@@ -110,7 +130,7 @@ impl Reflector {
         };
         let mut lines = std::pin::pin!(body.lines());
         let mut is_list = resume.is_none();
-        self.store.begin(is_list);
+        self.handler.begin(is_list);
         loop {
             let line = match tokio::time::timeout(IDLE_LIMIT, lines.next()).await {
                 Err(_) | Ok(None) => return WatchEnd::Closed,
@@ -125,7 +145,7 @@ impl Reflector {
         }
     }
 
-    /// Fills the cache with an ordinary list request.
+    /// Gets all objects with an ordinary list request.
     async fn list(&self, resume: &mut Option<u64>) -> Result<(), kube::Error> {
         let WatchParams { label_selector, field_selector, .. } = self.params.clone();
         let params = ListParams { label_selector, field_selector, ..ListParams::default() };
@@ -136,26 +156,26 @@ impl Reflector {
         let text = text?;
         let List { metadata, items } = serde_json::from_str(&text).map_err(kube::Error::SerdeError)?;
         let revision = metadata.resource_version.and_then(|version| version.parse().ok()).unwrap_or(0);
-        self.store.begin(true);
+        self.handler.begin(true);
         for object in items.unwrap_or_default() {
-            self.store.put(object);
+            self.handler.put(object);
         }
-        self.store.end_list(revision);
+        self.handler.end_list(revision);
         self.advance(revision, resume);
         Ok(())
     }
 
     fn apply(&self, event: Event<'_>, is_list: &mut bool, resume: &mut Option<u64>) {
         let revision = match event {
-            Event::Put(object) => self.store.put(object),
-            Event::Deleted(object) => self.store.delete(object),
+            Event::Put(object) => self.handler.put(object),
+            Event::Deleted(object) => self.handler.delete(object),
             Event::Bookmark(bookmark) => {
                 if *is_list && !bookmark.metadata.annotations.contains_key(INITIAL_EVENTS_END) {
                     return;
                 }
                 let revision = bookmark.metadata.resource_version.parse().unwrap_or(0);
                 if std::mem::take(is_list) {
-                    self.store.end_list(revision);
+                    self.handler.end_list(revision);
                 }
                 Some(revision)
             }
@@ -168,7 +188,7 @@ impl Reflector {
     fn advance(&self, revision: u64, resume: &mut Option<u64>) {
         *resume = Some(resume.unwrap_or(0).max(revision));
         // An empty cluster is at revision 0; its list is complete nevertheless.
-        self.store.advance_revision(revision.max(1));
+        self.handler.advance_revision(revision.max(1));
     }
 }
 

@@ -5,6 +5,7 @@ use crate::{
     contents::Contents,
     entry::{Entry, Packer},
     object::{AnyObject, ObjectKey, revision_of},
+    reflector::WatchHandler,
 };
 use parking_lot::RwLock;
 use serde_json::value::RawValue;
@@ -192,9 +193,10 @@ impl Store {
             None => false,
         });
     }
+}
 
-    /// Sets the revision up to which the cache is complete, unless it is higher.
-    pub fn advance_revision(&self, revision: u64) {
+impl WatchHandler for Store {
+    fn advance_revision(&self, revision: u64) {
         self.revision.send_if_modified(|r| {
             let newer = revision > *r;
             *r = revision.max(*r);
@@ -202,13 +204,11 @@ impl Store {
         });
     }
 
-    /// Starts a watch. If `is_list`, the following objects are a complete list until [`Store::end_list`].
-    pub fn begin(&self, is_list: bool) {
+    fn begin(&self, is_list: bool) {
         *self.list.lock() = is_list.then(BTreeMap::new);
     }
 
-    /// Adds or changes an object that a server sent. Returns its revision if it is not part of a list.
-    pub fn put(&self, object: &RawValue) -> Option<u64> {
+    fn put(&self, object: &RawValue) -> Option<u64> {
         let (object, text) = (self.decode)(object)?;
         if let Some(list) = &mut *self.list.lock() {
             let entry = self.entry(object, text);
@@ -218,8 +218,7 @@ impl Store {
         Some(self.update(object, text))
     }
 
-    /// Removes an object that a server deleted. Returns its revision if it is not part of a list.
-    pub fn delete(&self, object: &RawValue) -> Option<u64> {
+    fn delete(&self, object: &RawValue) -> Option<u64> {
         let (object, _) = (self.decode)(object)?;
         let (key, revision) = (ObjectKey::from_metadata(object.metadata()), revision_of(object.metadata()));
         if let Some(list) = &mut *self.list.lock() {
@@ -230,9 +229,12 @@ impl Store {
         Some(revision)
     }
 
-    /// Replaces the contents with the list at `revision`.
-    pub fn end_list(&self, revision: u64) {
+    fn end_list(&self, revision: u64) {
         let list = self.list.lock().take();
         self.replace(list.unwrap_or_default(), revision);
+    }
+
+    fn watch_failed(&self) {
+        self.failed.send_replace(true);
     }
 }

@@ -8,6 +8,8 @@ use api::protobuf::{self, Lossy, NotEncodable};
 use api::table::IncludeObject;
 use api::{Resource, Status};
 use bytes::{Bytes, BytesMut};
+use serde::Deserialize;
+use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use store::EventKind;
 
@@ -178,12 +180,31 @@ impl Encoder {
                 protobuf_frame(event_type, protobuf::encode_lossy(version, "PartialObjectMetadata", stored))
             }
             _ if whole => json_line(event_type, stored),
+            _ if let Some(metadata) = self.stored_metadata(stored) => {
+                json_line(event_type, metadata.as_bytes())
+            }
             _ => {
                 let value: Value = serde_json::from_slice(stored).unwrap_or_default();
                 let object = self.convert_representation(self.resource.convert_stored(value));
                 self.encode_value(event_type, &object)
             }
         }
+    }
+
+    /// Returns the metadata of an object in JSON without decoding it, if only that is requested and needs no conversion.
+    fn stored_metadata(&self, stored: &[u8]) -> Option<String> {
+        #[derive(Deserialize)]
+        struct Object<'a> {
+            #[serde(borrow)]
+            metadata: &'a RawValue,
+        }
+        if !self.accept.is_metadata() || self.resource.converts() {
+            return None;
+        }
+        let Object { metadata } = serde_json::from_slice(stored).ok()?;
+        let version = self.accept.metadata_version();
+        let kind = r#"","kind":"PartialObjectMetadata","metadata":"#;
+        Some([r#"{"apiVersion":""#, version, kind, metadata.get(), "}"].concat())
     }
 
     /// Encodes a converted object.

@@ -142,6 +142,25 @@ async fn watches_in_protobuf() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn watches_of_metadata_in_json() {
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    let made = admin.post(MAPS, &config_map("a", "1")).await.expect(201);
+    let path = format!("{MAPS}?watch=1&fieldSelector=metadata.name=a&timeoutSeconds=1");
+    for version in ["v1", "v1beta1"] {
+        let accept = format!("application/json;as=PartialObjectMetadata;g=meta.k8s.io;v={version}");
+        let (_, body) = admin.bytes(Method::GET, &path, &[("accept", &accept)], Bytes::new()).await;
+        let object = json!({"apiVersion": format!("meta.k8s.io/{version}"), "kind": "PartialObjectMetadata",
+            "metadata": made["metadata"]});
+        assert_eq!(
+            serde_json::from_slice::<Value>(&body).unwrap(),
+            json!({"type": "ADDED", "object": object})
+        );
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn large_protobuf_lists_are_streamed() {
     let cluster = Cluster::start().await;
     let admin = cluster.admin();

@@ -7,9 +7,11 @@ use crate::{
 use k8s_openapi::{api::core::v1::ObjectReference, apimachinery::pkg::apis::meta::v1::OwnerReference};
 use kube::api::ObjectMeta;
 use std::{
-    collections::{HashMap, HashSet},
+    collections::{BTreeMap, HashMap, HashSet},
+    hash::{BuildHasher, RandomState},
     sync::Arc,
 };
+use uuid::Uuid;
 
 /// Finalizer of an object that is deleted after its dependents.
 pub(crate) const FOREGROUND: &str = "foregroundDeletion";
@@ -51,6 +53,10 @@ impl Item {
         }
     }
 
+    pub fn may_need_action(&self) -> bool {
+        !self.owners.is_empty() || self.deleting
+    }
+
     /// Returns the reference to the object for events.
     pub fn reference(&self) -> ObjectReference {
         ObjectReference {
@@ -70,33 +76,81 @@ impl Item {
     }
 }
 
-/// All items, with the dependents of each owner. Owners may be referenced before they are received.
+/// Origin of an object: the number of a watch, and that of its newest list at the time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Source {
+    pub watch: u32,
+    pub list: u32,
+}
+
+/// Object that has no owners and is not being deleted. It only matters that it exists, as it may be an owner.
+struct Unowned {
+    namespace_hash: u64,
+    source: Source,
+}
+
+/// An owner, from the view of one of its dependents.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct KnownOwner {
+    /// It is cluster-scoped, or in the namespace of the dependent.
+    pub is_in_scope: bool,
+    /// It is being deleted, and waits for its dependents.
+    pub is_waiting: bool,
+}
+
+/// All objects, with the dependents of each owner. Owners may be referenced before they are received.
 #[derive(Default)]
 pub(crate) struct Graph {
-    items: HashMap<String, Item>,
+    items: HashMap<String, (Item, Source)>,
+    /// These take a twentieth of the memory of an item.
+    unowned: BTreeMap<Uuid, Unowned>,
     dependents: HashMap<String, HashSet<String>>,
+    hasher: RandomState,
+}
+
+/// Parses a uid if it is a UUID in the form that it is printed in: uids are compared as text.
+fn parse_uid(uid: &str) -> Option<Uuid> {
+    Uuid::try_parse(uid)
+        .ok()
+        .filter(|parsed| parsed.hyphenated().encode_lower(&mut Uuid::encode_buffer()) == uid)
 }
 
 impl Graph {
+    /// Returns an object if it may need an action.
     pub fn get(&self, uid: &str) -> Option<&Item> {
-        self.items.get(uid)
+        self.items.get(uid).map(|(item, _)| item)
+    }
+
+    /// Returns an object as the owner of one in `namespace`.
+    pub fn owner(&self, uid: &str, namespace: &str) -> Option<KnownOwner> {
+        let scopes = ["", namespace];
+        if let Some(item) = self.get(uid) {
+            let is_in_scope = scopes.contains(&item.namespace.as_str());
+            return Some(KnownOwner { is_in_scope, is_waiting: item.deleting && item.foreground });
+        }
+        let hash = self.unowned.get(&parse_uid(uid)?)?.namespace_hash;
+        let is_in_scope = scopes.into_iter().any(|scope| self.hasher.hash_one(scope) == hash);
+        Some(KnownOwner { is_in_scope, is_waiting: false })
     }
 
     pub fn dependents(&self, uid: &str) -> impl Iterator<Item = &Item> {
-        self.dependents.get(uid).into_iter().flatten().filter_map(|uid| self.items.get(uid))
+        self.dependents.get(uid).into_iter().flatten().filter_map(|uid| self.get(uid))
     }
 
     /// Adds or updates an item; returns the items to reconcile.
-    pub fn insert(&mut self, item: Item) -> Vec<String> {
-        let old = self.items.get(&item.uid);
-        if old == Some(&item) {
+    pub fn insert(&mut self, item: Item, source: Source) -> Vec<String> {
+        if let Some((_, old_source)) = self.items.get_mut(&item.uid).filter(|(old, _)| *old == item) {
+            *old_source = source;
             return Vec::new();
         }
-        let mut affected = Vec::new();
-        for owner in old.map(|old| old.owners.clone()).unwrap_or_default() {
-            // Its owner may have been waiting for it.
-            affected.extend(self.waits_for_dependents(&owner.uid));
-            self.remove_dependent(&owner.uid, &item.uid);
+        let mut affected = self.remove_item(&item.uid).unwrap_or_default();
+        if let Some(uid) = parse_uid(&item.uid) {
+            if !item.may_need_action() {
+                let namespace_hash = self.hasher.hash_one(item.namespace.as_str());
+                self.unowned.insert(uid, Unowned { namespace_hash, source });
+                return affected;
+            }
+            self.unowned.remove(&uid);
         }
         for owner in &item.owners {
             self.dependents.entry(owner.uid.clone()).or_default().insert(item.uid.clone());
@@ -104,19 +158,37 @@ impl Graph {
         if !item.owners.is_empty() || (item.deleting && (item.foreground || item.orphan)) {
             affected.push(item.uid.clone());
         }
-        self.items.insert(item.uid.clone(), item);
+        self.items.insert(item.uid.clone(), (item, source));
         affected
     }
 
-    /// Removes an item; returns the items to reconcile.
+    /// Removes an object; returns the items to reconcile.
     pub fn remove(&mut self, uid: &str) -> Vec<String> {
-        let Some(item) = self.items.remove(uid) else { return Vec::new() };
-        let mut affected: Vec<String> = self.dependents.get(uid).into_iter().flatten().cloned().collect();
+        let removed =
+            self.remove_item(uid).or_else(|| self.unowned.remove(&parse_uid(uid)?).map(|_| Vec::new()));
+        let Some(mut affected) = removed else { return Vec::new() };
+        affected.extend(self.dependents.get(uid).into_iter().flatten().cloned());
+        affected
+    }
+
+    /// Removes the objects of some sources; returns the items to reconcile.
+    pub fn remove_from(&mut self, is_removed: impl Fn(Source) -> bool) -> Vec<String> {
+        let items =
+            self.items.iter().filter(|(_, (_, source))| is_removed(*source)).map(|(uid, _)| uid.clone());
+        let unowned = self.unowned.iter().filter(|(_, object)| is_removed(object.source));
+        let uids: Vec<String> = items.chain(unowned.map(|(uid, _)| uid.to_string())).collect();
+        uids.iter().flat_map(|uid| self.remove(uid)).collect()
+    }
+
+    /// Removes an item, if there is one; returns its owners that may have been waiting for it.
+    fn remove_item(&mut self, uid: &str) -> Option<Vec<String>> {
+        let (item, _) = self.items.remove(uid)?;
+        let mut affected = Vec::new();
         for owner in &item.owners {
             affected.extend(self.waits_for_dependents(&owner.uid));
             self.remove_dependent(&owner.uid, uid);
         }
-        affected
+        Some(affected)
     }
 
     /// Removes `uid` from the dependents of this owner.
@@ -131,17 +203,16 @@ impl Graph {
 
     /// Returns the uid of the item if it waits for its dependents.
     fn waits_for_dependents(&self, uid: &str) -> Option<String> {
-        self.items.get(uid).filter(|item| item.deleting && item.foreground).map(|item| item.uid.clone())
-    }
-
-    /// Returns the uids of all items of a resource.
-    pub fn of_resource(&self, resource: &Discovered) -> Vec<String> {
-        self.items.values().filter(|item| *item.resource == *resource).map(|item| item.uid.clone()).collect()
+        self.get(uid).filter(|item| item.deleting && item.foreground).map(|item| item.uid.clone())
     }
 
     /// Returns the uids of all items with owners.
     pub fn with_owners(&self) -> Vec<String> {
-        self.items.values().filter(|item| !item.owners.is_empty()).map(|item| item.uid.clone()).collect()
+        self.items
+            .iter()
+            .filter(|(_, (item, _))| !item.owners.is_empty())
+            .map(|(uid, _)| uid.clone())
+            .collect()
     }
 }
 
@@ -177,11 +248,54 @@ mod tests {
         }
     }
 
+    const UID: &str = "0a1b2c3d-0000-4000-8000-00000000000f";
+
+    fn item(uid: &str, namespace: &str, owners: &[&str]) -> Item {
+        Item { namespace: namespace.to_owned(), ..Item::new(&config_maps(), &owned(uid, owners)) }
+    }
+
+    #[test]
+    fn owners_are_found_in_each_of_their_forms() {
+        let known = |is_in_scope, is_waiting| Some(KnownOwner { is_in_scope, is_waiting });
+        for uid in [UID, "not-a-uuid"] {
+            let mut graph = Graph::default();
+            for (owner, expected) in [
+                (item(uid, "a", &[]), known(true, false)),
+                (item(uid, "a", &["other"]), known(true, false)),
+                (item(uid, "b", &["other"]), known(false, false)),
+                (item(uid, "b", &[]), known(false, false)),
+                (Item { deleting: true, foreground: true, ..item(uid, "a", &[]) }, known(true, true)),
+                (item(uid, "", &[]), known(true, false)),
+            ] {
+                graph.insert(owner.clone(), Source::default());
+                assert_eq!(graph.owner(uid, "a"), expected, "{owner:?}");
+                assert_eq!(graph.items.len() + graph.unowned.len(), 1);
+            }
+            assert_eq!(graph.owner(&uid.to_uppercase(), "a"), None);
+            graph.insert(item("dependent", "a", &[uid]), Source::default());
+            assert_eq!(graph.remove(uid), ["dependent"]);
+            assert_eq!(graph.owner(uid, "a"), None);
+        }
+    }
+
+    #[test]
+    fn objects_that_a_new_list_lacks_are_removed() {
+        let mut graph = Graph::default();
+        let [old, new] = [1, 2].map(|list| Source { watch: 0, list });
+        for object in [item(UID, "a", &[]), item("gone", "a", &["x"]), item("stays", "a", &[UID])] {
+            graph.insert(object, old);
+        }
+        assert!(graph.insert(item("stays", "a", &[UID]), new).is_empty());
+        assert_eq!(graph.remove_from(|source| source == old), ["stays"]);
+        assert_eq!(graph.with_owners(), ["stays"]);
+        assert_eq!(graph.owner(UID, "a"), None);
+    }
+
     #[test]
     fn owners_without_dependents_are_removed() {
         let mut graph = Graph::default();
         for n in ["0", "1", "2"] {
-            graph.insert(Item::new(&config_maps(), &owned("a", &[n])));
+            graph.insert(Item::new(&config_maps(), &owned("a", &[n])), Source::default());
         }
         assert_eq!(graph.dependents.keys().collect::<Vec<_>>(), ["2"]);
         graph.remove("a");

@@ -4,6 +4,7 @@
 //! It watches the metadata of every resource, including custom ones.
 
 mod graph;
+mod graph_updater;
 mod plan;
 mod watches;
 
@@ -99,10 +100,10 @@ impl Collector {
 
     /// Returns the state of an owner; requests it from the API if the graph does not have it.
     async fn owner_state(&self, item: &Item, owner: &OwnerReference) -> Result<OwnerState, kube::Error> {
-        let known = self.graph.lock().get(&owner.uid).cloned();
-        if let Some(known) = &known {
-            if known.namespace.is_empty() || known.namespace == item.namespace {
-                return Ok(OwnerState::from_item(known));
+        let known = self.graph.lock().owner(&owner.uid, &item.namespace);
+        if let Some(known) = known {
+            if known.is_in_scope {
+                return Ok(if known.is_waiting { OwnerState::Waiting } else { OwnerState::Present });
             }
             // It counts as absent.
             let message = format!(

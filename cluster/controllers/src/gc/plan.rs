@@ -164,13 +164,13 @@ mod tests {
     #[test]
     fn the_graph_returns_affected_objects() {
         let mut graph = Graph::default();
-        assert_eq!(graph.insert(item("y", &["x"])), ["y"], "its owner is unknown");
-        assert!(graph.insert(item("x", &[])).is_empty());
-        assert!(graph.insert(item("x", &[])).is_empty(), "nothing changed");
+        assert_eq!(graph.insert(item("y", &["x"]), Default::default()), ["y"], "its owner is unknown");
+        assert!(graph.insert(item("x", &[]), Default::default()).is_empty());
+        assert!(graph.insert(item("x", &[]), Default::default()).is_empty(), "nothing changed");
         let waits = Item { deleting: true, foreground: true, ..item("x", &[]) };
-        assert_eq!(graph.insert(waits), ["x"]);
+        assert_eq!(graph.insert(waits, Default::default()), ["x"]);
         assert_eq!(graph.remove("y"), ["x"], "the owner waited for it");
-        graph.insert(item("z", &["x"]));
+        graph.insert(item("z", &["x"]), Default::default());
         assert_eq!(graph.remove("x"), ["z"]);
         assert_eq!(graph.with_owners(), ["z"]);
     }

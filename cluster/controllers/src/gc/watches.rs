@@ -1,15 +1,15 @@
 //! Watches the metadata of every resource, as resources are added and removed.
 
-use super::{Collector, graph::Item};
+use super::{Collector, graph_updater::GraphUpdater};
 use crate::discovered::{Discovered, Meta, discover};
 use client::{Cache, Change};
-use futures::{FutureExt, StreamExt, stream::BoxStream};
+use futures::{StreamExt, stream::BoxStream};
 use kube::{
     Api,
     core::{ApiResource, GroupVersionKind},
 };
 use std::{collections::HashMap, sync::Arc, time::Duration};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// Delay before discovery, as the API needs some time to serve a newly defined custom resource.
@@ -21,12 +21,11 @@ const REDISCOVERY_INTERVAL: Duration = Duration::from_secs(5);
 /// Resources whose objects neither have nor are owners, but change constantly.
 const IGNORED: [&str; 2] = ["events", "events.events.k8s.io"];
 
-/// Number of objects of each resource that are kept decoded. Only changes read them.
-const DECODED_OBJECTS: usize = 256;
-
 pub(crate) struct Watches {
     collector: Collector,
     running: HashMap<Discovered, Watch>,
+    /// Number of watches that were started.
+    started: u32,
     /// Notified when resources may have been added or removed.
     changed: mpsc::Receiver<()>,
     _definitions: Vec<Cache<Meta>>,
@@ -34,8 +33,7 @@ pub(crate) struct Watches {
 
 /// Watch that keeps the objects of one resource in the graph.
 struct Watch {
-    /// Notified when all initial objects are in the graph.
-    when_loaded: oneshot::Receiver<()>,
+    updater: Arc<GraphUpdater>,
     _stop: DropGuard,
 }
 
@@ -59,7 +57,7 @@ impl Watches {
             });
             definitions.push(cache);
         }
-        Self { collector, running: HashMap::new(), changed, _definitions: definitions }
+        Self { collector, running: HashMap::new(), started: 0, changed, _definitions: definitions }
     }
 
     /// Returns when the graph has all existing objects.
@@ -67,12 +65,16 @@ impl Watches {
         loop {
             self.refresh_until_success().await;
             // A resource that is removed before its first list never loads: the next discovery stops its watch.
-            let receivers = self.running.values_mut().map(|watch| &mut watch.when_loaded);
-            let loaded = futures::future::join_all(receivers.filter(|receiver| !receiver.is_terminated()));
+            let loaded = async {
+                for watch in self.running.values() {
+                    // Cannot fail: the updater has the sender.
+                    drop(watch.updater.is_loaded.subscribe().wait_for(|is| *is).await);
+                }
+            };
             if tokio::time::timeout(REDISCOVERY_INTERVAL, loaded).await.is_ok() {
                 return;
             }
-            let waiting = self.running.iter().filter(|(_, watch)| !watch.when_loaded.is_terminated());
+            let waiting = self.running.iter().filter(|(_, watch)| !*watch.updater.is_loaded.borrow());
             let resources: Vec<_> = waiting.map(|(resource, _)| resource.name()).collect();
             tracing::warn!(?resources, "garbage collection waits for the first list of these resources");
         }
@@ -100,12 +102,8 @@ impl Watches {
         let mut resources = discover(&self.collector.client).await?;
         self.collector.resources.lock().clone_from(&resources);
         resources.retain(|resource| resource.watchable && !IGNORED.contains(&resource.name().as_str()));
-        let removed: Vec<Discovered> =
-            self.running.keys().filter(|r| !resources.contains(r)).cloned().collect();
-        for resource in removed {
-            self.running.remove(&resource);
-            let uids = self.collector.graph.lock().of_resource(&resource);
-            uids.iter().for_each(|uid| self.remove(uid));
+        for (_, watch) in self.running.extract_if(|resource, _| !resources.contains(resource)) {
+            watch.updater.remove_all();
         }
         for resource in resources {
             if !self.running.contains_key(&resource) {
@@ -116,54 +114,13 @@ impl Watches {
         Ok(())
     }
 
-    fn remove(&self, uid: &str) {
-        let affected = self.collector.graph.lock().remove(uid);
-        affected.into_iter().for_each(|uid| self.collector.queue.add(uid));
-    }
-
-    fn watch(&self, resource: &Discovered) -> Watch {
+    fn watch(&mut self, resource: &Discovered) -> Watch {
+        self.started += 1;
         let api: Api<Meta> = Api::all_with(self.collector.client.clone(), &resource.resource);
-        let cache = Cache::builder(api).trim(trim).pack(DECODED_OBJECTS).start();
-        let (collector, resource) = (self.collector.clone(), Arc::new(resource.clone()));
-        let (loaded, when_loaded) = oneshot::channel();
+        let (graph, queue) = (self.collector.graph.clone(), self.collector.queue.clone());
+        let updater = Arc::new(GraphUpdater::new(graph, queue, resource.clone(), self.started));
         let stop = CancellationToken::new();
-        let stopped = stop.clone();
-        tokio::spawn(async move {
-            let listen = async {
-                cache.synced().await;
-                let mut changes = cache.changes();
-                while let Some(Some(change)) = changes.next().now_or_never() {
-                    apply_change(&collector, &resource, &change);
-                }
-                let _ = loaded.send(());
-                while let Some(change) = changes.next().await {
-                    apply_change(&collector, &resource, &change);
-                }
-            };
-            stopped.run_until_cancelled(listen).await;
-        });
-        Watch { when_loaded, _stop: stop.drop_guard() }
+        tokio::spawn(stop.clone().run_until_cancelled_owned(client::follow(api, updater.clone())));
+        Watch { updater, _stop: stop.drop_guard() }
     }
-}
-
-fn apply_change(collector: &Collector, resource: &Arc<Discovered>, change: &Change<Meta>) {
-    let uid = |object: &Option<Arc<Meta>>| object.as_ref().and_then(|object| object.metadata.uid.clone());
-    let (old, new) = (uid(&change.old), uid(&change.new));
-    let mut graph = collector.graph.lock();
-    let mut affected = Vec::new();
-    // An object of the same name with another uid is a different object.
-    if let Some(old) = old.filter(|old| Some(old) != new.as_ref()) {
-        affected.extend(graph.remove(&old));
-    }
-    if let Some(object) = &change.new {
-        affected.extend(graph.insert(Item::from_metadata(resource.clone(), object)));
-    }
-    drop(graph);
-    affected.into_iter().for_each(|uid| collector.queue.add(uid));
-}
-
-/// Removes the metadata that the graph does not need.
-fn trim(object: &mut Meta) {
-    object.metadata.labels = None;
-    object.metadata.annotations = None;
 }

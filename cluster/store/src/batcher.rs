@@ -9,6 +9,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
+use crate::batch_delay::let_batch_fill;
 use crate::clock::Clock;
 use crate::codec;
 use crate::consensus::Raft;
@@ -84,11 +85,13 @@ struct Worker {
 impl Worker {
     async fn run(self, mut submissions: mpsc::Receiver<Submission>) {
         let mut waiting: Vec<Submission> = Vec::new();
+        let mut last_len = 0;
         loop {
             if waiting.is_empty() && submissions.recv_many(&mut waiting, 1).await == 0 {
                 return;
             }
             let Ok(permit) = self.in_flight.clone().acquire_owned().await else { return };
+            let_batch_fill(last_len).await;
             // All proposals that arrived while earlier entries were in flight go into one entry.
             while waiting.len() < MAX_ENTRY_PROPOSALS
                 && let Ok(more) = submissions.try_recv()
@@ -96,6 +99,7 @@ impl Worker {
                 waiting.push(more);
             }
             let taken = take_entry(&mut waiting);
+            last_len = taken.iter().map(|submission| submission.proposals.len()).sum();
             if !self.can_commit() {
                 taken
                     .into_iter()

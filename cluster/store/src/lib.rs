@@ -94,6 +94,7 @@
 //! | `peer/` | connections to the other members |
 //! | `leader_health.rs`, `failover.rs` | health checks of the leader; early elections |
 //! | `membership.rs` | membership changes and leadership transfers |
+//! | `batch_delay.rs` | larger batches of proposals and reads under load |
 //! | `validation.rs`, `batcher.rs`, `proposer.rs` | validation, batching and forwarding of proposals |
 //! | `reads.rs` | linearizable reads |
 //! | `peer_server/`, `tasks/` | requests of peers; background tasks |
@@ -101,6 +102,7 @@
 //! | `inspect.rs` | log access for the simulator |
 //! | `offline/` | snapshot files, and recovery from a lost quorum, while no member runs |
 
+mod batch_delay;
 mod batcher;
 mod blocking;
 mod clock;

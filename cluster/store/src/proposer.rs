@@ -13,6 +13,7 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
+use crate::batch_delay::let_batch_fill;
 use crate::batcher::Batcher;
 use crate::codec::{self, Raw};
 use crate::error::{Rejection, UnknownReason, WriteError};
@@ -143,8 +144,18 @@ impl Worker {
                     if count == 0 {
                         return;
                     }
-                    self.add(&mut submitted);
                 }
+            }
+            if !submitted.is_empty() {
+                // Callers that wait for an earlier request show that there is load.
+                let pending = self.config.pending.lock().len();
+                let_batch_fill(pending + submitted.len()).await;
+                while submitted.len() < MAX_REQUEST_PROPOSALS
+                    && let Ok(more) = submissions.try_recv()
+                {
+                    submitted.push(more);
+                }
+                self.add(&mut submitted);
             }
             self.forward_ready();
         }

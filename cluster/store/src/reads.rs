@@ -10,6 +10,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::batch_delay::let_batch_fill;
 use crate::consensus::Raft;
 use crate::error::ReadError;
 use crate::leadership::Leadership;
@@ -43,8 +44,11 @@ impl<T: Clone + Send + 'static> SharedRequest<T> {
         let (queue, mut callers) = mpsc::unbounded_channel::<oneshot::Sender<T>>();
         tokio::spawn(async move {
             let work = async {
-                let mut waiting = Vec::new();
+                let (mut waiting, mut last_len) = (Vec::new(), 0);
                 while callers.recv_many(&mut waiting, usize::MAX).await > 0 {
+                    let_batch_fill(last_len).await;
+                    waiting.extend(std::iter::from_fn(|| callers.try_recv().ok()));
+                    last_len = waiting.len();
                     let result = round().await;
                     // The caller may have been cancelled.
                     waiting.drain(..).for_each(|sender| drop(sender.send(result.clone())));

@@ -57,12 +57,17 @@ pub struct Write<'c> {
     pub request: Option<&'c RequestContext>,
 }
 
+/// Returns a random UUID. Unlike `Uuid::new_v4`, it makes no system call.
+pub fn new_uid() -> String {
+    uuid::Builder::from_random_bytes(rand::random()).into_uuid().to_string()
+}
+
 impl Write<'_> {
     /// Returns the impure inputs of the pure stages: time, random values and the user.
     pub fn ctx(&self) -> Ctx {
         Ctx {
             now: jiff::Timestamp::now(),
-            uid: uuid::Uuid::new_v4().to_string(),
+            uid: new_uid(),
             name_suffix: name_suffix(),
             namespace: Some(self.namespace.to_owned()).filter(|n| !n.is_empty()),
             user: self.user.clone(),

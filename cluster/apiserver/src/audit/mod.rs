@@ -229,7 +229,7 @@ pub(crate) fn audit_id(headers: &HeaderMap) -> HeaderValue {
     let given = headers.get(AUDIT_ID).filter(|id| {
         (1..=MAX_AUDIT_ID_BYTES).contains(&id.len()) && id.as_bytes().iter().all(u8::is_ascii_graphic)
     });
-    let generated = || HeaderValue::from_str(&uuid::Uuid::new_v4().to_string());
+    let generated = || HeaderValue::from_str(&registry::write::new_uid());
     given.cloned().or_else(|| generated().ok()).unwrap_or(HeaderValue::from_static("unknown"))
 }
 

@@ -27,7 +27,7 @@ use pki::ClientCertificate;
 const FORWARDED_FOR: &str = "x-forwarded-for";
 
 /// Properties of the client's connection.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) struct Peer {
     /// Remote address; `None` within this process.
     pub address: Option<SocketAddr>,
@@ -59,7 +59,7 @@ pub(crate) struct Request {
     pub info: Arc<RequestInfo>,
     pub query: Query,
     pub body: RequestBody,
-    pub peer: Peer,
+    pub peer: Arc<Peer>,
     /// The connection after the response with status 101.
     pub upgrade: parking_lot::Mutex<Option<hyper::upgrade::OnUpgrade>>,
     /// Results of the stages so far, shared with the audit log.

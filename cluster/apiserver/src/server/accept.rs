@@ -106,6 +106,7 @@ async fn serve_connection(
         Err(_) => return tracing::debug!(%address, "TLS handshake timed out"),
     };
     let peer = peer_of(&server, address, trust, stream.get_ref().1.peer_certificates().unwrap_or_default());
+    let peer = Arc::new(peer);
     let (shared, client) = (server.clone(), peer.clone());
     let service = service_fn(move |request: http::Request<Incoming>| {
         let (server, peer) = (shared.clone(), client.clone());
@@ -113,7 +114,8 @@ async fn serve_connection(
             let (mut parts, body) = request.into_parts();
             let upgrade = parts.extensions.remove::<hyper::upgrade::OnUpgrade>();
             let is_head = parts.method == Method::HEAD;
-            let reply = handle(server, parts, RequestBody::new(body), peer, upgrade).await;
+            // Boxed, because the task of an HTTP/2 stream keeps the memory of this future as long as a watch lasts.
+            let reply = Box::pin(handle(server, parts, RequestBody::new(body), peer, upgrade)).await;
             Ok::<_, std::convert::Infallible>(if is_head { reply::without_body(reply) } else { reply })
         }
     });
@@ -122,7 +124,8 @@ async fn serve_connection(
     tokio::pin!(serving);
     let first_request_due = tokio::time::Instant::now() + FIRST_REQUEST_TIME;
     let stopping = async {
-        server.services.stop.cancelled().await;
+        // Each poll locks the token, so each connection has its own.
+        server.services.stop.child_token().cancelled().await;
         tokio::time::sleep_until(first_request_due).await;
     };
     let ended = tokio::select! {

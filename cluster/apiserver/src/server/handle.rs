@@ -28,7 +28,7 @@ pub(crate) fn service_for(server: &Arc<Server>, user: User) -> ApiService {
     ApiService(Arc::new(move |parts, body| {
         let (server, peer) = (
             server.clone(),
-            Peer { address: None, user: Some(user.clone()), front_proxy: None, shown: None },
+            Arc::new(Peer { address: None, user: Some(user.clone()), front_proxy: None, shown: None }),
         );
         Box::pin(async move {
             let (services, method, start) = (server.services.clone(), parts.method.clone(), Instant::now());
@@ -44,7 +44,7 @@ pub(crate) async fn handle(
     server: Arc<Server>,
     parts: Parts,
     body: RequestBody,
-    peer: Peer,
+    peer: Arc<Peer>,
     upgrade: Option<hyper::upgrade::OnUpgrade>,
 ) -> Reply {
     if let Some(file) = console::serve(&server.services.cfg.console, &parts.method, parts.uri.path()) {
@@ -157,7 +157,7 @@ async fn run_with_timeout(
     if request.info.is_long_running()
         || (request.info.view.is_none() && request.info.path.starts_with("/trireme/"))
     {
-        return run_stages(server, audited, request, max_timeout).await;
+        return Box::pin(run_stages(server, audited, request, max_timeout)).await;
     }
     let limit = request.query.timeout()?.filter(|requested| *requested < max_timeout).unwrap_or(max_timeout);
     let deadline = *request.stage_results.context.deadline.get_or_init(|| Instant::now() + limit);
@@ -167,7 +167,8 @@ async fn run_with_timeout(
         stage_results.terminated.store(true, Ordering::Relaxed);
         Status::timeout(format!("{} s", limit.as_secs_f32()))
     };
-    let work = run_stages(server, audited, request, limit);
+    // Boxed, because each future around it would copy its state.
+    let work = Box::pin(run_stages(server, audited, request, limit));
     let steps =
         offload::run_request((&stage_results.context.load, &server.heavy), deadline, timeout_error, work);
     tokio::time::timeout(limit, steps).await.unwrap_or_else(|_| Err(timeout_error()))

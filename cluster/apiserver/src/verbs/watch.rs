@@ -11,9 +11,9 @@ use bytes::{Bytes, BytesMut};
 use futures::{FutureExt, StreamExt, stream};
 use http::StatusCode;
 use rand::RngExt;
-use store::WatchEnd;
-use tokio::time::Sleep;
-use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+use store::{PREFETCH_DISTANCE, WatchEnd};
+use tokio::time::{Instant, Sleep};
+use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::select::Selection;
 use super::watch_encode::{Encoder, Initial, error_event};
@@ -107,10 +107,12 @@ async fn start_watch(call: &Call, only_identities: bool) -> Result<Reply, Status
         sent: start.from,
         bookmark_revision: start.from,
         caught_up: false,
+        is_listing: false,
         start,
         events,
         deadline: Box::pin(tokio::time::sleep(timeout)),
-        stop: Box::pin(CancellationToken::cancelled_owned(call.services.stop.clone())),
+        // Each poll locks the token, so each watch has its own.
+        stop: Box::pin(call.services.stop.child_token().cancelled_owned()),
         count: call.services.metrics.watch_events(
             &call.resource.group,
             &call.resource.version,
@@ -233,6 +235,8 @@ struct WatchState {
     bookmark_revision: Revision,
     /// The first progress notice has arrived. Later ones arrive when a bookmark is due.
     caught_up: bool,
+    /// Some initial events were sent, and more follow.
+    is_listing: bool,
     events: WatchStream,
     deadline: std::pin::Pin<Box<Sleep>>,
     stop: std::pin::Pin<Box<WaitForCancellationFutureOwned>>,
@@ -251,6 +255,16 @@ impl WatchState {
         }
         let mut batch = Batch::default();
         self.add_initial_events(&mut batch);
+        if !self.start.initial.is_empty() {
+            // The initial events may outlast the history and the timeout. The client must not have to list again then.
+            self.events.start_queueing();
+            self.is_listing = true;
+        } else if std::mem::take(&mut self.is_listing)
+            && self.bookmarks
+            && self.deadline.deadline() <= Instant::now()
+        {
+            self.deadline.as_mut().reset(Instant::now() + 2 * BOOKMARK_INTERVAL);
+        }
         while batch.is_empty() && !self.ended {
             let item = tokio::select! {
                 item = self.events.next() => item,
@@ -278,6 +292,9 @@ impl WatchState {
         while batch.len() < MAX_BATCH_BYTES {
             match self.start.initial.pop_front() {
                 Some(object) => {
+                    if let Some(Initial::Stored(later)) = self.start.initial.get(PREFETCH_DISTANCE) {
+                        later.prefetch();
+                    }
                     self.count.inc();
                     match self.encoder.initial(object) {
                         Ok(line) => batch.push(line),
@@ -289,6 +306,7 @@ impl WatchState {
                     }
                 }
                 None => {
+                    self.start.initial.shrink_to_fit();
                     if std::mem::take(&mut self.start.ends_with_bookmark) && self.bookmarks {
                         batch.push(self.encoder.bookmark(self.start.from, true));
                     }

@@ -1,6 +1,7 @@
 //! Watches, with a real store.
 
 use crate::support::{Client, Cluster};
+use http_body_util::{BodyExt, Full};
 use serde_json::{Value, json};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
@@ -67,6 +68,39 @@ async fn initial_events_end_with_a_bookmark() {
     let plain = admin.watch(&format!("{MAPS}?watch=1"), |e| e.len() == 2).await;
     assert_eq!(event_types(&plain), expected(&[("ADDED", "a"), ("ADDED", "b")]));
     admin.get(&format!("{MAPS}?watch=1&sendInitialEvents=true")).await.expect(422);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_continues_after_initial_events_that_outlast_history_and_timeout() {
+    let cluster =
+        Cluster::start_within(store::Limits { history_events: 100, ..store::Limits::default() }).await;
+    let admin = cluster.admin();
+    for name in ["a", "b", "c"] {
+        admin
+            .post(MAPS, &json!({"metadata": {"name": name}, "data": {"k": "x".repeat(100_000)}}))
+            .await
+            .expect(201);
+    }
+    let path = format!("{MAPS}?watch=1&allowWatchBookmarks=true&timeoutSeconds=1");
+    let mut body = admin.send(http::Request::get(path).body(Full::default()).unwrap()).await.into_body();
+    let mut text = body.frame().await.unwrap().unwrap().into_data().unwrap().to_vec();
+    for n in 0..110 {
+        let account = json!({"metadata": {"name": format!("a{n}")}});
+        admin.post("/api/v1/namespaces/default/serviceaccounts", &account).await.expect(201);
+    }
+    // Ends after the timeout of the first watch.
+    admin.watch(&format!("{MAPS}?watch=1&timeoutSeconds=1"), |_| false).await;
+    for lines in [3, 4] {
+        while text.iter().filter(|byte| **byte == b'\n').count() < lines {
+            text.extend(body.frame().await.expect("the watch is open").unwrap().into_data().unwrap());
+        }
+        map(&admin, &format!("new-{lines}"), "red").await;
+    }
+    let events: Vec<Value> =
+        serde_json::Deserializer::from_slice(&text).into_iter().map(Result::unwrap).collect();
+    assert_eq!(event_types(&events), expected(&["a", "b", "c", "new-3"].map(|name| ("ADDED", name))));
+    drop(body);
     cluster.stop().await;
 }
 

@@ -63,6 +63,11 @@ impl WatchStream {
         self.raw.is_within_revision()
     }
 
+    /// See [`store::WatchStream::start_queueing`].
+    pub fn start_queueing(&mut self) {
+        self.raw.start_queueing();
+    }
+
     /// See [`store::WatchStream::repeat_start_revision`].
     pub fn repeat_start_revision(&mut self) {
         self.raw.repeat_start_revision();

@@ -116,11 +116,24 @@ impl WatchStream {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
+        Poll::Ready(self.join())
+    }
+
+    fn join(&mut self) -> Result<(), WatchEnd> {
         let (collection, root) = self.hub.join(&self.watcher);
         // These changes were made since: few.
         self.read(&root, None)?;
         self.live = Some(Live { collection, since: root.revision });
-        Poll::Ready(Ok(()))
+        Ok(())
+    }
+
+    /// Queues new events from now on, for a watch from a recent revision that will not be polled for long. It then
+    /// survives the end of the history, as long as its own events fit into its queue.
+    pub fn start_queueing(&mut self) {
+        if self.live.is_none() {
+            // The next poll finds the same error.
+            let _ = self.join();
+        }
     }
 
     /// Reads the history of a state, up to the next matching event or the end of the budget, if there is one. Returns

@@ -9,6 +9,7 @@
 //! | `store_bench/` | benchmarks of the store |
 //! | `api/` | load generator for any Kubernetes API server |
 //! | `pairs.rs`, `control_plane/` | the same requests for Trireme and for Kubernetes; their processes |
+//! | `scale/` | Trireme's servers with many objects or many watches |
 //! | `scheduling/` | benchmarks of the scheduler, and its comparison with kube-scheduler |
 //! | `node/` | benchmarks of a node: pods, containers, memory, CPU |
 //! | `gateway.rs` | benchmark of the proxy of Ingresses and Gateways |
@@ -31,6 +32,7 @@ mod node;
 mod pairs;
 #[path = "../../chaos-tests/ports.rs"]
 mod ports;
+mod scale;
 mod scheduling;
 mod store_bench;
 
@@ -60,6 +62,9 @@ enum Command {
     Api(api::Args),
     /// Compares the requests per second, CPU time and memory of Trireme and Kubernetes in one run.
     Pairs(pairs::Args),
+    /// Measures servers with millions of objects, or tens of thousands of watches.
+    #[command(subcommand)]
+    Scale(scale::Benchmark),
     /// Measures the scheduler, or compares it with kube-scheduler.
     #[command(subcommand)]
     Scheduler(scheduling::Benchmark),
@@ -102,6 +107,7 @@ fn main() -> Result<()> {
         Command::Member(args) => runtime(Builder::new_current_thread())?.block_on(member::run(args)),
         Command::Api(args) => runtime(Builder::new_multi_thread())?.block_on(api::run(args)),
         Command::Pairs(args) => runtime(Builder::new_multi_thread())?.block_on(pairs::run(args)),
+        Command::Scale(benchmark) => runtime(Builder::new_multi_thread())?.block_on(scale::run(benchmark)),
         Command::Scheduler(benchmark) => {
             runtime(Builder::new_multi_thread())?.block_on(scheduling::run(benchmark))
         }

@@ -63,6 +63,11 @@ pub fn resident(pid: u32) -> Result<u64> {
     bytes_in(&format!("/proc/{pid}/status"), "VmRSS:")
 }
 
+/// Resident memory of a process in bytes, without the pages of files such as its program.
+pub fn anonymous(pid: u32) -> Result<u64> {
+    bytes_in(&format!("/proc/{pid}/status"), "RssAnon:")
+}
+
 /// Proportional memory of a process in bytes (PSS): shared pages are divided among the processes that map them.
 pub fn proportional(pid: u32) -> Result<u64> {
     bytes_in(&format!("/proc/{pid}/smaps_rollup"), "Pss:")
@@ -74,6 +79,14 @@ fn bytes_in(path: &str, name: &'static str) -> Result<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix(name)).context(name)?;
     let kib: u64 = line.trim().trim_end_matches(" kB").parse()?;
     Ok(kib * 1024)
+}
+
+/// Disk usage in bytes of the files without a name that a process has open, such as the value files of the store.
+pub fn unnamed_file_bytes(pid: u32) -> Result<u64> {
+    use std::os::unix::fs::MetadataExt;
+    // Files may have been closed since.
+    let open = std::fs::read_dir(format!("/proc/{pid}/fd"))?.filter_map(|fd| fd.ok()?.path().metadata().ok());
+    Ok(open.filter(|file| file.is_file() && file.nlink() == 0).map(|file| file.blocks() * 512).sum())
 }
 
 /// Disk usage of a directory in bytes.

@@ -9,7 +9,7 @@ use anyhow::Result;
 use crate::api::loops::{self, Measurement, Work};
 use crate::api::objects::make_namespace;
 use crate::control_plane::ControlPlane;
-use crate::measure::{median, resident};
+use crate::measure::{anonymous, median, resident};
 
 const SERVERS: usize = 3;
 
@@ -45,12 +45,18 @@ pub async fn run(args: Args) -> Result<()> {
     compare(&args, &planes, "get", Work::Get).await?;
     compare(&args, &planes, "list of 5,000", Work::List).await?;
     compare(&args, &planes, "read-modify-write", Work::Update).await?;
+    compare_memory(&planes, "resident memory", resident)?;
+    compare_memory(&planes, "without pages of files", anonymous)?;
+    compare(&args, &planes, "create", Work::Create).await
+}
+
+fn compare_memory(planes: &[ControlPlane; 2], name: &str, measure: fn(u32) -> Result<u64>) -> Result<()> {
     let megabytes = |plane: &ControlPlane| {
-        plane.pids().into_iter().map(resident).sum::<Result<u64>>().map(|bytes| bytes as f64 / 1e6)
+        plane.pids().into_iter().map(measure).sum::<Result<u64>>().map(|bytes| bytes as f64 / 1e6)
     };
     let (own, theirs) = (megabytes(&planes[0])?, megabytes(&planes[1])?);
-    println!("| all of the above | resident memory, MB | {own:.0} | {theirs:.0} | 1/{:.1} |", theirs / own);
-    compare(&args, &planes, "create", Work::Create).await
+    println!("| all of the above | {name}, MB | {own:.0} | {theirs:.0} | 1/{:.1} |", theirs / own);
+    Ok(())
 }
 
 /// Prints the medians of both sides, and of their ratios.

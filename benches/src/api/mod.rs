@@ -16,7 +16,7 @@ pub mod loops;
 pub mod objects;
 mod pods;
 pub mod target;
-mod watch;
+pub mod watch;
 
 use std::path::PathBuf;
 use std::time::Duration;

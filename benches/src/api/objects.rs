@@ -26,7 +26,12 @@ pub fn pods() -> String {
 
 /// A ConfigMap of about 1 KiB. `note` identifies the write in responses and events.
 pub fn config_map(name: &str, group: &str, note: &str) -> Bytes {
-    let text = random(name.bytes().map(u64::from).sum::<u64>() + name.len() as u64, 1024 - METADATA_BYTES);
+    seeded_config_map(name, group, note, name.bytes().map(u64::from).sum::<u64>() + name.len() as u64)
+}
+
+/// Like [`config_map`]. Each seed gives another text.
+pub fn seeded_config_map(name: &str, group: &str, note: &str, seed: u64) -> Bytes {
+    let text = random(seed, 1024 - METADATA_BYTES);
     format!(
         r#"{{"apiVersion":"v1","kind":"ConfigMap","metadata":{{"name":"{name}","labels":{{"bench":"{group}"}}}},"data":{{"note":"<{note}>","text":"{}"}}}}"#,
         String::from_utf8_lossy(&text)
@@ -67,11 +72,22 @@ fn is_terminating(namespace: &[u8]) -> bool {
 
 /// Creates objects concurrently. Keeps existing ones.
 pub async fn fill(target: &Target, path: String, count: usize, make: fn(usize) -> Bytes) -> Result<()> {
-    let clients = (0..FILL_CLIENTS).map(|first| {
+    fill_with(FILL_CLIENTS, target, path, count, make).await
+}
+
+/// Like [`fill`], with this number of clients.
+pub async fn fill_with(
+    clients: usize,
+    target: &Target,
+    path: String,
+    count: usize,
+    make: fn(usize) -> Bytes,
+) -> Result<()> {
+    let clients = (0..clients).map(|first| {
         let (target, path) = (target.clone(), path.clone());
         tokio::spawn(async move {
             let mut client = ApiClient::connect(&target, first).await?;
-            for n in (first..count).step_by(FILL_CLIENTS) {
+            for n in (first..count).step_by(clients) {
                 client.expect(Method::POST, &path, make(n), &[409]).await?;
             }
             Ok::<_, anyhow::Error>(())

@@ -20,7 +20,7 @@ const OBJECTS: usize = 50;
 /// Maximum delivery time of the last events.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub async fn run(bench: &Bench) -> Result<()> {
+pub(super) async fn run(bench: &Bench) -> Result<()> {
     fill(&bench.target, config_maps(), OBJECTS, |n| config_map(&format!("w-{n}"), "watch", "0")).await?;
     let (watchers, rate) = (bench.args.watchers, bench.args.rate);
     let epoch = Instant::now();
@@ -122,7 +122,7 @@ async fn watcher(
 }
 
 /// Finds the first note (`<123>`) in JSON or protobuf. Returns its number and its end.
-fn note(bytes: &[u8]) -> Option<(u64, usize)> {
+pub fn note(bytes: &[u8]) -> Option<(u64, usize)> {
     let mut from = 0;
     loop {
         let start = from + bytes[from..].iter().position(|b| *b == b'<')?;

@@ -61,7 +61,7 @@ impl ControlPlane {
         }
         let version = Command::new(programs.join("kube-apiserver")).arg("--version").output()?.stdout;
         println!("{}", String::from_utf8_lossy(&version));
-        Ok(ControlPlane { target, processes, kubeconfig, dir })
+        Ok(ControlPlane { target, processes, kubeconfig, dir, launcher: None })
     }
 }
 

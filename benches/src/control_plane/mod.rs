@@ -13,6 +13,8 @@ use crate::api::target::Target;
 use crate::ports::free_address;
 
 pub const START_TIMEOUT: Duration = Duration::from_secs(120);
+/// Timeout for the start of a server, which may have to load millions of objects.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(900);
 pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A process that is killed when dropped.
@@ -37,48 +39,91 @@ pub struct ControlPlane {
     pub processes: Vec<Process>,
     pub kubeconfig: PathBuf,
     pub dir: tempfile::TempDir,
+    /// Starts more of Trireme's servers.
+    launcher: Option<Launcher>,
+}
+
+/// Starts Trireme's servers.
+struct Launcher {
+    program: PathBuf,
+    /// Arguments of all servers.
+    options: Vec<String>,
+    dir: PathBuf,
+    /// Ports of the API and of the store of each server.
+    ports: Vec<(u16, u16)>,
+}
+
+impl Launcher {
+    fn kubeconfig(&self) -> PathBuf {
+        self.dir.join("0/admin.kubeconfig")
+    }
+
+    fn urls(&self) -> Vec<String> {
+        self.ports.iter().map(|(port, _)| format!("https://127.0.0.1:{port}")).collect()
+    }
+
+    /// Starts a server, and waits until it is ready. A new one joins the first.
+    fn start(&mut self, number: usize) -> Result<Process> {
+        let mut command = Command::new(&self.program);
+        command.args(["server", "--advertise-address=127.0.0.1", "--cluster-cidr=10.128.0.0/9"]);
+        command.arg(format!("--name=server-{number}")).args(&self.options);
+        if number == self.ports.len() {
+            if let Some(first) = self.urls().first() {
+                command.args(["--join", first, "--token", &join_token(&self.program, &self.kubeconfig())?]);
+            }
+            self.ports.push((free_address().port(), free_address().port()));
+        }
+        let (port, peer_port) = self.ports[number];
+        command.args([format!("--listen=127.0.0.1:{port}"), format!("--peer-listen=127.0.0.1:{peer_port}")]);
+        command.arg("--data-dir").arg(self.dir.join(number.to_string()));
+        command.arg("--member-record-dir").arg(self.dir.join(format!("members-{number}")));
+        let (socket, log) = (self.dir.join("notify"), self.dir.join(format!("server-{number}.log")));
+        let notify = UnixDatagram::bind(&socket)?;
+        notify.set_read_timeout(Some(Duration::from_secs(1)))?;
+        let mut process = spawn(command.env("NOTIFY_SOCKET", &socket), &log)?;
+        let began = Instant::now();
+        while notify.recv(&mut [0; 256]).is_err() {
+            let is_starting = process.0.try_wait()?.is_none() && began.elapsed() < LOAD_TIMEOUT;
+            ensure!(is_starting, "the server is not ready:\n{}", std::fs::read_to_string(&log)?);
+        }
+        std::fs::remove_file(socket)?;
+        // The server writes it in the background.
+        let began = Instant::now();
+        while !self.kubeconfig().exists() && began.elapsed() < START_TIMEOUT {
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        Ok(process)
+    }
 }
 
 impl ControlPlane {
     /// Starts `count` servers, for which a node is unreachable after `grace_period` without a heartbeat.
     pub fn start(program: Option<PathBuf>, count: usize, grace_period: &str) -> Result<ControlPlane> {
+        Self::start_with(program, count, vec![format!("--node-monitor-grace-period={grace_period}")])
+    }
+
+    /// Starts `count` servers with these options.
+    pub fn start_with(program: Option<PathBuf>, count: usize, options: Vec<String>) -> Result<ControlPlane> {
         let (program, dir) = (crate::node::program(program)?, tempfile::tempdir()?);
-        let kubeconfig = dir.path().join("0/admin.kubeconfig");
-        let (mut processes, mut urls) = (Vec::new(), Vec::<String>::new());
-        for number in 0..count {
-            let (port, peer_port) = (free_address().port(), free_address().port());
-            let mut command = Command::new(&program);
-            command.args(["server", "--advertise-address=127.0.0.1", "--cluster-cidr=10.128.0.0/9"]);
-            command.args([
-                format!("--name=server-{number}"),
-                format!("--node-monitor-grace-period={grace_period}"),
-            ]);
-            command
-                .args([format!("--listen=127.0.0.1:{port}"), format!("--peer-listen=127.0.0.1:{peer_port}")]);
-            command.arg("--data-dir").arg(dir.path().join(number.to_string()));
-            command.arg("--member-record-dir").arg(dir.path().join(format!("members-{number}")));
-            if let Some(first) = urls.first() {
-                command.args(["--join", first, "--token", &join_token(&program, &kubeconfig)?]);
-            }
-            let socket = dir.path().join(format!("notify-{number}"));
-            let notify = UnixDatagram::bind(&socket)?;
-            notify.set_read_timeout(Some(START_TIMEOUT))?;
-            let log = dir.path().join(format!("server-{number}.log"));
-            processes.push(spawn(command.env("NOTIFY_SOCKET", &socket), &log)?);
-            notify.recv(&mut [0; 256]).with_context(|| std::fs::read_to_string(&log).unwrap_or_default())?;
-            // The server writes it in the background.
-            let began = Instant::now();
-            while !kubeconfig.exists() && began.elapsed() < START_TIMEOUT {
-                std::thread::sleep(POLL_INTERVAL);
-            }
-            urls.push(format!("https://127.0.0.1:{port}"));
-        }
-        Ok(ControlPlane {
-            target: Target::from_kubeconfig(&kubeconfig, &urls, false)?,
-            processes,
-            kubeconfig,
-            dir,
-        })
+        let mut launcher = Launcher { program, options, dir: dir.path().to_owned(), ports: Vec::new() };
+        let processes = (0..count).map(|number| launcher.start(number)).collect::<Result<_>>()?;
+        let kubeconfig = launcher.kubeconfig();
+        let target = Target::from_kubeconfig(&kubeconfig, &launcher.urls(), false)?;
+        Ok(ControlPlane { target, processes, kubeconfig, dir, launcher: Some(launcher) })
+    }
+
+    pub fn add_server(&mut self) -> Result<()> {
+        let launcher = self.launcher.as_mut().context("only Trireme's servers can be added")?;
+        self.processes.push(launcher.start(self.processes.len())?);
+        self.target = Target::from_kubeconfig(&self.kubeconfig, &launcher.urls(), false)?;
+        Ok(())
+    }
+
+    pub fn kill_and_restart(&mut self, number: usize) -> Result<()> {
+        let launcher = self.launcher.as_mut().context("only Trireme's servers can be restarted")?;
+        drop(self.processes.remove(number));
+        self.processes.insert(number, launcher.start(number)?);
+        Ok(())
     }
 
     pub fn pids(&self) -> Vec<u32> {

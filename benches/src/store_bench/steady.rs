@@ -6,7 +6,7 @@ use anyhow::Result;
 use tokio_util::sync::CancellationToken;
 
 use crate::cluster::{StoreCluster, System};
-use crate::measure::{cpu_seconds, disk_bytes, resident};
+use crate::measure::{cpu_seconds, disk_bytes, resident, unnamed_file_bytes};
 use crate::store_bench::{SteadyOptions, print_result};
 use crate::{Options, load, values, wire};
 
@@ -70,7 +70,7 @@ async fn sample_until(cluster: &StoreCluster, end: &CancellationToken) -> Result
         let mut sample = Usage::default();
         for (index, pid) in cluster.pids().into_iter().enumerate() {
             sample.memory += resident(pid)? as f64;
-            sample.disk += disk_bytes(&cluster.data_dir(index))? as f64;
+            sample.disk += (disk_bytes(&cluster.data_dir(index))? + unnamed_file_bytes(pid)?) as f64;
         }
         samples.push(sample);
         tokio::time::sleep(SAMPLE_INTERVAL).await;

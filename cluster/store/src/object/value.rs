@@ -90,7 +90,10 @@ impl Value {
 
     /// Starts reading the bytes if they are on the disk, so that it can work on several values at once.
     pub fn prefetch(&self) {
-        let Location::File(range) = &*self.location.lock() else { return };
+        let range = match &*self.location.lock() {
+            Location::Memory(_) => return,
+            Location::File(range) => range.clone(),
+        };
         range.file.file.prefetch(range.at.into(), self.len.into());
     }
 

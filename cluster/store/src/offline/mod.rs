@@ -62,8 +62,9 @@ pub struct SnapshotSummary {
 /// # Errors
 /// The file cannot be read, is damaged or incomplete.
 pub fn verify(file: &Path) -> Result<SnapshotSummary, OpenError> {
-    load(file, open(file)?, ValueMover::offline(Arc::new(HostDisk), parent(file)))
-        .map(|state| summary(&state))
+    // `file` may be a pipe, and /tmp is often in memory.
+    let scratch = std::env::var_os("TMPDIR").map_or_else(|| "/var/tmp".into(), PathBuf::from);
+    load(file, open(file)?, ValueMover::offline(Arc::new(HostDisk), &scratch)).map(|state| summary(&state))
 }
 
 fn open(file: &Path) -> Result<std::fs::File, OpenError> {

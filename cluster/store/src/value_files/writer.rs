@@ -115,7 +115,7 @@ impl ValueFiles {
         files.current.take_if(|file| Arc::strong_count(file) == 1);
         let (total, live) = files.sizes();
         let has_much_garbage = total.saturating_sub(live) > live / 2 + 2 * MIN_FILE_BYTES;
-        if (has_much_garbage || files.has_leftovers) && !files.has_failed {
+        if has_much_garbage || (files.has_leftovers && !files.has_failed) {
             self.compact(&mut files, root);
         }
         self.size.set(files.sizes().0 as i64);
@@ -128,6 +128,7 @@ impl ValueFiles {
         let is_sparse = |file: &ValueFile| {
             Some(std::ptr::from_ref(file)) != current && file.live_bytes() < len(file) / 4 * 3
         };
+        let with_leftovers = files.has_leftovers && !files.has_failed;
         let cursor = files.cursor.take();
         let start = cursor.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
         let mut batch = Batch::default();
@@ -135,7 +136,7 @@ impl ValueFiles {
             if object.value.is_in_file(is_sparse) {
                 batch.bytes.extend_from_slice(&object.value.bytes());
                 batch.objects.push(object);
-            } else if files.has_leftovers && object.value.append_from_memory(&mut batch.bytes) {
+            } else if with_leftovers && object.value.append_from_memory(&mut batch.bytes) {
                 batch.objects.push(object);
             }
             if number >= STEP_OBJECTS || batch.bytes.len() >= STEP_BYTES {
@@ -143,8 +144,14 @@ impl ValueFiles {
                 break;
             }
         }
-        files.has_leftovers &= files.cursor.is_some();
-        self.append_or_log(files, root, &batch);
+        if with_leftovers {
+            files.has_leftovers = files.cursor.is_some();
+            self.append_or_log(files, root, &batch);
+        } else if !batch.objects.is_empty() {
+            // Also when space is short, as it frees more than it takes.
+            let copied = self.check_free(MIN_FREE_BYTES / 4).and_then(|()| self.append(files, &batch));
+            copied.unwrap_or_else(|error| tracing::debug!(%error, "cannot compact the value files"));
+        }
     }
 
     fn append_or_log(&self, files: &mut Files, root: &Root, batch: &Batch<'_>) {
@@ -156,13 +163,14 @@ impl ValueFiles {
             (Err(error), false) => {
                 tracing::warn!(dir = %self.dir.display(), %error, "cannot move objects to the disk: they stay in memory");
             }
-            (Ok(()), true) => tracing::info!("moving objects to the disk again"),
+            (Ok(()), true) => {
+                tracing::info!("moving objects to the disk again");
+                files.cursor = None;
+            }
             _ => {}
         }
         files.has_failed = appended.is_err();
-        if files.has_failed && self.is_large(root) {
-            (files.has_leftovers, files.cursor) = (true, None);
-        }
+        files.has_leftovers |= files.has_failed && self.is_large(root);
         self.size.set(files.sizes().0 as i64);
     }
 
@@ -172,6 +180,10 @@ impl ValueFiles {
             true => MIN_FREE_BYTES,
             false => 4 * MIN_FREE_BYTES + 2 * (root.bytes + root.history_bytes),
         };
+        self.check_free(needed)
+    }
+
+    fn check_free(&self, needed: u64) -> io::Result<()> {
         match self.disk.space(&self.dir)? {
             Some(space) if space.free < needed => {
                 Err(io::Error::other(format!("less than {} MiB are free", needed >> 20)))

@@ -227,7 +227,12 @@ async fn values_on_the_disk_reach_new_and_restarted_members() {
         }
         linearizable(&store).await;
         let size = || crate::metrics::value(&registry, "trireme_store_value_files_bytes", None);
-        until("values in files", async || size().filter(|bytes| *bytes > 3e6)).await;
+        until("values in files", async || {
+            // Values move after writes.
+            drop(apply(cluster.store(0), write(put("/other", "v"))).await);
+            size().filter(|bytes| *bytes > 3e6)
+        })
+        .await;
         for (index, value) in values.iter().enumerate() {
             let view = store.view_at(index as u64 + 1).expect("in the history");
             assert!(data(&view, &format!("/k/{}", index % 50)).as_ref() == Some(value), "{index}");

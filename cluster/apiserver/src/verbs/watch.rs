@@ -107,7 +107,7 @@ async fn start_watch(call: &Call, only_identities: bool) -> Result<Reply, Status
         sent: start.from,
         bookmark_revision: start.from,
         caught_up: false,
-        is_listing: false,
+        listing_since: None,
         start,
         events,
         deadline: Box::pin(tokio::time::sleep(timeout)),
@@ -235,8 +235,8 @@ struct WatchState {
     bookmark_revision: Revision,
     /// The first progress notice has arrived. Later ones arrive when a bookmark is due.
     caught_up: bool,
-    /// Some initial events were sent, and more follow.
-    is_listing: bool,
+    /// Set while some initial events were sent, and more follow.
+    listing_since: Option<Instant>,
     events: WatchStream,
     deadline: std::pin::Pin<Box<Sleep>>,
     stop: std::pin::Pin<Box<WaitForCancellationFutureOwned>>,
@@ -258,12 +258,12 @@ impl WatchState {
         if !self.start.initial.is_empty() {
             // The initial events may outlast the history and the timeout. The client must not have to list again then.
             self.events.start_queueing();
-            self.is_listing = true;
-        } else if std::mem::take(&mut self.is_listing)
-            && self.bookmarks
-            && self.deadline.deadline() <= Instant::now()
-        {
-            self.deadline.as_mut().reset(Instant::now() + 2 * BOOKMARK_INTERVAL);
+            self.listing_since.get_or_insert_with(Instant::now);
+        } else if let Some(since) = self.listing_since.take().filter(|_| self.bookmarks) {
+            let (now, deadline) = (Instant::now(), self.deadline.deadline());
+            if deadline <= now || now - since > BOOKMARK_INTERVAL {
+                self.deadline.as_mut().reset(deadline.max(now + 2 * BOOKMARK_INTERVAL));
+            }
         }
         while batch.is_empty() && !self.ended {
             let item = tokio::select! {

@@ -429,7 +429,13 @@ async fn write_requests(
                 // The rest of a stream that was cancelled, or lost with the connection before.
                 Responder::None if !pending.contains_key(&id) => continue,
                 Responder::None => {}
-                responder => drop(pending.insert(id, responder)),
+                Responder::Call(_) => drop(pending.insert(id, responder)),
+                Responder::Stream(_) => {
+                    // The peer does not say when a stream has ended, and each heartbeat is one.
+                    pending
+                        .retain(|_, other| !matches!(other, Responder::Stream(sender) if sender.is_closed()));
+                    pending.insert(id, responder);
+                }
             }
             drop(pending);
             if buffer.is_empty() {
@@ -449,5 +455,30 @@ async fn write_requests(
         if let Err(error) = writer.flush().await {
             return error;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn streams_that_have_ended_are_forgotten() {
+        let (queue, mut outgoing) = mpsc::channel(100);
+        let mut open = Vec::new();
+        for id in 0..100 {
+            let (sender, responses) = mpsc::unbounded_channel();
+            let request =
+                Outgoing { id, bytes: vec![0], responder: Responder::Stream(sender), queue_space: None };
+            assert!(queue.send(request).await.is_ok());
+            open.extend([7, 99].contains(&id).then_some(responses));
+        }
+        drop(queue);
+        let (socket, _peer) = tokio::io::duplex(1000);
+        let (_, writer) = tokio::io::split(Box::new(socket) as Box<dyn Socket>);
+        let (pending, metrics) = (Pending::default(), Metrics::new(&prometheus::Registry::new()).unwrap());
+        write_requests(writer, &mut outgoing, None, &pending, &metrics).await;
+        let ids: std::collections::BTreeSet<u64> = pending.lock().keys().copied().collect();
+        assert_eq!(ids, [7, 99].into());
     }
 }

@@ -117,7 +117,8 @@ pub struct Limits {
     pub ballast_bytes: u64,
     /// Number of log entries after which a snapshot is made, whatever their size: limits the index of the log.
     pub snapshot_entries: u64,
-    /// Size of the log, in bytes, after which a snapshot is made; half the size of all objects if that is more.
+    /// Size of the log, in bytes, after which a snapshot is made; half the size of all objects if that is more. A long
+    /// history adds up to this size again.
     pub snapshot_bytes: u64,
     /// Log entries retained before a snapshot, for members that are slightly behind.
     pub snapshot_trail: u64,

@@ -59,7 +59,10 @@ impl NeededLog {
 impl Compaction {
     pub(crate) async fn run(self) {
         loop {
-            self.wal.set_state_bytes(self.published.root().bytes);
+            let root = self.published.root();
+            self.wal.set_state_bytes(root.bytes);
+            self.wal.set_history_bytes(root.history_bytes);
+            drop(root);
             let (is_due, is_space_low) = tokio::select! {
                 () = self.wal.snapshot_needed() => (true, false),
                 () = self.disk_space.compaction_needed() => (true, true),

@@ -19,7 +19,8 @@ pub(super) const BATCH_BYTES: usize = 512 << 10;
 const FILE_DIVISOR: u64 = 64;
 const MIN_FILE_BYTES: u64 = 8 << 20;
 const MAX_FILE_BYTES: u64 = 1 << 30;
-/// Bytes written between two syncs. They keep the kernel from writing so much at once that the log has to wait.
+/// Bytes written between two syncs of a large store. They keep the kernel from writing so much at once that the log has
+/// to wait. The files of a small one are not synced: at a high rate they are gone before the kernel writes them.
 const SYNC_INTERVAL_BYTES: u64 = 8 << 20;
 /// Free disk space, in bytes, that is always left to the log.
 const MIN_FREE_BYTES: u64 = 256 << 20;
@@ -149,7 +150,7 @@ impl ValueFiles {
             self.append_or_log(files, root, &batch);
         } else if !batch.objects.is_empty() {
             // Also when space is short, as it frees more than it takes.
-            let copied = self.check_free(MIN_FREE_BYTES / 4).and_then(|()| self.append(files, &batch));
+            let copied = self.check_free(MIN_FREE_BYTES / 4).and_then(|()| self.append(files, root, &batch));
             copied.unwrap_or_else(|error| tracing::debug!(%error, "cannot compact the value files"));
         }
     }
@@ -158,7 +159,7 @@ impl ValueFiles {
         if batch.objects.is_empty() {
             return;
         }
-        let appended = self.check_space(root).and_then(|()| self.append(files, batch));
+        let appended = self.check_space(root).and_then(|()| self.append(files, root, batch));
         match (&appended, files.has_failed) {
             (Err(error), false) => {
                 tracing::warn!(dir = %self.dir.display(), %error, "cannot move objects to the disk: they stay in memory");
@@ -192,7 +193,7 @@ impl ValueFiles {
         }
     }
 
-    fn append(&self, files: &mut Files, batch: &Batch<'_>) -> io::Result<()> {
+    fn append(&self, files: &mut Files, root: &Root, batch: &Batch<'_>) -> io::Result<()> {
         // Put back only after a successful write.
         let file = match files.current.take() {
             Some(file) => file,
@@ -202,7 +203,7 @@ impl ValueFiles {
         let end = at + batch.bytes.len() as u64;
         let written = file.file.write_at(&batch.bytes, at).and_then(|()| {
             files.unsynced_bytes += end - at;
-            if files.unsynced_bytes < SYNC_INTERVAL_BYTES {
+            if files.unsynced_bytes < SYNC_INTERVAL_BYTES || !self.is_large(root) {
                 return Ok(());
             }
             files.unsynced_bytes = 0;

@@ -46,6 +46,8 @@ pub(super) struct Index {
     pub appended: u64,
     /// Size of all objects at the last snapshot, in bytes.
     pub state_bytes: u64,
+    /// See [`super::Wal::set_history_bytes`].
+    pub history_allowance: u64,
 }
 
 #[derive(Default)]
@@ -87,6 +89,7 @@ impl Index {
             len: 0,
             appended: 0,
             state_bytes: 0,
+            history_allowance: 0,
         }
     }
 

@@ -107,6 +107,13 @@ impl Wal {
         self.index.lock().state_bytes = bytes;
     }
 
+    /// Records the size of the history, which a snapshot reads from the value files. Half of it is added to the growth of
+    /// the log at which the next one is due, but at most `snapshot_bytes`.
+    pub(crate) fn set_history_bytes(&self, bytes: u64) {
+        let mut index = self.index.lock();
+        index.history_allowance = (bytes / 2).min(index.config.snapshot_bytes);
+    }
+
     /// Returns when a snapshot is due: when the log has grown by half the size of the state, and at least by
     /// `snapshot_bytes`. Snapshots thus write at most two or three times as much as the log, however large the state is.
     pub(crate) async fn snapshot_needed(&self) {
@@ -262,7 +269,9 @@ impl RaftLogStorage<Types> for Wal {
         let mut index = self.index.lock();
         let jobs = index.append(entries.into_iter(), Completion::Raft(callback))?;
         self.writer.submit(jobs);
-        if index.appended > index.config.snapshot_bytes.max(index.state_bytes / 2) {
+        if index.appended
+            > index.config.snapshot_bytes.max(index.state_bytes / 2).saturating_add(index.history_allowance)
+        {
             index.appended = 0;
             self.snapshot_needed.notify_one();
         }

@@ -55,7 +55,7 @@ pub struct SteadyOptions {
     #[command(flatten)]
     pub common: Options,
     /// Duration of the measurement in seconds.
-    #[arg(long, default_value_t = 50)]
+    #[arg(long, default_value_t = 100)]
     pub seconds: u64,
     /// Writes per second.
     #[arg(long, default_value_t = 8_000)]
@@ -91,7 +91,7 @@ async fn all(options: &Options) -> Result<()> {
     watch::by_node(options).await?;
     failover::run(options).await?;
     steady::heartbeats(options).await?;
-    steady::run(&SteadyOptions { common: options.clone(), seconds: 50, rate: 8_000 }).await?;
+    steady::run(&SteadyOptions { common: options.clone(), seconds: 100, rate: 8_000 }).await?;
     large::run(options, large::Parts { restart: true, catch_up: true }).await
 }
 

@@ -5,6 +5,7 @@
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
+use std::ffi::c_void;
 use std::ptr::{self, null_mut};
 
 use mimalloc::MiMalloc;
@@ -15,8 +16,18 @@ const STEP: usize = 16;
 const CLASSES: usize = 64;
 /// Maximum number of cached blocks of one size.
 const MAX_BLOCKS: u16 = 256;
+/// Maximum bytes of the cached blocks of one size: about 2 MB for each thread.
+const MAX_BYTES: usize = 32 << 10;
 
 pub struct Allocator;
+
+// These align blocks of at least `STEP` bytes to `STEP`. The functions with an alignment, which `MiMalloc` calls, add it to
+// most sizes, and so take the next larger size of blocks.
+unsafe extern "C" {
+    safe fn mi_malloc(size: usize) -> *mut c_void;
+    safe fn mi_zalloc(size: usize) -> *mut c_void;
+    fn mi_realloc(block: *mut c_void, size: usize) -> *mut c_void;
+}
 
 /// Linked lists of free blocks by size. The first bytes of a block point to the next one.
 struct FreeLists {
@@ -46,7 +57,8 @@ impl FreeLists {
     /// The block has the layout of `class`, and is no longer used.
     #[inline]
     unsafe fn push(&self, class: usize, block: *mut u8) -> bool {
-        let has_room = self.lengths[class].get() < MAX_BLOCKS;
+        let length = self.lengths[class].get();
+        let has_room = length < MAX_BLOCKS && usize::from(length) * layout_of(class).size() < MAX_BYTES;
         if has_room {
             // SAFETY: each class has the size and alignment for a pointer.
             unsafe { block.cast::<*mut u8>().write(self.heads[class].replace(block)) };
@@ -84,16 +96,22 @@ fn layout_of(class: usize) -> Layout {
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        if layout.align() > STEP {
+            // SAFETY: the size is not zero.
+            return unsafe { MiMalloc.alloc(layout) };
+        }
         let class = class_of(layout);
         let cached = class.and_then(|class| FREE.try_with(|free| free.pop(class)).ok()?);
-        // SAFETY: the size is not zero.
-        cached.unwrap_or_else(|| unsafe { MiMalloc.alloc(class.map_or(layout, layout_of)) })
+        cached.unwrap_or_else(|| mi_malloc(class.map_or(layout, layout_of).size()).cast())
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the size is not zero.
-        unsafe { MiMalloc.alloc_zeroed(class_of(layout).map_or(layout, layout_of)) }
+        if layout.align() > STEP {
+            // SAFETY: the size is not zero.
+            return unsafe { MiMalloc.alloc_zeroed(layout) };
+        }
+        mi_zalloc(class_of(layout).map_or(layout, layout_of).size()).cast()
     }
 
     #[inline]
@@ -113,7 +131,8 @@ unsafe impl GlobalAlloc for Allocator {
         unsafe {
             let resized = Layout::from_size_align_unchecked(size, layout.align());
             match (class_of(layout), class_of(resized)) {
-                (None, None) => MiMalloc.realloc(block, layout, size),
+                (None, None) if layout.align() > STEP => MiMalloc.realloc(block, layout, size),
+                (None, None) => mi_realloc(block.cast(), size).cast(),
                 (old, new) if old == new => block,
                 _ => {
                     let moved = self.alloc(resized);
@@ -142,6 +161,23 @@ mod tests {
     }
 
     #[test]
+    fn blocks_are_aligned_without_extra_space() {
+        unsafe extern "C" {
+            safe fn mi_good_size(size: usize) -> usize;
+            fn mi_usable_size(block: *const c_void) -> usize;
+        }
+        for size in (STEP..=4096).step_by(STEP) {
+            // More than the cache and one page of mimalloc have.
+            let blocks: Vec<Vec<u128>> = (0..2000).map(|_| Vec::with_capacity(size / STEP)).collect();
+            for block in blocks.iter().map(Vec::as_ptr) {
+                assert!(block.addr().is_multiple_of(STEP), "{size}");
+                // SAFETY: mimalloc has allocated the block.
+                assert_eq!(unsafe { mi_usable_size(block.cast()) }, mi_good_size(size), "{size}");
+            }
+        }
+    }
+
+    #[test]
     fn blocks_keep_their_content_and_alignment_across_sizes_and_threads() {
         let sizes = [1, 16, 17, 1024, 1025, 70_000];
         for (align, old, new) in [1, 16, 64]
@@ -167,5 +203,7 @@ mod tests {
             FREE.with(|free| free.lengths[0].get())
         };
         assert_eq!(std::thread::spawn(free).join().unwrap(), MAX_BLOCKS);
+        drop(vec![vec![0_u8; CLASSES * STEP]; 100]);
+        assert_eq!(FREE.with(|free| free.lengths[CLASSES - 1].get()), 32);
     }
 }

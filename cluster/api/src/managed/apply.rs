@@ -117,7 +117,7 @@ impl Applier<'_> {
             let version = self.writer.api_version;
             let subresource = self.writer.subresource;
             let id = Identity::new(BEFORE_FIRST_APPLY, false, version, subresource);
-            update::record(&mut entries, id, changes, self.writer);
+            update::Change::new(id, changes, self.writer).record(&mut entries, self.writer);
         }
         entries
     }

@@ -9,7 +9,7 @@ use super::compare::Comparison;
 use super::set::Set;
 
 /// Maximum update managers. The oldest ones beyond it are merged into [`OLD_UPDATES`].
-const MAX_UPDATE_MANAGERS: usize = 10;
+pub(super) const MAX_UPDATE_MANAGERS: usize = 10;
 const OLD_UPDATES: &str = "ancient-changes";
 
 /// Identity of a manager. For an applier it does not include the version.
@@ -64,6 +64,28 @@ impl Identity {
         }
     }
 
+    /// Reads the identity of the entry at a position of `managedFields`, and validates all but its fields.
+    pub(super) fn read(entry: &Value, position: usize) -> Result<Self, BadEntries> {
+        let applies = match text(entry, "operation") {
+            "Apply" => true,
+            "Update" => false,
+            _ => return Err(BadEntries::Operation),
+        };
+        let version = text(entry, "apiVersion");
+        if version.is_empty() {
+            return Err(BadEntries::ApiVersion);
+        }
+        if text(entry, "fieldsType") != "FieldsV1" {
+            return Err(BadEntries::FieldsType(position));
+        }
+        Ok(Self {
+            manager: text(entry, "manager").to_string(),
+            applies,
+            version: if applies { "" } else { version }.to_string(),
+            subresource: text(entry, "subresource").to_string(),
+        })
+    }
+
     /// Formats `"NAME" with subresource "scale" using apps/v1`.
     pub(super) fn describe(&self) -> String {
         let mut text = format!("{:?}", self.manager);
@@ -81,24 +103,13 @@ impl Entries {
     pub(super) fn read(list: &[Value]) -> Result<Self, BadEntries> {
         let mut entries: BTreeMap<Identity, Entry> = BTreeMap::new();
         for (i, item) in list.iter().enumerate() {
-            let text = |name: &str| item.get(name).and_then(Value::as_str).unwrap_or_default();
-            let applies = match text("operation") {
-                "Apply" => true,
-                "Update" => false,
-                _ => return Err(BadEntries::Operation),
-            };
-            let version = text("apiVersion");
-            if version.is_empty() {
-                return Err(BadEntries::ApiVersion);
-            }
-            if text("fieldsType") != "FieldsV1" {
-                return Err(BadEntries::FieldsType(i));
-            }
+            let id = Identity::read(item, i)?;
             let set = Set::from_fields(item.get("fieldsV1").unwrap_or(&Value::Null))?;
-            let mut id = Identity::new(text("manager"), applies, version, text("subresource"));
-            id.manager = text("manager").to_string();
             let time = item.get("time").and_then(Value::as_str).map(str::to_string);
-            entries.insert(id.clone(), Entry { id, api_version: version.to_string(), time, set });
+            entries.insert(
+                id.clone(),
+                Entry { id, api_version: text(item, "apiVersion").to_string(), time, set },
+            );
         }
         Ok(Self(entries.into_values().collect()))
     }
@@ -185,22 +196,11 @@ impl Entries {
         self.0 = entries.into_values().collect();
     }
 
-    /// Returns `metadata.managedFields` in Kubernetes' order: appliers first, then by time and name.
-    pub(super) fn write(mut self) -> Vec<Value> {
-        let seconds = |entry: &Entry| {
-            let time = entry.time.as_ref()?.parse::<Timestamp>().ok()?;
-            Some(time.as_second())
-        };
-        self.0.sort_by_cached_key(|entry| {
-            (
-                !entry.id.applies,
-                seconds(entry).unwrap_or_default(),
-                entry.id.manager.clone(),
-                entry.api_version.clone(),
-                entry.id.subresource.clone(),
-            )
-        });
-        self.0.into_iter().map(Entry::write).collect()
+    /// Returns `metadata.managedFields`.
+    pub(super) fn write(self) -> Vec<Value> {
+        let mut list: Vec<Value> = self.0.into_iter().map(Entry::write).collect();
+        sort(&mut list);
+        list
     }
 }
 
@@ -221,6 +221,19 @@ impl Entry {
         }
         Value::Object(map)
     }
+}
+
+fn text<'v>(entry: &'v Value, name: &str) -> &'v str {
+    entry.get(name).and_then(Value::as_str).unwrap_or_default()
+}
+
+/// Sorts `managedFields` in Kubernetes' order: appliers first, then by time and name.
+pub(super) fn sort(list: &mut [Value]) {
+    list.sort_by_cached_key(|entry| {
+        let seconds = text(entry, "time").parse().map_or(0, Timestamp::as_second);
+        let names = ["manager", "apiVersion", "subresource"].map(|name| text(entry, name).to_owned());
+        (text(entry, "operation") != "Apply", seconds, names)
+    });
 }
 
 /// Returns the object's `metadata.managedFields`, if present.

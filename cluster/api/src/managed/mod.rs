@@ -9,6 +9,7 @@ mod entries;
 mod merge;
 mod overlay;
 mod reset;
+mod same_owners;
 mod schema_errors;
 mod set;
 mod typed;

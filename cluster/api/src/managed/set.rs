@@ -30,7 +30,7 @@ impl Element {
     }
 
     /// `f:spec`, `k:{"name":"a"}`, `v:"a"`, `i:0`.
-    fn encode(&self) -> String {
+    pub(super) fn encode(&self) -> String {
         match self {
             Self::Field(name) => ["f:", name].concat(),
             Self::Key(keys) => {
@@ -43,7 +43,7 @@ impl Element {
     }
 
     /// Returns `None` for an element type that this version does not support.
-    fn decode(text: &str) -> Result<Option<Self>, BadFields> {
+    pub(super) fn decode(text: &str) -> Result<Option<Self>, BadFields> {
         let bad = || BadFields(text.to_string());
         let (kind, rest) = text.split_once(':').ok_or_else(bad)?;
         match kind {

@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::Writer;
 use super::compare::{Comparison, compare};
 use super::entries::{self, Entries, Entry, Identity};
+use super::same_owners::keeps_owners;
 use super::set::Set;
 use super::typed::{Place, blank, reconcile};
 use crate::schema::Schema;
@@ -32,42 +33,56 @@ pub(super) static NEVER_OWNED: LazyLock<Set> = LazyLock::new(|| {
 });
 
 pub(super) fn update(schema: &Schema, old: Option<&Value>, new: &mut Value, writer: &Writer<'_>) {
-    let mut entries = given_or_stored(old, new, writer);
-    entries::take_list(new);
-    let tracked = !entries.is_empty() || old.is_none();
-    if tracked {
-        let place = Place::root(schema);
-        entries = reconciled(place, entries);
-        let changes = match old {
-            // The old managedFields count as removed, but have no owner.
-            Some(old) => compare(place, old, new),
-            None => compare(place, &empty_like(schema, new), new),
-        };
-        let id = Identity::new(writer.manager, false, writer.api_version, writer.subresource);
-        record(&mut entries, id, changes, writer);
-        entries.cap_updaters();
+    let given = entries::take_list(new);
+    let place = Place::root(schema);
+    let changes = match old {
+        // The old managedFields count as removed, but have no owner.
+        Some(old) => compare(place, old, new),
+        None => compare(place, &empty_like(schema, new), new),
+    };
+    let id = Identity::new(writer.manager, false, writer.api_version, writer.subresource);
+    let change = Change::new(id, changes, writer);
+    let given = match given {
+        Some(Value::Array(list)) if writer.subresource.is_empty() => Some(list),
+        _ => None,
+    };
+    // The schema of a custom resource can have changed, and with it the paths of its fields.
+    let stored = old.and_then(entries::list_of).filter(|stored| {
+        schema.builtin
+            && new["metadata"].is_object()
+            && given.as_ref().is_none_or(|given| given == *stored)
+            && keeps_owners(stored, &change.id, &change.taken, &change.released)
+    });
+    match stored {
+        Some(stored) => {
+            let mut list = given.unwrap_or_else(|| stored.clone());
+            change.update_time(&mut list, writer.now);
+            new["metadata"]["managedFields"] = list.into();
+        }
+        None => {
+            let mut entries = reconciled(place, given_or_stored(old, given.as_deref()));
+            if !entries.is_empty() || old.is_none() {
+                change.record(&mut entries, writer);
+                entries.cap_updaters();
+            }
+            entries::store(new, entries);
+        }
     }
-    entries::store(new, entries);
     keep_times_of_no_change(old, new);
 }
 
 /// Returns the managedFields to start from. Requests to the main resource may set them; if the list is absent or
 /// invalid, the stored one is used. `[]` and `[{}]` reset it.
-fn given_or_stored(old: Option<&Value>, new: &Value, writer: &Writer<'_>) -> Entries {
+fn given_or_stored(old: Option<&Value>, given: Option<&[Value]>) -> Entries {
     let stored = || {
         let list = old.and_then(entries::list_of);
         // An invalid stored list is discarded, as in Kubernetes.
         list.and_then(|list| Entries::read(list).ok()).unwrap_or_default()
     };
-    if !writer.subresource.is_empty() {
-        return stored();
-    }
-    match entries::list_of(new) {
+    match given {
         None => stored(),
-        Some(list) if list.is_empty() => Entries::default(),
-        Some(list) if list.len() == 1 && list[0].as_object().is_some_and(|e| e.is_empty()) => {
-            Entries::default()
-        }
+        Some([]) => Entries::default(),
+        Some([only]) if only.as_object().is_some_and(|entry| entry.is_empty()) => Entries::default(),
         Some(list) => match Entries::read(list) {
             Ok(entries) if !entries.is_empty() => entries,
             _ => stored(),
@@ -103,25 +118,54 @@ pub(super) fn without_list(object: &Value) -> Value {
     object
 }
 
-/// Moves the ownership of changed fields to the writer.
-pub(super) fn record(entries: &mut Entries, id: Identity, changes: Comparison, writer: &Writer<'_>) {
-    let reset = Set::of_fields(writer.reset);
-    let changes = changes.without(&reset);
-    entries.yield_changes(None, &changes);
-    let taken = changes.modified.union(&changes.added).difference(&NEVER_OWNED);
-    if taken.is_empty() {
-        return;
+/// Effect of an update on the ownership of fields.
+pub(super) struct Change {
+    id: Identity,
+    /// Fields that belong to the writer alone afterwards.
+    taken: Set,
+    /// Fields that have no owner afterwards.
+    released: Set,
+}
+
+impl Change {
+    pub(super) fn new(id: Identity, changes: Comparison, writer: &Writer<'_>) -> Change {
+        let Comparison { removed, modified, added } = changes.without(&Set::of_fields(writer.reset));
+        let written = modified.union(&added);
+        let released = removed.union(&written.intersection(&NEVER_OWNED));
+        let taken = written.difference(&NEVER_OWNED);
+        Change { id, released: released.difference(&taken), taken }
     }
-    let set = match entries.remove(&id) {
-        Some(previous) => previous.set.union(&taken),
-        None => taken,
-    };
-    entries.put(Entry {
-        id,
-        api_version: writer.api_version.to_string(),
-        time: Some(format_time(writer.now)),
-        set,
-    });
+
+    /// Moves the ownership of changed fields to the writer.
+    pub(super) fn record(self, entries: &mut Entries, writer: &Writer<'_>) {
+        let Change { id, taken, released } = self;
+        let changes = Comparison { removed: released, modified: taken, added: Set::default() };
+        entries.yield_changes(None, &changes);
+        if changes.modified.is_empty() {
+            return;
+        }
+        let set = match entries.remove(&id) {
+            Some(previous) => previous.set.union(&changes.modified),
+            None => changes.modified,
+        };
+        entries.put(Entry {
+            id,
+            api_version: writer.api_version.to_string(),
+            time: Some(format_time(writer.now)),
+            set,
+        });
+    }
+
+    /// Has the result of [`Change::record`] for a list whose fields stay as they are.
+    fn update_time(&self, list: &mut [Value], now: Timestamp) {
+        let is_writer = |entry: &&mut Value| Identity::read(entry, 0).is_ok_and(|id| id == self.id);
+        if !self.taken.is_empty()
+            && let Some(entry) = list.iter_mut().find(is_writer)
+        {
+            entry["time"] = format_time(now).into();
+        }
+        entries::sort(list);
+    }
 }
 
 /// Formats a time as `2024-01-01T00:00:00Z`.

@@ -474,3 +474,55 @@ properties:
         }
     }
 }
+
+/// A list with a repeated entry has the same meaning as the stored one, but is always parsed and written again.
+#[test]
+fn updates_that_keep_the_owners_have_the_result_of_parsed_entries() {
+    let edits: [fn(&mut Value, i64); 9] = [
+        |_, _| {},
+        |pod, n| pod["metadata"]["labels"]["a"] = format!("v{n}").into(),
+        |pod, n| pod["metadata"]["labels"] = json!({ format!("l{}", n % 2): "v" }),
+        |pod, _| drop(pod["metadata"].as_object_mut().unwrap().remove("labels")),
+        |pod, n| pod["metadata"]["finalizers"] = json!([format!("f/{}", n % 2)]),
+        |pod, n| pod["metadata"]["generation"] = n.into(),
+        |pod, n| pod["spec"]["containers"][0]["image"] = format!("i{n}").into(),
+        |pod, n| pod["spec"]["nodeSelector"] = json!({ "a": format!("v{n}") }),
+        |pod, n| pod["status"]["message"] = format!("m{n}").into(),
+    ];
+    let pod = yaml(
+        "{apiVersion: v1, kind: Pod, metadata: {name: a, labels: {a: b}}, spec: {containers: [{name: c, image: i}]}}",
+    );
+    let applied = apply(None, "a", &pod, false, 0).unwrap();
+    let mut objects = vec![update(None, "a", &pod, 0), apply(Some(&applied), "b", &pod, false, 0).unwrap()];
+    for (step, second) in [(1, 0), (2, 5), (3, 5)] {
+        for old in std::mem::take(&mut objects) {
+            for (manager, edit) in
+                ["a", "b"].into_iter().flat_map(|manager| edits.map(|edit| (manager, edit)))
+            {
+                let mut new = old.clone();
+                edit(&mut new, step);
+                let updated = update(Some(&old), manager, &new, second);
+                assert_eq!(update(Some(&old), manager, &without_managers(&new), second), updated);
+                let list = new["metadata"]["managedFields"].as_array_mut().unwrap();
+                list.push(list[0].clone());
+                assert_eq!(update(Some(&old), manager, &new, second), updated, "{old}");
+                objects.push(updated);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_manager_loses_a_field_whatever_the_spelling_of_its_key() {
+    let pod =
+        yaml("{apiVersion: v1, kind: Pod, metadata: {name: a}, spec: {containers: [{name: c, image: i}]}}");
+    let mut old = update(None, "a", &pod, 0);
+    let list = old["metadata"]["managedFields"].as_array_mut().unwrap();
+    list.push(list[0].clone());
+    list[1]["manager"] = "b".into();
+    list[1]["fieldsV1"] =
+        json!({ "f:spec": { "f:containers": { r#"k:{ "name": "c" }"#: { "f:image": {} } } } });
+    let mut new = old.clone();
+    new["spec"]["containers"][0]["image"] = "j".into();
+    assert_eq!(fields(&update(Some(&old), "a", &new, 1), "b"), Value::Null);
+}

@@ -13,6 +13,10 @@ use crate::raft::{Entry, LogId, Payload, Vote};
 
 /// 200,000 entries count for 128 MiB.
 const MIN_ENTRY_COST: u64 = 672;
+/// Number of entries that are cached before older ones, see [`Index::cache_limit`].
+const NEWEST_ENTRIES: usize = 32;
+/// A cache with older entries has at most this fraction of its size.
+const OLD_ENTRIES_DIVISOR: usize = 4;
 
 /// Location of one entry on the disk.
 #[derive(Debug)]
@@ -254,7 +258,7 @@ impl Index {
 
     /// Removes old entries from the cache, but none that is not synced yet.
     pub(super) fn evict(&mut self, synced: (u64, u64)) {
-        while self.cached_bytes > self.config.cache_bytes {
+        while self.cached_bytes > self.cache_limit() {
             let Some(location) = self.entries.get_mut(self.uncached) else { return };
             if (location.segment, location.at + u64::from(location.len)) > synced {
                 return;
@@ -264,6 +268,13 @@ impl Index {
             }
             self.uncached += 1;
         }
+    }
+
+    /// Returns the bytes that the cache may have: all of its size only for the newest entries, which the state machine and
+    /// the followers are about to read.
+    fn cache_limit(&self) -> usize {
+        let has_old_entries = self.uncached + NEWEST_ENTRIES < self.entries.len();
+        self.config.cache_bytes / if has_old_entries { OLD_ENTRIES_DIVISOR } else { 1 }
     }
 
     /// Collects the entries of a range: at most `max_bytes`, but at least one entry. None if the first of them was

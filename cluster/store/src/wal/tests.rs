@@ -65,10 +65,15 @@ async fn written(count: u64) -> (TempDir, std::path::PathBuf) {
 
 #[tokio::test]
 async fn a_snapshot_is_due_after_half_the_size_of_the_state() {
-    // Size of the state, size of each entry, entries until the next snapshot.
-    for (state_bytes, size, expected) in
-        [(0, 2_000, 5), (40_000, 2_000, 10), (400_000, 2_000, 99), (0, 10, 15)]
-    {
+    // Size of the state, of its history and of each entry; entries until the next snapshot.
+    for (state_bytes, history_bytes, size, expected) in [
+        (0, 0, 2_000, 5),
+        (40_000, 0, 2_000, 10),
+        (400_000, 0, 2_000, 99),
+        (0, 0, 10, 15),
+        (0, 8_000, 2_000, 7),
+        (0, 400_000, 2_000, 10),
+    ] {
         let (dir, mut count) = (TempDir::new().expect("a directory"), 0);
         let mut is_due = false;
         while !is_due {
@@ -76,6 +81,7 @@ async fn a_snapshot_is_due_after_half_the_size_of_the_state() {
             let config = WalConfig { snapshot_bytes: 10_000, ..config(dir.path(), Arc::new(HostDisk)) };
             let mut wal = Wal::open(config, None).expect("opens");
             wal.set_state_bytes(state_bytes);
+            wal.set_history_bytes(history_bytes);
             append(&mut wal, vec![entry(1, count, size)]).await.expect("written");
             is_due = futures::FutureExt::now_or_never(wal.snapshot_needed()).is_some();
             count += 1;
@@ -185,6 +191,24 @@ async fn uncached_entries_are_read_from_the_disk() {
     assert!(wal.index.lock().uncached > 40);
     assert_eq!(all(&mut wal).await, entries);
     assert_eq!(wal.try_get_log_entries(10..20).await.expect("readable"), entries[10..20]);
+}
+
+#[tokio::test]
+async fn only_the_newest_entries_fill_the_cache() {
+    // Size of each entry, and number of those that stay in a cache of 100,000 bytes.
+    for (size, expected) in [(200, 100..=125), (2_000, 32..=32), (9_000, 11..=11)] {
+        let dir = TempDir::new().expect("a directory");
+        let config = WalConfig {
+            cache_bytes: 100_000,
+            segment_bytes: 1 << 30,
+            ..config(dir.path(), Arc::new(HostDisk))
+        };
+        let mut wal = Wal::open(config, None).expect("opens");
+        append(&mut wal, (0..200).map(|index| entry(1, index, size)).collect()).await.expect("written");
+        wal.close();
+        let cached = 200 - wal.index.lock().uncached;
+        assert!(expected.contains(&cached), "{size}: {cached}");
+    }
 }
 
 #[tokio::test]

@@ -119,6 +119,7 @@ pub(crate) fn start(
         membership: membership.clone(),
         failover: failover.clone(),
         leader_health: leader_health.clone(),
+        raft_timer: Arc::default(),
         snapshots: SnapshotReceiver::new(core.snapshots.clone(), core.blocking.clone()),
         metrics: core.metrics.clone(),
     };
@@ -145,6 +146,7 @@ pub(crate) fn start(
         lock: Mutex::new(Some(core.lock)),
         space_needed: Arc::default(),
     });
+    components.spawn(server.raft_timer.clone().run(components.raft.clone(), components.cfg.timings.clone()));
     components.start_known_peers(disk.clone());
     components.start_monitors(failover, publisher, disk);
     components.start_maintenance(clock, snapshots);

@@ -91,6 +91,7 @@
 //! | `snapshot/`, `wal/` | snapshots; the log |
 //! | `clock.rs`, `watch/` | time in log entries; watches |
 //! | `pending.rs`, `state_machine/`, `consensus.rs` | pending proposals; openraft's state machine; the Raft handle |
+//! | `raft_timer.rs` | heartbeats; the timer of elections |
 //! | `peer/` | connections to the other members |
 //! | `leader_health.rs`, `failover.rs` | health checks of the leader; early elections |
 //! | `membership.rs` | membership changes and leadership transfers |
@@ -132,6 +133,7 @@ mod peer_server;
 mod pending;
 mod proposer;
 mod raft;
+mod raft_timer;
 mod reads;
 #[cfg_attr(not(feature = "sabotage"), allow(dead_code))]
 mod sabotage;

@@ -30,6 +30,7 @@ use crate::peer::frame::{self, Frame, Kind};
 use crate::peer::raft_messages::{AppendRequest, Message, TransferRequest, VoteRequest};
 use crate::peer::wire::{AppendRef, Forward, Hello, Welcome};
 use crate::peer::{Incarnation, Incoming, Introduction, Listener, MembershipRequest, Peers, Socket};
+use crate::raft_timer::RaftTimer;
 use crate::reads::LeaderReadIndex;
 
 /// Capacity of the queue of responses.
@@ -46,6 +47,7 @@ pub(crate) struct PeerServer {
     pub membership: Arc<MembershipManager>,
     pub failover: Arc<Failover>,
     pub leader_health: Arc<LeaderHealth>,
+    pub raft_timer: Arc<RaftTimer>,
     pub snapshots: Arc<SnapshotReceiver>,
     pub metrics: Arc<Metrics>,
 }
@@ -210,11 +212,14 @@ impl Session {
     ) -> mpsc::Sender<AppendRequest> {
         let (sender, requests) = mpsc::channel(APPEND_QUEUE_CAPACITY);
         let results = server.raft.stream_append(ReceiverStream::new(requests));
-        let (responses, cancel) = (responses.clone(), cancel.clone());
+        let (responses, cancel, raft_timer) = (responses.clone(), cancel.clone(), server.raft_timer.clone());
         tokio::spawn(async move {
             let work = async {
                 let mut results = std::pin::pin!(results);
                 while let Some(result) = results.next().await {
+                    if matches!(result, Ok(Ok(_))) {
+                        raft_timer.record_append();
+                    }
                     let bytes = match result {
                         Ok(result) => frame::encode(Kind::Response, id, &result.to_sent()),
                         Err(fatal) => refusal(id, &fatal.to_string()),

@@ -414,6 +414,7 @@ pub fn recover(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::value_files::{ValueFiles, ValueLimits};
 
     /// Index of the newest directory, missing voters, whether writes may be lost.
     type Expected = Option<(usize, Vec<MemberId>, bool)>;
@@ -478,6 +479,32 @@ mod tests {
                 .map(|plan| (plan.newest, plan.missing.into_iter().collect::<Vec<_>>(), plan.may_lose));
             assert_eq!(found, expected, "{name}");
         }
+    }
+
+    #[test]
+    fn a_cluster_is_created_from_values_in_files() {
+        let (dir, disk) = (tempfile::tempdir().unwrap(), Arc::new(HostDisk));
+        let objects = (1..=4000).map(|n| {
+            let value = format!("{n:08}").repeat(128).into();
+            let put = Put { key: format!("/{n}"), value, splice_at: Some(0), ..Put::default() };
+            ImportedObject { put, revision: n, create_revision: n }
+        });
+        let [original, restored] = ["original", "restored"].map(|name| dir.path().join(name));
+        import(objects, 4000, 0, &original, 1, 1).unwrap();
+        let original = inspect(&original).unwrap().state;
+        let mut backup = Vec::new();
+        snapshot::write(&original.root, &original.sessions, &mut backup).unwrap();
+
+        let limits = ValueLimits { objects_in_memory: 1 << 20, history_in_memory: u64::MAX };
+        let size = prometheus::IntGauge::new("size", "size").unwrap();
+        let values = ValueMover::new(ValueFiles::new(disk.clone(), dir.path().into(), limits, size));
+        let state = load(Path::new("backup"), backup.as_slice(), values).unwrap();
+        assert!(
+            state.root.objects.values().filter(|object| object.value.is_in_file(|_| true)).count() > 2000
+        );
+        assert_eq!(create_cluster(disk, &restored, 2, state, None).unwrap().objects, 4000);
+        // Without `assert_eq`, which would print megabytes.
+        assert!(inspect(&restored).unwrap().state.root.objects == original.root.objects);
     }
 
     #[test]

@@ -1,6 +1,9 @@
 //! A state whose values move to files, compared with one that keeps them in memory.
 
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use prometheus::IntGauge;
@@ -9,7 +12,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::*;
 use crate::blocking::BlockingExecutor;
-use crate::disk::HostDisk;
+use crate::disk::{Disk, DiskFile, DiskSpace, HostDisk};
 use crate::object::{Object, Op, Put, Txn};
 use crate::raft::{Body, Proposal, Ticket, TxnRef};
 use crate::snapshot;
@@ -20,7 +23,41 @@ const SMALL: ValueLimits = ValueLimits { objects_in_memory: 2 * MIB, history_in_
 const HISTORY: HistoryLimits =
     HistoryLimits { window: Duration::from_secs(300), changes: 100_000, bytes: 4 * MIB };
 
+/// The host's disk for temporary files, with a free space that tests set.
+struct SmallDisk(AtomicU64);
+
+impl Disk for SmallDisk {
+    fn temporary(&self, dir: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        HostDisk.temporary(dir)
+    }
+    fn space(&self, _: &Path) -> io::Result<Option<DiskSpace>> {
+        Ok(Some(DiskSpace { free: self.0.load(Ordering::Relaxed), total: u64::MAX }))
+    }
+    fn create_dir(&self, _: &Path) -> io::Result<()> {
+        unreachable!()
+    }
+    fn list(&self, _: &Path) -> io::Result<Vec<String>> {
+        unreachable!()
+    }
+    fn open(&self, _: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        unreachable!()
+    }
+    fn rename(&self, _: &Path, _: &Path) -> io::Result<()> {
+        unreachable!()
+    }
+    fn remove(&self, _: &Path) -> io::Result<()> {
+        unreachable!()
+    }
+    fn sync_dir(&self, _: &Path) -> io::Result<()> {
+        unreachable!()
+    }
+    fn lock(&self, _: &Path) -> io::Result<Option<Box<dyn Send + Sync>>> {
+        unreachable!()
+    }
+}
+
 struct Sim {
+    disk: Arc<SmallDisk>,
     state: State,
     /// Gets the same changes, and moves nothing.
     model: State,
@@ -34,10 +71,10 @@ struct Sim {
 impl Sim {
     fn new(seed: u64, limits: ValueLimits) -> Sim {
         let (dir, size) = (tempfile::tempdir().unwrap(), IntGauge::new("size", "size").unwrap());
-        let mover =
-            ValueMover::new(ValueFiles::new(Arc::new(HostDisk), dir.path().into(), limits, size.clone()));
+        let disk = Arc::new(SmallDisk(u64::MAX.into()));
+        let mover = ValueMover::new(ValueFiles::new(disk.clone(), dir.path().into(), limits, size.clone()));
         let rng = StdRng::seed_from_u64(seed);
-        Sim { state: State::default(), model: State::default(), mover, size, rng, seq: 0, dir }
+        Sim { disk, state: State::default(), model: State::default(), mover, size, rng, seq: 0, dir }
     }
 
     /// Applies an operation 10 ms after the last one, and waits for the files.
@@ -140,6 +177,26 @@ async fn values_stay_in_memory_only_while_the_disk_fails() {
     std::fs::create_dir(sim.dir.path()).unwrap();
     sim.churn(1500, 500).await;
     assert!(in_memory(&sim.state.root).0 < MIB);
+    sim.assert_equals_model(&sim.state.root);
+}
+
+#[tokio::test]
+async fn deletes_free_the_files_of_a_disk_that_is_too_full_for_new_values() {
+    let mut sim = Sim::new(0, SMALL);
+    for key in 0..3000 {
+        sim.put(key).await;
+    }
+    let before = sim.size.get();
+    sim.disk.0.store(100 * MIB, Ordering::Relaxed);
+    // Each file keeps some of its values.
+    for key in (0..3000).filter(|key| key % 10 > 0) {
+        sim.apply(Op::Delete { key: key.to_string() }).await;
+    }
+    for _ in 0..1000 {
+        sim.put(3000).await;
+    }
+    assert!(sim.size.get() < before * 2 / 3, "{} of {before}", sim.size.get());
+    assert!(!sim.state.root.objects["3000"].value.is_in_file(|_| true));
     sim.assert_equals_model(&sim.state.root);
 }
 

@@ -6,7 +6,7 @@
 //! - `why` finds what holds up an object; `logs` searches the logs of pods
 //! - images of nodes: `image` is the command, `image_api` its connection to the agents
 //! - shared: `config`, `confirm`, `data_dir`, `duration`, `errors`, `families`, `host`, `kubeconfig`, `logging`, `output`,
-//!   `private_files`, `progress`, `release`, `signals`
+//!   `private_files`, `program_pages`, `progress`, `release`, `signals`
 //! - `reference`: tests that generate the reference pages in `docs`
 
 mod admin;
@@ -38,6 +38,7 @@ mod manifests;
 mod node;
 mod output;
 mod private_files;
+mod program_pages;
 mod progress;
 #[cfg(test)]
 mod reference;

@@ -39,9 +39,6 @@ pub const KUBELET_DIR: &str = "/var/lib/kubelet";
 /// address.
 const SERVER_NAME: &str = "kubernetes.default.svc";
 
-/// Time after which the start is complete.
-const STARTUP: Duration = Duration::from_secs(10);
-
 /// Returns the directory of the container runtime, with images and containers.
 pub fn runtime_root(data_dir: &Path) -> PathBuf {
     data_dir.join("runtime")
@@ -60,11 +57,7 @@ pub fn run(options: &Options) -> Result<()> {
         .enable_all()
         .build()?;
     runtime.block_on(async {
-        let startup = tokio::spawn(async {
-            tokio::time::sleep(STARTUP).await;
-            // Frees memory that only the start needed.
-            runtime::shim::release_program_pages();
-        });
+        let startup = tokio::spawn(crate::program_pages::release_after_startup());
         let purge = tokio::spawn(purge_free_memory());
         let result = run_node(settings).await;
         purge.abort();

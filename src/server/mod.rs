@@ -211,6 +211,7 @@ async fn run_until_stopped(serving: &Serving<'_>, components: &mut Components) -
     notify::ready(&settings.name);
     serving.ready.cancel();
     tracing::info!(name = settings.name, "ready");
+    stop.run_until_cancelled(crate::program_pages::release_after_startup()).await;
     stop.cancelled().await;
     Ok(())
 }

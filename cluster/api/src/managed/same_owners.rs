@@ -1,7 +1,7 @@
 //! Updates after which every field has the same owners, such as heartbeats and most changes of a status.
 //!
-//! These are most writes of a cluster. They are recognized by looking up the changed fields in the FieldsV1 documents, so
-//! that their cost depends on the change, and not on the number of fields that have an owner.
+//! They are recognized by looking up the changed fields in the FieldsV1 documents, which then need not be parsed into sets
+//! and written again.
 
 use serde_json::Value;
 

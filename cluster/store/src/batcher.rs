@@ -4,15 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use openraft::Instant as _;
-use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use crate::batch_delay::let_batch_fill;
 use crate::clock::Clock;
 use crate::codec;
-use crate::consensus::Raft;
+use crate::consensus::{Raft, leads_a_quorum};
 use crate::metrics::Metrics;
 use crate::peer::ForwardOutcome;
 use crate::raft::{Batch, Command, Proposal};
@@ -100,7 +98,8 @@ impl Worker {
             }
             let taken = take_entry(&mut waiting);
             last_len = taken.iter().map(|submission| submission.proposals.len()).sum();
-            if !self.can_commit() {
+            // Otherwise the writes would stay in the log with an uncertain outcome.
+            if !leads_a_quorum(&self.raft, self.contact_timeout) {
                 taken
                     .into_iter()
                     .for_each(|submission| send_outcome(submission.reply, ForwardOutcome::NotLogged));
@@ -125,18 +124,6 @@ impl Worker {
         }
         self.metrics.batch.observe(proposals.len() as f64);
         (Batch::encode((self.clock)(), &proposals), replies)
-    }
-
-    /// Returns whether this member leads and has contact with a quorum: otherwise a write would stay in the log
-    /// with an uncertain outcome.
-    fn can_commit(&self) -> bool {
-        let metrics = self.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        if !metrics.state.is_leader() {
-            return false;
-        }
-        let is_only_voter = metrics.membership_config.voter_ids().count() <= 1;
-        is_only_voter || metrics.last_quorum_acked.is_none_or(|acked| acked.elapsed() < self.contact_timeout)
     }
 }
 

@@ -26,7 +26,8 @@ use crate::peer::Peers;
 use crate::peer_server::{PeerServer, SnapshotReceiver};
 use crate::pending::PendingProposals;
 use crate::proposer::{Proposer, ProposerConfig};
-use crate::reads::{LeaderReadIndex, LinearizableReads, ReadRound};
+use crate::read_index::LeaderReadIndex;
+use crate::reads::{LinearizableReads, ReadRound};
 use crate::snapshot::SnapshotFiles;
 use crate::state::{Published, Root};
 use crate::tasks::{
@@ -97,14 +98,7 @@ pub(crate) fn start(
     let leadership = publisher.reported.subscribe();
     let (raft, peers, timings) = (&core.raft, &core.peers, &cfg.timings);
     let batcher = Batcher::start(raft.clone(), clock.clone(), contact_timeout(timings), core.metrics.clone());
-    let read_index = LeaderReadIndex::start(raft.clone(), core.metrics.clone(), cancel.child_token());
-    let round = ReadRound {
-        leader: read_index.clone(),
-        peers: peers.clone(),
-        published: core.published.clone(),
-        leadership: leadership.clone(),
-        timeout: timings.read,
-    };
+    let (read_index, reads) = start_reads(timings, &core, leadership.clone(), &cancel);
     let membership = MembershipManager::new(raft.clone(), peers.clone(), leadership.clone(), timings.clone());
     let raft_leadership = publisher.raft.subscribe();
     let disk_space = core.disk_space.clone();
@@ -113,6 +107,7 @@ pub(crate) fn start(
     let failover = Failover::new(raft.clone(), peers.clone(), leadership.clone(), leader_health.clone());
     let server = PeerServer {
         raft: raft.clone(),
+        wal: core.wal.clone(),
         peers: peers.clone(),
         batcher: batcher.clone(),
         read_index,
@@ -127,7 +122,7 @@ pub(crate) fn start(
     let components = Arc::new(Components {
         hub: start_hub(&cfg, &core),
         proposer: start_proposer(&cfg, &core, batcher, leadership.clone(), stopped),
-        reads: LinearizableReads::start(round, cancel.child_token()),
+        reads,
         cfg,
         raft: core.raft,
         wal: core.wal,
@@ -166,7 +161,7 @@ fn report_acknowledgements(raft: &Raft, peers: &Peers) {
     }));
 }
 
-/// Time without contact to a quorum after which a leader accepts no writes.
+/// Time without contact to a quorum after which a leader accepts no reads or writes.
 fn contact_timeout(timings: &Timings) -> Duration {
     timings.election_max * 2
 }
@@ -175,6 +170,25 @@ fn start_hub(cfg: &StoreConfig, core: &Core) -> Arc<Hub> {
     let hub = Hub::new(&cfg.limits, core.metrics.clone());
     hub.skip_to(&core.published.root());
     hub
+}
+
+fn start_reads(
+    timings: &Timings,
+    core: &Core,
+    leadership: watch::Receiver<Leadership>,
+    cancel: &CancellationToken,
+) -> (LeaderReadIndex, LinearizableReads) {
+    let (raft, peers, metrics) = (core.raft.clone(), core.peers.clone(), core.metrics.clone());
+    let leader = LeaderReadIndex::start(raft, peers, contact_timeout(timings), metrics, cancel.child_token());
+    let round = ReadRound {
+        leader: leader.clone(),
+        peers: core.peers.clone(),
+        wal: core.wal.clone(),
+        published: core.published.clone(),
+        leadership,
+        timeout: timings.read,
+    };
+    (leader, LinearizableReads::start(round, cancel.child_token()))
 }
 
 fn start_proposer(

@@ -1,5 +1,10 @@
 //! openraft with this store's state machine: its handle and its configuration.
 
+use std::time::Duration;
+
+use openraft::Instant as _;
+use openraft::async_runtime::watch::WatchReceiver;
+
 use crate::config::StoreConfig;
 use crate::error::OpenError;
 use crate::raft::Types;
@@ -7,6 +12,17 @@ use crate::state_machine::StateMachine;
 
 /// Handle of this member's Raft task.
 pub(crate) type Raft = openraft::Raft<Types, StateMachine>;
+
+/// Returns whether this member leads, and a quorum has acknowledged its log or a heartbeat within `contact_timeout`.
+pub(crate) fn leads_a_quorum(raft: &Raft, contact_timeout: Duration) -> bool {
+    let metrics = raft.metrics();
+    let metrics = metrics.borrow_watched();
+    if !metrics.state.is_leader() {
+        return false;
+    }
+    let is_only_voter = metrics.membership_config.voter_ids().count() <= 1;
+    is_only_voter || metrics.last_quorum_acked.is_none_or(|acked| acked.elapsed() < contact_timeout)
+}
 
 /// Returns openraft's configuration.
 ///

@@ -97,7 +97,7 @@
 //! | `membership.rs` | membership changes and leadership transfers |
 //! | `batch_delay.rs` | larger batches of proposals and reads under load |
 //! | `validation.rs`, `batcher.rs`, `proposer.rs` | validation, batching and forwarding of proposals |
-//! | `reads.rs` | linearizable reads |
+//! | `reads.rs`, `read_index.rs`, `shared_request.rs` | linearizable reads; their confirmation by a quorum; rounds that they share |
 //! | `peer_server/`, `tasks/` | requests of peers; background tasks |
 //! | `components.rs`, `open.rs`, `store.rs` | wiring; start; public API |
 //! | `inspect.rs` | log access for the simulator |
@@ -134,9 +134,11 @@ mod pending;
 mod proposer;
 mod raft;
 mod raft_timer;
+mod read_index;
 mod reads;
 #[cfg_attr(not(feature = "sabotage"), allow(dead_code))]
 mod sabotage;
+mod shared_request;
 mod snapshot;
 mod state;
 mod state_machine;

@@ -67,6 +67,7 @@ pub(crate) async fn open(cfg: StoreConfig, env: Environment) -> Result<Arc<Compo
             total_bytes: Some(cfg.limits.total_bytes),
             log_at_start: Some(files.log_at_start()),
             state: None,
+            reports_vote: true,
             recipient_lost_log: false,
         },
     };

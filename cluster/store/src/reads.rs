@@ -3,107 +3,24 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
-use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::ReadPolicy;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::batch_delay::let_batch_fill;
-use crate::consensus::Raft;
 use crate::error::ReadError;
 use crate::leadership::Leadership;
-use crate::metrics::Metrics;
-use crate::peer::{Kind, Peers, ReadIndexError};
+use crate::member::MemberId;
+use crate::peer::{CallError, Kind, Peers, ReadIndexError};
+use crate::read_index::LeaderReadIndex;
 use crate::sabotage::{self, Sabotage};
+use crate::shared_request::SharedRequest;
 use crate::state::{Published, Root};
+use crate::wal::Wal;
 
 /// Delay before another request to the same leader.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// Timeout for the response of a leader that may be unavailable.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// Shared execution of a request that many callers make: each round serves all callers that were waiting when it
-/// began.
-struct SharedRequest<T> {
-    queue: mpsc::UnboundedSender<oneshot::Sender<T>>,
-}
-
-impl<T> Clone for SharedRequest<T> {
-    fn clone(&self) -> Self {
-        SharedRequest { queue: self.queue.clone() }
-    }
-}
-
-impl<T: Clone + Send + 'static> SharedRequest<T> {
-    fn start(
-        cancel: CancellationToken,
-        round: impl Fn() -> BoxFuture<'static, T> + Send + Sync + 'static,
-    ) -> Self {
-        let (queue, mut callers) = mpsc::unbounded_channel::<oneshot::Sender<T>>();
-        tokio::spawn(async move {
-            let work = async {
-                let (mut waiting, mut last_len) = (Vec::new(), 0);
-                while callers.recv_many(&mut waiting, usize::MAX).await > 0 {
-                    let_batch_fill(last_len).await;
-                    waiting.extend(std::iter::from_fn(|| callers.try_recv().ok()));
-                    last_len = waiting.len();
-                    let result = round().await;
-                    // The caller may have been cancelled.
-                    waiting.drain(..).for_each(|sender| drop(sender.send(result.clone())));
-                }
-            };
-            cancel.run_until_cancelled(work).await;
-        });
-        SharedRequest { queue }
-    }
-
-    /// Returns the result of the next round; `None` if the store stops.
-    async fn run_next(&self) -> Option<T> {
-        let (sender, result) = oneshot::channel();
-        self.queue.send(sender).ok()?;
-        result.await.ok()
-    }
-}
-
-/// Read indexes that this member provides while it leads.
-#[derive(Clone)]
-pub(crate) struct LeaderReadIndex {
-    request: SharedRequest<Result<u64, ReadIndexError>>,
-}
-
-impl LeaderReadIndex {
-    pub(crate) fn start(raft: Raft, metrics: Arc<Metrics>, cancel: CancellationToken) -> LeaderReadIndex {
-        let request = SharedRequest::start(cancel, move || {
-            let (raft, metrics) = (raft.clone(), metrics.clone());
-            Box::pin(async move {
-                let timer = metrics.read_index.start_timer();
-                let index = read_index(&raft).await;
-                timer.observe_duration();
-                index
-            })
-        });
-        LeaderReadIndex { request }
-    }
-
-    /// Returns the index that must be applied before a read is linearizable, confirmed by a quorum.
-    pub(crate) async fn get(&self) -> Result<u64, ReadIndexError> {
-        self.request.run_next().await.unwrap_or(Err(ReadIndexError::NotLeader))
-    }
-}
-
-async fn read_index(raft: &Raft) -> Result<u64, ReadIndexError> {
-    use openraft::errors::{LinearizableReadError, RaftError};
-    if sabotage::is(Sabotage::SkipReadIndex) && raft.metrics().borrow_watched().state.is_leader() {
-        return Ok(raft.data_metrics().borrow_watched().last_applied.map_or(0, |id| id.index));
-    }
-    match raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
-        Ok(linearizer) => Ok(linearizer.read_log_id().index()),
-        Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_))) => Err(ReadIndexError::NotLeader),
-        Err(error) => Err(ReadIndexError::NoQuorum(error.to_string())),
-    }
-}
 
 /// Linearizable reads of this member's callers.
 #[derive(Clone)]
@@ -115,6 +32,7 @@ pub(crate) struct LinearizableReads {
 pub(crate) struct ReadRound {
     pub leader: LeaderReadIndex,
     pub peers: Arc<Peers>,
+    pub wal: Wal,
     pub published: Arc<Published>,
     pub leadership: watch::Receiver<Leadership>,
     pub timeout: Duration,
@@ -147,6 +65,11 @@ impl ReadRound {
         }
     }
 
+    /// Requests the read index from another member. The vote of this one counts towards the quorum that confirms it.
+    async fn request_index(&self, leader: MemberId) -> Result<Result<u64, ReadIndexError>, CallError> {
+        self.peers.call(leader, Kind::ReadIndex, &self.wal.vote(), RESPONSE_TIMEOUT).await
+    }
+
     async fn confirm(&self, reason: &mut String) -> Arc<Root> {
         let mut leadership = self.leadership.clone();
         loop {
@@ -158,7 +81,7 @@ impl ReadRound {
                 None => Err(ReadIndexError::NotLeader),
                 Some(_) if now.is_self => self.leader.get().await,
                 Some(leader) => tokio::select! {
-                    response = self.peers.call(leader, Kind::ReadIndex, &(), RESPONSE_TIMEOUT) => match response {
+                    response = self.request_index(leader) => match response {
                         Ok(index) => index,
                         Err(error) => Err(ReadIndexError::NoQuorum(error.to_string())),
                     },

@@ -201,6 +201,12 @@ impl AddressBook {
         self.peers.lock().get(&id)?.introduction.clone()
     }
 
+    /// Returns whether the release of a peer reports its last vote on request.
+    pub(crate) fn reports_vote(&self, id: MemberId) -> bool {
+        let peers = self.peers.lock();
+        peers.get(&id).and_then(|peer| peer.introduction.as_ref()).is_some_and(|own| own.reports_vote)
+    }
+
     /// Returns the smallest size of all objects that a member accepts, in bytes; `None` if no peer reports one.
     pub(crate) fn lowest_total_bytes(&self) -> Option<u64> {
         let peers = self.peers.lock();

@@ -44,6 +44,8 @@ pub(crate) enum Kind {
     LeaderFailure = 18,
     HealthCheck = 19,
     Stopping = 23,
+    /// Only for members whose introduction has `reports_vote`.
+    LastVote = 24,
     SnapshotStart = 20,
     SnapshotPart = 21,
     SnapshotEnd = 22,
@@ -52,9 +54,9 @@ pub(crate) enum Kind {
 impl Kind {
     fn from_byte(byte: u8) -> Option<Kind> {
         use Kind::{
-            Append, AppendStream, Forward, HealthCheck, Hello, LeaderFailure, Membership, PreVote, ReadIndex,
-            Refused, Removed, Response, SnapshotEnd, SnapshotPart, SnapshotStart, Stopping, TransferLeader,
-            Vote, Welcome,
+            Append, AppendStream, Forward, HealthCheck, Hello, LastVote, LeaderFailure, Membership, PreVote,
+            ReadIndex, Refused, Removed, Response, SnapshotEnd, SnapshotPart, SnapshotStart, Stopping,
+            TransferLeader, Vote, Welcome,
         };
         let all = [
             Hello,
@@ -73,6 +75,7 @@ impl Kind {
             LeaderFailure,
             HealthCheck,
             Stopping,
+            LastVote,
             SnapshotStart,
             SnapshotPart,
             SnapshotEnd,

@@ -54,8 +54,7 @@ fn check(table: &[(&str, String, &str)]) {
     assert!(changed.is_empty(), "{changed:#?}");
 }
 
-const REPORT: &str =
-    r#"{"release":"0.2.0","totalBytes":1,"logAtStart":{"term":5,"lastIndex":9},"recipientLostLog":false}"#;
+const REPORT: &str = r#"{"release":"0.2.0","totalBytes":1,"logAtStart":{"term":5,"lastIndex":9},"reportsVote":true,"recipientLostLog":false}"#;
 
 #[test]
 fn messages_of_raft() {
@@ -112,6 +111,7 @@ fn messages_of_the_store() {
         total_bytes: Some(1),
         log_at_start: Some(LogAtStart { term: 5, last_index: 9 }),
         state: None,
+        reports_vote: true,
         recipient_lost_log: false,
     };
     let check_request = HealthCheckRequest { membership_index: Some(4), low_space: space };
@@ -128,6 +128,7 @@ fn messages_of_the_store() {
         ("not logged", encoded(&ForwardOutcome::NotLogged), "01"),
         ("unknown", encoded(&ForwardOutcome::Unknown), "02"),
         ("undecodable", encoded(&ForwardOutcome::Undecodable), "03"),
+        ("last vote", encoded(&Some(vote())), "01050201"),
         ("read index", encoded(&Ok::<u64, ReadIndexError>(9)), "0009"),
         ("not leader", encoded(&Err::<u64, _>(ReadIndexError::NotLeader)), "0100"),
         ("no quorum", encoded(&Err::<u64, _>(ReadIndexError::NoQuorum("r".to_owned()))), "01010172"),

@@ -19,6 +19,8 @@ pub(crate) struct Introduction {
     /// Last checksum of all objects.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub state: Option<StateChecksum>,
+    /// It responds to [`Kind::LastVote`](crate::peer::Kind::LastVote).
+    pub reports_vote: bool,
     /// Only in a response: the recipient has lost log entries that it had acknowledged.
     pub recipient_lost_log: bool,
 }

@@ -31,7 +31,8 @@ use crate::peer::raft_messages::{AppendRequest, Message, TransferRequest, VoteRe
 use crate::peer::wire::{AppendRef, Forward, Hello, Welcome};
 use crate::peer::{Incarnation, Incoming, Introduction, Listener, MembershipRequest, Peers, Socket};
 use crate::raft_timer::RaftTimer;
-use crate::reads::LeaderReadIndex;
+use crate::read_index::LeaderReadIndex;
+use crate::wal::Wal;
 
 /// Capacity of the queue of responses.
 const RESPONSE_QUEUE_CAPACITY: usize = 1024;
@@ -41,6 +42,7 @@ const APPEND_QUEUE_CAPACITY: usize = 16;
 /// Components that handle the requests of peers.
 pub(crate) struct PeerServer {
     pub raft: Raft,
+    pub wal: Wal,
     pub peers: Arc<Peers>,
     pub batcher: Batcher,
     pub read_index: LeaderReadIndex,
@@ -305,7 +307,12 @@ impl PeerServer {
                 response(frame, &self.raft.handle_transfer_leader(request).await.map_err(text)?.to_sent())
             }
             Kind::Forward => response(frame, &self.batcher.submit(proposals(body)?).await),
-            Kind::ReadIndex => response(frame, &self.read_index.get().await),
+            Kind::ReadIndex => {
+                // Some releases send no vote.
+                let vote = if body.is_empty() { None } else { codec::decode(body).map_err(text)? };
+                response(frame, &self.read_index.get_for(from, vote).await)
+            }
+            Kind::LastVote => response(frame, &self.wal.vote()),
             Kind::Membership => match codec::decode(body).map_err(text)? {
                 MembershipRequest::Introduce { report } => response(frame, &self.introduce(from, &report)),
                 change => response(frame, &self.membership.change_as_leader(&change).await),

@@ -135,9 +135,14 @@ impl Wal {
         self.index.lock().bytes_on_disk()
     }
 
+    /// Returns the last vote. It is set before any other member learns of it.
+    pub(crate) fn vote(&self) -> Option<Vote> {
+        self.index.lock().vote
+    }
+
     /// Returns the term of the last vote.
     pub(crate) fn term(&self) -> u64 {
-        self.index.lock().vote.map_or(0, |vote| vote.leader_id.term)
+        self.vote().map_or(0, |vote| vote.leader_id.term)
     }
 
     /// Writes and syncs the remaining data and stops the writer; blocking.
@@ -216,7 +221,7 @@ impl RaftLogReader<Types> for Wal {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        Ok(self.index.lock().vote)
+        Ok(self.vote())
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::common::disk::Quota;
 use crate::common::net::MemNet;
 use crate::common::{Cluster, apply, create, delete, linearizable, noise, put, until, write};
-use store::{Rejection, UnknownReason, WatchEnd, WatchRequest, WriteError};
+use store::{Consistency, Rejection, UnknownReason, WatchEnd, WatchRequest, WriteError};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_disk_fails_stops_and_reports_the_reason() {
@@ -60,6 +60,57 @@ async fn a_leader_whose_disk_hangs_transfers_its_leadership() {
     cluster.gates[leader].set_closed(false);
     assert_eq!(linearizable(cluster.store(leader)).await.count("/k/"), 3);
     assert_ne!(next, leader as u64 + 1);
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reads_do_not_wait_for_the_disks_of_followers() {
+    for members in [3, 5] {
+        let mut cluster = Cluster::empty();
+        cluster.net = Some(MemNet::new());
+        cluster.gates = (0..members).map(|_| Arc::default()).collect();
+        // Followers whose disks hang acknowledge no heartbeats. That must not cause an election here.
+        cluster.timings.election_min = Duration::from_secs(60);
+        cluster.timings.election_max = Duration::from_secs(120);
+        let cluster = cluster.grown(members).await;
+        let leader = cluster.leader().await;
+        apply(cluster.store(leader), create("/k/1", "v")).await.expect("written");
+        for store in cluster.open_members() {
+            linearizable(store).await;
+        }
+        let followers = || (0..members).filter(|index| *index != leader);
+        followers().for_each(|index| cluster.gates[index].set_closed(true));
+        let store = cluster.store(leader).clone();
+        let waiting = tokio::spawn(async move { store.propose(create("/k/2", "v")).await });
+        until("the followers sync", async || {
+            followers().all(|index| cluster.gates[index].is_blocking()).then_some(())
+        })
+        .await;
+        for store in cluster.open_members() {
+            assert_eq!(linearizable(store).await.count("/k/"), 1);
+        }
+        followers().for_each(|index| cluster.gates[index].set_closed(false));
+        waiting.abort();
+        cluster.shutdown().await;
+    }
+}
+
+/// The readiness of a server depends on reads.
+#[tokio::test(flavor = "multi_thread")]
+async fn reads_fail_when_the_disks_of_a_quorum_keep_hanging() {
+    let mut cluster = Cluster::empty();
+    cluster.net = Some(MemNet::new());
+    cluster.gates = (0..3).map(|_| Arc::default()).collect();
+    let cluster = cluster.grown(3).await;
+    let leader = cluster.leader().await;
+    let set_closed = |is_closed| [1, 2].map(|n| cluster.gates[(leader + n) % 3].set_closed(is_closed));
+    set_closed(true);
+    let store = cluster.store(leader).clone();
+    let waiting = tokio::spawn(async move { store.propose(create("/k/1", "v")).await });
+    until("reads fail", async || cluster.store(leader).view(Consistency::Linearizable).await.err()).await;
+    set_closed(false);
+    waiting.abort();
+    linearizable(cluster.store(leader)).await;
     cluster.shutdown().await;
 }
 

@@ -13,17 +13,25 @@ use store::{Disk, DiskFile, DiskSpace, HostDisk};
 pub struct Gate {
     is_closed: Mutex<bool>,
     changed: Condvar,
+    waiting: AtomicU64,
 }
 
 impl Gate {
     pub fn set_closed(&self, is_closed: bool) {
         *self.is_closed.lock().expect("not poisoned") = is_closed;
+        self.waiting.store(0, Ordering::SeqCst);
         self.changed.notify_all();
+    }
+
+    /// Returns whether an fsync waits.
+    pub fn is_blocking(&self) -> bool {
+        self.waiting.load(Ordering::SeqCst) > 0
     }
 
     /// Blocks while the gate is closed.
     fn pass(&self) {
         let is_closed = self.is_closed.lock().expect("not poisoned");
+        self.waiting.fetch_add(u64::from(*is_closed), Ordering::SeqCst);
         drop(self.changed.wait_while(is_closed, |is_closed| *is_closed).expect("not poisoned"));
     }
 }

@@ -13,10 +13,11 @@ use arc_swap::ArcSwap;
 use super::collection::{Collection, DeliveryContext, STEP_DELIVERIES, collection_of};
 use super::event::{WatchEnd, WatchRequest};
 use super::memory::EventMemory;
+use super::shards::Shards;
 use super::watcher::{QueueLimits, Watcher};
 use crate::config::Limits;
 use crate::error::{Compacted, WatchError};
-use crate::locks::{Mutex, MutexGuard};
+use crate::locks::MutexGuard;
 use crate::metrics::{Metrics, WatchMetrics};
 use crate::object::Revision;
 use crate::sabotage::{self, Sabotage};
@@ -31,9 +32,12 @@ pub(crate) struct Hub {
     root: ArcSwap<Root>,
     /// Every change up to this revision was passed to its collection.
     routed: AtomicU64,
-    collections: Mutex<HashMap<String, Arc<Collection>>>,
-    watchers: Mutex<Watchers>,
-    /// Set while there is a reason in [`Watchers::isolated`]. Every read request checks it, without the lock.
+    /// By the hash of their name.
+    collections: Shards<Collections>,
+    /// By their ID.
+    watchers: Shards<Watchers>,
+    last_id: AtomicU64,
+    /// Set while there is a reason in [`Watchers::isolated`]. Every read request checks it, without a lock.
     is_isolated: AtomicBool,
     delivery: DeliveryContext,
     /// Maximum size of the events of all queues together, in bytes.
@@ -42,9 +46,11 @@ pub(crate) struct Hub {
     bytes_left: AtomicU64,
 }
 
+type Collections = HashMap<String, Arc<Collection>>;
+
+#[derive(Default)]
 struct Watchers {
     by_id: HashMap<u64, Arc<Watcher>>,
-    last_id: u64,
     closed: bool,
     /// Reason for the isolation of this member; `None` if it is not isolated.
     isolated: Option<&'static str>,
@@ -54,12 +60,12 @@ impl Hub {
     pub(crate) fn new(limits: &Limits, metrics: Arc<Metrics>) -> Arc<Hub> {
         let queue = QueueLimits { events: limits.watch_backlog, bytes: limits.watcher_bytes };
         let memory = EventMemory::new(metrics.watches.bytes.clone());
-        let watchers = Watchers { by_id: HashMap::new(), last_id: 0, closed: false, isolated: None };
         Arc::new(Hub {
             root: ArcSwap::default(),
             routed: AtomicU64::new(0),
-            collections: Mutex::default(),
-            watchers: Mutex::new(watchers),
+            collections: Shards::default(),
+            watchers: Shards::default(),
+            last_id: AtomicU64::new(0),
             is_isolated: AtomicBool::new(false),
             delivery: DeliveryContext { limits: queue, memory, metrics },
             max_bytes: limits.watchers_bytes,
@@ -82,20 +88,33 @@ impl Hub {
 
     /// Registers a watcher that ends when this member is isolated.
     pub(super) fn register(&self, request: WatchRequest) -> Result<Arc<Watcher>, WatchError> {
-        let watchers = self.watchers.lock();
+        let (id, watchers) = self.next_id();
         if let Some(reason) = watchers.isolated {
             return Err(WatchError::NoQuorum { reason: reason.to_owned() });
         }
-        Ok(self.add(watchers, request, false)?)
+        Ok(self.add(id, watchers, request, false)?)
     }
 
     /// Registers a watcher of the local state, which stays open without a quorum.
     pub(super) fn register_local(&self, request: WatchRequest) -> Result<Arc<Watcher>, Compacted> {
-        self.add(self.watchers.lock(), request, true)
+        let (id, watchers) = self.next_id();
+        self.add(id, watchers, request, true)
+    }
+
+    /// Returns the ID of a new watcher, and its shard.
+    fn next_id(&self) -> (u64, MutexGuard<'_, Watchers>) {
+        let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
+        (id, self.watchers.lock(id))
+    }
+
+    /// Returns the shard of the collection with this name.
+    fn collections(&self, name: &str) -> MutexGuard<'_, Collections> {
+        self.collections.lock(crc32fast::hash(name.as_bytes()).into())
     }
 
     fn add(
         &self,
+        id: u64,
         mut watchers: MutexGuard<'_, Watchers>,
         mut request: WatchRequest,
         is_local: bool,
@@ -107,13 +126,12 @@ impl Hub {
         if request.from < root.oldest_revision {
             return Err(root.compacted(request.from));
         }
-        watchers.last_id += 1;
-        let watcher = Arc::new(Watcher::new(watchers.last_id, request, is_local));
+        let watcher = Arc::new(Watcher::new(id, request, is_local));
         if watchers.closed {
             watcher.end(WatchEnd::Shutdown);
         }
         watchers.by_id.insert(watcher.id, watcher.clone());
-        self.metrics().open.set(watchers.by_id.len() as i64);
+        self.metrics().open.inc();
         Ok(watcher)
     }
 
@@ -121,8 +139,8 @@ impl Hub {
     /// from the history.
     pub(super) fn join(&self, watcher: &Arc<Watcher>) -> (Arc<Collection>, Arc<Root>) {
         let name = collection_of(&watcher.request.prefix);
-        // Held until the watcher is in the collection: changes that are passed on meanwhile wait for it.
-        let mut collections = self.collections.lock();
+        // Held until the watcher is in the collection, which is otherwise removed with its last watcher.
+        let mut collections = self.collections(name);
         let collection = match collections.get(name) {
             Some(collection) => collection.clone(),
             None => collections.entry(name.to_owned()).or_insert(Collection::new()).clone(),
@@ -133,12 +151,10 @@ impl Hub {
 
     /// Removes a watcher, in logarithmic time.
     pub(super) fn unregister(&self, watcher: &Watcher) {
-        let mut watchers = self.watchers.lock();
-        watchers.by_id.remove(&watcher.id);
-        self.metrics().open.set(watchers.by_id.len() as i64);
-        drop(watchers);
+        self.watchers.lock(watcher.id).by_id.remove(&watcher.id);
+        self.metrics().open.dec();
         let name = collection_of(&watcher.request.prefix);
-        let mut collections = self.collections.lock();
+        let mut collections = self.collections(name);
         if collections.get(name).is_some_and(|collection| collection.leave(watcher)) {
             collections.remove(name);
         }
@@ -190,7 +206,8 @@ impl Hub {
         self.root.store(root.clone());
         if root.oldest_revision > routed {
             // The history does not reach back to the last change that was passed on.
-            let collections: Vec<_> = self.collections.lock().values().cloned().collect();
+            let mut collections = Vec::new();
+            self.collections.each().for_each(|shard| collections.extend(shard.values().cloned()));
             collections.iter().for_each(|collection| collection.lose_after(routed));
             self.routed.store(root.oldest_revision, Ordering::Release);
         }
@@ -202,16 +219,17 @@ impl Hub {
     pub(super) fn route(&self, root: &Root, first: usize, to_deliver: &mut Vec<Arc<Collection>>) -> usize {
         let mut next = first;
         let mut revision = self.routed.load(Ordering::Acquire);
-        let collections = self.collections.lock();
+        // A watcher that joins after a lookup reads these changes from the history: the state is set already.
+        let all = self.collections("").get("").cloned();
         while let Some(change) = root.history.get(next) {
             if next - first >= CHUNK_CHANGES && change.revision > revision {
                 break;
             }
             revision = change.revision;
             next += 1;
-            let own = collection_of(&change.object.key);
-            let all = collections.get("").filter(|_| !own.is_empty());
-            for collection in collections.get(own).into_iter().chain(all) {
+            let name = collection_of(&change.object.key);
+            let own = self.collections(name).get(name).filter(|_| !name.is_empty()).cloned();
+            for collection in own.iter().chain(&all) {
                 if collection.add(revision) {
                     to_deliver.push(collection.clone());
                 }
@@ -238,7 +256,8 @@ impl Hub {
 
     /// Drops the largest queues until the remaining events take half of the allowed memory.
     fn drop_longest_queues(&self) {
-        let watchers: Vec<Arc<Watcher>> = self.watchers.lock().by_id.values().cloned().collect();
+        let mut watchers = Vec::new();
+        self.watchers.each().for_each(|shard| watchers.extend(shard.by_id.values().cloned()));
         let mut queues: Vec<(u64, Arc<Watcher>)> =
             watchers.into_iter().map(|watcher| (watcher.queued_bytes(), watcher)).collect();
         queues.sort_by_key(|(bytes, watcher)| (std::cmp::Reverse(*bytes), watcher.id));
@@ -272,14 +291,18 @@ impl Hub {
 
     /// Returns the watchers that have to end.
     fn set_isolated(&self, reason: Option<&'static str>) -> Vec<Arc<Watcher>> {
-        let mut watchers = self.watchers.lock();
-        if watchers.isolated == reason || sabotage::is(Sabotage::WatchSilent) {
-            return Vec::new();
+        let mut to_end = Vec::new();
+        if self.isolated() == reason || sabotage::is(Sabotage::WatchSilent) {
+            return to_end;
         }
-        watchers.isolated = reason;
+        for mut shard in self.watchers.each() {
+            shard.isolated = reason;
+            to_end.extend(
+                shard.by_id.values().filter(|watcher| reason.is_some() && !watcher.is_local).cloned(),
+            );
+        }
         self.is_isolated.store(reason.is_some(), Ordering::Release);
-        let all = watchers.by_id.values();
-        all.filter(|watcher| reason.is_some() && !watcher.is_local).cloned().collect()
+        to_end
     }
 
     /// Returns why this member is isolated; `None` if it is not.
@@ -287,13 +310,14 @@ impl Hub {
         if !self.is_isolated.load(Ordering::Acquire) {
             return None;
         }
-        self.watchers.lock().isolated
+        self.watchers.lock(0).isolated
     }
 
     /// Ends every watch.
     pub(crate) fn close(&self) {
-        let mut watchers = self.watchers.lock();
-        watchers.closed = true;
-        watchers.by_id.values().for_each(|watcher| watcher.end(WatchEnd::Shutdown));
+        for mut shard in self.watchers.each() {
+            shard.closed = true;
+            shard.by_id.values().for_each(|watcher| watcher.end(WatchEnd::Shutdown));
+        }
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! `event.rs` has requests and events; `memory.rs` counts the memory of events; `watcher.rs` is one watcher with its
 //! bounded queue; `index.rs` finds watchers by prefix and field; `collection.rs` delivers the changes of one kind to
-//! its watchers; `hub.rs` passes each change to its collection; `stream.rs` is what the client of a watch polls: first
-//! the history, then the queue.
+//! its watchers; `hub.rs` passes each change to its collection; `shards.rs` splits its locks; `stream.rs` is what the
+//! client of a watch polls: first the history, then the queue.
 
 #[cfg(test)]
 mod benchmarks;
@@ -12,6 +12,7 @@ mod event;
 mod hub;
 mod index;
 mod memory;
+mod shards;
 mod stream;
 #[cfg(test)]
 mod tests;

@@ -43,29 +43,30 @@ impl View {
         prefix: &'a str,
         start_after: Option<&'a str>,
     ) -> impl Iterator<Item = Arc<Object>> + 'a {
-        self.objects
-            .range::<_, str>((lower_bound(prefix, start_after), Bound::Unbounded))
-            .take_while(move |(key, _)| key.starts_with(prefix))
-            .map(|(_, object)| object.clone())
+        self.entries(prefix, lower_bound(prefix, start_after)).cloned()
     }
 
     /// Returns the number of objects whose key starts with `prefix`.
     #[must_use]
     pub fn count(&self, prefix: &str) -> usize {
-        if prefix.is_empty() { self.objects.len() } else { self.count_from(prefix, Bound::Included(prefix)) }
+        if prefix.is_empty() {
+            self.objects.len()
+        } else {
+            self.entries(prefix, Bound::Included(prefix)).count()
+        }
     }
 
     /// Returns the number of objects that [`View::range`] returns after `start_after`.
     #[must_use]
     pub fn count_after(&self, prefix: &str, start_after: &str) -> usize {
-        self.count_from(prefix, lower_bound(prefix, Some(start_after)))
+        self.entries(prefix, lower_bound(prefix, Some(start_after))).count()
     }
 
-    /// Counts entries of the map without reading their keys.
-    fn count_from(&self, prefix: &str, from: Bound<&str>) -> usize {
+    /// Returns the objects from a key to the end of a prefix, without reading their keys: each would be a cache miss.
+    fn entries(&self, prefix: &str, from: Bound<&str>) -> impl Iterator<Item = &Arc<Object>> + use<'_> {
         let end = end_of_prefix(prefix);
         let to = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        self.objects.range::<_, str>((from, to)).count()
+        self.objects.range::<_, str>((from, to)).map(|(_, object)| object)
     }
 }
 
@@ -98,6 +99,40 @@ mod tests {
     use super::*;
     use crate::object::{Head, Pairs};
 
+    fn view_of<'a>(keys: impl IntoIterator<Item = &'a str>) -> View {
+        let object = |key: &str| {
+            let head = Head { key: Arc::from(key), revision: 1, create_revision: 1, expires_ms: None };
+            let pairs = Pairs::default();
+            Object { head, value: Bytes::new().into(), labels: pairs.clone(), fields: pairs, splice: None }
+        };
+        View {
+            revision: 1,
+            objects: keys.into_iter().map(|key| (Arc::from(key), Arc::new(object(key)))).collect(),
+        }
+    }
+
+    /// Empty and short ranges begin and end at every position of the tree's nodes, also after deletions.
+    #[test]
+    fn ranges_of_a_deep_tree_end_with_their_prefix() {
+        let mut keys: Vec<String> = (0..6000).map(|n| format!("/{:04}/{}", n / 3 * 2, n % 3)).collect();
+        let mut view = view_of(keys.iter().map(String::as_str));
+        for keep_one_in in [1, 2, 7] {
+            let mut position = 0;
+            keys.retain(|key| {
+                position += 1;
+                position % keep_one_in == 0 || view.objects.remove(key.as_str()).is_none()
+            });
+            for prefix in (0..4001).map(|n| format!("/{n:04}/")).chain((0..41).map(|n| format!("/{n:02}"))) {
+                for after in ["", &format!("{prefix}0"), &format!("{prefix}9"), "/2000/1"] {
+                    let first = keys.partition_point(|key| *key < prefix || key.as_str() <= after);
+                    let expected = keys[first..].iter().take_while(|key| key.starts_with(&prefix)).cloned();
+                    let found = view.range(&prefix, Some(after)).map(|object| object.key.to_string());
+                    assert!(found.eq(expected), "{prefix} after {after:?}, {} keys", keys.len());
+                }
+            }
+        }
+    }
+
     #[test]
     fn the_end_of_a_prefix_is_the_next_string_without_it() {
         let table = [
@@ -113,20 +148,18 @@ mod tests {
     }
 
     #[test]
-    fn count_equals_the_length_of_the_range() {
+    fn ranges_and_counts_have_the_keys_with_the_prefix() {
         let keys = ["/a", "/b/", "/b/1", "/b/2", "/b/2/x", "/b/3", "/b0", "/c"];
-        let object = |key: &str| {
-            let head = Head { key: Arc::from(key), revision: 1, create_revision: 1, expires_ms: None };
-            let pairs = Pairs::default();
-            Object { head, value: Bytes::new().into(), labels: pairs.clone(), fields: pairs, splice: None }
-        };
-        let objects = keys.iter().map(|key| (Arc::from(*key), Arc::new(object(key)))).collect();
-        let view = View { revision: 1, objects };
+        let view = view_of(keys);
         for prefix in ["", "/", "/b", "/b/", "/b/2", "/c", "/d"] {
             assert_eq!(view.count(prefix), view.range(prefix, None).count(), "{prefix}");
             for after in keys.iter().chain(&["", "/b/0", "/b/9", "/z"]) {
-                let range = view.range(prefix, Some(after)).count();
-                assert_eq!(view.count_after(prefix, after), range, "{prefix} {after}");
+                let expected: Vec<_> =
+                    keys.into_iter().filter(|key| key.starts_with(prefix) && key > after).collect();
+                let range: Vec<_> =
+                    view.range(prefix, Some(after)).map(|object| object.key.to_string()).collect();
+                assert_eq!(range, expected, "{prefix} {after}");
+                assert_eq!(view.count_after(prefix, after), expected.len(), "{prefix} {after}");
             }
         }
     }

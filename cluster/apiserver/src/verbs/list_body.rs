@@ -145,9 +145,9 @@ impl ListItems {
                     match writer {
                         ItemEncoding::Converted(converter) => converter.write(&object.bytes()?, buffer)?,
                         ItemEncoding::Json { omitted: Some(omitted) } => {
-                            write_without(&object.bytes()?, omitted, buffer)
+                            object.with_bytes(|json| write_without(json, omitted, buffer))?
                         }
-                        _ => buffer.extend_from_slice(&object.bytes()?),
+                        _ => object.with_bytes(|json| buffer.extend_from_slice(json))?,
                     }
                 }
                 (None, _) if self.ended => return Ok(false),

@@ -48,6 +48,15 @@ impl Object {
         }
     }
 
+    /// See [`store::Value::with_bytes`].
+    pub fn with_bytes(&self, f: impl FnOnce(&[u8])) -> Result<(), DecryptError> {
+        match &self.vault {
+            None => self.stored.value.with_bytes(f),
+            Some(vault) => f(&vault.open(&self.stored)?),
+        }
+        Ok(())
+    }
+
     /// See [`store::Value::prefetch`].
     pub fn prefetch(&self) {
         self.stored.value.prefetch();

@@ -75,6 +75,14 @@ impl Value {
         })
     }
 
+    /// Like [`Value::bytes`], for a short use such as a copy: it saves the reference count of the bytes.
+    pub fn with_bytes<T>(&self, f: impl FnOnce(&[u8]) -> T) -> T {
+        if let Location::Memory(bytes) = &*self.location.lock() {
+            return f(bytes);
+        }
+        f(&self.bytes())
+    }
+
     pub(crate) fn read(&self) -> io::Result<Bytes> {
         let range = match &*self.location.lock() {
             Location::Memory(bytes) => return Ok(bytes.clone()),

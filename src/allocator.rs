@@ -7,6 +7,7 @@ use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
 use std::ffi::c_void;
 use std::ptr::{self, null_mut};
+use std::time::{Duration, Instant};
 
 use mimalloc::MiMalloc;
 
@@ -18,6 +19,8 @@ const CLASSES: usize = 64;
 const MAX_BLOCKS: u16 = 256;
 /// Maximum bytes of the cached blocks of one size: about 2 MB for each thread.
 const MAX_BYTES: usize = 32 << 10;
+/// Shortest time between two calls of [`release_unused`] on a thread that have an effect.
+const RELEASE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub struct Allocator;
 
@@ -27,6 +30,7 @@ unsafe extern "C" {
     safe fn mi_malloc(size: usize) -> *mut c_void;
     safe fn mi_zalloc(size: usize) -> *mut c_void;
     fn mi_realloc(block: *mut c_void, size: usize) -> *mut c_void;
+    safe fn mi_collect(force: bool);
 }
 
 /// Linked lists of free blocks by size. The first bytes of a block point to the next one.
@@ -39,6 +43,18 @@ thread_local! {
     static FREE: FreeLists = const {
         FreeLists { heads: [const { Cell::new(null_mut()) }; CLASSES], lengths: [const { Cell::new(0) }; CLASSES] }
     };
+    static LAST_RELEASE: Cell<Option<Instant>> = const { Cell::new(None) };
+}
+
+/// Empties the cache of this thread, and returns its free pages to the kernel. For threads that are about to sleep: mimalloc
+/// does that only after thousands of allocations, so an idle server would keep the memory of its last burst of requests.
+pub fn release_unused() {
+    let now = Instant::now();
+    if LAST_RELEASE.get().is_none_or(|last| now - last >= RELEASE_INTERVAL) {
+        LAST_RELEASE.set(Some(now));
+        FREE.with(FreeLists::clear);
+        mi_collect(false);
+    }
 }
 
 impl FreeLists {
@@ -66,16 +82,20 @@ impl FreeLists {
         }
         has_room
     }
-}
 
-impl Drop for FreeLists {
-    fn drop(&mut self) {
+    fn clear(&self) {
         for class in 0..CLASSES {
             while let Some(block) = self.pop(class) {
                 // SAFETY: mimalloc has allocated all blocks of the class with this layout.
                 unsafe { MiMalloc.dealloc(block, layout_of(class)) };
             }
         }
+    }
+}
+
+impl Drop for FreeLists {
+    fn drop(&mut self) {
+        self.clear();
     }
 }
 
@@ -158,6 +178,21 @@ mod tests {
         drop((first, second));
         let reused = [97, 100].map(Vec::<u8>::with_capacity);
         assert_eq!(reused.each_ref().map(Vec::as_ptr), addresses);
+    }
+
+    #[test]
+    fn an_idle_thread_empties_its_cache_once_in_an_interval() {
+        let cached_after_release = || {
+            drop(std::hint::black_box(Vec::<u8>::with_capacity(STEP)));
+            release_unused();
+            FREE.with(|free| free.lengths[0].get())
+        };
+        assert_eq!(cached_after_release(), 0);
+        // Independent of the time that this test takes.
+        LAST_RELEASE.set(Some(Instant::now() + Duration::from_hours(1)));
+        assert_eq!(cached_after_release(), 1);
+        LAST_RELEASE.set(Instant::now().checked_sub(RELEASE_INTERVAL));
+        assert_eq!(cached_after_release(), 0);
     }
 
     #[test]

@@ -18,6 +18,7 @@
 //! | `measure.rs` | percentiles, CPU time and memory |
 
 #[path = "../../src/allocator.rs"]
+#[allow(dead_code, reason = "only servers and agents release unused memory")]
 mod allocator;
 mod api;
 mod cluster;

@@ -72,7 +72,6 @@ pub fn run(options: &Options) -> Result<()> {
 async fn purge_free_memory() {
     unsafe extern "C" {
         fn mi_option_set(option: std::ffi::c_int, value: std::ffi::c_long);
-        fn mi_collect(force: bool);
     }
     /// `mi_option_purge_delay`, in milliseconds.
     const PURGE_DELAY: std::ffi::c_int = 15;
@@ -80,8 +79,7 @@ async fn purge_free_memory() {
     unsafe { mi_option_set(PURGE_DELAY, 100) };
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        // SAFETY: same allocator; it only returns memory that has been free for the purge delay.
-        unsafe { mi_collect(false) };
+        crate::allocator::release_unused();
     }
 }
 

@@ -60,7 +60,10 @@ pub fn run(settings: &Settings, ready: &CancellationToken) -> Result<()> {
     let control = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let stop = control.block_on(async { crate::signals::cancel_on_termination() })?;
     loop {
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .on_thread_park(crate::allocator::release_unused)
+            .enable_all()
+            .build()?;
         let result = runtime.block_on(serve(settings, ready, &stop));
         // Ends all tasks of the failed server before it restarts.
         runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);

@@ -136,7 +136,7 @@ impl Default for Limits {
             key_bytes: 2048,
             total_bytes: 8 << 30,
             objects_in_memory: 1 << 30,
-            history_in_memory: 4 << 20,
+            history_in_memory: 1 << 20,
             vital: &[],
             proposals_waiting: 16_384,
             watch_backlog: 16_384,

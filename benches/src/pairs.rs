@@ -9,7 +9,7 @@ use anyhow::Result;
 use crate::api::loops::{self, Measurement, Work};
 use crate::api::objects::make_namespace;
 use crate::control_plane::ControlPlane;
-use crate::measure::{anonymous, median, resident};
+use crate::measure::{anonymous, median, proportional, resident};
 
 const SERVERS: usize = 3;
 
@@ -46,6 +46,7 @@ pub async fn run(args: Args) -> Result<()> {
     compare(&args, &planes, "list of 5,000", Work::List).await?;
     compare(&args, &planes, "read-modify-write", Work::Update).await?;
     compare_memory(&planes, "resident memory", resident)?;
+    compare_memory(&planes, "shared pages counted once (PSS)", proportional)?;
     compare_memory(&planes, "without pages of files", anonymous)?;
     compare(&args, &planes, "create", Work::Create).await
 }

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
+use openraft::type_config::TypeConfigExt as _;
+use openraft::type_config::alias::InstantOf;
 use openraft::{ChangeMembers, Instant as _};
 use tokio::sync::{Mutex, MutexGuard, watch};
 use tokio::time::Instant;
@@ -59,6 +61,11 @@ pub(crate) fn list(metrics: &Metrics, me: MemberId) -> Vec<Member> {
 /// Returns the time since a member last responded to this one, which leads.
 fn since_response(metrics: &Metrics, id: &MemberId) -> Option<Duration> {
     metrics.heartbeat.as_ref()?.get(id).copied().flatten().map(|at| at.elapsed())
+}
+
+/// Returns whether a member has responded to a request after `time`. Reads no clock, so that the result is repeatable.
+fn responded_after(metrics: &Metrics, id: MemberId, time: InstantOf<Types>) -> bool {
+    metrics.heartbeat.as_ref().and_then(|all| *all.get(&id)?).is_some_and(|at| *at > time)
 }
 
 /// Membership changes.
@@ -250,12 +257,9 @@ impl MembershipManager {
         members: &BTreeSet<MemberId>,
         enough: impl Fn(&BTreeSet<MemberId>) -> bool + Send + Sync,
     ) -> BTreeSet<MemberId> {
-        let started = Instant::now();
-        let me = self.peers.me();
+        let (started, me) = (Types::now(), self.peers.me());
         // Earlier responses do not count: a member may have died since.
-        let responded = |metrics: &Metrics, id| {
-            id == me || since_response(metrics, &id).is_some_and(|elapsed| elapsed < started.elapsed())
-        };
+        let responded = |metrics: &Metrics, id| id == me || responded_after(metrics, id, started);
         let unresponsive = |metrics: &Metrics| -> BTreeSet<MemberId> {
             members.iter().copied().filter(|id| !responded(metrics, *id)).collect()
         };
@@ -490,5 +494,20 @@ enum StepError {
 impl From<MembershipError> for StepError {
     fn from(error: MembershipError) -> Self {
         StepError::Failed(error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_response_just_before_a_check_does_not_count() {
+        let (started, moment) = (Types::now(), Duration::from_nanos(1));
+        let responses = [Some(started - moment), Some(started), Some(started + moment), None];
+        let mut metrics = Metrics::new_initial(9);
+        metrics.heartbeat = Some((1..).zip(responses.map(|at| at.map(Into::into))).collect());
+        let responded = [1, 2, 3, 4, 5].map(|id| responded_after(&metrics, id, started));
+        assert_eq!(responded, [false, false, true, false, false]);
     }
 }

@@ -76,6 +76,7 @@ impl Value {
     }
 
     /// Like [`Value::bytes`], for a short use such as a copy: it saves the reference count of the bytes.
+    /// The value is locked while `f` runs, so `f` must not read it.
     pub fn with_bytes<T>(&self, f: impl FnOnce(&[u8]) -> T) -> T {
         if let Location::Memory(bytes) = &*self.location.lock() {
             return f(bytes);

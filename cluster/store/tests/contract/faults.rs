@@ -38,13 +38,18 @@ async fn a_leader_whose_disk_fails_stops_and_reports_the_reason() {
     cluster.shutdown().await;
 }
 
+/// Returns an empty cluster in which the disks of this many members can be made to hang.
+fn with_gates(members: usize) -> Cluster {
+    let mut cluster = Cluster::empty();
+    cluster.net = Some(MemNet::new());
+    cluster.gates = (0..members).map(|_| Arc::default()).collect();
+    cluster
+}
+
 /// The other members are a quorum: writes would continue, and wait for the leader's disk in its memory.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_disk_hangs_transfers_its_leadership() {
-    let mut cluster = Cluster::empty();
-    cluster.net = Some(MemNet::new());
-    cluster.gates = (0..3).map(|_| Arc::default()).collect();
-    let cluster = cluster.grown(3).await;
+    let cluster = with_gates(3).grown(3).await;
     let leader = cluster.leader().await;
     let other = (leader + 1) % 3;
     apply(cluster.store(other), create("/k/1", "v")).await.expect("written");
@@ -66,9 +71,7 @@ async fn a_leader_whose_disk_hangs_transfers_its_leadership() {
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_do_not_wait_for_the_disks_of_followers() {
     for members in [3, 5] {
-        let mut cluster = Cluster::empty();
-        cluster.net = Some(MemNet::new());
-        cluster.gates = (0..members).map(|_| Arc::default()).collect();
+        let mut cluster = with_gates(members);
         // Followers whose disks hang acknowledge no heartbeats. That must not cause an election here.
         cluster.timings.election_min = Duration::from_secs(60);
         cluster.timings.election_max = Duration::from_secs(120);
@@ -98,10 +101,7 @@ async fn reads_do_not_wait_for_the_disks_of_followers() {
 /// The readiness of a server depends on reads.
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_fail_when_the_disks_of_a_quorum_keep_hanging() {
-    let mut cluster = Cluster::empty();
-    cluster.net = Some(MemNet::new());
-    cluster.gates = (0..3).map(|_| Arc::default()).collect();
-    let cluster = cluster.grown(3).await;
+    let cluster = with_gates(3).grown(3).await;
     let leader = cluster.leader().await;
     let set_closed = |is_closed| [1, 2].map(|n| cluster.gates[(leader + n) % 3].set_closed(is_closed));
     set_closed(true);

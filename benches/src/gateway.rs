@@ -4,12 +4,13 @@
 
 use std::net::{Ipv4Addr, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::json;
 
+use crate::control_plane::{Process, terminate};
 use crate::measure::{cpu_seconds, median, resident};
 
 const BACKEND_PORT: u16 = 21_000;
@@ -40,16 +41,6 @@ pub struct Args {
     connections: u32,
 }
 
-/// Killed when it is dropped.
-struct Server(Child);
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        _ = self.0.kill();
-        _ = self.0.wait();
-    }
-}
-
 pub fn run(args: &Args) -> Result<()> {
     let program = crate::node::program(args.program.clone())?;
     let dir = tempfile::tempdir()?;
@@ -62,7 +53,7 @@ pub fn run(args: &Args) -> Result<()> {
     let (nginx, haproxy) = (Path::new("/usr/sbin/nginx"), Path::new("/usr/sbin/haproxy"));
     let _backend = start(nginx, "-p . -e stderr -c backend.conf", BACKEND_PORT)?;
     let own = format!("gateway --routes routes.json --threads 1 --access-log false --bind-address {address}");
-    let servers = [
+    let mut servers = [
         start(&program, &own, PROXIES[0].1)?,
         start(nginx, "-p . -e stderr -c nginx.conf", PROXIES[1].1)?,
         start(haproxy, "-db -f haproxy.conf", PROXIES[2].1)?,
@@ -75,7 +66,7 @@ pub fn run(args: &Args) -> Result<()> {
         for index in (0..PROXIES.len()).cycle().take(PROXIES.len() * args.rounds) {
             let (scheme, port) =
                 (if has_tls { "https" } else { "http" }, PROXIES[index].1 + u16::from(has_tls));
-            let pids = [servers[index].0.id()];
+            let pids = [servers[index].id()];
             let before = cpu_seconds(&pids)?;
             let requests = wrk(args, &format!("{scheme}://{address}:{port}/{path}"), keeps_connections)?;
             results[index]
@@ -83,24 +74,21 @@ pub fn run(args: &Args) -> Result<()> {
         }
         for (((name, _), results), server) in PROXIES.iter().zip(results).zip(&servers) {
             let (rate, per_cpu) = (median(results.iter().map(|r| r.0)), median(results.iter().map(|r| r.1)));
-            let megabytes = resident(server.0.id())? as f64 / 1e6;
+            let megabytes = resident(server.id())? as f64 / 1e6;
             println!("| {workload} | {name} | {rate:.0} | {per_cpu:.0} | {megabytes:.0} MB |");
         }
     }
+    terminate(&mut servers);
     Ok(())
 }
 
-fn start(program: &Path, arguments: &str, dir: &Path, address: (Ipv4Addr, u16)) -> Result<Server> {
+fn start(program: &Path, arguments: &str, dir: &Path, address: (Ipv4Addr, u16)) -> Result<Process> {
     let child =
         Command::new(program).args(arguments.split(' ')).current_dir(dir).stdout(Stdio::null()).spawn();
     let hint = || format!("start {} (apt-get install nginx-light haproxy wrk)", program.display());
-    let (mut server, deadline) = (Server(child.with_context(hint)?), Instant::now() + START_TIMEOUT);
+    let (mut server, deadline) = (Process::from(child.with_context(hint)?), Instant::now() + START_TIMEOUT);
     while TcpStream::connect(address).is_err() {
-        ensure!(
-            server.0.try_wait()?.is_none() && Instant::now() < deadline,
-            "{} does not listen",
-            program.display()
-        );
+        ensure!(server.is_running() && Instant::now() < deadline, "{} does not listen", program.display());
         std::thread::sleep(Duration::from_millis(10));
     }
     Ok(server)

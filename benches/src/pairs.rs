@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
+use crate::api::Protocol;
 use crate::api::loops::{self, Measurement, Work};
 use crate::api::objects::make_namespace;
 use crate::control_plane::ControlPlane;
@@ -30,6 +31,8 @@ pub struct Args {
     /// Number of clients, except for lists.
     #[arg(long, default_value_t = 64)]
     clients: usize,
+    #[command(flatten)]
+    protocol: Protocol,
 }
 
 pub async fn run(args: Args) -> Result<()> {
@@ -67,7 +70,8 @@ async fn compare(args: &Args, planes: &[ControlPlane; 2], name: &str, work: Work
     }
     let measure = async |plane: &ControlPlane| {
         let time = Duration::from_secs(args.seconds);
-        loops::measure(&plane.target, &plane.pids(), work, work.clients(args.clients), time).await
+        let target = args.protocol.apply(&plane.target);
+        loops::measure(&target, &plane.pids(), work, work.clients(args.clients), time).await
     };
     let mut pairs = Vec::new();
     for _ in 0..args.pairs {

@@ -6,13 +6,16 @@ use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, USER_AGENT};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper_util::rt::TokioIo;
+use hyper::client::conn::{http1, http2};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
 use super::target::Target;
+
+pub const JSON: &str = "application/json";
+pub const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 
 /// Opens a TLS connection to a server of the target.
 pub async fn connect_tls(target: &Target, server: &str) -> Result<TlsStream<TcpStream>> {
@@ -24,9 +27,14 @@ pub async fn connect_tls(target: &Target, server: &str) -> Result<TlsStream<TcpS
 }
 
 pub struct ApiClient {
-    sender: SendRequest<Full<Bytes>>,
+    sender: Sender,
     target: Target,
     server: String,
+}
+
+enum Sender {
+    Http1(http1::SendRequest<Full<Bytes>>),
+    Http2(http2::SendRequest<Full<Bytes>>),
 }
 
 impl ApiClient {
@@ -37,41 +45,69 @@ impl ApiClient {
 
     async fn connect_to(target: &Target, server: String) -> Result<ApiClient> {
         let stream = connect_tls(target, &server).await?;
-        let (sender, connection) = handshake(TokioIo::new(stream)).await?;
         // Errors of the connection are reported by the next request.
-        tokio::spawn(async move { drop(connection.await) });
+        let sender = if stream.get_ref().1.alpn_protocol() == Some(b"h2") {
+            let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
+            tokio::spawn(async move { drop(connection.await) });
+            Sender::Http2(sender)
+        } else {
+            let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+            tokio::spawn(async move { drop(connection.await) });
+            Sender::Http1(sender)
+        };
         Ok(ApiClient { sender, target: target.clone(), server })
+    }
+
+    /// Returns the usual Content-Type of a request, and the Accept header of the target.
+    fn media_types(&self, method: &Method) -> [&'static str; 2] {
+        let is_patch = method == Method::PATCH;
+        [if is_patch { "application/strategic-merge-patch+json" } else { JSON }, self.target.accept]
     }
 
     /// Sends a request and returns the response as a stream.
     pub async fn open(&mut self, method: Method, path: &str, body: Bytes) -> Result<Response<Incoming>> {
-        let is_patch = method == Method::PATCH;
-        let mut request = Request::builder()
-            .method(method)
-            .uri(path)
-            .header(HOST, self.server.as_str())
-            .header(USER_AGENT, "trireme-benches/1")
-            .header(ACCEPT, self.target.accept);
+        let types = self.media_types(&method);
+        self.open_as(method, path, types, body).await
+    }
+
+    /// As [`ApiClient::open`], with the given Content-Type and Accept headers.
+    pub async fn open_as(
+        &mut self,
+        method: Method,
+        path: &str,
+        [content_type, accept]: [&'static str; 2],
+        body: Bytes,
+    ) -> Result<Response<Incoming>> {
+        let mut request =
+            Request::builder().method(method).header(USER_AGENT, "trireme-benches/1").header(ACCEPT, accept);
         if let Some(token) = &self.target.token {
             request = request.header(AUTHORIZATION, format!("Bearer {token}"));
         }
         if !body.is_empty() {
-            let content_type =
-                if is_patch { "application/strategic-merge-patch+json" } else { "application/json" };
             request = request.header(CONTENT_TYPE, content_type);
         }
-        if self.sender.ready().await.is_err() {
+        let ready = match &mut self.sender {
+            Sender::Http1(sender) => sender.ready().await,
+            Sender::Http2(sender) => sender.ready().await,
+        };
+        if ready.is_err() {
             // The server has closed the idle connection. The request was not sent yet.
             *self = ApiClient::connect_to(&self.target, self.server.clone()).await?;
         }
-        Ok(self.sender.send_request(request.body(Full::new(body))?).await?)
+        let (server, body) = (self.server.as_str(), Full::new(body));
+        Ok(match &mut self.sender {
+            Sender::Http1(sender) => {
+                sender.send_request(request.uri(path).header(HOST, server).body(body)?).await?
+            }
+            Sender::Http2(sender) => {
+                sender.send_request(request.uri(format!("https://{server}{path}")).body(body)?).await?
+            }
+        })
     }
 
     /// Sends a request and reads the whole response.
     pub async fn request(&mut self, method: Method, path: &str, body: Bytes) -> Result<(StatusCode, Bytes)> {
-        let answer = self.open(method, path, body).await?;
-        let code = answer.status();
-        Ok((code, answer.into_body().collect().await?.to_bytes()))
+        read(self.open(method, path, body).await?).await
     }
 
     /// As [`ApiClient::request`], but fails on an error status that is not in `allowed`.
@@ -82,10 +118,28 @@ impl ApiClient {
         body: Bytes,
         allowed: &[u16],
     ) -> Result<Bytes> {
-        let (code, answer) = self.request(method.clone(), path, body).await?;
+        let types = self.media_types(&method);
+        self.expect_as(method, path, types, body, allowed).await
+    }
+
+    /// As [`ApiClient::expect`], with the given Content-Type and Accept headers.
+    pub async fn expect_as(
+        &mut self,
+        method: Method,
+        path: &str,
+        types: [&'static str; 2],
+        body: Bytes,
+        allowed: &[u16],
+    ) -> Result<Bytes> {
+        let (code, answer) = read(self.open_as(method.clone(), path, types, body).await?).await?;
         if !code.is_success() && !allowed.contains(&code.as_u16()) {
             bail!("{method} {path}: {code} {}", String::from_utf8_lossy(&answer));
         }
         Ok(answer)
     }
+}
+
+/// Reads a whole response.
+pub async fn read(response: Response<Incoming>) -> Result<(StatusCode, Bytes)> {
+    Ok((response.status(), response.into_body().collect().await?.to_bytes()))
 }

@@ -11,15 +11,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use bytes::Bytes;
 use http::Method;
 use rand::RngExt;
-use serde_json::{Value, json};
 
 use super::Bench;
+use super::account::account;
 use super::client::ApiClient;
-use super::objects::{NAMESPACE, config_map, config_maps, fill};
+use super::objects::{config_map, config_maps, fill};
 use super::target::Target;
 use crate::measure::{Latencies, median};
 
@@ -46,9 +46,9 @@ pub async fn run(bench: &Bench) -> Result<()> {
     fill(&bench.target, config_maps(), LISTED, |n| config_map(&format!("f-{n}"), "flood", "0")).await?;
     let mut peers = Vec::new();
     for n in 0..PEERS {
-        peers.push(account(&bench.target, &format!("peer-{n}")).await?);
+        peers.push(account(&bench.target, &format!("peer-{n}"), "edit").await?);
     }
-    let flooder = account(&bench.target, "flood").await?;
+    let flooder = account(&bench.target, "flood", "edit").await?;
     let time = bench.time() / 2;
     for flood in [Flood::Creates, Flood::Lists] {
         let mut times = <[[Vec<[f64; 2]>; 2]; 2]>::default();
@@ -111,38 +111,6 @@ impl Drop for BackgroundLoad {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
-}
-
-/// Creates a service account with the role `edit` in the namespace. Returns the target with its token.
-async fn account(target: &Target, name: &str) -> Result<Target> {
-    let mut admin = ApiClient::connect(target, 0).await?;
-    let accounts = format!("/api/v1/namespaces/{NAMESPACE}/serviceaccounts");
-    let object = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": name}});
-    admin.expect(Method::POST, &accounts, object.to_string().into(), &[409]).await?;
-    let group = "rbac.authorization.k8s.io";
-    let binding = json!({
-        "apiVersion": format!("{group}/v1"), "kind": "RoleBinding", "metadata": {"name": name},
-        "roleRef": {"apiGroup": group, "kind": "ClusterRole", "name": "edit"},
-        "subjects": [{"kind": "ServiceAccount", "name": name, "namespace": NAMESPACE}],
-    });
-    let bindings = format!("/apis/{group}/v1/namespaces/{NAMESPACE}/rolebindings");
-    admin.expect(Method::POST, &bindings, binding.to_string().into(), &[409]).await?;
-    let request = json!({
-        "apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {"expirationSeconds": 3600},
-    });
-    let path = format!("{accounts}/{name}/token");
-    let answer = admin.expect(Method::POST, &path, request.to_string().into(), &[]).await?;
-    let answer: Value = serde_json::from_slice(&answer).context("`flood` does not support --protobuf")?;
-    let token = answer["status"]["token"].as_str().context("TokenRequest without a token")?;
-    let known = target.with_token(token);
-    // Wait until every server has received the role binding.
-    for n in 0..known.servers.len() {
-        let mut client = ApiClient::connect(&known, n).await?;
-        while client.request(Method::GET, &format!("{}/f-0", config_maps()), Bytes::new()).await?.0 == 403 {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    }
-    Ok(known)
 }
 
 /// Runs the measured clients for `time`: reads, and half as many writes. Returns the latencies of both.

@@ -9,10 +9,10 @@ use bytes::Bytes;
 use http::Method;
 use serde_json::Value;
 
-use super::Bench;
-use super::client::ApiClient;
+use super::client::{ApiClient, JSON, PROTOBUF};
 use super::objects::{config_map, config_maps, fill};
 use super::target::Target;
+use super::{Bench, operator};
 use crate::measure::{Latencies, cpu_seconds};
 
 /// Number of objects for `get` and `update`.
@@ -21,6 +21,8 @@ const KEYS: usize = 1000;
 const LISTED: usize = 5000;
 /// Number of clients for `list`.
 const LIST_CLIENTS: usize = 4;
+/// Number of clients for `operator`.
+const OPERATOR_CLIENTS: usize = 8;
 
 /// Request that clients repeat.
 #[derive(Clone, Copy)]
@@ -29,6 +31,8 @@ pub enum Work {
     Get,
     Update,
     List,
+    /// All requests of an operator for one custom resource.
+    Operator,
 }
 
 /// State shared by all clients of a benchmark.
@@ -54,16 +58,20 @@ pub struct Measurement {
 }
 
 impl Work {
-    /// Returns the number of clients: `usual`, except for lists.
+    /// Returns the number of clients: `usual`, except for lists and operators.
     pub fn clients(self, usual: usize) -> usize {
-        if matches!(self, Work::List) { LIST_CLIENTS } else { usual }
+        match self {
+            Work::List => LIST_CLIENTS,
+            Work::Operator => OPERATOR_CLIENTS,
+            Work::Create | Work::Get | Work::Update => usual,
+        }
     }
 }
 
 /// Creates the objects that `work` needs.
 pub async fn prepare(target: &Target, work: Work) -> Result<()> {
     match work {
-        Work::Create => Ok(()),
+        Work::Create | Work::Operator => Ok(()),
         Work::Get | Work::Update => fill(target, config_maps(), KEYS, key).await,
         Work::List => {
             fill(target, config_maps(), LISTED, |n| config_map(&format!("l-{n}"), "list", "0")).await
@@ -84,6 +92,7 @@ pub(super) async fn run(bench: &Bench, work: Work, clients: usize) -> Result<()>
             (format!("read-modify-write over {KEYS} keys"), format!(", {conflicts} conflicts retried"))
         }
         Work::List => (format!("list of {LISTED} objects"), format!(", {:.0} MB/s", bytes_per_second / 1e6)),
+        Work::Operator => ("custom resources of an operator".to_owned(), String::new()),
     };
     println!(
         "{name}, {clients} clients: {per_second:.0}/s, p50 {p50_ms:.2} ms, p99 {p99_ms:.2} ms, \
@@ -159,6 +168,7 @@ async fn run_client(
                 client.expect(Method::GET, &path, Bytes::new(), &[]).await?;
             }
             Work::Update => read_modify_write(&mut client, &shared, n).await?,
+            Work::Operator => operator::manage(&mut client, &format!("app-{}-{n}", shared.run)).await?,
             Work::List => {
                 let path = format!("{}?labelSelector=bench%3Dlist", shared.path);
                 let answer = client.expect(Method::GET, &path, Bytes::new(), &[]).await?;
@@ -176,14 +186,43 @@ async fn read_modify_write(client: &mut ApiClient, shared: &LoopState, n: usize)
     let path = format!("{}/k-{}", shared.path, n.wrapping_mul(7919) % KEYS);
     loop {
         let read = client.expect(Method::GET, &path, Bytes::new(), &[]).await?;
-        let mut object: Value =
-            serde_json::from_slice(&read).context("`update` does not support --protobuf")?;
-        object["data"]["note"] = format!("<{n}>").into();
-        let (code, answer) = client.request(Method::PUT, &path, object.to_string().into()).await?;
+        let (content_type, body) = with_new_note(&read, n)?;
+        let answer = client.open_as(Method::PUT, &path, [content_type; 2], body).await?;
+        let (code, answer) = super::client::read(answer).await?;
         match code.as_u16() {
             200 => return Ok(()),
             409 => drop(shared.conflicts.fetch_add(1, Ordering::Relaxed)),
             _ => anyhow::bail!("PUT {path}: {code} {}", String::from_utf8_lossy(&answer)),
+        }
+    }
+}
+
+/// Returns the media type of a ConfigMap, and the ConfigMap with another note.
+fn with_new_note(read: &[u8], n: usize) -> Result<(&'static str, Bytes)> {
+    if read.starts_with(b"k8s\0") {
+        // Only the last digit changes, so that the lengths in the protobuf message stay valid.
+        let (number, end) = super::watch::note(read).context("a ConfigMap without a note")?;
+        let mut body = read.to_vec();
+        body[end - 2] = b'0' + ((number + 1) % 10) as u8;
+        return Ok((PROTOBUF, body.into()));
+    }
+    let mut object: Value = serde_json::from_slice(read)?;
+    object["data"]["note"] = format!("<{n}>").into();
+    Ok((JSON, object.to_string().into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_update_changes_only_the_note() {
+        for (read, media_type, written) in [
+            (&b"k8s\0\x03<0>x"[..], PROTOBUF, &b"k8s\0\x03<1>x"[..]),
+            (b"k8s\0\x04<19>x", PROTOBUF, b"k8s\0\x04<10>x"),
+            (br#"{"data":{"note":"<0>"}}"#, JSON, br#"{"data":{"note":"<7>"}}"#),
+        ] {
+            assert_eq!(with_new_note(read, 7).unwrap(), (media_type, Bytes::from_static(written)));
         }
     }
 }

@@ -3,17 +3,21 @@
 //! | file | content |
 //! |---|---|
 //! | `target.rs` | servers and credentials of a kubeconfig |
-//! | `client.rs` | one connection (HTTP/1.1 over TLS) |
+//! | `client.rs` | one connection (HTTP/1.1 or HTTP/2 over TLS) |
+//! | `account.rs` | service accounts for clients |
 //! | `objects.rs` | generated objects |
 //! | `loops.rs` | closed-loop clients: create, get, read-modify-write, list |
+//! | `operator.rs` | requests of an operator: custom resources, server-side apply, patches |
 //! | `flood.rs` | latency of other clients while one floods the servers |
 //! | `watch.rs` | delivery time of watch events |
 //! | `pods.rs` | a large list of pods, and the servers' memory during it |
 
+mod account;
 pub mod client;
 mod flood;
 pub mod loops;
 pub mod objects;
+mod operator;
 mod pods;
 pub mod target;
 pub mod watch;
@@ -25,26 +29,33 @@ use anyhow::{Context, Result};
 
 use self::loops::Work;
 use self::target::Target;
+use crate::control_plane::ControlPlane;
 use crate::measure::resident;
 
 #[derive(clap::Args, Clone)]
 pub struct Args {
-    /// Kubeconfig of the cluster to measure.
+    /// Kubeconfig of the cluster to measure. Without one, the benchmark starts servers of its own.
     #[arg(long, env = "KUBECONFIG")]
-    kubeconfig: PathBuf,
+    kubeconfig: Option<PathBuf>,
+    /// Starts servers of this program, even with a kubeconfig [default: the one that cargo builds].
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["server", "pids"])]
+    program: Option<PathBuf>,
+    /// Number of servers to start.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
+    servers: u8,
     /// Distributes the clients over these servers (https://HOST:PORT), instead of the one in the kubeconfig.
-    #[arg(long)]
+    #[arg(long, requires = "kubeconfig")]
     server: Vec<String>,
     /// Process ids of the servers on this machine, to measure their memory and CPU time.
-    #[arg(long, value_delimiter = ',')]
+    #[arg(long, value_delimiter = ',', requires = "kubeconfig")]
     pids: Vec<u32>,
-    /// Benchmarks to run [default: all except `pods` and `flood`].
+    /// Benchmarks to run [default: all except `operator`, `pods` and `flood`].
     #[arg(value_enum)]
     benchmarks: Vec<ApiBenchmark>,
     /// Duration of each benchmark in seconds.
     #[arg(long, default_value_t = 10)]
     seconds: u64,
-    /// Number of clients. `create-one` and `list` have fixed numbers.
+    /// Number of clients. `create-one`, `list` and `operator` have fixed numbers.
     #[arg(long, default_value_t = 64)]
     clients: usize,
     /// Number of watchers in `watch`.
@@ -56,9 +67,27 @@ pub struct Args {
     /// Number of pods in `pods`.
     #[arg(long, default_value_t = 100_000)]
     pods: usize,
-    /// Requests responses in protobuf instead of JSON.
+    #[command(flatten)]
+    protocol: Protocol,
+}
+
+/// Options for the protocol of the clients. client-go uses HTTP/2, and protobuf for built-in kinds.
+#[derive(clap::Args, Clone, Copy)]
+pub struct Protocol {
+    /// Uses protobuf instead of JSON for responses and for the bodies of updates.
     #[arg(long)]
     protobuf: bool,
+    /// Uses HTTP/2 instead of HTTP/1.1.
+    #[arg(long)]
+    http2: bool,
+}
+
+impl Protocol {
+    /// Returns the target for clients of this protocol.
+    pub fn apply(self, target: &Target) -> Target {
+        let target = target.with_accept(if self.protobuf { client::PROTOBUF } else { client::JSON });
+        if self.http2 { target.with_http2() } else { target }
+    }
 }
 
 /// Benchmark of the API server.
@@ -74,6 +103,8 @@ pub enum ApiBenchmark {
     Update,
     /// Lists 5,000 objects of 1 KiB.
     List,
+    /// Applies custom resources with a Deployment, a Service and a Secret each, changes and deletes them.
+    Operator,
     /// Delivers events to many watchers.
     Watch,
     /// Reports the resident memory of the servers.
@@ -107,11 +138,17 @@ impl Bench {
 }
 
 /// Runs the benchmarks and prints their results.
-pub async fn run(args: Args) -> Result<()> {
-    let target = Target::from_kubeconfig(&args.kubeconfig, &args.server, args.protobuf)?;
+pub async fn run(mut args: Args) -> Result<()> {
+    let (target, _servers) = if let (Some(kubeconfig), None) = (&args.kubeconfig, &args.program) {
+        (Target::from_kubeconfig(kubeconfig, &args.server)?, None)
+    } else {
+        let servers = ControlPlane::start(args.program.clone(), args.servers.into(), "50s")?;
+        args.pids = servers.pids();
+        (servers.target.clone(), Some(servers))
+    };
     let benchmarks =
         if args.benchmarks.is_empty() { DEFAULT_BENCHMARKS.to_vec() } else { args.benchmarks.clone() };
-    let bench = Bench { target, args };
+    let bench = Bench { target: args.protocol.apply(&target), args };
     objects::make_namespace(&bench.target).await.context("creating the namespace failed")?;
     for benchmark in benchmarks {
         match benchmark {
@@ -120,6 +157,11 @@ pub async fn run(args: Args) -> Result<()> {
             ApiBenchmark::Get => loops::run(&bench, Work::Get, bench.args.clients).await?,
             ApiBenchmark::Update => loops::run(&bench, Work::Update, bench.args.clients).await?,
             ApiBenchmark::List => loops::run(&bench, Work::List, bench.args.clients).await?,
+            ApiBenchmark::Operator => {
+                let own = Bench { target: operator::prepare(&bench.target).await?, args: bench.args.clone() };
+                loops::run(&own, Work::Operator, bench.args.clients).await?;
+                operator::clean_up(&bench.target).await?;
+            }
             ApiBenchmark::Watch => watch::run(&bench).await?,
             ApiBenchmark::Memory => memory(&bench)?,
             ApiBenchmark::Pods => pods::run(&bench).await?,

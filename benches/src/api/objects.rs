@@ -6,7 +6,7 @@ use anyhow::Result;
 use bytes::Bytes;
 use http::Method;
 
-use super::client::ApiClient;
+use super::client::{ApiClient, JSON};
 use super::target::Target;
 use crate::values::random;
 
@@ -51,7 +51,7 @@ pub fn pod(n: usize) -> Bytes {
 
 pub async fn make_namespace(target: &Target) -> Result<()> {
     let body = format!(r#"{{"apiVersion":"v1","kind":"Namespace","metadata":{{"name":"{NAMESPACE}"}}}}"#);
-    let mut client = ApiClient::connect(target, 0).await?;
+    let mut client = ApiClient::connect(&target.with_accept(JSON), 0).await?;
     // The namespace of an earlier run may still be terminating.
     let path = format!("/api/v1/namespaces/{NAMESPACE}");
     while is_terminating(&client.request(Method::GET, &path, Bytes::new()).await?.1) {

@@ -23,7 +23,7 @@ pub struct Target {
 }
 
 impl Target {
-    pub fn from_kubeconfig(path: &Path, servers: &[String], protobuf: bool) -> Result<Target> {
+    pub fn from_kubeconfig(path: &Path, servers: &[String]) -> Result<Target> {
         let access = Access::read(path)?;
         let authority = access.ca_pem.context("the kubeconfig has no certificate authority")?;
         let mut roots = RootCertStore::empty();
@@ -52,12 +52,24 @@ impl Target {
             tls: Arc::new(tls),
             plain_tls: Arc::new(plain_tls),
             token: access.token,
-            accept: if protobuf { "application/vnd.kubernetes.protobuf" } else { "application/json" },
+            accept: "application/json",
         })
     }
-}
 
-impl Target {
+    /// The same servers, with another Accept header.
+    pub fn with_accept(&self, accept: &'static str) -> Target {
+        Target { accept, ..self.clone() }
+    }
+
+    /// The same servers, over HTTP/2.
+    pub fn with_http2(&self) -> Target {
+        let mut target = self.clone();
+        for tls in [&mut target.tls, &mut target.plain_tls] {
+            Arc::make_mut(tls).alpn_protocols = vec![b"h2".to_vec()];
+        }
+        target
+    }
+
     /// The same servers, with a bearer token as credentials.
     pub fn with_token(&self, token: &str) -> Target {
         Target { tls: self.plain_tls.clone(), token: Some(token.to_owned()), ..self.clone() }

@@ -50,7 +50,7 @@ impl ControlPlane {
             "users": [{"name": "admin", "user": {"token": token}}],
             "contexts": [{"name": "bench", "context": {"cluster": "bench", "user": "admin"}}]});
         std::fs::write(&kubeconfig, config.to_string())?;
-        let target = Target::from_kubeconfig(&kubeconfig, &urls, false)?;
+        let target = Target::from_kubeconfig(&kubeconfig, &urls)?;
         for number in 0..count {
             layout.wait_until_ready(&target, number).await?;
         }

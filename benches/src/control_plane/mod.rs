@@ -8,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::api::target::Target;
 use crate::ports::free_address;
@@ -15,6 +16,7 @@ use crate::ports::free_address;
 pub const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout for the start of a server, which may have to load millions of objects.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(900);
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A process that is killed when dropped.
@@ -23,6 +25,35 @@ pub struct Process(Child);
 impl Process {
     pub fn id(&self) -> u32 {
         self.0.id()
+    }
+
+    /// Returns true if the process has not exited.
+    pub fn is_running(&mut self) -> bool {
+        matches!(self.0.try_wait(), Ok(None))
+    }
+}
+
+impl From<Child> for Process {
+    fn from(child: Child) -> Self {
+        Self(child)
+    }
+}
+
+/// Sends SIGTERM to the processes, and waits for their exit. A program that is instrumented for profile-guided optimisation
+/// writes its counters then.
+pub fn terminate(processes: &mut [Process]) {
+    for process in processes.iter_mut() {
+        if process.is_running() {
+            // It may have exited meanwhile.
+            _ = kill_process(Pid::from_child(&process.0), Signal::TERM);
+        }
+    }
+    let began = Instant::now();
+    while processes.iter_mut().any(Process::is_running) {
+        if began.elapsed() > STOP_TIMEOUT {
+            return eprintln!("a process has not exited {STOP_TIMEOUT:?} after SIGTERM, and is killed");
+        }
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -41,6 +72,14 @@ pub struct ControlPlane {
     pub dir: tempfile::TempDir,
     /// Starts more of Trireme's servers.
     launcher: Option<Launcher>,
+}
+
+impl Drop for ControlPlane {
+    fn drop(&mut self) {
+        if self.launcher.is_some() {
+            terminate(&mut self.processes);
+        }
+    }
 }
 
 /// Starts Trireme's servers.
@@ -83,7 +122,7 @@ impl Launcher {
         let mut process = spawn(command.env("NOTIFY_SOCKET", &socket), &log)?;
         let began = Instant::now();
         while notify.recv(&mut [0; 256]).is_err() {
-            let is_starting = process.0.try_wait()?.is_none() && began.elapsed() < LOAD_TIMEOUT;
+            let is_starting = process.is_running() && began.elapsed() < LOAD_TIMEOUT;
             ensure!(is_starting, "the server is not ready:\n{}", std::fs::read_to_string(&log)?);
         }
         std::fs::remove_file(socket)?;
@@ -108,14 +147,14 @@ impl ControlPlane {
         let mut launcher = Launcher { program, options, dir: dir.path().to_owned(), ports: Vec::new() };
         let processes = (0..count).map(|number| launcher.start(number)).collect::<Result<_>>()?;
         let kubeconfig = launcher.kubeconfig();
-        let target = Target::from_kubeconfig(&kubeconfig, &launcher.urls(), false)?;
+        let target = Target::from_kubeconfig(&kubeconfig, &launcher.urls())?;
         Ok(ControlPlane { target, processes, kubeconfig, dir, launcher: Some(launcher) })
     }
 
     pub fn add_server(&mut self) -> Result<()> {
         let launcher = self.launcher.as_mut().context("only Trireme's servers can be added")?;
         self.processes.push(launcher.start(self.processes.len())?);
-        self.target = Target::from_kubeconfig(&self.kubeconfig, &launcher.urls(), false)?;
+        self.target = Target::from_kubeconfig(&self.kubeconfig, &launcher.urls())?;
         Ok(())
     }
 

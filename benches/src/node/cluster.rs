@@ -54,7 +54,7 @@ impl NodeCluster {
             (None, Some(own)) => own.dir.path().join("admin.kubeconfig"),
             (None, None) => bail!("no cluster"),
         };
-        let target = Target::from_kubeconfig(&kubeconfig, &[], false)?;
+        let target = Target::from_kubeconfig(&kubeconfig, &[])?;
         let dir = kubeconfig.parent().unwrap_or(Path::new(".")).canonicalize()?;
         let local_node =
             if dir.join("cluster.json").exists() { Some(LocalNode::in_dir(&dir)?) } else { None };

@@ -1,7 +1,6 @@
 //! Many watches with bookmarks, over HTTP/2.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
@@ -103,8 +102,7 @@ async fn measure(
 
 /// Opens the watches of one connection. They start without initial events.
 async fn open(target: &Target, connection: usize, objects: usize) -> Result<Vec<Incoming>> {
-    let mut target = target.clone();
-    Arc::make_mut(&mut target.tls).alpn_protocols = vec![b"h2".to_vec()];
+    let target = target.with_http2();
     let server = &target.servers[connection % target.servers.len()];
     let stream = TokioIo::new(connect_tls(&target, server).await?);
     let (mut sender, driver) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await?;

@@ -3,7 +3,7 @@
 #
 #   deploy/release/package.sh PROGRAM ARCHITECTURE DIRECTORY [PROGRAM_FOR_THIS_MACHINE]
 #
-# COMPRESSION (0 to 9, default 9) trades size for time.
+# COMPRESSION (0 to 9, default 9) trades size for time. PGO_PROFILE is the absolute path of the program's profile, if any.
 set -eu
 [ $# -ge 3 ] || { sed -n '2,6s/^# \{0,1\}//p' "$0" >&2; exit 2; }
 mkdir -p "$3"
@@ -88,5 +88,6 @@ deploy/release/sbom.sh "$release" "$architecture" >"$out/$name.cdx.json"
 archive
 debian_package
 oci_image
+[ -z "${PGO_PROFILE:-}" ] || install -m 644 "$PGO_PROFILE" "$out/$name.pgo.tgz"
 (cd "$out" && sha256sum trireme[-_]* >SHA256SUMS)
 echo "Wrote the files of release $release for $architecture to $out"

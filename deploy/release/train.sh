@@ -1,0 +1,58 @@
+#!/bin/sh
+# Writes a profile for profile-guided optimisation (PGO) of this commit on this machine's architecture: it runs benchmarks
+# with a program that counts how often each branch is taken. Needs root, as some of them start containers.
+#
+#   deploy/release/train.sh PROFILE.tgz
+set -eu
+[ $# -eq 1 ] || { sed -n '2,5s/^# \{0,1\}//p' "$0" >&2; exit 2; }
+profile=$(realpath -m "$1")
+cd "$(dirname "$0")/../.."
+target_dir=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+counters=$(realpath -m "$target_dir/counters")
+profdata=$(rustc --print target-libdir)/../bin/llvm-profdata
+
+fail() {
+    echo "$0: $1" >&2 && exit 1
+}
+[ "$(id -u)" -eq 0 ] || fail "must run as root"
+[ -x "$profdata" ] || fail "llvm-profdata is missing: run \`rustup component add llvm-tools\`"
+for tool in /usr/sbin/nginx /usr/sbin/haproxy wrk; do
+    command -v $tool >/dev/null || fail "$tool is missing: run \`apt-get install nginx-light haproxy wrk\`"
+done
+
+program=$(CARGO_TARGET_DIR=$target_dir/instrumented deploy/release/compile.sh "$(dpkg --print-architecture)" \
+    --instrument "$counters")
+cargo build --release --locked --package trireme-benches
+
+work=$(mktemp -d)
+trap 'rm -r "$work"' EXIT
+unset LLVM_PROFILE_FILE
+
+# Runs a benchmark, and appends the functions that have run to the order for the linker, the busiest first.
+benchmark() {
+    # Each process adds its counters to a file in this directory when it exits.
+    rm -f "$counters"/*.profraw
+    "$target_dir/release/trireme-benches" "$@" --program "$program"
+    part=$(mktemp "$work/XXXXXX.part")
+    # Without functions that never ran: the compiler optimises them for speed as usual, instead of for size.
+    "$profdata" merge --sparse --output "$part" "$counters"/*.profraw
+    "$profdata" show --topn=10000000 "$part" >"$work/functions"
+    sed -n -E 's/^  (.*;)?(.*), max count = [0-9]+$/\2/p' "$work/functions" >>"$work/all-functions"
+}
+
+# The work of every server comes first, then that of some servers, then nodes and gateways.
+benchmark api --seconds 6 get list update create create-one
+benchmark scale watches --connections 30 --writes 300
+benchmark api --seconds 3 --http2 get update watch operator
+benchmark api --seconds 3 --http2 --protobuf get list update create watch operator
+benchmark scheduler api --nodes 300 --pods 600 basic applications affinity anti-affinity spreading csi-limits daemon-set churn
+# Only the restart and the join count: the server that creates the objects is killed.
+benchmark scale objects --objects 100000 --seconds 1
+benchmark node --services 1000 exec burst logs proxy
+benchmark gateway --seconds 2 --rounds 1
+
+"$profdata" merge --sparse --output "$work/counts.profdata" "$work"/*.part
+awk '!seen[$0]++' "$work/all-functions" >"$work/function-order.txt"
+mkdir -p "$(dirname "$profile")"
+tar -czf "$profile" -C "$work" counts.profdata function-order.txt
+echo "Wrote $profile"

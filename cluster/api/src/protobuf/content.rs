@@ -5,14 +5,13 @@
 
 use std::fmt;
 
-use serde::Deserialize;
-use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
-use serde_json::value::RawValue;
+use serde_json::Number;
 
 use super::messages::{Field, Kind, Leaf, Message, Shape, message};
 use super::scalar::{write_int_or_string, write_quantity, write_time};
-use super::wire::{FIXED64, LENGTH, VARINT, put_bytes, put_tag, put_varint, wrap};
+use super::wire::{Fields, LENGTH, put_bytes, put_tag, put_varint, wrap};
 use crate::byte_string;
+use crate::json_reader::{InvalidJson, JsonReader, Token};
 
 /// Output buffer, with the spans of the current message's contents at its end.
 #[derive(Default)]
@@ -31,404 +30,234 @@ struct Span {
     end: usize,
 }
 
+/// True if a value was written; false for null and for a value that does not match its field.
+type Written = Result<bool, InvalidJson>;
+
 impl Out {
-    pub(super) fn root(&mut self, message: &'static Message, json: &[u8]) -> Result<(), serde_json::Error> {
-        let mut reader = serde_json::Deserializer::from_slice(json);
-        Content { out: self, kind: KindOf::Whole(message) }.deserialize(&mut reader)?;
+    pub(super) fn root(&mut self, message: &Message, json: &[u8]) -> Result<(), InvalidJson> {
+        // Spans may be left from a call that failed.
+        self.spans.clear();
+        let mut reader = JsonReader::new(json)?;
+        let token = reader.token()?;
+        self.message(&mut reader, message, token)?;
         reader.end()
     }
 
     /// Omits a value that does not match its field, as if it were null.
+    #[cold]
     fn omit(&mut self, why: impl fmt::Display) -> bool {
         self.left_out.get_or_insert_with(|| why.to_string());
         false
+    }
+
+    /// Omits a value of the wrong type.
+    #[cold]
+    fn omit_token(&mut self, reader: &mut JsonReader<'_>, token: &Token<'_>) -> Written {
+        reader.skip_rest(token)?;
+        Ok(match token {
+            Token::Null => false,
+            Token::Bool(_) => self.omit("unexpected boolean"),
+            Token::Number(_) => self.omit("unexpected number"),
+            Token::String(_) => self.omit("unexpected string"),
+            Token::Array => self.omit("unexpected list"),
+            Token::Object => self.omit("unexpected object"),
+        })
+    }
+
+    /// Reads a value and appends it as a field's content.
+    fn content(&mut self, reader: &mut JsonReader<'_>, kind: Kind) -> Written {
+        if kind == Kind::Raw {
+            let raw = reader.raw()?;
+            if raw != "null" {
+                put_bytes(&mut self.bytes, 1, raw.as_bytes());
+            }
+            return Ok(raw != "null");
+        }
+        let out = &mut self.bytes;
+        match (kind, reader.token()?) {
+            (Kind::Text, Token::String(text)) => out.extend_from_slice(text.as_bytes()),
+            (Kind::Message(index), token) => return self.message(reader, message(index), token),
+            (Kind::Bool, Token::Bool(flag)) => out.push(u8::from(flag)),
+            (_, Token::String(text)) => return Ok(self.text(kind, &text)),
+            (_, Token::Number(number)) => return Ok(self.number(kind, &number)),
+            (_, token) => return self.omit_token(reader, &token),
+        }
+        Ok(true)
+    }
+
+    /// Like [`Out::content`], for elements and values of maps, which cannot be absent.
+    fn content_or_zero(&mut self, reader: &mut JsonReader<'_>, kind: Kind) -> Result<(), InvalidJson> {
+        if !self.content(reader, kind)? {
+            kind.write_zero(&mut self.bytes);
+        }
+        Ok(())
+    }
+
+    /// Appends a JSON string as a quantity, IntOrString, time or bytes.
+    fn text(&mut self, kind: Kind, text: &str) -> bool {
+        let out = &mut self.bytes;
+        match kind {
+            Kind::Quantity => write_quantity(out, text),
+            Kind::IntOrString => write_int_or_string(out, 0, Some(text)),
+            Kind::Time | Kind::MicroTime => {
+                if let Err(why) = write_time(out, text, kind == Kind::MicroTime) {
+                    return self.omit(why);
+                }
+            }
+            Kind::Bytes => match byte_string::decode(text) {
+                Ok(bytes) => out.extend_from_slice(&bytes),
+                Err(why) => return self.omit(why),
+            },
+            _ => return self.omit("unexpected string"),
+        }
+        true
+    }
+
+    fn number(&mut self, kind: Kind, number: &Number) -> bool {
+        let float = number.as_f64().unwrap_or_default();
+        let integer = number.as_i64().or(number.as_u64().map(|large| large as i64));
+        let out = &mut self.bytes;
+        match (kind, integer) {
+            (Kind::Double, _) => out.extend_from_slice(&float.to_le_bytes()),
+            (Kind::Quantity, Some(_)) => write_quantity(out, &number.to_string()),
+            (Kind::Quantity, None) => write_quantity(out, &float.to_string()),
+            (_, None) if float.fract() != 0.0 => return self.omit("unexpected fraction"),
+            (Kind::Int, _) => put_varint(out, integer.unwrap_or(float as i64) as u64),
+            (Kind::IntOrString, _) => write_int_or_string(out, integer.unwrap_or(float as i64), None),
+            _ => return self.omit("unexpected number"),
+        }
+        true
+    }
+
+    /// Appends the message for a value that begins with `token`.
+    fn message(&mut self, reader: &mut JsonReader<'_>, message: &Message, token: Token<'_>) -> Written {
+        if message.union {
+            return self.union(reader, message, token);
+        }
+        match token {
+            Token::Object => {}
+            Token::Null => return Ok(false),
+            _ => {
+                reader.skip_rest(&token)?;
+                return Ok(self.omit(format_args!("expected an object of type {}", message.name)));
+            }
+        }
+        let (start, first) = (self.bytes.len(), self.spans.len());
+        while let Some(name) = reader.key()? {
+            match message.leaf(&name) {
+                Some(leaf) => self.member(reader, leaf)?,
+                None => drop(reader.raw()?),
+            }
+        }
+        self.assemble(message, start, first);
+        Ok(true)
+    }
+
+    /// Appends a message whose fields are the alternatives for an object, a list and a boolean.
+    fn union(&mut self, reader: &mut JsonReader<'_>, union: &Message, token: Token<'_>) -> Written {
+        match (&token, union.variant("{}"), union.variant("[]"), union.variant("!")) {
+            (Token::Object, Some(&Field { number, kind: Kind::Message(inner), .. }), _, flag) => {
+                if flag.is_some() {
+                    self.bytes.extend_from_slice(&[0x08, 1]);
+                }
+                let start = self.bytes.len();
+                self.message(reader, message(inner), token)?;
+                wrap(&mut self.bytes, start, number);
+            }
+            (Token::Array, _, Some(field), _) => {
+                while reader.has_element()? {
+                    let start = self.bytes.len();
+                    self.content_or_zero(reader, field.kind)?;
+                    wrap(&mut self.bytes, start, field.number);
+                }
+            }
+            (Token::Bool(flag), _, _, Some(_)) => self.bytes.extend_from_slice(&[0x08, u8::from(*flag)]),
+            _ => return self.omit_token(reader, &token),
+        }
+        Ok(true)
+    }
+
+    /// Reads the value of a field: a single content, or those of a list or map.
+    fn member(&mut self, reader: &mut JsonReader<'_>, leaf: Leaf) -> Result<(), InvalidJson> {
+        if leaf.shape == Shape::One {
+            let start = self.bytes.len();
+            if self.content(reader, leaf.kind)? {
+                self.span(leaf, start);
+            }
+            return Ok(());
+        }
+        match (leaf.shape, reader.token()?) {
+            (Shape::List, Token::Array) => {
+                while reader.has_element()? {
+                    let start = self.bytes.len();
+                    self.content_or_zero(reader, leaf.kind)?;
+                    self.span(leaf, start);
+                }
+            }
+            (Shape::Map, Token::Object) => self.entries(reader, leaf)?,
+            (_, token) => drop(self.omit_token(reader, &token)?),
+        }
+        Ok(())
+    }
+
+    /// Appends the entries of a map, and sorts their spans by key.
+    fn entries(&mut self, reader: &mut JsonReader<'_>, leaf: Leaf) -> Result<(), InvalidJson> {
+        let first = self.spans.len();
+        while let Some(key) = reader.key()? {
+            let start = self.bytes.len();
+            put_bytes(&mut self.bytes, 1, key.as_bytes());
+            let value = self.bytes.len();
+            if leaf.kind.wire_type() != LENGTH {
+                put_tag(&mut self.bytes, 2, leaf.kind.wire_type());
+            }
+            self.content_or_zero(reader, leaf.kind)?;
+            if leaf.kind.wire_type() == LENGTH {
+                wrap(&mut self.bytes, value, 2);
+            }
+            self.span(leaf, start);
+        }
+        let key = |span: &Span| Fields(&self.bytes[span.start..span.end]).next()?.ok()?.1.bytes().ok();
+        self.spans[first..].sort_by_key(key);
+        Ok(())
+    }
+
+    fn span(&mut self, leaf: Leaf, start: usize) {
+        self.spans.push(Span { slot: leaf.slot, start, end: self.bytes.len() });
     }
 
     /// Sorts the contents from span `first` on, which begin at byte `start`.
     fn assemble(&mut self, message: &Message, start: usize, first: usize) {
         self.spans[first..].sort_by_key(|span| span.slot);
         let end = self.bytes.len();
-        let (mut slot, mut next) = (0, first);
-        self.fields(message, &mut slot, &mut next);
+        self.fields(message, 0, first);
         self.spans.truncate(first);
         self.bytes.copy_within(end.., start);
         self.bytes.truncate(start + (self.bytes.len() - end));
     }
 
-    fn fields(&mut self, message: &Message, slot: &mut u16, next: &mut usize) {
-        for field in &message.fields {
+    /// Appends the fields of a message whose slots begin at `first_slot`, from span `next` on. Returns the span after them.
+    fn fields(&mut self, message: &Message, first_slot: u16, mut next: usize) -> usize {
+        let mut first_unwritten = 0;
+        while let Some(&span) = self.spans.get(next) {
+            let Some((index, field)) = message.field_of_slot(span.slot - first_slot) else { break };
+            if first_unwritten < index {
+                self.bytes.extend_from_slice(message.zeros(first_unwritten..index));
+            }
+            first_unwritten = index + 1;
             if let (Shape::Inline, Kind::Message(inner)) = (field.shape, field.kind) {
                 let start = self.bytes.len();
-                self.fields(super::messages::message(inner), slot, next);
+                next = self.fields(self::message(inner), first_slot + field.first_slot, next);
                 wrap(&mut self.bytes, start, field.number);
                 continue;
             }
-            let mut absent = true;
-            while let Some(span) = self.spans.get(*next).copied().filter(|s| s.slot == *slot) {
-                *next += 1;
-                absent = false;
-                self.tag(field);
-                if wire(field) == LENGTH {
-                    put_varint(&mut self.bytes, (span.end - span.start) as u64);
-                }
-                self.bytes.extend_from_within(span.start..span.end);
+            put_tag(&mut self.bytes, field.number, field.wire_type());
+            if field.wire_type() == LENGTH {
+                put_varint(&mut self.bytes, (span.end - span.start) as u64);
             }
-            if absent && field.shape == Shape::One && !field.pointer {
-                self.zero(field);
-            }
-            *slot += 1;
+            self.bytes.extend_from_within(span.start..span.end);
+            next += 1;
         }
-    }
-
-    fn tag(&mut self, field: &Field) {
-        put_tag(&mut self.bytes, field.number, wire(field));
-    }
-
-    /// Writes the zero value of a field that is not a pointer.
-    fn zero(&mut self, field: &Field) {
-        if field.kind == Kind::Bytes {
-            return;
-        }
-        self.tag(field);
-        let start = self.bytes.len();
-        zero_content(&mut self.bytes, field.kind);
-        if wire(field) == LENGTH {
-            let mut length = Vec::with_capacity(4);
-            put_varint(&mut length, (self.bytes.len() - start) as u64);
-            self.bytes.splice(start..start, length);
-        }
-    }
-}
-
-fn wire(field: &Field) -> u32 {
-    match (field.shape, field.kind) {
-        (Shape::Map, _) => LENGTH,
-        (_, kind) => wire_of(kind),
-    }
-}
-
-fn wire_of(kind: Kind) -> u32 {
-    match kind {
-        Kind::Bool | Kind::Int => VARINT,
-        Kind::Double => FIXED64,
-        _ => LENGTH,
-    }
-}
-
-fn zero_content(out: &mut Vec<u8>, kind: Kind) {
-    match kind {
-        Kind::Bool | Kind::Int => out.push(0),
-        Kind::Double => out.extend_from_slice(&[0; 8]),
-        Kind::Quantity => write_quantity(out, "0"),
-        Kind::IntOrString => write_int_or_string(out, 0, None),
-        Kind::Message(inner) => {
-            let message = message(inner);
-            let mut nested = Out { bytes: std::mem::take(out), ..Out::default() };
-            nested.fields(message, &mut 0, &mut 0);
-            *out = nested.bytes;
-        }
-        Kind::Text | Kind::Bytes | Kind::Time | Kind::MicroTime | Kind::Raw => {}
-    }
-}
-
-/// Kind of a field, or message of a whole object.
-#[derive(Clone, Copy)]
-enum KindOf {
-    Field(Kind),
-    Whole(&'static Message),
-}
-
-/// Reads a JSON value and writes it as a field's content. Returns false for null and for values that do not match.
-struct Content<'o> {
-    out: &'o mut Out,
-    kind: KindOf,
-}
-
-impl Content<'_> {
-    fn message(&self) -> Option<&'static Message> {
-        match self.kind {
-            KindOf::Whole(message) => Some(message),
-            KindOf::Field(Kind::Message(index)) => Some(message(index)),
-            KindOf::Field(_) => None,
-        }
-    }
-
-    fn number(self, number: i64) -> bool {
-        let out = &mut self.out.bytes;
-        match self.kind {
-            KindOf::Field(Kind::Int) => put_varint(out, number as u64),
-            KindOf::Field(Kind::Double) => out.extend_from_slice(&(number as f64).to_le_bytes()),
-            KindOf::Field(Kind::IntOrString) => write_int_or_string(out, number, None),
-            KindOf::Field(Kind::Quantity) => write_quantity(out, &number.to_string()),
-            _ => return self.out.omit("unexpected number"),
-        }
-        true
-    }
-}
-
-impl<'de> DeserializeSeed<'de> for Content<'_> {
-    type Value = bool;
-
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<bool, D::Error> {
-        if !matches!(self.kind, KindOf::Field(Kind::Raw)) {
-            return deserializer.deserialize_any(self);
-        }
-        let raw = <&RawValue>::deserialize(deserializer)?.get();
-        if raw != "null" {
-            put_bytes(&mut self.out.bytes, 1, raw.as_bytes());
-        }
-        Ok(raw != "null")
-    }
-}
-
-impl<'de> Visitor<'de> for Content<'_> {
-    type Value = bool;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.kind {
-            KindOf::Whole(message) => write!(f, "a {}", message.name),
-            KindOf::Field(kind) => write!(f, "{kind:?}"),
-        }
-    }
-
-    fn visit_unit<E>(self) -> Result<bool, E> {
-        Ok(false)
-    }
-
-    fn visit_bool<E>(self, flag: bool) -> Result<bool, E> {
-        let out = &mut self.out.bytes;
-        match self.kind {
-            KindOf::Field(Kind::Bool) => out.push(u8::from(flag)),
-            KindOf::Field(Kind::Message(index)) if message(index).variant("!").is_some() => {
-                out.extend_from_slice(&[0x08, u8::from(flag)]);
-            }
-            _ => return Ok(self.out.omit("unexpected boolean")),
-        }
-        Ok(true)
-    }
-
-    fn visit_i64<E>(self, number: i64) -> Result<bool, E> {
-        Ok(self.number(number))
-    }
-
-    fn visit_u64<E>(self, number: u64) -> Result<bool, E> {
-        Ok(self.number(number as i64))
-    }
-
-    fn visit_f64<E>(self, number: f64) -> Result<bool, E> {
-        match self.kind {
-            KindOf::Field(Kind::Double) => self.out.bytes.extend_from_slice(&number.to_le_bytes()),
-            KindOf::Field(Kind::Quantity) => write_quantity(&mut self.out.bytes, &number.to_string()),
-            _ if number.fract() == 0.0 => return Ok(self.number(number as i64)),
-            _ => return Ok(self.out.omit("unexpected fraction")),
-        }
-        Ok(true)
-    }
-
-    fn visit_str<E>(self, text: &str) -> Result<bool, E> {
-        let out = &mut self.out.bytes;
-        let written = match self.kind {
-            KindOf::Field(Kind::Text) => {
-                out.extend_from_slice(text.as_bytes());
-                Ok(())
-            }
-            KindOf::Field(Kind::Quantity) => {
-                write_quantity(out, text);
-                Ok(())
-            }
-            KindOf::Field(Kind::IntOrString) => {
-                write_int_or_string(out, 0, Some(text));
-                Ok(())
-            }
-            KindOf::Field(Kind::Time) => write_time(out, text, false).map_err(|e| e.to_string()),
-            KindOf::Field(Kind::MicroTime) => write_time(out, text, true).map_err(|e| e.to_string()),
-            KindOf::Field(Kind::Bytes) => byte_string::decode(text)
-                .map(|bytes| out.extend_from_slice(&bytes))
-                .map_err(|e| e.to_string()),
-            _ => Err("unexpected string".to_owned()),
-        };
-        Ok(written.map_or_else(|why| self.out.omit(why), |()| true))
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<bool, A::Error> {
-        let Some(field) = self.message().and_then(|m| m.variant("[]")) else {
-            return skip_list(self.out, list);
-        };
-        loop {
-            let start = self.out.bytes.len();
-            let content = Content { out: self.out, kind: KindOf::Field(field.kind) };
-            match list.next_element_seed(content)? {
-                Some(_) => wrap(&mut self.out.bytes, start, field.number),
-                None => return Ok(true),
-            }
-        }
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<bool, A::Error> {
-        let Some(message) = self.message() else { return skip_object(self.out, map) };
-        if let Some(Field { number, kind: Kind::Message(inner), .. }) = message.variant("{}") {
-            if message.variant("!").is_some() {
-                self.out.bytes.extend_from_slice(&[0x08, 1]);
-            }
-            let start = self.out.bytes.len();
-            let kind = KindOf::Field(Kind::Message(*inner));
-            Content { out: &mut *self.out, kind }.visit_map(map)?;
-            wrap(&mut self.out.bytes, start, *number);
-            return Ok(true);
-        }
-        let (start, first) = (self.out.bytes.len(), self.out.spans.len());
-        while let Some(found) = map.next_key_seed(Member(message))? {
-            match found {
-                Some(leaf) => map.next_value_seed(Contents { out: &mut *self.out, leaf })?,
-                None => drop(map.next_value::<IgnoredAny>()?),
-            }
-        }
-        self.out.assemble(message, start, first);
-        Ok(true)
-    }
-}
-
-fn skip_list<'de, A: SeqAccess<'de>>(out: &mut Out, mut list: A) -> Result<bool, A::Error> {
-    while list.next_element::<IgnoredAny>()?.is_some() {}
-    Ok(out.omit("unexpected list"))
-}
-
-fn skip_object<'de, A: MapAccess<'de>>(out: &mut Out, mut map: A) -> Result<bool, A::Error> {
-    while map.next_entry::<IgnoredAny, IgnoredAny>()?.is_some() {}
-    Ok(out.omit("unexpected object"))
-}
-
-/// Deserializes a member's name to its field.
-struct Member(&'static Message);
-
-impl<'de> DeserializeSeed<'de> for Member {
-    type Value = Option<Leaf>;
-
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Option<Leaf>, D::Error> {
-        deserializer.deserialize_str(self)
-    }
-}
-
-impl Visitor<'_> for Member {
-    type Value = Option<Leaf>;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a name")
-    }
-
-    fn visit_str<E>(self, name: &str) -> Result<Option<Leaf>, E> {
-        Ok(self.0.leaf(name))
-    }
-}
-
-/// Reads the value of a field: a single content, or those of a list or map.
-struct Contents<'o> {
-    out: &'o mut Out,
-    leaf: Leaf,
-}
-
-impl Contents<'_> {
-    fn content(&mut self) -> Content<'_> {
-        Content { out: self.out, kind: KindOf::Field(self.leaf.kind) }
-    }
-
-    fn scalar<E>(self) -> Result<(), E> {
-        self.out.omit("expected a list or an object");
-        Ok(())
-    }
-
-    fn span(&mut self, start: usize) {
-        let end = self.out.bytes.len();
-        self.out.spans.push(Span { slot: self.leaf.slot, start, end });
-    }
-}
-
-impl<'de> DeserializeSeed<'de> for Contents<'_> {
-    type Value = ();
-
-    fn deserialize<D: Deserializer<'de>>(mut self, deserializer: D) -> Result<(), D::Error> {
-        if self.leaf.shape != Shape::One {
-            return deserializer.deserialize_any(self);
-        }
-        let start = self.out.bytes.len();
-        if self.content().deserialize(deserializer)? {
-            self.span(start);
-        }
-        Ok(())
-    }
-}
-
-impl<'de> Visitor<'de> for Contents<'_> {
-    type Value = ();
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.leaf.shape == Shape::Map { "an object" } else { "a list" })
-    }
-
-    fn visit_unit<E>(self) -> Result<(), E> {
-        Ok(())
-    }
-
-    fn visit_bool<E>(self, _: bool) -> Result<(), E> {
-        self.scalar()
-    }
-
-    fn visit_i64<E>(self, _: i64) -> Result<(), E> {
-        self.scalar()
-    }
-
-    fn visit_u64<E>(self, _: u64) -> Result<(), E> {
-        self.scalar()
-    }
-
-    fn visit_f64<E>(self, _: f64) -> Result<(), E> {
-        self.scalar()
-    }
-
-    fn visit_str<E>(self, _: &str) -> Result<(), E> {
-        self.scalar()
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(mut self, mut list: A) -> Result<(), A::Error> {
-        if self.leaf.shape != Shape::List {
-            return skip_list(self.out, list).map(drop);
-        }
-        loop {
-            let start = self.out.bytes.len();
-            if list.next_element_seed(self.content())?.is_none() {
-                return Ok(());
-            }
-            self.span(start);
-        }
-    }
-
-    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<(), A::Error> {
-        if self.leaf.shape != Shape::Map {
-            return skip_object(self.out, map).map(drop);
-        }
-        let first = self.out.spans.len();
-        let mut keys: Vec<String> = Vec::new();
-        while let Some(key) = map.next_key::<String>()? {
-            let start = self.out.bytes.len();
-            put_bytes(&mut self.out.bytes, 1, key.as_bytes());
-            let at = self.out.bytes.len();
-            let kind = self.leaf.kind;
-            if !map.next_value_seed(self.content())? {
-                zero_content(&mut self.out.bytes, kind);
-            }
-            match wire_of(kind) {
-                LENGTH => wrap(&mut self.out.bytes, at, 2),
-                wire => self.out.bytes.splice(at..at, [(2 << 3 | wire) as u8]).for_each(drop),
-            }
-            self.span(start);
-            keys.push(key);
-        }
-        if !keys.is_sorted() {
-            let mut order: Vec<(String, Span)> =
-                keys.into_iter().zip(self.out.spans.drain(first..)).collect();
-            order.sort_by(|a, b| a.0.cmp(&b.0));
-            self.out.spans.extend(order.into_iter().map(|(_, span)| span));
-        }
-        Ok(())
+        self.bytes.extend_from_slice(message.zeros(first_unwritten..message.fields.len()));
+        next
     }
 }

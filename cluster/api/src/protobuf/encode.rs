@@ -10,6 +10,7 @@ use super::MAGIC;
 use super::content::Out;
 use super::messages::{Message, of_kind};
 use super::wire::{LENGTH, put_bytes, put_tag, put_varint, wrap};
+use crate::json_reader::InvalidJson;
 
 /// Error of encoding an object in protobuf.
 #[derive(Debug, thiserror::Error)]
@@ -23,6 +24,12 @@ pub enum NotEncodable {
 
 impl From<serde_json::Error> for NotEncodable {
     fn from(error: serde_json::Error) -> Self {
+        Self::Mismatch(error.to_string())
+    }
+}
+
+impl From<InvalidJson> for NotEncodable {
+    fn from(error: InvalidJson) -> Self {
         Self::Mismatch(error.to_string())
     }
 }

@@ -1,7 +1,7 @@
 //! `application/vnd.kubernetes.protobuf`: conversion of the built-in kinds from and to JSON.
 //!
 //! The output equals that of Kubernetes byte for byte: fields sorted by number, zeros of non-pointer fields included,
-//! map keys sorted. Objects are encoded directly from JSON text, without a value tree.
+//! map keys sorted. Both directions work on JSON text, without a value tree.
 //!
 //! - `table`, `messages`: the protobuf messages
 //! - `wire`: varints, tags, lengths; `scalar`: times, quantities and similar types

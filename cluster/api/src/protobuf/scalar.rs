@@ -1,6 +1,8 @@
 //! Types that are a message in protobuf and a string or number in JSON.
 
 use jiff::Timestamp;
+use serde::Serialize;
+use serde::de::IgnoredAny;
 use serde_json::Value;
 
 use super::wire::{Fields, Malformed, Wire, put_bytes, put_tag, put_varint};
@@ -9,8 +11,13 @@ use super::wire::{LENGTH, VARINT};
 /// Go's zero time (0001-01-01T00:00:00Z) in seconds since 1970. It is encoded as an empty message.
 const ZERO_TIME: i64 = -62_135_596_800;
 
-pub(super) fn text_of(bytes: &[u8]) -> Result<String, Malformed> {
-    String::from_utf8(bytes.to_vec()).map_err(|_| Malformed("string is not UTF-8"))
+pub(super) fn text_of(bytes: &[u8]) -> Result<&str, Malformed> {
+    std::str::from_utf8(bytes).map_err(|_| Malformed("string is not UTF-8"))
+}
+
+/// Appends the JSON of a string, number or boolean.
+pub(super) fn put_json(out: &mut Vec<u8>, scalar: impl Serialize) {
+    serde_json::to_writer(out, &scalar).expect("serializing a scalar to a Vec cannot fail");
 }
 
 /// Decodes seconds and nanoseconds. An empty message is the zero time, which is null in JSON.
@@ -50,13 +57,13 @@ pub(super) fn write_time(out: &mut Vec<u8>, text: &str, micro: bool) -> Result<(
 }
 
 /// Decodes a quantity: its text is field 1.
-pub(super) fn read_quantity(bytes: &[u8]) -> Result<Value, Malformed> {
+pub(super) fn read_quantity(bytes: &[u8]) -> Result<&str, Malformed> {
     for field in Fields(bytes) {
         if let (1, Wire::Bytes(text)) = field? {
-            return Ok(text_of(text)?.into());
+            return text_of(text);
         }
     }
-    Ok("0".into())
+    Ok("0")
 }
 
 pub(super) fn write_quantity(out: &mut Vec<u8>, text: &str) {
@@ -65,7 +72,7 @@ pub(super) fn write_quantity(out: &mut Vec<u8>, text: &str) {
 
 /// Decodes an IntOrString. Field 1: type (0 number, 1 string), 2: number, 3: string.
 pub(super) fn read_int_or_string(bytes: &[u8]) -> Result<Value, Malformed> {
-    let (mut is_text, mut number, mut text) = (false, 0, String::new());
+    let (mut is_text, mut number, mut text) = (false, 0, "");
     for field in Fields(bytes) {
         match field? {
             (1, wire) => is_text = wire.varint()? == 1,
@@ -88,11 +95,14 @@ pub(super) fn write_int_or_string(out: &mut Vec<u8>, number: i64, text: Option<&
     out.extend_from_slice(text.unwrap_or_default().as_bytes());
 }
 
-pub(super) fn read_raw(bytes: &[u8]) -> Result<Value, Malformed> {
+/// Decodes raw JSON: it is field 1. Checks that it is exactly one value, as it becomes part of other JSON.
+pub(super) fn read_raw(bytes: &[u8]) -> Result<&str, Malformed> {
     for field in Fields(bytes) {
         if let (1, Wire::Bytes(json)) = field? {
-            return serde_json::from_slice(json).map_err(|_| Malformed("raw content is not JSON"));
+            let json = text_of(json)?;
+            serde_json::from_str::<IgnoredAny>(json).map_err(|_| Malformed("raw content is not JSON"))?;
+            return Ok(json.trim_ascii());
         }
     }
-    Ok(Value::Null)
+    Ok("null")
 }

@@ -205,6 +205,34 @@ fn unions_inlined_messages_and_zeros() {
 }
 
 #[test]
+fn null_in_a_list_is_zero() {
+    let encoded = |json: &str| encode("v1", "PodSecurityContext", json.as_bytes()).unwrap();
+    assert_eq!(
+        encoded(r#"{"supplementalGroups":[null,1],"sysctls":[null]}"#),
+        encoded(r#"{"supplementalGroups":[0,1],"sysctls":[{}]}"#)
+    );
+}
+
+#[test]
+fn quantities_that_are_numbers_keep_their_value() {
+    for number in ["-1", "0.5", "18446744073709551615"] {
+        let encoded = |divisor: &str| {
+            encode("v1", "ResourceFieldSelector", format!(r#"{{"divisor":{divisor}}}"#).as_bytes()).unwrap()
+        };
+        assert_eq!(encoded(number), encoded(&format!("\"{number}\"")), "{number}");
+    }
+}
+
+#[test]
+fn keys_of_maps_are_sorted_after_escapes_are_decoded() {
+    let encoded = |json: &str| encode("v1", "ConfigMap", json.as_bytes()).unwrap();
+    assert_eq!(
+        encoded(r#"{"data":{"b":"3","\u0061a":"2","c":"4","a":"1"}}"#),
+        encoded(r#"{"data":{"a":"1","aa":"2","b":"3","c":"4"}}"#)
+    );
+}
+
+#[test]
 fn frames_of_a_watch() {
     let frame = watch_frame("ADDED", b"k8s\0x");
     assert_eq!(&frame[..], b"\0\0\0\x10\x0a\x05ADDED\x12\x07\x0a\x05k8s\0x");

@@ -132,8 +132,9 @@ pub(crate) fn put_bytes(out: &mut Vec<u8>, number: u32, content: &[u8]) {
 
 /// Makes the bytes since `start` the content of a field.
 pub(crate) fn wrap(out: &mut Vec<u8>, start: usize, number: u32) {
-    let mut header = Vec::with_capacity(10);
-    put_tag(&mut header, number, LENGTH);
-    put_varint(&mut header, (out.len() - start) as u64);
-    out.splice(start..start, header);
+    let end = out.len();
+    put_tag(out, number, LENGTH);
+    put_varint(out, (end - start) as u64);
+    let header = out.len() - end;
+    out[start..].rotate_right(header);
 }

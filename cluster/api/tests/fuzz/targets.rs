@@ -167,6 +167,11 @@ fn protobuf(input: &[u8]) -> String {
     match protobuf::to_json(input) {
         Err(status) => status.to_string(),
         Ok(json) => {
+            serde_json::from_slice::<serde::de::IgnoredAny>(&json).expect("the decoder writes valid JSON");
+            // Raw content can be JSON that the parser of requests rejects, such as a number out of range.
+            if let Err(status) = parse_body(&json, "") {
+                return status.to_string();
+            }
             let bytes = match protobuf::from_json(&json) {
                 Ok(bytes) => bytes,
                 // JSON has no NaN (it becomes null), and no form for times outside its range of years.

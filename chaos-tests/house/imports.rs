@@ -143,3 +143,15 @@ fn no_banned_crate_is_a_dependency() {
         assert!(found.is_none(), "banned crate {banned} is a dependency: {found:?}");
     }
 }
+
+/// With one of these features, parsing a `Value` fails or recurses without limit if an object has a key such as
+/// `$serde_json::private::RawValue`. One request could then crash a server. Any dependency can enable them for all crates.
+#[test]
+fn serde_json_gives_no_key_a_special_meaning() {
+    let resolved = metadata()["resolve"]["nodes"].as_array().unwrap();
+    let node = resolved.iter().find(|node| node["id"].as_str().unwrap().contains("#serde_json@")).unwrap();
+    let features = node["features"].as_array().unwrap();
+    for banned in ["raw_value", "arbitrary_precision"] {
+        assert!(!features.contains(&banned.into()), "a crate enables the feature {banned} of serde_json");
+    }
+}

@@ -4,54 +4,45 @@
 //! not block a watch: missing fields of conditions are filled in, and an object that still cannot be decoded is
 //! logged and skipped.
 
+use api::json_reader;
 use kube::Error;
 use kube::core::watch::Bookmark;
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
-use serde_json::value::RawValue;
+use serde::de::{DeserializeOwned, Error as _, IgnoredAny};
 use serde_json::{Value, json};
-
-/// One line of a watch response. Its fields come in any order, and the object is parsed only once.
-#[derive(Deserialize)]
-struct Line<'a> {
-    #[serde(rename = "type")]
-    kind: &'a str,
-    #[serde(borrow)]
-    object: &'a RawValue,
-}
 
 /// Event of a watch. Its object is not decoded yet.
 pub(crate) enum Event<'a> {
     /// The object was created or changed.
-    Put(&'a RawValue),
-    Deleted(&'a RawValue),
+    Put(&'a str),
+    Deleted(&'a str),
     Bookmark(Bookmark),
 }
 
 /// Parses a line of a watch response; `None` if the connection ended in the middle of it.
 pub(crate) fn event(line: &str) -> Result<Option<Event<'_>>, Error> {
-    let Line { kind, object } = match serde_json::from_str(line) {
-        Ok(parsed) => parsed,
-        Err(error) if error.is_eof() => return Ok(None),
-        Err(error) => {
-            return Err(serde_json::from_str(line).map_or(Error::SerdeError(error), Error::Api));
-        }
+    let Ok([Some(kind), Some(object)]) = json_reader::members(line, ["type", "object"]) else {
+        let error = match serde_json::from_str::<IgnoredAny>(line) {
+            Err(error) if error.is_eof() => return Ok(None),
+            Err(error) => error,
+            Ok(_) => serde_json::Error::custom("a watch event must have a type and an object"),
+        };
+        return Err(serde_json::from_str(line).map_or(Error::SerdeError(error), Error::Api));
     };
-    match kind {
+    match kind.trim_matches('"') {
         "ADDED" | "MODIFIED" => Ok(Some(Event::Put(object))),
         "DELETED" => Ok(Some(Event::Deleted(object))),
         "BOOKMARK" => {
-            serde_json::from_str(object.get()).map(|b| Some(Event::Bookmark(b))).map_err(Error::SerdeError)
+            serde_json::from_str(object).map(|b| Some(Event::Bookmark(b))).map_err(Error::SerdeError)
         }
-        _ => Err(serde_json::from_str(object.get()).map_or_else(Error::SerdeError, Error::Api)),
+        _ => Err(serde_json::from_str(object).map_or_else(Error::SerdeError, Error::Api)),
     }
 }
 
 /// Decodes an object; logs an error and returns `None` if that fails. Also returns its text without managed fields, if it had
 /// any and needs no repair.
-pub(crate) fn decode<K: DeserializeOwned>(object: &RawValue) -> Option<(K, Option<String>)> {
-    let shorter = without_managed_fields(object.get());
-    let text = shorter.as_deref().unwrap_or(object.get());
+pub(crate) fn decode<K: DeserializeOwned>(object: &str) -> Option<(K, Option<String>)> {
+    let shorter = without_managed_fields(object);
+    let text = shorter.as_deref().unwrap_or(object);
     match serde_json::from_str(text) {
         Ok(object) => Some((object, shorter)),
         Err(error) => Some((decode_repaired(text, &error).ok()?, None)),
@@ -61,15 +52,9 @@ pub(crate) fn decode<K: DeserializeOwned>(object: &RawValue) -> Option<(K, Optio
 /// Returns the object with `null` for its managed fields, which no cache keeps: they take longer to decode than all the
 /// rest of a pod. `None` if it has none, or if another JSON object precedes its metadata.
 fn without_managed_fields(text: &str) -> Option<String> {
-    #[derive(Deserialize)]
-    struct Metadata<'a> {
-        #[serde(borrow, rename = "managedFields")]
-        managed_fields: &'a RawValue,
-    }
     let (head, metadata) = text.split_at(1 + text.get(1..)?.find('{')?);
     head.strip_suffix(r#","metadata":"#)?;
-    let fields =
-        Metadata::deserialize(&mut serde_json::Deserializer::from_str(metadata)).ok()?.managed_fields.get();
+    let fields = json_reader::find_member(metadata, "managedFields").ok()??;
     let start = fields.as_ptr().addr() - text.as_ptr().addr();
     Some([&text[..start], "null", &text[start + fields.len()..]].concat())
 }

@@ -1,13 +1,14 @@
 //! Reflector: the watch that keeps a cache, or another copy of a resource, current.
 
 use crate::lenient::{self, Event};
+use api::json_reader;
 use futures::{AsyncBufReadExt, StreamExt};
 use kube::{
     Api, Client, Resource,
     api::{ListParams, WatchParams},
-    core::Request,
+    core::{ListMeta, Request},
 };
-use serde_json::value::RawValue;
+use serde::de::Error as _;
 use std::{sync::Arc, time::Duration};
 
 /// Timeout requested for each watch, in seconds.
@@ -23,14 +24,14 @@ const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
 /// Status codes with which servers refuse a streaming list. Extension API servers may be too old for it, or have it disabled.
 const NO_STREAMING_LIST: [u16; 3] = [400, 422, 500];
 
-/// Receives the objects of a watch, one call after the other.
+/// Receives the objects of a watch as JSON, one call after the other.
 pub trait WatchHandler: Send + Sync {
     /// Starts a watch. If `is_list`, the following objects are a complete list until [`WatchHandler::end_list`].
     fn begin(&self, is_list: bool);
     /// Adds or changes an object. Returns its revision if it is not part of a list.
-    fn put(&self, object: &RawValue) -> Option<u64>;
+    fn put(&self, object: &str) -> Option<u64>;
     /// Removes an object. Returns its revision if it is not part of a list.
-    fn delete(&self, object: &RawValue) -> Option<u64>;
+    fn delete(&self, object: &str) -> Option<u64>;
     /// Ends the list at `revision`: objects that it did not contain were deleted.
     fn end_list(&self, revision: u64);
     /// All changes up to this revision were delivered.
@@ -69,12 +70,14 @@ enum WatchEnd {
     Failed(kube::Error),
 }
 
-/// Response to a list request. Its objects are not decoded yet.
-#[derive(serde::Deserialize)]
-struct List<'a> {
-    metadata: kube::core::ListMeta,
-    #[serde(borrow)]
-    items: Option<Vec<&'a RawValue>>,
+/// Returns the metadata of a list, and its objects, which are not decoded yet.
+fn split_list(text: &str) -> Result<(ListMeta, Vec<&str>), serde_json::Error> {
+    let [metadata, items] =
+        json_reader::members(text, ["metadata", "items"]).map_err(serde_json::Error::custom)?;
+    let metadata =
+        serde_json::from_str(metadata.ok_or_else(|| serde_json::Error::missing_field("metadata"))?)?;
+    let items = items.filter(|items| *items != "null").unwrap_or("[]");
+    Ok((metadata, json_reader::elements(items).map_err(serde_json::Error::custom)?))
 }
 
 impl Reflector {
@@ -154,10 +157,10 @@ impl Reflector {
             return Err(kube::Error::ReadEvents(std::io::ErrorKind::TimedOut.into()));
         };
         let text = text?;
-        let List { metadata, items } = serde_json::from_str(&text).map_err(kube::Error::SerdeError)?;
+        let (metadata, items) = split_list(&text).map_err(kube::Error::SerdeError)?;
         let revision = metadata.resource_version.and_then(|version| version.parse().ok()).unwrap_or(0);
         self.handler.begin(true);
-        for object in items.unwrap_or_default() {
+        for object in items {
             self.handler.put(object);
         }
         self.handler.end_list(revision);
@@ -196,5 +199,23 @@ fn classify_error(error: kube::Error) -> WatchEnd {
     match &error {
         kube::Error::Api(status) if status.code == 410 => WatchEnd::Expired,
         _ => WatchEnd::Failed(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_list_needs_metadata_but_no_items() {
+        let split = |text| split_list(text).ok().map(|(metadata, items)| (metadata.resource_version, items));
+        let whole = r#"{"items":[{"a":[]}, {}],"metadata":{"resourceVersion":"7"}}"#;
+        assert_eq!(split(whole), Some((Some("7".into()), vec![r#"{"a":[]}"#, "{}"])));
+        for empty in [r#"{"metadata":{}}"#, r#"{"metadata":{},"items":null}"#] {
+            assert_eq!(split(empty), Some((None, Vec::new())), "{empty}");
+        }
+        for invalid in [r#"{"items":[]}"#, r#"{"metadata":{},"items":{}}"#, &whole[..whole.len() - 1]] {
+            assert_eq!(split(invalid), None, "{invalid}");
+        }
     }
 }

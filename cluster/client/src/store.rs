@@ -8,7 +8,6 @@ use crate::{
     reflector::WatchHandler,
 };
 use parking_lot::RwLock;
-use serde_json::value::RawValue;
 use std::{
     collections::BTreeMap,
     sync::{Arc, Weak},
@@ -17,7 +16,7 @@ use std::{
 use tokio::sync::{Notify, watch};
 
 /// Decodes an object and drops its unused fields; `None` if that fails. May also return the text to pack it with.
-pub(crate) type Decode = Box<dyn Fn(&RawValue) -> Option<(Arc<dyn AnyObject>, Option<String>)> + Send + Sync>;
+pub(crate) type Decode = Box<dyn Fn(&str) -> Option<(Arc<dyn AnyObject>, Option<String>)> + Send + Sync>;
 
 /// Returns the values under which an object is indexed.
 pub(crate) type Index = Box<dyn Fn(&dyn AnyObject) -> Vec<String> + Send + Sync>;
@@ -208,7 +207,7 @@ impl WatchHandler for Store {
         *self.list.lock() = is_list.then(BTreeMap::new);
     }
 
-    fn put(&self, object: &RawValue) -> Option<u64> {
+    fn put(&self, object: &str) -> Option<u64> {
         let (object, text) = (self.decode)(object)?;
         if let Some(list) = &mut *self.list.lock() {
             let entry = self.entry(object, text);
@@ -218,7 +217,7 @@ impl WatchHandler for Store {
         Some(self.update(object, text))
     }
 
-    fn delete(&self, object: &RawValue) -> Option<u64> {
+    fn delete(&self, object: &str) -> Option<u64> {
         let (object, _) = (self.decode)(object)?;
         let (key, revision) = (ObjectKey::from_metadata(object.metadata()), revision_of(object.metadata()));
         if let Some(list) = &mut *self.list.lock() {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use api::Status;
 use http::HeaderMap;
@@ -9,7 +10,6 @@ use http::header::USER_AGENT;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use serde_json::value::RawValue;
 
 use super::policy::{Level, Stage};
 use crate::request::RequestInfo;
@@ -45,9 +45,9 @@ pub(super) struct Event {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub response_status: Option<Value>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub request_object: Option<Box<RawValue>>,
+    pub request_object: Option<Arc<Value>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub response_object: Option<Box<RawValue>>,
+    pub response_object: Option<Arc<Value>>,
     request_received_timestamp: String,
     pub stage_timestamp: String,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -226,12 +226,13 @@ fn status_fields(status: &Status) -> Value {
     status
 }
 
-/// Returns the JSON to record; none if it is invalid.
-pub(super) fn object(bytes: &[u8], omit_managed_fields: bool) -> Option<Box<RawValue>> {
-    if !omit_managed_fields {
-        return serde_json::from_slice(bytes).ok();
-    }
+/// Returns the JSON to record; none if it is invalid. It is parsed, not copied: line breaks in a body would split the line in
+/// the log, and a receiver would reject a whole batch with one deeply nested body.
+pub(super) fn object(bytes: &[u8], omit_managed_fields: bool) -> Option<Arc<Value>> {
     let mut value: Value = serde_json::from_slice(bytes).ok()?;
+    if !omit_managed_fields {
+        return Some(Arc::new(value));
+    }
     remove_managed_fields(&mut value);
     for list in ["items", "rows"] {
         for item in value.get_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
@@ -240,7 +241,7 @@ pub(super) fn object(bytes: &[u8], omit_managed_fields: bool) -> Option<Box<RawV
             item.get_mut("object").into_iter().for_each(remove_managed_fields);
         }
     }
-    serde_json::value::to_raw_value(&value).ok()
+    Some(Arc::new(value))
 }
 
 fn remove_managed_fields(object: &mut Value) {
@@ -269,11 +270,10 @@ mod tests {
     fn managed_fields_are_omitted_if_configured() {
         let text = r#"{"kind":"List","items":[{"metadata":{"name":"a","managedFields":[1]}}],"metadata":{}}"#;
         let kept = object(text.as_bytes(), false).unwrap();
-        assert_eq!(kept.get(), text);
+        assert_eq!(*kept, serde_json::from_str::<Value>(text).unwrap());
         let left = object(text.as_bytes(), true).unwrap();
-        let left: Value = serde_json::from_str(left.get()).unwrap();
         assert_eq!(
-            left,
+            *left,
             serde_json::json!({"kind": "List", "items": [{"metadata": {"name": "a"}}], "metadata": {}})
         );
         assert!(object(b"not JSON", true).is_none());

@@ -6,10 +6,8 @@ use std::sync::Arc;
 
 use api::protobuf::{self, Lossy, NotEncodable};
 use api::table::IncludeObject;
-use api::{Resource, Status};
+use api::{Resource, Status, json_reader};
 use bytes::{Bytes, BytesMut};
-use serde::Deserialize;
-use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use store::EventKind;
 
@@ -193,18 +191,13 @@ impl Encoder {
 
     /// Returns the metadata of an object in JSON without decoding it, if only that is requested and needs no conversion.
     fn stored_metadata(&self, stored: &[u8]) -> Option<String> {
-        #[derive(Deserialize)]
-        struct Object<'a> {
-            #[serde(borrow)]
-            metadata: &'a RawValue,
-        }
         if !self.accept.is_metadata() || self.resource.converts() {
             return None;
         }
-        let Object { metadata } = serde_json::from_slice(stored).ok()?;
+        let metadata = json_reader::find_member(std::str::from_utf8(stored).ok()?, "metadata").ok()??;
         let version = self.accept.metadata_version();
         let kind = r#"","kind":"PartialObjectMetadata","metadata":"#;
-        Some([r#"{"apiVersion":""#, version, kind, metadata.get(), "}"].concat())
+        Some([r#"{"apiVersion":""#, version, kind, metadata, "}"].concat())
     }
 
     /// Encodes a converted object.

@@ -102,6 +102,24 @@ async fn audit_policy_selects_the_level() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_request_body_cannot_add_or_break_lines_of_the_log() {
+    let folder = tempfile::tempdir().unwrap();
+    let policy = POLICY.replace("omitManagedFields: true", "omitManagedFields: false");
+    let (cluster, log) = cluster_with_audit_log(folder.path(), &policy).await;
+    let admin = cluster.admin();
+    let forged = json!({"kind": "Event", "auditID": "forged"});
+    let deep = "[".repeat(20_000) + &"]".repeat(20_000);
+    for (id, body, recorded) in
+        [("lines", format!("[\n{forged}\n]"), json!([forged])), ("deep", deep, Value::Null)]
+    {
+        admin.request(Method::POST, MAPS, &[JSON[0], ("audit-id", id)], &body).await.expect(400);
+        assert_eq!(events(&log, id)[0]["requestObject"], recorded, "{id}");
+    }
+    assert_eq!(events(&log, "forged"), Vec::<Value>::new());
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn audit_events_of_rejections_impersonation_and_watches() {
     let folder = tempfile::tempdir().unwrap();
     let all = "apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: [{level: Metadata}]\n";

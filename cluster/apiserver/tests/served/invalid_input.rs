@@ -192,6 +192,29 @@ async fn invalid_patches_are_rejected() {
     cluster.stop().await;
 }
 
+/// serde_json can be built to parse the string after this key as JSON, with a new limit on the depth each time.
+#[tokio::test(flavor = "multi_thread")]
+async fn no_json_key_has_a_special_meaning() {
+    const KEY: &str = "$serde_json::private::RawValue";
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    let revisions = "/apis/apps/v1/namespaces/default/controllerrevisions";
+    let path = format!("{revisions}/r");
+    let revision = json!({"metadata": {"name": "r"}, "revision": 1, "data": {KEY: 1}});
+    admin.post(revisions, &revision).await.expect(201);
+    let patched = admin.merge(&path, &json!({"revision": 2})).await;
+    assert_eq!(patched.expect(200)["data"], revision["data"]);
+
+    let deep = (0..300).fold("1".to_owned(), |inner, _| {
+        let escaped = inner.replace('\\', "\\u005c").replace('"', "\\u0022");
+        format!(r#"{}{{"{KEY}":"{escaped}"}}{}"#, "[".repeat(120), "]".repeat(120))
+    });
+    let headers = [("content-type", "application/json-patch+json")];
+    admin.request(Method::PATCH, &path, &headers, &deep).await.expect(400);
+    admin.request(Method::DELETE, &path, &[], "").await.expect(200);
+    cluster.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn path_traversal_and_invalid_queries_are_rejected() {
     let cluster = Cluster::start().await;

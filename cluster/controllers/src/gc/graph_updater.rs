@@ -7,7 +7,6 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{OwnerReference, Time};
 use kube::api::ObjectMeta;
 use parking_lot::Mutex;
 use serde::Deserialize;
-use serde_json::value::RawValue;
 use std::sync::{
     Arc,
     atomic::{AtomicBool, AtomicU32, Ordering::Relaxed},
@@ -86,8 +85,8 @@ impl GraphUpdater {
     }
 
     /// Returns an object, and its revision if it is not part of a list.
-    fn decode(&self, object: &RawValue) -> Option<(Item, Option<u64>)> {
-        let decoded = serde_json::from_str::<Object>(object.get()).inspect_err(|error| {
+    fn decode(&self, object: &str) -> Option<(Item, Option<u64>)> {
+        let decoded = serde_json::from_str::<Object>(object).inspect_err(|error| {
             tracing::error!(resource = self.resource.name(), %error, "skipping object: cannot decode it");
         });
         let Metadata {
@@ -120,7 +119,7 @@ impl WatchHandler for GraphUpdater {
         self.list.fetch_add(is_list.into(), Relaxed);
     }
 
-    fn put(&self, object: &RawValue) -> Option<u64> {
+    fn put(&self, object: &str) -> Option<u64> {
         let (item, revision) = self.decode(object)?;
         match &mut *self.listed.lock() {
             Some(listed) if item.may_need_action() => listed.push(item),
@@ -129,7 +128,7 @@ impl WatchHandler for GraphUpdater {
         revision
     }
 
-    fn delete(&self, object: &RawValue) -> Option<u64> {
+    fn delete(&self, object: &str) -> Option<u64> {
         let (item, revision) = self.decode(object)?;
         self.listed.lock().iter_mut().for_each(|listed| listed.retain(|other| other.uid != item.uid));
         self.change(|graph| graph.remove(&item.uid));
@@ -154,10 +153,10 @@ impl WatchHandler for GraphUpdater {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::{json, value::to_raw_value};
+    use serde_json::json;
 
-    fn object(number: u8) -> Box<RawValue> {
-        to_raw_value(&json!({ "metadata": { "uid": uid(number), "resourceVersion": "7" } })).unwrap()
+    fn object(number: u8) -> String {
+        json!({ "metadata": { "uid": uid(number), "resourceVersion": "7" } }).to_string()
     }
 
     fn uid(number: u8) -> String {
@@ -195,7 +194,7 @@ mod tests {
 
         let metadata =
             json!({ "uid": uid(4), "deletionTimestamp": "2026-01-01T00:00:00Z", "finalizers": ["orphan"] });
-        other.put(&to_raw_value(&json!({ "metadata": metadata })).unwrap());
+        other.put(&json!({ "metadata": metadata }).to_string());
         assert!(known() == [0] && other.queue.is_empty(), "its dependents may follow in the list");
         other.end_list(9);
         assert_eq!((known(), other.queue.len()), (vec![0, 4], 1));

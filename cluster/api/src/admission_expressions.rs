@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
-use crate::cel::{self, Fields, Program, Scope, Type};
+use crate::cel::{self, Depth, Fields, Program, Scope, Type};
 
 /// Required result type of an expression.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,15 +49,15 @@ pub struct Environment {
     variables: BTreeMap<String, Type>,
     /// Composed variables by name; `None`: `variables` is undefined.
     composed: Option<Arc<Fields>>,
-    /// Evaluation depth of composed variables.
-    depths: BTreeMap<String, usize>,
+    /// Depths of composed variables.
+    depths: BTreeMap<String, Depth>,
 }
 
-/// Type and evaluation depth of a composed variable.
+/// Type and depths of a composed variable.
 #[derive(Clone, Debug)]
 pub struct Composed {
     pub kind: Type,
-    pub depth: usize,
+    pub depth: Depth,
 }
 
 static REQUEST: LazyLock<Type> = LazyLock::new(request_type);
@@ -110,7 +110,7 @@ impl Environment {
     /// Adds `variables.NAME`. If it failed to compile (`None`), its type is `dyn`.
     pub fn add_variable(&mut self, name: &str, compiled: Option<Composed>) {
         if let Some(composed) = &mut self.composed {
-            let compiled = compiled.unwrap_or(Composed { kind: Type::Dyn, depth: 0 });
+            let compiled = compiled.unwrap_or(Composed { kind: Type::Dyn, depth: Depth::default() });
             // The fields are not shared between compilations, so that this does not copy them.
             Arc::make_mut(composed).fields.insert(name.to_owned(), compiled.kind);
             self.depths.insert(name.to_owned(), compiled.depth);
@@ -123,7 +123,7 @@ impl Environment {
         let failed = |why: String| format!("compilation failed: {why}");
         let mut program = Program::compile(source).map_err(failed)?;
         let depths = program.composed().iter().filter_map(|name| self.depths.get(name));
-        let deepest = depths.max().copied().unwrap_or(0);
+        let deepest = depths.copied().fold(Depth::default(), Depth::max);
         program.add_depth(deepest).map_err(failed)?;
         let kind = cel::check(&program, &self.scope(returns)).map_err(failed)?;
         match returns.accepts(&kind) {

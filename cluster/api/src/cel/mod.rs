@@ -41,7 +41,7 @@ pub use device_selector::{DeviceSelector, DeviceVariable};
 pub use eval::{Outcome, evaluate, evaluate_here};
 pub use expression::Expression;
 pub(crate) use names::{escape, is_reserved};
-pub use parse::Program;
+pub use parse::{Depth, Program};
 pub use types::{Fields, ObjectType, Type};
 pub use unordered::{ItemKey, UnorderedLists};
 pub use values::{Constructed, Val, from_json, to_json, type_name};

@@ -18,6 +18,8 @@ use crate::go_regex;
 const SHALLOW: usize = 40;
 /// Maximum tree depth including composed variables: the limit of a large stack.
 const DEEPEST_COMPOSED: usize = 1000;
+/// Maximum number of levels that an expression adds to a value: values are converted and dropped on any thread's stack.
+const DEEPEST_VALUE: usize = 300;
 /// Maximum length of an expression in code points, as in Kubernetes' CEL library.
 const LONGEST: usize = 100_000;
 /// Maximum errors reported per expression: each quotes its line.
@@ -28,13 +30,28 @@ const LARGEST_REGEX: usize = 1 << 20;
 /// Name of a comprehension's accumulator variable.
 pub(super) const RESULT: &str = "@result";
 
+/// Depths that determine the recursion for an expression, including composed variables.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Depth {
+    /// Depth of the syntax tree.
+    tree: usize,
+    /// Upper bound for the levels of lists, maps and optional values that the expression puts around its input.
+    value: usize,
+}
+
+impl Depth {
+    /// Returns the larger of each depth.
+    pub fn max(self, other: Depth) -> Depth {
+        Depth { tree: self.tree.max(other.tree), value: self.value.max(other.value) }
+    }
+}
+
 /// A compiled expression.
 #[derive(Debug)]
 pub struct Program {
     pub source: String,
     pub(super) root: IdedExpr,
-    /// Depth of the syntax tree, including composed variables.
-    depth: usize,
+    depth: Depth,
     composed: BTreeSet<String>,
     /// Compiled patterns that are constants in the expression.
     pub(super) patterns: HashMap<String, Regex>,
@@ -60,7 +77,10 @@ impl Program {
             expand(&mut root)?;
             constants(&mut root, &mut patterns);
             let mut composed = BTreeSet::new();
-            let depth = measure(&mut root, &mut composed);
+            let depth = Depth { tree: measure(&mut root, &mut composed), value: value_depth(&mut root) };
+            if depth.value > DEEPEST_VALUE {
+                return Err("expression recursion limit exceeded".to_owned());
+            }
             number_nodes(&mut root, &mut 0);
             Ok((root, patterns, depth, composed))
         };
@@ -73,14 +93,14 @@ impl Program {
         self.root.references().has_variable(variable)
     }
 
-    /// Returns the depth of the syntax tree, including composed variables.
-    pub fn depth(&self) -> usize {
+    /// Returns the depths, including composed variables.
+    pub fn depth(&self) -> Depth {
         self.depth
     }
 
     /// Returns whether evaluation needs a large stack.
     pub(super) fn is_deep(&self) -> bool {
-        self.depth > SHALLOW
+        self.depth.tree > SHALLOW
     }
 
     /// Returns the composed variables that the expression uses.
@@ -88,10 +108,11 @@ impl Program {
         &self.composed
     }
 
-    /// Adds the evaluation depth of composed variables. Fails if the total exceeds the limit.
-    pub fn add_depth(&mut self, depth: usize) -> Result<(), String> {
-        self.depth += depth;
-        match self.depth > DEEPEST_COMPOSED {
+    /// Adds the depths of composed variables. Fails if a total exceeds its limit.
+    pub fn add_depth(&mut self, depth: Depth) -> Result<(), String> {
+        self.depth.tree += depth.tree;
+        self.depth.value += depth.value;
+        match self.depth.tree > DEEPEST_COMPOSED || self.depth.value > DEEPEST_VALUE {
             true => Err("expression recursion limit exceeded".to_owned()),
             false => Ok(()),
         }
@@ -153,6 +174,23 @@ fn measure(expression: &mut IdedExpr, composed: &mut BTreeSet<String>) -> usize 
     let mut deepest = 0;
     children(expression, &mut |child| deepest = deepest.max(measure(child, composed)));
     deepest + 1
+}
+
+/// Returns [`Depth::value`] without composed variables. It can exceed the depth of the tree, because each part of a
+/// comprehension gets the values of the parts before it.
+fn value_depth(expression: &mut IdedExpr) -> usize {
+    let (mut deepest, mut sum) = (0, 0);
+    children(expression, &mut |child| {
+        let depth = value_depth(child);
+        (deepest, sum) = (deepest.max(depth), sum + depth);
+    });
+    match &expression.expr {
+        Expr::Comprehension(_) => sum,
+        Expr::List(_) | Expr::Map(_) | Expr::Struct(_) => deepest + 1,
+        // Functions such as `optional.of` can add a level; operators cannot.
+        Expr::Call(call) if call.func_name.starts_with(char::is_alphabetic) => deepest + 1,
+        _ => deepest,
+    }
 }
 
 /// Numbers the nodes. Macros leave several with the same number.

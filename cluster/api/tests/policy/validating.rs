@@ -138,6 +138,26 @@ fn long_chains_of_variables_do_not_overflow_the_stack() {
     assert!(message.contains("expression recursion limit exceeded"), "{message:.200}");
 }
 
+/// Each `map` adds eleven levels to the value, but only one to the syntax tree.
+#[test]
+fn the_depth_of_computed_values_is_limited() {
+    for (variables, maps, is_admitted) in [(1, 20, true), (2, 10, true), (1, 100, false), (20, 20, false)] {
+        let steps = ".map(a, [[[[[[[[[[a]]]]]]]]]])".repeat(maps);
+        let variable = |i: usize| {
+            let input = if i == 0 { "[1]".to_owned() } else { format!("variables.v{}", i - 1) };
+            json!({"name": format!("v{i}"), "expression": format!("dyn({input}{steps})")})
+        };
+        let validation = json!({"expression": format!("variables.v{} != []", variables - 1)});
+        let spec = json!({"variables": (0..variables).map(variable).collect::<Vec<_>>(), "validations": [validation]});
+        match verdicts(spec, &Case::of(deployment(1))).remove(0) {
+            Verdict::Deny { message, .. } if !is_admitted => {
+                assert!(message.contains("expression recursion limit exceeded"), "{message:.200}");
+            }
+            verdict => assert!(is_admitted && verdict == Verdict::Admit, "{variables} x {maps}: {verdict:?}"),
+        }
+    }
+}
+
 #[test]
 fn params_and_namespace_are_available() {
     let mut case = Case::of(deployment(3));

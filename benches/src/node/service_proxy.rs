@@ -181,6 +181,8 @@ fn connect() -> std::io::Result<u16> {
     let (timeout, mut port) = (Duration::from_secs(1), [0; 2]);
     let mut stream = TcpStream::connect_timeout(&SocketAddr::from((PROBE, 80)), timeout)?;
     stream.set_read_timeout(Some(timeout))?;
+    // Closes with a reset. Sockets in TIME_WAIT would use up the source ports, and the search for one would be measured.
+    rustix::net::sockopt::set_socket_linger(&stream, Some(Duration::ZERO))?;
     stream.read_exact(&mut port)?;
     Ok(u16::from_be_bytes(port))
 }

@@ -5,7 +5,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use crate::support::hooks::{HookResponse, Hooks, allow, deny, patch, rule};
+use crate::support::hooks::{HookResponse, Hooks, allow, deny, patch, rule, wait_for_server_config_maps};
 use crate::support::{Client, Cluster};
 
 const MUTATING: &str = "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations";
@@ -19,6 +19,7 @@ async fn configure(admin: &Client, path: &str, name: &str, webhooks: &[Value]) {
         "apiVersion": "admissionregistration.k8s.io/v1", "kind": kind,
         "metadata": {"name": name}, "webhooks": webhooks,
     });
+    wait_for_server_config_maps(admin).await;
     admin.post(path, &object).await.expect(201);
 }
 

@@ -42,6 +42,14 @@ pub fn patch(operations: &Value) -> HookResponse {
     HookResponse::Response(json!({"allowed": true, "patchType": "JSONPatch", "patch": patch}))
 }
 
+/// Waits for the ConfigMaps that a server creates once it is ready, so that a webhook registered later does not see them.
+pub async fn wait_for_server_config_maps(admin: &super::Client) {
+    for name in ["extension-apiserver-authentication", "trireme-server-1"] {
+        let path = format!("/api/v1/namespaces/kube-system/configmaps/{name}");
+        super::until(|| admin.get(&path), |response| response.code == 200).await;
+    }
+}
+
 /// Received requests: path with query, and AdmissionReview.
 type ReceivedRequests = Arc<Mutex<Vec<(String, Value)>>>;
 type Handler = Arc<dyn Fn(&str, &Value) -> HookResponse + Send + Sync>;

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Writes a profile for profile-guided optimisation (PGO) of this commit on this machine's architecture: it runs benchmarks
-# with a program that counts how often each branch is taken. Needs root, as some of them start containers.
+# with a program that counts how often each branch is taken. Needs root, as some of them start containers, and port 26443.
 #
 #   deploy/release/train.sh PROFILE.tgz
 set -eu
@@ -25,22 +25,50 @@ program=$(CARGO_TARGET_DIR=$target_dir/instrumented deploy/release/compile.sh "$
 cargo build --release --locked --package trireme-benches
 
 work=$(mktemp -d)
-trap 'rm -r "$work"' EXIT
+trap '[ ! -d "$work/cluster" ] || "$program" local down --data-dir "$work/cluster" --purge; rm -r "$work"' EXIT
+trap 'exit 1' INT TERM
 unset LLVM_PROFILE_FILE
 
-# Runs a benchmark, and appends the functions that have run to the order for the linker, the busiest first.
-benchmark() {
+# Runs a command. Writes its counters to the file $1, and the functions that have run to $work/functions: the name and
+# the highest count, the busiest first.
+record() {
+    output=$1 && shift
     # Each process adds its counters to a file in this directory when it exits.
     rm -f "$counters"/*.profraw
-    "$target_dir/release/trireme-benches" "$@" --program "$program"
-    part=$(mktemp "$work/XXXXXX.part")
+    "$@"
     # Without functions that never ran: the compiler optimises them for speed as usual, instead of for size.
-    "$profdata" merge --sparse --output "$part" "$counters"/*.profraw
-    "$profdata" show --topn=10000000 "$part" >"$work/functions"
-    sed -n -E 's/^  (.*;)?(.*), max count = [0-9]+$/\2/p' "$work/functions" >>"$work/all-functions"
+    "$profdata" merge --sparse --output "$output" "$counters"/*.profraw
+    "$profdata" show --topn=10000000 "$output" >"$work/summary"
+    sed -n -E 's/^  (.*;)?(.*), max count = ([0-9]+)$/\2 \3/p' "$work/summary" >"$work/functions"
 }
 
-# The work of every server comes first, then that of some servers, then nodes and gateways.
+# Notes the functions that ran clearly more often than for starting and stopping a cluster. They come first in the order
+# for the linker: the kernel maps 64 KiB around each function that runs, which should not be filled with startup code.
+note_repeated_functions() {
+    awk 'NR == FNR { startup[$1] += $2; next }
+        (count[$1] += $2) > 1.25 * startup[$1] { print $1 }' "$work/startup" "$work/functions" >>"$work/repeated-functions"
+}
+
+# Runs a cluster without load for $1 seconds.
+idle_cluster() {
+    "$program" local up --data-dir "$work/cluster" --port 26443 --nodes 1 >/dev/null
+    sleep "$1"
+    "$program" local down --data-dir "$work/cluster" --purge >/dev/null
+}
+
+benchmark() {
+    record "$(mktemp "$work/XXXXXX.part")" "$target_dir/release/trireme-benches" "$@" --program "$program"
+    note_repeated_functions
+    cut -d' ' -f1 "$work/functions" >>"$work/all-functions"
+}
+
+record "$work/idle" idle_cluster 3
+mv "$work/functions" "$work/startup"
+# Long enough for the tasks that run once a minute.
+record "$work/idle" idle_cluster 70
+note_repeated_functions
+
+# The work of every server comes next, then that of some servers, then nodes and gateways.
 benchmark api --seconds 6 get list update create create-one
 benchmark scale watches --connections 30 --writes 300
 benchmark api --seconds 3 --http2 get update watch operator
@@ -52,7 +80,7 @@ benchmark node --services 1000 exec burst logs proxy
 benchmark gateway --seconds 2 --rounds 1
 
 "$profdata" merge --sparse --output "$work/counts.profdata" "$work"/*.part
-awk '!seen[$0]++' "$work/all-functions" >"$work/function-order.txt"
+awk '!seen[$0]++' "$work/repeated-functions" "$work/all-functions" >"$work/function-order.txt"
 mkdir -p "$(dirname "$profile")"
 tar -czf "$profile" -C "$work" counts.profdata function-order.txt
 echo "Wrote $profile"

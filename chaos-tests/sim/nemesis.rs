@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use store::{MemberId, OpenError};
 
-use super::cluster::{Crash, SimCluster};
+use super::cluster::{Crash, RunningMember, SimCluster};
 use super::disk::DiskConditions;
 use super::net::NetworkConditions;
 use super::rng::SimRng;
@@ -287,6 +287,17 @@ impl Nemesis {
             return;
         }
         let id = self.random_member();
+        // Two voters would not survive the damage to one of them.
+        let would_leave_two = |running: &RunningMember| {
+            let voters = running.store.status().members.into_iter().filter(|member| member.voter);
+            let voters: Vec<MemberId> = voters.map(|member| member.id).collect();
+            voters.len() <= 3 && voters.contains(&id)
+        };
+        if self.faults.iter().any(|fault| matches!(fault, SimFault::BitFlip | SimFault::BadReads))
+            && self.cluster.all_running().iter().any(would_leave_two)
+        {
+            return;
+        }
         for _ in 0..3 {
             let contacted = self.random_member();
             let Some(running) = self.cluster.running(contacted).filter(|_| contacted != id) else { continue };

@@ -12,7 +12,7 @@ use super::cluster::{RunningMember, SimCluster, addr_of};
 use super::nemesis::Nemesis;
 use super::observe::{record_item, token_of};
 use super::rng::SimRng;
-use super::scenario::Scenario;
+use super::scenario::{NEW_RELEASE, Scenario};
 use super::watchers::SimWatcher;
 use super::world::World;
 use crate::history::{Record, Seen, What};
@@ -63,6 +63,7 @@ fn limits(rng: &mut SimRng) -> Limits {
         snapshot_entries: entries,
         snapshot_trail: rng.between(0, entries / 4),
         retained_log_bytes: 0,
+        incremental_snapshot_bytes: if entries.is_multiple_of(2) { 0 } else { u64::MAX },
         history_events: if rng.per_mille(200) { 150 } else { 200_000 },
         watch_backlog: if rng.per_mille(200) { 12 } else { 16_384 },
         ..Limits::default()
@@ -75,6 +76,9 @@ async fn run_cluster(world: Arc<World>, scenario: Scenario, duration: Duration) 
     let limits = scenario.limits(limits(&mut rng));
     let history = if rng.per_mille(300) { SHORT_HISTORY } else { store::DEFAULT_HISTORY };
     let cluster = SimCluster::new(world.clone(), limits, history);
+    if scenario == Scenario::IncrementalSnapshots {
+        (1..=members).for_each(|member| cluster.set_release(member, NEW_RELEASE));
+    }
     if !form_cluster(&cluster, members).await {
         world.problem("the cluster did not form".to_owned());
         return;
@@ -88,7 +92,7 @@ async fn run_cluster(world: Arc<World>, scenario: Scenario, duration: Duration) 
         for id in 0..WATCHERS {
             tasks.push(AbortOnDropHandle::new(tokio::spawn(SimWatcher::new(id, &cluster).run())));
         }
-        if scenario == Scenario::Random {
+        if matches!(scenario, Scenario::Random | Scenario::IncrementalSnapshots) {
             // This interrupts the nemesis at any point, also within a fault.
             drop(tokio::time::timeout(duration, nemesis.run()).await);
         } else if let Err(problem) = scenario.run(&cluster, duration).await {

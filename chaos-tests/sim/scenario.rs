@@ -18,7 +18,7 @@ const RETAINED_LOG_BYTES: u64 = 256 << 10;
 /// Disk space that a leader may use beside a slow follower, in bytes. Clients write about 15 MB in an hour.
 const MAX_DISK_BYTES: u64 = 2 << 20;
 const OLD_RELEASE: &str = "0.1.0";
-const NEW_RELEASE: &str = "0.2.0";
+pub(super) const NEW_RELEASE: &str = "0.2.0";
 
 /// Faults of a simulated run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
@@ -26,6 +26,8 @@ pub enum Scenario {
     /// Short faults of all kinds, in random order.
     #[default]
     Random,
+    /// The same faults, while all snapshots are incremental and the history is short.
+    IncrementalSnapshots,
     /// A member with open watches is isolated for longer than the history is kept.
     LongPartition,
     /// A follower is slower than the writes; the leader's disk must not fill.
@@ -49,6 +51,7 @@ impl Scenario {
         match sabotage {
             Sabotage::LogKeptForSlowMembers => Scenario::SlowFollower,
             Sabotage::LogNotRetained => Scenario::LargeSnapshot,
+            Sabotage::DeletedObjectKept => Scenario::IncrementalSnapshots,
             Sabotage::HangingLeaderStays => Scenario::HangingDisk,
             Sabotage::VersionRaisedEarly | Sabotage::UndecodableLogged => Scenario::Releases,
             Sabotage::LostLogAccepted => Scenario::RevertedDisk,
@@ -70,7 +73,10 @@ impl Scenario {
             Scenario::SlowFollower => 7_200,
             Scenario::LongPartition => 420,
             Scenario::LargeSnapshot => 120,
-            Scenario::Random | Scenario::HangingDisk | Scenario::Releases => 60,
+            Scenario::Random
+            | Scenario::IncrementalSnapshots
+            | Scenario::HangingDisk
+            | Scenario::Releases => 60,
             Scenario::RevertedDisk | Scenario::Restore => 20,
         }
     }
@@ -81,6 +87,9 @@ impl Scenario {
         match self {
             Scenario::SlowFollower => Limits { retained_log_bytes, append_entries: 1, ..limits },
             Scenario::LargeSnapshot => Limits { retained_log_bytes, snapshot_entries: 40, ..limits },
+            Scenario::IncrementalSnapshots => {
+                Limits { incremental_snapshot_bytes: 0, history_events: 150, ..limits }
+            }
             _ => limits,
         }
     }
@@ -94,8 +103,8 @@ impl Scenario {
             cluster.ids().into_iter().filter(|id| *id != leader.process.member).collect();
         let follower = rng.choose(&followers).ok_or("no follower")?;
         match self {
-            // The nemesis injects the faults of the one; those of the other follow the run.
-            Scenario::Random | Scenario::Restore => sleep(duration).await,
+            // The nemesis injects their faults, except that those of a restore follow the run.
+            Scenario::Random | Scenario::IncrementalSnapshots | Scenario::Restore => sleep(duration).await,
             Scenario::LongPartition => {
                 cluster.isolate(if rng.per_mille(500) { leader.process.member } else { follower });
                 sleep(duration).await;

@@ -120,6 +120,9 @@ pub struct Limits {
     /// Size of the log, in bytes, after which a snapshot is made; half the size of all objects if that is more. A long
     /// history adds up to this size again.
     pub snapshot_bytes: u64,
+    /// Total size of all objects, in bytes, from which a snapshot writes only those that have changed. Smaller stores
+    /// keep the format that all releases read.
+    pub incremental_snapshot_bytes: u64,
     /// Log entries retained before a snapshot, for members that are slightly behind.
     pub snapshot_trail: u64,
     /// Size of the newest log entries, in bytes, that are retained whether or not a snapshot contains them: a member that
@@ -149,6 +152,7 @@ impl Default for Limits {
             ballast_bytes: 32 << 20,
             snapshot_entries: 2_000_000,
             snapshot_bytes: 128 << 20,
+            incremental_snapshot_bytes: 1 << 30,
             snapshot_trail: 1_000,
             retained_log_bytes: 128 << 20,
         }

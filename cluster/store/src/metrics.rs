@@ -152,6 +152,7 @@ pub(crate) struct Sizes {
     pub kind_bytes: IntGaugeVec,
     pub kind_objects: IntGaugeVec,
     pub snapshot_bytes: IntGauge,
+    pub snapshot_written_bytes: IntCounter,
     pub value_files_bytes: IntGauge,
     pub disk_free: IntGauge,
     pub disk_low: IntGauge,
@@ -175,6 +176,8 @@ impl Sizes {
             voters: make.gauge("trireme_store_voters", "Number of voters")?,
             learners: make.gauge("trireme_store_learners", "Number of learners")?,
             snapshot_bytes: make.gauge("trireme_store_snapshot_bytes", "Bytes of the snapshot on disk")?,
+            snapshot_written_bytes: make
+                .counter("trireme_store_snapshot_written_bytes_total", "Bytes written for snapshots")?,
             value_files_bytes: make.gauge(
                 "trireme_store_value_files_bytes",
                 "Bytes of the temporary files with values that are not in memory",

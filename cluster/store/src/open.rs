@@ -107,6 +107,7 @@ async fn start_raft(
             changes: cfg.limits.history_events,
             bytes: cfg.limits.history_bytes,
         },
+        incremental_snapshot_bytes: cfg.limits.incremental_snapshot_bytes,
         values,
         published: published.clone(),
         pending: pending.clone(),

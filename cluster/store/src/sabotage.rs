@@ -23,6 +23,8 @@ pub enum Sabotage {
     SnapshotWithoutTail,
     /// A snapshot lacks the deletions.
     SnapshotWithoutDeletes,
+    /// An incremental snapshot keeps the objects that were deleted before its history.
+    DeletedObjectKept,
     /// Some transactions get the revision of the one before.
     RevisionReused,
     /// Guards on revisions are not checked.
@@ -100,6 +102,7 @@ pub const SABOTAGES: &[(&str, Sabotage)] = &[
     ("event-lost-at-leader-change", Sabotage::EventLostAtLeaderChange),
     ("snapshot-without-tail", Sabotage::SnapshotWithoutTail),
     ("snapshot-without-deletes", Sabotage::SnapshotWithoutDeletes),
+    ("deleted-object-kept", Sabotage::DeletedObjectKept),
     ("revision-reused", Sabotage::RevisionReused),
     ("guard-ignored", Sabotage::GuardIgnored),
     ("fence-ignored", Sabotage::FenceIgnored),

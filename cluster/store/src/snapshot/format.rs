@@ -8,6 +8,9 @@
 //! ...
 //! 0, 0, count of items                  the end: a file that ends without it is incomplete
 //! ```
+//!
+//! That is version 1. Version 2 is an incremental snapshot (`objects_file.rs`): a zero byte follows the version, an object
+//! replaces an earlier one with its key, an item can delete one, and the Head follows the objects.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,11 +23,16 @@ use crate::member::MemberId;
 use crate::object::{self, EventKind, Object, Pairs, Revision, SpliceRange};
 use crate::raft::{LogId, StoredMembership};
 use crate::sabotage::{self, Sabotage};
-use crate::state::{Change, Root, Session, State, prefetched};
+use crate::state::{Change, Objects, Root, Session, State, prefetched};
 use crate::value_files::ValueMover;
 
 const MAGIC: &[u8; 7] = b"TRSNAP\0";
-const VERSION: u8 = 1;
+const WHOLE_VERSION: u8 = 1;
+const INCREMENTAL_VERSION: u8 = 2;
+/// Start of an objects file, and so of a complete incremental snapshot.
+pub(super) const OBJECTS_HEADER: &[u8] = b"TRSNAP\0\x02\0";
+/// Start of a snapshot file that refers to an objects file.
+pub(super) const REFERENCE_HEADER: &[u8] = b"TRSNAP\0\x02\x01";
 /// Uncompressed size in bytes at which a block is closed.
 const BLOCK_BYTES: usize = 1 << 20;
 /// Maximum size in bytes of a block that is read. Blocks that we write exceed [`BLOCK_BYTES`] by one item at most.
@@ -51,6 +59,8 @@ enum Item<'a> {
     /// Later change.
     #[serde(borrow)]
     Change(ChangeRef<'a>),
+    /// Key of an object that no longer exists at the oldest retained revision.
+    Deleted(&'a str),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -114,41 +124,72 @@ pub(crate) fn write(
     out: &mut dyn io::Write,
 ) -> io::Result<()> {
     out.write_all(MAGIC)?;
-    out.write_all(&[VERSION])?;
-    let mut writer = Writer { out, block: Vec::new(), items: 0 };
-    let base = root.view_at(root.oldest_revision).map_err(|e| io::Error::other(e.to_string()))?;
-    writer.put(&Item::Head(Box::new(Head {
-        last_log_id: root.applied,
-        membership: root.membership.clone(),
-        revision: root.revision,
-        oldest_revision: root.oldest_revision,
-        clock_ms: root.clock_ms,
-        sessions: sessions.clone(),
-    })))?;
-    for object in prefetched(&base.objects) {
-        writer.put(&Item::Object(ObjectRef::of(object, &object.value.bytes())))?;
-    }
-    let omitted = usize::from(sabotage::is(Sabotage::SnapshotWithoutTail));
-    for index in root.position_after(root.oldest_revision)..root.history.len().saturating_sub(omitted) {
-        let change = &root.history[index];
-        let delete = change.kind == EventKind::Delete;
-        if delete && sabotage::is(Sabotage::SnapshotWithoutDeletes) {
-            continue;
-        }
-        let value = change.object.value.bytes();
-        let object = ObjectRef::of(&change.object, &value);
-        writer.put(&Item::Change(ChangeRef { at_ms: change.at_ms, delete, object }))?;
-    }
-    writer.finish()
+    out.write_all(&[WHOLE_VERSION])?;
+    let mut writer = Writer::new(out, 0);
+    writer.put_head(root, sessions)?;
+    prefetched(&oldest_objects(root)?).try_for_each(|object| writer.put_object(object))?;
+    writer.finish_with_history(root)
 }
 
-struct Writer<'a> {
+/// Returns the objects at the oldest retained revision.
+pub(super) fn oldest_objects(root: &Root) -> io::Result<Objects> {
+    root.view_at(root.oldest_revision).map(|view| view.objects).map_err(|e| io::Error::other(e.to_string()))
+}
+
+/// Writes items in blocks.
+pub(super) struct Writer<'a> {
     out: &'a mut dyn io::Write,
     block: Vec<u8>,
-    items: u32,
+    /// Number of items in the snapshot so far.
+    pub items: u32,
+    /// Size of the objects that were written, without the history.
+    pub object_bytes: u64,
 }
 
 impl Writer<'_> {
+    /// Continues a snapshot that has this number of items.
+    pub(super) fn new(out: &mut dyn io::Write, items: u32) -> Writer<'_> {
+        Writer { out, block: Vec::new(), items, object_bytes: 0 }
+    }
+
+    pub(super) fn put_head(&mut self, root: &Root, sessions: &BTreeMap<MemberId, Session>) -> io::Result<()> {
+        self.put(&Item::Head(Box::new(Head {
+            last_log_id: root.applied,
+            membership: root.membership.clone(),
+            revision: root.revision,
+            oldest_revision: root.oldest_revision,
+            clock_ms: root.clock_ms,
+            sessions: sessions.clone(),
+        })))
+    }
+
+    pub(super) fn put_object(&mut self, object: &Object) -> io::Result<()> {
+        self.object_bytes += object.memory_bytes();
+        self.put(&Item::Object(ObjectRef::of(object, &object.value.bytes())))
+    }
+
+    pub(super) fn put_deleted(&mut self, key: &str) -> io::Result<()> {
+        self.put(&Item::Deleted(key))
+    }
+
+    /// Writes the changes after the oldest retained revision, and the end.
+    pub(super) fn finish_with_history(mut self, root: &Root) -> io::Result<()> {
+        let omitted = usize::from(sabotage::is(Sabotage::SnapshotWithoutTail));
+        for index in root.position_after(root.oldest_revision)..root.history.len().saturating_sub(omitted) {
+            let change = &root.history[index];
+            let delete = change.kind == EventKind::Delete;
+            if delete && sabotage::is(Sabotage::SnapshotWithoutDeletes) {
+                continue;
+            }
+            let value = change.object.value.bytes();
+            let object = ObjectRef::of(&change.object, &value);
+            self.put(&Item::Change(ChangeRef { at_ms: change.at_ms, delete, object }))?;
+        }
+        self.flush()?;
+        self.words([0, 0, self.items])?;
+        self.out.flush()
+    }
+
     fn put(&mut self, item: &Item<'_>) -> io::Result<()> {
         let start = self.block.len();
         self.block.extend_from_slice(&[0; 4]);
@@ -159,7 +200,8 @@ impl Writer<'_> {
         if self.block.len() >= BLOCK_BYTES { self.flush() } else { Ok(()) }
     }
 
-    fn flush(&mut self) -> io::Result<()> {
+    /// Closes the block.
+    pub(super) fn flush(&mut self) -> io::Result<()> {
         if self.block.is_empty() {
             return Ok(());
         }
@@ -168,12 +210,6 @@ impl Writer<'_> {
         self.out.write_all(&compressed)?;
         self.block.clear();
         Ok(())
-    }
-
-    fn finish(mut self) -> io::Result<()> {
-        self.flush()?;
-        self.words([0, 0, self.items])?;
-        self.out.flush()
     }
 
     fn words(&mut self, words: [u32; 3]) -> io::Result<()> {
@@ -219,6 +255,7 @@ pub(crate) fn read(input: &mut dyn io::Read, mut mover: Option<&mut ValueMover>)
                     state.load_object(object.clone());
                     mover.iter_mut().for_each(|mover| mover.object_loaded(&state.root, &object));
                 }
+                Item::Deleted(key) => state.unload_object(key),
                 Item::Change(ChangeRef { at_ms, delete, object }) => {
                     let object = object.to_object();
                     let kind = if delete { EventKind::Delete } else { EventKind::Put };
@@ -256,8 +293,14 @@ impl<'a> Reader<'a> {
         if &magic[..7] != MAGIC {
             return Err(damaged("not a snapshot"));
         }
-        if magic[7] != VERSION {
-            let error = CodecError::Version { found: magic[7], known: VERSION };
+        if magic[7] == INCREMENTAL_VERSION {
+            let mut is_reference = [0];
+            input.read_exact(&mut is_reference)?;
+            if is_reference != [0] {
+                return Err(damaged("it is only a part of a snapshot, without its objects file"));
+            }
+        } else if magic[7] != WHOLE_VERSION {
+            let error = CodecError::Version { found: magic[7], known: INCREMENTAL_VERSION };
             return Err(io::Error::new(io::ErrorKind::InvalidData, error));
         }
         Ok(Reader { input, items: 0, expected_items: 0 })
@@ -323,6 +366,6 @@ fn items(block: &[u8]) -> impl Iterator<Item = io::Result<Item<'_>>> {
     })
 }
 
-fn damaged(problem: &str) -> io::Error {
+pub(super) fn damaged(problem: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("snapshot is damaged: {problem}"))
 }

@@ -1,11 +1,16 @@
-//! Snapshots of the whole state.
+//! Snapshots of the state.
 //!
 //! `format.rs` is their format on disk and on the wire; `files.rs` manages a member's snapshot files, which
 //! `incremental_sync.rs` syncs while they are written; `stream.rs` streams a snapshot of the running store.
+//! A large store appends what has changed (`incremental.rs`) to a file with its objects (`objects_file.rs`).
 
 mod files;
 mod format;
+mod incremental;
 mod incremental_sync;
+#[cfg(test)]
+mod incremental_tests;
+mod objects_file;
 mod stream;
 #[cfg(test)]
 mod tests;

@@ -15,7 +15,7 @@ use crate::raft::{LeaderId, LogId};
 use crate::sabotage::Sabotage;
 use crate::state::State;
 
-fn open(dir: &Path, disk: Arc<dyn Disk>) -> Result<(Arc<SnapshotFiles>, State), OpenError> {
+pub(super) fn open(dir: &Path, disk: Arc<dyn Disk>) -> Result<(Arc<SnapshotFiles>, State), OpenError> {
     let metrics = Metrics::new(&prometheus::Registry::new()).expect("metrics");
     let disk_space = DiskSpaceMonitor::open(disk.clone(), dir.to_owned(), 0, metrics);
     SnapshotFiles::open(disk, dir.to_owned(), disk_space, None)
@@ -33,10 +33,10 @@ fn a_newer_format_is_not_reported_as_damage() {
     let (files, _) = open(dir.path(), Arc::new(HostDisk)).expect("opens");
     let path = files.save(&state_at(1)).expect("saved").path;
     let mut bytes = std::fs::read(&path).expect("readable");
-    bytes[7] += 1;
+    bytes[7] = 3;
     std::fs::write(&path, bytes).expect("written");
     let error = open(dir.path(), Arc::new(HostDisk)).err().expect("an error");
-    assert!(matches!(error, OpenError::Format { found: 2, supported: 1, .. }), "{error}");
+    assert!(matches!(error, OpenError::Format { found: 3, supported: 2, .. }), "{error}");
     assert!(!error.to_string().contains("Empty"), "{error}");
 }
 

@@ -13,6 +13,7 @@ use crate::raft::{
     Batch, Body, Entry, GuardRef, OpRef, Payload, Proposal, PutRef, StoredMembership, Ticket, TxnRef,
 };
 use crate::sabotage::{self, Sabotage};
+use crate::state::changed_keys::ChangedKeys;
 use crate::state::root::{Change, Checkpoint, Root};
 
 /// Minimum number of changes between two checkpoints of the history. A large store has as many changes between
@@ -81,6 +82,8 @@ pub(crate) struct State {
     pub sessions: BTreeMap<MemberId, Session>,
     /// Expiry times, with the keys of the objects.
     pub expiries: BTreeSet<(u64, Arc<str>)>,
+    /// Recorded while snapshots are incremental.
+    pub changed_keys: Option<ChangedKeys>,
 }
 
 impl State {
@@ -286,14 +289,29 @@ impl State {
         root.history.push_back(Arc::new(change));
     }
 
-    /// Inserts an object of a snapshot's oldest revision, without history.
+    /// Inserts or replaces an object of a snapshot's oldest revision, without history.
     pub(crate) fn load_object(&mut self, object: Arc<Object>) {
+        let expiry = object.expires_ms.map(|at_ms| (at_ms, object.key.clone()));
         self.root.bytes += object.memory_bytes();
-        if let Some(at_ms) = object.expires_ms {
-            self.expiries.insert((at_ms, object.key.clone()));
-        }
-        self.root.objects.insert(object.key.clone(), object);
+        let replaced = self.root.objects.insert(object.key.clone(), object);
+        self.forget_loaded(replaced);
+        self.expiries.extend(expiry);
         self.root.next_expiry_ms = self.expiries.first().map(|(at_ms, _)| *at_ms);
+    }
+
+    /// Removes such an object, if it exists.
+    pub(crate) fn unload_object(&mut self, key: &str) {
+        let removed = self.root.objects.remove(key);
+        self.forget_loaded(removed);
+        self.root.next_expiry_ms = self.expiries.first().map(|(at_ms, _)| *at_ms);
+    }
+
+    fn forget_loaded(&mut self, object: Option<Arc<Object>>) {
+        let Some(object) = object else { return };
+        self.root.bytes -= object.memory_bytes();
+        if let Some(at_ms) = object.expires_ms {
+            self.expiries.remove(&(at_ms, object.key.clone()));
+        }
     }
 
     /// Adds a checkpoint if enough has changed. Called between proposals, never within one.
@@ -316,6 +334,7 @@ impl State {
         root.history_bytes = 0;
         root.history_ms = 0;
         root.checkpoints.clear();
+        self.changed_keys = None;
     }
 
     /// Removes history that exceeds the retention limits.
@@ -328,6 +347,7 @@ impl State {
             if is_recent && root.history.len() <= limits.changes && root.history_bytes <= limits.bytes {
                 break;
             }
+            self.changed_keys.iter_mut().for_each(|keys| keys.record(first));
             root.oldest_revision = first.revision;
             root.history_bytes -= first.history_bytes();
             root.history_ms -= root.history.get(1).map_or(0, |second| second.ms_since(first));

@@ -1,9 +1,11 @@
 //! State of the store, and its changes by log entries.
 //!
 //! `root.rs` is the immutable state that readers share; `apply.rs` applies log entries to it, deterministically;
-//! `published.rs` is the newest state that readers see; `checksum.rs` compares the objects of replicas.
+//! `published.rs` is the newest state that readers see; `checksum.rs` compares the objects of replicas;
+//! `changed_keys.rs` records what the next incremental snapshot writes.
 
 mod apply;
+mod changed_keys;
 mod checksum;
 mod published;
 mod root;
@@ -11,6 +13,7 @@ mod root;
 mod tests;
 
 pub(crate) use self::apply::{HistoryLimits, Outcome, Session, State};
+pub(crate) use self::changed_keys::ChangedKeys;
 pub(crate) use self::checksum::{ComparisonPoints, StateChecksum};
 pub(crate) use self::published::{LogTime, Published};
-pub(crate) use self::root::{Change, Root, prefetched};
+pub(crate) use self::root::{Change, Objects, Root, prefetched};

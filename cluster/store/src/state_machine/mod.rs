@@ -21,7 +21,7 @@ use crate::pending::PendingProposals;
 use crate::raft::{Entry, LeaderId, LogId, Peer, SnapshotMeta, StoredMembership, Ticket, Types};
 use crate::sabotage::{self, Sabotage};
 use crate::snapshot::{self, SnapshotFile, SnapshotFiles};
-use crate::state::{ComparisonPoints, HistoryLimits, Outcome, Published, Root, Session, State};
+use crate::state::{ChangedKeys, ComparisonPoints, HistoryLimits, Outcome, Published, Root, Session, State};
 use crate::value_files::ValueMover;
 use crate::version::Version;
 
@@ -38,6 +38,8 @@ pub(crate) struct StateMachine {
     pub boot: u64,
     pub state: State,
     pub history: HistoryLimits,
+    /// See [`crate::Limits`].
+    pub incremental_snapshot_bytes: u64,
     pub values: ValueMover,
     pub published: Arc<Published>,
     pub pending: Arc<PendingProposals>,
@@ -133,8 +135,13 @@ impl RaftStateMachine<Types> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+        let root = self.published.root();
+        let is_incremental = self.files.next_is_incremental(&root, self.incremental_snapshot_bytes);
+        let next = is_incremental.then(|| ChangedKeys::since(root.oldest_revision));
         SnapshotBuilder {
-            root: self.published.root(),
+            root,
+            is_incremental,
+            changed_keys: std::mem::replace(&mut self.state.changed_keys, next),
             sessions: self.state.sessions.clone(),
             files: self.files.clone(),
             metrics: self.metrics.clone(),
@@ -174,6 +181,8 @@ impl RaftStateMachine<Types> for StateMachine {
 /// Writes one state to a snapshot file, concurrently with the state machine.
 pub(crate) struct SnapshotBuilder {
     root: Arc<Root>,
+    is_incremental: bool,
+    changed_keys: Option<ChangedKeys>,
     sessions: BTreeMap<MemberId, Session>,
     files: Arc<SnapshotFiles>,
     metrics: Arc<Metrics>,
@@ -188,9 +197,16 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
         let (root, sessions, files) = (self.root.clone(), self.sessions.clone(), self.files.clone());
         let meta = SnapshotMeta { last_log_id: root.applied, last_membership: root.membership.clone() };
         let written_meta = meta.clone();
-        let written = self.blocking.run(move || files.write(&root, &sessions, &written_meta));
-        let snapshot = match written.await? {
-            Ok(snapshot) => snapshot,
+        let (is_incremental, changed_keys) = (self.is_incremental, self.changed_keys.take());
+        let write = move || match is_incremental {
+            true => files.write_incremental(&root, &sessions, &written_meta, changed_keys),
+            false => {
+                let snapshot = files.write(&root, &sessions, &written_meta)?;
+                snapshot.file.len().map(|len| (snapshot, len))
+            }
+        };
+        let (snapshot, written_bytes) = match self.blocking.run(write).await? {
+            Ok(written) => written,
             Err(error) if disk_space::is_full(&error) => {
                 // The log is not compacted; the member continues nevertheless. openraft ignores the older snapshot,
                 // or an empty one.
@@ -202,6 +218,7 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
             Err(error) => return Err(error),
         };
         self.metrics.sizes.snapshot_bytes.set(snapshot.file.len()? as i64);
+        self.metrics.sizes.snapshot_written_bytes.inc_by(written_bytes);
         self.metrics.snapshot.observe(started.elapsed().as_secs_f64());
         Ok(openraft::Snapshot { meta, snapshot })
     }

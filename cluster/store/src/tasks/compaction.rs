@@ -68,7 +68,10 @@ impl Compaction {
                 () = self.disk_space.compaction_needed() => (true, true),
                 () = self.snapshots.new_snapshot() => (false, false),
                 // It would refuse the same file again.
-                () = self.peers.snapshot_refused() => (true, false),
+                () = self.peers.snapshot_refused() => {
+                    self.snapshots.record_refusal();
+                    (true, false)
+                }
             };
             let done = match is_due {
                 true => self.make_snapshot(is_space_low).await,

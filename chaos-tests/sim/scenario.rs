@@ -40,6 +40,8 @@ pub enum Scenario {
     Releases,
     /// A follower's disk is reverted to an image of its current run; it must stop.
     RevertedDisk,
+    /// A member whose removal was interrupted leads, and is asked to add another one; that one must become a voter.
+    InterruptedRemoval,
     /// Restore and recovery lose power at each of their disk operations; no object must be lost.
     Restore,
 }
@@ -77,7 +79,7 @@ impl Scenario {
             | Scenario::IncrementalSnapshots
             | Scenario::HangingDisk
             | Scenario::Releases => 60,
-            Scenario::RevertedDisk | Scenario::Restore => 20,
+            Scenario::RevertedDisk | Scenario::InterruptedRemoval | Scenario::Restore => 20,
         }
     }
 
@@ -113,6 +115,7 @@ impl Scenario {
             Scenario::LargeSnapshot => large_snapshot(cluster, &leader, duration).await?,
             Scenario::HangingDisk => hanging_disk(cluster, leader.process.member, duration).await?,
             Scenario::Releases => releases(cluster, &mut rng, duration).await?,
+            Scenario::InterruptedRemoval => interrupted_removal(cluster, &leader, follower, duration).await?,
             Scenario::RevertedDisk => reverted_disk(cluster, follower, duration).await?,
         }
         Ok(())
@@ -234,4 +237,38 @@ async fn reverted_disk(
         Ok(reason) if reason.contains("restored to an older state") => Ok(()),
         other => Err(format!("the member with the reverted disk was not refused: {other:?}")),
     }
+}
+
+async fn interrupted_removal(
+    cluster: &Arc<SimCluster>,
+    leader: &RunningMember,
+    removed: MemberId,
+    duration: Duration,
+) -> Result<(), String> {
+    let set_disks =
+        |conditions| cluster.ids().into_iter().for_each(|id| disk(cluster, id).set_conditions(conditions));
+    // The joint configuration reaches all members, but is not committed before the leader is killed.
+    set_disks(DiskConditions { sync_ms: (1_000, 1_000), ..DiskConditions::GOOD });
+    drop(timeout(Duration::from_millis(900), leader.store.remove_member(removed)).await);
+    cluster.crash(leader.process.member, Crash::Kill);
+    set_disks(DiskConditions::GOOD);
+    let contacted = start(cluster, leader.process.member).await?;
+    let id = cluster.ids().len() as MemberId + 1;
+    cluster.add(id);
+    start(cluster, id).await?;
+    let added = async {
+        while contacted.store.transfer_leadership_to(Some(removed)).await.is_err() {
+            sleep(Duration::from_millis(100)).await;
+        }
+        // Its first change completes the removal.
+        while contacted.store.add_member(id, addr_of(id)).await.is_err() {
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    timeout(duration, added).await.map_err(|_| "the new member does not become a voter".to_owned())?;
+    // Its last vote can still be the one with which it led.
+    cluster.crash(removed, Crash::Kill);
+    start(cluster, removed).await?;
+    sleep(duration).await;
+    Ok(())
 }

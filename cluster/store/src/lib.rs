@@ -94,7 +94,7 @@
 //! | `raft_timer.rs` | heartbeats; the timer of elections |
 //! | `peer/` | connections to the other members |
 //! | `leader_health.rs`, `failover.rs` | health checks of the leader; early elections |
-//! | `membership.rs` | membership changes and leadership transfers |
+//! | `membership.rs`, `member_progress.rs` | membership changes and leadership transfers; how far each member is |
 //! | `batch_delay.rs` | larger batches of proposals and reads under load |
 //! | `validation.rs`, `batcher.rs`, `proposer.rs` | validation, batching and forwarding of proposals |
 //! | `reads.rs`, `read_index.rs`, `shared_request.rs` | linearizable reads; their confirmation by a quorum; rounds that they share |
@@ -122,6 +122,7 @@ mod leadership;
 mod locks;
 mod member;
 mod member_file;
+mod member_progress;
 mod membership;
 mod memory;
 mod metrics;

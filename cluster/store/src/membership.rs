@@ -5,11 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::type_config::TypeConfigExt as _;
-use openraft::type_config::alias::InstantOf;
-use openraft::{ChangeMembers, Instant as _};
 use tokio::sync::{Mutex, MutexGuard, watch};
 use tokio::time::Instant;
 
@@ -18,6 +17,7 @@ use crate::consensus::Raft;
 use crate::error::MembershipError;
 use crate::leadership::Leadership;
 use crate::member::{Member, MemberId};
+use crate::member_progress::{Metrics, behind, list, responded_after, select_next_leader};
 use crate::peer::{Kind, MembershipRequest, MembershipResponse, Peers};
 use crate::raft::{Peer, Types};
 use crate::sabotage::{self, Sabotage};
@@ -30,43 +30,7 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay before another request to the same leader.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-type Metrics = openraft::RaftMetrics<Types>;
 type ServerMetrics = openraft::metrics::RaftServerMetrics<Types>;
-
-/// Returns all members, from the metrics of member `me`.
-pub(crate) fn list(metrics: &Metrics, me: MemberId) -> Vec<Member> {
-    let membership = &metrics.membership_config;
-    let voters: BTreeSet<MemberId> = membership.voter_ids().collect();
-    let last = metrics.last_log_index.unwrap_or(0);
-    let leads = metrics.state.is_leader();
-    let matched = |id: &MemberId| match leads && *id == me {
-        true => Some(last),
-        false => metrics.replication.as_ref()?.get(id).copied().flatten().map(|log_id| log_id.index),
-    };
-    let silent_ms = |id: &MemberId| match leads && *id == me {
-        true => Some(0),
-        false => since_response(metrics, id).map(|elapsed| elapsed.as_millis() as u64),
-    };
-    let member = |(id, node): (&MemberId, &Peer)| Member {
-        id: *id,
-        addr: node.addr.clone(),
-        voter: voters.contains(id),
-        matched: matched(id),
-        behind: matched(id).map(|index| last.saturating_sub(index)),
-        silent_ms: silent_ms(id),
-    };
-    membership.nodes().map(member).collect()
-}
-
-/// Returns the time since a member last responded to this one, which leads.
-fn since_response(metrics: &Metrics, id: &MemberId) -> Option<Duration> {
-    metrics.heartbeat.as_ref()?.get(id).copied().flatten().map(|at| at.elapsed())
-}
-
-/// Returns whether a member has responded to a request after `time`. Reads no clock, so that the result is repeatable.
-fn responded_after(metrics: &Metrics, id: MemberId, time: InstantOf<Types>) -> bool {
-    metrics.heartbeat.as_ref().and_then(|all| *all.get(&id)?).is_some_and(|at| *at > time)
-}
 
 /// Membership changes.
 pub(crate) struct MembershipManager {
@@ -348,6 +312,10 @@ impl MembershipManager {
     }
 
     async fn write(&self, change: ChangeMembers<MemberId, Peer>) -> Result<(), StepError> {
+        // A change that completes an interrupted removal of this member leaves it leading for a moment.
+        if !self.is_voter(self.peers.me()) {
+            return Err(StepError::NotLeader);
+        }
         match self.raft.change_membership(change, false).await {
             Ok(_) => Ok(()),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => Err(StepError::NotLeader),
@@ -448,39 +416,6 @@ impl MembershipManager {
     }
 }
 
-/// Returns the member that should lead next, or why there is none.
-fn select_next_leader(
-    metrics: &Metrics,
-    me: MemberId,
-    wanted: Option<MemberId>,
-    recent: Duration,
-    is_unavailable: impl Fn(MemberId) -> bool,
-) -> Result<MemberId, String> {
-    let voters: BTreeSet<MemberId> = metrics.membership_config.voter_ids().filter(|id| *id != me).collect();
-    let responded = |id: &MemberId| since_response(metrics, id).is_some_and(|elapsed| elapsed < recent);
-    let is_reachable = |id: &MemberId| responded(id) && !is_unavailable(*id);
-    match wanted {
-        None => {
-            let reachable = voters.into_iter().filter(is_reachable);
-            let newest = reachable.min_by_key(|id| behind(metrics, *id).unwrap_or(u64::MAX));
-            newest.ok_or_else(|| "no other voter can be reached".to_owned())
-        }
-        Some(id) if !voters.contains(&id) => {
-            Err(format!("member {id} is not a voter: it cannot become leader"))
-        }
-        Some(id) if !is_reachable(&id) => {
-            Err(format!("member {id} cannot be reached: it cannot become leader"))
-        }
-        Some(id) => Ok(id),
-    }
-}
-
-/// Returns how many log entries of this member, which leads, another one has not acknowledged.
-fn behind(metrics: &Metrics, id: MemberId) -> Option<u64> {
-    let matched = metrics.replication.as_ref()?.get(&id).copied().flatten()?;
-    Some(metrics.last_log_index.unwrap_or(0).saturating_sub(matched.index))
-}
-
 fn no_quorum(reason: &str) -> MembershipError {
     MembershipError::NoQuorum { reason: reason.to_owned() }
 }
@@ -494,20 +429,5 @@ enum StepError {
 impl From<MembershipError> for StepError {
     fn from(error: MembershipError) -> Self {
         StepError::Failed(error)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_response_just_before_a_check_does_not_count() {
-        let (started, moment) = (Types::now(), Duration::from_nanos(1));
-        let responses = [Some(started - moment), Some(started), Some(started + moment), None];
-        let mut metrics = Metrics::new_initial(9);
-        metrics.heartbeat = Some((1..).zip(responses.map(|at| at.map(Into::into))).collect());
-        let responded = [1, 2, 3, 4, 5].map(|id| responded_after(&metrics, id, started));
-        assert_eq!(responded, [false, false, true, false, false]);
     }
 }

@@ -19,7 +19,7 @@ use crate::error::{
 };
 use crate::leadership::Leadership;
 use crate::member::{Member, MemberId};
-use crate::membership;
+use crate::member_progress;
 use crate::object::{Applied, Revision, Txn};
 use crate::offline;
 use crate::open::{self, Environment};
@@ -365,7 +365,7 @@ impl Store {
         let root = inner.published.root();
         let leadership = *inner.leadership.borrow();
         let metrics = inner.raft.metrics().borrow_watched().clone();
-        let members = membership::list(&metrics, inner.cfg.id);
+        let members = member_progress::list(&metrics, inner.cfg.id);
         let releases =
             members.iter().filter_map(|member| Some((member.id, inner.peers.release_of(member.id)?)));
         let releases = releases.collect();

@@ -37,11 +37,10 @@ impl LeadershipPublisher {
             let now = metrics.borrow_and_update().clone();
             // Addresses first: the recipients of a leadership change will connect to the new leader.
             self.update_members(&now, &mut members);
-            let next = Leadership {
-                leader: now.current_leader,
-                term: now.vote.leader_id().term,
-                is_self: now.current_leader == Some(self.peers.me()),
-            };
+            let me = self.peers.me();
+            // After a restart, openraft still names a member that was removed while it led.
+            let leader = now.current_leader.filter(|leader| *leader != me || now.state.is_leader());
+            let next = Leadership { leader, term: now.vote.leader_id().term, is_self: leader == Some(me) };
             self.raft_leadership.send_if_modified(|current| std::mem::replace(current, next) != next);
             let has_no_quorum = next.is_self && *self.lost_quorum.borrow_and_update();
             let reported =

@@ -8,7 +8,7 @@ use api::Status;
 use http::HeaderMap;
 use http::header::USER_AGENT;
 use jiff::Timestamp;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use serde_json::Value;
 
 use super::policy::{Level, Stage};
@@ -43,13 +43,13 @@ pub(super) struct Event {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub object_ref: Option<ObjectRef>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub response_status: Option<Value>,
+    pub response_status: Option<ResponseStatus>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub request_object: Option<Arc<Value>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub response_object: Option<Arc<Value>>,
-    request_received_timestamp: String,
-    pub stage_timestamp: String,
+    request_received_timestamp: MicroTime,
+    pub stage_timestamp: MicroTime,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
 }
@@ -83,9 +83,29 @@ pub(super) struct ObjectRef {
     subresource: String,
 }
 
-/// Formats a time as Kubernetes' MicroTime.
-pub(super) fn micro_time(at: Timestamp) -> String {
-    at.strftime("%Y-%m-%dT%H:%M:%S%.6fZ").to_string()
+/// Status of a response.
+#[derive(Clone, Debug, Serialize)]
+#[serde(untagged)]
+pub(super) enum ResponseStatus {
+    Code {
+        metadata: Empty,
+        code: u16,
+    },
+    /// The fields of a Status object.
+    Fields(Value),
+}
+
+#[derive(Clone, Debug, Serialize)]
+pub(super) struct Empty {}
+
+/// A time that is encoded as Kubernetes' MicroTime.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct MicroTime(pub Timestamp);
+
+impl Serialize for MicroTime {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(&format_args!("{:.6}", self.0))
+    }
 }
 
 impl Event {
@@ -123,8 +143,8 @@ impl Event {
             response_status: None,
             request_object: None,
             response_object: None,
-            request_received_timestamp: micro_time(received),
-            stage_timestamp: micro_time(received),
+            request_received_timestamp: MicroTime(received),
+            stage_timestamp: MicroTime(received),
             annotations: BTreeMap::new(),
         }
     }
@@ -193,37 +213,30 @@ pub(super) fn user_agent(headers: &HeaderMap) -> String {
 }
 
 /// Returns the response status: the Status object if the response was one, otherwise only the code.
-pub(super) fn response_status(code: u16, body: Option<&[u8]>) -> Value {
+pub(super) fn response_status(code: u16, body: Option<&[u8]>) -> ResponseStatus {
     let parsed = body.filter(|_| code >= 400).and_then(|b| serde_json::from_slice::<Value>(b).ok());
     match parsed {
-        Some(mut status) if status["kind"] == "Status" => {
-            if let Some(fields) = status.as_object_mut() {
-                fields.remove("kind");
-                fields.remove("apiVersion");
-            }
-            status
-        }
-        _ => serde_json::json!({"metadata": {}, "code": code}),
+        Some(status) if status["kind"] == "Status" => status_fields(status),
+        _ => ResponseStatus::Code { metadata: Empty {}, code },
     }
 }
 
 /// Status recorded after a panic, as in Kubernetes.
-pub(super) fn panic_status(what: &str) -> Value {
-    status_fields(&Status::internal(format!("APIServer panic'd: {what}")))
+pub(super) fn panic_status(what: &str) -> ResponseStatus {
+    status_fields(Status::internal(format!("APIServer panic'd: {what}")).to_json())
 }
 
 /// Status recorded when the client disconnected before the response. The request may still take effect.
-pub(super) fn client_disconnected() -> Value {
-    status_fields(&Status::timeout("the client disconnected before the response"))
+pub(super) fn client_disconnected() -> ResponseStatus {
+    status_fields(Status::timeout("the client disconnected before the response").to_json())
 }
 
-fn status_fields(status: &Status) -> Value {
-    let mut status = status.to_json();
+fn status_fields(mut status: Value) -> ResponseStatus {
     if let Some(fields) = status.as_object_mut() {
         fields.remove("kind");
         fields.remove("apiVersion");
     }
-    status
+    ResponseStatus::Fields(status)
 }
 
 /// Returns the JSON to record; none if it is invalid. It is parsed, not copied: line breaks in a body would split the line in
@@ -264,6 +277,16 @@ mod tests {
         assert_eq!(ips, ["10.0.0.1", "10.0.0.2", "10.0.0.9"]);
         headers.insert(USER_AGENT, "a".repeat(2000).parse().unwrap());
         assert_eq!(user_agent(&headers), format!("{}...TRUNCATED", "a".repeat(1024)));
+    }
+
+    #[test]
+    fn times_have_six_digits_and_successes_only_a_code() {
+        let time = MicroTime("2026-01-02T03:04:05.120000999Z".parse().unwrap());
+        assert_eq!(serde_json::to_value(time).unwrap(), "2026-01-02T03:04:05.120000Z");
+        let status =
+            |code| serde_json::to_string(&response_status(code, Some(br#"{"kind":"Status","code":404}"#)));
+        assert_eq!(status(200).unwrap(), r#"{"metadata":{},"code":200}"#);
+        assert_eq!(status(404).unwrap(), r#"{"code":404}"#);
     }
 
     #[test]

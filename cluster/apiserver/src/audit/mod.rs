@@ -30,12 +30,12 @@ use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use http::{HeaderMap, StatusCode};
 use jiff::Timestamp;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use prometheus::{IntCounter, IntCounterVec, Opts, Registry};
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
-use self::event::{AuthenticationMetadata, Event, micro_time};
+use self::event::{AuthenticationMetadata, Event, MicroTime, ResponseStatus};
 use self::policy::{AuditDecision, Level, Policy, Stage};
 use self::sink::{Backend, Sink};
 use crate::body::ApiBody;
@@ -45,6 +45,8 @@ use registry::authorization::Verdict as AuthorizationVerdict;
 
 /// Maximum length of an audit ID sent by a client; longer ones are replaced.
 const MAX_AUDIT_ID_BYTES: usize = 64;
+/// Size of an event without objects, in bytes.
+const USUAL_EVENT_BYTES: usize = 1024;
 const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 
 /// Audit policy and backends.
@@ -175,37 +177,44 @@ impl Audit {
         self.closed.cancel();
     }
 
-    fn encode(&self, event: &Event) -> Option<Bytes> {
+    /// Encodes an event for each backend, unless its stage is omitted. `None` if it cannot be encoded.
+    fn encode(&self, decision: &AuditDecision, event: &Event) -> Option<EncodedEvent<'_>> {
+        if !decision.records(event.stage) {
+            return Some(Vec::new());
+        }
         self.counters.events.inc();
-        match serde_json::to_vec(event) {
-            Ok(json) => Some(json.into()),
-            Err(error) => {
-                tracing::error!(%error, "cannot encode an audit event");
-                None
-            }
+        let mut json = Vec::with_capacity(USUAL_EVENT_BYTES);
+        if let Err(error) = serde_json::to_writer(&mut json, event) {
+            tracing::error!(%error, "cannot encode an audit event");
+            return None;
         }
+        let json = Bytes::from(json);
+        // An event that is too large does not cause the request to be rejected.
+        Some(
+            self.sinks
+                .iter()
+                .filter_map(|sink| Some((sink, sink.truncate_to_limit(event, &json)?)))
+                .collect(),
+        )
     }
+}
 
-    /// Writes an event. Returns false if a backend in strict mode has lost it.
-    async fn write(&self, event: &Event) -> bool {
-        let Some(json) = self.encode(event) else { return false };
-        let mut kept = true;
-        for sink in &self.sinks {
-            // An event that is too large does not cause the request to be rejected.
-            if let Some(json) = sink.truncate_to_limit(event, &json) {
-                kept &= sink.put(json).await;
-            }
-        }
-        kept
+/// The backends that get an event, each with its JSON.
+type EncodedEvent<'a> = Vec<(&'a Sink, Bytes)>;
+
+/// Writes an event. Returns false if it was not encoded, or a backend in strict mode has lost it.
+async fn write(event: Option<EncodedEvent<'_>>) -> bool {
+    let Some(event) = event else { return false };
+    let mut kept = true;
+    for (sink, json) in event {
+        kept &= sink.put(json).await;
     }
+    kept
+}
 
-    fn write_later(&self, event: &Event) {
-        let Some(json) = self.encode(event) else { return };
-        for sink in &self.sinks {
-            if let Some(json) = sink.truncate_to_limit(event, &json) {
-                sink.try_put(json);
-            }
-        }
+fn write_later(event: Option<EncodedEvent<'_>>) {
+    for (sink, json) in event.into_iter().flatten() {
+        sink.try_put(json);
     }
 }
 
@@ -256,9 +265,8 @@ pub(crate) fn begin(request: &Request, id: &HeaderValue) -> Arc<Record> {
 pub(crate) async fn record_request_received(audited: &Audited, request: &Request) -> Result<(), Status> {
     let Some((audit, record)) = audited else { return Ok(()) };
     let decision = evaluate_policy(audit, record, &request.info, &request.stage_results);
-    let wanted = decision.level > Level::None && !decision.omit_stages.contains(&Stage::RequestReceived);
-    let event = record.event.lock().clone();
-    if wanted && !audit.write(&event).await {
+    let event = audit.encode(decision, &record.event.lock());
+    if !write(event).await {
         audit.counters.rejected.inc();
         return Err(Status::internal("failed to store audit event"));
     }
@@ -273,7 +281,7 @@ fn evaluate_policy<'r>(
 ) -> &'r AuditDecision {
     record.decision.get_or_init(|| {
         let decision = audit.policy.evaluate(info, stage_results.user.get());
-        audit.counters.levels.with_label_values(&[&format!("{:?}", decision.level)]).inc();
+        audit.counters.levels.with_label_values(&[decision.level.name()]).inc();
         let mut event = record.event.lock();
         event.level = decision.level;
         event.user = stage_results.user.get().cloned().unwrap_or_default();
@@ -305,16 +313,20 @@ pub(crate) async fn record_response(
         true => Stage::ResponseStarted,
         false => Stage::ResponseComplete,
     };
-    let event = event_at_stage(record, decision, stage_results, stage, |event| {
-        add_response(event, decision, info, reply)
-    });
-    if info.is_long_running() && stage == Stage::ResponseComplete {
+    let events = {
+        let mut event = event_at_stage(record, decision, stage_results, stage);
+        add_response(&mut event, decision, info, reply);
         // A long-running request that is already complete gets both events.
-        let mut begun = event.clone();
-        begun.stage = Stage::ResponseStarted;
-        write_unless_omitted(audit, decision, begun).await;
+        let started = (info.is_long_running() && stage == Stage::ResponseComplete).then(|| {
+            let mut started = event.clone();
+            started.stage = Stage::ResponseStarted;
+            audit.encode(decision, &started)
+        });
+        [started.flatten(), audit.encode(decision, &event)]
+    };
+    for event in events {
+        write(event).await;
     }
-    write_unless_omitted(audit, decision, event).await;
     if is_streaming {
         let recorder = ResponseCompleteRecorder {
             audit: audit.clone(),
@@ -323,12 +335,6 @@ pub(crate) async fn record_response(
         };
         let body = std::mem::replace(reply.body_mut(), ApiBody::empty());
         *reply.body_mut() = body.keep(recorder);
-    }
-}
-
-async fn write_unless_omitted(audit: &Audit, decision: &AuditDecision, event: Event) {
-    if !decision.omit_stages.contains(&event.stage) {
-        audit.write(&event).await;
     }
 }
 
@@ -342,25 +348,35 @@ pub(crate) async fn record_panic(
     let Some((audit, record)) = audited else { return };
     let decision = evaluate_policy(audit, record, info, stage_results);
     if decision.level > Level::None {
-        let status = Some(event::panic_status(what));
-        let event = event_at_stage(record, decision, stage_results, Stage::Panic, |event| {
-            event.response_status = status
-        });
-        write_unless_omitted(audit, decision, event).await;
+        write(encode_with_status(audit, record, stage_results, Stage::Panic, event::panic_status(what)))
+            .await;
     }
 }
 
-/// Returns the event of a stage with everything recorded so far, and keeps it for later stages.
-fn event_at_stage(
+/// Encodes the event of a request that has no response.
+fn encode_with_status<'a>(
+    audit: &'a Audit,
     record: &Record,
+    stage_results: &StageResults,
+    stage: Stage,
+    status: ResponseStatus,
+) -> Option<EncodedEvent<'a>> {
+    let decision = record.decision.get()?;
+    let mut event = event_at_stage(record, decision, stage_results, stage);
+    event.response_status = Some(status);
+    audit.encode(decision, &event)
+}
+
+/// Returns the event of a stage with everything recorded so far, and keeps it for later stages.
+fn event_at_stage<'r>(
+    record: &'r Record,
     decision: &AuditDecision,
     stage_results: &StageResults,
     stage: Stage,
-    more: impl FnOnce(&mut Event),
-) -> Event {
+) -> MutexGuard<'r, Event> {
     let mut event = record.event.lock();
     event.stage = stage;
-    event.stage_timestamp = micro_time(Timestamp::now());
+    event.stage_timestamp = MicroTime(Timestamp::now());
     event.annotations = stage_results.context.notes.annotations(decision.level >= Level::Request);
     if let Some(authorization) = stage_results.decision.get() {
         let allowed = if authorization.verdict == AuthorizationVerdict::Allow { "allow" } else { "forbid" };
@@ -373,14 +389,16 @@ fn event_at_stage(
             event.request_object = event::object(body, decision.omit_managed_fields);
         }
     }
-    more(&mut event);
-    event.clone()
+    event
 }
 
 fn add_response(event: &mut Event, decision: &AuditDecision, info: &RequestInfo, reply: &Reply) {
-    let body = json_body(reply);
-    event.response_status = Some(event::response_status(reply.status().as_u16(), body.as_deref()));
-    if decision.level == Level::RequestResponse && info.is_resource && info.verb != "watch" {
+    let code = reply.status().as_u16();
+    let is_recorded = decision.level == Level::RequestResponse && info.is_resource && info.verb != "watch";
+    // Protobuf would have to be converted.
+    let body = (is_recorded || code >= 400).then(|| json_body(reply)).flatten();
+    event.response_status = Some(event::response_status(code, body.as_deref()));
+    if is_recorded {
         event.response_object = body.and_then(|body| event::object(&body, decision.omit_managed_fields));
     }
 }
@@ -420,22 +438,10 @@ impl Drop for DisconnectRecorder {
         let decision = evaluate_policy(audit, record, info, stage_results);
         // The response may have been recorded already while the request still waited for the log.
         let is_recorded = record.event.lock().stage != Stage::RequestReceived;
-        if is_recorded
-            || decision.level == Level::None
-            || decision.omit_stages.contains(&Stage::ResponseComplete)
-        {
-            return;
+        if !is_recorded && decision.records(Stage::ResponseComplete) {
+            let status = event::client_disconnected();
+            write_later(encode_with_status(audit, record, stage_results, Stage::ResponseComplete, status));
         }
-        let status = Some(event::client_disconnected());
-        audit.write_later(&event_at_stage(
-            record,
-            decision,
-            stage_results,
-            Stage::ResponseComplete,
-            |event| {
-                event.response_status = status;
-            },
-        ));
     }
 }
 
@@ -450,10 +456,8 @@ impl Drop for ResponseCompleteRecorder {
     fn drop(&mut self) {
         let (audit, record) = (&self.audit, &self.record);
         let Some(decision) = record.decision.get() else { return };
-        let event = event_at_stage(record, decision, &self.stage_results, Stage::ResponseComplete, |_| {});
-        if !decision.omit_stages.contains(&event.stage) {
-            audit.write_later(&event);
-        }
+        let event = event_at_stage(record, decision, &self.stage_results, Stage::ResponseComplete);
+        write_later(audit.encode(decision, &event));
     }
 }
 

@@ -20,6 +20,17 @@ pub(crate) enum Level {
     RequestResponse,
 }
 
+impl Level {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Level::None => "None",
+            Level::Metadata => "Metadata",
+            Level::Request => "Request",
+            Level::RequestResponse => "RequestResponse",
+        }
+    }
+}
+
 /// Stage of a request at which an event is recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Stage {
@@ -91,6 +102,13 @@ pub(super) struct AuditDecision {
     pub level: Level,
     pub omit_stages: Vec<Stage>,
     pub omit_managed_fields: bool,
+}
+
+impl AuditDecision {
+    /// Returns whether an event is recorded at this stage.
+    pub(super) fn records(&self, stage: Stage) -> bool {
+        self.level > Level::None && !self.omit_stages.contains(&stage)
+    }
 }
 
 /// Reason why a policy is rejected.

@@ -5,9 +5,11 @@
 use std::io::Write as _;
 use std::path::Path;
 use std::sync::Arc;
+use std::thread::Thread;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -133,8 +135,20 @@ pub(super) struct Sink {
     name: &'static str,
     mode: Mode,
     queue: mpsc::Sender<Entry>,
+    /// After `queue`, so that the writer finds that closed when it is woken for the last time.
+    writer: Option<WakeOnDrop>,
     truncation: Option<Truncation>,
     counters: Counters,
+}
+
+/// Wakes the writer thread of the log when it is dropped: adding to the queue does not.
+#[derive(Clone)]
+struct WakeOnDrop(Thread);
+
+impl Drop for WakeOnDrop {
+    fn drop(&mut self) {
+        self.0.unpark();
+    }
 }
 
 impl Sink {
@@ -156,9 +170,7 @@ impl Sink {
         if self.mode == Mode::Batch {
             return self.try_put(json);
         }
-        let (done, written) = oneshot::channel();
-        let sent = self.queue.send(Entry { json, done: Some(done) }).await;
-        let written = sent.is_ok() && written.await.unwrap_or(false);
+        let written = self.put_and_wait(json).await;
         if !written {
             self.counters.count_lost(self.name, 1);
         }
@@ -169,6 +181,7 @@ impl Sink {
     /// Queues an event without waiting, in any mode.
     pub(super) fn try_put(&self, json: Bytes) -> bool {
         let kept = self.queue.try_send(Entry { json, done: None }).is_ok();
+        self.writer.iter().for_each(|writer| writer.0.unpark());
         if !kept {
             self.counters.count_lost(self.name, 1);
         }
@@ -177,11 +190,21 @@ impl Sink {
 
     /// Waits until all queued events are written.
     pub(super) async fn flush(&self) {
+        // If the writer has ended, there is nothing left to wait for.
+        self.put_and_wait(Bytes::new()).await;
+    }
+
+    /// Returns whether the event was written.
+    async fn put_and_wait(&self, json: Bytes) -> bool {
         let (done, written) = oneshot::channel();
-        if self.queue.send(Entry { json: Bytes::new(), done: Some(done) }).await.is_ok() {
-            // If the writer has ended, there is nothing left to wait for.
-            let _ = written.await;
+        if self.queue.send(Entry { json, done: Some(done) }).await.is_err() {
+            return false;
         }
+        if let Some(_wake) = self.writer.clone() {
+            // The other requests that are ready add their events, and share one wake-up and one write.
+            tokio::task::yield_now().await;
+        }
+        written.await.unwrap_or(false)
     }
 }
 
@@ -204,8 +227,15 @@ pub(super) fn log(config: &LogConfig, counters: Counters) -> Result<Sink, AuditE
     let writer = move || {
         let mut batch = Vec::new();
         let mut lines = Vec::new();
-        while let Some(first) = entries.blocking_recv() {
-            batch.push(first);
+        loop {
+            match entries.try_recv() {
+                Ok(first) => batch.push(first),
+                Err(TryRecvError::Empty) => {
+                    std::thread::park();
+                    continue;
+                }
+                Err(TryRecvError::Disconnected) => return,
+            }
             while batch.len() < DEFAULT_MAX_BATCH_SIZE
                 && let Ok(next) = entries.try_recv()
             {
@@ -224,8 +254,9 @@ pub(super) fn log(config: &LogConfig, counters: Counters) -> Result<Sink, AuditE
             complete_entries(&mut batch, written.is_ok());
         }
     };
-    std::thread::Builder::new().name("audit-log".to_owned()).spawn(writer).map_err(unusable)?;
-    Ok(Sink { name: "log", mode: config.mode, queue, truncation: config.truncation, counters })
+    let thread = std::thread::Builder::new().name("audit-log".to_owned()).spawn(writer).map_err(unusable)?;
+    let writer = Some(WakeOnDrop(thread.thread().clone()));
+    Ok(Sink { name: "log", mode: config.mode, queue, writer, truncation: config.truncation, counters })
 }
 
 enum Output {
@@ -261,7 +292,7 @@ pub(super) fn webhook(config: &WebhookConfig, counters: Counters) -> Result<(Sin
         counters: counters.clone(),
     });
     let (mode, truncation) = (config.mode, config.truncation);
-    let sink = Sink { name: "webhook", mode, queue, truncation, counters };
+    let sink = Sink { name: "webhook", mode, queue, writer: None, truncation, counters };
     Ok((sink, Backend { entries, client, config: config.clone() }))
 }
 

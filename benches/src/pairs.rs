@@ -9,7 +9,7 @@ use anyhow::Result;
 use crate::api::Protocol;
 use crate::api::loops::{self, Measurement, Work};
 use crate::api::objects::make_namespace;
-use crate::control_plane::ControlPlane;
+use crate::control_plane::{AuditLevel, ControlPlane};
 use crate::measure::{anonymous, median, proportional, resident};
 
 const SERVERS: usize = 3;
@@ -31,14 +31,17 @@ pub struct Args {
     /// Number of clients, except for lists.
     #[arg(long, default_value_t = 64)]
     clients: usize,
+    /// Audit level of both sides.
+    #[arg(long, value_enum, default_value_t = AuditLevel::Metadata)]
+    audit: AuditLevel,
     #[command(flatten)]
     protocol: Protocol,
 }
 
 pub async fn run(args: Args) -> Result<()> {
     let planes = [
-        ControlPlane::start(args.program.clone(), SERVERS, "50s")?,
-        ControlPlane::start_kubernetes(&args.kubernetes, SERVERS).await?,
+        ControlPlane::start_with(args.program.clone(), SERVERS, Vec::new(), args.audit)?,
+        ControlPlane::start_kubernetes(&args.kubernetes, SERVERS, args.audit).await?,
     ];
     for plane in &planes {
         make_namespace(&plane.target).await?;

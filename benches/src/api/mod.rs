@@ -29,7 +29,7 @@ use anyhow::{Context, Result};
 
 use self::loops::Work;
 use self::target::Target;
-use crate::control_plane::ControlPlane;
+use crate::control_plane::{AuditLevel, ControlPlane};
 use crate::measure::resident;
 
 #[derive(clap::Args, Clone)]
@@ -43,6 +43,9 @@ pub struct Args {
     /// Number of servers to start.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..))]
     servers: u8,
+    /// Audit level of the servers that are started.
+    #[arg(long, value_enum, default_value_t = AuditLevel::Off)]
+    audit: AuditLevel,
     /// Distributes the clients over these servers (https://HOST:PORT), instead of the one in the kubeconfig.
     #[arg(long, requires = "kubeconfig")]
     server: Vec<String>,
@@ -142,7 +145,8 @@ pub async fn run(mut args: Args) -> Result<()> {
     let (target, _servers) = if let (Some(kubeconfig), None) = (&args.kubeconfig, &args.program) {
         (Target::from_kubeconfig(kubeconfig, &args.server)?, None)
     } else {
-        let servers = ControlPlane::start(args.program.clone(), args.servers.into(), "50s")?;
+        let servers =
+            ControlPlane::start_with(args.program.clone(), args.servers.into(), Vec::new(), args.audit)?;
         args.pids = servers.pids();
         (servers.target.clone(), Some(servers))
     };

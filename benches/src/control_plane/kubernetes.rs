@@ -10,7 +10,7 @@ use bytes::Bytes;
 use http::Method;
 use serde_json::json;
 
-use super::{ControlPlane, POLL_INTERVAL, Process, START_TIMEOUT, spawn};
+use super::{AuditLevel, ControlPlane, POLL_INTERVAL, Process, START_TIMEOUT, spawn};
 use crate::api::client::ApiClient;
 use crate::api::target::Target;
 use crate::ports::free_address;
@@ -25,14 +25,15 @@ struct Layout<'a> {
     programs: &'a Path,
     dir: &'a Path,
     tls: TlsFiles,
+    audit: AuditLevel,
 }
 
 impl ControlPlane {
     /// Starts `count` members of etcd and API servers, one controller manager and one scheduler, from the directory
     /// `programs`. Prints their version.
-    pub async fn start_kubernetes(programs: &Path, count: usize) -> Result<ControlPlane> {
+    pub async fn start_kubernetes(programs: &Path, count: usize, audit: AuditLevel) -> Result<ControlPlane> {
         let dir = tempfile::tempdir()?;
-        let layout = Layout { programs, dir: dir.path(), tls: TlsFiles::create(dir.path())? };
+        let layout = Layout { programs, dir: dir.path(), tls: TlsFiles::create(dir.path())?, audit };
         let token = format!("{:032x}", rand::random::<u128>());
         std::fs::write(dir.path().join("tokens.csv"), format!("{token},admin,admin,system:masters\n"))?;
         let addresses = || (0..count).map(|_| free_address()).collect::<Vec<_>>();
@@ -96,6 +97,7 @@ impl Layout<'_> {
         ]);
         command.args(["--authorization-mode=Node,RBAC", "--service-cluster-ip-range=10.96.0.0/12"]);
         command.arg("--service-account-issuer=https://kubernetes.default.svc");
+        command.args(self.audit.options(self.dir, number)?);
         command.arg("--token-auth-file").arg(self.dir.join("tokens.csv"));
         for (option, file) in [
             ("--etcd-cafile", authority),

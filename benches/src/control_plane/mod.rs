@@ -1,5 +1,6 @@
 //! Control planes on loopback: Trireme's servers, or the programs of Kubernetes (`kubernetes.rs`).
 
+mod audit;
 mod kubernetes;
 
 use std::os::unix::net::UnixDatagram;
@@ -10,6 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
+pub use self::audit::AuditLevel;
 use crate::api::target::Target;
 use crate::ports::free_address;
 
@@ -87,6 +89,7 @@ struct Launcher {
     program: PathBuf,
     /// Arguments of all servers.
     options: Vec<String>,
+    audit: AuditLevel,
     dir: PathBuf,
     /// Ports of the API and of the store of each server.
     ports: Vec<(u16, u16)>,
@@ -106,6 +109,7 @@ impl Launcher {
         let mut command = Command::new(&self.program);
         command.args(["server", "--advertise-address=127.0.0.1", "--cluster-cidr=10.128.0.0/9"]);
         command.arg(format!("--name=server-{number}")).args(&self.options);
+        command.args(self.audit.options(&self.dir, number)?);
         if number == self.ports.len() {
             if let Some(first) = self.urls().first() {
                 command.args(["--join", first, "--token", &join_token(&self.program, &self.kubeconfig())?]);
@@ -138,13 +142,20 @@ impl Launcher {
 impl ControlPlane {
     /// Starts `count` servers, for which a node is unreachable after `grace_period` without a heartbeat.
     pub fn start(program: Option<PathBuf>, count: usize, grace_period: &str) -> Result<ControlPlane> {
-        Self::start_with(program, count, vec![format!("--node-monitor-grace-period={grace_period}")])
+        let options = vec![format!("--node-monitor-grace-period={grace_period}")];
+        Self::start_with(program, count, options, AuditLevel::Off)
     }
 
     /// Starts `count` servers with these options.
-    pub fn start_with(program: Option<PathBuf>, count: usize, options: Vec<String>) -> Result<ControlPlane> {
+    pub fn start_with(
+        program: Option<PathBuf>,
+        count: usize,
+        options: Vec<String>,
+        audit: AuditLevel,
+    ) -> Result<ControlPlane> {
         let (program, dir) = (crate::node::program(program)?, tempfile::tempdir()?);
-        let mut launcher = Launcher { program, options, dir: dir.path().to_owned(), ports: Vec::new() };
+        let mut launcher =
+            Launcher { program, options, audit, dir: dir.path().to_owned(), ports: Vec::new() };
         let processes = (0..count).map(|number| launcher.start(number)).collect::<Result<_>>()?;
         let kubeconfig = launcher.kubeconfig();
         let target = Target::from_kubeconfig(&kubeconfig, &launcher.urls())?;

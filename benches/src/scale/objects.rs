@@ -3,18 +3,20 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use bytes::Bytes;
 use http::Method;
 
 use crate::api::client::ApiClient;
 use crate::api::objects::{config_maps, fill_with, make_namespace, seeded_config_map};
-use crate::control_plane::{ControlPlane, POLL_INTERVAL};
+use crate::control_plane::{AuditLevel, ControlPlane, POLL_INTERVAL};
 use crate::measure::{Latencies, anonymous, disk_bytes, unnamed_file_bytes};
 
 const FILL_CLIENTS: usize = 256;
 /// Number of clients that read and update random objects.
 const CLIENTS: usize = 16;
+/// Number of objects that are updated while snapshots are measured, as the Leases of that many nodes are.
+const BUSY_OBJECTS: usize = 5_000;
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -27,11 +29,14 @@ pub struct Args {
     /// Duration of the reads and of the updates in seconds.
     #[arg(long, default_value_t = 10)]
     seconds: u64,
+    /// Number of snapshots to measure while few objects are updated. Each takes about as many updates as there are objects.
+    #[arg(long, default_value_t = 0)]
+    snapshots: usize,
 }
 
 pub async fn run(args: Args) -> Result<()> {
     let quota = format!("--quota-backend-bytes={}", (args.objects << 11).max(1 << 30));
-    let mut plane = ControlPlane::start_with(args.program.clone(), 1, vec![quota])?;
+    let mut plane = ControlPlane::start_with(args.program.clone(), 1, vec![quota], AuditLevel::Off)?;
     make_namespace(&plane.target).await?;
     println!("| step | result | memory without page cache, MB | disk, MB |\n|---|---|---|---|");
     let began = Instant::now();
@@ -41,6 +46,10 @@ pub async fn run(args: Args) -> Result<()> {
     for method in [Method::GET, Method::PUT] {
         let result = random_requests(&plane, &args, &method).await?;
         print_row(&plane, 0, &format!("{method} of random objects, {CLIENTS} clients"), &result)?;
+    }
+    for _ in 0..args.snapshots {
+        let result = next_snapshot(&plane, BUSY_OBJECTS.min(args.objects)).await?;
+        print_row(&plane, 0, &format!("snapshot while {BUSY_OBJECTS} objects are updated"), &result)?;
     }
     let began = Instant::now();
     plane.kill_and_restart(0)?;
@@ -87,6 +96,41 @@ async fn random_requests(plane: &ControlPlane, args: &Args, method: &Method) -> 
     futures::future::try_join_all((0..CLIENTS).map(client)).await?.into_iter().for_each(|own| all.join(own));
     let rate = all.len() as f64 / began.elapsed().as_secs_f64();
     Ok(format!("{rate:.0}/s, p99 {:.1} ms", all.percentile_ms(0.99)))
+}
+
+/// Updates the first `count` objects until a snapshot is complete; returns its cost.
+async fn next_snapshot(plane: &ControlPlane, count: usize) -> Result<String> {
+    let [snapshots, seconds, bytes] = snapshot_totals(plane).await?;
+    let update = async |first: usize, note: &str| {
+        let mut client = ApiClient::connect(&plane.target, 0).await?;
+        for n in (first..count).step_by(CLIENTS * 4) {
+            client
+                .expect(Method::PUT, &format!("{}/{}", config_maps(), name(n)), object(n, note), &[])
+                .await?;
+        }
+        anyhow::Ok(())
+    };
+    loop {
+        let note = rand::random::<u32>().to_string();
+        futures::future::try_join_all((0..CLIENTS * 4).map(|first| update(first, &note))).await?;
+        let now = snapshot_totals(plane).await?;
+        if now[0] > snapshots {
+            return Ok(format!("{:.1} s, {:.0} MB written", now[1] - seconds, (now[2] - bytes) / 1e6));
+        }
+    }
+}
+
+/// Returns the number of snapshots that the first server has made, their duration in seconds, and the bytes written.
+async fn snapshot_totals(plane: &ControlPlane) -> Result<[f64; 3]> {
+    let mut client = ApiClient::connect(&plane.target, 0).await?;
+    let metrics = client.expect(Method::GET, "/metrics", Bytes::new(), &[]).await?;
+    let metrics = String::from_utf8_lossy(&metrics);
+    let value = |suffix: &str| {
+        let name = format!("trireme_store_snapshot_{suffix} ");
+        let value = metrics.lines().find_map(|line| line.strip_prefix(&name)?.parse().ok());
+        value.with_context(|| format!("the server has no metric {name}"))
+    };
+    Ok([value("duration_seconds_count")?, value("duration_seconds_sum")?, value("written_bytes_total")?])
 }
 
 /// Returns when a server answers a linearizable read of object `n`.

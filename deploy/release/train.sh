@@ -70,6 +70,7 @@ note_repeated_functions
 
 # The work of every server comes next, then that of some servers, then nodes and gateways.
 benchmark api --seconds 6 get list update create create-one
+benchmark api --seconds 2 --audit metadata get update create
 benchmark scale watches --connections 30 --writes 300
 benchmark api --seconds 3 --http2 get update watch operator
 benchmark api --seconds 3 --http2 --protobuf get list update create watch operator

@@ -29,11 +29,13 @@ pub(crate) struct ClusterVersionRaiser {
 impl ClusterVersionRaiser {
     pub(crate) async fn run(mut self) {
         let mut changes = self.peers.address_book().changes();
+        let mut applied = self.published.applied();
         loop {
             if self.leadership.wait_for(|now| now.is_self).await.is_err() {
                 return;
             }
             changes.mark_unchanged();
+            applied.mark_unchanged();
             let root = self.published.root();
             if let Some(version) = self.lowest(&root).filter(|lowest| *lowest > root.cluster_version()) {
                 match self.proposer.propose(raise(&root, version)).await {
@@ -45,8 +47,11 @@ impl ClusterVersionRaiser {
                 }
                 continue;
             }
+            // A membership is applied only after the members and the leader are known.
+            let can_rise = self.peers.version_of(self.peers.me()) > Some(root.cluster_version());
             drop(root);
             tokio::select! {
+                changed = applied.changed(), if can_rise => if changed.is_err() { return },
                 changed = changes.changed() => if changed.is_err() { return },
                 changed = self.leadership.changed() => if changed.is_err() { return },
             }

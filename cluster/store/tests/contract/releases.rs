@@ -43,6 +43,20 @@ async fn the_cluster_version_is_the_lowest_release_of_all_members() {
     cluster.shutdown().await;
 }
 
+/// No other member connects after it has applied its membership.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_single_member_raises_the_version() {
+    let mut cluster = Cluster::empty();
+    cluster.releases = vec!["7.2.0"];
+    let mut cluster = cluster.grown(1).await;
+    until_version(&cluster, version(7, 2)).await;
+    cluster.kill(0).await;
+    cluster.releases[0] = "7.3.0";
+    cluster.open(0).await;
+    until_version(&cluster, version(7, 3)).await;
+    cluster.shutdown().await;
+}
+
 /// The entry would stop every member that cannot decode it, again at each start.
 #[cfg(feature = "sabotage")]
 #[tokio::test(flavor = "multi_thread")]

@@ -4,6 +4,7 @@
 //! The new cluster has one member, with a new id and data directory: members of the old cluster can neither reach
 //! it nor connect to it, and so cannot damage it later.
 
+mod convert;
 mod read_only;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,6 +15,7 @@ use std::time::Duration;
 
 use openraft::vote::RaftLeaderId;
 
+pub use self::convert::convert_snapshot;
 use self::read_only::ReadOnlyDisk;
 use crate::blocking::BlockingExecutor;
 use crate::config::{DEFAULT_HISTORY, Limits};
@@ -258,6 +260,16 @@ fn wal_config(disk: Arc<dyn Disk>, layout: &Layout, member: MemberId) -> Result<
     })
 }
 
+/// Locks the store directory of a stopped member.
+fn lock_directory(disk: &dyn Disk, layout: &Layout) -> Result<Box<dyn Send + Sync>, OpenError> {
+    if !exists(disk, &layout.member())? {
+        let problem = "not the data directory of a member".to_owned();
+        return Err(OpenError::Unusable { path: layout.root.clone(), problem });
+    }
+    let lock = disk.lock(&layout.lock()).map_err(OpenError::io("lock", &layout.root))?;
+    lock.ok_or(OpenError::Locked { path: layout.lock() })
+}
+
 /// Contents of one member's store directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Replica {
@@ -313,16 +325,10 @@ pub fn inspect_on(writable: Arc<dyn Disk>, dir: &Path) -> Result<StoppedReplica,
         rename_dir(writable.as_ref(), &recovered, dir)?;
     }
     let layout = Layout { root: dir.to_owned() };
-    let path = layout.member();
-    if !exists(writable.as_ref(), &path)? {
-        let problem = "not the data directory of a member".to_owned();
-        return Err(OpenError::Unusable { path: dir.to_owned(), problem });
-    }
-    let lock = writable.lock(&layout.lock()).map_err(OpenError::io("lock", dir))?;
-    let lock = lock.ok_or(OpenError::Locked { path: layout.lock() })?;
+    let lock = lock_directory(writable.as_ref(), &layout)?;
     let disk: Arc<dyn Disk> = Arc::new(ReadOnlyDisk(writable.clone()));
     let member = MemberFile::read(disk.as_ref(), &layout)?.ok_or_else(|| OpenError::Damaged {
-        path: path.clone(),
+        path: layout.member(),
         offset: 0,
         problem: "the file is empty".to_owned(),
     })?;

@@ -294,10 +294,14 @@ impl<'a> Reader<'a> {
             return Err(damaged("not a snapshot"));
         }
         if magic[7] == INCREMENTAL_VERSION {
-            let mut is_reference = [0];
-            input.read_exact(&mut is_reference)?;
-            if is_reference != [0] {
-                return Err(damaged("it is only a part of a snapshot, without its objects file"));
+            let mut kind = [0];
+            input.read_exact(&mut kind)?;
+            if REFERENCE_HEADER.ends_with(&kind) {
+                let problem = "this is a part of an incremental snapshot, without its objects file: use a backup, or \
+                               a file of `trireme admin snapshot save`";
+                return Err(io::Error::new(io::ErrorKind::InvalidData, problem));
+            } else if !OBJECTS_HEADER.ends_with(&kind) {
+                return Err(damaged("not a snapshot"));
             }
         } else if magic[7] != WHOLE_VERSION {
             let error = CodecError::Version { found: magic[7], known: INCREMENTAL_VERSION };

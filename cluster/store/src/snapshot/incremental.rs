@@ -19,7 +19,8 @@ use crate::version::Version;
 const FIRST_VERSION: Version = Version { major: 0, minor: 2 };
 
 impl SnapshotFiles {
-    /// Returns whether the next snapshot, of `root`, is incremental. `min_bytes`: see [`crate::Limits`].
+    /// Returns whether the next snapshot, of `root`, is incremental; clears a recorded refusal. `min_bytes`: see
+    /// [`crate::Limits`].
     pub(crate) fn next_is_incremental(&self, root: &Root, min_bytes: u64) -> bool {
         !self.take_refusal() && root.bytes >= min_bytes && root.cluster_version() >= FIRST_VERSION
     }

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::stream::{FuturesUnordered, StreamExt};
 use http::Method;
 use hyper::body::Incoming;
 use hyper::rt::Executor;
@@ -124,17 +125,16 @@ async fn serve_connection(
     tokio::pin!(serving);
     let first_request_due = tokio::time::Instant::now() + FIRST_REQUEST_TIME;
     let stopping = async {
-        // Each poll locks the token, so each connection has its own.
-        server.services.stop.child_token().cancelled().await;
+        server.services.stop.cancelled().await;
         tokio::time::sleep_until(first_request_due).await;
     };
     let ended = tokio::select! {
         ended = serving.as_mut() => ended,
-        () = stopping => {
+        () = poll_when_woken(stopping) => {
             serving.as_mut().graceful_shutdown();
             serving.await
         }
-        () = peer.distrusted() => {
+        () = poll_when_woken(peer.distrusted()) => {
             tracing::info!(%address, "closing a connection: the client's certificate has expired, or its CA is no longer trusted");
             serving.as_mut().graceful_shutdown();
             // Requests in flight are answered. Watches have to reconnect with a valid certificate.
@@ -144,6 +144,11 @@ async fn serve_connection(
     if let Err(error) = ended {
         tracing::debug!(%error, %address, "connection closed with an error");
     }
+}
+
+/// Waits for a rare event. Its future is polled only when it was woken itself, not with each request of the connection.
+async fn poll_when_woken(event: impl Future<Output = ()>) {
+    FuturesUnordered::from_iter([event]).next().await;
 }
 
 /// Returns the identity in the client certificate. A front-proxy certificate alone does not authenticate a user.

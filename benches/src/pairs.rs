@@ -2,17 +2,23 @@
 //! on the machine affects both.
 
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
 use crate::api::Protocol;
-use crate::api::loops::{self, Measurement, Work};
-use crate::api::objects::make_namespace;
+use crate::api::loops::{self, Measurement, PREPARED_OBJECTS, Work};
+use crate::api::objects::{config_map, config_maps, fill, make_namespace};
 use crate::control_plane::{AuditLevel, ControlPlane};
-use crate::measure::{anonymous, median, proportional, resident};
+use crate::measure::{anonymous, cpu_seconds, median, proportional, resident};
 
 const SERVERS: usize = 3;
+/// Number of objects for which the target of memory is set.
+const MEMORY_OBJECTS: usize = 13_000;
+/// Time for the controllers to finish their start, and duration of the measurement of idle CPU time. The kernel reports that
+/// in steps of 10 ms, which are 0.05 %.
+const SETTLE_TIME: Duration = Duration::from_secs(15);
+const IDLE_TIME: Duration = Duration::from_secs(20);
 
 #[derive(clap::Args)]
 pub struct Args {
@@ -47,23 +53,56 @@ pub async fn run(args: Args) -> Result<()> {
         make_namespace(&plane.target).await?;
     }
     println!("| request | measurement | Trireme | Kubernetes | ratio |\n|---|---|---|---|---|");
+    compare_idle(&planes).await?;
     // Creates come last: the faster side gets more objects from them.
     compare(&args, &planes, "get", Work::Get).await?;
     compare(&args, &planes, "list of 5,000", Work::List).await?;
     compare(&args, &planes, "read-modify-write", Work::Update).await?;
-    compare_memory(&planes, "resident memory", resident)?;
-    compare_memory(&planes, "shared pages counted once (PSS)", proportional)?;
-    compare_memory(&planes, "without pages of files", anonymous)?;
+    compare_memory(&planes, PREPARED_OBJECTS)?;
+    for plane in &planes {
+        let object = |n| config_map(&format!("m-{n}"), "memory", "0");
+        fill(&plane.target, config_maps(), MEMORY_OBJECTS - PREPARED_OBJECTS, object).await?;
+    }
+    compare_memory(&planes, MEMORY_OBJECTS)?;
     compare(&args, &planes, "create", Work::Create).await
 }
 
-fn compare_memory(planes: &[ControlPlane; 2], name: &str, measure: fn(u32) -> Result<u64>) -> Result<()> {
-    let megabytes = |plane: &ControlPlane| {
-        plane.pids().into_iter().map(measure).sum::<Result<u64>>().map(|bytes| bytes as f64 / 1e6)
+/// Prints the CPU time of both sides without requests.
+async fn compare_idle(planes: &[ControlPlane; 2]) -> Result<()> {
+    let used = || -> Result<Vec<f64>> {
+        planes.iter().flat_map(ControlPlane::pids).map(|pid| cpu_seconds(&[pid])).collect()
     };
-    let (own, theirs) = (megabytes(&planes[0])?, megabytes(&planes[1])?);
-    println!("| all of the above | {name}, MB | {own:.0} | {theirs:.0} | 1/{:.1} |", theirs / own);
+    tokio::time::sleep(SETTLE_TIME).await;
+    let (before, started) = (used()?, Instant::now());
+    tokio::time::sleep(IDLE_TIME).await;
+    let (after, seconds) = (used()?, started.elapsed().as_secs_f64());
+    let percents: Vec<f64> =
+        after.iter().zip(before).map(|(after, before)| (after - before) / seconds * 100.0).collect();
+    let (own, theirs) = percents.split_at(SERVERS);
+    let row = |name: &str, combine: fn(f64, f64) -> f64| {
+        let [own, theirs] = [own, theirs].map(|side| side.iter().copied().fold(0.0, combine));
+        println!("| none | CPU of {name}, % of a core | {own:.2} | {theirs:.2} | 1/{:.1} |", theirs / own);
+    };
+    row("all processes", |sum, next| sum + next);
+    row("the busiest process", f64::max);
     Ok(())
+}
+
+fn compare_memory(planes: &[ControlPlane; 2], objects: usize) -> Result<()> {
+    let row = |name: &str, measure: fn(u32) -> Result<u64>| -> Result<()> {
+        let megabytes = |plane: &ControlPlane| {
+            plane.pids().into_iter().map(measure).sum::<Result<u64>>().map(|bytes| bytes as f64 / 1e6)
+        };
+        let (own, theirs) = (megabytes(&planes[0])?, megabytes(&planes[1])?);
+        println!(
+            "| all of the above, {objects} objects | {name}, MB | {own:.0} | {theirs:.0} | 1/{:.1} |",
+            theirs / own
+        );
+        Ok(())
+    };
+    row("resident memory", resident)?;
+    row("shared pages counted once (PSS)", proportional)?;
+    row("without pages of files", anonymous)
 }
 
 /// Prints the medians of both sides, and of their ratios.

@@ -248,7 +248,7 @@ impl Candidate {
     /// Renews the lease until `shutdown` (returns the lease to release) or until it is lost (`None`).
     async fn renew(&self, mut lease: Lease, shutdown: &CancellationToken) -> Option<Lease> {
         let mut valid_until = Instant::now() + self.cfg.lease;
-        let mut delay = self.cfg.renew;
+        let mut delay = renewal_delay(self.cfg.renew, Timestamp::now());
         loop {
             if shutdown.run_until_cancelled(tokio::time::sleep(delay)).await.is_none() {
                 return Some(lease);
@@ -260,7 +260,7 @@ impl Candidate {
                 Ok(newer) => {
                     lease = newer;
                     valid_until = began + self.cfg.lease;
-                    delay = self.cfg.renew;
+                    delay = renewal_delay(self.cfg.renew, Timestamp::now());
                 }
                 Err(error) => {
                     tracing::debug!(lease = %self.cfg.name, %error, "cannot renew the lease");
@@ -353,6 +353,13 @@ fn step(identity: &str, lease: Option<(&Lease, Instant)>, now: Instant, clock: T
     }
 }
 
+/// Returns the time until the next multiple of `interval` on the clock. Leases that are renewed at the same moment share a
+/// log entry and its fsync, and a wake-up with the heartbeats of the store.
+fn renewal_delay(interval: Duration, clock: Timestamp) -> Duration {
+    let elapsed = clock.as_nanosecond().unsigned_abs() % interval.as_nanos().max(1);
+    interval - Duration::from_nanos(elapsed as u64)
+}
+
 /// Waits for the next failure of a process.
 async fn next_failure(failures: &mut Option<FailedHolder>) -> String {
     if let Some(receiver) = failures
@@ -418,6 +425,18 @@ mod tests {
         }
         assert_eq!(step("me", None, start, clock), Step::Create);
         assert_eq!(epoch(&lease("a", fresh)), "a/4");
+    }
+
+    #[test]
+    fn renewals_are_aligned_and_at_most_one_interval_away() {
+        for (seconds, expected_ms) in [("05", 500), ("05.003", 497), ("05.499", 1), ("05.7", 300)] {
+            let clock = format!("2026-01-01T00:00:{seconds}Z").parse().unwrap();
+            assert_eq!(
+                renewal_delay(Duration::from_millis(500), clock).as_millis(),
+                expected_ms,
+                "{seconds}"
+            );
+        }
     }
 
     #[tokio::test]

@@ -9,6 +9,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::aligned_timer::AlignedTimer;
 use crate::batcher::Batcher;
 use crate::blocking::BlockingExecutor;
 use crate::clock::Clock;
@@ -90,6 +91,7 @@ pub(crate) fn start(
     cfg: StoreConfig,
     core: Core,
     clock: Clock,
+    timer: AlignedTimer,
     cancel: CancellationToken,
 ) -> (Arc<Components>, PeerServer) {
     report_acknowledgements(&core.raft, &core.peers);
@@ -141,10 +143,14 @@ pub(crate) fn start(
         lock: Mutex::new(Some(core.lock)),
         space_needed: Arc::default(),
     });
-    components.spawn(server.raft_timer.clone().run(components.raft.clone(), components.cfg.timings.clone()));
+    components.spawn(server.raft_timer.clone().run(
+        components.raft.clone(),
+        components.cfg.timings.clone(),
+        timer,
+    ));
     components.start_known_peers(disk.clone());
-    components.start_monitors(failover, publisher, disk);
-    components.start_maintenance(clock, snapshots);
+    components.start_monitors(failover, publisher, disk, timer);
+    components.start_maintenance(clock, snapshots, timer);
     components.start_comparison(core.selected_states);
     (components, server)
 }
@@ -236,6 +242,7 @@ impl Components {
         failover: Arc<Failover>,
         leadership: LeadershipSenders,
         disk: Arc<dyn Disk>,
+        timer: AlignedTimer,
     ) {
         let mut publisher = LeadershipPublisher {
             raft: self.raft.clone(),
@@ -254,7 +261,7 @@ impl Components {
             drop(components);
         });
         self.spawn(failover.run(self.cancel.child_token()));
-        self.spawn(self.leader_health.clone().run(self.cancel.child_token()));
+        self.spawn(self.leader_health.clone().run(timer, self.cancel.child_token()));
         let isolation = IsolationMonitor {
             timings: self.cfg.timings.clone(),
             leader_health: self.leader_health.clone(),
@@ -264,7 +271,7 @@ impl Components {
             published: self.published.clone(),
             wal: self.wal.clone(),
         };
-        self.spawn(isolation.run());
+        self.spawn(isolation.run(timer));
         let faults = FaultMonitor {
             raft: self.raft.clone(),
             wal: self.wal.clone(),
@@ -284,13 +291,13 @@ impl Components {
             wal: self.wal.clone(),
             membership: self.membership.clone(),
         };
-        self.spawn(slow_disk.run());
+        self.spawn(slow_disk.run(timer));
         let (membership, advertise) = (self.membership.clone(), self.cfg.peer_advertise.clone());
         self.spawn(async move { membership.keep_address_current(&advertise).await });
     }
 
     /// Starts the tasks that dispatch events, delete expired objects and compact the log.
-    fn start_maintenance(&self, clock: Clock, snapshots: Arc<SnapshotFiles>) {
+    fn start_maintenance(&self, clock: Clock, snapshots: Arc<SnapshotFiles>, timer: AlignedTimer) {
         let dispatcher = EventDispatcher {
             me: self.cfg.id,
             published: self.published.clone(),
@@ -326,7 +333,7 @@ impl Components {
             retained_log_bytes: self.cfg.limits.retained_log_bytes,
         };
         self.spawn(compaction.run());
-        self.spawn(monitor_disk_space(self.disk_space.clone(), self.blocking.clone()));
+        self.spawn(monitor_disk_space(self.disk_space.clone(), self.blocking.clone(), timer));
     }
 
     /// Starts the writer of the known peers, which writes once more when the store is cancelled.

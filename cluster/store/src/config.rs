@@ -59,6 +59,13 @@ pub struct Timings {
     pub state_comparison: Duration,
 }
 
+impl Timings {
+    /// Returns the number of heartbeats in `time`.
+    pub(crate) fn heartbeats_in(&self, time: Duration) -> u32 {
+        (time.as_millis() / self.heartbeat.as_millis().max(1)) as u32
+    }
+}
+
 impl Default for Timings {
     fn default() -> Self {
         Timings {

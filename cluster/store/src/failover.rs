@@ -80,7 +80,7 @@ impl Failover {
     }
 
     /// Returns when an established connection to the leader has closed and cannot be restored, or when the leader
-    /// has not responded for the minimum election timeout.
+    /// has left a health check unanswered for several heartbeats.
     async fn wait_for_failure(&self, leader: MemberId) {
         let closed = async {
             let mut state = self.peers.link(leader, Lane::Control).state();

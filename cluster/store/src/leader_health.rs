@@ -24,6 +24,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::aligned_timer::AlignedTimer;
 use crate::config::Timings;
 use crate::consensus::Raft;
 use crate::disk::DiskSpace;
@@ -52,9 +53,8 @@ pub(crate) struct MissedHeartbeats {
 
 impl MissedHeartbeats {
     fn new(timings: &Timings) -> MissedHeartbeats {
-        // Together with the heartbeat before them they make up the minimum election timeout.
-        let threshold =
-            heartbeats_in(timings.election_min, timings).saturating_sub(1).clamp(1, MAX_THRESHOLD);
+        // Together with the interval between two checks they make up the minimum election timeout.
+        let threshold = timings.heartbeats_in(timings.election_min).saturating_sub(1).clamp(1, MAX_THRESHOLD);
         MissedHeartbeats { missed: 0, threshold, min_threshold: threshold, responses_in_time: 0 }
     }
 
@@ -96,11 +96,6 @@ impl MissedHeartbeats {
     pub(crate) fn confirms_dead_leader(self) -> bool {
         self.missed >= self.threshold.div_ceil(2)
     }
-}
-
-/// Returns the number of heartbeats in `time`.
-fn heartbeats_in(time: Duration, timings: &Timings) -> u32 {
-    (time.as_millis() / timings.heartbeat.as_millis().max(1)) as u32
 }
 
 /// Health checks sent to the leader, and those received while this member leads.
@@ -183,7 +178,7 @@ impl LeaderHealth {
         disk_space::limiting_space(own, &others)
     }
 
-    /// Returns the number of heartbeats for which the leader has not responded to this member, as it changes.
+    /// Returns the number of heartbeats for which the leader has not responded to this member, as it rises.
     pub(crate) fn missed_heartbeats(&self) -> watch::Receiver<MissedHeartbeats> {
         self.missed.subscribe()
     }
@@ -204,7 +199,7 @@ impl LeaderHealth {
             let mut received = self.received.lock();
             let heartbeat = received.heartbeat;
             received.last.insert(from, (heartbeat, request.low_space));
-            let within = heartbeats_in(self.timings.election_min, &self.timings);
+            let within = self.timings.heartbeats_in(self.timings.election_min);
             received.has_quorum(&self.voters(), self.peers.me(), within)
         };
         match self.peers.removal_index(from, request.membership_index) {
@@ -217,7 +212,7 @@ impl LeaderHealth {
     }
 
     /// Sends and receives health checks until cancelled.
-    pub(crate) async fn run(self: Arc<Self>, cancel: CancellationToken) {
+    pub(crate) async fn run(self: Arc<Self>, timer: AlignedTimer, cancel: CancellationToken) {
         let mut leadership = self.raft_leadership.clone();
         let work = async {
             loop {
@@ -227,8 +222,8 @@ impl LeaderHealth {
                 self.lost_quorum.send_replace(false);
                 let checks = async {
                     match now.leader {
-                        Some(_) if now.is_self => self.monitor_quorum().await,
-                        Some(leader) => self.send_checks(leader).await,
+                        Some(_) if now.is_self => self.monitor_quorum(timer).await,
+                        Some(leader) => self.send_checks(leader, timer).await,
                         None => std::future::pending().await,
                     }
                 };
@@ -242,7 +237,7 @@ impl LeaderHealth {
     }
 
     /// Sends health checks to the leader continuously.
-    async fn send_checks(&self, leader: MemberId) {
+    async fn send_checks(&self, leader: MemberId, timer: AlignedTimer) {
         loop {
             let request = HealthCheckRequest {
                 membership_index: self.peers.membership_index(),
@@ -265,23 +260,23 @@ impl LeaderHealth {
             if let Ok(HealthCheckResponse::Removed { membership_index }) = response {
                 self.peers.address_book().record_removal(membership_index);
             }
-            let leader_low_space = match response {
-                Ok(HealthCheckResponse::Leader { low_space }) => Some(low_space),
-                _ => None,
-            };
-            if leader_low_space.is_some() {
+            if let Ok(HealthCheckResponse::Leader { low_space }) = response {
                 self.had_contact.store(true, Ordering::Relaxed);
-                *self.leader_low_space.lock() = leader_low_space;
-                self.missed.send_modify(MissedHeartbeats::record_response);
-            }
-            let on_time = self.wait_heartbeat().await;
-            if leader_low_space.is_none() {
+                *self.leader_low_space.lock() = Some(low_space);
+                // Receivers wait for missed heartbeats, so a response does not wake them.
+                self.missed.send_if_modified(|missed| {
+                    missed.record_response();
+                    false
+                });
+                timer.tick(self.timings.heartbeat).await;
+            } else {
+                let on_time = self.wait_heartbeat().await;
                 self.missed.send_modify(|missed| missed.record_missed(on_time));
             }
         }
     }
 
-    /// Waits for one heartbeat interval; returns whether this member was scheduled on time at its end.
+    /// Waits for a whole heartbeat interval; returns whether this member was scheduled on time at its end.
     async fn wait_heartbeat(&self) -> bool {
         let heartbeat = self.timings.heartbeat;
         let started = Instant::now();
@@ -290,13 +285,13 @@ impl LeaderHealth {
     }
 
     /// While this member leads: detects when the checks of a quorum stop, and when they resume.
-    async fn monitor_quorum(&self) {
-        let within = heartbeats_in(self.timings.election_max, &self.timings);
+    async fn monitor_quorum(&self, timer: AlignedTimer) {
+        let within = self.timings.heartbeats_in(self.timings.election_max);
         // Members that have not learned of the new leader yet do not count as missing.
         let last = self.voters().into_iter().map(|id| (id, (0, None))).collect();
         *self.received.lock() = ReceivedChecks { heartbeat: 0, last };
         loop {
-            let on_time = self.wait_heartbeat().await;
+            let on_time = timer.timeout_step(self.timings.heartbeat).await;
             let lost_quorum = {
                 let mut received = self.received.lock();
                 received.heartbeat += u32::from(on_time);

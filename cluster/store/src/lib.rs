@@ -91,7 +91,7 @@
 //! | `snapshot/`, `wal/` | snapshots; the log |
 //! | `clock.rs`, `watch/` | time in log entries; watches |
 //! | `pending.rs`, `state_machine/`, `consensus.rs` | pending proposals; openraft's state machine; the Raft handle |
-//! | `raft_timer.rs` | heartbeats; the timer of elections |
+//! | `aligned_timer.rs`, `raft_timer.rs` | shared wake-ups of periodic tasks; heartbeats and the timer of elections |
 //! | `peer/` | connections to the other members |
 //! | `leader_health.rs`, `failover.rs` | health checks of the leader; early elections |
 //! | `membership.rs`, `member_progress.rs` | membership changes and leadership transfers; how far each member is |
@@ -103,6 +103,7 @@
 //! | `inspect.rs` | log access for the simulator |
 //! | `offline/` | snapshot files, and recovery from a lost quorum, while no member runs |
 
+mod aligned_timer;
 mod batch_delay;
 mod batcher;
 mod blocking;
@@ -152,6 +153,7 @@ mod view;
 mod wal;
 mod watch;
 
+pub use aligned_timer::AlignedTimer;
 pub use blocking::{BlockingExecutor, SimulatedDelay};
 pub use clock::Clock;
 pub use config::{DEFAULT_HISTORY, Limits, StoreConfig, Timings};

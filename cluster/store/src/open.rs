@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
+use crate::aligned_timer::AlignedTimer;
 use crate::blocking::BlockingExecutor;
 use crate::clock::{Clock, log_clock};
 use crate::components::{self, Components, Core};
@@ -75,8 +76,9 @@ pub(crate) async fn open(cfg: StoreConfig, env: Environment) -> Result<Arc<Compo
         Peers::new(own, env.network.clone(), metrics.clone(), published.clone(), cancel.child_token());
     peers.address_book().add_known_peers(&files.known_peers);
     let core = start_raft(&cfg, files, peers, published, metrics, &env).await?;
+    let timer = AlignedTimer::new((env.clock)());
     let clock = log_clock(env.clock, core.published.clone());
-    let (components, server) = components::start(cfg, core, clock, cancel);
+    let (components, server) = components::start(cfg, core, clock, timer, cancel);
     let cancel = components.cancel.child_token();
     components.tasks.spawn(peer_server::serve(listener, Arc::new(server), cancel));
     Ok(components)

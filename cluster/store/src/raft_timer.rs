@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use openraft::async_runtime::watch::WatchReceiver;
 
+use crate::aligned_timer::AlignedTimer;
 use crate::config::Timings;
 use crate::consensus::Raft;
 
@@ -25,18 +26,23 @@ impl RaftTimer {
     }
 
     /// Runs until Raft stops.
-    pub(crate) async fn run(self: Arc<Self>, raft: Raft, timings: Timings) {
+    pub(crate) async fn run(self: Arc<Self>, raft: Raft, timings: Timings, timer: AlignedTimer) {
         let metrics = raft.server_metrics();
+        // The last of these checks after the leader's last request starts openraft's timer, within the minimum election timeout.
+        // An election is due earlier only after a failed transfer of leadership.
+        let checks = timings.heartbeats_in(timings.election_min);
+        let mut checks_left = 0;
         loop {
             let leads = metrics.borrow_watched().state.is_leader();
-            let has_leader = self.has_leader.swap(false, Ordering::Relaxed);
-            raft.runtime_config().tick(!leads && !has_leader);
+            if self.has_leader.swap(false, Ordering::Relaxed) {
+                checks_left = checks;
+            }
+            checks_left = checks_left.saturating_sub(1);
+            raft.runtime_config().tick(!leads && checks_left == 0);
             if leads && raft.trigger().heartbeat().await.is_err() {
                 return;
             }
-            // The second check after the leader's last request starts the timer, within the minimum election timeout. An
-            // election is due earlier only after a failed transfer of leadership.
-            tokio::time::sleep(if leads { timings.heartbeat } else { timings.election_min / 2 }).await;
+            timer.tick(timings.heartbeat).await;
         }
     }
 }

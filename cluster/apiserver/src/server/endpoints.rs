@@ -11,15 +11,14 @@ use api::Status;
 use bytes::Bytes;
 use futures::StreamExt;
 use serde_json::{Value, json};
-use store::{Op, Put, Txn};
-use tokio::time::MissedTickBehavior;
+use store::{AlignedTimer, Op, Put, Txn};
 
 use crate::bootstrap::host_of;
 use crate::running_servers::{KEY_PREFIX, key_of, running_servers};
 use crate::services::Services;
 use api::User;
 use registry::pipeline::server_write;
-use registry::storage::{Backoff, WatchItem, WatchRequest};
+use registry::storage::{Backoff, View, WatchItem, WatchRequest};
 
 /// TTL of a server's key: a server that is unreachable for this long is no longer an endpoint.
 const REGISTRATION_TTL: Duration = Duration::from_secs(6);
@@ -43,19 +42,18 @@ async fn renew_registration(services: &Arc<Services>, key: &str) {
     let machine = std::fs::read_to_string("/etc/machine-id").unwrap_or_default();
     let value = json!({"address": services.cfg.advertise, "machine": machine.trim()});
     let value = Bytes::from(value.to_string());
-    let mut ticks = tokio::time::interval(RENEW_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let timer = AlignedTimer::from_host_clock();
     let mut ready = services.bootstrapped.subscribe();
     // The sender lives as long as the server.
     if ready.wait_for(|ready| *ready).await.is_err() {
         return;
     }
     loop {
-        ticks.tick().await;
         let put =
             Put { key: key.to_owned(), value: value.clone(), ttl: Some(REGISTRATION_TTL), ..Put::default() };
-        if let Err(error) = services.store.propose(Txn { guards: Vec::new(), ops: vec![Op::Put(put)] }).await
-        {
+        let renewal = services.store.propose(Txn { guards: Vec::new(), ops: vec![Op::Put(put)] });
+        // Concurrently, so that the next attempt follows a slow one at once.
+        if let (Err(error), _) = tokio::join!(renewal, timer.tick(RENEW_INTERVAL)) {
             tracing::debug!(%error, "cannot register this server");
         }
     }
@@ -82,17 +80,26 @@ async fn reconcile_loop(services: &Arc<Services>) {
     }
 }
 
-async fn reconcile(services: &Arc<Services>, written: &mut BTreeSet<(IpAddr, u16)>) {
-    // An old view would restore the endpoints of a server that has stopped.
-    let Ok(view) = services.store.fresh_view().await else { return };
-    let running: BTreeSet<(IpAddr, u16)> = running_servers(&view)
+/// Returns the addresses of the registered servers.
+fn registered_addresses(view: &View) -> BTreeSet<(IpAddr, u16)> {
+    running_servers(view)
         .filter_map(|server| {
             let (_, port) = server.address.rsplit_once(':')?;
             Some((host_of(&server.address).parse().ok()?, port.parse().ok()?))
         })
         // A server on loopback (in tests) cannot be reached from other machines.
         .filter(|(ip, _): &(IpAddr, u16)| !ip.is_loopback())
-        .collect();
+        .collect()
+}
+
+async fn reconcile(services: &Arc<Services>, written: &mut BTreeSet<(IpAddr, u16)>) {
+    // Most events are renewals, and need no quorum read. A change that the local view lacks causes another event.
+    if services.store.local_view().await.is_ok_and(|view| registered_addresses(&view) == *written) {
+        return;
+    }
+    // An old view would restore the endpoints of a server that has stopped.
+    let Ok(view) = services.store.fresh_view().await else { return };
+    let running = registered_addresses(&view);
     if running.is_empty() || running == *written {
         return;
     }

@@ -10,6 +10,7 @@ use jiff::Timestamp;
 use registry::pipeline::server_write;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
+use store::AlignedTimer;
 
 use crate::services::Services;
 
@@ -27,11 +28,12 @@ pub(super) async fn run(services: Arc<Services>) {
     let hash = Sha256::digest(format!("{}/{}", services.cfg.name, services.store.status().id));
     let name = format!("apiserver-{}", hex::encode(&hash[..13]));
     let holder = format!("{name}_{}", uuid::Uuid::new_v4());
+    let timer = AlignedTimer::from_host_clock();
     loop {
         if let Err(status) = renew(&services, &name, &holder).await {
             tracing::debug!("cannot renew the identity Lease: {status}");
         }
-        tokio::time::sleep(RENEW_INTERVAL).await;
+        timer.tick(RENEW_INTERVAL).await;
     }
 }
 

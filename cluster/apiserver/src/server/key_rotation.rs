@@ -23,6 +23,8 @@ use registry::write::Stored;
 const NAMESPACE: &str = "kube-system";
 /// Maximum interval between checks for renewed certificates to report.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+/// Interval of checks while work is left, for conditions that cause no event.
+const BUSY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn follow(services: Arc<Services>) {
     let mut ready = services.bootstrapped.subscribe();
@@ -47,24 +49,22 @@ pub(super) async fn follow(services: Arc<Services>) {
         loop {
             let is_idle = follower.step().await;
             tokio::select! {
-                // Progress items arrive about once a second: often enough for conditions that cause no event.
-                is_open = wait_for_change(&mut events, is_idle) => if !is_open { break },
+                is_open = wait_for_change(&mut events) => if !is_open { break },
                 changed = leadership.changed() => if changed.is_err() { return },
                 changed = changes.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(CHECK_INTERVAL) => {}
+                () = tokio::time::sleep(if is_idle { CHECK_INTERVAL } else { BUSY_CHECK_INTERVAL }) => {}
             }
         }
         backoff.pause().await;
     }
 }
 
-/// Waits for an event, or, unless `quiet`, for a progress item. Returns false when the watch has ended.
-async fn wait_for_change(events: &mut WatchStream, is_idle: bool) -> bool {
+/// Waits for an event. Returns false when the watch has ended.
+async fn wait_for_change(events: &mut WatchStream) -> bool {
     loop {
         match events.next().await {
             Some(Ok(WatchItem::Event(_))) => return true,
-            Some(Ok(WatchItem::Progress(_))) if is_idle => {}
-            Some(Ok(WatchItem::Progress(_))) => return true,
+            Some(Ok(WatchItem::Progress(_))) => {}
             _ => return false,
         }
     }

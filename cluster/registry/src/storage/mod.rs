@@ -113,9 +113,12 @@ impl Store {
         Ok(WatchStream::new(self.raw.watch(request)?, self.vault.clone()))
     }
 
-    /// Watches for the server itself: follows what this replica applies, like a local view.
+    /// Watches for the server itself: follows what this replica applies, like a local view. Has no periodic
+    /// progress notices, which would wake an idle server.
     pub fn follow(&self, request: WatchRequest) -> Result<WatchStream, Compacted> {
-        Ok(WatchStream::new(self.raw.follow(request)?, self.vault.clone()))
+        let mut events = self.raw.follow(request)?;
+        events.set_progress_interval(None);
+        Ok(WatchStream::new(events, self.vault.clone()))
     }
 
     /// Refuses reads, also of a local view, on a server without a quorum: its state may be arbitrarily old, and its

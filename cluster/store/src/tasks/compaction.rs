@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
 
+use crate::aligned_timer::AlignedTimer;
 use crate::blocking::BlockingExecutor;
 use crate::consensus::Raft;
 use crate::disk_space::DiskSpaceMonitor;
@@ -138,11 +139,15 @@ impl Compaction {
 }
 
 /// Checks the free disk space regularly, as other processes use the disk, too.
-pub(crate) async fn monitor_disk_space(disk_space: Arc<DiskSpaceMonitor>, blocking: BlockingExecutor) {
+pub(crate) async fn monitor_disk_space(
+    disk_space: Arc<DiskSpaceMonitor>,
+    blocking: BlockingExecutor,
+    timer: AlignedTimer,
+) {
     loop {
         let disk_space = disk_space.clone();
         match blocking.run(move || disk_space.refresh()).await {
-            Ok(true) => tokio::time::sleep(DISK_CHECK_INTERVAL).await,
+            Ok(true) => timer.tick(DISK_CHECK_INTERVAL).await,
             Ok(false) => return,
             Err(error) => return tracing::error!(%error, "disk space monitoring stopped"),
         }

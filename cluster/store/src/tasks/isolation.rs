@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
-use tokio::time::Instant;
 
+use crate::aligned_timer::AlignedTimer;
 use crate::config::Timings;
 use crate::consensus::Raft;
 use crate::leader_health::LeaderHealth;
@@ -72,16 +72,14 @@ pub(crate) struct IsolationMonitor {
 }
 
 impl IsolationMonitor {
-    pub(crate) async fn run(self) {
+    pub(crate) async fn run(self, timer: AlignedTimer) {
         let step = step(&self.timings);
         let mut contact = Contact::new(&self.timings);
         let mut lag = Lag::default();
         let mut was_isolated = false;
         let mut last = self.progress();
         loop {
-            let started = Instant::now();
-            tokio::time::sleep(step).await;
-            let on_time = started.elapsed() <= step + step / 2;
+            let on_time = timer.timeout_step(step).await;
             let now = self.progress();
             let is_stuck = now.is_stuck_since(&last);
             let is_behind = lag.record_step(&now);

@@ -10,6 +10,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use crate::aligned_timer::AlignedTimer;
 use crate::consensus::Raft;
 use crate::leadership::Leadership;
 use crate::member::MemberId;
@@ -17,8 +18,8 @@ use crate::membership::MembershipManager;
 use crate::sabotage::{self, Sabotage};
 use crate::wal::{Wal, WriteProgress};
 
-/// Interval of the checks.
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Interval of the checks: a multiple of the heartbeat interval, to share its wake-ups.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Time without a completed write after which the disk counts as hanging.
 const MAX_STALL: Duration = Duration::from_secs(2);
 /// Maximum number of bytes that wait for the disk.
@@ -36,14 +37,14 @@ pub(crate) struct SlowDiskMonitor {
 }
 
 impl SlowDiskMonitor {
-    pub(crate) async fn run(mut self) {
+    pub(crate) async fn run(mut self, timer: AlignedTimer) {
         loop {
             if self.leadership.wait_for(|now| now.is_self).await.is_err() {
                 return;
             }
             let mut disk = DiskProgress { completed: 0, since: Instant::now() };
             while self.leadership.borrow().is_self {
-                tokio::time::sleep(CHECK_INTERVAL).await;
+                timer.tick(CHECK_INTERVAL).await;
                 let problem = disk.check(self.wal.progress(), Instant::now());
                 let Some(problem) = problem.filter(|_| self.others_are_ahead()) else { continue };
                 tracing::warn!("{problem}: transferring leadership");

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use super::WalConfig;
 use super::job::{Completion, Job};
+use super::locations::{EntryLocation, Locations};
 use super::record::{self, Record, Start};
 use crate::disk::DiskFile;
 use crate::raft::{Entry, LogId, Payload, Vote};
@@ -18,18 +19,6 @@ const NEWEST_ENTRIES: usize = 32;
 /// A cache with older entries has at most this fraction of its size.
 const OLD_ENTRIES_DIVISOR: usize = 4;
 
-/// Location of one entry on the disk.
-#[derive(Debug)]
-pub(super) struct EntryLocation {
-    pub id: LogId,
-    pub segment: u64,
-    /// Position in the segment.
-    pub at: u64,
-    /// Length of the record in bytes.
-    pub len: u32,
-    pub cached: Option<Entry>,
-}
-
 /// State of the log in memory.
 pub(super) struct Index {
     pub config: WalConfig,
@@ -38,10 +27,12 @@ pub(super) struct Index {
     /// `committed` is not on the disk yet: the next append writes it.
     pub committed_unwritten: bool,
     pub purged: Option<LogId>,
-    pub entries: VecDeque<EntryLocation>,
+    pub entries: Locations,
+    /// The newest entries, each with the length of its record.
+    pub cached: VecDeque<(Entry, usize)>,
     pub cached_bytes: usize,
-    /// Number of leading locations without a cached entry.
-    pub uncached: usize,
+    /// Index after the last entry that was read.
+    read_end: u64,
     pub segments: BTreeMap<u64, Segment>,
     /// Segment being written, and its length.
     pub current: u64,
@@ -85,9 +76,10 @@ impl Index {
             committed: None,
             committed_unwritten: false,
             purged: None,
-            entries: VecDeque::new(),
+            entries: Locations::default(),
+            cached: VecDeque::new(),
             cached_bytes: 0,
-            uncached: 0,
+            read_end: 0,
             segments: BTreeMap::new(),
             current: 0,
             len: 0,
@@ -98,12 +90,12 @@ impl Index {
     }
 
     pub(super) fn last_id(&self) -> Option<LogId> {
-        self.entries.back().map(|location| location.id).or(self.purged)
+        self.entries.last().map(|location| location.id).or(self.purged)
     }
 
     /// Index of the first entry, or of the next one if the log is empty.
     pub(super) fn first_index(&self) -> u64 {
-        self.entries.front().map_or_else(|| self.next_index(), |location| location.id.index)
+        self.entries.first().map_or_else(|| self.next_index(), |location| location.id.index)
     }
 
     fn next_index(&self) -> u64 {
@@ -202,14 +194,8 @@ impl Index {
             }
             self.cached_bytes += len;
             self.appended += replay_cost(len as u64);
-            let location = EntryLocation {
-                id: entry.log_id,
-                segment: self.current,
-                at,
-                len: len as u32,
-                cached: Some(entry),
-            };
-            self.entries.push_back(location);
+            self.entries.push(EntryLocation { id: entry.log_id, segment: self.current, at, len: len as u32 });
+            self.cached.push_back((entry, len));
         }
         jobs.push(Job::Write { segment: self.current, at: from, bytes, sync: true, done });
         Ok(jobs)
@@ -217,24 +203,17 @@ impl Index {
 
     pub(super) fn truncate_after(&mut self, keep: Option<LogId>) {
         let next = keep.map_or(0, |id| id.index + 1);
-        while self.entries.back().is_some_and(|location| location.id.index >= next) {
-            if let Some(location) = self.entries.pop_back()
-                && location.cached.is_some()
-            {
-                self.cached_bytes -= location.len as usize;
-            }
+        self.entries.remove_from(next);
+        self.read_end = self.read_end.min(next);
+        while let Some((_, len)) = self.cached.pop_back_if(|(entry, _)| entry.log_id.index >= next) {
+            self.cached_bytes -= len;
         }
-        self.uncached = self.uncached.min(self.entries.len());
     }
 
     pub(super) fn purge(&mut self, upto: LogId) {
-        while self.entries.front().is_some_and(|location| location.id.index <= upto.index) {
-            if let Some(location) = self.entries.pop_front()
-                && location.cached.is_some()
-            {
-                self.cached_bytes -= location.len as usize;
-            }
-            self.uncached = self.uncached.saturating_sub(1);
+        self.entries.remove_before(upto.index + 1);
+        while let Some((_, len)) = self.cached.pop_front_if(|(entry, _)| entry.log_id.index <= upto.index) {
+            self.cached_bytes -= len;
         }
         if self.purged < Some(upto) {
             self.purged = Some(upto);
@@ -258,47 +237,49 @@ impl Index {
 
     /// Removes old entries from the cache, but none that is not synced yet.
     pub(super) fn evict(&mut self, synced: (u64, u64)) {
-        while self.cached_bytes > self.cache_limit() {
-            let Some(location) = self.entries.get_mut(self.uncached) else { return };
-            if (location.segment, location.at + u64::from(location.len)) > synced {
+        // A follower reads each entry once, to apply it.
+        let is_follower = self.vote.is_some_and(|vote| vote.leader_id.node_id != self.config.member);
+        while let Some(location) =
+            self.cached.front().and_then(|(entry, _)| self.entries.get(entry.log_id.index))
+        {
+            let is_unused = is_follower && location.id.index < self.read_end;
+            let is_synced = (location.segment, location.at + u64::from(location.len)) <= synced;
+            if !is_synced || !is_unused && self.cached_bytes <= self.cache_limit() {
                 return;
             }
-            if location.cached.take().is_some() {
-                self.cached_bytes -= location.len as usize;
-            }
-            self.uncached += 1;
+            self.cached.pop_front();
+            self.cached_bytes -= location.len as usize;
         }
     }
 
     /// Returns the bytes that the cache may have: all of its size only for the newest entries, which the state machine and
     /// the followers are about to read.
     fn cache_limit(&self) -> usize {
-        let has_old_entries = self.uncached + NEWEST_ENTRIES < self.entries.len();
+        let has_old_entries = self.cached.len() > NEWEST_ENTRIES;
         self.config.cache_bytes / if has_old_entries { OLD_ENTRIES_DIVISOR } else { 1 }
     }
 
     /// Collects the entries of a range: at most `max_bytes`, but at least one entry. None if the first of them was
     /// purged: the others would not follow what the reader has.
     pub(super) fn collect(
-        &self,
+        &mut self,
         first: u64,
         end: u64,
         max_bytes: usize,
         entries: &mut Vec<Option<Entry>>,
         uncached: &mut Vec<UncachedEntry>,
     ) {
-        let base = self.first_index();
-        if first < base {
-            return;
-        }
+        let first_cached = self.next_index() - self.cached.len() as u64;
         let mut bytes = 0;
         for index in first..end.min(self.next_index()) {
-            let Some(location) = self.entries.get((index - base) as usize) else { return };
+            let Some(location) = self.entries.get(index) else { return };
             bytes += location.len as usize;
             if bytes > max_bytes && !entries.is_empty() {
                 return;
             }
-            if location.cached.is_none()
+            let cached =
+                index.checked_sub(first_cached).map(|position| self.cached[position as usize].0.clone());
+            if cached.is_none()
                 && let Some(file) = self.segments.get(&location.segment).and_then(|s| s.file.clone())
             {
                 uncached.push(UncachedEntry {
@@ -308,14 +289,15 @@ impl Index {
                     len: location.len,
                 });
             }
-            entries.push(location.cached.clone());
+            entries.push(cached);
+            self.read_end = self.read_end.max(index + 1);
         }
     }
 
     /// Returns the index of the first of the newest entries that take at most `bytes`.
     pub(super) fn newest(&self, bytes: u64) -> u64 {
         let mut left = bytes;
-        let fits = |location: &&EntryLocation| {
+        let fits = |location: &EntryLocation| {
             let len = u64::from(location.len);
             let fits = len <= left;
             left = left.saturating_sub(len);

@@ -1,6 +1,6 @@
 //! Write-ahead log on disk: append-only segments of checksummed records.
 //!
-//! `record.rs` is the format, `index.rs` the index of entries in memory, `recover.rs` reads the directory at start,
+//! `record.rs` is the format, `index.rs` the index of entries in memory, with `locations.rs`; `recover.rs` reads the directory at start,
 //! `writer.rs` is the only thread that writes and syncs (its jobs are in `job.rs`), `spares.rs` recycles old segment
 //! files, `offline.rs` reads the log of a stopped member. This file implements openraft's log storage.
 //!
@@ -12,6 +12,7 @@
 
 mod index;
 mod job;
+mod locations;
 mod offline;
 mod record;
 mod recover;
@@ -172,7 +173,7 @@ impl Wal {
         let mut uncached = Vec::new();
         let mut entries = Vec::new();
         let blocking = {
-            let index = self.index.lock();
+            let mut index = self.index.lock();
             index.collect(first, end, max_bytes, &mut entries, &mut uncached);
             index.config.blocking.clone()
         };

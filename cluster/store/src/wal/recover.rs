@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::index::{EntryLocation, Index, Segment};
+use super::index::{Index, Segment};
+use super::locations::EntryLocation;
 use super::record::{self, ReadResult, Record};
 use super::{WalConfig, spares};
 use crate::disk::DiskFile;
@@ -50,7 +51,7 @@ pub(super) fn recover(config: WalConfig, applied: Option<LogId>) -> Result<Index
 /// Checks that the log starts right after the purged entries.
 fn check_start(index: &Index) -> Result<(), OpenError> {
     let expected = index.purged.map_or(0, |id| id.index + 1);
-    match index.entries.front() {
+    match index.entries.first() {
         Some(first) if first.id.index != expected => {
             let path = index.config.segment_path(first.segment);
             let problem = format!("the log starts with entry {}, entry {expected} is missing", first.id);
@@ -184,14 +185,16 @@ impl SegmentReader {
             }
             Record::Entry(id) => {
                 // Before the first entry, a later record may still state what was purged.
-                let known = index.entries.back().map(|location| location.id);
+                let known = index.entries.last().map(|location| location.id);
                 if known.is_some_and(|last| id.index != last.index + 1) {
                     return Err(damaged(&self.path, at, format!("entry {id} follows {known:?}")));
                 }
-                let location =
-                    EntryLocation { id, segment: self.number, at: at as u64, len: len as u32, cached: None };
-                index.entries.push_back(location);
-                index.uncached = index.entries.len();
+                index.entries.push(EntryLocation {
+                    id,
+                    segment: self.number,
+                    at: at as u64,
+                    len: len as u32,
+                });
                 if let Some(segment) = index.segments.get_mut(&self.number) {
                     segment.last_index = segment.last_index.max(Some(id.index));
                 }

@@ -188,9 +188,26 @@ async fn uncached_entries_are_read_from_the_disk() {
     for one in &entries {
         append(&mut wal, vec![one.clone()]).await.expect("written");
     }
-    assert!(wal.index.lock().uncached > 40);
+    assert!(wal.index.lock().cached.len() < 20);
     assert_eq!(all(&mut wal).await, entries);
     assert_eq!(wal.try_get_log_entries(10..20).await.expect("readable"), entries[10..20]);
+}
+
+#[tokio::test]
+async fn only_the_leader_caches_entries_that_were_read() {
+    // This is member 7.
+    for (leader, expected) in [(7, 11), (1, 5)] {
+        let dir = TempDir::new().expect("a directory");
+        let mut wal = open(dir.path()).expect("opens");
+        wal.save_vote(&Vote::new_committed(1, leader)).await.expect("written");
+        let entries: Vec<Entry> = (0..11).map(|index| entry(1, index, 200)).collect();
+        append(&mut wal, entries[..10].to_vec()).await.expect("written");
+        wal.try_get_log_entries(..6).await.expect("readable");
+        append(&mut wal, entries[10..].to_vec()).await.expect("written");
+        wal.close();
+        assert_eq!(wal.index.lock().cached.len(), expected, "leader {leader}");
+        assert_eq!(all(&mut wal).await, entries);
+    }
 }
 
 #[tokio::test]
@@ -206,7 +223,7 @@ async fn only_the_newest_entries_fill_the_cache() {
         let mut wal = Wal::open(config, None).expect("opens");
         append(&mut wal, (0..200).map(|index| entry(1, index, size)).collect()).await.expect("written");
         wal.close();
-        let cached = 200 - wal.index.lock().uncached;
+        let cached = wal.index.lock().cached.len();
         assert!(expected.contains(&cached), "{size}: {cached}");
     }
 }

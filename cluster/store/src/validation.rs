@@ -70,7 +70,7 @@ pub(crate) fn growth_of(op: &Op, old: Option<&Arc<Object>>) -> i64 {
     let before = old.map_or(0, |object| object.memory_bytes());
     // The new revision replaces one of about the same length: an object that is rewritten with the same length,
     // such as a renewed lease, does not grow.
-    let digits = old.and_then(|object| object.splice).map_or(MAX_DIGITS, |splice| splice.len as usize);
+    let digits = old.and_then(|object| object.splice).map_or(MAX_DIGITS, |splice| splice.len.get() as usize);
     let after = match op {
         Op::Delete { .. } => 0,
         Op::Put(put) => put.memory_bytes(digits),
@@ -121,7 +121,7 @@ mod tests {
                 let (value, splice) = spliced(&vec![b' '; len], &[], revision);
                 Arc::new(Object {
                     head: Head { key: "/leases/x".into(), revision, create_revision: 1, expires_ms: None },
-                    value: value.into(),
+                    value,
                     labels: Pairs::default(),
                     fields: Pairs::default(),
                     splice: Some(splice),

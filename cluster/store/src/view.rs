@@ -94,8 +94,6 @@ fn end_of_prefix(prefix: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
-
     use super::*;
     use crate::object::{Head, Pairs};
 
@@ -103,7 +101,7 @@ mod tests {
         let object = |key: &str| {
             let head = Head { key: Arc::from(key), revision: 1, create_revision: 1, expires_ms: None };
             let pairs = Pairs::default();
-            Object { head, value: Bytes::new().into(), labels: pairs.clone(), fields: pairs, splice: None }
+            Object { head, value: b"".as_slice().into(), labels: pairs.clone(), fields: pairs, splice: None }
         };
         View {
             revision: 1,

@@ -3,10 +3,11 @@
 mod pairs;
 mod value;
 
+use std::num::{NonZeroU32, NonZeroU64};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 pub use self::pairs::Pairs;
 pub(crate) use self::value::ValueFile;
@@ -30,7 +31,7 @@ pub struct SpliceRange {
     /// Offset of the first digit.
     pub at: u32,
     /// Number of digits.
-    pub len: u32,
+    pub len: NonZeroU32,
 }
 
 /// Metadata of an object, available without decoding its value.
@@ -43,7 +44,7 @@ pub struct Head {
     /// Revision of the write that created the object.
     pub create_revision: Revision,
     /// Expiry time in milliseconds since the Unix epoch, by the clock in the log.
-    pub expires_ms: Option<u64>,
+    pub expires_ms: Option<NonZeroU64>,
 }
 
 /// One stored object: immutable, shared by all readers.
@@ -60,6 +61,9 @@ pub struct Object {
     /// Position of the revision in `value`; `None` if nothing was spliced.
     pub splice: Option<SpliceRange>,
 }
+
+// With the counts of its `Arc`, it fills a size class of the allocator. The history has up to 200,000 of them.
+const _: () = assert!(size_of::<Object>() <= 96);
 
 impl std::ops::Deref for Object {
     type Target = Head;
@@ -89,10 +93,10 @@ impl Object {
         next.head.revision = revision;
         if let Some(range) = self.splice {
             let start = range.at as usize;
-            let end = start + range.len as usize;
+            let end = start + range.len.get() as usize;
             let old = next.value.bytes();
             let (value, splice) = spliced(&old[..start], &old[end..], revision);
-            next.value = value.into();
+            next.value = value;
             next.splice = Some(splice);
         }
         next
@@ -117,8 +121,13 @@ const PAIR_OVERHEAD: usize = 64;
 /// Memory overhead of an object, in bytes: the structure, its reference count, its slot in the tree.
 const OBJECT_OVERHEAD: usize = 192;
 
+/// Returns the expiry time of an object that is written at `now_ms`.
+pub(crate) fn expiry(now_ms: u64, ttl_ms: u64) -> NonZeroU64 {
+    NonZeroU64::new(now_ms.saturating_add(ttl_ms)).unwrap_or(NonZeroU64::MIN)
+}
+
 /// Joins `head`, the decimal `revision` and `tail`.
-pub(crate) fn spliced(head: &[u8], tail: &[u8], revision: Revision) -> (Bytes, SpliceRange) {
+pub(crate) fn spliced(head: &[u8], tail: &[u8], revision: Revision) -> (Value, SpliceRange) {
     let mut digits = [0u8; 20];
     let mut first = digits.len();
     let mut rest = revision;
@@ -131,12 +140,8 @@ pub(crate) fn spliced(head: &[u8], tail: &[u8], revision: Revision) -> (Bytes, S
         }
     }
     let digits = &digits[first..];
-    let mut out = BytesMut::with_capacity(head.len() + digits.len() + tail.len());
-    out.extend_from_slice(head);
-    out.extend_from_slice(digits);
-    out.extend_from_slice(tail);
-    let range = SpliceRange { at: head.len() as u32, len: digits.len() as u32 };
-    (out.freeze(), range)
+    let len = NonZeroU32::new(digits.len() as u32).expect("a number has a digit");
+    ([head, digits, tail].concat().as_slice().into(), SpliceRange { at: head.len() as u32, len })
 }
 
 /// Creates or replaces the object at a key.

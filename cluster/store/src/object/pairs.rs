@@ -1,11 +1,11 @@
 //! Labels or fields of an object, in one allocation.
 
-use std::sync::Arc;
+use triomphe::ThinArc;
 
 /// Indexed names and values, stored separately from the bytes of an object: one after the other, each preceded by its
 /// length. A million objects have millions of them, so they are not allocated individually.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub struct Pairs(Option<Arc<[u8]>>);
+pub struct Pairs(Option<ThinArc<(), u8>>);
 
 impl Pairs {
     /// Packs names and values.
@@ -15,7 +15,7 @@ impl Pairs {
             put(&mut packed, name);
             put(&mut packed, value);
         }
-        Pairs((!packed.is_empty()).then(|| Arc::from(packed)))
+        Pairs((!packed.is_empty()).then(|| ThinArc::from_header_and_slice((), &packed)))
     }
 
     /// Returns names and values, in the order in which they were written.
@@ -26,7 +26,7 @@ impl Pairs {
 
     /// Like [`Pairs::iter`], without the cost of checking UTF-8.
     pub(crate) fn iter_bytes(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
-        let mut rest = self.0.as_deref().unwrap_or_default();
+        let mut rest = self.0.as_ref().map_or(&[][..], |packed| &packed.slice);
         std::iter::from_fn(move || Some((take(&mut rest)?, take(&mut rest)?)))
     }
 

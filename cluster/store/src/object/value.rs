@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use triomphe::ThinArc;
 
 use crate::disk::DiskFile;
 
@@ -19,8 +20,18 @@ pub struct Value {
 }
 
 enum Location {
-    Memory(Bytes),
+    Memory(SharedBytes),
     File(FileRange),
+}
+
+/// Bytes behind a pointer of one word; [`Bytes`] would take four in each version of an object.
+#[derive(Clone)]
+struct SharedBytes(ThinArc<(), u8>);
+
+impl AsRef<[u8]> for SharedBytes {
+    fn as_ref(&self) -> &[u8] {
+        &self.0.slice
+    }
 }
 
 /// Temporary file with values. It is only appended to.
@@ -79,14 +90,14 @@ impl Value {
     /// The value is locked while `f` runs, so `f` must not read it.
     pub fn with_bytes<T>(&self, f: impl FnOnce(&[u8]) -> T) -> T {
         if let Location::Memory(bytes) = &*self.location.lock() {
-            return f(bytes);
+            return f(bytes.as_ref());
         }
         f(&self.bytes())
     }
 
     pub(crate) fn read(&self) -> io::Result<Bytes> {
         let range = match &*self.location.lock() {
-            Location::Memory(bytes) => return Ok(bytes.clone()),
+            Location::Memory(bytes) => return Ok(Bytes::from_owner(bytes.clone())),
             Location::File(range) => range.clone(),
         };
         let mut bytes = vec![0; self.len()];
@@ -109,7 +120,7 @@ impl Value {
     /// Appends the bytes to a buffer, if they are in memory. Returns whether they are.
     pub(crate) fn append_from_memory(&self, buffer: &mut Vec<u8>) -> bool {
         let Location::Memory(bytes) = &*self.location.lock() else { return false };
-        buffer.extend_from_slice(bytes);
+        buffer.extend_from_slice(bytes.as_ref());
         true
     }
 
@@ -142,16 +153,17 @@ impl Drop for Value {
     }
 }
 
-impl From<Bytes> for Value {
-    fn from(bytes: Bytes) -> Value {
+impl From<&[u8]> for Value {
+    fn from(bytes: &[u8]) -> Value {
         let len = u32::try_from(bytes.len()).expect("values are limited to megabytes");
+        let bytes = SharedBytes(ThinArc::from_header_and_slice((), bytes));
         Value { location: Mutex::new(Location::Memory(bytes)), len }
     }
 }
 
 impl Clone for Value {
     fn clone(&self) -> Value {
-        self.bytes().into()
+        self.with_bytes(|bytes| bytes.into())
     }
 }
 

@@ -25,7 +25,7 @@ use crate::error::OpenError;
 use crate::member::MemberId;
 use crate::member_file::MemberFile;
 use crate::metrics::Metrics;
-use crate::object::{Head, Object, Pairs, Put, Revision, spliced};
+use crate::object::{Head, Object, Pairs, Put, Revision, expiry, spliced};
 use crate::raft::{LeaderId, LogId, Membership, Peer, StoredMembership, Vote};
 use crate::sabotage::{self, Sabotage};
 use crate::snapshot::{self, SnapshotFiles};
@@ -169,14 +169,14 @@ pub fn import(
                 let (value, range) = spliced(head, tail, revision);
                 (value, Some(range))
             }
-            None => (put.value, None),
+            None => (put.value.as_ref().into(), None),
         };
-        let expires_ms = put.ttl.map(|ttl| now_ms.saturating_add(ttl.as_millis() as u64));
+        let expires_ms = put.ttl.map(|ttl| expiry(now_ms, ttl.as_millis() as u64));
         let head = Head { key: put.key.into(), revision, create_revision, expires_ms };
         let pairs =
             |list: &[(String, String)]| Pairs::new(list.iter().map(|(k, v)| (k.as_str(), v.as_str())));
         let (labels, fields) = (pairs(&put.labels), pairs(&put.fields));
-        state.load_object(Arc::new(Object { head, value: value.into(), labels, fields, splice }));
+        state.load_object(Arc::new(Object { head, value, labels, fields, splice }));
     }
     state.reset_history(restored_revision(revision, made_ms, now_ms));
     create_cluster(Arc::new(HostDisk), into, id, state, None)

@@ -94,8 +94,8 @@ impl<'a> ObjectRef<'a> {
             value: Raw(value),
             labels: pairs(&object.labels),
             fields: pairs(&object.fields),
-            splice: object.splice.map(|range| (range.at, range.len)),
-            expires_ms: object.expires_ms,
+            splice: object.splice.map(|range| (range.at, range.len.get())),
+            expires_ms: object.expires_ms.map(u64::from),
         }
     }
 
@@ -105,14 +105,14 @@ impl<'a> ObjectRef<'a> {
             key: Arc::from(self.key),
             revision: self.revision,
             create_revision: self.create_revision,
-            expires_ms: self.expires_ms,
+            expires_ms: self.expires_ms.map(|at_ms| object::expiry(at_ms, 0)),
         };
         Arc::new(Object {
             head,
-            value: bytes::Bytes::copy_from_slice(self.value.0).into(),
+            value: self.value.0.into(),
             labels: pairs(&self.labels),
             fields: pairs(&self.fields),
-            splice: self.splice.map(|(at, len)| SpliceRange { at, len }),
+            splice: self.splice.and_then(|(at, len)| Some(SpliceRange { at, len: len.try_into().ok()? })),
         })
     }
 }

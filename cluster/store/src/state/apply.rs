@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::codec;
 use crate::error::Rejection;
 use crate::member::MemberId;
-use crate::object::{Applied, EventKind, Head, Object, Pairs, Revision, spliced};
+use crate::object::{Applied, EventKind, Head, Object, Pairs, Revision, expiry, spliced};
 use crate::raft::{
     Batch, Body, Entry, GuardRef, OpRef, Payload, Proposal, PutRef, StoredMembership, Ticket, TxnRef,
 };
@@ -202,7 +203,7 @@ impl State {
     }
 
     fn put(&mut self, revision: Revision, put: &PutRef<'_>) -> Arc<Object> {
-        let expires_ms = put.ttl_ms.map(|ttl| self.root.clock_ms.saturating_add(ttl));
+        let expires_ms = put.ttl_ms.map(|ttl| expiry(self.root.clock_ms, ttl));
         // A single lookup in the tree, as most puts replace an existing object.
         let (object, previous) = match self.root.objects.get_mut(put.key) {
             Some(slot) => {
@@ -274,24 +275,24 @@ impl State {
         if let Some(previous) = &change.previous {
             root.bytes -= previous.memory_bytes();
             if let Some(at_ms) = previous.expires_ms {
-                self.expiries.remove(&(at_ms, previous.key.clone()));
+                self.expiries.remove(&(at_ms.get(), previous.key.clone()));
             }
         }
         if change.kind == EventKind::Put {
             root.bytes += change.object.memory_bytes();
             if let Some(at_ms) = change.object.expires_ms {
-                self.expiries.insert((at_ms, change.object.key.clone()));
+                self.expiries.insert((at_ms.get(), change.object.key.clone()));
             }
         }
         root.next_expiry_ms = self.expiries.first().map(|(at_ms, _)| *at_ms);
         root.history_bytes += change.history_bytes();
         root.history_ms += root.history.back().map_or(0, |last| change.ms_since(last));
-        root.history.push_back(Arc::new(change));
+        root.history.push_back(triomphe::Arc::new(change));
     }
 
     /// Inserts or replaces an object of a snapshot's oldest revision, without history.
     pub(crate) fn load_object(&mut self, object: Arc<Object>) {
-        let expiry = object.expires_ms.map(|at_ms| (at_ms, object.key.clone()));
+        let expiry = object.expires_ms.map(|at_ms| (at_ms.get(), object.key.clone()));
         self.root.bytes += object.memory_bytes();
         let replaced = self.root.objects.insert(object.key.clone(), object);
         self.forget_loaded(replaced);
@@ -310,7 +311,7 @@ impl State {
         let Some(object) = object else { return };
         self.root.bytes -= object.memory_bytes();
         if let Some(at_ms) = object.expires_ms {
-            self.expiries.remove(&(at_ms, object.key.clone()));
+            self.expiries.remove(&(at_ms.get(), object.key.clone()));
         }
     }
 
@@ -364,7 +365,7 @@ fn object_of(
     revision: Revision,
     put: &PutRef<'_>,
     old: Option<&Arc<Object>>,
-    expires_ms: Option<u64>,
+    expires_ms: Option<NonZeroU64>,
 ) -> Object {
     let (value, splice) = match put.splice_at {
         Some(at) => {
@@ -372,7 +373,7 @@ fn object_of(
             let (value, range) = spliced(head, tail, revision);
             (value, Some(range))
         }
-        None => (bytes::Bytes::copy_from_slice(put.value.0), None),
+        None => (put.value.0.into(), None),
     };
     let head = Head {
         key: old.map_or_else(|| Arc::from(put.key), |o| o.key.clone()),
@@ -382,7 +383,7 @@ fn object_of(
     };
     Object {
         head,
-        value: value.into(),
+        value,
         labels: shared_pairs(&put.labels, old.map(|o| &o.labels)),
         fields: shared_pairs(&put.fields, old.map(|o| &o.fields)),
         splice,

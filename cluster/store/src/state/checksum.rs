@@ -26,7 +26,7 @@ impl StateChecksum {
                 hasher.update(&(bytes.len() as u64).to_le_bytes());
                 hasher.update(bytes);
             }
-            for number in [object.revision, object.create_revision, object.expires_ms.unwrap_or(0)] {
+            for number in [object.revision, object.create_revision, object.expires_ms.map_or(0, u64::from)] {
                 hasher.update(&number.to_le_bytes());
             }
         }

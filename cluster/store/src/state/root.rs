@@ -69,7 +69,7 @@ pub(crate) struct Root {
     /// Size of all objects in bytes.
     pub bytes: u64,
     /// All changes after `oldest_revision`, oldest first.
-    pub history: Vector<Arc<Change>>,
+    pub history: Vector<triomphe::Arc<Change>>,
     /// Size in bytes of the values that only the history references.
     pub history_bytes: u64,
     /// Time between the oldest and the newest change of the history, in milliseconds, without pauses.
@@ -153,7 +153,13 @@ impl Root {
 
     /// Returns the index in the history of the first change after `revision`.
     pub(crate) fn position_after(&self, revision: Revision) -> usize {
-        position_after(self.history.len(), |i| self.history[i].revision <= revision)
+        let (len, is_before) = (self.history.len(), |index: usize| self.history[index].revision <= revision);
+        // Most revisions have one change.
+        let guess = len.saturating_sub(self.revision.saturating_sub(revision) as usize);
+        if (guess == 0 || is_before(guess - 1)) && (guess == len || !is_before(guess)) {
+            return guess;
+        }
+        position_after(len, is_before)
     }
 }
 

@@ -20,9 +20,6 @@ const LEASE: &str = "/lease/leader";
 /// Size of each value in bytes, without the token.
 const PADDING: usize = 200;
 
-/// Shortest and longest pause between two operations of a client, milliseconds.
-const THINK_MS: (u64, u64) = (50, 400);
-
 pub struct SimClient {
     id: u64,
     world: Arc<World>,
@@ -45,10 +42,10 @@ impl SimClient {
         SimClient { id, world, cluster: cluster.clone(), rng, seen, member, epoch }
     }
 
-    /// Sends requests until the future is dropped.
-    pub async fn run(mut self) {
+    /// Sends requests until the future is dropped, with a pause between these milliseconds before each.
+    pub async fn run(mut self, think_ms: (u64, u64)) {
         loop {
-            let wait = Duration::from_millis(self.rng.between(THINK_MS.0, THINK_MS.1));
+            let wait = Duration::from_millis(self.rng.between(think_ms.0, think_ms.1));
             tokio::time::sleep(wait).await;
             let Some(running) = self.select_member() else { continue };
             let call = self.next_call();

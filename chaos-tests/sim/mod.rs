@@ -11,6 +11,7 @@
 //! | `clients.rs`, `watchers.rs` | workload |
 //! | `nemesis.rs` | injection of random faults |
 //! | `scenario.rs`, `restore.rs` | long faults with an expected outcome; power failures in restore and recovery |
+//! | `quiescence.rs` | single faults in a quiescent cluster |
 //! | `observe.rs` | records leaders, states, logs and events of every member |
 //! | `net.rs`, `socket.rs` | simulated network |
 //! | `disk.rs` | simulated disk |
@@ -26,6 +27,7 @@ pub mod nemesis;
 pub mod net;
 pub mod observe;
 pub mod process;
+mod quiescence;
 mod restore;
 pub mod rng;
 pub mod run;

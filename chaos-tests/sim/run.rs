@@ -87,12 +87,14 @@ async fn run_cluster(world: Arc<World>, scenario: Scenario, duration: Duration) 
     {
         let mut tasks: Vec<AbortOnDropHandle<()>> = Vec::new();
         for id in 0..CLIENTS {
-            tasks.push(AbortOnDropHandle::new(tokio::spawn(SimClient::new(id, &cluster).run())));
+            tasks.push(AbortOnDropHandle::new(tokio::spawn(
+                SimClient::new(id, &cluster).run(scenario.think_ms()),
+            )));
         }
         for id in 0..WATCHERS {
             tasks.push(AbortOnDropHandle::new(tokio::spawn(SimWatcher::new(id, &cluster).run())));
         }
-        if matches!(scenario, Scenario::Random | Scenario::IncrementalSnapshots) {
+        if scenario.has_random_faults() {
             // This interrupts the nemesis at any point, also within a fault.
             drop(tokio::time::timeout(duration, nemesis.run()).await);
         } else if let Err(problem) = scenario.run(&cluster, duration).await {

@@ -28,6 +28,10 @@ pub enum Scenario {
     Random,
     /// The same faults, while all snapshots are incremental and the history is short.
     IncrementalSnapshots,
+    /// The same faults, while requests are so rare that the cluster becomes quiescent between them.
+    FewRequests,
+    /// Single faults in a quiescent cluster; failover must be as fast as in a busy one, and no election needless.
+    Quiescence,
     /// A member with open watches is isolated for longer than the history is kept.
     LongPartition,
     /// A follower is slower than the writes; the leader's disk must not fill.
@@ -74,12 +78,28 @@ impl Scenario {
         match self {
             Scenario::SlowFollower => 7_200,
             Scenario::LongPartition => 420,
+            Scenario::Quiescence => 1_800,
+            Scenario::FewRequests => 180,
             Scenario::LargeSnapshot => 120,
             Scenario::Random
             | Scenario::IncrementalSnapshots
             | Scenario::HangingDisk
             | Scenario::Releases => 60,
             Scenario::RevertedDisk | Scenario::InterruptedRemoval | Scenario::Restore => 20,
+        }
+    }
+
+    /// Returns whether the nemesis injects the faults.
+    pub(super) fn has_random_faults(self) -> bool {
+        matches!(self, Scenario::Random | Scenario::IncrementalSnapshots | Scenario::FewRequests)
+    }
+
+    /// Returns the shortest and longest pause between two operations of a client, in milliseconds.
+    pub(super) fn think_ms(self) -> (u64, u64) {
+        match self {
+            Scenario::FewRequests => (50, 6_000),
+            Scenario::Quiescence => (10_000, 60_000),
+            _ => (50, 400),
         }
     }
 
@@ -106,7 +126,10 @@ impl Scenario {
         let follower = rng.choose(&followers).ok_or("no follower")?;
         match self {
             // The nemesis injects their faults, except that those of a restore follow the run.
-            Scenario::Random | Scenario::IncrementalSnapshots | Scenario::Restore => sleep(duration).await,
+            Scenario::Random | Scenario::IncrementalSnapshots | Scenario::FewRequests | Scenario::Restore => {
+                sleep(duration).await
+            }
+            Scenario::Quiescence => super::quiescence::run(cluster, &mut rng).await?,
             Scenario::LongPartition => {
                 cluster.isolate(if rng.per_mille(500) { leader.process.member } else { follower });
                 sleep(duration).await;

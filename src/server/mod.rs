@@ -276,6 +276,11 @@ fn store_config(settings: &Settings, pki: &Pki, id: store::MemberId) -> Result<s
     if let Some(bytes) = settings.quota_backend_bytes.filter(|bytes| *bytes > 0) {
         limits.total_bytes = bytes;
     }
+    let mut timings = store::Timings::default();
+    // All clients of a virtual IP talk to the leader, so no request would show the others that it has failed.
+    if settings.virtual_ip.is_some() {
+        timings.quiescent_heartbeat = None;
+    }
     Ok(store::StoreConfig {
         id,
         release: RELEASE.to_owned(),
@@ -285,7 +290,7 @@ fn store_config(settings: &Settings, pki: &Pki, id: store::MemberId) -> Result<s
         tls_server: peer.server,
         tls_client: peer.client,
         peer_server_name: peer.server_name,
-        timings: store::Timings::default(),
+        timings,
         limits,
         history: store::DEFAULT_HISTORY,
         registry: prometheus::Registry::new(),

@@ -16,8 +16,9 @@ use crate::installation::Installation;
 use crate::{agent, local_cluster, server};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest silence, in milliseconds, and largest backlog, in log entries, of a healthy member.
-pub const MAX_SILENCE_MS: u64 = 1_000;
+/// Longest silence, in milliseconds, and largest backlog, in log entries, of a healthy member. An idle cluster has one heartbeat
+/// a second.
+pub const MAX_SILENCE_MS: u64 = 1_500;
 const MAX_BEHIND: u64 = 1_000;
 
 /// Members of the store that must be healthy.
@@ -125,6 +126,7 @@ mod tests {
         let own = json!({"id": 1, "addr": "a", "voter": true, "leader": true});
         for (other, expected) in [
             (json!({"voter": true, "silentMs": 50, "behind": 0}), true),
+            (json!({"voter": true, "silentMs": 1010, "behind": 0}), true),
             (json!({"voter": true, "silentMs": 9000, "behind": 0}), false),
             (json!({"voter": true, "silentMs": 50, "behind": 90000}), false),
             (json!({"voter": true}), false),

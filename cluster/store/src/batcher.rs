@@ -10,9 +10,10 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use crate::batch_delay::let_batch_fill;
 use crate::clock::Clock;
 use crate::codec;
-use crate::consensus::{Raft, leads_a_quorum};
+use crate::consensus::{Raft, leads_a_quorum, renew_lease};
 use crate::metrics::Metrics;
 use crate::peer::ForwardOutcome;
+use crate::quiescence::Quiescence;
 use crate::raft::{Batch, Command, Proposal};
 use crate::sabotage::{self, Sabotage};
 
@@ -42,6 +43,7 @@ impl Batcher {
         raft: Raft,
         clock: Clock,
         contact_timeout: Duration,
+        quiescence: Arc<Quiescence>,
         metrics: Arc<Metrics>,
     ) -> Batcher {
         let (queue, submissions) = mpsc::channel(QUEUE_CAPACITY);
@@ -49,6 +51,7 @@ impl Batcher {
             raft,
             clock,
             contact_timeout,
+            quiescence,
             metrics,
             in_flight: Arc::new(Semaphore::new(MAX_ENTRIES_IN_FLIGHT)),
         };
@@ -76,6 +79,7 @@ struct Worker {
     raft: Raft,
     clock: Clock,
     contact_timeout: Duration,
+    quiescence: Arc<Quiescence>,
     metrics: Arc<Metrics>,
     in_flight: Arc<Semaphore>,
 }
@@ -89,6 +93,9 @@ impl Worker {
                 return;
             }
             let Ok(permit) = self.in_flight.clone().acquire_owned().await else { return };
+            if self.quiescence.is_quiescent() {
+                renew_lease(&self.raft).await;
+            }
             let_batch_fill(last_len).await;
             // All proposals that arrived while earlier entries were in flight go into one entry.
             while waiting.len() < MAX_ENTRY_PROPOSALS

@@ -27,13 +27,16 @@ use crate::peer::Peers;
 use crate::peer_server::{PeerServer, SnapshotReceiver};
 use crate::pending::PendingProposals;
 use crate::proposer::{Proposer, ProposerConfig};
+use crate::quiescence::Quiescence;
+use crate::raft_timer::RaftTimer;
 use crate::read_index::LeaderReadIndex;
 use crate::reads::{LinearizableReads, ReadRound};
 use crate::snapshot::SnapshotFiles;
 use crate::state::{Published, Root};
 use crate::tasks::{
     ClusterVersionRaiser, Compaction, EventDispatcher, Expiry, FaultMonitor, IsolationMonitor,
-    KnownPeersWriter, LeadershipPublisher, SlowDiskMonitor, StateComparison, monitor_disk_space,
+    KnownPeersWriter, LeadershipPublisher, QuiescenceMonitor, SlowDiskMonitor, StateComparison,
+    monitor_disk_space,
 };
 use crate::wal::Wal;
 use crate::watch::Hub;
@@ -70,6 +73,7 @@ pub(crate) struct Components {
     pub reads: LinearizableReads,
     pub membership: Arc<MembershipManager>,
     pub leader_health: Arc<LeaderHealth>,
+    pub quiescence: Arc<Quiescence>,
     pub leadership: watch::Receiver<Leadership>,
     pub metrics: Arc<Metrics>,
     pub disk_space: Arc<DiskSpaceMonitor>,
@@ -98,40 +102,21 @@ pub(crate) fn start(
     let (stop, stopped) = watch::channel(None);
     let publisher = LeadershipSenders::default();
     let leadership = publisher.reported.subscribe();
-    let (raft, peers, timings) = (&core.raft, &core.peers, &cfg.timings);
-    let batcher = Batcher::start(raft.clone(), clock.clone(), contact_timeout(timings), core.metrics.clone());
-    let (read_index, reads) = start_reads(timings, &core, leadership.clone(), &cancel);
-    let membership = MembershipManager::new(raft.clone(), peers.clone(), leadership.clone(), timings.clone());
-    let raft_leadership = publisher.raft.subscribe();
-    let disk_space = core.disk_space.clone();
-    let leader_health =
-        LeaderHealth::new(raft.clone(), peers.clone(), raft_leadership, timings.clone(), disk_space);
-    let failover = Failover::new(raft.clone(), peers.clone(), leadership.clone(), leader_health.clone());
-    let server = PeerServer {
-        raft: raft.clone(),
-        wal: core.wal.clone(),
-        peers: peers.clone(),
-        batcher: batcher.clone(),
-        read_index,
-        membership: membership.clone(),
-        failover: failover.clone(),
-        leader_health: leader_health.clone(),
-        raft_timer: Arc::default(),
-        snapshots: SnapshotReceiver::new(core.snapshots.clone(), core.blocking.clone()),
-        metrics: core.metrics.clone(),
-    };
+    let (read_index, reads) = start_reads(&cfg.timings, &core, leadership.clone(), &cancel);
+    let server = create_peer_server(&cfg.timings, &core, &publisher, read_index, clock.clone());
     let (disk, snapshots) = (core.disk.clone(), core.snapshots.clone());
     let components = Arc::new(Components {
         hub: start_hub(&cfg, &core),
-        proposer: start_proposer(&cfg, &core, batcher, leadership.clone(), stopped),
+        proposer: start_proposer(&cfg, &core, server.batcher.clone(), leadership.clone(), stopped),
         reads,
         cfg,
         raft: core.raft,
         wal: core.wal,
         peers: core.peers,
         published: core.published,
-        membership,
-        leader_health,
+        membership: server.membership.clone(),
+        leader_health: server.leader_health.clone(),
+        quiescence: server.quiescence.clone(),
         leadership,
         metrics: core.metrics,
         disk_space: core.disk_space,
@@ -143,16 +128,59 @@ pub(crate) fn start(
         lock: Mutex::new(Some(core.lock)),
         space_needed: Arc::default(),
     });
-    components.spawn(server.raft_timer.clone().run(
-        components.raft.clone(),
-        components.cfg.timings.clone(),
-        timer,
-    ));
+    components.start_heartbeats(server.raft_timer.clone(), timer);
     components.start_known_peers(disk.clone());
-    components.start_monitors(failover, publisher, disk, timer);
+    components.start_monitors(server.failover.clone(), publisher, disk, timer);
     components.start_maintenance(clock, snapshots, timer);
     components.start_comparison(core.selected_states);
     (components, server)
+}
+
+/// Creates the components that handle the requests of peers.
+fn create_peer_server(
+    timings: &Timings,
+    core: &Core,
+    senders: &LeadershipSenders,
+    read_index: LeaderReadIndex,
+    clock: Clock,
+) -> PeerServer {
+    let Core { raft, peers, metrics, .. } = core;
+    let leadership = senders.reported.subscribe();
+    let quiescence = Quiescence::new(peers.clone(), timings.heartbeat, metrics.is_quiescent.clone());
+    let leader_health = LeaderHealth::new(
+        raft.clone(),
+        peers.clone(),
+        senders.raft.subscribe(),
+        timings.clone(),
+        core.disk_space.clone(),
+        quiescence.clone(),
+    );
+    PeerServer {
+        raft: raft.clone(),
+        wal: core.wal.clone(),
+        peers: peers.clone(),
+        batcher: Batcher::start(
+            raft.clone(),
+            clock,
+            contact_timeout(timings),
+            quiescence.clone(),
+            metrics.clone(),
+        ),
+        read_index,
+        membership: MembershipManager::new(
+            raft.clone(),
+            peers.clone(),
+            leadership.clone(),
+            quiescence.clone(),
+            timings.clone(),
+        ),
+        failover: Failover::new(raft.clone(), peers.clone(), leadership, leader_health.clone()),
+        leader_health,
+        quiescence,
+        raft_timer: Arc::default(),
+        snapshots: SnapshotReceiver::new(core.snapshots.clone(), core.blocking.clone()),
+        metrics: metrics.clone(),
+    }
 }
 
 /// Gives the address book the acknowledged log entries of members, to detect a restarted member that has lost some.
@@ -236,6 +264,21 @@ impl Components {
         });
     }
 
+    /// Starts the tasks that send heartbeats, and that begin and end quiescence.
+    fn start_heartbeats(&self, raft_timer: Arc<RaftTimer>, timer: AlignedTimer) {
+        let (raft, quiescence, timings) = (&self.raft, &self.quiescence, &self.cfg.timings);
+        self.spawn(raft_timer.run(raft.clone(), quiescence.clone(), timings.clone(), timer));
+        let monitor = QuiescenceMonitor {
+            raft: raft.clone(),
+            peers: self.peers.clone(),
+            leadership: self.leadership.clone(),
+            quiescence: quiescence.clone(),
+            timings: timings.clone(),
+        };
+        self.spawn(monitor.run(timer));
+        self.spawn(quiescence.clone().wake_on_peer_changes());
+    }
+
     /// Starts the tasks that monitor leader, peers and faults.
     fn start_monitors(
         self: &Arc<Self>,
@@ -289,6 +332,7 @@ impl Components {
             raft: self.raft.clone(),
             leadership: self.leadership.clone(),
             wal: self.wal.clone(),
+            quiescence: self.quiescence.clone(),
             membership: self.membership.clone(),
         };
         self.spawn(slow_disk.run(timer));

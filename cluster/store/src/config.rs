@@ -43,6 +43,9 @@ pub struct StoreConfig {
 pub struct Timings {
     /// Heartbeat interval of the leader.
     pub heartbeat: Duration,
+    /// Heartbeat interval while all members are healthy and there are few writes. `None` keeps the whole cluster from
+    /// becoming [quiescent](crate::Store::quiescent).
+    pub quiescent_heartbeat: Option<Duration>,
     /// Minimum election timeout.
     pub election_min: Duration,
     /// Maximum election timeout.
@@ -70,6 +73,7 @@ impl Default for Timings {
     fn default() -> Self {
         Timings {
             heartbeat: Duration::from_millis(100),
+            quiescent_heartbeat: Some(Duration::from_secs(1)),
             election_min: Duration::from_millis(300),
             election_max: Duration::from_millis(600),
             write: Duration::from_secs(5),

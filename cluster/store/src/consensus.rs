@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::ReadPolicy;
 
 use crate::config::StoreConfig;
 use crate::error::OpenError;
@@ -22,6 +23,15 @@ pub(crate) fn leads_a_quorum(raft: &Raft, contact_timeout: Duration) -> bool {
     }
     let is_only_voter = metrics.membership_config.voter_ids().count() <= 1;
     is_only_voter || metrics.last_quorum_acked.is_none_or(|acked| acked.elapsed() < contact_timeout)
+}
+
+/// Renews the lease of this leader with a round of heartbeats, if it is about to end: openraft accepts no writes without it.
+pub(crate) async fn renew_lease(raft: &Raft) {
+    if !leads_a_quorum(raft, Duration::from_millis(raft.config().election_timeout_max / 2))
+        && let Err(error) = raft.get_read_linearizer(ReadPolicy::ReadIndex).await
+    {
+        tracing::debug!(%error, "cannot renew the leader's lease");
+    }
 }
 
 /// Returns openraft's configuration.

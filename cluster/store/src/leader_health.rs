@@ -3,7 +3,8 @@
 //! A heartbeat only shows that the leader can send. A leader that cannot receive would prevent elections and
 //! commit nothing; one that cannot send would be detected late. Each member therefore sends health checks to the
 //! leader continuously, and the leader responds whether a quorum does so. Each member has one check in flight at a
-//! time: a response proves that both directions work, and a missing one is counted in heartbeats.
+//! time: a response proves that both directions work, and a missing one is counted in heartbeats. During quiescence
+//! the checks are further apart (`quiescence.rs`).
 //!
 //! On a busy machine, missing messages prove little. A member that was not scheduled itself received nothing for
 //! that reason: such a heartbeat is not counted, neither by the member nor by the leader. A leader whose response
@@ -32,6 +33,7 @@ use crate::disk_space::{self, DiskSpaceMonitor};
 use crate::leadership::Leadership;
 use crate::member::MemberId;
 use crate::peer::{HealthCheckRequest, HealthCheckResponse, Kind, Peers};
+use crate::quiescence::Quiescence;
 
 /// Timeout for a response; then a new check is sent.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -106,6 +108,7 @@ pub(crate) struct LeaderHealth {
     raft_leadership: watch::Receiver<Leadership>,
     timings: Timings,
     disk_space: Arc<DiskSpaceMonitor>,
+    quiescence: Arc<Quiescence>,
     missed: watch::Sender<MissedHeartbeats>,
     /// Used while this member leads.
     received: Mutex<ReceivedChecks>,
@@ -142,6 +145,7 @@ impl LeaderHealth {
         raft_leadership: watch::Receiver<Leadership>,
         timings: Timings,
         disk_space: Arc<DiskSpaceMonitor>,
+        quiescence: Arc<Quiescence>,
     ) -> Arc<LeaderHealth> {
         let missed = watch::Sender::new(MissedHeartbeats::new(&timings));
         Arc::new(LeaderHealth {
@@ -150,6 +154,7 @@ impl LeaderHealth {
             raft_leadership,
             timings,
             disk_space,
+            quiescence,
             missed,
             received: Mutex::default(),
             leader_low_space: Mutex::default(),
@@ -190,7 +195,7 @@ impl LeaderHealth {
 
     /// Returns whether this member had contact with a quorum since the last call.
     pub(crate) fn take_contact(&self) -> bool {
-        self.had_contact.swap(false, Ordering::Relaxed)
+        self.had_contact.swap(false, Ordering::Relaxed) || self.quiescence.is_quiescent()
     }
 
     /// Handles a check of another member: responds whether this one leads and has contact with a quorum.
@@ -205,7 +210,11 @@ impl LeaderHealth {
         match self.peers.removal_index(from, request.membership_index) {
             Some(membership_index) => HealthCheckResponse::Removed { membership_index },
             None if leads => {
-                HealthCheckResponse::Leader { low_space: self.limiting_space(self.disk_space.low_space()) }
+                let low_space = self.limiting_space(self.disk_space.low_space());
+                match self.quiescence.is_quiescent() && self.peers.can_quiesce(from) {
+                    true => HealthCheckResponse::QuiescentLeader { low_space },
+                    false => HealthCheckResponse::Leader { low_space },
+                }
             }
             None => HealthCheckResponse::NotLeader,
         }
@@ -217,6 +226,7 @@ impl LeaderHealth {
         let work = async {
             loop {
                 let now = *leadership.borrow_and_update();
+                self.quiescence.wake("the leader changed");
                 self.missed.send_modify(MissedHeartbeats::record_leader_change);
                 *self.leader_low_space.lock() = None;
                 self.lost_quorum.send_replace(false);
@@ -239,6 +249,7 @@ impl LeaderHealth {
     /// Sends health checks to the leader continuously.
     async fn send_checks(&self, leader: MemberId, timer: AlignedTimer) {
         loop {
+            let wake_ups = self.quiescence.wake_ups();
             let request = HealthCheckRequest {
                 membership_index: self.peers.membership_index(),
                 low_space: self.disk_space.low_space(),
@@ -254,13 +265,21 @@ impl LeaderHealth {
                 tokio::select! {
                     biased;
                     response = &mut response => break response,
-                    on_time = self.wait_heartbeat() => self.missed.send_modify(|missed| missed.record_missed(on_time)),
+                    on_time = self.wait_heartbeat() => self.record_missed(on_time),
                 }
             };
             if let Ok(HealthCheckResponse::Removed { membership_index }) = response {
                 self.peers.address_book().record_removal(membership_index);
             }
-            if let Ok(HealthCheckResponse::Leader { low_space }) = response {
+            let is_quiescent = matches!(response, Ok(HealthCheckResponse::QuiescentLeader { .. }));
+            if !is_quiescent {
+                self.quiescence.wake("the leader is not quiescent");
+            }
+            if let Ok(
+                HealthCheckResponse::Leader { low_space }
+                | HealthCheckResponse::QuiescentLeader { low_space },
+            ) = response
+            {
                 self.had_contact.store(true, Ordering::Relaxed);
                 *self.leader_low_space.lock() = Some(low_space);
                 // Receivers wait for missed heartbeats, so a response does not wake them.
@@ -268,12 +287,22 @@ impl LeaderHealth {
                     missed.record_response();
                     false
                 });
-                timer.tick(self.timings.heartbeat).await;
+                match self.timings.quiescent_heartbeat {
+                    Some(interval) if is_quiescent && self.quiescence.quiesce(wake_ups) => tokio::select! {
+                        () = timer.tick(interval) => {}
+                        () = self.quiescence.until_awake() => {}
+                    },
+                    _ => timer.tick(self.timings.heartbeat).await,
+                }
             } else {
-                let on_time = self.wait_heartbeat().await;
-                self.missed.send_modify(|missed| missed.record_missed(on_time));
+                self.record_missed(self.wait_heartbeat().await);
             }
         }
+    }
+
+    fn record_missed(&self, on_time: bool) {
+        self.quiescence.wake("the leader does not respond");
+        self.missed.send_modify(|missed| missed.record_missed(on_time));
     }
 
     /// Waits for a whole heartbeat interval; returns whether this member was scheduled on time at its end.
@@ -291,13 +320,17 @@ impl LeaderHealth {
         let last = self.voters().into_iter().map(|id| (id, (0, None))).collect();
         *self.received.lock() = ReceivedChecks { heartbeat: 0, last };
         loop {
+            self.quiescence.until_awake().await;
             let on_time = timer.timeout_step(self.timings.heartbeat).await;
             let lost_quorum = {
                 let mut received = self.received.lock();
                 received.heartbeat += u32::from(on_time);
                 !received.has_quorum(&self.voters(), self.peers.me(), within)
             };
-            if !lost_quorum {
+            if lost_quorum {
+                // Heartbeats may still be answered, and only this task notices when the checks resume.
+                self.quiescence.wake("no health checks of a quorum");
+            } else {
                 self.had_contact.store(true, Ordering::Relaxed);
             }
             let changed =

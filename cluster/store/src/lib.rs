@@ -48,7 +48,8 @@
 //! - **Leadership**: a leader that cannot exchange messages with a quorum in both directions is replaced after the
 //!   minimum election timeout, and stops acting as leader after the maximum. If responses arrive late, or an
 //!   unresponsive leader was just replaced, the leader gets more time, up to ten heartbeats; time in which a
-//!   member itself was not scheduled does not count. Reads never rely on a leader lease.
+//!   member itself was not scheduled does not count. Reads never rely on a leader lease. In a
+//!   [quiescent](Store::quiescent) cluster these times start with the next request or heartbeat.
 //! - **Snapshots** ([`Store::snapshot`], [`offline`]): the whole state at one revision, as a stream that blocks
 //!   neither reads nor writes. A cluster restored from one continues at a revision higher than any that clients
 //!   can have seen.
@@ -91,8 +92,8 @@
 //! | `snapshot/`, `wal/` | snapshots; the log |
 //! | `clock.rs`, `watch/` | time in log entries; watches |
 //! | `pending.rs`, `state_machine/`, `consensus.rs` | pending proposals; openraft's state machine; the Raft handle |
+//! | `peer/`, `quiescence.rs` | connections to the other members; fewer messages on them while the cluster is idle |
 //! | `aligned_timer.rs`, `raft_timer.rs` | shared wake-ups of periodic tasks; heartbeats and the timer of elections |
-//! | `peer/` | connections to the other members |
 //! | `leader_health.rs`, `failover.rs` | health checks of the leader; early elections |
 //! | `membership.rs`, `member_progress.rs` | membership changes and leadership transfers; how far each member is |
 //! | `batch_delay.rs` | larger batches of proposals and reads under load |
@@ -134,6 +135,7 @@ mod peer;
 mod peer_server;
 mod pending;
 mod proposer;
+mod quiescence;
 mod raft;
 mod raft_timer;
 mod read_index;

@@ -46,6 +46,11 @@ pub(crate) fn responded_after(metrics: &Metrics, id: MemberId, time: InstantOf<T
     metrics.heartbeat.as_ref().and_then(|all| *all.get(&id)?).is_some_and(|at| *at > time)
 }
 
+/// Returns whether a member, which may be the leader itself, has the log up to `index` on its disk.
+pub(crate) fn has_stored(metrics: &Metrics, id: MemberId, index: u64) -> bool {
+    metrics.replication.as_ref().and_then(|all| *all.get(&id)?).is_some_and(|stored| stored.index >= index)
+}
+
 /// Returns the member that should lead next, or why there is none.
 pub(crate) fn select_next_leader(
     metrics: &Metrics,

@@ -19,6 +19,7 @@ use crate::leadership::Leadership;
 use crate::member::{Member, MemberId};
 use crate::member_progress::{Metrics, behind, list, responded_after, select_next_leader};
 use crate::peer::{Kind, MembershipRequest, MembershipResponse, Peers};
+use crate::quiescence::Quiescence;
 use crate::raft::{Peer, Types};
 use crate::sabotage::{self, Sabotage};
 
@@ -37,6 +38,7 @@ pub(crate) struct MembershipManager {
     raft: Raft,
     peers: Arc<Peers>,
     leadership: watch::Receiver<Leadership>,
+    quiescence: Arc<Quiescence>,
     timings: Timings,
     /// Serializes changes, so that the conditions checked for a change still hold when it is written.
     change_lock: Mutex<()>,
@@ -47,9 +49,17 @@ impl MembershipManager {
         raft: Raft,
         peers: Arc<Peers>,
         leadership: watch::Receiver<Leadership>,
+        quiescence: Arc<Quiescence>,
         timings: Timings,
     ) -> Arc<MembershipManager> {
-        Arc::new(MembershipManager { raft, peers, leadership, timings, change_lock: Mutex::default() })
+        Arc::new(MembershipManager {
+            raft,
+            peers,
+            leadership,
+            quiescence,
+            timings,
+            change_lock: Mutex::default(),
+        })
     }
 
     fn metrics(&self) -> Metrics {
@@ -262,9 +272,10 @@ impl MembershipManager {
 
     /// Waits for the end of the change in progress, and prevents others.
     async fn lock_changes(&self) -> Result<MutexGuard<'_, ()>, MembershipError> {
-        tokio::time::timeout(self.timings.read, self.change_lock.lock())
-            .await
-            .map_err(|_| MembershipError::Busy)
+        let lock = tokio::time::timeout(self.timings.read, self.change_lock.lock()).await;
+        // The checks of a change wait for responses to heartbeats.
+        self.quiescence.wake("the membership changes");
+        lock.map_err(|_| MembershipError::Busy)
     }
 
     fn voters(&self) -> BTreeSet<MemberId> {
@@ -335,6 +346,7 @@ impl MembershipManager {
         if !metrics.state.is_leader() || to == Some(self.peers.me()) {
             return Ok(());
         }
+        self.quiescence.wake("leadership is transferred");
         let me = self.peers.me();
         let recent = self.timings.election_max;
         // A new leader has not received responses of all members yet.

@@ -24,6 +24,7 @@ pub(crate) struct Metrics {
     pub leader_changes: IntCounter,
     pub has_leader: IntGauge,
     pub is_leader: IntGauge,
+    pub is_quiescent: IntGauge,
     pub proposals: IntCounterVec,
     pub proposals_pending: IntGauge,
     pub proposals_committed: IntGauge,
@@ -82,6 +83,8 @@ impl Metrics {
             leader_changes: make.counter("etcd_server_leader_changes_seen_total", "Leader changes seen")?,
             has_leader: make.gauge("etcd_server_has_leader", "1 when a leader is known")?,
             is_leader: make.gauge("etcd_server_is_leader", "1 when this member leads")?,
+            is_quiescent: make
+                .gauge("trireme_store_quiescent", "1 while heartbeats are slow because of few writes")?,
             proposals: make.counters("trireme_store_proposals_total", "Proposals by result", "result")?,
             proposals_pending: make.gauge("etcd_server_proposals_pending", "Pending proposals")?,
             proposals_committed: make

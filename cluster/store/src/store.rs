@@ -154,7 +154,7 @@ impl Store {
                     let size = txn.ops.iter().map(encoded_size).sum::<usize>() + 64;
                     let body = codec::encode_sized(&Body::Txn(TxnRef::of(&txn)), size);
                     drop(txn);
-                    self.inner.proposer.propose(body).await
+                    self.inner.quiescence.wake_if_slow(self.inner.proposer.propose(body)).await
                 }
                 Err(rejection) => Err(WriteError::Rejected(rejection)),
             };
@@ -245,7 +245,7 @@ impl Store {
         if self.inner.peers.was_removed() {
             return Err(ReadError::NoQuorum { reason: REMOVED.to_owned() });
         }
-        self.inner.reads.root().await
+        self.inner.quiescence.wake_if_slow(self.inner.reads.root()).await
     }
 
     /// Returns a snapshot of the whole state, including the history, in the format that [`crate::offline`] reads.
@@ -410,6 +410,13 @@ impl Store {
     #[must_use]
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.inner.leadership.clone()
+    }
+
+    /// Returns whether the cluster is quiescent, as it changes: there are few writes, and all members have responded within
+    /// [`crate::Timings::quiescent_heartbeat`] and one more heartbeat. Any failure ends it within that time.
+    #[must_use]
+    pub fn quiescent(&self) -> watch::Receiver<bool> {
+        self.inner.quiescence.subscribe()
     }
 
     /// Returns when this member has left the consensus: shut down, or failed (then the result gives the reason,

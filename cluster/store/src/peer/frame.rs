@@ -46,6 +46,8 @@ pub(crate) enum Kind {
     Stopping = 23,
     /// Only for members whose introduction has `reports_vote`.
     LastVote = 24,
+    /// Ends quiescence. Only for members whose introduction has `allows_quiescence`.
+    Wake = 25,
     SnapshotStart = 20,
     SnapshotPart = 21,
     SnapshotEnd = 22,
@@ -56,7 +58,7 @@ impl Kind {
         use Kind::{
             Append, AppendStream, Forward, HealthCheck, Hello, LastVote, LeaderFailure, Membership, PreVote,
             ReadIndex, Refused, Removed, Response, SnapshotEnd, SnapshotPart, SnapshotStart, Stopping,
-            TransferLeader, Vote, Welcome,
+            TransferLeader, Vote, Wake, Welcome,
         };
         let all = [
             Hello,
@@ -76,6 +78,7 @@ impl Kind {
             HealthCheck,
             Stopping,
             LastVote,
+            Wake,
             SnapshotStart,
             SnapshotPart,
             SnapshotEnd,

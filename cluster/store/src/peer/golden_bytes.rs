@@ -54,7 +54,7 @@ fn check(table: &[(&str, String, &str)]) {
     assert!(changed.is_empty(), "{changed:#?}");
 }
 
-const REPORT: &str = r#"{"release":"0.2.0","totalBytes":1,"logAtStart":{"term":5,"lastIndex":9},"reportsVote":true,"recipientLostLog":false}"#;
+const REPORT: &str = r#"{"release":"0.2.0","totalBytes":1,"logAtStart":{"term":5,"lastIndex":9},"reportsVote":true,"allowsQuiescence":true,"recipientLostLog":false}"#;
 
 #[test]
 fn messages_of_raft() {
@@ -112,6 +112,7 @@ fn messages_of_the_store() {
         log_at_start: Some(LogAtStart { term: 5, last_index: 9 }),
         state: None,
         reports_vote: true,
+        allows_quiescence: true,
         recipient_lost_log: false,
     };
     let check_request = HealthCheckRequest { membership_index: Some(4), low_space: space };
@@ -151,6 +152,7 @@ fn messages_of_the_store() {
         ("leader", encoded(&HealthCheckResponse::Leader { low_space: None }), "0000"),
         ("no leader", encoded(&HealthCheckResponse::NotLeader), "01"),
         ("removed", encoded(&HealthCheckResponse::Removed { membership_index: 4 }), "0204"),
+        ("quiescent", encoded(&HealthCheckResponse::QuiescentLeader { low_space: None }), "0300"),
         ("report", String::from_utf8(report.to_bytes()).expect("JSON"), REPORT),
     ]);
 }

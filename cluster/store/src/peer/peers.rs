@@ -24,8 +24,8 @@ use crate::peer::wire::{Hello, MembershipRequest};
 use crate::state::{Published, StateChecksum};
 use crate::version::Version;
 
-/// Timeout for announcing to a peer that this member stops.
-const STOPPING_TIMEOUT: Duration = Duration::from_millis(100);
+/// Timeout for announcing to a peer that this member stops, or that quiescence has ended.
+const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Separate connections to a peer, by purpose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -283,8 +283,27 @@ impl Peers {
     pub(crate) async fn announce_stop(&self, members: impl IntoIterator<Item = MemberId>) {
         let others = members.into_iter().filter(|id| *id != self.me());
         let announcements = others.map(|id| async move {
-            if let Err(error) = self.call::<_, ()>(id, Kind::Stopping, &(), STOPPING_TIMEOUT).await {
+            if let Err(error) = self.call::<_, ()>(id, Kind::Stopping, &(), ANNOUNCEMENT_TIMEOUT).await {
                 tracing::debug!(%error, "cannot announce to a peer that this member stops");
+            }
+        });
+        join_all(announcements).await;
+    }
+
+    /// Returns whether a peer is connected, does not stop, and allows quiescence.
+    pub(crate) fn can_quiesce(&self, peer: MemberId) -> bool {
+        *self.link(peer, Lane::Control).state().borrow() == LinkState::Up
+            && !self.address_book.is_stopping(peer)
+            && self.address_book.introduction(peer).is_some_and(|own| own.allows_quiescence)
+    }
+
+    /// Ends quiescence on the other members. One that misses the message learns it from its next health check.
+    pub(crate) async fn wake_all(&self) {
+        let members: Vec<MemberId> = self.published.root().membership.nodes().map(|(id, _)| *id).collect();
+        let others = members.into_iter().filter(|id| *id != self.me() && self.can_quiesce(*id));
+        let announcements = others.map(|id| async move {
+            if let Err(error) = self.call::<_, ()>(id, Kind::Wake, &(), ANNOUNCEMENT_TIMEOUT).await {
+                tracing::debug!(%error, "cannot wake a peer");
             }
         });
         join_all(announcements).await;

@@ -164,4 +164,6 @@ pub(crate) enum HealthCheckResponse {
     NotLeader,
     /// The sender was removed, by the membership at this log index or an earlier one.
     Removed { membership_index: u64 },
+    /// Like `Leader`, and the cluster is quiescent. Only members that allow quiescence receive it.
+    QuiescentLeader { low_space: Option<DiskSpace> },
 }

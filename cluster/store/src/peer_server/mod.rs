@@ -30,6 +30,7 @@ use crate::peer::frame::{self, Frame, Kind};
 use crate::peer::raft_messages::{AppendRequest, Message, TransferRequest, VoteRequest};
 use crate::peer::wire::{AppendRef, Forward, Hello, Welcome};
 use crate::peer::{Incarnation, Incoming, Introduction, Listener, MembershipRequest, Peers, Socket};
+use crate::quiescence::Quiescence;
 use crate::raft_timer::RaftTimer;
 use crate::read_index::LeaderReadIndex;
 use crate::wal::Wal;
@@ -49,6 +50,7 @@ pub(crate) struct PeerServer {
     pub membership: Arc<MembershipManager>,
     pub failover: Arc<Failover>,
     pub leader_health: Arc<LeaderHealth>,
+    pub quiescence: Arc<Quiescence>,
     pub raft_timer: Arc<RaftTimer>,
     pub snapshots: Arc<SnapshotReceiver>,
     pub metrics: Arc<Metrics>,
@@ -298,6 +300,10 @@ impl PeerServer {
                 request.leadership_transfer |= self.failover.allows_votes();
                 response(frame, &self.raft.vote(request).await.map_err(text)?.to_sent())
             }
+            // The leader's lease has run out without a failure. Its heartbeats resume before the candidate asks again.
+            Kind::PreVote if self.quiescence.wake("a member wants an election") => {
+                return Err("the cluster was quiescent".to_owned());
+            }
             Kind::PreVote => {
                 let request = VoteRequest::from_sent(codec::decode(body).map_err(text)?);
                 response(frame, &self.raft.pre_vote(request).await.map_err(text)?.to_sent())
@@ -318,11 +324,16 @@ impl PeerServer {
                 change => response(frame, &self.membership.change_as_leader(&change).await),
             },
             Kind::LeaderFailure => {
+                self.quiescence.wake("another member suspects the leader");
                 let request = codec::decode(body).map_err(text)?;
                 response(frame, &self.failover.confirm(request).await)
             }
             Kind::Stopping => {
                 self.peers.address_book().record_stopping(from);
+                response(frame, &())
+            }
+            Kind::Wake => {
+                self.quiescence.wake("another member woke up");
                 response(frame, &())
             }
             Kind::HealthCheck => {

@@ -3,7 +3,7 @@
 //! `leadership.rs` publishes leader and membership; `events.rs` dispatches events to watchers; `expiry.rs` deletes
 //! expired objects; `compaction.rs` makes snapshots and checks the disk space; `isolation.rs` ends watches on members
 //! without a quorum; `faults.rs` stops a member whose log or Raft fails; `cluster_version.rs` raises the cluster version;
-//! `known_peers.rs` stores data directories and acknowledged log entries of the peers;
+//! `known_peers.rs` stores data directories and acknowledged log entries of the peers; `quiescence.rs` detects an idle cluster;
 //! `slow_disk.rs` transfers leadership if the disk hangs; `state_comparison.rs` compares the objects of all members.
 
 mod cluster_version;
@@ -14,6 +14,7 @@ mod faults;
 mod isolation;
 mod known_peers;
 mod leadership;
+mod quiescence;
 mod slow_disk;
 mod state_comparison;
 
@@ -25,5 +26,6 @@ pub(crate) use self::faults::FaultMonitor;
 pub(crate) use self::isolation::IsolationMonitor;
 pub(crate) use self::known_peers::KnownPeersWriter;
 pub(crate) use self::leadership::LeadershipPublisher;
+pub(crate) use self::quiescence::QuiescenceMonitor;
 pub(crate) use self::slow_disk::SlowDiskMonitor;
 pub(crate) use self::state_comparison::{StateComparison, WRONG_STATE};

@@ -15,6 +15,7 @@ use crate::consensus::Raft;
 use crate::leadership::Leadership;
 use crate::member::MemberId;
 use crate::membership::MembershipManager;
+use crate::quiescence::Quiescence;
 use crate::sabotage::{self, Sabotage};
 use crate::wal::{Wal, WriteProgress};
 
@@ -33,6 +34,7 @@ pub(crate) struct SlowDiskMonitor {
     pub raft: Raft,
     pub leadership: watch::Receiver<Leadership>,
     pub wal: Wal,
+    pub quiescence: Arc<Quiescence>,
     pub membership: Arc<MembershipManager>,
 }
 
@@ -42,8 +44,10 @@ impl SlowDiskMonitor {
             if self.leadership.wait_for(|now| now.is_self).await.is_err() {
                 return;
             }
+            // A disk that is behind ends quiescence.
+            self.quiescence.until_awake().await;
             let mut disk = DiskProgress { completed: 0, since: Instant::now() };
-            while self.leadership.borrow().is_self {
+            while self.leadership.borrow().is_self && !self.quiescence.is_quiescent() {
                 timer.tick(CHECK_INTERVAL).await;
                 let problem = disk.check(self.wal.progress(), Instant::now());
                 let Some(problem) = problem.filter(|_| self.others_are_ahead()) else { continue };

@@ -384,6 +384,7 @@ fn start_components(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<toki
         },
         registry: registry.clone(),
         failed_holder: Some(lost.clone()),
+        quiescent: Some(store.quiescent()),
         external: vec![gateways::controller(&shared)],
         shared,
         node_monitoring: settings.eviction.node_monitoring.clone(),
@@ -392,6 +393,7 @@ fn start_components(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<toki
     let mut scheduler_options = scheduler::Options::new(&identity, registry.clone());
     scheduler_options.config = settings.scheduler.clone();
     scheduler_options.failed_holder = Some(lost);
+    scheduler_options.quiescent = Some(store.quiescent());
     scheduler_options.caches = Some(scheduler_caches);
     vec![
         tokio::spawn(controllers::run(controller_client, options, stop.clone())),

@@ -2,6 +2,9 @@
 //!
 //! Safety does not depend on clocks: a leader's writes carry its epoch, and the store refuses writes of an earlier
 //! epoch. Time only determines how soon an unresponsive holder is replaced.
+//!
+//! While the store is quiescent, all servers are known to run. A holder then writes a longer duration and renews it less often.
+//! When quiescence ends, it renews at once, and the others wait only for the usual duration from then on.
 
 use crate::Cache;
 use futures::StreamExt;
@@ -24,6 +27,9 @@ const RETRY: Duration = Duration::from_millis(100);
 /// A lease that was last renewed this many lease durations ago, by our clock, is acquired at once when it is first
 /// seen.
 const STALE_DURATIONS: i32 = 5;
+/// Duration of a lease while the store is quiescent, and the interval of its renewals.
+const QUIESCENT_LEASE: Duration = Duration::from_secs(6);
+const QUIESCENT_RENEW: Duration = Duration::from_secs(4);
 
 /// The lease held and its epoch, which guard every write of the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,6 +61,8 @@ pub struct ElectorConfig {
     pub registry: Option<Registry>,
     /// Reports a holder as soon as its failure is detected, so that its lease is acquired before it expires.
     pub failed_holder: Option<FailedHolder>,
+    /// Whether the store of this server is quiescent. Identities then end with `_` and the server's member ID.
+    pub quiescent: Option<watch::Receiver<bool>>,
 }
 
 /// Last process that was detected as failed: the part of its identity after the last `_`. A false report only
@@ -72,6 +80,7 @@ impl ElectorConfig {
             renew: Duration::from_millis(500),
             registry: None,
             failed_holder: None,
+            quiescent: None,
         }
     }
 }
@@ -207,13 +216,18 @@ impl Candidate {
         let mut seen: Option<(Lease, Instant)> = None;
         let mut failures = self.cfg.failed_holder.clone();
         let mut failed: Option<String> = None;
+        let mut awake_since: Option<Instant> = None;
         loop {
+            let is_quiescent = self.is_quiescent();
+            awake_since = (!is_quiescent).then(|| awake_since.unwrap_or_else(Instant::now));
             let now = self.cache.get(&self.cfg.namespace, &self.cfg.name);
             if seen.as_ref().map(|(lease, _)| &lease.spec) != now.as_ref().map(|lease| &lease.spec) {
                 seen = now.map(|lease| ((*lease).clone(), Instant::now()));
             }
             let held = seen.as_ref().map(|(lease, at)| (lease, *at));
-            let mut step = step(&self.cfg.identity, held, Instant::now(), Timestamp::now());
+            let awake =
+                awake_since.filter(|_| self.cfg.quiescent.is_some()).map(|since| (since, self.cfg.lease));
+            let mut step = step(&self.cfg.identity, held, awake, Instant::now(), Timestamp::now());
             let has_failed =
                 held.zip(failed.take()).is_some_and(|((lease, _), failed)| is_held_by(lease, &failed));
             if has_failed && matches!(step, Step::WaitUntil(_)) {
@@ -224,6 +238,7 @@ impl Candidate {
                     tokio::select! {
                         change = changes.next() => { change?; }
                         holder = next_failure(&mut failures) => failed = Some(holder),
+                        () = self.until_quiescent(!is_quiescent) => {}
                         () = tokio::time::sleep_until(at) => {}
                     }
                     continue;
@@ -245,22 +260,52 @@ impl Candidate {
         }
     }
 
+    fn is_quiescent(&self) -> bool {
+        self.cfg.quiescent.as_ref().is_some_and(|quiescent| *quiescent.borrow())
+    }
+
+    /// Waits until the store is quiescent, or until it is not.
+    async fn until_quiescent(&self, wanted: bool) {
+        if let Some(mut quiescent) = self.cfg.quiescent.clone()
+            && quiescent.wait_for(|now| *now == wanted).await.is_ok()
+        {
+            return;
+        }
+        std::future::pending().await
+    }
+
     /// Renews the lease until `shutdown` (returns the lease to release) or until it is lost (`None`).
     async fn renew(&self, mut lease: Lease, shutdown: &CancellationToken) -> Option<Lease> {
         let mut valid_until = Instant::now() + self.cfg.lease;
         let mut delay = renewal_delay(self.cfg.renew, Timestamp::now());
+        let mut is_extended = false;
         loop {
-            if shutdown.run_until_cancelled(tokio::time::sleep(delay)).await.is_none() {
-                return Some(lease);
+            tokio::select! {
+                biased;
+                () = shutdown.cancelled() => return Some(lease),
+                () = tokio::time::sleep(delay) => {}
+                () = self.until_quiescent(false), if is_extended => {}
             }
             let began = Instant::now();
+            if std::mem::take(&mut is_extended) {
+                // As after a usual interval: an outage of the store must end the term as soon.
+                valid_until = began + self.cfg.lease.saturating_sub(self.cfg.renew);
+            }
+            let is_quiescent = self.is_quiescent();
+            let (duration, interval) = match is_quiescent {
+                true => (QUIESCENT_LEASE, QUIESCENT_RENEW),
+                false => (self.cfg.lease, self.cfg.renew),
+            };
             let mut renewed = lease.clone();
-            renewed.spec.get_or_insert_default().renew_time = Some(MicroTime(Timestamp::now()));
+            let spec = renewed.spec.get_or_insert_default();
+            spec.renew_time = Some(MicroTime(Timestamp::now()));
+            spec.lease_duration_seconds = Some(duration.as_secs().max(1) as i32);
             match self.write(renewed).await {
                 Ok(newer) => {
                     lease = newer;
                     valid_until = began + self.cfg.lease;
-                    delay = renewal_delay(self.cfg.renew, Timestamp::now());
+                    is_extended = is_quiescent;
+                    delay = renewal_delay(interval, Timestamp::now());
                 }
                 Err(error) => {
                     tracing::debug!(lease = %self.cfg.name, %error, "cannot renew the lease");
@@ -336,13 +381,25 @@ enum AttemptError {
     Timeout(#[from] tokio::time::error::Elapsed),
 }
 
-/// Decides the next action for a lease that was first seen in this state at `seen`.
-fn step(identity: &str, lease: Option<(&Lease, Instant)>, now: Instant, clock: Timestamp) -> Step {
+/// Decides the next action for a lease that was first seen in this state at `seen`. `awake` is the time since which the
+/// store is not quiescent, with the usual duration of a lease.
+fn step(
+    identity: &str,
+    lease: Option<(&Lease, Instant)>,
+    awake: Option<(Instant, Duration)>,
+    now: Instant,
+    clock: Timestamp,
+) -> Step {
     let Some((lease, seen)) = lease else { return Step::Create };
     let spec = lease.spec.clone().unwrap_or_default();
     let holder = spec.holder_identity.as_deref().unwrap_or("");
     let seconds = spec.lease_duration_seconds.unwrap_or(1).max(1);
-    let free_at = seen + api::duration::seconds(seconds.into());
+    let mut free_at = seen + api::duration::seconds(seconds.into());
+    // Other holders, such as a kube-scheduler, keep the duration that they wrote.
+    let is_server = holder.rsplit_once('_').is_some_and(|(_, member)| member.parse::<u64>().is_ok());
+    if let Some((since, usual)) = awake.filter(|_| is_server) {
+        free_at = free_at.min(seen.max(since) + usual);
+    }
     let stale = spec.renew_time.is_none_or(|renewed| {
         clock.duration_since(renewed.0).as_secs() > i64::from(seconds.saturating_mul(STALE_DURATIONS))
     });
@@ -421,10 +478,36 @@ mod tests {
             ("other", "2026-01-01T01:00:00Z", after(0), Step::WaitUntil(after(2))),
         ] {
             let lease = lease(holder, renewed);
-            assert_eq!(step("me", Some((&lease, start)), now, clock), expected, "{holder} {renewed}");
+            assert_eq!(step("me", Some((&lease, start)), None, now, clock), expected, "{holder} {renewed}");
         }
-        assert_eq!(step("me", None, start, clock), Step::Create);
+        assert_eq!(step("me", None, None, start, clock), Step::Create);
         assert_eq!(epoch(&lease("a", fresh)), "a/4");
+    }
+
+    #[test]
+    fn the_long_lease_of_a_server_is_short_after_quiescence() {
+        let start = Instant::now();
+        let after = |seconds| start + Duration::from_secs(seconds);
+        // Holder, when its lease was seen, when quiescence ended, and when the lease is free.
+        for (holder, seen, awake, free) in [
+            ("server-1_77", 0, None, 15),
+            ("server-1_77", 0, Some(3), 5),
+            ("server-1_77", 4, Some(3), 6),
+            ("server-1_77", 0, Some(14), 15),
+            ("host_0b6f1c52-7e0e-4a51-9c1e-3f0d2a6b8c11", 0, Some(3), 15),
+        ] {
+            let mut lease = lease(holder, "2026-01-01T00:00:04Z");
+            lease.spec.get_or_insert_default().lease_duration_seconds = Some(15);
+            let awake = awake.map(|since| (after(since), Duration::from_secs(2)));
+            let found = step(
+                "me",
+                Some((&lease, after(seen))),
+                awake,
+                start,
+                "2026-01-01T00:00:05Z".parse().unwrap(),
+            );
+            assert_eq!(found, Step::WaitUntil(after(free)), "{holder} {seen} {awake:?}");
+        }
     }
 
     #[test]

@@ -35,6 +35,8 @@ struct Store {
     compacted: u64,
     /// Status of all requests for a streaming list.
     streaming_refusal: Option<StatusCode>,
+    /// Updates with this holder of a Lease fail.
+    refused_holder: Option<&'static str>,
 }
 
 impl Store {
@@ -103,6 +105,13 @@ impl Server {
                 } else {
                     (StatusCode::CREATED, store.write("ADDED", object))
                 }
+            }
+            Method::PUT
+                if store
+                    .refused_holder
+                    .is_some_and(|holder| object()["spec"]["holderIdentity"] == holder) =>
+            {
+                status(StatusCode::SERVICE_UNAVAILABLE)
             }
             Method::PUT => {
                 let object = object();
@@ -326,4 +335,44 @@ async fn the_lease_of_a_failed_holder_is_acquired_before_it_expires() {
     sender.send_replace("66".into());
     sender.send_replace("77".into());
     assert_eq!(leads(&elector).await.epoch, "server-2_88/1");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lease_is_renewed_rarely_during_quiescence_and_expires_soon_after_it() {
+    let server = Server::default();
+    let start = |identity| {
+        let (sender, quiescent) = watch::channel(true);
+        let config =
+            ElectorConfig { quiescent: Some(quiescent), ..ElectorConfig::new("kube-scheduler", identity) };
+        (Elector::start(server.client(), config, CancellationToken::new()), sender)
+    };
+    let (holder, holder_quiescent) = start("server-1_77");
+    leads(&holder).await;
+    let (standby, standby_quiescent) = start("server-2_88");
+    // The clock is paused, so this takes no time.
+    let stays_standby = async || {
+        let mut leadership = standby.leadership();
+        tokio::time::timeout(Duration::from_secs(60), leadership.wait_for(Option::is_some)).await.is_err()
+    };
+    let duration =
+        || server.0.lock().unwrap().objects["kube-scheduler"]["spec"]["leaseDurationSeconds"].clone();
+    assert!(stays_standby().await);
+    assert_eq!(duration(), 6);
+
+    holder_quiescent.send_replace(false);
+    standby_quiescent.send_replace(false);
+    assert!(stays_standby().await);
+    assert_eq!(duration(), 2);
+
+    holder_quiescent.send_replace(true);
+    standby_quiescent.send_replace(true);
+    assert!(stays_standby().await);
+    server.0.lock().unwrap().refused_holder = Some("server-1_77");
+    let woken = tokio::time::Instant::now();
+    standby_quiescent.send_replace(false);
+    holder_quiescent.send_replace(false);
+    holder.leadership().wait_for(Option::is_none).await.unwrap();
+    assert!(woken.elapsed() <= Duration::from_secs(2), "{:?}", woken.elapsed());
+    assert_eq!(leads(&standby).await.epoch, "server-2_88/1");
+    assert_eq!(woken.elapsed().as_secs(), 2);
 }

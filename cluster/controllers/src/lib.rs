@@ -115,6 +115,8 @@ pub struct Options {
     pub registry: prometheus::Registry,
     /// Reports servers that have died, so that their leases are taken over at once.
     pub failed_holder: Option<FailedHolder>,
+    /// Whether the store is quiescent: the Lease is then renewed less often.
+    pub quiescent: Option<tokio::sync::watch::Receiver<bool>>,
     /// Caches shared with other components.
     pub shared: SharedCaches,
     /// Settings for the detection of unreachable nodes and for the eviction rate of their pods.
@@ -136,6 +138,7 @@ async fn work(client: kube::Client, options: Options, shutdown: CancellationToke
     let mut config = ElectorConfig::new("kube-controller-manager", &options.identity);
     config.registry = Some(options.registry.clone());
     config.failed_holder.clone_from(&options.failed_holder);
+    config.quiescent.clone_from(&options.quiescent);
     let metrics = QueueMetrics::new(&options.registry);
     let caches = Arc::new(Caches::start(&client, options.shared.clone()));
     let heartbeats =

@@ -83,6 +83,8 @@ pub struct Options {
     pub registry: prometheus::Registry,
     /// Reports failed servers, so that their Leases are acquired before they expire.
     pub failed_holder: Option<FailedHolder>,
+    /// Whether the store is quiescent: the Lease is then renewed less often.
+    pub quiescent: Option<watch::Receiver<bool>>,
     /// Caches shared with other components of this process; `None` starts new ones.
     pub caches: Option<Caches>,
 }
@@ -95,6 +97,7 @@ impl Options {
             config: Config::default(),
             registry,
             failed_holder: None,
+            quiescent: None,
             caches: None,
         }
     }
@@ -111,6 +114,7 @@ async fn run_elector(client: kube::Client, options: Options, shutdown: Cancellat
     let mut config = ElectorConfig::new("kube-scheduler", &options.identity);
     config.registry = Some(options.registry.clone());
     config.failed_holder.clone_from(&options.failed_holder);
+    config.quiescent.clone_from(&options.quiescent);
     let metrics = Metrics::new(&options.registry);
     let caches = options.caches.clone().unwrap_or_else(|| Caches::start(&client));
     let elector = Elector::start(client.clone(), config, shutdown.clone());

@@ -21,6 +21,7 @@ pub fn start(api: &Apiserver, pki: &Pki) -> DropGuard {
         },
         registry: prometheus::Registry::new(),
         failed_holder: None,
+        quiescent: None,
         external: Vec::new(),
         shared: SharedCaches::start(&client),
         node_monitoring: NodeMonitoring::default(),

@@ -178,7 +178,7 @@ fn row(member: &Member) -> [String; 6] {
     let behind = member.behind.map_or("unknown".to_owned(), |entries| entries.to_string());
     let heard = match (member.leader, member.silent_ms) {
         (true, _) => String::new(),
-        (false, Some(ms)) if ms < 2_000 => "now".to_owned(),
+        (false, Some(ms)) if ms < 1_500 => "now".to_owned(),
         (false, Some(ms)) => format!("{} s ago", ms / 1_000),
         (false, None) => "unknown".to_owned(),
     };

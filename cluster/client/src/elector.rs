@@ -3,7 +3,7 @@
 //! Safety does not depend on clocks: a leader's writes carry its epoch, and the store refuses writes of an earlier
 //! epoch. Time only determines how soon an unresponsive holder is replaced.
 //!
-//! While the store is quiescent, all servers are known to run. A holder then writes a longer duration and renews it less often.
+//! While the store is quiescent, all servers are healthy. The holder then writes a longer lease duration and renews less often.
 //! When quiescence ends, it renews at once, and the others wait only for the usual duration from then on.
 
 use crate::Cache;
@@ -61,7 +61,7 @@ pub struct ElectorConfig {
     pub registry: Option<Registry>,
     /// Reports a holder as soon as its failure is detected, so that its lease is acquired before it expires.
     pub failed_holder: Option<FailedHolder>,
-    /// Whether the store of this server is quiescent. Identities then end with `_` and the server's member ID.
+    /// Quiescence state of this server's store. If set, identities must end with `_` and the server's member ID.
     pub quiescent: Option<watch::Receiver<bool>>,
 }
 
@@ -288,7 +288,7 @@ impl Candidate {
             }
             let began = Instant::now();
             if std::mem::take(&mut is_extended) {
-                // As after a usual interval: an outage of the store must end the term as soon.
+                // The long duration must not delay the end of the term during an outage of the store.
                 valid_until = began + self.cfg.lease.saturating_sub(self.cfg.renew);
             }
             let is_quiescent = self.is_quiescent();

@@ -115,7 +115,7 @@ pub struct Options {
     pub registry: prometheus::Registry,
     /// Reports servers that have died, so that their leases are taken over at once.
     pub failed_holder: Option<FailedHolder>,
-    /// Whether the store is quiescent: the Lease is then renewed less often.
+    /// Quiescence state of the store. The Lease is renewed less often during quiescence.
     pub quiescent: Option<tokio::sync::watch::Receiver<bool>>,
     /// Caches shared with other components.
     pub shared: SharedCaches,

@@ -83,7 +83,7 @@ pub struct Options {
     pub registry: prometheus::Registry,
     /// Reports failed servers, so that their Leases are acquired before they expire.
     pub failed_holder: Option<FailedHolder>,
-    /// Whether the store is quiescent: the Lease is then renewed less often.
+    /// Quiescence state of the store. The Lease is renewed less often during quiescence.
     pub quiescent: Option<watch::Receiver<bool>>,
     /// Caches shared with other components of this process; `None` starts new ones.
     pub caches: Option<Caches>,

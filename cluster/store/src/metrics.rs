@@ -83,8 +83,7 @@ impl Metrics {
             leader_changes: make.counter("etcd_server_leader_changes_seen_total", "Leader changes seen")?,
             has_leader: make.gauge("etcd_server_has_leader", "1 when a leader is known")?,
             is_leader: make.gauge("etcd_server_is_leader", "1 when this member leads")?,
-            is_quiescent: make
-                .gauge("trireme_store_quiescent", "1 while heartbeats are slow because of few writes")?,
+            is_quiescent: make.gauge("trireme_store_quiescent", "1 while this member is quiescent")?,
             proposals: make.counters("trireme_store_proposals_total", "Proposals by result", "result")?,
             proposals_pending: make.gauge("etcd_server_proposals_pending", "Pending proposals")?,
             proposals_committed: make

@@ -2,8 +2,8 @@
 //!
 //! The leader decides (`tasks/quiescence.rs`), and tells the followers in its responses to their health checks. Their election
 //! timers are stopped meanwhile. Any member wakes all of them at the first sign of a failure: a connection closes, a health
-//! check or a heartbeat is not answered, or a new read or write takes half a heartbeat interval. So a request waits no longer for
-//! a new leader than in a busy cluster. Only liveness depends on this state, never safety.
+//! check or a heartbeat is not answered, or a new read or write takes half a heartbeat interval. So a request waits about as long
+//! for a new leader as in a busy cluster. Only liveness depends on this state, never safety.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use tokio::sync::watch;
 
 use crate::peer::Peers;
 
-/// Whether this member is quiescent.
+/// Quiescence state of this member.
 pub(crate) struct Quiescence {
     peers: Arc<Peers>,
     heartbeat: Duration,
@@ -25,7 +25,7 @@ pub(crate) struct Quiescence {
     gauge: IntGauge,
 }
 
-/// Moment before the evidence for quiescence was collected. A wake-up after it outdates that evidence.
+/// Wake-up count at the start of a health check. A later wake-up makes the result of that check stale.
 #[derive(Clone, Copy)]
 pub(crate) struct WakeUps(u64);
 

@@ -21,7 +21,7 @@ pub(crate) struct Introduction {
     pub state: Option<StateChecksum>,
     /// It responds to [`Kind::LastVote`](crate::peer::Kind::LastVote).
     pub reports_vote: bool,
-    /// It understands the messages of [quiescence](crate::quiescence), and is configured to use it.
+    /// Support for [quiescence](crate::quiescence), by its release and its configuration.
     pub allows_quiescence: bool,
     /// Only in a response: the recipient has lost log entries that it had acknowledged.
     pub recipient_lost_log: bool,

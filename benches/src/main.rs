@@ -8,7 +8,7 @@
 //! |---|---|
 //! | `store_bench/` | benchmarks of the store |
 //! | `api/` | load generator for any Kubernetes API server |
-//! | `pairs.rs`, `control_plane/` | the same requests for Trireme and for Kubernetes; their processes |
+//! | `pairs.rs`, `soak.rs`, `control_plane/` | the same requests for Trireme and for Kubernetes; their processes |
 //! | `scale/` | Trireme's servers with many objects or many watches |
 //! | `scheduling/` | benchmarks of the scheduler, and its comparison with kube-scheduler |
 //! | `node/` | benchmarks of a node: pods, containers, memory, CPU |
@@ -35,8 +35,8 @@ mod pairs;
 mod ports;
 mod scale;
 mod scheduling;
+mod soak;
 mod store_bench;
-
 mod tls;
 mod values;
 mod wire;
@@ -63,6 +63,8 @@ enum Command {
     Api(api::Args),
     /// Compares the requests per second, CPU time and memory of Trireme and Kubernetes in one run.
     Pairs(pairs::Args),
+    /// Compares the memory of Trireme and Kubernetes during hours of the same requests.
+    Soak(soak::Args),
     /// Measures servers with millions of objects, or tens of thousands of watches.
     #[command(subcommand)]
     Scale(scale::Benchmark),
@@ -108,6 +110,7 @@ fn main() -> Result<()> {
         Command::Member(args) => runtime(Builder::new_current_thread())?.block_on(member::run(args)),
         Command::Api(args) => runtime(Builder::new_multi_thread())?.block_on(api::run(args)),
         Command::Pairs(args) => runtime(Builder::new_multi_thread())?.block_on(pairs::run(args)),
+        Command::Soak(args) => runtime(Builder::new_multi_thread())?.block_on(soak::run(args)),
         Command::Scale(benchmark) => runtime(Builder::new_multi_thread())?.block_on(scale::run(benchmark)),
         Command::Scheduler(benchmark) => {
             runtime(Builder::new_multi_thread())?.block_on(scheduling::run(benchmark))

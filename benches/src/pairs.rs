@@ -9,10 +9,11 @@ use anyhow::Result;
 use crate::api::Protocol;
 use crate::api::loops::{self, Measurement, PREPARED_OBJECTS, Work};
 use crate::api::objects::{config_map, config_maps, fill, make_namespace};
+use crate::api::target::Target;
 use crate::control_plane::{AuditLevel, ControlPlane};
 use crate::measure::{anonymous, cpu_seconds, median, proportional, resident};
 
-const SERVERS: usize = 3;
+pub const SERVERS: usize = 3;
 /// Number of objects for which the target of memory is set.
 const MEMORY_OBJECTS: usize = 13_000;
 /// Time for the controllers to finish their start, and duration of the measurement of idle CPU time. The kernel reports that
@@ -60,11 +61,16 @@ pub async fn run(args: Args) -> Result<()> {
     compare(&args, &planes, "read-modify-write", Work::Update).await?;
     compare_memory(&planes, PREPARED_OBJECTS)?;
     for plane in &planes {
-        let object = |n| config_map(&format!("m-{n}"), "memory", "0");
-        fill(&plane.target, config_maps(), MEMORY_OBJECTS - PREPARED_OBJECTS, object).await?;
+        fill_for_memory(&plane.target).await?;
     }
     compare_memory(&planes, MEMORY_OBJECTS)?;
     compare(&args, &planes, "create", Work::Create).await
+}
+
+/// Adds objects to those of [`loops::prepare`], up to [`MEMORY_OBJECTS`].
+pub async fn fill_for_memory(target: &Target) -> Result<()> {
+    let object = |n| config_map(&format!("m-{n}"), "memory", "0");
+    fill(target, config_maps(), MEMORY_OBJECTS - PREPARED_OBJECTS, object).await
 }
 
 /// Prints the CPU time of both sides without requests.
@@ -90,10 +96,7 @@ async fn compare_idle(planes: &[ControlPlane; 2]) -> Result<()> {
 
 fn compare_memory(planes: &[ControlPlane; 2], objects: usize) -> Result<()> {
     let row = |name: &str, measure: fn(u32) -> Result<u64>| -> Result<()> {
-        let megabytes = |plane: &ControlPlane| {
-            plane.pids().into_iter().map(measure).sum::<Result<u64>>().map(|bytes| bytes as f64 / 1e6)
-        };
-        let (own, theirs) = (megabytes(&planes[0])?, megabytes(&planes[1])?);
+        let (own, theirs) = (planes[0].megabytes(measure)?, planes[1].megabytes(measure)?);
         println!(
             "| all of the above, {objects} objects | {name}, MB | {own:.0} | {theirs:.0} | 1/{:.1} |",
             theirs / own

@@ -40,6 +40,7 @@ pub enum Work {
 /// State shared by all clients of a benchmark.
 struct LoopState {
     work: Work,
+    max_count: usize,
     path: String,
     /// Part of object names that distinguishes runs.
     run: u64,
@@ -115,9 +116,26 @@ pub async fn measure(
     clients: usize,
     time: Duration,
 ) -> Result<Measurement> {
+    run_clients(target, pids, work, clients, (time, usize::MAX)).await
+}
+
+/// Does `work` this many times.
+pub async fn repeat(target: &Target, work: Work, clients: usize, count: usize) -> Result<()> {
+    run_clients(target, &[], work, clients, (Duration::MAX, count)).await.map(drop)
+}
+
+/// Repeats `work` until the time or the count is reached.
+async fn run_clients(
+    target: &Target,
+    pids: &[u32],
+    work: Work,
+    clients: usize,
+    (time, max_count): (Duration, usize),
+) -> Result<Measurement> {
     let run = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH)?.as_millis() as u64;
     let shared = Arc::new(LoopState {
         work,
+        max_count,
         path: config_maps(),
         run,
         next: AtomicUsize::new(0),
@@ -159,6 +177,9 @@ async fn run_client(
     let mut latencies = Latencies::default();
     while started.elapsed() < time {
         let n = shared.next.fetch_add(1, Ordering::Relaxed);
+        if n >= shared.max_count {
+            break;
+        }
         let begun = Instant::now();
         match shared.work {
             Work::Create => {

@@ -17,7 +17,7 @@ pub mod client;
 mod flood;
 pub mod loops;
 pub mod objects;
-mod operator;
+pub mod operator;
 mod pods;
 pub mod target;
 pub mod watch;

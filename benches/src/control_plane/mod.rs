@@ -179,6 +179,11 @@ impl ControlPlane {
     pub fn pids(&self) -> Vec<u32> {
         self.processes.iter().map(Process::id).collect()
     }
+
+    /// Returns the memory of all processes in MB. `measure` returns that of one in bytes.
+    pub fn megabytes(&self, measure: fn(u32) -> Result<u64>) -> Result<f64> {
+        Ok(self.pids().into_iter().map(measure).sum::<Result<u64>>()? as f64 / 1e6)
+    }
 }
 
 pub fn spawn(command: &mut Command, log: &Path) -> Result<Process> {

@@ -1,0 +1,76 @@
+//! Soak test: the memory of Trireme and of Kubernetes while both get the same requests for hours.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Result;
+
+use crate::api::loops::{self, Work};
+use crate::api::objects::make_namespace;
+use crate::api::operator;
+use crate::api::target::Target;
+use crate::control_plane::{AuditLevel, ControlPlane};
+use crate::measure::{anonymous, resident};
+use crate::pairs::{SERVERS, fill_for_memory};
+
+/// Requests of each minute, and how often they are made.
+const ROUND: [(Work, usize); 4] =
+    [(Work::Operator, 5), (Work::Get, 1000), (Work::List, 2), (Work::Update, 1000)];
+const CLIENTS: usize = 64;
+
+#[derive(clap::Args)]
+pub struct Args {
+    /// Directory with etcd, kube-apiserver, kube-controller-manager and kube-scheduler.
+    #[arg(long, value_name = "DIR")]
+    kubernetes: PathBuf,
+    /// Program under test [default: the one that cargo builds].
+    #[arg(long, value_name = "FILE")]
+    program: Option<PathBuf>,
+    /// Duration in minutes.
+    #[arg(long, default_value_t = 120)]
+    minutes: u32,
+}
+
+pub async fn run(args: Args) -> Result<()> {
+    let planes = [
+        ControlPlane::start_with(args.program, SERVERS, Vec::new(), AuditLevel::Metadata)?,
+        ControlPlane::start_kubernetes(&args.kubernetes, SERVERS, AuditLevel::Metadata).await?,
+    ];
+    for plane in &planes {
+        prepare(&plane.target).await?;
+    }
+    println!(
+        "| minute | resident memory, MB | Kubernetes | ratio | without pages of files | Kubernetes | ratio |"
+    );
+    println!("|---|---|---|---|---|---|---|");
+    let mut minutes = tokio::time::interval(Duration::from_mins(1));
+    for minute in 0..=args.minutes {
+        minutes.tick().await;
+        // Trireme runs last, so that it has no time to free memory.
+        for plane in planes.iter().rev() {
+            for (work, count) in ROUND {
+                loops::repeat(&plane.target, work, work.clients(CLIENTS), count).await?;
+            }
+        }
+        println!(
+            "| {minute} | {} | {} |",
+            memory_cells(&planes, resident)?,
+            memory_cells(&planes, anonymous)?
+        );
+    }
+    Ok(())
+}
+
+async fn prepare(target: &Target) -> Result<()> {
+    make_namespace(target).await?;
+    operator::prepare(target).await?;
+    loops::prepare(target, Work::Get).await?;
+    loops::prepare(target, Work::List).await?;
+    fill_for_memory(target).await
+}
+
+/// Returns the memory of both sides and its ratio, as cells of a table.
+fn memory_cells(planes: &[ControlPlane; 2], measure: fn(u32) -> Result<u64>) -> Result<String> {
+    let (own, theirs) = (planes[0].megabytes(measure)?, planes[1].megabytes(measure)?);
+    Ok(format!("{own:.0} | {theirs:.0} | 1/{:.1}", theirs / own))
+}

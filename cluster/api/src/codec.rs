@@ -7,6 +7,7 @@ use bytes::Bytes;
 use serde_json::{Map, Value};
 
 use crate::field::FieldError;
+use crate::json_value::{self, write_string};
 use crate::meta;
 use crate::resource::Resource;
 use crate::schema;
@@ -391,11 +392,11 @@ pub fn encode(resource: &Resource, object: &Value) -> Encoded {
     let map = object.as_object().unwrap_or(&empty);
     let storage = &resource.storage;
     let api_version = crate::resource::api_version(&storage.group, &storage.version);
-    let mut out = Vec::with_capacity(1024);
+    let mut out = Vec::with_capacity(2048);
     out.extend(b"{\"kind\":");
-    push(&mut out, &storage.kind);
+    write_string(&mut out, &storage.kind);
     out.extend(b",\"apiVersion\":");
-    push(&mut out, &api_version);
+    write_string(&mut out, &api_version);
     out.extend(b",\"metadata\":{\"resourceVersion\":\"");
     let splice_at = u32::try_from(out.len()).unwrap_or(u32::MAX);
     out.push(b'"');
@@ -422,11 +423,7 @@ pub fn encode(resource: &Resource, object: &Value) -> Encoded {
 
 fn push_member(out: &mut Vec<u8>, key: &str, value: &Value) {
     out.push(b',');
-    push(out, key);
+    write_string(out, key);
     out.push(b':');
-    push(out, value);
-}
-
-fn push(out: &mut Vec<u8>, value: &(impl serde::Serialize + ?Sized)) {
-    serde_json::to_writer(out, value).expect("strings and JSON values can be encoded");
+    json_value::write(out, value);
 }

@@ -9,6 +9,7 @@
 use std::borrow::Cow;
 
 use serde_json::Number;
+use wide::u8x16;
 
 /// Maximum nesting depth of objects and arrays that are not skipped.
 const MAX_DEPTH: usize = 128;
@@ -34,14 +35,26 @@ pub fn members<'j, const N: usize>(
     object: &'j str,
     names: [&str; N],
 ) -> Result<[Option<&'j str>; N], InvalidJson> {
-    let (mut reader, mut found) = (JsonReader::after_opening_bracket(object, &Token::Object)?, [None; N]);
-    while let Some(key) = reader.key()? {
-        let value = reader.raw()?;
-        if let Some(index) = names.iter().position(|name| *name == key) {
-            found[index] = Some(value);
-        }
-    }
+    let mut reader = JsonReader::after_opening_bracket(object, &Token::Object)?;
+    let found = reader.members(names)?;
     reader.end().map(|()| found)
+}
+
+/// Like [`members`], for the object that is the member `parent` of `json`. Reads nothing after that member.
+pub fn members_of<'j, const N: usize>(
+    json: &'j str,
+    parent: &str,
+    names: [&str; N],
+) -> Result<[Option<&'j str>; N], InvalidJson> {
+    let mut reader = JsonReader::after_opening_bracket(json, &Token::Object)?;
+    while let Some(key) = reader.key()? {
+        let token = reader.token()?;
+        if key == parent && token == Token::Object {
+            return reader.members(names);
+        }
+        reader.skip_rest(&token)?;
+    }
+    Err(InvalidJson(reader.at))
 }
 
 /// Returns the JSON of a member of the object at the start of `json`. Reads nothing after that member.
@@ -113,6 +126,18 @@ impl<'j> JsonReader<'j> {
         let key = self.string()?;
         self.expect(b':')?;
         Ok(Some(key))
+    }
+
+    /// Reads the open object to its end, and returns the JSON of the members with these names.
+    fn members<const N: usize>(&mut self, names: [&str; N]) -> Result<[Option<&'j str>; N], InvalidJson> {
+        let mut found = [None; N];
+        while let Some(key) = self.key()? {
+            let value = self.raw()?;
+            if let Some(index) = names.iter().position(|name| *name == key) {
+                found[index] = Some(value);
+            }
+        }
+        Ok(found)
     }
 
     /// Skips the next value and returns its JSON.
@@ -227,77 +252,55 @@ fn unescape(quoted: &str) -> Option<String> {
 fn end_of_string(json: &[u8], mut at: usize) -> Result<(usize, bool), InvalidJson> {
     let mut has_escapes = false;
     loop {
-        while let Some(word) = json.get(at..).and_then(<[u8]>::first_chunk) {
-            let plain = plain_bytes(u64::from_le_bytes(*word));
-            if plain < word.len() {
-                at += plain;
-                break;
-            }
-            at += word.len();
-        }
+        at += plain_prefix(json.get(at..).unwrap_or_default());
         match json.get(at).ok_or(InvalidJson(json.len()))? {
             b'"' => return Ok((at + 1, has_escapes)),
             b'\\' => (at, has_escapes) = (at + 2, true),
-            _ => at += 1,
+            _ => return Err(InvalidJson(at)),
         }
     }
 }
 
-/// Returns how many of eight bytes come before the first quote or backslash.
+/// Returns the number of bytes before the first that a string must escape: a quote, a backslash or a control character.
 #[inline(always)]
-fn plain_bytes(word: u64) -> usize {
-    const ONES: u64 = u64::from_le_bytes([1; 8]);
-    // The lowest bit that this sets is the top bit of the first byte that equals `byte`.
-    let matches = |byte: u8| {
-        let difference = word ^ (ONES * u64::from(byte));
-        difference.wrapping_sub(ONES) & !difference & (ONES << 7)
-    };
-    (matches(b'"') | matches(b'\\')).trailing_zeros() as usize / 8
+fn plain_prefix(text: &[u8]) -> usize {
+    let (chunks, rest) = text.as_chunks();
+    for (index, chunk) in chunks.iter().enumerate() {
+        if let Some(position) = first_special(*chunk) {
+            return index * chunk.len() + position;
+        }
+    }
+    // Zeros are control characters, so the search ends with the text.
+    let mut last = [0; 16];
+    last[..rest.len()].copy_from_slice(rest);
+    text.len() - rest.len() + first_special(last).unwrap_or(rest.len())
+}
+
+/// Returns the position of the first byte that a string must escape.
+#[inline(always)]
+pub(crate) fn first_special(chunk: [u8; 16]) -> Option<usize> {
+    let bytes = u8x16::new(chunk);
+    let equal = |byte: u8| bytes.cmp_eq(u8x16::splat(byte));
+    let control = bytes.min(u8x16::splat(b' ' - 1)).cmp_eq(bytes);
+    let mask = (equal(b'"') | equal(b'\\') | control).move_mask();
+    (mask != 0).then(|| mask.trailing_zeros() as usize)
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Map, Value, json};
+    use serde_json::json;
 
     use super::*;
-
-    fn value(reader: &mut JsonReader<'_>) -> Result<Value, InvalidJson> {
-        Ok(match reader.token()? {
-            Token::Null => Value::Null,
-            Token::Bool(flag) => flag.into(),
-            Token::Number(number) => number.into(),
-            Token::String(text) => text.into(),
-            Token::Array => {
-                let mut array = Vec::new();
-                while reader.has_element()? {
-                    array.push(value(reader)?);
-                }
-                array.into()
-            }
-            Token::Object => {
-                let mut object = Map::new();
-                while let Some(key) = reader.key()? {
-                    object.insert(key.into_owned(), value(reader)?);
-                }
-                object.into()
-            }
-        })
-    }
-
-    fn parse(json: &[u8]) -> Result<Value, InvalidJson> {
-        let mut reader = JsonReader::new(json)?;
-        let parsed = value(&mut reader)?;
-        reader.end().map(|()| parsed)
-    }
+    use crate::json_value::parse_without_duplicates;
 
     #[test]
     fn reads_and_skips_strings_with_special_characters_at_every_position() {
         for special in ["\"", "\\", "\\\\", "\\\"", "\n", "\0", "é", "\u{a2}", "😀", "}", "[", "#", "]"] {
-            for (before, after) in (0..20).flat_map(|before| (0..10).map(move |after| (before, after))) {
+            for (before, after) in (0..36).flat_map(|before| (0..18).map(move |after| (before, after))) {
                 let text = format!("{}{special}{}", "a".repeat(before), "b".repeat(after));
                 for expected in [json!(text), json!({&text: [{}, text], "z": [[]]})] {
                     let json = expected.to_string();
-                    assert_eq!(parse(json.as_bytes()).as_ref(), Ok(&expected));
+                    assert_eq!(parse_without_duplicates(json.as_bytes()).as_ref(), Some(&expected));
                     let followed = format!("{json},\"]}}");
                     assert_eq!(JsonReader::new(followed.as_bytes()).unwrap().raw(), Ok(json.as_str()));
                 }
@@ -306,23 +309,12 @@ mod tests {
     }
 
     #[test]
-    fn accepts_and_rejects_the_same_as_serde_json() {
-        let whole = r#" { "a" : [ 1 , -2.5e+3, true,false , null, {} ,[ ]] ,"\u00e9\ud83d\ude00é":"x\\"}  "#;
-        let others =
-            ["[1,]", "[,1]", "[1 2]", "{,}", "{\"a\":1,}", "{\"a\"}", "{1:2}", "[}", "{]", "[] []", "nul"];
-        let values = ["01", "-", "1e999", "18446744073709551616", "\"\\x\"", "\"\\é\"", "\"\\ud83d\"", "é"];
-        let truncated = (0..=whole.len()).map(|end| &whole.as_bytes()[..end]);
-        for json in truncated.chain(others.iter().chain(&values).map(|json| json.as_bytes())) {
-            let expected = serde_json::from_slice::<Value>(json).ok();
-            assert_eq!(parse(json).ok(), expected, "{}", String::from_utf8_lossy(json));
-        }
-    }
-
-    #[test]
     fn returns_the_text_of_members_and_elements() {
         let object = r#"{"a": {"b":"}"} ,"\u0062":[1, [2],{} ],"c":null}"#;
         let array = "[1, [2],{} ]";
         assert_eq!(members(object, ["b", "d", "a"]), Ok([Some(array), None, Some(r#"{"b":"}"}"#)]));
+        assert_eq!(members_of(object, "a", ["c", "b"]), Ok([None, Some(r#""}""#)]));
+        assert!(members_of(object, "b", ["a"]).is_err() && members_of(object, "d", ["a"]).is_err());
         assert_eq!(elements(array), Ok(vec!["1", "[2]", "{}"]));
         assert_eq!((find_member(object, "c"), find_member(object, "d")), (Ok(Some("null")), Ok(None)));
         for end in 0..object.len() {
@@ -336,10 +328,10 @@ mod tests {
 
     #[test]
     fn only_skipped_values_may_be_nested_deeply() {
-        let nested = |depth| "[".repeat(depth) + &"]".repeat(depth);
-        assert!(parse(nested(MAX_DEPTH).as_bytes()).is_ok());
-        let deep = nested(100_000);
-        assert_eq!(parse(deep.as_bytes()), Err(InvalidJson(MAX_DEPTH)));
+        let deep = "[".repeat(100_000) + &"]".repeat(100_000);
+        let mut reader = JsonReader::new(deep.as_bytes()).unwrap();
+        (0..MAX_DEPTH).for_each(|_| assert_eq!(reader.token(), Ok(Token::Array)));
+        assert_eq!(reader.token(), Err(InvalidJson(MAX_DEPTH)));
         assert_eq!(JsonReader::new(deep.as_bytes()).unwrap().raw(), Ok(deep.as_str()));
         assert!(JsonReader::new(&deep.as_bytes()[..150_000]).unwrap().raw().is_err());
     }

@@ -17,7 +17,8 @@
 //! - [`pipeline`]: the stages that the API server calls; [`context`]: their inputs besides the object
 //! - [`codec`]: decoding and encoding of objects; [`protobuf`]: protobuf encoding of the built-in kinds;
 //!   [`conversion`]: conversion of custom resources between versions; [`byte_string`], [`pem`]: base64 byte values
-//!   and PEM data; [`json_reader`]: parts of JSON text, without parsing it to values
+//!   and PEM data; [`json_reader`]: parts of JSON text, without parsing it to values; [`json_value`]: JSON text to
+//!   values and back
 //! - [`kinds`]: one file per built-in kind or small family of kinds
 //! - [`meta`], `metadata_rules`: object metadata, and its rules in requests
 //! - [`delete`], [`scale`]: deletion, the scale subresource
@@ -68,6 +69,7 @@ pub mod extended_resources;
 pub mod field;
 mod go_regex;
 pub mod json_reader;
+pub mod json_value;
 mod jsonpath;
 pub mod kinds;
 pub mod limit_range;

@@ -26,6 +26,10 @@ pub const ORPHAN: &str = "orphan";
 /// Finalizer of the propagation policy `Foreground`.
 pub const FOREGROUND: &str = "foregroundDeletion";
 
+/// Header of a watch request by the garbage collector. Events then have only the identity, owners, finalizers and deletion
+/// time of objects, and other changes cause no event.
+pub const OWNERSHIP_ONLY_HEADER: &str = "trireme-ownership-only";
+
 /// Syntax of `metadata.name` for a kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NameRule {

@@ -14,10 +14,14 @@ use crate::meta::{
 use crate::names;
 use crate::resource::Resource;
 use crate::status::Status;
-use crate::value::{copy, get, has, items, remove, set, set_default, text, texts};
+use crate::value::{copy, ensure, get, has, items, remove, set, set_default, text, texts};
 
 /// Maximum length of the `generateName` prefix; longer ones are truncated.
 const GENERATE_NAME_BASE_MAX: usize = 63 - NAME_SUFFIX_LEN;
+
+/// Fields of a new object's metadata that only the server may set.
+const SYSTEM_FIELDS: [&str; 5] =
+    ["uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds", "selfLink"];
 
 /// Sets the object's namespace to that of the request; a different one is rejected.
 pub fn match_namespace(r: &Resource, object: &mut Value, ctx: &Ctx) -> Result<(), Status> {
@@ -43,22 +47,19 @@ pub fn match_namespace(r: &Resource, object: &mut Value, ctx: &Ctx) -> Result<()
 
 /// Drops fields of a new object that only the server may set.
 pub fn remove_system_fields(object: &mut Value) {
-    for path in [
-        "metadata.uid",
-        "metadata.creationTimestamp",
-        "metadata.deletionTimestamp",
-        "metadata.deletionGracePeriodSeconds",
-        "metadata.selfLink",
-    ] {
-        remove(object, path);
+    remove_from_metadata(object, &SYSTEM_FIELDS);
+}
+
+fn remove_from_metadata(object: &mut Value, fields: &[&str]) {
+    if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
+        metadata.retain(|name, _| !fields.contains(&name.as_str()));
     }
 }
 
 /// Sets the system fields of a new object's metadata.
 pub fn set_system_fields(object: &mut Value, ctx: &Ctx) {
     remove_system_fields(object);
-    remove(object, "metadata.resourceVersion");
-    remove(object, "metadata.generation");
+    remove_from_metadata(object, &["resourceVersion", "generation"]);
     set(object, "metadata.uid", ctx.uid.as_str());
     set(object, "metadata.creationTimestamp", time(ctx.now));
     let base = text(object, "metadata.generateName");
@@ -75,42 +76,43 @@ pub fn set_system_fields(object: &mut Value, ctx: &Ctx) {
 /// Keeps immutable metadata in an update, and rejects it if name, uid or resourceVersion do not match the stored
 /// object.
 pub fn keep_on_update(r: &Resource, new: &mut Value, old: &Value) -> Result<(), Status> {
-    let (name, given) = (name(old).to_owned(), name(new).to_owned());
+    ensure(new, "metadata");
+    let (new, old, is_deleting) = (&mut new["metadata"], get(old, "metadata"), is_deleting(old));
+    let (name, given) = (text(old, "name"), text(new, "name"));
     if given.is_empty() {
-        set(new, "metadata.name", name.as_str());
+        set(new, "name", name);
     } else if given != name {
         return Err(Status::bad_request(format!(
             "the name of the object ({given}) does not match the name on the URL ({name})"
         )));
     }
-    let uid = text(new, "metadata.uid");
-    if !uid.is_empty() && uid != text(old, "metadata.uid") {
+    let uid = text(new, "uid");
+    if !uid.is_empty() && uid != text(old, "uid") {
         let error = FieldError::invalid("metadata.uid", uid, IMMUTABLE);
-        return Err(Status::invalid(&r.group, &r.kind, &name, vec![error]));
+        return Err(Status::invalid(&r.group, &r.kind, name, vec![error]));
     }
-    let version = text(new, "metadata.resourceVersion");
+    let version = text(new, "resourceVersion");
     if version.is_empty() || version == "0" {
         if !r.unconditional_update {
             let path = "metadata.resourceVersion";
             let error = FieldError::invalid(path, 0, "must be specified for an update");
-            return Err(Status::invalid(&r.group, &r.kind, &name, vec![error]));
+            return Err(Status::invalid(&r.group, &r.kind, name, vec![error]));
         }
-    } else if version != text(old, "metadata.resourceVersion") {
-        return Err(Status::modified(&r.group, &r.plural, &name));
+    } else if version != text(old, "resourceVersion") {
+        return Err(Status::modified(&r.group, &r.plural, name));
     }
-    copy(old, new, "metadata.resourceVersion");
-    for path in ["metadata.uid", "metadata.creationTimestamp", "metadata.generation"] {
-        copy(old, new, path);
+    for field in ["resourceVersion", "uid", "creationTimestamp", "generation"] {
+        copy(old, new, field);
     }
-    remove(new, "metadata.selfLink");
-    if is_deleting(old) {
-        copy(old, new, "metadata.deletionTimestamp");
-        copy(old, new, "metadata.deletionGracePeriodSeconds");
+    remove(new, "selfLink");
+    if is_deleting {
+        copy(old, new, "deletionTimestamp");
+        copy(old, new, "deletionGracePeriodSeconds");
     } else {
-        remove(new, "metadata.deletionTimestamp");
-        remove(new, "metadata.deletionGracePeriodSeconds");
+        remove(new, "deletionTimestamp");
+        remove(new, "deletionGracePeriodSeconds");
     }
-    copy_if_absent(old, new, "metadata.generateName");
+    copy_if_absent(old, new, "generateName");
     Ok(())
 }
 
@@ -156,10 +158,13 @@ fn validate_common(r: &Resource, object: &Value, errors: &mut Vec<FieldError>) {
             field::add(errors, FieldError::forbidden("metadata.namespace", "not allowed on this type"))
         }
     }
-    validate_labels(get(object, "metadata.labels"), "metadata.labels", errors);
-    validate_annotations(get(object, "metadata.annotations"), "metadata.annotations", errors);
-    validate_owners(items(object, "metadata.ownerReferences"), errors);
-    validate_finalizers(object, errors);
+    let metadata = get(object, "metadata");
+    validate_labels(get(metadata, "labels"), "metadata.labels", errors);
+    validate_annotations(get(metadata, "annotations"), "metadata.annotations", errors);
+    validate_owners(items(metadata, "ownerReferences"), errors);
+    if has(metadata, "finalizers") {
+        validate_finalizers(object, errors);
+    }
 }
 
 fn validate_owners(owners: &[Value], errors: &mut Vec<FieldError>) {

@@ -39,12 +39,23 @@ const GROUP_ORDER: [&str; 22] = [
 #[derive(Clone, Default)]
 pub struct Registry {
     all: Vec<Arc<Resource>>,
-    by_path: Arc<HashMap<Key, Arc<Resource>>>,
-    by_kind: Arc<HashMap<Key, Arc<Resource>>>,
+    by_plural: Arc<Index>,
+    by_kind: Arc<Index>,
 }
 
-/// Group, version, and plural or kind.
-type Key = (String, String, String);
+/// Resources of all groups and versions, by one of their names.
+type Index = HashMap<String, Vec<Arc<Resource>>>;
+
+fn index_by(all: &[Arc<Resource>], name: fn(&Resource) -> &String) -> Arc<Index> {
+    let mut index = Index::new();
+    all.iter().for_each(|resource| index.entry(name(resource).clone()).or_default().push(resource.clone()));
+    Arc::new(index)
+}
+
+/// Returns the last match, if definitions conflict.
+fn look_up<'i>(index: &'i Index, group: &str, version: &str, name: &str) -> Option<&'i Arc<Resource>> {
+    index.get(name)?.iter().rfind(|resource| resource.group == group && resource.version == version)
+}
 
 /// A group with its versions, the preferred one first.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,22 +77,17 @@ impl Registry {
             all.iter().filter(|r| r.custom.is_none()).map(|r| (&*r.group, &*r.plural)).collect();
         let hidden = |r: &Resource| r.custom.is_some() && builtin.contains(&(&*r.group, &*r.plural));
         let all: Vec<_> = all.iter().filter(|r| !hidden(r)).cloned().collect();
-        let key = |r: &Resource, last: &str| (r.group.clone(), r.version.clone(), last.to_owned());
-        let by_path = all.iter().map(|r| (key(r, &r.plural), r.clone()));
-        let by_kind = all.iter().map(|r| (key(r, &r.kind), r.clone()));
-        Registry { by_path: Arc::new(by_path.collect()), by_kind: Arc::new(by_kind.collect()), all }
+        Registry { by_plural: index_by(&all, |r| &r.plural), by_kind: index_by(&all, |r| &r.kind), all }
     }
 
     /// Finds a resource by request path: group (empty for core), version, plural.
     pub fn get(&self, group: &str, version: &str, plural: &str) -> Option<&Arc<Resource>> {
-        let key = (group.to_owned(), version.to_owned(), plural.to_owned());
-        self.by_path.get(&key)
+        look_up(&self.by_plural, group, version, plural)
     }
 
     /// Finds a resource by the group and version of `apiVersion`, and kind.
     pub fn by_kind(&self, group: &str, version: &str, kind: &str) -> Option<&Arc<Resource>> {
-        let key = (group.to_owned(), version.to_owned(), kind.to_owned());
-        self.by_kind.get(&key)
+        look_up(&self.by_kind, group, version, kind)
     }
 
     /// Returns all resources in discovery order: by group, version (preferred first), plural.
@@ -135,7 +141,7 @@ impl Registry {
 
     /// Returns whether this is the same registry, unchanged.
     pub fn is_same(&self, other: &Registry) -> bool {
-        Arc::ptr_eq(&self.by_path, &other.by_path)
+        Arc::ptr_eq(&self.by_plural, &other.by_plural)
     }
 
     /// Returns a registry without the resources of the definition `PLURAL.GROUP`.

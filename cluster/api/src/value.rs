@@ -130,6 +130,7 @@ pub fn copy(from: &Value, to: &mut Value, path: &str) {
         Value::Null => {
             remove(to, path);
         }
+        value if get(to, path) == value => {}
         value => set(to, path, value.clone()),
     }
 }
@@ -197,7 +198,8 @@ pub fn depth_of(value: &Value) -> usize {
 }
 
 fn split(path: &str) -> (&str, &str) {
-    path.rsplit_once('.').unwrap_or(("", path))
+    // `rsplit_once` takes longer than a lookup.
+    path.bytes().rposition(|byte| byte == b'.').map_or(("", path), |dot| (&path[..dot], &path[dot + 1..]))
 }
 
 /// Maximum errors reported per object (as in Kubernetes' strict decoding).

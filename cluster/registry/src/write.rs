@@ -111,7 +111,7 @@ impl Stored {
     }
 
     pub fn parse(object: Object) -> Result<Stored, Status> {
-        let value = offload::run(object.size(), || object.parse())?;
+        let value = offload::run(object.size(), || object.parse_value())?;
         Ok(Stored { object, value, stale: false })
     }
 

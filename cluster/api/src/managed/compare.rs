@@ -44,24 +44,28 @@ impl Changes {
     /// Adds the changes of a child.
     fn child(&mut self, element: Element, child: Changes) {
         let Changes { removed, modified, added } = child;
-        for (mine, found) in
-            [(&mut self.removed, removed), (&mut self.modified, modified), (&mut self.added, added)]
-        {
+        for (mine, found) in [(&mut self.removed, removed), (&mut self.modified, modified)] {
             if !found.is_empty() {
                 mine.children.0.insert(element.clone(), found);
             }
+        }
+        if !added.is_empty() {
+            self.added.children.0.insert(element, added);
         }
     }
 }
 
 fn node(place: Place<'_>, old: Option<&Value>, new: Option<&Value>) -> Changes {
+    if is_unchanged(old, new) { Changes::default() } else { changed_node(place, old, new) }
+}
+
+fn is_unchanged(old: Option<&Value>, new: Option<&Value>) -> bool {
     deadline::check();
+    old.is_some() && old == new
+}
+
+fn changed_node(place: Place<'_>, old: Option<&Value>, new: Option<&Value>) -> Changes {
     let mut changes = Changes::default();
-    if let (Some(old), Some(new)) = (old, new)
-        && old == new
-    {
-        return changes;
-    }
     let empty_map = Map::new();
     match shapes(place, old, new) {
         Pair::Leaf => {
@@ -79,11 +83,15 @@ fn node(place: Place<'_>, old: Option<&Value>, new: Option<&Value>) -> Changes {
 }
 
 fn maps(place: Place<'_>, old: &Map<String, Value>, new: &Map<String, Value>, changes: &mut Changes) {
+    let mut added = new.len();
     for (name, value) in old {
-        let child = node(place.child(name), Some(value), new.get(name));
-        changes.child(Element::Field(name.clone()), child);
+        let now = new.get(name);
+        added -= usize::from(now.is_some());
+        if !is_unchanged(Some(value), now) {
+            changes.child(Element::Field(name.clone()), changed_node(place.child(name), Some(value), now));
+        }
     }
-    for (name, value) in new.iter().filter(|(name, _)| !old.contains_key(*name)) {
+    for (name, value) in new.iter().filter(|(name, _)| !old.contains_key(*name)).take(added) {
         let child = node(place.child(name), None, Some(value));
         changes.child(Element::Field(name.clone()), child);
     }

@@ -130,7 +130,8 @@ pub(super) struct Change {
 impl Change {
     pub(super) fn new(id: Identity, changes: Comparison, writer: &Writer<'_>) -> Change {
         let Comparison { removed, modified, added } = changes.without(&Set::of_fields(writer.reset));
-        let written = modified.union(&added);
+        // `union` clones its argument, and `added` is the larger set of a create.
+        let written = added.union(&modified);
         let released = removed.union(&written.intersection(&NEVER_OWNED));
         let taken = written.difference(&NEVER_OWNED);
         Change { id, released: released.difference(&taken), taken }

@@ -131,18 +131,19 @@ impl Resource {
 
     /// Returns `/GROUP-or-core/PLURAL/`: the prefix of all keys of this kind in the store.
     pub fn key_prefix(&self) -> String {
-        let group = match self.storage.group.as_str() {
-            "" => "core",
-            group => group,
-        };
-        format!("/{group}/{}/", self.storage.plural)
+        ["/", self.key_group(), "/", &self.storage.plural, "/"].concat()
+    }
+
+    fn key_group(&self) -> &str {
+        if self.storage.group.is_empty() { "core" } else { &self.storage.group }
     }
 
     /// Returns the store key of an object. `namespace` is ignored for cluster-scoped kinds.
     pub fn key(&self, namespace: &str, name: &str) -> String {
+        let (group, plural) = (self.key_group(), self.storage.plural.as_str());
         match self.namespaced {
-            true => format!("{}{namespace}/{name}", self.key_prefix()),
-            false => format!("{}{name}", self.key_prefix()),
+            true => ["", group, plural, namespace, name].join("/"),
+            false => ["", group, plural, name].join("/"),
         }
     }
 

@@ -13,6 +13,9 @@ use super::Parsed;
 use crate::value::{MOST_PROBLEMS, brief};
 
 pub(super) fn json(body: &[u8]) -> Result<Parsed, serde_json::Error> {
+    if let Some(value) = crate::json_value::parse_without_duplicates(body) {
+        return Ok(Parsed { value, duplicates: Vec::new() });
+    }
     let mut tracker = FieldTracker::default();
     let mut deserializer = serde_json::Deserializer::from_slice(body);
     let value = Node::<String>::new(&mut tracker).deserialize(&mut deserializer)?;

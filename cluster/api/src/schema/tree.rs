@@ -182,7 +182,11 @@ impl Link {
 impl Schema {
     /// Returns the property with this name.
     pub fn field(&self, name: &str) -> Option<&Field> {
-        let at = self.properties.binary_search_by(|field| (*field.name).cmp(name));
+        // Most names differ in their first byte, which is compared without a function call.
+        let first = |name: &str| name.bytes().next();
+        let order =
+            |field: &Field| first(&field.name).cmp(&first(name)).then_with(|| (*field.name).cmp(name));
+        let at = self.properties.binary_search_by(order);
         at.ok().map(|i| &self.properties[i])
     }
 

@@ -7,7 +7,7 @@ use crate::byte_string;
 use crate::quantity::Quantity;
 
 pub(super) fn check(schema: &Schema, value: &Value) -> Result<(), String> {
-    let mut checker = Checker { owner: short_name(schema.name), path: Vec::new() };
+    let mut checker = Checker { owner: schema.name, path: Vec::new() };
     checker.node(schema, value)
 }
 
@@ -57,7 +57,7 @@ impl<'a> Checker<'a> {
     fn object(&mut self, schema: &'a Schema, map: &'a serde_json::Map<String, Value>) -> Result<(), String> {
         let outer = self.owner;
         if !schema.name.is_empty() {
-            self.owner = short_name(schema.name);
+            self.owner = schema.name;
         }
         for (name, value) in map {
             if let Some(field) = schema.field(name) {
@@ -73,7 +73,7 @@ impl<'a> Checker<'a> {
     }
 
     fn mismatch(&self, found: &str, schema: &Schema) -> String {
-        let (owner, path) = (self.owner, self.path.join("."));
+        let (owner, path) = (short_name(self.owner), self.path.join("."));
         let wanted = go_type(schema);
         match path.is_empty() {
             true => format!("json: cannot unmarshal {found} into Go value of type {wanted}"),

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 
 use super::scalar;
-use super::tree::{Default, Field, Schema, Type};
+use super::tree::{Default, Schema, Type};
 use crate::byte_string;
 use crate::value::{MOST_PROBLEMS, brief};
 
@@ -140,19 +140,7 @@ pub(super) fn rewrite_bytes(schema: &Schema, value: &mut Value) -> bool {
 /// Sets defaults, outermost first, so that defaults of fields also apply to default objects.
 pub(super) fn default(schema: &Schema, value: &mut Value) {
     match value {
-        Value::Object(map) => {
-            for field in &schema.properties {
-                default_field(schema, field, map);
-            }
-            if let Some(values) = &schema.additional {
-                let values = values.get();
-                for (name, value) in map.iter_mut() {
-                    if schema.field(name).is_none() {
-                        default_member(values, value);
-                    }
-                }
-            }
-        }
+        Value::Object(map) => default_object(schema, map),
         Value::Array(items) => {
             if let Some(item_schema) = schema.item() {
                 for item in items {
@@ -174,21 +162,31 @@ fn default_member(schema: &Schema, value: &mut Value) {
     default(schema, value);
 }
 
-/// Sets a property's default. Null counts as absent unless the schema allows it.
-fn default_field(schema: &Schema, field: &Field, map: &mut Map<String, Value>) {
-    let child = field.link.get();
-    if !schema.builtin && !child.nullable && map.get(&*field.name).is_some_and(Value::is_null) {
-        map.remove(&*field.name);
+/// Sets the defaults within an object's members, and adds absent properties. Null counts as absent unless the schema allows it.
+fn default_object(schema: &Schema, map: &mut Map<String, Value>) {
+    if !schema.builtin {
+        let is_nullable = |name: &str| schema.field(name).is_none_or(|field| field.link.get().nullable);
+        map.retain(|name, value| !value.is_null() || is_nullable(name));
     }
-    if let Some(given) = map.get_mut(&*field.name) {
-        return default(child, given);
+    // Scalars other than null need no defaulting.
+    for (name, value) in map.iter_mut().filter(|(_, v)| v.is_object() || v.is_array() || v.is_null()) {
+        match (schema.field(name), &schema.additional) {
+            (Some(field), _) => default(field.link.get(), value),
+            (None, Some(values)) => default_member(values.get(), value),
+            (None, None) => {}
+        }
     }
-    let mut filled = match &field.default {
-        Some(Default::Value(value)) => value.clone(),
-        // An absent scalar stays absent, so that validation can distinguish it from an explicit zero.
-        Some(Default::Zero(value)) if value.is_object() => value.clone(),
-        _ => return,
-    };
-    default(child, &mut filled);
-    map.insert(field.name.to_string(), filled);
+    for field in &schema.properties {
+        let value = match &field.default {
+            Some(Default::Value(value)) => value,
+            // An absent scalar stays absent, so that validation can distinguish it from an explicit zero.
+            Some(Default::Zero(value)) if value.is_object() => value,
+            _ => continue,
+        };
+        if !map.contains_key(&*field.name) {
+            let mut filled = value.clone();
+            default(field.link.get(), &mut filled);
+            map.insert(field.name.to_string(), filled);
+        }
+    }
 }

@@ -48,7 +48,7 @@ impl Writer {
         F: FnMut(View) -> Fut,
         Fut: Future<Output = Result<T, Failure>>,
     {
-        let mut last = Status::internal("no attempt was made");
+        let mut last = None;
         let mut turn = None;
         for n in 0..MAX_ATTEMPTS {
             if n == ATTEMPTS_BEFORE_QUEUE {
@@ -65,12 +65,12 @@ impl Writer {
                     return Err(status);
                 }
                 Err(Failure::Final(status) | Failure::Stale(status) | Failure::Conflict(status)) => {
-                    last = status
+                    last = Some(status)
                 }
             }
         }
         drop(turn);
-        Err(last)
+        Err(last.unwrap_or_else(|| Status::internal("no attempt was made")))
     }
 
     async fn local_or_confirmed(&self, confirmed: bool) -> Result<View, Status> {

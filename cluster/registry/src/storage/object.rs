@@ -69,8 +69,16 @@ impl Object {
 
     /// Parses the object's JSON.
     pub fn parse<T: DeserializeOwned>(&self) -> Result<T, DecryptError> {
-        serde_json::from_slice(&self.bytes()?)
-            .map_err(|source| DecryptError::NotJson { key: self.key.to_string(), reason: source.to_string() })
+        serde_json::from_slice(&self.bytes()?).map_err(|error| self.not_json(&error))
+    }
+
+    /// Like [`Object::parse`], but faster.
+    pub fn parse_value(&self) -> Result<serde_json::Value, DecryptError> {
+        api::json_value::parse(&self.bytes()?).map_err(|error| self.not_json(&error))
+    }
+
+    fn not_json(&self, error: &serde_json::Error) -> DecryptError {
+        DecryptError::NotJson { key: self.key.to_string(), reason: error.to_string() }
     }
 
     /// Returns whether the object's JSON contains a text. Avoids parsing objects that do not.

@@ -29,7 +29,7 @@ const FENCE_HEADER: &str = "trireme-fence";
 pub(crate) struct Call {
     pub services: Arc<Services>,
     pub request: Request,
-    pub user: User,
+    pub user: Arc<User>,
     /// In the version that the client requested.
     pub resource: Arc<Resource>,
     /// In the version that is stored.

@@ -105,6 +105,7 @@ impl<K: Cacheable> CacheBuilder<K> {
         let store = Arc::new(Store::new(self.indexes, decode, self.packer));
         let stop = CancellationToken::new();
         let reflector = Reflector {
+            is_ownership_only: false,
             resource_url: self.api.resource_url().to_owned(),
             client: self.api.into_client(),
             params: self.params,

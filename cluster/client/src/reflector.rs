@@ -2,6 +2,7 @@
 
 use crate::lenient::{self, Event};
 use api::json_reader;
+use api::meta::OWNERSHIP_ONLY_HEADER;
 use futures::{AsyncBufReadExt, StreamExt};
 use kube::{
     Api, Client, Resource,
@@ -40,11 +41,15 @@ pub trait WatchHandler: Send + Sync {
     fn watch_failed(&self) {}
 }
 
-/// Delivers all objects that `api` lists, and then their changes, without a cache. Never returns.
-pub async fn follow<K: Resource>(api: Api<K>, handler: Arc<dyn WatchHandler>) {
+/// Delivers all objects that `api` lists, and then changes of their owners, finalizers and deletion, without a cache. Only
+/// extension API servers send the other fields and changes as well. Never returns.
+pub async fn follow_ownership<K: Resource>(api: Api<K>, handler: Arc<dyn WatchHandler>) {
     let resource_url = api.resource_url().to_owned();
     let client = api.into_client();
-    Reflector { resource_url, client, params: default_params(), is_consistent: false, handler }.run().await;
+    let params = default_params();
+    Reflector { resource_url, client, params, is_consistent: false, is_ownership_only: true, handler }
+        .run()
+        .await;
 }
 
 pub(crate) fn default_params() -> WatchParams {
@@ -58,6 +63,8 @@ pub(crate) struct Reflector {
     pub params: WatchParams,
     /// Lists are quorum reads.
     pub is_consistent: bool,
+    /// See [`OWNERSHIP_ONLY_HEADER`].
+    pub is_ownership_only: bool,
     pub handler: Arc<dyn WatchHandler>,
 }
 
@@ -123,10 +130,13 @@ impl Reflector {
         let newest = if self.is_consistent { "" } else { "0" };
         let from = resume.map_or_else(|| newest.to_owned(), |r| r.to_string());
         let request = Request::new(&self.resource_url).watch(&params, &from);
-        let request = match request.map_err(kube::Error::BuildRequest) {
+        let mut request = match request.map_err(kube::Error::BuildRequest) {
             Ok(request) => request,
             Err(error) => return classify_error(error),
         };
+        if self.is_ownership_only {
+            request.headers_mut().insert(OWNERSHIP_ONLY_HEADER, http::HeaderValue::from_static("true"));
+        }
         let body = match self.client.request_stream(request).await {
             Ok(body) => body,
             Err(error) => return classify_error(error),

@@ -1,111 +1,61 @@
 //! Audit events (audit.k8s.io/v1 Event). No IO.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::io::Write;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use api::Status;
+use api::json_value::{self, ObjectWriter, write_array, write_object, write_string};
 use http::HeaderMap;
-use http::header::USER_AGENT;
+use http::header::{HeaderName, USER_AGENT};
 use jiff::Timestamp;
-use serde::{Deserialize, Serialize, Serializer};
 use serde_json::Value;
 
 use super::policy::{Level, Stage};
-use crate::request::RequestInfo;
+use crate::request::{ObjectIdentity, RequestInfo};
 use api::User;
 
+const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 /// Kubernetes' maxUserAgentLength, in bytes.
 const MAX_USER_AGENT_BYTES: usize = 1024;
 
-/// An audit event, with the fields in Kubernetes' order.
-#[derive(Clone, Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
+/// Size of an event without objects, in bytes.
+const USUAL_EVENT_BYTES: usize = 1024;
+
+/// An audit event.
+#[derive(Clone, Debug)]
 pub(super) struct Event {
-    kind: &'static str,
-    api_version: &'static str,
     pub level: Level,
-    #[serde(rename = "auditID")]
-    pub audit_id: String,
+    audit_id: String,
     pub stage: Stage,
-    #[serde(rename = "requestURI")]
-    pub request_uri: String,
-    pub verb: String,
-    pub user: User,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub impersonated_user: Option<User>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub authentication_metadata: Option<AuthenticationMetadata>,
-    #[serde(rename = "sourceIPs", skip_serializing_if = "Vec::is_empty")]
+    request_uri: String,
+    info: Arc<RequestInfo>,
+    /// Fallback for the fields of `objectRef` that are not in the path.
+    pub body_identity: ObjectIdentity,
+    pub user: Option<Arc<User>>,
+    pub impersonated_user: Option<Arc<User>>,
+    /// Verb that permitted the impersonation.
+    pub impersonation_constraint: Option<String>,
     pub source_ips: Vec<IpAddr>,
-    #[serde(skip_serializing_if = "String::is_empty")]
     pub user_agent: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub object_ref: Option<ObjectRef>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub response_status: Option<ResponseStatus>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub request_object: Option<Arc<Value>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub response_object: Option<Arc<Value>>,
-    request_received_timestamp: MicroTime,
-    pub stage_timestamp: MicroTime,
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub annotations: BTreeMap<String, String>,
-}
-
-/// How the impersonation was permitted.
-#[derive(Clone, Debug, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct AuthenticationMetadata {
-    pub impersonation_constraint: String,
-}
-
-/// Reference to the requested object.
-#[derive(Clone, Debug, Default, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct ObjectRef {
-    #[serde(skip_serializing_if = "String::is_empty")]
-    resource: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    namespace: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    name: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    uid: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    api_group: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    api_version: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    resource_version: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    subresource: String,
+    received: Timestamp,
+    pub stage_timestamp: Timestamp,
+    pub annotations: BTreeMap<Cow<'static, str>, Cow<'static, str>>,
 }
 
 /// Status of a response.
-#[derive(Clone, Debug, Serialize)]
-#[serde(untagged)]
+#[derive(Clone, Debug)]
 pub(super) enum ResponseStatus {
-    Code {
-        metadata: Empty,
-        code: u16,
-    },
+    Code(u16),
     /// The fields of a Status object.
     Fields(Value),
-}
-
-#[derive(Clone, Debug, Serialize)]
-pub(super) struct Empty {}
-
-/// A time that is encoded as Kubernetes' MicroTime.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct MicroTime(pub Timestamp);
-
-impl Serialize for MicroTime {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(&format_args!("{:.6}", self.0))
-    }
 }
 
 impl Event {
@@ -113,38 +63,27 @@ impl Event {
     pub(super) fn new(
         level: Level,
         audit_id: &str,
-        uri: &str,
-        info: &RequestInfo,
+        uri: String,
+        info: Arc<RequestInfo>,
         received: Timestamp,
     ) -> Self {
-        let object_ref = info.is_resource.then(|| ObjectRef {
-            resource: info.resource.clone(),
-            namespace: info.namespace.clone(),
-            name: info.name.clone(),
-            api_group: info.group.clone(),
-            api_version: info.version.clone(),
-            subresource: info.subresource.clone(),
-            ..ObjectRef::default()
-        });
         Self {
-            kind: "Event",
-            api_version: "audit.k8s.io/v1",
             level,
             audit_id: audit_id.to_owned(),
             stage: Stage::RequestReceived,
-            request_uri: uri.to_owned(),
-            verb: info.verb.to_owned(),
-            user: User::default(),
+            request_uri: uri,
+            info,
+            body_identity: ObjectIdentity::default(),
+            user: None,
             impersonated_user: None,
-            authentication_metadata: None,
+            impersonation_constraint: None,
             source_ips: Vec::new(),
             user_agent: String::new(),
-            object_ref,
             response_status: None,
             request_object: None,
             response_object: None,
-            request_received_timestamp: MicroTime(received),
-            stage_timestamp: MicroTime(received),
+            received,
+            stage_timestamp: received,
             annotations: BTreeMap::new(),
         }
     }
@@ -152,51 +91,111 @@ impl Event {
     /// Returns a copy without the request and response objects, annotated as truncated.
     pub(super) fn truncated(&self) -> Self {
         let mut event = Self { request_object: None, response_object: None, ..self.clone() };
-        event.annotations.insert("audit.k8s.io/truncated".to_owned(), "true".to_owned());
+        event.annotations.insert("audit.k8s.io/truncated".into(), "true".into());
         event
     }
 
-    /// Fills fields of the object reference that are only in the body, not in the path.
-    pub(super) fn complete_object_ref(&mut self, body: &[u8]) {
-        let (Some(object_ref), Ok(object)) =
-            (&mut self.object_ref, serde_json::from_slice::<RequestObject>(body))
-        else {
-            return;
-        };
-        let fill = |field: &mut String, value: String| {
-            if field.is_empty() {
-                *field = value;
-            }
-        };
-        fill(&mut object_ref.namespace, object.metadata.namespace);
-        fill(&mut object_ref.name, object.metadata.name);
-        fill(&mut object_ref.uid, object.metadata.uid);
-        fill(&mut object_ref.resource_version, object.metadata.resource_version);
+    /// Encodes the event, with the fields in Kubernetes' order. Every request has one, and a derived `Serialize` would take
+    /// several times as long.
+    pub(super) fn to_json(&self) -> Vec<u8> {
+        let mut out = Vec::with_capacity(USUAL_EVENT_BYTES);
+        let mut event = ObjectWriter::new(&mut out);
+        event.string("kind", "Event");
+        event.string("apiVersion", "audit.k8s.io/v1");
+        event.string("level", self.level.name());
+        event.string("auditID", &self.audit_id);
+        event.string("stage", self.stage.name());
+        event.string("requestURI", &self.request_uri);
+        event.string("verb", self.info.verb);
+        write_user(event.key("user"), self.user.as_deref().unwrap_or(&User::default()));
+        if let Some(user) = &self.impersonated_user {
+            write_user(event.key("impersonatedUser"), user);
+        }
+        if let Some(constraint) = &self.impersonation_constraint {
+            let member = [("impersonationConstraint", constraint.as_str())];
+            write_object(event.key("authenticationMetadata"), member, write_string);
+        }
+        if !self.source_ips.is_empty() {
+            write_array(event.key("sourceIPs"), &self.source_ips, write_display);
+        }
+        event.string_unless_empty("userAgent", &self.user_agent);
+        if self.info.is_resource {
+            self.write_object_ref(event.key("objectRef"));
+        }
+        if let Some(status) = &self.response_status {
+            status.write(event.key("responseStatus"));
+        }
+        for (key, object) in
+            [("requestObject", &self.request_object), ("responseObject", &self.response_object)]
+        {
+            object.iter().for_each(|object| json_value::write(event.key(key), object));
+        }
+        write_display(event.key("requestReceivedTimestamp"), format_args!("{:.6}", self.received));
+        write_display(event.key("stageTimestamp"), format_args!("{:.6}", self.stage_timestamp));
+        if !self.annotations.is_empty() {
+            write_object(event.key("annotations"), &self.annotations, |out, text| write_string(out, text));
+        }
+        event.end();
+        out
+    }
+
+    fn write_object_ref<'e>(&'e self, out: &mut Vec<u8>) {
+        let (info, ObjectIdentity { namespace, name, uid, resource_version }) =
+            (&self.info, &self.body_identity);
+        let path_or_body = |path: &'e String, body: &'e String| if path.is_empty() { body } else { path };
+        let mut reference = ObjectWriter::new(out);
+        reference.string_unless_empty("resource", &info.resource);
+        reference.string_unless_empty("namespace", path_or_body(&info.namespace, namespace));
+        reference.string_unless_empty("name", path_or_body(&info.name, name));
+        reference.string_unless_empty("uid", uid);
+        reference.string_unless_empty("apiGroup", &info.group);
+        reference.string_unless_empty("apiVersion", &info.version);
+        reference.string_unless_empty("resourceVersion", resource_version);
+        reference.string_unless_empty("subresource", &info.subresource);
+        reference.end();
     }
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct RequestObject {
-    metadata: RequestObjectMetadata,
+impl ResponseStatus {
+    fn write(&self, out: &mut Vec<u8>) {
+        match self {
+            Self::Code(code) => {
+                write!(out, r#"{{"metadata":{{}},"code":{code}}}"#).expect("writing to a Vec cannot fail")
+            }
+            Self::Fields(fields) => json_value::write(out, fields),
+        }
+    }
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct RequestObjectMetadata {
-    name: String,
-    namespace: String,
-    uid: String,
-    resource_version: String,
+fn write_user(out: &mut Vec<u8>, user: &User) {
+    let write_strings = |out: &mut Vec<u8>, texts: &Vec<String>| {
+        write_array(out, texts.iter().map(String::as_str), write_string)
+    };
+    let User { name, uid, groups, extra } = user;
+    let mut object = ObjectWriter::new(out);
+    object.string("username", name);
+    object.string_unless_empty("uid", uid);
+    if !groups.is_empty() {
+        write_strings(object.key("groups"), groups);
+    }
+    if !extra.is_empty() {
+        write_object(object.key("extra"), extra, write_strings);
+    }
+    object.end();
+}
+
+/// Appends an address or a time as a string. Neither has characters that need an escape.
+fn write_display(out: &mut Vec<u8>, value: impl Display) {
+    write!(out, "\"{value}\"").expect("writing to a Vec cannot fail");
 }
 
 /// Returns the source addresses: those in the headers of proxies, then the peer.
 pub(super) fn source_ips(headers: &HeaderMap, peer: Option<IpAddr>) -> Vec<IpAddr> {
-    let text = |name: &str| headers.get(name).and_then(|v| v.to_str().ok()).unwrap_or_default();
-    let mut found: Vec<IpAddr> =
-        text("x-forwarded-for").split(',').filter_map(|one| one.trim().parse().ok()).collect();
-    let others = text("x-real-ip").trim().parse().ok().into_iter().chain(peer.map(|ip| ip.to_canonical()));
-    for other in others {
+    let text = |name: HeaderName| headers.get(name)?.to_str().ok();
+    let parse = |address: &str| address.trim().parse().ok();
+    let forwarded = text(FORWARDED_FOR).map(|list| list.split(',').filter_map(parse).collect());
+    let mut found: Vec<IpAddr> = forwarded.unwrap_or_default();
+    for other in text(REAL_IP).and_then(parse).into_iter().chain(peer.map(|ip| ip.to_canonical())) {
         if !found.contains(&other) {
             found.push(other);
         }
@@ -217,7 +216,7 @@ pub(super) fn response_status(code: u16, body: Option<&[u8]>) -> ResponseStatus 
     let parsed = body.filter(|_| code >= 400).and_then(|b| serde_json::from_slice::<Value>(b).ok());
     match parsed {
         Some(status) if status["kind"] == "Status" => status_fields(status),
-        _ => ResponseStatus::Code { metadata: Empty {}, code },
+        _ => ResponseStatus::Code(code),
     }
 }
 
@@ -279,14 +278,59 @@ mod tests {
         assert_eq!(user_agent(&headers), format!("{}...TRUNCATED", "a".repeat(1024)));
     }
 
+    fn event(method: http::Method, path: &str) -> Event {
+        let info = Arc::new(RequestInfo::parse(&method, path, false, None));
+        Event::new(
+            Level::Request,
+            "id",
+            path.to_owned(),
+            info,
+            "2026-01-02T03:04:05.120000999Z".parse().unwrap(),
+        )
+    }
+
+    fn json(event: &Event) -> String {
+        String::from_utf8(event.to_json()).unwrap()
+    }
+
     #[test]
-    fn times_have_six_digits_and_successes_only_a_code() {
-        let time = MicroTime("2026-01-02T03:04:05.120000999Z".parse().unwrap());
-        assert_eq!(serde_json::to_value(time).unwrap(), "2026-01-02T03:04:05.120000Z");
-        let status =
-            |code| serde_json::to_string(&response_status(code, Some(br#"{"kind":"Status","code":404}"#)));
-        assert_eq!(status(200).unwrap(), r#"{"metadata":{},"code":200}"#);
-        assert_eq!(status(404).unwrap(), r#"{"code":404}"#);
+    fn an_event_has_all_its_fields_in_the_order_of_kubernetes() {
+        let mut event = event(http::Method::PUT, "/apis/apps/v1/namespaces/a/deployments/d%22/scale");
+        let extra = [("k\n".to_owned(), vec!["1".to_owned(), "2".to_owned()])].into();
+        event.user = Some(User { uid: "u".into(), extra, ..User::new("n\"", &["g", "h"]) }.into());
+        event.impersonated_user = Some(User::new("other", &[]).into());
+        event.impersonation_constraint = Some("verb".into());
+        event.source_ips = vec!["10.0.0.1".parse().unwrap(), "::1".parse().unwrap()];
+        (event.stage, event.user_agent) = (Stage::ResponseComplete, "agent\\".into());
+        event.body_identity = ObjectIdentity::from_json(br#"{"metadata":{"resourceVersion":"7","uid":"x"}}"#);
+        event.response_status = Some(response_status(404, Some(br#"{"kind":"Status","code":404}"#)));
+        (event.request_object, event.response_object) = (object(b"[\n1]", false), object(b"{}", false));
+        event.stage_timestamp = Timestamp::UNIX_EPOCH;
+        event.annotations.insert("a".into(), "\t".into());
+        let expected = concat!(
+            r#"{"kind":"Event","apiVersion":"audit.k8s.io/v1","level":"Request","auditID":"id","stage":"ResponseComplete","#,
+            r#""requestURI":"/apis/apps/v1/namespaces/a/deployments/d%22/scale","verb":"update","#,
+            r#""user":{"username":"n\"","uid":"u","groups":["g","h"],"extra":{"k\n":["1","2"]}},"#,
+            r#""impersonatedUser":{"username":"other"},"authenticationMetadata":{"impersonationConstraint":"verb"},"#,
+            r#""sourceIPs":["10.0.0.1","::1"],"userAgent":"agent\\","objectRef":{"resource":"deployments","namespace":"a","#,
+            r#""name":"d\"","uid":"x","apiGroup":"apps","apiVersion":"v1","resourceVersion":"7","subresource":"scale"},"#,
+            r#""responseStatus":{"code":404},"requestObject":[1],"responseObject":{},"#,
+            r#""requestReceivedTimestamp":"2026-01-02T03:04:05.120000Z","stageTimestamp":"1970-01-01T00:00:00.000000Z","#,
+            r#""annotations":{"a":"\t"}}"#,
+        );
+        assert_eq!(json(&event), expected);
+    }
+
+    #[test]
+    fn empty_fields_are_omitted_and_successes_have_only_a_code() {
+        let mut event = event(http::Method::GET, "/version");
+        event.response_status = Some(response_status(200, Some(br#"{"kind":"Status","code":404}"#)));
+        let expected = concat!(
+            r#"{"kind":"Event","apiVersion":"audit.k8s.io/v1","level":"Request","auditID":"id","stage":"RequestReceived","#,
+            r#""requestURI":"/version","verb":"get","user":{"username":""},"responseStatus":{"metadata":{},"code":200},"#,
+            r#""requestReceivedTimestamp":"2026-01-02T03:04:05.120000Z","stageTimestamp":"2026-01-02T03:04:05.120000Z"}"#,
+        );
+        assert_eq!(json(&event), expected);
     }
 
     #[test]
@@ -304,15 +348,11 @@ mod tests {
 
     #[test]
     fn object_ref_is_completed_from_the_request_body() {
-        let info = RequestInfo::parse(&http::Method::POST, "/api/v1/namespaces/a/pods", false, None);
-        let mut event =
-            Event::new(Level::Metadata, "id", "/api/v1/namespaces/a/pods", &info, Timestamp::UNIX_EPOCH);
-        event.complete_object_ref(br#"{"metadata":{"name":"p","namespace":"b","uid":"u"}}"#);
-        let json = serde_json::to_value(&event).unwrap();
-        assert_eq!(
-            json["objectRef"],
-            serde_json::json!({"resource": "pods", "namespace": "a", "name": "p", "uid": "u", "apiVersion": "v1"})
-        );
-        assert_eq!(json["requestReceivedTimestamp"], "1970-01-01T00:00:00.000000Z");
+        let mut event = event(http::Method::POST, "/api/v1/namespaces/a/pods");
+        event.body_identity =
+            ObjectIdentity::from_json(br#"{"metadata":{"name":"p","namespace":"b","uid":"u"}}"#);
+        let expected =
+            r#""objectRef":{"resource":"pods","namespace":"a","name":"p","uid":"u","apiVersion":"v1"}"#;
+        assert!(json(&event).contains(expected), "{}", json(&event));
     }
 }

@@ -35,18 +35,16 @@ use prometheus::{IntCounter, IntCounterVec, Opts, Registry};
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
-use self::event::{AuthenticationMetadata, Event, MicroTime, ResponseStatus};
+use self::event::{Event, ResponseStatus};
 use self::policy::{AuditDecision, Level, Policy, Stage};
 use self::sink::{Backend, Sink};
 use crate::body::ApiBody;
 use crate::reply::Reply;
-use crate::request::{Request, RequestInfo, StageResults};
+use crate::request::{ObjectIdentity, Request, RequestInfo, StageResults};
 use registry::authorization::Verdict as AuthorizationVerdict;
 
 /// Maximum length of an audit ID sent by a client; longer ones are replaced.
 const MAX_AUDIT_ID_BYTES: usize = 64;
-/// Size of an event without objects, in bytes.
-const USUAL_EVENT_BYTES: usize = 1024;
 const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 
 /// Audit policy and backends.
@@ -177,34 +175,23 @@ impl Audit {
         self.closed.cancel();
     }
 
-    /// Encodes an event for each backend, unless its stage is omitted. `None` if it cannot be encoded.
-    fn encode(&self, decision: &AuditDecision, event: &Event) -> Option<EncodedEvent<'_>> {
+    /// Encodes an event for each backend, unless its stage is omitted.
+    fn encode(&self, decision: &AuditDecision, event: &Event) -> EncodedEvent<'_> {
         if !decision.records(event.stage) {
-            return Some(Vec::new());
+            return Vec::new();
         }
         self.counters.events.inc();
-        let mut json = Vec::with_capacity(USUAL_EVENT_BYTES);
-        if let Err(error) = serde_json::to_writer(&mut json, event) {
-            tracing::error!(%error, "cannot encode an audit event");
-            return None;
-        }
-        let json = Bytes::from(json);
+        let json = Bytes::from(event.to_json());
         // An event that is too large does not cause the request to be rejected.
-        Some(
-            self.sinks
-                .iter()
-                .filter_map(|sink| Some((sink, sink.truncate_to_limit(event, &json)?)))
-                .collect(),
-        )
+        self.sinks.iter().filter_map(|sink| Some((sink, sink.truncate_to_limit(event, &json)?))).collect()
     }
 }
 
 /// The backends that get an event, each with its JSON.
 type EncodedEvent<'a> = Vec<(&'a Sink, Bytes)>;
 
-/// Writes an event. Returns false if it was not encoded, or a backend in strict mode has lost it.
-async fn write(event: Option<EncodedEvent<'_>>) -> bool {
-    let Some(event) = event else { return false };
+/// Writes an event. Returns false if a backend in strict mode has lost it.
+async fn write(event: EncodedEvent<'_>) -> bool {
     let mut kept = true;
     for (sink, json) in event {
         kept &= sink.put(json).await;
@@ -212,8 +199,8 @@ async fn write(event: Option<EncodedEvent<'_>>) -> bool {
     kept
 }
 
-fn write_later(event: Option<EncodedEvent<'_>>) {
-    for (sink, json) in event.into_iter().flatten() {
+fn write_later(event: EncodedEvent<'_>) {
+    for (sink, json) in event {
         sink.try_put(json);
     }
 }
@@ -254,7 +241,8 @@ pub(crate) fn begin(request: &Request, id: &HeaderValue) -> Arc<Record> {
         "" => info.path.clone(),
         query => format!("{}?{query}", info.path),
     };
-    let mut event = Event::new(Level::None, id.to_str().unwrap_or_default(), &uri, info, Timestamp::now());
+    let mut event =
+        Event::new(Level::None, id.to_str().unwrap_or_default(), uri, info.clone(), Timestamp::now());
     event.source_ips = event::source_ips(&request.headers, request.peer.address.as_ref().map(SocketAddr::ip));
     event.user_agent = event::user_agent(&request.headers);
     Arc::new(Record { decision: OnceLock::new(), event: Mutex::new(event) })
@@ -280,16 +268,13 @@ fn evaluate_policy<'r>(
     stage_results: &StageResults,
 ) -> &'r AuditDecision {
     record.decision.get_or_init(|| {
-        let decision = audit.policy.evaluate(info, stage_results.user.get());
+        let decision = audit.policy.evaluate(info, stage_results.user.get().map(Arc::as_ref));
         audit.counters.levels.with_label_values(&[decision.level.name()]).inc();
         let mut event = record.event.lock();
         event.level = decision.level;
-        event.user = stage_results.user.get().cloned().unwrap_or_default();
+        event.user = stage_results.user.get().cloned();
         event.impersonated_user = stage_results.impersonated.get().cloned();
-        event.authentication_metadata = stage_results
-            .impersonation_constraint
-            .get()
-            .map(|constraint| AuthenticationMetadata { impersonation_constraint: constraint.clone() });
+        event.impersonation_constraint = stage_results.impersonation_constraint.get().cloned();
         stage_results.keeps_body.store(decision.level > Level::None, Ordering::Relaxed);
         decision
     })
@@ -322,7 +307,7 @@ pub(crate) async fn record_response(
             started.stage = Stage::ResponseStarted;
             audit.encode(decision, &started)
         });
-        [started.flatten(), audit.encode(decision, &event)]
+        [started.unwrap_or_default(), audit.encode(decision, &event)]
     };
     for event in events {
         write(event).await;
@@ -360,8 +345,8 @@ fn encode_with_status<'a>(
     stage_results: &StageResults,
     stage: Stage,
     status: ResponseStatus,
-) -> Option<EncodedEvent<'a>> {
-    let decision = record.decision.get()?;
+) -> EncodedEvent<'a> {
+    let Some(decision) = record.decision.get() else { return Vec::new() };
     let mut event = event_at_stage(record, decision, stage_results, stage);
     event.response_status = Some(status);
     audit.encode(decision, &event)
@@ -376,15 +361,17 @@ fn event_at_stage<'r>(
 ) -> MutexGuard<'r, Event> {
     let mut event = record.event.lock();
     event.stage = stage;
-    event.stage_timestamp = MicroTime(Timestamp::now());
-    event.annotations = stage_results.context.notes.annotations(decision.level >= Level::Request);
+    event.stage_timestamp = Timestamp::now();
+    let notes = stage_results.context.notes.annotations(decision.level >= Level::Request);
+    event.annotations = notes.into_iter().map(|(key, text)| (key.into(), text.into())).collect();
     if let Some(authorization) = stage_results.decision.get() {
         let allowed = if authorization.verdict == AuthorizationVerdict::Allow { "allow" } else { "forbid" };
-        event.annotations.insert("authorization.k8s.io/decision".to_owned(), allowed.to_owned());
-        event.annotations.insert("authorization.k8s.io/reason".to_owned(), authorization.reason.clone());
+        event.annotations.insert("authorization.k8s.io/decision".into(), allowed.into());
+        event.annotations.insert("authorization.k8s.io/reason".into(), authorization.reason.clone().into());
     }
     if let Some(body) = stage_results.body.get() {
-        event.complete_object_ref(body);
+        event.body_identity =
+            stage_results.body_identity.get_or_init(|| ObjectIdentity::from_json(body)).clone();
         if decision.level >= Level::Request {
             event.request_object = event::object(body, decision.omit_managed_fields);
         }

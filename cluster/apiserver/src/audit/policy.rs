@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use serde::Deserialize;
 use serde::de::IgnoredAny;
-use serde::{Deserialize, Serialize};
 
 use crate::request::RequestInfo;
 use api::User;
 
 /// Audit level: how much of a request is recorded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 pub(crate) enum Level {
     None,
     /// User, time, object, verb and response status.
@@ -32,13 +32,24 @@ impl Level {
 }
 
 /// Stage of a request at which an event is recorded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 pub(crate) enum Stage {
     RequestReceived,
     /// Response headers sent, for long-running requests such as watches.
     ResponseStarted,
     ResponseComplete,
     Panic,
+}
+
+impl Stage {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Stage::RequestReceived => "RequestReceived",
+            Stage::ResponseStarted => "ResponseStarted",
+            Stage::ResponseComplete => "ResponseComplete",
+            Stage::Panic => "Panic",
+        }
+    }
 }
 
 #[derive(Clone, Debug, Deserialize)]

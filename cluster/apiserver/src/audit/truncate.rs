@@ -33,8 +33,8 @@ impl Truncation {
             return Some(json.clone());
         }
         // Events below the level Request have no objects to remove.
-        let shorter = (event.level >= Level::Request).then(|| serde_json::to_vec(&event.truncated()).ok());
-        shorter.flatten().filter(|json| json.len() <= self.max_event_bytes).map(Bytes::from)
+        let shorter = (event.level >= Level::Request).then(|| event.truncated().to_json());
+        shorter.filter(|json| json.len() <= self.max_event_bytes).map(Bytes::from)
     }
 }
 
@@ -66,7 +66,7 @@ mod tests {
 
     fn event(level: Level, uri_bytes: usize) -> Event {
         let info = RequestInfo::parse(&Method::POST, "/api/v1/namespaces/a/configmaps", false, None);
-        let mut event = Event::new(level, "id", &"u".repeat(uri_bytes), &info, Timestamp::UNIX_EPOCH);
+        let mut event = Event::new(level, "id", "u".repeat(uri_bytes), info.into(), Timestamp::UNIX_EPOCH);
         event.request_object = event::object(format!("{:?}", "o".repeat(5000)).as_bytes(), false);
         event
     }
@@ -78,7 +78,7 @@ mod tests {
             [(Level::Request, 10, true), (Level::Request, 3000, false), (Level::Metadata, 10, false)]
         {
             let event = event(level, uri_bytes);
-            let json = Bytes::from(serde_json::to_vec(&event).unwrap());
+            let json = Bytes::from(event.to_json());
             let truncate_to_limit = limits.truncate_to_limit(&event, &json);
             assert_eq!(truncate_to_limit.is_some(), kept, "{level:?} {uri_bytes}");
             if let Some(truncate_to_limit) = truncate_to_limit {

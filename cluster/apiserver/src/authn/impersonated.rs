@@ -3,7 +3,7 @@
 use std::fmt;
 
 use api::Status;
-use http::HeaderMap;
+use http::{HeaderMap, HeaderName};
 use percent_encoding::percent_decode_str;
 
 use api::user::{AUTHENTICATED, UNAUTHENTICATED, User};
@@ -18,11 +18,14 @@ pub(super) const AUTHENTICATION: &str = "authentication.k8s.io";
 
 /// Removes the impersonation headers.
 pub(super) fn strip(headers: &mut HeaderMap) {
-    let named = |name: &&http::HeaderName| name.as_str().starts_with("impersonate-");
-    let names: Vec<http::HeaderName> = headers.keys().filter(named).cloned().collect();
+    let names: Vec<HeaderName> = headers.keys().filter(|name| is_for_impersonation(name)).cloned().collect();
     for name in names {
         headers.remove(name);
     }
+}
+
+fn is_for_impersonation(name: &HeaderName) -> bool {
+    name.as_str().starts_with("impersonate-")
 }
 
 /// One impersonated attribute of a user.
@@ -69,6 +72,9 @@ impl fmt::Display for ImpersonatedAttribute {
 
 /// Returns the impersonated attributes; none if the request has no impersonation headers.
 pub(super) fn impersonated_attributes(headers: &HeaderMap) -> Result<Vec<ImpersonatedAttribute>, Status> {
+    if !headers.keys().any(is_for_impersonation) {
+        return Ok(Vec::new());
+    }
     let text = |value: &http::HeaderValue| String::from_utf8_lossy(value.as_bytes()).into_owned();
     let first = |name: &str| headers.get(name).map(text).filter(|v| !v.is_empty());
     let mut requested = Vec::new();

@@ -39,7 +39,7 @@ use crate::request::{Request, RequestInfo};
 /// Second request stage: a request with an authenticated user. Only [`authenticate`] creates it.
 pub(crate) struct AuthenticatedRequest {
     request: Request,
-    user: User,
+    user: Arc<User>,
 }
 
 impl AuthenticatedRequest {
@@ -55,7 +55,7 @@ impl AuthenticatedRequest {
         &self.user
     }
 
-    pub(crate) fn into_parts(self) -> (Request, User) {
+    pub(crate) fn into_parts(self) -> (Request, Arc<User>) {
         (self.request, self.user)
     }
 }
@@ -68,7 +68,7 @@ pub(crate) async fn authenticate(
 ) -> Result<AuthenticatedRequest, Status> {
     let begun = Instant::now();
     let found = match request_header::take_user(&mut request) {
-        Ok(Some(user)) => Ok(user.authenticated()),
+        Ok(Some(user)) => Ok(Arc::new(user.authenticated())),
         Ok(None) => authenticate_credentials(authn, &request).await,
         Err(status) => Err(status),
     };
@@ -81,7 +81,7 @@ pub(crate) async fn authenticate(
     let user = found?;
     // The user and the impersonated user are set only here, once per request.
     _ = request.stage_results.user.set(user.clone());
-    let user = match impersonate::impersonated_user(authorizer, &request, &user).await? {
+    let user = match impersonate::impersonated_user(authorizer, &request, &user).await?.map(Arc::new) {
         Some(other) => {
             _ = request.stage_results.impersonated.set(other.clone());
             other
@@ -95,13 +95,17 @@ pub(crate) async fn authenticate(
     Ok(AuthenticatedRequest { request, user })
 }
 
-async fn authenticate_credentials(authn: &Arc<Authn>, request: &Request) -> Result<User, Status> {
+async fn authenticate_credentials(authn: &Arc<Authn>, request: &Request) -> Result<Arc<User>, Status> {
     if let Some(certificate) = &request.peer.shown {
         authn.metrics.client_certificate(certificate.remaining_validity());
     }
-    if let Some(user) = &request.peer.user {
-        return Ok(user.clone().authenticated());
+    match &request.peer.user {
+        Some(user) => Ok(user.clone()),
+        None => authenticate_without_certificate(authn, request).await.map(Arc::new),
     }
+}
+
+async fn authenticate_without_certificate(authn: &Arc<Authn>, request: &Request) -> Result<User, Status> {
     let token = match request_header::bearer_token(request) {
         Some(token) => Some(token.to_owned()),
         None => websocket::bearer_token(&request.headers).map_err(|why| {

@@ -31,7 +31,7 @@ use crate::request::Request;
 /// Third request stage: an authorized request. Only [`authorize`] creates it.
 pub(crate) struct AuthorizedRequest {
     pub request: Request,
-    pub user: User,
+    pub user: std::sync::Arc<User>,
     _seal: (),
 }
 

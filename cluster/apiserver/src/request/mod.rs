@@ -1,12 +1,14 @@
 //! An incoming request: parsed path and query, limited body.
 
 mod body;
+mod identity;
 mod info;
 mod negotiate;
 mod query;
 mod view;
 
 pub(crate) use body::RequestBody;
+pub(crate) use identity::ObjectIdentity;
 pub(crate) use info::RequestInfo;
 pub(crate) use negotiate::{MediaType, Negotiated, Representation, ResponseKind, ZPage};
 pub(crate) use query::{Query, VersionMatch};
@@ -31,8 +33,8 @@ const FORWARDED_FOR: &str = "x-forwarded-for";
 pub(crate) struct Peer {
     /// Remote address; `None` within this process.
     pub address: Option<SocketAddr>,
-    /// User of the client certificate, or of the in-process client.
-    pub user: Option<User>,
+    /// User of the client certificate, or of the in-process client, in the group `system:authenticated`.
+    pub user: Option<Arc<User>>,
     /// Common name of the client certificate if it was issued by the front-proxy CA.
     pub front_proxy: Option<String>,
     /// Client certificate.
@@ -70,9 +72,9 @@ pub(crate) struct Request {
 #[derive(Debug, Default)]
 pub(crate) struct StageResults {
     /// Authenticated user.
-    pub user: OnceLock<User>,
+    pub user: OnceLock<Arc<User>>,
     /// Impersonated user.
-    pub impersonated: OnceLock<User>,
+    pub impersonated: OnceLock<Arc<User>>,
     /// Authorization decision about the request itself.
     pub decision: OnceLock<Decision>,
     /// Headers of every response to this request.
@@ -85,6 +87,8 @@ pub(crate) struct StageResults {
     pub keeps_body: AtomicBool,
     /// The body as JSON, if it is kept.
     pub body: OnceLock<bytes::Bytes>,
+    /// Identity of the object in that body, if the verb has decoded it.
+    pub body_identity: OnceLock<ObjectIdentity>,
     /// State that the stages of a write share.
     pub context: RequestContext,
 }
@@ -147,6 +151,13 @@ impl Request {
         if self.stage_results.keeps_body.load(Ordering::Relaxed) {
             // The body is read only once.
             let _ = self.stage_results.body.set(body.clone());
+        }
+    }
+
+    /// Keeps the identity of the decoded object for the audit log, which then need not parse the body.
+    pub(crate) fn record_object(&self, object: &serde_json::Value) {
+        if self.stage_results.keeps_body.load(Ordering::Relaxed) {
+            self.stage_results.body_identity.get_or_init(|| ObjectIdentity::from_object(object));
         }
     }
 

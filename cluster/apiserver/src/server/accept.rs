@@ -18,6 +18,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::task::TaskTracker;
 
+use super::handle::boxed;
 use super::{Server, handle};
 use crate::reply;
 use crate::request::{Peer, RequestBody};
@@ -116,7 +117,7 @@ async fn serve_connection(
             let upgrade = parts.extensions.remove::<hyper::upgrade::OnUpgrade>();
             let is_head = parts.method == Method::HEAD;
             // Boxed, because the task of an HTTP/2 stream keeps the memory of this future as long as a watch lasts.
-            let reply = Box::pin(handle(server, parts, RequestBody::new(body), peer, upgrade)).await;
+            let reply = boxed(|| handle(server, parts, RequestBody::new(body), peer, upgrade)).await;
             Ok::<_, std::convert::Infallible>(if is_head { reply::without_body(reply) } else { reply })
         }
     });
@@ -156,7 +157,7 @@ fn peer_of(server: &Server, address: SocketAddr, trust: ClientTrust, chain: &[Ce
     let user = chain.first().and_then(user_of_certificate);
     let (user, front_proxy) = match server.services.cfg.pki.is_front_proxy(chain) {
         true => (None, Some(user.map(|u| u.name).unwrap_or_default())),
-        false => (user, None),
+        false => (user.map(|user| Arc::new(user.authenticated())), None),
     };
     Peer { address: Some(address), user, front_proxy, shown: trust.client_certificate(chain) }
 }

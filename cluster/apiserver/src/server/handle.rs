@@ -1,5 +1,6 @@
 //! Handles one request: authentication, priority and fairness, authorization, dispatch, audit.
 
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -24,7 +25,7 @@ const PANIC_MESSAGE: &str = "This request caused apiserver to panic. Look in the
 
 /// Returns an in-process client with this identity.
 pub(crate) fn service_for(server: &Arc<Server>, user: User) -> ApiService {
-    let server = server.clone();
+    let (server, user) = (server.clone(), Arc::new(user.authenticated()));
     ApiService(Arc::new(move |parts, body| {
         let (server, peer) = (
             server.clone(),
@@ -109,6 +110,12 @@ pub(crate) async fn handle(
     server.services.metrics.request(&labels, &outcome, reply)
 }
 
+/// Like [`Box::pin`], but allocates first. A future of several KiB is then created in place instead of being copied.
+#[inline]
+pub(super) fn boxed<F: Future>(create: impl FnOnce() -> F) -> Pin<Box<F>> {
+    Box::into_pin(Box::write(Box::new_uninit(), create()))
+}
+
 fn metric_labels(server: &Server, parts: &Parts, info: &Arc<RequestInfo>, query: &Query) -> RequestLabels {
     let served = server.services.served.get();
     let resource = served.registry.get(&info.group, &info.version, &info.resource);
@@ -168,7 +175,7 @@ async fn run_with_timeout(
         Status::timeout(format!("{} s", limit.as_secs_f32()))
     };
     // Boxed, because each future around it would copy its state.
-    let work = Box::pin(run_stages(server, audited, request, limit));
+    let work = boxed(|| run_stages(server, audited, request, limit));
     let steps =
         offload::run_request((&stage_results.context.load, &server.heavy), deadline, timeout_error, work);
     tokio::time::timeout(limit, steps).await.unwrap_or_else(|_| Err(timeout_error()))
@@ -194,9 +201,9 @@ async fn run_stages(
     let is_watch = permitted.request.info.verb == "watch";
     // Boxed, so that the verbs' state does not enlarge the futures around it.
     let reply = match permitted.request.info.view {
-        None => Box::pin(routes::dispatch(services, &server.aggregation, permitted)).await?,
+        None => boxed(|| routes::dispatch(services, &server.aggregation, permitted)).await?,
         Some(view) => {
-            let api = service_for(server, permitted.user.clone());
+            let api = service_for(server, User::clone(&permitted.user));
             // The requests of `api` need seats of their own.
             let _seat = seat.filter(|_| view != View::Why);
             return Box::pin(views::serve(services, view, permitted, api)).await;

@@ -6,6 +6,7 @@ mod delete_unreadable;
 mod get;
 mod list;
 mod list_body;
+mod ownership;
 mod page;
 mod patch;
 mod pod_identities;

@@ -25,6 +25,7 @@ impl<'c> SentObject<'c> {
     pub async fn read(call: &'c Call) -> Result<Self, Status> {
         let (body, content_type) = call.request.read_body().await?;
         let decoded = decode(&body, content_type, &call.resource, call.field_validation()?)?;
+        call.request.record_object(&decoded.object);
         let generates_name = registry::pipeline::generates_name(&decoded.object);
         let first = Mutex::new(Some(decoded.object));
         Ok(Self { call, body, content_type, first, generates_name, warnings: decoded.warnings })

@@ -15,8 +15,9 @@ use store::{PREFETCH_DISTANCE, WatchEnd};
 use tokio::time::{Instant, Sleep};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
+use super::ownership;
 use super::select::Selection;
-use super::watch_encode::{Encoder, Initial, error_event};
+use super::watch_encode::{Encoder, Initial, Part, error_event};
 use crate::authz::AuthorizedRequest;
 use crate::body::{ApiBody, BoxError};
 use crate::call::Call;
@@ -51,7 +52,8 @@ struct Start {
 }
 
 pub(crate) async fn watch(call: &Call) -> Result<Reply, Status> {
-    start_watch(call, false).await
+    let is_for_ownership = ownership::is_requested(&call.request);
+    start_watch(call, if is_for_ownership { Part::Ownership } else { Part::Negotiated }).await
 }
 
 /// Watches the identities of pods.
@@ -60,16 +62,19 @@ pub(crate) async fn watch_pod_identities(
     mut permitted: AuthorizedRequest,
 ) -> Result<Reply, Status> {
     super::pod_identities::redirect_to_pods(&mut permitted)?;
-    start_watch(&Call::new(services, permitted).await?, true).await
+    start_watch(&Call::new(services, permitted).await?, Part::PodIdentity).await
 }
 
-async fn start_watch(call: &Call, only_identities: bool) -> Result<Reply, Status> {
+async fn start_watch(call: &Call, part: Part) -> Result<Reply, Status> {
     call.services.store.check_contact()?;
     let selection = Selection::from_request(call)?;
     let query = &call.request.query;
-    let encoder = Encoder::new(call, only_identities)?;
+    let encoder = Encoder::new(call, part)?;
     let accept = encoder.accept;
-    let start = resolve_start(call, &selection).await?;
+    if part == Part::Ownership {
+        ownership::check_request(accept, &selection)?;
+    }
+    let start = resolve_start(call, &selection, part).await?;
     let request = WatchRequest {
         prefix: selection.prefix.clone(),
         from: start.from,
@@ -106,6 +111,7 @@ async fn start_watch(call: &Call, only_identities: bool) -> Result<Reply, Status
         bookmarks,
         sent: start.from,
         bookmark_revision: start.from,
+        last_event_revision: start.from,
         caught_up: false,
         listing_since: None,
         start,
@@ -146,7 +152,7 @@ fn timeout(query: &Query) -> Result<Duration, Status> {
 }
 
 /// Implements Kubernetes' combinations of resourceVersion, resourceVersionMatch and sendInitialEvents.
-async fn resolve_start(call: &Call, selection: &Selection) -> Result<Start, Status> {
+async fn resolve_start(call: &Call, selection: &Selection, part: Part) -> Result<Start, Status> {
     let query = &call.request.query;
     let version = query.resource_version()?;
     let version_match = query.version_match()?;
@@ -184,7 +190,10 @@ async fn resolve_start(call: &Call, selection: &Selection) -> Result<Start, Stat
     let view = call.view().await?;
     let objects =
         if wants_initial { selection.objects(&view, None).collect::<Result<_, _>>()? } else { Vec::new() };
-    let objects = initial_events(call, selection, objects).await?;
+    let objects = match part {
+        Part::Negotiated => initial_events(call, selection, objects).await?,
+        Part::PodIdentity | Part::Ownership => objects.into_iter().map(Initial::Stored).collect(),
+    };
     Ok(Start {
         from: view.revision(),
         initial: objects,
@@ -233,6 +242,8 @@ struct WatchState {
     sent: Revision,
     /// Revision of the last bookmark.
     bookmark_revision: Revision,
+    /// Revision of the last event that the client was sent.
+    last_event_revision: Revision,
     /// The first progress notice has arrived. Later ones arrive when a bookmark is due.
     caught_up: bool,
     /// Set while some initial events were sent, and more follow.
@@ -268,7 +279,10 @@ impl WatchState {
         while batch.is_empty() && !self.ended {
             let item = tokio::select! {
                 item = self.events.next() => item,
-                () = self.deadline.as_mut() => None,
+                () = self.deadline.as_mut() => {
+                    self.add_last_bookmark(&mut batch);
+                    None
+                }
                 () = self.stop.as_mut() => None,
                 () = self.definition_changed.as_mut() => {
                     self.send_available(&mut batch).await;
@@ -334,9 +348,11 @@ impl WatchState {
                 match line {
                     Ok(Some(line)) => {
                         self.count.inc();
+                        self.last_event_revision = event.revision;
                         batch.push(line);
                     }
-                    Ok(None) => {}
+                    // A long history may have only events that are filtered out.
+                    Ok(None) => tokio::task::coop::consume_budget().await,
                     Err(status) => {
                         batch.push(error_event(self.encoder.accept.media_type, &status));
                         self.ended = true;
@@ -351,6 +367,14 @@ impl WatchState {
             }
             // The client resumes from the last event that it received.
             Some(Err(WatchEnd::NoQuorum | WatchEnd::Shutdown)) | None => self.ended = true,
+        }
+    }
+
+    /// Lets the client resume after the events that were filtered out. The history may lose them before it reconnects.
+    fn add_last_bookmark(&self, batch: &mut Batch) {
+        let is_behind = self.sent > self.bookmark_revision.max(self.last_event_revision);
+        if self.bookmarks && is_behind && !self.events.is_within_revision() {
+            batch.push(self.encoder.bookmark(self.sent, false));
         }
     }
 

@@ -11,8 +11,8 @@ use bytes::{Bytes, BytesMut};
 use serde_json::{Value, json};
 use store::EventKind;
 
-use super::pod_identities;
 use super::select::Selection;
+use super::{ownership, pod_identities};
 use crate::call::Call;
 use crate::reply::not_encodable;
 use crate::request::{MediaType, Negotiated, Representation};
@@ -27,6 +27,15 @@ pub(super) enum Initial {
     Served(Value),
 }
 
+/// Part of each object that a watch sends.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Part {
+    /// The representation that the `Accept` header selects.
+    Negotiated,
+    PodIdentity,
+    Ownership,
+}
+
 /// Encodes events in the form that one watch requests.
 pub(super) struct Encoder {
     pub services: Arc<Services>,
@@ -35,19 +44,18 @@ pub(super) struct Encoder {
     pub include: IncludeObject,
     /// The next table is the first one, which includes the column definitions.
     pub with_columns: bool,
-    /// Pods are reduced to their identities.
-    pub only_identities: bool,
+    pub part: Part,
 }
 
 impl Encoder {
-    pub(super) fn new(call: &Call, only_identities: bool) -> Result<Self, Status> {
+    pub(super) fn new(call: &Call, part: Part) -> Result<Self, Status> {
         Ok(Encoder {
             services: call.services.clone(),
             resource: call.resource.clone(),
             accept: call.accept.for_watch()?,
             include: call.include_object()?,
             with_columns: true,
-            only_identities,
+            part,
         })
     }
 
@@ -58,8 +66,10 @@ impl Encoder {
         selection: &Selection,
         event: &Event,
     ) -> Result<Option<Bytes>, DecryptError> {
-        if self.only_identities {
-            return pod_identities::encode_event(event);
+        match self.part {
+            Part::PodIdentity => return pod_identities::encode_event(event),
+            Part::Ownership => return ownership::encode_event(event),
+            Part::Negotiated => {}
         }
         let previous = event.previous.as_ref();
         if selection.matches_all() {
@@ -106,8 +116,11 @@ impl Encoder {
     /// Encodes an object that existed when the watch started.
     pub(super) fn initial(&mut self, object: Initial) -> Result<Bytes, DecryptError> {
         Ok(match object {
-            Initial::Stored(pod) if self.only_identities => pod_identities::encode_initial(&pod)?,
-            Initial::Stored(object) => self.encode_stored("ADDED", &object.bytes()?),
+            Initial::Stored(object) => match self.part {
+                Part::PodIdentity => pod_identities::encode_initial(&object)?,
+                Part::Ownership => ownership::encode_initial(&object)?,
+                Part::Negotiated => self.encode_stored("ADDED", &object.bytes()?),
+            },
             Initial::Served(value) => self.encode_converted("ADDED", value),
         })
     }
@@ -120,7 +133,7 @@ impl Encoder {
     ) -> Result<Option<Bytes>, Status> {
         let previous = event.previous.as_ref();
         let oldest = previous.map_or(event.object.revision, |p| p.revision);
-        if self.resource.serves_stored(oldest) {
+        if self.part == Part::Ownership || self.resource.serves_stored(oldest) {
             return Ok(self.event(selection, event)?);
         }
         let deleted = event.kind == EventKind::Delete;

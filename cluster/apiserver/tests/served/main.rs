@@ -18,6 +18,7 @@ mod identity;
 mod invalid_input;
 mod monitoring;
 mod objects;
+mod ownership_watches;
 mod plugins;
 mod pod_identities;
 mod policies;

@@ -1,7 +1,8 @@
 //! Garbage collector: deletes objects whose owners were deleted, and completes foreground deletion and orphaning of
 //! owners with dependents.
 //!
-//! It watches the metadata of every resource, including custom ones.
+//! It watches every resource, including custom ones. The API server sends only changes of owners, finalizers and deletion:
+//! see [`client::follow_ownership`].
 
 mod graph;
 mod graph_updater;

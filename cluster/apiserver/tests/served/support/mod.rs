@@ -253,9 +253,18 @@ impl Client {
         self.request(Method::DELETE, path, &[], "").await
     }
 
-    /// Returns the events of a watch until `enough` returns true, for at most ten seconds.
-    pub async fn watch(&self, path: &str, mut enough: impl FnMut(&[Value]) -> bool) -> Vec<Value> {
-        let request = Request::get(path).body(Full::new(Bytes::new())).unwrap();
+    /// Returns the events of a watch until `enough` returns true, for at most a minute.
+    pub async fn watch(&self, path: &str, enough: impl FnMut(&[Value]) -> bool) -> Vec<Value> {
+        self.watch_request(Request::get(path), enough).await
+    }
+
+    /// Like [`Client::watch`], for a request with headers.
+    pub async fn watch_request(
+        &self,
+        request: http::request::Builder,
+        mut enough: impl FnMut(&[Value]) -> bool,
+    ) -> Vec<Value> {
+        let request = request.body(Full::new(Bytes::new())).unwrap();
         let mut body = self.send(request).await.into_body();
         let mut text = Vec::new();
         let mut events = Vec::new();

@@ -12,6 +12,7 @@ use kube::{
 };
 use std::{
     collections::HashMap,
+    hash::Hash,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -211,7 +212,7 @@ impl Writer {
         let written = join_all(batch.iter().map(|counted| self.write_event(counted))).await;
         for (counted, written) in batch.into_iter().zip(written) {
             match written {
-                Ok(written) => self.remember(counted.key, written),
+                Ok(written) => remember(&mut self.written, counted.key, written),
                 Err(error) => {
                     let event = &counted.event;
                     tracing::debug!(%error, reason = event.reason, object = ?event.object.name, "cannot write event");
@@ -241,16 +242,6 @@ impl Writer {
         let name: Arc<str> = object.metadata.name.as_deref().unwrap_or_default().into();
         api.create(&PostParams::default(), &object).await?;
         Ok(WrittenEvent { name, count: counted.count, last: counted.last })
-    }
-
-    fn remember(&mut self, key: EventKey, written: WrittenEvent) {
-        if self.written.len() >= WRITTEN_LIMIT {
-            // The older half is dropped at once, so that the next events need no scan.
-            let mut times: Vec<Timestamp> = self.written.values().map(|known| known.last).collect();
-            let median = *times.select_nth_unstable(WRITTEN_LIMIT / 2).1;
-            self.written.retain(|_, known| known.last > median);
-        }
-        self.written.insert(key, written);
     }
 
     fn new_event(&self, counted: &CountedEvent, namespace: &str) -> Event {
@@ -287,6 +278,22 @@ fn event_key(event: &PendingEvent) -> EventKey {
         reason: event.reason.clone(),
         message: event.message.clone(),
     }
+}
+
+/// Adds an event to the written ones. Before their map grows, those that are too old to be counted again are removed.
+fn remember<K: Hash + Eq>(written: &mut HashMap<K, WrittenEvent>, key: K, event: WrittenEvent) {
+    if written.len() == written.capacity() {
+        written.retain(|_, known| event.last.duration_since(known.last).as_secs() < COUNT_WINDOW_SECONDS);
+        // Room for as many again, so that the next events need no scan.
+        written.reserve(written.len());
+    }
+    if written.len() >= WRITTEN_LIMIT {
+        // The older half is dropped at once, for the same reason.
+        let mut times: Vec<Timestamp> = written.values().map(|known| known.last).collect();
+        let median = *times.select_nth_unstable(WRITTEN_LIMIT / 2).1;
+        written.retain(|_, known| known.last > median);
+    }
+    written.insert(key, event);
 }
 
 #[cfg(test)]
@@ -329,6 +336,19 @@ mod tests {
         sender.send(event("a", "Started", 1)).await.unwrap();
         collect_until_pause(&mut receiver, &mut events).await;
         assert_eq!((events.len(), begun.elapsed().as_millis()), (2, PAUSE.as_millis()));
+    }
+
+    #[test]
+    fn old_events_are_forgotten_and_recent_ones_kept() {
+        for (interval_ms, kept, max_len) in [(10_000, 60, 500), (1, WRITTEN_LIMIT / 2, WRITTEN_LIMIT)] {
+            let mut written = HashMap::new();
+            for n in 0..3 * WRITTEN_LIMIT {
+                let last = Timestamp::from_millisecond(n as i64 * interval_ms).unwrap();
+                remember(&mut written, n, WrittenEvent { name: "e".into(), count: 1, last });
+                assert!(written.contains_key(&n.saturating_sub(kept - 1)), "{interval_ms} {n}");
+                assert!(written.len() <= max_len, "{interval_ms} {n}: {}", written.len());
+            }
+        }
     }
 
     #[test]

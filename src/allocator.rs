@@ -11,10 +11,14 @@ use std::time::{Duration, Instant};
 
 use mimalloc::MiMalloc;
 
-/// Alignment of cached blocks, and the step between their sizes.
+/// Alignment of cached blocks, and the step between their sizes up to [`MAX_SMALL_SIZE`].
 const STEP: usize = 16;
-/// Number of sizes. The largest is 1 KiB.
-const CLASSES: usize = 64;
+const MAX_SMALL_SIZE: usize = 1 << 10;
+const SMALL_CLASSES: usize = MAX_SMALL_SIZE / STEP;
+/// Size of the largest cached blocks. The futures and buffers of a request are below it.
+const MAX_SIZE: usize = 8 << 10;
+/// Number of sizes. Above the small ones, they are those of mimalloc: four for each power of two.
+const CLASSES: usize = SMALL_CLASSES + 4 * (MAX_SIZE / MAX_SMALL_SIZE).ilog2() as usize;
 /// Maximum number of cached blocks of one size.
 const MAX_BLOCKS: u16 = 256;
 /// Maximum bytes of the cached blocks of one size: about 2 MB for each thread.
@@ -102,13 +106,27 @@ impl Drop for FreeLists {
 /// Returns `None` for blocks that are not cached.
 #[inline]
 fn class_of(layout: Layout) -> Option<usize> {
-    Some(layout.size().wrapping_sub(1) / STEP).filter(|class| *class < CLASSES && layout.align() <= STEP)
+    let last_byte = layout.size().wrapping_sub(1);
+    match last_byte {
+        _ if layout.align() > STEP => None,
+        ..MAX_SMALL_SIZE => Some(last_byte / STEP),
+        MAX_SMALL_SIZE..MAX_SIZE => {
+            let doublings = (last_byte / MAX_SMALL_SIZE).ilog2() as usize;
+            let quarters = (last_byte >> doublings) / (MAX_SMALL_SIZE / 4) - 4;
+            Some(SMALL_CLASSES + 4 * doublings + quarters)
+        }
+        _ => None,
+    }
 }
 
 #[inline]
 fn layout_of(class: usize) -> Layout {
+    let size = match class.checked_sub(SMALL_CLASSES) {
+        None => (class + 1) * STEP,
+        Some(large) => ((5 + large % 4) * (MAX_SMALL_SIZE / 4)) << (large / 4),
+    };
     // SAFETY: `STEP` is a power of two, and the size is small.
-    unsafe { Layout::from_size_align_unchecked((class + 1) * STEP, STEP) }
+    unsafe { Layout::from_size_align_unchecked(size, STEP) }
 }
 
 // SAFETY: all blocks come from mimalloc, those of a class always with its layout, and a block is in at most one list. While a
@@ -181,6 +199,14 @@ mod tests {
     }
 
     #[test]
+    fn each_size_has_the_smallest_class_that_fits() {
+        for size in 1..=MAX_SIZE + 1 {
+            let expected = (0..CLASSES).find(|class| layout_of(*class).size() >= size);
+            assert_eq!(class_of(Layout::from_size_align(size, 1).unwrap()), expected, "{size}");
+        }
+    }
+
+    #[test]
     fn an_idle_thread_empties_its_cache_once_in_an_interval() {
         let cached_after_release = || {
             drop(std::hint::black_box(Vec::<u8>::with_capacity(STEP)));
@@ -201,7 +227,7 @@ mod tests {
             safe fn mi_good_size(size: usize) -> usize;
             fn mi_usable_size(block: *const c_void) -> usize;
         }
-        for size in (STEP..=4096).step_by(STEP) {
+        for size in (STEP..=MAX_SIZE + STEP).step_by(STEP) {
             // More than the cache and one page of mimalloc have.
             let blocks: Vec<Vec<u128>> = (0..2000).map(|_| Vec::with_capacity(size / STEP)).collect();
             for block in blocks.iter().map(Vec::as_ptr) {
@@ -214,7 +240,7 @@ mod tests {
 
     #[test]
     fn blocks_keep_their_content_and_alignment_across_sizes_and_threads() {
-        let sizes = [1, 16, 17, 1024, 1025, 70_000];
+        let sizes = [1, 16, 17, 1024, 1025, 1280, 1281, MAX_SIZE, MAX_SIZE + 1, 70_000];
         for (align, old, new) in [1, 16, 64]
             .into_iter()
             .flat_map(|a| sizes.into_iter().flat_map(move |o| sizes.map(|n| (a, o, n))))
@@ -238,7 +264,7 @@ mod tests {
             FREE.with(|free| free.lengths[0].get())
         };
         assert_eq!(std::thread::spawn(free).join().unwrap(), MAX_BLOCKS);
-        drop(vec![vec![0_u8; CLASSES * STEP]; 100]);
-        assert_eq!(FREE.with(|free| free.lengths[CLASSES - 1].get()), 32);
+        drop(vec![vec![0_u8; MAX_SIZE]; 100]);
+        assert_eq!(FREE.with(|free| free.lengths[CLASSES - 1].get()), 4);
     }
 }

@@ -42,16 +42,25 @@ record() {
     sed -n -E 's/^  (.*;)?(.*), max count = ([0-9]+)$/\2 \3/p' "$work/summary" >"$work/functions"
 }
 
-# Notes the functions that ran clearly more often than for starting and stopping a cluster. They come first in the order
-# for the linker: the kernel maps 64 KiB around each function that runs, which should not be filled with startup code.
+# Notes the functions that ran clearly more often than for starting and stopping a cluster, and an empty line after them.
 note_repeated_functions() {
     awk 'NR == FNR { startup[$1] += $2; next }
-        (count[$1] += $2) > 1.25 * startup[$1] { print $1 }' "$work/startup" "$work/functions" >>"$work/repeated-functions"
+        (count[$1] += $2) > 1.25 * startup[$1] { print $1 }
+        END { print "" }' "$work/startup" "$work/functions" >>"$work/repeated-functions"
 }
 
-# Runs a cluster without load for $1 seconds.
+# Prints the order of functions for the linker. A page fault maps the 64 KiB around a function (fault-around), so functions
+# are grouped by the workloads in which they are hot. Startup code is last.
+order_functions() {
+    awk '$0 == "" { workload++; next }
+        !seen[$0, workload]++ { if (!($0 in weight)) first[$0] = NR; weight[$0] += 2 ^ (30 - workload) }
+        END { for (name in weight) printf "%.0f %d %s\n", weight[name], first[name], name }' "$work/repeated-functions" |
+        sort -k1,1nr -k2,2n | cut -d' ' -f3 | cat - "$work/all-functions" | awk '!seen[$0]++'
+}
+
+# Runs a cluster with $2 nodes without load for $1 seconds.
 idle_cluster() {
-    "$program" local up --data-dir "$work/cluster" --port 26443 --nodes 1 >/dev/null
+    "$program" local up --data-dir "$work/cluster" --port 26443 --nodes "$2" >/dev/null
     sleep "$1"
     "$program" local down --data-dir "$work/cluster" --purge >/dev/null
 }
@@ -62,11 +71,13 @@ benchmark() {
     cut -d' ' -f1 "$work/functions" >>"$work/all-functions"
 }
 
-record "$work/idle" idle_cluster 3
+record "$work/idle" idle_cluster 3 1
 mv "$work/functions" "$work/startup"
 # Long enough for the tasks that run once a minute.
-record "$work/idle" idle_cluster 70
-note_repeated_functions
+for nodes in 0 1; do
+    record "$work/idle" idle_cluster 70 $nodes
+    note_repeated_functions
+done
 
 # The work of every server comes next, then that of some servers, then nodes and gateways.
 benchmark api --seconds 6 get list update create create-one
@@ -81,7 +92,7 @@ benchmark node --services 1000 exec burst logs proxy
 benchmark gateway --seconds 2 --rounds 1
 
 "$profdata" merge --sparse --output "$work/counts.profdata" "$work"/*.part
-awk '!seen[$0]++' "$work/repeated-functions" "$work/all-functions" >"$work/function-order.txt"
+order_functions >"$work/function-order.txt"
 mkdir -p "$(dirname "$profile")"
 tar -czf "$profile" -C "$work" counts.profdata function-order.txt
 echo "Wrote $profile"

@@ -13,7 +13,7 @@ use crate::api::target::Target;
 use crate::control_plane::{AuditLevel, ControlPlane};
 use crate::measure::{anonymous, cpu_seconds, median, proportional, resident};
 
-pub const SERVERS: usize = 3;
+const SERVERS: usize = 3;
 /// Number of objects for which the target of memory is set.
 const MEMORY_OBJECTS: usize = 13_000;
 /// Time for the controllers to finish their start, and duration of the measurement of idle CPU time. The kernel reports that
@@ -21,14 +21,35 @@ const MEMORY_OBJECTS: usize = 13_000;
 const SETTLE_TIME: Duration = Duration::from_secs(15);
 const IDLE_TIME: Duration = Duration::from_secs(20);
 
+/// Programs of the two control planes.
 #[derive(clap::Args)]
-pub struct Args {
+pub struct Programs {
     /// Directory with etcd, kube-apiserver, kube-controller-manager and kube-scheduler.
     #[arg(long, value_name = "DIR")]
     kubernetes: PathBuf,
     /// Program under test [default: the one that cargo builds].
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
+}
+
+impl Programs {
+    /// Starts Trireme and Kubernetes, each with the namespace of the benchmarks.
+    pub async fn start(&self, audit: AuditLevel) -> Result<[ControlPlane; 2]> {
+        let planes = [
+            ControlPlane::start_with(self.program.clone(), SERVERS, Vec::new(), audit)?,
+            ControlPlane::start_kubernetes(&self.kubernetes, SERVERS, audit).await?,
+        ];
+        for plane in &planes {
+            make_namespace(&plane.target).await?;
+        }
+        Ok(planes)
+    }
+}
+
+#[derive(clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    programs: Programs,
     /// Number of paired measurements of each kind of request.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
     pairs: u16,
@@ -46,13 +67,7 @@ pub struct Args {
 }
 
 pub async fn run(args: Args) -> Result<()> {
-    let planes = [
-        ControlPlane::start_with(args.program.clone(), SERVERS, Vec::new(), args.audit)?,
-        ControlPlane::start_kubernetes(&args.kubernetes, SERVERS, args.audit).await?,
-    ];
-    for plane in &planes {
-        make_namespace(&plane.target).await?;
-    }
+    let planes = args.programs.start(args.audit).await?;
     println!("| request | measurement | Trireme | Kubernetes | ratio |\n|---|---|---|---|---|");
     compare_idle(&planes).await?;
     // Creates come last: the faster side gets more objects from them.

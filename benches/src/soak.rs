@@ -1,17 +1,15 @@
 //! Soak test: the memory of Trireme and of Kubernetes while both get the same requests for hours.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Result;
 
 use crate::api::loops::{self, Work};
-use crate::api::objects::make_namespace;
 use crate::api::operator;
 use crate::api::target::Target;
 use crate::control_plane::{AuditLevel, ControlPlane};
 use crate::measure::{anonymous, resident};
-use crate::pairs::{SERVERS, fill_for_memory};
+use crate::pairs::{Programs, fill_for_memory};
 
 /// Requests of each minute, and how often they are made.
 const ROUND: [(Work, usize); 4] =
@@ -20,22 +18,15 @@ const CLIENTS: usize = 64;
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// Directory with etcd, kube-apiserver, kube-controller-manager and kube-scheduler.
-    #[arg(long, value_name = "DIR")]
-    kubernetes: PathBuf,
-    /// Program under test [default: the one that cargo builds].
-    #[arg(long, value_name = "FILE")]
-    program: Option<PathBuf>,
+    #[command(flatten)]
+    programs: Programs,
     /// Duration in minutes.
     #[arg(long, default_value_t = 120)]
     minutes: u32,
 }
 
 pub async fn run(args: Args) -> Result<()> {
-    let planes = [
-        ControlPlane::start_with(args.program, SERVERS, Vec::new(), AuditLevel::Metadata)?,
-        ControlPlane::start_kubernetes(&args.kubernetes, SERVERS, AuditLevel::Metadata).await?,
-    ];
+    let planes = args.programs.start(AuditLevel::Metadata).await?;
     for plane in &planes {
         prepare(&plane.target).await?;
     }
@@ -62,7 +53,6 @@ pub async fn run(args: Args) -> Result<()> {
 }
 
 async fn prepare(target: &Target) -> Result<()> {
-    make_namespace(target).await?;
     operator::prepare(target).await?;
     loops::prepare(target, Work::Get).await?;
     loops::prepare(target, Work::List).await?;

@@ -131,8 +131,9 @@ fn check_tools(workstation: &Machine, machines: &[Machine]) {
 
 /// Gives a machine the leadership, and with it the virtual IP.
 fn lead(workstation: &Machine, machine: &Machine) {
+    // Repeated until the machine has the address: while the disk is busy, it can lose the election.
     machine.until(&format!(
-        "ip address | grep {VIRTUAL_IP}/32 || ! trireme admin member transfer-leadership {}",
+        "trireme admin member transfer-leadership {} && ip address | grep {VIRTUAL_IP}/32",
         machine.address
     ));
     workstation.until(&format!("ssh {VIRTUAL_IP} hostname | grep {}", machine.name));

@@ -363,12 +363,17 @@ impl MembershipManager {
             .map_err(|reason| MembershipError::Unsafe { reason })?;
         tracing::info!(to = next, "transferring leadership");
         let failed = |error: &dyn std::fmt::Display| MembershipError::Unknown { reason: error.to_string() };
+        let term = self.metrics().current_term;
         self.raft.trigger().transfer_leader(next).await.map_err(|error| failed(&error))?;
         let mut leadership = self.leadership.clone();
-        let changed = leadership.wait_for(|now| now.leader.is_some_and(|leader| leader != me));
+        let changed = leadership.wait_for(|now| now.term > term && now.leader.is_some());
         tokio::select! {
             biased;
             changed = tokio::time::timeout(self.timings.election_max * 2, changed) => match changed {
+                // A member that is slow to store its vote loses against the next candidate.
+                Ok(Ok(now)) if now.is_self || to.is_some_and(|to| now.leader != Some(to)) => {
+                    Err(failed(&format!("member {next} lost the election")))
+                }
                 Ok(Ok(_)) => Ok(()),
                 Ok(Err(_)) => Err(MembershipError::ShuttingDown),
                 Err(_) => Err(failed(&format!("member {next} did not become leader in time"))),

@@ -69,6 +69,28 @@ async fn a_leader_whose_disk_hangs_transfers_its_leadership() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_leadership_transfer_fails_if_another_member_wins() {
+    let cluster = with_gates(3).grown(3).await;
+    until("the third member wins", async || {
+        let leader = cluster.leader().await;
+        let (wanted, third) = ((leader + 1) % 3, (leader + 2) % 3);
+        // It cannot store its own vote.
+        cluster.gates[wanted].set_closed(true);
+        let result = cluster.store(leader).transfer_leadership_to(Some(wanted as u64 + 1)).await;
+        let winner = cluster.store(leader).status().leader;
+        cluster.gates[wanted].set_closed(false);
+        let Err(error) = result else {
+            // It has won an election of the round before.
+            assert_eq!(winner, Some(wanted as u64 + 1));
+            return None;
+        };
+        (winner == Some(third as u64 + 1) && error.to_string().contains("lost the election")).then_some(())
+    })
+    .await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn reads_do_not_wait_for_the_disks_of_followers() {
     for members in [3, 5] {
         let mut cluster = with_gates(members);

@@ -10,6 +10,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::authn::request_header;
 use api::User;
+use api::meta::OWNERSHIP_ONLY_HEADER;
 
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 const PROXY_CONNECTION: HeaderName = HeaderName::from_static("proxy-connection");
@@ -66,6 +67,7 @@ pub(super) fn outgoing(
         // `Content-Length` is set anew for the forwarded body.
         let dropped = HOP_BY_HOP.contains(name)
             || [HOST, AUTHORIZATION, CONTENT_LENGTH, EXPECT, FENCE].contains(name)
+            || name == OWNERSHIP_ONLY_HEADER
             || name.as_str().starts_with("impersonate-")
             || request_header::is_identity_header(name)
             || connection_headers.contains(name);
@@ -175,6 +177,7 @@ mod tests {
             ("Expect", "100-continue"),
             ("Upgrade", "h2c"),
             ("Host", "example.com"),
+            (OWNERSHIP_ONLY_HEADER, "true"),
             ("Accept", "application/json"),
         ]);
         let mut ada = User::new("ada", &["devs", "system:authenticated"]);

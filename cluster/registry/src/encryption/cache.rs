@@ -1,14 +1,18 @@
 //! Cache of decrypted objects, so that many readers of a revision decrypt it once.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use lru::LruCache;
 use parking_lot::Mutex;
 use store::Revision;
+use tokio::time::Instant;
 
 /// Limit of the cache in bytes. The least recently used entries are evicted first.
 const MAX_BYTES: usize = 4 << 20;
+/// Time without a use after which a new entry evicts an old one. Most are of revisions that nobody reads again.
+const MAX_IDLE: Duration = Duration::from_secs(60);
 /// Maximum size of a cached object in bytes; larger ones are decrypted each time.
 const MAX_ENTRY_BYTES: usize = 256 << 10;
 /// Memory overhead per entry in bytes.
@@ -19,8 +23,13 @@ type Key = (Arc<str>, Revision);
 pub(crate) struct Cache(Mutex<Inner>);
 
 struct Inner {
-    entries: LruCache<Key, Bytes>,
+    entries: LruCache<Key, Entry>,
     bytes: usize,
+}
+
+struct Entry {
+    bytes: Bytes,
+    last_used: Instant,
 }
 
 impl Default for Cache {
@@ -31,23 +40,29 @@ impl Default for Cache {
 
 impl Cache {
     pub(crate) fn get(&self, key: &Arc<str>, revision: Revision) -> Option<Bytes> {
-        self.0.lock().entries.get(&(key.clone(), revision)).cloned()
+        let mut inner = self.0.lock();
+        let entry = inner.entries.get_mut(&(key.clone(), revision))?;
+        entry.last_used = Instant::now();
+        Some(entry.bytes.clone())
     }
 
     pub(crate) fn put(&self, key: &Arc<str>, revision: Revision, bytes: Bytes) {
         if bytes.len() > MAX_ENTRY_BYTES {
             return;
         }
-        let cost = |key: &Key, bytes: &Bytes| key.0.len() + bytes.len() + ENTRY_OVERHEAD;
-        let key = (key.clone(), revision);
+        let cost = |key: &Key, entry: &Entry| key.0.len() + entry.bytes.len() + ENTRY_OVERHEAD;
+        let (key, now) = ((key.clone(), revision), Instant::now());
+        let entry = Entry { bytes, last_used: now };
         let inner = &mut *self.0.lock();
-        inner.bytes += cost(&key, &bytes);
-        if let Some((old_key, old)) = inner.entries.push(key, bytes) {
+        inner.bytes += cost(&key, &entry);
+        if let Some((old_key, old)) = inner.entries.push(key, entry) {
             inner.bytes -= cost(&old_key, &old);
         }
-        while inner.bytes > MAX_BYTES {
-            let Some((key, bytes)) = inner.entries.pop_lru() else { break };
-            inner.bytes -= cost(&key, &bytes);
+        while let Some((key, oldest)) = inner.entries.peek_lru()
+            && (inner.bytes > MAX_BYTES || now - oldest.last_used > MAX_IDLE)
+        {
+            inner.bytes -= cost(key, oldest);
+            inner.entries.pop_lru();
         }
     }
 }
@@ -71,6 +86,17 @@ mod tests {
         assert!(cache.0.lock().bytes <= MAX_BYTES);
         cache.put(&key(99), 7, Bytes::from(vec![0; MAX_ENTRY_BYTES + 1]));
         assert!(cache.get(&key(99), 7).is_none(), "too large");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn unused_entries_are_evicted_below_the_limit() {
+        let (cache, key) = (Cache::default(), Arc::from("/a"));
+        for revision in 1..=4 {
+            cache.put(&key, revision, Bytes::new());
+            assert!(cache.get(&key, 1).is_some(), "used all the time");
+            tokio::time::advance(MAX_IDLE * 2 / 3).await;
+        }
+        assert_eq!([2, 3].map(|revision| cache.get(&key, revision).is_some()), [false, true]);
     }
 
     #[test]

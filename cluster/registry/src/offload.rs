@@ -13,7 +13,6 @@ use std::task::Poll;
 use std::time::Instant;
 
 use api::{Status, deadline};
-use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::sync::Semaphore;
 use tokio_util::sync::PollSemaphore;
 
@@ -87,14 +86,9 @@ pub fn run<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
     run_blocking_if(bytes >= HEAVY_BYTES, work)
 }
 
-/// Runs work, outside of the worker threads if it is heavy. A single-threaded runtime has no other thread for it.
+/// Runs work, outside of the worker threads if it is heavy.
 pub fn run_blocking_if<T>(is_heavy: bool, work: impl FnOnce() -> T) -> T {
-    let has_workers =
-        || Handle::try_current().is_ok_and(|h| h.runtime_flavor() == RuntimeFlavor::MultiThread);
-    match is_heavy && has_workers() {
-        true => tokio::task::block_in_place(work),
-        false => work(),
-    }
+    if is_heavy { store::block_in_place(work) } else { work() }
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// Waits for the simulated duration of one operation.
 pub type SimulatedDelay = Arc<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
@@ -37,5 +38,13 @@ impl BlockingExecutor {
             }
         };
         result.map_err(io::Error::other)
+    }
+}
+
+/// Runs work on this thread, while another one takes over its tasks. A single-threaded runtime has no other thread for them.
+pub fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
+    match Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread) {
+        true => tokio::task::block_in_place(work),
+        false => work(),
     }
 }

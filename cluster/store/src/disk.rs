@@ -118,6 +118,10 @@ pub trait DiskFile: Send + Sync + 'static {
     /// # Errors
     /// I/O errors of the operating system; `UnexpectedEof` beyond the end.
     fn read_at(&self, buffer: &mut [u8], position: u64) -> io::Result<()>;
+    /// Like [`DiskFile::read_at`], but only from the page cache. Returns false if that fails for any reason.
+    fn read_cached_at(&self, _buffer: &mut [u8], _position: u64) -> bool {
+        false
+    }
     /// Writes all bytes at the position.
     ///
     /// # Errors
@@ -280,6 +284,11 @@ impl DiskFile for File {
 
     fn read_at(&self, buffer: &mut [u8], position: u64) -> io::Result<()> {
         self.read_exact_at(buffer, position)
+    }
+
+    fn read_cached_at(&self, buffer: &mut [u8], position: u64) -> bool {
+        let flags = rustix::io::ReadWriteFlags::NOWAIT;
+        rustix::io::preadv2(self, &mut [io::IoSliceMut::new(buffer)], position, flags) == Ok(buffer.len())
     }
 
     fn write_at(&self, bytes: &[u8], position: u64) -> io::Result<()> {

@@ -79,6 +79,13 @@ fn write_without(object: &[u8], omitted: &str, buffer: &mut BytesMut) {
     buffer.extend_from_slice(object.strip_prefix(omitted.as_bytes()).or(object.get(1..)).unwrap_or_default());
 }
 
+/// Prefetches a later one of these objects, before the first is read.
+fn prefetch(objects: &[Object]) {
+    if let Some(later) = objects.get(store::PREFETCH_DISTANCE) {
+        later.prefetch();
+    }
+}
+
 /// The part of a list that was not sent yet.
 pub(super) struct ListItems {
     head: Bytes,
@@ -108,6 +115,7 @@ impl ListItems {
             if index % ITEMS_PER_YIELD == ITEMS_PER_YIELD - 1 {
                 tokio::task::yield_now().await;
             }
+            prefetch(&self.objects.as_slice()[index..]);
             let bytes = object.bytes()?;
             let item = writer.item(&bytes).map_err(|e| reply::not_encodable(&e))?;
             total += item.len();
@@ -133,6 +141,7 @@ impl ListItems {
             buffer.extend_from_slice(&self.cached.split_to(fits));
         }
         while buffer.len() < enough {
+            prefetch(self.objects.as_slice());
             match (self.objects.next(), &mut self.writer) {
                 (Some(object), ItemEncoding::Protobuf(writer)) => {
                     buffer.extend_from_slice(writer.item(&object.bytes()?)?);

@@ -93,9 +93,9 @@ impl Opened {
     }
 }
 
-/// Returns whether a stored object is encrypted. In an unencrypted one the store has inserted the revision.
+/// Returns whether a stored object is encrypted, without reading its value. In an unencrypted one the store has inserted the revision.
 pub fn is_sealed(object: &store::Object) -> bool {
-    object.splice.is_none() && object.value.bytes().starts_with(&MAGIC)
+    object.splice.is_none() && MAGIC.starts_with(&object.value.prefix())
 }
 
 /// Returns the ID of the DEK in an encrypted value.

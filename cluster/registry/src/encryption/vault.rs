@@ -345,38 +345,38 @@ impl Vault {
 
     /// Returns an encrypted object's JSON at any revision.
     pub fn open_at(&self, object: &Object, revision: Revision) -> Result<Bytes, DecryptError> {
-        Ok(self.with(object, |dek| dek.open(&object.key, &object.value.bytes()))?.at(revision))
+        Ok(self.opened(object)?.at(revision))
     }
 
     /// Returns the JSON without a revision, which can be encrypted again.
     pub fn opened(&self, object: &Object) -> Result<Opened, DecryptError> {
-        self.with(object, |dek| dek.open(&object.key, &object.value.bytes()))
+        self.with(object, |dek, value| dek.open(&object.key, value))
     }
 
     /// Checks that the data key of an encrypted object can be used.
     pub fn check_key(&self, object: &Object) -> Result<(), DecryptError> {
-        self.dek_for(object, &self.keys.load()).map(|_| ())
+        self.dek_for(object, &object.value.bytes(), &self.keys.load()).map(|_| ())
     }
 
     pub fn open_pairs(&self, object: &Object) -> Result<SealedPairs, DecryptError> {
-        self.with(object, |dek| dek.open_pairs(&object.key, &object.value.bytes()))
+        self.with(object, |dek, value| dek.open_pairs(&object.key, value))
     }
 
     fn with<T>(
         &self,
         object: &Object,
-        open: impl Fn(&Dek) -> Result<T, Unspecified>,
+        open: impl Fn(&Dek, &[u8]) -> Result<T, Unspecified>,
     ) -> Result<T, DecryptError> {
-        let keys = self.keys.load();
-        let dek = self.dek_for(object, &keys)?;
-        let opened = open(dek);
+        let (value, keys) = (object.value.bytes(), self.keys.load());
+        let dek = self.dek_for(object, &value, &keys)?;
+        let opened = open(dek, &value);
         self.metrics.transformed(resource_name(&object.key), "from_storage", opened.is_ok());
         opened.map_err(|_| DecryptError::Damaged { key: object.key.to_string(), dek: dek.id.to_string() })
     }
 
-    fn dek_for<'k>(&self, object: &Object, keys: &'k Keys) -> Result<&'k Arc<Dek>, DecryptError> {
+    fn dek_for<'k>(&self, object: &Head, value: &[u8], keys: &'k Keys) -> Result<&'k Arc<Dek>, DecryptError> {
         let key = || object.key.to_string();
-        let id = dek_of(&object.value.bytes()).ok_or_else(|| DecryptError::UnknownFormat { key: key() })?;
+        let id = dek_of(value).ok_or_else(|| DecryptError::UnknownFormat { key: key() })?;
         keys.dek(id).map_err(|reason| DecryptError::KeyUnavailable {
             key: key(),
             dek: id.to_string(),

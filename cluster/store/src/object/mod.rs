@@ -89,17 +89,14 @@ impl Object {
     /// Returns a copy with another revision, also in its bytes, as delete events contain it.
     #[must_use]
     pub(crate) fn with_revision(&self, revision: Revision) -> Object {
-        let mut next = self.clone();
-        next.head.revision = revision;
-        if let Some(range) = self.splice {
-            let start = range.at as usize;
-            let end = start + range.len.get() as usize;
-            let old = next.value.bytes();
-            let (value, splice) = spliced(&old[..start], &old[end..], revision);
-            next.value = value;
-            next.splice = Some(splice);
-        }
-        next
+        let (value, splice) = self.value.with_bytes(|old| {
+            let Some(range) = self.splice else { return (old.into(), None) };
+            let (head, rest) = old.split_at(range.at as usize);
+            let (value, splice) = spliced(head, &rest[range.len.get() as usize..], revision);
+            (value, Some(splice))
+        });
+        let head = Head { revision, ..self.head.clone() };
+        Object { head, value, labels: self.labels.clone(), fields: self.fields.clone(), splice }
     }
 
     /// Returns the bytes that count for this object against [`crate::Limits::total_bytes`].

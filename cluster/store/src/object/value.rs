@@ -2,21 +2,25 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use triomphe::ThinArc;
 
+use crate::blocking::block_in_place;
 use crate::disk::DiskFile;
 
 /// Number of values that a scan prefetches before the one that it reads.
 pub const PREFETCH_DISTANCE: usize = 64;
 
-/// Bytes of one version of an object. They never change, but can move to a file while readers share the object.
+/// Bytes of one version of an object. They never change, but can move to a file and back while readers share the object.
 pub struct Value {
     location: Mutex<Location>,
     len: u32,
+    prefix: [u8; 3],
+    /// Number of uses since [`Value::take_uses`], up to the maximum of its type. Concurrent ones may count as one.
+    uses: AtomicU8,
 }
 
 enum Location {
@@ -74,12 +78,24 @@ impl Value {
         self.len == 0
     }
 
+    /// Returns the first bytes, filled up with zeros, without reading the value.
+    #[must_use]
+    pub fn prefix(&self) -> [u8; 3] {
+        self.prefix
+    }
+
     /// Returns the bytes; blocks if they must be read from the disk.
     ///
     /// Aborts the process if the disk fails or returns other bytes: this member no longer has all objects. The next start
     /// restores them from the snapshot and the log.
     #[must_use]
     pub fn bytes(&self) -> Bytes {
+        self.count_use();
+        self.peek()
+    }
+
+    /// Like [`Value::bytes`], but does not count as a use: for scans of all objects, such as snapshots.
+    pub(crate) fn peek(&self) -> Bytes {
         self.read().unwrap_or_else(|error| {
             tracing::error!(%error, "cannot read an object from the disk of the data directory: check that disk, then start the server again");
             std::process::abort()
@@ -89,10 +105,20 @@ impl Value {
     /// Like [`Value::bytes`], for a short use such as a copy: it saves the reference count of the bytes.
     /// The value is locked while `f` runs, so `f` must not read it.
     pub fn with_bytes<T>(&self, f: impl FnOnce(&[u8]) -> T) -> T {
+        self.count_use();
         if let Location::Memory(bytes) = &*self.location.lock() {
             return f(bytes.as_ref());
         }
-        f(&self.bytes())
+        f(&self.peek())
+    }
+
+    fn count_use(&self) {
+        self.uses.store(self.uses.load(Ordering::Relaxed).saturating_add(1), Ordering::Relaxed);
+    }
+
+    /// Returns how often the value was used since the last call. Its creation is one use.
+    pub(crate) fn take_uses(&self) -> u8 {
+        self.uses.swap(0, Ordering::Relaxed)
     }
 
     pub(crate) fn read(&self) -> io::Result<Bytes> {
@@ -100,8 +126,11 @@ impl Value {
             Location::Memory(bytes) => return Ok(Bytes::from_owner(bytes.clone())),
             Location::File(range) => range.clone(),
         };
-        let mut bytes = vec![0; self.len()];
-        range.file.file.read_at(&mut bytes, range.at.into())?;
+        let (mut bytes, file, at) = (vec![0; self.len()], &range.file.file, range.at.into());
+        if !file.read_cached_at(&mut bytes, at) {
+            // The other tasks of this thread, such as those of Raft, must not wait for the disk.
+            block_in_place(|| file.read_at(&mut bytes, at))?;
+        }
         if crc32fast::hash(&bytes) != range.checksum {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "checksum mismatch in a value file"));
         }
@@ -124,6 +153,11 @@ impl Value {
         true
     }
 
+    /// Returns whether the value is in memory, and no reader holds its bytes: only then does a move free them.
+    pub(crate) fn is_evictable(&self) -> bool {
+        matches!(&*self.location.lock(), Location::Memory(bytes) if ThinArc::strong_count(&bytes.0) == 1)
+    }
+
     /// Returns whether the value is in a file for which `condition` holds.
     pub(crate) fn is_in_file(&self, condition: impl FnOnce(&ValueFile) -> bool) -> bool {
         matches!(&*self.location.lock(), Location::File(range) if condition(&range.file))
@@ -132,13 +166,25 @@ impl Value {
     /// Frees the present location. The bytes, which have this CRC-32, must have been written to the new one.
     pub(crate) fn move_to(&self, file: &Arc<ValueFile>, at: u32, checksum: u32) {
         file.live_bytes.fetch_add(self.len.into(), Ordering::Relaxed);
-        let location = Location::File(FileRange { file: file.clone(), at, checksum });
+        self.set_location(Location::File(FileRange { file: file.clone(), at, checksum }));
+    }
+
+    /// Reads the bytes from their file, and keeps them in memory.
+    pub(crate) fn move_to_memory(&self) {
+        self.set_location(Location::in_memory(&self.peek()));
+    }
+
+    fn set_location(&self, location: Location) {
         let old = std::mem::replace(&mut *self.location.lock(), location);
         old.release(self.len);
     }
 }
 
 impl Location {
+    fn in_memory(bytes: &[u8]) -> Location {
+        Location::Memory(SharedBytes(ThinArc::from_header_and_slice((), bytes)))
+    }
+
     /// Counts a value of this length as garbage in its file.
     fn release(&self, len: u32) {
         if let Location::File(range) = self {
@@ -156,8 +202,8 @@ impl Drop for Value {
 impl From<&[u8]> for Value {
     fn from(bytes: &[u8]) -> Value {
         let len = u32::try_from(bytes.len()).expect("values are limited to megabytes");
-        let bytes = SharedBytes(ThinArc::from_header_and_slice((), bytes));
-        Value { location: Mutex::new(Location::Memory(bytes)), len }
+        let prefix = std::array::from_fn(|at| bytes.get(at).copied().unwrap_or(0));
+        Value { location: Mutex::new(Location::in_memory(bytes)), len, prefix, uses: 1.into() }
     }
 }
 
@@ -169,7 +215,7 @@ impl Clone for Value {
 
 impl PartialEq for Value {
     fn eq(&self, other: &Value) -> bool {
-        self.bytes() == other.bytes()
+        self.peek() == other.peek()
     }
 }
 

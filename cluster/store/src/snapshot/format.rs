@@ -100,7 +100,6 @@ impl<'a> ObjectRef<'a> {
     }
 
     fn to_object(&self) -> Arc<Object> {
-        let pairs = |p: &[(&str, &str)]| Pairs::new(p.iter().copied());
         let head = object::Head {
             key: Arc::from(self.key),
             revision: self.revision,
@@ -110,8 +109,8 @@ impl<'a> ObjectRef<'a> {
         Arc::new(Object {
             head,
             value: self.value.0.into(),
-            labels: pairs(&self.labels),
-            fields: pairs(&self.fields),
+            labels: Pairs::new(self.labels.iter().copied()),
+            fields: Pairs::with_interned_names(self.fields.iter().copied()),
             splice: self.splice.and_then(|(at, len)| Some(SpliceRange { at, len: len.try_into().ok()? })),
         })
     }
@@ -165,7 +164,7 @@ impl Writer<'_> {
 
     pub(super) fn put_object(&mut self, object: &Object) -> io::Result<()> {
         self.object_bytes += object.memory_bytes();
-        self.put(&Item::Object(ObjectRef::of(object, &object.value.bytes())))
+        self.put(&Item::Object(ObjectRef::of(object, &object.value.peek())))
     }
 
     pub(super) fn put_deleted(&mut self, key: &str) -> io::Result<()> {
@@ -181,7 +180,7 @@ impl Writer<'_> {
             if delete && sabotage::is(Sabotage::SnapshotWithoutDeletes) {
                 continue;
             }
-            let value = change.object.value.bytes();
+            let value = change.object.value.peek();
             let object = ObjectRef::of(&change.object, &value);
             self.put(&Item::Change(ChangeRef { at_ms: change.at_ms, delete, object }))?;
         }

@@ -243,11 +243,12 @@ impl State {
     /// Deletes expired objects. Every deletion has its own revision, so that a watcher can resume between any two
     /// of them.
     fn expire(&mut self, before_ms: u64, limit: u32) {
-        for _ in 0..limit {
-            let Some((at_ms, key)) = self.expiries.first().cloned() else { return };
-            if at_ms > before_ms {
-                return;
-            }
+        let due = self.expiries.iter().take_while(|(at_ms, _)| *at_ms <= before_ms);
+        let due: Vec<_> = due.take(limit as usize).cloned().collect();
+        due.iter()
+            .filter_map(|(_, key)| self.root.objects.get(key))
+            .for_each(|object| object.value.prefetch());
+        for (at_ms, key) in due {
             self.root.revision += 1;
             if self.delete(self.root.revision, &key).is_none() {
                 self.expiries.remove(&(at_ms, key));
@@ -384,20 +385,18 @@ fn object_of(
     Object {
         head,
         value,
-        labels: shared_pairs(&put.labels, old.map(|o| &o.labels)),
-        fields: shared_pairs(&put.fields, old.map(|o| &o.fields)),
+        labels: old
+            .and_then(|old| unchanged(&old.labels, &put.labels))
+            .unwrap_or_else(|| Pairs::new(put.labels.iter().copied())),
+        fields: old
+            .and_then(|old| unchanged(&old.fields, &put.fields))
+            .unwrap_or_else(|| Pairs::with_interned_names(put.fields.iter().copied())),
         splice,
     }
 }
 
-/// Returns the pairs of an object, shared with its previous version if they are equal.
-fn shared_pairs(pairs: &[(&str, &str)], old: Option<&Pairs>) -> Pairs {
-    match old {
-        Some(old)
-            if old.iter_bytes().eq(pairs.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()))) =>
-        {
-            old.clone()
-        }
-        _ => Pairs::new(pairs.iter().copied()),
-    }
+/// Returns the pairs of the previous version of an object if they equal the new ones, so that both share them.
+fn unchanged(old: &Pairs, new: &[(&str, &str)]) -> Option<Pairs> {
+    let new = new.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
+    old.iter_bytes().eq(new).then(|| old.clone())
 }

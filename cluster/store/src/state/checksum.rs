@@ -22,7 +22,7 @@ impl StateChecksum {
         let mut hasher = crc32fast::Hasher::new();
         for object in prefetched(&root.objects) {
             // With its length, so that two objects cannot exchange bytes.
-            for bytes in [object.key.as_bytes(), &object.value.bytes()] {
+            for bytes in [object.key.as_bytes(), &object.value.peek()] {
                 hasher.update(&(bytes.len() as u64).to_le_bytes());
                 hasher.update(bytes);
             }

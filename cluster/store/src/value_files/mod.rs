@@ -1,10 +1,12 @@
-//! Value files: keep the values of the history and of a large store out of memory.
+//! Value files: keep the values of the history, unused ones and those of a large store out of memory.
 //!
 //! Keys, labels and fields stay in memory. The files are temporary and have no names: the log and the snapshots alone make
 //! objects durable, and each start writes the files again. Members therefore decide independently which values they move.
 //!
-//! `writer.rs` appends values to the files and compacts them; `mover.rs` selects the values, after each change of the state.
+//! `writer.rs` appends values to the files and compacts them; `mover.rs` selects the values, after each change of the state,
+//! and `eviction.rs` finds the unused ones.
 
+mod eviction;
 mod mover;
 #[cfg(test)]
 mod tests;

@@ -1,13 +1,15 @@
 //! Selects the values that move to files.
 //!
 //! A value moves when it is written or replaced while the objects or the history exceed their limit. Those written before
-//! stay in memory, so the limits hold without a count of what has moved.
+//! stay in memory while they are used, so the limits hold without a count of what has moved.
 
 use std::path::Path;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
+use super::eviction::Eviction;
 use super::writer::{BATCH_BYTES, ValueFiles, ValueLimits};
 use crate::blocking::BlockingExecutor;
 use crate::config::Limits;
@@ -18,8 +20,8 @@ use crate::state::Root;
 
 /// Size of the selected values, in bytes, at which the state machine waits for the disk.
 const MAX_WAITING_BYTES: usize = 64 << 20;
-/// Longest time between two collections of garbage, in milliseconds of the log's clock.
-const COLLECTION_INTERVAL_MS: u64 = 1000;
+/// Longest time between two collections of garbage, and between two steps of the eviction, in milliseconds of the log's clock.
+const STEP_INTERVAL_MS: u64 = 1000;
 
 /// Follows the changes of one state.
 pub(crate) struct ValueMover {
@@ -28,6 +30,8 @@ pub(crate) struct ValueMover {
     revision: Revision,
     selected: Vec<Arc<Object>>,
     selected_bytes: usize,
+    /// Only the work in the background holds its lock for long.
+    eviction: Arc<Mutex<Eviction>>,
     /// Work on the files that runs in the background, and its start by the log's clock.
     running: Option<JoinHandle<()>>,
     started_ms: u64,
@@ -41,6 +45,7 @@ impl ValueMover {
             revision: 0,
             selected: Vec::new(),
             selected_bytes: 0,
+            eviction: Arc::default(),
             running: None,
             started_ms: 0,
         }
@@ -108,10 +113,10 @@ impl ValueMover {
 
     /// Moves the selected values in the background, if they are enough. Waits only if the disk is far behind.
     pub(crate) async fn move_selected(&mut self, root: &Root, blocking: &BlockingExecutor) {
-        let is_collection_due =
-            self.files.size.get() > 0 && root.clock_ms >= self.started_ms + COLLECTION_INTERVAL_MS;
+        let is_step_due = root.clock_ms >= self.started_ms + STEP_INTERVAL_MS
+            && (self.files.size.get() > 0 || self.eviction.try_lock().is_some_and(|scan| scan.is_due(root)));
         let is_busy = self.running.as_ref().is_some_and(|running| !running.is_finished());
-        let is_due = self.selected_bytes >= BATCH_BYTES || is_collection_due;
+        let is_due = self.selected_bytes >= BATCH_BYTES || is_step_due;
         if !is_due || is_busy && self.selected_bytes < MAX_WAITING_BYTES {
             return;
         }
@@ -120,9 +125,11 @@ impl ValueMover {
         // One step of the compaction for each batch, so that it keeps up with the writes.
         let steps = (self.selected_bytes / BATCH_BYTES).max(1);
         let (files, root, objects) = (self.files.clone(), root.clone(), self.take_selected());
+        let eviction = self.eviction.clone();
         let work = move || {
             files.write(&root, &objects);
             drop(objects);
+            eviction.lock().step(&files, &root);
             (0..steps).for_each(|_| files.collect_garbage(&root));
         };
         let blocking = blocking.clone();

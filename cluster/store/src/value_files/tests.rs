@@ -10,10 +10,11 @@ use prometheus::IntGauge;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
+use super::eviction::SCAN_INTERVAL;
 use super::*;
 use crate::blocking::BlockingExecutor;
 use crate::disk::{Disk, DiskFile, DiskSpace, HostDisk};
-use crate::object::{Object, Op, Put, Txn};
+use crate::object::{Object, Op, Put, Txn, Value, ValueFile};
 use crate::raft::{Body, Proposal, Ticket, TxnRef};
 use crate::snapshot;
 use crate::state::{HistoryLimits, Root, State};
@@ -65,6 +66,7 @@ struct Sim {
     size: IntGauge,
     rng: StdRng,
     seq: u64,
+    now_ms: u64,
     dir: tempfile::TempDir,
 }
 
@@ -74,17 +76,28 @@ impl Sim {
         let disk = Arc::new(SmallDisk(u64::MAX.into()));
         let mover = ValueMover::new(ValueFiles::new(disk.clone(), dir.path().into(), limits, size.clone()));
         let rng = StdRng::seed_from_u64(seed);
-        Sim { disk, state: State::default(), model: State::default(), mover, size, rng, seq: 0, dir }
+        Sim {
+            disk,
+            state: State::default(),
+            model: State::default(),
+            mover,
+            size,
+            rng,
+            seq: 0,
+            now_ms: 0,
+            dir,
+        }
     }
 
     /// Applies an operation 10 ms after the last one, and waits for the files.
     async fn apply(&mut self, op: Op) {
         self.seq += 1;
+        self.now_ms += 10;
         let txn = Txn { guards: Vec::new(), ops: vec![op] };
         let ticket = Ticket { member: 1, boot: 1, seq: self.seq, floor: self.seq };
         let proposal = Proposal { ticket, body: Body::Txn(TxnRef::of(&txn)) };
         for state in [&mut self.state, &mut self.model] {
-            state.apply(self.seq * 10, &proposal);
+            state.apply(self.now_ms, &proposal);
         }
         self.mover.select_from_changes(&self.state.root);
         self.state.trim_history(&HISTORY);
@@ -107,6 +120,15 @@ impl Sim {
                 key if is_delete => self.apply(Op::Delete { key: key.to_string() }).await,
                 key => self.put(key).await,
             }
+        }
+    }
+
+    /// Lets the time between two scans of the eviction pass, and then enough for the next one.
+    async fn scan(&mut self) {
+        tokio::time::advance(SCAN_INTERVAL).await;
+        for _ in 0..20 {
+            self.now_ms += 1000;
+            self.apply(Op::Put(Put { key: "lease".into(), ..Put::default() })).await;
         }
     }
 
@@ -154,6 +176,82 @@ async fn a_small_store_moves_only_its_history_and_removes_the_files_with_it() {
         sim.apply(Op::Put(Put { key: "lease".into(), ..Put::default() })).await;
     }
     assert_eq!(sim.size.get(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn unused_values_are_evicted_and_return_if_the_store_fits_into_memory() {
+    for (keys, objects_in_memory, uses, expected) in [
+        // The uses of a value before each scan, and true if it is in memory after that scan.
+        (1000, 64 * MIB, [0, 1, 0, 1, 2, 1], [true, true, false, false, true, true]),
+        (1000, 8 * MIB, [0, 1, 0, 1, 2, 9], [true, true, false, false, false, false]),
+        (100, 64 * MIB, [0; 6], [true; 6]),
+    ] {
+        let mut sim = Sim::new(0, ValueLimits { objects_in_memory, ..SMALL });
+        for key in 0..keys {
+            sim.put(key).await;
+        }
+        // One use, as after its creation: a scan may have started since.
+        let object = sim.state.root.objects["1"].clone();
+        object.value.with_bytes(|_| ());
+        for (uses, expected) in uses.into_iter().zip(expected) {
+            (0..uses).for_each(|_| drop(object.value.bytes()));
+            snapshot::write(&sim.state.root, &sim.state.sessions, &mut io::sink()).unwrap();
+            sim.scan().await;
+            assert_eq!(!object.value.is_in_file(|_| true), expected, "{keys} {objects_in_memory} {uses}");
+        }
+        assert_eq!(in_memory(&sim.state.root).0 <= object.value.len() as u64, keys == 1000);
+        sim.assert_equals_model(&sim.state.root);
+    }
+}
+
+/// A file that is not in the page cache, on a disk that responds when a task of the runtime has run.
+struct SlowFile;
+
+impl DiskFile for SlowFile {
+    fn read_at(&self, buffer: &mut [u8], _: u64) -> io::Result<()> {
+        let (sender, receiver) = std::sync::mpsc::channel();
+        tokio::spawn(async move { sender.send(()) });
+        buffer.copy_from_slice(b"value");
+        receiver.recv_timeout(Duration::from_secs(30)).map_err(io::Error::other)
+    }
+    fn len(&self) -> io::Result<u64> {
+        unreachable!()
+    }
+    fn write_at(&self, _: &[u8], _: u64) -> io::Result<()> {
+        unreachable!()
+    }
+    fn sync(&self) -> io::Result<()> {
+        unreachable!()
+    }
+    fn truncate(&self, _: u64) -> io::Result<()> {
+        unreachable!()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn other_tasks_run_while_a_value_is_read_from_the_disk() {
+    let value = Value::from(&b"value"[..]);
+    value.move_to(&ValueFile::new(Arc::new(SlowFile)), 0, crc32fast::hash(b"value"));
+    assert_eq!(tokio::spawn(async move { value.read() }).await.unwrap().unwrap(), "value");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_value_whose_bytes_a_reader_holds_is_not_evicted() {
+    let mut sim = Sim::new(0, ValueLimits { objects_in_memory: 64 * MIB, ..SMALL });
+    for key in 0..400 {
+        sim.put(key).await;
+    }
+    let held = sim.state.root.objects["1"].value.bytes();
+    sim.scan().await;
+    sim.scan().await;
+    assert_eq!(in_memory(&sim.state.root).0, held.len() as u64);
+}
+
+#[test]
+fn a_read_from_the_page_cache_is_complete_or_fails() {
+    let file = HostDisk.temporary(&std::env::temp_dir()).unwrap();
+    file.write_at(b"value", 0).unwrap();
+    assert!(!file.read_cached_at(&mut [0; 5], 1));
 }
 
 #[tokio::test]
@@ -205,9 +303,8 @@ async fn damaged_values_are_not_returned() {
     let mut sim = Sim::new(0, SMALL);
     sim.churn(1500, 500).await;
     let mut objects = sim.state.root.objects.values();
-    let overwrite = |file: &crate::object::ValueFile| {
-        file.file.write_at(&vec![b'x'; file.file.len().unwrap() as usize], 0).is_ok()
-    };
+    let overwrite =
+        |file: &ValueFile| file.file.write_at(&vec![b'x'; file.file.len().unwrap() as usize], 0).is_ok();
     let damaged = objects.find(|object| object.value.is_in_file(overwrite)).unwrap();
     assert_eq!(damaged.value.read().unwrap_err().to_string(), "checksum mismatch in a value file");
 }

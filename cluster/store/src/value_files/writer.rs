@@ -19,16 +19,16 @@ pub(super) const BATCH_BYTES: usize = 512 << 10;
 const FILE_DIVISOR: u64 = 64;
 const MIN_FILE_BYTES: u64 = 8 << 20;
 const MAX_FILE_BYTES: u64 = 1 << 30;
-/// Bytes written between two syncs of a large store. They keep the kernel from writing so much at once that the log has
-/// to wait. The files of a small one are not synced: at a high rate they are gone before the kernel writes them.
+/// Bytes of long-lived values that are written between two syncs. These keep the kernel from writing so much at once that the log
+/// has to wait. The history of a small store does not count: at a high rate its files are gone before the kernel writes them.
 const SYNC_INTERVAL_BYTES: u64 = 8 << 20;
 /// Free disk space, in bytes, that is always left to the log.
 const MIN_FREE_BYTES: u64 = 256 << 20;
 /// Values fit into memory, if they have to, up to this multiple of [`ValueLimits::objects_in_memory`].
 const FITTING_FACTOR: u64 = 3;
-/// Limits of one step of the compaction: objects that it examines, and bytes that it copies.
-const STEP_OBJECTS: usize = 4096;
-const STEP_BYTES: usize = 4 << 20;
+/// Limits of one step of the compaction or the eviction: objects that it examines, and bytes that it copies.
+pub(super) const STEP_OBJECTS: usize = 4096;
+pub(super) const STEP_BYTES: usize = 4 << 20;
 
 /// Sizes in bytes beyond which new values move to files: see [`crate::Limits`].
 #[derive(Debug, Clone, Copy)]
@@ -79,6 +79,8 @@ fn len(file: &ValueFile) -> u64 {
 struct Batch<'a> {
     objects: Vec<&'a Object>,
     bytes: Vec<u8>,
+    /// The values are not those of the history, or the store is large.
+    is_long_lived: bool,
 }
 
 impl ValueFiles {
@@ -93,10 +95,20 @@ impl ValueFiles {
 
     /// Moves the values of these objects of `root` out of memory. If the disk is too full or fails, they stay for now.
     pub(super) fn write(&self, root: &Root, objects: &[Arc<Object>]) {
+        self.write_batches(root, objects, self.is_large(root));
+    }
+
+    /// The same for current values that nobody uses.
+    pub(super) fn write_unused(&self, root: &Root, objects: &[Arc<Object>]) {
+        self.write_batches(root, objects, true);
+    }
+
+    fn write_batches(&self, root: &Root, objects: &[Arc<Object>], is_long_lived: bool) {
         let mut files = self.files.lock();
         let mut objects = objects.iter().peekable();
         while objects.peek().is_some() {
-            let mut batch = Batch { objects: Vec::new(), bytes: Vec::with_capacity(2 * BATCH_BYTES) };
+            let mut batch =
+                Batch { objects: Vec::new(), bytes: Vec::with_capacity(2 * BATCH_BYTES), is_long_lived };
             while batch.bytes.len() < BATCH_BYTES
                 && let Some(object) = objects.next()
             {
@@ -132,10 +144,10 @@ impl ValueFiles {
         let with_leftovers = files.has_leftovers && !files.has_failed;
         let cursor = files.cursor.take();
         let start = cursor.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        let mut batch = Batch::default();
+        let mut batch = Batch { is_long_lived: true, ..Batch::default() };
         for (number, (key, object)) in root.objects.range::<_, str>((start, Bound::Unbounded)).enumerate() {
             if object.value.is_in_file(is_sparse) {
-                batch.bytes.extend_from_slice(&object.value.bytes());
+                batch.bytes.extend_from_slice(&object.value.peek());
                 batch.objects.push(object);
             } else if with_leftovers && object.value.append_from_memory(&mut batch.bytes) {
                 batch.objects.push(object);
@@ -150,7 +162,7 @@ impl ValueFiles {
             self.append_or_log(files, root, &batch);
         } else if !batch.objects.is_empty() {
             // Also when space is short, as it frees more than it takes.
-            let copied = self.check_free(MIN_FREE_BYTES / 4).and_then(|()| self.append(files, root, &batch));
+            let copied = self.check_free(MIN_FREE_BYTES / 4).and_then(|()| self.append(files, &batch));
             copied.unwrap_or_else(|error| tracing::debug!(%error, "cannot compact the value files"));
         }
     }
@@ -159,7 +171,7 @@ impl ValueFiles {
         if batch.objects.is_empty() {
             return;
         }
-        let appended = self.check_space(root).and_then(|()| self.append(files, root, batch));
+        let appended = self.check_space(root).and_then(|()| self.append(files, batch));
         match (&appended, files.has_failed) {
             (Err(error), false) => {
                 tracing::warn!(dir = %self.dir.display(), %error, "cannot move objects to the disk: they stay in memory");
@@ -193,7 +205,7 @@ impl ValueFiles {
         }
     }
 
-    fn append(&self, files: &mut Files, root: &Root, batch: &Batch<'_>) -> io::Result<()> {
+    fn append(&self, files: &mut Files, batch: &Batch<'_>) -> io::Result<()> {
         // Put back only after a successful write.
         let file = match files.current.take() {
             Some(file) => file,
@@ -202,8 +214,10 @@ impl ValueFiles {
         let mut at = len(&file);
         let end = at + batch.bytes.len() as u64;
         let written = file.file.write_at(&batch.bytes, at).and_then(|()| {
-            files.unsynced_bytes += end - at;
-            if files.unsynced_bytes < SYNC_INTERVAL_BYTES || !self.is_large(root) {
+            if batch.is_long_lived {
+                files.unsynced_bytes += end - at;
+            }
+            if files.unsynced_bytes < SYNC_INTERVAL_BYTES {
                 return Ok(());
             }
             files.unsynced_bytes = 0;

@@ -20,3 +20,4 @@ pub mod invariants;
 pub mod live;
 mod ports;
 pub mod sim;
+mod termination;

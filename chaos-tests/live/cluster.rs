@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use parking_lot::Mutex;
+use rustix::process::Signal;
 use serde_json::Value;
 
 use super::connection::Credentials;
@@ -118,6 +119,15 @@ impl LiveCluster {
             0 => Ok(()),
             _ => Err(format!("signal {signal} to server-{server}: {}", std::io::Error::last_os_error())),
         }
+    }
+
+    /// Sends a signal to a server, and waits for its end: [`LiveCluster::up`] does not start one that is still stopping.
+    ///
+    /// # Errors
+    /// The server is not running, or does not end.
+    pub fn terminate(&self, server: u64, signal: Signal) -> Result<(), String> {
+        crate::termination::terminate(self.pid(server)?, signal)
+            .map_err(|error| format!("{signal:?} to server-{server}: {error}"))
     }
 
     /// Starts or stops dropping all packets from one server to another: a permanent neighbour entry sends them to an

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use rustix::process::Signal;
+
 use super::cluster::{LiveCluster, SERVERS};
 use super::plan::Fault;
 use super::stop::StopRequest;
@@ -43,14 +45,14 @@ pub fn inject(
 
 fn begin(cluster: &LiveCluster, fault: Fault, victim: u64) -> Result<(), String> {
     match fault {
-        Fault::Kill => cluster.signal(victim, libc::SIGKILL),
+        Fault::Kill => cluster.terminate(victim, Signal::KILL),
         Fault::Pause => cluster.signal(victim, libc::SIGSTOP),
-        Fault::Transfer => cluster.signal(victim, libc::SIGTERM),
+        Fault::Transfer => cluster.terminate(victim, Signal::TERM),
         Fault::Partition | Fault::Mute | Fault::Deaf => cut(cluster, fault, victim, true),
         Fault::DiskFull => cluster.fill_disk(victim, true),
         // In this order: a running server frees its ballast, and the filler would take that space too.
         Fault::FullRestart => {
-            cluster.signal(victim, libc::SIGKILL).and_then(|()| cluster.fill_disk(victim, true))
+            cluster.terminate(victim, Signal::KILL).and_then(|()| cluster.fill_disk(victim, true))
         }
         Fault::SlowDisk => Ok(()),
     }

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use rustix::process::Signal;
+
 use super::cluster::{LiveCluster, SERVERS};
 use super::run::wait_until_ready;
 use super::stop::StopRequest;
@@ -13,14 +15,14 @@ use super::summary::BEGINS;
 use super::workload::{ClusterEndpoints, WorkloadState};
 use crate::history::What;
 
-/// Time between the stop of a server and the start of the other program: its leadership is transferred meanwhile.
+/// Time between the stop of a server and the start of the other program.
 const DOWN: Duration = Duration::from_millis(500);
 
 /// Replacement of one server's program.
 struct Step<'a> {
     server: u64,
     program: &'a Path,
-    signal: libc::c_int,
+    signal: Signal,
 }
 
 /// Runs all steps. The cluster runs `previous` before.
@@ -39,7 +41,7 @@ pub fn replace_programs(
     for (round, program) in rounds {
         for server in 1..=SERVERS {
             // One of the servers is killed instead.
-            let signal = if server == 2 { libc::SIGKILL } else { libc::SIGTERM };
+            let signal = if server == 2 { Signal::KILL } else { Signal::TERM };
             let name = format!("{round}: server-{server}");
             shared.recorder.record(What::Fault { text: format!("{BEGINS}{name}") });
             shared.round.fetch_add(1, Ordering::Relaxed);
@@ -55,7 +57,7 @@ pub fn replace_programs(
 }
 
 fn replace(cluster: &LiveCluster, step: &Step<'_>, stop: &StopRequest) -> Result<(), String> {
-    cluster.signal(step.server, step.signal)?;
+    cluster.terminate(step.server, step.signal)?;
     stop.wait(DOWN);
     cluster.set_program(step.program);
     cluster.up()

@@ -4,8 +4,9 @@ use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 use std::time::Instant;
 
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use rustix::process::{PidfdFlags, pidfd_open};
+use rustix::process::Signal;
+
+use crate::termination::terminate;
 
 /// Running cluster. Stopped and removed when dropped, unless `TRIREME_KEEP` is set.
 pub struct Cluster {
@@ -103,13 +104,7 @@ impl Cluster {
 
     /// Kills the process of a server, node or the balancer with SIGKILL, and waits for its end.
     pub fn kill(&self, part: &str) {
-        let pid = rustix::process::Pid::from_raw(self.pid(part)).expect("a pid");
-        let process = pidfd_open(pid, PidfdFlags::empty()).expect("the process runs");
-        rustix::process::kill_process(pid, rustix::process::Signal::KILL).expect("the process runs");
-        // It holds its locks and ports until its last thread has ended.
-        let timeout = Timespec { tv_sec: 60, tv_nsec: 0 };
-        let ended = || poll(&mut [PollFd::new(&process, PollFlags::IN)], Some(&timeout));
-        assert_eq!(rustix::io::retry_on_intr(ended), Ok(1), "{part} does not end");
+        terminate(self.pid(part), Signal::KILL).unwrap_or_else(|error| panic!("cannot kill {part}: {error}"));
     }
 
     /// The server that leads the Raft group.

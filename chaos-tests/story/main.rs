@@ -33,6 +33,8 @@ mod scheduling;
 mod secrets;
 mod storage;
 mod survival;
+#[path = "../termination.rs"]
+mod termination;
 mod tools;
 mod verbs;
 mod why;

@@ -258,18 +258,21 @@ async fn oom_kills_are_reported() {
 async fn namespaces_are_shared_as_specified() {
     let f = Fixture::with_busybox("ns").await;
     let own = |kind: &str| std::fs::read_link(format!("/proc/self/ns/{kind}")).expect("ns");
+    let is_sleep = |line: &&str| line.ends_with("sleep 1000") && !line.contains("sh -c");
+    let sleeping = |ps: &str| ps.lines().filter(is_sleep).count();
     let mut spec = f.sandbox_spec("shared");
     spec.share_pid = true;
     spec.sysctls = [("kernel.shm_rmid_forced".to_owned(), "1".to_owned())].into();
     f.runtime().create_sandbox(spec).await.expect("sandbox");
     let first = f.start("shared", f.spec("a", "touch /dev/shm/mark; sleep 1000")).await;
     let second = f.start("shared", f.spec("b", "sleep 1000")).await;
+    // When a container has started, its shell has not executed anything yet.
+    wait_for_async(|| async { sleeping(&f.exec(&second, "ps").await.out) == 2 }).await;
     let seen = f.exec(&second, "ps; ls /dev/shm; cat /proc/sys/kernel/shm_rmid_forced").await.out;
     assert!(seen.contains("pause") || seen.contains("trireme"), "{seen}");
-    assert_eq!(seen.matches("sleep 1000").count(), 2, "{seen}");
     assert!(seen.contains("mark\n1\n"), "{seen}");
     f.runtime().stop_container(&first, libc::SIGTERM, Duration::ZERO).await.expect("stop");
-    assert_eq!(f.exec(&second, "ps").await.out.matches("sleep 1000").count(), 1);
+    assert_eq!(sleeping(&f.exec(&second, "ps").await.out), 1);
     let mut spec = f.sandbox_spec("host");
     (spec.host_network, spec.host_pid, spec.host_ipc) = (true, true, true);
     f.runtime().create_sandbox(spec).await.expect("sandbox");

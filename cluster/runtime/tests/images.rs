@@ -50,9 +50,27 @@ fn mirror(url: &str) -> Mirror {
     Mirror { url: url.to_owned(), rewrites: Vec::new() }
 }
 
-async fn open(registries: RegistryConfig, name: &str) -> (std::sync::Arc<Runtime>, tempfile::TempDir) {
-    let dir = tempfile::tempdir().expect("tempdir");
-    let cfg = RuntimeConfig { registries, ..config(dir.path(), &unique(name)) };
+/// Directory and cgroup of a runtime, which are removed when this is dropped.
+struct Root {
+    dir: tempfile::TempDir,
+    cgroup: String,
+}
+
+impl Root {
+    fn path(&self) -> &std::path::Path {
+        self.dir.path()
+    }
+}
+
+impl Drop for Root {
+    fn drop(&mut self) {
+        Runtime::purge(self.dir.path(), &self.cgroup).expect("purge");
+    }
+}
+
+async fn open(registries: RegistryConfig, name: &str) -> (std::sync::Arc<Runtime>, Root) {
+    let dir = Root { dir: tempfile::tempdir().expect("tempdir"), cgroup: unique(name) };
+    let cfg = RuntimeConfig { registries, ..config(dir.path(), &dir.cgroup) };
     (Runtime::open(cfg).await.expect("open"), dir)
 }
 

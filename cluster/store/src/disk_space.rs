@@ -27,6 +27,8 @@ pub(crate) struct DiskSpaceMonitor {
     ballast_bytes: u64,
     has_ballast: AtomicBool,
     is_low: AtomicBool,
+    /// Held while a snapshot is written.
+    snapshot: Mutex<()>,
     /// Disk space at the last check, if it was low.
     low_space: Mutex<Option<DiskSpace>>,
     /// Bytes admitted since the last check.
@@ -57,6 +59,7 @@ impl DiskSpaceMonitor {
             ballast_bytes,
             has_ballast: has_ballast.into(),
             is_low: false.into(),
+            snapshot: Mutex::default(),
             low_space: Mutex::default(),
             unchecked_bytes: 0.into(),
             state_bytes: 0.into(),
@@ -71,8 +74,26 @@ impl DiskSpaceMonitor {
         self.dir.join("ballast")
     }
 
-    /// Runs an action that needs disk space; if the disk is full, deletes the ballast and retries once.
+    /// Runs a write that the member cannot continue without. If the disk is full, retries after deleting the ballast,
+    /// and after a snapshot in progress has ended: that takes all free space before it fails.
     pub(crate) fn retry_if_full<T>(&self, mut action: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+        match self.retry_without_ballast(&mut action) {
+            Err(error) if is_full(&error) => {
+                let _no_snapshot = self.snapshot.lock();
+                action()
+            }
+            done => done,
+        }
+    }
+
+    /// Runs the writing of a snapshot, which must free the space that it took if it fails.
+    pub(crate) fn write_snapshot<T>(&self, action: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+        let _snapshot = self.snapshot.lock();
+        self.retry_without_ballast(action)
+    }
+
+    /// Runs an action; if the disk is full, deletes the ballast and retries once.
+    fn retry_without_ballast<T>(&self, mut action: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         match action() {
             Err(error) if is_full(&error) && self.delete_ballast() => action(),
             done => done,
@@ -88,8 +109,8 @@ impl DiskSpaceMonitor {
             dir = %self.dir.display(),
             "the disk is full: deleting the ballast file; until there is free space, only deletes and writes that do not grow the store are accepted"
         );
-        let removed = self.disk.remove(&self.ballast_path());
         self.set_low(true);
+        let removed = self.disk.remove(&self.ballast_path());
         self.compaction.notify_one();
         removed.is_ok()
     }
@@ -179,6 +200,33 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::disk::HostDisk;
+
+    #[test]
+    fn a_write_waits_for_the_space_that_a_failing_snapshot_has_taken() {
+        let metrics = Metrics::new(&prometheus::Registry::new()).expect("metrics");
+        let monitor = DiskSpaceMonitor::open(Arc::new(HostDisk), std::env::temp_dir(), 0, metrics);
+        let (is_taken, step) = (AtomicBool::new(false), std::sync::Barrier::new(2));
+        let full = || Err::<(), _>(io::Error::from(io::ErrorKind::StorageFull));
+        let snapshot = || {
+            is_taken.store(true, Ordering::SeqCst);
+            step.wait();
+            // Until the write has failed.
+            step.wait();
+            is_taken.store(false, Ordering::SeqCst);
+            full()
+        };
+        let write = || match is_taken.load(Ordering::SeqCst) {
+            true => full().inspect_err(|_| _ = step.wait()),
+            false => Ok(()),
+        };
+        std::thread::scope(|scope| {
+            scope.spawn(|| monitor.write_snapshot(snapshot).expect_err("no space"));
+            step.wait();
+            monitor.retry_if_full(write).expect("the snapshot has freed its space");
+        });
+        assert!(monitor.retry_if_full(full).is_err_and(|error| is_full(&error)));
+    }
 
     #[test]
     fn the_leader_and_a_quorum_must_have_disk_space() {

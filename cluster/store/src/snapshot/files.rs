@@ -241,7 +241,7 @@ impl SnapshotFiles {
         meta: &SnapshotMeta,
     ) -> io::Result<SnapshotFile> {
         let write = || self.write_temporary(|out| format::write(root, sessions, out));
-        self.install(meta, &self.disk_space.retry_if_full(write)?)
+        self.install(meta, &self.disk_space.write_snapshot(write)?)
     }
 
     pub(super) fn write_temporary(

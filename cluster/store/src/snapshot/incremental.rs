@@ -41,7 +41,7 @@ impl SnapshotFiles {
             let is_usable = revision == changed.since && !objects.reference.has_much_garbage(root.bytes);
             is_usable.then(|| (objects, changed.until_oldest_revision(root)))
         });
-        let temporary = self.disk_space.retry_if_full(|| {
+        let temporary = self.disk_space.write_snapshot(|| {
             let written = self.write_files(root, sessions, base.as_ref());
             if written.is_err() {
                 if let Some((objects, _)) = &base {

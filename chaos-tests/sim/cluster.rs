@@ -190,7 +190,7 @@ impl SimCluster {
             disk: member.disk.for_process(&self.world, process),
             network: self.net.for_process(process, &addr_of(process.member)),
             clock: Arc::new(clock),
-            blocking: BlockingExecutor::Simulated(delay),
+            blocking: BlockingExecutor::simulated(delay),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Deterministic simulator of a replicated store: a whole cluster in one thread, controlled by a seed.
 //!
 //! Time is tokio's paused clock, which jumps to the next timer when all tasks are idle. Network, disks and clocks are
-//! implementations of the store's own traits. Tasks replace the store's threads (`store::BlockingExecutor::Simulated`).
+//! implementations of the store's own traits. Tasks replace the store's threads (`store::BlockingExecutor::simulated`).
 //!
 //! | file | content |
 //! |---|---|

@@ -45,7 +45,6 @@ use crate::host::notify;
 use crate::host::process_record::ProcessRecord;
 use crate::release::RELEASE;
 use backup_options::BackupSettings;
-use disk::is_disk_fault;
 use leaders::lost_leaders;
 use member::{Member, STORE_DIR};
 
@@ -59,6 +58,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 pub fn run(settings: &Settings, ready: &CancellationToken) -> Result<()> {
     let control = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let stop = control.block_on(async { crate::signals::cancel_on_termination() })?;
+    let mut is_restart = false;
     loop {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .on_thread_park(crate::allocator::release_unused)
@@ -67,16 +67,13 @@ pub fn run(settings: &Settings, ready: &CancellationToken) -> Result<()> {
         let result = runtime.block_on(serve(settings, ready, &stop));
         // Ends all tasks of the failed server before it restarts.
         runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
-        match result {
-            Err(error) if is_disk_fault(&error) => {
-                let retry_s = DISK_RETRY.as_secs();
-                tracing::error!(
-                    "disk error: {error:#}. This server is stopped and retries every {retry_s} s: repair the disk or free \
-                     space"
-                );
-            }
-            done => return done,
-        }
+        let Err(error) = result else { return Ok(()) };
+        let Some((problem, advice)) = disk::reason_to_retry(&error, is_restart) else { return Err(error) };
+        let retry_s = DISK_RETRY.as_secs();
+        tracing::error!(
+            "disk error: {problem}. This server is stopped and retries every {retry_s} s: {advice}"
+        );
+        is_restart = true;
         let stopped = control.block_on(async { tokio::time::timeout(DISK_RETRY, stop.cancelled()).await });
         if stopped.is_ok() {
             return Ok(());

@@ -2,33 +2,56 @@
 //! simulated time.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use futures::future::BoxFuture;
 use tokio::runtime::{Handle, RuntimeFlavor};
 
+use crate::directory_lock::{DirectoryLock, LockGuard};
+
 /// Waits for the simulated duration of one operation.
 pub type SimulatedDelay = Arc<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
 
-/// Executor for blocking operations.
+/// Executor for blocking operations. The default one runs them on threads of the host.
 #[derive(Clone, Default)]
-pub enum BlockingExecutor {
-    /// Runs them on threads of the host.
-    #[default]
-    Threads,
-    /// Runs each as a task, in one step, after the simulated duration.
-    Simulated(SimulatedDelay),
+pub struct BlockingExecutor {
+    /// Set in the simulator.
+    pub(crate) delay: Option<SimulatedDelay>,
+    /// Lock of the data directory that the operations use, once it is locked.
+    lock: Option<Weak<DirectoryLock>>,
 }
 
 impl BlockingExecutor {
+    /// Returns an executor that runs each operation as a task, in one step, after the simulated duration.
+    pub fn simulated(delay: SimulatedDelay) -> BlockingExecutor {
+        BlockingExecutor { delay: Some(delay), lock: None }
+    }
+
+    /// Returns an executor whose operations keep a directory locked, and are refused once the store is stopped.
+    pub(crate) fn holding(&self, lock: &Arc<DirectoryLock>) -> BlockingExecutor {
+        BlockingExecutor { delay: self.delay.clone(), lock: Some(Arc::downgrade(lock)) }
+    }
+
+    /// Keeps the directory locked for disk operations that do not use [`BlockingExecutor::run`].
+    pub(crate) fn guard(&self) -> io::Result<Option<Arc<LockGuard>>> {
+        let Some(lock) = &self.lock else { return Ok(None) };
+        let guard = lock.upgrade().and_then(|lock| lock.share());
+        guard.map(Some).ok_or_else(|| io::Error::other("the store is stopped"))
+    }
+
     /// Executes the operation; it completes even if the caller is cancelled.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         operation: impl FnOnce() -> T + Send + 'static,
     ) -> io::Result<T> {
-        let result = match self {
-            BlockingExecutor::Threads => tokio::task::spawn_blocking(operation).await,
-            BlockingExecutor::Simulated(delay) => {
+        let guard = self.guard()?;
+        let operation = move || {
+            let _guard = guard;
+            operation()
+        };
+        let result = match &self.delay {
+            None => tokio::task::spawn_blocking(operation).await,
+            Some(delay) => {
                 let delay = delay();
                 let delayed = async move {
                     delay.await;

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
-use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -15,6 +14,7 @@ use crate::blocking::BlockingExecutor;
 use crate::clock::Clock;
 use crate::config::{StoreConfig, Timings};
 use crate::consensus::Raft;
+use crate::directory_lock::DirectoryLock;
 use crate::disk::{Disk, Layout};
 use crate::disk_space::DiskSpaceMonitor;
 use crate::error::UnknownReason;
@@ -58,7 +58,7 @@ pub(crate) struct Core {
     /// Number of starts of the data directory.
     pub boot: u64,
     /// Lock of the data directory.
-    pub lock: Box<dyn Send + Sync>,
+    pub lock: Arc<DirectoryLock>,
 }
 
 /// Components of an open store that its public interface uses.
@@ -85,7 +85,7 @@ pub(crate) struct Components {
     pub cancel: CancellationToken,
     pub tasks: TaskTracker,
     /// Lock of the data directory, held while it is in use.
-    pub lock: Mutex<Option<Box<dyn Send + Sync>>>,
+    pub lock: Arc<DirectoryLock>,
     /// Notified when writes are refused for lack of space.
     pub space_needed: Arc<Notify>,
 }
@@ -125,7 +125,7 @@ pub(crate) fn start(
         stop,
         cancel,
         tasks: TaskTracker::new(),
-        lock: Mutex::new(Some(core.lock)),
+        lock: core.lock,
         space_needed: Arc::default(),
     });
     components.start_heartbeats(server.raft_timer.clone(), timer);
@@ -256,6 +256,26 @@ struct LeadershipSenders {
 }
 
 impl Components {
+    /// Ends Raft and all tasks, and closes the log. The directory stays locked.
+    pub(crate) async fn close(&self) {
+        if self.lock.share().is_none() {
+            return;
+        }
+        self.stop.send_replace(Some(UnknownReason::Stopped));
+        self.cancel.cancel();
+        self.hub.close();
+        if let Err(error) = self.raft.shutdown().await {
+            tracing::error!(%error, "the Raft task panicked");
+        }
+        self.tasks.close();
+        self.tasks.wait().await;
+        let wal = self.wal.clone();
+        if let Err(error) = self.blocking.run(move || wal.close()).await {
+            tracing::error!(%error, "cannot close the log");
+        }
+        self.wal.ended().await;
+    }
+
     /// Runs a task until the store is cancelled.
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let cancel = self.cancel.child_token();

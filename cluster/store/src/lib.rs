@@ -80,6 +80,7 @@
 //! # Files, in layers: each imports only those above it
 //! | file | content |
 //! |---|---|
+//! | `directory_lock.rs` | the lock of the data directory |
 //! | `blocking.rs`, `disk.rs` | blocking operations on threads or in simulated time; the disk behind a trait |
 //! | `member.rs`, `object/`, `error.rs` | members; objects and transactions; errors |
 //! | `memory.rs`, `config.rs` | memory limit for objects; configuration and limits |
@@ -113,6 +114,7 @@ mod codec;
 mod components;
 mod config;
 mod consensus;
+mod directory_lock;
 mod disk;
 mod disk_space;
 mod error;

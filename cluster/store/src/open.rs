@@ -11,6 +11,7 @@ use crate::clock::{Clock, log_clock};
 use crate::components::{self, Components, Core};
 use crate::config::{Limits, StoreConfig};
 use crate::consensus::{Raft, raft_config};
+use crate::directory_lock::DirectoryLock;
 use crate::disk::{Disk, Layout, OUTDATED};
 use crate::disk_space::DiskSpaceMonitor;
 use crate::error::OpenError;
@@ -93,7 +94,7 @@ async fn start_raft(
     metrics: Arc<Metrics>,
     env: &Environment,
 ) -> Result<Core, OpenError> {
-    let blocking = env.blocking.clone();
+    let blocking = env.blocking.holding(&files.lock);
     let Files { lock, disk_space, member, snapshots, state, values, wal, .. } = files;
     let boot = member.boot;
     let pending = Arc::new(PendingProposals::default());
@@ -166,7 +167,7 @@ fn check(cfg: &StoreConfig) -> Result<(), OpenError> {
 
 /// Contents of the data directory.
 struct Files {
-    lock: Box<dyn Send + Sync>,
+    lock: Arc<DirectoryLock>,
     disk_space: Arc<DiskSpaceMonitor>,
     member: MemberFile,
     known_peers: KnownPeers,
@@ -191,7 +192,7 @@ fn open_files(cfg: &StoreConfig, env: &Environment, metrics: Arc<Metrics>) -> Re
     disk.create_dir(&layout.root).map_err(OpenError::io("create", &layout.root))?;
     let path = layout.lock();
     let lock = disk.lock(&path).map_err(OpenError::io("lock", &path))?;
-    let lock = lock.ok_or(OpenError::Locked { path })?;
+    let lock = DirectoryLock::new(lock.ok_or(OpenError::Locked { path })?);
     let names = disk.list(&layout.root).map_err(OpenError::io("list", &layout.root))?;
     if names.iter().any(|name| *name == OUTDATED) {
         return Err(OpenError::Outdated { path: layout.root });
@@ -223,7 +224,7 @@ fn open_files(cfg: &StoreConfig, env: &Environment, metrics: Arc<Metrics>) -> Re
         cache_bytes: LOG_CACHE_BYTES,
         snapshot_bytes: cfg.limits.snapshot_bytes,
         metrics,
-        blocking: env.blocking.clone(),
+        blocking: env.blocking.holding(&lock),
         disk_space: disk_space.clone(),
     };
     let wal = Wal::open(config, state.root.applied)?;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -32,6 +33,9 @@ use crate::validation::{check_txn, encoded_size, growth_of, is_vital};
 use crate::version::Version;
 use crate::view::{Consistency, View};
 use crate::watch::{WatchRequest, WatchStream};
+
+/// Time for which a shutdown waits for disk operations in progress.
+const UNLOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Handle of one replica of the store. Clones refer to the same replica.
 ///
@@ -95,7 +99,7 @@ impl Store {
                 disk: Arc::new(HostDisk),
                 network: Arc::new(network),
                 clock: host_clock(),
-                blocking: BlockingExecutor::Threads,
+                blocking: BlockingExecutor::default(),
             };
             Store::open_in(cfg, env).await
         })
@@ -449,7 +453,8 @@ impl Store {
         self.inner.membership.quorum_stopped().await;
     }
 
-    /// Transfers leadership, leaves the consensus and closes the files. Watches end with `Shutdown`.
+    /// Transfers leadership, leaves the consensus and closes the files. Watches end with `Shutdown`. A long disk
+    /// operation, such as a large snapshot, keeps the directory locked until it or the process ends.
     pub fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.announce_stop().await;
@@ -458,7 +463,10 @@ impl Store {
             {
                 tracing::info!(%error, "stopping without transferring leadership");
             }
-            self.stop().await;
+            self.inner.close().await;
+            if tokio::time::timeout(UNLOCK_TIMEOUT, self.inner.lock.release()).await.is_err() {
+                tracing::info!("stopping during a disk operation");
+            }
         })
     }
 
@@ -466,25 +474,8 @@ impl Store {
     #[doc(hidden)]
     pub fn kill(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            self.stop().await;
+            self.inner.close().await;
+            self.inner.lock.release().await;
         })
-    }
-
-    async fn stop(&self) {
-        let inner = &self.inner;
-        inner.stop.send_replace(Some(UnknownReason::Stopped));
-        inner.cancel.cancel();
-        inner.hub.close();
-        if let Err(error) = inner.raft.shutdown().await {
-            tracing::error!(%error, "the Raft task panicked");
-        }
-        inner.tasks.close();
-        inner.tasks.wait().await;
-        let wal = inner.wal.clone();
-        if let Err(error) = inner.blocking.run(move || wal.close()).await {
-            tracing::error!(%error, "cannot close the log");
-        }
-        inner.wal.ended().await;
-        inner.lock.lock().take();
     }
 }

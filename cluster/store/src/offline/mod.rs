@@ -256,7 +256,7 @@ fn wal_config(disk: Arc<dyn Disk>, layout: &Layout, member: MemberId) -> Result<
         cache_bytes: 0,
         snapshot_bytes: u64::MAX,
         metrics,
-        blocking: BlockingExecutor::Threads,
+        blocking: BlockingExecutor::default(),
     })
 }
 

@@ -76,6 +76,7 @@ impl SnapshotReceiver {
             // The semaphore is never closed; after the timeout this connection takes over.
             drop(tokio::time::timeout(PREVIOUS_WRITER_TIMEOUT, previous.busy.acquire()).await);
         }
+        let _guard = self.blocking.guard()?;
         let mut partial = self.partial.lock();
         let snapshot = match partial.take() {
             Some(same) if same.identity == identity => same,
@@ -154,6 +155,7 @@ impl SnapshotTransfer {
         self.check_writer()?;
         self.receiver.partial.lock().take_if(|partial| Arc::ptr_eq(partial, &self.snapshot));
         if verified.is_err() {
+            let _guard = self.receiver.blocking.guard()?;
             self.receiver.files.discard(&file)?;
         }
         verified.map(|()| file)

@@ -102,7 +102,7 @@ impl Sim {
         self.mover.select_from_changes(&self.state.root);
         self.state.trim_history(&HISTORY);
         self.model.trim_history(&HISTORY);
-        self.mover.move_selected(&self.state.root, &BlockingExecutor::Threads).await;
+        self.mover.move_selected(&self.state.root, &BlockingExecutor::default()).await;
         self.mover.finish().await;
     }
 

@@ -24,7 +24,7 @@ fn config(dir: &Path, disk: Arc<dyn Disk>) -> WalConfig {
         cache_bytes: 1 << 20,
         snapshot_bytes: u64::MAX,
         metrics,
-        blocking: BlockingExecutor::Threads,
+        blocking: BlockingExecutor::default(),
     }
 }
 

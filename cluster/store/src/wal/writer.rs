@@ -14,7 +14,8 @@ use super::WalConfig;
 use super::index::Index;
 use super::job::{Completion, Job};
 use super::spares::Spares;
-use crate::blocking::{BlockingExecutor, SimulatedDelay};
+use crate::blocking::SimulatedDelay;
+use crate::directory_lock::LockGuard;
 use crate::disk::DiskFile;
 use crate::error::OpenError;
 use crate::sabotage::{self, Sabotage};
@@ -65,6 +66,7 @@ impl Writer {
             return Err(OpenError::Damaged { path, offset: 0, problem: "no segment".to_owned() });
         };
         let blocking = config.blocking.clone();
+        let guard = blocking.guard().map_err(OpenError::io("lock", &path))?;
         let (failed, synced) = (None, (0, 0));
         let spares = Spares::new(config.clone());
         let (submitted, completed) = (AtomicU64::new(0), Arc::new(AtomicU64::new(0)));
@@ -80,13 +82,14 @@ impl Writer {
             end: 0,
             preallocated_end: 0,
             spares,
+            _guard: guard,
         };
-        let thread = match blocking {
-            BlockingExecutor::Simulated(delay) => {
+        let thread = match blocking.delay {
+            Some(delay) => {
                 drop(tokio::spawn(thread.run_simulated(queue, delay)));
                 None
             }
-            BlockingExecutor::Threads => {
+            None => {
                 let builder = std::thread::Builder::new().name("store-log".to_owned());
                 let thread = builder.spawn(move || thread.run(queue));
                 Some(thread.map_err(|source| OpenError::Io {
@@ -152,6 +155,8 @@ struct WriterThread {
     end: u64,
     preallocated_end: u64,
     spares: Spares,
+    /// A writer that waits for the disk can outlast a store that is dropped.
+    _guard: Option<Arc<LockGuard>>,
 }
 
 /// Jobs that share one sync.

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::common::disk::Quota;
+use crate::common::disk::{Gate, Quota};
 use crate::common::net::MemNet;
 use crate::common::{Cluster, apply, create, delete, linearizable, noise, put, until, write};
-use store::{Consistency, Rejection, UnknownReason, WatchEnd, WatchRequest, WriteError};
+use store::{Consistency, OpenError, Rejection, Store, UnknownReason, WatchEnd, WatchRequest, WriteError};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_disk_fails_stops_and_reports_the_reason() {
@@ -87,6 +87,31 @@ async fn a_leadership_transfer_fails_if_another_member_wins() {
         (winner == Some(third as u64 + 1) && error.to_string().contains("lost the election")).then_some(())
     })
     .await;
+    cluster.shutdown().await;
+}
+
+/// The snapshot's thread still renames and removes files, which must not be those of the directory's next user.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_directory_stays_locked_until_a_snapshot_is_written() {
+    let mut cluster = Cluster::empty();
+    cluster.net = Some(MemNet::new());
+    cluster.limits.snapshot_bytes = 64 << 10;
+    let gate = Arc::new(Gate::for_directory(cluster.data_dir(0).join("snapshots")));
+    cluster.gates = vec![gate.clone()];
+    let mut cluster = cluster.grown(1).await;
+    let closed = gate.close();
+    until("a snapshot is being written", async || {
+        apply(cluster.store(0), write(put("/k/0", &noise(20_000)))).await.expect("written");
+        gate.is_blocking().then_some(())
+    })
+    .await;
+    cluster.store(0).shutdown().await;
+    let opened = Store::open(cluster.config(0)).await;
+    assert!(matches!(opened, Err(OpenError::Locked { .. })), "the directory is not locked");
+    drop(closed);
+    cluster.kill(0).await;
+    cluster.open(0).await;
+    assert_eq!(linearizable(cluster.store(0)).await.count("/k/"), 1);
     cluster.shutdown().await;
 }
 
@@ -198,6 +223,8 @@ async fn a_full_disk_uses_up_only_the_ballast() {
     let ballast = cluster.data_dir(0).join("ballast");
     assert_eq!(crate::common::size_of(&ballast), 1 << 20);
     quota.fill();
+    // Free space of exactly the ballast's size is not low, and is what a snapshot leaves until it retries.
+    quota.others.fetch_add(1, Ordering::SeqCst);
     // The log first uses its preallocated space, and then the reserved space.
     for round in 0.. {
         assert!(round < 1000, "the ballast is still there");

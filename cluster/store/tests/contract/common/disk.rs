@@ -14,9 +14,21 @@ pub struct Gate {
     is_closed: Mutex<bool>,
     changed: Condvar,
     waiting: AtomicU64,
+    /// If set, only the files in this directory are affected.
+    directory: Option<PathBuf>,
 }
 
 impl Gate {
+    pub fn for_directory(directory: PathBuf) -> Gate {
+        Gate { directory: Some(directory), ..Gate::default() }
+    }
+
+    /// Closes the gate until the result is dropped: the runtime of a failed test waits for its threads.
+    pub fn close(&self) -> Closed<'_> {
+        self.set_closed(true);
+        Closed(self)
+    }
+
     pub fn set_closed(&self, is_closed: bool) {
         *self.is_closed.lock().expect("not poisoned") = is_closed;
         self.waiting.store(0, Ordering::SeqCst);
@@ -29,10 +41,21 @@ impl Gate {
     }
 
     /// Blocks while the gate is closed.
-    fn pass(&self) {
+    fn pass(&self, file: &Path) {
+        if self.directory.as_ref().is_some_and(|directory| !file.starts_with(directory)) {
+            return;
+        }
         let is_closed = self.is_closed.lock().expect("not poisoned");
         self.waiting.fetch_add(u64::from(*is_closed), Ordering::SeqCst);
         drop(self.changed.wait_while(is_closed, |is_closed| *is_closed).expect("not poisoned"));
+    }
+}
+
+pub struct Closed<'a>(&'a Gate);
+
+impl Drop for Closed<'_> {
+    fn drop(&mut self) {
+        self.0.set_closed(false);
     }
 }
 
@@ -152,7 +175,7 @@ impl DiskFile for FailingFile {
         self.file.write_at(bytes, position)
     }
     fn sync(&self) -> io::Result<()> {
-        self.disk.gate.pass();
+        self.disk.gate.pass(&self.path);
         if self.disk.fails.load(Ordering::SeqCst) {
             Err(io::Error::other("the disk does not answer"))
         } else {

@@ -175,7 +175,7 @@ impl Cluster {
                 let disk = Arc::new(disk::FailingDisk { fails, gate, quota });
                 Store::open_in(
                     config,
-                    Environment { disk, network, clock, blocking: BlockingExecutor::Threads },
+                    Environment { disk, network, clock, blocking: BlockingExecutor::default() },
                 )
                 .await
             }

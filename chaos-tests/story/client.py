@@ -2,6 +2,7 @@
 
 import sys
 import threading
+import time
 
 from kubernetes import client, config, dynamic, watch
 from kubernetes.client.rest import ApiException
@@ -95,7 +96,10 @@ def workload(core, apps, image):
     scale = apps.read_namespaced_deployment_scale("web", NAMESPACE)
     assert scale.status.replicas == 2, scale
     pod = core.list_namespaced_pod(NAMESPACE, label_selector="app=web").items[0].metadata.name
-    assert core.read_namespaced_pod_log(pod, NAMESPACE) == "hello\n"
+    deadline = time.monotonic() + 60
+    while not (log := core.read_namespaced_pod_log(pod, NAMESPACE)):
+        assert time.monotonic() < deadline, "the container has written nothing"
+    assert log == "hello\n", log
     command = ["sh", "-c", "echo from inside"]
     output = stream(core.connect_get_namespaced_pod_exec, pod, NAMESPACE, command=command, stdout=True, stderr=True)
     assert output == "from inside\n", output

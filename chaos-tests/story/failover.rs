@@ -46,6 +46,12 @@ pub fn agent(cluster: &Cluster) {
     let identities = || {
         cluster.k("get pods -A --field-selector spec.nodeName=node-1 --sort-by=.metadata.uid -o jsonpath={range.items[*]}{.metadata.name}={.status.containerStatuses[*].containerID}={.status.containerStatuses[*].restartCount};{end}")
     };
+    // Pods of earlier steps may still be terminating.
+    cluster.k("delete namespace python --ignore-not-found --timeout=60s");
+    cluster.k_until(
+        "get pods -A --field-selector spec.nodeName=node-1 -o jsonpath={.items[*].metadata.deletionTimestamp}",
+        |terminating| terminating.trim().is_empty(),
+    );
     let before = identities();
     let address = cluster.field("pod/counter -n box", ".status.podIP");
     assert!(address.starts_with("10.244."), "{address}");
@@ -57,6 +63,8 @@ pub fn agent(cluster: &Cluster) {
     let output = cluster.run_up();
     assert!(output.status.success(), "{}", text(&output));
     cluster.k("wait --for=condition=Ready node/node-1 --timeout=60s");
+    // The node may still be Ready from before the kill: only a response shows that the new agent has the pod.
+    cluster.k_until("-n box logs counter --tail=1", |_| true);
     let enough = format!("{}", at_death + 40);
     cluster.k_follow("-n box logs -f counter").wait_for(|line| line == enough);
     assert_eq!(before, identities(), "containers changed when the agent was restarted");

@@ -9,6 +9,8 @@ const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/examples/hell
 pub fn apply_and_inspect(cluster: &Cluster) {
     let nodes = cluster.k("get nodes -o wide");
     assert!(nodes.contains("node-1") && nodes.contains("node-2") && !nodes.contains("NotReady"), "{nodes}");
+    // A node is Ready before its taint `not-ready` is removed.
+    cluster.k_until("get nodes -o jsonpath={.items[*].spec.taints}", |taints| !taints.contains("not-ready"));
     let begun = Instant::now();
     cluster.k(&format!("apply -f {EXAMPLE}"));
     cluster.k("-n hello rollout status deploy/hello --timeout=60s");
@@ -37,16 +39,19 @@ pub fn apply_and_inspect(cluster: &Cluster) {
 
 fn describe(cluster: &Cluster) {
     let pod = first_pod(cluster);
-    let shown = cluster.k(&format!("-n hello describe pod {pod}"));
-    for expected in
-        ["Status:", "Running", "trireme://", "Scheduled", "Pulled", "Started", "greeting", "ContainersReady"]
-    {
+    // Events are written in the background.
+    let shown = cluster.k_until(&format!("-n hello describe pod {pod}"), |shown| {
+        let events = shown.split_once("Events:").unwrap_or_default().1;
+        ["Scheduled", "Pulled", "Started"].iter().all(|reason| events.contains(reason))
+    });
+    for expected in ["Status:", "Running", "trireme://", "greeting", "ContainersReady"] {
         assert!(shown.contains(expected), "no {expected} in\n{shown}");
     }
     let log = cluster.k_follow(&format!("-n hello logs -f {pod}"));
     log.wait_for(|line| line.contains("8080"));
-    let events = cluster.k("-n hello get events");
-    assert!(events.contains("ScalingReplicaSet") && events.contains("SuccessfulCreate"), "{events}");
+    cluster.k_until("-n hello get events", |events| {
+        events.contains("ScalingReplicaSet") && events.contains("SuccessfulCreate")
+    });
 }
 
 /// Name of the application's first pod.

@@ -29,8 +29,9 @@ fn permissions(cluster: &Cluster) {
     cluster.k("create rolebinding ada -n governed --clusterrole=edit --user=ada");
     cluster.k_until("auth can-i create deployments -n governed --as ada", |shown| shown.contains("yes"));
     assert!(!may(cluster, "create deployments -n default --as ada"));
-    let listed = cluster.k("auth can-i --list -n governed --as ada");
-    assert!(listed.contains("deployments.apps") && !listed.contains("rolebindings"), "{listed}");
+    let listed =
+        cluster.k_until("auth can-i --list -n governed --as ada", |shown| shown.contains("deployments.apps"));
+    assert!(!listed.contains("rolebindings"), "{listed}");
     // Escalation prevention: `edit` does not allow granting more permissions.
     let more = "create rolebinding more -n governed --clusterrole=cluster-admin --user=ada --as ada";
     let refused = cluster.k_fails(more);

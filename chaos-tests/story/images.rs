@@ -113,8 +113,7 @@ fn pull_with_credentials(cluster: &Cluster, folder: &Path) {
         )
     };
     cluster.apply(&pod("refused", ""));
-    let described = cluster.k_until("-n images describe pod refused", |shown| shown.contains("Failed"));
-    assert!(described.contains("authorization failed"), "{described}");
+    until_failed_event(cluster, "refused", "authorization failed");
     cluster.k(&format!(
         "-n images create secret docker-registry story --docker-server={host} --docker-username=captain --docker-password=oar"
     ));
@@ -136,6 +135,12 @@ fn missing(cluster: &Cluster, image: &str) {
     cluster.k_until("-n images get pod missing", |shown| {
         shown.contains("ErrImagePull") || shown.contains("ImagePullBackOff")
     });
-    let described = cluster.k_until("-n images describe pod missing", |shown| shown.contains("Failed"));
-    assert!(described.contains(image), "{described}");
+    until_failed_event(cluster, "missing", image);
+}
+
+/// Waits for a pod's event `Failed` with this text. A failed pull has two such events, written in any order.
+fn until_failed_event(cluster: &Cluster, pod: &str, text: &str) {
+    cluster.k_until(&format!("-n images describe pod {pod}"), |shown| {
+        shown.lines().any(|line| line.contains("Warning  Failed") && line.contains(text))
+    });
 }

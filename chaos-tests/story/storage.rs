@@ -42,7 +42,7 @@ pub fn keeps_data(cluster: &Cluster) {
         node,
         "the pod must run on the node of its volume"
     );
-    assert_eq!(cluster.k("-n disks exec db-0 -- cat /data/starts"), "db-0\ndb-0\n");
+    cluster.k_until("-n disks exec db-0 -- cat /data/starts", |starts| starts == "db-0\ndb-0\n");
 
     // A claim in use is not deleted before its pod. Its volume is deleted with it.
     cluster.k("-n disks delete pvc data-db-0 --wait=false");

@@ -134,7 +134,8 @@ fn permissions(cluster: &Cluster) {
     let reader = "system:serviceaccount:hello:reader";
     assert!(!may(reader, "list pods"));
     cluster.k("-n hello create rolebinding readers --clusterrole=view --serviceaccount=hello:reader");
-    assert!(may(reader, "list pods") && !may(reader, "delete pods") && !may(reader, "get secrets"));
+    cluster.k_until(&format!("auth can-i list pods --as={reader} -n hello"), |shown| shown.contains("yes"));
+    assert!(!may(reader, "delete pods") && !may(reader, "get secrets"));
     let refused = cluster.k_fails(&format!("-n hello delete configmap hello --as={reader}"));
     assert!(
         refused.contains("Forbidden") && refused.contains("cannot delete resource \"configmaps\""),

@@ -95,12 +95,16 @@ fn all_servers_away(cluster: &Cluster, workload: &Workload) {
 
 /// An agent dies while no server answers, and comes back.
 fn restart_agent(cluster: &Cluster, node: &str) {
-    let old = cluster.pid(node);
+    let record = cluster.host_dir("run").join(format!("{node}.json"));
+    let old = std::fs::read(&record).expect("a record");
     cluster.kill(node);
     // It starts the agent at once, and would then wait for the servers.
     let mut up =
         cluster.command(&["up"]).stdout(std::process::Stdio::null()).spawn().expect("the program runs");
-    wait_until("the agent starts without servers", || cluster.pid(node) != old);
+    wait_until("the agent starts without servers", || {
+        // It is empty while it is being written.
+        std::fs::read(&record).is_ok_and(|now| !now.is_empty() && now != old)
+    });
     up.kill().and_then(|()| up.wait()).expect("`up` ends");
 }
 

@@ -43,6 +43,8 @@ async fn containers_have_the_documented_environment() {
     assert!(!masked.is_empty(), "this kernel has a file to mask");
     let mut spec = f.spec("c", "");
     spec.command[2] = [
+        // The order of lines is only kept within one stream.
+        "exec 2>&1",
         "echo pid $$; pwd; echo $FROM_IMAGE $MINE $HOSTNAME $HOME",
         "ls /dev | tr '\\n' ' '; echo",
         "cat /proc/self/mountinfo | wc -l",
@@ -345,7 +347,7 @@ async fn the_builtin_images_work() {
     ] {
         assert!(seen.out.contains(expected), "{expected:?} in {seen:?}");
     }
-    assert!(log_text(&log).contains("GET / 200\n"));
+    wait_for(|| log_text(&log).contains("GET / 200\n")).await;
     f.runtime().stop_container(&hello, libc::SIGTERM, Duration::from_secs(10)).await.expect("stop");
     assert_eq!(f.runtime().container(&hello).expect("known").exit_code, Some(0));
     f.runtime().stop_container(&pause, libc::SIGTERM, Duration::from_secs(10)).await.expect("stop");

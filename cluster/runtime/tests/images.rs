@@ -251,6 +251,7 @@ async fn an_interrupted_pull_is_resumed() {
         let error = runtime.pull(&name, &[]).await.expect_err("cut");
         assert!(matches!(error.root(), PullError::NotFound { .. }), "{error}");
         drop(runtime);
+        wait_until_unlocked(dir.path()).await;
         let before = gateway.bytes.load(Ordering::SeqCst);
         gateway.blobs.store(usize::MAX, Ordering::SeqCst);
         gateway.cut.store(usize::MAX, Ordering::SeqCst);
@@ -259,6 +260,8 @@ async fn an_interrupted_pull_is_resumed() {
         let progress = pulling.progress.clone();
         let pulled = pulling.finish().await.expect("the rest");
         assert_eq!((pulled.image.names, pulled.credential), (vec![format!("{name}:latest")], None));
+        // The gateway counts a response after its client has received it.
+        wait_for(|| !simple || gateway.bytes.load(Ordering::SeqCst) - before >= size).await;
         let fetched = gateway.bytes.load(Ordering::SeqCst) - before;
         assert_eq!(fetched < size, !simple, "only the missing bytes are downloaded: {fetched} of {size}");
         let done = PullProgress { layers: 1, layers_done: 1, bytes: size as u64, bytes_done: size as u64 };

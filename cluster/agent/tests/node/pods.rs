@@ -231,6 +231,12 @@ async fn an_ephemeral_container_sees_the_processes_of_its_target() {
         .trim_start_matches("trireme://")
         .to_owned();
     let runtime = node.runtime.clone().unwrap();
+    for (id, seconds) in [(container_id(&before), 1001), (id.clone(), 1003)] {
+        let file = format!("/proc/{}/cmdline", runtime.container(&id).unwrap().pid);
+        let sleeps =
+            || std::fs::read_to_string(&file).is_ok_and(|line| line == format!("sleep\0{seconds}\0"));
+        eventually("the shell has executed sleep", sleeps).await;
+    }
     let ps = ["sh", "-c", "cat /proc/[0-9]*/cmdline | busybox tr '\\0' ' '"].map(str::to_owned).to_vec();
     let seen = runtime.exec_sync(&id, ps, Duration::from_secs(60), 1 << 20).await.expect("exec");
     let seen = String::from_utf8_lossy(&seen.stdout).into_owned();
@@ -252,7 +258,8 @@ async fn sidecar_pre_stop_hooks_run_at_once_and_sidecars_stop_last() {
     let trail = node.dir.join("trail");
     std::fs::create_dir(&trail).unwrap();
     let logging_container = |name: &str, hook: &str| {
-        let script = format!("trap 'echo {name} ends >> /t/log; exit 0' TERM; while :; do sleep 0.05; done");
+        let script =
+            format!("trap 'echo {name} ends >> /t/log; exit 0' TERM; echo up; while :; do sleep 0.05; done");
         let mut c = shell(name, &script);
         c["volumeMounts"] = json!([{"name": "t", "mountPath": "/t"}]);
         c["lifecycle"] = json!({"preStop": {"exec": {"command": ["sh", "-c", hook]}}});
@@ -272,6 +279,9 @@ async fn sidecar_pre_stop_hooks_run_at_once_and_sidecars_stop_last() {
             "volumes": [{"name": "t", "hostPath": {"path": trail}}]}),
     );
     node.ready(&path).await;
+    for name in ["s1", "s2", "main"] {
+        node.script_is_up("p", name, 0).await;
+    }
     node.delete(&path).await;
     node.api.wait(&path, |p| p.is_none()).await;
     let log = std::fs::read_to_string(trail.join("log")).unwrap();

@@ -192,9 +192,9 @@ async fn logs(node: &Node) {
     assert_eq!(get(node, "/containerLogs/ns/p/a", true).await, (200, "one\ntwo\n".into()));
     assert_eq!(get(node, "/containerLogs/ns/p/a?tailLines=1", true).await.1, "two\n");
     assert_eq!(get(node, "/containerLogs/ns/p/a?previous=true", true).await.0, 400);
-    let path = node
-        .bind("short", json!({"restartPolicy": "Never", "containers": [shell("a", "sleep 0.3; echo end")]}));
-    node.api.wait(&path, |p| crate::support::phase(p) == "Running").await;
+    let script = "until test -e /go; do sleep 0.05; done; sleep 0.3; echo end";
+    let path = node.bind("short", json!({"restartPolicy": "Never", "containers": [shell("a", script)]}));
+    node.exec(&node.ready(&path).await, "touch /go").await;
     let followed = get(node, "/containerLogs/ns/short/a?follow=true", true).await;
     assert_eq!(followed, (200, "end\n".into()), "a follower ends with the container, and misses nothing");
 }

@@ -124,10 +124,13 @@ async fn machine_shutdown_waits_for_pods_and_stops_critical_ones_last() {
             ShutdownGrace { total: Duration::from_secs(40), critical: Duration::from_secs(20) };
     })
     .await;
-    let container = shell("a", "trap 'exit 0' TERM; while :; do sleep 0.05; done");
+    let container = shell("a", "trap 'exit 0' TERM; echo up; while :; do sleep 0.05; done");
     let web = node.bind("web", json!({"containers": [container], "terminationGracePeriodSeconds": 30}));
     let dns = node.bind("dns", json!({"containers": [container], "priority": 2_000_000_000}));
     let pods = [node.ready(&web).await, node.ready(&dns).await];
+    for name in ["web", "dns"] {
+        node.script_is_up(name, "a", 0).await;
+    }
     orders.send(true).unwrap();
     assert_eq!(tokio::time::timeout(Duration::from_secs(60), locks.recv()).await.unwrap(), Some(true));
     let runtime = node.runtime.clone().unwrap();

@@ -28,7 +28,9 @@ async fn pods_and_their_volumes_survive_a_reboot() {
     drop(runtime);
     let idle = node.traces();
 
-    let mut main = shell("a", &format!("echo x >> /disk/file; echo x >> /memory/file; {POLITE}"));
+    let script =
+        "trap 'exit 0' TERM; echo x >> /disk/file; echo x >> /memory/file; sleep 1000 & echo up; wait";
+    let mut main = shell("a", script);
     main["volumeMounts"] = json!([{"name": "d", "mountPath": "/disk"}, {"name": "m", "mountPath": "/memory"},
         {"name": "s", "mountPath": "/secret"}]);
     let volumes = json!([{"name": "d", "emptyDir": {}}, {"name": "m", "emptyDir": {"medium": "Memory"}},
@@ -38,9 +40,11 @@ async fn pods_and_their_volumes_survive_a_reboot() {
     let once = node.bind("once", once);
     node.ready(&path).await;
     node.ready(&once).await;
+    node.script_is_up("p", "a", 0).await;
     let running = node.traces();
     node.reboot().await;
     let pod = node.api.wait(&path, |p| restarted(p, 1)).await.unwrap();
+    node.script_is_up("p", "a", 1).await;
     let seen = node.exec(&pod, "cat /disk/file /memory/file /secret/k").await;
     assert_eq!(seen, "x\nx\nx\none", "what was in memory is gone, what was on the disk is not");
     node.api.wait(&once, |p| phase(p) == "Failed").await;
@@ -61,7 +65,8 @@ async fn stop_pods_respects_grace_periods_without_an_agent() {
     let mut node = Node::start("stop-pods").await;
     let volumes = json!([{"name": "e", "emptyDir": {}}]);
     let pod = |signal: &str, grace_s: u32| {
-        let script = format!("trap 'echo bye >> /e/words; exit 0' {signal}; while :; do sleep 0.05; done");
+        let script =
+            format!("trap 'echo bye >> /e/words; exit 0' {signal}; echo up; while :; do sleep 0.05; done");
         let mut main = shell("a", &script);
         main["volumeMounts"] = json!([{"name": "e", "mountPath": "/e"}]);
         if signal != "TERM" {
@@ -77,6 +82,9 @@ async fn stop_pods_respects_grace_periods_without_an_agent() {
     let ignoring = node.bind("ignoring", ignoring);
     for path in pods.iter().chain([&ignoring]) {
         node.ready(path).await;
+    }
+    for name in ["usual", "other"] {
+        node.script_is_up(name, "a", 0).await;
     }
     node.stop_pods(Duration::from_secs(2)).await;
     for path in &pods {

@@ -47,7 +47,7 @@ async fn kernel_settings_cannot_be_written() {
     own.private_users = true;
     f.runtime().create_sandbox(own).await.expect("sandbox");
     for privileged in [false, true] {
-        let mut spec = f.spec("c", &format!("mkdir /p; mount -t proc proc /p; {}", script()));
+        let mut spec = f.spec("c", &format!("exec 2>&1; mkdir /p; mount -t proc proc /p; {}", script()));
         spec.privileged = privileged;
         spec.cap_add = vec!["ALL".into()];
         let (text, _) = f.run("own", spec).await;

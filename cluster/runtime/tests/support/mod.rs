@@ -103,6 +103,7 @@ impl Fixture {
     pub async fn drop_runtime(&mut self) {
         let weak = Arc::downgrade(&self.runtime.take().expect("open"));
         wait_for(|| weak.strong_count() == 0).await;
+        wait_until_unlocked(&self.root).await;
     }
 
     /// Continues with another handle to the same root.
@@ -212,6 +213,13 @@ impl Fixture {
             err: String::from_utf8_lossy(&done.stderr).into_owned(),
         }
     }
+}
+
+/// A child process of another test has the lock of a dropped runtime, too, until it executes its program.
+pub async fn wait_until_unlocked(root: &Path) {
+    let lock = std::fs::File::open(root.join("lock")).expect("the lock file");
+    wait_for(|| lock.try_lock().is_ok()).await;
+    lock.unlock().expect("unlock");
 }
 
 /// Polls a condition that no event reports, with a deadline.

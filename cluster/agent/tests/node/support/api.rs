@@ -26,6 +26,8 @@ struct Event {
 struct Inner {
     /// Objects by `GROUP-VERSION/PLURAL/NAMESPACE/NAME`.
     objects: Mutex<(u64, BTreeMap<String, Value>)>,
+    /// Held from reading an object until its new version is stored.
+    writing: Mutex<()>,
     events: broadcast::Sender<Event>,
     version: watch::Sender<u64>,
     down: watch::Sender<bool>,
@@ -108,6 +110,7 @@ impl FakeApi {
     pub fn new() -> FakeApi {
         FakeApi(Arc::new(Inner {
             objects: Mutex::default(),
+            writing: Mutex::default(),
             events: broadcast::channel(10_000).0,
             version: watch::channel(0).0,
             down: watch::channel(false).0,
@@ -136,11 +139,13 @@ impl FakeApi {
     pub fn put(&self, path: &str, mut object: Value) -> Value {
         let target = Target::parse(path);
         object["metadata"]["namespace"] = json!(target.namespace);
+        let _writing = self.0.writing.lock();
         self.store(&target.key(), &target.collection, object)
     }
 
     /// Removes an object, as the end of a graceful deletion does. Works even if requests fail.
     pub fn take(&self, path: &str) {
+        let _writing = self.0.writing.lock();
         self.remove(&Target::parse(path)).expect("it was there");
     }
 
@@ -226,6 +231,7 @@ impl FakeApi {
             form_urlencoded::parse(parts.uri.query().unwrap_or("").as_bytes()).into_owned().collect();
         let body = body.collect().await.map(|b| b.to_bytes()).unwrap_or_default();
         let body: Value = serde_json::from_slice(&body).unwrap_or_default();
+        let _writing = self.0.writing.lock();
         match parts.method {
             Method::GET if target.name.is_empty() => self.read_many(&target, &query),
             Method::GET => {

@@ -287,6 +287,13 @@ impl Node {
         self.api.wait(path, |p| p.is_some_and(|p| is_true(p, "Ready"))).await.unwrap()
     }
 
+    /// Waits until the script of a container has printed `up`. Ready only means that its shell was executed.
+    pub async fn script_is_up(&self, pod: &str, container: &str, restarts: u32) {
+        let log = self.dir.join(format!("logs/ns_{pod}_uid-{pod}/{container}/{restarts}.log"));
+        let has_line = || std::fs::read_to_string(&log).is_ok_and(|text| text.contains(" stdout F up\n"));
+        eventually("the script has printed up", has_line).await;
+    }
+
     pub async fn delete(&self, path: &str) {
         let api: kube::Api<k8s_openapi::api::core::v1::Pod> = kube::Api::namespaced(self.api.client(), "ns");
         api.delete(path.rsplit('/').next().unwrap(), &Default::default()).await.expect("delete");

@@ -117,7 +117,7 @@ fn from_nodes(cluster: &Cluster, address: &str) {
         "apiVersion: v1\nkind: Service\nmetadata: {name: hello-port, namespace: hello}\nspec:\n  type: NodePort\n  selector: {app: hello}\n  ports: [{port: 80, targetPort: http, nodePort: 30080}]\n",
     );
     for (node, target) in [("node-1", format!("{address} 80")), ("node-2", format!("{address} 80"))] {
-        let response = until_answered(cluster, node, &target);
+        let response = fetch(cluster, node, &target);
         assert!(response.contains("hello-"), "{node} to {target}: {response}");
     }
     for (node, target) in [

@@ -19,7 +19,7 @@ const IO_TIMEOUT: Duration = Duration::from_secs(10);
 pub fn serve() -> io::Result<()> {
     let port = std::env::var("PORT").ok().and_then(|p| p.parse().ok()).unwrap_or(DEFAULT_PORT);
     let listener = TcpListener::bind(("::", port)).or_else(|_| TcpListener::bind(("0.0.0.0", port)))?;
-    sys::handle_stop_signals();
+    sys::block_signals();
     println!("hello: listening on port {port}");
     // Connections are accepted on another thread, because the container's first process must handle signals.
     std::thread::spawn(move || {
@@ -31,11 +31,7 @@ pub fn serve() -> io::Result<()> {
             });
         }
     });
-    sys::handle_child_signals();
-    while !sys::stopped() {
-        sys::reap();
-        sys::wait_for_signal();
-    }
+    sys::reap_until_stopped();
     println!("hello: stopping");
     Ok(())
 }

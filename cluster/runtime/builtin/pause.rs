@@ -5,11 +5,7 @@ use std::io;
 use crate::sys;
 
 pub fn pause() -> io::Result<()> {
-    sys::handle_stop_signals();
-    sys::handle_child_signals();
-    while !sys::stopped() {
-        sys::reap();
-        sys::wait_for_signal();
-    }
+    sys::block_signals();
+    sys::reap_until_stopped();
     Ok(())
 }

@@ -5,7 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 unsafe extern "C" {
     fn signal(number: i32, handler: usize) -> usize;
     fn waitpid(pid: i32, status: *mut i32, options: i32) -> i32;
-    fn pause() -> i32;
+    fn sigprocmask(how: i32, set: &SignalSet, old: *mut SignalSet) -> i32;
+    fn sigsuspend(blocked: &SignalSet) -> i32;
     fn kill(pid: i32, number: i32) -> i32;
     fn getuid() -> u32;
     fn getgid() -> u32;
@@ -16,6 +17,9 @@ pub const SIGINT: i32 = 2;
 pub const SIGPIPE: i32 = 13;
 pub const SIGTERM: i32 = 15;
 pub const SIGCHLD: i32 = 17;
+
+/// `sigset_t`: one bit for each signal, starting with number 1.
+type SignalSet = [u64; 16];
 
 static STOPPED: AtomicBool = AtomicBool::new(false);
 
@@ -42,8 +46,15 @@ pub fn stopped() -> bool {
     STOPPED.load(Ordering::SeqCst)
 }
 
-/// Makes the exit of a child interrupt [`wait_for_signal`].
-pub fn handle_child_signals() {
+/// Blocks SIGTERM, SIGINT and SIGCHLD, and installs their handlers. [`reap_until_stopped`] unblocks them only while
+/// it sleeps, so that it misses none. Must precede the start of other threads, which inherit the mask.
+pub fn block_signals() {
+    const SIG_BLOCK: i32 = 0;
+    let mut set = SignalSet::default();
+    set[0] = [SIGTERM, SIGINT, SIGCHLD].iter().map(|number| 1 << (number - 1)).sum();
+    // SAFETY: the set has the size of `sigset_t`, and a null pointer is allowed.
+    unsafe { sigprocmask(SIG_BLOCK, &set, std::ptr::null_mut()) };
+    handle_stop_signals();
     handle(SIGCHLD, on_child_signal);
 }
 
@@ -54,17 +65,15 @@ pub fn reset_sigpipe() {
     unsafe { signal(SIGPIPE, 0) };
 }
 
-/// Reaps all children that have exited.
-pub fn reap() {
+/// Reaps children that exit, until SIGTERM or SIGINT is received. Requires [`block_signals`].
+pub fn reap_until_stopped() {
     const WNOHANG: i32 = 1;
-    // SAFETY: a null status is allowed.
-    while unsafe { waitpid(-1, std::ptr::null_mut(), WNOHANG) } > 0 {}
-}
-
-/// Sleeps until a signal is handled.
-pub fn wait_for_signal() {
-    // SAFETY: no arguments.
-    unsafe { pause() };
+    while !stopped() {
+        // SAFETY: a null status is allowed.
+        while unsafe { waitpid(-1, std::ptr::null_mut(), WNOHANG) } > 0 {}
+        // SAFETY: the set has the size of `sigset_t`.
+        unsafe { sigsuspend(&SignalSet::default()) };
+    }
 }
 
 /// Sends a signal.

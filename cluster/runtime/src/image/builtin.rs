@@ -116,3 +116,42 @@ pub(super) fn append(
     header.set_cksum();
     builder.append(&header, data)
 }
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::process::CommandExt;
+    use std::process::{Command, Stdio};
+    use std::time::{Duration, Instant};
+
+    use rustix::event::{PollFd, PollFlags, Timespec, poll};
+    use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open};
+
+    const TIMEOUT: Duration = Duration::from_secs(20);
+
+    fn handles(pid: Pid, signal: Signal) -> bool {
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
+        let caught = status.lines().find_map(|line| line.strip_prefix("SigCgt:\t")).unwrap();
+        u64::from_str_radix(caught, 16).unwrap() >> (signal.as_raw() - 1) & 1 == 1
+    }
+
+    /// SIGCHLD keeps `pause` awake, so that SIGTERM can arrive just before it sleeps again.
+    #[test]
+    fn pause_exits_whenever_sigterm_arrives() {
+        for round in (0..300).cycle().take(1200) {
+            let mut command = Command::new(concat!(env!("OUT_DIR"), "/tools"));
+            let mut child = command.arg0("pause").stdout(Stdio::null()).spawn().unwrap();
+            let (pid, started) = (Pid::from_child(&child), Instant::now());
+            while !(handles(pid, Signal::TERM) && handles(pid, Signal::CHILD)) {
+                assert!(started.elapsed() < TIMEOUT, "pause handles no signals");
+                std::thread::yield_now();
+            }
+            (0..round).for_each(|_| kill_process(pid, Signal::CHILD).unwrap());
+            kill_process(pid, Signal::TERM).unwrap();
+            let handle = pidfd_open(pid, PidfdFlags::empty()).unwrap();
+            let timeout = Timespec::try_from(TIMEOUT).unwrap();
+            poll(&mut [PollFd::new(&handle, PollFlags::IN)], Some(&timeout)).unwrap();
+            child.kill().unwrap();
+            assert_eq!(child.wait().unwrap().code(), Some(0), "after {round} SIGCHLD signals");
+        }
+    }
+}

@@ -4,6 +4,7 @@
 //! (`nonResourceURLs`). The store decides which changes are safe; this module only translates to HTTP.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use api::Status;
 use futures::StreamExt;
@@ -23,6 +24,8 @@ use registry::storage::read_error_status;
 
 /// Selects the most suitable member.
 const ANY_MEMBER: &str = "any";
+/// Timeout for a change of leader to reach this replica.
+const NEW_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Deserialize)]
 struct NewMember {
@@ -96,7 +99,15 @@ pub(crate) async fn transfer_leadership(
     let name = member_in_path(permitted);
     let id = if name == ANY_MEMBER { None } else { Some(member_id(name)?) };
     tracing::info!(?id, user = permitted.user.name, "transferring the store's leadership");
+    let mut leadership = services.store.leadership();
+    let term = leadership.borrow().term;
     services.store.transfer_leadership_to(id).await.map_err(|e| membership_error(&e))?;
+    // The change can reach this replica later than the previous leader. On timeout, the reply has its current status.
+    let is_known = leadership.wait_for(|now| match id {
+        Some(_) => now.leader == id,
+        None => now.leader.is_some() && now.term > term,
+    });
+    drop(tokio::time::timeout(NEW_LEADER_TIMEOUT, is_known).await);
     status_reply(services, permitted).await
 }
 

@@ -1,6 +1,9 @@
 //! Administration of the store: members and snapshots.
 
+use std::time::{Duration, Instant};
+
 use crate::support::Cluster;
+use crate::support::replica::start_three_replicas;
 use http::Method;
 use serde_json::json;
 
@@ -28,6 +31,36 @@ async fn unsafe_membership_changes_are_rejected() {
     assert!(refused["message"].to_string().contains("is not a voter"), "{refused}");
     admin.post(&format!("{MEMBERS}/x/promote"), &json!({})).await.expect(400);
     cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_reply_to_a_transfer_names_the_new_leader() {
+    let dir = tempfile::tempdir().unwrap();
+    let servers = start_three_replicas(dir.path()).await;
+    let (mut transfers, mut outdated) = (0, Vec::new());
+    let deadline = Instant::now() + Duration::from_secs(120);
+    for member in ["2", "3", "any", "1", "3", "2", "any", "1"].into_iter().cycle() {
+        let reply = servers[0].admin().post(&format!("{MEMBERS}/{member}/lead"), &json!({})).await;
+        assert!(Instant::now() < deadline, "only {transfers} transfers succeeded: {}", reply.text);
+        // On a busy machine, a member can lose its election.
+        if reply.code != 200 {
+            continue;
+        }
+        let leader = reply.body["leader"].as_u64();
+        if leader.is_none() || member.parse().is_ok_and(|id| Some(id) != leader) {
+            outdated.push(reply.text);
+        }
+        transfers += 1;
+        if transfers == 100 {
+            break;
+        }
+    }
+    // Another election can follow a transfer at once, too.
+    assert!(outdated.len() <= 3, "{outdated:#?}");
+    for server in servers {
+        server.api.shutdown().await;
+        server.store.shutdown().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

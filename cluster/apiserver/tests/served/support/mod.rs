@@ -8,6 +8,7 @@ pub mod hooks;
 pub mod https;
 pub mod jwt;
 pub mod kms;
+pub mod replica;
 
 use std::net::SocketAddr;
 

@@ -12,7 +12,7 @@ use kube::{
 };
 use std::{
     collections::HashMap,
-    hash::Hash,
+    hash::{BuildHasher, Hash},
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -149,7 +149,8 @@ struct Writer {
     client: kube::Client,
     component: String,
     host: String,
-    written: HashMap<EventKey, WrittenEvent>,
+    /// Written events by the hash of their key. The keys would take several times the memory.
+    written: HashMap<u64, WrittenEvent>,
 }
 
 /// Equal events of one batch: the first of them, the time of the last, and their number.
@@ -212,7 +213,10 @@ impl Writer {
         let written = join_all(batch.iter().map(|counted| self.write_event(counted))).await;
         for (counted, written) in batch.into_iter().zip(written) {
             match written {
-                Ok(written) => remember(&mut self.written, counted.key, written),
+                Ok(written) => {
+                    let hash = self.hash_of(&counted.key);
+                    remember(&mut self.written, hash, written);
+                }
                 Err(error) => {
                     let event = &counted.event;
                     tracing::debug!(%error, reason = event.reason, object = ?event.object.name, "cannot write event");
@@ -221,12 +225,17 @@ impl Writer {
         }
     }
 
+    /// Returns the hash of a key. Its random seed prevents chosen collisions.
+    fn hash_of(&self, key: &EventKey) -> u64 {
+        self.written.hasher().hash_one(key)
+    }
+
     /// Creates the Event, or increases the count of the existing one.
     async fn write_event(&self, counted: &CountedEvent) -> Result<WrittenEvent, kube::Error> {
         let event = &counted.event;
         let namespace = event.object.namespace.as_deref().filter(|n| !n.is_empty()).unwrap_or("default");
         let api: Api<Event> = Api::namespaced(self.client.clone(), namespace);
-        if let Some(known) = self.written.get(&counted.key)
+        if let Some(known) = self.written.get(&self.hash_of(&counted.key))
             && event.at.duration_since(known.last).as_secs() < COUNT_WINDOW_SECONDS
         {
             let count = known.count + counted.count;

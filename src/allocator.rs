@@ -52,6 +52,7 @@ thread_local! {
 
 /// Empties the cache of this thread, and returns its free pages to the kernel. For threads that are about to sleep: mimalloc
 /// does that only after thousands of allocations, so an idle server would keep the memory of its last burst of requests.
+/// That is several MB for each thread that has served requests.
 pub fn release_unused() {
     let now = Instant::now();
     if LAST_RELEASE.get().is_none_or(|last| now - last >= RELEASE_INTERVAL) {

@@ -58,6 +58,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 pub fn run(settings: &Settings, ready: &CancellationToken) -> Result<()> {
     let control = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let stop = control.block_on(async { crate::signals::cancel_on_termination() })?;
+    store::on_thread_idle(crate::allocator::release_unused);
     let mut is_restart = false;
     loop {
         let runtime = tokio::runtime::Builder::new_multi_thread()

@@ -2,7 +2,7 @@
 //! simulated time.
 
 use std::io;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use futures::future::BoxFuture;
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -11,6 +11,20 @@ use crate::directory_lock::{DirectoryLock, LockGuard};
 
 /// Waits for the simulated duration of one operation.
 pub type SimulatedDelay = Arc<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
+
+static IDLE_HOOK: OnceLock<fn()> = OnceLock::new();
+
+/// Sets the function that threads call after their disk operations, before they sleep. It can be set only once.
+///
+/// Tokio's `on_thread_park` is for workers only. After [`block_in_place`], a worker's thread moves to the
+/// blocking pool, where the periodic disk checks prevent its idle timeout.
+pub fn on_thread_idle(hook: fn()) {
+    IDLE_HOOK.get_or_init(|| hook);
+}
+
+pub(crate) fn call_idle_hook() {
+    IDLE_HOOK.get().inspect(|hook| hook());
+}
 
 /// Executor for blocking operations. The default one runs them on threads of the host.
 #[derive(Clone, Default)]
@@ -50,7 +64,14 @@ impl BlockingExecutor {
             operation()
         };
         let result = match &self.delay {
-            None => tokio::task::spawn_blocking(operation).await,
+            None => {
+                let on_own_thread = move || {
+                    let result = operation();
+                    call_idle_hook();
+                    result
+                };
+                tokio::task::spawn_blocking(on_own_thread).await
+            }
             Some(delay) => {
                 let delay = delay();
                 let delayed = async move {
@@ -69,5 +90,22 @@ pub fn block_in_place<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread) {
         true => tokio::task::block_in_place(work),
         false => work(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::thread::{ThreadId, current};
+
+    use parking_lot::Mutex;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_thread_of_an_operation_calls_the_idle_hook() {
+        static IDLE: Mutex<Vec<ThreadId>> = Mutex::new(Vec::new());
+        on_thread_idle(|| IDLE.lock().push(current().id()));
+        let thread = BlockingExecutor::default().run(|| current().id()).await.unwrap();
+        assert!(IDLE.lock().contains(&thread));
     }
 }

@@ -158,7 +158,7 @@ mod wal;
 mod watch;
 
 pub use aligned_timer::AlignedTimer;
-pub use blocking::{BlockingExecutor, SimulatedDelay, block_in_place};
+pub use blocking::{BlockingExecutor, SimulatedDelay, block_in_place, on_thread_idle};
 pub use clock::Clock;
 pub use config::{DEFAULT_HISTORY, Limits, StoreConfig, Timings};
 pub use disk::{Disk, DiskFile, DiskSpace, HostDisk};

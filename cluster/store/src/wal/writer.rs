@@ -14,7 +14,7 @@ use super::WalConfig;
 use super::index::Index;
 use super::job::{Completion, Job};
 use super::spares::Spares;
-use crate::blocking::SimulatedDelay;
+use crate::blocking::{SimulatedDelay, call_idle_hook};
 use crate::directory_lock::LockGuard;
 use crate::disk::DiskFile;
 use crate::error::OpenError;
@@ -176,6 +176,9 @@ impl WriterThread {
             let (group, result) = self.write_waiting(first, &mut queue);
             if self.finish_group(group, result) {
                 return;
+            }
+            if queue.is_empty() {
+                call_idle_hook();
             }
         }
     }

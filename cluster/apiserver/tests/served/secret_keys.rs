@@ -8,14 +8,14 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use pki::Pki;
 use serde_json::{Value, json};
-use store::{Consistency, Limits, Store, StoreConfig, Timings};
+use store::{Consistency, Store};
 use tokio_util::sync::DropGuard;
 
 use crate::secrets::{
     SECRET_VALUES, active_key, check_secrets, create_secrets, files_containing, secret, wait_for_reencryption,
 };
 use crate::support::kms::Kms;
-use crate::support::{Client, Cluster, controllers, free_address, ready};
+use crate::support::{Client, Cluster, controllers, free_address, open_member, ready};
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const STATUS: &str = "/trireme/v1/encryption";
@@ -31,23 +31,7 @@ struct Member {
 impl Member {
     async fn open(dir: &Path, id: u64) -> (Store, String) {
         let pki = Pki::create(&dir.join("pki")).unwrap();
-        let tls = pki.peer_tls(&format!("s{id}")).unwrap();
-        let peer = free_address();
-        let config = StoreConfig {
-            release: env!("CARGO_PKG_VERSION").to_owned(),
-            id,
-            data_dir: dir.join("store"),
-            peer_listen: peer,
-            peer_advertise: peer.to_string(),
-            tls_server: tls.server,
-            tls_client: tls.client,
-            peer_server_name: tls.server_name,
-            timings: Timings::default(),
-            limits: Limits::default(),
-            history: store::DEFAULT_HISTORY,
-            registry: prometheus::Registry::new(),
-        };
-        (Store::open(config).await.unwrap(), peer.to_string())
+        open_member(id, &pki, &dir.join("store")).await
     }
 
     async fn serve(dir: &Path, id: u64, store: Store) -> Member {

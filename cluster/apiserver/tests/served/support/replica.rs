@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use apiserver::{Apiserver, Config};
 use pki::{JoinRole, JoinToken, Pki, TokenOptions, join_member, join_server};
-use store::{Limits, Store, StoreConfig, Timings};
+use store::{Limits, Store};
 use tokio_util::sync::DropGuard;
 
-use super::{Client, controllers, free_address, loopback, ready};
+use super::{Client, controllers, loopback, ready, store_config};
 
 pub struct Replica {
     pub api: Apiserver,
@@ -21,23 +21,9 @@ pub struct Replica {
 
 impl Replica {
     pub async fn open(id: u64, dir: &Path, pki: Pki, join: &[String]) -> Replica {
-        let tls = pki.peer_tls(&format!("s{id}")).unwrap();
-        let peer = free_address();
         let registry = prometheus::Registry::new();
-        let config = StoreConfig {
-            release: env!("CARGO_PKG_VERSION").to_owned(),
-            id,
-            data_dir: dir.join("store"),
-            peer_listen: peer,
-            peer_advertise: peer.to_string(),
-            tls_server: tls.server,
-            tls_client: tls.client,
-            peer_server_name: tls.server_name,
-            timings: Timings::default(),
-            limits: Limits::default(),
-            history: store::DEFAULT_HISTORY,
-            registry: registry.clone(),
-        };
+        let config = store_config(id, &pki, &dir.join("store"), registry.clone(), Limits::default());
+        let peer = config.peer_listen;
         let store = Store::open(config).await.unwrap();
         match join.is_empty() {
             true => store.init_cluster().await.unwrap(),

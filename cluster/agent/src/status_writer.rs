@@ -77,14 +77,20 @@ async fn run(
     let api: Api<Pod> = Api::namespaced(client, spec::namespace(&pod));
     let mut written = pod.status.clone().unwrap_or_default();
     let mut version = resource_version(&pod);
+    let mut watched = version;
     let mut retry = FIRST_RETRY;
     // Time since which a change has been held back.
     let mut held: Option<Instant> = None;
     loop {
         let next = pending.borrow_and_update().clone();
-        if let Some(seen) = next.seen.as_ref().filter(|seen| resource_version(seen) > version) {
-            written = seen.status.clone().unwrap_or_default();
-            version = resource_version(seen);
+        if let Some(seen) = &next.seen {
+            let seen_version = resource_version(seen);
+            // A restore brings back an earlier version, without the later writes.
+            if seen_version > version || seen_version < watched {
+                written = seen.status.clone().unwrap_or_default();
+                version = seen_version;
+            }
+            watched = seen_version;
         }
         let due = next.status.as_deref().filter(|s| differs(s, &written)).cloned();
         let outcome = match (&due, next.delete) {

@@ -63,7 +63,7 @@ impl<K: Cacheable> CacheBuilder<K> {
         self
     }
 
-    /// Requests consistent lists (a quorum read). Otherwise a server that has just restarted may send an old state.
+    /// Requests the first list with a quorum read, like later ones. Otherwise a server that has just restarted may send an old state.
     pub fn consistent(mut self) -> Self {
         self.is_consistent = true;
         self

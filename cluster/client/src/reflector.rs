@@ -22,6 +22,9 @@ const IDLE_LIMIT: Duration = Duration::from_secs(WATCH_SECONDS as u64 + 5);
 /// Annotation of the bookmark that ends the initial events of a streaming list.
 const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
 
+/// Part of the message with which servers refuse a revision that they have not reached.
+const TOO_LARGE: &str = "Too large resource version";
+
 /// Status codes with which servers refuse a streaming list. Extension API servers may be too old for it, or have it disabled.
 const NO_STREAMING_LIST: [u16; 3] = [400, 422, 500];
 
@@ -61,7 +64,7 @@ pub(crate) struct Reflector {
     pub resource_url: String,
     pub client: Client,
     pub params: WatchParams,
-    /// Lists are quorum reads.
+    /// The first list is a quorum read. Later ones always are.
     pub is_consistent: bool,
     /// See [`OWNERSHIP_ONLY_HEADER`].
     pub is_ownership_only: bool,
@@ -72,7 +75,7 @@ pub(crate) struct Reflector {
 enum WatchEnd {
     /// The server closed it normally, or nothing arrived for too long.
     Closed,
-    /// The revision to resume from is no longer in the server's history.
+    /// The revision to resume from is not in the server's history: it is too old, or from before a restore.
     Expired,
     Failed(kube::Error),
 }
@@ -88,7 +91,7 @@ fn split_list(text: &str) -> Result<(ListMeta, Vec<&str>), serde_json::Error> {
 }
 
 impl Reflector {
-    pub async fn run(self) {
+    pub async fn run(mut self) {
         let mut backoff = FIRST_BACKOFF;
         let mut resume: Option<u64> = None;
         let mut newest = None;
@@ -101,12 +104,13 @@ impl Reflector {
                 }
                 end => end,
             };
-            if resume > newest {
+            if resume.is_some() && resume != newest {
                 (newest, backoff) = (resume, FIRST_BACKOFF);
             }
             match end {
                 WatchEnd::Closed => {}
-                WatchEnd::Expired => resume = None,
+                // Another server may lag behind the state that was delivered.
+                WatchEnd::Expired => (resume, self.is_consistent) = (None, true),
                 WatchEnd::Failed(error) => {
                     let resource = &self.resource_url;
                     match error {
@@ -207,7 +211,9 @@ impl Reflector {
 
 fn classify_error(error: kube::Error) -> WatchEnd {
     match &error {
-        kube::Error::Api(status) if status.code == 410 => WatchEnd::Expired,
+        kube::Error::Api(status) if status.code == 410 || status.message.contains(TOO_LARGE) => {
+            WatchEnd::Expired
+        }
         _ => WatchEnd::Failed(error),
     }
 }

@@ -148,16 +148,12 @@ impl Store {
     /// Stores `object` and notifies the subscribers, unless the stored one is as new. Returns its revision.
     pub fn update(&self, object: Arc<dyn AnyObject>, text: Option<String>) -> u64 {
         let entry = self.entry(object, text);
-        self.insert_if_newer(&mut self.contents.write(), &entry);
-        entry.revision
-    }
-
-    fn insert_if_newer(&self, contents: &mut Contents, entry: &Arc<Entry>) {
-        let key = &entry.key;
+        let (mut contents, key) = (self.contents.write(), &entry.key);
         if contents.get(&key.namespace, &key.name).is_none_or(|old| old.revision < entry.revision) {
-            let old = contents.insert(entry);
-            self.notify(key, old.as_ref(), Some(entry));
+            let old = contents.insert(&entry);
+            self.notify(key, old.as_ref(), Some(&entry));
         }
+        entry.revision
     }
 
     /// Removes an object and notifies the subscribers, unless the stored one is newer than `revision`.
@@ -169,15 +165,29 @@ impl Store {
         }
     }
 
-    /// Replaces the contents with a complete list at `revision`; objects recorded at later revisions stay.
+    /// Replaces the contents with a complete list at `revision`. Listed objects may be older than their copies: a
+    /// restore brings back earlier versions. Only writes that were recorded after the list was read stay.
     fn replace(&self, list: BTreeMap<ObjectKey, Arc<Entry>>, revision: u64) {
         let mut contents = self.contents.write();
-        let is_removed = |old: &&Arc<Entry>| old.revision <= revision && !list.contains_key(&old.key);
+        // Every list but the first is a quorum read: a lower revision means that the cluster has another history.
+        let has_rewound = self.is_current() && revision < *self.revision.borrow();
+        let is_covered = |old: &Arc<Entry>| has_rewound || old.revision <= revision;
+        let is_removed = |old: &&Arc<Entry>| is_covered(old) && !list.contains_key(&old.key);
         for old in contents.iter().filter(is_removed).cloned().collect::<Vec<_>>() {
             contents.remove(&old.key);
             self.notify(&old.key, Some(&old), None);
         }
-        list.into_values().for_each(|entry| self.insert_if_newer(&mut contents, &entry));
+        for (key, entry) in &list {
+            let is_outdated =
+                |old: &Arc<Entry>| has_rewound || (is_covered(old) && old.revision != entry.revision);
+            if contents.get(&key.namespace, &key.name).is_none_or(is_outdated) {
+                let old = contents.insert(entry);
+                self.notify(key, old.as_ref(), Some(entry));
+            }
+        }
+        if has_rewound {
+            self.revision.send_replace(revision.max(1));
+        }
         // Under the lock: subscribers have received the whole list by now.
         self.current.send_replace(true);
     }

@@ -93,7 +93,9 @@ impl PeerWatches {
     pub fn newer_identity(&self, lease: &Lease) -> Option<std::sync::Arc<PodIdentity>> {
         let pod = self.pods.get(&lease.namespace, &lease.name).filter(|_| self.pods.is_current())?;
         let is_same = pod.metadata.uid.as_ref() == Some(&lease.uid) || pod.address == Some(lease.address);
-        (is_same && revision(&pod.metadata) >= lease.attributes.revision).then_some(pod)
+        // After a restore the pod's own revision may be lower than it was.
+        let known_up_to = revision(&pod.metadata).max(self.pods.revision());
+        (is_same && known_up_to >= lease.attributes.revision).then_some(pod)
     }
 }
 

@@ -9,15 +9,19 @@ pub(crate) use mirror::run as run_mirror;
 use crate::{
     api_errors::ignore_not_found,
     backends::selector,
-    caches::{BY_SERVICE, service_key},
+    caches::{BY_NODE, BY_SERVICE, service_key},
     context::ControllerContext,
-    controller::{Controller, Keys, changed_keys, mapped_keys, pod_keys, run_controller},
+    controller::{Controller, Keys, changed_keys, keys_of_changes, mapped_keys, pod_keys, run_controller},
     indexes::{selectable, selecting},
     objects::{api_in, labels, name, uid_precondition},
+    pods::node_name,
 };
 use async_trait::async_trait;
 use client::{Cache, ObjectKey};
-use k8s_openapi::api::{core::v1::Pod, discovery::v1::EndpointSlice};
+use k8s_openapi::api::{
+    core::v1::{Pod, Service},
+    discovery::v1::EndpointSlice,
+};
 use kube::{Api, api::PostParams, core::SelectorExt};
 use plan::{Edit, plan};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -35,6 +39,7 @@ pub(crate) async fn run(context: ControllerContext) {
         selected_by(&context),
         from_slices(&caches.slices, MANAGER),
         routed_by_zone(&context),
+        on_added_and_deleted_nodes(&context),
     ];
     run_controller(context.clone(), EndpointSliceController { context }, sources).await;
 }
@@ -42,14 +47,29 @@ pub(crate) async fn run(context: ControllerContext) {
 /// Returns the Services that select a changed pod, before or after the change.
 pub(crate) fn selected_by(context: &ControllerContext) -> Keys {
     let services = context.caches.services.clone();
-    pod_keys(&context.caches.pods, move |change| {
-        let selected_by = |pod: &Arc<Pod>| {
-            let mut found = selecting(&services, &pod.metadata);
-            found.retain(|service| selector(service).is_some_and(|s| s.matches(labels(&pod.metadata))));
-            found
-        };
-        let found = change.both().flat_map(selected_by);
-        found.map(|service| ObjectKey::from_object(&*service)).collect::<BTreeSet<_>>()
+    pod_keys(&context.caches.pods, move |change| services_of(&services, change.both()))
+}
+
+/// Returns the Services that select any of `pods`.
+fn services_of<'a>(
+    services: &Cache<Service>,
+    pods: impl Iterator<Item = &'a Arc<Pod>>,
+) -> BTreeSet<ObjectKey> {
+    let selected_by = |pod: &Arc<Pod>| {
+        let mut found = selecting(services, &pod.metadata);
+        found.retain(|service| selector(service).is_some_and(|s| s.matches(labels(&pod.metadata))));
+        found
+    };
+    pods.flat_map(selected_by).map(|service| ObjectKey::from_object(&*service)).collect()
+}
+
+/// Returns the Services of the pods of a Node that was added or deleted.
+fn on_added_and_deleted_nodes(context: &ControllerContext) -> Keys {
+    let (services, pods) = (context.caches.services.clone(), context.caches.pods.clone());
+    keys_of_changes(context.caches.nodes.later_changes(), move |change| {
+        let is_update = change.old.is_some() && change.new.is_some();
+        let pods = if is_update { Vec::new() } else { pods.by_index(BY_NODE, &change.key.name) };
+        services_of(&services, pods.iter())
     })
 }
 
@@ -92,7 +112,11 @@ impl Controller for EndpointSliceController {
         else {
             return Ok(None);
         };
-        let pods = selectable(&caches.pods, &key.namespace, &selector);
+        let mut pods = selectable(&caches.pods, &key.namespace, &selector);
+        // The other nodes have no route to the pods of a deleted Node.
+        if service.spec.as_ref().and_then(|spec| spec.publish_not_ready_addresses) != Some(true) {
+            pods.retain(|pod| node_name(pod).is_none_or(|node| caches.nodes.get("", node).is_some()));
+        }
         let mut slices = caches.slices.by_index(BY_SERVICE, &service_key(&key.namespace, &key.name));
         slices.retain(|slice| labels(&slice.metadata).get(MANAGER_LABEL).is_some_and(|m| m == MANAGER));
         let sizes = zones::is_automatic(&service).then(|| zones::zone_sizes(&caches.nodes.list()));

@@ -34,6 +34,10 @@ pub fn iproute(program: &str) -> PathBuf {
     debian::installed(program, "iproute2")
 }
 
+pub fn nft() -> PathBuf {
+    debian::installed("nft", "nftables")
+}
+
 pub fn prometheus() -> PathBuf {
     debian::installed("prometheus", "prometheus")
 }

@@ -56,14 +56,31 @@ pub fn run(options: &Options) -> Result<()> {
         .max_blocking_threads(MAX_BLOCKING_THREADS)
         .enable_all()
         .build()?;
-    runtime.block_on(async {
+    let root = runtime_root(&settings.data_dir);
+    let result = runtime.block_on(async {
         let startup = tokio::spawn(crate::program_pages::release_after_startup());
         let purge = tokio::spawn(purge_free_memory());
         let result = run_node(settings).await;
         purge.abort();
         startup.abort();
         result
-    })
+    });
+    drop(runtime);
+    result.inspect_err(|error| stop_duplicates(error, &root))
+}
+
+/// Stops the containers of this machine if another one has taken over its node name, and with it its pods.
+fn stop_duplicates(error: &anyhow::Error, runtime_root: &Path) {
+    if !matches!(error.downcast_ref(), Some(agent::NameConflict::InUse { .. })) {
+        return;
+    }
+    let stop = || -> Result<()> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        Ok(runtime.block_on(agent::stop_pods(runtime_root, Duration::MAX, |_| {}))?)
+    };
+    if let Err(error) = stop() {
+        tracing::error!(%error, "containers not stopped: they also run on the other machine");
+    }
 }
 
 /// Returns free memory to the machine within seconds, for use by pods. The allocator alone would keep it until the
@@ -93,6 +110,7 @@ async fn run_node(settings: Settings) -> Result<()> {
         observe::trace::start(url, "kubelet", &settings.name, 0)
             .map_err(|reason| anyhow::anyhow!("invalid --tracing-endpoint {url:?}: {reason}"))?;
     }
+    let is_new = !settings.data_dir.join("pods").exists();
     let containers = open_runtime(&settings).await?;
     let credentials = join::load_or_join(&settings).await?;
     let client_identity = &credentials.client;
@@ -112,6 +130,10 @@ async fn run_node(settings: Settings) -> Result<()> {
     let (slices, join) = (caches.slices.clone(), settings.join.clone());
     let published = agent::follow_servers(settings.name.clone(), slices, join, endpoints.clone());
     tokio::spawn(stop.clone().run_until_cancelled_owned(published));
+    let (node_name, address) = (settings.name.clone(), settings.stacks[0].node_ip);
+    let claim = agent::NameClaim { client: client.clone(), node_name, address };
+    let Some(claimed) = stop.run_until_cancelled(claim.at_start(is_new)).await else { return Ok(()) };
+    claimed?;
     let (serving, tls) = watch::channel(credentials::serving_identity(&credentials));
     let registry = prometheus::Registry::new();
     let renewer = CertificateManager {
@@ -134,7 +156,10 @@ async fn run_node(settings: Settings) -> Result<()> {
     let result = agent::run(config, client, containers, network, pod_images, stop).await;
     renewal.abort();
     image_api.abort();
-    Ok(result?)
+    result.map_err(|error| match error {
+        agent::AgentError::Heartbeat(agent::HeartbeatError::Conflict(conflict)) => conflict.into(),
+        other => other.into(),
+    })
 }
 
 /// Validates the settings that the agent would otherwise read only after it has joined.

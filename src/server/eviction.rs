@@ -15,7 +15,8 @@ const DEFAULT_POD_GC_THRESHOLD: usize = 12_500;
 #[derive(clap::Args, Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct EvictionOptions {
-    /// Time without a heartbeat after which a node is marked unreachable [default: 5s].
+    /// Time without a heartbeat after which a node is marked unreachable [default: 5s if its machine is silent, else
+    /// 50s].
     #[arg(long, value_name = "DURATION")]
     node_monitor_grace_period: Option<String>,
     /// Time that a new node has to report its first status [default: 60s].
@@ -34,10 +35,11 @@ pub struct EvictionOptions {
     /// Fraction of nodes that must be NotReady, and at least 3 nodes, for a zone to be unhealthy [default: 0.55].
     #[arg(long, value_name = "FRACTION")]
     unhealthy_zone_threshold: Option<f64>,
-    /// Seconds that pods tolerate a NotReady node if they set no toleration for it [default: 5].
+    /// Seconds that pods tolerate a NotReady node if they set no toleration for it [default: 300].
     #[arg(long, value_name = "SECONDS")]
     default_not_ready_toleration_seconds: Option<u32>,
-    /// Seconds that pods tolerate an unreachable node if they set no toleration for it [default: 5].
+    /// Seconds that pods tolerate an unreachable node if they set no toleration for it. If set, interchangeable pods
+    /// wait that long, too [default: 300].
     #[arg(long, value_name = "SECONDS")]
     default_unreachable_toleration_seconds: Option<u32>,
     /// Number of terminated pods above which the oldest are deleted; 0 keeps all [default: 12500].
@@ -102,12 +104,8 @@ impl EvictionOptions {
 
     fn node_monitoring(&self) -> Result<NodeMonitoring> {
         let default = NodeMonitoring::default();
-        let grace = duration(
-            "--node-monitor-grace-period",
-            self.node_monitor_grace_period.as_deref(),
-            default.monitor_grace_period,
-        )?;
-        if grace < MIN_GRACE_PERIOD {
+        let grace = duration("--node-monitor-grace-period", self.node_monitor_grace_period.as_deref())?;
+        if let Some(grace) = grace.filter(|grace| *grace < MIN_GRACE_PERIOD) {
             bail!(
                 "invalid --node-monitor-grace-period {grace:?}: must be at least {MIN_GRACE_PERIOD:?}, because nodes send \
                  a heartbeat every second"
@@ -115,11 +113,12 @@ impl EvictionOptions {
         }
         Ok(NodeMonitoring {
             monitor_grace_period: grace,
+            replaces_early: self.default_unreachable_toleration_seconds.is_none(),
             startup_grace_period: duration(
                 "--node-startup-grace-period",
                 self.node_startup_grace_period.as_deref(),
-                default.startup_grace_period,
-            )?,
+            )?
+            .unwrap_or(default.startup_grace_period),
             eviction_rate: rate("--node-eviction-rate", self.node_eviction_rate, default.eviction_rate)?,
             secondary_eviction_rate: rate(
                 "--secondary-node-eviction-rate",
@@ -137,10 +136,12 @@ impl EvictionOptions {
     }
 }
 
-fn duration(option: &str, text: Option<&str>, default: Duration) -> Result<Duration> {
-    let Some(text) = text else { return Ok(default) };
+fn duration(option: &str, text: Option<&str>) -> Result<Option<Duration>> {
+    let Some(text) = text else { return Ok(None) };
     let parsed = api::duration::parse(text).map(|duration| duration.min(api::duration::LONGEST));
-    parsed.ok_or_else(|| anyhow!("invalid {option} {text:?}: must be a duration such as 40s or 1m30s"))
+    parsed
+        .map(Some)
+        .ok_or_else(|| anyhow!("invalid {option} {text:?}: must be a duration such as 40s or 1m30s"))
 }
 
 fn rate(option: &str, given: Option<f64>, default: f64) -> Result<f64> {
@@ -186,7 +187,8 @@ mod tests {
         let found = resolve(&["--node-eviction-rate=2", "--default-unreachable-toleration-seconds=60"], file);
         let expected = EvictionSettings {
             node_monitoring: NodeMonitoring {
-                monitor_grace_period: Duration::from_secs(40),
+                monitor_grace_period: Some(Duration::from_secs(40)),
+                replaces_early: false,
                 startup_grace_period: Duration::from_secs(90),
                 eviction_rate: 2.0,
                 secondary_eviction_rate: 0.5,

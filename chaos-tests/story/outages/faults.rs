@@ -52,6 +52,14 @@ impl Fault {
         Fault(heal.collect())
     }
 
+    /// Drops the packets that arrive at a TCP port of `host`.
+    pub fn close_port(cluster: &Cluster, host: &str, port: u16) -> Fault {
+        let namespace = cluster.netns(host);
+        let chain = format!("chain input {{ type filter hook input priority 0; tcp dport {port} drop; }};");
+        run_in(&namespace, "nft", &[&format!("table inet fault {{ {chain} }}")]);
+        Fault(vec![Box::new(move || run_in(&namespace, "nft", &["delete table inet fault"]))])
+    }
+
     pub fn heal(self) {}
 }
 
@@ -101,7 +109,8 @@ fn address(host: &str) -> String {
 
 fn run_in(namespace: &std::path::Path, program: &str, arguments: &[&str]) {
     let mut command = Command::new("nsenter");
-    command.arg(format!("--net={}", namespace.display())).arg(tools::iproute(program)).args(arguments);
+    let program = if program == "nft" { tools::nft() } else { tools::iproute(program) };
+    command.arg(format!("--net={}", namespace.display())).arg(program).args(arguments);
     let output = command.output().expect("nsenter runs");
     // While a failed test unwinds, a second panic would hide the first.
     if !std::thread::panicking() {

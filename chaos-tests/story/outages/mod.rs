@@ -4,9 +4,11 @@
 //! restarted without need, and on two running pods with one StatefulSet identity, which the pods detect themselves.
 //!
 //! `workload.rs` is what runs in the cluster, `traffic.rs` holds connections to it from nodes, `faults.rs` breaks and
-//! heals machines and links, `pods.rs` compares the pods before and after.
+//! heals machines and links, `pods.rs` compares the pods before and after. `mistakes.rs` has the scenarios of an
+//! operator's mistakes and their repair.
 
 mod faults;
+mod mistakes;
 mod pods;
 mod traffic;
 mod workload;
@@ -32,11 +34,16 @@ type Scenario = (&'static str, fn(&Cluster, &Workload));
 
 const SCENARIOS: &[Scenario] = &[
     ("all servers away", all_servers_away),
-    ("half of the nodes cut off for 12 s", half_of_the_nodes_cut_off),
+    ("a switch restarts", switch_restarts),
+    ("agents hang", agents_hang),
+    ("the peer port of a follower is closed", peer_port_closed),
     ("one node cut off from the servers only", cut_off_from_the_servers),
     ("one node cut off from everything", isolated),
     ("rolling reboot of all servers", rolling_reboot),
     ("one node dead", dead_node),
+    ("a second machine has the name of a node", mistakes::second_machine),
+    ("backups are restored", mistakes::restore),
+    ("the Node of a running agent is deleted", mistakes::node_deleted),
 ];
 
 /// Runs all scenarios on one cluster; `TRIREME_SCENARIO` chooses those whose name contains it.
@@ -89,8 +96,7 @@ fn all_servers_away(cluster: &Cluster, workload: &Workload) {
     );
     changes.allow_restarts(&["probed"]);
     assert_eq!(lost, 0, "established connections go on");
-    // The agent of node-3 serves that node's DNS, and was away for a moment.
-    assert_eq!(failed.on(&["node-1", "node-2", "node-4"]), 0, "new connections and DNS work: {failed}");
+    assert_eq!(failed.on(&NODES), 0, "new connections and DNS work: {failed}");
 }
 
 /// An agent dies while no server answers, and comes back.
@@ -108,17 +114,60 @@ fn restart_agent(cluster: &Cluster, node: &str) {
     up.kill().and_then(|()| up.wait()).expect("`up` ends");
 }
 
-/// As when a switch restarts: the nodes' pods stay where they are.
-fn half_of_the_nodes_cut_off(cluster: &Cluster, workload: &Workload) {
+/// All nodes, then half of them, are cut off for 12 s: their pods stay where they are.
+fn switch_restarts(cluster: &Cluster, workload: &Workload) {
     let before = Pods::list(cluster);
-    let fault = Fault::unplug(cluster, &NODES[2..]);
-    hold(Duration::from_secs(12), workload);
-    fault.heal();
-    workload.wait_until_ready(cluster);
+    for nodes in [&NODES[..], &NODES[2..]] {
+        let fault = Fault::unplug(cluster, nodes);
+        hold(Duration::from_secs(12), workload);
+        fault.heal();
+        workload.wait_until_ready(cluster);
+    }
     let changes = Pods::list(cluster).changes_since(&before);
     println!("    {changes}");
-    // Each of these nodes is isolated: pods that must not run twice may have been stopped.
-    changes.allow_restarts(&["db-"]);
+    changes.allow_restarts(&[]);
+}
+
+/// Their machines answer, one of them only to other nodes: applications do not notice.
+fn agents_hang(cluster: &Cluster, workload: &Workload) {
+    let fences = || cluster.field("node/node-3", r".metadata.annotations.trireme\.io/fences");
+    let cause = || [Fault::stop(cluster, &NODES[2..]), Fault::part(cluster, "node-4", &SERVERS)];
+    unnoticed(cluster, workload, cause, |faults| {
+        wait_until("the servers do not rely on a hanging agent to fence", || fences().is_empty());
+        drop(faults);
+    });
+    wait_until("the agent declares again that it fences", || fences() == "true");
+}
+
+/// A follower receives nothing from its peers. Its nodes change to other servers.
+fn peer_port_closed(cluster: &Cluster, workload: &Workload) {
+    let leader = cluster.leader();
+    let follower = SERVERS.iter().find(|server| **server != leader).expect("a follower");
+    unnoticed(cluster, workload, || Fault::close_port(cluster, follower, 2380), Fault::heal);
+}
+
+/// Lets a fault last for 15 s, and checks that no node or pod was unready, and that no request failed.
+fn unnoticed<F>(cluster: &Cluster, workload: &Workload, cause: impl FnOnce() -> F, heal: impl FnOnce(F)) {
+    let ready_since = || {
+        let since = r#"{.items[*].status.conditions[?(@.type=="Ready")].lastTransitionTime}"#;
+        let get = ["-n", "outage", "get", "nodes,pods", "-o", &format!("jsonpath={since}")];
+        // The server with the fault may refuse the request.
+        let mut shown = String::new();
+        wait_until("a server answers", || {
+            let output = cluster.kubectl(&get).output().expect("kubectl runs");
+            shown = String::from_utf8_lossy(&output.stdout).into_owned();
+            output.status.success()
+        });
+        shown
+    };
+    let (before, requests) = (ready_since(), workload.requests(&NODES));
+    let fault = cause();
+    hold(Duration::from_secs(15), workload);
+    heal(fault);
+    assert_eq!(ready_since(), before, "nodes and pods stay ready");
+    let failed = workload.requests(&NODES).failed_since(&requests);
+    println!("    requests failed: {failed}");
+    assert_eq!(failed.on(&NODES), 0, "applications do not notice");
 }
 
 /// The node stays Ready through its neighbours, and starts new pods.
@@ -140,11 +189,23 @@ fn cut_off_from_the_servers(cluster: &Cluster, workload: &Workload) {
     changes.allow_restarts(&[]);
 }
 
-/// Pods that must not run twice are stopped on the isolated node before their replacements start.
+/// Pods that must not run twice and have a short toleration are stopped on the isolated node before their replacements
+/// start.
 fn isolated(cluster: &Cluster, workload: &Workload) {
-    let node = Pods::list(cluster).busy_node();
+    let pods = Pods::list(cluster);
+    let node = pods.busy_node();
+    for pod in pods.names("db", &node) {
+        let patch = r#"[{"op":"replace","path":"/spec/tolerations/1/tolerationSeconds","value":1}]"#;
+        let patched =
+            cluster.kubectl(&["-n", "outage", "patch", "pod", pod, "--type=json", "-p", patch]).output();
+        crate::admin::succeeded(&patched.expect("kubectl runs"));
+        let field = |path| cluster.field(&format!("pod/{pod} -n outage"), path);
+        wait_until("the agent has the toleration", || {
+            field(".status.observedGeneration") == field(".metadata.generation")
+        });
+    }
     let fault = Fault::unplug(cluster, &[&node]);
-    until_replaced(cluster, workload, &node);
+    until_replaced(cluster, workload, &node, &["web", "db"]);
     fault.heal();
     cluster.k(&format!("wait --for=condition=Ready node/{node} --timeout=60s"));
 }
@@ -168,27 +229,29 @@ fn rolling_reboot(cluster: &Cluster, workload: &Workload) {
     assert_eq!((lost, failed.on(&NODES)), (0, 0), "applications do not notice");
 }
 
-/// All processes of the machine end at once.
+/// All processes of the machine end at once. Only the Deployment's pods are replaced early.
 fn dead_node(cluster: &Cluster, workload: &Workload) {
-    let node = Pods::list(cluster).busy_node();
+    let before = Pods::list(cluster);
+    let node = before.busy_node();
     let fault = Fault::unplug(cluster, &[&node]);
     faults::kill_node(cluster, &node);
-    until_replaced(cluster, workload, &node);
+    until_replaced(cluster, workload, &node, &["web"]);
+    Pods::list(cluster).changes_since(&before).allow_restarts(&["web-"]);
     fault.heal();
     let output = cluster.run_up();
     assert!(output.status.success(), "{}", text(&output));
     cluster.k(&format!("wait --for=condition=Ready node/{node} --timeout=60s"));
 }
 
-/// Waits until the Deployment and the StatefulSet are complete without `node`.
-fn until_replaced(cluster: &Cluster, workload: &Workload, node: &str) {
+/// Waits until these applications are complete without `node`.
+fn until_replaced(cluster: &Cluster, workload: &Workload, node: &str, applications: &[&str]) {
     let begun = Instant::now();
     wait_until("the node's pods run elsewhere", || {
         workload.assert_no_shared_identity();
-        Pods::list(cluster).ready_elsewhere(node)
+        Pods::list(cluster).ready_elsewhere(node, applications)
     });
     let replaced = begun.elapsed();
-    println!("    all pods of {node} replaced after {:.1} s", replaced.as_secs_f64());
+    println!("    {applications:?} of {node} replaced after {:.1} s", replaced.as_secs_f64());
     assert!(replaced <= REPLACED_WITHIN, "replaced only after {replaced:?}");
 }
 

@@ -15,6 +15,7 @@ struct Pod {
     application: String,
     node: String,
     ready: bool,
+    is_terminating: bool,
     restarts: u64,
 }
 
@@ -35,6 +36,7 @@ impl Pods {
                 application: text(&pod["metadata"]["labels"]["app"]),
                 node: text(&pod["spec"]["nodeName"]),
                 ready: is_ready && pod["metadata"]["deletionTimestamp"].is_null(),
+                is_terminating: !pod["metadata"]["deletionTimestamp"].is_null(),
                 restarts: containers.filter_map(|c| c["restartCount"].as_u64()).sum(),
             };
             (text(&pod["metadata"]["uid"]), read)
@@ -42,12 +44,20 @@ impl Pods {
         Pods(listed["items"].as_array().expect("a list").iter().map(pod).collect())
     }
 
-    /// Returns whether all replacement pods are ready on other nodes.
-    pub fn ready_elsewhere(&self, node: &str) -> bool {
-        REPLACED.iter().all(|(application, wanted)| {
-            let ready = self.0.values().filter(|pod| pod.application == *application && pod.ready);
-            ready.filter(|pod| pod.node != node).count() >= *wanted
-        })
+    /// Returns the names of an application's pods on a node.
+    pub fn names(&self, application: &str, node: &str) -> Vec<&str> {
+        let found = self.0.values().filter(|pod| pod.application == application && pod.node == node);
+        found.map(|pod| pod.name.as_str()).collect()
+    }
+
+    /// Returns whether all pods of these applications are ready on other nodes.
+    pub fn ready_elsewhere(&self, node: &str, applications: &[&str]) -> bool {
+        REPLACED.iter().filter(|(application, _)| applications.contains(application)).all(
+            |(application, wanted)| {
+                let ready = self.0.values().filter(|pod| pod.application == *application && pod.ready);
+                ready.filter(|pod| pod.node != node).count() >= *wanted
+            },
+        )
     }
 
     /// A node that runs a pod of each application that can be replaced, but not the pod `probed`, which has no controller.
@@ -65,6 +75,7 @@ impl Pods {
         let mut changes = Changes { restarted: Vec::new(), replaced: Vec::new() };
         for (uid, old) in &before.0 {
             match self.0.get(uid) {
+                Some(now) if now.is_terminating => changes.replaced.push(old.name.clone()),
                 None => changes.replaced.push(old.name.clone()),
                 Some(now) if now.restarts > old.restarts => changes.restarted.push(old.name.clone()),
                 Some(_) => {}

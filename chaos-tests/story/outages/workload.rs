@@ -180,6 +180,11 @@ impl Workload {
         std::fs::remove_file(self.file(HEALTHY)).expect("the pod is healthy");
     }
 
+    /// Returns the uid of the pod that last ran as this member of the StatefulSet.
+    pub fn identity(&self, pod: &str) -> String {
+        read(&self.file(pod)).lines().last().unwrap_or_default().to_owned()
+    }
+
     /// No two pods of the StatefulSet have run with one identity.
     pub fn assert_no_shared_identity(&self) {
         let violations = read(&self.file(VIOLATIONS));

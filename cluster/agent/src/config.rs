@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use crate::contact::neighbours::{MONITOR_GRACE, Neighbours};
 use crate::credentials::ServingIdentity;
 use crate::images::{ImageSettings, ImagesError};
-use crate::node::{CloudProvider, ShutdownGrace, Systemd};
+use crate::node::{CloudProvider, HeartbeatError, ShutdownGrace, Systemd};
 use crate::pressure::Eviction;
 use crate::security::SecurityConfig;
 use crate::volumes::iscsi::IscsiHost;
@@ -66,7 +66,8 @@ pub struct AgentConfig {
     pub static_pod_dir: Option<PathBuf>,
     /// Agents of the other nodes, contacted when no API server answers.
     pub neighbours: Arc<Neighbours>,
-    /// API servers to which this node relays other nodes' connections; `None` disables the relay.
+    /// API servers for the connection of heartbeats, and for those that this node relays. `None` disables the relay, and
+    /// heartbeats use the agent's client.
     pub servers: Option<client::Servers>,
     /// Termination time for pods when the machine shuts down. Zero disables graceful node shutdown.
     pub shutdown_grace: ShutdownGrace,
@@ -89,19 +90,16 @@ impl AgentConfig {
     }
 }
 
-/// Intervals and timeouts of the agent. By default a node is unreachable after 5 s without a heartbeat, and its pods
-/// are replaced after 10 s.
+/// Intervals and timeouts of the agent.
 #[derive(Clone, Debug)]
 pub struct Timings {
     /// Renewal interval of the node's Lease.
     pub heartbeat: Duration,
     /// Longest interval between two writes of the Node's status, changed or not.
     pub status_refresh: Duration,
-    /// Time without heartbeats after which the cluster considers the node unreachable. Its pods are replaced when the
-    /// time that they tolerate has passed, too.
+    /// Time without heartbeats after which the cluster considers a silent machine unreachable. Its pods are replaced when
+    /// the time that they tolerate has passed, too.
     pub monitor_grace: Duration,
-    /// Grace period of pods that an isolated node stops because they must not run twice.
-    pub fence_grace: Duration,
 }
 
 impl Default for Timings {
@@ -110,7 +108,6 @@ impl Default for Timings {
             heartbeat: Duration::from_secs(1),
             status_refresh: Duration::from_secs(300),
             monitor_grace: MONITOR_GRACE,
-            fence_grace: Duration::from_secs(1),
         }
     }
 }
@@ -126,6 +123,8 @@ pub enum AgentError {
     Certificate(String),
     #[error(transparent)]
     Images(#[from] ImagesError),
+    #[error(transparent)]
+    Heartbeat(#[from] HeartbeatError),
     #[error("metrics: {0}")]
     Metrics(#[from] prometheus::Error),
     #[error("a part of the agent ended: {0}")]

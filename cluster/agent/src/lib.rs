@@ -85,7 +85,7 @@ pub use images::{
     ImageSettings, PodImages, PodsUnknown, ProviderError, Verification, gc::Policy as ImageGcPolicy,
 };
 pub use logs::{LogError, Options as LogOptions, stream as stream_log};
-pub use node::{CloudProvider, ShutdownGrace, Systemd};
+pub use node::{CloudProvider, HeartbeatError, NameClaim, NameConflict, ShutdownGrace, Systemd};
 pub use pressure::{Eviction, EvictionOptions};
 pub use run::run;
 pub use security::{SecurityConfig, check_allowed_sysctls};

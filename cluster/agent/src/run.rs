@@ -25,7 +25,7 @@ use crate::images::{self, ImageManager, PodImages};
 use crate::logs::{LogHistory, LogLinks};
 use crate::manager::{Fencing, PodManager};
 use crate::metrics::Metrics;
-use crate::node::{Heartbeat, NodeObject, NodeReporter, NodeResources, Reserved, ShutdownManager};
+use crate::node::{Heartbeat, NameClaim, NodeObject, NodeReporter, NodeResources, Reserved, ShutdownManager};
 use crate::orphans::OrphanCleanup;
 use crate::plugin_registry;
 use crate::pod::qos;
@@ -175,6 +175,7 @@ impl Agent {
         let (cfg, shutdown) = (&self.cfg, &self.shutdown);
         let serving = server::start(self.server(), cfg.listen, cfg.tls.clone(), shutdown.clone()).await?;
         let (contact_tx, contact) = watch::channel(Contact::None);
+        let (deleted_tx, is_deleted) = watch::channel(false);
         let (static_pods_tx, static_pods) = watch::channel(None);
         let (static_pod_dir, node_name) = (cfg.static_pod_dir.clone(), cfg.node_name.clone());
         let capacity = Amount {
@@ -184,8 +185,9 @@ impl Agent {
         let plugins = [self.devices.registrations(), vec![self.csi.registration()]].concat();
         let (archive, archived_until) = (cfg.log_archive.as_deref(), &self.metrics.archived_until);
         tokio::select! {
-            () = self.node_reporter().run() => ended(shutdown, "node status"),
-            () = self.heartbeat().run() => ended(shutdown, "heartbeat"),
+            () = self.node_reporter(deleted_tx).run() => ended(shutdown, "node status"),
+            error = self.heartbeat(is_deleted).run() => Err(error.into()),
+            () = self.record.clone().keep_on_disk() => ended(shutdown, "contact record"),
             () = self.contact_monitor().run(contact_tx) => ended(shutdown, "contact"),
             () = self.shutdown_manager().run() => ended(shutdown, "shutdown manager"),
             () = allocation::run(self.workers.clone(), capacity, requests) => ended(shutdown, "resize"),
@@ -233,14 +235,18 @@ impl Agent {
             layout: self.layout.clone(),
             log_dir: self.cfg.log_dir.clone(),
             log_search: LogSearch::new(self.log_history.clone()),
-            relay: Relay { record: self.record.clone(), servers: self.cfg.servers.clone() },
+            relay: Relay {
+                record: self.record.clone(),
+                servers: self.cfg.servers.clone(),
+                neighbours: self.cfg.neighbours.clone(),
+            },
             configz: server::kubelet_config(&self.cfg, &self.network.dns()),
             auth: Auth::new(self.client.clone(), &self.cfg.node_name),
             limits: server::Limits::default(),
         }
     }
 
-    fn node_reporter(&self) -> NodeReporter {
+    fn node_reporter(&self, is_deleted: watch::Sender<bool>) -> NodeReporter {
         let object = NodeObject {
             name: self.cfg.node_name.clone(),
             ips: self.cfg.node_ips(),
@@ -263,6 +269,7 @@ impl Agent {
             client: self.client.clone(),
             object,
             node: self.node.clone(),
+            is_deleted,
             events: self.events.clone(),
             record: self.record.clone(),
             status_refresh: self.cfg.timings.status_refresh,
@@ -270,11 +277,13 @@ impl Agent {
         }
     }
 
-    fn heartbeat(&self) -> Heartbeat {
+    fn heartbeat(&self, is_deleted: watch::Receiver<bool>) -> Heartbeat {
+        let node_name = self.cfg.node_name.clone();
         Heartbeat {
-            client: self.client.clone(),
-            node_name: self.cfg.node_name.clone(),
+            claim: NameClaim { client: self.client.clone(), node_name, address: self.cfg.node_ip },
+            servers: self.cfg.servers.clone(),
             node: self.node.subscribe(),
+            is_deleted,
             interval: self.cfg.timings.heartbeat,
             record: self.record.clone(),
         }
@@ -356,9 +365,9 @@ impl Agent {
                 workers: self.workers.clone(),
                 layout: self.layout.clone(),
                 grace: self.monitor_grace(),
-                fence_grace: self.cfg.timings.fence_grace,
                 fenced_pods: self.metrics.fenced_pods.clone(),
             },
+            restored: Default::default(),
             record: self.record.clone(),
             probes: self.metrics.probes.clone(),
         }

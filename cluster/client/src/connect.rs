@@ -57,7 +57,7 @@ pub enum ConnectError {
 /// not sent; otherwise it fails and the caller decides whether to retry. Watches started through [`crate::Cache`]
 /// resume automatically.
 pub fn connect(endpoints: Endpoints) -> Result<kube::Client, ConnectError> {
-    Ok(in_process(transport(&endpoints, Route::default())?))
+    Ok(in_process(transport(&endpoints, Route::default(), true)?))
 }
 
 /// Route of a node's client to the servers.
@@ -71,7 +71,11 @@ pub struct Route {
 
 /// Servers of a client created by [`connect_live`].
 #[derive(Clone)]
-pub struct Servers(Transport);
+pub struct Servers {
+    transport: Transport,
+    endpoints: watch::Receiver<Endpoints>,
+    route: Route,
+}
 
 impl Servers {
     /// Opens a TCP connection to the server that the client uses, or else to the first that answers.
@@ -79,12 +83,31 @@ impl Servers {
     /// # Errors
     /// No server can be reached directly.
     pub async fn open(&self) -> io::Result<TcpStream> {
-        self.0.tcp().await
+        self.transport.tcp().await
     }
 
     /// Returns whether the client's last connection was direct, without a detour.
     pub fn is_direct(&self) -> bool {
-        self.0.is_direct()
+        self.transport.is_direct()
+    }
+
+    /// Returns `HOST:PORT` of the server that the client is connected to directly.
+    pub fn current(&self) -> Option<String> {
+        self.transport.server().map(|server| server.to_string())
+    }
+
+    /// Closes the client's connection, with all its watches. The next one goes to another server if one answers.
+    pub fn switch(&self) {
+        self.transport.leave();
+    }
+
+    /// Returns a second client for the same servers, with its own connection, whose tasks run in the current runtime.
+    /// It sends no keepalive pings: the caller limits the time of its requests, and calls [`Servers::switch`].
+    ///
+    /// # Errors
+    /// The current servers or credentials are invalid.
+    pub fn connect_separately(&self) -> Result<(kube::Client, Servers), ConnectError> {
+        follow(self.endpoints.clone(), self.route.clone(), false)
     }
 }
 
@@ -94,7 +117,7 @@ impl fmt::Debug for Servers {
     }
 }
 
-fn transport(endpoints: &Endpoints, route: Route) -> Result<Transport, ConnectError> {
+fn transport(endpoints: &Endpoints, route: Route, has_pings: bool) -> Result<Transport, ConnectError> {
     let authorization = match &endpoints.token {
         None => None,
         Some(token) => {
@@ -104,10 +127,14 @@ fn transport(endpoints: &Endpoints, route: Route) -> Result<Transport, ConnectEr
             Some(value)
         }
     };
-    Ok(Transport::new(target(endpoints, route.server_name)?, authorization, route.detour))
+    Ok(Transport::new(target(endpoints, route.server_name, has_pings)?, authorization, route.detour))
 }
 
-fn target(endpoints: &Endpoints, server_name: Option<&'static str>) -> Result<Target, ConnectError> {
+fn target(
+    endpoints: &Endpoints,
+    server_name: Option<&'static str>,
+    has_pings: bool,
+) -> Result<Target, ConnectError> {
     if endpoints.urls.is_empty() {
         return Err(ConnectError::NoServer);
     }
@@ -117,7 +144,7 @@ fn target(endpoints: &Endpoints, server_name: Option<&'static str>) -> Result<Ta
         ServerName::try_from(name).map_err(|_| ConnectError::BadUrl { url: name.to_owned() })
     };
     let tls = TlsConnector::from(Arc::new(tls_config(endpoints)?));
-    Ok(Target { servers, tls, server_name: server_name.map(name).transpose()? })
+    Ok(Target { servers, tls, server_name: server_name.map(name).transpose()?, has_pings })
 }
 
 /// Like [`connect`], but servers and credentials may change while the client is in use. After a change of
@@ -127,15 +154,23 @@ pub fn connect_live(
     endpoints: watch::Receiver<Endpoints>,
     route: Route,
 ) -> Result<(kube::Client, Servers), ConnectError> {
-    let mut endpoints = endpoints;
+    follow(endpoints, route, true)
+}
+
+fn follow(
+    mut endpoints: watch::Receiver<Endpoints>,
+    route: Route,
+    has_pings: bool,
+) -> Result<(kube::Client, Servers), ConnectError> {
     let server_name = route.server_name;
     let mut used = endpoints.borrow_and_update().clone();
-    let transport = transport(&used, route)?;
+    let transport = transport(&used, route.clone(), has_pings)?;
+    let servers = Servers { transport: transport.clone(), endpoints: endpoints.clone(), route };
     let follower = transport.clone();
     tokio::spawn(async move {
         while endpoints.changed().await.is_ok() {
             let now = endpoints.borrow_and_update().clone();
-            match target(&now, server_name) {
+            match target(&now, server_name, has_pings) {
                 Ok(target) => {
                     let is_new = (&now.ca_pem, &now.identity) != (&used.ca_pem, &used.identity);
                     follower.update_target(target, is_new);
@@ -145,7 +180,7 @@ pub fn connect_live(
             }
         }
     });
-    Ok((in_process(transport.clone()), Servers(transport)))
+    Ok((in_process(transport), servers))
 }
 
 /// Returns the same client type over a service in this process. Must be called within a tokio runtime.

@@ -18,15 +18,21 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
 
-/// Timeout for connecting to one server.
-pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_millis(700);
+/// Timeout for the TCP handshake with one address. Allows for one lost packet.
+const TCP_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for connecting to one server, with name resolution and TLS. It delays nothing while another server
+/// answers.
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before the next server is dialed, too; it is dialed at once if an attempt fails.
 const STAGGER: Duration = Duration::from_millis(150);
-/// A server that does not acknowledge data for this long is considered dead (`TCP_USER_TIMEOUT`).
+/// A near server that does not acknowledge data for this long is considered dead (`TCP_USER_TIMEOUT`).
 const USER_TIMEOUT: Duration = Duration::from_millis(1500);
-/// Interval of HTTP/2 keepalive pings, and their timeout.
+/// Interval of HTTP/2 keepalive pings, and their timeout with a near and fast server.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(400);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_millis(1000);
+/// Both timeouts grow by this multiple of the time that the handshake took, up to a limit.
+const HANDSHAKES_PER_TIMEOUT: u32 = 10;
+const LONGEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// HTTP/2 flow-control windows in bytes: a list of some megabytes must not wait for round trips.
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 4 << 20;
@@ -55,6 +61,8 @@ pub(crate) struct Target {
     pub tls: TlsConnector,
     /// Name that certificates must be valid for; `None` for the host of the URL.
     pub server_name: Option<ServerName<'static>>,
+    /// Send keepalive pings.
+    pub has_pings: bool,
 }
 
 /// HTTP/2 connection to one server.
@@ -99,12 +107,28 @@ where
     }
 }
 
-/// Opens a TCP connection.
+/// Returns `timeout`, extended for a distant server or a slow machine, on which a handshake took `handshake`.
+fn scaled(timeout: Duration, handshake: Duration) -> Duration {
+    (timeout + handshake * HANDSHAKES_PER_TIMEOUT).min(LONGEST_TIMEOUT)
+}
+
+/// Opens a TCP connection to the first address of the server that accepts it.
 pub(crate) async fn connect_tcp(server: &Server) -> io::Result<TcpStream> {
-    let tcp = TcpStream::connect((server.host.as_str(), server.port)).await?;
-    tcp.set_nodelay(true)?;
-    rustix::net::sockopt::set_tcp_user_timeout(&tcp, USER_TIMEOUT.as_millis() as u32)?;
-    Ok(tcp)
+    let mut last_error = io::Error::other("the name has no address");
+    for address in tokio::net::lookup_host((server.host.as_str(), server.port)).await? {
+        let began = Instant::now();
+        match tokio::time::timeout(TCP_TIMEOUT, TcpStream::connect(address)).await {
+            Ok(Ok(tcp)) => {
+                tcp.set_nodelay(true)?;
+                let timeout = scaled(USER_TIMEOUT, began.elapsed());
+                rustix::net::sockopt::set_tcp_user_timeout(&tcp, timeout.as_millis() as u32)?;
+                return Ok(tcp);
+            }
+            Ok(Err(error)) => last_error = error,
+            Err(_) => last_error = io::ErrorKind::TimedOut.into(),
+        }
+    }
+    Err(last_error)
 }
 
 /// Connects to any server through `detour`.
@@ -126,13 +150,14 @@ pub(crate) async fn handshake(
     let name = target.server_name.clone().unwrap_or_else(|| server.name.clone());
     let close = CancellationToken::new();
     let stream = AbortableStream::new(stream, close.clone());
+    let began = Instant::now();
     let tls = target.tls.connect(name, stream).await?;
     let (sender, driver) = http2::Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .keep_alive_interval(KEEP_ALIVE_INTERVAL)
-        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
+        .keep_alive_interval(target.has_pings.then_some(KEEP_ALIVE_INTERVAL))
+        .keep_alive_timeout(scaled(KEEP_ALIVE_TIMEOUT, began.elapsed()))
         .keep_alive_while_idle(true)
         .handshake(TokioIo::new(tls))
         .await

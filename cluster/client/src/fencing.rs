@@ -3,14 +3,21 @@
 
 use std::{sync::Arc, time::Duration};
 
-use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod, Taint};
+use k8s_openapi::api::core::v1::{
+    Node, PersistentVolume, PersistentVolumeClaim, Pod, PodSpec, Taint, Toleration,
+};
 
-use crate::{placement::tolerates, volumes::claims_of};
+use crate::{nodes::has_agent, placement::tolerates, volumes::claims_of};
 
 /// Taint of a node that sends no heartbeats.
 pub const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
 /// Annotation of a Node: grace period of the servers, if it is longer than the default.
 pub const GRACE_PERIOD: &str = "trireme.io/node-monitor-grace-period";
+/// Annotation with which an agent declares that it stops such pods when it is isolated. The servers remove it while
+/// the machine runs without its agent.
+pub const FENCES: &str = "trireme.io/fences";
+/// Time that containers get after a preStop hook or other containers have used up the grace period.
+const GRACE_EXTENSION: Duration = Duration::from_secs(2);
 /// Access modes of volumes that only one node, or one pod, may use at a time.
 const EXCLUSIVE: [&str; 2] = ["ReadWriteOnce", "ReadWriteOncePod"];
 
@@ -26,18 +33,60 @@ pub fn must_run_once(pod: &Pod, claim: impl Fn(&str) -> Option<Arc<PersistentVol
         let modes = claim.spec.as_ref().and_then(|spec| spec.access_modes.as_deref()).unwrap_or(&[]);
         modes.iter().any(|mode| EXCLUSIVE.contains(&mode.as_str()))
     };
-    claims_of(pod).any(|name| claim(&name).is_none_or(exclusive))
+    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    volumes.filter_map(|volume| volume.iscsi.as_ref()).any(|disk| disk.read_only != Some(true))
+        || claims_of(pod).any(|name| claim(&name).is_none_or(exclusive))
+}
+
+/// Returns whether the node has declared that it fences. A kubelet may have inherited the annotation.
+pub fn fences(node: &Node) -> bool {
+    has_agent(node) && node.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(FENCES))
+}
+
+/// Returns whether only one node can use the volume, given that `node` does: its pods cannot run elsewhere.
+pub fn is_node_local(volume: &PersistentVolume, node: &str) -> bool {
+    let required = volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref());
+    let Some([term]) = required.map(|required| required.node_selector_terms.as_slice()) else { return false };
+    // CSI drivers for local disks have their own labels with the name of the node.
+    term.match_expressions.iter().chain(&term.match_fields).flatten().any(|requirement| {
+        matches!(requirement.values.as_deref(), Some([value])
+            if requirement.operator == "In" && (value == node || requirement.key == "kubernetes.io/hostname"))
+    })
+}
+
+/// Returns the grace period with which an isolated node stops the pod.
+pub fn grace_period(pod: &Pod) -> Duration {
+    let seconds = pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds);
+    api::duration::seconds(seconds.unwrap_or(30).max(1))
+}
+
+/// Returns the longest time that an isolated node takes to stop the pod.
+pub fn stop_duration(pod: &Pod) -> Duration {
+    let is_extended = |spec: &PodSpec| {
+        spec.containers.iter().any(|c| c.lifecycle.as_ref().is_some_and(|hooks| hooks.pre_stop.is_some()))
+            || spec.init_containers.iter().flatten().any(|c| c.restart_policy.as_deref() == Some("Always"))
+    };
+    grace_period(pod)
+        + if pod.spec.as_ref().is_some_and(is_extended) { GRACE_EXTENSION } else { Duration::ZERO }
+}
+
+fn unreachable_tolerations(spec: &PodSpec) -> impl Iterator<Item = &Toleration> {
+    let taint = Taint { key: UNREACHABLE.to_owned(), effect: "NoExecute".to_owned(), ..Taint::default() };
+    spec.tolerations.iter().flatten().filter(move |toleration| tolerates(toleration, &taint))
+}
+
+/// Returns whether the spec has a toleration for an unreachable node.
+pub fn tolerates_unreachable(spec: &PodSpec) -> bool {
+    unreachable_tolerations(spec).next().is_some()
 }
 
 /// Returns how long the pod tolerates an unreachable node; `None` for ever.
 pub fn unreachable_toleration(pod: &Pod) -> Option<Duration> {
-    let taint = Taint { key: UNREACHABLE.to_owned(), effect: "NoExecute".to_owned(), ..Taint::default() };
-    let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or(&[]);
-    let mut matching = tolerations.iter().filter(|toleration| tolerates(toleration, &taint)).peekable();
-    if matching.peek().is_none() {
+    let Some(spec) = pod.spec.as_ref().filter(|spec| tolerates_unreachable(spec)) else {
         return Some(Duration::ZERO);
-    }
-    matching.filter_map(|toleration| toleration.toleration_seconds).min().map(api::duration::seconds)
+    };
+    let seconds = unreachable_tolerations(spec).filter_map(|toleration| toleration.toleration_seconds);
+    seconds.min().map(api::duration::seconds)
 }
 
 /// Returns the grace period that the servers have announced to the node's agent; zero if none.
@@ -67,6 +116,11 @@ mod tests {
             ("ReplicaSet", uses("many"), false),
             ("ReplicaSet", uses("missing"), true),
             ("ReplicaSet", json!([{ "name": "v", "ephemeral": {} }]), true),
+            (
+                "ReplicaSet",
+                json!([{ "name": "v", "iscsi": { "iqn": "i", "lun": 0, "targetPortal": "t" } }]),
+                true,
+            ),
         ] {
             let pod: Pod =
                 from_json(json!({ "metadata": { "name": "p", "ownerReferences": [{ "apiVersion": "apps/v1",
@@ -82,6 +136,56 @@ mod tests {
                 Some(Arc::new(from_json(json!({ "spec": { "accessModes": [mode] } }))))
             };
             assert_eq!(must_run_once(&pod, claim), expected, "{owner} {volumes}");
+        }
+    }
+
+    #[test]
+    fn only_agents_fence() {
+        for (runtime, annotations, expected) in [
+            ("trireme://0.3.0", json!({ FENCES: "true" }), true),
+            ("trireme://0.2.0", json!({}), false),
+            ("containerd://1.6.20", json!({ FENCES: "true" }), false),
+        ] {
+            let mut node: Node = from_json(json!({ "metadata": { "annotations": annotations } }));
+            let info = node.status.get_or_insert_default().node_info.get_or_insert_default();
+            info.container_runtime_version = runtime.to_owned();
+            assert_eq!(fences(&node), expected, "{runtime} {annotations}");
+        }
+    }
+
+    #[test]
+    fn which_volumes_are_local_to_a_node() {
+        let term = |key: &str, values: &[&str]| json!({ "matchExpressions": [{ "key": key, "operator": "In", "values": values }] });
+        let host = |values: &[&str]| term("kubernetes.io/hostname", values);
+        for (terms, expected) in [
+            (json!([]), false),
+            (json!([host(&["n1.example.com"])]), true),
+            (json!([term("topology.topolvm.io/node", &["n1"])]), true),
+            (
+                json!([{ "matchFields": [{ "key": "metadata.name", "operator": "In", "values": ["n1"] }] }]),
+                true,
+            ),
+            (json!([host(&["n1", "n2"])]), false),
+            (json!([host(&["n1"]), host(&["n2"])]), false),
+            (json!([term("topology.kubernetes.io/zone", &["a"])]), false),
+        ] {
+            let volume = from_json(
+                json!({ "spec": { "nodeAffinity": { "required": { "nodeSelectorTerms": terms } } } }),
+            );
+            assert_eq!(is_node_local(&volume, "n1"), expected, "{terms}");
+        }
+    }
+
+    #[test]
+    fn stopping_takes_the_grace_period_and_its_extension() {
+        let hook = json!([{ "name": "c", "lifecycle": { "preStop": { "sleep": { "seconds": 1 } } } }]);
+        for (spec, expected) in [
+            (json!({ "containers": [] }), 30),
+            (json!({ "containers": [], "terminationGracePeriodSeconds": 0 }), 1),
+            (json!({ "containers": hook, "terminationGracePeriodSeconds": 60 }), 62),
+            (json!({ "containers": [], "initContainers": [{ "name": "c", "restartPolicy": "Always" }] }), 32),
+        ] {
+            assert_eq!(stop_duration(&from_json(json!({ "spec": spec }))).as_secs(), expected, "{spec}");
         }
     }
 

@@ -24,7 +24,7 @@
 //! - `recorder.rs` Events; `placement.rs` node affinity, taints and tolerations; `volumes.rs` binding of claims to
 //!   volumes
 //! - `resource_claims.rs` ResourceClaims of pods, and taints of devices
-//! - `nodes.rs` addresses of nodes
+//! - `nodes.rs` agents of nodes: addresses, probes of their machines
 //! - `fencing.rs` pods that must not run twice, and how long they stay on an unreachable node
 
 mod cache;

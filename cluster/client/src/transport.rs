@@ -8,6 +8,7 @@ use crate::connection::{
     CONNECT_TIMEOUT, Connection, Detour, Server, Target, connect_tcp, connect_through, handshake, race,
 };
 use bytes::Bytes;
+use futures::{FutureExt, StreamExt, stream::FuturesUnordered};
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header, uri::Authority};
 use hyper::body::Incoming;
 use kube::client::Body;
@@ -30,8 +31,8 @@ use tower::Service;
 const UNAVAILABLE_LIMIT: Duration = Duration::from_millis(700);
 /// Time for which it is then tried only after all others.
 const UNAVAILABLE_PENALTY: Duration = Duration::from_secs(3);
-/// Timeout for reaching a server through a detour.
-const DETOUR_TIMEOUT: Duration = Duration::from_millis(1500);
+/// Time after which a detour is tried, too, while no server has answered directly.
+const DETOUR_DELAY: Duration = Duration::from_millis(1000);
 /// Interval of attempts to connect directly while a detour is in use.
 const DIRECT_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum attempts for a repeatable request, each with a new connection.
@@ -68,7 +69,7 @@ struct Inner {
     is_direct: AtomicBool,
     /// Server of the last direct connection, which is tried first.
     preferred: Mutex<Option<Authority>>,
-    /// Servers that answered 503, and until when they are tried last.
+    /// Servers that answered 503 or nothing, and until when they are tried last.
     unavailable: Mutex<Vec<(Authority, Instant)>>,
 }
 
@@ -107,6 +108,19 @@ impl Transport {
 
     pub fn is_direct(&self) -> bool {
         self.0.is_direct.load(Ordering::Relaxed)
+    }
+
+    /// Returns the server of the current connection, if that is direct.
+    pub fn server(&self) -> Option<Authority> {
+        let connection = self.0.open_connection().filter(|connection| !connection.is_detour)?;
+        Some(connection.server.authority.clone())
+    }
+
+    /// Closes the current connection. The next one goes to another server if there is one.
+    pub fn leave(&self) {
+        if let Some(connection) = self.0.open_connection() {
+            self.0.leave(&connection);
+        }
     }
 
     /// Opens a TCP connection to the server in use, or else to the first that answers.
@@ -263,14 +277,26 @@ impl Inner {
         let has_other = self.target.lock().servers.len() > 1 || self.detour.is_some();
         if began.elapsed() >= UNAVAILABLE_LIMIT && has_other && !connection.close.is_cancelled() {
             tracing::info!(server = %connection.server.authority, "server unavailable, switching to another");
-            if !connection.is_detour {
-                let until = Instant::now() + UNAVAILABLE_PENALTY;
-                let mut unavailable = self.unavailable.lock();
-                unavailable.retain(|(server, _)| *server != connection.server.authority);
-                unavailable.push((connection.server.authority.clone(), until));
-            }
-            connection.close.cancel();
+            self.leave(connection);
         }
+    }
+
+    fn open_connection(&self) -> Option<Arc<Connection>> {
+        match &*self.state.lock() {
+            ConnectionState::Open(connection) => Some(connection.clone()),
+            ConnectionState::Closed | ConnectionState::Dialing(_) => None,
+        }
+    }
+
+    /// Closes a connection, and tries its server last for a while.
+    fn leave(&self, connection: &Connection) {
+        if !connection.is_detour {
+            let until = Instant::now() + UNAVAILABLE_PENALTY;
+            let mut unavailable = self.unavailable.lock();
+            unavailable.retain(|(server, _)| *server != connection.server.authority);
+            unavailable.push((connection.server.authority.clone(), until));
+        }
+        connection.close.cancel();
     }
 
     /// Returns the servers to try, the last one used first, and those to try only if all others fail.
@@ -289,15 +315,20 @@ impl Inner {
 
     async fn dial(&self, target: &Target) -> Result<Connection, String> {
         let [available, last_resort] = self.in_order(target);
-        let mut reasons = match self.connect_directly(target, available).await {
-            Ok(connection) => return Ok(connection),
-            Err(reasons) => reasons,
+        let mut direct = std::pin::pin!(self.connect_directly(target, available));
+        let early = tokio::time::timeout(DETOUR_DELAY, &mut direct).await;
+        let direct = match early {
+            Ok(Ok(connection)) => return Ok(connection),
+            Ok(Err(reasons)) => std::future::ready(Err(reasons)).left_future(),
+            Err(_) => direct.right_future(),
         };
-        if let Some(detour) = &self.detour {
-            let connected = tokio::time::timeout(DETOUR_TIMEOUT, connect_through(&**detour, target)).await;
-            match connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
+        let mut attempts: FuturesUnordered<_> =
+            [direct.left_future(), self.connect_indirectly(target).right_future()].into_iter().collect();
+        let mut reasons = Vec::new();
+        while let Some(attempt) = attempts.next().await {
+            match attempt {
                 Ok(connection) => return Ok(connection),
-                Err(error) => reasons.push(format!("through other nodes: {error}")),
+                Err(more) => reasons.extend(more),
             }
         }
         match self.connect_directly(target, last_resort).await {
@@ -305,6 +336,14 @@ impl Inner {
             Err(more) => reasons.extend(more),
         }
         Err(reasons.join("; "))
+    }
+
+    /// Connects through the detour, if there is one.
+    async fn connect_indirectly(&self, target: &Target) -> Result<Connection, Vec<String>> {
+        let Some(detour) = &self.detour else { return Err(Vec::new()) };
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, connect_through(&**detour, target)).await;
+        let connected = connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+        connected.map_err(|error| vec![format!("through other nodes: {error}")])
     }
 
     /// Returns whether the server of this connection is ready. One without a quorum can be reached but cannot

@@ -113,7 +113,15 @@ async fn answer(
         let body = http_body_util::Full::new(Bytes::from(name)).boxed_unsync();
         return Ok(Response::new(body));
     }
-    let lines = if query.contains("sendInitialEvents=true") {
+    let is_list = query.contains("sendInitialEvents=true");
+    let lines = if let Some(revision) = name.strip_prefix("restored at ") {
+        let gone = serde_json::json!({ "type": "ERROR", "object": { "kind": "Status", "apiVersion": "v1",
+            "metadata": {}, "status": "Failure", "message": "too old", "reason": "Expired", "code": 410 } });
+        match is_list {
+            true => vec![object("ADDED", "first", 2), bookmark(revision.parse().unwrap())],
+            false => vec![format!("{gone}\n")],
+        }
+    } else if is_list {
         vec![object("ADDED", "first", 5), bookmark(7)]
     } else {
         vec![object("ADDED", "second", 8)]
@@ -169,6 +177,59 @@ async fn fails_over_to_another_server_and_resumes_watches() {
     drop(second_tasks);
     let write = Request::post("/api/v1/namespaces").body(Vec::new()).unwrap();
     assert!(client.request_text(write).await.is_err());
+}
+
+#[tokio::test]
+async fn a_list_after_a_restore_replaces_newer_objects() {
+    for (restored, revision) in [("restored at 1000000007", 1_000_000_007), ("restored at 3", 3)] {
+        let (authority, log) = (authority(), Log::default());
+        let (first, first_tasks) = serve("one", acceptor(&authority), log.clone()).await;
+        let (second, _second_tasks) = serve(restored, acceptor(&authority), log.clone()).await;
+        let urls = [first, second].map(|address| format!("https://{address}")).to_vec();
+        let client = connect(Endpoints { urls, ca_pem: authority.pem, identity: None, token: None }).unwrap();
+        let cache: Cache<ConfigMap> = Cache::start(Api::all(client));
+        cache.synced().await;
+        let mut changes = cache.later_changes();
+        drop(first_tasks);
+        let change =
+            tokio::time::timeout(Duration::from_secs(30), changes.next()).await.expect(restored).unwrap();
+        let versions: Vec<_> =
+            change.both().map(|map| map.metadata.resource_version.clone().unwrap()).collect();
+        assert_eq!((versions, cache.revision()), (vec!["5".to_owned(), "2".to_owned()], revision));
+    }
+}
+
+/// Forwards connections to `server`, and delays its data by `round_trip`.
+async fn far_away(server: SocketAddr, round_trip: Duration) -> SocketAddr {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async move {
+        while let Ok((near, _)) = listener.accept().await {
+            let (mut from_client, mut to_client) = near.into_split();
+            let (mut from_server, mut to_server) =
+                tokio::net::TcpStream::connect(server).await.unwrap().into_split();
+            tokio::spawn(async move { tokio::io::copy(&mut from_client, &mut to_server).await });
+            tokio::spawn(async move {
+                let mut buffer = vec![0; 1 << 16];
+                while let Ok(count @ 1..) = from_server.read(&mut buffer).await {
+                    tokio::time::sleep(round_trip).await;
+                    to_client.write_all(&buffer[..count]).await?;
+                }
+                std::io::Result::Ok(())
+            });
+        }
+    });
+    address
+}
+
+#[tokio::test]
+async fn a_distant_server_is_reached() {
+    let authority = authority();
+    let (server, _tasks) = serve("one", acceptor(&authority), Log::default()).await;
+    let urls = vec![format!("https://{}", far_away(server, Duration::from_millis(1100)).await)];
+    let client = connect(Endpoints { urls, ca_pem: authority.pem, identity: None, token: None }).unwrap();
+    assert_eq!(get(&client).await, "one");
 }
 
 /// A task can be blocked while its request is in progress.

@@ -141,8 +141,7 @@ async fn work(client: kube::Client, options: Options, shutdown: CancellationToke
     config.quiescent.clone_from(&options.quiescent);
     let metrics = QueueMetrics::new(&options.registry);
     let caches = Arc::new(Caches::start(&client, options.shared.clone()));
-    let heartbeats =
-        Heartbeats::start(&caches, options.node_monitoring.monitor_grace_period, shutdown.clone());
+    let heartbeats = Heartbeats::start(&caches, options.node_monitoring.silent_grace(), shutdown.clone());
     let options = Arc::new(options);
     let elector = Elector::start(client.clone(), config, shutdown.clone());
     run_while_leading(elector.leadership(), shutdown, |held, stop| {

@@ -1,7 +1,7 @@
 //! Fencing: which pods an isolated node stops, and when. Pure.
 //!
-//! The node lifecycle controller is the counterpart: it replaces such a pod at least 3 seconds after the time returned
-//! here.
+//! The node lifecycle controller is the counterpart: it replaces such a pod after the time returned here, the pod's
+//! grace period and a margin.
 
 use std::time::Duration;
 

@@ -24,7 +24,7 @@ use parking_lot::Mutex;
 use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
 
 use super::decide::Report;
@@ -35,7 +35,10 @@ pub const MONITOR_GRACE: Duration = Duration::from_secs(5);
 const NOT_READY: [&str; 2] = ["node.kubernetes.io/unreachable", "node.kubernetes.io/not-ready"];
 /// Number of neighbours queried at once.
 const SAMPLE: usize = 8;
+/// Time limit for connecting to a neighbour, and for the response of a near one.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1000);
+/// The limit for the response grows by this multiple of the time that connecting took.
+const ROUND_TRIPS: u32 = 3;
 /// Time for which the result of a query is reused.
 const REUSE_FOR: Duration = Duration::from_millis(800);
 /// Number of neighbours tried as relay per connection.
@@ -91,6 +94,11 @@ impl Neighbours {
         }
     }
 
+    /// Returns the address of another node's agent.
+    pub fn address(&self, node: &str) -> Option<SocketAddr> {
+        Some(self.known.lock().as_ref()?.get(node)?.address)
+    }
+
     /// Queries the neighbours in parallel: all of them, or a sample if there are many.
     pub async fn query(&self) -> Arc<Round> {
         let mut latest = self.latest.lock().await;
@@ -105,8 +113,7 @@ impl Neighbours {
         let known = known.into_iter().flatten().map(|neighbour| neighbour.address).collect();
         let offset = jiff::Timestamp::now().as_second().unsigned_abs() as usize;
         let queries = sample(known, offset).into_iter().map(|address| async move {
-            let response = tokio::time::timeout(RESPONSE_TIMEOUT, self.report(address)).await;
-            match response.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
+            match self.report(address).await {
                 Ok(report) => Some((address, report)),
                 Err(error) => {
                     tracing::debug!(%address, %error, "neighbour did not respond");
@@ -121,7 +128,13 @@ impl Neighbours {
     }
 
     async fn report(&self, address: SocketAddr) -> io::Result<Report> {
-        let response = self.send(address, Request::get("/contact")).await?;
+        let began = Instant::now();
+        let tcp = timeout(RESPONSE_TIMEOUT, TcpStream::connect(address)).await??;
+        timeout(RESPONSE_TIMEOUT + began.elapsed() * ROUND_TRIPS, self.read_report(tcp)).await?
+    }
+
+    async fn read_report(&self, tcp: TcpStream) -> io::Result<Report> {
+        let response = self.send(tcp, Request::get("/contact")).await?;
         if response.status() != StatusCode::OK {
             return Err(io::Error::other(format!("response {}", response.status())));
         }
@@ -132,7 +145,8 @@ impl Neighbours {
 
     async fn relay(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>> {
         let request = Request::get("/relay").header(CONNECTION, "Upgrade").header(UPGRADE, "tcp");
-        let response = self.send(address, request).await?;
+        let response =
+            self.send(timeout(RESPONSE_TIMEOUT, TcpStream::connect(address)).await??, request).await?;
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             return Err(io::Error::other(format!("{address}: response {}", response.status())));
         }
@@ -140,14 +154,10 @@ impl Neighbours {
     }
 
     /// Sends a request over a new connection.
-    async fn send(
-        &self,
-        address: SocketAddr,
-        request: http::request::Builder,
-    ) -> io::Result<Response<Incoming>> {
+    async fn send(&self, tcp: TcpStream, request: http::request::Builder) -> io::Result<Response<Incoming>> {
         let mut tls = client::tls_config(&self.credentials.borrow()).map_err(io::Error::other)?;
         tls.alpn_protocols = vec![b"http/1.1".to_vec()];
-        let tcp = TcpStream::connect(address).await?;
+        let address = tcp.peer_addr()?;
         tcp.set_nodelay(true)?;
         let name = ServerName::IpAddress(address.ip().into());
         let stream = TlsConnector::from(Arc::new(tls)).connect(name, tcp).await?;
@@ -180,9 +190,10 @@ impl client::Detour for Neighbours {
     }
 }
 
-/// Address of a node's agent, and whether the node is ready; `None` without an internal address.
+/// Address of a node's agent, and whether the node is ready; `None` without an internal address. The silence of a
+/// kubelet would look like isolation, so it is no neighbour.
 fn neighbour(node: &Node) -> Option<Neighbour> {
-    let address = client::nodes::agent_address(node)?;
+    let address = client::nodes::agent_address(node).filter(|_| client::nodes::has_agent(node))?;
     let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
     let is_ready = !taints.iter().any(|taint| NOT_READY.contains(&taint.key.as_str()));
     Some(Neighbour { address, is_ready })
@@ -214,10 +225,13 @@ mod tests {
             (internal(), 0, "node.kubernetes.io/unreachable", Some(("10.0.0.7:10250", false))),
             (json!([]), 0, "mine", None),
         ] {
-            let node: Node = serde_json::from_value(json!({"metadata": {"name": "n"},
+            let mut node: Node = serde_json::from_value(json!({"metadata": {"name": "n"},
                 "spec": {"taints": [{"key": taint, "effect": "NoSchedule"}]},
                 "status": {"addresses": addresses, "daemonEndpoints": {"kubeletEndpoint": {"Port": port}}}}))
             .unwrap();
+            assert_eq!(neighbour(&node), None, "a kubelet");
+            let info = node.status.get_or_insert_default().node_info.get_or_insert_default();
+            info.container_runtime_version = "trireme://0.3.0".to_owned();
             let expected =
                 expected.map(|(address, is_ready)| Neighbour { address: address.parse().unwrap(), is_ready });
             assert_eq!(neighbour(&node), expected, "{addresses} {port}");

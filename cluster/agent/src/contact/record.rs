@@ -2,6 +2,7 @@
 //! disk for the next process.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
@@ -11,6 +12,8 @@ use tokio::time::Instant;
 const FILE: &str = "last-contact";
 /// Longest delay of the file behind the state in memory.
 const WRITE_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval at which an unchanged state is checked for changes.
+const CHANGE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Contact record of one node.
 pub struct ContactRecord {
@@ -22,13 +25,12 @@ pub struct ContactRecord {
     state: Mutex<State>,
 }
 
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 struct State {
     /// Send time of the last acknowledged heartbeat.
     contact: Option<Instant>,
     /// Time up to which missing contact does not mean isolation.
     ruled_out: Option<Instant>,
-    written: Option<Instant>,
 }
 
 impl ContactRecord {
@@ -57,34 +59,43 @@ impl ContactRecord {
         let mut state = self.state.lock();
         state.contact = Some(sent);
         state.ruled_out = state.ruled_out.max(Some(sent));
-        self.write(&mut state);
     }
 
     /// Records that missing contact up to `at` does not mean isolation.
     pub fn rule_out_isolation(&self, at: Instant) {
         let mut state = self.state.lock();
         state.ruled_out = state.ruled_out.max(Some(at));
-        self.write(&mut state);
     }
 
-    fn write(&self, state: &mut State) {
-        if state.written.is_some_and(|at| at.elapsed() < WRITE_INTERVAL) {
-            return;
+    /// Keeps the file up to date, on a thread that may wait for the disk. Never returns.
+    pub async fn keep_on_disk(self: Arc<Self>) {
+        let mut written = None;
+        loop {
+            let ruled_out = self.state.lock().ruled_out;
+            if std::mem::replace(&mut written, ruled_out) == ruled_out {
+                tokio::time::sleep(CHANGE_INTERVAL).await;
+                continue;
+            }
+            let record = self.clone();
+            // On a full disk the previous record remains.
+            if let Err(error) = crate::blocking::run(move || record.write()).await {
+                tracing::warn!(path = %self.path.display(), %error, "contact record not written");
+            }
+            tokio::time::sleep(WRITE_INTERVAL).await;
         }
-        state.written = Some(Instant::now());
+    }
+
+    fn write(&self) -> std::io::Result<()> {
+        let state = *self.state.lock();
         let moment = |last, before| {
             let age = SignedDuration::try_from(self.age(last, before)).unwrap_or_default();
             Timestamp::now().checked_sub(age).unwrap_or(Timestamp::UNIX_EPOCH)
         };
         let (contact, ruled_out) =
             (moment(state.contact, self.contact_before), moment(state.ruled_out, self.ruled_out_before));
-        // On a full disk the previous record remains.
         let staged = self.path.with_extension("new");
-        let written = std::fs::write(&staged, format!("{contact}\n{ruled_out}\n"))
-            .and_then(|()| std::fs::rename(&staged, &self.path));
-        if let Err(error) = written {
-            tracing::warn!(path = %self.path.display(), %error, "contact record not written");
-        }
+        std::fs::write(&staged, format!("{contact}\n{ruled_out}\n"))?;
+        std::fs::rename(&staged, &self.path)
     }
 
     /// Age of a time recorded by this process (`last`) or else by the previous one (`before`).

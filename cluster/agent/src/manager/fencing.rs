@@ -26,8 +26,6 @@ pub struct Fencing {
     /// Contains the marks of fenced pods.
     pub layout: Layout,
     pub grace: MonitorGrace,
-    /// Grace period of the pods that are stopped.
-    pub fence_grace: Duration,
     pub fenced_pods: prometheus::IntCounter,
 }
 
@@ -57,7 +55,10 @@ impl Fencing {
                 "stopping a pod that must not run twice: it may have been replaced on another node");
             self.layout.set_fenced(state.uid(), true);
             self.fenced_pods.inc();
-            worker.send(Input::Fenced { grace_s: self.fence_grace.as_secs() as i64 });
+            // The servers count the grace period from `due`, also if this agent was not running then.
+            let grace =
+                client::fencing::grace_period(&state.pod).as_secs().saturating_sub(due.elapsed().as_secs());
+            worker.send(Input::Fenced { grace_s: grace.clamp(1, spec::MAX_SECONDS as u64) as i64 });
         }
         next
     }
@@ -81,7 +82,7 @@ impl Fencing {
     }
 
     /// Lifts the fence of pods still bound to this node. The watch removes the others.
-    pub fn unfence(&self, uids: &[String]) {
+    pub fn unfence<'a>(&self, uids: impl Iterator<Item = &'a String>) {
         for uid in uids {
             self.layout.set_fenced(uid, false);
             if let Some(worker) = self.workers.get(uid) {

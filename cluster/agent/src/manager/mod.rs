@@ -1,8 +1,10 @@
 //! Pod manager: runs one worker for each pod of the node, from the API's pods, static pods and running containers.
 //!
-//! `fencing`: pods that must not run twice while this node may be isolated
+//! `fencing`: pods that must not run twice while this node may be isolated; `restored`: pods that a restore has
+//! brought back
 
 mod fencing;
+mod restored;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -31,6 +33,7 @@ use crate::pod_worker::{self, WorkerStarter};
 use crate::static_pods::{self, MirrorPods, StaticPods};
 use crate::volumes::Layout;
 pub use fencing::Fencing;
+use restored::RestoredPods;
 
 /// Starts the workers of the node's pods, and passes events and changes to them.
 pub struct PodManager {
@@ -46,6 +49,7 @@ pub struct PodManager {
     pub admission: AdmissionHandler,
     pub orphans: OrphanCleanup,
     pub fencing: Fencing,
+    pub restored: RestoredPods,
     pub record: Arc<ContactRecord>,
     pub probes: Arc<Probes>,
 }
@@ -85,6 +89,7 @@ impl PodManager {
                 () = self.cache.current(), if listed && !is_clean => {
                     self.remove_orphans(&mut changes, &notices).await;
                     is_clean = true;
+                    self.restored.set_listed();
                     self.fencing.query_bound_pods(*contact.borrow(), &mut fence_queries);
                 }
                 () = tokio::time::sleep_until(fence_at.unwrap_or_else(Instant::now)), if fence_at.is_some() => {}
@@ -109,7 +114,9 @@ impl PodManager {
                     fence_queries = JoinSet::new();
                     self.fencing.query_bound_pods(*contact.borrow_and_update(), &mut fence_queries);
                 }
-                Some(Ok(uids)) = fence_queries.join_next() => self.fencing.unfence(&uids),
+                Some(Ok(uids)) = fence_queries.join_next() => {
+                    self.fencing.unfence(uids.iter().filter(|uid| !self.restored.is_held(uid)));
+                }
             }
         }
     }
@@ -172,9 +179,15 @@ impl PodManager {
     }
 
     fn start_worker(&self, mut state: PodState, notices: &Notices) {
-        state.fenced |= self.may_run_elsewhere(&state);
+        let must_wait = self.restored.must_wait(&state);
+        state.fenced |= self.may_run_elsewhere(&state) || must_wait;
         let (uid, is_static) = (state.uid().to_owned(), spec::is_static(&state.pod));
         let worker = self.starter.start(state, notices.finished.clone());
+        if must_wait {
+            let pod = worker.pod();
+            self.restored
+                .hold(worker.clone(), self.workers.find(spec::namespace(&pod), spec::name(&pod), None));
+        }
         if is_static {
             let maintain = self.mirrors.clone().maintain(worker.clone());
             let shutdown = self.starter.shutdown.clone();
@@ -233,7 +246,9 @@ impl PodManager {
         if static_pods::mirrored_hash(&pod).is_some() {
             return self.check_mirror(pod);
         }
+        let was_known = change.old.is_some_and(|old| spec::uid(&old) == spec::uid(&pod));
         match self.workers.get(spec::uid(&pod)) {
+            Some(_) if !was_known => self.restored.set_returned(spec::uid(&pod)),
             Some(worker) => {
                 if worker.pod().metadata.resource_version != pod.metadata.resource_version {
                     worker.send(Input::Updated(pod));
@@ -309,7 +324,7 @@ impl PodManager {
         }
     }
 
-    /// Removes a worker that has ended. A static pod may be waiting for its name.
+    /// Removes a worker that has ended. A static pod may be waiting for its name, a restored one for its uid.
     async fn worker_finished(&self, uid: &str, notices: &Notices) {
         let worker = self.workers.remove(uid);
         self.probes.remove(uid);
@@ -317,8 +332,14 @@ impl PodManager {
         if !self.starter.shutdown.is_cancelled() {
             self.starter.sources.remove_unused();
         }
-        if worker.is_some_and(|worker| spec::is_static(&worker.pod())) {
+        let Some(pod) = worker.map(|worker| worker.pod()) else { return };
+        if spec::is_static(&pod) {
             self.sync_static_pods(notices).await;
+        } else if self.restored.take_returned(uid)
+            && let Some(pod) = self.cache.get(spec::namespace(&pod), spec::name(&pod))
+            && spec::uid(&pod) == uid
+        {
+            self.add(static_pods::from_api(pod), notices).await;
         }
     }
 }

@@ -1,85 +1,137 @@
 //! Heartbeats: renews the node's Lease every second. The renewals show the cluster that the node is alive, and the node
 //! that it has contact with the API servers.
+//!
+//! They depend on nothing but the network: they have their own thread and connection, and touch no file.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
+use client::Servers;
 use k8s_openapi::api::core::v1::Node;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta, OwnerReference};
-use kube::Api;
-use kube::api::{Patch, PatchParams, PostParams};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, OwnerReference};
+use kube::api::{Patch, PatchParams};
 use serde_json::json;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, timeout};
 
+use super::claim::{LEASE_S, NameClaim, NameConflict};
 use crate::contact::ContactRecord;
 
-const NAMESPACE: &str = "kube-node-lease";
-/// Duration given in the Lease. Readers must not wait longer than the cluster's own limit for a node.
-const LEASE_S: i32 = 5;
+/// The time limit of a heartbeat is this multiple of the time that the last one took, and at least two intervals. It
+/// doubles with each timeout.
+const TIMEOUT_FACTOR: u32 = 4;
+const LONGEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Reason for the end of the heartbeats.
+#[derive(Debug, thiserror::Error)]
+pub enum HeartbeatError {
+    #[error(transparent)]
+    Conflict(#[from] NameConflict),
+    #[error("cannot start the thread for heartbeats: {0}")]
+    Thread(#[from] std::io::Error),
+    #[error("cannot connect for heartbeats: {0}")]
+    Connect(#[from] client::ConnectError),
+    #[error("the thread for heartbeats panicked")]
+    Panicked,
+}
 
 /// Renews the node's Lease.
 pub struct Heartbeat {
-    pub client: kube::Client,
-    pub node_name: String,
+    pub claim: NameClaim,
+    /// Servers of the agent's main connection; `None` if heartbeats use the client of `claim`.
+    pub servers: Option<Servers>,
     /// The Node object, which owns the Lease.
     pub node: watch::Receiver<Option<Arc<Node>>>,
+    /// The Node was deleted: its name is free for another machine.
+    pub is_deleted: watch::Receiver<bool>,
     pub interval: Duration,
     pub record: Arc<ContactRecord>,
 }
 
 impl Heartbeat {
-    /// Renews the Lease forever, and records each renewal that an API server has acknowledged.
-    pub async fn run(self) {
-        let api: Api<Lease> = Api::namespaced(self.client.clone(), NAMESPACE);
+    /// Renews the Lease until this future is dropped, and records each renewal that an API server has acknowledged.
+    pub async fn run(self) -> HeartbeatError {
+        let (mut sender, ended) = oneshot::channel();
+        let work = move || {
+            let error = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+                Ok(runtime) => runtime.block_on(async {
+                    tokio::select! {
+                        Err(error) = self.send_forever() => Some(error),
+                        () = sender.closed() => None,
+                    }
+                }),
+                Err(error) => Some(error.into()),
+            };
+            // The agent may have ended meanwhile.
+            let _ = error.map(|error| sender.send(error));
+        };
+        match std::thread::Builder::new().name("heartbeat".to_owned()).spawn(work) {
+            Ok(_) => ended.await.unwrap_or(HeartbeatError::Panicked),
+            Err(error) => error.into(),
+        }
+    }
+
+    async fn send_forever(mut self) -> Result<std::convert::Infallible, HeartbeatError> {
+        let mut failover = None;
+        if let Some(main) = self.servers.take() {
+            let (client, own) = main.connect_separately()?;
+            self.claim.client = client;
+            failover = Some(Failover { own, main, failed: None });
+        }
         let mut ticks = tokio::time::interval(self.interval);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut has_owner = false;
+        let shortest = self.interval * 2;
+        let (mut limit, mut has_owner) = (shortest, false);
         loop {
             ticks.tick().await;
+            if *self.is_deleted.borrow() {
+                continue;
+            }
             let sent = Instant::now();
-            match timeout(self.interval * 2, self.renew(&api, &mut has_owner)).await {
-                Ok(Ok(())) => self.record.acknowledged(sent),
-                Ok(Err(error)) => tracing::debug!(%error, "heartbeat failed"),
-                Err(_) => tracing::debug!("heartbeat timed out"),
+            match timeout(limit, self.renew(&mut has_owner)).await {
+                Ok(Ok(true)) => {
+                    self.record.acknowledged(sent);
+                    limit = (sent.elapsed() * TIMEOUT_FACTOR).min(LONGEST_TIMEOUT).max(shortest);
+                    failover.iter_mut().for_each(Failover::succeeded);
+                }
+                Ok(Ok(false)) => {
+                    if self.claim.attempt(false).await? {
+                        ticks.reset_immediately();
+                    }
+                }
+                Ok(Err(error)) => {
+                    tracing::debug!(%error, "heartbeat failed");
+                    if matches!(error, kube::Error::Api(status) if status.code >= 500) {
+                        failover.iter_mut().for_each(Failover::failed);
+                    }
+                }
+                Err(_) => {
+                    tracing::debug!(?limit, "heartbeat timed out");
+                    limit = (limit * 2).min(LONGEST_TIMEOUT).max(shortest);
+                    failover.iter_mut().for_each(Failover::failed);
+                }
             }
         }
     }
 
-    /// Renews the Lease, or creates it. `has_owner`: it has an owner reference to the Node, which is added as soon as the
-    /// Node is registered.
-    async fn renew(&self, api: &Api<Lease>, has_owner: &mut bool) -> kube::Result<()> {
-        let name = &self.node_name;
-        let now = MicroTime(jiff::Timestamp::now());
+    /// Renews the Lease. Returns whether it exists and names this machine. `has_owner`: it has an owner reference to
+    /// the Node, which is added as soon as the Node is registered.
+    async fn renew(&self, has_owner: &mut bool) -> kube::Result<bool> {
+        let (name, now) = (&self.claim.node_name, MicroTime(jiff::Timestamp::now()));
         let owner = self.owner();
         let mut patch =
             json!({"spec": {"renewTime": now, "holderIdentity": name, "leaseDurationSeconds": LEASE_S}});
         if let Some(owner) = owner.as_ref().filter(|_| !*has_owner) {
             patch["metadata"] = json!({"ownerReferences": [owner]});
         }
-        match api.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await {
-            Err(kube::Error::Api(e)) if e.code == 404 => {}
-            other => {
-                *has_owner = other?.metadata.owner_references.is_some_and(|owners| !owners.is_empty());
-                return Ok(());
-            }
-        }
-        let lease = Lease {
-            metadata: ObjectMeta {
-                name: Some(name.clone()),
-                namespace: Some(NAMESPACE.to_owned()),
-                owner_references: owner.map(|o| vec![o]),
-                ..ObjectMeta::default()
-            },
-            spec: Some(LeaseSpec {
-                holder_identity: Some(name.clone()),
-                lease_duration_seconds: Some(LEASE_S),
-                renew_time: Some(now),
-                ..LeaseSpec::default()
-            }),
+        let lease = match self.claim.leases().patch(name, &PatchParams::default(), &Patch::Merge(patch)).await
+        {
+            Err(kube::Error::Api(status)) if status.code == 404 => return Ok(false),
+            other => other?,
         };
-        api.create(&PostParams::default(), &lease).await.map(drop)
+        *has_owner =
+            lease.metadata.owner_references.iter().flatten().any(|found| Some(found) == owner.as_ref());
+        Ok(self.claim.holds(&lease))
     }
 
     /// Owner reference to the Node; `None` until it is registered.
@@ -88,9 +140,32 @@ impl Heartbeat {
         Some(OwnerReference {
             api_version: "v1".to_owned(),
             kind: "Node".to_owned(),
-            name: self.node_name.clone(),
+            name: self.claim.node_name.clone(),
             uid,
             ..OwnerReference::default()
         })
+    }
+}
+
+/// Moves the agent's connections away from a server that does not acknowledge heartbeats.
+struct Failover {
+    own: Servers,
+    main: Servers,
+    /// Server on which a heartbeat has failed since the last success.
+    failed: Option<String>,
+}
+
+impl Failover {
+    fn failed(&mut self) {
+        self.failed = self.failed.take().or_else(|| self.own.current());
+        self.own.switch();
+    }
+
+    /// The main connection has all the watches: it moves only when another server has proved to be better.
+    fn succeeded(&mut self) {
+        let failed = self.failed.take();
+        if failed.is_some() && failed == self.main.current() && failed != self.own.current() {
+            self.main.switch();
+        }
     }
 }

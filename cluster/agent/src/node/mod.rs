@@ -2,9 +2,10 @@
 //!
 //! - `resources`: capacity and allocatable resources; `status`: content of the Node object
 //! - `cloud`: external cloud providers
-//! - `heartbeat`: the node's Lease; this file: registration, and writes of the status
+//! - `claim`: one machine for each name; `heartbeat`: the node's Lease; this file: registration, and writes of the status
 //! - `shutdown`: graceful node shutdown; `dbus`: D-Bus client that receives its announcement
 
+mod claim;
 mod cloud;
 mod dbus;
 mod heartbeat;
@@ -16,18 +17,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::Cache;
+use client::fencing::FENCES;
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
-use kube::Api;
 use kube::api::{Patch, PatchParams, PostParams};
+use kube::{Api, ResourceExt};
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::contact::ContactRecord;
 use crate::events::EventRecorder;
+pub use claim::{NameClaim, NameConflict};
 pub use cloud::CloudProvider;
-pub use heartbeat::Heartbeat;
+pub use heartbeat::{Heartbeat, HeartbeatError};
 pub use resources::{NodeResources, Reserved};
 pub use shutdown::{ShutdownGrace, ShutdownManager, Systemd};
 pub use status::NodeObject;
@@ -37,6 +40,8 @@ const RETRY: Duration = Duration::from_millis(300);
 const SETTLE: Duration = Duration::from_millis(100);
 /// Check interval for sources without change notifications (images, the network).
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// A restore raises the cluster's revision by at least this much.
+const RESTORE_GAP: u64 = 1_000_000_000;
 
 /// Registers the node and reports its status.
 pub struct NodeReporter {
@@ -44,6 +49,8 @@ pub struct NodeReporter {
     pub object: NodeObject,
     /// Receives the Node object as last read or written.
     pub node: watch::Sender<Option<Arc<Node>>>,
+    /// Set while the Node is deleted.
+    pub is_deleted: watch::Sender<bool>,
     pub events: EventRecorder,
     pub record: Arc<ContactRecord>,
     /// Longest interval between two writes of the status, changed or not.
@@ -54,7 +61,7 @@ pub struct NodeReporter {
 
 impl NodeReporter {
     /// Registers the node. Writes its status when it has changed, when another client has changed it, and at least
-    /// every `status_refresh`. Never returns.
+    /// every `status_refresh`. Like a kubelet, it does not register a deleted Node again. Never returns.
     pub async fn run(self) {
         let name = &self.object.name;
         let api: Api<Node> = Api::all(self.client.clone());
@@ -69,11 +76,12 @@ impl NodeReporter {
         // Last written status, its time and the resulting revision.
         let mut written = NodeStatus::default();
         let mut written_at: Option<(Instant, u64)> = None;
-        let mut address_warning = None;
+        let (mut address_warning, mut watched) = (None, 0);
         loop {
-            if let Some(newer) = own.get("", name).filter(|n| status::revision(n) > status::revision(&node)) {
-                node = newer;
+            if self.follow(&api, &own, &mut node, &mut watched).await {
+                written_at = None;
             }
+            let is_declared = self.declare_fencing(&api, &mut node).await;
             self.node.send_replace(Some(node.clone()));
             let known = node.status.clone().unwrap_or_default();
             self.check_addresses(&known, &mut address_warning);
@@ -94,11 +102,6 @@ impl NodeReporter {
                         written_at = Some((Instant::now(), status::revision(&new)));
                         node = Arc::new(new);
                     }
-                    Err(kube::Error::Api(e)) if e.code == 404 => {
-                        node = Arc::new(self.register(&api).await);
-                        written_at = None;
-                        continue;
-                    }
                     Err(error) => {
                         self.log_failed_write(&error);
                         // The write may have succeeded all the same: the API's state is unknown.
@@ -111,7 +114,7 @@ impl NodeReporter {
             self.node.send_replace(Some(node.clone()));
             self.object.volumes_in_use.set_reported(volumes_version);
             tokio::select! {
-                () = tokio::time::sleep(CHECK_INTERVAL) => {}
+                () = tokio::time::sleep(if is_declared { CHECK_INTERVAL } else { RETRY }) => {}
                 _ = changes.next() => {}
                 Ok(()) = devices.changed() => {}
                 Ok(()) = in_use.changed() => {}
@@ -121,6 +124,57 @@ impl NodeReporter {
             }
             tokio::time::sleep(SETTLE).await;
         }
+    }
+
+    /// Updates `node` from the cache, in which it last had the revision `watched`. Waits while it is deleted. Returns
+    /// whether the node has registered again, because the cluster was restored to a state without its latest writes.
+    async fn follow(
+        &self,
+        api: &Api<Node>,
+        own: &Cache<Node>,
+        node: &mut Arc<Node>,
+        watched: &mut u64,
+    ) -> bool {
+        let (known, complete_up_to) = (status::revision(node), own.revision());
+        match own.get("", &self.object.name) {
+            Some(cached) if status::revision(&cached) >= *watched => {
+                *watched = status::revision(&cached);
+                if *watched > known {
+                    *node = cached;
+                }
+                return false;
+            }
+            // The cache does not have the registration yet.
+            None if *watched == 0 && complete_up_to < known => return false,
+            None if (*watched..known + RESTORE_GAP).contains(&own.revision()) => {
+                self.wait_for_node(own).await
+            }
+            Some(_) | None => tracing::warn!("the cluster was restored: registering the node again"),
+        }
+        (*node, *watched) = (Arc::new(self.register(api).await), 0);
+        true
+    }
+
+    /// Returns when the deleted Node exists again.
+    async fn wait_for_node(&self, own: &Cache<Node>) {
+        tracing::error!(node = %self.object.name, "the Node was deleted: restart the agent to register it again");
+        self.is_deleted.send_replace(true);
+        let mut changes = own.changes();
+        while changes.next().await.is_some_and(|change| change.new.is_none()) {}
+        self.is_deleted.send_replace(false);
+    }
+
+    /// Declares again that this node fences, after the servers have withdrawn that while the agent was away. Returns
+    /// whether it is declared.
+    async fn declare_fencing(&self, api: &Api<Node>, node: &mut Arc<Node>) -> bool {
+        if !node.annotations().contains_key(FENCES) && self.record.silence() < self.monitor_grace {
+            let patch = Patch::Merge(json!({"metadata": {"annotations": {FENCES: "true"}}}));
+            match api.patch(&self.object.name, &PatchParams::default(), &patch).await {
+                Ok(patched) => *node = Arc::new(patched),
+                Err(error) => self.log_failed_write(&error),
+            }
+        }
+        node.annotations().contains_key(FENCES)
     }
 
     /// Reports addresses from a cloud controller that make this node unreachable, unless `last` is the same warning.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use client::fencing::FENCES;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{
     ContainerImage, DaemonEndpoint, Node, NodeAddress, NodeCondition, NodeDaemonEndpoints, NodeFeatures,
@@ -70,7 +71,8 @@ impl NodeObject {
         for (key, value) in well_known {
             labels.insert(key.to_owned(), value.to_owned());
         }
-        let mut annotations = BTreeMap::from([(ATTACHED_BY_CONTROLLER.to_owned(), "true".to_owned())]);
+        let mut annotations =
+            BTreeMap::from([ATTACHED_BY_CONTROLLER, FENCES].map(|key| (key.to_owned(), "true".to_owned())));
         if self.cloud.is_external {
             // Also for a detected address: the node's certificate and the pod network depend on it.
             annotations.insert(
@@ -303,7 +305,7 @@ pub fn differs(a: &NodeStatus, b: &NodeStatus) -> bool {
 }
 
 /// Returns whether the API's status needs a correction by the node: a condition that the node owns has another
-/// status, or a resource is not allocatable yet.
+/// status, the node's address is missing, or a resource is not allocatable yet.
 pub fn contradicts(known: &NodeStatus, own: &NodeStatus) -> bool {
     let found = |kind: &str| {
         let same = |c: &&NodeCondition| c.type_ == kind;
@@ -312,7 +314,9 @@ pub fn contradicts(known: &NodeStatus, own: &NodeStatus) -> bool {
     let overruled = own.conditions.iter().flatten().any(|c| found(&c.type_) != Some(c.status.as_str()));
     let allocatable = |name: &String| known.allocatable.as_ref().and_then(|a| a.get(name));
     let mut extended = known.capacity.iter().flatten().filter(|(name, _)| name.contains('/'));
+    let address = own.addresses.iter().flatten().next();
     overruled
+        || address.is_some_and(|address| !known.addresses.iter().flatten().any(|known| known == address))
         || extended.any(|(name, amount)| {
             allocatable(name) != Some(own.allocatable.as_ref().and_then(|a| a.get(name)).unwrap_or(amount))
         })

@@ -47,11 +47,7 @@ pub fn next_wake(state: &PodState) -> Option<Timestamp> {
         times.extend(deadline(state));
         times.extend(state.resize.retry_at);
     }
-    if let Stage::Stopping { deadline } = state.stage
-        && termination::has_waiting_sidecars(state)
-    {
-        times.push(deadline);
-    }
+    times.extend((0..state.containers.len()).filter_map(|i| termination::waits_until(state, i)));
     if let (Stage::Cleaning, SetupStep::Failed { retry_at, .. }) = (state.stage, &state.sandbox) {
         times.push(*retry_at);
     }
@@ -95,7 +91,7 @@ fn apply(state: &mut PodState, input: Input, now: Timestamp, fx: &mut Vec<Effect
         }
         Input::Fenced { grace_s } => {
             state.fenced = true;
-            termination::stop_all(state, grace_s, now, fx);
+            termination::fence(state, grace_s, now, fx);
         }
         Input::Unfenced => state.fenced = false,
         Input::Terminate { failure, grace_s } if state.is_live() && state.failure.is_none() => {
@@ -157,12 +153,13 @@ fn sources_changed(state: &mut PodState, now: Timestamp) {
 fn advance(state: &mut PodState, now: Timestamp, fx: &mut Vec<Effect>) {
     loop {
         check_deadline(state, now, fx);
+        termination::stop_sidecars(state, now, fx);
         let before = state.stage;
         match state.stage {
             Stage::Starting | Stage::Running if must_end(state) => termination::begin(state, now, fx),
             Stage::Starting => set_up(state, now, fx),
             Stage::Running => containers::advance(state, now, fx),
-            Stage::Stopping { deadline } => termination::advance(state, deadline, now, fx),
+            Stage::Stopping { .. } => termination::advance(state),
             Stage::Cleaning => {
                 if due(&state.sandbox, now) {
                     state.sandbox = busy(&state.sandbox);

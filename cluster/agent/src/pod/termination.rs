@@ -55,12 +55,14 @@ pub fn pre_stop_hook_ended(state: &mut PodState, id: &str) {
     }
 }
 
-/// Returns whether a sidecar still waits to be stopped. It waits no longer than until the pod's deadline.
-pub fn has_waiting_sidecars(state: &PodState) -> bool {
-    state.containers.iter().any(|c| match c.run {
-        Run::Stopping { phase, .. } => phase != StopPhase::Signalled,
-        _ => false,
-    })
+/// Returns the time until which a sidecar waits to be stopped; `None` if it does not wait.
+pub fn waits_until(state: &PodState, i: usize) -> Option<Timestamp> {
+    match (&state.containers[i].run, state.stage) {
+        (Run::Stopping { phase: StopPhase::Signalled, .. }, _) => None,
+        (Run::Stopping { deadline: own, .. }, Stage::Stopping { deadline }) => Some(deadline.min(*own)),
+        (Run::Stopping { deadline, .. }, _) => Some(*deadline),
+        _ => None,
+    }
 }
 
 /// Returns whether all containers that the sidecar serves have ended: the main containers, and the next sidecar if it
@@ -73,22 +75,22 @@ fn have_served_ended(state: &PodState, sidecar: usize) -> bool {
         && next.is_none_or(|next| ended(next) && have_served_ended(state, next))
 }
 
-/// Continues pod termination: stops sidecars that are due, and cleans up when no container runs.
-pub fn advance(state: &mut PodState, deadline: Timestamp, now: Timestamp, fx: &mut Vec<Effect>) {
-    let left = deadline.duration_since(now);
-    let left_s = (left.as_secs() + i64::from(left.subsec_nanos() > 0)).max(spec::MIN_GRACE_S);
-    for i in state.of_role(Role::Sidecar).collect::<Vec<_>>() {
-        let is_due = match state.containers[i].run {
-            Run::Stopping { phase: StopPhase::PreStopHook, .. } => now >= deadline,
-            Run::Stopping { phase: StopPhase::WaitingForContainers, .. } => {
-                now >= deadline || have_served_ended(state, i)
-            }
-            _ => false,
-        };
-        if is_due {
+/// Stops the waiting sidecars that are due.
+pub fn stop_sidecars(state: &mut PodState, now: Timestamp, fx: &mut Vec<Effect>) {
+    for i in 0..state.containers.len() {
+        let Some(deadline) = waits_until(state, i) else { continue };
+        let has_hook_ended =
+            matches!(state.containers[i].run, Run::Stopping { phase: StopPhase::WaitingForContainers, .. });
+        if now >= deadline || (has_hook_ended && have_served_ended(state, i)) {
+            let left = deadline.duration_since(now);
+            let left_s = (left.as_secs() + i64::from(left.subsec_nanos() > 0)).max(spec::MIN_GRACE_S);
             signal(state, i, left_s, now, fx);
         }
     }
+}
+
+/// Continues pod termination: cleans up when no container runs.
+pub fn advance(state: &mut PodState) {
     let setting_up =
         [&state.sandbox, &state.volumes].into_iter().any(|p| matches!(p, SetupStep::Busy { .. }));
     if state.containers.iter().any(|c| c.run.is_active()) || setting_up {
@@ -98,15 +100,23 @@ pub fn advance(state: &mut PodState, deadline: Timestamp, now: Timestamp, fx: &m
     state.sandbox = SetupStep::Idle;
 }
 
-/// Stops all containers at once: there is no time for an order or for preStop hooks.
-pub fn stop_all(state: &mut PodState, grace_s: i64, now: Timestamp, fx: &mut Vec<Effect>) {
+/// Stops the containers of a fenced pod in the order of a termination. They may start again later.
+pub fn fence(state: &mut PodState, grace_s: i64, now: Timestamp, fx: &mut Vec<Effect>) {
+    let limit = after(now, grace_s);
     for i in 0..state.containers.len() {
+        let c = &mut state.containers[i];
+        c.ran_at_termination = c.run.instance().is_some();
+        let has_hook = c.spec.lifecycle.as_ref().is_some_and(|hooks| hooks.pre_stop.is_some());
         // The deadline of a container that is already being stopped can only become earlier.
-        if matches!(state.containers[i].run, Run::Stopping { phase: StopPhase::Signalled, .. }) {
-            shorten_one(state, i, grace_s, now, fx);
-        } else {
-            begin_stop(state, i, StopPhase::Signalled, after(now, grace_s), None, fx);
-            signal(state, i, grace_s, now, fx);
+        match (c.role, &mut c.run) {
+            (_, Run::Stopping { phase: StopPhase::Signalled, .. }) => shorten_one(state, i, grace_s, now, fx),
+            (_, Run::Stopping { deadline, .. }) => *deadline = limit.min(*deadline),
+            (Role::Sidecar, _) => begin_sidecar_stop(state, i, grace_s, now, fx),
+            _ if has_hook => stop_one(state, i, grace_s, None, now, fx),
+            _ => {
+                begin_stop(state, i, StopPhase::Signalled, limit, None, fx);
+                signal(state, i, grace_s, now, fx);
+            }
         }
     }
 }

@@ -58,7 +58,7 @@ use response::{Body, Query, json, text};
 pub use stats::{CpuRates, StatsProvider, UsageHistory};
 use tls::{ClientCertificate, Tls};
 
-const PATHS: [&str; 15] = [
+const PATHS: [&str; 16] = [
     "attach",
     "configz",
     "contact",
@@ -68,6 +68,7 @@ const PATHS: [&str; 15] = [
     "healthz",
     "localVolumes",
     "logSearch",
+    "machineProbes",
     "metrics",
     "pods",
     "portForward",
@@ -249,6 +250,7 @@ impl Server {
                 Err(limit) => limit.response(),
             },
             (&Method::GET, "contact") => self.relay.contact(),
+            (&Method::PUT, "machineProbes") => self.relay.probe(parts.get(1).unwrap_or(&"")).await,
             (&Method::GET, "relay") => match self.limits.relayed_connection() {
                 Ok(slot) => self.relay.serve(request, SessionGuard { slot, certificate }).await,
                 Err(limit) => limit.response(),

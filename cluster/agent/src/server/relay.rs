@@ -1,5 +1,6 @@
 //! Routes for agents of other nodes that cannot reach an API server. `/contact` reports this node's connectivity,
 //! `/relay` is a connection to an API server. It leads nowhere else, and carries the other node's own TLS.
+//! With `/machineProbes/NODE` the servers ask whether the machine of such a node answers this one.
 
 use std::io;
 use std::sync::Arc;
@@ -15,10 +16,11 @@ use super::limits::SessionGuard;
 use super::response::{Body, empty, json, text};
 use crate::contact::ContactRecord;
 use crate::contact::decide::Report;
+use crate::contact::neighbours::Neighbours;
 
 /// Upgrade protocol: raw bytes.
 const PROTOCOL: &str = "tcp";
-/// A connection without data for this long, in one direction, is closed. Clients ping several times a second.
+/// A connection without data for this long, in one direction, is closed. Clients send something every second.
 const IDLE: Duration = Duration::from_secs(30);
 const BUFFER: usize = 16 << 10;
 
@@ -27,6 +29,7 @@ pub struct Relay {
     pub record: Arc<ContactRecord>,
     /// `None` disables the relay.
     pub servers: Option<client::Servers>,
+    pub neighbours: Arc<Neighbours>,
 }
 
 impl Relay {
@@ -35,6 +38,14 @@ impl Relay {
         let silence_ms = u64::try_from(self.record.silence().as_millis()).unwrap_or(u64::MAX);
         let is_direct = self.servers.as_ref().is_some_and(client::Servers::is_direct);
         json(&Report { silence_ms, is_direct })
+    }
+
+    /// Responds whether the machine of another node answers.
+    pub async fn probe(&self, node: &str) -> Response<Body> {
+        match self.neighbours.address(node) {
+            Some(address) => json(&client::nodes::machine_answers(address).await),
+            None => text(StatusCode::NOT_FOUND, "no other agent has this node name"),
+        }
     }
 
     pub async fn serve(&self, request: Request<Incoming>, guard: SessionGuard) -> Response<Body> {

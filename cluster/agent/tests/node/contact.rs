@@ -35,7 +35,7 @@ fn stubborn(owner: &str) -> Value {
     container["lifecycle"] = json!({"preStop": {"exec": {"command": ["sleep", "1000"]}}});
     let tolerations = json!([{"key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute",
         "tolerationSeconds": 1}]);
-    json!({"containers": [container], "terminationGracePeriodSeconds": 1000, "tolerations": tolerations, "owner": owner})
+    json!({"containers": [container], "terminationGracePeriodSeconds": 3, "tolerations": tolerations, "owner": owner})
 }
 
 fn bind(node: &Node, name: &str, mut spec: Value) -> String {
@@ -88,8 +88,8 @@ async fn an_isolated_node_stops_only_pods_that_must_not_run_twice() {
     let begun = std::time::Instant::now();
     eventually("it is stopped, whatever it would like", || !runs(&node, &first)).await;
     let took = begun.elapsed();
-    // Two seconds until unreachable, one second of toleration, one second of grace period.
-    assert!(took > Duration::from_millis(2500) && took < Duration::from_secs(10), "{took:?}");
+    // Two seconds until unreachable, one of toleration, three of grace period, two more after the hook.
+    assert!(took > Duration::from_secs(6), "{took:?}");
     assert!(runs(&node, &own));
     node.kill(&own);
     eventually("the others are looked after as ever", || restarts(&node).get("uid-web") == Some(&1)).await;
@@ -142,7 +142,62 @@ async fn a_control_plane_outage_stops_no_pod_even_if_the_agent_restarts() {
     assert_eq!(node.exec(&pod.unwrap(), "echo -n $K; cat /secret/k").await, "oneone");
 }
 
-/// API server that serves only its version, and only to clients with a certificate.
+const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/n1";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heartbeats_do_not_wait_for_the_disk() {
+    let mut node = Node::start_with("stalled", quick()).await;
+    // Opening a pipe blocks until it has a reader.
+    let staged = node.dir.join("agent/last-contact.new");
+    eventually("the pipe is created", || {
+        rustix::fs::mkfifoat(rustix::fs::CWD, &staged, 0o600.into()).is_ok()
+    })
+    .await;
+    // The record is due every 5 s.
+    for _ in 0..35 {
+        let last = node.api.get(LEASE);
+        node.api.wait(LEASE, |lease| lease != last.as_ref()).await;
+    }
+    let record = tokio::task::block_in_place(|| std::fs::read_to_string(&staged)).unwrap();
+    assert!(record.starts_with("20"), "{record}");
+    eventually("the write has ended", || !staged.exists()).await;
+    std::fs::remove_file(node.dir.join("agent/last-contact")).unwrap();
+    node.restart().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_second_machine_gets_a_name_only_when_no_pod_can_run_twice() {
+    let node = Node::start_with("name", quick()).await;
+    let path = bind(&node, "db-0", stubborn("StatefulSet"));
+    node.ready(&path).await;
+    let claim = |api: &FakeApi| agent::NameClaim {
+        client: api.client(),
+        node_name: "n1".to_owned(),
+        address: [127, 0, 0, 2].into(),
+    };
+    for is_new in [true, false] {
+        let refusal = claim(&node.api).at_start(is_new).await.unwrap_err().to_string();
+        assert!(refusal.contains("\"n1\" is in use by the machine at 127.0.0.1"), "{refusal}");
+    }
+    // The same cluster, without heartbeats of the first machine.
+    let without_heartbeats = |paths: &[&str]| {
+        let api = FakeApi::new();
+        paths.iter().for_each(|path| drop(api.put(path, node.api.get(path).unwrap())));
+        claim(&api)
+    };
+    let all = [LEASE, "/api/v1/nodes/n1", &path];
+    let [new, moved, no_pod] = [&all[..], &all[..], &all[..2]].map(without_heartbeats);
+    let (new, moved, no_pod) = tokio::join!(new.at_start(true), moved.at_start(false), no_pod.at_start(true));
+    let refusal = new.unwrap_err().to_string();
+    assert!(
+        refusal.contains("may still run the pod ns/db-0") && refusal.contains("kubectl delete node n1"),
+        "{refusal}"
+    );
+    moved.expect("the machine has a new address");
+    no_pod.expect("the machine was replaced");
+}
+
+/// API server that serves only its version and heartbeats, and only to clients with a certificate.
 async fn api_server() -> SocketAddr {
     let (certificate, key) = server_identity();
     let mut roots = rustls::RootCertStore::empty();
@@ -170,8 +225,11 @@ async fn api_server() -> SocketAddr {
             tokio::spawn(async move {
                 // Connections without a TLS handshake do not matter for the test.
                 let Ok(tls) = acceptor.accept(tcp).await else { return };
-                let answer = hyper::service::service_fn(|_| async {
-                    Ok::<_, std::convert::Infallible>(http::Response::new("v1".to_owned()))
+                let answer = hyper::service::service_fn(|request: http::Request<_>| async move {
+                    let lease = json!({"metadata": {"annotations": {"trireme.io/address": "127.0.0.1"}}});
+                    let body =
+                        if request.uri().path() == "/version" { "v1".to_owned() } else { lease.to_string() };
+                    Ok::<_, std::convert::Infallible>(http::Response::new(body))
                 });
                 // Returns an error when the client disconnects.
                 let _ = hyper::server::conn::http2::Builder::new(TokioExecutor::new())

@@ -281,6 +281,46 @@ async fn removing_a_taint_cancels_the_deletion_of_a_pod() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_pod_of_a_stateful_set_is_not_released_from_a_kubelet() {
+    let cluster = Cluster::start().await;
+    let monitor_grace_period = Some(std::time::Duration::from_secs(3));
+    let options = controllers::NodeMonitoring { monitor_grace_period, ..Default::default() };
+    let _controllers = crate::support::controllers::start_with(&cluster.api, &cluster.pki, options);
+    let admin = &cluster.admin();
+    let report = |node: &'static str| async move {
+        let ready = json!({"type": "Ready", "status": "True", "lastTransitionTime": "2020-01-01T00:00:00Z",
+            "lastHeartbeatTime": jiff::Timestamp::now().strftime("%FT%TZ").to_string()});
+        let status = json!({"status": {"conditions": [ready]}});
+        admin.merge(&format!("/api/v1/nodes/{node}/status"), &status).await.expect(200);
+    };
+    for node in ["silent", "alive"] {
+        admin.post("/api/v1/nodes", &json!({"metadata": {"name": node}})).await.expect(201);
+        report(node).await;
+    }
+    let mut template = pod_template();
+    template["spec"]["nodeName"] = "silent".into();
+    template["spec"]["terminationGracePeriodSeconds"] = 1.into();
+    template["spec"]["tolerations"] =
+        json!([{"operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 1}]);
+    let set = json!({"metadata": {"name": "db"}, "spec": {"replicas": 1, "serviceName": "db",
+        "selector": {"matchLabels": {"app": "db"}}, "template": template}});
+    admin.post(STATEFUL_SETS, &set).await.expect(201);
+    let uid = wait_for(admin, PODS, |_| true).await["metadata"]["uid"].take();
+    // An agent would have stopped the pod by the end of this loop.
+    let mut seconds = tokio::time::interval(std::time::Duration::from_secs(1));
+    for _ in 0..12 {
+        seconds.tick().await;
+        report("alive").await;
+        assert_eq!(admin.get(&format!("{PODS}/db-0")).await.expect(200)["metadata"]["uid"], uid);
+    }
+    admin.delete(&format!("{PODS}/db-0")).await.expect(200);
+    let taint = json!({"key": "node.kubernetes.io/out-of-service", "effect": "NoExecute"});
+    admin.merge("/api/v1/nodes/silent", &json!({"spec": {"taints": [taint]}})).await.expect(200);
+    assert!(!wait_for(admin, PODS, |event| event["object"]["metadata"]["uid"] != uid).await.is_null());
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_cron_job_forgets_an_active_job_that_was_deleted() {
     let cluster = Cluster::start().await;
     let _controllers = cluster.start_controllers();

@@ -25,10 +25,11 @@ use std::{collections::HashMap, time::Duration};
 
 pub(crate) async fn run(context: ControllerContext) {
     let pods = pod_keys(&context.caches.pods, |change| {
-        // Only the assignment to a node and the deletion of a pod are relevant.
-        let node = |pod: &Pod| node_name(pod).map(str::to_owned);
-        let moved = change.old.as_deref().and_then(node) != change.new.as_deref().and_then(node);
-        moved.then(|| change.key.clone())
+        let [old, new] = [&change.old, &change.new].map(|pod| {
+            let spec = pod.as_ref()?.spec.as_ref()?;
+            Some((spec.node_name.as_ref()?, &spec.tolerations))
+        });
+        (old != new).then(|| change.key.clone())
     });
     let all = context.caches.pods.clone();
     let nodes = mapped_keys(&context.caches.nodes, move |change| {
@@ -111,7 +112,7 @@ impl Controller for TaintEvictionController {
         let (Some(pod), Some(node), true) = (&pod, &node, is_tainted) else {
             let was_scheduled = self.first_seen.lock().remove(key).is_some_and(|seen| seen.is_scheduled);
             if let (Some(pod), Some(_), true) = (&pod, &node, was_scheduled) {
-                self.report(pod, "Cancelling deletion of");
+                report(&self.recorder, pod, "Cancelling deletion of");
             }
             return Ok(None);
         };
@@ -127,32 +128,35 @@ impl Controller for TaintEvictionController {
             Decision::Keep => Ok(None),
             Decision::EvictAfter(delay) => Ok(Some(delay)),
             Decision::Evict => {
-                self.evict(pod).await?;
+                evict(&self.context, &self.recorder, pod).await?;
                 Ok(None)
             }
         }
     }
 }
 
-impl TaintEvictionController {
-    fn report(&self, pod: &Pod, action: &str) {
-        let message = format!("{action} Pod {}/{}", namespace(&pod.metadata), name(&pod.metadata));
-        self.recorder.event_for(pod, EventType::Normal, "TaintManagerEviction", message);
-    }
+fn report(recorder: &Recorder, pod: &Pod, action: &str) {
+    let message = format!("{action} Pod {}/{}", namespace(&pod.metadata), name(&pod.metadata));
+    recorder.event_for(pod, EventType::Normal, "TaintManagerEviction", message);
+}
 
-    async fn evict(&self, pod: &Pod) -> Result<(), kube::Error> {
-        let api: Api<Pod> = api_in(&self.context.client, namespace(&pod.metadata));
-        self.report(pod, "Marking for deletion");
-        let message = "Taint manager: deleting due to NoExecute taint";
-        add_disruption_target(&api, pod, "DeletionByTaintManager", message, None).await?;
-        if let Some(deleted) =
-            ignore_not_found(api.delete(name(&pod.metadata), &uid_precondition(&pod.metadata)).await)?
-            && let Some(deleted) = deleted.left().filter(crate::pods::is_deleting)
-        {
-            self.context.caches.pods.record_write(deleted);
-        }
-        Ok(())
+/// Deletes a pod because of a NoExecute taint of its node.
+pub(super) async fn evict(
+    context: &ControllerContext,
+    recorder: &Recorder,
+    pod: &Pod,
+) -> Result<(), kube::Error> {
+    let api: Api<Pod> = api_in(&context.client, namespace(&pod.metadata));
+    report(recorder, pod, "Marking for deletion");
+    let message = "Taint manager: deleting due to NoExecute taint";
+    add_disruption_target(&api, pod, "DeletionByTaintManager", message, None).await?;
+    if let Some(deleted) =
+        ignore_not_found(api.delete(name(&pod.metadata), &uid_precondition(&pod.metadata)).await)?
+        && let Some(deleted) = deleted.left().filter(crate::pods::is_deleting)
+    {
+        context.caches.pods.record_write(deleted);
     }
+    Ok(())
 }
 
 /// Sets the condition `DisruptionTarget` on the pod with the reason for its deletion and, if given, its final

@@ -1,7 +1,7 @@
 //! Announcement of the grace period to the agents. An isolated agent stops pods that must not run twice shortly
 //! before the cluster replaces them, so it must know a grace period that is longer than the default.
 
-use super::options::NodeMonitoring;
+use super::options::{NodeMonitoring, SILENT_GRACE};
 use client::fencing::GRACE_PERIOD;
 use k8s_openapi::api::core::v1::Node;
 use serde_json::{Value, json};
@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 /// Returns the patch that brings the node's annotation up to date; `None` if it is.
 pub(super) fn grace_period_patch(node: &Node, options: &NodeMonitoring) -> Option<Value> {
     let found = node.metadata.annotations.as_ref().and_then(|all| all.get(GRACE_PERIOD));
-    let grace = options.monitor_grace_period;
-    let is_longer = grace > NodeMonitoring::default().monitor_grace_period;
+    let grace = options.silent_grace();
+    let is_longer = grace > SILENT_GRACE;
     let desired = is_longer.then(|| format!("{}ms", grace.as_millis()));
     (found != desired.as_ref()).then(|| json!({ "metadata": { "annotations": { GRACE_PERIOD: desired } } }))
 }
@@ -32,7 +32,7 @@ mod tests {
             (json!({ GRACE_PERIOD: "40000ms" }), 5, patch(Value::Null)),
         ] {
             let node: Node = object(json!({ "metadata": { "name": "n", "annotations": found } }));
-            let monitor_grace_period = Duration::from_secs(seconds);
+            let monitor_grace_period = Some(Duration::from_secs(seconds));
             let options = NodeMonitoring { monitor_grace_period, ..NodeMonitoring::default() };
             assert_eq!(grace_period_patch(&node, &options), expected, "{found} {seconds}");
         }

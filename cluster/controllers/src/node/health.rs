@@ -1,7 +1,7 @@
 //! Health of one node, determined from its heartbeats and its status.
 
 use super::{
-    options::NodeMonitoring,
+    options::{KUBERNETES_GRACE, NodeMonitoring},
     taints::{condition, desired_taints},
     zones::Eviction,
 };
@@ -13,11 +13,6 @@ use std::time::Duration;
 
 /// Conditions that become Unknown when the node sends no heartbeats.
 const HEARTBEAT_CONDITIONS: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
-/// Time after which pods that are being deleted on an unreachable node are released.
-const RELEASE_DELAY: Duration = Duration::from_secs(5);
-/// While all nodes are unreachable, pods stay endpoints of their Services for the grace period of Kubernetes:
-/// there are no better ones, and the pods are probably working.
-const ALL_UNREACHABLE_GRACE: Duration = Duration::from_secs(40);
 /// Delay before the next check whether other nodes are unreachable or only late.
 const LATE_RECHECK: Duration = Duration::from_millis(500);
 
@@ -28,6 +23,8 @@ pub(super) struct Observed {
     pub since_heartbeat: Duration,
     /// Time since the last heartbeat of any node.
     pub since_any_heartbeat: Duration,
+    /// Time for which its machine has answered nobody, while other machines do.
+    pub silent_for: Option<Duration>,
     pub eviction: Eviction,
 }
 
@@ -39,31 +36,34 @@ pub(super) struct Plan {
     pub taints: Option<Vec<Taint>>,
     /// Mark its pods as not ready, so that they receive no traffic.
     pub unready_pods: bool,
-    /// Delete terminating pods without waiting for the agent's confirmation, except those that must not run twice.
-    pub release_pods: bool,
     pub again_after: Option<Duration>,
 }
 
 /// Plans the changes for one node.
 pub(super) fn plan(node: &Node, observed: Observed, options: &NodeMonitoring, now: Timestamp) -> Plan {
-    let Observed { since_heartbeat, since_any_heartbeat, eviction } = observed;
+    let Observed { since_heartbeat, since_any_heartbeat, silent_for, eviction } = observed;
     let mut plan = Plan::default();
     let posted = condition(node, "Ready");
-    let grace = if posted.is_some() { options.monitor_grace_period } else { options.startup_grace_period };
-    let until = |limit: Duration| limit.checked_sub(since_heartbeat).filter(|left| !left.is_zero());
+    let grace = if posted.is_some() { options.longest_grace() } else { options.startup_grace_period };
+    let mut left = grace.saturating_sub(since_heartbeat);
+    if let Some(silent_for) = silent_for {
+        left = left.min(options.silent_grace().saturating_sub(silent_for));
+    }
     let mut ready = posted.unwrap_or("");
-    plan.again_after = until(grace);
-    if plan.again_after.is_none() {
+    if left.is_zero() {
         plan.conditions = HEARTBEAT_CONDITIONS.iter().filter_map(|kind| unknown(node, kind, now)).collect();
         ready = "Unknown";
-        let all_unreachable = since_any_heartbeat > options.monitor_grace_period / 2;
-        let held = until(ALL_UNREACHABLE_GRACE).filter(|_| all_unreachable);
+        // While all nodes are unreachable, pods stay endpoints of their Services for the grace period of Kubernetes:
+        // there are no better ones, and the pods are probably working.
+        let all_unreachable = silent_for.is_none() && since_any_heartbeat > grace / 2;
+        let held =
+            KUBERNETES_GRACE.checked_sub(since_heartbeat).filter(|left| all_unreachable && !left.is_zero());
         plan.unready_pods = held.is_none();
-        let released = until(grace + RELEASE_DELAY);
-        plan.release_pods = released.is_none();
         // Once the other nodes are unreachable, too, their return triggers the next reconciliation.
-        let held = held.map(|left| if since_heartbeat < grace * 2 { left.min(LATE_RECHECK) } else { left });
-        plan.again_after = released.into_iter().chain(held).min();
+        plan.again_after =
+            held.map(|left| if since_heartbeat < grace * 2 { left.min(LATE_RECHECK) } else { left });
+    } else {
+        plan.again_after = Some(left);
     }
     // A node without a first status keeps the taint that it was created with.
     if !ready.is_empty() {
@@ -106,12 +106,17 @@ mod tests {
             "status": { "conditions": ready.into_iter().collect::<Vec<_>>() } }))
     }
 
-    /// Returns the plan after this many seconds without a heartbeat.
+    /// Returns the plan after the machine has been silent for this many seconds.
     fn after(seconds: u64, node: &Node, eviction: Eviction) -> Plan {
         let since_heartbeat = Duration::from_secs(seconds);
         let observed = Observed {
             since_heartbeat,
             since_any_heartbeat: since_heartbeat.min(Duration::from_secs(1)),
+            silent_for: node
+                .status
+                .as_ref()
+                .and_then(|s| s.conditions.as_ref()?.first())
+                .map(|_| since_heartbeat),
             eviction,
         };
         plan(node, observed, &NodeMonitoring::default(), at(0))
@@ -128,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_without_heartbeats_is_unreachable_and_its_pods_are_released_later() {
+    fn a_silent_machine_is_unreachable() {
         let unreachable = node(Some("True"), json!({}));
         let early = after(5, &unreachable, Allowed);
         let conditions: Vec<_> =
@@ -146,36 +151,43 @@ mod tests {
             taints(&early),
             ["node.kubernetes.io/unreachable:NoSchedule", "node.kubernetes.io/unreachable:NoExecute"]
         );
-        assert!(early.unready_pods && !early.release_pods);
-        assert_eq!(early.again_after, Some(Duration::from_secs(5)));
-        assert!(after(10, &unreachable, Allowed).release_pods);
+        assert!(early.unready_pods);
         // Its pods are not evicted yet.
         assert_eq!(taints(&after(5, &unreachable, Waiting)), ["node.kubernetes.io/unreachable:NoSchedule"]);
     }
 
     #[test]
-    fn pods_stay_endpoints_while_all_nodes_are_unreachable() {
-        let unreachable = node(Some("True"), json!({}));
-        // Milliseconds without a heartbeat of the node, and of any node; whether its pods become unready, and when
-        // it is checked again.
-        for (since_heartbeat, of_all, unready, again_after) in [
-            (5_000, 0, true, Some(5_000)),
-            (5_000, 2_500, true, Some(5_000)),
-            (5_000, 3_000, false, Some(500)),
-            (12_000, 12_000, false, Some(28_000)),
-            (12_000, 0, true, None),
-            (40_000, 40_000, true, None),
+    fn only_a_silent_machine_loses_its_traffic_sooner_than_in_kubernetes() {
+        // Seconds: the option, without a heartbeat of the node, of any node, without an answer of its machine.
+        for (option, since_heartbeat, since_any, silent_for, is_unreachable, unready_pods, again_after) in [
+            (None, 5, 0, Some(5), true, true, None),
+            (None, 20, 0, Some(3), false, false, Some(2)),
+            (None, 9, 9, Some(9), true, true, None),
+            // The machine answers, runs a kubelet, or all machines are silent.
+            (None, 15, 0, None, false, false, Some(35)),
+            (None, 12, 12, None, false, false, Some(38)),
+            (None, 50, 0, None, true, true, None),
+            (None, 50, 50, None, true, true, None),
+            // The option applies to all nodes.
+            (Some(10), 10, 0, None, true, true, None),
+            (Some(120), 60, 0, Some(60), false, false, Some(60)),
+            (Some(5), 12, 12, None, true, false, Some(38)),
         ] {
-            let [since_heartbeat, since_any_heartbeat] = [since_heartbeat, of_all].map(Duration::from_millis);
-            let observed = Observed { since_heartbeat, since_any_heartbeat, eviction: Waiting };
-            let plan = plan(&unreachable, observed, &NodeMonitoring::default(), at(0));
-            let expected = (unready, again_after.map(Duration::from_millis));
+            let seconds = Duration::from_secs;
+            let observed = Observed {
+                since_heartbeat: seconds(since_heartbeat),
+                since_any_heartbeat: seconds(since_any),
+                silent_for: silent_for.map(seconds),
+                eviction: Waiting,
+            };
+            let options =
+                NodeMonitoring { monitor_grace_period: option.map(seconds), ..NodeMonitoring::default() };
+            let plan = plan(&node(Some("True"), json!({})), observed, &options, at(0));
             assert_eq!(
-                (plan.unready_pods, plan.again_after),
-                expected,
-                "{since_heartbeat:?} {since_any_heartbeat:?}"
+                (!plan.conditions.is_empty(), plan.unready_pods, plan.again_after),
+                (is_unreachable, unready_pods, again_after.map(seconds)),
+                "{option:?} {observed:?}"
             );
-            assert_eq!(plan.conditions.len(), 4, "the node is unreachable in any case");
         }
     }
 

@@ -2,16 +2,24 @@
 //! no node unreachable. Tracked while another server leads, too.
 
 use crate::caches::Caches;
+use client::nodes::has_agent;
 use futures::StreamExt;
 use jiff::Timestamp;
 use k8s_openapi::api::{coordination::v1::Lease, core::v1::Node};
 use parking_lot::Mutex;
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{
+    collections::{HashMap, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 /// A node without a heartbeat for this long may be isolated: heartbeats are sent every second.
 const LATE: Duration = Duration::from_secs(2);
+
+/// Number of nodes that are remembered as the latest senders of a heartbeat.
+const LATEST: usize = 4;
 
 /// Number of deleted nodes whose last heartbeats are kept.
 const MAX_DELETED: usize = 100;
@@ -24,11 +32,13 @@ struct State {
     last: HashMap<String, Instant>,
     /// Last heartbeats of nodes that were unreachable when they were deleted. Their agents may still run.
     deleted: Vec<(String, Instant)>,
+    /// Nodes that sent the latest heartbeats, the newest first.
+    latest: VecDeque<String>,
     /// Last heartbeat of any node.
     newest: Option<Instant>,
     /// Missing heartbeats before this time do not count, as none could be written then.
     fresh_start: Option<Instant>,
-    /// Last time when a node sent a heartbeat again after it had been unreachable.
+    /// Last time when an agent sent a heartbeat again after its grace period.
     returned: Option<Instant>,
     /// Time without a heartbeat after which a node is unreachable.
     grace: Duration,
@@ -47,22 +57,24 @@ impl Heartbeats {
         let heartbeats = Self::new(grace);
         let (recorder, mut leases, mut nodes) =
             (heartbeats.clone(), caches.node_leases.changes(), caches.nodes.changes());
+        let known = caches.nodes.clone();
         let listen = async move {
             loop {
                 tokio::select! {
                     Some(change) = leases.next() => {
                         let renewal = change.new.as_deref().and_then(renewed);
                         if renewal.is_some() && renewal != change.old.as_deref().and_then(renewed) {
-                            recorder.record(&change.key.name, Instant::now());
+                            let is_agent = known.get("", &change.key.name).is_some_and(|node| has_agent(&node));
+                            recorder.record(&change.key.name, is_agent, Instant::now());
                         }
                     }
                     Some(change) = nodes.next() => match &change.new {
                         // The grace period of a new node begins now.
                         Some(node) if change.old.as_deref().map(posted) != Some(posted(node)) => {
-                            recorder.record(&change.key.name, Instant::now());
+                            recorder.record(&change.key.name, has_agent(node), Instant::now());
                         }
                         Some(_) => {}
-                        None => recorder.remove_node(&change.key.name, Instant::now()),
+                        None => recorder.remove_node(&change.key.name, has_agent(change.latest()), Instant::now()),
                     },
                     else => break,
                 }
@@ -76,6 +88,7 @@ impl Heartbeats {
         let state = State {
             last: HashMap::new(),
             deleted: Vec::new(),
+            latest: VecDeque::new(),
             newest: None,
             fresh_start: None,
             returned: None,
@@ -84,7 +97,7 @@ impl Heartbeats {
         Self(Arc::new(Mutex::new(state)))
     }
 
-    fn record(&self, node: &str, now: Instant) {
+    fn record(&self, node: &str, is_agent: bool, now: Instant) {
         let mut state = self.0.lock();
         let mut before = state.last.insert(node.to_owned(), now);
         // A deleted node has registered again.
@@ -94,19 +107,29 @@ impl Heartbeats {
             }
             name != node
         });
-        if before.is_some_and(|before| now.saturating_duration_since(before) >= state.grace) {
+        if is_agent && before.is_some_and(|before| now.saturating_duration_since(before) >= state.grace) {
             state.returned = Some(now);
         }
         state.newest = Some(now);
+        state.latest.retain(|name| name != node);
+        state.latest.push_front(node.to_owned());
+        state.latest.truncate(LATEST);
     }
 
     /// Removes a deleted node.
-    fn remove_node(&self, node: &str, now: Instant) {
+    fn remove_node(&self, node: &str, is_agent: bool, now: Instant) {
         let mut state = self.0.lock();
-        let last = state.last.remove(node).filter(|last| now.saturating_duration_since(*last) >= LATE);
+        let last =
+            state.last.remove(node).filter(|last| is_agent && now.saturating_duration_since(*last) >= LATE);
+        state.latest.retain(|name| name != node);
         state.deleted.extend(last.map(|last| (node.to_owned(), last)));
         let excess = state.deleted.len().saturating_sub(MAX_DELETED);
         state.deleted.drain(..excess);
+    }
+
+    /// Returns the nodes other than `node` that sent the latest heartbeats.
+    pub(super) fn latest_except(&self, node: &str) -> Vec<String> {
+        self.0.lock().latest.iter().filter(|name| *name != node).take(LATEST - 1).cloned().collect()
     }
 
     /// Returns whether the node has just sent a heartbeat, in this term.
@@ -138,17 +161,17 @@ impl Heartbeats {
         last.map_or(Duration::ZERO, |last| now.saturating_duration_since(last))
     }
 
-    /// Returns the last heartbeats of the node, of the other existing nodes, and of nodes that were unreachable
-    /// when they were deleted, including those in earlier terms. A Lease may outlive its Node.
+    /// Returns the last heartbeats of the node, of the other agents, and of agents that were unreachable when their
+    /// Nodes were deleted, including those in earlier terms. A Lease may outlive its Node.
     pub(super) fn last_heartbeats(
         &self,
         node: &str,
-        exists: impl Fn(&str) -> bool,
+        is_agent: impl Fn(&str) -> bool,
         now: Instant,
     ) -> LastHeartbeats {
         let state = self.0.lock();
         let others =
-            state.last.iter().filter(|(name, _)| *name != node && exists(name)).map(|(_, last)| *last);
+            state.last.iter().filter(|(name, _)| *name != node && is_agent(name)).map(|(_, last)| *last);
         LastHeartbeats {
             own: state.last.get(node).copied().unwrap_or(now),
             others: others.chain(state.deleted.iter().map(|(_, last)| *last)).collect(),
@@ -177,11 +200,11 @@ mod tests {
         let second = |second| start + Duration::from_secs(second);
         let since_heartbeat = |at| heartbeats.time_since_heartbeat("n", second(at)).as_secs();
         assert_eq!([since_heartbeat(1), since_heartbeat(4)], [0, 3], "counted from the first call on");
-        heartbeats.record("n", second(5));
+        heartbeats.record("n", true, second(5));
         assert_eq!([since_heartbeat(5), since_heartbeat(7), since_heartbeat(4)], [0, 2, 0]);
         heartbeats.begin_term(second(9));
         assert_eq!([since_heartbeat(9), since_heartbeat(12)], [0, 3], "an election gives a fresh start");
-        heartbeats.record("other", second(10));
+        heartbeats.record("other", true, second(10));
         assert_eq!([since_heartbeat(12), heartbeats.time_since_any_heartbeat(second(12)).as_secs()], [3, 2]);
         assert_eq!(
             heartbeats.last_heartbeats("n", |_| true, second(12)).own,
@@ -195,14 +218,14 @@ mod tests {
         let (heartbeats, start) = (Heartbeats::new(Duration::from_secs(5)), Instant::now());
         let second = |second| start + Duration::from_secs(second);
         for node in ["unreachable", "alive"] {
-            heartbeats.record(node, second(0));
+            heartbeats.record(node, true, second(0));
         }
-        heartbeats.record("alive", second(9));
+        heartbeats.record("alive", true, second(9));
         for node in ["unreachable", "alive"] {
-            heartbeats.remove_node(node, second(10));
+            heartbeats.remove_node(node, true, second(10));
         }
         assert_eq!(heartbeats.last_heartbeats("n", |_| true, second(10)).others, [second(0)]);
-        heartbeats.record("unreachable", second(20));
+        heartbeats.record("unreachable", true, second(20));
         let last_heartbeats = heartbeats.last_heartbeats("n", |_| true, second(20));
         assert_eq!(
             (last_heartbeats.others, last_heartbeats.returned),
@@ -212,11 +235,21 @@ mod tests {
     }
 
     #[test]
+    fn the_pauses_of_a_kubelet_are_no_returns() {
+        let (heartbeats, start) = (Heartbeats::new(Duration::from_secs(5)), Instant::now());
+        let later = start + Duration::from_secs(10);
+        heartbeats.record("kubelet", false, start);
+        heartbeats.record("kubelet", false, later);
+        assert_eq!(heartbeats.last_heartbeats("n", |_| false, later).returned, None);
+        assert_eq!(heartbeats.latest_except("n"), ["kubelet"]);
+    }
+
+    #[test]
     fn a_node_returns_after_its_grace_period() {
         let (heartbeats, start) = (Heartbeats::new(Duration::from_secs(5)), Instant::now());
         let second = |second| start + Duration::from_secs(second);
         for (at, returned) in [(0, None), (4, None), (9, Some(9)), (10, Some(9))] {
-            heartbeats.record("a", second(at));
+            heartbeats.record("a", true, second(at));
             let last_heartbeats = heartbeats.last_heartbeats("b", |_| true, second(at));
             assert_eq!(last_heartbeats.returned, returned.map(second), "{at}");
             assert_eq!(last_heartbeats.others, [second(at)]);

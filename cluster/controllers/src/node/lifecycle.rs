@@ -2,11 +2,14 @@
 //! and deletes terminating pods whose end their agent cannot confirm.
 
 use super::{
-    fencing::{self, Release, UnreachableNode, release},
+    eviction::evict,
+    fencing::{UnreachableNode, had_ready_peer},
     grace_period::grace_period_patch,
     health::{Observed, Plan, plan},
     heartbeats::{Heartbeats, renewed},
-    options::NodeMonitoring,
+    machine::{Machine, OVERDUE, Prober},
+    options::{NodeMonitoring, SILENT_GRACE},
+    replacement::{Action, Class, Related, SilentNode, classify, decide},
     taints::{condition, has_eviction_taint},
     zones::{Member, Zones},
 };
@@ -15,13 +18,15 @@ use crate::{
     caches::{BY_NODE, NODE_LEASES},
     context::ControllerContext,
     controller::{Controller, Keys, mapped_keys, pod_keys, run_controller},
-    objects::{api_in, labels, name, namespace, time, uid_precondition},
+    objects::{api_in, controller_of, labels, name, namespace, time, uid_precondition},
     pods::{is_deleting, is_ready, node_name},
 };
 use async_trait::async_trait;
 use client::{
     EventType, ObjectKey, Recorder,
-    fencing::{announced_grace, must_run_once, unreachable_toleration},
+    fencing::{FENCES, announced_grace, fences, is_node_local, must_run_once},
+    nodes::has_agent,
+    volumes::{claims_of, volume_name},
 };
 use futures::{
     StreamExt,
@@ -37,8 +42,6 @@ use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
-/// Interval at which a machine whose agent has failed is checked.
-const MACHINE_RECHECK: Duration = Duration::from_secs(5);
 /// Labels that make up the zone of a node, each with its predecessor.
 const ZONE_LABELS: [[&str; 2]; 2] = [
     ["topology.kubernetes.io/region", "failure-domain.beta.kubernetes.io/region"],
@@ -63,6 +66,7 @@ pub(crate) async fn run(context: ControllerContext, heartbeats: Heartbeats, opti
     let (reconcile, reviewed) = unbounded();
     let controller = NodeLifecycleController {
         recorder: context.recorder("node-controller"),
+        prober: Prober::new(context.clone(), heartbeats.clone(), reconcile.clone()),
         heartbeats,
         options,
         zones: Mutex::default(),
@@ -95,6 +99,7 @@ struct NodeLifecycleController {
     context: ControllerContext,
     recorder: Recorder,
     heartbeats: Heartbeats,
+    prober: Prober,
     options: NodeMonitoring,
     zones: Mutex<Zones>,
     /// Sends the nodes that are affected by a review of the zones.
@@ -111,33 +116,33 @@ impl Controller for NodeLifecycleController {
         if *key == all_zones() {
             return Ok(self.review_zones());
         }
-        let Some(node) = self.context.caches.nodes.get("", &key.name) else { return Ok(None) };
+        let Some(node) = self.context.caches.nodes.get("", &key.name) else {
+            self.prober.forget(&key.name);
+            return Ok(None);
+        };
         let now = Instant::now();
+        let since_heartbeat = self.heartbeats.time_since_heartbeat(&key.name, now);
+        let next_probe = self.prober.probe_if_due(&node, since_heartbeat, now);
+        let machine = self.prober.machine(&key.name, since_heartbeat, now);
         let observed = Observed {
-            since_heartbeat: self.heartbeats.time_since_heartbeat(&key.name, now),
+            since_heartbeat,
             since_any_heartbeat: self.heartbeats.time_since_any_heartbeat(now),
+            silent_for: machine.silent_for,
             eviction: self.zones.lock().eviction(&key.name),
         };
         let plan = plan(&node, observed, &self.options, Timestamp::now());
         self.update_node(&node, &plan).await?;
-        // An isolated node would not receive the change, and would stop its pods too late.
-        let is_connected = is_node_ready(&node) && self.heartbeats.is_connected(&key.name, Instant::now());
-        if let Some(patch) = grace_period_patch(&node, &self.options).filter(|_| is_connected) {
-            let api: Api<Node> = Api::all(self.context.client.clone());
-            let patched = api.patch(&key.name, &PatchParams::default(), &Patch::Merge(patch)).await;
-            if let Some(patched) = ignore_not_found(patched)? {
-                self.context.caches.nodes.record_write(patched);
-            }
-        }
-        let is_affected = plan.unready_pods || plan.release_pods;
-        let pods =
-            if is_affected { self.context.caches.pods.by_index(BY_NODE, &key.name) } else { Vec::new() };
-        for pod in pods.iter().filter(|pod| plan.unready_pods && is_ready(pod)) {
+        self.update_annotations(&node, observed, machine).await?;
+        let pods = if plan.unready_pods {
+            self.context.caches.pods.by_index(BY_NODE, &key.name)
+        } else {
+            Vec::new()
+        };
+        for pod in pods.iter().filter(|pod| is_ready(pod)) {
             self.mark_not_ready(pod).await?;
         }
-        let deleting: Vec<_> = pods.into_iter().filter(|pod| plan.release_pods && is_deleting(pod)).collect();
-        let released = self.delete_terminating_pods(&node, &deleting).await?;
-        Ok(plan.again_after.into_iter().chain(released).min())
+        let next_pod = self.replace_pods(&node, machine, &pods).await?;
+        Ok(plan.again_after.into_iter().chain(next_probe).chain(next_pod).min())
     }
 }
 
@@ -147,12 +152,15 @@ impl NodeLifecycleController {
         let (options, now) = (&self.options, Instant::now());
         let member = |node: &Arc<Node>| {
             let since_heartbeat = self.heartbeats.time_since_heartbeat(name(&node.metadata), now);
+            let grace = if has_agent(node) { options.silent_grace() } else { options.longest_grace() };
+            let machine = self.prober.machine(name(&node.metadata), since_heartbeat, now);
             Member {
                 name: name(&node.metadata).to_owned(),
                 zone: zone(node),
                 ready: is_node_ready(node),
                 since_heartbeat,
-                late: since_heartbeat > options.monitor_grace_period / 2,
+                late: since_heartbeat > grace / 2 && !machine.answers,
+                is_silent: machine.silent_for.is_some(),
                 tainted: has_eviction_taint(node),
                 counted: !labels(&node.metadata).contains_key(EXCLUDE_LABEL),
             }
@@ -192,6 +200,33 @@ impl NodeLifecycleController {
         Ok(())
     }
 
+    /// Announces the grace period to a connected agent, and withdraws the declaration of an absent one that it fences.
+    async fn update_annotations(
+        &self,
+        node: &Node,
+        observed: Observed,
+        machine: Machine,
+    ) -> Result<(), kube::Error> {
+        let node_name = name(&node.metadata);
+        // If all heartbeats are missing, the cause is hardly this agent.
+        let is_absent = observed.since_heartbeat >= SILENT_GRACE && observed.since_any_heartbeat < OVERDUE;
+        let patch = if is_absent && machine.has_answered && fences(node) {
+            // The next leader must not rely on this agent either.
+            Some(serde_json::json!({ "metadata": { "annotations": { FENCES: null } } }))
+        } else {
+            // An isolated node would not receive the change, and would stop its pods too late.
+            let is_connected = is_node_ready(node) && self.heartbeats.is_connected(node_name, Instant::now());
+            grace_period_patch(node, &self.options).filter(|_| is_connected)
+        };
+        let Some(patch) = patch else { return Ok(()) };
+        let api: Api<Node> = Api::all(self.context.client.clone());
+        let patched = api.patch(node_name, &PatchParams::default(), &Patch::Merge(patch)).await;
+        if let Some(patched) = ignore_not_found(patched)? {
+            self.context.caches.nodes.record_write(patched);
+        }
+        Ok(())
+    }
+
     async fn mark_not_ready(&self, pod: &Pod) -> Result<(), kube::Error> {
         let api: Api<Pod> = api_in(&self.context.client, namespace(&pod.metadata));
         let condition = serde_json::json!({ "type": "Ready", "status": "False",
@@ -206,53 +241,66 @@ impl NodeLifecycleController {
         Ok(())
     }
 
-    /// Deletes `pods`, which are terminating on an unreachable node, except those that may still be running and must
-    /// not run twice. Returns when the next one may be deleted.
-    async fn delete_terminating_pods(
+    /// Evicts and removes the pods of a silent machine that are due. Returns the time until the next one is.
+    async fn replace_pods(
         &self,
         node: &Node,
+        machine: Machine,
         pods: &[Arc<Pod>],
     ) -> Result<Option<Duration>, kube::Error> {
-        let (mut unreachable, mut machine_runs) = (None, None);
-        let mut next: Option<Duration> = None;
+        let Some(silent_for) = machine.silent_for.filter(|_| !pods.is_empty()) else { return Ok(None) };
+        let heartbeats = self.unreachable_node(node, machine);
+        let silent = SilentNode { silent_for, is_tainted: has_eviction_taint(node), heartbeats };
+        let (mut next, now) = (None, Instant::now());
         for pod in pods {
-            let claims = &self.context.caches.claims;
-            if must_run_once(pod, |claim| claims.get(namespace(&pod.metadata), claim)) {
-                let unreachable = unreachable.get_or_insert_with(|| self.unreachable_node(node));
-                match release(unreachable, unreachable_toleration(pod), &self.options, Instant::now()) {
-                    Release::Now => {
-                        let runs = match machine_runs {
-                            Some(runs) => runs,
-                            None => *machine_runs.insert(super::machine::is_machine_running(node).await),
-                        };
-                        if runs {
-                            next = next.into_iter().chain([MACHINE_RECHECK]).min();
-                            continue;
-                        }
-                    }
-                    Release::After(delay) => {
-                        next = next.into_iter().chain([delay]).min();
-                        continue;
-                    }
-                    Release::Blocked => continue,
+            // The writes for the other pods take time.
+            if self.heartbeats.is_connected(name(&node.metadata), Instant::now()) {
+                break;
+            }
+            match decide(pod, self.class(pod), &silent, &self.options, now) {
+                Action::Keep => {}
+                Action::CheckAfter(delay) => next = next.into_iter().chain([delay]).min(),
+                Action::Evict => evict(&self.context, &self.recorder, pod).await?,
+                Action::Remove => {
+                    tracing::info!(
+                        pod = name(&pod.metadata),
+                        node = name(&node.metadata),
+                        "deleting pod without confirmation of its agent: node is unreachable"
+                    );
+                    force_delete(&self.context, pod).await?;
                 }
             }
-            tracing::info!(
-                pod = name(&pod.metadata),
-                node = name(&node.metadata),
-                "deleting pod without confirmation of its agent: node is unreachable"
-            );
-            force_delete(&self.context, pod).await?;
         }
         Ok(next)
     }
 
+    fn class(&self, pod: &Pod) -> Class {
+        let (caches, namespace) = (&self.context.caches, namespace(&pod.metadata));
+        let claim = |name: &str| caches.claims.get(namespace, name);
+        let mut volumes =
+            claims_of(pod).filter_map(|name| caches.volumes.get("", volume_name(&*claim(&name)?)));
+        let template = controller_of(&pod.metadata).and_then(|owner| match owner.kind.as_str() {
+            "ReplicaSet" => caches.replica_sets.get(namespace, &owner.name)?.spec.as_ref()?.template.clone(),
+            "ReplicationController" => {
+                caches.replication_controllers.get(namespace, &owner.name)?.spec.as_ref()?.template.clone()
+            }
+            _ => None,
+        });
+        let related = Related {
+            must_run_once: must_run_once(pod, claim),
+            has_local_volume: volumes
+                .any(|volume| is_node_local(&volume, node_name(pod).unwrap_or_default())),
+            template: template.as_ref().and_then(|template| template.spec.as_ref()),
+        };
+        classify(pod, &related)
+    }
+
     /// Collects the information about the node's missing heartbeats.
-    fn unreachable_node(&self, node: &Node) -> UnreachableNode {
+    fn unreachable_node(&self, node: &Node, machine: Machine) -> UnreachableNode {
         let (caches, node_name) = (&self.context.caches, name(&node.metadata));
         let heartbeats = self.heartbeats.last_heartbeats(
             node_name,
-            |name| caches.nodes.get("", name).is_some(),
+            |name| caches.nodes.get("", name).is_some_and(|node| has_agent(&node)),
             Instant::now(),
         );
         let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
@@ -265,8 +313,9 @@ impl NodeLifecycleController {
             others: heartbeats.others,
             returned: heartbeats.returned,
             announced_grace: announced_grace(node),
-            had_ready_peer: began
-                .is_some_and(|began| fencing::had_ready_peer(node_name, began, &caches.nodes.list())),
+            fences: fences(node)
+                && !machine.has_answered
+                && began.is_some_and(|began| had_ready_peer(node_name, began, &caches.nodes.list())),
         }
     }
 }

@@ -1,40 +1,224 @@
-//! Detects whether the machine of a node still runs although its agent sends no heartbeats.
+//! Probes of machines whose agents send no heartbeats.
 //!
-//! Containers survive their agent. If only the agent has failed, nothing has stopped the pods that must not run twice.
+//! Containers survive their agent: a machine that answers probably still serves. Its silence counts only if other
+//! nodes do not reach it either, and if this server does reach another machine.
 
+use super::heartbeats::Heartbeats;
+use crate::{context::ControllerContext, objects::name};
+use client::{
+    ObjectKey,
+    nodes::{PROBE_TIMEOUT, agent_address, has_agent, machine_answers},
+};
+use futures::{
+    FutureExt, StreamExt, channel::mpsc::UnboundedSender, future::BoxFuture, stream::FuturesUnordered,
+};
 use k8s_openapi::api::core::v1::Node;
-use std::{io::ErrorKind, time::Duration};
-use tokio::net::TcpStream;
+use parking_lot::Mutex;
+use std::{collections::HashMap, net::SocketAddr, sync::Arc, time::Duration};
+use tokio::{sync::Semaphore, time::Instant};
 
-/// Time limit of the connection attempt. The replacement of pods waits for it.
-const TIMEOUT: Duration = Duration::from_millis(500);
+/// Time without a heartbeat after which the machine of an agent is probed.
+pub(super) const OVERDUE: Duration = Duration::from_millis(2500);
+/// Pause between two probes of a machine: a tenth of the time since its last heartbeat, within these limits.
+const SHORTEST_PAUSE: Duration = Duration::from_millis(500);
+const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+/// Time for which only this server probes. Most machines that answer do so within it.
+const HEAD_START: Duration = Duration::from_millis(100);
+/// Time limit of a probe by another node.
+const INDIRECT_TIMEOUT: Duration = PROBE_TIMEOUT.saturating_add(Duration::from_secs(1));
+/// Number of machines that are probed at a time.
+const MAX_PROBES: usize = 256;
+/// Other nodes are asked only while at most this number of machines is probed.
+const MAX_INDIRECT_PROBES: usize = 16;
 
-/// Returns whether the machine responds: it accepts or refuses a connection to the agent's port.
-pub(super) async fn is_machine_running(node: &Node) -> bool {
-    let Some(address) = client::nodes::agent_address(node) else { return false };
-    match tokio::time::timeout(TIMEOUT, TcpStream::connect(address)).await {
-        Ok(Ok(_)) => true,
-        Ok(Err(error)) => error.kind() == ErrorKind::ConnectionRefused,
-        Err(_) => false,
+/// Result of one probe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Probed {
+    /// No machine answers this server, so the fault may be anywhere.
+    Unclear,
+    /// Other machines answer, but not this one.
+    Silent,
+    Answers,
+}
+
+/// State of a machine since the last heartbeat of its node.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) struct Machine {
+    /// Time since its last sign of life; `None` unless it is known to answer nobody.
+    pub silent_for: Option<Duration>,
+    /// It answered the last probe.
+    pub answers: bool,
+    /// It has answered while its agent sent no heartbeats: the agent may have failed, and would not fence.
+    pub has_answered: bool,
+}
+
+/// Probes of one machine since the last heartbeat of its node.
+#[derive(Default)]
+struct History {
+    is_running: bool,
+    last: Option<(Instant, Probed)>,
+    /// End of the last probe that did not find the machine silent.
+    not_silent: Option<Instant>,
+    answered: Option<Instant>,
+}
+
+impl History {
+    fn record(&mut self, probed: Probed, now: Instant) {
+        self.is_running = false;
+        self.last = Some((now, probed));
+        if probed != Probed::Silent {
+            self.not_silent = Some(now);
+        }
+        if probed == Probed::Answers {
+            self.answered = Some(now);
+        }
+    }
+
+    /// Returns the state of the machine; probes from before its last heartbeat do not count.
+    fn machine(&self, since_heartbeat: Duration, now: Instant) -> Machine {
+        let age = |at: Instant| Some(now.saturating_duration_since(at)).filter(|age| *age < since_heartbeat);
+        let last = self.last.filter(|(at, _)| age(*at).is_some()).map(|(_, probed)| probed);
+        Machine {
+            silent_for: (last == Some(Probed::Silent))
+                .then(|| self.not_silent.and_then(age).unwrap_or(since_heartbeat)),
+            answers: last == Some(Probed::Answers),
+            has_answered: self.answered.and_then(age).is_some(),
+        }
+    }
+}
+
+/// Probes machines, in one term of leadership. Clones share the results.
+#[derive(Clone)]
+pub(super) struct Prober {
+    context: ControllerContext,
+    heartbeats: Heartbeats,
+    histories: Arc<Mutex<HashMap<String, History>>>,
+    permits: Arc<Semaphore>,
+    /// Receives the key of a node after each probe.
+    probed: UnboundedSender<ObjectKey>,
+}
+
+impl Prober {
+    pub fn new(
+        context: ControllerContext,
+        heartbeats: Heartbeats,
+        probed: UnboundedSender<ObjectKey>,
+    ) -> Self {
+        let permits = Arc::new(Semaphore::new(MAX_PROBES));
+        Prober { context, heartbeats, histories: Arc::default(), permits, probed }
+    }
+
+    /// Returns the state of a node's machine.
+    pub fn machine(&self, node: &str, since_heartbeat: Duration, now: Instant) -> Machine {
+        self.histories
+            .lock()
+            .get(node)
+            .map(|history| history.machine(since_heartbeat, now))
+            .unwrap_or_default()
+    }
+
+    pub fn forget(&self, node: &str) {
+        self.histories.lock().remove(node);
+    }
+
+    /// Starts a probe if one is due. Returns the time until the next one, unless one is running or the node has no
+    /// agent.
+    pub fn probe_if_due(&self, node: &Node, since_heartbeat: Duration, now: Instant) -> Option<Duration> {
+        let node_name = name(&node.metadata).to_owned();
+        let address = agent_address(node).filter(|_| has_agent(node));
+        let Some(address) = address.filter(|_| since_heartbeat >= OVERDUE) else {
+            self.forget(&node_name);
+            return address.map(|_| OVERDUE - since_heartbeat);
+        };
+        let mut histories = self.histories.lock();
+        let history = histories.entry(node_name.clone()).or_default();
+        let pause = (since_heartbeat / 10).clamp(SHORTEST_PAUSE, LONGEST_PAUSE);
+        let due = history.last.map(|(at, _)| at + pause).filter(|due| *due > now);
+        if history.is_running || due.is_some() {
+            return due.map(|due| due - now);
+        }
+        history.is_running = true;
+        let prober = self.clone();
+        tokio::spawn(self.context.stop.clone().run_until_cancelled_owned(async move {
+            let probed = prober.probe(&node_name, address).await;
+            if let Some(history) = prober.histories.lock().get_mut(&node_name) {
+                history.record(probed, Instant::now());
+            }
+            // The receiver ends with the term.
+            let _ = prober.probed.unbounded_send(ObjectKey::new("", node_name));
+        }));
+        None
+    }
+
+    async fn probe(&self, node: &str, address: SocketAddr) -> Probed {
+        let _permit = self.permits.acquire().await;
+        let mut own = machine_answers(address).boxed();
+        let early = tokio::time::timeout(HEAD_START, &mut own).await;
+        if early == Ok(true) {
+            return Probed::Answers;
+        }
+        let proves = |probed| move |answered| if answered { probed } else { Probed::Unclear };
+        let mut probes: FuturesUnordered<BoxFuture<'_, Probed>> = FuturesUnordered::new();
+        probes.extend(early.is_err().then(|| own.map(proves(Probed::Answers)).boxed()));
+        let are_few = MAX_PROBES - self.permits.available_permits() <= MAX_INDIRECT_PROBES;
+        let others = self.heartbeats.latest_except(node);
+        for other in others.iter().filter_map(|other| self.context.caches.nodes.get("", other)) {
+            let Some(address) = agent_address(&other) else { continue };
+            probes.push(machine_answers(address).map(proves(Probed::Silent)).boxed());
+            if are_few && has_agent(&other) {
+                probes.push(self.answers_other(other, node).map(proves(Probed::Answers)).boxed());
+            }
+        }
+        let mut result = Probed::Unclear;
+        while result != Probed::Answers
+            && let Some(probed) = probes.next().await
+        {
+            result = result.max(probed);
+        }
+        result
+    }
+
+    /// Returns whether the machine of `node` answers the agent of `other`.
+    async fn answers_other(&self, other: Arc<Node>, node: &str) -> bool {
+        // Controllers may not GET from nodes: a kubelet would allow `exec` with that.
+        let path = format!("/api/v1/nodes/{}/proxy/machineProbes/{node}", name(&other.metadata));
+        let Ok(request) = http::Request::put(path).body(Vec::new()) else { return false };
+        match tokio::time::timeout(INDIRECT_TIMEOUT, self.context.client.request::<bool>(request)).await {
+            Ok(Ok(answers)) => answers,
+            failed => {
+                tracing::debug!(node, other = name(&other.metadata), ?failed, "indirect probe failed");
+                false
+            }
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::Probed::{Answers, Silent, Unclear};
     use super::*;
-    use crate::testing::object;
-    use serde_json::json;
 
-    #[tokio::test]
-    async fn a_machine_runs_if_it_accepts_or_refuses_connections() {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let port = listener.local_addr().unwrap().port();
-        let node: Node = object(json!({ "metadata": { "name": "n" }, "status": {
-            "addresses": [{ "type": "InternalIP", "address": "127.0.0.1" }],
-            "daemonEndpoints": { "kubeletEndpoint": { "Port": port } } } }));
-        assert!(is_machine_running(&node).await, "the agent answers");
-        drop(listener);
-        assert!(is_machine_running(&node).await, "the machine refuses connections");
-        assert!(!is_machine_running(&Node::default()).await, "the node has no address");
+    #[test]
+    fn silence_counts_from_the_last_sign_of_life() {
+        let start = Instant::now();
+        let second = |second| start + Duration::from_secs(second);
+        // Probes and the last heartbeat, by their second; the state at second 20.
+        for (probes, heartbeat, silent_for, answers, has_answered) in [
+            (vec![], 0, None, false, false),
+            (vec![(5, Silent), (8, Silent)], 0, Some(20), false, false),
+            (vec![(5, Answers)], 0, None, true, true),
+            (vec![(5, Silent), (8, Answers)], 0, None, true, true),
+            (vec![(5, Answers), (8, Silent)], 0, Some(15), false, true),
+            (vec![(5, Unclear)], 0, None, false, false),
+            (vec![(12, Unclear), (15, Silent)], 0, Some(8), false, false),
+            (vec![(5, Silent)], 10, None, false, false),
+            (vec![(5, Answers), (15, Silent)], 10, Some(10), false, false),
+        ] {
+            let mut history = History::default();
+            probes.iter().for_each(|(at, probed)| history.record(*probed, second(*at)));
+            let expected = Machine { silent_for: silent_for.map(Duration::from_secs), answers, has_answered };
+            let found = history.machine(Duration::from_secs(20 - heartbeat), second(20));
+            assert_eq!(found, expected, "{probes:?} {heartbeat}");
+        }
     }
 }

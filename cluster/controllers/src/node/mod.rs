@@ -1,10 +1,10 @@
 //! Nodes: pod address ranges, health, and the eviction of pods from unhealthy nodes.
 //!
-//! - `heartbeats`: time of each node's last heartbeat
+//! - `heartbeats`: time of each node's last heartbeat; `machine`: whether the machine of a node without heartbeats
+//!   answers
 //! - `lifecycle`: the node lifecycle controller. It applies the decisions of `health` (conditions of one node),
-//!   `taints` (its taints), `zones` (eviction rates) and `fencing` (pods that must not run twice), with the
-//!   settings of `options`. `machine` distinguishes a failed agent from a failed machine, `grace_period` sends the
-//!   grace period to the agents
+//!   `taints` (its taints), `zones` (eviction rates), `replacement` (pods of a silent machine) and `fencing` (pods that
+//!   must not run twice), with the settings of `options`. `grace_period` sends the grace period to the agents
 //! - `eviction`: taint-based eviction
 //! - `ipam`: pod address ranges
 //! - `secret_ttl`: time for which kubelets may cache Secrets
@@ -18,6 +18,7 @@ pub(crate) mod ipam;
 pub(crate) mod lifecycle;
 mod machine;
 pub(crate) mod options;
+mod replacement;
 pub(crate) mod secret_ttl;
 mod taints;
 mod zones;

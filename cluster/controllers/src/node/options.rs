@@ -2,11 +2,18 @@
 
 use std::time::Duration;
 
+/// Default grace period of a node whose machine answers nobody.
+pub(super) const SILENT_GRACE: Duration = Duration::from_secs(5);
+/// Default grace period in all other cases: that of Kubernetes.
+pub(super) const KUBERNETES_GRACE: Duration = Duration::from_secs(50);
+
 /// Detection of unreachable nodes, and the eviction rate for pods of unhealthy nodes.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NodeMonitoring {
-    /// Time without a heartbeat after which a node is unreachable.
-    pub monitor_grace_period: Duration,
+    /// Time without a heartbeat after which a node is unreachable. `None`: it depends on whether its machine answers.
+    pub monitor_grace_period: Option<Duration>,
+    /// Interchangeable pods with the default toleration leave a single silent machine after seconds.
+    pub replaces_early: bool,
     /// Time that a new node has until its first status.
     pub startup_grace_period: Duration,
     /// Number of nodes per second and zone whose pods are evicted, while the zone is healthy.
@@ -20,11 +27,23 @@ pub struct NodeMonitoring {
     pub unhealthy_zone_threshold: f64,
 }
 
+impl NodeMonitoring {
+    /// Returns the time after which a node is unreachable if its machine answers nobody.
+    pub(crate) fn silent_grace(&self) -> Duration {
+        self.monitor_grace_period.unwrap_or(SILENT_GRACE)
+    }
+
+    /// Returns the time after which any node without heartbeats is unreachable.
+    pub(super) fn longest_grace(&self) -> Duration {
+        self.monitor_grace_period.unwrap_or(KUBERNETES_GRACE)
+    }
+}
+
 impl Default for NodeMonitoring {
-    /// Returns the defaults of Kubernetes, except for a grace period of 5 s.
     fn default() -> Self {
         Self {
-            monitor_grace_period: Duration::from_secs(5),
+            monitor_grace_period: None,
+            replaces_early: true,
             startup_grace_period: Duration::from_secs(60),
             eviction_rate: 0.1,
             secondary_eviction_rate: 0.01,

@@ -5,7 +5,7 @@
 //! those of Kubernetes' node lifecycle controller; nodes that become unreachable together also get its grace
 //! period.
 
-use super::options::NodeMonitoring;
+use super::options::{KUBERNETES_GRACE, NodeMonitoring};
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
     time::Duration,
@@ -14,8 +14,6 @@ use tokio::time::Instant;
 
 /// A zone with at most this number of nodes that are not ready is never unhealthy.
 const TOLERATED_NOT_READY: usize = 2;
-/// Nodes that become unreachable together keep their pods for this time: the grace period of Kubernetes.
-const SIMULTANEOUS_GRACE: Duration = Duration::from_secs(40);
 /// Delay before the next check of a zone in which other nodes' heartbeats are late.
 const LATE_RECHECK: Duration = Duration::from_millis(500);
 
@@ -39,8 +37,10 @@ pub(super) struct Member {
     pub ready: bool,
     /// Time since the last heartbeat.
     pub since_heartbeat: Duration,
-    /// Ready, but its heartbeat is overdue: it may have failed together with others.
+    /// Its heartbeat is overdue, and its machine does not answer: it may have failed together with others.
     pub late: bool,
+    /// Its machine answers nobody.
+    pub is_silent: bool,
     /// Has the NoExecute taint.
     pub tainted: bool,
     /// Counts for the state of its zone.
@@ -143,17 +143,18 @@ impl Zones {
         if std::mem::take(&mut self.suspended) {
             self.resumed = Some(now);
         }
-        let fresh =
-            self.resumed.and_then(|at| (at + options.monitor_grace_period).checked_duration_since(now));
-        if let Some(left) = fresh.filter(|left| !left.is_zero()) {
+        let resumed = self.resumed;
+        let fresh_for =
+            |grace: Duration| (resumed? + grace).checked_duration_since(now).filter(|left| !left.is_zero());
+        if let Some(left) = fresh_for(options.silent_grace()) {
             review.again_after = Some(left);
             return review;
         }
         let all_late = zones.values().all(|zone| zone.pessimistic().ready == 0);
-        let grace_left = simultaneous_failures(members, options);
+        let grace_left = simultaneous_failures(members);
         let mut waiting: BTreeMap<&str, Vec<&Member>> = BTreeMap::new();
         for member in not_ready().filter(|m| !m.tainted && !self.allowed.contains(&m.name)) {
-            match grace_left(member) {
+            match fresh_for(options.longest_grace()).filter(|_| !member.is_silent).or(grace_left(member)) {
                 None => waiting.entry(&member.zone).or_default().push(member),
                 again => review.again_after = review.again_after.into_iter().chain(again).min(),
             }
@@ -187,11 +188,8 @@ impl Zones {
 
 /// Returns a function that gives the time until the next check of a node that became unreachable together with
 /// others; `None` if it may be evicted.
-fn simultaneous_failures(all: &[Member], options: &NodeMonitoring) -> impl Fn(&Member) -> Option<Duration> {
-    let overdue = options.monitor_grace_period / 2;
-    let stopped_recently = move |member: &Member| {
-        member.since_heartbeat > overdue && member.since_heartbeat < SIMULTANEOUS_GRACE
-    };
+fn simultaneous_failures(all: &[Member]) -> impl Fn(&Member) -> Option<Duration> {
+    let stopped_recently = |member: &Member| member.late && member.since_heartbeat < KUBERNETES_GRACE;
     let stopped = all.iter().filter(|member| stopped_recently(member)).count();
     // The return of a node that still counts as ready triggers no event.
     let may_return_unnoticed = all.iter().any(|member| member.ready && stopped_recently(member));
@@ -199,7 +197,7 @@ fn simultaneous_failures(all: &[Member], options: &NodeMonitoring) -> impl Fn(&M
         let left = if may_return_unnoticed {
             LATE_RECHECK
         } else {
-            SIMULTANEOUS_GRACE.saturating_sub(member.since_heartbeat)
+            KUBERNETES_GRACE.saturating_sub(member.since_heartbeat)
         };
         (stopped > 1 && stopped_recently(member)).then_some(left)
     }
@@ -210,7 +208,7 @@ mod tests {
     use super::*;
 
     /// Nodes from text: `a:+` ready in zone a, `a:~` late, `a:*` not ready since a moment, `a:-` for a minute,
-    /// `a:!` the same and tainted.
+    /// `a:!` the same and tainted, `a:k` the same with a kubelet.
     fn members(text: &str) -> Vec<Member> {
         let member = |(index, part): (usize, &str)| {
             let (zone, state) = part.split_once(':').expect("ZONE:STATE");
@@ -224,7 +222,8 @@ mod tests {
                     "*" => 6,
                     _ => 60,
                 }),
-                late: state == "~",
+                late: state != "+",
+                is_silent: !matches!(state, "+" | "~" | "k"),
                 tainted: state == "!",
                 counted: true,
             }
@@ -296,6 +295,7 @@ mod tests {
         assert_eq!(review("a:- a:+", 0), (Eviction::Allowed, None));
         assert_eq!(review("a:! a:-", 1), (Eviction::Suspended, None));
         assert_eq!(review("a:- a:+", 20), (Eviction::Waiting, Some(5)), "n0 may return, too");
+        assert_eq!(review("a:k a:+", 25), (Eviction::Waiting, Some(45)));
         assert_eq!(review("a:- a:+", 25), (Eviction::Allowed, None));
         assert_eq!(review("a:+ a:+", 26), (Eviction::Waiting, None));
     }

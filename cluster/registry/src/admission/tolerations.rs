@@ -12,10 +12,8 @@ pub struct DefaultTolerations {
 }
 
 impl Default for DefaultTolerations {
-    /// 5 s each instead of Kubernetes' 300 s. This is safe because evictions are limited when many nodes are
-    /// affected.
     fn default() -> Self {
-        Self { not_ready_seconds: 5, unreachable_seconds: 5 }
+        Self { not_ready_seconds: 300, unreachable_seconds: 300 }
     }
 }
 

@@ -135,11 +135,21 @@ fn sidecars_do_not_wait_for_init_and_ephemeral_containers() {
 }
 
 #[test]
-fn fenced_pods_stop_at_once_without_hooks() {
+fn fenced_pods_stop_in_order_within_their_grace_period() {
+    let mut w = TestPod::new(pod_with_sidecars(true));
+    w.exit("i10", 0);
+    w.input(Input::Fenced { grace_s: 30 });
+    assert_eq!(w.orders(), ["hook s10", "hook s20", "stop m0 30", "stop n0 30"]);
+    assert_eq!(next_wake(&w.state), Some(at(30)));
+    w.now = 30;
+    w.input(Input::Wake);
+    assert_eq!(w.orders(), ["stop s10 2", "stop s20 2"]);
+
     let mut w = TestPod::ending(true, 30);
     w.orders();
     w.input(Input::Fenced { grace_s: 1 });
-    assert_eq!(w.orders(), ["stop s10 1", "stop s20 1", "stop m0 1", "stop n0 1"]);
+    assert_eq!(w.orders(), ["stop m0 1", "stop n0 1"], "a longer termination is shortened");
+    assert_eq!(next_wake(&w.state), Some(at(1)));
 
     let mut late = PodState::new(pod(one("Always")), at(0));
     for input in [Input::Wake, Input::VolumesReady(Ok(())), Input::SandboxReady(Ok(vec![]))] {

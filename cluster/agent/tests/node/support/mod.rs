@@ -395,7 +395,8 @@ impl Authority {
 /// Returns the Node of an agent that listens on this port of the machine.
 pub fn neighbour(port: u16) -> Value {
     let status = json!({"addresses": [{"type": "InternalIP", "address": "127.0.0.1"}],
-        "daemonEndpoints": {"kubeletEndpoint": {"Port": port}}});
+        "daemonEndpoints": {"kubeletEndpoint": {"Port": port}},
+        "nodeInfo": {"containerRuntimeVersion": "trireme://0.3.0"}});
     json!({"kind": "Node", "apiVersion": "v1", "metadata": {"name": "n2"}, "status": status})
 }
 

@@ -7,6 +7,10 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// Starts the controllers beside a server. They stop when the result is dropped.
 pub fn start(api: &Apiserver, pki: &Pki) -> DropGuard {
+    start_with(api, pki, NodeMonitoring::default())
+}
+
+pub fn start_with(api: &Apiserver, pki: &Pki, node_monitoring: NodeMonitoring) -> DropGuard {
     let groups = ["system:authenticated"];
     let client = client::in_process(api.in_process("system:kube-controller-manager", &groups));
     let options = Options {
@@ -24,7 +28,7 @@ pub fn start(api: &Apiserver, pki: &Pki) -> DropGuard {
         quiescent: None,
         external: Vec::new(),
         shared: SharedCaches::start(&client),
-        node_monitoring: NodeMonitoring::default(),
+        node_monitoring,
         terminated_pod_gc_threshold: 0,
     };
     let stop = CancellationToken::new();

@@ -1,0 +1,191 @@
+//! Claim of the node's name: only one machine may use it, or both would run its pods.
+//!
+//! The node's Lease names the address of that machine. A machine with another address takes the name over only if the
+//! Lease is not being renewed, and a new one only if no pod that must not run twice may still run on the old one.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use client::fencing::must_run_once;
+use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
+use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
+use kube::api::{ListParams, Patch, PatchParams, PostParams};
+use kube::{Api, ResourceExt};
+use serde_json::json;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::pod::spec;
+
+const NAMESPACE: &str = "kube-node-lease";
+/// Annotation of the Lease: address of the machine that holds the name.
+const ADDRESS: &str = "trireme.io/address";
+/// Duration given in the Lease. Readers must not wait longer than the cluster's own limit for a node.
+pub(super) const LEASE_S: i32 = 5;
+/// Longest time for which a Lease is watched for renewals. A kubelet renews it every 10 s.
+const LONGEST_OBSERVATION_S: i32 = 15;
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Time after which an agent that has run before starts without an answer of a server.
+const START_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time limit of a claim.
+const TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY: Duration = Duration::from_secs(1);
+
+/// Reason why this machine may not use its node name.
+#[derive(Debug, thiserror::Error)]
+pub enum NameConflict {
+    #[error(
+        "node name {name:?} is in use by the machine at {address}, which is sending heartbeats. Give this machine \
+         another --name, or stop the other one"
+    )]
+    InUse { name: String, address: IpAddr },
+    #[error(
+        "node name {name:?} belongs to the machine at {address}, which sends no heartbeats but may still run the pod \
+         {pod}. Give this machine another --name, or make sure that the other one is off and run `kubectl delete node \
+         {name}`"
+    )]
+    HasPod { name: String, address: IpAddr, pod: String },
+}
+
+#[derive(Debug, thiserror::Error)]
+enum ClaimError {
+    #[error(transparent)]
+    Conflict(#[from] NameConflict),
+    #[error(transparent)]
+    Api(#[from] kube::Error),
+}
+
+/// Claims a node name for one machine.
+pub struct NameClaim {
+    pub client: kube::Client,
+    pub node_name: String,
+    pub address: IpAddr,
+}
+
+impl NameClaim {
+    /// Claims the name before the agent changes anything in the cluster. A machine that has not run the agent before
+    /// (`is_new`) waits for a server. Any other must be able to start without one: its heartbeats repeat the claim.
+    ///
+    /// # Errors
+    /// Another machine has the name.
+    pub async fn at_start(&self, is_new: bool) -> Result<(), NameConflict> {
+        if is_new {
+            while !self.attempt(true).await? {
+                sleep(RETRY).await;
+            }
+        } else if let Ok(Ok(lease)) = timeout(START_TIMEOUT, self.leases().get_opt(&self.node_name)).await
+            && !lease.is_some_and(|lease| self.holds(&lease))
+        {
+            self.attempt(false).await?;
+        }
+        Ok(())
+    }
+
+    /// Tries to claim the name. Returns `false` if the servers failed.
+    pub(super) async fn attempt(&self, is_new: bool) -> Result<bool, NameConflict> {
+        match timeout(TIMEOUT, self.claim(is_new)).await {
+            Ok(Ok(())) => return Ok(true),
+            Ok(Err(ClaimError::Conflict(conflict))) => return Err(conflict),
+            Ok(Err(ClaimError::Api(error))) => tracing::warn!(%error, "node name not claimed yet"),
+            Err(_) => tracing::warn!("node name not claimed yet: no server answers"),
+        }
+        Ok(false)
+    }
+
+    pub(super) fn leases(&self) -> Api<Lease> {
+        Api::namespaced(self.client.clone(), NAMESPACE)
+    }
+
+    /// Returns whether the Lease names this machine.
+    pub(super) fn holds(&self, lease: &Lease) -> bool {
+        holder(lease) == Some(self.address)
+    }
+
+    async fn claim(&self, is_new: bool) -> Result<(), ClaimError> {
+        let (leases, name) = (self.leases(), self.node_name.clone());
+        let lease = leases.get_opt(&name).await?;
+        let node = Api::<Node>::all(self.client.clone()).get_opt(&name).await?;
+        // Kubelets and earlier releases do not annotate the Lease.
+        let registered = || client::nodes::agent_address(node.as_ref()?).map(|agent| agent.ip());
+        let other = lease.as_ref().and_then(holder).or_else(registered);
+        if let Some(address) = other.filter(|other| *other != self.address) {
+            if let Some(lease) = &lease
+                && self.is_renewed(lease).await?
+            {
+                return Err(NameConflict::InUse { name, address }.into());
+            }
+            if is_new
+                && node.is_some()
+                && let Some(pod) = self.pod_that_runs_once().await?
+            {
+                return Err(NameConflict::HasPod { name, address, pod }.into());
+            }
+            tracing::warn!(node = name, previous = %address, "taking over the node name from another address");
+        }
+        let Some(lease) = lease else {
+            leases.create(&PostParams::default(), &self.new_lease()).await?;
+            return Ok(());
+        };
+        let metadata =
+            json!({"resourceVersion": lease.resource_version(), "annotations": {ADDRESS: self.address}});
+        leases.patch(&name, &PatchParams::default(), &Patch::Merge(json!({"metadata": metadata}))).await?;
+        Ok(())
+    }
+
+    /// Returns whether the Lease is renewed within its duration. Clocks are not compared.
+    async fn is_renewed(&self, lease: &Lease) -> kube::Result<bool> {
+        let renewal = |lease: &Lease| lease.spec.as_ref().and_then(|spec| spec.renew_time.clone());
+        let duration = lease.spec.as_ref().and_then(|spec| spec.lease_duration_seconds).unwrap_or(LEASE_S);
+        let until = Instant::now() + spec::seconds(duration.clamp(LEASE_S, LONGEST_OBSERVATION_S).into());
+        while Instant::now() < until {
+            sleep(POLL_INTERVAL).await;
+            if self
+                .leases()
+                .get_opt(&self.node_name)
+                .await?
+                .is_some_and(|now| renewal(&now) != renewal(lease))
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Returns a pod of the node that must not run twice.
+    async fn pod_that_runs_once(&self) -> kube::Result<Option<String>> {
+        let params = ListParams::default().fields(&format!("spec.nodeName={}", self.node_name));
+        let pods = Api::<Pod>::all(self.client.clone()).list(&params).await?;
+        let has_ended = |pod: &Pod| {
+            matches!(
+                pod.status.as_ref().and_then(|status| status.phase.as_deref()),
+                Some("Succeeded" | "Failed")
+            )
+        };
+        Ok(pods
+            .iter()
+            .find(|pod| !has_ended(pod) && must_run_once(pod, |_| None))
+            .map(|pod| format!("{}/{}", spec::namespace(pod), spec::name(pod))))
+    }
+
+    fn new_lease(&self) -> Lease {
+        Lease {
+            metadata: ObjectMeta {
+                name: Some(self.node_name.clone()),
+                namespace: Some(NAMESPACE.to_owned()),
+                annotations: Some(BTreeMap::from([(ADDRESS.to_owned(), self.address.to_string())])),
+                ..ObjectMeta::default()
+            },
+            spec: Some(LeaseSpec {
+                holder_identity: Some(self.node_name.clone()),
+                lease_duration_seconds: Some(LEASE_S),
+                renew_time: Some(MicroTime(jiff::Timestamp::now())),
+                ..LeaseSpec::default()
+            }),
+        }
+    }
+}
+
+fn holder(lease: &Lease) -> Option<IpAddr> {
+    lease.annotations().get(ADDRESS)?.parse().ok()
+}

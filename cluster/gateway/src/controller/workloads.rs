@@ -63,6 +63,7 @@ impl Writer<'_> {
         if let Some(replicas) = replicas {
             wanted["spec"]["replicas"] = replicas;
         }
+        keep_resources(&cached, &mut wanted);
         if contains(&cached, &wanted) {
             return Ok(());
         }
@@ -78,6 +79,7 @@ impl Writer<'_> {
             if let Some(replicas) = wanted.pointer_mut("/spec/replicas") {
                 replicas.clone_from(&stored.data["spec"]["replicas"]);
             }
+            keep_resources(&stored.data, &mut wanted);
         }
         let applied =
             api.patch(name, &PatchParams::apply(FIELD_MANAGER).force(), &Patch::Apply(wanted)).await;
@@ -101,6 +103,19 @@ impl Writer<'_> {
     }
 }
 
+/// Replaces the default requests of a proxy if it has requests or limits already: users may change them.
+fn keep_resources(stored: &Value, wanted: &mut Value) {
+    const CONTAINERS: &str = "/spec/template/spec/containers";
+    let Some(proxy) = wanted.pointer_mut(CONTAINERS).and_then(|all| all.get_mut(0)) else { return };
+    let mut containers = stored.pointer(CONTAINERS).and_then(Value::as_array).into_iter().flatten();
+    let resources = containers.find(|other| other["name"] == proxy["name"]).map(|other| &other["resources"]);
+    match resources {
+        Some(own) if own["requests"].is_object() => proxy["resources"] = json!({"requests": own["requests"]}),
+        Some(own) if own["limits"].is_object() => proxy["resources"] = json!({}),
+        _ => {}
+    }
+}
+
 /// Returns whether `stored` has all fields and list items of `wanted`.
 fn contains(stored: &Value, wanted: &Value) -> bool {
     match wanted {
@@ -110,5 +125,25 @@ fn contains(stored: &Value, wanted: &Value) -> bool {
             .all(|item| stored.as_array().into_iter().flatten().any(|stored| contains(stored, item))),
         Value::String(text) if text.is_empty() => stored.is_null() || stored == wanted,
         _ => stored == wanted,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn proxies_have_requests_unless_users_have_set_resources() {
+        let workload = Workload::new("ns", "proxy".into(), Default::default(), Default::default());
+        let (own, default) =
+            (json!({"requests": {"cpu": "2"}}), json!({"requests": {"cpu": "100m", "memory": "64Mi"}}));
+        for (resources, expected) in
+            [(json!({}), default), (own.clone(), own), (json!({"limits": {"cpu": "50m"}}), json!({}))]
+        {
+            let containers = json!([{"name": "sidecar"}, {"name": "proxy", "resources": resources}]);
+            let mut wanted = workload.deployment(REPLICAS, "");
+            keep_resources(&json!({"spec": {"template": {"spec": {"containers": containers}}}}), &mut wanted);
+            assert_eq!(wanted["spec"]["template"]["spec"]["containers"][0]["resources"], expected);
+        }
     }
 }

@@ -158,6 +158,7 @@ impl Workload {
                 "args": [format!("--routes=/etc/gateway/{ROUTES_KEY}")],
                 "ports": [{"name": "metrics", "containerPort": ADMIN_PORT, "protocol": "TCP"}],
                 "volumeMounts": [{"name": "routes", "mountPath": "/etc/gateway", "readOnly": true}],
+                "resources": {"requests": {"cpu": "100m", "memory": "64Mi"}},
                 "readinessProbe": {"httpGet": health, "periodSeconds": 2, "timeoutSeconds": 5},
                 "livenessProbe": {"httpGet": health, "timeoutSeconds": 5, "failureThreshold": 6},
                 "securityContext": {

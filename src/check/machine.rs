@@ -17,6 +17,7 @@ pub async fn check(installation: &Installation) -> Vec<Finding> {
     findings.push(disk("node disk", &agent.data_dir, true));
     findings.push(kernel(&rustix::system::uname().release().to_string_lossy()));
     findings.push(cgroups());
+    findings.push(apparmor(requirements::has_apparmor().then(requirements::check_apparmor)));
     findings.push(module("overlayfs", "overlay", requirements::check_overlayfs()));
     match network::requirements::try_kernel(agent.stacks[0].cluster_cidr).await {
         Ok(trials) => findings
@@ -70,6 +71,19 @@ fn cgroups() -> Finding {
             "cgroups",
             format!("cannot read the controllers: {error}"),
             "Mount /proc and /sys/fs/cgroup",
+        ),
+    }
+}
+
+/// `default_profile` is `None` without AppArmor.
+fn apparmor(default_profile: Option<Result<(), String>>) -> Finding {
+    match default_profile {
+        None => Finding::ok("AppArmor", "not enabled in this kernel"),
+        Some(Ok(())) => Finding::ok("AppArmor", "confines unprivileged containers"),
+        Some(Err(reason)) => Finding::warning(
+            "AppArmor",
+            format!("containers run unconfined: {reason}"),
+            "Install the package apparmor, and mount securityfs at /sys/kernel/security",
         ),
     }
 }

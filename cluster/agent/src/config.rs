@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use crate::contact::neighbours::{MONITOR_GRACE, Neighbours};
 use crate::credentials::ServingIdentity;
 use crate::images::{ImageSettings, ImagesError};
-use crate::node::{CloudProvider, HeartbeatError, ShutdownGrace, Systemd};
+use crate::node::{CloudProvider, HeartbeatError, Reserved, ShutdownGrace, Systemd};
 use crate::pressure::Eviction;
 use crate::security::SecurityConfig;
 use crate::volumes::iscsi::IscsiHost;
@@ -85,6 +85,14 @@ pub struct AgentConfig {
 }
 
 impl AgentConfig {
+    pub(crate) fn reserved(&self) -> Reserved {
+        Reserved {
+            cpu_milli: self.reserved_cpu_millis,
+            memory_bytes: self.reserved_memory_bytes,
+            disk_bytes: self.reserved_disk_bytes,
+        }
+    }
+
     pub(crate) fn node_ips(&self) -> Vec<IpAddr> {
         [self.node_ip].into_iter().chain(self.second_node_ip).collect()
     }

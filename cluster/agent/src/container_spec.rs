@@ -3,15 +3,17 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use api::quantity::Quantity;
 use k8s_openapi::api::core::v1::{
     Container, Pod, PodSecurityContext, SecurityContext, VolumeDevice, VolumeMount,
 };
 use runtime::{
     AppArmor, CgroupSpec, ContainerSpec, Device, Handler, ImageInfo, Mount, Propagation, Resources,
-    SandboxSpec, Seccomp, UserSpec,
+    SandboxSpec, Seccomp, StopRequest, UserSpec,
 };
 
 use crate::env::{EnvError, ExpansionLimit, expand};
+use crate::hooks;
 use crate::pod::{qos, spec, total};
 use crate::security::SecurityConfig;
 use crate::volumes::{Layout, VolumePaths};
@@ -83,6 +85,10 @@ fn labels(pod: &Pod) -> BTreeMap<String, String> {
     labels
 }
 
+fn grace(pod: &Pod) -> std::time::Duration {
+    spec::seconds(spec::spec(pod).termination_grace_period_seconds.unwrap_or(30))
+}
+
 /// Configuration of a pod's sandbox.
 pub fn sandbox(
     pod: &Pod,
@@ -93,7 +99,6 @@ pub fn sandbox(
 ) -> SandboxSpec {
     let s = spec::spec(pod);
     let sysctls = s.security_context.iter().flat_map(|c| c.sysctls.iter().flatten());
-    let grace = spec::seconds(s.termination_grace_period_seconds.unwrap_or(30)).as_secs().to_string();
     SandboxSpec {
         id: spec::uid(pod).to_owned(),
         name: spec::name(pod).to_owned(),
@@ -106,7 +111,7 @@ pub fn sandbox(
         private_users: s.host_users == Some(false),
         sysctls: sysctls.map(|s| (s.name.clone(), s.value.clone())).collect(),
         labels: labels(pod),
-        annotations: BTreeMap::from([(ANNOTATION_GRACE.to_owned(), grace)]),
+        annotations: BTreeMap::from([(ANNOTATION_GRACE.to_owned(), grace(pod).as_secs().to_string())]),
         attempt,
         cgroup: CgroupSpec {
             parent: qos::parent_cgroup(qos::class(pod)).to_owned(),
@@ -122,8 +127,11 @@ pub fn pod_resources(pod: &Pod) -> Resources {
     let (requests, limits) = (total::requests(pod), total::limits(pod));
     let limit = |name: &str| limits.get(name).filter(|_| total::is_limited(pod, name));
     let cpu = limit("cpu").map(|q| qos::cpu_quota(q.milli_value()));
+    // The overhead of a BestEffort pod gives it no weight.
+    let requested_cpu = requests.get("cpu").filter(|_| qos::class(pod) != qos::Class::BestEffort);
     Resources {
-        cpu_shares: Some(qos::cpu_shares(requests.get("cpu").map_or(0, |q| q.milli_value()))),
+        cpu_shares: Some(qos::cpu_shares(requested_cpu.map_or(0, Quantity::milli_value))),
+        huge_pages: huge_pages(&requests),
         cpu_quota: cpu,
         cpu_period: cpu.map(|_| 100_000),
         memory_limit: limit("memory").map(|q| q.value() as u64),
@@ -134,22 +142,29 @@ pub fn pod_resources(pod: &Pod) -> Resources {
 /// Requests and limits of one container.
 pub fn resources(pod: &Pod, c: &Container) -> Resources {
     let cpu_limit = qos::effective_limit_milli(pod, c, "cpu");
+    let requested_cpu = c.resources.as_ref().and_then(|r| r.requests.as_ref()?.get("cpu"));
+    let requested_cpu = requested_cpu.map(|text| Quantity::from(text).milli_value()).or(cpu_limit);
+    // Its own limits replace those of the pod.
+    let limits = spec::spec(pod).resources.iter().chain(&c.resources).flat_map(|r| r.limits.iter().flatten());
+    let limits = limits.map(|(name, text)| (name.clone(), Quantity::from(text))).collect();
     Resources {
-        cpu_shares: Some(qos::cpu_shares(qos::request_milli(c, "cpu").unwrap_or(0))),
+        cpu_shares: Some(qos::cpu_shares(requested_cpu.unwrap_or(0))),
         cpu_quota: cpu_limit.map(qos::cpu_quota),
         cpu_period: cpu_limit.map(|_| 100_000),
         memory_limit: qos::effective_limit_milli(pod, c, "memory").map(|m| (m / 1000) as u64),
-        huge_pages: huge_pages(c),
+        huge_pages: huge_pages(&limits),
         ..Resources::default()
     }
 }
 
-/// Limits such as `hugepages-2Mi`, by the kernel's names for the page sizes (`2MB`).
-fn huge_pages(c: &Container) -> BTreeMap<String, u64> {
-    let limits = c.resources.iter().flat_map(|r| r.limits.iter().flatten());
-    let sizes = limits.filter_map(|(name, _)| Some((name, name.strip_prefix("hugepages-")?)));
-    let bytes = |name: &str| qos::limit_milli(c, name).map(|n| (n / 1000) as u64);
-    sizes.filter_map(|(name, size)| Some((size.replace('i', "B"), bytes(name)?))).collect()
+/// Amounts such as `hugepages-2Mi`, by the kernel's names for the page sizes (`2MB`). The runtime allows no others.
+fn huge_pages(amounts: &total::Amounts) -> BTreeMap<String, u64> {
+    let sizes =
+        amounts.iter().filter_map(|(name, amount)| Some((name.strip_prefix("hugepages-")?, amount.value())));
+    sizes
+        .filter(|(_, bytes)| *bytes > 0)
+        .map(|(size, bytes)| (size.replace('i', "B"), bytes as u64))
+        .collect()
 }
 
 /// Command and arguments of a container, with variables expanded.
@@ -182,6 +197,7 @@ pub fn container(input: ContainerInput<'_>) -> Result<ContainerSpec, SpecError> 
     labels.insert(LABEL_CONTAINER.to_owned(), c.name.clone());
     let signal = c.lifecycle.as_ref().and_then(|l| l.stop_signal.clone());
     let signal = signal.unwrap_or_else(|| input.image.config.stop_signal.clone());
+    let stop = StopRequest { signal: hooks::signal_number(&signal), grace: grace(pod) };
     let signal = (!signal.is_empty()).then(|| (ANNOTATION_STOP_SIGNAL.to_owned(), signal));
     Ok(ContainerSpec {
         name: c.name.clone(),
@@ -212,6 +228,7 @@ pub fn container(input: ContainerInput<'_>) -> Result<ContainerSpec, SpecError> 
         annotations: signal.into_iter().collect(),
         oom_score_adj: qos::oom_score_adj(pod, c, input.machine_memory),
         env: input.env,
+        stop,
         ..ContainerSpec::default()
     })
 }
@@ -406,9 +423,9 @@ mod tests {
             env: vec![("A".into(), "1".into())],
             layout: &Layout::new(Path::new("/d")),
             volumes: &VolumePaths::from([
-                ("c".to_owned(), VolumePath { path: "/d/c".into(), read_only: true }),
-                ("h".to_owned(), VolumePath { path: "/srv".into(), read_only: false }),
-                ("b".to_owned(), VolumePath { path: "/dev/loop9".into(), read_only: false }),
+                ("c".to_owned(), VolumePath::new("/d/c".into(), true)),
+                ("h".to_owned(), VolumePath::new("/srv".into(), false)),
+                ("b".to_owned(), VolumePath::new("/dev/loop9".into(), false)),
             ]),
             log_dir: Path::new("/log"),
             machine_memory: 8 << 30,
@@ -454,6 +471,32 @@ mod tests {
         assert_eq!(by_path("/etc/hosts").host_path, Path::new("/d/pods/u/etc-hosts"));
         assert_eq!(by_path("/dev/termination-log").host_path, Path::new("/d/pods/u/containers/a/2"));
         assert_eq!(c.oom_score_adj, 993);
+    }
+
+    #[test]
+    fn weights_and_huge_pages_are_those_of_the_kubelet() {
+        let requests = |cpu: &str| json!({"requests": {"cpu": cpu}});
+        let pages = |amount: &str| json!({"requests": {"hugepages-2Mi": amount}, "limits": {"hugepages-2Mi": amount}});
+        let pod_level = json!({"requests": {"cpu": "1", "hugepages-2Mi": "8Mi"}, "limits": {"cpu": "2", "hugepages-2Mi": "8Mi"}});
+        let init = json!([{"name": "s", "restartPolicy": "Always", "resources": requests("250m")},
+            {"name": "i", "resources": requests("1")}]);
+        // Shares and MiB of huge pages: of the pod, and of its main container.
+        for (mut spec, main, expected) in [
+            (json!({"overhead": {"cpu": "250m"}}), json!({}), [(2, 0), (2, 0)]),
+            (json!({"overhead": {"cpu": "250m"}}), requests("500m"), [(768, 0), (512, 0)]),
+            (json!({"initContainers": init}), requests("500m"), [(1280, 0), (512, 0)]),
+            (json!({}), json!({"requests": {"cpu": "0"}, "limits": {"cpu": "1"}}), [(2, 0), (2, 0)]),
+            (json!({}), pages("4Mi"), [(2, 4), (2, 4)]),
+            (json!({"resources": pod_level}), json!({}), [(1024, 8), (2048, 8)]),
+            (json!({"resources": pod_level}), pages("0"), [(1024, 8), (2048, 0)]),
+        ] {
+            spec["containers"] = json!([{"name": "a", "resources": main}]);
+            let pod: Pod = serde_json::from_value(json!({"spec": spec})).unwrap();
+            let both = [pod_resources(&pod), resources(&pod, &spec::spec(&pod).containers[0])];
+            let found =
+                both.map(|r| (r.cpu_shares.unwrap(), r.huge_pages.get("2MB").map_or(0, |bytes| bytes >> 20)));
+            assert_eq!(found, expected, "{spec}");
+        }
     }
 
     #[test]

@@ -6,7 +6,8 @@
 //! Invariants
 //! - Each pod uid has one worker; only it changes the pod's sandbox, containers and directory. A pure function,
 //!   `pod::state_machine::step`, decides its next actions.
-//! - Nothing is polled: container exits, watches, probes and the state machine's timers wake a worker.
+//! - Only cgroups are polled: container exits, watches, probes and the state machine's timers wake a worker.
+//! - No container starts without its volumes: their mounts are checked before each start.
 //! - Containers outlive the agent: after a restart it adopts them and never restarts them for its own sake.
 //! - A pod's status is written only when it changed, and only the fields that the agent owns.
 //! - A control plane outage stops no pod. An isolated node stops only the pods that must not run twice, before the
@@ -23,7 +24,7 @@
 //! | `manager`, `orphans` | pods of this node, one worker for each; cleanup after deleted pods |
 //! | `pod_worker` | executes what the state machine of a pod decides: sandboxes, containers, probes |
 //! | `node`, `admission` | the Node object, its heartbeats, graceful node shutdown; admission of new pods |
-//! | `pressure`, `allocation` | node-pressure eviction; allocation of resources for in-place resizes |
+//! | `pressure`, `allocation`, `cgroups` | node-pressure eviction; resources for in-place resizes; cgroups of QoS classes |
 //! | `images`, `pod_cleanup`, `disk_usage` | images; removal of everything that a pod has on the node; disk usage |
 //! | `static_pods`, `status_writer`, `logs` | static pods and mirror pods; writes of pod statuses; container logs |
 //! | `volumes`, `container_spec`, `network_files` | volumes, container configuration, `/etc/hosts` and such |
@@ -38,6 +39,7 @@
 mod admission;
 mod allocation;
 mod blocking;
+mod cgroups;
 mod config;
 mod contact;
 mod container_spec;

@@ -9,7 +9,7 @@ use runtime::ContainerState;
 
 use crate::pod_cleanup::PodCleanup;
 use crate::sources::Sources;
-use crate::{container_spec, hooks, logs};
+use crate::{blocking, container_spec, hooks, logs};
 
 /// Delay between attempts to remove what remains of a deleted pod.
 const FIRST_RETRY: Duration = Duration::from_secs(1);
@@ -74,7 +74,7 @@ impl OrphanCleanup {
             retry = (retry * 2).min(LONGEST_RETRY);
         }
         let layout = self.pods.layout.clone();
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || layout.remove_pod(&uid)).await {
+        if let Err(error) = blocking::run_apart(move || layout.remove_pod(&uid)).await.flatten() {
             tracing::warn!(%error, "volumes of a deleted pod not removed");
         }
     }

@@ -35,7 +35,8 @@ impl PodCleanup {
         self.network.detach(uid).await.map_err(|e| e.to_string())?;
         self.release(uid).await?;
         let (layout, uid) = (self.layout.clone(), uid.to_owned());
-        blocking::run(move || layout.remove_volumes(&uid)).await
+        // The last unmount of a file system waits for its storage.
+        blocking::run_apart(move || layout.remove_volumes(&uid)).await.flatten().map_err(|e| e.to_string())
     }
 
     /// Returns a pod's volumes and devices to their drivers. The failure of one driver does not delay the others.

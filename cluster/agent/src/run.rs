@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::admission::AdmissionHandler;
 use crate::allocation::{self, AllocationRequest, Amount};
+use crate::cgroups::CgroupManager;
 use crate::config::{AgentConfig, AgentError};
 use crate::contact::{Contact, ContactMonitor, ContactRecord, MonitorGrace};
 use crate::devices::{CHECKPOINT_FILE, DeviceManager};
@@ -25,10 +26,9 @@ use crate::images::{self, ImageManager, PodImages};
 use crate::logs::{LogHistory, LogLinks};
 use crate::manager::{Fencing, PodManager};
 use crate::metrics::Metrics;
-use crate::node::{Heartbeat, NameClaim, NodeObject, NodeReporter, NodeResources, Reserved, ShutdownManager};
+use crate::node::{Heartbeat, NameClaim, NodeObject, NodeReporter, NodeResources, ShutdownManager};
 use crate::orphans::OrphanCleanup;
 use crate::plugin_registry;
-use crate::pod::qos;
 use crate::pod::workers::PodWorkers;
 use crate::pod_cleanup::PodCleanup;
 use crate::pod_worker::{
@@ -93,14 +93,6 @@ struct Agent {
     shutdown: CancellationToken,
 }
 
-fn reserved(cfg: &AgentConfig) -> Reserved {
-    Reserved {
-        cpu_milli: cfg.reserved_cpu_millis,
-        memory_bytes: cfg.reserved_memory_bytes,
-        disk_bytes: cfg.reserved_disk_bytes,
-    }
-}
-
 impl Agent {
     fn new(
         mut cfg: AgentConfig,
@@ -147,7 +139,7 @@ impl Agent {
             ),
             usage_history: UsageHistory::default(),
             record: Arc::new(ContactRecord::open(&cfg.data_dir)),
-            resources: NodeResources::new(&runtime.capacity(), cfg.max_pods, reserved(&cfg), &cfg.eviction),
+            resources: NodeResources::new(&runtime.capacity(), cfg.max_pods, cfg.reserved(), &cfg.eviction),
             images: Arc::new(images),
             csi: Arc::new(csi),
             iscsi: Arc::new(iscsi),
@@ -166,7 +158,6 @@ impl Agent {
             allocation,
             shutdown,
         };
-        agent.limit_pod_memory();
         pod_images.follow(workers);
         Ok(agent)
     }
@@ -191,6 +182,7 @@ impl Agent {
             () = self.contact_monitor().run(contact_tx) => ended(shutdown, "contact"),
             () = self.shutdown_manager().run() => ended(shutdown, "shutdown manager"),
             () = allocation::run(self.workers.clone(), capacity, requests) => ended(shutdown, "resize"),
+            () = self.cgroup_manager().run() => ended(shutdown, "cgroups"),
             () = self.eviction_manager().run() => ended(shutdown, "pressure"),
             () = images::gc::run(self.images.clone(), cfg.images.gc.clone()) => {
                 ended(shutdown, "image garbage collection")
@@ -206,11 +198,12 @@ impl Agent {
         }
     }
 
-    /// Keeps the reserved memory free of pods.
-    fn limit_pod_memory(&self) {
-        let limit = self.runtime.capacity().memory_bytes.saturating_sub(self.cfg.reserved_memory_bytes);
-        if let Err(error) = self.runtime.cap_memory(qos::parent_cgroup(qos::Class::Guaranteed), limit) {
-            tracing::warn!(%error, "memory of pods not limited: they can use the memory reserved for the machine");
+    fn cgroup_manager(&self) -> CgroupManager {
+        CgroupManager {
+            runtime: self.runtime.clone(),
+            workers: self.workers.clone(),
+            cpu_milli: self.resources.allocatable("cpu"),
+            memory_bytes: self.runtime.capacity().memory_bytes.saturating_sub(self.cfg.reserved_memory_bytes),
         }
     }
 
@@ -410,6 +403,7 @@ impl Agent {
                 node_name: self.cfg.node_name.clone(),
                 csi: self.csi.clone(),
                 iscsi: self.iscsi.clone(),
+                search_path: self.cfg.iscsi.search_path.clone(),
             },
             devices: self.devices.clone(),
             executor: self.effect_executor(cleanup),
@@ -421,6 +415,7 @@ impl Agent {
             },
             events: self.events.clone(),
             allocation: self.allocation.clone(),
+            requests_changed: self.workers.requests_changed.clone(),
             node: self.node_values(),
             terminated_containers: self.metrics.terminated_containers.clone(),
             pod_start: self.metrics.pod_start.clone(),

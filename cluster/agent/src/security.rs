@@ -53,11 +53,6 @@ const SAFE_SYSCTLS: [&str; 12] = [
     "net.ipv4.tcp_wmem",
 ];
 
-/// Returns whether the kernel enforces AppArmor profiles.
-pub fn has_apparmor() -> bool {
-    std::fs::read_to_string("/sys/module/apparmor/parameters/enabled").is_ok_and(|text| text.starts_with('Y'))
-}
-
 /// Checks the pod's AppArmor profiles and sysctls against kernel and configuration.
 pub fn check(pod: &Pod, cfg: &SecurityConfig, has_apparmor: bool) -> Result<(), SecurityError> {
     if !has_apparmor && requires_apparmor(pod) {

@@ -42,7 +42,7 @@ mod tree;
 mod wire;
 
 pub use error::{ExecError, HandlerError, ImageError, OpenError, PullError, RuntimeError};
-pub use handle::{DirectSandbox, ExecSession, Runtime, StopRequest, stop_all};
+pub use handle::{DirectSandbox, ExecSession, Runtime, stop_all};
 pub use handler::BUILT_IN_HANDLERS;
 pub use image::{ImageConfig, ImageInfo, NeededImages, PullProgress, Pulled, Pulling, Removal};
 pub use spec::*;

@@ -80,7 +80,7 @@ pub fn kill_shim(dir: &Path) {
 
 /// Unmounts everything below the root. This runtime mounts nothing there, but volumes of the agent may be
 /// mounted.
-fn unmount_below(root: &Path) -> Result<(), RuntimeError> {
+pub fn unmount_below(root: &Path) -> Result<(), RuntimeError> {
     let table = Path::new("/proc/self/mountinfo");
     let text = std::fs::read_to_string(table).map_err(RuntimeError::io(table))?;
     let mount_points = text.lines().filter_map(|line| line.split(' ').nth(4)).map(unescape);

@@ -6,6 +6,7 @@ use std::path::Path;
 use rustix::mount::{FsOpenFlags, fsopen};
 
 use crate::cgroup::Layout;
+pub use crate::container::apparmor::{check_default as check_apparmor, is_enabled as has_apparmor};
 
 /// Oldest kernel with all system calls of this runtime; the newest of them is `mount_setattr`.
 pub const MIN_KERNEL: (u32, u32) = (5, 12);

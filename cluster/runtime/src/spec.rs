@@ -243,10 +243,10 @@ pub enum Seccomp {
 /// AppArmor profile, on machines that support it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AppArmor {
-    /// The default profile for containers if it is loaded, else that of the runtime itself.
+    /// The default profile if the container is not privileged and the machine supports it, else that of the runtime.
     #[default]
     Inherited,
-    /// The default profile for containers, which must be loaded.
+    /// The default profile for containers, which the machine must support.
     RuntimeDefault,
     /// No profile.
     Unconfined,
@@ -366,6 +366,23 @@ pub struct ContainerSpec {
     pub annotations: BTreeMap<String, String>,
     /// Adjustment of the OOM killer's score, -1000..=1000.
     pub oom_score_adj: i32,
+    /// Applies when the machine shuts down.
+    pub stop: StopRequest,
+}
+
+/// Stop signal and grace period of a container.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StopRequest {
+    /// Signal to terminate.
+    pub signal: i32,
+    /// Grace period, after which the container is killed.
+    pub grace: std::time::Duration,
+}
+
+impl Default for StopRequest {
+    fn default() -> Self {
+        StopRequest { signal: libc::SIGTERM, grace: std::time::Duration::from_secs(30) }
+    }
 }
 
 impl Default for ContainerSpec {
@@ -403,6 +420,7 @@ impl Default for ContainerSpec {
             labels: BTreeMap::new(),
             annotations: BTreeMap::new(),
             oom_score_adj: 0,
+            stop: StopRequest::default(),
         }
     }
 }

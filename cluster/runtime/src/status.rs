@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::spec::Handler;
+use crate::spec::{CgroupSpec, Handler};
 
 /// A pod sandbox.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,6 +36,8 @@ pub struct Sandbox {
     pub log_dir: PathBuf,
     /// As in the specification.
     pub handler: Option<Handler>,
+    /// As in the specification: without later changes of the limits.
+    pub cgroup: CgroupSpec,
 }
 
 /// State of a container: `Created -> Running -> Exited`, or `Created -> Exited` if it cannot start.
@@ -224,13 +226,38 @@ pub struct DeviceIo {
     pub writes: u64,
 }
 
-/// Pressure stall information (PSI): total time lost to waiting for a resource, in microseconds.
+/// Pressure stall information (PSI): time lost to waiting for a resource.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Stall {
     /// Time in which at least one process was waiting.
-    pub some_us: u64,
+    pub some: StallTime,
     /// Time in which all processes were waiting.
-    pub full_us: u64,
+    pub full: StallTime,
+}
+
+/// One line of pressure stall information.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct StallTime {
+    /// Total, in microseconds.
+    pub total_us: u64,
+    /// Share of the last 10, 60 and 300 s, in hundredths of a percent.
+    pub averages: [u32; 3],
+}
+
+impl Stall {
+    /// Parses `some avg10=0.00 avg60=0.00 avg300=0.00 total=12`, and the same for `full`; `None` if the kernel does
+    /// not provide it.
+    pub fn parse(table: &str) -> Option<Stall> {
+        let time = |kind: &str| {
+            let line = table.lines().find_map(|line| line.strip_prefix(kind))?;
+            let field = |name: &str| line.split(' ').find_map(|field| field.strip_prefix(name));
+            let average = |name| field(name).and_then(|text| text.replace('.', "").parse().ok()).unwrap_or(0);
+            let averages = ["avg10=", "avg60=", "avg300="].map(average);
+            Some(StallTime { total_us: field("total=")?.parse().ok()?, averages })
+        };
+        // Older kernels have no `full` for the CPU.
+        Some(Stall { some: time("some")?, full: time("full").unwrap_or_default() })
+    }
 }
 
 /// Size of a directory tree.

@@ -5,7 +5,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
-use rustix::fs::{AtFlags, Dir, DirEntry, FileType, Mode, OFlags, RenameFlags, Stat};
+use rustix::fs::{AtFlags, Dir, DirEntry, FileType, Mode, OFlags, RenameFlags, ResolveFlags, Stat};
 use rustix::io::Errno;
 
 use crate::status::FsUsage;
@@ -22,8 +22,8 @@ const TOO_DEEP: FsUsage = FsUsage { used_bytes: 1 << 50, inodes: 1 << 30 };
 
 const OPEN: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
 
-/// Removes a directory with its content, or a file; succeeds if it does not exist. Nothing may be mounted in
-/// it.
+/// Removes a directory with its content, or a file; succeeds if it does not exist. Fails at a mount point in
+/// it, and leaves the mounted files alone.
 ///
 /// Neither stack nor open descriptors grow with the depth, because subdirectories are moved up to `path`
 /// before they are cleared. Other processes may remove the same tree concurrently.
@@ -35,9 +35,9 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
     };
     let mut moved = 0;
     while clear(&root, &mut |name| {
-        let Some(dir) = ignore_missing(rustix::fs::openat(&root, name, OPEN, Mode::empty()))? else {
-            return Ok(());
-        };
+        // Deeper mount points cannot be moved up.
+        let dir = rustix::fs::openat2(&root, name, OPEN, Mode::empty(), ResolveFlags::NO_XDEV);
+        let Some(dir) = ignore_missing(dir)? else { return Ok(()) };
         while clear(&dir, &mut |inner| move_up(&dir, inner, &root, &mut moved))? {}
         ignore_missing(rustix::fs::unlinkat(&root, name, AtFlags::REMOVEDIR)).map(drop)
     })? {}
@@ -186,6 +186,22 @@ mod tests {
     use std::fs;
 
     use super::*;
+
+    #[test]
+    fn mounted_files_are_not_removed() {
+        for point in ["tree/a", "tree/a/b/c"] {
+            let dir = tempfile::tempdir().expect("tempdir");
+            let (data, point) = (dir.path().join("data"), dir.path().join(point));
+            for path in [&data, &point] {
+                std::fs::create_dir_all(path).expect("mkdir");
+            }
+            std::fs::write(data.join("file"), "").expect("write");
+            rustix::mount::mount_bind(&data, &point).expect("mount");
+            let (removed, is_kept) = (remove_tree(&dir.path().join("tree")), data.join("file").exists());
+            crate::purge::unmount_below(dir.path()).expect("unmount");
+            assert!(removed.is_err() && is_kept, "{point:?}: {removed:?}");
+        }
+    }
 
     /// Creates nested directories, each with the given files.
     fn create_nested(top: &Path, levels: usize, files: &[&str]) {

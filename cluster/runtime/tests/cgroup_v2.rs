@@ -58,3 +58,15 @@ fn containers_run_in_their_cgroups() {
         assert!(!parent.exists());
     });
 }
+
+#[test]
+fn privileged_containers_see_the_cgroups_of_the_machine() {
+    with_only_cgroup_v2(|| async {
+        let f = Fixture::with_busybox("all-cgroups").await;
+        f.sandbox("p").await;
+        let id = f.start("p", ContainerSpec { privileged: true, ..f.spec("c", "sleep 1000") }).await;
+        let own = format!("/{}/podp/{id}", f.cgroup);
+        let seen = f.exec(&id, &format!("test -d {CGROUPS}{own} && cat /proc/1/cgroup")).await.out;
+        assert!(seen.ends_with(&format!("0::{own}\n")), "{seen}");
+    });
+}

@@ -72,6 +72,44 @@ async fn stop_all_respects_grace_periods() {
     assert!(f.runtime().containers().iter().all(|c| c.state == ContainerState::Exited));
 }
 
+fn signal(pid: u32, signal: i32) {
+    // SAFETY: no memory is passed.
+    assert_eq!(unsafe { libc::kill(pid as i32, signal) }, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shim_gives_containers_their_grace_period_after_sigterm() {
+    let f = Fixture::with_busybox("shim-sigterm").await;
+    let sandbox = f.sandbox("p").await;
+    let mut ids = Vec::new();
+    for (name, on_signal, grace_s) in [("polite", "sleep 0.5; exit 7", 600), ("stubborn", "", 1)] {
+        let script = format!("trap '{on_signal}' USR1; echo ready; while :; do sleep 0.02; done");
+        let stop = StopRequest { signal: libc::SIGUSR1, grace: Duration::from_secs(grace_s) };
+        ids.push(f.start("p", ContainerSpec { stop, ..f.spec(name, &script) }).await);
+        wait_for(|| log_text(&f.root.join(format!("logs/{name}.log"))).contains("ready")).await;
+    }
+    signal(sandbox.pid, libc::SIGTERM);
+    assert_eq!(f.wait_for_exit(&ids[0]).await.exit_code, Some(7));
+    assert_eq!(f.wait_for_exit(&ids[1]).await.exit_code, Some(137));
+    wait_for(|| !f.runtime().sandboxes()[0].ready).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shim_that_stalls_while_the_agent_starts_keeps_its_containers() {
+    let mut f = Fixture::with_busybox("shim-stall").await;
+    let sandbox = f.sandbox("p").await;
+    let stays = f.start("p", f.spec("stays", "sleep 1000")).await;
+    let ends = f.start("p", f.spec("ends", "sleep 1000")).await;
+    f.drop_runtime().await;
+    signal(sandbox.pid, libc::SIGSTOP);
+    f.reopen().await;
+    assert!(f.runtime().sandboxes()[0].ready);
+    kill(f.runtime().container(&ends).expect("known").pid);
+    signal(sandbox.pid, libc::SIGCONT);
+    assert_eq!(f.wait_for_exit(&ends).await.exit_code, Some(137));
+    assert_eq!(f.exec(&stays, "echo alive").await.out, "alive\n");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn containers_are_killed_with_their_shim() {
     let f = Fixture::with_busybox("shimdeath").await;

@@ -72,6 +72,9 @@ pub fn adopt(
             }
         }
     }
+    // The API also reports containers that ran in an earlier sandbox, for example before a reboot.
+    let in_sandbox: Vec<bool> =
+        state.containers.iter().map(|c| c.created && sandbox_attempt.is_some()).collect();
     let statuses = pod.status.iter().flat_map(|s| {
         let all = [&s.init_container_statuses, &s.container_statuses, &s.ephemeral_container_statuses];
         all.into_iter().flat_map(|list| list.iter().flatten())
@@ -81,11 +84,13 @@ pub fn adopt(
             restore_status(&mut state.containers[i], known, now);
         }
     }
-    state.initialized =
-        sandbox_attempt.is_some() && state.of_role(Role::Main).any(|i| state.containers[i].created);
+    let initialized = state.of_role(Role::Main).any(|i| in_sandbox[i]);
+    state.initialized = initialized;
     state.sandbox_attempt = sandbox_attempt.unwrap_or_else(|| next_sandbox(&state));
-    if sandbox_attempt.is_none() {
-        restart_init(&mut state);
+    for (c, is_in_sandbox) in state.containers.iter_mut().zip(in_sandbox) {
+        if c.role == Role::Init && !is_in_sandbox && !initialized {
+            restart_init(c);
+        }
     }
     resize::restore(&mut state);
     if state.is_terminal_in_api() {
@@ -147,7 +152,10 @@ fn restore_status(c: &mut ContainerState, known: &ContainerStatus, now: Timestam
         })
     };
     let last = ended(&known.last_state);
-    if c.created {
+    // A power failure loses the runtime's last records: of an instance, or of its exit.
+    let is_outdated = matches!(&c.run, Run::Terminated(own) if known.restart_count > c.attempt as i32
+        || ended(&known.state).is_some_and(|t| t.id == own.id && t.exit_code != own.exit_code));
+    if c.created && !is_outdated {
         let own = |t: &Terminated| c.run.instance().is_some_and(|i| i.id == t.id);
         if c.last.is_none() {
             c.last = last.filter(|t| !own(t));
@@ -183,19 +191,15 @@ fn next_sandbox(state: &PodState) -> u32 {
     state.containers.iter().filter(|c| c.created).map(|c| c.attempt + 1).max().unwrap_or(0)
 }
 
-/// Restarts the init containers, because the pod has lost its sandbox.
-fn restart_init(state: &mut PodState) {
-    for c in state.containers.iter_mut().filter(|c| c.role == Role::Init) {
-        if matches!(c.run, Run::Terminated(_)) {
-            c.restart = RestartMode::Immediately;
-        }
-        if let Run::Terminated(t) = &c.run
-            && t.exit_code == 0
-        {
+/// Restarts an init container that ran in a sandbox that the pod has lost.
+fn restart_init(c: &mut ContainerState) {
+    match &c.run {
+        Run::Terminated(t) if t.exit_code == 0 => {
             c.last = Some(t.clone());
             c.run = Run::Waiting { reason: WaitReason::NotDue, until: None };
-            c.restart = RestartMode::ByPolicy;
         }
+        Run::Terminated(_) => c.restart = RestartMode::Immediately,
+        _ => {}
     }
 }
 

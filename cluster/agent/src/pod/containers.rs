@@ -177,7 +177,7 @@ pub fn start_result(
     if attempt != expected {
         return;
     }
-    c.replacing &= matches!(result, Err(StartFailure::NotCreated { .. }));
+    c.replacing &= matches!(result, Err(StartFailure::NotCreated { .. } | StartFailure::VolumeLost(_)));
     match result {
         Ok(instance) => {
             c.attempt = attempt;
@@ -195,6 +195,7 @@ pub fn start_result(
             c.created = true;
             c.run = Run::Terminated(terminated);
         }
+        Err(StartFailure::VolumeLost(_)) => c.run = Run::Waiting { reason: WaitReason::NotDue, until: None },
         Err(StartFailure::NotCreated { reason, message }) => {
             let until = Some(after(now, CREATE_RETRY_S));
             c.run = Run::Waiting { reason: WaitReason::Create { reason, message }, until };

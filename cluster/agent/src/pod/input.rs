@@ -116,6 +116,8 @@ pub struct PullFailure {
 pub enum StartFailure {
     /// It could not be created: `CreateContainerConfigError` or `CreateContainerError`. Retried.
     NotCreated { reason: &'static str, message: String },
+    /// One of its volumes is no longer mounted. The pod's volumes are set up again.
+    VolumeLost(String),
     /// It was created and has ended: its program could not be executed, or its postStart hook failed.
     Ended(Terminated),
 }

@@ -100,7 +100,7 @@ fn unallocated_memory_share(pod: &Pod) -> i64 {
 
 /// CPU shares for a request of `milli` thousandths of a CPU; at least 2.
 pub fn cpu_shares(milli: i64) -> u64 {
-    ((milli.max(0) as u64) * 1024 / 1000).clamp(2, 262_144)
+    ((milli.max(0) as u64).saturating_mul(1024) / 1000).clamp(2, 262_144)
 }
 
 /// CPU quota in microseconds per period of 100 ms; at least 1 ms.

@@ -44,8 +44,8 @@ pub struct PodState {
     pub delete_sent: bool,
 }
 
-/// Lifecycle stage of a pod on this node. Never goes back, except that a lost sandbox leads from `Running` to
-/// `Starting`.
+/// Lifecycle stage of a pod on this node. Never goes back, except that a lost sandbox or volume leads from `Running`
+/// to `Starting`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     /// Volumes, sandbox and network are being set up.

@@ -8,7 +8,7 @@ use jiff::Timestamp;
 
 use super::backoff::after;
 use super::effect::Effect;
-use super::input::Input;
+use super::input::{Input, StartFailure};
 use super::state::{FailureCause, PodFailure, PodState, Run, SetupStep, Stage, WaitReason};
 use super::{containers, resize, spec, termination};
 
@@ -40,11 +40,13 @@ pub fn next_wake(state: &PodState) -> Option<Timestamp> {
             SetupStep::Failed { retry_at, .. } => Some(*retry_at),
             _ => None,
         }));
+        times.extend(deadline(state));
+    }
+    if state.stage == Stage::Running && !state.fenced {
         times.extend(state.containers.iter().filter_map(|c| match &c.run {
             Run::Waiting { until, .. } => *until,
             _ => None,
         }));
-        times.extend(deadline(state));
         times.extend(state.resize.retry_at);
     }
     times.extend((0..state.containers.len()).filter_map(|i| termination::waits_until(state, i)));
@@ -82,6 +84,9 @@ fn apply(state: &mut PodState, input: Input, now: Timestamp, fx: &mut Vec<Effect
             resize::applied(state, *allocated, &containers, result, now, fx);
         }
         Input::Started { container, attempt, result } => {
+            if let Err(StartFailure::VolumeLost(message)) = &result {
+                volume_lost(state, message, now, fx);
+            }
             containers::start_result(state, container, attempt, result, now, fx);
         }
         Input::Exited(terminated) => containers::exited(state, terminated, fx),
@@ -113,6 +118,14 @@ fn apply(state: &mut PodState, input: Input, now: Timestamp, fx: &mut Vec<Effect
             state.sandbox = failed;
         }
         Input::Purged => state.stage = Stage::Gone,
+    }
+}
+
+/// Returns to the setup of the volumes. Running containers have mounts of their own, and continue.
+fn volume_lost(state: &mut PodState, message: &str, now: Timestamp, fx: &mut Vec<Effect>) {
+    if state.is_live() && state.volumes == SetupStep::Ready {
+        state.stage = Stage::Starting;
+        state.volumes = step_after(&state.volumes, Err(message.to_owned()), "FailedMount", "", now, fx);
     }
 }
 

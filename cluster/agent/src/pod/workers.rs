@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 
 use super::input::Input;
 use super::spec;
@@ -17,6 +17,8 @@ pub enum Message {
     Input(Input),
     /// The runtime reports that this container has ended: its exit status is to be collected.
     ContainerExited(String),
+    /// The cgroups of the pod and its containers are to be compared with its resources.
+    CheckCgroups,
 }
 
 /// Sends messages to a worker. They have no effect if the worker has ended.
@@ -35,6 +37,10 @@ impl Inbox {
 
     pub fn container_exited(&self, id: String) {
         let _ = self.0.send(Message::ContainerExited(id));
+    }
+
+    pub fn check_cgroups(&self) {
+        let _ = self.0.send(Message::CheckCgroups);
     }
 }
 
@@ -80,6 +86,8 @@ pub struct PodWorkers {
     workers: Arc<RwLock<HashMap<String, WorkerHandle>>>,
     /// Admitted pods that wait until their preemption victims have ended, by uid.
     admitted: Arc<Mutex<HashMap<String, Arc<Pod>>>>,
+    /// Notified when the resources that the pods request have changed.
+    pub requests_changed: Arc<Notify>,
 }
 
 impl PodWorkers {

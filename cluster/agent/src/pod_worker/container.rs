@@ -149,6 +149,8 @@ impl ContainerManager {
         })
         .await
         .map_err(create_error)?;
+        // As late as possible: the steps above can take long.
+        context.volumes.check(&state.pod, &c.spec).await.map_err(StartFailure::VolumeLost)?;
         let created = self.runtime.create_container(state.uid(), spec);
         self.metrics.operation("create_container", created).await.map_err(|e| create_error(e.to_string()))
     }

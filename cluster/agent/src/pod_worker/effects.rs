@@ -18,7 +18,7 @@ use crate::pod::effect::Effect;
 use crate::pod::input::{Input, PullFailure, StartFailure};
 use crate::pod::resources::AllocatedResources;
 use crate::pod::spec;
-use crate::pod::state::PodState;
+use crate::pod::state::{PodState, Terminated};
 use crate::pod_cleanup::PodCleanup;
 use crate::volumes::Layout;
 
@@ -99,20 +99,15 @@ impl EffectExecutor {
             Ok(objects) => volumes.prepare(pod, &objects, &self.node).await,
             Err(error) => Err(error.to_string()),
         };
-        // A running pod has its volumes already, whether an API server answers or not.
+        // Containers in a ready sandbox prove that the volumes were set up since the last boot. The pod can keep them,
+        // whether an API server answers or not.
         match result {
-            Err(error) if self.was_running(state) && volumes.restore(pod).await => {
+            Err(error) if self.runtime.is_sandbox_used(state.uid()) && volumes.restore(pod).await => {
                 tracing::warn!(pod = %spec::display(pod), error, "volumes not updated: using their last state");
                 Ok(())
             }
             other => other,
         }
-    }
-
-    /// Returns whether the pod was already running, with its volumes, when this agent started.
-    fn was_running(&self, state: &PodState) -> bool {
-        let has_sandbox = self.runtime.sandbox(state.uid()).is_some_and(|sandbox| sandbox.ready);
-        has_sandbox && state.containers.iter().any(|c| c.created)
     }
 
     /// Provides the images that container `i` requires. Returns its own.
@@ -144,11 +139,10 @@ impl EffectExecutor {
         let container = state.containers[i].spec.clone();
         let result = self.containers.start(context, state, i, attempt).await;
         let id = result.as_ref().ok().map(|instance| instance.id.clone());
-        if let Err(failure) = &result {
-            let message = match failure {
-                StartFailure::NotCreated { message, .. } => message,
-                StartFailure::Ended(t) => &t.message,
-            };
+        if let Err(
+            StartFailure::NotCreated { message, .. } | StartFailure::Ended(Terminated { message, .. }),
+        ) = &result
+        {
             self.events.pod(&state.pod, Some(&container), true, "Failed", format!("Error: {message}"));
         }
         context.inbox.send(Input::Started { container: i, attempt, result });

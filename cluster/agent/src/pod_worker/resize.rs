@@ -1,10 +1,12 @@
-//! Writes a pod's allocated resources to the cgroups of its running containers.
+//! Writes a pod's allocated resources to the cgroups of its running containers, and restores them after changes by
+//! other programs.
 
 use k8s_openapi::api::core::v1::Container;
 use runtime::{Resources, Runtime};
 
 use crate::container_spec;
-use crate::pod::state::PodState;
+use crate::pod::spec;
+use crate::pod::state::{PodState, Run};
 
 /// Updates the cgroups of the pod and of `containers` (index and id). The pod's cgroup allows the larger of the old and
 /// new limits while its containers change.
@@ -23,6 +25,27 @@ pub async fn apply(
         runtime.update_resources(id, limits).await.map_err(|e| e.to_string())?;
     }
     runtime.update_sandbox(uid, &new).map_err(|e| e.to_string())
+}
+
+/// Restores the limits of the pod and its running containers, unless a resize is in progress.
+pub fn repair(runtime: &Runtime, state: &PodState) {
+    let resize = &state.resize;
+    if !state.is_live() || resize.applying || resize.in_progress.is_some() || resize.requested.is_some() {
+        return;
+    }
+    let of_pod = runtime.repair_sandbox(state.uid(), container_spec::pod_resources(&state.pod));
+    let of_containers = state.containers.iter().filter_map(|c| {
+        let Run::Running(instance) = &c.run else { return None };
+        Some(runtime.repair_container(&instance.id, &container_spec::resources(&state.pod, &c.spec)))
+    });
+    for repaired in [of_pod].into_iter().chain(of_containers) {
+        match repaired {
+            Ok(false) => {}
+            Ok(true) => tracing::info!(pod = %spec::display(&state.pod), "cgroup had other limits: restored"),
+            // The sandbox or container may not exist yet, or have just ended.
+            Err(error) => tracing::debug!(pod = %spec::display(&state.pod), %error, "cgroup not checked"),
+        }
+    }
 }
 
 fn larger(a: &Resources, b: &Resources) -> Resources {

@@ -8,13 +8,14 @@ use futures::StreamExt;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use prometheus::Histogram;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
 use super::context::PodContext;
 use super::effects::EffectExecutor;
 use super::prober::Prober;
+use super::resize;
 use crate::allocation::AllocationRequest;
 use crate::devices::DeviceManager;
 use crate::env::{self, NodeValues, SourceRef};
@@ -45,6 +46,8 @@ pub struct WorkerStarter {
     pub events: EventRecorder,
     /// Requests to the allocation of resources.
     pub allocation: mpsc::UnboundedSender<AllocationRequest>,
+    /// Notified when the resources that the node's pods request have changed.
+    pub requests_changed: Arc<Notify>,
     pub node: NodeValues,
     /// Time from the first sight of a pod until it is reported as running.
     pub pod_start: Histogram,
@@ -128,6 +131,9 @@ impl Worker {
         let mut resumed = Vec::new();
         state_machine::resume(&self.state, &mut resumed);
         self.execute(resumed);
+        if self.state.has_sandbox() {
+            self.context.inbox.check_cgroups();
+        }
         while self.state.stage != Stage::Gone {
             self.adjust_clock();
             let wake = state_machine::next_wake(&self.state).map(until);
@@ -146,6 +152,7 @@ impl Worker {
                         }
                     }
                     Some(Message::ContainerExited(id)) => self.collect_exit(id),
+                    Some(Message::CheckCgroups) => resize::repair(&self.shared.executor.runtime, &self.state),
                     None => break,
                 },
                 Some(()) = gone.recv() => self.step(Input::Removed),
@@ -197,8 +204,13 @@ impl Worker {
 
     fn step(&mut self, input: Input) {
         self.adjust_clock();
+        let has_new_sandbox = matches!(input, Input::SandboxReady(Ok(_)));
         let effects = state_machine::step(&mut self.state, input, Timestamp::now());
+        let changes_requests = has_new_sandbox || effects.contains(&Effect::ResourcesReleased);
         self.execute(effects);
+        if changes_requests {
+            self.shared.requests_changed.notify_one();
+        }
     }
 
     fn execute(&mut self, effects: Vec<Effect>) {

@@ -150,8 +150,7 @@ fn run_mount(
     Ok(())
 }
 
-/// Writes all data to the device, unmounts `dir` and removes it. The removal also detaches copies of the mount in other
-/// mount namespaces.
+/// Writes all data to the device, and unmounts `dir`.
 pub fn unmount(dir: &Path) -> io::Result<()> {
     if is_mount_point(dir)? {
         // After a loss of the device, the pod must still be removable.
@@ -160,10 +159,7 @@ pub fn unmount(dir: &Path) -> io::Result<()> {
         }
         rustix::mount::unmount(dir, UnmountFlags::DETACH)?;
     }
-    match fs::remove_dir(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        other => other,
-    }
+    Ok(())
 }
 
 /// Returns whether a device is mounted anywhere, or held by the device mapper or a RAID.

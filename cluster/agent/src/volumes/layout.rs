@@ -15,6 +15,7 @@ const KUBELET_DIR: &str = "/var/lib/kubelet";
 
 /// Starts with a dot, unlike any uid beside it.
 const OBJECT_COPIES: &str = ".objects";
+const LOST_AND_FOUND: &str = "lost+found";
 
 /// Paths of the agent's files for pods.
 #[derive(Clone, Debug)]
@@ -35,17 +36,29 @@ impl Layout {
             create_private_dir(&dir)?;
             share(&dir)?;
         }
-        let memory = self.memory();
-        create_private_dir(&memory)?;
+        create_private_dir(&self.memory())?;
         create_private_dir(&self.local_volumes())?;
-        if is_mounted(&memory)? {
+        if is_mounted(&self.memory())? { Ok(()) } else { mount(&self.memory(), "tmpfs", "mode=0750") }
+    }
+
+    /// Mounts the tmpfs for Secrets again if it was unmounted: they must not reach the disk. Blocking.
+    pub fn restore_memory(&self) -> io::Result<()> {
+        let is_in_memory =
+            || rustix::fs::statfs(self.memory()).map(|found| found.f_type == libc::TMPFS_MAGIC);
+        if is_in_memory()? {
             return Ok(());
         }
-        mount(&memory, "tmpfs", "mode=0750")
+        let _guard = self.local.lock();
+        self.prepare()
     }
 
     fn memory(&self) -> PathBuf {
         self.data_dir.join("memory")
+    }
+
+    /// Returns whether `path` is among the agent's files.
+    pub fn contains(&self, path: &Path) -> bool {
+        path.starts_with(&self.data_dir) || path.starts_with(self.kubelet_dir())
     }
 
     pub fn pods(&self) -> PathBuf {
@@ -68,6 +81,11 @@ impl Layout {
     /// Volumes created by the node's own provisioner. They outlive pods.
     pub fn local_volumes(&self) -> PathBuf {
         self.data_dir.join("local-volumes")
+    }
+
+    /// Files that were found in place of a pod's persistent volume. Beside the pods, which may be on a mount of their own.
+    pub fn lost_and_found(&self) -> PathBuf {
+        self.pods().join(LOST_AND_FOUND)
     }
 
     /// Links to the local volumes that a pod uses.
@@ -160,7 +178,7 @@ impl Layout {
                 uids.push(entry?.file_name().to_string_lossy().into_owned());
             }
         }
-        uids.retain(|name| name != OBJECT_COPIES);
+        uids.retain(|name| name != OBJECT_COPIES && name != LOST_AND_FOUND);
         uids.sort();
         uids.dedup();
         Ok(uids)
@@ -228,6 +246,12 @@ fn is_shared(mountinfo: &str, path: &Path) -> bool {
 /// Returns the mount points at or below `dir`, deepest first.
 pub fn mounts_below(dir: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(points_below(&fs::read_to_string("/proc/self/mountinfo")?, &real(dir)?))
+}
+
+/// Returns the mount point of the file system that contains `path`.
+pub fn mount_point_of(path: &Path) -> io::Result<PathBuf> {
+    let (path, all) = (real(path)?, mounts_below(Path::new("/"))?);
+    Ok(all.into_iter().find(|point| path.starts_with(point)).unwrap_or_else(|| "/".into()))
 }
 
 /// Resolves symbolic links, as the kernel does for mount points.

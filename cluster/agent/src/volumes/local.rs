@@ -37,7 +37,8 @@ pub fn create(layout: &Layout, volume: &str) -> io::Result<PathBuf> {
 /// Records that the pod `uid` uses the directory at `path` as its volume `name`. Fails if the directory does not exist:
 /// its data is lost, and an empty one must not replace it. Blocking.
 pub fn link(layout: &Layout, uid: &str, name: &str, path: &Path) -> io::Result<()> {
-    let _guard = layout.local.lock();
+    // Only these can be removed. The storage of others may hang.
+    let _guard = path.starts_with(layout.local_volumes()).then(|| layout.local.lock());
     fs::metadata(path)?;
     let links = layout.local_links(uid);
     fs::create_dir_all(&links)?;

@@ -11,6 +11,7 @@ use super::file_system::{FileSystem, FileSystemError, at};
 use super::host_path::{self, HostPathError};
 use super::layout::Layout;
 use super::{local, local_device, ownership};
+use crate::blocking;
 use crate::pod::spec;
 
 /// Error of a local volume.
@@ -22,8 +23,6 @@ pub enum LocalVolumeError {
     Path(#[from] HostPathError),
     #[error("size of the claim not updated: {0}")]
     Api(#[from] kube::Error),
-    #[error("file system not expanded: {0}")]
-    Task(#[from] tokio::task::JoinError),
 }
 
 /// Directory of this node, or a block device.
@@ -104,7 +103,7 @@ impl LocalVolume {
         }
         let (volume, dir) = (self.clone(), layout.local_devices(spec::uid(pod)).join(name));
         let grow = move || if volume.has_own_file_system() { local_device::grow(&dir) } else { Ok(()) };
-        tokio::task::spawn_blocking(grow).await??;
+        blocking::run_apart(grow).await.map_err(at(&self.path))??;
         claims.patch_status(claim_name, &params, &Patch::Merge(expand::done(&claim, &size))).await?;
         Ok(())
     }

@@ -1,5 +1,6 @@
 //! Pod volumes: set up before the first container starts, updated while the pod lives, and removed with it.
 //!
+//! - `set_up`: set-up of one volume, by its type
 //! - [`layout`]: directories and mounts; `removal`: their removal; `walk`: traversal of files that others may change at
 //!   the same time
 //! - [`content`]: files from ConfigMaps, Secrets and the downward API (pure); `atomic`: their atomic update; `token`:
@@ -9,7 +10,7 @@
 //! - `local_volume`: PersistentVolumes of type `local`; `local_device`: those on block devices; [`local`]: those of the
 //!   node's own provisioner; `file_system`: formatting and mounting of devices; `programs`: programs of the machine
 //! - [`csi`]: volumes of CSI drivers; `ownership`: `fsGroup`; [`stats`]: usage of volumes; `record`: locations of a
-//!   pod's volumes, for an agent that starts while no API server answers
+//!   pod's volumes, for an agent that starts while no API server answers; `path`: one location, and its check
 //!
 //! Secrets and tokens are in a tmpfs below the data directory, so that they are never written to disk. After a restart,
 //! the agent finds its mounts in `/proc/self/mountinfo`, which serves as their journal.
@@ -30,25 +31,25 @@ mod local_device;
 mod local_volume;
 mod nfs;
 mod ownership;
+mod path;
 mod programs;
 mod record;
 mod removal;
+mod set_up;
 pub mod stats;
 mod token;
 mod walk;
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::io;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{Pod, Volume};
+use k8s_openapi::api::core::v1::{Container, Pod, Volume};
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize};
 
+use crate::blocking;
 use crate::env::{NodeValues, ReferencedObjects};
 use crate::pod::spec;
 use crate::service_account_token::TokenError;
@@ -62,8 +63,13 @@ use iscsi::{Iscsi, IscsiError, IscsiVolume};
 pub use layout::Layout;
 use local_volume::LocalVolumeError;
 use nfs::{NfsError, NfsVolume};
-use ownership::{fs_group, has_run};
+use ownership::has_run;
+use path::PathError;
+#[cfg(test)]
+pub use path::VolumePath;
+pub use path::VolumePaths;
 use record::VolumeRecord;
+use set_up::{set_up, write_files};
 use token::Tokens;
 
 /// Check interval for local volumes and those of CSI drivers. Nodes may not watch claims.
@@ -91,6 +97,8 @@ pub enum VolumeError {
     Claim(#[from] ClaimError),
     #[error(transparent)]
     Csi(#[from] CsiError),
+    #[error(transparent)]
+    Path(#[from] PathError),
     #[error("failed to fetch token: {0}")]
     Token(#[from] TokenError),
     #[error("{path}: {source}")]
@@ -103,39 +111,26 @@ fn at(path: &Path) -> impl FnOnce(io::Error) -> VolumeError + '_ {
     move |source| VolumeError::Io { path: path.to_owned(), source }
 }
 
-/// Location of a volume on the node, for the containers that mount it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct VolumePath {
-    pub path: PathBuf,
-    /// Read-only for all containers, whatever their mounts say.
-    pub read_only: bool,
-}
-
-/// Volumes of a pod, by their names in the pod.
-pub type VolumePaths = BTreeMap<String, VolumePath>;
-
-/// Source of a volume that is not fully described by the pod.
+/// Source of a volume that is not fully described by the pod, or is on another machine.
 enum ExternalSource {
     Claim(ClaimedVolume),
     Csi { mount: Box<CsiMount>, is_exclusive: bool },
     Iscsi { source: Box<IscsiVolume>, read_only: bool, is_exclusive: bool },
+    Nfs { source: NfsVolume, read_only: bool, is_exclusive: bool },
 }
 
 /// Volume from an [`ExternalSource`], ready to be set up.
 enum ResolvedVolume {
     Claimed(ClaimedVolume),
-    /// Mounted by a CSI driver, or from an iSCSI target. `is_exclusive`: usable on one node at a time.
+    /// Mounted by a CSI driver, or from a server. `is_exclusive`: usable on one node at a time.
     Mounted {
-        volume: VolumePath,
+        path: PathBuf,
+        read_only: bool,
         is_exclusive: bool,
     },
 }
 
 impl ResolvedVolume {
-    fn is_nfs(&self) -> bool {
-        matches!(self, ResolvedVolume::Claimed(claimed) if matches!(claimed.backing, Backing::Nfs(_)))
-    }
-
     fn is_exclusive(&self) -> bool {
         match self {
             ResolvedVolume::Claimed(claimed) => claimed.is_exclusive,
@@ -152,6 +147,8 @@ pub struct VolumeManager {
     pub node_name: String,
     pub csi: Arc<Csi>,
     pub iscsi: Arc<Iscsi>,
+    /// `PATH` for the `mount` of NFS volumes; by default that of the agent.
+    pub search_path: Option<std::ffi::OsString>,
 }
 
 /// State of volume operations, which run one at a time.
@@ -169,7 +166,7 @@ pub struct PodVolumes {
     manager: VolumeManager,
     /// Held while files are written.
     files: tokio::sync::Mutex<Work>,
-    /// Held during calls to CSI drivers and iSCSI targets, which may take long.
+    /// Held during calls to CSI drivers and storage servers, which may take long.
     drivers: tokio::sync::Mutex<Work>,
     paths: Mutex<Arc<VolumePaths>>,
 }
@@ -213,7 +210,7 @@ impl PodVolumes {
         self.write(pod, objects, node, Some(resolved)).await
     }
 
-    /// Resolves a volume that needs the API, a CSI driver or an iSCSI target; `None` for others.
+    /// Resolves a volume that needs the API, a CSI driver or a storage server; `None` for others.
     async fn resolve(
         &self,
         pod: &Pod,
@@ -224,17 +221,19 @@ impl PodVolumes {
             Some(ExternalSource::Csi { mount, is_exclusive }) => {
                 work.next_run = Some(Timestamp::now() + CHECK_INTERVAL);
                 let path = self.manager.csi.mount(pod, &mount, &mut work.tokens).await?;
-                let volume = VolumePath { path, read_only: mount.read_only };
-                Ok(Some(ResolvedVolume::Mounted { volume, is_exclusive }))
+                Ok(Some(ResolvedVolume::Mounted { path, read_only: mount.read_only, is_exclusive }))
             }
             Some(ExternalSource::Iscsi { source, read_only, is_exclusive }) => {
                 let path = self.manager.iscsi.mount(pod, &volume.name, &source, read_only).await?;
                 if !source.is_block && !read_only && !has_run(pod) {
-                    let (pod, dir) = (pod.clone(), path.clone());
-                    let changed = tokio::task::spawn_blocking(move || ownership::set_group(&pod, &dir)).await;
-                    changed.map_err(io::Error::other).flatten().map_err(at(&path))?;
+                    ownership::set_group_apart(pod, &path).await.map_err(at(&path))?;
                 }
-                Ok(Some(ResolvedVolume::Mounted { volume: VolumePath { path, read_only }, is_exclusive }))
+                Ok(Some(ResolvedVolume::Mounted { path, read_only, is_exclusive }))
+            }
+            Some(ExternalSource::Nfs { source, read_only, is_exclusive }) => {
+                let path = self.manager.layout.nfs(spec::uid(pod), &volume.name);
+                source.mount(self.manager.search_path.as_deref(), &path).await?;
+                Ok(Some(ResolvedVolume::Mounted { path, read_only, is_exclusive }))
             }
             Some(ExternalSource::Claim(claimed)) => {
                 if let Some(local) = claimed.expandable(&self.manager.layout) {
@@ -263,6 +262,13 @@ impl PodVolumes {
                 is_exclusive: !read_only,
             }));
         }
+        if let Some(source) = volume.nfs.as_ref().map(|source| NfsVolume::new(source, Vec::new())) {
+            return Ok(Some(ExternalSource::Nfs {
+                read_only: source.read_only,
+                source,
+                is_exclusive: false,
+            }));
+        }
         let VolumeManager { client, node_name, .. } = &self.manager;
         Ok(match claims::resolve(client, node_name, pod, volume).await? {
             Some(ClaimedVolume { backing: Backing::Csi(found), read_only, is_exclusive }) => {
@@ -272,6 +278,9 @@ impl PodVolumes {
             }
             Some(ClaimedVolume { backing: Backing::Iscsi(source), read_only, is_exclusive }) => {
                 Some(ExternalSource::Iscsi { source, read_only, is_exclusive })
+            }
+            Some(ClaimedVolume { backing: Backing::Nfs(source), read_only, is_exclusive }) => {
+                Some(ExternalSource::Nfs { source, read_only, is_exclusive })
             }
             other => other.map(ExternalSource::Claim),
         })
@@ -326,17 +335,32 @@ impl PodVolumes {
     }
 
     /// Takes over the volumes of a running pod as a previous agent prepared them, for when the API cannot be queried.
-    /// Returns whether they are on record.
+    /// Returns whether they are on record, and still there.
     pub async fn restore(&self, pod: &Pod) -> bool {
         let (layout, uid) = (self.manager.layout.clone(), spec::uid(pod).to_owned());
-        let Ok(Some(record)) = tokio::task::spawn_blocking(move || layout.volume_record(&uid)).await else {
-            return false;
+        let read = move || {
+            layout
+                .volume_record(&uid)
+                .filter(|record| record.paths.values().all(|volume| volume.check().is_ok()))
         };
+        let Ok(Some(record)) = blocking::run_apart_if(may_hang(pod), read).await else { return false };
         *self.paths.lock() = Arc::new(record.paths);
         let soon = Some(Timestamp::now() + RETRY);
         self.files.lock().await.next_run = soon;
         self.drivers.lock().await.next_run = soon;
         true
+    }
+
+    /// Fails if a volume of `container` is no longer where it was set up. The error message names the volume.
+    pub async fn check(&self, pod: &Pod, container: &Container) -> Result<(), String> {
+        let mounts = container.volume_mounts.iter().flatten().map(|mount| &mount.name);
+        let devices = container.volume_devices.iter().flatten().map(|device| &device.name);
+        let (names, paths) = (mounts.chain(devices).cloned().collect::<Vec<_>>(), self.paths());
+        let check = move || {
+            let mut used = paths.iter().filter(|(name, _)| names.contains(name));
+            used.try_for_each(|(name, volume)| volume.check().map_err(|e| set_up_failed(name, &e.into())))
+        };
+        blocking::run_apart_if(may_hang(pod), check).await.map_err(|e| e.to_string())?
     }
 
     /// Stops all work on the volumes, before they are removed.
@@ -369,14 +393,7 @@ impl PodVolumes {
         }
         let tokens = work.tokens.values();
         let layout = self.manager.layout.clone();
-        let mounts_nfs = resolved.as_ref().is_some_and(|resolved| {
-            spec::spec(pod).volumes.iter().flatten().any(|volume| {
-                let is_nfs =
-                    volume.nfs.is_some() || resolved.get(&volume.name).is_some_and(ResolvedVolume::is_nfs);
-                is_nfs && !layout::is_mount_point(&layout.nfs(spec::uid(pod), &volume.name)).unwrap_or(false)
-            })
-        });
-        let _permit = if mounts_nfs { nfs::MOUNTS.acquire().await.ok() } else { None };
+        let may_hang = resolved.is_some() && may_hang(pod);
         let (pod, objects, node) = (pod.clone(), objects.clone(), node.clone());
         let work = move || {
             let input = ContentInput { pod: &pod, node: &node, objects: &objects, tokens: &tokens };
@@ -400,7 +417,7 @@ impl PodVolumes {
             }
             Ok::<_, String>(resolved.map(|_| paths))
         };
-        let paths = tokio::task::spawn_blocking(work).await.map_err(|e| e.to_string())??;
+        let paths = blocking::run_apart_if(may_hang, work).await.map_err(|e| e.to_string())??;
         if let Some(paths) = paths {
             *self.paths.lock() = Arc::new(paths);
         }
@@ -408,75 +425,13 @@ impl PodVolumes {
     }
 }
 
+/// Returns whether a pod has volumes whose storage may not respond.
+fn may_hang(pod: &Pod) -> bool {
+    let is_own =
+        |volume: &Volume| is_api_data(volume) || volume.empty_dir.is_some() || volume.image.is_some();
+    !spec::spec(pod).volumes.iter().flatten().all(is_own)
+}
+
 fn set_up_failed(volume: &str, error: &VolumeError) -> String {
     format!("MountVolume.SetUp failed for volume \"{volume}\" : {error}")
-}
-
-fn write_files(
-    layout: &Layout,
-    input: &ContentInput<'_>,
-    volume: &Volume,
-) -> Result<VolumePath, VolumeError> {
-    let dir = layout.volume(spec::uid(input.pod), volume);
-    let (Some(path), Some(payload)) = (dir, content::payload(input, volume)?) else {
-        return Err(VolumeError::Unsupported(kind(volume)));
-    };
-    let group = fs_group(input.pod);
-    fs::create_dir_all(&path).map_err(at(&path))?;
-    let mode = if group.is_some() { 0o2755 } else { 0o755 };
-    fs::set_permissions(&path, fs::Permissions::from_mode(mode)).map_err(at(&path))?;
-    atomic::write(&path, &payload, group, Timestamp::now()).map_err(at(&path))?;
-    Ok(VolumePath { path, read_only: true })
-}
-
-/// Sets up a volume whose files do not come from the API.
-fn set_up(
-    layout: &Layout,
-    input: &ContentInput<'_>,
-    volume: &Volume,
-    resolved: Option<&ResolvedVolume>,
-) -> Result<VolumePath, VolumeError> {
-    if let (Some(source), Some(path)) = (&volume.empty_dir, layout.volume(spec::uid(input.pod), volume)) {
-        empty_dir::set_up(&path, input.pod, source, input.node.memory_bytes)?;
-        return Ok(VolumePath { path, read_only: false });
-    }
-    if let Some(source) = &volume.host_path {
-        host_path::check(&source.path, source.type_.as_deref().unwrap_or(""))?;
-        return Ok(VolumePath { path: PathBuf::from(&source.path), read_only: false });
-    }
-    let nfs_dir = layout.nfs(spec::uid(input.pod), &volume.name);
-    if let Some(source) = &volume.nfs {
-        let source = NfsVolume::new(source, Vec::new());
-        source.mount(&nfs_dir)?;
-        return Ok(VolumePath { path: nfs_dir, read_only: source.read_only });
-    }
-    let ClaimedVolume { backing, read_only, .. } = match resolved {
-        Some(ResolvedVolume::Claimed(claimed)) => claimed,
-        Some(ResolvedVolume::Mounted { volume, .. }) => return Ok(volume.clone()),
-        None => return Err(VolumeError::Unsupported(kind(volume))),
-    };
-    let path = match backing {
-        Backing::HostPath { path, kind } => {
-            host_path::check(path, kind)?;
-            PathBuf::from(path)
-        }
-        Backing::Local(source) => source.set_up(layout, input.pod, &volume.name, *read_only)?,
-        Backing::Nfs(source) => {
-            source.mount(&nfs_dir)?;
-            nfs_dir
-        }
-        Backing::Iscsi(_) => return Err(VolumeError::Unsupported("iscsi")),
-        Backing::Csi(_) => return Err(VolumeError::Unsupported("csi")),
-    };
-    Ok(VolumePath { path, read_only: *read_only })
-}
-
-fn kind(volume: &Volume) -> &'static str {
-    let kinds = [
-        (volume.csi.is_some(), "csi"),
-        (volume.fc.is_some(), "fc"),
-        (volume.flex_volume.is_some(), "flexVolume"),
-        (volume.git_repo.is_some(), "gitRepo"),
-    ];
-    kinds.into_iter().find(|(is, _)| *is).map_or("given", |(_, name)| name)
 }

@@ -1,17 +1,32 @@
 //! NFS volumes. The machine's `mount` program mounts them; it needs the helper of its package `nfs-common` or `nfs-utils`.
 
+use std::ffi::OsStr;
 use std::fs;
 use std::io;
 use std::path::Path;
-use std::process::Command;
+use std::process::Stdio;
+use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::NFSVolumeSource;
-use tokio::sync::Semaphore;
+use rustix::process::{Pid, Signal};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::process::Command;
+use tokio::time::timeout;
 
 use super::layout::is_mount_point;
+use crate::blocking;
 
-/// Pods whose NFS volumes are mounted at the same time. Each takes a thread for as long as its server does not respond.
-pub static MOUNTS: Semaphore = Semaphore::const_new(4);
+/// Time after which a mount continues only while its server responds. `mount` itself would wait for minutes without a
+/// message, and its pod could not be deleted meanwhile.
+const PATIENCE: Duration = Duration::from_secs(10);
+const PING_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time limit of a mount whose server responds.
+const TIMEOUT: Duration = Duration::from_secs(180);
+const PORT: u16 = 2049;
+/// Call of the procedure NULL (RFC 5531): record mark, id, call, RPC version, program NFS, its version, procedure, and
+/// empty credentials. A server without this version replies, too.
+const PING: [u32; 11] = [0x8000_0028, 1, 0, 2, 100_003, 4, 0, 0, 0, 0, 0];
 
 /// Error of an NFS volume, with the kubelet's message.
 #[derive(Debug, thiserror::Error)]
@@ -20,6 +35,10 @@ pub enum NfsError {
         "mount failed: {status}\nMounting command: mount\nMounting arguments: {arguments}\nOutput: {output}"
     )]
     Failed { status: std::process::ExitStatus, arguments: String, output: String },
+    #[error("mount failed: NFS server {server} does not respond on TCP port {port}: {source}")]
+    NoResponse { server: String, port: u16, source: io::Error },
+    #[error("mount failed: not completed within {TIMEOUT:?}")]
+    TimedOut,
     #[error("mount failed: {0}")]
     Io(#[from] io::Error),
 }
@@ -44,6 +63,10 @@ impl NfsVolume {
         }
     }
 
+    fn options(&self) -> impl DoubleEndedIterator<Item = &str> {
+        self.mount_options.iter().flat_map(|options| options.split(','))
+    }
+
     /// Arguments of `mount`, except for the mount point.
     fn arguments(&self) -> Vec<String> {
         let server = if self.server.contains(':') && !self.server.starts_with('[') {
@@ -51,7 +74,9 @@ impl NfsVolume {
         } else {
             self.server.clone()
         };
-        let mut options = self.mount_options.clone();
+        // The agent retries by itself, and must know when the volume is mounted.
+        let mut options: Vec<String> =
+            self.options().filter(|option| *option != "bg").map(str::to_owned).collect();
         options.extend(self.read_only.then(|| "ro".to_owned()));
         let mut arguments = vec!["-t".to_owned(), "nfs".to_owned()];
         if !options.is_empty() {
@@ -62,19 +87,58 @@ impl NfsVolume {
         arguments
     }
 
-    /// Mounts the volume at `dir`, unless it is mounted there. Blocking, for as long as the server does not respond.
-    pub fn mount(&self, dir: &Path) -> Result<(), NfsError> {
-        fs::create_dir_all(dir.parent().unwrap_or(dir))?;
-        if is_mount_point(dir)? {
+    /// Mounts the volume at `dir`, unless it is mounted there.
+    pub async fn mount(&self, search_path: Option<&OsStr>, dir: &Path) -> Result<(), NfsError> {
+        let point = dir.to_owned();
+        let create = move || Ok(is_mount_point(&point)? || fs::create_dir_all(&point).map(|()| false)?);
+        if blocking::run(create).await.map_err(io::Error::other)? {
             return Ok(());
         }
-        fs::create_dir_all(dir)?;
-        run(Command::new("mount"), &self.arguments(), dir)
+        let (mut program, arguments) = (Command::new("mount"), self.arguments());
+        program.envs(search_path.map(|path| ("PATH", path)));
+        tokio::select! {
+            mounted = run(program, &arguments, dir) => mounted,
+            error = self.give_up(PATIENCE) => Err(error),
+        }
+    }
+
+    /// Returns when a mount is not worth waiting for any longer.
+    async fn give_up(&self, patience: Duration) -> NfsError {
+        let port = self.options().filter_map(|option| option.strip_prefix("port=")?.parse().ok()).next_back();
+        let (port, since) = (port.filter(|port| *port > 0).unwrap_or(PORT), Instant::now());
+        while since.elapsed() < TIMEOUT {
+            tokio::time::sleep(patience).await;
+            let answered = timeout(PING_TIMEOUT, ping(self.server.trim_matches(['[', ']']), port)).await;
+            if let Err(source) = answered.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
+                return NfsError::NoResponse { server: self.server.clone(), port, source };
+            }
+        }
+        NfsError::TimedOut
     }
 }
 
-fn run(mut program: Command, arguments: &[String], dir: &Path) -> Result<(), NfsError> {
-    let output = program.args(arguments).arg(dir).output()?;
+async fn ping(server: &str, port: u16) -> io::Result<()> {
+    let mut connection = TcpStream::connect((server, port)).await?;
+    connection.write_all(PING.map(u32::to_be_bytes).as_flattened()).await?;
+    connection.read_u8().await.map(drop)
+}
+
+/// Process group of `mount` and its helper. Killed when it is dropped.
+struct ProcessGroup(Option<Pid>);
+
+impl Drop for ProcessGroup {
+    fn drop(&mut self) {
+        // It may have exited at this moment.
+        let _ = self.0.map(|leader| rustix::process::kill_process_group(leader, Signal::KILL));
+    }
+}
+
+async fn run(mut program: Command, arguments: &[String], dir: &Path) -> Result<(), NfsError> {
+    program.args(arguments).arg(dir).process_group(0);
+    let child = program.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+    let mut group = ProcessGroup(child.id().and_then(|pid| Pid::from_raw(pid as i32)));
+    let output = child.wait_with_output().await?;
+    group.0 = None;
     if output.status.success() {
         return Ok(());
     }
@@ -101,7 +165,7 @@ mod tests {
         for (volume, expected) in [
             (volume("nfs.lan", false, &[]), "-t nfs -- nfs.lan:/export/a"),
             (
-                volume("nfs.lan", true, &["nfsvers=4.1", "hard"]),
+                volume("nfs.lan", true, &["nfsvers=4.1", "bg,hard"]),
                 "-t nfs -o nfsvers=4.1,hard,ro -- nfs.lan:/export/a",
             ),
             (volume("2001:db8::1", true, &[]), "-t nfs -o ro -- [2001:db8::1]:/export/a"),
@@ -110,16 +174,35 @@ mod tests {
         }
     }
 
-    #[test]
-    fn errors_have_the_output_of_mount() {
+    #[tokio::test]
+    async fn a_slow_mount_is_given_up_when_its_server_stops_responding() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let source = NFSVolumeSource { server: "127.0.0.1".into(), ..NFSVolumeSource::default() };
+        let volume = NfsVolume::new(&source, vec![format!("hard,port={port}")]);
+        let server = async move {
+            for _ in 0..3 {
+                let (mut connection, _) = listener.accept().await.unwrap();
+                let length = connection.read_u32().await.unwrap() & 0xffff;
+                connection.read_exact(&mut vec![0; length as usize]).await.unwrap();
+                connection.write_all(b"reply").await.unwrap();
+            }
+        };
+        let both = async { tokio::join!(volume.give_up(Duration::ZERO), server) };
+        let (error, ()) = timeout(Duration::from_secs(60), both).await.expect("all pings were sent");
+        assert!(error.to_string().contains(&format!("does not respond on TCP port {port}")), "{error}");
+    }
+
+    #[tokio::test]
+    async fn errors_have_the_output_of_mount() {
         let script = |text: &str| {
             let mut shell = Command::new("sh");
             shell.args(["-c", text, "mount"]);
             shell
         };
         let arguments = ["-t".to_owned(), "nfs".to_owned()];
-        run(script("test \"$*\" = '-t nfs /v'"), &arguments, Path::new("/v")).unwrap();
-        let error = run(script("echo no route >&2; exit 32"), &arguments, Path::new("/v")).unwrap_err();
+        run(script("test \"$*\" = '-t nfs /v'"), &arguments, Path::new("/v")).await.unwrap();
+        let error = run(script("echo no route >&2; exit 32"), &arguments, Path::new("/v")).await.unwrap_err();
         let expected = "mount failed: exit status: 32\nMounting command: mount\nMounting arguments: -t nfs /v\n\
             Output: no route";
         assert_eq!(error.to_string(), expected);

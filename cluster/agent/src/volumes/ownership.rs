@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::Pod;
 use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags};
 
 use super::walk::{Entry, if_exists, walk};
+use crate::blocking;
 use crate::pod::spec;
 
 /// Permissions of the group on files, and on directories: there also search, and setgid so that new files inherit the
@@ -55,6 +56,12 @@ pub fn set_group(pod: &Pod, volume: &Path) -> io::Result<()> {
     // The root directory last: it marks the volume as done.
     std::os::unix::fs::chown(volume, None, Some(group))?;
     fs::set_permissions(volume, fs::Permissions::from_mode((root.mode() & 0o7777) | DIRECTORIES))
+}
+
+/// Runs [`set_group`] on a thread of its own.
+pub async fn set_group_apart(pod: &Pod, volume: &Path) -> io::Result<()> {
+    let (pod, volume) = (pod.clone(), volume.to_owned());
+    blocking::run_apart(move || set_group(&pod, &volume)).await?
 }
 
 fn is_done(owner: u32, mode: u32, group: u32) -> bool {

@@ -2,11 +2,12 @@
 //! pod may run. Stored in the pod's directory.
 
 use std::fs;
-use std::io;
+use std::io::{self, Write};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Layout, VolumePaths, csi};
+use super::path::{Evidence, VolumePaths};
+use super::{Layout, csi};
 
 const FILE: &str = "volumes.json";
 const VERSION: u32 = 1;
@@ -32,9 +33,19 @@ impl Layout {
     /// Records the locations of a pod's volumes. Blocking.
     pub fn write_volume_record(&self, uid: &str, record: &VolumeRecord) -> io::Result<()> {
         let dir = self.pod(uid);
+        if self.volume_record(uid).as_ref() == Some(record) {
+            return Ok(());
+        }
         fs::create_dir_all(&dir)?;
         let staged = dir.join("volumes.new");
-        fs::write(&staged, serde_json::to_vec(record)?)?;
+        let mut file = fs::File::create(&staged)?;
+        file.write_all(&serde_json::to_vec(record)?)?;
+        // Only these facts are needed after a power failure.
+        let has_disk =
+            record.paths.values().any(|volume| matches!(volume.evidence, Some(Evidence::OnDisk(_))));
+        if has_disk || record.owns_volume {
+            file.sync_all()?;
+        }
         fs::rename(staged, dir.join(FILE))
     }
 
@@ -85,7 +96,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::new(dir.path());
         assert_eq!((layout.volume_record("u"), layout.owns_volume("u")), (None, false));
-        let path = VolumePath { path: "/v".into(), read_only: true };
+        let path = VolumePath::new("/v".into(), true);
         let record = VolumeRecord::new(true, [("v".to_owned(), path)].into());
         layout.write_volume_record("u", &record).unwrap();
         assert!(layout.owns_volume("u"));

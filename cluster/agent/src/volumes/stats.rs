@@ -1,10 +1,10 @@
 //! Usage of pod volumes, for `/stats/summary` and the `kubelet_volume_stats_*` metrics.
 //!
-//! CSI drivers report the usage of their volumes. Local and iSCSI volumes report that of their file system. Files from
+//! CSI drivers report the usage of their volumes. Local, NFS and iSCSI volumes report that of their file system. Files from
 //! the API are counted here, `emptyDir` volumes with the rest of a pod's disk usage (see `disk_usage`). As in Kubernetes,
 //! hostPath volumes are not reported.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, File};
 use std::io::{Seek, SeekFrom};
 use std::os::unix::fs::FileTypeExt;
@@ -20,11 +20,15 @@ use rustix::fs::statvfs;
 
 use super::content::is_api_data;
 use super::csi::{Csi, VolumeUsage};
-use super::layout::Layout;
+use super::layout::{Layout, is_mount_point};
+use crate::blocking;
+use crate::keyed_lock::KeyedLock;
 use crate::pod::spec;
 
 /// Time for which a result is reused.
 const MAX_AGE: Duration = Duration::from_secs(60);
+/// Time for which a request waits for the file systems of a pod.
+const TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VolumeStats {
@@ -40,11 +44,13 @@ pub struct VolumeStatsProvider {
     csi: Arc<Csi>,
     layout: Layout,
     latest: Mutex<HashMap<String, (Instant, Vec<VolumeStats>)>>,
+    /// Locks by pod uid, held while its file systems are queried: a server that hangs takes one thread for each pod.
+    measuring: KeyedLock,
 }
 
 impl VolumeStatsProvider {
     pub fn new(csi: Arc<Csi>, layout: Layout) -> Self {
-        VolumeStatsProvider { csi, layout, latest: Mutex::default() }
+        VolumeStatsProvider { csi, layout, latest: Mutex::default(), measuring: KeyedLock::default() }
     }
 
     /// Usage of the volumes of `pod`.
@@ -63,29 +69,46 @@ impl VolumeStatsProvider {
     async fn measure(&self, pod: &Pod) -> Vec<VolumeStats> {
         let of_drivers = self.csi.usage(spec::uid(pod)).await;
         let (layout, pod) = (self.layout.clone(), pod.clone());
-        let work = move || {
-            let uid = spec::uid(&pod);
-            let dirs = [
-                layout.local_devices(uid),
-                layout.local_links(uid),
-                layout.iscsi(uid),
-                layout.iscsi_links(uid),
-            ];
-            let one = |volume: &Volume| {
-                let usage = match layout.volume(uid, volume).filter(|_| is_api_data(volume)) {
-                    Some(dir) => dir_usage(&dir),
-                    None => {
-                        let reported = of_drivers.get(&volume.name).copied();
-                        reported.or_else(|| dirs.iter().find_map(|dir| fs_usage(&dir.join(&volume.name))))
-                    }
-                };
-                let claim = claim_of(&pod, volume).map(|(claim, _)| claim);
-                Some(VolumeStats { name: volume.name.clone(), claim, usage: usage? })
+        let measured = async {
+            let guard = self.measuring.lock(spec::uid(&pod).to_owned()).await;
+            let may_hang = super::may_hang(&pod);
+            let work = move || {
+                let _guard = guard;
+                usage_of_volumes(&layout, &pod, &of_drivers)
             };
-            spec::spec(&pod).volumes.iter().flatten().filter_map(one).collect()
+            blocking::run_apart_if(may_hang, work).await.ok()
         };
-        tokio::task::spawn_blocking(work).await.unwrap_or_default()
+        tokio::time::timeout(TIMEOUT, measured).await.ok().flatten().unwrap_or_default()
     }
+}
+
+/// Usage of the volumes of `pod`, with those that CSI drivers have reported. Blocking.
+fn usage_of_volumes(
+    layout: &Layout,
+    pod: &Pod,
+    of_drivers: &BTreeMap<String, VolumeUsage>,
+) -> Vec<VolumeStats> {
+    let uid = spec::uid(pod);
+    let of_node = |name: &str| {
+        let mounts =
+            [layout.local_devices(uid).join(name), layout.iscsi(uid).join(name), layout.nfs(uid, name)];
+        // A mount point without a mount would report the node's disk.
+        match mounts.iter().find(|dir| is_mount_point(dir).unwrap_or(false)) {
+            Some(dir) => fs_usage(dir),
+            None => [layout.local_links(uid), layout.iscsi_links(uid)]
+                .iter()
+                .find_map(|dir| fs_usage(&dir.join(name))),
+        }
+    };
+    let one = |volume: &Volume| {
+        let usage = match layout.volume(uid, volume).filter(|_| is_api_data(volume)) {
+            Some(dir) => dir_usage(&dir),
+            None => of_drivers.get(&volume.name).copied().or_else(|| of_node(&volume.name)),
+        };
+        let claim = claim_of(pod, volume).map(|(claim, _)| claim);
+        Some(VolumeStats { name: volume.name.clone(), claim, usage: usage? })
+    };
+    spec::spec(pod).volumes.iter().flatten().filter_map(one).collect()
 }
 
 /// Usage of the whole file system, or size of a block device; `None` if `path` does not exist.

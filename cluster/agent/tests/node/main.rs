@@ -1,11 +1,13 @@
 //! Complete node with real containers and an in-memory API: its pods and its kubelet API.
 
+mod cgroups;
 mod contact;
 mod devices;
 mod handlers;
 mod images;
 mod iscsi;
 mod logs;
+mod mounts;
 mod node;
 mod pods;
 mod pressure;

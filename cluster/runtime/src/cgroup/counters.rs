@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::stats::{entry, number, text};
-use super::{Group, Hierarchy};
+use super::{Group, Hierarchy, Level};
 use crate::status::{Counters, DeviceIo, Stall};
 
 /// The kernel reports "no limit" as the largest number of whole pages; values from here on are treated so.
@@ -18,7 +18,7 @@ impl Group<'_> {
         counters.stats = super::stats::read(&dirs).unwrap_or_default();
         for (hierarchy, dir) in &dirs {
             if hierarchy.is_v2() {
-                read_v2(dir, &mut counters);
+                read_v2(dir, self.level, &mut counters);
             } else {
                 read_v1(hierarchy, dir, &mut counters);
             }
@@ -67,7 +67,7 @@ fn read_v1(hierarchy: &Hierarchy, dir: &Path, c: &mut Counters) {
 
 /// Reads cgroup v2. In a hybrid layout, most of these files do not exist; their counters are then left
 /// unchanged.
-fn read_v2(dir: &Path, c: &mut Counters) {
+fn read_v2(dir: &Path, level: Level, c: &mut Counters) {
     if dir.join("cpu.max").exists() {
         let table = text(&dir.join("cpu.stat"));
         c.cpu_user_ns = entry(&table, "user_usec") * 1000;
@@ -79,7 +79,7 @@ fn read_v2(dir: &Path, c: &mut Counters) {
         let (quota, period) = max.trim().split_once(' ').unwrap_or_default();
         c.cpu_quota_us = quota.parse().ok();
         c.cpu_period_us = period.parse().unwrap_or(0);
-        c.cpu_shares = super::limits::shares(number(&dir.join("cpu.weight")));
+        c.cpu_shares = level.shares(number(&dir.join("cpu.weight")));
     }
     if dir.join("memory.current").exists() {
         let table = text(&dir.join("memory.stat"));
@@ -100,7 +100,7 @@ fn read_v2(dir: &Path, c: &mut Counters) {
     for (resource, into) in
         [("cpu", &mut c.cpu_stall), ("memory", &mut c.memory_stall), ("io", &mut c.io_stall)]
     {
-        *into = stall(&text(&dir.join(format!("{resource}.pressure"))));
+        *into = Stall::parse(&text(&dir.join(format!("{resource}.pressure"))));
     }
 }
 
@@ -120,17 +120,6 @@ fn device(line: &str) -> Option<DeviceIo> {
         reads: value("rios"),
         writes: value("wios"),
     })
-}
-
-/// Parses pressure stall information: `some avg10=0.00 avg60=0.00 avg300=0.00 total=12`, and the same for
-/// `full`; `None` if the kernel does not provide it.
-fn stall(table: &str) -> Option<Stall> {
-    let total = |kind: &str| -> Option<u64> {
-        let line = table.lines().find_map(|l| l.strip_prefix(kind))?;
-        line.rsplit_once("total=")?.1.trim().parse().ok()
-    };
-    // Older kernels have no `full` for the CPU.
-    Some(Stall { some_us: total("some")?, full_us: total("full").unwrap_or(0) })
 }
 
 #[cfg(test)]
@@ -170,13 +159,14 @@ mod tests {
             ("memory.max", "4096\n"),
             ("memory.events", "low 0\nhigh 0\nmax 6\noom 0\n"),
             ("io.stat", "8:16 rbytes=1 wbytes=2 rios=3 wios=4 dbytes=0 dios=0\n"),
-            ("memory.pressure", "some avg10=0.00 total=12\nfull avg10=0.00 total=5\n"),
+            ("memory.pressure", "some avg10=1.25 avg60=0.29 avg300=0.00 total=12\nfull avg10=0.00 total=5\n"),
         ]);
         let mut two = Counters::default();
-        read_v2(v2.path(), &mut two);
+        read_v2(v2.path(), Level::Container, &mut two);
         assert_eq!((two.cpu_user_ns, two.cpu_throttled_ns, two.cpu_quota_us), (4000, 2000, None));
         assert_eq!((two.memory_limit, two.memory_failures, two.cpu_shares), (Some(4096), 6, 1024));
         assert_eq!((two.io[0].minor, two.io[0].written_bytes, two.io[0].writes), (16, 2, 4));
-        assert_eq!((two.memory_stall, two.cpu_stall), (Some(Stall { some_us: 12, full_us: 5 }), None));
+        let Stall { some, full } = two.memory_stall.expect("memory pressure");
+        assert_eq!((some.total_us, some.averages, full.total_us, two.cpu_stall), (12, [125, 29, 0], 5, None));
     }
 }

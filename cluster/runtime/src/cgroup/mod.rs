@@ -20,7 +20,6 @@ use std::time::{Duration, Instant};
 pub use devices::{HARMLESS as HARMLESS_DEVICES, Rule as DeviceRule};
 pub use layout::{Hierarchy, Layout, Mode};
 
-use crate::spec::Resources;
 use crate::status::Stats;
 use crate::sys::write_control;
 
@@ -35,13 +34,31 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Group<'a> {
     layout: &'a Layout,
     path: PathBuf,
+    level: Level,
+}
+
+/// Place of a cgroup in the tree.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Level {
+    /// One pod, or a parent of pods.
+    Pods,
+    Container,
 }
 
 impl<'a> Group<'a> {
     /// Refers to the cgroup at `path`, relative to the roots of the hierarchies, without creating it.
     pub fn new(layout: &'a Layout, path: impl Into<PathBuf>) -> Group<'a> {
         let path: PathBuf = path.into();
-        Group { layout, path: path.strip_prefix("/").map(Path::to_path_buf).unwrap_or(path) }
+        Group {
+            layout,
+            path: path.strip_prefix("/").map(Path::to_path_buf).unwrap_or(path),
+            level: Level::Pods,
+        }
+    }
+
+    /// Refers to the cgroup of a container.
+    pub fn of_container(layout: &'a Layout, path: impl Into<PathBuf>) -> Group<'a> {
+        Group { level: Level::Container, ..Group::new(layout, path) }
     }
 
     fn dirs(&self) -> impl Iterator<Item = (&'a Hierarchy, PathBuf)> + '_ {
@@ -60,27 +77,6 @@ impl<'a> Group<'a> {
             std::fs::create_dir_all(&dir).map_err(|e| annotate(e, &dir))?;
         }
         Ok(())
-    }
-
-    /// Applies limits; absent ones are left unchanged.
-    pub fn limit(&self, resources: &Resources) -> io::Result<()> {
-        let hugetlb_in_v1 = self.layout.hierarchies.iter().any(|h| h.has_v1("hugetlb"));
-        let mut without_huge_pages = resources.clone();
-        without_huge_pages.huge_pages.clear();
-        for (hierarchy, dir) in self.dirs() {
-            let limits = if hierarchy.is_v2() && hugetlb_in_v1 { &without_huge_pages } else { resources };
-            if hierarchy.is_v2() && !limits.huge_pages.is_empty() {
-                // In a hybrid layout, the hugetlb controller is delegated only when it is needed.
-                layout::delegate_to(hierarchy, &self.path)?;
-            }
-            limits::apply(hierarchy, &dir, limits)?;
-        }
-        Ok(())
-    }
-
-    /// Makes the OOM killer kill all processes of the cgroup together.
-    pub fn set_oom_group(&self) -> io::Result<()> {
-        self.dirs().try_for_each(|(hierarchy, dir)| limits::set_oom_group(hierarchy, &dir))
     }
 
     /// Allows its processes to open only these devices. Requires a cgroup v2 hierarchy, which may lack

@@ -5,6 +5,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command};
 
 use super::*;
+use crate::spec::Resources;
 
 /// Creates a directory with these files, as the kernel does for a new cgroup.
 fn files(names: &[&str]) -> tempfile::TempDir {
@@ -49,7 +50,7 @@ fn example_limits() -> [Resources; 3] {
 /// Returns the values written when only the files `present` exist.
 fn applied(hierarchy: &Hierarchy, present: &[&str], resources: &Resources) -> Vec<String> {
     let dir = files(present);
-    limits::apply(hierarchy, dir.path(), resources).expect("apply");
+    limits::apply(hierarchy, dir.path(), Level::Pods, resources).expect("apply");
     written(dir.path())
 }
 
@@ -68,7 +69,7 @@ fn limits_are_written_to_cgroup_v2_files() {
     let [full, free, tiny] = example_limits();
     let all = [
         "cpu.max=50000 100000",
-        "cpu.weight=100",
+        "cpu.weight=39",
         "hugetlb.2MB.max=4194304",
         "memory.max=1048576",
         "memory.swap.max=0",
@@ -80,12 +81,29 @@ fn limits_are_written_to_cgroup_v2_files() {
     // In a hybrid layout and without delegation, absent files are skipped.
     assert_eq!(applied(&unified, &["hugetlb.2MB.max"], &full), ["hugetlb.2MB.max=4194304"]);
     assert!(applied(&unified, &[], &tiny).is_empty());
-    let absent =
-        limits::apply(&unified, files(&[]).path(), &full).expect_err("huge page limits are not skipped");
+    let absent = limits::apply(&unified, files(&[]).path(), Level::Pods, &full)
+        .expect_err("huge page limits are not skipped");
     assert!(absent.to_string().contains("hugetlb.2MB.max"), "{absent}");
     let dir = files(&v2);
-    limits::set_oom_group(&unified, dir.path()).expect("set the OOM group");
-    assert_eq!(written(dir.path()), ["memory.oom.group=1"]);
+    let one_cpu = Resources { cpu_shares: Some(1024), ..Resources::default() };
+    limits::apply(&unified, dir.path(), Level::Container, &one_cpu).expect("apply");
+    assert_eq!(written(dir.path()), ["cpu.weight=100", "memory.oom.group=1", "memory.swap.max=0"]);
+}
+
+#[test]
+fn repairs_write_only_after_a_change_and_kill_no_process() {
+    let dir = files(&["cpu.weight", "memory.max", "memory.current"]);
+    let hierarchies = vec![Hierarchy { mount: dir.path().to_owned(), controllers: Vec::new() }];
+    let layout = Layout { mode: Mode::V2, hierarchies };
+    let limits = Resources { cpu_shares: Some(2), memory_limit: Some((1 << 20) + 1), ..Resources::default() };
+    let repair = || Group::new(&layout, "").repair(&limits).expect("repair");
+    std::fs::write(dir.path().join("memory.current"), "2000000").expect("write");
+    assert_eq!([repair(), repair()], [true, false]);
+    assert_eq!(written(dir.path()), ["cpu.weight=1", "memory.current=2000000"]);
+    std::fs::write(dir.path().join("memory.current"), "5").expect("write");
+    assert_eq!([repair(), repair()], [true, false]);
+    assert_eq!(written(dir.path()), ["cpu.weight=1", "memory.current=5", "memory.max=1048576"]);
+    assert!(!Group::new(&layout, "removed").repair(&limits).expect("repair"));
 }
 
 #[test]

@@ -1,23 +1,78 @@
-//! AppArmor: selects the profile of a container and applies it.
+//! AppArmor: loads the default profile, selects the profile of a container and applies it.
 
+use std::io::Write;
 use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::Once;
 
 use super::{Failure, Step};
 use crate::spec::AppArmor;
 use crate::sys;
 
-/// Profile of containers without an explicit one. It is used if an administrator has loaded it.
+/// Profile of containers without an explicit one. An administrator may load another one with this name.
 const DEFAULT: &str = "trireme-default";
+const DEFAULT_TEXT: &str = include_str!("../../../../deploy/apparmor/trireme-default");
+const PARSER: &str = "apparmor_parser";
+/// Feature set to which the default profile refers. AppArmor 2 has none.
+const ABI: &str = "/etc/apparmor.d/abi/3.0";
 const ENABLED: &str = "/sys/module/apparmor/parameters/enabled";
 const PROFILES: &str = "/sys/kernel/security/apparmor/profiles";
 /// Files with which a process requests its profile at the next `execve`; the second one is for older kernels.
 const AT_EXEC: [&str; 2] = ["/proc/self/attr/apparmor/exec", "/proc/self/attr/exec"];
 
+/// Returns whether the kernel enforces AppArmor profiles.
+pub fn is_enabled() -> bool {
+    std::fs::read_to_string(ENABLED).is_ok_and(|text| text.starts_with('Y'))
+}
+
+/// Loads the default profile if a container needs it and the kernel lacks it, as after a boot. A failure is logged:
+/// only containers that request the profile do not start without it.
+pub async fn provide_default(wanted: &AppArmor, privileged: bool) {
+    static LOADING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    static WARNING: Once = Once::new();
+    let is_needed = *wanted == AppArmor::RuntimeDefault || (*wanted == AppArmor::Inherited && !privileged);
+    if !is_needed || !is_enabled() {
+        return;
+    }
+    let _loading = LOADING.lock().await;
+    let loaded =
+        tokio::task::spawn_blocking(|| parse_missing_default(Path::new(PROFILES), &mut Command::new(PARSER)))
+            .await;
+    if let Err(error) = loaded.map_err(|error| error.to_string()).flatten() {
+        WARNING.call_once(|| tracing::warn!(error, "AppArmor profile not loaded: containers run unconfined"));
+    }
+}
+
+/// Checks that the default profile is loaded, or can be. Changes nothing. Blocking.
+pub fn check_default() -> Result<(), String> {
+    parse_missing_default(Path::new(PROFILES), Command::new(PARSER).arg("--skip-kernel-load"))
+}
+
+/// Passes the default profile to the parser, unless it is in the kernel's list `profiles`.
+fn parse_missing_default(profiles: &Path, command: &mut Command) -> Result<(), String> {
+    let loaded = std::fs::read_to_string(profiles)
+        .map_err(|error| format!("cannot read {}: {error}", profiles.display()))?;
+    if choose(&AppArmor::RuntimeDefault, false, Some(&loaded)).is_ok() {
+        return Ok(());
+    }
+    let has_abi = Path::new(ABI).exists();
+    let lines = DEFAULT_TEXT.split_inclusive('\n').filter(|line| has_abi || !line.starts_with("abi "));
+    command.args(["--replace", "--skip-cache"]);
+    command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+    let not_run = |error| format!("cannot run {PARSER}: {error}");
+    let mut parser = command.spawn().map_err(not_run)?;
+    let written = parser.stdin.take().map(|mut input| input.write_all(lines.collect::<String>().as_bytes()));
+    let done = parser.wait_with_output().map_err(not_run)?;
+    if !done.status.success() {
+        return Err(format!("{PARSER} failed: {}", String::from_utf8_lossy(&done.stderr).trim()));
+    }
+    written.transpose().map(drop).map_err(not_run)
+}
+
 /// Returns the profile to change to, or `None` to keep the runtime's. `Err` if the requested profile cannot
 /// be enforced.
 pub fn resolve(wanted: &AppArmor, privileged: bool) -> Result<Option<String>, String> {
-    let enabled = std::fs::read_to_string(ENABLED).is_ok_and(|text| text.starts_with('Y'));
-    let loaded = enabled.then(|| std::fs::read_to_string(PROFILES).unwrap_or_default());
+    let loaded = is_enabled().then(|| std::fs::read_to_string(PROFILES).unwrap_or_default());
     choose(wanted, privileged, loaded.as_deref())
 }
 
@@ -35,6 +90,9 @@ fn choose(wanted: &AppArmor, privileged: bool, loaded: Option<&str>) -> Result<O
     };
     match (loaded, has(name)) {
         (None, _) => Err("AppArmor is not enabled on this machine".to_owned()),
+        (_, false) if *wanted == AppArmor::RuntimeDefault => {
+            Err(format!("profile {name:?} is not loaded: `trireme check` on the node gives the reason"))
+        }
         (_, false) => Err(format!("profile {name:?} is not loaded: load it with apparmor_parser")),
         (_, true) => Ok(Some(name.to_owned())),
     }
@@ -52,6 +110,21 @@ pub fn change_at_exec(profile: Option<&str>) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_default_profile_is_loaded_only_if_it_is_missing() {
+        let profiles = tempfile::NamedTempFile::new().expect("file");
+        let load = |script: &str| {
+            parse_missing_default(
+                profiles.path(),
+                Command::new("sh").args(["-c", script]).arg(profiles.path()),
+            )
+        };
+        let failing = "echo syntax error >&2; exit 1";
+        assert_eq!(load(failing), Err("apparmor_parser failed: syntax error".to_owned()));
+        assert_eq!(load(r"sed -n 's/^profile \([^ ]*\) .*/\1 (enforce)/p' > $0"), Ok(()));
+        assert_eq!(load(failing), Ok(()), "the parser does not run again");
+    }
 
     #[test]
     fn only_loaded_profiles_are_selected() {

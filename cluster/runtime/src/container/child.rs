@@ -48,7 +48,6 @@ pub fn run_container(
     parent: &ParentChannel,
 ) -> Result<Infallible, Failure> {
     reset_process_state(parent, launch.oom_score_adj)?;
-    apparmor::change_at_exec(launch.apparmor.as_deref())?;
     let dev = enter_new_root(sandbox, launch, pid_namespace, parent)?;
     let terminal = install_streams(io, || Ok(dev.terminals), parent)?;
     if let (Some(slave), Some(console)) = (&terminal, &dev.console) {
@@ -142,7 +141,9 @@ fn enter_new_root(
     let shared = SharedMounts::clone_from(&sandbox.host_mounts, sandbox.shm.as_ref(), pid_namespace)
         .step("clone the pod's shared mounts")?;
     sys::unshare(libc::CLONE_NEWNS).step("create a mount namespace")?;
-    if let Err(e) = sys::unshare(libc::CLONE_NEWCGROUP) {
+    if !sandbox.shows_all_cgroups(launch)
+        && let Err(e) = sys::unshare(libc::CLONE_NEWCGROUP)
+    {
         parent.warn(format!("cgroup namespace: {e}"));
     }
     // Opened while paths are resolved as in the agent, which may run in a chroot.
@@ -163,8 +164,10 @@ fn enter_new_root(
         user_namespace.create_files_as_root().step("set the file system user to the pod's root")?;
     }
     prepared.add(declared_volumes::collect(&rootfs, launch)?);
-    let dev = rootfs::populate(&rootfs, launch, prepared, &sandbox.layout, user_namespace, parent)?;
+    let dev = rootfs::populate(&rootfs, launch, prepared, sandbox, parent)?;
     bundle.map_or(Ok(()), |bundle| hooks::run(&bundle, launch))?;
+    // After the hooks, which may have to mount file systems.
+    apparmor::change_at_exec(launch.apparmor.as_deref())?;
     enter_root(&rootfs).step("pivot_root")?;
     Ok(dev)
 }

@@ -11,7 +11,7 @@
 //! `pid_namespace` PID namespaces that containers share, `user_namespace` the pod's user namespace;
 //! `oci` starts containers through a runtime handler instead.
 
-mod apparmor;
+pub mod apparmor;
 mod capability;
 mod child;
 mod declared_volumes;
@@ -38,7 +38,6 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-pub use apparmor::resolve as resolve_apparmor;
 pub use capability::resolve as resolve_capabilities;
 pub use child::Io;
 pub use declared_volumes::{DATA_DIR as VOLUME_DATA_DIR, data_dirs as volume_data_dirs};
@@ -50,8 +49,8 @@ pub use seccomp::{Filter, oci_profile as oci_seccomp_profile};
 pub use spawn::{SpawnedProcess, exec_in_container, is_child, start_container};
 pub use user_namespace::{IDS_PER_POD, UserNamespace};
 
-use crate::cgroup::{DeviceRule, HARMLESS_DEVICES, Layout};
-use crate::spec::{Device, Hook, LogLimits, Mount, Resources, Rlimit, UserSpec};
+use crate::cgroup::{DeviceRule, HARMLESS_DEVICES, Layout, Mode};
+use crate::spec::{Device, Hook, LogLimits, Mount, Resources, Rlimit, StopRequest, UserSpec};
 
 /// Complete plan of a container: the shim needs no other information to start it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -126,6 +125,13 @@ pub struct Launch {
     /// As specified.
     #[serde(default)]
     pub log_limits: LogLimits,
+    /// As specified.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub stop: StopRequest,
+}
+
+fn is_default(stop: &StopRequest) -> bool {
+    *stop == StopRequest::default()
 }
 
 impl Launch {
@@ -180,6 +186,12 @@ pub struct PodSandbox {
 }
 
 impl PodSandbox {
+    /// Returns whether a container uses the machine's cgroup namespace. With cgroup v2 privileged ones do, as with
+    /// containerd: monitoring agents find the pods of processes by their cgroups.
+    pub fn shows_all_cgroups(&self, launch: &Launch) -> bool {
+        launch.privileged && self.layout.mode == Mode::V2 && self.user_namespace.is_none()
+    }
+
     /// Returns its runtime handler if that is gVisor.
     pub fn gvisor(&self) -> Option<&oci::OciRuntime> {
         self.handler.as_ref().filter(|oci| oci.is_gvisor())

@@ -15,7 +15,7 @@ use super::parent_channel::ParentChannel;
 use super::pid_namespace::SharedPidNamespace;
 use super::user_namespace::UserNamespace;
 use super::volumes::Volume;
-use super::{Failure, Launch, Step};
+use super::{Failure, Launch, PodSandbox, Step};
 use crate::cgroup::{Layout, Mode as CgroupMode};
 use crate::spec::Mount;
 use crate::sys::{self, ATTR_NODEV, ATTR_NOEXEC, ATTR_NOSUID, ATTR_RDONLY, MountAttr};
@@ -147,15 +147,18 @@ pub fn populate(
     rootfs: &OwnedFd,
     launch: &Launch,
     prepared: PreparedMounts,
-    layout: &Layout,
-    user_namespace: Option<&UserNamespace>,
+    sandbox: &PodSandbox,
     parent: &ParentChannel,
 ) -> Result<DevFiles, Failure> {
+    let (layout, user_namespace) = (&sandbox.layout, sandbox.user_namespace.as_ref());
     let usual = ATTR_NOSUID | ATTR_NODEV | ATTR_NOEXEC;
     let read_only = if launch.privileged { 0 } else { ATTR_RDONLY };
     let proc = prepared.shared.proc.map_or_else(|| new_mount("proc", &[], usual), Ok);
     proc.and_then(|m| attach_at(rootfs, "/proc", &m)).step("mount /proc")?;
     match new_mount("sysfs", &[], usual | read_only).and_then(|m| attach_at(rootfs, "/sys", &m)) {
+        Ok(()) if sandbox.shows_all_cgroups(launch) => {
+            bind_cgroups(rootfs, layout).step("mount /sys/fs/cgroup")?;
+        }
         Ok(()) => mount_cgroups(rootfs, layout, usual | read_only, parent),
         Err(e) => parent.warn(format!("mount /sys: {e}")),
     }
@@ -175,6 +178,15 @@ pub fn populate(
     }
     devices::attach_extra(rootfs, &prepared.devices)?;
     Ok(DevFiles { null: dev.null, empty_input: dev.empty_input, console: dev.console, terminals })
+}
+
+/// Mounts the machine's cgroup v2 hierarchy. A new mount in the machine's cgroup namespace would reset the options of
+/// the hierarchy, such as `nsdelegate`.
+fn bind_cgroups(rootfs: &OwnedFd, layout: &Layout) -> io::Result<()> {
+    layout.hierarchies.iter().try_for_each(|unified| {
+        let tree = clone_tree(rustix::fs::open(&unified.mount, PATH_FLAGS, Mode::empty())?, "")?;
+        attach_at(rootfs, "/sys/fs/cgroup", tree)
+    })
 }
 
 /// Mounts the container's own cgroup, where language runtimes look for limits.

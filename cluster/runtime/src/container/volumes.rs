@@ -56,10 +56,7 @@ impl Volume {
         let tree = clone_tree(&source, "").step(name())?;
         if let Some(user_namespace) = user_namespace {
             user_namespace.idmap(&tree).map_err(|e| match e.raw_os_error() {
-                Some(libc::EINVAL) => Failure::new(format!(
-                    "{}: its file system does not support idmapped mounts, which hostUsers: false requires",
-                    name()
-                )),
+                Some(libc::EINVAL) => Failure::new(format!("{}: {}", name(), lack_of_idmap(&source))),
                 _ => Failure::new(format!("{}: {}", name(), error_text(&e))),
             })?;
         }
@@ -94,6 +91,16 @@ impl Volume {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "nothing can be mounted inside /proc"));
         }
         attach(&self.tree, &target)
+    }
+}
+
+/// Explains why a volume cannot be mounted in a user namespace.
+fn lack_of_idmap(source: &OwnedFd) -> &'static str {
+    if rustix::fs::fstatfs(source).is_ok_and(|found| found.f_type == libc::TMPFS_MAGIC) {
+        "hostUsers: false requires Linux 6.3 for volumes in memory (tokens, Secrets, projected volumes). Upgrade the \
+         node's kernel, or remove these volumes and set automountServiceAccountToken: false"
+    } else {
+        "its file system does not support idmapped mounts, which hostUsers: false requires"
     }
 }
 

@@ -9,7 +9,7 @@ use super::sandbox_entry::SandboxEntry;
 use super::session::{ExecSession, Writer, input_pipe, output_pipe};
 use super::{Runtime, prepare};
 use crate::cgroup::Group;
-use crate::container::VOLUME_DATA_DIR;
+use crate::container::{VOLUME_DATA_DIR, apparmor};
 use crate::error::{ExecError, RuntimeError};
 use crate::spec::{ContainerSpec, ExecSpec, Resources};
 use crate::status::{ContainerState, ContainerStatus, Counters, FsUsage, Stats};
@@ -38,6 +38,7 @@ impl Runtime {
         spec: ContainerSpec,
     ) -> Result<String, RuntimeError> {
         let entry = self.sandboxes.get(sandbox_id)?;
+        apparmor::provide_default(&spec.apparmor, spec.privileged).await;
         let (launch, status, claims) = prepare::plan_launch(&self.images, &entry, spec)?;
         let id = launch.id.clone();
         let dir = self.container_dir(&id);
@@ -87,7 +88,8 @@ impl Runtime {
         let Ok((entry, status)) = self.sandboxes.container(id) else { return Ok(()) };
         let has_shim = entry.state.lock().shim_pid != 0;
         if has_shim {
-            if status.state == ContainerState::Running {
+            // Also one that is only created: its shim may be about to start it.
+            if status.state != ContainerState::Exited {
                 self.stop_container(id, libc::SIGKILL, Duration::ZERO).await?;
             }
             match self.sandboxes.request(id, Request::Remove { id: id.to_owned() }).await {
@@ -125,8 +127,15 @@ impl Runtime {
     pub async fn update_resources(&self, id: &str, resources: Resources) -> Result<(), RuntimeError> {
         let (entry, _) = self.sandboxes.container(id)?;
         let path = entry.cgroup().join(id);
-        let limited = Group::new(&self.layout, &path).limit(&resources);
+        let limited = Group::of_container(&self.layout, &path).limit(&resources);
         limited.map_err(|source| RuntimeError::Cgroup { path, source })
+    }
+
+    /// Restores the limits of a running container if they differ; returns whether they did.
+    pub fn repair_container(&self, id: &str, resources: &Resources) -> Result<bool, RuntimeError> {
+        let path = self.sandboxes.container(id)?.0.cgroup().join(id);
+        let repaired = Group::of_container(&self.layout, &path).repair(resources);
+        repaired.map_err(|source| RuntimeError::Cgroup { path, source })
     }
 
     /// Starts a process in a running container.
@@ -209,7 +218,7 @@ impl Runtime {
     /// Returns all counters of a container, for monitoring.
     pub fn counters(&self, id: &str) -> Result<Counters, RuntimeError> {
         let (entry, _) = self.sandboxes.container(id)?;
-        Ok(Group::new(&self.layout, entry.cgroup().join(id)).counters())
+        Ok(Group::of_container(&self.layout, entry.cgroup().join(id)).counters())
     }
 
     /// Returns the size of the files that a container has written to its root file system and to the volumes of its

@@ -32,7 +32,7 @@ use tokio::sync::broadcast;
 pub use containers::ExecOutput;
 pub use direct::DirectSandbox;
 pub use session::{ExecSession, Reader, Resizer, Writer};
-pub use stop_all::{StopRequest, stop_all};
+pub use stop_all::stop_all;
 
 use crate::cgroup::Layout;
 use crate::error::{OpenError, RuntimeError};

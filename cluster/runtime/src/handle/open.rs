@@ -21,7 +21,7 @@ use crate::trash::{self, Trash};
 use crate::tree::remove_tree;
 use crate::wire::{self, ShimSpec, ShimState};
 
-/// Timeout for the response of a running shim when the agent restarts.
+/// Time for which a starting agent waits for the response of a running shim.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn root_error(path: &Path) -> impl FnOnce(io::Error) -> OpenError + '_ {
@@ -132,14 +132,23 @@ async fn load_sandbox(runtime: Arc<Runtime>, path: PathBuf) {
     };
     runtime.user_ids.mark_allocated(entry.spec.first_user);
     runtime.sandboxes.insert(entry.clone());
-    if let Ok(Ok(connection)) = tokio::time::timeout(RECONNECT_TIMEOUT, entry.watch()).await {
+    let response = tokio::time::timeout(RECONNECT_TIMEOUT, entry.watch()).await;
+    if let Ok(Ok(connection)) = response {
         return runtime.sandboxes.receive_events(&entry, connection);
     }
-    crate::purge::kill_shim(&path);
+    let is_slow = response.is_err();
+    if !is_slow {
+        crate::purge::kill_shim(&path);
+    }
     let state = std::fs::read(path.join(wire::STATE));
     match state.and_then(|bytes| Ok(serde_json::from_slice::<ShimState>(&bytes)?)) {
         Ok(state) => entry.state.lock().merge(state),
         Err(error) => tracing::warn!(sandbox = entry.id(), %error, "cannot read the shim's state file"),
+    }
+    if is_slow {
+        // It may wait for a disk or an NFS server, while its containers are healthy.
+        tracing::warn!(sandbox = entry.id(), "shim does not respond: using its state file until it does");
+        return runtime.sandboxes.receive_events_later(&entry);
     }
     runtime.sandboxes.handle_shim_exit(&entry).await;
 }

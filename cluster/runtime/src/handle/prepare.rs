@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use super::sandbox_entry::SandboxEntry;
 use crate::container::{
-    Filter, IMAGE_MOUNT_POINT, ImageMount, Launch, default_masked, default_readonly, oci_seccomp_profile,
-    resolve_apparmor, resolve_capabilities, volume_data_dirs,
+    Filter, IMAGE_MOUNT_POINT, ImageMount, Launch, apparmor, default_masked, default_readonly,
+    oci_seccomp_profile, resolve_capabilities, volume_data_dirs,
 };
 use crate::error::RuntimeError;
 use crate::image::{Claim, ImageConfig, Record, Store};
@@ -124,7 +124,7 @@ pub fn plan_launch(
         .map_err(|reason| invalid("capabilities", reason))?;
     let (filter, oci_seccomp) =
         seccomp(sandbox, &spec, capabilities).map_err(|reason| invalid("seccompProfile", reason))?;
-    let apparmor = resolve_apparmor(&spec.apparmor, spec.privileged)
+    let apparmor = apparmor::resolve(&spec.apparmor, spec.privileged)
         .map_err(|reason| invalid("appArmorProfile", reason))?;
     let volumes = image_volumes(store, &spec.mounts)?;
     let volume_images = volumes.iter().map(|volume| volume.image_id.clone()).collect();
@@ -165,6 +165,7 @@ pub fn plan_launch(
         oom_score_adj: spec.oom_score_adj,
         log_path: spec.log_path,
         log_limits: spec.log_limits,
+        stop: spec.stop,
     };
     Ok((launch, status, claims))
 }

@@ -90,6 +90,7 @@ impl SandboxEntry {
             annotations: spec.annotations.clone(),
             log_dir: spec.log_dir.clone(),
             handler: spec.handler.clone(),
+            cgroup: spec.cgroup.clone(),
         }
     }
 

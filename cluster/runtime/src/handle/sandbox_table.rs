@@ -129,6 +129,21 @@ impl SandboxTable {
         });
     }
 
+    /// Waits in the background until a shim responds, reports the exits up to then, and receives its events.
+    pub fn receive_events_later(self: &Arc<Self>, entry: &Arc<SandboxEntry>) {
+        let (table, entry) = (Arc::downgrade(self), entry.clone());
+        tokio::spawn(async move {
+            let response = entry.watch().await;
+            let Some(table) = table.upgrade() else { return };
+            let Ok(connection) = response else { return table.handle_shim_exit(&entry).await };
+            table.receive_events(&entry, connection);
+            for status in entry.state.lock().containers.values().filter(|c| c.state == ContainerState::Exited)
+            {
+                table.publish(&status.id, entry.id(), EventKind::Exited);
+            }
+        });
+    }
+
     /// Handles the exit of a shim: its containers have exited, too, and their remains are removed.
     pub async fn handle_shim_exit(self: &Arc<Self>, entry: &Arc<SandboxEntry>) {
         let (exited, expected) = {

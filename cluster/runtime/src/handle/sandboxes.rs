@@ -166,18 +166,39 @@ impl Runtime {
         limited.map_err(|source| RuntimeError::Cgroup { path, source })
     }
 
-    /// Limits the memory of all pods whose cgroup is below `group`, a path relative to the configured parent.
-    pub fn cap_memory(&self, group: &str, bytes: u64) -> Result<(), RuntimeError> {
+    /// Restores the limits of a whole pod if they differ; returns whether they did.
+    pub fn repair_sandbox(&self, id: &str, resources: Resources) -> Result<bool, RuntimeError> {
+        let entry = self.sandboxes.get(id)?;
+        let (path, pids) = (entry.cgroup(), entry.spec.sandbox.cgroup.resources.pids);
+        let repaired = Group::new(&self.layout, &path).repair(&Resources { pids, ..resources });
+        repaired.map_err(|source| RuntimeError::Cgroup { path, source })
+    }
+
+    /// Creates a parent cgroup of pods. `group` is a path relative to the configured parent.
+    pub fn create_parent(&self, group: &str) -> Result<(), RuntimeError> {
         let path = Path::new(&self.cfg.cgroup_parent).join(group);
-        let all = Group::new(&self.layout, &path);
-        let capped = all.create().and_then(|()| all.cap_memory(bytes));
-        capped.map_err(|source| RuntimeError::Cgroup { path, source })
+        Group::new(&self.layout, &path).create().map_err(|source| RuntimeError::Cgroup { path, source })
+    }
+
+    /// Sets the limits of a parent cgroup of pods if they differ; returns whether they did.
+    pub fn repair_parent(&self, group: &str, resources: &Resources) -> Result<bool, RuntimeError> {
+        let path = Path::new(&self.cfg.cgroup_parent).join(group);
+        let repaired = Group::new(&self.layout, &path).repair(resources);
+        repaired.map_err(|source| RuntimeError::Cgroup { path, source })
     }
 
     /// Returns all counters of a whole pod, for monitoring.
     pub fn sandbox_counters(&self, id: &str) -> Result<Counters, RuntimeError> {
         let path = self.sandboxes.get(id)?.cgroup();
         Ok(Group::new(&self.layout, path).counters())
+    }
+
+    /// Returns whether a sandbox is ready, and containers were created in it.
+    pub fn is_sandbox_used(&self, id: &str) -> bool {
+        self.sandboxes.get(id).is_ok_and(|entry| {
+            let cached = entry.state.lock();
+            cached.shim_pid != 0 && !cached.containers.is_empty()
+        })
     }
 
     /// Returns whether a sandbox has running containers.

@@ -8,21 +8,12 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use super::direct::DirectSandbox;
 use super::sandbox_entry::SandboxEntry;
 use crate::error::RuntimeError;
-use crate::spec::SandboxSpec;
+use crate::spec::{SandboxSpec, StopRequest};
 use crate::status::ContainerStatus;
 use crate::wire::Request;
 
 /// Timeout for a shim to report the exit of a killed container.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Stop signal and grace period of a container.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct StopRequest {
-    /// Signal to terminate.
-    pub signal: i32,
-    /// Grace period, after which the container is killed.
-    pub grace: Duration,
-}
 
 /// Stops all running containers in parallel, each according to `how`; returns when they have exited. `report`
 /// is called with the number of containers that are still running. Errors of a shim are logged:

@@ -88,9 +88,7 @@ impl Container {
         let log = LogFile::open(&self.launch.log_path, self.launch.log_limits);
         let log = log.map_err(failed("open the log file"))?;
         let group = self.cgroup(sandbox);
-        group.create().map_err(failed("create the cgroup"))?;
-        group.limit(&self.launch.resources).map_err(failed("set limits"))?;
-        group.set_oom_group().map_err(failed("set limits"))?;
+        group.create_with(&self.launch.resources).map_err(failed("create the cgroup"))?;
         let devices =
             self.launch.device_rules(sandbox.user_namespace.as_ref()).map_err(failed("look up devices"))?;
         // Runtime handlers restrict devices themselves.
@@ -147,7 +145,7 @@ impl Container {
 
     /// Returns its cgroup.
     pub fn cgroup<'a>(&self, sandbox: &'a PodSandbox) -> Group<'a> {
-        Group::new(&sandbox.layout, &self.launch.cgroup)
+        Group::of_container(&sandbox.layout, &self.launch.cgroup)
     }
 
     /// Sends a signal to its first process.
@@ -159,6 +157,14 @@ impl Container {
         // SAFETY: plain call. The process is a child of this one and not yet reaped, so that its PID was not
         // reused.
         crate::sys::check(unsafe { libc::kill(pid, signal) }).map(drop)
+    }
+
+    /// Sends a signal, if there is one, and kills it after `grace`. An earlier deadline stays.
+    pub fn stop(&mut self, sandbox: &PodSandbox, signal: Option<i32>, grace: Duration) {
+        if let Some(Err(e)) = signal.map(|signal| self.signal(sandbox, signal)) {
+            note!("container {}: stop signal: {e}", self.launch.id);
+        }
+        self.kill_at = self.kill_at.into_iter().chain(Instant::now().checked_add(grace)).min();
     }
 
     /// Kills all its processes.

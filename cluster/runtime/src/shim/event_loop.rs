@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
+use std::mem::offset_of;
 use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
@@ -14,6 +15,7 @@ use super::container::{Container, exit_status};
 use super::handler_state::HandlerState;
 use super::setup::{self, ShimSetup};
 use super::streams::{Interests, Ready};
+use crate::spec::StopRequest;
 use crate::status::{ContainerState, EventKind};
 use crate::wire::{self, Reply, ShimState};
 
@@ -38,6 +40,8 @@ pub struct Shim {
     pub shutdown: Option<(Instant, Vec<u64>)>,
     /// Work in progress of the runtime handler.
     pub handler: HandlerState,
+    /// The shim has received SIGTERM, and exits after its containers.
+    is_terminating: bool,
     next_connection: u64,
 }
 
@@ -51,6 +55,7 @@ pub fn run(setup: ShimSetup, agent: UnixStream) -> i32 {
         execs: HashMap::new(),
         shutdown: None,
         handler: HandlerState::default(),
+        is_terminating: false,
         next_connection: 0,
     };
     if let Err(e) = shim.save() {
@@ -122,6 +127,12 @@ impl Shim {
             self.accept();
         }
         self.serve_connections(&ready);
+        if self.is_terminating
+            && self.shutdown.is_none()
+            && self.containers.values().all(|c| c.pid().is_none())
+        {
+            self.begin_shutdown(None);
+        }
         Ok(!self.finish_shutdown(now))
     }
 
@@ -193,14 +204,33 @@ impl Shim {
         let mut records = [0u8; 16 * size_of::<libc::signalfd_siginfo>()];
         while let Ok(count) = rustix::io::read(&self.setup.signals, &mut records[..]) {
             for record in records[..count].chunks_exact(size_of::<libc::signalfd_siginfo>()) {
-                // The signal number is the first field of each record.
-                let number = record.first_chunk::<4>().map_or(0, |n| u32::from_ne_bytes(*n) as i32);
+                let field = |at: usize| record[at..].first_chunk::<4>().map_or(0, |n| i32::from_ne_bytes(*n));
+                let number = field(offset_of!(libc::signalfd_siginfo, ssi_signo));
                 if number == libc::SIGTERM || number == libc::SIGINT {
-                    self.begin_shutdown(None);
+                    self.terminate(field(offset_of!(libc::signalfd_siginfo, ssi_pid)));
                 }
             }
         }
         self.reap();
+    }
+
+    /// Stops all containers within their grace periods, because the machine shuts down.
+    fn terminate(&mut self, sender: i32) {
+        if std::mem::replace(&mut self.is_terminating, true) {
+            return;
+        }
+        // The init process sends SIGTERM to all processes, and many programs exit at once after a second one.
+        let has_sigterm = sender == 1 && self.setup.sandbox.gvisor().is_none();
+        for container in self.containers.values_mut().filter(|c| c.pid().is_some()) {
+            let StopRequest { signal, grace } = container.launch.stop;
+            let signal = Some(signal).filter(|signal| !has_sigterm || *signal != libc::SIGTERM);
+            container.stop(&self.setup.sandbox, signal, grace);
+        }
+    }
+
+    /// Returns whether no container may start any more.
+    pub fn is_ending(&self) -> bool {
+        self.is_terminating || self.shutdown.is_some()
     }
 
     /// Reaps all children that have exited: containers, processes of `Exec` and of the handler, orphans.

@@ -1,7 +1,7 @@
 //! Requests that a shim handles.
 
 use std::os::fd::OwnedFd;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::container::Container;
 use super::event_loop::Shim;
@@ -42,7 +42,7 @@ impl Shim {
     }
 
     fn create(&mut self, launch: Launch, status: ContainerStatus) -> Option<Reply> {
-        if self.shutdown.is_some() {
+        if self.is_ending() {
             return Some(Reply::WrongState("shutting down".into()));
         }
         self.containers.insert(launch.id.clone(), Container::new(&self.setup.sandbox, launch, status));
@@ -61,7 +61,7 @@ impl Shim {
         let Some(state) = self.containers.get(id).map(|c| c.status.state) else {
             return Some(Reply::NotFound);
         };
-        if state != ContainerState::Created || self.shutdown.is_some() {
+        if state != ContainerState::Created || self.is_ending() {
             return Some(Reply::WrongState(state_name(state).into()));
         }
         if self.setup.sandbox.handler.is_some() {
@@ -147,11 +147,7 @@ impl Shim {
             container.kill(&self.setup.sandbox);
             return None;
         }
-        if let Err(e) = container.signal(&self.setup.sandbox, signal) {
-            note!("container {id}: signal {signal}: {e}");
-        }
-        let at = Instant::now() + Duration::from_millis(grace_ms);
-        container.kill_at = Some(container.kill_at.map_or(at, |before| before.min(at)));
+        container.stop(&self.setup.sandbox, Some(signal), Duration::from_millis(grace_ms));
         None
     }
 

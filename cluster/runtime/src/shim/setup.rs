@@ -59,7 +59,7 @@ fn create_resources(spec: ShimSpec, layout: Layout, dir: &Path) -> io::Result<Sh
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
     let cgroup = spec.cgroup();
     let pod = Group::new(&layout, &cgroup);
-    pod.create().and_then(|()| pod.limit(&spec.sandbox.cgroup.resources)).map_err(step("cgroup"))?;
+    pod.create_with(&spec.sandbox.cgroup.resources).map_err(step("cgroup"))?;
     let host_mounts = std::fs::File::open("/proc/self/ns/mnt").map_err(step("mount namespace"))?.into();
     let user_namespace = create_namespaces(&spec)?;
     let owner = user_namespace.as_ref().map_or(0, |namespace| namespace.first_id);

@@ -2,6 +2,7 @@
 
 mod containers;
 mod pod_status;
+mod reboot;
 mod resize;
 mod termination;
 

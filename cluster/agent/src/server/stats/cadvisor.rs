@@ -163,11 +163,11 @@ const STALLED: &str = "Total time duration no tasks in the container could make 
 const WAITING: &str = "Total time duration tasks in the container have waited due to congestion.";
 
 fn full(stall: Option<Stall>) -> Option<f64> {
-    stall.map(|s| s.full_us as f64 / 1e6)
+    stall.map(|s| s.full.total_us as f64 / 1e6)
 }
 
 fn some(stall: Option<Stall>) -> Option<f64> {
-    stall.map(|s| s.some_us as f64 / 1e6)
+    stall.map(|s| s.some.total_us as f64 / 1e6)
 }
 
 pub async fn cadvisor(provider: &StatsProvider) -> Vec<u8> {

@@ -3,8 +3,9 @@
 use std::path::Path;
 use std::time::Duration;
 
+use futures::future::join_all;
 use jiff::Timestamp;
-use runtime::{FsUsage, Stats};
+use runtime::{Counters, FsUsage, Stall, StallTime, Stats};
 use rustix::fs::statvfs;
 use serde_json::{Value, json};
 
@@ -17,6 +18,9 @@ use crate::volumes::stats::VolumeStats;
 
 /// Longest age of disk usage values: measuring them costs more than all the rest.
 pub const DISK_AGE: Duration = Duration::from_secs(60);
+
+/// Resources with pressure stall information.
+const RESOURCES: [&str; 3] = ["cpu", "memory", "io"];
 
 /// Values shared by all parts of a response.
 struct Snapshot<'p> {
@@ -56,10 +60,8 @@ pub async fn summary(provider: &StatsProvider, cpu_and_memory_only: bool) -> Val
     let snapshot = Snapshot { provider, at: Timestamp::now(), disk, machine, cpu_and_memory_only };
     let views = provider.workers.views();
     let running = || views.iter().filter(|v| v.is_running());
-    let mut list = Vec::new();
-    for view in running() {
-        list.push(snapshot.pod(view).await);
-    }
+    // In parallel, because each pod may wait for storage that does not respond.
+    let list = join_all(running().map(|view| snapshot.pod(view))).await;
     let exists = |id: &str| {
         let has_id = |v: &PodView| {
             let mut ids = v.state.containers.iter().filter_map(|c| c.run.instance()).map(|i| i.id.as_str());
@@ -97,6 +99,8 @@ impl Snapshot<'_> {
             "memory": memory,
             "swap": self.swap(m.swap_free, m.swap_total - m.swap_free),
         });
+        let read = |resource| std::fs::read_to_string(format!("/proc/pressure/{resource}")).ok();
+        self.add_pressure(&mut node, RESOURCES.map(|resource| Stall::parse(&read(resource)?)));
         if self.cpu_and_memory_only {
             return node;
         }
@@ -128,11 +132,12 @@ impl Snapshot<'_> {
         };
         let containers = samples(&provider.runtime, view).into_iter().map(|s| {
             let age = Duration::try_from(self.at.duration_since(s.started_at)).unwrap_or_default();
-            let limit = provider.runtime.counters(s.id).ok().and_then(|c| c.memory_limit);
+            let counters = provider.runtime.counters(s.id).unwrap_or_default();
             let mut container = json!({
                 "name": s.container, "startTime": seconds(s.started_at), "cpu": self.cpu(s.id, &s.stats, age),
-                "memory": self.memory(&s.stats, limit),
+                "memory": self.memory(&s.stats, counters.memory_limit),
             });
+            self.add_pressure(&mut container, stalls(&counters));
             if let Some(used) = disk.as_ref().and_then(|d| d.containers.get(s.container)) {
                 container["rootfs"] = self.fs(&self.disk, Some(used.rootfs));
                 container["logs"] = self.fs(&self.disk, Some(used.logs));
@@ -149,6 +154,7 @@ impl Snapshot<'_> {
             "cpu": self.cpu(uid, &total.stats, age), "memory": self.memory(&total.stats, total.memory_limit),
             "swap": self.swap(0, total.memory_swap),
         });
+        self.add_pressure(&mut summary, stalls(&total));
         if let Some(disk) = &disk {
             self.add_disk(&mut summary, disk, &provider.volumes.stats(pod).await, spec::namespace(pod));
             summary["process_stats"] = json!({"process_count": total.stats.pids});
@@ -186,6 +192,20 @@ impl Snapshot<'_> {
             pod["volume"] = json!(volumes);
         }
         pod["ephemeral-storage"] = self.fs(&self.disk, Some(disk.total()));
+    }
+
+    /// Adds the pressure stall information of the [`RESOURCES`], as far as the kernel provides it.
+    fn add_pressure(&self, stats: &mut Value, stalls: [Option<Stall>; 3]) {
+        let line = |time: StallTime| {
+            let [avg10, avg60, avg300] = time.averages.map(|hundredths| f64::from(hundredths) / 100.0);
+            json!({"total": time.total_us, "avg10": avg10, "avg60": avg60, "avg300": avg300})
+        };
+        for (resource, stall) in RESOURCES.into_iter().zip(stalls) {
+            if let Some(stall) = stall.filter(|_| resource != "io" || !self.cpu_and_memory_only) {
+                stats[resource]["time"] = json!(self.time());
+                stats[resource]["psi"] = json!({"full": line(stall.full), "some": line(stall.some)});
+            }
+        }
     }
 
     fn cpu(&self, id: &str, stats: &Stats, age: Duration) -> Value {
@@ -234,6 +254,10 @@ impl Snapshot<'_> {
         network["interfaces"] = json!(all.iter().map(one).collect::<Vec<_>>());
         network
     }
+}
+
+fn stalls(counters: &Counters) -> [Option<Stall>; 3] {
+    [counters.cpu_stall, counters.memory_stall, counters.io_stall]
 }
 
 /// Timestamp in the API's format.

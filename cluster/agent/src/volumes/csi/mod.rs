@@ -35,7 +35,7 @@ use tokio::sync::watch;
 use super::claims::CsiVolume;
 use super::expand::{self, StatusReport, Step};
 use super::in_use::VolumesInUse;
-use super::layout::Layout;
+use super::layout::{Layout, is_mount_point};
 use super::ownership;
 use super::token::Tokens;
 use crate::events::pod_reference;
@@ -161,7 +161,10 @@ impl Csi {
             write_journal(&dir, &entry).await?;
         }
         if let Some(staging) = &entry.staging {
-            fs::create_dir_all(staging).map_err(at(staging))?;
+            // A staged volume is not accessed: its server may hang.
+            if !is_mount_point(staging).map_err(at(staging))? {
+                fs::create_dir_all(staging).map_err(at(staging))?;
+            }
             let secrets = call.secrets(mount.volume.source.node_stage_secret_ref.as_ref()).await?;
             let parameters = call.parameters(&context, secrets);
             call.driver.stage(&parameters, &call.capability, staging).await?;
@@ -207,9 +210,7 @@ impl Csi {
         let staging = entry.staging.as_deref();
         call.driver.publish(&parameters, &call.capability, staging, &target, mount.read_only).await?;
         if call.changes_group() {
-            let (pod, path) = (call.pod.clone(), target.clone());
-            let changed = tokio::task::spawn_blocking(move || ownership::set_group(&pod, &path)).await;
-            changed.map_err(|e| io::Error::other(e.to_string())).flatten().map_err(at(&target))?;
+            ownership::set_group_apart(call.pod, &target).await.map_err(at(&target))?;
         }
         Ok(target)
     }

@@ -113,7 +113,9 @@ impl Disks {
         if entry.is_block {
             self.remove_link(entry)?;
         } else {
-            file_system::unmount(&path).map_err(at(&path))?;
+            file_system::unmount(&path)
+                .and_then(|()| self.layout.remove_mount_point(&entry.pod_uid, &path))
+                .map_err(at(&path))?;
         }
         let mut others = self.entries()?;
         others.retain(|other| !other.is_same_volume(entry));

@@ -39,7 +39,7 @@ pub enum IscsiError {
     #[error("{path}: {source}")]
     Io { path: PathBuf, source: io::Error },
     #[error("iscsi: {0}")]
-    Task(#[from] tokio::task::JoinError),
+    Task(io::Error),
 }
 
 pub fn at(path: &Path) -> impl FnOnce(io::Error) -> IscsiError + '_ {

@@ -25,10 +25,11 @@ use k8s_openapi::api::core::v1::{Node, Pod, Secret};
 use kube::Api;
 use kube::api::ListParams;
 use parking_lot::Mutex;
-use tokio::sync::{OwnedMutexGuard, Semaphore};
+use tokio::sync::OwnedMutexGuard;
 
 use super::in_use::VolumesInUse;
 use super::layout::Layout;
+use crate::blocking;
 use crate::keyed_lock::KeyedLock;
 use crate::pod::spec;
 use disks::Disks;
@@ -40,8 +41,6 @@ use journal::Entry;
 use volume::Access;
 pub use volume::IscsiVolume;
 
-/// Targets that are worked on at the same time. Each takes a thread for as long as it does not respond.
-const MAX_OPERATIONS: usize = 4;
 /// Time for the Node's status to list a volume, before the pod reports an error. Then it is tried again.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Taint with which administrators declare that a node is shut down.
@@ -60,7 +59,6 @@ pub struct Iscsi {
     updating: Mutex<()>,
     /// Locks by the name of the target.
     targets: KeyedLock,
-    operations: Semaphore,
 }
 
 impl Iscsi {
@@ -79,7 +77,6 @@ impl Iscsi {
             in_use,
             updating: Mutex::default(),
             targets: KeyedLock::default(),
-            operations: Semaphore::new(MAX_OPERATIONS),
         };
         iscsi.update_in_use().map_err(io::Error::other)?;
         Ok(iscsi)
@@ -209,13 +206,12 @@ impl Iscsi {
         lock: &TargetLock,
         work: impl FnOnce(&Disks) -> Result<T, IscsiError> + Send + 'static,
     ) -> Result<T, IscsiError> {
-        let _permit = self.operations.acquire().await;
         let (lock, disks) = (lock.clone(), self.disks.clone());
         let locked = move || {
             let _lock = lock;
             work(&disks)
         };
-        tokio::task::spawn_blocking(locked).await?
+        blocking::run_apart(locked).await.map_err(IscsiError::Task)?
     }
 }
 

@@ -73,7 +73,8 @@ pub struct Node {
     pub pod_images: Option<Arc<PodImages>>,
     serving: watch::Sender<Option<ServingIdentity>>,
     neighbours: Arc<agent::Neighbours>,
-    cgroup: String,
+    /// Parent cgroup of its pods.
+    pub cgroup: String,
     tune: Box<dyn Fn(&mut AgentConfig) + Send + Sync>,
     /// Separate disk for the node's directory.
     has_disk: bool,
@@ -228,7 +229,13 @@ impl Node {
 
     /// Kills and restarts the agent. Only the disk state is kept.
     pub async fn restart(&mut self) {
+        self.restart_after(|| {}).await;
+    }
+
+    /// Restarts the agent, and calls `change` while it is away.
+    pub async fn restart_after(&mut self, change: impl FnOnce()) {
         self.end().await;
+        change();
         self.open().await;
         self.begin();
     }

@@ -29,6 +29,8 @@ pub struct Bundle {
     pub devices: Vec<ListedDevice>,
     /// A process whose PID namespace it joins.
     pub pid_namespace_of: Option<i32>,
+    /// It uses the machine's cgroup namespace.
+    pub shows_all_cgroups: bool,
 }
 
 /// A bind mount.
@@ -66,7 +68,7 @@ pub fn container(oci: &OciRuntime, launch: &Launch, bundle: &Bundle) -> Value {
         "root": {"path": bundle.rootfs, "readonly": launch.read_only_root},
         "process": bundle.process,
         "mounts": mounts(oci, launch, &bundle.binds),
-        "linux": {"namespaces": namespaces(oci, bundle.pid_namespace_of)},
+        "linux": {"namespaces": namespaces(oci, bundle.pid_namespace_of, bundle.shows_all_cgroups)},
     });
     if oci.is_gvisor() {
         config["annotations"] = annotations(oci, "container");
@@ -149,9 +151,9 @@ fn annotations(oci: &OciRuntime, container_type: &str) -> Value {
 }
 
 /// Returns the container's own namespaces. It inherits the others: from the shim, or from gVisor's sandbox.
-fn namespaces(oci: &OciRuntime, pid_namespace_of: Option<i32>) -> Vec<Value> {
+fn namespaces(oci: &OciRuntime, pid_namespace_of: Option<i32>, shows_all_cgroups: bool) -> Vec<Value> {
     let mut namespaces = vec![json!({"type": "mount"})];
-    if !oci.is_gvisor() {
+    if !oci.is_gvisor() && !shows_all_cgroups {
         namespaces.push(json!({"type": "cgroup"}));
     }
     let inherits_pids = if oci.is_gvisor() { oci.pod.share_pid } else { oci.pod.host_pid };
@@ -252,6 +254,7 @@ mod tests {
                 permissions,
             }],
             pid_namespace_of: None,
+            shows_all_cgroups: privileged,
         };
         let config = container(&oci, &launch, &bundle);
         assert_eq!(super::identity(&config), Some(identity));
@@ -305,7 +308,7 @@ mod tests {
             (HandlerKind::Runc, SandboxSpec { host_pid: true, ..shared() }, Some(9), None),
             (HandlerKind::Gvisor, shared(), Some(9), None),
         ] {
-            let found = namespaces(&runtime(kind, pod), of).into_iter().find(|n| n["type"] == "pid");
+            let found = namespaces(&runtime(kind, pod), of, false).into_iter().find(|n| n["type"] == "pid");
             assert_eq!(found, expected);
         }
     }

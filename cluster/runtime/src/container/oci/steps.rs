@@ -81,6 +81,7 @@ pub fn launch_container(
             binds,
             devices: if oci.is_gvisor() { Vec::new() } else { devices::list(launch)? },
             pid_namespace_of,
+            shows_all_cgroups: sandbox.shows_all_cgroups(launch),
         };
         write_json(CONFIG, &config::container(oci, launch, &bundle))?;
         let Identity { uid, gid, groups, .. } = identity;

@@ -1,0 +1,89 @@
+//! Set-up of one volume on the node's own storage. Blocking.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Volume;
+
+use super::claims::{Backing, ClaimedVolume};
+use super::content::{self, ContentInput};
+use super::layout::Layout;
+use super::ownership::fs_group;
+use super::path::VolumePath;
+use super::{ResolvedVolume, VolumeError, at, atomic, empty_dir, host_path};
+use crate::pod::spec;
+
+/// Writes the files of a volume that come from the API.
+pub(super) fn write_files(
+    layout: &Layout,
+    input: &ContentInput<'_>,
+    volume: &Volume,
+) -> Result<VolumePath, VolumeError> {
+    let dir = layout.volume(spec::uid(input.pod), volume);
+    let (Some(path), Some(payload)) = (dir, content::payload(input, volume)?) else {
+        return Err(VolumeError::Unsupported(kind(volume)));
+    };
+    if path.starts_with(layout.pod_memory(spec::uid(input.pod))) {
+        layout.restore_memory().map_err(at(&path))?;
+    }
+    let group = fs_group(input.pod);
+    fs::create_dir_all(&path).map_err(at(&path))?;
+    let mode = if group.is_some() { 0o2755 } else { 0o755 };
+    fs::set_permissions(&path, fs::Permissions::from_mode(mode)).map_err(at(&path))?;
+    atomic::write(&path, &payload, group, Timestamp::now()).map_err(at(&path))?;
+    Ok(VolumePath::new(path, true))
+}
+
+/// Sets up a volume whose files do not come from the API.
+pub(super) fn set_up(
+    layout: &Layout,
+    input: &ContentInput<'_>,
+    volume: &Volume,
+    resolved: Option<&ResolvedVolume>,
+) -> Result<VolumePath, VolumeError> {
+    if let (Some(source), Some(path)) = (&volume.empty_dir, layout.volume(spec::uid(input.pod), volume)) {
+        empty_dir::set_up(&path, input.pod, source, input.node.memory_bytes)?;
+        let is_on_disk = source.medium.as_deref().is_none_or(str::is_empty);
+        return Ok(if is_on_disk {
+            VolumePath::new(path, false)
+        } else {
+            VolumePath::observe(layout, path, false)?
+        });
+    }
+    if let Some(source) = &volume.host_path {
+        host_path::check(&source.path, source.type_.as_deref().unwrap_or(""))?;
+        return Ok(VolumePath::new(PathBuf::from(&source.path), false));
+    }
+    let ClaimedVolume { backing, read_only, .. } = match resolved {
+        Some(ResolvedVolume::Claimed(claimed)) => claimed,
+        Some(ResolvedVolume::Mounted { path, read_only, .. }) => {
+            return Ok(VolumePath::observe(layout, path.clone(), *read_only)?);
+        }
+        None => return Err(VolumeError::Unsupported(kind(volume))),
+    };
+    let record = layout.volume_record(spec::uid(input.pod));
+    record.iter().filter_map(|record| record.paths.get(&volume.name)).try_for_each(VolumePath::check_disk)?;
+    let path = match backing {
+        Backing::HostPath { path, kind } => {
+            host_path::check(path, kind)?;
+            PathBuf::from(path)
+        }
+        Backing::Local(source) => source.set_up(layout, input.pod, &volume.name, *read_only)?,
+        Backing::Nfs(_) => return Err(VolumeError::Unsupported("nfs")),
+        Backing::Iscsi(_) => return Err(VolumeError::Unsupported("iscsi")),
+        Backing::Csi(_) => return Err(VolumeError::Unsupported("csi")),
+    };
+    Ok(VolumePath::observe(layout, path, *read_only)?)
+}
+
+fn kind(volume: &Volume) -> &'static str {
+    let kinds = [
+        (volume.csi.is_some(), "csi"),
+        (volume.fc.is_some(), "fc"),
+        (volume.flex_volume.is_some(), "flexVolume"),
+        (volume.git_repo.is_some(), "gitRepo"),
+    ];
+    kinds.into_iter().find(|(is, _)| *is).map_or("given", |(_, name)| name)
+}

@@ -9,6 +9,7 @@ pub fn all(cluster: &Cluster) {
     priority_and_fairness(cluster);
     unavailable_api_service(cluster);
     encryption(cluster);
+    signing_key(cluster);
     certificates(cluster);
 }
 
@@ -59,6 +60,20 @@ fn encryption(cluster: &Cluster) {
     succeeded(&admin(cluster, &["secrets", "rotate"]));
     let rotated = json_of(&admin(cluster, &["secrets", "status", "-o", "json"]));
     assert_eq!(rotated["keys"].as_array().map_or(0, Vec::len), before + 1, "{rotated}");
+}
+
+/// After the removal of a signing key, running pods have tokens of the new one.
+fn signing_key(cluster: &Cluster) {
+    let pod = crate::hello::first_pod(cluster);
+    let read = format!("-n hello exec {pod} -- cat /var/run/secrets/kubernetes.io/serviceaccount/token");
+    let is_accepted = |token: &str| {
+        let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token.trim()}});
+        cluster.k_create("", &review)["status"]["authenticated"] == true
+    };
+    let old = cluster.k(&read);
+    succeeded(&admin(cluster, &["certs", "rotate", "--service-account-key", "--wait=false"]));
+    succeeded(&admin(cluster, &["certs", "rotate", "--finish"]));
+    cluster.k_until(&read, |token| !is_accepted(&old) && is_accepted(token));
 }
 
 /// Rotates all CAs and keys while the cluster runs. Existing credentials stay valid.

@@ -400,6 +400,7 @@ impl Agent {
             volumes: VolumeManager {
                 layout: self.layout.clone(),
                 client: self.client.clone(),
+                signing_key: crate::volumes::SigningKey::follow(&self.client),
                 node_name: self.cfg.node_name.clone(),
                 csi: self.csi.clone(),
                 iscsi: self.iscsi.clone(),

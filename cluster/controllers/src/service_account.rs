@@ -7,7 +7,7 @@ use crate::{
     context::ControllerContext,
     controller::{Controller, changed_keys, mapped_keys, run_controller},
     key_changes::on_key_change,
-    objects::{api_in, name},
+    objects::{annotation, api_in, name},
 };
 use async_trait::async_trait;
 use client::ObjectKey;
@@ -16,13 +16,15 @@ use kube::{
     Api,
     api::{ObjectMeta, PostParams},
 };
-use pki::Pki;
+use pki::{Pki, rotation::Kind};
 use std::{collections::BTreeMap, time::Duration};
 
 const DEFAULT: &str = "default";
 const DESCRIPTION_KEY: &str = "kubernetes.io/description";
 const DESCRIPTION: &str = "The certificate authority that signs the serving certificates of the API servers, as \
     seen from inside the cluster. It is not meant for anything else.";
+/// Annotation in `kube-system` with the ID of the key that signs tokens. Nodes renew the tokens of their pods when it changes.
+const SIGNING_KEY: &str = "trireme.io/token-signing-key";
 
 pub(crate) async fn run_accounts(context: ControllerContext) {
     let deleted = mapped_keys(&context.caches.service_accounts, |change| {
@@ -103,12 +105,26 @@ impl Controller for RootCaPublisher {
             return Ok(None);
         }
         let api: Api<ConfigMap> = api_in(&self.context.client, &key.name);
-        let desired = bundle(&self.pki.ca_pem(), &key.name);
+        let mut desired = bundle(&self.pki.ca_pem(), &key.name);
+        if &*key.name == "kube-system" {
+            let id =
+                self.pki.fingerprints().remove(&Kind::ServiceAccount).and_then(|ids| ids.into_iter().next());
+            desired
+                .metadata
+                .annotations
+                .get_or_insert_default()
+                .extend(id.map(|id| (SIGNING_KEY.to_owned(), id)));
+        }
+        let has_key = |map: &ConfigMap| {
+            annotation(&map.metadata, SIGNING_KEY) == annotation(&desired.metadata, SIGNING_KEY)
+        };
         match caches.root_ca.get(&key.name, ROOT_CA) {
             None => {
                 ignore_expected_errors(api.create(&PostParams::default(), &desired).await)?;
             }
-            Some(found) if found.data != desired.data => {
+            Some(found)
+                if found.data != desired.data || (&*key.name == "kube-system" && !has_key(&found)) =>
+            {
                 let mut repaired = (*found).clone();
                 repaired.data = desired.data;
                 repaired

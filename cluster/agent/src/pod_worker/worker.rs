@@ -125,6 +125,7 @@ impl Worker {
             self.status_writer = Some(StatusWriter::start(client, pod, gone_tx));
         }
         let mut changes = self.context.sources.changes();
+        let mut signing_key = self.shared.volumes.signing_key.clone();
         let mut refresh = std::pin::pin!(tokio::time::sleep(NEVER));
         let (refreshed_tx, mut refreshed) = mpsc::unbounded_channel::<Option<Timestamp>>();
         self.step(Input::Wake);
@@ -160,6 +161,7 @@ impl Worker {
                     self.step(Input::SourcesChanged);
                     self.refresh_volumes(refreshed_tx.clone());
                 }
+                Ok(()) = signing_key.changed() => self.refresh_volumes(refreshed_tx.clone()),
                 Some(next) = refreshed.recv() => {
                     let wait = next.map_or(NEVER, until).max(MIN_REFRESH_INTERVAL);
                     refresh.set(tokio::time::sleep(wait));

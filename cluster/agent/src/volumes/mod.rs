@@ -36,6 +36,7 @@ mod programs;
 mod record;
 mod removal;
 mod set_up;
+mod signing_key;
 pub mod stats;
 mod token;
 mod walk;
@@ -70,6 +71,7 @@ pub use path::VolumePath;
 pub use path::VolumePaths;
 use record::VolumeRecord;
 use set_up::{set_up, write_files};
+pub use signing_key::SigningKey;
 use token::Tokens;
 
 /// Check interval for local volumes and those of CSI drivers. Nodes may not watch claims.
@@ -144,6 +146,7 @@ impl ResolvedVolume {
 pub struct VolumeManager {
     pub layout: Layout,
     pub client: kube::Client,
+    pub signing_key: tokio::sync::watch::Receiver<Option<SigningKey>>,
     pub node_name: String,
     pub csi: Arc<Csi>,
     pub iscsi: Arc<Iscsi>,
@@ -173,7 +176,8 @@ pub struct PodVolumes {
 
 impl PodVolumes {
     pub fn new(manager: VolumeManager) -> Self {
-        let (files, drivers) = Default::default();
+        let work = || Work { tokens: Tokens::new(manager.signing_key.clone()), ..Work::default() }.into();
+        let (files, drivers) = (work(), work());
         PodVolumes { manager, files, drivers, paths: Mutex::default() }
     }
 

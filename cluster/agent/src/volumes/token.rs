@@ -1,12 +1,15 @@
-//! Service account tokens for a pod's volumes. Cached, and renewed after four fifths of their lifetime.
+//! Service account tokens for a pod's volumes. Cached, and renewed after four fifths of their lifetime, or when
+//! another key signs them.
 
 use std::collections::BTreeMap;
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::authentication::v1::TokenRequestStatus;
 use k8s_openapi::api::core::v1::Pod;
+use tokio::sync::watch;
 
 use super::content::token_projections;
+use super::signing_key::SigningKey;
 use crate::pod::spec;
 use crate::service_account_token::{TokenError, TokenOptions, request};
 
@@ -18,6 +21,8 @@ const MAX_USE_S: i64 = 24 * 3600;
 struct CachedToken {
     status: TokenRequestStatus,
     renew_at: Timestamp,
+    /// Time of the last request, even if it failed.
+    requested_at: Timestamp,
 }
 
 /// Use of a token: a volume, and a path in it or an audience.
@@ -27,9 +32,14 @@ pub type Key = (String, String);
 #[derive(Default)]
 pub struct Tokens {
     tokens: BTreeMap<Key, CachedToken>,
+    signing_key: Option<watch::Receiver<Option<SigningKey>>>,
 }
 
 impl Tokens {
+    pub fn new(signing_key: watch::Receiver<Option<SigningKey>>) -> Self {
+        Self { tokens: BTreeMap::new(), signing_key: Some(signing_key) }
+    }
+
     /// Requests every token of the pod's projected volumes that is missing or due for renewal at `now`.
     pub async fn renew(
         &mut self,
@@ -58,12 +68,16 @@ impl Tokens {
         options: TokenOptions<'_>,
         now: Timestamp,
     ) -> Result<TokenRequestStatus, TokenError> {
-        if let Some(cached) = self.tokens.get(&key).filter(|token| token.renew_at > now) {
+        if let Some(cached) = self.tokens.get(&key).filter(|token| self.due_at(token) > now) {
             return Ok(cached.status.clone());
         }
         match request(client, pod, options).await {
             Ok(status) => {
-                let cached = CachedToken { renew_at: renew_at(&status, now), status: status.clone() };
+                let cached = CachedToken {
+                    renew_at: renew_at(&status, now),
+                    requested_at: now,
+                    status: status.clone(),
+                };
                 self.tokens.insert(key, cached);
                 Ok(status)
             }
@@ -71,7 +85,7 @@ impl Tokens {
             Err(error) => match self.tokens.get_mut(&key) {
                 Some(old) => {
                     tracing::warn!(pod = %spec::display(pod), %error, "token not renewed");
-                    old.renew_at = now + SignedDuration::from_secs(10);
+                    (old.renew_at, old.requested_at) = (now + SignedDuration::from_secs(10), now);
                     Ok(old.status.clone())
                 }
                 None => Err(error),
@@ -86,7 +100,18 @@ impl Tokens {
 
     /// Time of the next renewal.
     pub fn renew_at(&self) -> Option<Timestamp> {
-        self.tokens.values().map(|h| h.renew_at).min()
+        self.tokens.values().map(|token| self.due_at(token)).min()
+    }
+
+    fn due_at(&self, token: &CachedToken) -> Timestamp {
+        let early = || {
+            self.signing_key
+                .as_ref()?
+                .borrow()
+                .as_ref()?
+                .replace_at(token.status.token.as_ref()?, token.requested_at)
+        };
+        early().map_or(token.renew_at, |early| early.min(token.renew_at))
     }
 }
 

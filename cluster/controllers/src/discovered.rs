@@ -1,5 +1,6 @@
 //! Discovery of the resources that the API serves, including custom ones.
 
+use crate::builtin::BUILTIN;
 use kube::{
     Client, Resource,
     core::{ApiResource, DynamicResourceScope, ObjectMeta},
@@ -60,6 +61,11 @@ pub(crate) struct Discovered {
 }
 
 impl Discovered {
+    /// Returns false for custom resources and aggregated APIs, which may depend on other servers.
+    pub fn is_built_in(&self) -> bool {
+        BUILTIN.preferred(&self.resource.group, &self.resource.plural).is_some()
+    }
+
     /// Returns the name with the group, for example `pods` or `deployments.apps`.
     pub fn name(&self) -> String {
         match self.resource.group.as_str() {

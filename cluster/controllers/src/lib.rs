@@ -16,7 +16,8 @@
 //! requests, groups of requests, objects, pods, pod templates and API discovery; `builtin.rs` lists the built-in
 //! resources; `backends.rs` resolves the pods of a Service; `history.rs` keeps the revisions of templates;
 //! `servers.rs` finds the API servers, `key_changes.rs` follows the cluster's keys, `bootstrap_tokens.rs` and
-//! `definitions.rs` read bootstrap tokens and custom resource definitions; `external.rs` serves controllers of other crates.
+//! `definitions.rs` read bootstrap tokens and custom resource definitions; `external.rs` serves controllers of other crates;
+//! `slow_resources.rs` limits the workers that wait for an extension of the API.
 //!
 //! Controllers:
 //! - workloads: `deployment`, `replicas` (ReplicaSet, ReplicationController), `stateful_set`, `daemon_set`, `job`,
@@ -74,6 +75,7 @@ mod service_account;
 mod service_account_tokens;
 mod service_cidr;
 mod slices;
+mod slow_resources;
 mod stateful_set;
 mod storage_migration;
 mod templates;

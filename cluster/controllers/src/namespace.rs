@@ -6,6 +6,7 @@ use crate::{
     controller::{Controller, changed_keys, pod_keys, run_controller},
     discovered::{Discovered, Meta, discover},
     objects::{name, time},
+    slow_resources::SlowResources,
 };
 use async_trait::async_trait;
 use client::ObjectKey;
@@ -41,11 +42,13 @@ pub(crate) async fn run(context: ControllerContext) {
             .map(|_| ObjectKey::new("", change.key.namespace.clone()))
     });
     let sources = vec![changed_keys(&context.caches.namespaces), pods];
-    run_controller(context.clone(), NamespaceController { context }, sources).await;
+    run_controller(context.clone(), NamespaceController { context, slow: SlowResources::default() }, sources)
+        .await;
 }
 
 struct NamespaceController {
     context: ControllerContext,
+    slow: SlowResources,
 }
 
 /// Remaining contents of a namespace, and errors.
@@ -149,7 +152,8 @@ impl NamespaceController {
         resources.retain(|resource| resource.namespaced);
         let (pods, others): (Vec<_>, Vec<_>) = resources.into_iter().partition(|r| r.name() == "pods");
         for stage in [pods, others] {
-            let deletions = stage.iter().map(|resource| self.delete_all(resource, namespace));
+            let deletions =
+                stage.iter().map(|resource| self.slow.limit(resource, self.delete_all(resource, namespace)));
             for (resource, result) in stage.iter().zip(futures::future::join_all(deletions).await) {
                 match result {
                     Ok(left) => content.add(resource, left),

@@ -15,6 +15,7 @@ use crate::{
     controller::WORKERS,
     discovered::{Discovered, Meta},
     objects::name,
+    slow_resources::SlowResources,
 };
 use api::panics;
 use client::{EventType, Queue, Recorder};
@@ -26,9 +27,22 @@ use kube::{
 };
 use parking_lot::Mutex;
 use plan::{Action, OwnerState, plan};
-use std::sync::Arc;
-use tokio::task::JoinSet;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+use tokio::{task::JoinSet, time::Instant};
 use watches::Watches;
+
+/// Time after which objects are collected although custom resources or aggregated APIs have not been listed. That is safe: the
+/// API confirms that an owner is absent.
+const START_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time after which owners are released, too, although they may have dependents in those resources. As in Kubernetes.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
+const RELEASE_RETRY: Duration = Duration::from_millis(500);
 
 /// State shared by the workers.
 #[derive(Clone)]
@@ -38,6 +52,9 @@ struct Collector {
     queue: Queue<String>,
     resources: Arc<Mutex<Vec<Discovered>>>,
     recorder: Recorder,
+    slow: SlowResources,
+    /// Set when the graph has all objects, or after [`RELEASE_TIMEOUT`].
+    releases_owners: Arc<AtomicBool>,
 }
 
 pub(crate) async fn run(context: ControllerContext) {
@@ -47,16 +64,20 @@ pub(crate) async fn run(context: ControllerContext) {
         queue: Queue::named("garbage_collector", &context.metrics),
         resources: Arc::default(),
         recorder: context.recorder("garbage-collector-controller"),
+        slow: SlowResources::default(),
+        releases_owners: Arc::default(),
     };
     let mut tasks = JoinSet::new();
     let mut watches = Watches::new(collector.clone());
     let stopped = context.stop.clone();
     let collect = async {
-        // Decisions require a complete graph.
-        watches.wait_for_objects().await;
+        let started = Instant::now();
+        watches.wait_for_objects(started + START_TIMEOUT).await;
         for _ in 0..WORKERS {
             tasks.spawn(collector.clone().run_worker());
         }
+        watches.wait_for_objects(started + RELEASE_TIMEOUT).await;
+        collector.releases_owners.store(true, Relaxed);
         watches.follow_resources().await;
     };
     stopped.run_until_cancelled(collect).await;
@@ -84,6 +105,7 @@ impl Collector {
 
     /// Reconciles one object.
     async fn reconcile(&self, uid: &str) -> Result<(), kube::Error> {
+        let releases_owners = self.releases_owners.load(Relaxed);
         let (item, dependents) = {
             let graph = self.graph.lock();
             let Some(item) = graph.get(uid).cloned() else { return Ok(()) };
@@ -96,7 +118,13 @@ impl Collector {
                 owners.push((owner.clone(), self.owner_state(&item, owner).await?));
             }
         }
-        self.act(&item, plan(&item, &owners, &dependents)).await
+        match plan(&item, &owners, &dependents) {
+            Action::Orphan(_) | Action::FinishForeground if !releases_owners => {
+                self.queue.add_after(item.uid, RELEASE_RETRY);
+                Ok(())
+            }
+            action => self.act(&item, action).await,
+        }
     }
 
     /// Returns the state of an owner; requests it from the API if the graph does not have it.
@@ -124,7 +152,7 @@ impl Collector {
             true => Api::namespaced_with(self.client.clone(), &item.namespace, &resource.resource),
             false => Api::all_with(self.client.clone(), &resource.resource),
         };
-        match api.get(&owner.name).await {
+        match self.slow.limit(&resource, api.get(&owner.name)).await {
             Ok(found) if found.metadata.uid.as_deref() == Some(&owner.uid) => {
                 Ok(OwnerState::from_item(&Item::new(&resource, &found)))
             }
@@ -172,8 +200,8 @@ impl Collector {
     /// since. The watch delivers changed owners, which triggers a new decision.
     async fn delete(&self, item: &Item, policy: PropagationPolicy) -> Result<(), kube::Error> {
         let api = self.api(item);
-        let now = api.get_metadata_opt(&item.name).await?.filter(|now| item.has_owners_of(&now.metadata));
-        let Some(now) = now else { return Ok(()) };
+        let now = self.slow.limit(&item.resource, api.get_metadata_opt(&item.name)).await?;
+        let Some(now) = now.filter(|now| item.has_owners_of(&now.metadata)) else { return Ok(()) };
         let preconditions =
             Preconditions { uid: Some(item.uid.clone()), resource_version: now.metadata.resource_version };
         let params = DeleteParams {
@@ -182,7 +210,7 @@ impl Collector {
             ..DeleteParams::default()
         };
         tracing::debug!(resource = %item.resource.name(), namespace = %item.namespace, name = %item.name, "deleting object without owners");
-        ignore_not_found(api.delete(&item.name, &params).await)?;
+        ignore_not_found(self.slow.limit(&item.resource, api.delete(&item.name, &params)).await)?;
         Ok(())
     }
 
@@ -221,7 +249,9 @@ impl Collector {
         change: impl Fn(&mut kube::api::ObjectMeta),
     ) -> Result<(), kube::Error> {
         let api = self.api(item);
-        let Some(now) = api.get_metadata_opt(&item.name).await? else { return Ok(()) };
+        let Some(now) = self.slow.limit(&item.resource, api.get_metadata_opt(&item.name)).await? else {
+            return Ok(());
+        };
         let mut meta = now.metadata.clone();
         change(&mut meta);
         let unchanged = (&meta.owner_references, &meta.finalizers)
@@ -231,7 +261,8 @@ impl Collector {
         }
         let patch = serde_json::json!({ "metadata": { "uid": meta.uid, "resourceVersion": meta.resource_version,
             "ownerReferences": meta.owner_references, "finalizers": meta.finalizers } });
-        ignore_not_found(api.patch(name(&meta), &PatchParams::default(), &Patch::Merge(patch)).await)?;
+        let (params, patch) = (PatchParams::default(), Patch::Merge(patch));
+        ignore_not_found(self.slow.limit(&item.resource, api.patch(name(&meta), &params, &patch)).await)?;
         Ok(())
     }
 }

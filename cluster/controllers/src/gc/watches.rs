@@ -9,7 +9,10 @@ use kube::{
     core::{ApiResource, GroupVersionKind},
 };
 use std::{collections::HashMap, sync::Arc, time::Duration};
-use tokio::sync::mpsc;
+use tokio::{
+    sync::mpsc,
+    time::{Instant, timeout_at},
+};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// Delay before discovery, as the API needs some time to serve a newly defined custom resource.
@@ -60,15 +63,25 @@ impl Watches {
         Self { collector, running: HashMap::new(), started: 0, changed, _definitions: definitions }
     }
 
-    /// Returns when the graph has all existing objects.
-    pub async fn wait_for_objects(&mut self) {
+    /// Returns when the graph has all existing objects. After `deadline`, those of built-in resources are enough: an
+    /// aggregated API or a conversion webhook may fail for any time.
+    pub async fn wait_for_objects(&mut self, deadline: Instant) {
         loop {
             self.refresh_until_success().await;
             // A resource that is removed before its first list never loads: the next discovery stops its watch.
             let loaded = async {
-                for watch in self.running.values() {
+                for (resource, watch) in &self.running {
+                    let mut is_loaded = watch.updater.is_loaded.subscribe();
                     // Cannot fail: the updater has the sender.
-                    drop(watch.updater.is_loaded.subscribe().wait_for(|is| *is).await);
+                    let loaded = async { drop(is_loaded.wait_for(|is| *is).await) };
+                    if resource.is_built_in() {
+                        loaded.await;
+                    } else if timeout_at(deadline, loaded).await.is_err() {
+                        tracing::warn!(
+                            resource = resource.name(),
+                            "garbage collection continues without the first list of a resource"
+                        );
+                    }
                 }
             };
             if tokio::time::timeout(REDISCOVERY_INTERVAL, loaded).await.is_ok() {

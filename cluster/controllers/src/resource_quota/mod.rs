@@ -34,6 +34,9 @@ use tokio::sync::{OnceCell, mpsc};
 
 /// Capacity of the queue of changed quotas.
 const WAITING_LIMIT: usize = 64;
+/// Time for which workers wait for the first list of a resource, and the delay before the next attempt. An aggregated API or
+/// a conversion webhook may fail for any time.
+const FIRST_LIST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Resources for which quotas limit more than the number of objects; the controllers have caches of them.
 const CACHED: [(&str, &str); 4] =
     [("", "pods"), ("", "services"), ("", "persistentvolumeclaims"), ("resource.k8s.io", "resourceclaims")];
@@ -114,33 +117,36 @@ impl Controller for ResourceQuotaController {
         } else {
             self.pod_usage.forget(key);
         }
+        let (hard, mut unknown) = (amounts(&current["spec"]["hard"]), Vec::new());
         for (group, plural) in resources {
             let of = Of::new(&group, &plural);
-            let objects = self.objects(of, &key.namespace, &quota).await?;
-            used.extend(usage_of(&current, of, &objects));
+            match self.objects(of, &key.namespace, &quota).await? {
+                Some(objects) => used.extend(usage_of(&current, of, &objects)),
+                None => unknown.extend(api::quota::limits(of, &hard)),
+            }
         }
         used.extend(self.extended_usage(&key.namespace, &quota, &current).await);
-        if let Some(status) = plan(&current, &used) {
+        if let Some(status) = plan(&current, &used, &unknown) {
             let mut next = (*quota).clone();
             next.status = Some(serde_json::from_value(status).map_err(kube::Error::SerdeError)?);
             let api: Api<ResourceQuota> = api_in(&self.context.client, &key.namespace);
             update_status(&api, &self.context.caches.quotas, &next).await?;
         }
-        Ok(None)
+        Ok((!unknown.is_empty()).then_some(FIRST_LIST_TIMEOUT))
     }
 }
 
 impl ResourceQuotaController {
     /// Returns the objects of one resource, at least as new as those charged to the quota. If only their number is
-    /// needed, they are empty.
+    /// needed, they are empty. `None`: the resource has not been listed yet.
     async fn objects(
         &self,
         of: Of<'_>,
         namespace: &str,
         quota: &ResourceQuota,
-    ) -> Result<Vec<Value>, kube::Error> {
+    ) -> Result<Option<Vec<Value>>, kube::Error> {
         let caches = &self.context.caches;
-        Ok(match (of.group, of.plural) {
+        Ok(Some(match (of.group, of.plural) {
             ("", "services") => up_to_date_objects(&caches.services, quota, namespace)
                 .await
                 .iter()
@@ -159,10 +165,11 @@ impl ResourceQuotaController {
                     .collect()
             }
             _ => match self.metadata_caches.cache(of).await? {
+                Some(cache) if !cache.is_synced() => return Ok(None),
                 Some(cache) => vec![Value::Null; up_to_date_objects(&cache, quota, namespace).await.len()],
                 None => Vec::new(),
             },
-        })
+        }))
     }
 
     /// Returns the extended resources that each ResourceClaim uses, if the quota limits any of them.
@@ -237,7 +244,6 @@ impl MetadataCaches {
     /// Returns the cache of a resource; `None` if the resource is not served.
     async fn cache(&self, of: Of<'_>) -> Result<Option<Cache<Meta>>, kube::Error> {
         let key = (of.group.to_owned(), of.plural.to_owned());
-        // Only quotas of the same resource wait for its first list: an unavailable one does not block others.
         let cell = self.running.lock().entry(key).or_default().clone();
         match cell.get_or_try_init(|| self.start(of)).await {
             Ok(cache) => Ok(Some(cache.clone())),
@@ -253,7 +259,13 @@ impl MetadataCaches {
         });
         let api: Api<Meta> = Api::all_with(self.context.client.clone(), &found.ok_or(None)?.resource);
         let cache = Cache::builder(api).trim(trim).start();
-        cache.synced().await;
+        if tokio::time::timeout(FIRST_LIST_TIMEOUT, cache.synced()).await.is_err() {
+            tracing::warn!(
+                group = of.group,
+                resource = of.plural,
+                "quotas keep their usage of a resource until it can be listed"
+            );
+        }
         let mut changed = in_namespace(&self.context.caches.quotas, cache.changes(), is_created_or_deleted);
         let (wake, stop) = (self.wake.clone(), self.context.stop.clone());
         tokio::spawn(async move {
@@ -310,11 +322,13 @@ fn usage_of(quota: &Value, of: Of<'_>, objects: &[Value]) -> Vec<Amounts> {
     objects.iter().filter(|object| counts(quota, of, object)).map(|object| usage(of, object)).collect()
 }
 
-/// Returns the status to write; `None` if it is up to date.
-fn plan(quota: &Value, used: &[Amounts]) -> Option<Value> {
+/// Returns the status to write; `None` if it is up to date. The names in `unknown` keep their usage, if they have any.
+fn plan(quota: &Value, used: &[Amounts], unknown: &[&str]) -> Option<Value> {
     let hard = amounts(&quota["spec"]["hard"]);
-    let used = total(&hard, used.iter());
+    let mut used = total(&hard, used.iter());
     let reported = |list: &str| amounts(&quota["status"][list]);
+    used.retain(|name, _| !unknown.contains(&name.as_str()));
+    used.extend(reported("used").into_iter().filter(|(name, _)| unknown.contains(&name.as_str())));
     let same = reported("hard") == hard && reported("used") == used;
     (!same).then(|| json!({"hard": quota["spec"]["hard"], "used": written(&used)}))
 }
@@ -347,11 +361,12 @@ mod tests {
         let mut contents =
             usage_of(&quota, Of::new("", "pods"), &["Running", "Succeeded", "Pending"].map(pod));
         contents.extend(usage_of(&quota, Of::new("", "secrets"), &vec![Value::Null; 3]));
-        let status = plan(&quota, &contents).expect("no status yet");
+        let status = plan(&quota, &contents, &[]).expect("no status yet");
         assert_eq!(status, json!({"hard": hard, "used": {"pods": "2", "cpu": "500m", "secrets": "3"}}));
         quota["status"] = status;
-        assert_eq!(plan(&quota, &contents), None, "up to date");
+        assert_eq!(plan(&quota, &contents, &[]), None, "up to date");
+        assert_eq!(plan(&quota, &[], &["pods"]).unwrap()["used"]["pods"], quota["status"]["used"]["pods"]);
         quota["spec"]["hard"]["pods"] = "6".into();
-        assert_eq!(plan(&quota, &contents).unwrap()["hard"]["pods"], "6");
+        assert_eq!(plan(&quota, &contents, &[]).unwrap()["hard"]["pods"], "6");
     }
 }

@@ -224,6 +224,7 @@ async fn answer(state: Arc<State>, mut request: Request<Incoming>) -> Result<Res
         json!({"method": request.method().as_str(), "target": request.uri().to_string(), "headers": headers});
     state.heads.lock().unwrap().push(head);
     match mode {
+        "no database" => return Ok(reply(500, "application/json", &json!({}))),
         "redirect" => {
             let mut moved = reply(302, "text/plain", &json!("elsewhere"));
             moved.headers_mut().insert("location", "https://example.com/".parse().unwrap());

@@ -6,7 +6,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use rustix::mount::{MountFlags, UnmountFlags};
+use rustix::mount::MountFlags;
 use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space};
 
 /// Creates a namespace pinned at `path`, unless there is one.
@@ -30,16 +30,7 @@ pub fn ensure(path: &Path) -> Result<()> {
 
 /// Unpins and removes the namespace at `path`. Succeeds if there is none.
 pub fn remove(path: &Path) -> Result<()> {
-    while is_namespace(path) {
-        rustix::mount::unmount(path, UnmountFlags::DETACH)
-            .with_context(|| format!("unmount {}", path.display()))?;
-    }
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(error).with_context(|| format!("remove {}", path.display()))
-        }
-        _ => Ok(()),
-    }
+    network::unpin_namespace(path).with_context(|| format!("remove {}", path.display()))
 }
 
 /// Returns whether a namespace is pinned at `path`, and not only an empty file left over.
@@ -68,4 +59,36 @@ pub fn run_in<T: Send + 'static>(
 fn on_thread<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
     let thread = std::thread::Builder::new().name("netns".into()).spawn(work).context("start a thread")?;
     thread.join().map_err(|_| anyhow::anyhow!("a thread in a network namespace panicked"))?
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::mount::{MountPropagationFlags, mount_bind_recursive, mount_change};
+
+    use super::*;
+
+    #[test]
+    fn namespaces_are_removed_after_their_directory_was_mounted_over_itself() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().to_owned();
+        let work = move || {
+            // SAFETY: only changes the mount namespace of this thread, which ends here.
+            unsafe { rustix::thread::unshare_unsafe(UnshareFlags::NEWNS) }?;
+            mount_change("/", MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)?;
+            let [before, other, after] = ["before", "other", "after"].map(|name| root.join(name));
+            ensure(&before)?;
+            // As the first `ip netns add` does.
+            mount_bind_recursive(&root, &root)?;
+            mount_change(&root, MountPropagationFlags::SHARED | MountPropagationFlags::REC)?;
+            [&other, &after].into_iter().try_for_each(|path| ensure(path))?;
+            [&before, &after, &after].into_iter().try_for_each(|path| remove(path))?;
+            let mounts = std::fs::read_to_string("/proc/thread-self/mountinfo")?;
+            for (path, expected) in [(before, false), (other, true), (after, false)] {
+                let is_mounted = mounts.contains(&*path.to_string_lossy());
+                assert_eq!((is_mounted, path.exists()), (expected, expected), "{}", path.display());
+            }
+            Ok(())
+        };
+        on_thread(work).unwrap();
+    }
 }

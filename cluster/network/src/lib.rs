@@ -77,6 +77,7 @@ pub use family::Stack;
 pub use identity::{NamedPort, PodAttributes};
 pub use kernel::KernelError;
 pub use netlink::RequestError;
+pub use netns::unpin as unpin_namespace;
 pub use node::{cleanup, start};
 pub use pod_network::{DnsSettings, Encryption, NetworkConfig, NetworkError, PodAddress, PodNetwork, PodRef};
 pub use ports::{HostPort, Protocol};

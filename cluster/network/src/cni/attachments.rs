@@ -7,11 +7,12 @@ use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use rustix::mount::{UnmountFlags, mount_bind, unmount};
+use rustix::mount::mount_bind;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use crate::cni_config::{CniError, Network};
+use crate::netns;
 
 /// Parameters of the plugins for one pod. It is recorded before they first run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -48,15 +49,6 @@ impl Attachment {
             Ok(mount_bind(format!("/proc/self/fd/{}", namespace.as_raw_fd()), &self.netns)?)
         };
         pin().map_err(file_error(&self.netns))
-    }
-
-    fn unpin(&self) -> Result<(), CniError> {
-        if self.is_pinned() {
-            unmount(&self.netns, UnmountFlags::DETACH)
-                .map_err(io::Error::from)
-                .map_err(file_error(&self.netns))?;
-        }
-        remove_file(&self.netns)
     }
 }
 
@@ -118,7 +110,7 @@ impl Attachments {
 
     /// Removes the pin and the record.
     pub fn remove(&self, attachment: &Attachment) -> Result<(), CniError> {
-        attachment.unpin()?;
+        netns::unpin(&attachment.netns).map_err(file_error(&attachment.netns))?;
         remove_file(&self.path(&attachment.uid))
     }
 

@@ -62,6 +62,9 @@ enum Command {
     /// Alias of `trireme local down`.
     #[command(hide = true)]
     Down(down::Options),
+    /// Answer the cluster DNS of a node. The agent starts it.
+    #[command(hide = true)]
+    Dns(agent::dns::Options),
     /// Print the completion script for a shell.
     Completion {
         /// Name of the shell.
@@ -86,7 +89,11 @@ impl Arguments {
     pub fn is_daemon(&self) -> bool {
         matches!(
             self.command,
-            Command::Server(_) | Command::Agent(_) | Command::Gateway(_) | Command::Balancer(_)
+            Command::Server(_)
+                | Command::Agent(_)
+                | Command::Gateway(_)
+                | Command::Balancer(_)
+                | Command::Dns(_)
         )
     }
 
@@ -107,7 +114,8 @@ impl Arguments {
             Command::Node(action) => node::run(action),
             Command::Image(action) => image::run(action),
             Command::Server(options) => with_agent::run_server(&options, &self.log),
-            Command::Agent(options) => agent::run(&options),
+            Command::Agent(options) => agent::run(&options, &self.log),
+            Command::Dns(options) => agent::dns::run(&options),
             Command::Gateway(options) => gateway::run(options),
             Command::Admin(action) => admin::run(action),
             Command::Balancer(options) => balancer::run(options),

@@ -1,6 +1,6 @@
 //! `trireme server --with-agent`: runs an agent beside the server.
 //!
-//! The agent is a separate process, which continues when the server stops or fails: the pods of this machine keep their DNS,
+//! The agent is a separate process, which continues when the server stops or fails: the pods of this machine keep their
 //! probes and restarts while the store is repaired or restored. The next server process restarts it when it is ready, so that
 //! the agent gets the new program and configuration.
 

@@ -1,10 +1,11 @@
 //! `trireme agent`: runs one node with its containers, pod network, service proxy and DNS.
 //!
 //! - `options`, with `add_ons`, `images` and `machine`: flags and configuration file; `registries`: `registries.yaml`
-//! - `join`: credentials of the node
+//! - `join`: credentials of the node; `dns`: the process of the cluster DNS
 
 mod add_ons;
 mod bgp;
+pub mod dns;
 mod images;
 mod join;
 mod logs;
@@ -24,6 +25,7 @@ use tokio::sync::watch;
 use crate::config;
 use crate::data_dir::AGENT_SOCKET;
 use crate::host::process_record::ProcessRecord;
+use crate::logging::LogOptions;
 use crate::release::RELEASE;
 pub use join::{has_joined, node_client};
 pub use options::{Directories, Options, ServerDefaults, Settings};
@@ -45,7 +47,7 @@ pub fn runtime_root(data_dir: &Path) -> PathBuf {
 }
 
 /// Runs the node until a signal stops it. Its containers continue to run.
-pub fn run(options: &Options) -> Result<()> {
+pub fn run(options: &Options, log: &LogOptions) -> Result<()> {
     crate::host::privilege::check()?;
     let settings = options.resolve()?;
     // The allocator keeps a part of the heap per thread. A limit keeps memory use low on large machines, and after
@@ -60,7 +62,7 @@ pub fn run(options: &Options) -> Result<()> {
     let result = runtime.block_on(async {
         let startup = tokio::spawn(crate::program_pages::release_after_startup());
         let purge = tokio::spawn(purge_free_memory());
-        let result = run_node(settings).await;
+        let result = run_node(settings, log).await;
         purge.abort();
         startup.abort();
         result
@@ -100,7 +102,7 @@ async fn purge_free_memory() {
     }
 }
 
-async fn run_node(settings: Settings) -> Result<()> {
+async fn run_node(settings: Settings, log: &LogOptions) -> Result<()> {
     let stop = crate::signals::cancel_on_termination()?;
     crate::private_files::create_dir(&settings.data_dir)?;
     if owns_machine(&settings.data_dir) {
@@ -146,7 +148,7 @@ async fn run_node(settings: Settings) -> Result<()> {
         credentials,
         metrics: credentials::CertificateMetrics::register(&registry)?,
     };
-    let network = network::start(network_config(&settings, &registry)?, caches, stop.clone()).await?;
+    let network = network::start(network_config(&settings, &registry, log)?, caches, stop.clone()).await?;
     let mut config = agent_config(&settings, tls, registry, neighbours)?;
     config.servers = Some(servers);
     let pod_images = agent::PodImages::new(&client, &settings.name, config.static_pod_dir.clone());
@@ -210,7 +212,11 @@ async fn open_runtime(settings: &Settings) -> Result<Arc<runtime::Runtime>> {
     Ok(runtime::Runtime::open(config).await?)
 }
 
-fn network_config(settings: &Settings, registry: &prometheus::Registry) -> Result<network::NetworkConfig> {
+fn network_config(
+    settings: &Settings,
+    registry: &prometheus::Registry,
+    log: &LogOptions,
+) -> Result<network::NetworkConfig> {
     let upstream_dns = if settings.upstream_dns.is_empty() {
         config::name_servers(Path::new(config::RESOLV_CONF))?
     } else {
@@ -223,6 +229,7 @@ fn network_config(settings: &Settings, registry: &prometheus::Registry) -> Resul
         state_dir: settings.data_dir.join("network"),
         cluster_domain: settings.cluster_domain.clone(),
         dns_ip: crate::families::dns_address(settings.stacks[0].service_cidr)?,
+        dns_command: dns::command(&settings.cgroup_parent, log),
         external_dns: settings.add_ons.cluster_dns,
         has_service_proxy: settings.add_ons.has_service_proxy,
         uses_cni: settings.add_ons.uses_cni,

@@ -12,12 +12,14 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::caches::Caches;
+use crate::drift::Monitor;
 use crate::family::Stack;
+use crate::files::remove_path;
 use crate::kernel::Kernel;
 use crate::metrics::{PolicyMetrics, register_nodes_without_key};
 use crate::node_services::{self};
-use crate::overlay::{KEY_FILE, LocalNode, Overlay, OverlayController, PrivateKey};
-use crate::pods::{self, Lease, Leases, PodLinkConfig};
+use crate::overlay::{KEY_FILE, LocalNode, Overlay, OverlayConfig, OverlayController, PrivateKey};
+use crate::pods::{self, AttachedPods, Lease, Leases, NamespaceRef, PodLinkConfig};
 use crate::policy::{self, PolicyConfig, PolicyGate};
 use crate::proxy::{Change, Owner, Proxy, host_port_rules};
 use crate::{
@@ -29,18 +31,21 @@ use crate::{
 pub async fn start(
     cfg: &NetworkConfig,
     caches: &Caches,
-    kernel: Kernel,
+    (kernel, monitor): (Kernel, Monitor),
     shutdown: CancellationToken,
 ) -> Result<Arc<dyn PodNetwork>, NetworkError> {
     let path = cfg.state_dir.join(KEY_FILE);
     let key = (cfg.encryption != Encryption::Off).then(|| PrivateKey::load(&path)).transpose();
     let key = key.map_err(|source| NetworkError::File { path, source })?;
-    let overlay = Overlay::open(kernel.clone(), &cfg.stacks, cfg.interface.as_deref(), key.as_ref())
-        .await
-        .map_err(NetworkError::Node)?;
+    let public_key = key.as_ref().map(PrivateKey::public_key);
+    let config = OverlayConfig { stacks: cfg.stacks.clone(), interface: cfg.interface.clone(), key };
+    let overlay_guard = monitor.guard("overlay", |table| table == overlay::TABLE);
+    let overlay = Overlay::open(kernel.clone(), Arc::new(config)).await.map_err(NetworkError::Node)?;
     let leases = Leases::open(&cfg.state_dir)?;
     let host_ports = leases.all().map(host_port_change).collect();
-    let services = node_services::start(cfg, (caches, &kernel), overlay.index, host_ports, &shutdown).await?;
+    let services =
+        node_services::start(cfg, (caches, &kernel, &monitor), overlay::INTERFACE, host_ports, &shutdown)
+            .await?;
 
     let (leases, node_name) = (Arc::new(Mutex::new(leases)), cfg.node_name.clone());
     let metrics = PolicyMetrics::register(&cfg.registry)?;
@@ -49,35 +54,39 @@ pub async fn start(
         dns: services.dns_socket,
         stacks: cfg.stacks.clone(),
         metrics,
+        monitor: monitor.clone(),
     };
     let policies =
         policy::start(config, caches, leases.clone(), &shutdown).map_err(|e| NetworkError::Node(e.into()))?;
 
     let ((pod_cidrs, pod_cidr_updates), mtu) = (watch::channel(Vec::new()), overlay.mtu);
     let families = cfg.stacks.iter().map(Stack::family).collect();
-    let key = key.map(|key| key.public_key());
     let controller = OverlayController {
-        local: LocalNode { name: node_name, families, encryption: cfg.encryption, key },
+        local: LocalNode { name: node_name, families, encryption: cfg.encryption, key: public_key },
         nodes: caches.nodes.clone(),
         api: kube::Api::all(caches.client.clone()),
         pod_cidrs,
         nodes_without_key: register_nodes_without_key(&cfg.registry)?,
     };
-    tokio::spawn(controller.run(overlay, shutdown.clone()));
+    tokio::spawn(controller.run(overlay, overlay_guard, shutdown.clone()));
     for stack in &cfg.stacks {
-        tokio::spawn(shutdown.clone().run_until_cancelled_owned(host_firewall::run(stack.cluster_cidr)));
+        let firewall = host_firewall::run(stack.cluster_cidr, monitor.clone());
+        tokio::spawn(shutdown.clone().run_until_cancelled_owned(firewall));
     }
-    Ok(Arc::new(BuiltInNetwork {
+    let network = BuiltInNetwork {
         kernel,
         proxy: services.proxy,
         leases,
+        attached: Arc::default(),
         policies,
         pod_cidrs: pod_cidr_updates,
         node_ips: cfg.stacks.iter().map(|stack| stack.node_ip).collect(),
         mtu,
         dns: services.dns,
         shutdown,
-    }))
+    };
+    network.start_repairs(&monitor);
+    Ok(Arc::new(network))
 }
 
 /// Removes the links, routes, rules, leases and the key of the pod network.
@@ -86,8 +95,8 @@ pub async fn remove(kernel: &Kernel, state_dir: &Path) -> Result<(), NetworkErro
     overlay::remove(kernel).await.map_err(NetworkError::Node)?;
     policy::remove_tables().map_err(NetworkError::Netfilter)?;
     host_firewall::remove().map_err(NetworkError::Netfilter)?;
-    node_services::remove_path(state_dir.join(KEY_FILE))?;
-    node_services::remove_path(state_dir.join("leases"))
+    remove_path(state_dir.join(KEY_FILE))?;
+    remove_path(state_dir.join("leases"))
 }
 
 fn host_port_change(lease: &Lease) -> Change {
@@ -108,6 +117,7 @@ struct BuiltInNetwork {
     kernel: Kernel,
     proxy: Arc<Proxy>,
     leases: Arc<Mutex<Leases>>,
+    attached: Arc<AttachedPods>,
     policies: PolicyGate,
     pod_cidrs: watch::Receiver<Vec<IpNet>>,
     node_ips: Vec<IpAddr>,
@@ -117,6 +127,18 @@ struct BuiltInNetwork {
 }
 
 impl BuiltInNetwork {
+    fn start_repairs(&self, monitor: &Monitor) {
+        for lease in self.leases.lock().all() {
+            self.attached.insert(self.link_config(lease), None);
+        }
+        let repairs = self.attached.clone().keep_intact(self.kernel.clone(), monitor.routing_guard("pods"));
+        tokio::spawn(self.shutdown.clone().run_until_cancelled_owned(repairs));
+    }
+
+    fn link_config(&self, lease: &Lease) -> PodLinkConfig {
+        PodLinkConfig { lease: lease.clone(), node_ips: self.node_ips.clone(), mtu: self.mtu }
+    }
+
     async fn pod_cidrs(&self) -> Result<Vec<IpNet>, NetworkError> {
         let mut cidrs = self.pod_cidrs.clone();
         let found = self.shutdown.run_until_cancelled(cidrs.wait_for(|cidrs| !cidrs.is_empty())).await;
@@ -133,15 +155,25 @@ impl PodNetwork for BuiltInNetwork {
         ports: &[HostPort],
     ) -> Result<PodAddress, NetworkError> {
         let networks = self.pod_cidrs().await?;
-        let namespace =
-            netns::open(netns).map_err(|source| NetworkError::Namespace { path: netns.into(), source })?;
+        let unusable = |source| NetworkError::Namespace { path: netns.into(), source };
+        let failed = |source| NetworkError::Pod { uid: pod.uid.clone(), source };
+        let namespace = netns::open(netns).map_err(unusable)?;
+        let namespace_ref = NamespaceRef::new(netns, &namespace).map_err(unusable)?;
+        // A lease outlives its link, for example in a reboot, and the node may have other pod CIDRs by now.
+        let outdated = self.leases.lock().get(&pod.uid).filter(|lease| !lease.is_within(&networks)).cloned();
+        if let Some(lease) = outdated
+            && !pods::is_attached(&self.kernel, &lease).await.map_err(failed)?
+        {
+            self.detach(&pod.uid).await?;
+        }
         let had_host_ports = self.leases.lock().get(&pod.uid).is_some_and(|l| !l.ports.is_empty());
         let lease = self.leases.lock().acquire(pod, &networks, ports)?;
-        let link = PodLinkConfig { lease: lease.clone(), node_ips: self.node_ips.clone(), mtu: self.mtu };
-        let failed = |source| NetworkError::Pod { uid: pod.uid.clone(), source };
+        let link = self.link_config(&lease);
         let is_new = !pods::is_attached(&self.kernel, &lease).await.map_err(failed)?;
         self.policies.enforce(&pod.namespace, &pod.uid, is_new).await?;
+        self.attached.remove(&pod.uid).await;
         pods::attach(&self.kernel, &namespace, &link).await.map_err(failed)?;
+        self.attached.insert(link, Some(namespace_ref));
         if had_host_ports || !lease.ports.is_empty() {
             apply_rules(&self.proxy, vec![host_port_change(&lease)]).await?;
         }
@@ -154,6 +186,7 @@ impl PodNetwork for BuiltInNetwork {
         if !lease.ports.is_empty() {
             apply_rules(&self.proxy, vec![(Owner::Pod(uid.to_owned()), None)]).await?;
         }
+        self.attached.remove(uid).await;
         let detached = pods::detach(&self.kernel, &lease).await;
         detached.map_err(|source| NetworkError::Pod { uid: uid.to_owned(), source })?;
         // Last, so that the address is not assigned to another pod while the link exists.

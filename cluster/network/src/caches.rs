@@ -65,10 +65,15 @@ pub async fn wait_for_service_cidrs(cache: &Cache<ServiceCIDR>) {
 }
 
 /// Returns the Service to which an EndpointSlice belongs.
-pub fn service_of_slice(slice: &EndpointSlice) -> Option<ObjectKey> {
+fn service_of_slice(slice: &EndpointSlice) -> Option<ObjectKey> {
     let namespace = slice.metadata.namespace.as_deref()?;
     let name = slice.metadata.labels.as_ref()?.get(SERVICE_NAME_LABEL)?;
     Some(ObjectKey::new(namespace, name.as_str()))
+}
+
+/// Returns the Services whose endpoints a changed EndpointSlice may affect.
+pub fn affected_services(change: &client::Change<EndpointSlice>) -> Vec<ObjectKey> {
+    change.old.iter().chain(&change.new).filter_map(|slice| service_of_slice(slice)).collect()
 }
 
 fn announce_index_values(service: &Service) -> Vec<String> {

@@ -1,4 +1,4 @@
-//! Control loops that apply changes of the caches to the kernel and the DNS zone.
+//! Control loops that apply changes of the caches to the kernel.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -10,13 +10,11 @@ use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::ServiceCIDR;
-use parking_lot::RwLock;
-use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::backoff::Backoff;
-use crate::caches::{SLICES_BY_SERVICE, service_of_slice, wait_for_service_cidrs};
-use crate::dns::{self, Zone};
+use crate::caches::{SLICES_BY_SERVICE, affected_services, wait_for_service_cidrs};
+use crate::drift::Guard;
 use crate::health::{HealthServer, service_check};
 use crate::proxy::{Change, NodeContext, Owner, Proxy, SyncError, service_rules};
 use crate::reserved::{depends_on_reserved, reserved_frontends};
@@ -25,7 +23,7 @@ use crate::service_routes::ServiceRoutes;
 
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 
-/// Keeps the service proxy and the DNS zone in sync with the Services.
+/// Keeps the service proxy in sync with the Services.
 pub struct ProxyController {
     pub node_name: String,
     pub node_ips: Vec<IpAddr>,
@@ -42,9 +40,7 @@ pub struct ProxyController {
     pub slices: Cache<EndpointSlice>,
     pub proxy: Arc<Proxy>,
     pub health: HealthServer,
-    pub zone: Arc<RwLock<Zone>>,
-    /// Set to true when the zone contains all Services.
-    pub loaded: watch::Sender<bool>,
+    pub guard: Guard,
 }
 
 impl ProxyController {
@@ -70,11 +66,11 @@ impl ProxyController {
         let mut backoff = Backoff::new();
         loop {
             let changes = dirty.iter().map(|key| self.sync_service(key, &context)).collect();
-            self.loaded.send_if_modified(|loaded| !std::mem::replace(loaded, true));
             match self.apply(changes, context.service_ranges.clone(), loaded).await {
                 Ok(()) => {
                     (loaded, backoff) = (true, Backoff::new());
                     dirty.clear();
+                    self.guard.intact();
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot update the proxy rules, retrying");
@@ -95,6 +91,8 @@ impl ProxyController {
                     None => return,
                 },
                 change = context_changes.next() => if change.is_none() { return },
+                () = self.guard.table_changed() => loaded = false,
+                _ = self.routes.guard.alert() => self.routes.repair().await,
             }
             while let Some(Some(change)) = service_changes.next().now_or_never() {
                 dirty.insert(change.key);
@@ -127,13 +125,11 @@ impl ProxyController {
         NodeContext { node_name: self.node_name.clone(), node_ips, zone, dns_ip, service_ranges, reserved }
     }
 
-    /// Returns the current proxy rules of a Service, and updates its DNS entry and health check.
+    /// Returns the current proxy rules of a Service, and updates its health check.
     fn sync_service(&self, key: &ObjectKey, context: &NodeContext) -> Change {
         let service = self.services.get(&key.namespace, &key.name);
         let slices = self.slices.by_index(SLICES_BY_SERVICE, &key.to_string());
         let slices: Vec<&EndpointSlice> = slices.iter().map(|s| &**s).collect();
-        let entry = service.as_ref().map(|s| dns::entry(s, &slices));
-        self.zone.write().set(&key.namespace, &key.name, entry);
         let service = service.filter(|_| self.is_enabled);
         let check = service.as_ref().and_then(|s| service_check(s, &slices, &self.node_name));
         self.health.set(key, check);
@@ -151,10 +147,7 @@ impl ProxyController {
         ranges: Vec<IpNet>,
         loaded: bool,
     ) -> Result<(), SyncError> {
-        // Services work without the routes on nodes with a default route.
-        if let Err(error) = self.routes.set(&ranges).await {
-            tracing::warn!(%error, "cannot update the routes to Services");
-        }
+        self.routes.set(&ranges).await;
         let proxy = self.proxy.clone();
         let work = move || {
             proxy.set_service_ranges(ranges)?;
@@ -166,9 +159,4 @@ impl ProxyController {
             Err(_) => Ok(()),
         }
     }
-}
-
-/// Returns the Services whose endpoints a changed EndpointSlice may affect.
-fn affected_services(change: &client::Change<EndpointSlice>) -> Vec<ObjectKey> {
-    change.old.iter().chain(&change.new).filter_map(|slice| service_of_slice(slice)).collect()
 }

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 
+use crate::drift::Monitor;
 use crate::family::{Address, Family};
 use crate::netlink::{RequestError, Socket};
 use crate::nft::{
@@ -25,16 +26,20 @@ const CHAIN: &str = "FORWARD";
 pub const FIREWALLD: &str = "firewalld";
 /// Comment that identifies the rules.
 const COMMENT: &str = "trireme pods";
-/// Interval at which the chain is checked.
+/// Interval at which the chains of other firewalls are checked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Keeps the rules in place until the future is dropped.
-pub async fn run(cluster_cidr: IpNet) {
+pub async fn run(cluster_cidr: IpNet, monitor: Monitor) {
+    let changed = monitor.changes_of(|table| table == TABLE);
     let mut ticks = tokio::time::interval(CHECK_INTERVAL);
     let mut has_warned = false;
     let mut reported = BTreeSet::new();
     loop {
-        ticks.tick().await;
+        tokio::select! {
+            _ = ticks.tick() => {}
+            () = changed.notified() => {}
+        }
         match tokio::task::spawn_blocking(move || check(cluster_cidr)).await {
             Ok(Ok(warnings)) => {
                 warnings.difference(&reported).for_each(|warning| tracing::warn!("{warning}"));
@@ -55,11 +60,13 @@ pub async fn run(cluster_cidr: IpNet) {
 fn check(cluster_cidr: IpNet) -> Result<BTreeSet<String>, RequestError> {
     let socket = Socket::open()?;
     let (family, chains) = (cluster_cidr.family(), chains(&socket, cluster_cidr)?);
-    if chains.iter().any(|chain| is_of_iptables(chain) && chain.drops)
-        && own_rules(&socket, family)?.is_empty()
-    {
+    let drops = chains.iter().any(|chain| is_of_iptables(chain) && chain.drops);
+    let fields = [Field::SourceAddress, Field::DestinationAddress];
+    let own = if drops { Some(own_rules(&socket, family)?) } else { None };
+    if let Some(own) = own.filter(|own| own.len() < fields.len()) {
         let mut batch = Batch::new(family, TABLE);
-        for field in [Field::SourceAddress, Field::DestinationAddress] {
+        own.into_iter().for_each(|handle| batch.delete_rule(CHAIN, handle));
+        for field in fields {
             let mut rule = E::within(field, cluster_cidr, Comparison::Equal).to_vec();
             rule.push(E::Verdict(Verdict::Accept));
             batch.append_rule(CHAIN, &rule, COMMENT);

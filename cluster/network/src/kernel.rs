@@ -1,7 +1,6 @@
 //! Links, addresses, neighbours and routes of the network namespace in which a [`Kernel`] was opened, over
 //! rtnetlink.
 
-use std::fs;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -14,7 +13,7 @@ use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressScope, CacheInfo};
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkLayerType, LinkMessage, State};
 use rtnetlink::packet_route::neighbour::{
-    NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
+    NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
 };
 use rtnetlink::packet_route::route::{
     RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
@@ -283,15 +282,12 @@ impl Kernel {
         add.flags(flags).replace().execute().await.map_err(request("add a forwarding entry"))
     }
 
-    /// Returns the permanent neighbour entries of a link.
-    pub async fn neighbours(&self, index: u32) -> Result<Vec<NeighbourMessage>, KernelError> {
+    /// Returns the permanent neighbour entries of all links.
+    pub async fn neighbours(&self) -> Result<Vec<NeighbourMessage>, KernelError> {
         let _dump = self.dump.lock().await;
         let all = self.handle.neighbours().get().execute();
         let all: Vec<NeighbourMessage> = all.try_collect().await.map_err(request("list neighbours"))?;
-        Ok(all
-            .into_iter()
-            .filter(|n| n.header.ifindex == index && n.header.state == NeighbourState::Permanent)
-            .collect())
+        Ok(all.into_iter().filter(|n| n.header.state == NeighbourState::Permanent).collect())
     }
 
     /// Returns the forwarding database entries of a link.
@@ -350,39 +346,6 @@ impl Kernel {
     }
 }
 
-/// Writes a sysctl of the current network namespace, unless it has the value already: `/proc/sys` may be
-/// read-only.
-pub fn set_sysctl(name: &str, value: &str) -> Result<(), KernelError> {
-    let path = PathBuf::from("/proc/sys").join(name);
-    let error = |source| KernelError::Sysctl { path: path.clone(), source };
-    if fs::read_to_string(&path).map_err(error)?.trim() == value {
-        return Ok(());
-    }
-    fs::write(&path, value).map_err(error)
-}
-
-/// Enables or disables IPv6 on a link of this crate. It has permanent neighbours, and so needs neither a link-local address
-/// nor router advertisements.
-pub fn configure_ipv6(link: &str, is_enabled: bool) -> Result<(), KernelError> {
-    let set = |name: &str, value| set_sysctl(&format!("net/ipv6/conf/{link}/{name}"), value);
-    if is_enabled {
-        return set("addr_gen_mode", "1").and(set("accept_ra", "0")).and(set("disable_ipv6", "0"));
-    }
-    match set("disable_ipv6", "1") {
-        // The kernel has no IPv6.
-        Err(error) if error.errno() == Some(libc::ENOENT) => Ok(()),
-        result => result,
-    }
-}
-
-/// Configures a link to other nodes: loose reverse path filtering, because responses may take another path than requests;
-/// local routing of 127.0.0.0/8, because Services may be used at 127.0.0.1 of this node.
-pub fn configure_overlay_link(link: &str, has_ipv6: bool) -> Result<(), KernelError> {
-    set_sysctl(&format!("net/ipv4/conf/{link}/rp_filter"), "2")?;
-    set_sysctl(&format!("net/ipv4/conf/{link}/route_localnet"), "1")?;
-    configure_ipv6(link, has_ipv6)
-}
-
 /// Returns the bytes of a `struct sockaddr_in` or `struct sockaddr_in6`.
 pub fn socket_address(address: SocketAddr) -> Vec<u8> {
     let (ip, port) = (address.ip(), address.port().to_be_bytes());
@@ -391,19 +354,6 @@ pub fn socket_address(address: SocketAddr) -> Vec<u8> {
         Family::V4 => [&family[..], &port, &ip.bytes(), &[0; 8]].concat(),
         Family::V6 => [&family[..], &port, &[0; 4], &ip.bytes(), &[0; 4]].concat(),
     }
-}
-
-/// Lets the node forward packets of a family. `uplink`: the interface with its address.
-pub fn enable_forwarding(family: Family, uplink: &str) -> Result<(), KernelError> {
-    if family == Family::V4 {
-        return set_sysctl("net/ipv4/ip_forward", "1");
-    }
-    // With 1, a router ignores advertisements: the node would lose its default route.
-    let accept_ra = format!("net/ipv6/conf/{uplink}/accept_ra");
-    if fs::read_to_string(format!("/proc/sys/{accept_ra}")).is_ok_and(|value| value.trim() == "1") {
-        set_sysctl(&accept_ra, "2")?;
-    }
-    set_sysctl("net/ipv6/conf/all/forwarding", "1")
 }
 
 /// Derives a locally administered MAC address from an IP address. Those of IPv6 are folded into 40 bits, so addresses
@@ -445,6 +395,26 @@ pub fn destination(route: &RouteMessage) -> Option<IpNet> {
 
 pub fn has_gateway(route: &RouteMessage) -> bool {
     route.attributes.iter().any(|attribute| matches!(attribute, RouteAttribute::Gateway(_)))
+}
+
+/// Returns the address of a neighbour, or the node behind a forwarding entry.
+pub fn neighbour_ip(entry: &NeighbourMessage) -> Option<IpAddr> {
+    entry.attributes.iter().find_map(|a| match a {
+        NeighbourAttribute::Destination(NeighbourAddress::Inet(address)) => Some(IpAddr::V4(*address)),
+        NeighbourAttribute::Destination(NeighbourAddress::Inet6(address)) => Some(IpAddr::V6(*address)),
+        NeighbourAttribute::Destination(NeighbourAddress::Other(bytes)) => {
+            let v4 = <[u8; 4]>::try_from(&bytes[..]).map(IpAddr::from);
+            v4.or_else(|_| <[u8; 16]>::try_from(&bytes[..]).map(IpAddr::from)).ok()
+        }
+        _ => None,
+    })
+}
+
+pub fn neighbour_mac(entry: &NeighbourMessage) -> Option<[u8; 6]> {
+    entry.attributes.iter().find_map(|a| match a {
+        NeighbourAttribute::LinkLayerAddress(mac) => mac[..].try_into().ok(),
+        _ => None,
+    })
 }
 
 pub fn link_name(link: &LinkMessage) -> Option<&str> {

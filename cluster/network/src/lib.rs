@@ -2,13 +2,13 @@
 //! NetworkPolicies and the cluster DNS.
 //!
 //! It owns the node's pod addresses (one lease file per pod in the state directory), the links and routes
-//! that it creates, its nftables tables, and the cluster DNS address on `lo`.
+//! that it creates, its nftables tables, the cluster DNS address on `lo`, and the process that answers there.
 //!
 //! Invariants:
 //! - all work happens in the network namespace in which [`start`] was called; a tokio worker never enters
 //!   another one (dedicated threads do, see `netns.rs`);
-//! - the state in the kernel is a function of the caches and the leases: a restart repairs it instead of
-//!   trusting it, and running pods keep their addresses;
+//! - the state in the kernel is a function of the caches and the leases: it is repaired after a restart and after changes
+//!   by other programs, and running pods keep their addresses;
 //! - decisions are pure (Services to frontends, frontends to deltas, Nodes to peers, queries to answers);
 //!   only the controllers use netlink.
 //!
@@ -22,13 +22,14 @@
 //! - `caches.rs` the API objects they use, persisted on disk; `controllers.rs`
 //!   applies their changes; `reserved.rs` the addresses that no Service may use; `ports.rs` ports of pods
 //! - `service_ranges.rs` address ranges of Services; `service_routes.rs` the routes to them
-//! - `ranges.rs` sets of addresses; `backoff.rs` delays of retries
+//! - `ranges.rs` sets of addresses; `backoff.rs` delays of retries; `files.rs` removal of files
 //! - `policy/` NetworkPolicies in nftables; `identity.rs` the properties of pods that they refer to
 //! - `pods/` address leases and veth pairs; `overlay/` VXLAN and WireGuard between nodes
 //! - `proxy/` Services in nftables; `dns/` the cluster DNS; `metrics.rs` all metrics
 //! - `announce/` ARP for the addresses of LoadBalancer Services; `bgp/` routes to them (`bgp_config.rs`)
 //! - `health/` health checks for external load balancers
-//! - `kernel.rs` links, addresses, routes; `netns.rs` work in other network namespaces
+//! - `drift/` notices changes that other programs make in the kernel
+//! - `kernel.rs` links, addresses, routes; `sysctl.rs` sysctls; `netns.rs` work in other network namespaces
 //! - `conntrack_limits.rs` size of the connection tracking table; `host_firewall.rs` rules in the machine's firewall
 //! - `requirements.rs` trials of kernel features before the first start
 //! - `nat.rs` source NAT for traffic that leaves a local cluster
@@ -45,7 +46,9 @@ mod cni_config;
 mod conntrack_limits;
 mod controllers;
 mod dns;
+mod drift;
 mod family;
+mod files;
 mod health;
 mod host_firewall;
 mod identity;
@@ -68,17 +71,21 @@ pub mod requirements;
 mod reserved;
 mod service_ranges;
 mod service_routes;
+mod sysctl;
 
 pub use announce::{VirtualIp, VirtualIpError};
 pub use bgp_config::{BgpConfig, BgpPassword, BgpPeer};
 pub use caches::Caches;
 pub use cni_config::{CniConfig, CniError};
+pub use dns::run_process as run_dns_process;
 pub use family::Stack;
 pub use identity::{NamedPort, PodAttributes};
 pub use kernel::KernelError;
 pub use netlink::RequestError;
 pub use netns::unpin as unpin_namespace;
 pub use node::{cleanup, start};
-pub use pod_network::{DnsSettings, Encryption, NetworkConfig, NetworkError, PodAddress, PodNetwork, PodRef};
+pub use pod_network::{
+    DnsCommand, DnsSettings, Encryption, NetworkConfig, NetworkError, PodAddress, PodNetwork, PodRef,
+};
 pub use ports::{HostPort, Protocol};
 pub use proxy::SyncError;

@@ -112,6 +112,19 @@ pub fn register_nodes_without_key(registry: &Registry) -> Result<IntGauge, prome
     Ok(gauge)
 }
 
+/// Registers the number of repairs.
+pub fn register_repairs(registry: &Registry) -> Result<IntCounterVec, prometheus::Error> {
+    let repairs = IntCounterVec::new(
+        Opts::new(
+            "trireme_network_repairs_total",
+            "Repairs of rules, routes, links, addresses and sysctls that another program has changed",
+        ),
+        &["part"],
+    )?;
+    registry.register(Box::new(repairs.clone()))?;
+    Ok(repairs)
+}
+
 /// Metrics of the BGP sessions.
 pub struct BgpMetrics {
     pub session_up: IntGaugeVec,
@@ -139,7 +152,12 @@ impl BgpMetrics {
     }
 }
 
-/// Metrics of the cluster DNS.
+/// Registers the number of invalid Corefiles.
+pub fn register_reload_failures(registry: &Registry) -> Result<IntCounter, prometheus::Error> {
+    counter(registry, "coredns_reload_failed_total", "Corefiles that were not applied because of an error")
+}
+
+/// Metrics of the DNS process.
 #[derive(Clone)]
 pub struct DnsMetrics {
     requests: IntCounterVec,
@@ -151,7 +169,6 @@ pub struct DnsMetrics {
     cache_misses: IntCounter,
     pub rejected: IntCounter,
     pub loops: IntCounter,
-    pub reload_failures: IntCounter,
 }
 
 impl DnsMetrics {
@@ -188,11 +205,6 @@ impl DnsMetrics {
                 registry,
                 "trireme_dns_forwarding_loops_total",
                 "Forwarded DNS queries that an upstream server sent back",
-            )?,
-            reload_failures: counter(
-                registry,
-                "coredns_reload_failed_total",
-                "Corefiles that were not applied because of an error",
             )?,
             requests: IntCounterVec::new(requests, &["proto", "type"])?,
             responses: IntCounterVec::new(responses, &["rcode"])?,

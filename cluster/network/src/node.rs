@@ -8,12 +8,14 @@ use tokio_util::sync::CancellationToken;
 
 use crate::caches::Caches;
 use crate::cni::{Attachments, CniNetwork};
-use crate::kernel::Kernel;
+use crate::drift::Monitor;
+use crate::kernel::{Kernel, link_name};
+use crate::metrics::register_repairs;
 use crate::{NetworkConfig, NetworkError, PodNetwork, built_in, cni_config, node_services, pods};
 
 /// Starts the network of this node in the current network namespace; returns as soon as all parts run. Waits
 /// for the node's pod CIDR in the background. When `shutdown` is cancelled, everything stops, but pods stay
-/// connected.
+/// connected and the cluster DNS continues.
 ///
 /// The future is boxed so that its code is generated in this crate only, not in every caller.
 pub fn start(
@@ -30,8 +32,10 @@ async fn start_all(
     shutdown: CancellationToken,
 ) -> Result<Arc<dyn PodNetwork>, NetworkError> {
     let kernel = Kernel::open().map_err(|e| NetworkError::Node(e.into()))?;
+    let monitor = Monitor::start(register_repairs(&cfg.registry)?, &shutdown);
+    let monitor = monitor.map_err(|e| NetworkError::Node(e.into()))?;
     if cfg.uses_cni {
-        return start_with_cni(&cfg, &caches, &kernel, &shutdown).await;
+        return start_with_cni(&cfg, &caches, (&kernel, &monitor), &shutdown).await;
     }
     let attachments = Attachments::new(&cfg.state_dir);
     refuse_pods_of("cni", attachments.count_pinned()?)?;
@@ -39,21 +43,21 @@ async fn start_all(
     if let Some(path) = cni_config::first_file(&cfg.cni.conf_dir) {
         tracing::info!(path = %path.display(), "a CNI configuration is present, but unused without --pod-network=cni");
     }
-    built_in::start(&cfg, &caches, kernel, shutdown).await
+    built_in::start(&cfg, &caches, (kernel, monitor), shutdown).await
 }
 
 async fn start_with_cni(
     cfg: &NetworkConfig,
     caches: &Caches,
-    kernel: &Kernel,
+    (kernel, monitor): (&Kernel, &Monitor),
     shutdown: &CancellationToken,
 ) -> Result<Arc<dyn PodNetwork>, NetworkError> {
     refuse_pods_of("builtin", pods::all_links(kernel).await.map_err(NetworkError::Node)?.len())?;
     built_in::remove(kernel, &cfg.state_dir).await?;
     tracing::info!("CNI plugins connect the pods: the agent does not enforce NetworkPolicies");
-    let link =
-        kernel.link_with_address(cfg.stacks[0].node_ip).await.map_err(NetworkError::Node)?.header.index;
-    let services = node_services::start(cfg, (caches, kernel), link, Vec::new(), shutdown).await?;
+    let link = kernel.link_with_address(cfg.stacks[0].node_ip).await.map_err(NetworkError::Node)?;
+    let link = link_name(&link).unwrap_or_default();
+    let services = node_services::start(cfg, (caches, kernel, monitor), link, Vec::new(), shutdown).await?;
     let sources = (caches.nodes.clone(), services.proxy.synced());
     Ok(CniNetwork::start(cfg.cni.clone(), cfg, sources, services.dns, shutdown)?)
 }
@@ -64,7 +68,7 @@ fn refuse_pods_of(network: &'static str, pods: usize) -> Result<(), NetworkError
 }
 
 /// Removes everything that [`start`] and [`PodNetwork::attach`] created in the current network namespace and
-/// under `state_dir`: links, routes, nftables tables, the DNS address, address leases. Sysctls keep their
+/// under `state_dir`: links, routes, nftables tables, the cluster DNS, address leases. Sysctls keep their
 /// values, and what CNI plugins have created outside of pods remains.
 pub async fn cleanup(state_dir: &Path) -> Result<(), NetworkError> {
     let kernel = Kernel::open().map_err(|e| NetworkError::Node(e.into()))?;

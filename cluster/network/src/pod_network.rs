@@ -49,6 +49,13 @@ impl DnsSettings {
     }
 }
 
+/// Command that calls [`crate::run_dns_process`] in a new process.
+#[derive(Clone, Debug)]
+pub struct DnsCommand {
+    pub program: PathBuf,
+    pub arguments: Vec<String>,
+}
+
 /// Use of WireGuard between the pods of different nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encryption {
@@ -72,6 +79,7 @@ pub struct NetworkConfig {
     /// Cluster domain without a trailing dot, for example `cluster.local`.
     pub cluster_domain: String,
     pub dns_ip: IpAddr,
+    pub dns_command: DnsCommand,
     /// Name server of pods in place of the built-in cluster DNS, which then does not run.
     pub external_dns: Option<IpAddr>,
     /// False: another program implements Services.

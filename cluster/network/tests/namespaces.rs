@@ -5,11 +5,13 @@ mod bgp;
 #[allow(dead_code, reason = "these tests need no busybox")]
 #[path = "../../../chaos-tests/debian.rs"]
 mod debian;
+mod dns_process;
 mod encryption;
 mod ipv6;
 mod lab;
 mod load_balancers;
 mod policies;
+mod repairs;
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -418,7 +420,9 @@ fn the_cluster_dns_runs_beside_a_dns_server_of_the_machine() {
     let Some(mut lab) = Lab::new(1) else { return };
     let (a, api) = (lab.nodes[0].pod("a", &[]), lab.api.clone());
     api.service("web", spec(json!({})));
+    lab.nodes[0].dns_process();
     lab.nodes[0].stop();
+    lab.nodes[0].kill_dns();
     lab.nodes[0].namespace.serve("machine", 53);
     lab.nodes[0].restart(&api);
     for client in [&a.namespace, &lab.nodes[0].namespace] {

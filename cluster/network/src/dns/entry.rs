@@ -4,9 +4,10 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
+use serde::{Deserialize, Serialize};
 
 /// A named port.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PortName {
     /// Empty for the only port of a Service with an unnamed port, which has no SRV record of its own.
     pub name: String,
@@ -16,7 +17,7 @@ pub struct PortName {
 }
 
 /// DNS name of one endpoint, below the name of its Service.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct EndpointName {
     /// The pod's hostname, or its address with dashes.
     pub host: String,
@@ -25,7 +26,7 @@ pub struct EndpointName {
 }
 
 /// DNS data of one Service.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     /// Empty for a headless service.
     pub cluster_ips: Vec<IpAddr>,

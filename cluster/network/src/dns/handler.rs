@@ -4,14 +4,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use async_trait::async_trait;
-use hickory_proto::op::{
-    Edns, Header, HeaderCounts, Message, MessageType, Metadata, OpCode, Query, ResponseCode,
-};
+use futures::StreamExt;
+use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
-use hickory_server::net::runtime::Time;
+use hickory_server::net::BufDnsStreamHandle;
 use hickory_server::net::xfer::Protocol;
-use hickory_server::server::{Request, RequestHandler, ResponseHandler, ResponseInfo};
+use hickory_server::server::{Request, ResponseHandle, ResponseHandler};
 use hickory_server::zone_handler::MessageResponseBuilder;
 use parking_lot::RwLock;
 use rand::seq::SliceRandom;
@@ -212,20 +210,9 @@ fn shuffle_addresses(answers: &mut Vec<Record>) {
     answers.append(&mut addresses);
 }
 
-#[async_trait]
-impl RequestHandler for Handler {
-    async fn handle_request<R: ResponseHandler, T: Time>(
-        &self,
-        request: &Request,
-        respond: R,
-    ) -> ResponseInfo {
-        self.respond(request, respond).await
-    }
-}
-
 impl Handler {
-    /// Answers one request.
-    pub async fn respond<R: ResponseHandler>(&self, request: &Request, mut respond: R) -> ResponseInfo {
+    /// Returns the encoded response to a request.
+    pub async fn respond(&self, request: &Request) -> Option<Vec<u8>> {
         let started = Instant::now();
         let mut reply = self.reply(request).await;
         shuffle_addresses(&mut reply.answers);
@@ -246,12 +233,10 @@ impl Handler {
         let response = builder.build(metadata, &reply.answers, &reply.authorities, [], &reply.additionals);
         let kind = request.queries.queries().first().map(|q| q.query_type());
         self.metrics.observe(request.protocol() == Protocol::Udp, kind, reply.code, started.elapsed());
-        match respond.send_response(response).await {
-            Ok(info) => info,
-            Err(error) => {
-                tracing::debug!(%error, "cluster DNS: cannot send a response");
-                ResponseInfo::from(Header { metadata, counts: HeaderCounts::default() })
-            }
-        }
+        let (sender, mut responses) = BufDnsStreamHandle::new(request.src());
+        let sent =
+            ResponseHandle::new(request.src(), sender, request.protocol()).send_response(response).await;
+        sent.inspect_err(|error| tracing::debug!(%error, "cluster DNS: cannot encode a response")).ok()?;
+        Some(responses.next().await?.into_parts().0)
     }
 }

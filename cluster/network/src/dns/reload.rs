@@ -1,45 +1,42 @@
 //! Follows the Corefile in the ConfigMap `kube-system/coredns`. The last valid one is kept on disk, and stays in force while
 //! the ConfigMap is invalid or no server answers.
 
-use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use client::Cache;
 use corefile::{CONFIG_MAP, Corefile};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
+use prometheus::IntCounter;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::routes::{NodeDns, Routes};
+use super::protocol::CorefileData as Data;
 
 /// File in the state directory with the data of the ConfigMap.
 pub const COREFILE_COPY: &str = "corefile.json";
 
-type Data = BTreeMap<String, String>;
-
-/// Returns the current routes, beginning with those of the copy in `state_dir`.
+/// Returns the current valid data, beginning with that of the copy in `state_dir`.
 pub fn follow_corefile(
     client: &kube::Client,
     state_dir: &Path,
-    node: NodeDns,
+    failures: IntCounter,
     shutdown: &CancellationToken,
-) -> watch::Receiver<Arc<Routes>> {
+) -> watch::Receiver<Data> {
     let path = state_dir.join(COREFILE_COPY);
-    let (seen, corefile) = read(&path).unwrap_or_else(|error| {
+    let seen = read(&path).unwrap_or_else(|error| {
         if error.kind() != io::ErrorKind::NotFound {
             tracing::warn!(path = %path.display(), %error, "cluster DNS: cannot read the copy of the Corefile");
         }
         Default::default()
     });
-    let (routes, receiver) = watch::channel(Arc::new(Routes::new(corefile, &node)));
+    let (valid, receiver) = watch::channel(seen.clone());
     let (namespace, name) = CONFIG_MAP;
     let builder = Cache::builder(Api::namespaced(client.clone(), namespace));
     let cache = builder.fields(&format!("metadata.name={name}")).consistent().start();
-    let reloader = Reloader { cache, path, node, seen, routes };
+    let reloader = Reloader { cache, path, failures, seen, valid };
     tokio::spawn(shutdown.clone().run_until_cancelled_owned(reloader.run()));
     receiver
 }
@@ -47,10 +44,10 @@ pub fn follow_corefile(
 struct Reloader {
     cache: Cache<ConfigMap>,
     path: PathBuf,
-    node: NodeDns,
+    failures: IntCounter,
     /// Data that was last applied or rejected.
     seen: Data,
-    routes: watch::Sender<Arc<Routes>>,
+    valid: watch::Sender<Data>,
 }
 
 impl Reloader {
@@ -77,7 +74,7 @@ impl Reloader {
         let corefile = match Corefile::parse(&self.seen) {
             Ok(corefile) => corefile,
             Err(problem) => {
-                self.node.metrics.reload_failures.inc();
+                self.failures.inc();
                 return tracing::error!("cluster DNS: keeping the last valid configuration. {problem}");
             }
         };
@@ -87,14 +84,14 @@ impl Reloader {
             tracing::warn!(path = %self.path.display(), %error, "cluster DNS: cannot write the copy of the Corefile");
         }
         tracing::info!(server_blocks = corefile.servers.len(), "cluster DNS: configuration applied");
-        self.routes.send_replace(Arc::new(Routes::new(corefile, &self.node)));
+        self.valid.send_replace(self.seen.clone());
     }
 }
 
-fn read(path: &Path) -> io::Result<(Data, Corefile)> {
+fn read(path: &Path) -> io::Result<Data> {
     let data = serde_json::from_slice(&std::fs::read(path)?)?;
-    let corefile = Corefile::parse(&data).map_err(io::Error::other)?;
-    Ok((data, corefile))
+    Corefile::parse(&data).map_err(io::Error::other)?;
+    Ok(data)
 }
 
 fn write(path: &Path, data: &Data) -> io::Result<()> {

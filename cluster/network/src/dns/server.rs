@@ -1,25 +1,34 @@
-//! Cluster DNS server: its sockets.
+//! Cluster DNS server: answers the queries of both sockets, and those over UDP in particular.
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
-use hickory_server::Server;
+use hickory_proto::op::{Header, Message, MessageType, ResponseCode};
+use hickory_proto::serialize::binary::BinDecodable;
+use hickory_server::net::xfer::Protocol;
+use hickory_server::server::Request;
 use parking_lot::RwLock;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 use super::handler::Handler;
+use super::protocol::Sockets;
 use super::routes::Routes;
 use super::tcp;
 use super::zone::Zone;
 use crate::metrics::DnsMetrics;
 
-/// Listen address, zone and routes.
-#[derive(Clone)]
+/// Maximum size of a query over UDP.
+const MAX_QUERY_BYTES: usize = 4096;
+/// Time for the queries in progress after a shutdown. Clients have sent theirs again by then.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Zone and routes.
 pub struct DnsServerConfig {
-    pub listen: SocketAddr,
     pub zone: Arc<RwLock<Zone>>,
     /// Set once the zone contains all Services.
     pub loaded: watch::Receiver<bool>,
@@ -29,35 +38,65 @@ pub struct DnsServerConfig {
 
 /// A DNS server with bound sockets.
 pub struct DnsServer {
-    server: Server<Handler>,
+    udp: UdpSocket,
     tcp: TcpListener,
     handler: Handler,
 }
 
 impl DnsServer {
-    /// Binds the UDP and TCP sockets; an interface must have the address already.
-    pub async fn bind(config: DnsServerConfig) -> io::Result<Self> {
-        let udp = UdpSocket::bind(config.listen).await?;
-        let tcp = TcpListener::bind(config.listen).await?;
-        let handler = Handler::new(config.zone, config.loaded, config.routes, config.metrics);
-        let mut server = Server::new(handler.clone());
-        server.register_socket(udp);
-        Ok(Self { server, tcp, handler })
+    pub fn new(sockets: &Sockets, config: DnsServerConfig) -> io::Result<Self> {
+        Ok(Self {
+            udp: UdpSocket::from_std(sockets.udp.try_clone()?)?,
+            tcp: TcpListener::from_std(sockets.tcp.try_clone()?)?,
+            handler: Handler::new(config.zone, config.loaded, config.routes, config.metrics),
+        })
     }
 
-    /// Serves requests until `shutdown` is cancelled.
-    pub async fn run(mut self, shutdown: CancellationToken) {
-        tokio::spawn(tcp::serve(self.tcp, self.handler, shutdown.clone()));
-        tokio::select! {
-            () = shutdown.cancelled() => {
-                if let Err(error) = self.server.shutdown_gracefully().await {
-                    tracing::debug!(%error, "cluster DNS: shutdown failed");
-                }
-            }
-            ended = self.server.block_until_done() => match ended {
-                Ok(()) => tracing::error!("cluster DNS: server ended unexpectedly"),
-                Err(error) => tracing::error!(%error, "cluster DNS: server ended unexpectedly"),
-            },
+    /// Serves requests until `shutdown` is cancelled, then answers those that it has received. Later ones stay in the sockets,
+    /// for the next process.
+    pub async fn run(self, shutdown: CancellationToken) {
+        let tasks = TaskTracker::new();
+        let udp = serve_udp(Arc::new(self.udp), &self.handler, &tasks);
+        let tcp = tcp::serve(self.tcp, &self.handler, &tasks, &shutdown);
+        shutdown.run_until_cancelled(futures::future::join(udp, tcp)).await;
+        tasks.close();
+        if tokio::time::timeout(DRAIN_TIMEOUT, tasks.wait()).await.is_err() {
+            tracing::debug!(
+                left = tasks.len(),
+                "cluster DNS: ending with unanswered queries or open connections"
+            );
         }
+    }
+}
+
+async fn serve_udp(socket: Arc<UdpSocket>, handler: &Handler, tasks: &TaskTracker) {
+    let mut buffer = vec![0; MAX_QUERY_BYTES];
+    loop {
+        let (len, client) = match socket.recv_from(&mut buffer).await {
+            Ok(received) => received,
+            Err(error) => {
+                tracing::debug!(%error, "cluster DNS: cannot receive a query");
+                continue;
+            }
+        };
+        let (socket, handler, query) = (socket.clone(), handler.clone(), buffer[..len].to_vec());
+        tasks.spawn(async move {
+            let Some(response) = respond(&handler, query, client).await else { return };
+            if let Err(error) = socket.send_to(&response, client).await {
+                tracing::debug!(%client, %error, "cluster DNS: cannot send a response");
+            }
+        });
+    }
+}
+
+/// Returns `None` for a datagram that is no query: two servers would answer each other's responses forever.
+async fn respond(handler: &Handler, query: Vec<u8>, client: SocketAddr) -> Option<Vec<u8>> {
+    let header = Header::from_bytes(&query).ok()?.metadata;
+    if header.message_type != MessageType::Query {
+        return None;
+    }
+    match Request::from_bytes(query, client, Protocol::Udp) {
+        Ok(request) => handler.respond(&request).await,
+        Err(_) => Message::error_msg(header.id, header.op_code, ResponseCode::FormErr).to_vec().ok(),
     }
 }

@@ -4,14 +4,13 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use futures::StreamExt;
-use hickory_server::net::BufDnsStreamHandle;
 use hickory_server::net::xfer::Protocol;
-use hickory_server::server::{Request, ResponseHandle};
+use hickory_server::server::Request;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 use super::handler::Handler;
 use super::limiter::ClientLimiter;
@@ -21,19 +20,21 @@ const MAX_CONNECTIONS: usize = 500;
 const MAX_CONNECTIONS_PER_CLIENT: usize = 50;
 /// A client that sends no query for this long is disconnected.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same after a response during a shutdown.
+const LINGER: Duration = Duration::from_millis(100);
 /// Delay after a failed `accept`, which may be due to too many open files.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Serves connections of `listener` until `shutdown` is cancelled. Connections beyond the limits are closed
-/// at once.
-pub async fn serve(listener: TcpListener, handler: Handler, shutdown: CancellationToken) {
+/// Accepts connections until the future is dropped. Connections beyond the limits are closed at once.
+pub async fn serve(
+    listener: TcpListener,
+    handler: &Handler,
+    tasks: &TaskTracker,
+    shutdown: &CancellationToken,
+) {
     let limiter = ClientLimiter::new(MAX_CONNECTIONS, MAX_CONNECTIONS_PER_CLIENT);
     loop {
-        let accepted = tokio::select! {
-            () = shutdown.cancelled() => return,
-            accepted = listener.accept() => accepted,
-        };
-        let (stream, client) = match accepted {
+        let (stream, client) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::debug!(%error, "cluster DNS: cannot accept a connection");
@@ -43,26 +44,32 @@ pub async fn serve(listener: TcpListener, handler: Handler, shutdown: Cancellati
         };
         let Some(permit) = limiter.try_acquire(client.ip()) else { continue };
         let (handler, shutdown) = (handler.clone(), shutdown.clone());
-        tokio::spawn(async move {
+        tasks.spawn(async move {
             let _permit = permit;
-            let connection = serve_connection(stream, client, &handler);
-            if let Some(Err(error)) = shutdown.run_until_cancelled(connection).await {
+            if let Err(error) = serve_connection(stream, client, &handler, &shutdown).await {
                 tracing::debug!(%client, %error, "cluster DNS: connection failed");
             }
         });
     }
 }
 
-async fn serve_connection(mut stream: TcpStream, client: SocketAddr, handler: &Handler) -> io::Result<()> {
+async fn serve_connection(
+    mut stream: TcpStream,
+    client: SocketAddr,
+    handler: &Handler,
+    shutdown: &CancellationToken,
+) -> io::Result<()> {
     loop {
         let Ok(query) = timeout(IDLE_TIMEOUT, read_message(&mut stream)).await else { return Ok(()) };
         let Some(query) = query? else { return Ok(()) };
         let request = Request::from_bytes(query, client, Protocol::Tcp).map_err(io::Error::other)?;
-        let (sender, mut responses) = BufDnsStreamHandle::new(client);
-        handler.respond(&request, ResponseHandle::new(client, sender, Protocol::Tcp)).await;
-        let Some(response) = responses.next().await else { return Ok(()) };
-        let len = u16::try_from(response.bytes().len()).map_err(io::Error::other)?;
-        timeout(IDLE_TIMEOUT, stream.write_all(&[&len.to_be_bytes(), response.bytes()].concat())).await??;
+        let Some(response) = handler.respond(&request).await else { return Ok(()) };
+        let len = u16::try_from(response.len()).map_err(io::Error::other)?;
+        timeout(IDLE_TIMEOUT, stream.write_all(&[&len.to_be_bytes(), &response[..]].concat())).await??;
+        // A client may have sent several queries at once, such as those for A and AAAA.
+        if shutdown.is_cancelled() && timeout(LINGER, stream.peek(&mut [0])).await.is_err() {
+            return Ok(());
+        }
     }
 }
 

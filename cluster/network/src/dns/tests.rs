@@ -15,7 +15,8 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::entry;
+use super::entry::entry;
+use super::protocol::Sockets;
 use super::routes::{NodeDns, Routes};
 use super::server::{DnsServer, DnsServerConfig};
 use super::zone::{Answer, Zone, ZoneConfig};
@@ -193,9 +194,9 @@ async fn serve_zone(
             corefile::Corefile::parse(&[("Corefile".to_owned(), corefile.to_owned())].into()).unwrap();
         let node = NodeDns { upstream, own_ip: "10.96.0.10".parse().unwrap(), metrics: metrics.clone() };
         let routes = watch::channel(Arc::new(Routes::new(corefile, &node))).1;
-        let config = DnsServerConfig { listen, zone, loaded, routes, metrics };
-        match DnsServer::bind(config).await {
-            Ok(server) => break (listen, server),
+        let config = DnsServerConfig { zone, loaded, routes, metrics };
+        match Sockets::bind(listen).await {
+            Ok(sockets) => break (listen, DnsServer::new(&sockets, config).unwrap()),
             Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::AddrInUse),
         }
     };
@@ -468,4 +469,19 @@ async fn an_unresponsive_upstream_delays_only_forwarded_queries() {
     });
     assert!(took < Duration::from_millis(500), "{took:?}");
     shutdown.cancel();
+}
+
+#[tokio::test]
+async fn malformed_queries_are_rejected_and_responses_ignored() {
+    let (server, _shutdown) = serve(vec![]).await;
+    let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let mut response = query("web.shop.svc.cluster.local.", RecordType::A).to_vec().unwrap();
+    response[2] |= 0x80;
+    for datagram in [&response[..], &[1, 2, 3], &[0, 7, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 9]] {
+        socket.send_to(datagram, server).await.unwrap();
+    }
+    let mut buffer = [0; 512];
+    let len = socket.recv(&mut buffer).await.unwrap();
+    let first = Message::from_vec(&buffer[..len]).unwrap().metadata;
+    assert_eq!((first.id, first.response_code), (7, ResponseCode::FormErr));
 }

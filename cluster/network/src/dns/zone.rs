@@ -7,6 +7,7 @@ use corefile::Domain;
 use hickory_proto::rr::rdata::{A, AAAA, CNAME, NS, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
 
 use super::entry::{EndpointName, Entry, PortName};
 
@@ -18,7 +19,7 @@ const DNS_VERSION: &str = "1.1.0";
 const MAX_CNAMES: usize = 8;
 
 /// Configuration of the zone.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ZoneConfig {
     /// Cluster domain, for example `cluster.local`.
     pub domain: String,

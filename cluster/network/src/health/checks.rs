@@ -147,7 +147,8 @@ mod tests {
 
     #[test]
     fn a_service_is_healthy_with_endpoints_and_a_working_proxy() {
-        let status = |lag| ProxyStatus { last_synced: None, lag: Duration::from_secs(lag) };
+        let status =
+            |lag| ProxyStatus { last_synced: None, lag: Duration::from_secs(lag), is_damaged: false };
         for (endpoints, lag, expected) in [(2, 0, 200), (2, 59, 200), (2, 60, 503), (0, 0, 503)] {
             let response = ServiceCheck { port: 1, endpoints }.respond("shop", "web", &status(lag));
             assert_eq!((response.status, response.weight), (expected, Some(endpoints)), "{endpoints} {lag}");
@@ -175,7 +176,7 @@ mod tests {
             ("/livez", Some(&node), 60, 503),
             ("/metrics", Some(&node), 0, 404),
         ] {
-            let status = ProxyStatus { last_synced: None, lag: Duration::from_secs(lag) };
+            let status = ProxyStatus { last_synced: None, lag: Duration::from_secs(lag), is_damaged: false };
             let node: Option<Node> = node.map(|node| from_json(node.clone()));
             let response = proxy_response(&status, path, node.as_ref(), Timestamp::UNIX_EPOCH);
             assert_eq!(response.status, expected, "{path} {node:?} {lag}");

@@ -90,6 +90,8 @@ pub struct Header {
     pub kind: u16,
     pub flags: u16,
     pub sequence: u32,
+    /// In an event: port ID of the socket that has caused it; 0 for the kernel.
+    pub port: u32,
 }
 
 /// Iterates over the messages of a received datagram; ends at the first malformed one.
@@ -105,6 +107,7 @@ pub fn messages(mut datagram: &[u8]) -> impl Iterator<Item = (Header, &[u8])> {
             kind: u16::from_ne_bytes([message[4], message[5]]),
             flags: u16::from_ne_bytes([message[6], message[7]]),
             sequence: u32::from_ne_bytes([message[8], message[9], message[10], message[11]]),
+            port: u32::from_ne_bytes([message[12], message[13], message[14], message[15]]),
         };
         Some((header, &message[HEADER_LEN..]))
     })
@@ -174,7 +177,7 @@ mod tests {
         }
         let decoded: Vec<_> = messages(m.as_bytes()).collect();
         assert_eq!(decoded.len(), 2);
-        assert_eq!(decoded[1].0, Header { kind: 5, flags: 6, sequence: 2 });
+        assert_eq!(decoded[1].0, Header { kind: 5, flags: 6, sequence: 2, port: 0 });
         assert_eq!(Attributes(decoded[1].1).find(1), Some(&b"abc"[..]));
         assert_eq!(Attributes(decoded[1].1).nested(2).and_then(|n| n.find(3)), Some(&b"inner"[..]));
         assert_eq!(Attributes(decoded[1].1).find(9), None);

@@ -7,5 +7,5 @@
 mod message;
 mod socket;
 
-pub use message::{Attributes, Message};
-pub use socket::{RequestError, Socket};
+pub use message::{Attributes, Header, Message, messages};
+pub use socket::{RequestError, Socket, open_for_events};

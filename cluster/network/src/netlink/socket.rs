@@ -20,6 +20,10 @@ const RECEIVE_BUFFER_BYTES: libc::c_int = 8 << 20;
 /// Size of the read buffer. The kernel sends dumps in datagrams of at most 32 KiB.
 const DATAGRAM_BYTES: usize = 64 << 10;
 
+/// Upper half of the port IDs of [`Socket`]s, which marks the events that they cause. The kernel assigns no such IDs: it uses
+/// process IDs and negative numbers. Both bytes are equal, so that the byte order does not matter.
+const OWN_PORTS: u32 = 0x7474;
+
 /// A request that the kernel rejected, or that could not be sent.
 #[derive(Debug, thiserror::Error)]
 pub enum RequestError {
@@ -59,12 +63,18 @@ impl Socket {
 
     fn open_for(protocol: isize) -> io::Result<Self> {
         let mut raw = RawSocket::new(protocol)?;
-        raw.bind_auto()?;
+        while let Err(error) =
+            raw.bind(&SocketAddr::new(OWN_PORTS << 16 | u32::from(rand::random::<u16>()), 0))
+        {
+            if error.kind() != io::ErrorKind::AddrInUse {
+                return Err(error);
+            }
+        }
         raw.connect(&SocketAddr::new(0, 0))?;
         raw.set_ext_ack(true)?;
         raw.set_cap_ack(true)?;
-        set_buffer(&raw, libc::SO_SNDBUFFORCE, SEND_BUFFER_BYTES)?;
-        set_buffer(&raw, libc::SO_RCVBUFFORCE, RECEIVE_BUFFER_BYTES)?;
+        set_option(&raw, libc::SO_SNDBUFFORCE, &SEND_BUFFER_BYTES)?;
+        set_option(&raw, libc::SO_RCVBUFFORCE, &RECEIVE_BUFFER_BYTES)?;
         Ok(Self { raw })
     }
 
@@ -125,6 +135,26 @@ impl Socket {
     }
 }
 
+/// Opens a socket that receives the events of these multicast groups, except those that a [`Socket`] has caused.
+pub fn open_for_events(protocol: isize, groups: &[u32]) -> io::Result<RawSocket> {
+    let mut raw = RawSocket::new(protocol)?;
+    raw.bind_auto()?;
+    set_option(&raw, libc::SO_RCVBUFFORCE, &RECEIVE_BUFFER_BYTES)?;
+    // A filter in the kernel, so that large transactions of this process do not overflow the buffer.
+    let step = |code: u32, jf, k| libc::sock_filter { code: code as u16, jt: 0, jf, k };
+    let upper_half_of_port = if cfg!(target_endian = "little") { 14 } else { 12 };
+    let mut steps = [
+        step(libc::BPF_LD | libc::BPF_H | libc::BPF_ABS, 0, upper_half_of_port),
+        step(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, 1, OWN_PORTS),
+        step(libc::BPF_RET | libc::BPF_K, 0, 0),
+        step(libc::BPF_RET | libc::BPF_K, 0, u32::MAX),
+    ];
+    let program = libc::sock_fprog { len: steps.len() as u16, filter: steps.as_mut_ptr() };
+    set_option(&raw, libc::SO_ATTACH_FILTER, &program)?;
+    groups.iter().try_for_each(|group| raw.add_membership(*group))?;
+    Ok(raw)
+}
+
 /// Parses `struct nlmsgerr`: errno (0 is an acknowledgement), the header of the request, and, with extended
 /// acknowledgements, attributes with an error text.
 fn acknowledgement(flags: u16, body: &[u8]) -> Result<(), RequestError> {
@@ -149,15 +179,15 @@ fn acknowledgement(flags: u16, body: &[u8]) -> Result<(), RequestError> {
     })
 }
 
-fn set_buffer(socket: &RawSocket, option: libc::c_int, bytes: libc::c_int) -> io::Result<()> {
+fn set_option<T>(socket: &RawSocket, option: libc::c_int, value: &T) -> io::Result<()> {
     // SAFETY: the descriptor is open, and the value outlives the call.
     let result = unsafe {
         libc::setsockopt(
             socket.as_raw_fd(),
             libc::SOL_SOCKET,
             option,
-            (&raw const bytes).cast(),
-            size_of::<libc::c_int>() as libc::socklen_t,
+            std::ptr::from_ref(value).cast(),
+            size_of::<T>() as libc::socklen_t,
         )
     };
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }

@@ -123,6 +123,11 @@ impl Batch {
         self.sequence == 1
     }
 
+    /// Returns its size in bytes.
+    pub fn size(&self) -> usize {
+        self.message.len()
+    }
+
     pub fn add_table(&mut self) {
         let table = &self.table.clone();
         self.push(n::message::NEW_TABLE, NLM_F_CREATE, |m| m.string(n::table::NAME, table));

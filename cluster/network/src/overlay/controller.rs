@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use client::Cache;
+use client::{Cache, Changes};
 use futures::{FutureExt, StreamExt};
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
@@ -12,18 +12,23 @@ use kube::api::{Api, Patch, PatchParams};
 use prometheus::IntGauge;
 use serde_json::json;
 use tokio::sync::watch;
+use tokio::time::{Interval, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
 use super::keys::KEY_ANNOTATION;
 use super::link::Overlay;
 use super::plan::{LocalNode, Plan, plan};
 use crate::backoff::Backoff;
+use crate::drift::{Alert, Guard, RETRY_DELAY};
 use crate::kernel::KernelError;
 use crate::pod_network::Encryption;
 
 /// Time for the other end of a new tunnel to configure it, before routes move there. WireGuard repeats a lost handshake only
 /// after 5 s.
 const TUNNEL_DELAY: Duration = Duration::from_secs(2);
+
+/// Interval at which sysctls and WireGuard are read, which have no events.
+const POLL_INTERVAL: Duration = Duration::from_millis(800);
 
 /// Keeps the overlay in sync with the Nodes.
 pub struct OverlayController {
@@ -37,35 +42,51 @@ pub struct OverlayController {
 
 impl OverlayController {
     /// Runs until `shutdown` is cancelled.
-    pub async fn run(self, overlay: Overlay, shutdown: CancellationToken) {
+    pub async fn run(self, overlay: Overlay, guard: Guard, shutdown: CancellationToken) {
         tokio::select! {
             () = shutdown.cancelled() => {}
-            () = self.sync(overlay) => tracing::error!("overlay controller ended: the node cache has stopped"),
+            () = self.sync(overlay, guard) => tracing::error!("overlay controller ended: the node cache has stopped"),
             () = self.publish_key() => {}
         }
     }
 
-    async fn sync(&self, mut overlay: Overlay) {
-        let mut changes = self.nodes.changes().map(drop);
-        let (mut backoff, mut applied) = (Backoff::new(), None);
+    async fn sync(&self, mut overlay: Overlay, mut guard: Guard) {
+        let mut changes = self.nodes.changes();
+        let (mut desired, mut applied, mut is_damaged) = (Plan::default(), None, false);
+        let mut polls = tokio::time::interval(POLL_INTERVAL);
+        polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
         self.nodes.synced().await;
         loop {
+            while let Some(Some(_)) = changes.next().now_or_never() {}
             let nodes = self.nodes.list();
-            let desired = plan(&self.local, &nodes.iter().map(|node| &**node).collect::<Vec<_>>());
+            let latest = plan(&self.local, &nodes.iter().map(|node| &**node).collect::<Vec<_>>());
             drop(nodes);
             // A deleted Node object is created again by the agent: the configuration stays until then.
-            if !desired.own.is_empty() && applied.as_ref() != Some(&desired) {
-                if let Err(error) = self.apply(&mut overlay, &desired, applied.take()).await {
-                    tracing::warn!(%error, "cannot update the overlay, retrying");
-                    backoff.wait().await;
+            if !latest.own.is_empty() {
+                desired = latest;
+            }
+            if !desired.own.is_empty() && (is_damaged || applied.as_ref() != Some(&desired)) {
+                let before = applied.take().filter(|_| !is_damaged);
+                let result = async {
+                    if is_damaged {
+                        overlay.reopen().await?;
+                    }
+                    self.apply(&mut overlay, &desired, before).await
+                };
+                let result = result.await;
+                is_damaged = result.is_err();
+                guard.finish(result);
+                if is_damaged {
+                    tokio::time::sleep(RETRY_DELAY).await;
                     continue;
                 }
-                (applied, backoff) = (Some(desired), Backoff::new());
+                applied = Some(desired.clone());
             }
-            if changes.next().await.is_none() {
-                return;
+            match wait(&mut changes, (&overlay, applied.as_ref()), (&mut guard, &mut polls)).await {
+                Wake::NodesChanged => {}
+                Wake::Damaged => is_damaged = true,
+                Wake::CacheStopped => return,
             }
-            while let Some(Some(())) = changes.next().now_or_never() {}
         }
     }
 
@@ -76,7 +97,7 @@ impl OverlayController {
         before: Option<Plan>,
     ) -> Result<(), KernelError> {
         let has_changed = *self.pod_cidrs.borrow() != plan.own;
-        if has_changed {
+        if has_changed || before.is_none() {
             overlay.set_pod_cidrs(&plan.own).await?;
         }
         overlay.accept_peers(plan).await?;
@@ -127,6 +148,42 @@ impl OverlayController {
             }
         }
         std::future::pending().await
+    }
+}
+
+enum Wake {
+    NodesChanged,
+    Damaged,
+    CacheStopped,
+}
+
+/// Waits until a Node changes, or the kernel differs from the applied plan.
+async fn wait(
+    changes: &mut Changes<Node>,
+    (overlay, applied): (&Overlay, Option<&Plan>),
+    (guard, polls): (&mut Guard, &mut Interval),
+) -> Wake {
+    loop {
+        let alert = tokio::select! {
+            change = changes.next() => return change.map_or(Wake::CacheStopped, |_| Wake::NodesChanged),
+            alert = guard.alert() => Some(alert),
+            _ = polls.tick() => None,
+        };
+        let drift = match (alert, applied) {
+            (Some(Alert::Table), _) => return Wake::Damaged,
+            (_, None) => continue,
+            (Some(Alert::Compare), Some(plan)) => match overlay.drift(plan).await {
+                // A list of the kernel may lack an entry if others change while it is read.
+                Ok(Some(_)) => overlay.drift(plan).await,
+                intact => intact,
+            },
+            (None, Some(_)) => overlay.silent_drift(),
+        };
+        if let Ok(Some(drift)) = &drift {
+            guard.damaged(drift);
+            return Wake::Damaged;
+        }
+        guard.finish(drift.map(drop));
     }
 }
 

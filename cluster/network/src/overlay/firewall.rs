@@ -26,7 +26,7 @@ use crate::nft::{
 
 /// UDP port of the overlay.
 pub const VXLAN_PORT: u16 = 8472;
-const TABLE: &str = "trireme-overlay";
+pub const TABLE: &str = "trireme-overlay";
 const NODES: &str = "nodes";
 
 /// The firewall of this network namespace.

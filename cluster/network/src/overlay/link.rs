@@ -7,8 +7,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use parking_lot::Mutex;
 use rtnetlink::packet_route::link::{InfoData, InfoVxlan, LinkAttribute, LinkInfo, LinkMessage};
-use rtnetlink::packet_route::neighbour::{NeighbourAddress, NeighbourAttribute};
-use rtnetlink::packet_route::route::RouteAttribute;
+use rtnetlink::packet_route::route::{RouteAttribute, RouteMessage};
 use rtnetlink::{LinkUnspec, LinkVxlan};
 
 use super::firewall::{self, Firewall, VXLAN_PORT};
@@ -16,8 +15,10 @@ use super::keys::PrivateKey;
 use super::peers::Peer;
 use super::plan::Plan;
 use super::wireguard::{self, WireGuard};
+use crate::drift::{Fact, Facts, link_drift};
 use crate::family::{Address, Family, Stack};
 use crate::kernel::{self, Kernel, KernelError};
+use crate::sysctl::Sysctls;
 
 /// Name of the VXLAN link.
 pub const INTERFACE: &str = "trireme-vxlan";
@@ -25,10 +26,29 @@ const VNI: u32 = 1;
 /// Size of the outer UDP, VXLAN and Ethernet headers.
 const OVERHEAD_BYTES: u32 = 30;
 
+/// Settings of the overlay.
+pub struct OverlayConfig {
+    pub stacks: Vec<Stack>,
+    /// Interface with the first address of the node; detected by that address if `None`.
+    pub interface: Option<String>,
+    /// Enables encryption.
+    pub key: Option<PrivateKey>,
+}
+
+impl OverlayConfig {
+    fn has_ipv6(&self) -> bool {
+        self.stacks.iter().any(|stack| stack.family() == Family::V6)
+    }
+}
+
 /// The VXLAN link of this network namespace.
 pub struct Overlay {
     kernel: Kernel,
-    pub index: u32,
+    config: Arc<OverlayConfig>,
+    index: u32,
+    vxlan_mtu: u32,
+    /// Names of the interfaces with the node's addresses.
+    uplinks: Vec<(Family, String)>,
     /// MTU of pod interfaces, in bytes.
     pub mtu: u32,
     /// Peers and routes configured in the kernel; `None` if unknown.
@@ -43,15 +63,9 @@ type Routes = BTreeMap<IpNet, u32>;
 
 impl Overlay {
     /// Creates the link, or reuses an existing one with the same configuration.
-    /// `interface`: that with the first address of the node; detected by that address if `None`. `key` enables encryption.
-    pub async fn open(
-        kernel: Kernel,
-        stacks: &[Stack],
-        interface: Option<&str>,
-        key: Option<&PrivateKey>,
-    ) -> Result<Self, KernelError> {
-        let Stack { node_ip, cluster_cidr, .. } = stacks[0];
-        let has_ipv6 = stacks.iter().any(|stack| stack.family() == Family::V6);
+    pub async fn open(kernel: Kernel, config: Arc<OverlayConfig>) -> Result<Self, KernelError> {
+        let (stacks, interface, key) = (&config.stacks, config.interface.as_deref(), config.key.as_ref());
+        let (Stack { node_ip, cluster_cidr, .. }, has_ipv6) = (stacks[0], config.has_ipv6());
         let underlay = match interface {
             Some(name) => {
                 kernel.link(name).await?.ok_or_else(|| KernelError::NoInterface(name.to_owned()))?
@@ -83,20 +97,84 @@ impl Overlay {
         }
         let link = kernel.link(INTERFACE).await?.ok_or(KernelError::NoInterface(INTERFACE.into()))?;
         let index = link.header.index;
+        let mut uplinks = Vec::new();
         for stack in stacks {
             let uplink = if stack.node_ip == node_ip {
                 underlay.clone()
             } else {
                 kernel.link_with_address(stack.node_ip).await?
             };
-            kernel::enable_forwarding(stack.family(), kernel::link_name(&uplink).unwrap_or_default())?;
+            let uplink = kernel::link_name(&uplink).unwrap_or_default();
+            Sysctls::forwarding(stack.family(), uplink).write()?;
+            uplinks.push((stack.family(), uplink.to_owned()));
         }
-        kernel::configure_overlay_link(INTERFACE, has_ipv6)?;
+        Sysctls::overlay_link(INTERFACE, has_ipv6).write()?;
         kernel.set_link(LinkUnspec::new_with_index(index).mtu(mtu).up().build()).await?;
         let firewall = Arc::new(Mutex::new(Firewall::open(cluster_cidr)?));
-        let mtu = if key.is_some() { encrypted_mtu } else { mtu };
+        let (vxlan_mtu, mtu) = (mtu, if key.is_some() { encrypted_mtu } else { mtu });
         let wireguard = wireguard.map(|link| Arc::new(Mutex::new(link)));
-        Ok(Self { kernel, index, mtu, peers: None, routes: None, firewall, wireguard })
+        Ok(Self {
+            kernel,
+            config,
+            index,
+            vxlan_mtu,
+            uplinks,
+            mtu,
+            peers: None,
+            routes: None,
+            firewall,
+            wireguard,
+        })
+    }
+
+    /// Repairs the links, and forgets what was written: the next plan is written as a whole.
+    pub async fn reopen(&mut self) -> Result<(), KernelError> {
+        *self = Self::open(self.kernel.clone(), self.config.clone()).await?;
+        Ok(())
+    }
+
+    /// Describes how the kernel differs from a plan that was applied.
+    pub async fn drift(&self, plan: &Plan) -> Result<Option<String>, KernelError> {
+        let own: Vec<IpAddr> = plan.own.iter().map(IpNet::network).collect();
+        let mac = LinkAttribute::Address(kernel::mac_for(own[0]).to_vec());
+        let mut links = vec![(INTERFACE, self.index, vec![LinkAttribute::Mtu(self.vxlan_mtu), mac])];
+        links.extend(
+            self.wireguard_index()
+                .map(|index| (wireguard::INTERFACE, index, vec![LinkAttribute::Mtu(self.mtu)])),
+        );
+        let (mut facts, mut desired) = (Facts::default(), Vec::new());
+        for (name, link, attributes) in links {
+            let found = self.kernel.link(name).await?.filter(|found| found.header.index == link);
+            if let Some(drift) = link_drift(name, found.as_ref(), &attributes) {
+                return Ok(Some(drift));
+            }
+            facts.read_addresses(&self.kernel, link).await?;
+            desired.extend(own.iter().map(|&address| Fact::Address { link, address }));
+        }
+        facts.read_routes(&self.kernel).await?;
+        facts.read_neighbours(&self.kernel).await?;
+        facts.read_forwarding(&self.kernel, self.index).await?;
+        // Of nodes with the same pod CIDR, the last one has the entries.
+        let link = self.index;
+        let macs: BTreeMap<_, _> = plan.vxlan.iter().map(|peer| (peer.overlay_ip(), peer.mac)).collect();
+        desired.extend(macs.into_iter().map(|(address, mac)| Fact::Neighbour { link, address, mac }));
+        let nodes: BTreeMap<_, _> = plan.vxlan.iter().map(|peer| (peer.mac, peer.node_ip)).collect();
+        desired.extend(nodes.into_iter().map(|(mac, node)| Fact::Forwarding { link, mac, node }));
+        let routes = self.routes.iter().flatten();
+        desired.extend(routes.filter_map(|(cidr, link)| Fact::from_route(&self.route(plan, *cidr, *link))));
+        facts.drift(desired).map_or_else(|| self.silent_drift(), |drift| Ok(Some(drift)))
+    }
+
+    /// Describes a change for which the kernel may send no event. Takes some microseconds for each WireGuard peer.
+    pub fn silent_drift(&self) -> Result<Option<String>, KernelError> {
+        let links = [INTERFACE].into_iter().chain(self.wireguard.as_ref().map(|_| wireguard::INTERFACE));
+        let forwarding = self.uplinks.iter().map(|(family, uplink)| Sysctls::forwarding(*family, uplink));
+        let mut sysctls =
+            forwarding.chain(links.map(|link| Sysctls::overlay_link(link, self.config.has_ipv6())));
+        match (sysctls.find_map(|sysctls| sysctls.drift()), &self.wireguard) {
+            (None, Some(link)) => link.lock().drift().map_err(KernelError::WireGuard),
+            (drift, _) => Ok(drift),
+        }
     }
 
     /// Assigns the node's own overlay addresses: the first one of each pod CIDR. There must be one.
@@ -104,8 +182,10 @@ impl Overlay {
         let own: Vec<IpAddr> = pod_cidrs.iter().map(IpNet::network).collect();
         // A new MAC address removes the neighbours, and routes have the old addresses as their source.
         (self.peers, self.routes) = (None, None);
-        let mac = kernel::mac_for(own[0]);
-        self.kernel.set_link(LinkUnspec::new_with_index(self.index).address(mac.to_vec()).build()).await?;
+        let (mac, link) = (kernel::mac_for(own[0]).to_vec(), self.kernel.link(INTERFACE).await?);
+        if !link.is_some_and(|link| link.attributes.contains(&LinkAttribute::Address(mac.clone()))) {
+            self.kernel.set_link(LinkUnspec::new_with_index(self.index).address(mac).build()).await?;
+        }
         // Masquerading takes the address of the outgoing link.
         for link in [self.index].into_iter().chain(self.wireguard_index()) {
             for old in self.kernel.ip_addresses(link).await?.into_iter().filter(|a| !own.contains(a)) {
@@ -169,39 +249,31 @@ impl Overlay {
         }
         let applied = applied.unwrap_or_default();
         for (cidr, link) in desired.iter().filter(|(cidr, link)| applied.get(cidr) != Some(link)) {
-            // Packets of the node itself need a source address whose responses return through the overlay.
-            let source = plan.own.iter().find(|own| own.family() == cidr.family()).map(IpNet::network);
-            let gateway = (*link == self.index).then(|| cidr.network());
-            self.kernel.add_route(kernel::route(*cidr, *link, gateway, source)).await?;
+            self.kernel.add_route(self.route(plan, *cidr, *link)).await?;
         }
         self.routes = Some(desired);
         Ok(())
     }
 
+    fn route(&self, plan: &Plan, cidr: IpNet, link: u32) -> RouteMessage {
+        // Packets of the node itself need a source address whose responses return through the overlay.
+        let source = plan.own.iter().find(|own| own.family() == cidr.family()).map(IpNet::network);
+        kernel::route(cidr, link, (link == self.index).then(|| cidr.network()), source)
+    }
+
     /// Removes the neighbours and forwarding entries of nodes that are no longer peers.
     async fn remove_stale_peers(&self, desired: &BTreeSet<Peer>) -> Result<(), KernelError> {
         let overlay_ips: BTreeSet<IpAddr> = desired.iter().map(Peer::overlay_ip).collect();
-        for neighbour in self.kernel.neighbours(self.index).await? {
-            let overlay_ip = neighbour.attributes.iter().find_map(|a| match a {
-                NeighbourAttribute::Destination(NeighbourAddress::Inet(address)) => {
-                    Some(IpAddr::V4(*address))
-                }
-                NeighbourAttribute::Destination(NeighbourAddress::Inet6(address)) => {
-                    Some(IpAddr::V6(*address))
-                }
-                _ => None,
-            });
-            if !overlay_ip.is_some_and(|address| overlay_ips.contains(&address)) {
+        for neighbour in
+            self.kernel.neighbours().await?.into_iter().filter(|n| n.header.ifindex == self.index)
+        {
+            if !kernel::neighbour_ip(&neighbour).is_some_and(|address| overlay_ips.contains(&address)) {
                 self.kernel.delete_neighbour(neighbour).await?;
             }
         }
-        let macs: BTreeSet<&[u8]> = desired.iter().map(|peer| &peer.mac[..]).collect();
+        let macs: BTreeSet<[u8; 6]> = desired.iter().map(|peer| peer.mac).collect();
         for entry in self.kernel.forwarding(self.index).await? {
-            let mac = entry.attributes.iter().find_map(|a| match a {
-                NeighbourAttribute::LinkLayerAddress(mac) => Some(&mac[..]),
-                _ => None,
-            });
-            if !mac.is_some_and(|mac| macs.contains(mac)) {
+            if !kernel::neighbour_mac(&entry).is_some_and(|mac| macs.contains(&mac)) {
                 self.kernel.delete_neighbour(entry).await?;
             }
         }

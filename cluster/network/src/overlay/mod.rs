@@ -21,9 +21,9 @@ mod plan;
 mod wireguard;
 
 pub use controller::OverlayController;
-pub use firewall::VXLAN_PORT;
+pub use firewall::{TABLE, VXLAN_PORT};
 pub use keys::{KEY_FILE, PrivateKey};
-pub use link::{Overlay, remove};
+pub use link::{INTERFACE, Overlay, OverlayConfig, remove};
 pub use peers::{node_ip, pod_cidr};
 pub use plan::LocalNode;
 pub use wireguard::WIREGUARD_PORT;

@@ -21,7 +21,7 @@ pub struct LocalNode {
 }
 
 /// Desired state of the overlay.
-#[derive(Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Plan {
     /// Pod CIDRs of this node.
     pub own: Vec<IpNet>,

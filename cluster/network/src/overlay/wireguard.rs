@@ -1,6 +1,6 @@
 //! The WireGuard link, and its peers in the kernel. They are configured over generic netlink (`linux/wireguard.h`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
@@ -10,6 +10,7 @@ use super::keys::{PrivateKey, PublicKey};
 use crate::family::Address;
 use crate::kernel::{self, Kernel, KernelError};
 use crate::netlink::{Attributes, Message, RequestError, Socket};
+use crate::sysctl::Sysctls;
 
 /// Name of the WireGuard link.
 pub const INTERFACE: &str = "trireme-wg";
@@ -26,6 +27,7 @@ const GET_DEVICE: u8 = 0;
 const SET_DEVICE: u8 = 1;
 const DEVICE_INDEX: u16 = 1;
 const DEVICE_PRIVATE_KEY: u16 = 3;
+const DEVICE_PUBLIC_KEY: u16 = 4;
 const DEVICE_PORT: u16 = 6;
 const DEVICE_PEERS: u16 = 8;
 const PEER_KEY: u16 = 1;
@@ -53,6 +55,7 @@ pub struct WireGuard {
     socket: Socket,
     /// Number of WireGuard's family in generic netlink.
     family: u16,
+    own_key: PublicKey,
     /// Peers configured in the kernel; `None` if unknown.
     applied: Option<Tunnels>,
 }
@@ -83,9 +86,9 @@ impl WireGuard {
             message.attribute(DEVICE_PORT, &WIREGUARD_PORT.to_ne_bytes());
         });
         socket.transact(&request).map_err(KernelError::WireGuard)?;
-        kernel::configure_overlay_link(INTERFACE, has_ipv6)?;
+        Sysctls::overlay_link(INTERFACE, has_ipv6).write()?;
         kernel.set_link(LinkUnspec::new_with_index(index).mtu(mtu).up().build()).await?;
-        Ok(Self { index, socket, family, applied: None })
+        Ok(Self { index, socket, family, own_key: key.public_key(), applied: None })
     }
 
     /// Configures exactly these peers. Those that remain keep their sessions.
@@ -93,7 +96,7 @@ impl WireGuard {
         let applied = self.applied.take();
         let present = match &applied {
             Some(applied) => applied.keys().copied().collect(),
-            None => self.peer_keys()?,
+            None => self.read()?.peers,
         };
         let removed = present.iter().filter(|key| !desired.contains_key(key)).map(|key| (key, None));
         let applied = applied.unwrap_or_default();
@@ -105,15 +108,51 @@ impl WireGuard {
         Ok(())
     }
 
-    fn peer_keys(&self) -> Result<Vec<PublicKey>, RequestError> {
-        let mut keys = Vec::new();
-        self.socket.dump(&device_request((self.family, self.index), GET_DEVICE, |_| ()), |body| {
-            let peers = attributes(body).nested(DEVICE_PEERS).into_iter().flatten();
-            keys.extend(
-                peers.filter_map(|(_, peer)| Attributes(peer).find(PEER_KEY)?.try_into().ok().map(PublicKey)),
-            );
-        })?;
-        Ok(keys)
+    /// Describes how the kernel differs from the last configuration. WireGuard has no events.
+    pub fn drift(&self) -> Result<Option<String>, RequestError> {
+        let Some(applied) = &self.applied else { return Ok(None) };
+        let cidrs = applied.values().flat_map(|tunnel| &tunnel.pod_cidrs);
+        let desired = Device {
+            key: Some(self.own_key),
+            port: Some(WIREGUARD_PORT),
+            peers: applied.keys().copied().collect(),
+            allowed: cidrs.map(|cidr| (cidr.bytes(), cidr.prefix_len())).collect(),
+        };
+        Ok((self.read()? != desired).then(|| format!("the key, port or peers of {INTERFACE} have changed")))
+    }
+
+    fn read(&self) -> Result<Device, RequestError> {
+        let mut device = Device::default();
+        let request = device_request((self.family, self.index), GET_DEVICE, |_| ());
+        self.socket.dump(&request, |body| device.add(attributes(body)))?;
+        Ok(device)
+    }
+}
+
+/// Configuration of the link, without the endpoints of its peers, which may roam.
+#[derive(Debug, Default, PartialEq)]
+struct Device {
+    key: Option<PublicKey>,
+    port: Option<u16>,
+    peers: BTreeSet<PublicKey>,
+    /// Addresses and prefix lengths.
+    allowed: BTreeSet<(Vec<u8>, u8)>,
+}
+
+impl Device {
+    /// Adds one message of a dump.
+    fn add(&mut self, message: Attributes<'_>) {
+        let key = |bytes: &[u8]| bytes.try_into().ok().map(PublicKey);
+        self.key = self.key.or(message.find(DEVICE_PUBLIC_KEY).and_then(key));
+        let port = message.find(DEVICE_PORT).and_then(|bytes| bytes.try_into().ok());
+        self.port = self.port.or(port.map(u16::from_ne_bytes));
+        for (_, peer) in message.nested(DEVICE_PEERS).into_iter().flatten() {
+            self.peers.extend(Attributes(peer).find(PEER_KEY).and_then(key));
+            let allowed = Attributes(peer).nested(PEER_ALLOWED_IPS).into_iter().flatten();
+            self.allowed.extend(allowed.map(|(_, item)| Attributes(item)).filter_map(|item| {
+                Some((item.find(ALLOWED_ADDRESS)?.to_vec(), *item.find(ALLOWED_PREFIX_LEN)?.first()?))
+            }));
+        }
     }
 }
 
@@ -198,6 +237,11 @@ mod tests {
         ];
         assert_eq!(peer_request((30, 9), &key, Some(&tunnel)).as_bytes(), expected.concat());
         assert!(peer_request((30, 9), &key, None).as_bytes().ends_with(&[8, 0, 3, 0, 1, 0, 0, 0]));
+
+        let mut device = Device::default();
+        device.add(attributes(&expected.concat()[16..]));
+        let allowed = [(vec![10, 244, 7, 0], 24)].into();
+        assert_eq!(device, Device { key: None, port: None, peers: [key].into(), allowed });
     }
 
     #[test]

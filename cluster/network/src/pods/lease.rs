@@ -37,6 +37,12 @@ impl Lease {
         [self.address].into_iter().chain(self.second_address)
     }
 
+    /// Returns whether it has exactly one address of each of the node's pod CIDRs.
+    pub fn is_within(&self, networks: &[IpNet]) -> bool {
+        self.addresses().count() == networks.len()
+            && self.addresses().zip(networks).all(|(address, network)| network.contains(&address))
+    }
+
     pub fn address_in(&self, family: Family) -> Option<IpAddr> {
         self.addresses().find(|address| address.family() == family)
     }

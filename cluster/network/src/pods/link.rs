@@ -11,13 +11,15 @@ use std::os::fd::AsRawFd;
 
 use ipnet::IpNet;
 use rtnetlink::packet_route::link::{InfoData, InfoVeth, LinkAttribute, LinkMessage};
-use rtnetlink::packet_route::route::{RouteFlags, RouteProtocol};
+use rtnetlink::packet_route::route::{RouteFlags, RouteMessage, RouteProtocol};
 use rtnetlink::{LinkMessageBuilder, LinkUnspec, LinkVeth};
 
 use super::Lease;
+use crate::drift::{Fact, Facts, link_drift};
 use crate::family::{Address, Family};
 use crate::kernel::{self, Kernel, KernelError, NODE_LINK_PREFIX};
 use crate::netns;
+use crate::sysctl::Sysctls;
 
 /// MAC address of the node's end of every pair. It only needs to be unique within the pair.
 const NODE_MAC: [u8; 6] = [0x02, 0x74, 0x72, 0x69, 0x72, 0x65];
@@ -38,6 +40,30 @@ impl PodLinkConfig {
     pub fn node_interface(&self) -> String {
         interface_name(self.lease.address)
     }
+
+    /// Describes how the node's end differs from this configuration.
+    pub(super) fn drift(&self, link: Option<&LinkMessage>, facts: &Facts) -> Option<String> {
+        let entries = |link: u32| {
+            let mac = kernel::mac_for(self.lease.address);
+            let neighbours = self.lease.addresses().map(|address| Fact::Neighbour { link, address, mac });
+            facts.drift(neighbours.chain(self.routes(link).filter_map(|route| Fact::from_route(&route))))
+        };
+        link_drift(&self.node_interface(), link, &[LinkAttribute::Address(NODE_MAC.to_vec())])
+            .or_else(|| entries(link?.header.index))
+            .or_else(|| self.sysctls().drift())
+    }
+
+    /// Returns the node's routes to the pod.
+    fn routes(&self, link: u32) -> impl Iterator<Item = RouteMessage> {
+        self.lease.addresses().map(move |address| {
+            let source = self.node_ips.iter().copied().find(|ip| ip.family() == address.family());
+            kernel::route(address.into(), link, None, source)
+        })
+    }
+
+    fn sysctls(&self) -> Sysctls {
+        Sysctls::pod_link(&self.node_interface(), self.lease.address_in(Family::V6).is_some())
+    }
 }
 
 fn interface_name(address: IpAddr) -> String {
@@ -57,7 +83,7 @@ pub async fn attach(kernel: &Kernel, namespace: &File, config: &PodLinkConfig) -
     let name = config.node_interface();
     let existing = kernel.link(&name).await?;
     let is_intact = match &existing {
-        Some(link) if alias(link) == Some(&config.lease.uid) => {
+        Some(link) if is_of(link, &config.lease) => {
             is_peer_in_namespace(namespace, link.header.index).await?
         }
         _ => false,
@@ -84,14 +110,14 @@ pub async fn attach(kernel: &Kernel, namespace: &File, config: &PodLinkConfig) -
 /// Returns whether the pod has a link.
 pub async fn is_attached(kernel: &Kernel, lease: &Lease) -> Result<bool, KernelError> {
     let link = kernel.link(&interface_name(lease.address)).await?;
-    Ok(link.is_some_and(|link| alias(&link) == Some(&lease.uid)))
+    Ok(link.is_some_and(|link| is_of(&link, lease)))
 }
 
 /// Deletes the pod's link; deleting one end deletes both.
 pub async fn detach(kernel: &Kernel, lease: &Lease) -> Result<(), KernelError> {
     match kernel.link(&interface_name(lease.address)).await? {
         // The address, and so the name, belongs to another pod by now.
-        Some(link) if alias(&link) != Some(&lease.uid) => Ok(()),
+        Some(link) if !is_of(&link, lease) => Ok(()),
         Some(link) => kernel.delete_link(link.header.index).await,
         None => Ok(()),
     }
@@ -117,11 +143,8 @@ pub async fn remove_all(kernel: &Kernel) -> Result<(), KernelError> {
     Ok(())
 }
 
-fn alias(link: &LinkMessage) -> Option<&String> {
-    link.attributes.iter().find_map(|a| match a {
-        LinkAttribute::IfAlias(alias) => Some(alias),
-        _ => None,
-    })
+pub(super) fn is_of(link: &LinkMessage, lease: &Lease) -> bool {
+    link.attributes.iter().any(|a| matches!(a, LinkAttribute::IfAlias(alias) if *alias == lease.uid))
 }
 
 /// Returns whether the interface in the namespace is the peer of the node's link `index`.
@@ -187,22 +210,22 @@ async fn configure_pod(namespace: &File, config: &PodLinkConfig) -> Result<(), K
     .await?
 }
 
-async fn configure_node(kernel: &Kernel, config: &PodLinkConfig) -> Result<(), KernelError> {
+pub(super) async fn configure_node(kernel: &Kernel, config: &PodLinkConfig) -> Result<(), KernelError> {
     let name = config.node_interface();
     let link = kernel.link(&name).await?.ok_or_else(|| KernelError::NoInterface(name.clone()))?;
     let index = link.header.index;
-    // Strict reverse path filtering: a pod may only send from its own address. Local routing of 127.0.0.0/8
-    // makes host ports reachable at 127.0.0.1.
-    kernel::set_sysctl(&format!("net/ipv4/conf/{name}/rp_filter"), "1")?;
-    kernel::set_sysctl(&format!("net/ipv4/conf/{name}/route_localnet"), "1")?;
-    kernel::configure_ipv6(&name, config.lease.address_in(Family::V6).is_some())?;
+    config.sysctls().write()?;
+    if !link.attributes.contains(&LinkAttribute::Address(NODE_MAC.to_vec())) {
+        kernel.set_link(LinkUnspec::new_with_index(index).address(NODE_MAC.to_vec()).build()).await?;
+    }
     // The kernel does not accept an alias when a link is created. A link without one is incomplete and is
     // created again.
     kernel.set_link(LinkUnspec::new_with_index(index).alias(config.lease.uid.clone()).up().build()).await?;
     for address in config.lease.addresses() {
         kernel.add_neighbour(index, address, kernel::mac_for(config.lease.address)).await?;
-        let source = config.node_ips.iter().copied().find(|ip| ip.family() == address.family());
-        kernel.add_route(kernel::route(address.into(), index, None, source)).await?;
+    }
+    for route in config.routes(index) {
+        kernel.add_route(route).await?;
     }
     Ok(())
 }

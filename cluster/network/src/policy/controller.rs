@@ -3,7 +3,6 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
 
 use client::Changes;
 use futures::{FutureExt, StreamExt};
@@ -11,7 +10,6 @@ use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
-use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::cluster_watches::ClusterWatches;
@@ -20,15 +18,15 @@ use super::enforcer::{Enforcer, Snapshot};
 use super::gate::{PolicyGate, SyncRequest};
 use super::nodes::NodeIdentity;
 use super::peers::{PeerChange, PeerWatches};
+use super::table::TABLE;
 use crate::backoff::Backoff;
 use crate::caches::Caches;
+use crate::drift::{Guard, Monitor};
 use crate::family::Stack;
 use crate::metrics::PolicyMetrics;
 use crate::netlink::RequestError;
 use crate::pods::{Lease, Leases};
 
-/// Interval at which the tables are checked: `nft flush ruleset` removes them.
-const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Number of queued requests of starting pods; further ones wait.
 const MAX_REQUESTS: usize = 256;
 
@@ -39,6 +37,7 @@ pub struct PolicyConfig {
     pub dns: Option<SocketAddr>,
     pub stacks: Vec<Stack>,
     pub metrics: PolicyMetrics,
+    pub monitor: Monitor,
 }
 
 /// Starts the controller in the current network namespace. Its rules stay in force after `shutdown` is cancelled.
@@ -63,7 +62,7 @@ pub fn start(
         requests,
         released: released.clone(),
         waiting: Vec::new(),
-        next_check: Instant::now() + CHECK_INTERVAL,
+        guard: config.monitor.guard("policies", |table| table.starts_with(TABLE)),
     };
     tokio::spawn(shutdown.clone().run_until_cancelled_owned(controller.run()));
     Ok(PolicyGate {
@@ -90,7 +89,7 @@ struct PolicyController {
     released: Arc<Notify>,
     /// Requests that the next snapshot answers.
     waiting: Vec<SyncRequest>,
-    next_check: Instant,
+    guard: Guard,
 }
 
 /// Caches for which a server had sent a complete list before a snapshot.
@@ -116,6 +115,7 @@ impl PolicyController {
             match result {
                 Ok(()) => {
                     backoff = Backoff::new();
+                    self.guard.intact();
                     while !self.next_event(current).await {}
                 }
                 Err(error) => {
@@ -141,23 +141,10 @@ impl PolicyController {
             change = next_peer_change(self.peers.as_mut(), current.peers) => {
                 return change.is_none_or(|c| c.record(&mut self.enforcer.lock().directory, &self.node_name));
             }
-            () = sleep_until(self.next_check), if has_policies => return !self.check_tables().await,
-        }
-        true
-    }
-
-    /// Returns whether the tables still exist, as far as it can be checked.
-    async fn check_tables(&mut self) -> bool {
-        self.next_check = Instant::now() + CHECK_INTERVAL;
-        match self.on_thread(Enforcer::check_tables).await {
-            Some(Ok(false)) => {
-                tracing::warn!(
-                    "another program has removed the rules of NetworkPolicies, writing them again"
-                );
-                return false;
+            () = self.guard.table_changed() => {
+                let uids: Vec<String> = self.leases.lock().all().map(|lease| lease.uid.clone()).collect();
+                self.enforcer.lock().forget_tables(uids);
             }
-            Some(Err(error)) => tracing::warn!(%error, "cannot check the rules of NetworkPolicies"),
-            Some(Ok(true)) | None => {}
         }
         true
     }

@@ -77,13 +77,12 @@ impl Enforcer {
         result.inspect_err(|_| self.metrics.sync_failures.inc())
     }
 
-    /// Returns whether the tables still exist. The next snapshot writes those that another program has removed.
-    pub fn check_tables(&mut self) -> Result<bool, RequestError> {
-        let mut all_exist = true;
-        for table in self.main.values_mut().chain(self.provisional.values_mut()) {
-            all_exist &= table.check(&self.socket)?;
-        }
-        Ok(all_exist)
+    /// Makes the next snapshot write all tables again. If it is incomplete, the pods with these uids get provisional rules,
+    /// because those of an earlier process may have been removed.
+    pub fn forget_tables(&mut self, running_pods: impl IntoIterator<Item = String>) {
+        self.main.values_mut().chain(self.provisional.values_mut()).for_each(Table::forget);
+        self.new_pods.extend(running_pods);
+        self.has_other_tables = true;
     }
 
     fn write_main(&mut self, snapshot: &Snapshot) -> Result<(), RequestError> {

@@ -9,7 +9,7 @@ use super::rules::Direction;
 use super::ruleset::{self, DNS_DENIED, pod_map};
 use crate::family::{Address, Family};
 use crate::netlink::{RequestError, Socket};
-use crate::nft::{self, BaseChain, Batch, Element, Expression as E, Value, Verdict, dump_base_chains};
+use crate::nft::{self, Batch, Element, Expression as E, Value, Verdict};
 
 /// Name of the main table, and the beginning of the names of provisional ones.
 pub const TABLE: &str = "trireme-policy";
@@ -77,14 +77,9 @@ impl Table {
         Ok(())
     }
 
-    /// Checks that the table still exists. If not, returns false, and the next write creates it again.
-    pub fn check(&mut self, socket: &Socket) -> Result<bool, RequestError> {
-        let is_own = |chain: &BaseChain| chain.table == self.name && chain.family == self.family.nft_name();
-        if self.written.is_some() && !dump_base_chains(socket)?.iter().any(is_own) {
-            self.written = None;
-            return Ok(false);
-        }
-        Ok(true)
+    /// Makes the next write replace the whole table.
+    pub fn forget(&mut self) {
+        self.written = None;
     }
 
     fn write_sets(&mut self, batch: &mut Batch, old: &Plan, new: &Plan) {

@@ -20,7 +20,7 @@ mod service;
 mod state;
 mod sync;
 
-pub use ruleset::RulesetConfig;
+pub use ruleset::{RulesetConfig, TABLE};
 pub use service::{Frontend, NodeContext, host_port_rules, service_rules};
 pub use state::Owner;
 pub use sync::{Change, Proxy, ProxyStatus, SyncError, remove_table, try_table};

@@ -14,6 +14,7 @@ use super::conntrack::{self, StaleFlowFilter};
 use super::ruleset::{self, RulesetConfig, TABLE};
 use super::service::{Frontend, ServiceRules};
 use super::state::{Delta, Owner, State};
+use crate::drift::Monitor;
 use crate::family::Address;
 use crate::metrics::ProxyMetrics;
 use crate::netlink::{RequestError, Socket};
@@ -37,6 +38,7 @@ pub struct Proxy {
     configs: Vec<RulesetConfig>,
     node_addresses: Vec<IpAddr>,
     metrics: ProxyMetrics,
+    monitor: Monitor,
     inner: Mutex<Inner>,
     /// Set while the kernel's table matches the Services.
     synced: watch::Sender<bool>,
@@ -46,6 +48,9 @@ pub struct Proxy {
 /// Time for which the table may lag behind the Services before the proxy is unhealthy.
 const MAX_LAG: Duration = Duration::from_secs(60);
 
+/// Size from which a transaction is sent without receiving events: about 10,000 elements.
+const LARGE_BATCH_BYTES: usize = 512 << 10;
+
 /// Status of the service proxy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProxyStatus {
@@ -53,11 +58,13 @@ pub struct ProxyStatus {
     pub last_synced: Option<Timestamp>,
     /// Time for which the table has not matched the Services.
     pub lag: Duration,
+    /// Another program has changed the node's network, which is not repaired yet.
+    pub is_damaged: bool,
 }
 
 impl ProxyStatus {
     pub fn is_healthy(&self) -> bool {
-        self.lag < MAX_LAG
+        self.lag < MAX_LAG && !self.is_damaged
     }
 }
 
@@ -94,6 +101,7 @@ impl Proxy {
         configs: Vec<RulesetConfig>,
         node_addresses: Vec<IpAddr>,
         metrics: ProxyMetrics,
+        monitor: Monitor,
     ) -> io::Result<Self> {
         let inner = Inner {
             socket: Socket::open()?,
@@ -103,7 +111,7 @@ impl Proxy {
         };
         let synced = watch::Sender::new(false);
         let last_sync = Mutex::new(LastSync { at: None, unsynced_since: Some(Instant::now()) });
-        Ok(Self { configs, node_addresses, metrics, inner: Mutex::new(inner), synced, last_sync })
+        Ok(Self { configs, node_addresses, metrics, monitor, inner: Mutex::new(inner), synced, last_sync })
     }
 
     /// Applies changes. Before the first [`Self::load`], they are only recorded and reach the kernel with it.
@@ -131,7 +139,7 @@ impl Proxy {
         batch.commit(&inner.socket).map_err(|error| self.fail(&mut inner, error))
     }
 
-    /// Records the initial state and writes the whole table in one transaction.
+    /// Records the changes and writes the whole table in one transaction.
     pub fn load(&self, changes: Vec<Change>) -> Result<(), SyncError> {
         let mut inner = self.inner.lock();
         let delta = inner.state.update(changes);
@@ -160,7 +168,7 @@ impl Proxy {
     pub fn status(&self) -> ProxyStatus {
         let last = self.last_sync.lock();
         let lag = last.unsynced_since.map(|since| since.elapsed()).unwrap_or_default();
-        ProxyStatus { last_synced: last.at, lag }
+        ProxyStatus { last_synced: last.at, lag, is_damaged: self.monitor.is_damaged() }
     }
 
     /// Watches the value of [`Self::is_synced`].
@@ -209,8 +217,14 @@ impl Proxy {
                 }
                 ruleset::apply_delta(batch, full.as_ref().unwrap_or(delta));
             });
-            // Host ports of a family without a table change nothing.
-            if batch.is_empty() { Ok(()) } else { batch.commit(&inner.socket) }
+            if batch.is_empty() {
+                // Host ports of a family without a table change nothing.
+                Ok(())
+            } else if batch.size() < LARGE_BATCH_BYTES {
+                batch.commit(&inner.socket)
+            } else {
+                self.monitor.without_table_events((&inner.socket, TABLE), || batch.commit(&inner.socket))
+            }
         };
         result.map_err(|error| self.fail(inner, error))?;
         self.set_table_state(inner, TableState::Synced);

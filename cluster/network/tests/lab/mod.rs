@@ -8,6 +8,7 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::{AsFd, AsRawFd};
+use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,6 +19,7 @@ use hickory_proto::rr::{Name, RecordType};
 use network::{CniConfig, HostPort, NetworkConfig, NetworkError, PodAttributes, PodNetwork, PodRef, Stack};
 use rtnetlink::packet_route::link::{InfoData, InfoVeth};
 use rtnetlink::{LinkBridge, LinkMessageBuilder, LinkUnspec, LinkVeth};
+use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space, unshare_unsafe};
 use tokio_util::sync::CancellationToken;
 
@@ -85,6 +87,14 @@ impl Namespace {
         let output = self.run(|| std::process::Command::new(program).arg(command).output().unwrap());
         assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// Runs a shell command, which may use `ip`, `bridge` and `nft`.
+    pub fn sh(&self, command: &str) {
+        crate::debian::installed("ip", "iproute2");
+        crate::debian::installed("nft", "nftables");
+        let output = self.run(|| std::process::Command::new("sh").args(["-c", command]).output().unwrap());
+        assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
     }
 
     /// Adds an address to `eth0`.
@@ -379,6 +389,12 @@ impl Node {
             dns_ip: if self.stacks[0].node_ip.is_ipv4() { "10.96.0.10" } else { "fd00:96::a" }
                 .parse()
                 .unwrap(),
+            dns_command: network::DnsCommand {
+                program: "/proc/self/exe".into(),
+                arguments: ["--exact", "dns_process::main", "--ignored", "--nocapture"]
+                    .map(String::from)
+                    .into(),
+            },
             external_dns: None,
             has_service_proxy: true,
             uses_cni: false,
@@ -427,6 +443,24 @@ impl Node {
         }
     }
 
+    /// Waits until a process answers the cluster DNS, and returns it.
+    pub fn dns_process(&self) -> Pid {
+        let socket = eventually("the DNS process runs", || self.connect_to_dns());
+        rustix::net::sockopt::socket_peercred(&socket).unwrap().pid
+    }
+
+    fn connect_to_dns(&self) -> Option<UnixStream> {
+        // The backlog of a frozen process must not fill up.
+        std::thread::sleep(Duration::from_millis(20));
+        UnixStream::connect(self.state.path().join("dns.sock")).ok()
+    }
+
+    /// Ends the DNS process of a stopped node, as a reboot would.
+    pub fn kill_dns(&self) {
+        kill_process(self.dns_process(), Signal::KILL).unwrap();
+        eventually("the DNS process has ended", || self.namespace.run(|| UdpSocket::bind("0.0.0.0:53").ok()));
+    }
+
     pub fn network(&self) -> Arc<dyn PodNetwork> {
         self.running.as_ref().unwrap().network.clone()
     }
@@ -436,7 +470,7 @@ impl Node {
         self.metric("trireme_load_balancer_announced_addresses")
     }
 
-    /// Returns the value of a metric without labels.
+    /// Returns the value of a metric; `name` includes its labels.
     pub fn metric(&self, name: &str) -> u32 {
         let families = self.running.as_ref().unwrap().registry.gather();
         let text = prometheus::TextEncoder::new().encode_to_string(&families).unwrap();

@@ -34,6 +34,7 @@ mod template;
 use std::ffi::OsString;
 
 pub use memory::release_program_pages;
+pub use template::leave_agent;
 
 /// Runs the template of an agent's shims, and in its forks the shims. `args` are the arguments after the
 /// `shim` subcommand: the runtime's root and the cgroup of all its pods. Must be called before any thread is

@@ -5,7 +5,7 @@
 //! that they do not write to. The template exits with its agent; if it exits earlier, the agent starts
 //! another one for the next sandbox. The shims keep running.
 
-use std::ffi::OsStr;
+use std::ffi::{CStr, OsStr};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
@@ -32,13 +32,7 @@ pub struct ForkedShim {
 /// `Some` in each shim, and `None` in the template when the agent has exited.
 pub fn run(root: &Path, cgroup_parent: &Path) -> io::Result<Option<ForkedShim>> {
     let requests = rustix::io::fcntl_dupfd_cloexec(rustix::stdio::stdin(), 3)?;
-    rustix::thread::set_name(c"trireme-shims")?;
-    memory::share_constants().unwrap_or_else(|e| note!("cannot share constants between shims: {e}"));
-    let layout = Layout::detect()?;
-    // Not in the agent's cgroup, so that stopping the agent's service does not kill the shims.
-    Group::new(&layout, cgroup_parent.join(wire::SHIMS)).enter(false)?;
-    // Protects the shims from the OOM killer; requires a capability that may be missing.
-    let _unprotected = sys::write_control(Path::new("/proc/self/oom_score_adj"), "-998");
+    let layout = leave_agent(c"trireme-shims", cgroup_parent)?;
     // SAFETY: plain call. If SIGCHLD is ignored, the kernel reaps the shims.
     unsafe { libc::signal(libc::SIGCHLD, libc::SIG_IGN) };
     while let Some((name, agent)) = next_request(&requests)? {
@@ -50,6 +44,19 @@ pub fn run(root: &Path, cgroup_parent: &Path) -> io::Result<Option<ForkedShim>> 
         }
     }
     Ok(None)
+}
+
+/// Prepares a process that continues without its agent: names it, and moves it into the cgroup of the shims, where a purge
+/// ends it. It must have a single thread.
+pub fn leave_agent(name: &CStr, cgroup_parent: &Path) -> io::Result<Layout> {
+    rustix::thread::set_name(name)?;
+    memory::share_constants().unwrap_or_else(|e| note!("cannot share constants between shims: {e}"));
+    let layout = Layout::detect()?;
+    // Not in the agent's cgroup, so that stopping the agent's service does not kill the shims.
+    Group::new(&layout, cgroup_parent.join(wire::SHIMS)).enter(false)?;
+    // Protects the shims from the OOM killer; requires a capability that may be missing.
+    let _unprotected = sys::write_control(Path::new("/proc/self/oom_score_adj"), "-998");
+    Ok(layout)
 }
 
 /// Receives the next request; `None` when the agent has closed the socket.

@@ -1,0 +1,176 @@
+//! The DNS process. It answers from its own memory, and continues with its last data while no agent runs.
+
+use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::net::UnixDatagram;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use corefile::Corefile;
+use parking_lot::RwLock;
+use prometheus::Registry;
+use rustix::process::Signal;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
+use tokio::net::{UnixListener, UnixStream};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use super::protocol::{
+    ADDRESS_FILE, CorefileData, HANDOVER_SOCKET, RunningProcess, Settings, Sockets, Update,
+    receive_descriptors, send_descriptors,
+};
+use super::remote_metrics;
+use super::routes::{NodeDns, Routes};
+use super::server::{DnsServer, DnsServerConfig};
+use super::zone::Zone;
+use crate::metrics::DnsMetrics;
+
+/// Interval at which a process without an agent checks that it is still needed, and delay after an error.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Runs the process that [`crate::DnsCommand`] starts. Returns after SIGTERM, when the queries in progress are answered.
+pub async fn run_process() -> io::Result<()> {
+    // Signals for the agent's terminal or process group must not end it.
+    rustix::process::setsid()?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let address_written = address_written();
+    let agent = std::os::unix::net::UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+    agent.set_nonblocking(true)?;
+    let agent = UnixStream::from_std(agent)?;
+    let [udp, tcp, metrics_socket] = receive_descriptors(&agent).await?;
+    let mut agent = BufReader::new(agent).lines();
+    let settings = serde_json::from_str(&agent.next_line().await?.unwrap_or_default())?;
+    let mut state =
+        State::new(settings, Sockets { udp: udp.into(), tcp: tcp.into() }, metrics_socket.into())?;
+    let run = async {
+        if let Err(error) = state.follow(&mut agent).await {
+            tracing::debug!(%error, "cluster DNS: connection to the agent lost");
+        }
+        if state.serving.is_some() {
+            tracing::info!("cluster DNS: the agent has ended, answering from its last data");
+            // Otherwise the node was removed, or an agent of an earlier release answers the queries.
+            while address_written.is_some() && self::address_written() == address_written {
+                sleep(CHECK_INTERVAL).await;
+            }
+        }
+    };
+    tokio::select! {
+        () = run => {}
+        _ = terminate.recv() => {}
+    }
+    // An agent starts the next process at once.
+    let _is_closed = agent.get_mut().shutdown().await;
+    state.stop.cancel();
+    match state.serving {
+        Some(serving) => Ok(serving.await?),
+        None => Ok(()),
+    }
+}
+
+fn address_written() -> Option<SystemTime> {
+    std::fs::metadata(ADDRESS_FILE).and_then(|file| file.modified()).ok()
+}
+
+struct State {
+    sockets: Arc<Sockets>,
+    node: NodeDns,
+    zone: Arc<RwLock<Zone>>,
+    loaded: watch::Sender<bool>,
+    routes: watch::Sender<Arc<Routes>>,
+    serving: Option<JoinHandle<()>>,
+    stop: CancellationToken,
+}
+
+impl State {
+    fn new(settings: Settings, sockets: Sockets, metrics_socket: UnixDatagram) -> io::Result<Self> {
+        let registry = Registry::new();
+        let metrics = DnsMetrics::register(&registry).map_err(io::Error::other)?;
+        metrics_socket.set_nonblocking(true)?;
+        tokio::spawn(remote_metrics::serve(tokio::net::UnixDatagram::from_std(metrics_socket)?, registry));
+        let node = NodeDns { upstream: settings.upstream, own_ip: settings.zone.dns_ip, metrics };
+        Ok(Self {
+            sockets: Arc::new(sockets),
+            routes: watch::Sender::new(routes(&settings.corefile, &node)?),
+            node,
+            zone: Arc::new(RwLock::new(Zone::new(settings.zone))),
+            loaded: watch::Sender::new(false),
+            serving: None,
+            stop: CancellationToken::new(),
+        })
+    }
+
+    /// Applies updates until the agent closes the connection.
+    async fn follow(&mut self, agent: &mut Lines<BufReader<UnixStream>>) -> io::Result<()> {
+        while let Some(line) = agent.next_line().await? {
+            match serde_json::from_str(&line)? {
+                Update::Corefile(data) => drop(self.routes.send_replace(routes(&data, &self.node)?)),
+                Update::Service { namespace, name, entry } => self.zone.write().set(&namespace, &name, entry),
+                Update::Loaded => drop(self.loaded.send_replace(true)),
+                Update::Serve => self.serve()?,
+                Update::Ping => agent.get_mut().write_all(&[0]).await?,
+            }
+        }
+        Ok(())
+    }
+
+    fn serve(&mut self) -> io::Result<()> {
+        let config = DnsServerConfig {
+            zone: self.zone.clone(),
+            loaded: self.loaded.subscribe(),
+            routes: self.routes.subscribe(),
+            metrics: self.node.metrics.clone(),
+        };
+        self.serving = Some(tokio::spawn(DnsServer::new(&self.sockets, config)?.run(self.stop.clone())));
+        tokio::spawn(hand_over(self.sockets.clone()));
+        Ok(())
+    }
+}
+
+fn routes(data: &CorefileData, node: &NodeDns) -> io::Result<Arc<Routes>> {
+    Ok(Arc::new(Routes::new(Corefile::parse(data).map_err(io::Error::other)?, node)))
+}
+
+/// Takes the place of the previous process, and gives the sockets to later agents.
+async fn hand_over(sockets: Arc<Sockets>) {
+    let mut has_warned = false;
+    let listener = loop {
+        match replace_previous().await {
+            Ok(listener) => break listener,
+            Err(error) if !std::mem::replace(&mut has_warned, true) => {
+                tracing::warn!(%error, "cluster DNS: cannot listen on {HANDOVER_SOCKET} in the state directory, retrying");
+            }
+            Err(_) => {}
+        }
+        sleep(CHECK_INTERVAL).await;
+    };
+    loop {
+        match listener.accept().await {
+            // Fails if the client only wanted the ID of this process.
+            Ok((client, _)) => {
+                drop(send_descriptors(&client, &[sockets.udp.as_fd(), sockets.tcp.as_fd()]).await)
+            }
+            // No file descriptor is free.
+            Err(_) => sleep(CHECK_INTERVAL).await,
+        }
+    }
+}
+
+async fn replace_previous() -> io::Result<UnixListener> {
+    if let Some(previous) = RunningProcess::find(Path::new(".")).await? {
+        previous.signal(Signal::TERM)?;
+    }
+    // A stalled disk must not delay queries.
+    let bind = || {
+        let staged = format!("{HANDOVER_SOCKET}.new");
+        // If it exists and cannot be removed, the next call reports that.
+        let _is_removed = std::fs::remove_file(&staged);
+        let listener = std::os::unix::net::UnixListener::bind(&staged)?;
+        listener.set_nonblocking(true)?;
+        std::fs::rename(staged, HANDOVER_SOCKET).map(|()| listener)
+    };
+    UnixListener::from_std(tokio::task::spawn_blocking(bind).await??)
+}

@@ -20,6 +20,8 @@ use crate::output::{self, OutputFormat};
 const CONFIG_MAPS: &str = "/api/v1/namespaces/kube-system/configmaps";
 /// With a grace period up to this one, the command waits until the rotation has ended.
 const MAX_WAIT_SECONDS: u64 = 900;
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+const START_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const DAY_SECONDS: i64 = 86_400;
 /// Encryption keys are rotated last: until the old CAs are removed, stolen certificates can fetch the new keys.
 const FINISHED: &str = "The rotation has finished; the old keys are invalid. If a server was stolen, now run `trireme admin \
@@ -262,10 +264,27 @@ async fn rotate(options: &Rotate) -> Result<()> {
         .insert("content-type", http::HeaderValue::from_static("application/merge-patch+json"));
     let _: Value = client.request(patch).await.map_err(api_error)?;
     if options.no_wait || options.wait == Some(false) {
+        if !options.finish {
+            wait_for_start(&client, &before).await?;
+        }
         println!("The rotation has started. `trireme admin certs status` shows its progress.");
         return Ok(());
     }
     follow(client, &before, options.finish).await
+}
+
+/// Returns when the controller has accepted the order: `--finish` would be refused before that.
+async fn wait_for_start(client: &kube::Client, before: &State) -> Result<()> {
+    let deadline = std::time::Instant::now() + START_TIMEOUT;
+    while std::time::Instant::now() < deadline {
+        let maps: Value = client.request(request("GET", CONFIG_MAPS, None)?).await.map_err(api_error)?;
+        if rotation_state(&maps)?.is_some_and(|state| state.number > before.number) {
+            return Ok(());
+        }
+        tokio::time::sleep(START_POLL_INTERVAL).await;
+    }
+    eprintln!("No controller has accepted the order yet. It stays in force.");
+    Ok(())
 }
 
 /// Prints each phase until the new keys sign, or, with a short grace period, until the old keys are removed.

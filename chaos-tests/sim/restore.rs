@@ -32,7 +32,7 @@ pub(super) async fn check(cluster: &SimCluster) -> Result<(), String> {
         disk.remove_dir(dir).map_err(|error| OpenError::Config { problem: error.to_string() })?;
         offline::restore_on(disk, Path::new("backup"), &mut snapshot.as_slice(), dir, id, EPOCH_MS).map(drop)
     };
-    let recover = |disk, id| offline::recover(offline::inspect_on(disk, dir)?, id, false, EPOCH_MS).map(drop);
+    let recover = |disk, id| offline::recover(offline::inspect_on(disk, dir)?, id, EPOCH_MS).map(drop);
     let (empty, remains) =
         (SimDisk::new(&cluster.world, 0), cluster.disk(leader.process.member).ok_or("no disk")?);
     for (name, image, command) in

@@ -50,7 +50,7 @@ pub fn run(options: &Options) -> Result<()> {
     let (dir, stopped) = found.swap_remove(plan.newest);
     drop(found);
     let id = server::new_member_id();
-    let (backup, summary) = offline::recover(stopped, id, plan.may_lose, now_ms())?;
+    let (backup, summary) = offline::recover(stopped, id, now_ms())?;
     server::record_member(&dir, id, true)?;
     println!(
         "\nRecovered: {} contains the only member ({id}) of the cluster, at revision {}.\nThe previous data is in {}: \
@@ -89,14 +89,13 @@ fn describe(dirs: &[&PathBuf], replicas: &[Replica], plan: &Recovery) -> String 
         ),
         (true, _) => format!(
             "WRITES MAY BE LOST: the missing members ({missing}) are a quorum without those present. Writes that they \
-             acknowledged after entry {} are lost. The revision is increased and the history removed, so that clients \
-             list again.",
+             acknowledged after entry {} are lost.",
             replicas[plan.newest].last
         ),
     });
     lines.push(
-        "A new cluster with one member is created from it. Never start the other servers of the old cluster with their \
-         current data: clients would see two clusters."
+        "A new cluster with one member is created from it, at a higher revision, so that clients list again. Never start \
+         the other servers of the old cluster with their current data: clients would see two clusters."
             .to_owned(),
     );
     lines.join("\n")

@@ -74,13 +74,16 @@ async fn start_watch(call: &Call, part: Part) -> Result<Reply, Status> {
     if part == Part::Ownership {
         ownership::check_request(accept, &selection)?;
     }
-    let start = resolve_start(call, &selection, part).await?;
+    let mut reply = reply::bytes(StatusCode::OK, content_type(accept), Bytes::new());
+    let start = match resolve_start(call, &selection, part).await {
+        Err(status) if status.code == 410 => return Ok(only_error(reply, accept, &status)),
+        start => start?,
+    };
     let request = WatchRequest {
         prefix: selection.prefix.clone(),
         from: start.from,
         field: selection.watch_index_field(),
     };
-    let mut reply = reply::bytes(StatusCode::OK, content_type(accept), Bytes::new());
     let bookmarks = query.flag("allowWatchBookmarks");
     let events = match call.services.store.watch(request) {
         Ok(mut events) => {
@@ -93,10 +96,7 @@ async fn start_watch(call: &Call, part: Part) -> Result<Reply, Status> {
         Err(WatchError::NoQuorum { reason }) => {
             return Err(read_error_status(&ReadError::NoQuorum { reason }));
         }
-        Err(WatchError::Compacted(compacted)) => {
-            *reply.body_mut() = ApiBody::full(error_event(accept.media_type, &expired(&compacted)));
-            return Ok(reply);
-        }
+        Err(WatchError::Compacted(compacted)) => return Ok(only_error(reply, accept, &expired(&compacted))),
     };
     let timeout = timeout(query)?;
     // Watches indexed by a field's value are not counted: an event costs only those that it matches.
@@ -133,6 +133,26 @@ async fn start_watch(call: &Call, part: Part) -> Result<Reply, Status> {
     match socket::is_websocket_request(&call.request) {
         true => socket::upgrade_to_websocket(call, Content::Events, reply),
         false => Ok(reply),
+    }
+}
+
+/// Ends a watch with an ERROR event.
+fn only_error(mut reply: Reply, accept: Negotiated, status: &Status) -> Reply {
+    *reply.body_mut() = ApiBody::full(error_event(accept.media_type, status));
+    reply
+}
+
+/// Waits until this server has the revision from which a client resumes. Returns 410 if the cluster does not have it either:
+/// the client knows a state that was lost, and would miss all changes up to that revision.
+async fn wait_for_revision(call: &Call, from: Revision) -> Result<(), Status> {
+    if call.services.store.local_view().await?.revision() >= from {
+        return Ok(());
+    }
+    let current = call.services.store.fresh_view().await?.revision();
+    // Some clients add one to the last revision that they have seen.
+    match from > current.saturating_add(1) {
+        true => Err(Status::expired(format!("too large resource version: {from}, current: {current}"))),
+        false => Ok(()),
     }
 }
 
@@ -177,9 +197,7 @@ async fn resolve_start(call: &Call, selection: &Selection, part: Part) -> Result
     let wants_initial = initial.unwrap_or(from_newest);
     if !wants_initial && !from_newest {
         // The client may have received only some events of this revision: the others are repeated, once they are here.
-        if call.services.store.local_view().await?.revision() < version.unwrap_or(0) {
-            call.services.store.fresh_view().await?;
-        }
+        wait_for_revision(call, version.unwrap_or(0)).await?;
         return Ok(Start {
             from: version.unwrap_or(0),
             initial: VecDeque::new(),

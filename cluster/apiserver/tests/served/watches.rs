@@ -126,6 +126,11 @@ async fn watches_time_out_and_old_revisions_are_expired() {
     let admin = cluster.admin();
     let none = admin.watch(&format!("{MAPS}?watch=1&timeoutSeconds=1"), |_| false).await;
     assert!(none.is_empty());
+    // A revision from before a restore.
+    let ahead = admin.watch(&format!("{MAPS}?watch=1&resourceVersion=2000375071"), |_| false).await;
+    assert_eq!((&ahead[0]["type"], &ahead[0]["object"]["code"]), (&json!("ERROR"), &json!(410)));
+    let list = admin.get(&format!("{MAPS}?resourceVersion=2000375071")).await.expect(504);
+    assert_eq!(list["details"]["causes"][0]["reason"], "ResourceVersionTooLarge");
     cluster.stop().await;
 }
 

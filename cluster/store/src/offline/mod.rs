@@ -11,14 +11,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use openraft::vote::RaftLeaderId;
 
 pub use self::convert::convert_snapshot;
 use self::read_only::ReadOnlyDisk;
 use crate::blocking::BlockingExecutor;
-use crate::config::{DEFAULT_HISTORY, Limits};
+use crate::config::Limits;
 use crate::disk::{Disk, HostDisk, Layout};
 use crate::disk_space::DiskSpaceMonitor;
 use crate::error::OpenError;
@@ -29,15 +28,15 @@ use crate::object::{Head, Object, Pairs, Put, Revision, expiry, spliced};
 use crate::raft::{LeaderId, LogId, Membership, Peer, StoredMembership, Vote};
 use crate::sabotage::{self, Sabotage};
 use crate::snapshot::{self, SnapshotFiles};
-use crate::state::{HistoryLimits, State};
+use crate::state::State;
 use crate::value_files::ValueMover;
 use crate::wal::{self, OfflineLog, WalConfig};
 
-/// Minimum number of revisions that a restored cluster skips.
+/// Number of revisions that a restored cluster skips if the clock is behind.
 pub const MIN_SKIPPED_REVISIONS: Revision = 1_000_000_000;
-/// Number of revisions skipped per millisecond of the snapshot's age. No cluster writes faster, so no client has
-/// seen a revision that the restored cluster will assign again.
-pub const SKIPPED_REVISIONS_PER_MS: Revision = 100;
+/// Revisions per millisecond of the clock: a restored cluster continues at the microseconds since the Unix epoch. No cluster
+/// writes that fast, so its revision stays below the clock. That stays below 2^53, up to which JavaScript counts, until 2255.
+const REVISIONS_PER_MS: Revision = 1_000;
 
 /// Extension of the new directory while a cluster is recovered.
 const RECOVERED: &str = "recovered";
@@ -99,13 +98,14 @@ fn summary(state: &State) -> SnapshotSummary {
     }
 }
 
-/// Returns the revision from which a restored cluster continues.
+/// Returns the revision from which a cluster continues that is restored from a state at `revision`, made at `made_ms`.
+///
+/// It depends on the clock and not on the state, which knows nothing of later writes and of other restores.
 #[must_use]
 pub fn restored_revision(revision: Revision, made_ms: u64, now_ms: u64) -> Revision {
-    let age_ms = if made_ms == 0 { 0 } else { now_ms.saturating_sub(made_ms) };
-    revision
-        .saturating_add(MIN_SKIPPED_REVISIONS)
-        .saturating_add(age_ms.saturating_mul(SKIPPED_REVISIONS_PER_MS))
+    let by_clock = now_ms.saturating_mul(REVISIONS_PER_MS);
+    let is_clock_behind = now_ms < made_ms || by_clock <= revision;
+    if is_clock_behind { by_clock.max(revision.saturating_add(MIN_SKIPPED_REVISIONS)) } else { by_clock }
 }
 
 /// Creates a cluster of one member, `id`, with the objects of a snapshot, in a store directory that must not
@@ -381,15 +381,14 @@ pub fn plan(replicas: &[Replica]) -> Option<Recovery> {
 }
 
 /// Turns the inspected directory into that of a cluster with the only member `id`. The old contents are kept next
-/// to it; returns their path. If writes may be lost, the revision is [`restored_revision`] and the history removed,
-/// as by [`restore`]. Blocking.
+/// to it; returns their path. The revision is [`restored_revision`] and the history removed, as by [`restore`]: even the
+/// directories of all voters can be copies from before later writes. Blocking.
 ///
 /// # Errors
 /// The log cannot be read or the new directory cannot be written; then nothing has changed.
 pub fn recover(
     stopped: StoppedReplica,
     id: MemberId,
-    may_lose: bool,
     now_ms: u64,
 ) -> Result<(PathBuf, SnapshotSummary), OpenError> {
     let StoppedReplica { replica, disk, mut state, mut values, log, _lock } = stopped;
@@ -399,15 +398,7 @@ pub fn recover(
         state.apply_entry(&entry, 0, |_, _| {}).map(|()| values.changes_loaded(&state.root))
     });
     replayed.map_err(failed)?;
-    let limits = Limits::default();
-    state.trim_history(&HistoryLimits {
-        window: DEFAULT_HISTORY.max(Duration::from_secs(1)),
-        changes: limits.history_events,
-        bytes: limits.history_bytes,
-    });
-    if may_lose {
-        state.reset_history(restored_revision(state.root.revision, state.root.clock_ms, now_ms));
-    }
+    state.reset_history(restored_revision(state.root.revision, state.root.clock_ms, now_ms));
     let next = dir.with_extension(RECOVERED);
     disk.remove_dir(&next).map_err(OpenError::io("remove", &next))?;
     let summary = create_cluster(disk.clone(), &next, id, state, log.vote)?;
@@ -515,15 +506,26 @@ mod tests {
 
     #[test]
     fn a_restored_revision_exceeds_all_that_clients_can_have_seen() {
-        let hour_ms = 3_600_000;
-        let cases = [
-            (10, 0, 5_000, 10 + MIN_SKIPPED_REVISIONS),
-            (10, 5_000, 5_000, 10 + MIN_SKIPPED_REVISIONS),
+        // Backups are a revision and a time; 100,000 writes follow each restore, and then a second passes.
+        let a = (2_046_795, 1_800_000_000_000);
+        let (mut backups, mut now_ms, mut newest) = (vec![a], a.1 + 3_600_000, 2_000_375_071);
+        for index in [0, 1, 0, 2, 1, 0] {
+            let (revision, made_ms) = backups[index];
+            let restored = restored_revision(revision, made_ms, now_ms);
+            assert!(restored > newest && restored < 1 << 53, "backup {index}: {restored} after {newest}");
+            (newest, now_ms) = (restored + 100_000, now_ms + 1_000);
+            backups.push((newest, now_ms));
+        }
+    }
+
+    #[test]
+    fn a_clock_that_is_behind_does_not_lower_the_revision() {
+        for (revision, made_ms, now_ms, expected) in [
             (10, 9_000, 5_000, 10 + MIN_SKIPPED_REVISIONS),
-            (10, 1, 1 + hour_ms, 10 + MIN_SKIPPED_REVISIONS + hour_ms * SKIPPED_REVISIONS_PER_MS),
+            (7_000_000, 0, 5_000, 7_000_000 + MIN_SKIPPED_REVISIONS),
+            (10, 1_800_000_000_001, 1_800_000_000_000, 1_800_000_000_000_000),
             (u64::MAX - 1, 1, 2, u64::MAX),
-        ];
-        for (revision, made_ms, now_ms, expected) in cases {
+        ] {
             assert_eq!(restored_revision(revision, made_ms, now_ms), expected);
         }
     }

@@ -95,6 +95,24 @@ async fn a_restored_cluster_continues_at_a_higher_revision() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_revision_rises_when_an_older_backup_is_restored_again() {
+    let mut cluster = Cluster::of(1).await;
+    let [a, b] = ["a.snap", "b.snap"].map(|name| cluster.dir.path().join(name));
+    let mut newest = apply(cluster.store(0), create("/k", "v")).await.expect("written").revision;
+    save(cluster.store(0), &a).await;
+    for file in [&a, &b, &a] {
+        save(cluster.store(0), &b).await;
+        cluster.kill(0).await;
+        std::fs::remove_dir_all(cluster.data_dir(0)).expect("removed");
+        let restored = offline::restore(file, &cluster.data_dir(0), 1, now_ms()).expect("restored");
+        assert!(restored.revision > newest, "{} after {newest}", restored.revision);
+        cluster.open(0).await;
+        newest = apply(cluster.store(0), write(put("/k", "v"))).await.expect("written").revision;
+    }
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_restored_cluster_restarts_and_accepts_members() {
     let mut cluster = Cluster::of(1).await;
     apply(cluster.store(0), create("/k/a", "v")).await.expect("written");
@@ -147,7 +165,7 @@ async fn an_interrupted_recovery_is_completed() {
     cluster.kill(0).await;
     let dir = cluster.data_dir(0);
     let stopped = offline::inspect(&dir).expect("readable");
-    offline::recover(stopped, 55, false, now_ms()).expect("done");
+    offline::recover(stopped, 55, now_ms()).expect("done");
     std::fs::rename(&dir, dir.with_extension("recovered")).expect("renamed");
     let config = restored_config(&cluster, 55, dir.clone());
     let error = Store::open(config.clone()).await.err().expect("an empty store must not take its place");
@@ -185,16 +203,14 @@ async fn a_lost_quorum_is_recovered_from_the_newest_log() {
     let plan = offline::plan(&replicas).expect("a plan");
     assert_eq!((plan.newest, plan.may_lose), (1, false), "two of three: {replicas:?}");
     let before = std::fs::read_dir(cluster.data_dir(late).join("wal")).expect("a directory").count();
-    let (kept, summary) =
-        offline::recover(stopped.swap_remove(1), 55, plan.may_lose, now_ms()).expect("done");
+    let (kept, summary) = offline::recover(stopped.swap_remove(1), 55, now_ms()).expect("done");
     assert!(kept.join("member").exists(), "what was there is kept");
-    assert_eq!(summary.revision, last, "nothing is lost, so nothing is jumped over");
+    assert!(summary.revision > last + MIN_SKIPPED_REVISIONS, "the directories may be old copies");
     drop(stopped);
     assert_eq!(std::fs::read_dir(cluster.data_dir(late).join("wal")).expect("a directory").count(), before);
     let store = Store::open(restored_config(&cluster, 55, cluster.data_dir(leader))).await.expect("opens");
     let view = linearizable(&store).await;
-    assert_eq!((view.count("/k/"), view.revision()), (21, last));
-    assert!(store.view_at(last - 1).is_ok(), "with its history");
+    assert_eq!((view.count("/k/"), view.revision()), (21, summary.revision));
     // A returning member of the old cluster is alone and cannot join.
     cluster.open(late).await;
     apply(&store, create("/k/after", "v")).await.expect("written");
@@ -219,7 +235,7 @@ async fn recovery_skips_revisions_that_a_missing_quorum_may_have_written() {
     let stopped = offline::inspect(&cluster.data_dir(2)).expect("readable");
     let plan = offline::plan(std::slice::from_ref(&stopped.replica)).expect("a plan");
     assert!(plan.may_lose && plan.missing == [1, 2].into());
-    let (_, summary) = offline::recover(stopped, 55, plan.may_lose, now_ms()).expect("done");
+    let (_, summary) = offline::recover(stopped, 55, now_ms()).expect("done");
     assert!(summary.revision >= last + MIN_SKIPPED_REVISIONS && summary.oldest == summary.revision);
     let store = Store::open(restored_config(&cluster, 55, cluster.data_dir(2))).await.expect("opens");
     assert_eq!(linearizable(&store).await.count("/k/"), 1);

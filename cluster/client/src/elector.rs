@@ -1,12 +1,14 @@
 //! Leader election over a `coordination.k8s.io` Lease.
 //!
 //! Safety does not depend on clocks: a leader's writes carry its epoch, and the store refuses writes of an earlier
-//! epoch. Time only determines how soon an unresponsive holder is replaced.
+//! epoch. Time only determines how soon an unresponsive holder is replaced. So a holder whose renewal is late continues until
+//! it sees another holder, and then writes longer durations, so that the others wait for it (`lease_duration.rs`).
 //!
 //! While the store is quiescent, all servers are healthy. The holder then writes a longer lease duration and renews less often.
 //! When quiescence ends, it renews at once, and the others wait only for the usual duration from then on.
 
 use crate::Cache;
+use crate::lease_duration::LeaseDuration;
 use futures::StreamExt;
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -24,6 +26,10 @@ use tokio_util::sync::CancellationToken;
 
 /// Delay before a failed request for the lease is retried.
 const RETRY: Duration = Duration::from_millis(100);
+/// Timeout of a request for the lease.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time after which a holder that can neither renew nor read the lease stops working.
+const RENEW_DEADLINE: Duration = Duration::from_secs(30);
 /// A lease that was last renewed this many lease durations ago, by our clock, is acquired at once when it is first
 /// seen.
 const STALE_DURATIONS: i32 = 5;
@@ -53,7 +59,7 @@ pub struct ElectorConfig {
     pub name: String,
     /// Our `holderIdentity`; unique for each process start.
     pub identity: String,
-    /// Duration of the lease without renewal.
+    /// Duration of the lease without renewal, while renewals are fast.
     pub lease: Duration,
     /// Interval at which the holder renews it.
     pub renew: Duration,
@@ -88,20 +94,27 @@ impl ElectorConfig {
 /// Leader election in the background.
 pub struct Elector {
     leadership: watch::Receiver<Option<Leadership>>,
+    confirmed: watch::Receiver<Option<Leadership>>,
     task: JoinHandle<()>,
 }
 
 impl Elector {
     /// Starts the election; on `shutdown` a held lease is released.
     pub fn start(client: kube::Client, cfg: ElectorConfig, shutdown: CancellationToken) -> Elector {
-        let (sender, leadership) = watch::channel(None);
-        let candidate = Candidate::new(client, cfg, sender);
-        Elector { leadership, task: tokio::spawn(candidate.run(shutdown)) }
+        let candidate = Candidate::new(client, cfg);
+        let (leadership, confirmed) = (candidate.sender.subscribe(), candidate.confirmed.subscribe());
+        Elector { leadership, confirmed, task: tokio::spawn(candidate.run(shutdown)) }
     }
 
     /// Returns the current leadership, as it changes.
     pub fn leadership(&self) -> watch::Receiver<Option<Leadership>> {
         self.leadership.clone()
+    }
+
+    /// Like [`Elector::leadership`], but `None` while a renewal is late, and afterwards with the revision of that renewal. For work
+    /// that draws conclusions from the absence of writes: the store may have been unavailable for everybody.
+    pub fn confirmed(&self) -> watch::Receiver<Option<Leadership>> {
+        self.confirmed.clone()
     }
 
     /// Waits until a held lease has been released after `shutdown`.
@@ -168,11 +181,13 @@ struct Candidate {
     api: Api<Lease>,
     cache: Cache<Lease>,
     sender: watch::Sender<Option<Leadership>>,
+    confirmed: watch::Sender<Option<Leadership>>,
+    duration: LeaseDuration,
     status: Option<IntGaugeVec>,
 }
 
 impl Candidate {
-    fn new(client: kube::Client, cfg: ElectorConfig, sender: watch::Sender<Option<Leadership>>) -> Self {
+    fn new(client: kube::Client, cfg: ElectorConfig) -> Self {
         let api: Api<Lease> = Api::namespaced(client, &cfg.namespace);
         let cache = Cache::builder(api.clone()).fields(&format!("metadata.name={}", cfg.name)).start();
         let opts = Opts::new("leader_election_master_status", "1 for the leader, 0 for a standby.");
@@ -185,10 +200,11 @@ impl Candidate {
             gauge.with_label_values(&[&cfg.name]).set(0);
             gauge
         });
-        Self { cfg, api, cache, sender, status }
+        let (sender, confirmed) = Default::default();
+        Self { duration: LeaseDuration::new(cfg.lease), cfg, api, cache, sender, confirmed, status }
     }
 
-    async fn run(self, shutdown: CancellationToken) {
+    async fn run(mut self, shutdown: CancellationToken) {
         while let Some(Some(lease)) = shutdown.run_until_cancelled(self.acquire()).await {
             let held = leadership(&lease);
             tracing::info!(lease = %self.cfg.name, epoch = %held.epoch, "leadership acquired");
@@ -206,6 +222,7 @@ impl Candidate {
         if let Some(status) = &self.status {
             status.with_label_values(&[&self.cfg.name]).set(i64::from(held.is_some()));
         }
+        self.confirmed.send_replace(held.clone());
         self.sender.send_replace(held);
     }
 
@@ -275,53 +292,56 @@ impl Candidate {
     }
 
     /// Renews the lease until `shutdown` (returns the lease to release) or until it is lost (`None`).
-    async fn renew(&self, mut lease: Lease, shutdown: &CancellationToken) -> Option<Lease> {
-        let mut valid_until = Instant::now() + self.cfg.lease;
-        let mut delay = renewal_delay(self.cfg.renew, Timestamp::now());
+    async fn renew(&mut self, mut lease: Lease, shutdown: &CancellationToken) -> Option<Lease> {
         let mut is_extended = false;
         loop {
+            let interval = if is_extended { QUIESCENT_RENEW } else { self.cfg.renew };
+            let due = Instant::now() + renewal_delay(interval, Timestamp::now());
             tokio::select! {
                 biased;
                 () = shutdown.cancelled() => return Some(lease),
-                () = tokio::time::sleep(delay) => {}
+                () = tokio::time::sleep_until(due) => {}
                 () = self.until_quiescent(false), if is_extended => {}
             }
-            let began = Instant::now();
-            if std::mem::take(&mut is_extended) {
-                // The long duration must not delay the end of the term during an outage of the store.
-                valid_until = began + self.cfg.lease.saturating_sub(self.cfg.renew);
-            }
-            let is_quiescent = self.is_quiescent();
-            let (duration, interval) = match is_quiescent {
-                true => (QUIESCENT_LEASE, QUIESCENT_RENEW),
-                false => (self.cfg.lease, self.cfg.renew),
+            let due = due.min(Instant::now());
+            let late_at = due + self.cfg.lease.saturating_sub(self.cfg.renew);
+            is_extended = self.is_quiescent() && self.duration.get() == self.cfg.lease;
+            let duration = if is_extended { QUIESCENT_LEASE } else { self.duration.get() };
+            let late = async {
+                tokio::time::sleep_until(late_at).await;
+                self.confirmed.send_replace(None);
+                shutdown.cancelled().await;
             };
-            let mut renewed = lease.clone();
-            let spec = renewed.spec.get_or_insert_default();
+            let renewed = tokio::select! {
+                biased;
+                () = late => return Some(lease),
+                renewed = tokio::time::timeout(RENEW_DEADLINE, self.renew_once(lease.clone(), duration)) => renewed,
+            };
+            self.duration.record_renewal(due, Instant::now());
+            lease = renewed.ok()??;
+            if self.confirmed.borrow().is_none() {
+                self.confirmed.send_replace(Some(leadership(&lease)));
+            }
+        }
+    }
+
+    /// Repeats a renewal until it succeeds. Returns `None` if the lease has another epoch.
+    async fn renew_once(&self, mut lease: Lease, duration: Duration) -> Option<Lease> {
+        loop {
+            let spec = lease.spec.get_or_insert_default();
             spec.renew_time = Some(MicroTime(Timestamp::now()));
             spec.lease_duration_seconds = Some(duration.as_secs().max(1) as i32);
-            match self.write(renewed).await {
-                Ok(newer) => {
-                    lease = newer;
-                    valid_until = began + self.cfg.lease;
-                    is_extended = is_quiescent;
-                    delay = renewal_delay(interval, Timestamp::now());
-                }
-                Err(error) => {
-                    tracing::debug!(lease = %self.cfg.name, %error, "cannot renew the lease");
-                    // The renewal may have succeeded with only the response lost, or another client changed the
-                    // labels.
-                    match tokio::time::timeout(self.cfg.renew, self.api.get_opt(&self.cfg.name)).await {
-                        Ok(Ok(Some(now))) if epoch(&now) == epoch(&lease) => lease = now,
-                        Ok(Ok(_)) => return None,
-                        Ok(Err(_)) | Err(_) => {}
-                    }
-                    delay = RETRY;
-                }
+            match self.write(lease.clone()).await {
+                Ok(renewed) => return Some(renewed),
+                Err(error) => tracing::debug!(lease = %self.cfg.name, %error, "cannot renew the lease"),
             }
-            if Instant::now() >= valid_until {
-                return None;
+            // The renewal may have succeeded with only the response lost, or another client changed the labels.
+            match tokio::time::timeout(REQUEST_TIMEOUT, self.api.get_opt(&self.cfg.name)).await {
+                Ok(Ok(Some(now))) if epoch(&now) == epoch(&lease) => lease = now,
+                Ok(Ok(_)) => return None,
+                Ok(Err(_)) | Err(_) => {}
             }
+            tokio::time::sleep(RETRY).await;
         }
     }
 
@@ -330,7 +350,8 @@ impl Candidate {
         spec.holder_identity = None;
         spec.lease_duration_seconds = Some(1);
         spec.renew_time = Some(MicroTime(Timestamp::now()));
-        match self.write(lease).await {
+        let released = tokio::time::timeout(self.cfg.lease / 2, self.write(lease)).await;
+        match released.unwrap_or_else(|elapsed| Err(elapsed.into())) {
             Ok(_) => tracing::info!(lease = %self.cfg.name, "lease released"),
             Err(error) => tracing::warn!(lease = %self.cfg.name, %error, "cannot release the lease"),
         }
@@ -347,7 +368,7 @@ impl Candidate {
     fn set_holder(&self, spec: &mut LeaseSpec) {
         let now = MicroTime(Timestamp::now());
         spec.holder_identity = Some(self.cfg.identity.clone());
-        spec.lease_duration_seconds = Some(self.cfg.lease.as_secs().max(1) as i32);
+        spec.lease_duration_seconds = Some(self.duration.get().as_secs().max(1) as i32);
         spec.acquire_time = Some(now.clone());
         spec.renew_time = Some(now);
     }
@@ -355,7 +376,7 @@ impl Candidate {
     async fn write(&self, lease: Lease) -> Result<Lease, AttemptError> {
         let params = PostParams::default();
         let write = self.api.replace(&self.cfg.name, &params, &lease);
-        Ok(tokio::time::timeout(self.cfg.lease / 2, write).await??)
+        Ok(tokio::time::timeout(REQUEST_TIMEOUT, write).await??)
     }
 
     async fn create(&self) -> Result<Lease, AttemptError> {
@@ -369,7 +390,7 @@ impl Candidate {
         let lease = Lease { metadata, spec: Some(spec) };
         let params = PostParams::default();
         let create = self.api.create(&params, &lease);
-        Ok(tokio::time::timeout(self.cfg.lease / 2, create).await??)
+        Ok(tokio::time::timeout(REQUEST_TIMEOUT, create).await??)
     }
 }
 
@@ -395,9 +416,9 @@ fn step(
     let holder = spec.holder_identity.as_deref().unwrap_or("");
     let seconds = spec.lease_duration_seconds.unwrap_or(1).max(1);
     let mut free_at = seen + api::duration::seconds(seconds.into());
-    // Other holders, such as a kube-scheduler, keep the duration that they wrote.
+    // Slow servers, and other holders such as a kube-scheduler, keep the duration that they wrote.
     let is_server = holder.rsplit_once('_').is_some_and(|(_, member)| member.parse::<u64>().is_ok());
-    if let Some((since, usual)) = awake.filter(|_| is_server) {
+    if let Some((since, usual)) = awake.filter(|_| is_server && seconds as u64 == QUIESCENT_LEASE.as_secs()) {
         free_at = free_at.min(seen.max(since) + usual);
     }
     let stale = spec.renew_time.is_none_or(|renewed| {
@@ -488,16 +509,17 @@ mod tests {
     fn the_long_lease_of_a_server_is_short_after_quiescence() {
         let start = Instant::now();
         let after = |seconds| start + Duration::from_secs(seconds);
-        // Holder, when its lease was seen, when quiescence ended, and when the lease is free.
-        for (holder, seen, awake, free) in [
-            ("server-1_77", 0, None, 15),
-            ("server-1_77", 0, Some(3), 5),
-            ("server-1_77", 4, Some(3), 6),
-            ("server-1_77", 0, Some(14), 15),
-            ("host_0b6f1c52-7e0e-4a51-9c1e-3f0d2a6b8c11", 0, Some(3), 15),
+        // Holder, duration, when its lease was seen, when quiescence ended, and when the lease is free.
+        for (holder, seconds, seen, awake, free) in [
+            ("server-1_77", 6, 0, None, 6),
+            ("server-1_77", 6, 0, Some(3), 5),
+            ("server-1_77", 6, 4, Some(3), 6),
+            ("server-1_77", 6, 0, Some(5), 6),
+            ("server-1_77", 8, 0, Some(3), 8),
+            ("host_0b6f1c52-7e0e-4a51-9c1e-3f0d2a6b8c11", 6, 0, Some(3), 6),
         ] {
             let mut lease = lease(holder, "2026-01-01T00:00:04Z");
-            lease.spec.get_or_insert_default().lease_duration_seconds = Some(15);
+            lease.spec.get_or_insert_default().lease_duration_seconds = Some(seconds);
             let awake = awake.map(|since| (after(since), Duration::from_secs(2)));
             let found = step(
                 "me",

@@ -19,7 +19,8 @@
 //!   without a server; `object.rs` keys, revisions and erased type of objects
 //! - `lenient.rs` decoding of objects that lack required fields; `compiled_once.rs` code that other crates share
 //! - `queue.rs` work queues
-//! - `elector.rs` leader election over a Lease; `fenced_client.rs` the client of a leader
+//! - `elector.rs` leader election over a Lease; `lease_duration.rs` longer Leases for slow holders;
+//!   `fenced_client.rs` the client of a leader
 //! - `unaggregated_client.rs` the client for resources behind an APIService
 //! - `recorder.rs` Events; `placement.rs` node affinity, taints and tolerations; `volumes.rs` binding of claims to
 //!   volumes
@@ -38,6 +39,7 @@ mod elector;
 mod entry;
 mod fenced_client;
 pub mod fencing;
+mod lease_duration;
 mod lenient;
 pub mod nodes;
 mod object;

@@ -371,8 +371,40 @@ async fn a_lease_is_renewed_rarely_during_quiescence_and_expires_soon_after_it()
     let woken = tokio::time::Instant::now();
     standby_quiescent.send_replace(false);
     holder_quiescent.send_replace(false);
-    holder.leadership().wait_for(Option::is_none).await.unwrap();
+    holder.confirmed().wait_for(Option::is_none).await.unwrap();
     assert!(woken.elapsed() <= Duration::from_secs(2), "{:?}", woken.elapsed());
     assert_eq!(leads(&standby).await.epoch, "server-2_88/1");
+    holder.leadership().wait_for(Option::is_none).await.unwrap();
     assert_eq!(woken.elapsed().as_secs(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_renewal_does_not_end_the_term() {
+    let server = Server::default();
+    let holder = Elector::start(
+        server.client(),
+        ElectorConfig::new("kube-scheduler", "one"),
+        CancellationToken::new(),
+    );
+    let held = leads(&holder).await;
+    let (mut leadership, mut confirmed) = (holder.leadership(), holder.confirmed());
+    let refuse = |holder| server.0.lock().unwrap().refused_holder = holder;
+    let duration =
+        || server.0.lock().unwrap().objects["kube-scheduler"]["spec"]["leaseDurationSeconds"].clone();
+    for expected in [4, 8] {
+        refuse(Some("one"));
+        confirmed.wait_for(Option::is_none).await.unwrap();
+        // The clock is paused, so this takes no time.
+        let mut stays = async |seconds| {
+            let ended = leadership.wait_for(|now| now.as_ref() != Some(&held));
+            tokio::time::timeout(Duration::from_secs(seconds), ended).await.is_err()
+        };
+        assert!(stays(10).await);
+        refuse(None);
+        assert!(stays(2).await);
+        assert!(confirmed.borrow().as_ref().is_some_and(|now| now.since_revision > held.since_revision));
+        assert_eq!(duration(), expected);
+    }
+    refuse(Some("one"));
+    leadership.wait_for(Option::is_none).await.unwrap();
 }

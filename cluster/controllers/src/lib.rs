@@ -98,7 +98,7 @@ pub use node::options::NodeMonitoring;
 use pki::Pki;
 pub use servers::ServerNames;
 use std::sync::Arc;
-use tokio::task::JoinSet;
+use tokio::{sync::watch, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
 /// Settings and dependencies of the controllers.
@@ -149,23 +149,39 @@ async fn work(client: kube::Client, options: Options, shutdown: CancellationToke
     run_while_leading(elector.leadership(), shutdown, |held, stop| {
         let client = fenced(&client, &held);
         let context = ControllerContext { client, caches: caches.clone(), metrics: metrics.clone(), stop };
-        run_term(context, held, heartbeats.clone(), options.clone())
+        run_term(context, held, elector.confirmed(), heartbeats.clone(), options.clone())
     })
     .await;
     elector.stopped().await;
+}
+
+/// Runs the node lifecycle controller while the Lease is renewed in time. When this server cannot write, nodes may be unable
+/// to send heartbeats, too: their grace periods start again afterwards.
+async fn monitor_nodes(
+    term: ControllerContext,
+    confirmed: watch::Receiver<Option<Leadership>>,
+    heartbeats: Heartbeats,
+    options: Arc<Options>,
+) {
+    run_while_leading(confirmed, term.stop.clone(), |_, stop| {
+        heartbeats.begin_term(tokio::time::Instant::now());
+        let context = ControllerContext { stop, ..term.clone() };
+        node::lifecycle::run(context, heartbeats.clone(), options.node_monitoring.clone())
+    })
+    .await;
 }
 
 /// Runs the controllers for one term of leadership.
 async fn run_term(
     context: ControllerContext,
     held: Leadership,
+    confirmed: watch::Receiver<Option<Leadership>>,
     heartbeats: Heartbeats,
     options: Arc<Options>,
 ) {
     if context.stop.run_until_cancelled(context.caches.caught_up(held.since_revision)).await.is_none() {
         return;
     }
-    heartbeats.begin_term(tokio::time::Instant::now());
     let (pki, server_names) = (&options.pki, &options.server_names);
     // Boxed: the code that runs a task is compiled once and not for each controller.
     let controllers: Vec<BoxFuture<'static, ()>> = vec![
@@ -184,7 +200,7 @@ async fn run_term(
         Box::pin(gc::run(context.clone())),
         Box::pin(service_account::run_accounts(context.clone())),
         Box::pin(service_account::run_root_ca(context.clone(), options.pki.clone())),
-        Box::pin(node::lifecycle::run(context.clone(), heartbeats, options.node_monitoring.clone())),
+        Box::pin(monitor_nodes(context.clone(), confirmed, heartbeats, options.clone())),
         Box::pin(node::eviction::run(context.clone())),
         Box::pin(pod_gc::run(context.clone(), options.terminated_pod_gc_threshold)),
         Box::pin(node::ipam::run(context.clone(), options.cluster_cidrs.clone())),

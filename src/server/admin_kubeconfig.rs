@@ -13,19 +13,30 @@ use crate::data_dir::KUBECONFIG_FILE;
 const CHECK_INTERVAL: Duration = Duration::from_secs(86_400);
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Writes the file, and renews it when the CA changes or a third of its certificate's lifetime has passed.
-pub(super) async fn keep(path: PathBuf, url: String, pki: Pki, stop: CancellationToken) {
+/// Writes the file at once. The returned task renews it when the CA changes or a third of its certificate's lifetime has
+/// passed.
+pub(super) fn keep(
+    path: PathBuf,
+    url: String,
+    pki: Pki,
+    stop: CancellationToken,
+) -> impl Future<Output = ()> {
     let mut changes = pki.changes();
-    loop {
-        changes.mark_unchanged();
-        let wait = refresh(&path, &url, &pki).unwrap_or_else(|error| {
-            tracing::warn!("renewing the administrator's kubeconfig failed: {error:#}");
+    let write = move || {
+        refresh(&path, &url, &pki).unwrap_or_else(|error| {
+            tracing::warn!("writing the administrator's kubeconfig failed: {error:#}");
             RETRY_INTERVAL
-        });
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = tokio::time::sleep(wait.min(CHECK_INTERVAL)) => {}
-            Ok(()) = changes.changed() => {}
+        })
+    };
+    let mut wait = write();
+    async move {
+        loop {
+            tokio::select! {
+                () = stop.cancelled() => return,
+                () = tokio::time::sleep(wait.min(CHECK_INTERVAL)) => {}
+                Ok(()) = changes.changed() => {}
+            }
+            wait = write();
         }
     }
 }
@@ -84,6 +95,15 @@ mod tests {
         std::fs::write(&path, "damaged").unwrap();
         refresh(&path, URL, &pki).unwrap();
         assert!(read().contains(URL));
+    }
+
+    /// The server reports that it is ready without waiting for the task.
+    #[test]
+    fn the_file_exists_before_the_task_runs() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, pki) = (dir.path().join(KUBECONFIG_FILE), Pki::create(&dir.path().join("pki")).unwrap());
+        let _task = keep(path.clone(), URL.to_owned(), pki, CancellationToken::new());
+        assert!(path.exists());
     }
 
     #[test]

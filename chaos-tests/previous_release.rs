@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 /// Commit of the previous release.
-const PREVIOUS_RELEASE: &str = "7e64ca69b6ab849dfe21cba4896daa8b36b59b98";
+const PREVIOUS_RELEASE: &str = "2d08c4f434c77bed03d98e22b704e4396945d5c9";
 
 /// Builds the program of the previous release from the repository's history, once per target directory. Returns `None` in
 /// a clone without that history. `current`: the program of this build.

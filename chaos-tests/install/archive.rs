@@ -30,7 +30,7 @@ pub fn run() {
     workload::assert_none_lost(clients);
     let (count, errors) = api.stop();
     println!("{count} requests to the API through the balancer, errors: {errors:?}");
-    // The previous release closes connections whose first request it has not read.
+    // A server that stops closes the connections whose first request does not arrive in time.
     assert!(errors.len() * 100 < count, "the API was unavailable");
     assert_eq!(workload::containers(workstation), containers);
 

@@ -1,6 +1,6 @@
 //! Cluster version: the lowest release of all members. The leader raises it when every member runs a newer release.
 //! Formats, messages and behaviour that an earlier release does not know are used only from their version on. Until
-//! then, every member can go back to the earlier release.
+//! then, every member can go back to the earlier release. A release that needs no new version does not raise it.
 //!
 //! It is stored as an object, which all releases can replicate.
 
@@ -21,6 +21,15 @@ pub struct Version {
 impl Version {
     /// The release whose members do not report their release yet, and whose clusters store no version.
     pub const FIRST: Version = Version { major: 0, minor: 1 };
+
+    /// Returns the cluster version that members of this release need. 0.3 stores nothing that 0.2 cannot read, so its members
+    /// can always go back.
+    pub(crate) fn required(self) -> Version {
+        match self {
+            Version { major: 0, minor: 3 } => Version { major: 0, minor: 2 },
+            other => other,
+        }
+    }
 
     /// Returns the version of a release, such as `0.2` for `0.2.1+3f2c1a9`.
     #[must_use]

@@ -7,6 +7,7 @@ use tokio::sync::watch;
 
 use crate::codec;
 use crate::leadership::Leadership;
+use crate::member::MemberId;
 use crate::object::{Guard, Op, Put, Txn};
 use crate::peer::Peers;
 use crate::proposer::Proposer;
@@ -48,7 +49,7 @@ impl ClusterVersionRaiser {
                 continue;
             }
             // A membership is applied only after the members and the leader are known.
-            let can_rise = self.peers.version_of(self.peers.me()) > Some(root.cluster_version());
+            let can_rise = self.required_by(self.peers.me()) > Some(root.cluster_version());
             drop(root);
             tokio::select! {
                 changed = applied.changed(), if can_rise => if changed.is_err() { return },
@@ -58,9 +59,13 @@ impl ClusterVersionRaiser {
         }
     }
 
+    fn required_by(&self, member: MemberId) -> Option<Version> {
+        self.peers.version_of(member).map(Version::required)
+    }
+
     /// Returns the lowest version of all members; `None` if one of them is not connected.
     fn lowest(&self, root: &Root) -> Option<Version> {
-        let mut members = root.membership.nodes().map(|(id, _)| self.peers.version_of(*id));
+        let mut members = root.membership.nodes().map(|(id, _)| self.required_by(*id));
         if sabotage::is(Sabotage::VersionRaisedEarly) {
             return members.max()?;
         }

@@ -78,3 +78,19 @@ async fn a_proposal_that_the_leader_cannot_decode_never_enters_the_log() {
     assert_eq!(linearizable(cluster.store(follower)).await.count("/"), 16);
     cluster.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_of_this_release_can_go_back_to_the_previous_one() {
+    let mut cluster = Cluster::empty();
+    cluster.releases = vec![env!("CARGO_PKG_VERSION")];
+    let mut cluster = cluster.grown(1).await;
+    until("the version is raised", async || {
+        (cluster.store(0).status().cluster_version > Version::FIRST).then_some(())
+    })
+    .await;
+    cluster.kill(0).await;
+    cluster.releases = vec!["0.2.0"];
+    cluster.open(0).await;
+    apply(cluster.store(0), create("/k", "v")).await.expect("written");
+    cluster.shutdown().await;
+}

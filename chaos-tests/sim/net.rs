@@ -24,6 +24,8 @@ use super::world::{TraceStep, World};
 
 /// Unacknowledged data breaks a connection after this time (the store's `TCP_USER_TIMEOUT`).
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(2);
+/// A connection attempt without a response fails after this time (the store's `TCP_CONNECT_TIMEOUT`).
+const TCP_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Current behavior of the network.
 #[derive(Debug, Clone, Copy)]
@@ -277,16 +279,21 @@ impl SimNetwork {
             let inner = self.inner.lock();
             inner.cuts.contains(&(me.member, peer)) || inner.cuts.contains(&(peer, me.member))
         };
-        tokio::time::sleep(Duration::from_millis(1)).await;
+        let no_response = async {
+            tokio::time::sleep(TCP_CONNECT_TIMEOUT).await;
+            Err(io::ErrorKind::TimedOut.into())
+        };
+        // The handshakes of TCP and TLS take two round trips.
+        let delay_ms = self.inner.lock().conditions.delay_ms.0;
+        tokio::time::sleep(Duration::from_millis(1 + 4 * delay_ms)).await;
         let Some((peer, listener)) = listener else {
             if self.inner.lock().powered_off.iter().any(|member| addr == super::cluster::addr_of(*member)) {
-                // No response: the caller's timeout applies.
-                std::future::pending::<()>().await;
+                return no_response.await;
             }
             return Err(io::ErrorKind::ConnectionRefused.into());
         };
         if me.is_killed() || unreachable(peer) {
-            std::future::pending::<()>().await;
+            return no_response.await;
         }
         self.world.step(TraceStep::Connected, me.member, peer);
         let conn = Arc::new(Conn { members: [me.member, peer], state: Mutex::default() });

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::ValueEnum;
-use store::{Limits, MemberId, Rejection, Sabotage, Version, WriteError};
+use store::{Consistency, Limits, MemberId, Rejection, Sabotage, Version, WriteError};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::cluster::{Crash, RunningMember, SimCluster, addr_of};
@@ -17,6 +17,7 @@ use super::rng::SimRng;
 const RETAINED_LOG_BYTES: u64 = 256 << 10;
 /// Disk space that a leader may use beside a slow follower, in bytes. Clients write about 15 MB in an hour.
 const MAX_DISK_BYTES: u64 = 2 << 20;
+/// Two releases with different cluster versions.
 const OLD_RELEASE: &str = "0.1.0";
 pub(super) const NEW_RELEASE: &str = "0.2.0";
 
@@ -40,6 +41,8 @@ pub enum Scenario {
     LargeSnapshot,
     /// The leader's fsyncs take a minute; another member must lead.
     HangingDisk,
+    /// All members are 350 ms apart; the leader must stay, and be replaced when it fails.
+    LongDistance,
     /// Members change between two releases; the cluster version must wait for the last one.
     Releases,
     /// A follower's disk is reverted to an image of its current run; it must stop.
@@ -84,6 +87,7 @@ impl Scenario {
             Scenario::Random
             | Scenario::IncrementalSnapshots
             | Scenario::HangingDisk
+            | Scenario::LongDistance
             | Scenario::Releases => 60,
             Scenario::RevertedDisk | Scenario::InterruptedRemoval | Scenario::Restore => 20,
         }
@@ -137,6 +141,7 @@ impl Scenario {
             Scenario::SlowFollower => slow_follower(cluster, follower, duration).await?,
             Scenario::LargeSnapshot => large_snapshot(cluster, &leader, duration).await?,
             Scenario::HangingDisk => hanging_disk(cluster, leader.process.member, duration).await?,
+            Scenario::LongDistance => long_distance(cluster, duration).await?,
             Scenario::Releases => releases(cluster, &mut rng, duration).await?,
             Scenario::InterruptedRemoval => interrupted_removal(cluster, &leader, follower, duration).await?,
             Scenario::RevertedDisk => reverted_disk(cluster, follower, duration).await?,
@@ -206,6 +211,31 @@ async fn hanging_disk(cluster: &SimCluster, leader: MemberId, duration: Duration
     expect("the member whose disk hangs still leads", || cluster.all_running().iter().any(leads)).await?;
     disk(cluster, leader).set_conditions(DiskConditions::GOOD);
     sleep(duration).await;
+    Ok(())
+}
+
+async fn long_distance(cluster: &Arc<SimCluster>, duration: Duration) -> Result<(), String> {
+    cluster.net.set_conditions(NetworkConditions { delay_ms: (170, 180), ..NetworkConditions::GOOD });
+    for _ in 0..2 {
+        sleep(Duration::from_secs(10)).await;
+        let leader = cluster.leader().ok_or("no leader")?;
+        let (term, end) = (leader.store.status().term, Instant::now() + duration / 2);
+        while Instant::now() < end {
+            for member in cluster.all_running() {
+                let read = member.store.view(Consistency::Linearizable).await;
+                read.and(member.store.check_contact()).map_err(|error| format!("a read failed: {error}"))?;
+                if !super::quiescence::conflicting_write(&member).await {
+                    return Err("a write failed".to_owned());
+                }
+            }
+        }
+        if leader.store.status().term != term {
+            return Err("there was a needless election".to_owned());
+        }
+        cluster.crash(leader.process.member, Crash::PowerFailure);
+        expect("the leader was not replaced", || cluster.leader().is_some()).await?;
+        start(cluster, leader.process.member).await?;
+    }
     Ok(())
 }
 

@@ -35,8 +35,8 @@ use crate::snapshot::SnapshotFiles;
 use crate::state::{Published, Root};
 use crate::tasks::{
     ClusterVersionRaiser, Compaction, EventDispatcher, Expiry, FaultMonitor, IsolationMonitor,
-    KnownPeersWriter, LeadershipPublisher, QuiescenceMonitor, SlowDiskMonitor, StateComparison,
-    monitor_disk_space,
+    KnownPeersWriter, LeadershipPublisher, LowDiskMonitor, QuiescenceMonitor, SlowDiskMonitor,
+    StateComparison, monitor_disk_space,
 };
 use crate::wal::Wal;
 use crate::watch::Hub;
@@ -130,7 +130,8 @@ pub(crate) fn start(
     });
     components.start_heartbeats(server.raft_timer.clone(), timer);
     components.start_known_peers(disk.clone());
-    components.start_monitors(server.failover.clone(), publisher, disk, timer);
+    components.start_monitors(&server, publisher, disk, timer);
+    components.start_disk_monitors(timer);
     components.start_maintenance(clock, snapshots, timer);
     components.start_comparison(core.selected_states);
     (components, server)
@@ -197,7 +198,7 @@ fn report_acknowledgements(raft: &Raft, peers: &Peers) {
 
 /// Time without contact to a quorum after which a leader accepts no reads or writes.
 fn contact_timeout(timings: &Timings) -> Duration {
-    timings.election_max * 2
+    (timings.election_max * 2).max(timings.response())
 }
 
 fn start_hub(cfg: &StoreConfig, core: &Core) -> Arc<Hub> {
@@ -302,7 +303,7 @@ impl Components {
     /// Starts the tasks that monitor leader, peers and faults.
     fn start_monitors(
         self: &Arc<Self>,
-        failover: Arc<Failover>,
+        server: &PeerServer,
         leadership: LeadershipSenders,
         disk: Arc<dyn Disk>,
         timer: AlignedTimer,
@@ -323,11 +324,12 @@ impl Components {
             publisher.finish();
             drop(components);
         });
-        self.spawn(failover.run(self.cancel.child_token()));
+        self.spawn(server.failover.clone().run(self.cancel.child_token()));
         self.spawn(self.leader_health.clone().run(timer, self.cancel.child_token()));
         let isolation = IsolationMonitor {
             timings: self.cfg.timings.clone(),
             leader_health: self.leader_health.clone(),
+            raft_timer: server.raft_timer.clone(),
             peers: self.peers.clone(),
             hub: self.hub.clone(),
             raft: self.raft.clone(),
@@ -347,6 +349,12 @@ impl Components {
             cancel: self.cancel.clone(),
         };
         self.spawn(faults.run());
+        let (membership, advertise) = (self.membership.clone(), self.cfg.peer_advertise.clone());
+        self.spawn(async move { membership.keep_address_current(&advertise).await });
+    }
+
+    /// Starts the tasks that transfer leadership away from a bad disk.
+    fn start_disk_monitors(&self, timer: AlignedTimer) {
         let slow_disk = SlowDiskMonitor {
             member: self.cfg.id,
             raft: self.raft.clone(),
@@ -356,8 +364,13 @@ impl Components {
             membership: self.membership.clone(),
         };
         self.spawn(slow_disk.run(timer));
-        let (membership, advertise) = (self.membership.clone(), self.cfg.peer_advertise.clone());
-        self.spawn(async move { membership.keep_address_current(&advertise).await });
+        let low_disk = LowDiskMonitor {
+            member: self.cfg.id,
+            leadership: self.leadership.clone(),
+            leader_health: self.leader_health.clone(),
+            membership: self.membership.clone(),
+        };
+        self.spawn(low_disk.run(timer));
     }
 
     /// Starts the tasks that dispatch events, delete expired objects and compact the log.

@@ -50,6 +50,8 @@ pub struct Timings {
     pub election_min: Duration,
     /// Maximum election timeout.
     pub election_max: Duration,
+    /// Longest time for a request between members and its response, with an fsync, at which the cluster still works.
+    pub round_trip: Duration,
     /// Timeout of a write; if its outcome is not certain then, the result is `Unknown`.
     pub write: Duration,
     /// Timeout for confirming a read; also the longest wait for a leader.
@@ -63,6 +65,11 @@ pub struct Timings {
 }
 
 impl Timings {
+    /// Returns the time within which a live member answers a heartbeat: the one in flight, and then the next.
+    pub(crate) fn response(&self) -> Duration {
+        self.election_max.max(self.round_trip * 2)
+    }
+
     /// Returns the number of heartbeats in `time`.
     pub(crate) fn heartbeats_in(&self, time: Duration) -> u32 {
         (time.as_millis() / self.heartbeat.as_millis().max(1)) as u32
@@ -76,6 +83,7 @@ impl Default for Timings {
             quiescent_heartbeat: Some(Duration::from_secs(1)),
             election_min: Duration::from_millis(300),
             election_max: Duration::from_millis(600),
+            round_trip: Duration::from_millis(500),
             write: Duration::from_secs(5),
             read: Duration::from_secs(3),
             catch_up: Duration::from_secs(30),
@@ -102,7 +110,7 @@ pub struct Limits {
     pub objects_in_memory: u64,
     /// The same for the values that only the history references.
     pub history_in_memory: u64,
-    /// Key prefixes below which small writes are accepted even above that size: leases and registered servers.
+    /// Key prefixes below which small writes are accepted even above that size, and on nearly full disks: leases and registered servers.
     /// Without them no component could delete objects to free space.
     pub vital: &'static [&'static str],
     /// Maximum number of proposals that wait for the log.
@@ -123,8 +131,8 @@ pub struct Limits {
     /// Size of one log segment, in bytes.
     pub segment_bytes: u64,
     /// Size of the ballast, in bytes: disk space that is reserved, and freed when the disk is full, so that the
-    /// member can still apply deletes and restart. At most a tenth of the disk. If less than this is free, writes
-    /// that grow the store are refused.
+    /// member can still apply deletes and restart. At most a tenth of the disk. If less than this is free, the
+    /// disk is nearly full.
     pub ballast_bytes: u64,
     /// Number of log entries after which a snapshot is made, whatever their size: limits the index of the log.
     pub snapshot_entries: u64,

@@ -36,15 +36,17 @@ pub(crate) async fn renew_lease(raft: &Raft) {
 
 /// Returns openraft's configuration.
 ///
-/// openraft waits for the old leader's lease to end, which takes its longest election timeout, and then for a
-/// random election timeout. Half of ours for each keeps the sum within ours.
+/// Its times are limits for distant members: the heartbeat interval for the response to a heartbeat, the shortest election
+/// timeout for a vote, and the longest for the leader's lease. They seldom delay a failover: `raft_timer.rs` sends the
+/// heartbeats, and `failover.rs` starts most elections. Otherwise openraft waits for the old leader's lease to end, and then
+/// for a random election timeout.
 pub(crate) fn raft_config(cfg: &StoreConfig) -> Result<openraft::Config, OpenError> {
     let timings = &cfg.timings;
     let config = openraft::Config {
         cluster_name: "trireme".to_owned(),
-        heartbeat_interval: timings.heartbeat.as_millis() as u64,
-        election_timeout_min: (timings.election_min / 2).as_millis() as u64,
-        election_timeout_max: (timings.election_max / 2).as_millis() as u64,
+        heartbeat_interval: timings.heartbeat.max(timings.round_trip * 9 / 10).as_millis() as u64,
+        election_timeout_min: (timings.election_min / 2).max(timings.round_trip).as_millis() as u64,
+        election_timeout_max: (timings.election_max / 2).max(timings.round_trip * 2).as_millis() as u64,
         enable_pre_vote: Some(true),
         // A restarted leader requests votes like any other member.
         enable_leader_restore: Some(false),

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::disk::{Disk, DiskSpace};
+use crate::member::MemberId;
 use crate::metrics::Metrics;
 
 /// Size of new objects, in bytes, between two checks of the disk.
@@ -107,7 +108,7 @@ impl DiskSpaceMonitor {
         }
         tracing::error!(
             dir = %self.dir.display(),
-            "the disk is full: deleting the ballast file; until there is free space, only deletes and writes that do not grow the store are accepted"
+            "the disk is full: deleting the ballast file; free disk space, or this server stops when that is used up"
         );
         self.set_low(true);
         let removed = self.disk.remove(&self.ballast_path());
@@ -115,24 +116,22 @@ impl DiskSpaceMonitor {
         removed.is_ok()
     }
 
-    /// Returns the disk space if it is so low that the store must not grow. `growth` bytes are about to be added
-    /// to a state of `state_bytes`.
-    pub(crate) fn check_growth(&self, growth: u64, state_bytes: u64) -> Option<DiskSpace> {
+    /// Records that `growth` bytes are about to be added to a state of `state_bytes`, and checks the disk if that is due.
+    pub(crate) fn record_growth(&self, growth: u64, state_bytes: u64) {
         self.state_bytes.store(state_bytes, Ordering::Relaxed);
         let unchecked = self.unchecked_bytes.fetch_add(growth, Ordering::Relaxed) + growth;
         if unchecked >= CHECK_INTERVAL_BYTES || self.is_low.load(Ordering::Relaxed) {
             self.unchecked_bytes.store(0, Ordering::Relaxed);
-            return self.check();
+            self.check();
         }
-        None
     }
 
-    /// Checks the disk, and recreates the ballast if there is space. Returns the disk space if it is low.
-    fn check(&self) -> Option<DiskSpace> {
+    /// Checks the disk, and recreates the ballast if there is space.
+    fn check(&self) {
         if self.ballast_bytes == 0 {
-            return None;
+            return;
         }
-        let space = self.disk.space(&self.dir).ok().flatten()?;
+        let Ok(Some(space)) = self.disk.space(&self.dir) else { return };
         self.metrics.sizes.disk_free.set(space.free as i64);
         if !self.has_ballast.load(Ordering::Acquire) && space.free >= self.ballast_bytes * 3 {
             match self.disk.reserve(&self.ballast_path(), self.ballast_bytes) {
@@ -150,9 +149,7 @@ impl DiskSpaceMonitor {
         }
         let is_low = space.free < self.ballast_bytes;
         self.set_low(is_low);
-        let low_space = is_low.then_some(space);
-        *self.low_space.lock() = low_space;
-        low_space
+        *self.low_space.lock() = is_low.then_some(space);
     }
 
     /// Checks the disk; returns false if there is nothing to check: no ballast is configured, or the disk's size is
@@ -184,12 +181,43 @@ impl DiskSpaceMonitor {
     }
 }
 
-/// Returns the disk space because of which the store must not grow: that of the leader, `own`, or else the lowest of
-/// the others if so many are nearly full that no quorum is left.
-pub(crate) fn limiting_space(own: Option<DiskSpace>, others: &[Option<DiskSpace>]) -> Option<DiskSpace> {
-    let with_space = 1 + others.iter().filter(|other| other.is_none()).count();
-    let quorum = with_space * 2 > others.len() + 1;
-    own.or_else(|| others.iter().flatten().copied().filter(|_| !quorum).min_by_key(|space| space.free))
+/// Disk of a voter, according to the leader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum VoterDisk {
+    /// The voter has not reported to this leader yet.
+    Unknown,
+    /// The voter has stopped reporting: its disk is of no use to a quorum.
+    Unavailable,
+    HasSpace,
+    Low(DiskSpace),
+}
+
+impl From<Option<DiskSpace>> for VoterDisk {
+    fn from(low_space: Option<DiskSpace>) -> VoterDisk {
+        low_space.map_or(VoterDisk::HasSpace, VoterDisk::Low)
+    }
+}
+
+/// Returns the nearly full disks because of which the store must not grow; none if a quorum may have space.
+pub(crate) fn limiting_disks(voters: &[(MemberId, VoterDisk)]) -> Vec<(MemberId, DiskSpace)> {
+    let usable = voters.iter().filter(|(_, disk)| matches!(disk, VoterDisk::HasSpace | VoterDisk::Unknown));
+    if usable.count() * 2 > voters.len() {
+        return Vec::new();
+    }
+    let low = |(id, disk): &(MemberId, VoterDisk)| match disk {
+        VoterDisk::Low(space) => Some((*id, *space)),
+        _ => None,
+    };
+    voters.iter().filter_map(low).collect()
+}
+
+/// Returns the voters that should lead instead of `leader`: none unless its disk is nearly full, and a quorum has
+/// reported space. So leadership never moves between nearly full disks.
+pub(crate) fn successors(leader: MemberId, voters: &[(MemberId, VoterDisk)]) -> Vec<MemberId> {
+    let is_low = voters.iter().any(|(id, disk)| *id == leader && matches!(disk, VoterDisk::Low(_)));
+    let with_space = voters.iter().filter(|(_, disk)| *disk == VoterDisk::HasSpace).map(|(id, _)| *id);
+    let with_space: Vec<MemberId> = with_space.collect();
+    if is_low && with_space.len() * 2 > voters.len() { with_space } else { Vec::new() }
 }
 
 /// Returns whether an error means that the disk, or a quota on it, is exhausted.
@@ -229,19 +257,34 @@ mod tests {
     }
 
     #[test]
-    fn the_leader_and_a_quorum_must_have_disk_space() {
-        let space = |free| Some(DiskSpace { free, total: 100 });
-        let cases = [
-            (None, vec![], None),
-            (space(1), vec![], space(1)),
-            (None, vec![None, space(2)], None),
-            (None, vec![space(3), space(2)], space(2)),
-            (space(9), vec![None, None], space(9)),
-            (None, vec![None, None, space(2), space(3)], None),
-            (None, vec![None, space(4), space(2), space(3)], space(2)),
+    fn only_a_quorum_must_have_disk_space() {
+        // Disks of the voters, of which the first leads: s has space, l is low, u is unavailable, ? has not reported.
+        // Then the voters that limit the growth of the store, and those that should lead.
+        let table: [(&str, &[MemberId], &[MemberId]); 13] = [
+            ("s", &[], &[]),
+            ("l", &[1], &[]),
+            ("ls", &[1], &[]),
+            ("ssl", &[], &[]),
+            ("lss", &[], &[2, 3]),
+            ("l??", &[], &[]),
+            ("ls?", &[], &[]),
+            ("lsl", &[1, 3], &[]),
+            ("sll", &[2, 3], &[]),
+            ("lsu", &[1], &[]),
+            ("suu", &[], &[]),
+            ("llsss", &[], &[3, 4, 5]),
+            ("sslll", &[3, 4, 5], &[]),
         ];
-        for (own, others, expected) in cases {
-            assert_eq!(limiting_space(own, &others), expected, "{own:?} {others:?}");
+        for (disks, limiting, leaders) in table {
+            let disk = |letter| match letter {
+                's' => VoterDisk::HasSpace,
+                'l' => VoterDisk::Low(DiskSpace { free: 1, total: 100 }),
+                'u' => VoterDisk::Unavailable,
+                _ => VoterDisk::Unknown,
+            };
+            let voters: Vec<_> = (1..).zip(disks.chars().map(disk)).collect();
+            let found: Vec<MemberId> = limiting_disks(&voters).iter().map(|(id, _)| *id).collect();
+            assert_eq!((&found[..], &successors(1, &voters)[..]), (limiting, leaders), "{disks}");
         }
     }
 }

@@ -184,14 +184,11 @@ pub enum Rejection {
         /// The limit.
         limit: u64,
     },
-    /// The disk of the leader, or those of so many members that no quorum is left, are nearly full, and the write
-    /// would grow the store.
-    #[error("the disk is nearly full: {free} of {total} bytes are free; deletes still work")]
+    /// So many disks are nearly full that no quorum has space, and the write would grow the store.
+    #[error("no quorum of servers has disk space: {disks}; deletes still work")]
     DiskFull {
-        /// Free bytes.
-        free: u64,
-        /// Size of the disk in bytes.
-        total: u64,
+        /// Addresses of the members whose disks are nearly full, with their free space.
+        disks: String,
     },
     /// An object or the whole transaction exceeds a limit.
     #[error("{what} is too large: {size}, the limit is {limit}")]

@@ -29,7 +29,7 @@ use crate::aligned_timer::AlignedTimer;
 use crate::config::Timings;
 use crate::consensus::Raft;
 use crate::disk::DiskSpace;
-use crate::disk_space::{self, DiskSpaceMonitor};
+use crate::disk_space::{self, DiskSpaceMonitor, VoterDisk};
 use crate::leadership::Leadership;
 use crate::member::MemberId;
 use crate::peer::{HealthCheckRequest, HealthCheckResponse, Kind, Peers};
@@ -37,6 +37,9 @@ use crate::quiescence::Quiescence;
 
 /// Timeout for a response; then a new check is sent.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Time without a check after which the disk of a member no longer counts towards a quorum with space.
+const DISK_REPORT_LIFETIME: Duration = Duration::from_secs(3);
 
 /// Maximum of the threshold of missed heartbeats.
 const MAX_THRESHOLD: u32 = 10;
@@ -112,8 +115,8 @@ pub(crate) struct LeaderHealth {
     missed: watch::Sender<MissedHeartbeats>,
     /// Used while this member leads.
     received: Mutex<ReceivedChecks>,
-    /// Low disk space in the last response of the leader; `None` before any response.
-    leader_low_space: Mutex<Option<Option<DiskSpace>>>,
+    /// Disks that limit the growth of the store, in the last response of a leader.
+    limiting_disks: Mutex<Vec<(MemberId, DiskSpace)>>,
     /// This member leads, but has received no checks of a quorum for the maximum election timeout.
     lost_quorum: watch::Sender<bool>,
     /// There was contact with a quorum, or with a leader that has it.
@@ -125,8 +128,8 @@ pub(crate) struct LeaderHealth {
 struct ReceivedChecks {
     /// Number of heartbeats during which this member was scheduled while it leads.
     heartbeat: u32,
-    /// Heartbeat of the last check of each member, and its disk space then, if that was low.
-    last: HashMap<MemberId, (u32, Option<DiskSpace>)>,
+    /// Heartbeat of the last check of each member, and its disk then.
+    last: HashMap<MemberId, (u32, VoterDisk)>,
 }
 
 impl ReceivedChecks {
@@ -157,30 +160,33 @@ impl LeaderHealth {
             quiescence,
             missed,
             received: Mutex::default(),
-            leader_low_space: Mutex::default(),
+            limiting_disks: Mutex::default(),
             lost_quorum: watch::Sender::new(false),
             had_contact: AtomicBool::new(false),
         })
     }
 
-    /// Returns the disk space because of which the store must not grow: the leader's disk, or those of so many
-    /// members that no quorum is left, are nearly full. `own` is that of this member, which decides until a leader
-    /// has responded.
-    pub(crate) fn low_space(&self, own: Option<DiskSpace>) -> Option<DiskSpace> {
-        if self.raft_leadership.borrow().is_self {
-            self.limiting_space(own)
-        } else {
-            self.leader_low_space.lock().unwrap_or(own)
+    /// Returns the nearly full disks because of which the store must not grow; none while a quorum has space.
+    pub(crate) fn limiting_disks(&self) -> Vec<(MemberId, DiskSpace)> {
+        let Leadership { leader, is_self, .. } = *self.raft_leadership.borrow();
+        match is_self || (leader.is_none() && self.voters().len() == 1) {
+            true => disk_space::limiting_disks(&self.voter_disks()),
+            false => self.limiting_disks.lock().clone(),
         }
     }
 
-    fn limiting_space(&self, own: Option<DiskSpace>) -> Option<DiskSpace> {
-        let (voters, me) = (self.voters(), self.peers.me());
+    /// Returns the disks of all voters, as far as this member knows them while it leads.
+    pub(crate) fn voter_disks(&self) -> Vec<(MemberId, VoterDisk)> {
+        let (voters, own) = (self.voters(), self.disk_space.low_space().into());
+        let lifetime = self.timings.heartbeats_in(DISK_REPORT_LIFETIME);
         let received = self.received.lock();
-        let others = voters.iter().filter(|id| **id != me);
-        let others: Vec<_> =
-            others.map(|id| received.last.get(id).and_then(|(_, low_space)| *low_space)).collect();
-        disk_space::limiting_space(own, &others)
+        let disk = |id: MemberId| match received.last.get(&id) {
+            _ if id == self.peers.me() => own,
+            Some((at, _)) if received.heartbeat - at > lifetime => VoterDisk::Unavailable,
+            Some((_, disk)) => *disk,
+            None => VoterDisk::Unknown,
+        };
+        voters.into_iter().map(|id| (id, disk(id))).collect()
     }
 
     /// Returns the number of heartbeats for which the leader has not responded to this member, as it rises.
@@ -203,17 +209,22 @@ impl LeaderHealth {
         let leads = self.raft_leadership.borrow().is_self && {
             let mut received = self.received.lock();
             let heartbeat = received.heartbeat;
-            received.last.insert(from, (heartbeat, request.low_space));
+            received.last.insert(from, (heartbeat, request.low_space.into()));
             let within = self.timings.heartbeats_in(self.timings.election_min);
             received.has_quorum(&self.voters(), self.peers.me(), within)
         };
         match self.peers.removal_index(from, request.membership_index) {
             Some(membership_index) => HealthCheckResponse::Removed { membership_index },
             None if leads => {
-                let low_space = self.limiting_space(self.disk_space.low_space());
-                match self.quiescence.is_quiescent() && self.peers.can_quiesce(from) {
-                    true => HealthCheckResponse::QuiescentLeader { low_space },
-                    false => HealthCheckResponse::Leader { low_space },
+                let disks = self.limiting_disks();
+                let is_quiescent = self.quiescence.is_quiescent() && self.peers.can_quiesce(from);
+                let low_space = disks.first().map(|(_, space)| *space);
+                if low_space.is_some() && self.peers.address_book().accepts_disks(from) {
+                    HealthCheckResponse::LeaderWithoutSpace { disks, is_quiescent }
+                } else if is_quiescent {
+                    HealthCheckResponse::QuiescentLeader { low_space }
+                } else {
+                    HealthCheckResponse::Leader { low_space }
                 }
             }
             None => HealthCheckResponse::NotLeader,
@@ -228,7 +239,6 @@ impl LeaderHealth {
                 let now = *leadership.borrow_and_update();
                 self.quiescence.wake("the leader changed");
                 self.missed.send_modify(MissedHeartbeats::record_leader_change);
-                *self.leader_low_space.lock() = None;
                 self.lost_quorum.send_replace(false);
                 let checks = async {
                     match now.leader {
@@ -268,20 +278,26 @@ impl LeaderHealth {
                     on_time = self.wait_heartbeat() => self.record_missed(on_time),
                 }
             };
-            if let Ok(HealthCheckResponse::Removed { membership_index }) = response {
-                self.peers.address_book().record_removal(membership_index);
-            }
-            let is_quiescent = matches!(response, Ok(HealthCheckResponse::QuiescentLeader { .. }));
+            // An earlier release reports one disk, usually its own.
+            let own = |low_space: Option<DiskSpace>| Vec::from_iter(low_space.map(|space| (leader, space)));
+            let (disks, is_quiescent) = match response {
+                Ok(HealthCheckResponse::Leader { low_space }) => (Some(own(low_space)), false),
+                Ok(HealthCheckResponse::QuiescentLeader { low_space }) => (Some(own(low_space)), true),
+                Ok(HealthCheckResponse::LeaderWithoutSpace { disks, is_quiescent }) => {
+                    (Some(disks), is_quiescent)
+                }
+                Ok(HealthCheckResponse::Removed { membership_index }) => {
+                    self.peers.address_book().record_removal(membership_index);
+                    (None, false)
+                }
+                Ok(HealthCheckResponse::NotLeader) | Err(_) => (None, false),
+            };
             if !is_quiescent {
                 self.quiescence.wake("the leader is not quiescent");
             }
-            if let Ok(
-                HealthCheckResponse::Leader { low_space }
-                | HealthCheckResponse::QuiescentLeader { low_space },
-            ) = response
-            {
+            if let Some(disks) = disks {
                 self.had_contact.store(true, Ordering::Relaxed);
-                *self.leader_low_space.lock() = Some(low_space);
+                *self.limiting_disks.lock() = disks;
                 // Receivers wait for missed heartbeats, so a response does not wake them.
                 self.missed.send_if_modified(|missed| {
                     missed.record_response();
@@ -317,7 +333,7 @@ impl LeaderHealth {
     async fn monitor_quorum(&self, timer: AlignedTimer) {
         let within = self.timings.heartbeats_in(self.timings.election_max);
         // Members that have not learned of the new leader yet do not count as missing.
-        let last = self.voters().into_iter().map(|id| (id, (0, None))).collect();
+        let last = self.voters().into_iter().map(|id| (id, (0, VoterDisk::Unknown))).collect();
         *self.received.lock() = ReceivedChecks { heartbeat: 0, last };
         loop {
             self.quiescence.until_awake().await;
@@ -438,7 +454,7 @@ mod tests {
             (9, vec![(4, 2), (5, 9)], false, false),
         ];
         for (heartbeat, checks, of_three, of_five) in table {
-            let last = checks.iter().map(|(id, at)| (*id, (*at, None))).collect();
+            let last = checks.iter().map(|(id, at)| (*id, (*at, VoterDisk::Unknown))).collect();
             let received = ReceivedChecks { heartbeat, last };
             let found = (received.has_quorum(&voters, 1, 6), received.has_quorum(&five, 1, 6));
             assert_eq!(found, (of_three, of_five), "heartbeat {heartbeat}, checks {checks:?}");

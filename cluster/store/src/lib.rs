@@ -29,8 +29,8 @@
 //!   revision up to which everything was delivered: at once after catching up, and then at an interval. A slow
 //!   watcher continues from the history; it ends with [`WatchEnd::Compacted`] when that no longer has its next event.
 //!   Watchers never slow down writes, and the memory of events that wait for them is limited. A watch never stays
-//!   open without being served: on a member that was removed, or has had no contact with a quorum for a few seconds
-//!   more than two of the longest elections, watches end with [`WatchEnd::NoQuorum`], and new ones are refused until
+//!   open without being served: on a member that was removed, or has had no contact with a quorum or received nothing from the
+//!   leader for a few seconds more than two of the longest elections, watches end with [`WatchEnd::NoQuorum`], and new ones are refused until
 //!   contact is restored. [`Store::follow`] is for the server's own caches, which stay open.
 //! - **Time** is part of the log entries. It advances evenly across leader changes and restarts, regardless of the
 //!   clocks of the members; it stands still while none runs. An object with a TTL is deleted by a proposal of the
@@ -49,17 +49,18 @@
 //!   minimum election timeout, and stops acting as leader after the maximum. If responses arrive late, or an
 //!   unresponsive leader was just replaced, the leader gets more time, up to ten heartbeats; time in which a
 //!   member itself was not scheduled does not count. Reads never rely on a leader lease. In a
-//!   [quiescent](Store::quiescent) cluster these times start with the next request or heartbeat.
+//!   [quiescent](Store::quiescent) cluster these times start with the next request or heartbeat. Where the others cannot
+//!   confirm the failure at once, an election follows after up to four times [`Timings::round_trip`].
 //! - **Snapshots** ([`Store::snapshot`], [`offline`]): the whole state at one revision, as a stream that blocks
 //!   neither reads nor writes. A cluster restored from one continues at a revision higher than any that clients
 //!   can have seen.
 //! - **Slow members** cost themselves, not the cluster: the log is kept for them up to a limit, then they get a snapshot.
 //! - **Limits** ([`Limits`]): exceeding one gives an error that names it. At the size limit, writes that grow the
 //!   store are refused, deletes work, and objects with a TTL are removed early.
-//! - **Disk space**: shortly before the leader's disk is full, or those of so many members that no quorum has
-//!   space, every member refuses writes that grow the store, with an error that names the reason, and the log is
-//!   compacted. If a disk becomes full nevertheless, a reserved file (the ballast) is deleted, so that deletes and
-//!   restarts still work.
+//! - **Disk space**: a member whose disk is nearly full compacts its log, and transfers its leadership if a quorum has
+//!   space. Only if none has, every member refuses writes that grow the store, with an error that names the disks; small
+//!   writes of a high [`Priority`] continue. If a disk becomes full nevertheless, a reserved file (the ballast) is
+//!   deleted, so that deletes and restarts still work.
 //! - **Faults**: a member whose disk fails, or whose acknowledged data is damaged, leaves the consensus and
 //!   reports why ([`Store::stopped`], [`OpenError`]); it never guesses. A torn tail of the log that was never
 //!   acknowledged is truncated at start. A member whose data directory was restored to an older state is refused
@@ -101,7 +102,7 @@
 //! | `validation.rs`, `batcher.rs`, `proposer.rs` | validation, batching and forwarding of proposals |
 //! | `reads.rs`, `read_index.rs`, `shared_request.rs` | linearizable reads; their confirmation by a quorum; rounds that they share |
 //! | `peer_server/`, `tasks/` | requests of peers; background tasks |
-//! | `components.rs`, `open.rs`, `store.rs` | wiring; start; public API |
+//! | `components.rs`, `open.rs`, `store.rs`, `status.rs` | wiring; start; public API; health |
 //! | `inspect.rs` | log access for the simulator |
 //! | `offline/` | snapshot files, and recovery from a lost quorum, while no member runs |
 
@@ -148,6 +149,7 @@ mod shared_request;
 mod snapshot;
 mod state;
 mod state_machine;
+mod status;
 mod store;
 mod tasks;
 mod validation;
@@ -178,7 +180,9 @@ pub use peer::{CertificateCheck, Incoming, Listener, Network, Socket};
 #[cfg(feature = "sabotage")]
 pub use sabotage::{SABOTAGES, Sabotage, choose as choose_sabotage};
 pub use snapshot::SnapshotStream;
-pub use store::{Status, Store};
+pub use status::Status;
+pub use store::Store;
+pub use validation::Priority;
 pub use version::Version;
 pub use view::{Consistency, View};
 pub use watch::{Event, WatchEnd, WatchItem, WatchRequest, WatchStream};

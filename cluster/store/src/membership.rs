@@ -27,7 +27,7 @@ use crate::sabotage::{self, Sabotage};
 /// trip.
 const MAX_LAG: u64 = 64;
 /// Timeout for the leader to return the members.
-const LIST_TIMEOUT: Duration = Duration::from_secs(1);
+const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before another request to the same leader.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
@@ -239,7 +239,7 @@ impl MembershipManager {
         };
         let mut metrics = self.raft.metrics();
         let waited = metrics.wait_until(|metrics| enough(&unresponsive(metrics)));
-        match tokio::time::timeout(self.timings.election_max, waited).await {
+        match tokio::time::timeout(self.timings.response(), waited).await {
             // Not those of now: for a moment after a change, no response is recorded.
             Ok(Ok(metrics)) => unresponsive(&metrics),
             _ => unresponsive(&self.metrics()),
@@ -342,15 +342,28 @@ impl MembershipManager {
 
     /// Transfers leadership to voter `to`, or to the one with the most log entries.
     pub(crate) async fn transfer_leadership(&self, to: Option<MemberId>) -> Result<(), MembershipError> {
+        self.transfer(to, |_| true).await
+    }
+
+    /// Transfers leadership to the one of these voters with the most log entries.
+    pub(crate) async fn transfer_leadership_among(&self, voters: &[MemberId]) -> Result<(), MembershipError> {
+        self.transfer(None, |id| voters.contains(&id)).await
+    }
+
+    async fn transfer(
+        &self,
+        to: Option<MemberId>,
+        may_lead: impl Fn(MemberId) -> bool + Sync,
+    ) -> Result<(), MembershipError> {
         let metrics = self.metrics();
         if !metrics.state.is_leader() || to == Some(self.peers.me()) {
             return Ok(());
         }
         self.quiescence.wake("leadership is transferred");
         let me = self.peers.me();
-        let recent = self.timings.election_max;
+        let recent = self.timings.response();
         // A new leader has not received responses of all members yet.
-        let is_unavailable = |id: MemberId| self.peers.is_unavailable(id);
+        let is_unavailable = |id: MemberId| !may_lead(id) || self.peers.is_unavailable(id);
         let mut newest = self.raft.metrics();
         let found = newest.wait_until(|now| select_next_leader(now, me, to, recent, is_unavailable).is_ok());
         let all_unavailable =
@@ -369,7 +382,7 @@ impl MembershipManager {
         let changed = leadership.wait_for(|now| now.term > term && now.leader.is_some());
         tokio::select! {
             biased;
-            changed = tokio::time::timeout(self.timings.election_max * 2, changed) => match changed {
+            changed = tokio::time::timeout(recent * 2, changed) => match changed {
                 // A member that is slow to store its vote loses against the next candidate.
                 Ok(Ok(now)) if now.is_self || to.is_some_and(|to| now.leader != Some(to)) => {
                     Err(failed(&format!("member {next} lost the election")))

@@ -70,6 +70,7 @@ pub(crate) async fn open(cfg: StoreConfig, env: Environment) -> Result<Arc<Compo
             log_at_start: Some(files.log_at_start()),
             state: None,
             reports_vote: true,
+            accepts_disks: true,
             allows_quiescence: cfg.timings.quiescent_heartbeat.is_some(),
             recipient_lost_log: false,
         },

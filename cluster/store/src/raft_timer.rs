@@ -1,12 +1,13 @@
 //! Heartbeats of the leader, and openraft's timer only while an election can become due.
 //!
-//! That timer wakes the Raft task five times for each heartbeat. A leader needs one of them. A follower needs none while it
+//! That timer wakes the Raft task about once for each heartbeat, but sends too few. A follower does not need it while it
 //! accepts the leader's requests, because each of them restarts its election timeout. Neither runs during
 //! quiescence.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
+use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use crate::aligned_timer::AlignedTimer;
@@ -17,14 +18,19 @@ use crate::quiescence::Quiescence;
 /// Switches openraft's timer, and sends heartbeats in its place.
 #[derive(Default)]
 pub(crate) struct RaftTimer {
-    /// A request of the leader was accepted since the last check.
-    has_leader: AtomicBool,
+    /// Number of accepted requests of leaders.
+    appends: AtomicU64,
 }
 
 impl RaftTimer {
     /// Records that Raft has accepted log entries or a heartbeat.
     pub(crate) fn record_append(&self) {
-        self.has_leader.store(true, Ordering::Relaxed);
+        self.appends.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Returns the number of times that Raft has accepted log entries or a heartbeat.
+    pub(crate) fn appends(&self) -> u64 {
+        self.appends.load(Ordering::Relaxed)
     }
 
     /// Runs until Raft stops.
@@ -35,21 +41,31 @@ impl RaftTimer {
         timings: Timings,
         timer: AlignedTimer,
     ) {
+        // The only voter need not wait for openraft's timer.
+        let me = *raft.node_id();
+        let is_alone = raft.with_raft_state(move |state| {
+            state.server_state == ServerState::Follower
+                && state.membership_state.effective().voter_ids().eq([me])
+        });
+        if is_alone.await.unwrap_or(false) && raft.trigger().elect(false).await.is_err() {
+            return;
+        }
         let metrics = raft.server_metrics();
         // The last of these checks after the leader's last request starts openraft's timer, within the minimum election timeout.
         // An election is due earlier only after a failed transfer of leadership.
         let checks = timings.heartbeats_in(timings.election_min);
-        let mut checks_left = 0;
+        let (mut checks_left, mut appends) = (0, 0);
         loop {
             if quiescence.is_quiescent() {
                 raft.runtime_config().tick(false);
                 quiescence.until_awake().await;
-                self.has_leader.store(false, Ordering::Relaxed);
-                // openraft's election timeout has long passed, so the whole of it starts again here.
+                appends = self.appends();
+                // openraft's election timeout may have passed, so the whole of it starts again here.
                 checks_left = timings.heartbeats_in(timings.election_max);
             }
             let leads = metrics.borrow_watched().state.is_leader();
-            if self.has_leader.swap(false, Ordering::Relaxed) {
+            if self.appends() > appends {
+                appends = self.appends();
                 checks_left = checks;
             }
             checks_left = checks_left.saturating_sub(1);

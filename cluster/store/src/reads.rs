@@ -19,8 +19,6 @@ use crate::wal::Wal;
 
 /// Delay before another request to the same leader.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
-/// Timeout for the response of a leader that may be unavailable.
-const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Linearizable reads of this member's callers.
 #[derive(Clone)]
@@ -67,7 +65,7 @@ impl ReadRound {
 
     /// Requests the read index from another member. The vote of this one counts towards the quorum that confirms it.
     async fn request_index(&self, leader: MemberId) -> Result<Result<u64, ReadIndexError>, CallError> {
-        self.peers.call(leader, Kind::ReadIndex, &self.wal.vote(), RESPONSE_TIMEOUT).await
+        self.peers.call(leader, Kind::ReadIndex, &self.wal.vote(), self.timeout).await
     }
 
     async fn confirm(&self, reason: &mut String) -> Arc<Root> {

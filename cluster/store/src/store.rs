@@ -20,7 +20,6 @@ use crate::error::{
 };
 use crate::leadership::Leadership;
 use crate::member::{Member, MemberId};
-use crate::member_progress;
 use crate::object::{Applied, Revision, Txn};
 use crate::offline;
 use crate::open::{self, Environment};
@@ -28,9 +27,9 @@ use crate::peer::{CertificateCheck, MembershipRequest, REMOVED, TlsNetwork};
 use crate::raft::{Body, Peer, TxnRef};
 use crate::snapshot::{self, SnapshotStream};
 use crate::state::Root;
-use crate::tasks::WRONG_STATE;
-use crate::validation::{check_txn, encoded_size, growth_of, is_vital};
-use crate::version::Version;
+use crate::validation::{
+    Priority, RESERVE_DIVISOR, VITAL_GROWTH, check_txn, encoded_size, growth_of, is_vital,
+};
 use crate::view::{Consistency, View};
 use crate::watch::{WatchRequest, WatchStream};
 
@@ -43,35 +42,6 @@ const UNLOCK_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub struct Store {
     pub(crate) inner: Arc<Components>,
-}
-
-/// Status of this replica.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Status {
-    /// Id of this member.
-    pub id: MemberId,
-    /// Current leader, if one is known.
-    pub leader: Option<MemberId>,
-    /// Current term.
-    pub term: u64,
-    /// Index of the last log entry applied on this member.
-    pub applied: u64,
-    /// Index of the last log entry on this member.
-    pub last_log: u64,
-    /// Revision of the newest state on this member.
-    pub revision: Revision,
-    /// All members, voters and learners.
-    pub members: Vec<Member>,
-    /// Cluster version.
-    pub cluster_version: Version,
-    /// Releases of this member and of those that report theirs to it.
-    pub releases: BTreeMap<MemberId, String>,
-    /// Size of all objects in bytes.
-    pub bytes: u64,
-    /// Number of objects.
-    pub objects: u64,
-    /// `Ok` if reads and writes can be expected to work, otherwise the reason.
-    pub healthy: Result<(), String>,
 }
 
 impl Store {
@@ -151,9 +121,17 @@ impl Store {
     /// # Errors
     /// `Rejected`: certainly not applied. `Unknown`: possibly applied.
     pub fn propose(&self, txn: Txn) -> BoxFuture<'_, Result<Applied, WriteError>> {
+        self.propose_with(txn, Priority::Normal)
+    }
+
+    /// Like [`Store::propose`], with a priority for the case that space is short.
+    ///
+    /// # Errors
+    /// As [`Store::propose`].
+    pub fn propose_with(&self, txn: Txn, priority: Priority) -> BoxFuture<'_, Result<Applied, WriteError>> {
         Box::pin(async move {
             let timer = self.inner.metrics.commit.start_timer();
-            let result = match self.check_write(&txn) {
+            let result = match self.check_write(&txn, priority) {
                 Ok(()) => {
                     let size = txn.ops.iter().map(encoded_size).sum::<usize>() + 64;
                     let body = codec::encode_sized(&Body::Txn(TxnRef::of(&txn)), size);
@@ -180,7 +158,7 @@ impl Store {
     }
 
     /// Checks a write without involving other members.
-    fn check_write(&self, txn: &Txn) -> Result<(), Rejection> {
+    fn check_write(&self, txn: &Txn, priority: Priority) -> Result<(), Rejection> {
         if let Some(stop) = &*self.inner.stop.borrow() {
             tracing::debug!(reason = %stop, "refused a write");
             return Err(Rejection::ShuttingDown);
@@ -194,25 +172,36 @@ impl Store {
         }
         let limits = &self.inner.cfg.limits;
         check_txn(txn, limits)?;
-        // Every member must hold all objects.
-        let others = self.inner.peers.address_book().lowest_total_bytes();
-        let total_bytes = limits.total_bytes.min(others.unwrap_or(u64::MAX));
         let growth: i64 = txn.ops.iter().map(|op| growth_of(op, root.objects.get(op.key()))).sum();
-        let used = root.bytes;
-        let is_full = used.saturating_add(growth.unsigned_abs()) > total_bytes;
-        if growth > 0 && is_full && !is_vital(txn, growth, limits.vital) {
-            self.inner.space_needed.notify_one();
-            return Err(Rejection::StorageFull { used, limit: total_bytes });
-        }
-        if growth <= 0 {
+        if growth <= 0 || is_vital(txn, growth, limits.vital) {
             return Ok(());
         }
-        let own = self.inner.disk_space.check_growth(growth.unsigned_abs(), used);
-        if let Some(DiskSpace { free, total }) = self.inner.leader_health.low_space(own) {
-            self.inner.space_needed.notify_one();
-            return Err(Rejection::DiskFull { free, total });
+        let checked = self.check_space(growth.unsigned_abs(), &root, priority);
+        checked.inspect_err(|_| self.inner.space_needed.notify_one())
+    }
+
+    /// Checks that the store may grow by this many bytes.
+    fn check_space(&self, growth: u64, root: &Root, priority: Priority) -> Result<(), Rejection> {
+        // Every member must hold all objects.
+        let others = self.inner.peers.address_book().lowest_total_bytes();
+        let (used, limit) = (root.bytes, self.inner.cfg.limits.total_bytes.min(others.unwrap_or(u64::MAX)));
+        let uses_reserve = priority == Priority::High && growth <= VITAL_GROWTH;
+        let reserve = if uses_reserve { limit / RESERVE_DIVISOR } else { 0 };
+        if used.saturating_add(growth) > limit.saturating_add(reserve) {
+            return Err(Rejection::StorageFull { used, limit });
         }
-        Ok(())
+        if uses_reserve {
+            return Ok(());
+        }
+        self.inner.disk_space.record_growth(growth, used);
+        let describe = |(id, DiskSpace { free, total }): (MemberId, DiskSpace)| {
+            let address = self.inner.peers.address_book().address(id);
+            let server = address.unwrap_or_else(|| format!("with the member ID {id}"));
+            format!("the disk of the server {server} is nearly full ({free} of {total} bytes are free)")
+        };
+        let disks: Vec<String> =
+            self.inner.leader_health.limiting_disks().into_iter().map(describe).collect();
+        if disks.is_empty() { Ok(()) } else { Err(Rejection::DiskFull { disks: disks.join(", ") }) }
     }
 
     fn has_membership(&self) -> bool {
@@ -360,54 +349,6 @@ impl Store {
     /// No leader is known or reachable.
     pub fn members(&self) -> BoxFuture<'_, Result<Vec<Member>, MembershipError>> {
         Box::pin(async move { self.inner.membership.list_from_leader().await })
-    }
-
-    /// Returns the status of this replica.
-    #[must_use]
-    pub fn status(&self) -> Status {
-        let inner = &self.inner;
-        let root = inner.published.root();
-        let leadership = *inner.leadership.borrow();
-        let metrics = inner.raft.metrics().borrow_watched().clone();
-        let members = member_progress::list(&metrics, inner.cfg.id);
-        let releases =
-            members.iter().filter_map(|member| Some((member.id, inner.peers.release_of(member.id)?)));
-        let releases = releases.collect();
-        let healthy = if let Some(stop) = &*inner.stop.borrow() {
-            Err(stop.to_string())
-        } else if members.is_empty() {
-            Err("this store has not joined a cluster yet".to_owned())
-        } else if inner.peers.was_removed() {
-            Err(REMOVED.to_owned())
-        } else if let Err(problem) = self.check_objects() {
-            Err(problem.to_owned())
-        } else if leadership.leader.is_none() {
-            Err("no leader is known".to_owned())
-        } else {
-            Ok(())
-        };
-        Status {
-            id: inner.cfg.id,
-            leader: leadership.leader,
-            term: leadership.term,
-            applied: root.applied_index(),
-            last_log: inner.wal.last_index(),
-            revision: root.revision,
-            members,
-            cluster_version: root.cluster_version(),
-            releases,
-            bytes: root.bytes,
-            objects: root.objects.len() as u64,
-            healthy,
-        }
-    }
-
-    /// Checks the result of the last comparison with the other members.
-    ///
-    /// # Errors
-    /// A majority of the members has other objects.
-    pub fn check_objects(&self) -> Result<(), &'static str> {
-        if *self.inner.has_wrong_state.borrow() { Err(WRONG_STATE) } else { Ok(()) }
     }
 
     /// Returns the current leadership, as it changes.

@@ -57,12 +57,25 @@ pub(crate) fn check_txn(txn: &Txn, limits: &Limits) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// Maximum growth of the store by a vital write, in bytes: enough to acquire a lease or to register a server.
-const VITAL_GROWTH: i64 = 4096;
+/// Priority of a write when the store is at its size limit, or no quorum has disk space.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Priority {
+    /// Refused if it grows the store.
+    Normal,
+    /// May grow the store by 8 KiB, up to an eighth above its size limit: for changes without which nothing could be
+    /// deleted, and no failure handled.
+    High,
+}
+
+/// Maximum growth of a full store by one write, in bytes: enough for a lease, or for the first status of a pod.
+pub(crate) const VITAL_GROWTH: u64 = 8192;
+/// Divisor of the size limit that gives the reserve above it for writes of [`Priority::High`].
+pub(crate) const RESERVE_DIVISOR: u64 = 8;
 
 /// Returns whether a transaction is accepted even if the store is full, see [`Limits::vital`].
 pub(crate) fn is_vital(txn: &Txn, growth: i64, vital: &[&str]) -> bool {
-    growth <= VITAL_GROWTH && txn.ops.iter().all(|op| vital.iter().any(|prefix| op.key().starts_with(prefix)))
+    growth <= VITAL_GROWTH as i64
+        && txn.ops.iter().all(|op| vital.iter().any(|prefix| op.key().starts_with(prefix)))
 }
 
 /// Returns the number of bytes by which an operation grows the store.

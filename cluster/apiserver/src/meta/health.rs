@@ -146,11 +146,14 @@ async fn test(services: &Arc<Services>, condition: Condition) -> Result<(), Stri
             None => Ok(()),
             Some(reason) => Err(reason.to_string()),
         },
-        Condition::Quorum => match tokio::time::timeout(STORE_TIMEOUT, services.store.fresh_view()).await {
-            Ok(Ok(_)) => services.store.check_objects().map_err(str::to_owned),
-            Ok(Err(status)) => Err(status.message),
-            Err(_) => Err("the store did not respond in time".to_owned()),
-        },
+        Condition::Quorum => {
+            services.store.check_contact().map_err(|status| status.message)?;
+            match tokio::time::timeout(STORE_TIMEOUT, services.store.fresh_view()).await {
+                Ok(Ok(_)) => services.store.check_objects().map_err(str::to_owned),
+                Ok(Err(status)) => Err(status.message),
+                Err(_) => Err("the store did not respond in time".to_owned()),
+            }
+        }
         Condition::Kms => services.store.vault().kms_health(),
         Condition::Started if !*services.bootstrapped.borrow() => Err("not finished".to_owned()),
         Condition::Running if services.stop.is_cancelled() => Err("process is shutting down".to_owned()),

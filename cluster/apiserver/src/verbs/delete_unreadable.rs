@@ -30,7 +30,11 @@ pub(super) async fn delete(call: &Call) -> Result<Reply, Status> {
     tracing::warn!(key = %object.key, user = call.user.name, "deleting an unreadable object");
     let guards = vec![Guard::AtRevision { key: object.key.to_string(), revision: object.revision }];
     let ops = vec![Op::Delete { key: object.key.to_string() }];
-    call.services.writer.propose(Txn { guards, ops }).await.map_err(write_error_status)?;
+    call.services
+        .writer
+        .propose(Txn { guards, ops }, store::Priority::High)
+        .await
+        .map_err(write_error_status)?;
     let status = Status::success(group, plural, name, "");
     Ok(reply::value(StatusCode::OK, call.accept.without_table(), &status.to_json(), call.pretty()))
 }

@@ -48,6 +48,8 @@ impl Writer {
         F: FnMut(View) -> Fut,
         Fut: Future<Output = Result<T, Failure>>,
     {
+        // The write would be decided on an old state, and wait in vain to be applied here.
+        self.store.check_contact()?;
         let mut last = None;
         let mut turn = None;
         for n in 0..MAX_ATTEMPTS {

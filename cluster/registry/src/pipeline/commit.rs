@@ -8,7 +8,7 @@ use api::codec::depth_of;
 use api::delete::finished_by_update;
 use bytes::Bytes;
 use serde_json::Value;
-use store::{Guard, Op, Put, Rejection, Txn};
+use store::{Guard, Op, Priority, Put, Rejection, Txn};
 
 use super::{Valid, Writer};
 use crate::alloc;
@@ -19,6 +19,10 @@ use crate::write::{Stored, TxnAdditions, Write, encoded};
 
 /// Maximum nesting depth: many clients parse at most 128 levels, and a list adds two.
 const MAX_OBJECT_DEPTH: usize = 120;
+
+/// Resources whose updates move traffic away from a failed node: its taints, and the endpoints of Services.
+const FAILOVER_RESOURCES: [(&str, &str); 3] =
+    [("", "nodes"), ("", "endpoints"), ("discovery.k8s.io", "endpointslices")];
 
 /// Result of a write.
 pub struct Committed {
@@ -63,8 +67,8 @@ impl Valid {
             return Ok(Committed::now(put.value, true, self.warnings));
         }
         drop(self.object);
-        let outcome =
-            propose(writer, write, Guard::Absent { key }, Op::Put(put), self.additions, taken).await;
+        let (guard, op) = (Guard::Absent { key }, Op::Put(put));
+        let outcome = propose(writer, write, guard, op, Priority::Normal, self.additions, taken).await;
         let applied = outcome.map_err(Failure::conflict_as_final)?;
         Ok(Committed::now(first(&applied)?, true, self.warnings))
     }
@@ -100,9 +104,10 @@ impl Valid {
         } else {
             Op::Put(put)
         };
-        let guard = old.guard();
+        let (guard, priority) = (old.guard(), priority_of_update(write, &self.object));
         drop((self.object, old.value));
-        let outcome = propose(writer, write, guard, op, additions, || modified(write, &old.object)).await;
+        let outcome =
+            propose(writer, write, guard, op, priority, additions, || modified(write, &old.object)).await;
         let applied = match outcome {
             Err(Failure::Conflict(status)) if !conditional => return Err(Failure::Stale(status)),
             other => other.map_err(Failure::conflict_as_final)?,
@@ -131,7 +136,8 @@ impl Writer {
         }
         let op = Op::Delete { key: old.object.key.to_string() };
         let name = old.value["metadata"]["name"].as_str().unwrap_or_default();
-        match propose(self, write, old.guard(), op, additions, || write.modified(name)).await {
+        match propose(self, write, old.guard(), op, Priority::High, additions, || write.modified(name)).await
+        {
             Ok(applied) => applied.objects.first().cloned().ok_or_else(no_object),
             Err(Failure::Conflict(status)) => Err(Failure::Stale(status)),
             Err(other) => Err(other),
@@ -155,15 +161,24 @@ impl Writer {
         if write.dry_run {
             return Ok(with_version(&put, old.revision));
         }
+        let priority = priority_of_update(write, &next);
         drop(next);
         let guard = Guard::AtRevision { key: old.key.to_string(), revision: old.revision };
-        let outcome = propose(self, write, guard, Op::Put(put), additions, || modified(write, old));
+        let outcome = propose(self, write, guard, Op::Put(put), priority, additions, || modified(write, old));
         match outcome.await {
             Ok(applied) => first(&applied),
             Err(Failure::Conflict(status)) => Err(Failure::Stale(status)),
             Err(other) => Err(other),
         }
     }
+}
+
+/// Returns the priority of an update to `next`. Deletions and the handling of failures continue in a full store.
+fn priority_of_update(write: &Write<'_>, next: &Value) -> Priority {
+    let is_needed = write.subresource == Some("status")
+        || next["metadata"]["deletionTimestamp"].is_string()
+        || FAILOVER_RESOURCES.contains(&(write.storage.group.as_str(), write.storage.plural.as_str()));
+    if is_needed { Priority::High } else { Priority::Normal }
 }
 
 /// Commits one change with its additions. A conflict on the object's own guard returns `mine`; one on any other
@@ -173,6 +188,7 @@ async fn propose(
     write: &Write<'_>,
     own: Guard,
     op: Op,
+    priority: Priority,
     additions: TxnAdditions,
     mine: impl FnOnce() -> Status,
 ) -> Result<Applied, Failure> {
@@ -181,7 +197,7 @@ async fn propose(
     guards.extend(write.fence.cloned());
     let mut ops = vec![op];
     ops.extend(additions.ops);
-    let outcome = writer.propose(Txn { guards, ops }).await;
+    let outcome = writer.propose(Txn { guards, ops }, priority).await;
     outcome.map_err(|error| match error {
         WriteError::Rejected(Rejection::Conflict { guard: Some(0), .. }) => Failure::Conflict(mine()),
         WriteError::Rejected(Rejection::Conflict { .. }) => Failure::Stale(write_error_status(error)),

@@ -22,7 +22,7 @@ pub use trace::join_trace;
 
 use std::sync::Arc;
 
-use store::{Op, Txn};
+use store::{Op, Priority, Txn};
 use tokio::sync::Semaphore;
 
 use crate::admission::{Admission, CONFIGURATIONS};
@@ -55,13 +55,13 @@ impl Writer {
     }
 
     /// Commits a transaction. Admission configuration in it is effective before the response is sent.
-    pub async fn propose(&self, txn: Txn) -> Result<Applied, WriteError> {
+    pub async fn propose(&self, txn: Txn, priority: Priority) -> Result<Applied, WriteError> {
         let configures = txn.ops.iter().any(|op| op.key().starts_with(CONFIGURATIONS));
         let puts: Vec<bool> = match configures {
             true => txn.ops.iter().map(|op| matches!(op, Op::Put(_))).collect(),
             false => Vec::new(),
         };
-        let outcome = self.store.propose(txn).await;
+        let outcome = self.store.propose_with(txn, priority).await;
         if let Ok(applied) = &outcome {
             for (object, exists) in applied.objects.iter().zip(puts) {
                 if object.key.starts_with(CONFIGURATIONS) {

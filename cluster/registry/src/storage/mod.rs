@@ -23,7 +23,9 @@ use std::time::Instant;
 use api::Status;
 use futures::StreamExt;
 use futures::future::BoxFuture;
-use store::{Leadership, Member, MemberId, MembershipError, Rejection, SnapshotStream, Txn, UnknownReason};
+use store::{
+    Leadership, Member, MemberId, MembershipError, Priority, Rejection, SnapshotStream, Txn, UnknownReason,
+};
 use tokio::sync::watch;
 
 use crate::encryption::{EncryptError, KEYRING, Vault};
@@ -121,7 +123,7 @@ impl Store {
         Ok(WatchStream::new(events, self.vault.clone()))
     }
 
-    /// Refuses reads, also of a local view, on a server without a quorum: its state may be arbitrarily old, and its
+    /// Refuses requests, also reads of a local view, on a server without a quorum: its state may be arbitrarily old, and its
     /// watches have ended. Clients go to another server.
     pub fn check_contact(&self) -> Result<(), Status> {
         self.raw.check_contact().map_err(|e| read_error_status(&e))
@@ -158,15 +160,20 @@ impl Store {
     ///
     /// Boxed, so that the futures of the verbs stay small.
     pub fn propose(&self, txn: Txn) -> BoxFuture<'_, Result<Applied, WriteError>> {
-        Box::pin(async {
+        self.propose_with(txn, Priority::Normal)
+    }
+
+    /// Like [`Store::propose`], with a priority for the case that space is short.
+    pub fn propose_with(&self, txn: Txn, priority: Priority) -> BoxFuture<'_, Result<Applied, WriteError>> {
+        Box::pin(async move {
             let start = Instant::now();
-            let outcome = self.propose_sealed(txn).await;
+            let outcome = self.propose_sealed(txn, priority).await;
             self.stages.observe("propose", start);
             outcome
         })
     }
 
-    async fn propose_sealed(&self, txn: Txn) -> Result<Applied, WriteError> {
+    async fn propose_sealed(&self, txn: Txn, priority: Priority) -> Result<Applied, WriteError> {
         let mut last = EncryptError::KeyringChanging;
         for n in 0..MAX_ENCRYPT_ATTEMPTS {
             // The keyring is also read before the first attempt if this server has just started and has none.
@@ -177,7 +184,7 @@ impl Store {
                 self.vault.follow(&view.map_err(WriteError::Rejected)?).await;
             }
             let sealed = match self.vault.seal(&txn) {
-                Ok(None) => return Ok(self.applied(self.raw.propose(txn).await?)),
+                Ok(None) => return Ok(self.applied(self.raw.propose_with(txn, priority).await?)),
                 Ok(Some(sealed)) => sealed,
                 Err(why) if n == 0 => {
                     last = why;
@@ -185,7 +192,7 @@ impl Store {
                 }
                 Err(why) => return Err(why.into()),
             };
-            match self.raw.propose(sealed).await {
+            match self.raw.propose_with(sealed, priority).await {
                 Err(store::WriteError::Rejected(Rejection::Conflict { guard: Some(_), key, .. }))
                     if key == KEYRING => {}
                 outcome => return Ok(self.applied(outcome?)),

@@ -207,6 +207,11 @@ impl AddressBook {
         peers.get(&id).and_then(|peer| peer.introduction.as_ref()).is_some_and(|own| own.reports_vote)
     }
 
+    /// Returns whether the release of a peer decodes the list of nearly full disks.
+    pub(crate) fn accepts_disks(&self, id: MemberId) -> bool {
+        self.introduction(id).is_some_and(|own| own.accepts_disks)
+    }
+
     /// Returns the smallest size of all objects that a member accepts, in bytes; `None` if no peer reports one.
     pub(crate) fn lowest_total_bytes(&self) -> Option<u64> {
         let peers = self.peers.lock();

@@ -112,9 +112,12 @@ fn messages_of_the_store() {
         log_at_start: Some(LogAtStart { term: 5, last_index: 9 }),
         state: None,
         reports_vote: true,
+        accepts_disks: false,
         allows_quiescence: true,
         recipient_lost_log: false,
     };
+    let disks = vec![(id, DiskSpace { free: 1, total: 300 })];
+    let no_space = HealthCheckResponse::LeaderWithoutSpace { disks, is_quiescent: true };
     let check_request = HealthCheckRequest { membership_index: Some(4), low_space: space };
     check(&[
         (
@@ -153,6 +156,7 @@ fn messages_of_the_store() {
         ("no leader", encoded(&HealthCheckResponse::NotLeader), "01"),
         ("removed", encoded(&HealthCheckResponse::Removed { membership_index: 4 }), "0204"),
         ("quiescent", encoded(&HealthCheckResponse::QuiescentLeader { low_space: None }), "0300"),
+        ("no space", encoded(&no_space), "04010301fb2c0101"),
         ("report", String::from_utf8(report.to_bytes()).expect("JSON"), REPORT),
     ]);
 }

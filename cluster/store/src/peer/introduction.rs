@@ -23,6 +23,9 @@ pub(crate) struct Introduction {
     pub reports_vote: bool,
     /// Support for [quiescence](crate::quiescence), by its release and its configuration.
     pub allows_quiescence: bool,
+    /// It decodes [`LeaderWithoutSpace`](crate::peer::HealthCheckResponse::LeaderWithoutSpace).
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub accepts_disks: bool,
     /// Only in a response: the recipient has lost log entries that it had acknowledged.
     pub recipient_lost_log: bool,
 }

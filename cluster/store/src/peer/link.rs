@@ -29,7 +29,8 @@ const QUEUE_CAPACITY: usize = 1024;
 const MAX_QUEUED_BYTES: usize = 2 << 20;
 /// Maximum number of requests in one write.
 const MAX_WRITE_REQUESTS: usize = 64;
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(1000);
+/// Timeout for connecting, with all handshakes: four round trips. [`Network::connect`] gives up on a silent host earlier.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const MIN_BACKOFF: Duration = Duration::from_millis(20);
 const MAX_BACKOFF: Duration = Duration::from_millis(500);
 

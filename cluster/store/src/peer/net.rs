@@ -24,7 +24,7 @@ pub type Incoming = BoxFuture<'static, io::Result<Box<dyn Socket>>>;
 
 /// Network between the members.
 pub trait Network: Send + Sync + 'static {
-    /// Connects to an address (host:port).
+    /// Connects to an address (host:port). Fails after about a second if the host does not respond.
     fn connect(&self, addr: String) -> BoxFuture<'static, io::Result<Box<dyn Socket>>>;
     /// Starts to listen for peers.
     fn listen(&self) -> BoxFuture<'_, io::Result<Box<dyn Listener>>>;
@@ -39,8 +39,10 @@ pub trait Listener: Send {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Incoming>>;
 }
 
-/// Timeout of the handshake.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout of TCP's handshake: one round trip, for which the peer's process need not be scheduled.
+const TCP_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout of the TLS handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Time in milliseconds after which a peer that does not acknowledge data is considered dead (`TCP_USER_TIMEOUT`).
 const USER_TIMEOUT_MS: u32 = 2_000;
@@ -59,7 +61,7 @@ impl Network for TlsNetwork {
         let (connector, name) = (TlsConnector::from(self.client.clone()), self.server_name.clone());
         let connections = self.connections.clone();
         Box::pin(async move {
-            let socket = TcpStream::connect(addr).await?;
+            let socket = tokio::time::timeout(TCP_CONNECT_TIMEOUT, TcpStream::connect(addr)).await??;
             set_options(&socket)?;
             let stream = with_timeout(connector.connect(name, socket)).await?;
             let tracked =

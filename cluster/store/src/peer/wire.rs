@@ -153,7 +153,7 @@ pub(crate) struct HealthCheckRequest {
 }
 
 /// Response to a [`HealthCheckRequest`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum HealthCheckResponse {
     /// The recipient leads and has contact with a quorum.
     Leader {
@@ -166,4 +166,7 @@ pub(crate) enum HealthCheckResponse {
     Removed { membership_index: u64 },
     /// Like `Leader`, and the cluster is quiescent. Only members that allow quiescence receive it.
     QuiescentLeader { low_space: Option<DiskSpace> },
+    /// Like `Leader`, with all disks because of which the store must not grow. Only members whose introduction has
+    /// `accepts_disks` receive it.
+    LeaderWithoutSpace { disks: Vec<(MemberId, DiskSpace)>, is_quiescent: bool },
 }

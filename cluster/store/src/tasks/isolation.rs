@@ -1,6 +1,6 @@
-//! Detects isolation: a member that was removed, or has been without a quorum or with a slow disk for so long that its
-//! state may be arbitrarily old. Its watches would stay open without events; they therefore end, and new ones are refused until
-//! contact with a quorum is restored.
+//! Detects isolation: a member that was removed, or has been without a quorum, without requests of the leader or with a slow
+//! disk for so long that its state may be arbitrarily old. Its watches would stay open without events; they therefore end, and new
+//! ones are refused until contact with a quorum is restored.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use crate::config::Timings;
 use crate::consensus::Raft;
 use crate::leader_health::LeaderHealth;
 use crate::peer::{Peers, REMOVED};
+use crate::raft_timer::RaftTimer;
 use crate::state::Published;
 use crate::wal::{Wal, WriteProgress};
 use crate::watch::Hub;
@@ -64,6 +65,7 @@ fn step(timings: &Timings) -> Duration {
 pub(crate) struct IsolationMonitor {
     pub timings: Timings,
     pub leader_health: Arc<LeaderHealth>,
+    pub raft_timer: Arc<RaftTimer>,
     pub peers: Arc<Peers>,
     pub hub: Arc<Hub>,
     pub raft: Raft,
@@ -75,6 +77,8 @@ impl IsolationMonitor {
     pub(crate) async fn run(self, timer: AlignedTimer) {
         let step = step(&self.timings);
         let mut contact = Contact::new(&self.timings);
+        // Health checks use this member's own connections. They succeed even if the leader cannot connect to it.
+        let mut replication = Contact::new(&self.timings);
         let mut lag = Lag::default();
         let mut was_isolated = false;
         let mut last = self.progress();
@@ -83,16 +87,21 @@ impl IsolationMonitor {
             let now = self.progress();
             let is_stuck = now.is_stuck_since(&last);
             let is_behind = lag.record_step(&now);
+            let leads = self.raft.server_metrics().borrow_watched().state.is_leader();
+            let is_unreachable = replication.record_step(leads || now.appends > last.appends, on_time);
             last = now;
             let had_contact = self.leader_health.take_contact() && !is_stuck;
             let is_isolated = contact.record_step(had_contact, on_time);
             let reason = match self.peers.was_removed() {
                 true => Some(REMOVED),
                 false if is_behind => Some("this member is seconds behind the others: it catches up, or its disk is slow"),
-                false if is_stuck => {
-                    is_isolated.then_some("this member has not applied changes for seconds: it receives a snapshot, or its disk hangs")
+                false if is_stuck && (is_isolated || is_unreachable) => {
+                    Some("this member has not applied changes for seconds: it receives a snapshot, or its disk hangs")
                 }
-                false => is_isolated.then_some("this member has no contact with a quorum"),
+                false if is_isolated => Some("this member has no contact with a quorum"),
+                false => is_unreachable.then_some(
+                    "this member receives nothing from the leader: check that the other servers reach its peer port",
+                ),
             };
             if was_isolated != reason.is_some() {
                 was_isolated = reason.is_some();
@@ -111,6 +120,7 @@ impl IsolationMonitor {
             applied: self.published.root().applied_index(),
             committed: committed.map_or(0, |entry| entry.index),
             log: self.wal.progress(),
+            appends: self.raft_timer.appends(),
         }
     }
 }
@@ -122,6 +132,8 @@ struct Progress {
     /// Index of the last log entry that this member knows to be stored by a quorum.
     committed: u64,
     log: WriteProgress,
+    /// Number of accepted requests of leaders, heartbeats included.
+    appends: u64,
 }
 
 impl Progress {
@@ -167,6 +179,7 @@ mod tests {
             applied,
             committed,
             log: WriteProgress { submitted, completed },
+            appends: 0,
         };
         for (name, last, now, expected) in [
             ("nothing to do", (5, 5, 100, 100), (5, 5, 100, 100), false),

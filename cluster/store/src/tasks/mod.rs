@@ -4,7 +4,8 @@
 //! expired objects; `compaction.rs` makes snapshots and checks the disk space; `isolation.rs` ends watches on members
 //! without a quorum; `faults.rs` stops a member whose log or Raft fails; `cluster_version.rs` raises the cluster version;
 //! `known_peers.rs` stores data directories and acknowledged log entries of the peers; `quiescence.rs` detects an idle cluster;
-//! `slow_disk.rs` transfers leadership if the disk hangs; `state_comparison.rs` compares the objects of all members.
+//! `slow_disk.rs` transfers leadership if the disk hangs, `low_disk.rs` if it is nearly full;
+//! `state_comparison.rs` compares the objects of all members.
 
 mod cluster_version;
 mod compaction;
@@ -14,6 +15,7 @@ mod faults;
 mod isolation;
 mod known_peers;
 mod leadership;
+mod low_disk;
 mod quiescence;
 mod slow_disk;
 mod state_comparison;
@@ -26,6 +28,7 @@ pub(crate) use self::faults::FaultMonitor;
 pub(crate) use self::isolation::IsolationMonitor;
 pub(crate) use self::known_peers::KnownPeersWriter;
 pub(crate) use self::leadership::LeadershipPublisher;
+pub(crate) use self::low_disk::LowDiskMonitor;
 pub(crate) use self::quiescence::QuiescenceMonitor;
 pub(crate) use self::slow_disk::SlowDiskMonitor;
 pub(crate) use self::state_comparison::{StateComparison, WRONG_STATE};

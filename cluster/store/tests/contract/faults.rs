@@ -1,13 +1,15 @@
 //! Failing disks and full stores.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::common::disk::{Gate, Quota};
 use crate::common::net::MemNet;
 use crate::common::{Cluster, apply, create, delete, linearizable, noise, put, until, write};
-use store::{Consistency, OpenError, Rejection, Store, UnknownReason, WatchEnd, WatchRequest, WriteError};
+use store::{
+    Consistency, OpenError, Priority, Rejection, Store, UnknownReason, WatchEnd, WatchRequest, WriteError,
+};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_disk_fails_stops_and_reports_the_reason() {
@@ -248,44 +250,81 @@ async fn a_full_disk_uses_up_only_the_ballast() {
     cluster.shutdown().await;
 }
 
-/// The decision does not depend on the member that receives the write, but on the disks of the leader and of a
-/// quorum.
-#[tokio::test(flavor = "multi_thread")]
-async fn growth_is_refused_if_the_disk_of_the_leader_or_of_a_quorum_is_nearly_full() {
+/// Returns three members whose disks can be filled.
+async fn with_quotas() -> Cluster {
     let mut cluster = Cluster::empty();
     cluster.net = Some(MemNet::new());
     cluster.quotas = (0..3).map(|_| Quota::of(64 << 20)).collect();
-    let cluster = cluster.grown(3).await;
-    let count = AtomicU64::new(0);
-    let grow = async |index: usize| {
-        let key = format!("/k/{}", count.fetch_add(1, Ordering::SeqCst));
-        cluster.store(index).propose(create(&key, "v")).await
-    };
-    // Nearly full disks accept updates of existing objects.
-    let fill = |full: &[usize]| {
-        for (index, quota) in cluster.quotas.iter().enumerate() {
-            if full.contains(&index) {
-                quota.fill();
-                quota.others.fetch_sub(700 << 10, Ordering::SeqCst);
-            } else {
-                quota.others.store(0, Ordering::SeqCst);
-            }
+    cluster.limits.vital = &["/leases/"];
+    cluster.grown(3).await
+}
+
+/// Makes the disks of these members nearly full, and frees the others.
+fn fill(cluster: &Cluster, full: &[usize]) {
+    for (index, quota) in cluster.quotas.iter().enumerate() {
+        if full.contains(&index) {
+            quota.fill();
+            quota.others.fetch_sub(700 << 10, Ordering::SeqCst);
+        } else {
+            quota.others.store(0, Ordering::SeqCst);
         }
-    };
-    for leaders in [true, false] {
-        until("growth is refused", async || {
-            // On a busy machine the leader can change.
-            let leader = cluster.leader().await;
-            let others: Vec<usize> = (0..3).filter(|index| *index != leader).collect();
-            let member = if leaders { others[0] } else { leader };
-            fill(if leaders { std::slice::from_ref(&leader) } else { &others });
-            let refused = grow(member).await.err()?;
-            matches!(refused, WriteError::Rejected(Rejection::DiskFull { .. })).then_some(())
+    }
+}
+
+/// Creates a new object through a member.
+async fn grow(cluster: &Cluster, index: usize) -> Result<(), WriteError> {
+    apply(cluster.store(index), create(&format!("/k/{}", noise(12)), "v")).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_with_a_nearly_full_disk_is_replaced_and_no_write_is_refused() {
+    let cluster = with_quotas().await;
+    let full = cluster.leader().await;
+    fill(&cluster, &[full]);
+    for _ in 0..2 {
+        let mut pause = tokio::time::interval(Duration::from_millis(100));
+        until("another member leads", async || {
+            pause.tick().await;
+            for index in 0..3 {
+                let result = grow(&cluster, index).await;
+                assert!(
+                    !matches!(result, Err(WriteError::Rejected(Rejection::DiskFull { .. }))),
+                    "{result:?}"
+                );
+            }
+            (cluster.leader().await != full).then_some(())
         })
         .await;
-        fill(&[]);
+        let to = Some(full as u64 + 1);
+        until("leadership returns", async || cluster.store(full).transfer_leadership_to(to).await.ok()).await;
+    }
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_a_quorum_with_disk_space_only_important_writes_grow_the_store() {
+    let cluster = with_quotas().await;
+    let leader = cluster.leader().await;
+    for full in [[leader, (leader + 1) % 3], [(leader + 1) % 3, (leader + 2) % 3]] {
+        fill(&cluster, &full);
+        let mut pause = tokio::time::interval(Duration::from_millis(100));
+        for (index, store) in cluster.open_members().enumerate() {
+            until("the error names the nearly full disks", async || {
+                pause.tick().await;
+                let error = grow(&cluster, index).await.err()?.to_string();
+                let is_named =
+                    |member: usize| error.contains(&format!("{} is nearly", cluster.addrs[member]));
+                (0..3).all(|member| is_named(member) == full.contains(&member)).then_some(())
+            })
+            .await;
+            apply(store, create(&format!("/leases/{}", noise(12)), "v")).await.expect("a lease");
+            let important = |bytes| store.propose_with(create(&noise(12), &noise(bytes)), Priority::High);
+            important(1_000).await.expect("it is small");
+            until("large writes are refused", async || important(10_000).await.err()).await;
+        }
+        fill(&cluster, &[]);
         for index in 0..3 {
-            until("there is space again", async || grow(index).await.ok().map(drop)).await;
+            until("there is space again", async || grow(&cluster, index).await.ok()).await;
         }
     }
     cluster.shutdown().await;

@@ -180,3 +180,25 @@ async fn watches_end_without_a_quorum_but_survive_an_election() {
     assert_eq!((next(&mut own).await, next(&mut own).await), (Ok(first), Ok(second)));
     cluster.shutdown().await;
 }
+
+/// The follower's own connections work, so its health checks succeed.
+#[tokio::test(flavor = "multi_thread")]
+async fn watches_end_on_a_follower_whose_peer_port_is_closed() {
+    let net = MemNet::new();
+    let cluster = cluster_on(&net).await;
+    let all = || WatchRequest { prefix: "/".to_owned(), ..WatchRequest::default() };
+    let follower = cluster.follower().await;
+    let store = cluster.store(follower);
+    let mut watch = store.watch(all()).expect("accepted");
+    net.close_port(follower as u64 + 1);
+    assert_eq!(next(&mut watch).await, Err(WatchEnd::NoQuorum));
+    assert!(store.check_contact().is_err());
+    let other = cluster.store((follower + 1) % 3);
+    let written = until("a write", async || apply(other, write(put("/k", "v"))).await.ok()).await;
+    net.heal();
+    let from = written.revision - 1;
+    let mut resumed =
+        until("it accepts watches", async || store.watch(WatchRequest { from, ..all() }).ok()).await;
+    assert_eq!(next(&mut resumed).await, Ok(written.revision));
+    cluster.shutdown().await;
+}

@@ -17,6 +17,8 @@ type Cuts = HashSet<(MemberId, MemberId)>;
 pub struct MemNet {
     ports: Mutex<HashMap<String, (MemberId, mpsc::UnboundedSender<DuplexStream>)>>,
     cuts: watch::Sender<Cuts>,
+    /// Member whose incoming connections carry nothing; 0 for none.
+    closed_port: watch::Sender<MemberId>,
     carried: Carried,
     /// Receiver whose links are slow; 0 for none.
     slow: AtomicU64,
@@ -41,6 +43,7 @@ impl MemNet {
         Arc::new(MemNet {
             ports: Mutex::default(),
             cuts: watch::Sender::new(Cuts::new()),
+            closed_port: watch::Sender::new(0),
             carried: Carried::default(),
             slow: AtomicU64::new(0),
             total: watch::Sender::new(0),
@@ -65,6 +68,11 @@ impl MemNet {
     /// Cuts one direction of a link.
     pub fn cut(&self, from: MemberId, to: MemberId) {
         self.cuts.send_modify(|cuts| cuts.extend([(from, to)]));
+    }
+
+    /// Cuts the connections that others open to a member, but not its own.
+    pub fn close_port(&self, member: MemberId) {
+        self.closed_port.send_replace(member);
     }
 
     /// Makes the next connections on the link break as soon as they have carried these numbers of bytes.
@@ -95,6 +103,7 @@ impl MemNet {
     /// Heals every link.
     pub fn heal(&self) {
         self.cuts.send_modify(Cuts::clear);
+        self.closed_port.send_replace(0);
         self.slow.store(0, Ordering::SeqCst);
         self.total.send_modify(|_| {});
     }
@@ -122,8 +131,8 @@ impl Network for Port {
             listener.send(theirs).map_err(|_| io::ErrorKind::ConnectionRefused)?;
             let (from_me, to_me) = tokio::io::split(my_end);
             let (from_them, to_them) = tokio::io::split(their_end);
-            tokio::spawn(forward(from_me, to_them, (me, peer), net.clone()));
-            tokio::spawn(forward(from_them, to_me, (peer, me), net));
+            tokio::spawn(forward(from_me, to_them, (me, peer), peer, net.clone()));
+            tokio::spawn(forward(from_them, to_me, (peer, me), peer, net));
             Ok(Box::new(mine) as Box<dyn Socket>)
         })
     }
@@ -153,6 +162,7 @@ async fn forward(
     mut from: ReadHalf<DuplexStream>,
     mut to: WriteHalf<DuplexStream>,
     link: (MemberId, MemberId),
+    listener: MemberId,
     net: Arc<MemNet>,
 ) {
     let (mut cuts, carried) = (net.cuts.subscribe(), net.carried.clone());
@@ -162,6 +172,8 @@ async fn forward(
         if cuts.wait_for(|cuts| !cuts.contains(&link)).await.is_err() || len == 0 {
             break;
         }
+        // The sender is part of `net`.
+        drop(net.closed_port.subscribe().wait_for(|member| *member != listener).await);
         net.wait_for_share(link).await;
         if to.write_all(&bytes[..len]).await.is_err() {
             break;

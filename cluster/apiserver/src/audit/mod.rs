@@ -191,10 +191,13 @@ impl Audit {
 type EncodedEvent<'a> = Vec<(&'a Sink, Bytes)>;
 
 /// Writes an event. Returns false if a backend in strict mode has lost it.
-async fn write(event: EncodedEvent<'_>) -> bool {
+async fn write(event: EncodedEvent<'_>, info: &RequestInfo) -> bool {
+    let is_heartbeat = (&*info.group, &*info.resource) == ("coordination.k8s.io", "leases")
+        && matches!(&*info.namespace, "kube-node-lease" | "kube-system")
+        && matches!(info.verb, "get" | "update" | "patch");
     let mut kept = true;
     for (sink, json) in event {
-        kept &= sink.put(json).await;
+        kept &= sink.put(json, is_heartbeat).await;
     }
     kept
 }
@@ -254,7 +257,7 @@ pub(crate) async fn record_request_received(audited: &Audited, request: &Request
     let Some((audit, record)) = audited else { return Ok(()) };
     let decision = evaluate_policy(audit, record, &request.info, &request.stage_results);
     let event = audit.encode(decision, &record.event.lock());
-    if !write(event).await {
+    if !write(event, &request.info).await {
         audit.counters.rejected.inc();
         return Err(Status::internal("failed to store audit event"));
     }
@@ -310,7 +313,7 @@ pub(crate) async fn record_response(
         [started.unwrap_or_default(), audit.encode(decision, &event)]
     };
     for event in events {
-        write(event).await;
+        write(event, info).await;
     }
     if is_streaming {
         let recorder = ResponseCompleteRecorder {
@@ -333,8 +336,11 @@ pub(crate) async fn record_panic(
     let Some((audit, record)) = audited else { return };
     let decision = evaluate_policy(audit, record, info, stage_results);
     if decision.level > Level::None {
-        write(encode_with_status(audit, record, stage_results, Stage::Panic, event::panic_status(what)))
-            .await;
+        write(
+            encode_with_status(audit, record, stage_results, Stage::Panic, event::panic_status(what)),
+            info,
+        )
+        .await;
     }
 }
 

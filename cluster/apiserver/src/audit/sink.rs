@@ -1,6 +1,7 @@
 //! Audit backends: a bounded queue in front of a writer. In batch mode requests never wait; events that do not fit
 //! into the queue are dropped and counted. In the blocking modes a request waits until its event is written; in
-//! strict mode it is rejected if its RequestReceived event cannot be written.
+//! strict mode it is rejected if its RequestReceived event cannot be written. Heartbeats wait only in strict mode: a
+//! backend that hangs must not make all nodes unreachable.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -166,9 +167,13 @@ impl Sink {
 
     /// Queues an event, and waits until it is written unless in batch mode. Returns false if the request must be
     /// rejected or, in batch mode, if the queue is full.
-    pub(super) async fn put(&self, json: Bytes) -> bool {
+    pub(super) async fn put(&self, json: Bytes, is_heartbeat: bool) -> bool {
         if self.mode == Mode::Batch {
             return self.try_put(json);
+        }
+        if self.mode == Mode::Blocking && is_heartbeat {
+            self.try_put(json);
+            return true;
         }
         let written = self.put_and_wait(json).await;
         if !written {

@@ -1,16 +1,19 @@
 //! Objects that every cluster has. Idempotent: runs at every start, and concurrently on several replicas. Changes by
-//! users are kept, except that missing rules are added to default roles.
+//! users are kept, except that missing rules are added to default roles, and that the objects which the cluster cannot
+//! work without are created again when they are deleted.
 
 mod objects;
 mod reconcile;
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use api::Status;
 use api::kinds::flow_control::bootstrap::{mandatory, suggested};
 use futures::future::try_join_all;
 use serde_json::Value;
+use store::AlignedTimer;
 
 use crate::authz::bootstrap_objects;
 use crate::config::Config;
@@ -20,6 +23,8 @@ use registry::pipeline::server_write;
 
 /// Maximum number of objects created concurrently.
 const MAX_CONCURRENT_CREATES: usize = 16;
+/// Interval at which deleted objects are created again.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Returns the DNS names and IP addresses of the serving certificate.
 pub(crate) fn serving_names(cfg: &Config) -> Vec<String> {
@@ -58,34 +63,50 @@ pub(crate) async fn run(services: &Arc<Services>) -> Result<(), Status> {
         ensure_all(services, &objects::only_in_new_cluster()).await?;
     }
     // Namespaces must exist before the objects in them.
-    for batch in [objects::namespaces(), objects::cluster_objects(&services.cfg), bootstrap_objects()] {
-        ensure_all(services, &batch).await?;
-    }
-    flow_control(services).await
-}
-
-/// Creates missing FlowSchemas and PriorityLevelConfigurations, and updates those that the server manages.
-pub(crate) async fn flow_control(services: &Arc<Services>) -> Result<(), Status> {
-    // Suggested objects first, as in Kubernetes: a priority level must exist before the flow schemas that refer to
-    // it.
-    for batch in [suggested(), mandatory()] {
+    // Suggested objects before mandatory ones, as in Kubernetes: a priority level must exist before the flow schemas that
+    // refer to it.
+    let cfg = &services.cfg;
+    for batch in [
+        objects::namespaces(),
+        objects::required(cfg),
+        objects::optional(cfg),
+        bootstrap_objects(),
+        suggested(),
+        mandatory(),
+    ] {
         ensure_all(services, &batch).await?;
     }
     Ok(())
+}
+
+/// Creates the system namespaces and the required objects again when they are missing. A controller does that for
+/// priority and fairness. Never returns.
+pub(crate) async fn repair(services: &Arc<Services>) {
+    let (timer, all) =
+        (AlignedTimer::from_host_clock(), [objects::namespaces(), objects::required(&services.cfg)].concat());
+    loop {
+        timer.tick(REPAIR_INTERVAL).await;
+        for (plural, object) in &all {
+            if let Err(status) = ensure(services, plural, object).await {
+                let name = object["metadata"]["name"].as_str();
+                tracing::warn!(resource = plural, name, "cannot create a missing system object: {status}");
+            }
+        }
+    }
 }
 
 async fn ensure_all(services: &Arc<Services>, batch: &[(&'static str, Value)]) -> Result<(), Status> {
     for chunk in batch.chunks(MAX_CONCURRENT_CREATES) {
         let mut jobs = Vec::with_capacity(chunk.len());
         for (plural, object) in chunk {
-            jobs.push(ensure(services, plural, object.clone()));
+            jobs.push(ensure(services, plural, object));
         }
         try_join_all(jobs).await?;
     }
     Ok(())
 }
 
-async fn ensure(services: &Arc<Services>, plural: &'static str, object: Value) -> Result<(), Status> {
+async fn ensure(services: &Arc<Services>, plural: &'static str, object: &Value) -> Result<(), Status> {
     let (group, version) = match object["apiVersion"].as_str().unwrap_or_default().split_once('/') {
         Some((group, version)) => (group.to_owned(), version.to_owned()),
         None => (String::new(), "v1".to_owned()),
@@ -99,7 +120,7 @@ async fn ensure(services: &Arc<Services>, plural: &'static str, object: Value) -
     let user = User::server();
     let write = server_write(resource, &namespace, &user);
     if services.store.local_view().await?.get(&write.key(&name)).is_some() {
-        return reconcile::reconcile_existing(&services.writer, &write, &name, &object).await;
+        return reconcile::reconcile_existing(&services.writer, &write, &name, object).await;
     }
     match services.writer.create(&write, object.clone()).await {
         Ok(_) => Ok(()),

@@ -15,7 +15,8 @@ pub(super) fn namespaces() -> Batch {
     ["default", "kube-system", "kube-public", "kube-node-lease"].map(namespace).to_vec()
 }
 
-pub(super) fn cluster_objects(cfg: &Config) -> Batch {
+/// Objects that are created again whenever they are missing.
+pub(super) fn required(cfg: &Config) -> Batch {
     let mut batch = priority_classes();
     batch.push((
         "servicecidrs",
@@ -26,9 +27,12 @@ pub(super) fn cluster_objects(cfg: &Config) -> Batch {
         }),
     ));
     batch.push(("services", kubernetes_service(cfg)));
-    batch.push(("services", dns_service(cfg)));
-    batch.push(("ingressclasses", ingress_class(false)));
     batch
+}
+
+/// Objects that are created again only when a server starts, so that users can replace them.
+pub(super) fn optional(cfg: &Config) -> Batch {
+    vec![("services", dns_service(cfg)), ("ingressclasses", ingress_class(false))]
 }
 
 /// Objects created only in a new cluster, so that users can delete them.

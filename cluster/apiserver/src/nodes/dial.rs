@@ -29,6 +29,8 @@ use registry::webhook::{Dialer, Stream};
 
 /// Time limit for connecting; after it the node is reported as unreachable.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time limit of the TLS handshake, for which the process on a busy node must be scheduled.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum size in bytes of an agent's error message.
 const MAX_ERROR_BYTES: usize = 4096;
 /// Header in which an agent sends the `errno` of a failed connection, so that the same error is returned here.
@@ -56,13 +58,13 @@ impl Agents {
     /// Connects to an agent, which must present the certificate of its node: the address comes from the Node's own
     /// status, and could point to another server of the cluster, which would then accept requests meant for agents.
     pub(crate) async fn connect_agent(&self, target: &Endpoint) -> Result<Box<dyn Stream>, Status> {
-        let tcp = with_timeout(target, connect_tcp(&target.host, target.port)).await?;
+        let tcp = with_timeout(target, CONNECT_TIMEOUT, connect_tcp(&target.host, target.port)).await?;
         connect_tls(target, &self.tls, Box::new(tcp)).await
     }
 
     /// Connects to a server in a pod.
     pub(crate) async fn connect_pod(&self, target: &Endpoint) -> Result<Box<dyn Stream>, Status> {
-        let stream = with_timeout(target, self.dial(&target.host, target.port)).await?;
+        let stream = with_timeout(target, CONNECT_TIMEOUT, self.dial(&target.host, target.port)).await?;
         connect_tls(target, &self.tls_unverified, stream).await
     }
 
@@ -138,7 +140,7 @@ async fn connect_tls(
         return Ok(stream);
     }
     let name = ServerName::try_from(target.host.clone()).map_err(|e| unreachable(target, &e))?;
-    let stream = with_timeout(target, tls.connect(name, stream)).await?;
+    let stream = with_timeout(target, HANDSHAKE_TIMEOUT, tls.connect(name, stream)).await?;
     if let Some(node) = &target.agent_node {
         let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let user = shown.and_then(user_of_certificate).map(|user| user.name).unwrap_or_default();
@@ -149,11 +151,15 @@ async fn connect_tls(
     Ok(Box::new(stream))
 }
 
-async fn with_timeout<T>(target: &Endpoint, work: impl Future<Output = io::Result<T>>) -> Result<T, Status> {
-    match tokio::time::timeout(CONNECT_TIMEOUT, work).await {
+async fn with_timeout<T>(
+    target: &Endpoint,
+    limit: Duration,
+    work: impl Future<Output = io::Result<T>>,
+) -> Result<T, Status> {
+    match tokio::time::timeout(limit, work).await {
         Ok(outcome) => outcome.map_err(|error| unreachable(target, &error)),
         Err(_) => {
-            let seconds = CONNECT_TIMEOUT.as_secs();
+            let seconds = limit.as_secs();
             let message = format!(
                 "{} ({}:{}) did not answer within {seconds} s",
                 target.what, target.host, target.port

@@ -23,9 +23,11 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const FIRST_WINDOW: Duration = Duration::from_secs(1);
 /// Time limit of one reading.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longest time that a client waits for nodes, and its increase with each node.
-const WAIT: Duration = Duration::from_secs(3);
+/// Longest time that a client waits for slow nodes if others have responded, and its increase with each node.
+const WAIT: Duration = Duration::from_secs(5);
 const WAIT_PER_NODE: Duration = Duration::from_millis(4);
+/// Longest time that a client waits if no node has responded: for two readings.
+const WAIT_FOR_ANY: Duration = Duration::from_secs(25);
 const MAX_CONCURRENT_READS: usize = 128;
 const MAX_RESPONSE_BYTES: usize = 4 << 20;
 
@@ -56,7 +58,18 @@ impl Collector {
 
     /// Returns the usage of each node. Does not wait for a node whose last measurement failed or is overdue.
     pub(super) async fn usage(self: &Arc<Self>, nodes: Vec<(String, Endpoint)>) -> Vec<(String, Measured)> {
-        let wait = WAIT + WAIT_PER_NODE * nodes.len() as u32;
+        let usage = self.usage_within(nodes.clone(), WAIT + WAIT_PER_NODE * nodes.len() as u32).await;
+        match usage.iter().any(|(_, measured)| measured.is_ok()) {
+            true => usage,
+            false => self.usage_within(nodes, WAIT_FOR_ANY).await,
+        }
+    }
+
+    async fn usage_within(
+        self: &Arc<Self>,
+        nodes: Vec<(String, Endpoint)>,
+        wait: Duration,
+    ) -> Vec<(String, Measured)> {
         let each = nodes.into_iter().map(|(name, agent)| async move {
             let (mut last, requested) = self.request(&name, agent);
             let known = last.borrow_and_update().clone();

@@ -1,6 +1,6 @@
 //! Endpoints of the `kubernetes` Service: the running servers. As in Kubernetes, every server registers itself and
 //! maintains the endpoints: it renews a key with a short TTL, and updates Endpoints and EndpointSlice when the keys of
-//! the servers change.
+//! the servers change, or a user has changed these objects.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -18,11 +18,14 @@ use crate::running_servers::{KEY_PREFIX, key_of, running_servers};
 use crate::services::Services;
 use api::User;
 use registry::pipeline::server_write;
-use registry::storage::{Backoff, View, WatchItem, WatchRequest};
+use registry::storage::{Backoff, Revision, View, WatchItem, WatchRequest};
 
 /// TTL of a server's key: a server that is unreachable for this long is no longer an endpoint.
 const REGISTRATION_TTL: Duration = Duration::from_secs(6);
 const RENEW_INTERVAL: Duration = Duration::from_secs(2);
+/// Keys of the Endpoints and the EndpointSlice.
+const OBJECT_KEYS: [&str; 2] =
+    ["/core/endpoints/default/kubernetes", "/discovery.k8s.io/endpointslices/default/kubernetes"];
 
 pub(super) async fn run(services: Arc<Services>) {
     let key = key_of(&services.cfg.name, services.store.status().id);
@@ -49,6 +52,11 @@ async fn renew_registration(services: &Arc<Services>, key: &str) {
         return;
     }
     loop {
+        // The leader may still accept the writes of a server that refuses all requests.
+        if services.store.check_contact().is_err() {
+            timer.tick(RENEW_INTERVAL).await;
+            continue;
+        }
         let put =
             Put { key: key.to_owned(), value: value.clone(), ttl: Some(REGISTRATION_TTL), ..Put::default() };
         let renewal = services.store.propose(Txn { guards: Vec::new(), ops: vec![Op::Put(put)] });
@@ -68,10 +76,10 @@ async fn reconcile_loop(services: &Arc<Services>) {
         };
         let request = WatchRequest { prefix: KEY_PREFIX.to_owned(), from: view.revision(), field: None };
         let Ok(mut events) = services.store.follow(request) else { continue };
-        let mut written = BTreeSet::new();
+        let mut checked = Observed::default();
         loop {
             match events.next().await {
-                Some(Ok(WatchItem::Event(_))) => reconcile(services, &mut written).await,
+                Some(Ok(WatchItem::Event(_))) => reconcile(services, &mut checked).await,
                 Some(Ok(WatchItem::Progress(_))) => {}
                 _ => break,
             }
@@ -92,19 +100,33 @@ fn registered_addresses(view: &View) -> BTreeSet<(IpAddr, u16)> {
         .collect()
 }
 
-async fn reconcile(services: &Arc<Services>, written: &mut BTreeSet<(IpAddr, u16)>) {
+/// Registered servers, and the revisions of the objects that must list them.
+#[derive(Default, PartialEq)]
+struct Observed {
+    running: BTreeSet<(IpAddr, u16)>,
+    revisions: [Option<Revision>; 2],
+}
+
+impl Observed {
+    fn from_view(view: &View) -> Observed {
+        let revisions = OBJECT_KEYS.map(|key| view.get(key).map(|object| object.revision));
+        Observed { running: registered_addresses(view), revisions }
+    }
+}
+
+/// Writes the endpoints if the servers or the objects have changed since they were `checked`.
+async fn reconcile(services: &Arc<Services>, checked: &mut Observed) {
     // Most events are renewals, and need no quorum read. A change that the local view lacks causes another event.
-    if services.store.local_view().await.is_ok_and(|view| registered_addresses(&view) == *written) {
+    if services.store.local_view().await.is_ok_and(|view| Observed::from_view(&view) == *checked) {
         return;
     }
     // An old view would restore the endpoints of a server that has stopped.
-    let Ok(view) = services.store.fresh_view().await else { return };
-    let running = registered_addresses(&view);
-    if running.is_empty() || running == *written {
-        return;
-    }
-    match write_endpoints(services, &running).await {
-        Ok(()) => *written = running,
+    let Ok(now) = services.store.fresh_view().await.map(|view| Observed::from_view(&view)) else { return };
+    let written = if now.running.is_empty() { Ok(()) } else { write_endpoints(services, &now.running).await };
+    match written {
+        // An object that was just created could be deleted again before the next check.
+        Ok(()) if !now.running.is_empty() && now.revisions.contains(&None) => {}
+        Ok(()) => *checked = now,
         Err(status) => tracing::warn!("cannot update the endpoints of the kubernetes Service: {status}"),
     }
 }

@@ -134,4 +134,5 @@ async fn create_bootstrap_objects(services: Arc<Services>) {
     services.keys.wait_until_ready().await;
     services.bootstrapped.send_replace(true);
     tracing::info!("bootstrap objects exist");
+    bootstrap::repair(&services).await;
 }

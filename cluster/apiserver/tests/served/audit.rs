@@ -233,3 +233,26 @@ fn kubeconfig(folder: &Path, receiver: &Hooks) -> PathBuf {
     std::fs::write(&path, config.to_string()).unwrap();
     path
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heartbeats_do_not_wait_for_a_blocking_log_that_hangs() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("pipe");
+    assert!(std::process::Command::new("mkfifo").arg(&path).status().unwrap().success());
+    // Never read, so that the log hangs when the pipe is full.
+    let pipe = std::fs::File::options().read(true).write(true).open(&path).unwrap();
+    let rules =
+        "{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: RequestResponse, verbs: [patch]}]}";
+    let log = Some(LogConfig::new(&path));
+    let audit = AuditConfig { policy_file: policy(folder.path(), rules), log, webhook: None };
+    let cluster = Cluster::start_with(|config| config.audit = Some(audit)).await;
+    let (admin, leases) = (cluster.admin(), "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases");
+    let metadata = json!({"name": "n1", "annotations": {"a": "x".repeat(80_000)}});
+    admin.post(leases, &json!({"metadata": metadata})).await.expect(201);
+    for count in 0..20 {
+        let (path, patch) = (format!("{leases}/n1"), json!({"spec": {"leaseTransitions": count}}));
+        tokio::time::timeout(Duration::from_secs(30), admin.merge(&path, &patch)).await.unwrap().expect(200);
+    }
+    drop(pipe);
+    cluster.stop().await;
+}

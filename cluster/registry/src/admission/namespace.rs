@@ -15,7 +15,7 @@ use crate::storage::{Object, View};
 use crate::write::{TxnAdditions, Write, encoded};
 
 /// Namespaces that cannot be deleted, because the cluster depends on them.
-const UNDELETABLE: [&str; 3] = ["default", "kube-system", "kube-public"];
+const UNDELETABLE: [&str; 4] = ["default", "kube-system", "kube-public", "kube-node-lease"];
 
 /// Fields of a Namespace that show whether it is being terminated.
 #[derive(Deserialize)]

@@ -40,6 +40,7 @@ impl Writer {
         old: &Stored,
         options: &DeleteOptions,
     ) -> Result<Deleted, Failure> {
+        refuse_system_class(write, old)?;
         let deletion = before_delete(write.storage, &old.value, options, &write.ctx())?;
         if deletion != Deletion::Pending {
             self.admit_deletion(write, view, old, options).await?;
@@ -72,5 +73,20 @@ impl Writer {
         };
         let old = served.as_ref().unwrap_or(old);
         Ok(self.admission.validate_deletion(write, view, old, options).await?)
+    }
+}
+
+/// Refuses to delete the built-in PriorityClasses: pods that name them could not be created.
+fn refuse_system_class(write: &Write<'_>, old: &Stored) -> Result<(), Status> {
+    let (group, plural) = (&write.storage.group, &write.storage.plural);
+    let name = old.value["metadata"]["name"].as_str().unwrap_or_default();
+    match group == "scheduling.k8s.io" && plural == "priorityclasses" && name.starts_with("system-") {
+        true => Err(Status::forbidden(
+            group,
+            plural,
+            name,
+            "this is a system priority class and cannot be deleted",
+        )),
+        false => Ok(()),
     }
 }

@@ -65,6 +65,10 @@ impl Fencing {
 
     /// Time without contact after which the pod must be stopped because it must not run twice; `None`: never.
     pub fn limit(&self, pod: &Pod) -> Option<Duration> {
+        // It cannot run elsewhere, so the servers never release it.
+        if self.layout.volume_record(spec::uid(pod)).is_some_and(|record| record.has_local_volume) {
+            return None;
+        }
         let owns_volume = self.layout.owns_volume(spec::uid(pod));
         fence::limit(pod, owns_volume, self.grace.get())
     }

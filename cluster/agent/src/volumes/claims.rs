@@ -71,6 +71,8 @@ pub struct ClaimedVolume {
     pub read_only: bool,
     /// Excludes use of the volume by other nodes at the same time.
     pub is_exclusive: bool,
+    /// No other node can use the volume.
+    pub is_node_local: bool,
 }
 
 impl ClaimedVolume {
@@ -107,7 +109,8 @@ pub async fn resolve(
     let backing = backing(&found, &claim)?;
     let (read_only, is_exclusive) =
         (used_read_only || is_read_only(&backing), !own && is_exclusive(&claim, &backing));
-    Ok(Some(ClaimedVolume { backing, read_only, is_exclusive }))
+    let is_node_local = client::fencing::is_node_local(&found, node);
+    Ok(Some(ClaimedVolume { backing, read_only, is_exclusive, is_node_local }))
 }
 
 /// Returns whether pods with this claim must not run on two nodes. Volumes that exist only on this node are safe from

@@ -45,6 +45,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container, Pod, Volume};
@@ -172,13 +173,21 @@ pub struct PodVolumes {
     /// Held during calls to CSI drivers and storage servers, which may take long.
     drivers: tokio::sync::Mutex<Work>,
     paths: Mutex<Arc<VolumePaths>>,
+    /// One of the resolved claims has a volume that no other node can use.
+    has_local_volume: AtomicBool,
 }
 
 impl PodVolumes {
     pub fn new(manager: VolumeManager) -> Self {
         let work = || Work { tokens: Tokens::new(manager.signing_key.clone()), ..Work::default() }.into();
         let (files, drivers) = (work(), work());
-        PodVolumes { manager, files, drivers, paths: Mutex::default() }
+        PodVolumes {
+            manager,
+            files,
+            drivers,
+            paths: Mutex::default(),
+            has_local_volume: AtomicBool::default(),
+        }
     }
 
     /// Requests the tokens that [`Self::prepare`] needs, in parallel with other preparations. On failure, `prepare`
@@ -274,16 +283,18 @@ impl PodVolumes {
             }));
         }
         let VolumeManager { client, node_name, .. } = &self.manager;
-        Ok(match claims::resolve(client, node_name, pod, volume).await? {
-            Some(ClaimedVolume { backing: Backing::Csi(found), read_only, is_exclusive }) => {
+        let claimed = claims::resolve(client, node_name, pod, volume).await?;
+        self.has_local_volume.fetch_or(claimed.as_ref().is_some_and(|c| c.is_node_local), Ordering::Relaxed);
+        Ok(match claimed {
+            Some(ClaimedVolume { backing: Backing::Csi(found), read_only, is_exclusive, .. }) => {
                 let name = volume.name.clone();
                 let mount = CsiMount { name, volume: *found, read_only, is_ephemeral: false };
                 Some(ExternalSource::Csi { mount: Box::new(mount), is_exclusive })
             }
-            Some(ClaimedVolume { backing: Backing::Iscsi(source), read_only, is_exclusive }) => {
+            Some(ClaimedVolume { backing: Backing::Iscsi(source), read_only, is_exclusive, .. }) => {
                 Some(ExternalSource::Iscsi { source, read_only, is_exclusive })
             }
-            Some(ClaimedVolume { backing: Backing::Nfs(source), read_only, is_exclusive }) => {
+            Some(ClaimedVolume { backing: Backing::Nfs(source), read_only, is_exclusive, .. }) => {
                 Some(ExternalSource::Nfs { source, read_only, is_exclusive })
             }
             other => other.map(ExternalSource::Claim),
@@ -397,6 +408,7 @@ impl PodVolumes {
         }
         let tokens = work.tokens.values();
         let layout = self.manager.layout.clone();
+        let has_local_volume = self.has_local_volume.load(Ordering::Relaxed);
         let may_hang = resolved.is_some() && may_hang(pod);
         let (pod, objects, node) = (pod.clone(), objects.clone(), node.clone());
         let work = move || {
@@ -415,7 +427,7 @@ impl PodVolumes {
             }
             if let Some(all) = &resolved {
                 let owns_volume = all.values().any(ResolvedVolume::is_exclusive);
-                let record = VolumeRecord::new(owns_volume, paths.clone());
+                let record = VolumeRecord::new(owns_volume, has_local_volume, paths.clone());
                 let written = layout.write_volume_record(spec::uid(&pod), &record);
                 written.map_err(|e| format!("volumes of the pod not recorded: {e}"))?;
             }

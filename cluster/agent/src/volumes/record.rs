@@ -19,13 +19,16 @@ pub struct VolumeRecord {
     version: u32,
     /// Set if one of them may be used by only one node at a time.
     pub owns_volume: bool,
+    /// Set if no other node can use one of them.
+    #[serde(default)]
+    pub has_local_volume: bool,
     #[serde(rename = "places")]
     pub paths: VolumePaths,
 }
 
 impl VolumeRecord {
-    pub fn new(owns_volume: bool, paths: VolumePaths) -> VolumeRecord {
-        VolumeRecord { version: VERSION, owns_volume, paths }
+    pub fn new(owns_volume: bool, has_local_volume: bool, paths: VolumePaths) -> VolumeRecord {
+        VolumeRecord { version: VERSION, owns_volume, has_local_volume, paths }
     }
 }
 
@@ -97,7 +100,7 @@ mod tests {
         let layout = Layout::new(dir.path());
         assert_eq!((layout.volume_record("u"), layout.owns_volume("u")), (None, false));
         let path = VolumePath::new("/v".into(), true);
-        let record = VolumeRecord::new(true, [("v".to_owned(), path)].into());
+        let record = VolumeRecord::new(true, true, [("v".to_owned(), path)].into());
         layout.write_volume_record("u", &record).unwrap();
         assert!(layout.owns_volume("u"));
         assert_eq!(layout.volume_record("u"), Some(record));

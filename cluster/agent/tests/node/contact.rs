@@ -38,6 +38,23 @@ fn stubborn(owner: &str) -> Value {
     json!({"containers": [container], "terminationGracePeriodSeconds": 3, "tolerations": tolerations, "owner": owner})
 }
 
+/// Adds a claim whose volume is a directory of this node.
+fn with_local_volume(node: &Node, mut spec: Value) -> Value {
+    let dir = node.dir.join("disk");
+    std::fs::create_dir(&dir).unwrap();
+    let term =
+        json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["n1"]}]});
+    let volume = json!({"metadata": {"name": "v"}, "spec": {"local": {"path": dir},
+        "claimRef": {"namespace": "ns", "name": "c", "uid": "c"}, "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}}});
+    node.api.put("/api/v1/persistentvolumes/v", volume);
+    let claim = json!({"metadata": {"name": "c", "uid": "c"}, "status": {"phase": "Bound"},
+        "spec": {"volumeName": "v", "accessModes": ["ReadWriteOnce"]}});
+    node.api.put("/api/v1/namespaces/ns/persistentvolumeclaims/c", claim);
+    spec["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]);
+    spec["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/data"}]);
+    spec
+}
+
 fn bind(node: &Node, name: &str, mut spec: Value) -> String {
     let owner = spec["owner"].take();
     let path = node.bind(name, spec);
@@ -80,6 +97,8 @@ async fn an_isolated_node_stops_only_pods_that_must_not_run_twice() {
     let (replaced, kept) =
         (bind(&node, "db-0", stubborn("StatefulSet")), bind(&node, "db-1", stubborn("StatefulSet")));
     let web = bind(&node, "web", stubborn("ReplicaSet"));
+    let local = bind(&node, "db-2", with_local_volume(&node, stubborn("StatefulSet")));
+    let local = node.ready(&local).await;
     let (first, own) = (node.ready(&replaced).await, node.ready(&web).await);
     node.ready(&kept).await;
     // The neighbour's agent does not respond.
@@ -93,6 +112,10 @@ async fn an_isolated_node_stops_only_pods_that_must_not_run_twice() {
     assert!(runs(&node, &own));
     node.kill(&own);
     eventually("the others are looked after as ever", || restarts(&node).get("uid-web") == Some(&1)).await;
+    assert!(
+        runs(&node, &local) && !node.dir.join("agent/pods/uid-db-2/fenced").exists(),
+        "it cannot run elsewhere"
+    );
     node.api.take(&replaced);
     node.api.set_down(false);
     let again = |p: Option<&Value>| {

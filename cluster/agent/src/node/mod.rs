@@ -40,8 +40,8 @@ const RETRY: Duration = Duration::from_millis(300);
 const SETTLE: Duration = Duration::from_millis(100);
 /// Check interval for sources without change notifications (images, the network).
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// A restore raises the cluster's revision by at least this much.
-const RESTORE_GAP: u64 = 1_000_000_000;
+/// A restore raises the cluster's revision by more than this, and the writes between two reports of the status do not.
+const RESTORE_GAP: u64 = 10_000_000;
 
 /// Registers the node and reports its status.
 pub struct NodeReporter {

@@ -138,7 +138,7 @@ impl Server {
             return reply(code, &body);
         }
         let requested =
-            query.split('&').find_map(|p| p.strip_prefix("resourceVersion=")).unwrap().parse().unwrap();
+            query.split('&').find_map(|p| p.strip_prefix("resourceVersion=")?.parse().ok()).unwrap_or(0);
         if !initial && requested < store.compacted {
             let (code, body) = status(StatusCode::GONE);
             return reply(code, &body);

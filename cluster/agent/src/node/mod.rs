@@ -40,7 +40,7 @@ const RETRY: Duration = Duration::from_millis(300);
 const SETTLE: Duration = Duration::from_millis(100);
 /// Check interval for sources without change notifications (images, the network).
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// A restore raises the cluster's revision by more than this, and the writes between two reports of the status do not.
+/// A restore raises the cluster's revision by more than this, and the writes between two checks do not.
 const RESTORE_GAP: u64 = 10_000_000;
 
 /// Registers the node and reports its status.
@@ -116,6 +116,7 @@ impl NodeReporter {
             tokio::select! {
                 () = tokio::time::sleep(if is_declared { CHECK_INTERVAL } else { RETRY }) => {}
                 _ = changes.next() => {}
+                () = own.reached(watched + RESTORE_GAP) => {}
                 Ok(()) = devices.changed() => {}
                 Ok(()) = in_use.changed() => {}
                 Ok(()) = pressures.changed() => {}
@@ -126,8 +127,8 @@ impl NodeReporter {
         }
     }
 
-    /// Updates `node` from the cache, in which it last had the revision `watched`. Waits while it is deleted. Returns
-    /// whether the node has registered again, because the cluster was restored to a state without its latest writes.
+    /// Updates `node` from the cache, which was last complete up to the revision `watched`. Waits while the Node is
+    /// deleted. Returns whether it has registered again, because its latest writes may be lost.
     async fn follow(
         &self,
         api: &Api<Node>,
@@ -135,23 +136,22 @@ impl NodeReporter {
         node: &mut Arc<Node>,
         watched: &mut u64,
     ) -> bool {
-        let (known, complete_up_to) = (status::revision(node), own.revision());
-        match own.get("", &self.object.name) {
-            Some(cached) if status::revision(&cached) >= *watched => {
-                *watched = status::revision(&cached);
-                if *watched > known {
-                    *node = cached;
-                }
-                return false;
+        let (before, known) = (std::mem::replace(watched, own.revision()), status::revision(node));
+        if before > 0 && !(before..before + RESTORE_GAP).contains(watched) {
+            tracing::warn!("the cluster was restored: registering the node again");
+        } else if let Some(cached) = own.get("", &self.object.name) {
+            if status::revision(&cached) > known {
+                *node = cached;
             }
+            return false;
+        } else if *watched < known {
             // The cache does not have the registration yet.
-            None if *watched == 0 && complete_up_to < known => return false,
-            None if (*watched..known + RESTORE_GAP).contains(&own.revision()) => {
-                self.wait_for_node(own).await
-            }
-            Some(_) | None => tracing::warn!("the cluster was restored: registering the node again"),
+            return false;
+        } else {
+            self.wait_for_node(own).await;
         }
-        (*node, *watched) = (Arc::new(self.register(api).await), 0);
+        *node = Arc::new(self.register(api).await);
+        *watched = own.revision();
         true
     }
 

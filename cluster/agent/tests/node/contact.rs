@@ -47,7 +47,8 @@ fn with_local_volume(node: &Node, mut spec: Value) -> Value {
     let volume = json!({"metadata": {"name": "v"}, "spec": {"local": {"path": dir},
         "claimRef": {"namespace": "ns", "name": "c", "uid": "c"}, "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}}});
     node.api.put("/api/v1/persistentvolumes/v", volume);
-    let claim = json!({"metadata": {"name": "c", "uid": "c"}, "status": {"phase": "Bound"},
+    let claim = json!({"status": {"phase": "Bound"},
+        "metadata": {"name": "c", "uid": "c", "annotations": {"pv.kubernetes.io/bind-completed": "yes"}},
         "spec": {"volumeName": "v", "accessModes": ["ReadWriteOnce"]}});
     node.api.put("/api/v1/namespaces/ns/persistentvolumeclaims/c", claim);
     spec["volumes"] = json!([{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]);

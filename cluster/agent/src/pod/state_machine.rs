@@ -29,7 +29,10 @@ pub fn resume(state: &PodState, fx: &mut Vec<Effect>) {
     if state.resize.requested.is_some() {
         fx.push(Effect::RequestResize);
     }
-    containers::resume_probes(state, fx);
+    // The last known status may lack the pod's address. Probes would then go to the node.
+    if !state.ips.is_empty() {
+        containers::resume_probes(state, fx);
+    }
 }
 
 /// Time at which `step` needs a `Wake` if no other input arrives first.
@@ -66,7 +69,11 @@ fn apply(state: &mut PodState, input: Input, now: Timestamp, fx: &mut Vec<Effect
             state.volumes = step_after(&state.volumes, result, "FailedMount", "", now, fx);
         }
         Input::SandboxReady(Ok(ips)) => {
+            let are_probes_current = !ips.is_empty() && ips == state.ips;
             state.ips = ips;
+            if !are_probes_current {
+                containers::resume_probes(state, fx);
+            }
             state.sandbox = SetupStep::Ready;
         }
         Input::SandboxReady(Err(failure)) => {

@@ -494,6 +494,20 @@ fn running_containers_are_adopted_without_a_restart() {
 }
 
 #[test]
+fn probes_of_an_adopted_pod_wait_for_its_address() {
+    let probed = json!({"name": "a", "image": "i", "livenessProbe": {"tcpSocket": {"port": 80}}});
+    let running = ObservedState::Running(Instance { id: "a0".into(), started_at: at(0), user: None });
+    let observed = Observed { name: "a".into(), attempt: 0, image_id: "x".into(), state: running };
+    let (mut state, _) = adopt(pod(json!({"containers": [probed]})), Some(0), vec![observed], at(50));
+    let probes = |fx: &[Effect]| fx.iter().filter(|e| matches!(e, Effect::Probe { .. })).count();
+    let mut fx = step(&mut state, Input::Wake, at(50));
+    crate::pod::state_machine::resume(&state, &mut fx);
+    assert_eq!(probes(&fx), 0);
+    let fx = step(&mut state, Input::SandboxReady(Ok(vec!["10.244.0.5".parse().unwrap()])), at(50));
+    assert_eq!(probes(&fx), 1);
+}
+
+#[test]
 fn missing_container_states_come_from_the_api() {
     let w = TestPod::new(one("Never"));
     let mut known = Pod::clone(&w.state.pod);

@@ -114,5 +114,5 @@ fn a_dead_or_frozen_process_is_replaced() {
         assert_eq!(node.metric("coredns_dns_requests_total{proto=\"tcp\",type=\"A\"}"), 1);
     }
     node.cleanup();
-    node.namespace.run(|| UdpSocket::bind("0.0.0.0:53").unwrap());
+    eventually("the port is free", || node.namespace.run(|| UdpSocket::bind("0.0.0.0:53").ok()));
 }

@@ -162,6 +162,8 @@ async fn hand_over(sockets: Arc<Sockets>) {
 async fn replace_previous() -> io::Result<UnixListener> {
     if let Some(previous) = RunningProcess::find(Path::new(".")).await? {
         previous.signal(Signal::TERM)?;
+        // If it was stopped after it handed over its sockets, it would keep them for ever.
+        previous.signal(Signal::CONT)?;
     }
     // A stalled disk must not delay queries.
     let bind = || {

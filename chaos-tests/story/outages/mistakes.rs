@@ -18,7 +18,7 @@ pub fn second_machine(cluster: &Cluster, _: &Workload) {
     succeeded(&created);
     let printed = String::from_utf8_lossy(&created.stdout);
     let token = printed.split_whitespace().next().expect("a token");
-    let data = data_path(cluster, "second");
+    let data = cluster.scratch("second").display().to_string();
     let cgroup = format!("{}-second", cluster.id());
     let agent = [env!("CARGO_BIN_EXE_trireme"), "agent", "--name=node-2", "--join=https://10.200.0.11:6443"];
     let options =

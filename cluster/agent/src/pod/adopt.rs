@@ -115,6 +115,8 @@ fn add_instance(
     c.attempt = attempt;
     c.created = true;
     c.image_id = image_id;
+    // The last known status may not list the container yet.
+    c.started = matches!(c.run, Run::Running(_)) && c.spec.startup_probe.is_none();
     let since = match &c.run {
         Run::Running(i) => Some(i.started_at),
         Run::Terminated(t) => t.started_at,

@@ -34,15 +34,8 @@ elif [ "${2:-}" = --profile ]; then
     # Named by its content: cargo would not notice that a file was replaced by an older one.
     profile=$target_dir/pgo/$(sha256sum <"$3" | cut -d' ' -f1)
     mkdir -p "$profile"
-    tar --no-same-owner -xzf "$3" -C "$profile" counts.profdata function-order.txt
+    tar --no-same-owner -xzf "$3" -C "$profile" counts.profdata
     flags="$flags -C profile-use=$profile/counts.profdata"
-    # Functions that run together share pages, so that a process maps fewer. The linker for arm64 has no such option.
-    if [ "$1" = amd64 ]; then
-        # Hot/cold splitting moves the blocks that never ran, such as error handling, to other pages.
-        link_flags="$link_flags -C llvm-args=-enable-split-machine-functions -C llvm-args=-mfs-psi-cutoff=0"
-        link_flags="$link_flags -C llvm-args=-mfs-count-threshold=1"
-        link_flags="$link_flags -C link-arg=-Wl,--symbol-ordering-file=$profile/function-order.txt,--no-warn-symbol-ordering"
-    fi
 fi
 if [ "$1" != "$(dpkg --print-architecture)" ]; then
     # The variable is for the program of the built-in images.

@@ -83,7 +83,7 @@ impl GangAttempt {
         if goes_on { self.untried.pop() } else { None }
     }
 
-    /// Starts again without the node of the claim that was in the way. Returns false if there is no such claim.
+    /// Starts again without the node of the conflicting claim. Returns false if there is no such claim.
     fn restart(&mut self, cluster: &mut ClusterState) -> bool {
         let Some((claim, node)) = self.obstacle.take().filter(|_| self.restarts < MAX_RESTARTS) else {
             return false;

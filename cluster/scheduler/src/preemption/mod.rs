@@ -1,4 +1,4 @@
-//! Preemption: finds the node on which a pod fits with the least harm to pods of a lower priority.
+//! Preemption: finds the node on which a pod fits with the lowest cost to pods of a lower priority.
 
 #[cfg(test)]
 mod tests;
@@ -13,9 +13,9 @@ use crate::{
     state::{
         ClusterState,
         columns::NodeId,
-        harm::Harm,
         nodes::{hash, tie_breaker},
         pod_info::PodInfo,
+        preemption_cost::PreemptionCost,
     },
 };
 use std::{
@@ -67,13 +67,13 @@ pub(crate) fn preempt(filters: &Filters, rejected: &[(NodeId, Reason)], mut fail
     }
     let (candidates, still_rejected) = find_candidates(filters, &resolvable);
     let found = candidates.len();
-    let with_victims = |(node, _): &(NodeId, Harm)| find_victims(filters, *node).ok();
+    let with_victims = |(node, _): &(NodeId, PreemptionCost)| find_victims(filters, *node).ok();
     let best = match &answers.victims {
         None if found > 0 => {
             return Err(Question::Victims(with_pods(candidates.iter().filter_map(with_victims), cluster)));
         }
-        Some(VictimAnswer::Replaced(reviewed)) => reviewed.iter().min_by_key(|own| harm(own)).cloned(),
-        _ => candidates.iter().min_by_key(|(_, harm)| *harm).and_then(with_victims),
+        Some(VictimAnswer::Replaced(reviewed)) => reviewed.iter().min_by_key(|own| cost(own)).cloned(),
+        _ => candidates.iter().min_by_key(|(_, cost)| *cost).and_then(with_victims),
     };
     if let Some(Candidate { node, victims, .. }) = best {
         return Ok(Decision::Preempt { node, victims, failure });
@@ -121,7 +121,7 @@ fn with_pods(
 
 /// Returns candidates, and the nodes that do not fit even without their pods of a lower priority. The nodes with the least
 /// important pods are tried first, until there are enough candidates and one of them violates no PodDisruptionBudget.
-fn find_candidates(filters: &Filters, resolvable: &[NodeId]) -> (ByNode<Harm>, ByNode<Reason>) {
+fn find_candidates(filters: &Filters, resolvable: &[NodeId]) -> (ByNode<PreemptionCost>, ByNode<Reason>) {
     let Attempt { cluster: ClusterState { nodes, .. }, profile, pod, .. } = filters.attempt;
     let (percentage, absolute) = profile.preemption_candidates;
     let wanted = (resolvable.len() * percentage / 100).max(absolute);
@@ -132,17 +132,17 @@ fn find_candidates(filters: &Filters, resolvable: &[NodeId]) -> (ByNode<Harm>, B
     };
     let with_victims = resolvable.iter().filter(|node| nodes.lowest_priority[**node] < pod.priority);
     let mut untried: BinaryHeap<_> = with_victims.map(order).collect();
-    let harm_on = harm_by_node(filters);
-    let (mut candidates, mut rejected, mut has_harmless) = (Vec::new(), Vec::new(), false);
+    let cost_on = cost_by_node(filters);
+    let (mut candidates, mut rejected, mut has_no_violations) = (Vec::new(), Vec::new(), false);
     while let Some(Reverse((.., node))) =
-        untried.pop().filter(|_| !(has_harmless && candidates.len() >= wanted))
+        untried.pop().filter(|_| !(has_no_violations && candidates.len() >= wanted))
     {
         let node = node as NodeId;
-        match harm_on(node) {
-            Ok(harm) if harm.victims == 0 => {}
-            Ok(harm) => {
-                has_harmless |= harm.violations == 0;
-                candidates.push((node, harm));
+        match cost_on(node) {
+            Ok(cost) if cost.victims == 0 => {}
+            Ok(cost) => {
+                has_no_violations |= cost.violations == 0;
+                candidates.push((node, cost));
             }
             Err(reason) => rejected.push((node, reason)),
         }
@@ -150,18 +150,18 @@ fn find_candidates(filters: &Filters, resolvable: &[NodeId]) -> (ByNode<Harm>, B
     (candidates, rejected)
 }
 
-/// Returns a function that computes the harm of making room on a node. If a pod lacks only resources, the harm depends on
+/// Returns a function that computes the cost of making room on a node. If a pod lacks only resources, the cost depends on
 /// nothing but its requests and priority, the node's pods and the budgets: equal pods then share the result.
-fn harm_by_node<'a>(filters: &'a Filters) -> impl Fn(NodeId) -> Result<Harm, Reason> + 'a {
+fn cost_by_node<'a>(filters: &'a Filters) -> impl Fn(NodeId) -> Result<PreemptionCost, Reason> + 'a {
     let Attempt { cluster, profile, pod, .. } = filters.attempt;
     let is_shared = filters.is_plain && filters.devices.is_none() && pod.group().is_none();
     let shared = is_shared.then(|| {
         let budgets = cluster.workloads.budget_generation;
         let key = format!("{} {} {budgets} {:?}", profile.fingerprint, pod.priority, pod.requests);
-        cluster.cached.preemption_harm.get(&key, &cluster.nodes.resource_changes, |(), _| OnceLock::new())
+        cluster.cached.preemption_cost.get(&key, &cluster.nodes.resource_changes, |(), _| OnceLock::new())
     });
     move |node| {
-        let compute = || find_victims(filters, node).map(|candidate| harm(&candidate));
+        let compute = || find_victims(filters, node).map(|candidate| cost(&candidate));
         match &shared {
             Some(column) if !cluster.nodes.has_nominated[node] => {
                 **column.values[node].get_or_init(|| Box::new(compute()))
@@ -222,8 +222,8 @@ fn mark_protected<'a>(pods: Vec<&'a Arc<PodInfo>>, cluster: &ClusterState) -> Ve
     pods.into_iter().map(mark).collect()
 }
 
-fn harm(candidate: &Candidate) -> Harm {
-    Harm::new(&candidate.victims, candidate.violations)
+fn cost(candidate: &Candidate) -> PreemptionCost {
+    PreemptionCost::new(&candidate.victims, candidate.violations)
 }
 
 /// Returns whether a pod is terminating because this scheduler or an earlier leader has preempted it.

@@ -1,13 +1,13 @@
 //! Scheduling queue: pods to schedule now (active), pods in backoff after a failed attempt, and unschedulable pods. Those are
 //! filed by the plugins that rejected them, and only events that matter to one of these wake them.
 //!
-//! `room` wakes pods for resources that have become free.
+//! `freed_capacity` wakes pods for resources that have become free.
 
-mod room;
+mod freed_capacity;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use room::RoomOffers;
+pub(crate) use freed_capacity::CapacityOffers;
 
 use crate::{
     plugin_set::{Plugin, PluginSet},

@@ -132,7 +132,7 @@ fn only_events_of_the_plugins_that_rejected_a_pod_wake_it() {
 }
 
 #[test]
-fn free_room_wakes_as_many_pods_as_it_holds_then_twice_as_many() {
+fn freed_capacity_wakes_as_many_pods_as_it_holds_then_twice_as_many() {
     let (start, mut queue, mut cluster) = (Instant::now(), queue(), ClusterState::default());
     cluster.put_node(node("n1", json!({})));
     cluster.put_pod("n1", pod("placed", json!({ "cpu": "2", "priority": 5 })));
@@ -149,7 +149,7 @@ fn free_room_wakes_as_many_pods_as_it_holds_then_twice_as_many() {
         queue.take(pod.uid());
         queue.mark_unschedulable(pod.uid(), Plugin::NodeResourcesFit.into(), start);
     }
-    let (now, mut offers) = (start + INITIAL_BACKOFF, RoomOffers::default());
+    let (now, mut offers) = (start + INITIAL_BACKOFF, CapacityOffers::default());
     offers.offer(0, &queue);
     // Each woken pod fails again.
     for expected in ["za", "bcde", "f", ""] {
@@ -162,13 +162,13 @@ fn free_room_wakes_as_many_pods_as_it_holds_then_twice_as_many() {
 }
 
 #[test]
-fn free_room_wakes_a_pod_that_fits_after_preemption() {
+fn freed_capacity_wakes_a_pod_that_fits_after_preemption() {
     let (now, mut queue, mut cluster) = (Instant::now(), queue(), ClusterState::default());
     cluster.put_node(node("n1", json!({})));
     cluster.put_pod("n1", pod("placed", json!({ "cpu": "2" })));
     queue.put(pod("a", json!({ "cpu": "4", "priority": 1 })), now);
     queue.wait("a-uid", Plugin::NodeResourcesFit.into(), now);
-    let mut offers = RoomOffers::default();
+    let mut offers = CapacityOffers::default();
     offers.offer(0, &queue);
     offers.wake(&mut queue, &cluster, &Config::default(), now);
     assert_eq!(pop_uid(&mut queue, now).as_deref(), Some("a-uid"));

@@ -24,7 +24,7 @@ use crate::{
     caches::Caches,
     config::Config,
     metrics::Metrics,
-    queue::{RoomOffers, SchedulingQueue},
+    queue::{CapacityOffers, SchedulingQueue},
     state::{ClusterState, pod_info::PodInfo},
 };
 use client::Recorder;
@@ -54,7 +54,7 @@ pub(crate) struct SchedulingLoop {
     recorders: HashMap<String, Recorder>,
     cluster: ClusterState,
     queue: SchedulingQueue,
-    offers: RoomOffers,
+    offers: CapacityOffers,
     /// Pods without a node that have scheduling gates, by uid.
     gated: HashMap<String, Arc<PodInfo>>,
     /// Pods without a node whose `schedulerName` is that of no profile, by uid. A new configuration may add it.
@@ -71,7 +71,7 @@ impl SchedulingLoop {
             recorders: HashMap::new(),
             cluster: ClusterState::default(),
             queue: SchedulingQueue::new(config.backoff),
-            offers: RoomOffers::default(),
+            offers: CapacityOffers::default(),
             gated: HashMap::new(),
             foreign: HashMap::new(),
             bindings: JoinSet::new(),

@@ -216,7 +216,7 @@ async fn a_new_configuration_adds_and_removes_profiles() {
 }
 
 #[tokio::test]
-async fn a_pod_with_an_extended_resource_is_woken_by_its_class_and_by_room() {
+async fn a_pod_with_an_extended_resource_is_woken_by_its_class_and_by_freed_capacity() {
     let mut scheduling = with_nodes(&["n1"]).await;
     put_device(&mut scheduling.cluster, "n1");
     let blocker = pod("x", json!({ "cpu": "4", "spec": { "nodeName": "n1" } }));

@@ -6,17 +6,17 @@
 //! | `nodes.rs` | nodes with their pods; resources as columns |
 //! | `columns.rs` | cached columns, shared by the pods of a class |
 //! | `pods.rs`, `pod_info.rs`, `lazy_pod.rs` | pods, counted by selector and by affinity term; the parsed pod; its object |
-//! | `harm.rs` | harm of a preemption on a node |
+//! | `preemption_cost.rs` | cost of a preemption on a node |
 //! | `selector.rs`, `topology.rs` | selectors and their index; topology domains |
 //! | `storage.rs` | claims, volumes and attachments |
 //! | `workloads.rs` | selectors of Services, controllers and PodDisruptionBudgets |
 
 pub(crate) mod columns;
-pub(crate) mod harm;
 mod lazy_pod;
 pub(crate) mod nodes;
 pub(crate) mod pod_info;
 pub(crate) mod pods;
+pub(crate) mod preemption_cost;
 pub(crate) mod selector;
 pub(crate) mod storage;
 pub(crate) mod topology;
@@ -25,11 +25,11 @@ mod workloads;
 use crate::{devices::DeviceObjects, reason::Reason};
 use client::ObjectKey;
 use columns::{ColumnCache, NodeCounts, NodeId};
-use harm::Harm;
 use k8s_openapi::api::{core::v1::Node, scheduling::v1alpha2::PodGroup};
 use nodes::NodeTable;
 use pod_info::PodInfo;
 use pods::{PodQuery, PodTable};
+use preemption_cost::PreemptionCost;
 use selector::{Labels, Namespaces};
 use std::{
     collections::{HashMap, HashSet},
@@ -68,7 +68,7 @@ pub(crate) struct CachedColumns {
     /// By CSI driver; `None` for nodes without a limit.
     pub volume_usage: ColumnCache<Option<VolumeUsage>>,
     /// Computed when a node is tried: preemption tries only a part of them.
-    pub preemption_harm: ColumnCache<OnceLock<Box<Result<Harm, Reason>>>>,
+    pub preemption_cost: ColumnCache<OnceLock<Box<Result<PreemptionCost, Reason>>>>,
     topologies: TopologyCache,
 }
 

@@ -1,6 +1,6 @@
-//! Wakes pods for resources that have become free on a node: only as many as the room holds, the most important first.
+//! Wakes pods for resources that have become free on a node: only as many as the freed capacity holds, the most important first.
 //!
-//! A woken pod may go elsewhere or fail for another reason. So the room is offered again, each time to twice as many pods,
+//! A woken pod may go elsewhere or fail for another reason. So the freed capacity is offered again, each time to twice as many pods,
 //! until no pod that has not been tried since fits.
 
 use super::{Order, SchedulingQueue};
@@ -19,17 +19,17 @@ const EVENT: super::Event = "AssignedPodDelete";
 const MAX_COMPARISONS: usize = 1_000_000;
 
 #[derive(Debug, Default)]
-pub(crate) struct RoomOffers(BTreeMap<NodeId, Offer>);
+pub(crate) struct CapacityOffers(BTreeMap<NodeId, Offer>);
 
 #[derive(Debug)]
 struct Offer {
-    /// Pods that were filed after this cycle of the queue have seen the room.
+    /// Pods that were filed after this cycle of the queue have seen the freed capacity.
     cycle: u64,
-    /// Multiple of the room for which pods are woken.
+    /// Multiple of the freed capacity for which pods are woken.
     factor: i64,
 }
 
-impl RoomOffers {
+impl CapacityOffers {
     pub fn offer(&mut self, node: NodeId, queue: &SchedulingQueue) {
         if !queue.by_plugin[Plugin::NodeResourcesFit as usize].is_empty() {
             self.0.insert(node, Offer { cycle: queue.cycle, factor: 1 });
@@ -40,7 +40,7 @@ impl RoomOffers {
         self.0.is_empty()
     }
 
-    /// Offers each room once.
+    /// Offers the freed capacity of each node once.
     pub fn wake(
         &mut self,
         queue: &mut SchedulingQueue,
@@ -70,7 +70,7 @@ impl Offer {
         config: &Config,
     ) -> Vec<Order> {
         let Some(object) = &cluster.nodes.infos[node].node else { return Vec::new() };
-        let mut room = Room { cluster, node, priority: i32::MIN, resources: Vec::new() };
+        let mut freed = FreedCapacity { cluster, node, priority: i32::MIN, resources: Vec::new() };
         let mut takers = Vec::new();
         for (order, (pod, cycle)) in &queue.by_plugin[Plugin::NodeResourcesFit as usize] {
             let Some(profile) = config.profile(pod.scheduler_name()).filter(|_| *cycle <= self.cycle) else {
@@ -85,12 +85,12 @@ impl Offer {
             let is_strict = [Plugin::NodeUnschedulable, Plugin::TaintToleration, Plugin::NodeAffinity]
                 .map(|own| profile.has(own));
             let fits = requests().all(|(resource, amount)| {
-                let share = room.share(resource, pod);
+                let share = freed.share(resource, pod);
                 *amount <= share.available
                     && share.taken + amount <= share.available.saturating_mul(self.factor)
             });
             if fits && (is_strict != [true; 3] || allows(pod.spec(), object)) {
-                requests().for_each(|(resource, amount)| room.share(resource, pod).taken += amount);
+                requests().for_each(|(resource, amount)| freed.share(resource, pod).taken += amount);
                 takers.push(*order);
             }
         }
@@ -99,7 +99,7 @@ impl Offer {
 }
 
 /// Resources of a node for pods of one priority.
-struct Room<'a> {
+struct FreedCapacity<'a> {
     cluster: &'a ClusterState,
     node: NodeId,
     priority: i32,
@@ -113,7 +113,7 @@ struct Share {
     taken: i64,
 }
 
-impl<'a> Room<'a> {
+impl<'a> FreedCapacity<'a> {
     fn share(&mut self, resource: &'a Resource, pod: &PodInfo) -> &mut Share {
         let (nodes, node) = (&self.cluster.nodes, self.node);
         let available = |resource: &Resource| {

@@ -1,4 +1,4 @@
-//! Harm of a preemption, by which nodes are compared.
+//! Cost of a preemption, by which nodes are compared.
 
 use super::pod_info::PodInfo;
 use jiff::Timestamp;
@@ -6,7 +6,7 @@ use std::{cmp::Reverse, sync::Arc};
 
 /// The criteria of kube-scheduler in their order; less is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Harm {
+pub(crate) struct PreemptionCost {
     /// Number of victims that their PodDisruptionBudgets do not allow.
     pub violations: usize,
     highest_priority: Option<i32>,
@@ -15,7 +15,7 @@ pub(crate) struct Harm {
     most_important: Option<(i32, Reverse<Timestamp>)>,
 }
 
-impl Harm {
+impl PreemptionCost {
     pub fn new(victims: &[Arc<PodInfo>], violations: usize) -> Self {
         let most_important = victims.iter().map(|pod| pod.importance()).max();
         Self {

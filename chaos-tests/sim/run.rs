@@ -63,6 +63,7 @@ fn limits(rng: &mut SimRng) -> Limits {
         snapshot_entries: entries,
         snapshot_trail: rng.between(0, entries / 4),
         retained_log_bytes: 0,
+        unused_in_memory: 1 << 20,
         incremental_snapshot_bytes: if entries.is_multiple_of(2) { 0 } else { u64::MAX },
         history_events: if rng.per_mille(200) { 150 } else { 200_000 },
         watch_backlog: if rng.per_mille(200) { 12 } else { 16_384 },

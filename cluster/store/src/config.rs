@@ -108,8 +108,9 @@ pub struct Limits {
     pub total_bytes: u64,
     /// Total size of all objects, in bytes, above which new values are kept on the disk instead of in memory.
     pub objects_in_memory: u64,
-    /// The same for the values that only the history references.
-    pub history_in_memory: u64,
+    /// Size in bytes up to which the values that only the history references stay in memory. Up to the same size of all
+    /// objects, their unused values stay, too.
+    pub unused_in_memory: u64,
     /// Key prefixes below which small writes are accepted even above that size, and on nearly full disks: leases and registered servers.
     /// Without them no component could delete objects to free space.
     pub vital: &'static [&'static str],
@@ -158,7 +159,7 @@ impl Default for Limits {
             key_bytes: 2048,
             total_bytes: 8 << 30,
             objects_in_memory: 1 << 30,
-            history_in_memory: 1 << 20,
+            unused_in_memory: 256 << 20,
             vital: &[],
             proposals_waiting: 16_384,
             watch_backlog: 16_384,
@@ -187,7 +188,8 @@ impl Limits {
         let usable = memory::usable(Path::new("/"));
         let total_bytes = usable.map_or(limits.total_bytes, |bytes| memory::share(bytes, limits.total_bytes));
         let objects_in_memory = usable.map_or(limits.objects_in_memory, memory::share_of_values);
-        Limits { total_bytes, objects_in_memory, ..limits }
+        let unused_in_memory = limits.unused_in_memory.min(objects_in_memory);
+        Limits { total_bytes, objects_in_memory, unused_in_memory, ..limits }
     }
 }
 

@@ -203,8 +203,8 @@ fn open_files(cfg: &StoreConfig, env: &Environment, metrics: Arc<Metrics>) -> Re
         DiskSpaceMonitor::open(disk.clone(), layout.root.clone(), ballast_bytes, metrics.clone());
     let member = MemberFile::record_start(disk.as_ref(), &layout, cfg.id, &disk_space)?;
     let known_peers = known_peers::read(disk.as_ref(), &layout)?;
-    let Limits { objects_in_memory, history_in_memory, .. } = cfg.limits;
-    let limits = ValueLimits { objects_in_memory, history_in_memory };
+    let Limits { objects_in_memory, unused_in_memory, .. } = cfg.limits;
+    let limits = ValueLimits { objects_in_memory, unused_in_memory };
     let size = metrics.sizes.value_files_bytes.clone();
     let mut values = ValueMover::new(ValueFiles::new(disk.clone(), layout.root.clone(), limits, size));
     let (snapshots, state) =

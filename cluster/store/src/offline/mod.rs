@@ -492,7 +492,7 @@ mod tests {
         let mut backup = Vec::new();
         snapshot::write(&original.root, &original.sessions, &mut backup).unwrap();
 
-        let limits = ValueLimits { objects_in_memory: 1 << 20, history_in_memory: u64::MAX };
+        let limits = ValueLimits { objects_in_memory: 1 << 20, unused_in_memory: u64::MAX };
         let size = prometheus::IntGauge::new("size", "size").unwrap();
         let values = ValueMover::new(ValueFiles::new(disk.clone(), dir.path().into(), limits, size));
         let state = load(Path::new("backup"), backup.as_slice(), values).unwrap();

@@ -13,8 +13,6 @@ use crate::state::Root;
 
 /// Time between the starts of two scans. Not by the log's clock, which races while a member catches up and has no readers.
 pub(super) const SCAN_INTERVAL: Duration = Duration::from_secs(300);
-/// Total size of all objects, in bytes, up to which nothing is evicted.
-const MIN_STORE_BYTES: u64 = 4 << 20;
 /// Uses between two scans from which a value returns to memory. With a single one it stays where it is.
 const USES_TO_RETURN: u8 = 2;
 
@@ -28,14 +26,14 @@ pub(super) struct Eviction {
 
 impl Eviction {
     /// Returns whether a scan is in progress, or the next one should start.
-    pub(super) fn is_due(&self, root: &Root) -> bool {
+    pub(super) fn is_due(&self, files: &ValueFiles, root: &Root) -> bool {
         let has_waited = self.started.is_none_or(|started| started.elapsed() >= SCAN_INTERVAL);
-        self.cursor.is_some() || (has_waited && root.bytes > MIN_STORE_BYTES)
+        self.cursor.is_some() || (has_waited && root.bytes > files.limits.unused_in_memory)
     }
 
     /// Examines the next objects, if that is due; blocking.
     pub(super) fn step(&mut self, files: &ValueFiles, root: &Root) {
-        if !self.is_due(root) {
+        if !self.is_due(files, root) {
             return;
         }
         let cursor = self.cursor.take();

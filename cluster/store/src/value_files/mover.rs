@@ -54,7 +54,7 @@ impl ValueMover {
     /// Returns a mover for a state that is read while no member runs. Its files are on the disk of `dir`.
     pub(crate) fn offline(disk: Arc<dyn Disk>, dir: &Path) -> ValueMover {
         let objects_in_memory = Limits::of_this_machine().objects_in_memory;
-        let limits = ValueLimits { objects_in_memory, history_in_memory: u64::MAX };
+        let limits = ValueLimits { objects_in_memory, unused_in_memory: u64::MAX };
         let metrics = Metrics::new(&prometheus::Registry::new()).expect("the registry is empty");
         let size = metrics.sizes.value_files_bytes.clone();
         ValueMover::new(ValueFiles::new(disk, dir.to_owned(), limits, size))
@@ -63,7 +63,7 @@ impl ValueMover {
     /// Selects values from the changes since the last call, which must still be in the history.
     pub(crate) fn select_from_changes(&mut self, root: &Root) {
         let is_large = self.files.is_large(root);
-        let has_long_history = root.history_bytes > self.files.limits.history_in_memory;
+        let has_long_history = root.history_bytes > self.files.limits.unused_in_memory;
         let since = std::mem::replace(&mut self.revision, root.revision);
         if !is_large && !has_long_history {
             return;
@@ -114,7 +114,8 @@ impl ValueMover {
     /// Moves the selected values in the background, if they are enough. Waits only if the disk is far behind.
     pub(crate) async fn move_selected(&mut self, root: &Root, blocking: &BlockingExecutor) {
         let is_step_due = root.clock_ms >= self.started_ms + STEP_INTERVAL_MS
-            && (self.files.size.get() > 0 || self.eviction.try_lock().is_some_and(|scan| scan.is_due(root)));
+            && (self.files.size.get() > 0
+                || self.eviction.try_lock().is_some_and(|scan| scan.is_due(&self.files, root)));
         let is_busy = self.running.as_ref().is_some_and(|running| !running.is_finished());
         let is_due = self.selected_bytes >= BATCH_BYTES || is_step_due;
         if !is_due || is_busy && self.selected_bytes < MAX_WAITING_BYTES {

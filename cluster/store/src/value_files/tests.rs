@@ -20,7 +20,7 @@ use crate::snapshot;
 use crate::state::{HistoryLimits, Root, State};
 
 const MIB: u64 = 1 << 20;
-const SMALL: ValueLimits = ValueLimits { objects_in_memory: 2 * MIB, history_in_memory: MIB };
+const SMALL: ValueLimits = ValueLimits { objects_in_memory: 2 * MIB, unused_in_memory: MIB };
 const HISTORY: HistoryLimits =
     HistoryLimits { window: Duration::from_secs(300), changes: 100_000, bytes: 4 * MIB };
 
@@ -186,7 +186,7 @@ async fn unused_values_are_evicted_and_return_if_the_store_fits_into_memory() {
         (1000, 8 * MIB, [0, 1, 0, 1, 2, 9], [true, true, false, false, false, false]),
         (100, 64 * MIB, [0; 6], [true; 6]),
     ] {
-        let mut sim = Sim::new(0, ValueLimits { objects_in_memory, ..SMALL });
+        let mut sim = Sim::new(0, ValueLimits { objects_in_memory, unused_in_memory: 4 * MIB });
         for key in 0..keys {
             sim.put(key).await;
         }

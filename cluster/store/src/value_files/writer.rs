@@ -34,7 +34,7 @@ pub(super) const STEP_BYTES: usize = 4 << 20;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ValueLimits {
     pub objects_in_memory: u64,
-    pub history_in_memory: u64,
+    pub unused_in_memory: u64,
 }
 
 /// Value files of one member.

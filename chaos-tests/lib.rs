@@ -12,12 +12,10 @@
 //! | `invariants/` | one invariant per file, and the linearizability checker |
 //! | `sim/` | simulator: real stores in one thread, on simulated time, network and disks |
 //! | `live/` | fault injection and workload for a cluster of real processes |
-//! | `debian.rs`, `traces.rs` | test helpers, also included by tests of other crates: Debian packages, leftovers of nodes |
-//! | `house/`, `story/` | tests of the root package: rules for the source tree, end-to-end test |
+//! | `support/`, `lint/` | crates of their own: helpers for the tests of all crates; rules for the source tree |
+//! | `e2e/` | end-to-end tests, of the root package |
 
 pub mod history;
 pub mod invariants;
 pub mod live;
-mod ports;
 pub mod sim;
-mod termination;

@@ -3,15 +3,14 @@
 use anyhow::Result;
 use clap::{CommandFactory, Parser, Subcommand};
 
-use crate::logging::LogOptions;
-use crate::{
-    admin, agent, balancer, check, config_command, down, gateway, image, logs, node, reset, server, shell,
-    status, up, upgrade, why, with_agent,
-};
+use crate::commands::{admin, check, config, image, logs, node, reset, status, upgrade, why};
+use crate::daemons::{agent, balancer, gateway, server, with_agent};
+use crate::local::{down, shell, up};
+use crate::support::logging::LogOptions;
 
 /// Kubernetes, rowed by three: a Kubernetes-compatible cluster in one binary.
 #[derive(Parser, Debug)]
-#[command(name = "trireme", version = crate::release::RELEASE, propagate_version = true)]
+#[command(name = "trireme", version = crate::support::release::RELEASE, propagate_version = true)]
 pub struct Arguments {
     #[command(subcommand)]
     command: Command,
@@ -33,7 +32,7 @@ enum Command {
     Check(check::Options),
     /// Validate configuration files, and print examples.
     #[command(subcommand)]
-    Config(config_command::Action),
+    Config(config::Action),
     /// Show the servers and nodes on this machine.
     Status(status::Options),
     /// Upgrade the services of this machine to this program, and go back if they do not become healthy.
@@ -105,7 +104,7 @@ impl Arguments {
             Command::Local(Local::Status(options)) => status::run(&options.of_local_cluster()),
             Command::Local(Local::Shell(options)) => shell::run(options),
             Command::Check(options) => check::run(&options),
-            Command::Config(action) => config_command::run(&action),
+            Command::Config(action) => config::run(&action),
             Command::Upgrade(options) => upgrade::run(&options),
             Command::Reset(options) => reset::run(&options),
             Command::Status(options) => status::run(&options),

@@ -1,63 +1,23 @@
 //! `trireme`: Kubernetes, rowed by three. This file prepares the process; `command_line` selects the subcommand.
 //!
-//! - a real cluster: `server`, with `manifests` and `with_agent`; `agent`, `gateway`, `balancer`, `admin`
-//! - one machine of it: `check`, `config_command`, `node`, `status`, `upgrade`, `reset`; `installation` finds its settings
-//! - a local cluster: `up`, `down`, `shell`, with `local_cluster`
-//! - `why` finds what holds up an object; `logs` searches the logs of pods
-//! - images of nodes: `image` is the command, `image_api` its connection to the agents
-//! - shared: `config`, `confirm`, `data_dir`, `duration`, `errors`, `families`, `host`, `kubeconfig`, `logging`, `output`,
-//!   `private_files`, `program_pages`, `progress`, `release`, `signals`
-//! - `reference`: tests that generate the reference pages in `docs`
+//! The directories are layers, each of which imports only later ones: `commands`, `local`, `daemons`, `host`, `support`.
+//! `reference` has the tests that generate the reference pages in `docs`.
 
-mod admin;
-mod agent;
-mod allocator;
-mod balancer;
-mod check;
 mod command_line;
-mod config;
-mod config_command;
-mod confirm;
-mod console;
-mod data_dir;
-mod down;
-mod duration;
-mod errors;
-mod families;
-mod gateway;
+mod commands;
+mod daemons;
 mod host;
-mod image;
-mod image_api;
-mod installation;
-mod kubeconfig;
-mod local_cluster;
-mod log_archive;
-mod logging;
-mod logs;
-mod manifests;
-mod node;
-mod output;
-mod private_files;
-mod program_pages;
-mod progress;
+mod local;
 #[cfg(test)]
 mod reference;
-mod release;
-mod reset;
-mod server;
-mod shell;
-mod signals;
-mod status;
-mod up;
-mod upgrade;
-mod why;
-mod with_agent;
+mod support;
 
 use std::process::ExitCode;
 
 use anyhow::{Result, anyhow};
 use clap::Parser;
 use command_line::Arguments;
+use support::{allocator, errors};
 
 #[global_allocator]
 static ALLOCATOR: allocator::Allocator = allocator::Allocator;

@@ -9,9 +9,9 @@ use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 
 use crate::grpc::GrpcChannel;
-use crate::ports::free_address;
 use crate::tls;
 use crate::wire::{self, MessageBuilder};
+use test_support::ports::free_address;
 
 const MEMBERS: usize = 3;
 const START_TIMEOUT: Duration = Duration::from_secs(60);

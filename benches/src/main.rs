@@ -1,4 +1,4 @@
-//! Benchmarks of the store, the API server, the scheduler and the node. `README.md` describes them with their targets and results.
+//! Benchmarks of the store, the API server, the scheduler and the node. `README.md` describes their methods.
 //!
 //! Store benchmarks start three processes on loopback with fsync enabled. Where etcd is compared, a second cluster of
 //! three etcd processes runs at the same time, and both are measured alternately, so that other load on the machine
@@ -17,7 +17,7 @@
 //! | `cluster.rs`, `member.rs`, `tls.rs` | clusters of the store and of etcd |
 //! | `measure.rs` | percentiles, CPU time and memory |
 
-#[path = "../../src/allocator.rs"]
+#[path = "../../src/support/allocator.rs"]
 #[allow(dead_code, reason = "only servers and agents release unused memory")]
 mod allocator;
 mod api;
@@ -31,8 +31,6 @@ mod measure;
 mod member;
 mod node;
 mod pairs;
-#[path = "../../chaos-tests/ports.rs"]
-mod ports;
 mod scale;
 mod scheduling;
 mod soak;

@@ -1,6 +1,5 @@
 //! Runs the API benchmarks for a second each.
 
-use std::path::Path;
 use std::process::Command;
 
 const BENCHES: &str = env!("CARGO_BIN_EXE_trireme-benches");
@@ -10,11 +9,7 @@ fn updates_and_operators_run_over_http2_with_protobuf() {
     let mut command = Command::new(BENCHES);
     command.args(["api", "--http2", "--protobuf", "--seconds=1", "--clients=4"]);
     command.args(["--servers=1", "update", "operator"]);
-    // `cargo test --workspace` has built the program. Otherwise the benchmark builds it.
-    let program = Path::new(BENCHES).with_file_name("trireme");
-    if program.exists() {
-        command.arg("--program").arg(program);
-    }
+    command.arg("--program").arg(test_support::program());
     let output = command.env_remove("KUBECONFIG").output().expect("the benchmark runs");
     let shown = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{shown}\n{}", String::from_utf8_lossy(&output.stderr));

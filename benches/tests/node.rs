@@ -1,6 +1,5 @@
 //! Runs all node benchmarks at toy size, on a new cluster with real pods. Pods must not leave anything behind.
 
-use std::path::Path;
 use std::process::Command;
 
 #[test]
@@ -8,11 +7,7 @@ fn all_node_benchmarks_run() {
     let benches = env!("CARGO_BIN_EXE_trireme-benches");
     let mut command = Command::new(benches);
     command.args(["node", "--toy", "--servers", "1"]);
-    // `cargo test --workspace` has built the program. Otherwise the benchmark builds it.
-    let program = Path::new(benches).with_file_name("trireme");
-    if program.exists() {
-        command.arg("--program").arg(program);
-    }
+    command.arg("--program").arg(test_support::program());
     let output = command.output().expect("the benchmark runs");
     let shown = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{shown}\n{}", String::from_utf8_lossy(&output.stderr));

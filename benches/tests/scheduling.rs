@@ -1,6 +1,5 @@
 //! Compares the scheduler with recorded decisions of kube-scheduler, and runs its benchmarks at toy size.
 
-use std::path::Path;
 use std::process::Command;
 
 const BENCHES: &str = env!("CARGO_BIN_EXE_trireme-benches");
@@ -58,10 +57,6 @@ fn all_workloads_start_on_simulated_nodes() {
         "--pods=8",
         "--clients=4",
     ]);
-    // `cargo test --workspace` has built the program. Otherwise the benchmark builds it.
-    let program = Path::new(BENCHES).with_file_name("trireme");
-    if program.exists() {
-        command.arg("--program").arg(program);
-    }
+    command.arg("--program").arg(test_support::program());
     has_all_workloads(&run(command.args(WORKLOADS)));
 }

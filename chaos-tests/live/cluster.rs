@@ -36,7 +36,7 @@ impl LiveCluster {
     /// # Errors
     /// A command failed; contains its output.
     pub fn start(program: &Path, folder: &Path, disks: bool) -> Result<LiveCluster, String> {
-        let port = crate::ports::free_address();
+        let port = test_support::ports::free_address();
         let (program, folder) = (Mutex::new(program.to_owned()), folder.to_owned());
         let mut cluster = LiveCluster { program, folder, port: port.port(), id: String::new() };
         if disks {
@@ -126,7 +126,7 @@ impl LiveCluster {
     /// # Errors
     /// The server is not running, or does not end.
     pub fn terminate(&self, server: u64, signal: Signal) -> Result<(), String> {
-        crate::termination::terminate(self.pid(server)?, signal)
+        test_support::termination::terminate(self.pid(server)?, signal)
             .map_err(|error| format!("{signal:?} to server-{server}: {error}"))
     }
 

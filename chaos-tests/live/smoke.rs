@@ -1,56 +1,37 @@
 //! Short live run with kills and partitions. Checks the invariants and the recovery, not durations: the machine may be
 //! slow. Needs root.
 
-#[path = "../debian.rs"]
-#[allow(dead_code, reason = "this test needs one program only")]
-mod debian;
-#[path = "../previous_release.rs"]
-mod previous_release;
-
-use std::path::PathBuf;
-use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 
 use chaos::live::plan::Fault;
 use chaos::live::run::{self, Options};
+use test_support::{debian, previous_release, program, slow};
 
 /// Held while a cluster runs: the tests would compete for the machine.
 static CLUSTER: Mutex<()> = Mutex::new(());
 
+/// The source of the binary and of this test.
+const INPUTS: &[&str] =
+    &["src", "cluster", "chaos-tests/history.rs", "chaos-tests/invariants", "chaos-tests/live"];
+
 /// Duration of fault injection in seconds.
 const SECONDS: u64 = 10;
-
-/// Returns the path of the `trireme` program in the target directory. Builds it if it is missing, for example when only
-/// this package is tested.
-fn program() -> PathBuf {
-    let test = std::env::current_exe().expect("path of this test");
-    let target = test.parent().and_then(|deps| deps.parent()).expect("target directory");
-    let program = target.join("trireme");
-    if !program.exists() {
-        let mut build = Command::new(env!("CARGO"));
-        build.args(["build", "--package", "trireme", "--bin", "trireme"]);
-        if !cfg!(debug_assertions) {
-            build.arg("--release");
-        }
-        assert!(build.status().expect("cargo runs").success(), "building trireme failed");
-    }
-    program
-}
 
 /// Servers of the previous release are replaced one after the other, and put back, without a lost write or event.
 #[test]
 fn servers_are_upgraded_one_after_the_other() {
     let _cluster = CLUSTER.lock().unwrap_or_else(PoisonError::into_inner);
+    slow::unless_passed("live_upgrade", INPUTS, upgrade);
+}
+
+fn upgrade() {
     debian::installed("ip", "iproute2");
-    let Some(previous) = previous_release::program(&program()) else {
-        return;
-    };
     let options = Options {
         seconds: 0,
         faults: Vec::new(),
         seed: 1,
         program: program(),
-        upgrade_from: Some(previous),
+        upgrade_from: Some(previous_release::program()),
         disks: false,
         history: None,
     };

@@ -83,6 +83,13 @@ pub fn run_seed(
         }
     };
     store::choose_sabotage(sabotage);
+    // tokio catches the panic of a task, such as a failed assertion or an overflow in the store.
+    static PANICS: parking_lot::Mutex<Vec<String>> = parking_lot::Mutex::new(Vec::new());
+    let report = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        PANICS.lock().push(panic.to_string());
+        report(panic);
+    }));
     // In a new thread, so that its hash maps take their keys from the seed.
     let finished = std::thread::spawn(move || run::run(seed, scenario, seconds))
         .join()
@@ -91,13 +98,20 @@ pub fn run_seed(
         let file = File::create(path).map_err(|e| format!("{}: {e}", path.display()))?;
         history::write(&finished.history, BufWriter::new(file)).map_err(|e| e.to_string())?;
     }
+    let mut violations = invariants::check(&finished.history);
+    let panics = PANICS
+        .lock()
+        .drain(..)
+        .map(|text| Violation { invariant: "no panic".to_owned(), text })
+        .collect::<Vec<_>>();
+    violations.extend(panics);
     let invoked = |record: &&history::Record| matches!(record.what, history::What::Invoke { .. });
     Ok(SeedResult {
         seed,
         hash: finished.hash,
         steps: finished.steps,
         operations: finished.history.iter().filter(invoked).count() as u64,
-        violations: invariants::check(&finished.history),
+        violations,
     })
 }
 

@@ -266,7 +266,7 @@ impl SimCluster {
         }
     }
 
-    /// Crashes a member for good.
+    /// Crashes a member permanently.
     pub fn exclude(&self, id: MemberId) {
         self.crash(id, Crash::Kill);
         if let Some(member) = self.members.lock().get_mut(&id) {

@@ -304,7 +304,7 @@ impl Disk for ProcessDisk {
     fn remove_dir(&self, path: &Path) -> io::Result<()> {
         self.begin(TraceStep::DiskOther, 8)?;
         let mut inner = self.disk.inner.lock();
-        // At once and for good: directories exist only as prefixes of names, which a new one can use again.
+        // At once and permanently: directories exist only as prefixes of names, which a new one can use again.
         let change = NameChange::Remove(path.to_owned());
         change.apply(&mut inner.names);
         change.apply(&mut inner.synced_names);

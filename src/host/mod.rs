@@ -6,4 +6,5 @@ pub mod notify;
 pub mod privilege;
 pub mod process;
 pub mod process_record;
+pub mod server_access;
 pub mod systemd;

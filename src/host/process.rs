@@ -241,9 +241,9 @@ mod tests {
         let mut child = Command::new("sh").args(["-c", "trap '' TERM; exec sleep 60"]).spawn().unwrap();
         let pid = child.id() as i32;
         // Until the shell has set the trap, which `sleep` inherits.
-        while std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap() != "sleep\n" {
-            std::thread::yield_now();
-        }
+        test_support::wait::until("sleep runs", || {
+            std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap() == "sleep\n"
+        });
         let process = Process { pid, started_ticks: started_ticks(pid).unwrap() };
         process.stop(Duration::from_millis(50)).unwrap();
         assert!(!child.wait().unwrap().success());

@@ -24,7 +24,7 @@ impl ProcessRecord {
     pub fn write(data_dir: &Path, name: &str, urls: Vec<String>) {
         let write = || {
             let record = ProcessRecord { name: name.to_owned(), urls, process: Process::own()? };
-            crate::private_files::write(&Self::path(data_dir), &serde_json::to_vec(&record)?)
+            crate::support::private_files::write(&Self::path(data_dir), &serde_json::to_vec(&record)?)
         };
         if let Err(error) = write() {
             tracing::warn!("`trireme status` and `trireme admin` may not find this process: {error:#}");

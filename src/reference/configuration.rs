@@ -6,7 +6,8 @@ use clap::{Arg, ArgAction, Args, Command};
 use serde::de::DeserializeOwned;
 
 use super::page::{header, is_boolean, meaning_and_default, row};
-use crate::{agent, config, server};
+use crate::daemons::{agent, server};
+use crate::support::config;
 
 const INTRODUCTION: &str = "# Configuration files
 

@@ -13,8 +13,8 @@ use serde_json::json;
 use super::{AuditLevel, ControlPlane, POLL_INTERVAL, Process, START_TIMEOUT, spawn};
 use crate::api::client::ApiClient;
 use crate::api::target::Target;
-use crate::ports::free_address;
 use crate::tls::TlsFiles;
+use test_support::ports::free_address;
 
 /// Options of the controllers and the scheduler: their default limits of 20 and 50 requests per second would be measured
 /// otherwise.

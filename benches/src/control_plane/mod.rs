@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 pub use self::audit::AuditLevel;
 use crate::api::target::Target;
-use crate::ports::free_address;
+use test_support::ports::free_address;
 
 pub const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout for the start of a server, which may have to load millions of objects.

@@ -72,7 +72,7 @@ impl OwnedCluster {
     fn up(args: &Args, program: &Path) -> Result<OwnedCluster> {
         let dir = tempfile::tempdir_in(&args.dir).with_context(|| args.dir.display().to_string())?;
         let own = OwnedCluster { program: program.to_owned(), dir };
-        let port = crate::ports::free_address().port();
+        let port = test_support::ports::free_address().port();
         let (port, servers) = (port.to_string(), args.servers.to_string());
         let begun = std::time::Instant::now();
         own.trireme(&["up", "--nodes", "1", "--servers", &servers, "--port", &port])?;

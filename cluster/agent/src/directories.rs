@@ -33,7 +33,7 @@ pub fn prepare_logs(cfg: &AgentConfig, runtime: &Runtime) -> Result<LogLinks, Ag
     LogLinks::open(dir, &runtime.containers()).map_err(failed(dir.unwrap_or(&cfg.log_dir)))
 }
 
-/// Unmounts everything that agents mounted below `data_dir`, to remove a node for good. Blocking.
+/// Unmounts everything that agents mounted below `data_dir`, to remove a node permanently. Blocking.
 pub fn cleanup(data_dir: &Path) -> Result<(), AgentError> {
     let layout = Layout::new(data_dir);
     layout.unmount_all().map_err(|source| AgentError::File { path: data_dir.to_owned(), source })

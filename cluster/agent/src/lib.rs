@@ -28,7 +28,7 @@
 //! | `images`, `pod_cleanup`, `disk_usage` | images; removal of everything that a pod has on the node; disk usage |
 //! | `static_pods`, `status_writer`, `logs` | static pods and mirror pods; writes of pod statuses; container logs |
 //! | `volumes`, `container_spec`, `network_files` | volumes, container configuration, `/etc/hosts` and such |
-//! | `devices`, `plugin_registry` | device plugins, DRA drivers, pod resources API; registration of plug-ins |
+//! | `devices`, `plugin_registry` | device plugins, DRA drivers, pod resources API; registration of plugins |
 //! | `hooks`, `probe`, `security`, `runtime_class` | hooks, probes, unsupported security settings and runtimes |
 //! | `env`, `env_files`, `sources`, `service_account_token` | environment variables, ConfigMaps, Secrets, tokens |
 //! | `contact`, [`credentials`] | connectivity to the API servers; certificates and their renewal |

@@ -13,7 +13,7 @@ use prometheus::{
 pub struct Metrics {
     pub running_pods: IntGauge,
     pub running_containers: IntGaugeVec,
-    /// Time from the first sight of a pod until it is reported as running.
+    /// Time from when a pod is first observed until it is reported as running.
     pub pod_start: Histogram,
     pub runtime_operations: HistogramVec,
     pub runtime_errors: IntCounterVec,
@@ -95,7 +95,7 @@ impl Metrics {
         let operation = &["operation_type"];
         let start = HistogramOpts::new(
             "kubelet_pod_start_duration_seconds",
-            "Duration from the first sight of a pod until it is reported as running.",
+            "Duration from when a pod is first observed until it is reported as running.",
         );
         let containers = Opts::new("kubelet_running_containers", "Containers by state.");
         Ok(Metrics {

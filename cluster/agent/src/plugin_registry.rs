@@ -1,6 +1,6 @@
-//! Registration of plug-ins that create a socket in `plugins_registry`: CSI drivers, DRA drivers and some device plugins.
+//! Registration of plugins that create a socket in `plugins_registry`: CSI drivers, DRA drivers and some device plugins.
 //!
-//! A restarted plug-in replaces its socket by another of the same name. It is registered again.
+//! A restarted plugin replaces its socket by another of the same name. It is registered again.
 
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -44,36 +44,36 @@ struct RegistrationStatus {
 
 #[derive(Debug, thiserror::Error)]
 pub enum RegistrationError {
-    /// The plug-in is notified. It usually exits to be restarted.
+    /// The plugin is notified. It usually exits to be restarted.
     #[error("{0}")]
     Refused(String),
-    /// A restart of the plug-in would not help: the API failed, or the plug-in has only just created its socket.
+    /// A restart of the plugin would not help: the API failed, or the plugin has only just created its socket.
     #[error("{0}")]
     Temporary(String),
 }
 
-/// Handles the plug-ins of one type.
+/// Handles the plugins of one type.
 #[async_trait]
 pub trait PluginHandler: Send + Sync {
     /// Returns the type, such as `CSIPlugin`.
     fn plugin_type(&self) -> &'static str;
 
-    /// Registers the plug-in that has created `socket`. Its endpoint is set.
+    /// Registers the plugin that has created `socket`. Its endpoint is set.
     async fn register(&self, socket: &Path, plugin: &PluginInfo) -> Result<(), RegistrationError>;
 
     /// Runs after the registration, at most until the socket is removed.
     async fn follow(&self, _plugin: &PluginInfo) {}
 
-    /// Unregisters the plug-ins that have none of these sockets. Returns `false` if it has to be called again.
+    /// Unregisters the plugins that have none of these sockets. Returns `false` if it has to be called again.
     async fn retain(&self, _sockets: &HashSet<PathBuf>) -> bool {
         true
     }
 }
 
-/// Registers the plug-ins in `dir`. Never returns: if the directory cannot be watched, the node still runs other pods.
+/// Registers the plugins in `dir`. Never returns: if the directory cannot be watched, the node still runs other pods.
 pub async fn run(dir: PathBuf, handlers: Vec<Arc<dyn PluginHandler>>) {
     if let Err(error) = watch(&dir, handlers).await {
-        tracing::error!(%error, dir = %dir.display(), "plug-in directory not watched: no new drivers");
+        tracing::error!(%error, dir = %dir.display(), "plugin directory not watched: no new drivers");
     }
     std::future::pending().await
 }
@@ -90,7 +90,7 @@ async fn watch(dir: &Path, handlers: Vec<Arc<dyn PluginHandler>>) -> io::Result<
             let is_there = found.get(socket) == Some(&*identity);
             if !is_there {
                 task.abort();
-                tracing::info!(socket = %socket.display(), "plug-in socket removed");
+                tracing::info!(socket = %socket.display(), "plugin socket removed");
             }
             is_there
         });
@@ -133,13 +133,13 @@ pub fn sockets(dir: &Path) -> io::Result<HashMap<PathBuf, Identity>> {
     Ok(found)
 }
 
-/// Registers the plug-in at `socket`, retrying until it succeeds.
+/// Registers the plugin at `socket`, retrying until it succeeds.
 async fn register(socket: PathBuf, handlers: Vec<Arc<dyn PluginHandler>>) {
     let mut retry = FIRST_RETRY;
     while let Err(error) = register_and_follow(&socket, &handlers).await {
-        tracing::warn!(socket = %socket.display(), %error, "plug-in not registered");
+        tracing::warn!(socket = %socket.display(), %error, "plugin not registered");
         if let RegistrationError::Refused(reason) = error {
-            // The plug-in may be gone. It is queried again in any case.
+            // The plugin may be gone. It is queried again in any case.
             let _ = notify(&socket, reason).await;
         }
         tokio::time::sleep(retry).await;
@@ -160,18 +160,18 @@ async fn register_and_follow(
     }
     let Some(handler) = handlers.iter().find(|handler| handler.plugin_type() == plugin.r#type) else {
         return Err(RegistrationError::Refused(format!(
-            "{} plug-ins are not supported by this node",
+            "{} plugins are not supported by this node",
             plugin.r#type
         )));
     };
     handler.register(socket, &plugin).await?;
     notify(socket, String::new()).await.map_err(temporary)?;
-    tracing::info!(name = plugin.name, r#type = plugin.r#type, "plug-in registered");
+    tracing::info!(name = plugin.name, r#type = plugin.r#type, "plugin registered");
     handler.follow(&plugin).await;
     Ok(())
 }
 
-/// Notifies the plug-in at `socket` of the result of its registration. An empty `error` means success.
+/// Notifies the plugin at `socket` of the result of its registration. An empty `error` means success.
 async fn notify(socket: &Path, error: String) -> Result<(), RpcError> {
     let status = RegistrationStatus { plugin_registered: error.is_empty(), error };
     let method = "/pluginregistration.Registration/NotifyRegistrationStatus";

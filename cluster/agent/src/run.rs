@@ -189,7 +189,7 @@ impl Agent {
             }
             () = static_pods::follow(static_pod_dir, node_name, static_pods_tx) => ended(shutdown, "static pods"),
             () = self.pod_manager(static_pods).run(contact) => ended(shutdown, "pod manager"),
-            () = plugin_registry::run(self.layout.registry(), plugins) => ended(shutdown, "plug-in registry"),
+            () = plugin_registry::run(self.layout.registry(), plugins) => ended(shutdown, "plugin registry"),
             () = self.devices.run(self.workers.clone(), &cfg.node_name) => ended(shutdown, "devices"),
             () = self.log_history.run(archive, &cfg.data_dir, archived_until) => ended(shutdown, "log history"),
             () = self.usage_history.run(&self.runtime, &self.workers) => ended(shutdown, "usage history"),

@@ -10,7 +10,7 @@
 //! - The running time of a stage grows with the size of its objects, not with its square: items are looked up in maps
 //!   and sets of their identities. Loops over client input call [`deadline::check`].
 //! - Objects are `serde_json::Value`s. A stage never drops fields that it does not own.
-//! - The definition of a kind is in its own file under `kinds/`; the engine has no special cases for kinds.
+//! - The definition of a kind is in its own file under `kinds/`; only `scale.rs` and `resource/` have rules for single kinds.
 //!
 //! Map of the files, in the order of request processing:
 //! - [`registry`], [`resource`]: the served resources, and the hooks of a kind (`Strategy`)
@@ -47,10 +47,11 @@
 //!   and its `Strategy`: defaults, fields kept on create and update, validation, warnings
 //! - [ ] `kinds::TABLE`: the served kinds; `schema/kinds.rs`: its type in k8s-openapi
 //! - [ ] `schema/marker_table.rs`: list types and keys, merge keys and defaults, which k8s-openapi does not contain
+//! - [ ] `protobuf/table.rs`: numbers and types of its fields
 //! - [ ] `managed/reset.rs`: fields that writes to the object and to `status` cannot own
 //! - [ ] `tests/kinds`: a row per rule, with Kubernetes' message
 //!
-//! No other code refers to kinds by name: routes, tables, discovery, OpenAPI and watches are derived.
+//! Routes, tables, discovery, OpenAPI and watches are derived.
 
 pub mod admission_expressions;
 pub mod amounts;

@@ -47,11 +47,11 @@ pub fn read(resource: &Resource, object: &Value) -> Result<Value, Status> {
             format!(".{path}")
         )));
     }
-    Ok(shown(resource, object))
+    Ok(to_scale(resource, object))
 }
 
 /// Like [`read`], but omits absent replicas.
-pub fn shown(resource: &Resource, object: &Value) -> Value {
+pub fn to_scale(resource: &Resource, object: &Value) -> Value {
     let paths = paths(resource);
     let mut metadata = Map::new();
     for field in ["name", "namespace", "uid", "resourceVersion", "creationTimestamp"] {

@@ -21,7 +21,7 @@
 //! - `request`: path, query, body, content negotiation; `body`, `reply`: responses
 //! - `authn`: authentication; `fairness`: priority and fairness; `authz`: authorization; `audit`: audit policy and
 //!   backends
-//! - `services`: services that the handlers use; `routes`: routing table; `call`: a request for a known resource
+//! - `services`: services that the handlers use; `routes`, `non_resource`: routing tables; `call`: a request for a known resource
 //! - `verbs`: get, list, watch, create, update, patch, delete; `sub`: bindings, evictions, tokens, reviews; `connect`:
 //!   logs, sessions and proxies; `nodes`: connections to agents and pods; `socket`: logs and watches over WebSockets
 //! - `stall_monitor`: ends responses whose clients accept no data
@@ -56,6 +56,7 @@ mod log_searches;
 mod meta;
 mod metrics;
 mod nodes;
+mod non_resource;
 mod reply;
 mod request;
 mod resource_metrics;
@@ -81,8 +82,8 @@ pub use authz::AuthorizationError;
 pub use body::{ApiBody, BoxError};
 pub use config::{Config, TokenReviewVersion, TokenWebhookConfig};
 pub use in_process::ApiService;
+pub use non_resource::non_resource_routes;
 pub use registry::admission::{AdmissionConfig, DefaultTolerations, EventLimits, ImagePolicy};
 pub use registry::webhook::WebhookCredentials;
-pub use routes::non_resource_routes;
 pub use service::{Apiserver, start};
 pub use start_error::StartError;

@@ -1,4 +1,4 @@
-//! Routing table.
+//! Routes of resources, which change with CustomResourceDefinitions and APIServices.
 
 use std::sync::Arc;
 
@@ -10,94 +10,7 @@ use crate::authz::AuthorizedRequest;
 use crate::call::Call;
 use crate::reply::{self, Reply};
 use crate::services::Services;
-use crate::{connect, encryption, fairness, join, meta, resource_metrics, store_administration, sub, verbs};
-
-/// Handlers of non-resource paths.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum NonResource {
-    Root,
-    Health,
-    Metrics,
-    HealthMetrics,
-    ObjectMetrics,
-    Targets,
-    Statusz,
-    Flagz,
-    Version,
-    CoreVersions,
-    Groups,
-    Group,
-    Resources,
-    OpenapiV2,
-    OpenapiV3Index,
-    OpenapiV3,
-    TokenIssuer,
-    TokenKeys,
-    JoinServer,
-    Members,
-    Member,
-    PromoteMember,
-    TransferLeadership,
-    Snapshot,
-    Servers,
-    Migrate,
-    Encryption,
-    RotateKeys,
-    PruneKeys,
-    EncryptionKeys,
-    FlowControlDump,
-}
-
-/// Method (`*`: any) and path. A segment `*` matches one segment, a final `**` any number of them.
-const NON_RESOURCE_ROUTES: &[(&str, &str, NonResource)] = &[
-    ("get", "/", NonResource::Root),
-    ("get", "/healthz/**", NonResource::Health),
-    ("get", "/livez/**", NonResource::Health),
-    ("get", "/readyz/**", NonResource::Health),
-    ("get", "/metrics", NonResource::Metrics),
-    ("get", "/metrics/slis", NonResource::HealthMetrics),
-    ("get", "/metrics/state", NonResource::ObjectMetrics),
-    ("get", "/metrics/targets", NonResource::Targets),
-    ("get", "/statusz", NonResource::Statusz),
-    ("get", "/flagz", NonResource::Flagz),
-    ("get", "/version", NonResource::Version),
-    ("get", "/api", NonResource::CoreVersions),
-    ("get", "/apis", NonResource::Groups),
-    ("get", "/api/*", NonResource::Resources),
-    ("get", "/apis/*", NonResource::Group),
-    ("get", "/apis/*/*", NonResource::Resources),
-    ("get", "/openapi/v2", NonResource::OpenapiV2),
-    ("get", "/openapi/v3", NonResource::OpenapiV3Index),
-    ("get", "/openapi/v3/**", NonResource::OpenapiV3),
-    ("get", "/.well-known/openid-configuration", NonResource::TokenIssuer),
-    ("get", "/openid/v1/jwks", NonResource::TokenKeys),
-    ("post", "/trireme/v1/join/server", NonResource::JoinServer),
-    ("*", "/trireme/v1/members", NonResource::Members),
-    ("delete", "/trireme/v1/members/*", NonResource::Member),
-    ("post", "/trireme/v1/members/*/promote", NonResource::PromoteMember),
-    ("post", "/trireme/v1/members/*/lead", NonResource::TransferLeadership),
-    ("get", "/trireme/v1/snapshot", NonResource::Snapshot),
-    ("get", "/trireme/v1/servers", NonResource::Servers),
-    ("post", "/trireme/v1/storage/migrate", NonResource::Migrate),
-    ("get", "/trireme/v1/encryption", NonResource::Encryption),
-    ("post", "/trireme/v1/encryption/rotate", NonResource::RotateKeys),
-    ("post", "/trireme/v1/encryption/prune", NonResource::PruneKeys),
-    ("post", "/trireme/v1/encryption/keys", NonResource::EncryptionKeys),
-    ("get", "/debug/api_priority_and_fairness/*", NonResource::FlowControlDump),
-];
-
-/// Returns all non-resource routes: method (`*`: any) and pattern, in which a segment `*` matches one segment and a
-/// final `**` any number of them. For tests that compare them with what is served.
-pub fn non_resource_routes() -> impl Iterator<Item = (&'static str, &'static str)> {
-    NON_RESOURCE_ROUTES.iter().map(|(method, pattern, _)| (*method, *pattern))
-}
-
-/// Returns the paths of Kubernetes that can be read, without those that depend on the served resources.
-fn fixed_paths() -> Vec<&'static str> {
-    let read = NON_RESOURCE_ROUTES.iter().filter(|(method, ..)| *method == "get");
-    let paths = read.map(|(_, pattern, _)| pattern.trim_end_matches("/**"));
-    paths.filter(|path| !path.contains('*') && *path != "/" && !path.starts_with("/trireme/")).collect()
-}
+use crate::{connect, non_resource, resource_metrics, sub, verbs};
 
 /// Handlers of subresources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -169,33 +82,7 @@ pub(crate) async fn dispatch(
         }
         return Ok(reply);
     }
-    serve_non_resource(services, aggregation, permitted).await
-}
-
-fn path_matches(pattern: &str, path: &str) -> bool {
-    let mut segments = path.split('/').filter(|s| !s.is_empty());
-    for expected in pattern.split('/').filter(|s| !s.is_empty()) {
-        match (expected, segments.next()) {
-            ("**", _) => return true,
-            ("*", Some(_)) => {}
-            (word, Some(segment)) if word == segment => {}
-            _ => return false,
-        }
-    }
-    segments.next().is_none()
-}
-
-/// Returns the handler of a non-resource path and method.
-fn find_non_resource(path: &str, verb: &str) -> Result<NonResource, Status> {
-    // HEAD is GET without the response body.
-    let verb = if verb == "head" { "get" } else { verb };
-    let known: Vec<_> =
-        NON_RESOURCE_ROUTES.iter().filter(|(_, pattern, _)| path_matches(pattern, path)).collect();
-    if known.is_empty() {
-        return Err(Status::no_such_path());
-    }
-    let found = known.iter().find(|(method, ..)| matches!(*method, "*") || *method == verb);
-    found.map(|(.., route)| *route).ok_or_else(|| Status::method_not_allowed("", "", ""))
+    non_resource::serve(services, aggregation, &permitted).await
 }
 
 fn find_subresource(resource: &str, name: &str) -> Result<Subresource, Status> {
@@ -204,50 +91,6 @@ fn find_subresource(resource: &str, name: &str) -> Result<Subresource, Status> {
         .find(|(of, sub, _)| *sub == name && (*of == "*" || *of == resource))
         .map(|(.., handler)| *handler)
         .ok_or_else(Status::no_such_path)
-}
-
-async fn serve_non_resource(
-    services: &Arc<Services>,
-    aggregation: &Aggregation,
-    permitted: AuthorizedRequest,
-) -> Result<Reply, Status> {
-    let route = find_non_resource(&permitted.request.info.path, permitted.request.info.verb)?;
-    let request = &permitted.request;
-    match route {
-        NonResource::Root => meta::root(aggregation, request, &fixed_paths()),
-        NonResource::Health => meta::health(services, request).await,
-        NonResource::Metrics => meta::metrics(services).await,
-        NonResource::HealthMetrics => meta::health_metrics(services),
-        NonResource::ObjectMetrics => meta::object_metrics(services, request).await,
-        NonResource::Targets => meta::targets(services, request).await,
-        NonResource::Statusz => meta::statusz(services, request, &fixed_paths()),
-        NonResource::Flagz => meta::flagz(services, request),
-        NonResource::Version => meta::version(services, request),
-        NonResource::CoreVersions => meta::core_versions(services, request),
-        NonResource::Groups => meta::groups(aggregation, request),
-        NonResource::Group => meta::group(services, aggregation, request).await,
-        NonResource::Resources => meta::resources(services, request).await,
-        NonResource::OpenapiV2 => meta::openapi_v2(aggregation, request),
-        NonResource::OpenapiV3Index => meta::openapi_v3_index(aggregation, request),
-        NonResource::OpenapiV3 => meta::openapi_v3(services, request).await,
-        NonResource::TokenIssuer => meta::token_issuer(services),
-        NonResource::TokenKeys => meta::token_keys(services),
-        NonResource::JoinServer => join::join_server(services, &permitted).await,
-        NonResource::Members => store_administration::members(services, &permitted).await,
-        NonResource::Member => store_administration::remove_member(services, &permitted).await,
-        NonResource::PromoteMember => store_administration::promote_member(services, &permitted).await,
-        NonResource::TransferLeadership => {
-            store_administration::transfer_leadership(services, &permitted).await
-        }
-        NonResource::Snapshot => store_administration::snapshot(services, &permitted).await,
-        NonResource::Servers => store_administration::servers(services, &permitted).await,
-        NonResource::Migrate => encryption::migrate(services, &permitted).await,
-        NonResource::Encryption => encryption::status(services, &permitted).await,
-        NonResource::RotateKeys => encryption::rotate(services, &permitted).await,
-        NonResource::PruneKeys => encryption::prune(services, &permitted).await,
-        NonResource::EncryptionKeys => encryption::keys(services, &permitted).await,
-        NonResource::FlowControlDump => fairness::dump(&services.fairness, request),
-    }
 }
 
 async fn serve_resource(call: &Call) -> Result<Reply, Status> {
@@ -305,27 +148,5 @@ async fn route_subresource(call: &Call) -> Result<Reply, Status> {
         (Subresource::Log, _) => connect::log(call).await,
         (Subresource::Session, _) => connect::session(call).await,
         (Subresource::Proxy, _) => connect::proxy(call).await,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn path_patterns_match() {
-        let table = [
-            ("/healthz/**", "/healthz", true),
-            ("/readyz/**", "/readyz/ping", true),
-            ("/api/*", "/api/v1", true),
-            ("/api/*", "/api", false),
-            ("/apis/*/*", "/apis/apps/v1/", true),
-            ("/", "/", true),
-            ("/", "/x", false),
-            ("/openapi/v3/**", "/openapi/v3/apis/apps/v1", true),
-        ];
-        for (pattern, path, expected) in table {
-            assert_eq!(path_matches(pattern, path), expected, "{pattern} {path}");
-        }
     }
 }

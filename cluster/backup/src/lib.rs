@@ -14,7 +14,7 @@
 //!
 //! # Files, in layers: each imports only those above it
 //! - `schedule.rs`: when a backup is due; `name.rs`: file names and retention; `contents.rs`: format
-//! - `encryption/`: encryption for a public key
+//! - `encryption.rs`: encryption for a public key
 //! - `storage/`: directories and S3
 //! - `reader.rs`, `writer.rs`: streams from and to a target
 //! - `record.rs`: the public record and requests; `metrics.rs`

@@ -5,7 +5,7 @@ use std::io;
 use futures::StreamExt;
 
 use crate::contents::{self, Header, HeaderError};
-use crate::encryption::{self, DecryptError, Decryptor, PrivateKey};
+use crate::encryption::{self, DecryptError, PrivateKey};
 use crate::storage::Content;
 
 /// First bytes of a snapshot without a header, as `trireme admin snapshot save FILE` writes it.
@@ -18,7 +18,7 @@ const MAGIC_BYTES: usize = encryption::MAGIC.len();
 pub enum ReadError {
     /// The target failed.
     #[error("cannot read the backup: {0}")]
-    Io(#[from] io::Error),
+    Io(io::Error),
     /// Some other file, or a damaged one.
     #[error("not a backup or snapshot, or its beginning is damaged")]
     Format,
@@ -27,16 +27,21 @@ pub enum ReadError {
     KeyRequired,
     /// Decryption failed.
     #[error(transparent)]
-    Decrypt(#[from] DecryptError),
+    Decrypt(DecryptError),
     /// The header is damaged.
     #[error(transparent)]
     Header(#[from] HeaderError),
 }
 
+impl From<io::Error> for ReadError {
+    fn from(error: io::Error) -> ReadError {
+        error.downcast().map_or_else(ReadError::Io, ReadError::Decrypt)
+    }
+}
+
 /// Reads one backup.
 pub struct Reader {
     content: Content,
-    decryptor: Option<Decryptor>,
     /// Decrypted bytes that were not returned yet.
     ready: Vec<u8>,
     /// Keys of the cluster; `None` for a snapshot without them.
@@ -49,13 +54,12 @@ impl Reader {
     /// # Errors
     /// It is damaged, or encrypted for another key.
     pub async fn open(content: Content, key: Option<PrivateKey>) -> Result<Reader, ReadError> {
-        let mut reader = Reader { content, decryptor: None, ready: Vec::new(), header: None };
+        let mut reader = Reader { content: content.fuse().boxed(), ready: Vec::new(), header: None };
         while reader.ready.len() < MAGIC_BYTES && reader.read_more().await? {}
         if reader.ready.starts_with(encryption::MAGIC) {
-            let mut decryptor = Decryptor::new(key.ok_or(ReadError::KeyRequired)?);
-            let encrypted = std::mem::take(&mut reader.ready);
-            decryptor.push(&encrypted, &mut reader.ready)?;
-            reader.decryptor = Some(decryptor);
+            let start = futures::stream::iter([Ok(std::mem::take(&mut reader.ready).into())]);
+            let key = key.ok_or(ReadError::KeyRequired)?;
+            reader.content = encryption::decrypt(start.chain(reader.content).boxed(), &key).await?;
             while reader.ready.len() < MAGIC_BYTES && reader.read_more().await? {}
         }
         if reader.ready.starts_with(SNAPSHOT_MAGIC) {
@@ -78,17 +82,8 @@ impl Reader {
 
     /// Appends to `ready`; returns false at the end of the file.
     async fn read_more(&mut self) -> Result<bool, ReadError> {
-        let Some(bytes) = self.content.next().await.transpose()? else {
-            if let Some(decryptor) = self.decryptor.take() {
-                decryptor.finish(&mut self.ready)?;
-            }
-            return Ok(false);
-        };
-        match &mut self.decryptor {
-            Some(decryptor) => decryptor.push(&bytes, &mut self.ready)?,
-            None => self.ready.extend_from_slice(&bytes),
-        }
-        Ok(true)
+        let bytes = self.content.next().await.transpose()?;
+        Ok(bytes.inspect(|bytes| self.ready.extend_from_slice(bytes)).is_some())
     }
 
     /// Returns the next bytes of the snapshot; `None` after the last ones.

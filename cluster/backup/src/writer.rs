@@ -18,9 +18,9 @@ pub enum WriteError {
     /// The header cannot be encoded.
     #[error("cannot encode the keys: {0}")]
     Header(#[from] serde_json::Error),
-    /// Encryption needs random numbers.
-    #[error("the operating system returned no random bytes")]
-    NoRandomness,
+    /// The key cannot be used.
+    #[error("cannot encrypt the backup: {0}")]
+    Encrypt(io::Error),
     /// The target failed.
     #[error(transparent)]
     Storage(#[from] StorageError),
@@ -52,30 +52,17 @@ async fn copy(
     mut snapshot: impl Stream<Item = io::Result<Bytes>> + Unpin,
     key: Option<&PublicKey>,
 ) -> Result<(), WriteError> {
-    let mut encryptor = None;
-    if let Some(key) = key {
-        let (created, start) = Encryptor::new(key).ok_or(WriteError::NoRandomness)?;
-        upload.write(&start).await?;
-        encryptor = Some(created);
-    }
-    let mut encrypted = Vec::new();
-    let mut next = Some(Ok(Bytes::from(header.encode()?)));
-    while let Some(bytes) = next {
-        let bytes = bytes?;
+    let mut encryptor = key.map(Encryptor::new).transpose().map_err(WriteError::Encrypt)?;
+    let mut next = Some(io::Result::Ok(Bytes::from(header.encode()?)));
+    while let Some(bytes) = next.transpose()? {
         match &mut encryptor {
             None => upload.write(&bytes).await?,
-            Some(encryptor) => {
-                encrypted.clear();
-                encryptor.push(&bytes, &mut encrypted);
-                upload.write(&encrypted).await?;
-            }
+            Some(encryptor) => upload.write(&encryptor.push(&bytes).map_err(WriteError::Encrypt)?).await?,
         }
         next = snapshot.next().await;
     }
     if let Some(encryptor) = encryptor {
-        encrypted.clear();
-        encryptor.finish(&mut encrypted);
-        upload.write(&encrypted).await?;
+        upload.write(&encryptor.finish().map_err(WriteError::Encrypt)?).await?;
     }
     Ok(())
 }
@@ -125,7 +112,7 @@ mod tests {
         };
         write(None).await;
         assert!(read(&storage, None).await.unwrap() == expected);
-        let key = PrivateKey::create().unwrap();
+        let key = PrivateKey::generate();
         let text = key.to_file_text();
         let bytes = write(Some(&key.public())).await;
         let path = dir.path().join(NAME);
@@ -134,7 +121,7 @@ mod tests {
         assert!(!stored.windows(7).any(|part| part == b"planted"));
         assert!(read(&storage, Some(key)).await.unwrap() == expected);
         assert!(matches!(read(&storage, None).await, Err(ReadError::KeyRequired)));
-        assert!(read(&storage, PrivateKey::create()).await.is_err());
+        assert!(read(&storage, Some(PrivateKey::generate())).await.is_err());
         std::fs::write(&path, &stored[..stored.len() - 1000]).unwrap();
         assert!(read(&storage, PrivateKey::from_file_text(&text).ok()).await.is_err());
         // A stream that fails leaves no file.

@@ -103,7 +103,7 @@ impl<K: Clone + Eq + Hash + Ord> State<K> {
         true
     }
 
-    /// Moves delayed keys whose time has come to the due ones; returns the time of the next delayed key.
+    /// Adds the delayed keys that are due; returns the time of the next delayed key.
     fn add_due_keys(&mut self, now: Instant) -> Option<Instant> {
         while let Some((at, key)) = self.delayed.first().cloned() {
             if at > now {
@@ -309,7 +309,7 @@ mod tests {
         assert!(queue.next().now_or_never().is_none());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn delays_and_failures() {
         let queue = Queue::new();
         let start = Instant::now();
@@ -325,14 +325,13 @@ mod tests {
         queue.forget(&"bad");
         assert_eq!(queue.retries(&"bad"), 0);
         assert_eq!(queue.next().await, Some("late"));
-        let took = start.elapsed();
-        assert!(took >= Duration::from_millis(80) && took < Duration::from_secs(4), "{took:?}");
+        assert_eq!(start.elapsed().as_millis(), 80);
         queue.done(&"late");
         queue.close();
         assert_eq!(queue.next().await, None);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_burst_is_spread_over_the_workers() {
         let queue = Queue::new();
         let workers: Vec<_> = (0..4)

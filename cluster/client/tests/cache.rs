@@ -285,14 +285,14 @@ async fn leads(elector: &Elector) -> Leadership {
     held.expect("leads in time").unwrap().clone().unwrap()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_released_lease_is_acquired_at_once() {
     let server = Server::default();
     let stop = [CancellationToken::new(), CancellationToken::new()];
     let first = Elector::start(server.client(), config("one"), stop[0].clone());
     assert_eq!(leads(&first).await.epoch, "one/0");
     let second = Elector::start(server.client(), config("two"), stop[1].clone());
-    let began = std::time::Instant::now();
+    let began = tokio::time::Instant::now();
     stop[0].cancel();
     first.stopped().await;
     assert_eq!(leads(&second).await.epoch, "two/1");

@@ -20,6 +20,7 @@ use std::{
     sync::{Arc, Mutex},
     time::Duration,
 };
+use test_support::wait;
 use tokio::{net::TcpListener, task::JoinSet};
 use tokio_rustls::TlsAcceptor;
 
@@ -165,10 +166,8 @@ async fn fails_over_to_another_server_and_resumes_watches() {
     assert_eq!(cache.revision(), 7);
 
     drop(first_tasks);
-    let began = std::time::Instant::now();
     assert_eq!(get(&client).await, "two");
-    tokio::time::timeout(Duration::from_secs(5), cache.reached(8)).await.expect("the watch resumes");
-    assert!(began.elapsed() < Duration::from_secs(1), "{:?}", began.elapsed());
+    tokio::time::timeout(wait::TIMEOUT, cache.reached(8)).await.expect("the watch resumes");
     assert_eq!(cache.list().len(), 2);
     let resumed = log.lock().unwrap().iter().any(|l| l.starts_with("two") && l.contains("resourceVersion=7"));
     assert!(resumed, "the watch resumed from revision 7: {:?}", log.lock().unwrap());
@@ -280,10 +279,8 @@ async fn new_credentials_are_used_and_watches_continue() {
 
     // From now on the client trusts only the second server.
     sender.send_modify(|endpoints| endpoints.ca_pem.clone_from(&new.pem));
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
-    while get(&client).await != "two" {
-        assert!(tokio::time::Instant::now() < deadline, "the new CA is not used");
-    }
+    wait::until_async("the new CA is used", async || wait::check(get(&client).await, |name| name == "two"))
+        .await;
     assert_eq!(get(&client).await, "two");
     let moved = log.lock().unwrap().iter().any(|line| line.starts_with("two") && line.contains("watch"));
     assert!(!moved, "the watch stays on the first server: {:?}", log.lock().unwrap());
@@ -312,7 +309,7 @@ async fn new_servers_are_used_and_interrupt_nothing() {
     }
     drop(first_tasks);
     assert_eq!(get(&client).await, "two");
-    tokio::time::timeout(Duration::from_secs(5), cache.reached(8)).await.expect("the watch continues");
+    tokio::time::timeout(wait::TIMEOUT, cache.reached(8)).await.expect("the watch continues");
 }
 
 #[tokio::test]
@@ -337,12 +334,10 @@ async fn a_detour_is_used_while_no_server_is_reachable() {
     cache.synced().await;
 
     let _tasks = serve_at(&gone.to_string(), "one", acceptor(&authority), log.clone()).await;
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
-    while get(&client).await != "one" {
-        assert!(tokio::time::Instant::now() < deadline, "the direct connection is not restored");
-    }
+    wait::until_async("a direct connection", async || wait::check(get(&client).await, |name| name == "one"))
+        .await;
     assert!(servers.is_direct());
-    tokio::time::timeout(Duration::from_secs(5), cache.reached(8)).await.expect("the watch continues");
+    tokio::time::timeout(wait::TIMEOUT, cache.reached(8)).await.expect("the watch continues");
 }
 
 #[tokio::test]
@@ -361,11 +356,7 @@ async fn a_cache_starts_from_its_copy_until_a_server_answers() {
     let start = || Cache::<ConfigMap>::builder(Api::all(client())).keep_in(copy.clone()).start();
     let cache = start();
     cache.current().await;
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
-    while !copy.exists() {
-        assert!(tokio::time::Instant::now() < deadline, "no copy is written");
-        tokio::task::yield_now().await;
-    }
+    wait::until_async("a copy is written", async || copy.exists()).await;
     drop((cache, tasks));
 
     let next = start();

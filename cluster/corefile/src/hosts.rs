@@ -35,7 +35,7 @@ impl Hosts {
             match files.get(path.strip_prefix(DIRECTORY).unwrap_or(path)) {
                 Some(text) => hosts.read_file(line, text)?,
                 None => {
-                    warnings.push(line.problem(format!("{path} is ignored: it is no key of this ConfigMap")))
+                    warnings.push(line.problem(format!("{path} is ignored: no such key in this ConfigMap")))
                 }
             }
         }

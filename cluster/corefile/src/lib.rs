@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! - Pure: files are keys of the same ConfigMap.
-//! - An unsupported part that decides about answers or access is an error. Any other is ignored with a warning.
+//! - An unsupported part that affects responses or access is an error. Any other is ignored with a warning.
 //!
 //! Map:
 //! - `syntax.rs` words, directives and blocks; `names.rs` domain names

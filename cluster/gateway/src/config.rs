@@ -304,7 +304,7 @@ pub struct Auth {
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub enum AuthRequest {
-    /// The client's method, its path behind `prefix`, and some of its headers. Clients get a refusal as it is.
+    /// The client's method, its path behind `prefix`, and some of its headers. Denials are passed through.
     Prefixed { prefix: String, headers: Vec<Name> },
     /// A GET with all headers of the client, as ingress-nginx sends it. On 401, clients are redirected to `sign_in`.
     Fixed { host: Value, target: String, sign_in: Option<String> },

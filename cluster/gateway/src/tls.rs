@@ -144,7 +144,7 @@ pub fn client(settings: &UpstreamTls, identity: Option<&KeyPair>) -> Result<Clie
     let provider = Arc::new(ring::default_provider());
     let roots = match &settings.trust {
         Trust::Anyone => None,
-        Trust::PublicCas => Some(webpki_roots::TLS_SERVER_ROOTS.iter().cloned().collect()),
+        Trust::PublicCas => Some(https::machine_roots()),
         Trust::Cas(pem) => Some(roots(pem)?),
     };
     let (mut names, uris) = (settings.names.clone(), settings.uris.clone());

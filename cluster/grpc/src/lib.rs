@@ -1,4 +1,4 @@
-//! gRPC for plug-ins on Unix sockets (CSI and DRA drivers, device and KMS plug-ins), and for health checks of containers.
+//! gRPC for plugins on Unix sockets (CSI and DRA drivers, device and KMS plugins), and for health checks of containers.
 //!
 //! Every unary call has a timeout. An error of the connection is reported as `Unavailable`: the server may have executed
 //! the call.

@@ -88,7 +88,7 @@ impl OldKeys {
     /// Decrypts the value of a key of etcd. Returns other values unchanged.
     ///
     /// # Errors
-    /// The encryption key is missing or another one, or the provider is a KMS plug-in.
+    /// The encryption key is missing or another one, or the provider is a KMS plugin.
     pub fn decrypt(&self, key: &str, value: Vec<u8>) -> Result<Vec<u8>> {
         let Some(rest) = value.strip_prefix(PREFIX) else { return Ok(value) };
         let mut parts = rest.splitn(4, |byte| *byte == b':');
@@ -96,7 +96,7 @@ impl OldKeys {
         let (provider, _version, name) = (text(), text(), text());
         if provider == "kms" {
             bail!(
-                "it is encrypted by the KMS plug-in {name}: before the snapshot, make `identity` the first provider and \
+                "it is encrypted by the KMS plugin {name}: before the snapshot, make `identity` the first provider and \
                  write all Secrets again (kubectl get secrets -A -o json | kubectl replace -f -)"
             );
         }

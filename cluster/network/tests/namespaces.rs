@@ -2,9 +2,6 @@
 
 mod add_ons;
 mod bgp;
-#[allow(dead_code, reason = "these tests need no busybox")]
-#[path = "../../../chaos-tests/debian.rs"]
-mod debian;
 mod dns_process;
 mod encryption;
 mod ipv6;
@@ -38,7 +35,7 @@ fn spec(fields: Value) -> Value {
 
 #[test]
 fn pods_reach_each_other_and_keep_their_addresses() {
-    let Some(mut lab) = Lab::new(2) else { return };
+    let mut lab = Lab::new(2);
     let (a, b) = (lab.nodes[0].pod("a", &[]), lab.nodes[0].pod("b", &[]));
     let c = lab.nodes[1].pod("c", &[]);
     assert_eq!((a.ip, c.ip), (Ipv4Addr::new(10, 244, 1, 1), Ipv4Addr::new(10, 244, 2, 1)));
@@ -47,7 +44,7 @@ fn pods_reach_each_other_and_keep_their_addresses() {
     }
     let peer_seen = |from: &lab::Namespace, to: Ipv4Addr| from.tcp(&format!("{to}:8080")).unwrap();
     assert_eq!(peer_seen(&a.namespace, b.ip), format!("b {}", a.ip));
-    eventually("the overlay is up", || a.namespace.tcp(&format!("{}:8080", c.ip)).ok());
+    eventually("the overlay is up", || a.namespace.tcp(&format!("{}:8080", c.ip)));
     assert_eq!(peer_seen(&a.namespace, c.ip), format!("c {}", a.ip));
     assert_eq!(peer_seen(&c.namespace, b.ip), format!("b {}", c.ip));
     assert_eq!(peer_seen(&lab.nodes[0].namespace, a.ip), "a 192.0.2.1");
@@ -101,10 +98,10 @@ fn vxlan_frame(via: Ipv4Addr, to: Ipv4Addr, text: &str) -> Vec<u8> {
 
 #[test]
 fn only_nodes_can_send_vxlan_frames_to_nodes() {
-    let Some(lab) = Lab::new(3) else { return };
+    let lab = Lab::new(3);
     let (a, b, c) = (lab.nodes[0].pod("a", &[]), lab.nodes[0].pod("b", &[]), lab.nodes[1].pod("c", &[]));
     c.namespace.serve("c", 8080);
-    eventually("the overlay is up", || a.namespace.tcp(&format!("{}:8080", c.ip)).ok());
+    eventually("the overlay is up", || a.namespace.tcp(&format!("{}:8080", c.ip)));
     let listen = |pod: &lab::Pod| {
         let socket = pod.namespace.run(|| std::net::UdpSocket::bind("0.0.0.0:9999").unwrap());
         socket.set_read_timeout(Some(std::time::Duration::from_secs(1))).unwrap();
@@ -139,20 +136,20 @@ fn only_nodes_can_send_vxlan_frames_to_nodes() {
 
 #[test]
 fn pods_are_connected_although_the_machine_drops_forwarded_packets() {
-    let Some(mut lab) = Lab::new(2) else { return };
+    let mut lab = Lab::new(2);
     let nft = |lab: &Lab, command: &str| lab.nodes[0].namespace.nft(command);
     let (a, b) = (lab.nodes[0].pod("a", &[]), lab.nodes[1].pod("b", &[]));
     b.namespace.serve("b", 8080);
     let to = format!("{}:8080", b.ip);
-    eventually("the overlay is up", || a.namespace.tcp(&to).ok());
+    eventually("the overlay is up", || a.namespace.tcp(&to));
     let chain = "add table ip filter; add chain ip filter FORWARD \
         { type filter hook forward priority 0; policy drop; }";
     nft(&lab, chain);
-    eventually("pods are accepted", || a.namespace.tcp(&to).ok());
+    eventually("pods are accepted", || a.namespace.tcp(&to));
     let rules = nft(&lab, "list table ip filter");
     assert_eq!(rules.matches("trireme pods").count(), 2, "{rules}");
     nft(&lab, "flush chain ip filter FORWARD");
-    eventually("pods are accepted again", || a.namespace.tcp(&to).ok());
+    eventually("pods are accepted again", || a.namespace.tcp(&to));
     lab.nodes[0].cleanup();
     let rules = nft(&lab, "list table ip filter");
     assert!(rules.contains("policy drop") && !rules.contains("accept"), "{rules}");
@@ -160,7 +157,7 @@ fn pods_are_connected_although_the_machine_drops_forwarded_packets() {
 
 #[test]
 fn services_balance_over_their_current_endpoints() {
-    let Some(lab) = Lab::new(2) else { return };
+    let lab = Lab::new(2);
     let (a, b, c) = (lab.nodes[0].pod("a", &[]), lab.nodes[0].pod("b", &[]), lab.nodes[1].pod("c", &[]));
     for pod in [&b, &c] {
         pod.namespace.serve(&pod.reference.name, 8080);
@@ -179,7 +176,7 @@ fn services_balance_over_their_current_endpoints() {
         (seen == BTreeSet::from([format!("b {}", a.ip), format!("c {}", a.ip)])).then_some(())
     });
     // Each node applies changes of the endpoints independently.
-    eventually("the other node has both endpoints", || lab.client.tcp("192.0.2.2:30080").ok());
+    eventually("the other node has both endpoints", || lab.client.tcp("192.0.2.2:30080"));
     // From the node itself, and through the node port from outside and from a pod.
     for _ in 0..6 {
         from_node(SERVICE).unwrap();
@@ -191,8 +188,9 @@ fn services_balance_over_their_current_endpoints() {
     }
     // A pod connects to itself through the Service.
     lab.api.endpoints("web", &[(b.ip, "n1")]);
+    // Endpoints are chosen at random: with two, 40 equal choices have a probability of 2^-40.
     eventually("one endpoint is left", || {
-        (0..8).all(|_| a.namespace.tcp(SERVICE).is_ok_and(|t| t.starts_with("b "))).then_some(())
+        (0..40).all(|_| a.namespace.tcp(SERVICE).is_ok_and(|t| t.starts_with("b "))).then_some(())
     });
     assert!(b.namespace.tcp(SERVICE).unwrap().starts_with("b "));
     assert!(b.namespace.tcp("192.0.2.1:30080").unwrap().starts_with("b "));
@@ -204,7 +202,7 @@ fn services_balance_over_their_current_endpoints() {
 
 #[test]
 fn udp_clients_reach_new_endpoints_from_the_same_port() {
-    let Some(lab) = Lab::new(1) else { return };
+    let lab = Lab::new(1);
     let (a, b, c) = (lab.nodes[0].pod("a", &[]), lab.nodes[0].pod("b", &[]), lab.nodes[0].pod("c", &[]));
     for pod in [&b, &c] {
         pod.namespace.serve(&pod.reference.name, 8080);
@@ -224,7 +222,7 @@ fn udp_clients_reach_new_endpoints_from_the_same_port() {
 
 #[test]
 fn session_affinity_keeps_the_endpoint() {
-    let Some(lab) = Lab::new(1) else { return };
+    let lab = Lab::new(1);
     let pods: Vec<_> = ["a", "b", "c", "d"].iter().map(|n| lab.nodes[0].pod(n, &[])).collect();
     for pod in &pods {
         pod.namespace.serve(&pod.reference.name, 8080);
@@ -235,7 +233,7 @@ fn session_affinity_keeps_the_endpoint() {
     let endpoints: Vec<_> = pods[1..].iter().map(|p| (p.ip, "n1")).collect();
     lab.api.endpoints("web", &endpoints);
     let client = &pods[0].namespace;
-    let first = eventually("the service answers", || client.tcp(SERVICE).ok());
+    let first = eventually("the service answers", || client.tcp(SERVICE));
     for _ in 0..20 {
         assert_eq!(client.tcp(SERVICE).unwrap(), first);
     }
@@ -255,17 +253,17 @@ fn session_affinity_keeps_the_endpoint() {
 
 #[test]
 fn local_traffic_policy_keeps_the_client_address() {
-    let Some(lab) = Lab::new(2) else { return };
+    let lab = Lab::new(2);
     let b = lab.nodes[0].pod("b", &[]);
     b.namespace.serve("b", 8080);
     let a = lab.nodes[1].pod("a", &[]);
     lab.api.service("web", spec(json!({"externalTrafficPolicy": "Local", "externalIPs": ["203.0.113.5"]})));
     lab.api.endpoints("web", &[(b.ip, "n1")]);
-    let seen = eventually("the node port answers", || lab.client.tcp("192.0.2.1:30080").ok());
+    let seen = eventually("the node port answers", || lab.client.tcp("192.0.2.1:30080"));
     assert_eq!(seen, "b 192.0.2.100");
     // Nodes without a local endpoint drop external packets, but still serve clients within the cluster.
     assert!(lab.client.tcp("192.0.2.2:30080").is_err());
-    eventually("a pod of the other node is served", || a.namespace.tcp("192.0.2.2:30080").ok());
+    eventually("a pod of the other node is served", || a.namespace.tcp("192.0.2.2:30080"));
     for frontend in ["192.0.2.2:30080", "203.0.113.5:80"] {
         assert_eq!(a.namespace.tcp(frontend).unwrap(), format!("b {}", a.ip), "{frontend}");
     }
@@ -275,7 +273,7 @@ fn local_traffic_policy_keeps_the_client_address() {
 
 #[test]
 fn source_ranges_protect_load_balancer_addresses() {
-    let Some(lab) = Lab::new(2) else { return };
+    let lab = Lab::new(2);
     let (a, b) = (lab.nodes[0].pod("a", &[]), lab.nodes[0].pod("b", &[]));
     b.namespace.serve("b", 8080);
     lab.api.endpoints("web", &[(b.ip, "n1")]);
@@ -286,19 +284,19 @@ fn source_ranges_protect_load_balancer_addresses() {
     lab.client.route(Ipv4Addr::new(198, 51, 100, 1), lab.nodes[0].ip);
     let (client, service) = (&lab.client, "198.51.100.1:80");
     limit(json!(["192.0.2.100/32", "203.0.113.0/24"]));
-    eventually("an allowed client is served", || client.tcp(service).ok());
+    eventually("an allowed client is served", || client.tcp(service));
     assert!(a.namespace.tcp(service).is_err(), "a pod outside the ranges");
     limit(json!(["10.244.0.0/16", "192.0.2.0/26"]));
-    eventually("a pod inside the ranges is served", || a.namespace.tcp(service).ok());
+    eventually("a pod inside the ranges is served", || a.namespace.tcp(service));
     assert!(client.tcp(service).is_err());
     assert!(client.tcp("192.0.2.1:30080").is_ok(), "node ports are not restricted");
     limit(json!([]));
-    eventually("all clients are served", || client.tcp(service).ok());
+    eventually("all clients are served", || client.tcp(service));
 }
 
 #[test]
 fn load_balancers_can_check_the_health_of_nodes_and_services() {
-    let Some(lab) = Lab::new(2) else { return };
+    let lab = Lab::new(2);
     let b = lab.nodes[0].pod("b", &[]);
     let spec = |port: u16| {
         spec(json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "healthCheckNodePort": port}))
@@ -325,7 +323,7 @@ fn load_balancers_can_check_the_health_of_nodes_and_services() {
 
 #[test]
 fn host_ports_on_all_addresses_and_on_one() {
-    let Some(mut lab) = Lab::new(1) else { return };
+    let mut lab = Lab::new(1);
     let port = |host_ip: Option<&str>, host_port| HostPort {
         protocol: Protocol::Tcp,
         host_ip: host_ip.map(|ip| ip.parse().unwrap()),
@@ -363,7 +361,7 @@ fn host_ports_on_all_addresses_and_on_one() {
 #[test]
 fn pods_resolve_names() {
     use hickory_proto::op::ResponseCode;
-    let Some(lab) = Lab::new(1) else { return };
+    let lab = Lab::new(1);
     let a = lab.nodes[0].pod("a", &[]);
     lab.api.service("web", spec(json!({})));
     let resolve = |name: &str| a.namespace.resolve(name, lab::TIMEOUT).unwrap();
@@ -379,7 +377,7 @@ fn pods_resolve_names() {
 
 #[test]
 fn nodes_keep_the_last_valid_corefile() {
-    let Some(mut lab) = Lab::new(1) else { return };
+    let mut lab = Lab::new(1);
     let (a, api) = (lab.nodes[0].pod("a", &[]), lab.api.clone());
     let put = |text: &str| {
         let metadata = json!({"name": "coredns", "namespace": "kube-system"});
@@ -387,7 +385,7 @@ fn nodes_keep_the_last_valid_corefile() {
     };
     let resolve = |name: &str| a.namespace.resolve(name, lab::TIMEOUT).unwrap().answers.len();
     put(&format!("lan {{\n hosts {{\n 192.0.2.7 printer.lan\n }}\n}}\nloop {{\n forward . {}\n}}", a.ip));
-    eventually("the host is resolved", || (resolve("printer.lan.") == 1).then_some(()));
+    eventually("the host is resolved", || resolve("printer.lan.") == 1);
 
     // The pod is the upstream server, and asks the cluster DNS in turn.
     let upstream = a.namespace.run(|| std::net::UdpSocket::bind("0.0.0.0:53").unwrap());
@@ -412,12 +410,12 @@ fn nodes_keep_the_last_valid_corefile() {
         assert_eq!(resolve("printer.lan."), 1);
     }
     api.delete("configmaps", "coredns");
-    eventually("the host is removed", || (resolve("printer.lan.") == 0).then_some(()));
+    eventually("the host is removed", || resolve("printer.lan.") == 0);
 }
 
 #[test]
 fn the_cluster_dns_runs_beside_a_dns_server_of_the_machine() {
-    let Some(mut lab) = Lab::new(1) else { return };
+    let mut lab = Lab::new(1);
     let (a, api) = (lab.nodes[0].pod("a", &[]), lab.api.clone());
     api.service("web", spec(json!({})));
     lab.nodes[0].dns_process();
@@ -439,7 +437,7 @@ fn the_cluster_dns_runs_beside_a_dns_server_of_the_machine() {
 
 #[test]
 fn services_of_further_ranges_are_reachable_from_everywhere() {
-    let Some(mut lab) = Lab::new(2) else { return };
+    let mut lab = Lab::new(2);
     let (a, b, api) = (lab.nodes[0].pod("a", &[]), lab.nodes[1].pod("b", &[]), lab.api.clone());
     b.namespace.serve("b", 8080);
     let ready = json!({"type": "Ready", "status": "True", "reason": "", "message": "",
@@ -456,7 +454,7 @@ fn services_of_further_ranges_are_reachable_from_everywhere() {
         |from: &lab::Namespace, to: &str, kind| from.tcp(to).is_err_and(|e| e.kind() == kind).then_some(());
     for _before_and_after_a_restart in 0..2 {
         for client in [&a.namespace, &lab.nodes[0].namespace, &lab.client] {
-            eventually("the Service answers", || client.tcp("10.199.0.9:80").ok());
+            eventually("the Service answers", || client.tcp("10.199.0.9:80"));
         }
         for unused in ["10.199.0.10:80", "10.96.0.99:80"] {
             eventually("an unused address is refused", || {

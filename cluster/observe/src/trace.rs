@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use opentelemetry::trace::{SpanContext, SpanId, SpanKind, Status, TraceFlags, TraceId, TraceState};
 use opentelemetry::{InstrumentationScope, KeyValue};
-use opentelemetry_otlp::{SpanExporter, WithExportConfig};
+use opentelemetry_otlp::{SpanExporter, WithExportConfig, WithHttpConfig};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::trace::{BatchSpanProcessor, SpanData, SpanProcessor};
 use parking_lot::Mutex;
@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 pub const ANNOTATION: &str = "trireme.io/trace";
 /// Time for which work on an object belongs to the request that changed it.
 const LIFETIME: Duration = Duration::from_secs(600);
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The exporter of this process, and the number of requests per million that begin a trace.
 static TRACER: OnceLock<(BatchSpanProcessor, u32)> = OnceLock::new();
@@ -33,8 +34,16 @@ pub fn start(
         return Err("must be the URL of an OTLP/HTTP receiver, such as http://collector:4318".to_owned());
     }
     let url = format!("{}/v1/traces", endpoint.trim_end_matches('/').trim_end_matches("/v1/traces"));
-    let exporter =
-        SpanExporter::builder().with_http().with_endpoint(url).build().map_err(|error| error.to_string())?;
+    let tls = https::config_with_roots(https::machine_roots()).map_err(|error| error.to_string())?;
+    let builder = https::builder(tls.with_no_client_auth()).map_err(|error| error.to_string())?;
+    // A blocking client cannot be built on a thread of tokio.
+    let client = std::thread::spawn(|| {
+        reqwest::blocking::ClientBuilder::from(builder).timeout(EXPORT_TIMEOUT).build()
+    });
+    let client =
+        client.join().map_err(|_| "cannot start the exporter")?.map_err(|error| https::describe(&error))?;
+    let exporter = SpanExporter::builder().with_http().with_http_client(client).with_endpoint(url);
+    let exporter = exporter.build().map_err(|error| error.to_string())?;
     let resource = Resource::builder().with_service_name(service);
     let mut processor = BatchSpanProcessor::builder(exporter).build();
     processor.set_resource(

@@ -3,7 +3,7 @@
 //!
 //! A server stores four kinds of keys: the cluster CA, the peer CA of the Raft servers (so that client certificates
 //! cannot connect to the peer port), the service accounts' signing key, and the front-proxy CA. During a rotation
-//! there are two of a kind (see `rotation`): a file holds all certificates, or keys, of its kind, and the issuing one
+//! there is an old and a new CA or key (see `rotation`): a file holds all certificates, or keys, of its kind, and the issuing one
 //! comes first. The server's own certificates are issued at start, kept in memory, and renewed while it runs.
 //!
 //! Invariants:
@@ -18,7 +18,7 @@
 //! - `rotation`, `change`, `seal`: rotation of keys without downtime
 //! - `imported`: keys of a cluster of kubeadm or k3s
 //! - `token`, `join`, `kubeconfig`: credentials of new servers, nodes and clients
-//! - `https`: HTTPS client for services that are verified with given CAs; `error`: errors
+//! - `error`: errors
 
 #![forbid(unsafe_code)]
 
@@ -30,7 +30,6 @@ mod der;
 mod error;
 mod files;
 mod front_proxy;
-pub mod https;
 mod identity;
 mod imported;
 mod inspect;

@@ -33,10 +33,8 @@ pub struct RegistryConfig {
     pub hosts: BTreeMap<String, HostConfig>,
     /// Never contact a registry that has mirrors; use only the mirrors.
     pub only_mirrors: bool,
-    /// Forward proxy `http://IP:PORT`: CONNECT for https, absolute-form requests for http.
+    /// Forward proxy `http://IP:PORT`: CONNECT for https, absolute-form requests for http. `NO_PROXY` applies.
     pub proxy: Option<String>,
-    /// Hosts reached without the proxy.
-    pub no_proxy: Vec<String>,
 }
 
 /// A host that serves images of other registries.

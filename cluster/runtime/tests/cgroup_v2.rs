@@ -1,14 +1,12 @@
 //! Machines with only cgroup v2, as in current distributions. Other hierarchies of this machine are hidden from the
 //! tests.
 
-mod support;
-
 use std::future::Future;
 use std::path::Path;
 
+use crate::support::*;
 use runtime::*;
 use rustix::mount::{MountFlags, MountPropagationFlags, UnmountFlags};
-use support::*;
 
 const CGROUPS: &str = "/sys/fs/cgroup";
 

@@ -1,13 +1,11 @@
 //! Registries controlled by an attacker: their responses must harm neither the machine nor other users. Needs root.
 
-mod support;
-
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::Mutex;
 
+use crate::support::*;
 use runtime::*;
-use support::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 

@@ -1,15 +1,11 @@
 //! Pulls from a real registry, imports, and removal of images. Needs root, busybox-static and docker-registry.
 
-#[path = "support/registry.rs"]
-mod registry;
-mod support;
-
 use std::io::Write;
 use std::sync::atomic::Ordering;
 
-use registry::{Gateway, Registry};
+use crate::support::registry::{Gateway, Registry};
+use crate::support::*;
 use runtime::*;
-use support::*;
 
 /// Only containers use images.
 static NO_PODS: NeededImages = NeededImages::new();

@@ -1,9 +1,7 @@
 //! Security settings of pods: user namespaces, profiles, sysctls. Needs root.
 
-mod support;
-
+use crate::support::*;
 use runtime::*;
-use support::*;
 
 async fn create_sandbox_with_user_namespace(f: &Fixture, id: &str) {
     let spec = SandboxSpec { private_users: true, ..f.sandbox_spec(id) };
@@ -198,10 +196,10 @@ async fn huge_pages_are_limited() {
     let f = Fixture::with_busybox("huge").await;
     let sizes = std::fs::read_dir("/sys/kernel/mm/hugepages").into_iter().flatten().count();
     let controllers = std::fs::read_to_string("/proc/cgroups").expect("cgroups");
-    if sizes == 0 || !controllers.contains("hugetlb") {
-        println!("skipped: this kernel has no huge pages, or no controller for them");
-        return;
-    }
+    assert!(
+        sizes > 0 && controllers.contains("hugetlb"),
+        "this test needs a kernel with huge pages and their controller"
+    );
     f.sandbox("p").await;
     let mut spec = f.spec("c", "sleep 1000");
     spec.resources.huge_pages = [("2MB".to_owned(), 4 << 20)].into();

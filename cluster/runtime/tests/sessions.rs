@@ -1,11 +1,9 @@
 //! exec, attach and terminals. Needs root and Debian's busybox-static.
 
-mod support;
-
 use std::time::Duration;
 
+use crate::support::*;
 use runtime::*;
-use support::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 fn words(text: &[&str]) -> Vec<String> {
@@ -22,7 +20,7 @@ async fn read_until(reader: &mut handle::Reader, wanted: &str) -> String {
             seen += &String::from_utf8_lossy(&chunk[..count]);
         }
     };
-    if tokio::time::timeout(Duration::from_secs(10), read).await.is_err() {
+    if tokio::time::timeout(test_support::wait::TIMEOUT, read).await.is_err() {
         panic!("no {wanted:?} in {seen:?}");
     }
     seen

@@ -1,11 +1,9 @@
 //! Unexpected deaths of agents, shims and containers. Needs root and Debian's busybox-static.
 
-mod support;
-
 use std::time::Duration;
 
+use crate::support::*;
 use runtime::*;
-use support::*;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn containers_outlive_the_agent() {

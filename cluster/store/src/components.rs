@@ -380,7 +380,7 @@ impl Components {
             published: self.published.clone(),
             hub: self.hub.clone(),
             peers: self.peers.clone(),
-            #[cfg(feature = "sabotage")]
+            #[cfg(debug_assertions)]
             leadership: self.leadership.clone(),
         };
         self.spawn(dispatcher.run());

@@ -64,7 +64,7 @@
 //! - **Faults**: a member whose disk fails, or whose acknowledged data is damaged, leaves the consensus and
 //!   reports why ([`Store::stopped`], [`OpenError`]); it never guesses. A torn tail of the log that was never
 //!   acknowledged is truncated at start. A member whose data directory was restored to an older state is refused
-//!   by every peer that has met a later start of that directory, and stops for good if the leader has acknowledgements of log
+//!   by every peer that has connected to a later start of that directory, and stops permanently if the leader has acknowledgements of log
 //!   entries that it lacks. A leader whose disk hangs transfers its leadership. A value file that cannot be read aborts
 //!   the process ([`Value::bytes`]).
 //!
@@ -120,7 +120,6 @@ mod disk;
 mod disk_space;
 mod error;
 mod failover;
-#[cfg(feature = "sabotage")]
 mod inspect;
 mod leader_health;
 mod leadership;
@@ -143,7 +142,6 @@ mod raft;
 mod raft_timer;
 mod read_index;
 mod reads;
-#[cfg_attr(not(feature = "sabotage"), allow(dead_code))]
 mod sabotage;
 mod shared_request;
 mod snapshot;
@@ -167,7 +165,6 @@ pub use disk::{Disk, DiskFile, DiskSpace, HostDisk};
 pub use error::{
     Compacted, MembershipError, OpenError, ReadError, Rejection, UnknownReason, WatchError, WriteError,
 };
-#[cfg(feature = "sabotage")]
 pub use inspect::LogRecord;
 pub use leadership::Leadership;
 pub use member::{Member, MemberId};
@@ -177,7 +174,6 @@ pub use object::{
 };
 pub use open::Environment;
 pub use peer::{CertificateCheck, Incoming, Listener, Network, Socket};
-#[cfg(feature = "sabotage")]
 pub use sabotage::{SABOTAGES, Sabotage, choose as choose_sabotage};
 pub use snapshot::SnapshotStream;
 pub use status::Status;

@@ -179,11 +179,11 @@ impl MembershipManager {
         let directory_id = directory_id.ok_or(MembershipError::CatchingUp { id, behind: None })?;
         let _lock = self.lock_changes().await?;
         let known = self.metrics().membership_config.get_node(&id).cloned();
-        if known.as_ref().is_some_and(|node| node.folder != directory_id) {
+        if known.as_ref().is_some_and(|node| node.directory_id != directory_id) {
             let reason = format!("member {id} has lost its data: remove it, then add it again");
             return Err(MembershipError::Unsafe { reason }.into());
         }
-        let node = Peer { addr: addr.to_owned(), folder: directory_id };
+        let node = Peer { addr: addr.to_owned(), directory_id };
         if known.as_ref() == Some(&node) {
             return Ok(());
         }

@@ -32,7 +32,7 @@ pub struct Peer {
     pub addr: String,
     /// Identifier of the data directory with which it joined. A member that returns with another directory has lost
     /// the votes and log entries that it had acknowledged: it must not vote, and its connections are refused.
-    pub folder: u64,
+    pub directory_id: u64,
 }
 
 /// Application part of a log entry: an encoded [`Batch`]. Kept as bytes, so that the same bytes go to the disk and
@@ -279,7 +279,7 @@ mod tests {
         let blank = Entry { log_id: log_id(), payload: Payload::Blank };
         assert_eq!(hex(&codec::encode(&EntryRef::of(&blank))), "0502fbe80300");
         let voters = vec![std::collections::BTreeSet::from([1, 2])];
-        let nodes = [1, 2].map(|id| (id, Peer { addr: format!("h{id}:1"), folder: 7 }));
+        let nodes = [1, 2].map(|id| (id, Peer { addr: format!("h{id}:1"), directory_id: 7 }));
         let nodes = std::collections::BTreeMap::from(nodes);
         let membership = Membership::new(voters, nodes).expect("a membership");
         let entry = Entry { log_id: log_id(), payload: Payload::Membership(membership) };

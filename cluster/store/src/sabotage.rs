@@ -1,5 +1,5 @@
-//! Fault injection, with which the simulator proves that it would detect such faults. Without the feature
-//! `sabotage`, which the product never enables, no fault can be chosen and every check is `false` at compile time.
+//! Fault injection, with which the simulator proves that it would detect such faults. Only builds with debug
+//! assertions have them: in a release no fault can be chosen, and every check is `false` at compile time.
 
 /// Fault to inject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -135,12 +135,11 @@ pub const SABOTAGES: &[(&str, Sabotage)] = &[
     ("recovery-not-completed", Sabotage::RecoveryNotCompleted),
 ];
 
-#[cfg(feature = "sabotage")]
 static CHOSEN: std::sync::atomic::AtomicU8 = std::sync::atomic::AtomicU8::new(0);
 
-/// Sets the fault for every store in this process.
-#[cfg(feature = "sabotage")]
+/// Sets the fault for every store in this process. Panics in a build that has no faults.
 pub fn choose(fault: Option<Sabotage>) {
+    assert!(cfg!(debug_assertions) || fault.is_none(), "sabotages need a build without --release");
     CHOSEN.store(fault.map_or(0, |fault| fault as u8), std::sync::atomic::Ordering::Relaxed);
 }
 
@@ -157,13 +156,20 @@ pub(crate) fn is(fault: Sabotage) -> bool {
 }
 
 /// Returns whether this fault was chosen.
-#[cfg(all(feature = "sabotage", not(test)))]
+#[cfg(not(test))]
 pub(crate) fn is(fault: Sabotage) -> bool {
-    CHOSEN.load(std::sync::atomic::Ordering::Relaxed) == fault as u8
+    cfg!(debug_assertions) && CHOSEN.load(std::sync::atomic::Ordering::Relaxed) == fault as u8
 }
 
-/// Returns whether this fault was chosen.
-#[cfg(not(any(feature = "sabotage", test)))]
-pub(crate) const fn is(_: Sabotage) -> bool {
-    false
+/// Returns whether any fault was chosen.
+pub(crate) fn is_any() -> bool {
+    cfg!(debug_assertions) && SABOTAGES.iter().any(|(_, fault)| is(*fault))
 }
+
+/// Asserts an invariant, also in releases. Not under a sabotage: the simulator must detect that by its effect on clients.
+macro_rules! invariant {
+    ($holds:expr, $($message:tt)+) => {
+        assert!($holds || $crate::sabotage::is_any(), $($message)+)
+    };
+}
+pub(crate) use invariant;

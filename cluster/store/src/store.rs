@@ -93,7 +93,7 @@ impl Store {
             let inner = &self.inner;
             let id = inner.cfg.id;
             let addr = inner.cfg.peer_advertise.clone();
-            let node = Peer { addr, folder: inner.peers.directory_id() };
+            let node = Peer { addr, directory_id: inner.peers.directory_id() };
             match inner.raft.initialize(BTreeMap::from([(id, node)])).await {
                 Ok(()) => {
                     tracing::info!(id, "created a new cluster");

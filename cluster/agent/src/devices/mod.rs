@@ -94,7 +94,7 @@ impl DeviceManager {
         self.plugins.resources.subscribe()
     }
 
-    /// Returns the handlers for plug-ins in `plugins_registry`.
+    /// Returns the handlers for plugins in `plugins_registry`.
     pub fn registrations(&self) -> Vec<Arc<dyn PluginHandler>> {
         vec![self.plugins.clone(), self.claims.drivers.clone()]
     }

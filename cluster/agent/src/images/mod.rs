@@ -1,7 +1,7 @@
 //! Container images: presence, pulls, and access control.
 //!
 //! - `keyring`: selection of credentials; `redact`: redaction of secrets; `provider` (with `provider_config`):
-//!   credential provider plug-ins
+//!   credential provider plugins
 //! - `records`: which pods may use a present image; `needed`: images that pods need; `gc`: garbage collection
 
 pub mod gc;
@@ -46,7 +46,7 @@ pub struct ImageSettings {
     pub gc: gc::Policy,
     /// Policy for pods that use images pulled for others.
     pub verification: Verification,
-    /// Configuration and program directory of the credential provider plug-ins.
+    /// Configuration and program directory of the credential provider plugins.
     pub providers: Option<(PathBuf, PathBuf)>,
 }
 
@@ -243,7 +243,7 @@ impl ImageManager {
         })
     }
 
-    /// Credentials for a repository: first those of the pod's secrets, then the node's, then those of plug-ins.
+    /// Credentials for a repository: first those of the pod's secrets, then the node's, then those of plugins.
     async fn credentials(&self, pod: &Pod, repository: &str, secrets: &[Arc<Secret>]) -> Vec<Credential> {
         let mut keyring = Keyring::default();
         for secret in secrets {

@@ -1,4 +1,4 @@
-//! Credential provider plug-ins: programs that obtain credentials for some registries.
+//! Credential provider plugins: programs that obtain credentials for some registries.
 //!
 //! The protocol is the kubelet's (`credentialprovider.kubelet.k8s.io/v1`): a request on standard input, and a response
 //! on standard output with its own cache duration.
@@ -24,12 +24,12 @@ use super::redact;
 use crate::pod::spec;
 use crate::service_account_token::{self, TokenOptions};
 
-/// Time limit for one run of a plug-in.
+/// Time limit for one run of a plugin.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// Largest response that is accepted, in bytes.
 const MAX_RESPONSE: u64 = 1 << 20;
 
-/// Response of a plug-in.
+/// Response of a plugin.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct PluginResponse {
@@ -48,7 +48,7 @@ enum CacheKey {
     Global,
 }
 
-/// Service account information for a plug-in.
+/// Service account information for a plugin.
 #[derive(Clone, Default)]
 struct Identity {
     token: String,
@@ -69,7 +69,7 @@ struct Plugin {
     running: Mutex<HashMap<String, Running>>,
 }
 
-/// All plug-ins of this node.
+/// All plugins of this node.
 pub struct Providers {
     client: kube::Client,
     plugins: Vec<Plugin>,
@@ -88,12 +88,12 @@ impl Providers {
         Ok(Providers { client, plugins })
     }
 
-    /// No plug-ins.
+    /// No plugins.
     pub fn none(client: kube::Client) -> Providers {
         Providers { client, plugins: Vec::new() }
     }
 
-    /// Credentials of all plug-ins for a repository. Failures are logged and skipped, because other plug-ins may have
+    /// Credentials of all plugins for a repository. Failures are logged and skipped, because other plugins may have
     /// credentials.
     pub async fn credentials(&self, pod: &Pod, repository: &str) -> Vec<Credential> {
         let mut found = Vec::new();
@@ -195,7 +195,7 @@ fn sha256(text: &str) -> String {
     hex::encode(Sha256::digest(text))
 }
 
-/// The pod's service account as the plug-in requires it; `None` if the plug-in does not apply to this pod.
+/// The pod's service account as the plugin requires it; `None` if the plugin does not apply to this pod.
 async fn service_account_identity(
     client: &kube::Client,
     pod: &Pod,
@@ -210,7 +210,7 @@ async fn service_account_identity(
     let has = account.metadata.annotations.clone().unwrap_or_default();
     let mut annotations = BTreeMap::new();
     for key in &wanted.required_service_account_annotation_keys {
-        // The service account does not have the required annotation: the plug-in does not apply.
+        // The service account does not have the required annotation: the plugin does not apply.
         let Some(value) = has.get(key) else { return Ok(None) };
         annotations.insert(key.clone(), value.clone());
     }

@@ -1,4 +1,4 @@
-//! Configuration of credential provider plug-ins: the kubelet's `CredentialProviderConfig`, from a file or a directory
+//! Configuration of credential provider plugins: the kubelet's `CredentialProviderConfig`, from a file or a directory
 //! of files.
 
 use std::collections::BTreeSet;
@@ -9,7 +9,7 @@ use api::duration::parse as duration;
 use serde::Deserialize;
 
 const API_GROUP: &str = "kubelet.config.k8s.io/";
-/// Supported versions of the plug-in protocol. They differ only in name, except for tokens.
+/// Supported versions of the plugin protocol. They differ only in name, except for tokens.
 const PROTOCOLS: [&str; 3] = [
     "credentialprovider.kubelet.k8s.io/v1",
     "credentialprovider.kubelet.k8s.io/v1beta1",
@@ -38,7 +38,7 @@ struct File {
     providers: Vec<Provider>,
 }
 
-/// One plug-in.
+/// One plugin.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Provider {
@@ -97,7 +97,7 @@ impl Provider {
     fn check(&self) -> Result<(), String> {
         let name = self.name.as_str();
         if name.is_empty() || name == "." || name == ".." || name.contains(['/', ' ']) {
-            return Err("the name must be the file name of a program in the plug-in directory".into());
+            return Err("the name must be the file name of a program in the plugin directory".into());
         }
         if !PROTOCOLS.contains(&self.api_version.as_str()) {
             return Err(format!(

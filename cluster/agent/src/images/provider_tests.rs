@@ -1,6 +1,6 @@
 use super::*;
 
-/// A plug-in that runs a shell script. No API server is contacted.
+/// A plugin that runs a shell script. No API server is contacted.
 fn providers(dir: &Path, script: &str) -> Providers {
     let program = dir.join("plugin");
     if !program.exists() {

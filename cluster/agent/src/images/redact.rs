@@ -1,4 +1,4 @@
-//! Redacts secrets from the output of credential provider plug-ins.
+//! Redacts secrets from the output of credential provider plugins.
 
 /// Longest excerpt of a program's error output, in characters.
 const MAX_CHARS: usize = 300;

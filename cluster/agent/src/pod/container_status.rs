@@ -76,7 +76,7 @@ struct Shown<'a> {
 
 /// While a new instance is being created (and creation has not failed), the previous one is still reported as the
 /// state. An instance that the agent itself replaces is not reported as ended: the API rejects a restart of a container
-/// that has ended for good.
+/// that has ended permanently.
 fn shown<'a>(pod: &PodState, c: &'a ContainerState) -> Shown<'a> {
     let is_replaced = c.replacing || c.last.as_ref().is_some_and(|t| t.reason == restart::RESTARTING_ALL);
     match &c.run {

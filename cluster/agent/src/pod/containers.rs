@@ -47,7 +47,7 @@ pub fn advance(state: &mut PodState, now: Timestamp, fx: &mut Vec<Effect>) {
     }
 }
 
-/// Returns whether all main containers have ended for good, or an init container failed for good.
+/// Returns whether all main containers have ended permanently, or an init container failed permanently.
 pub fn all_done(state: &PodState) -> bool {
     let ended = |i: usize| matches!(&state.containers[i].run, Run::Terminated(t) if !restart::restarts(state, i, t.exit_code));
     let init_failed = state.of_role(Role::Init).any(|i| match &state.containers[i].run {
@@ -384,8 +384,9 @@ pub fn sandbox_lost(state: &mut PodState, now: Timestamp, fx: &mut Vec<Effect>) 
         };
         exited(state, lost, fx);
     }
-    let ended_for_good = all_done(state) || state.is_deleting() || state.removed || state.failure.is_some();
-    if !state.is_live() || state.sandbox != SetupStep::Ready || ended_for_good {
+    let ended_permanently =
+        all_done(state) || state.is_deleting() || state.removed || state.failure.is_some();
+    if !state.is_live() || state.sandbox != SetupStep::Ready || ended_permanently {
         return;
     }
     let message = "Pod sandbox changed, it will be killed and re-created.".to_owned();

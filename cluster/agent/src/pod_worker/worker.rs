@@ -49,7 +49,7 @@ pub struct WorkerStarter {
     /// Notified when the resources that the node's pods request have changed.
     pub requests_changed: Arc<Notify>,
     pub node: NodeValues,
-    /// Time from the first sight of a pod until it is reported as running.
+    /// Time from when a pod is first observed until it is reported as running.
     pub pod_start: Histogram,
     pub terminated_containers: prometheus::IntCounterVec,
     /// Cancelled when the agent ends. Workers stop, containers keep running.

@@ -8,8 +8,8 @@ use std::hash::Hash;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use http::{Method, Request, Response, StatusCode, header::AUTHORIZATION};
-use hyper::body::Incoming;
+use http::request::Parts;
+use http::{Method, Response, StatusCode, header::AUTHORIZATION};
 use k8s_openapi::api::authentication::v1::{TokenReview, TokenReviewSpec, UserInfo};
 use k8s_openapi::api::authorization::v1::{ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec};
 use kube::Api;
@@ -56,7 +56,7 @@ pub fn of_certificate(der: &[u8]) -> Caller {
     Caller::Certificate { user: user.to_owned(), groups }
 }
 
-fn first(path: &str) -> &str {
+pub(super) fn first(path: &str) -> &str {
     path.trim_start_matches('/').split('/').next().unwrap_or_default()
 }
 
@@ -144,8 +144,8 @@ impl Auth {
     }
 
     /// Checks whether the request is allowed. The error is the response to send instead.
-    pub async fn check(&self, request: &Request<Incoming>, caller: Caller) -> Result<(), ErrorResponse> {
-        if caller.is_node() && FOR_NODES.contains(&first(request.uri().path())) {
+    pub async fn check(&self, request: &Parts, caller: Caller) -> Result<(), ErrorResponse> {
+        if caller.is_node() && FOR_NODES.contains(&first(request.uri.path())) {
             return Ok(());
         }
         let user = match caller {
@@ -157,8 +157,8 @@ impl Auth {
             }
             Caller::Unknown => self.authenticate_token(request).await?,
         };
-        let path = request.uri().path();
-        let (verb, subresources) = (verb(request.method(), path), subresources(path));
+        let path = request.uri.path();
+        let (verb, subresources) = (verb(&request.method, path), subresources(path));
         for subresource in subresources {
             if self.allowed(&user, verb, subresource).await? {
                 return Ok(());
@@ -172,9 +172,9 @@ impl Auth {
         Err(text(StatusCode::FORBIDDEN, &message))
     }
 
-    async fn authenticate_token(&self, request: &Request<Incoming>) -> Result<UserInfo, ErrorResponse> {
+    async fn authenticate_token(&self, request: &Parts) -> Result<UserInfo, ErrorResponse> {
         let unauthorized = || text(StatusCode::UNAUTHORIZED, "Unauthorized");
-        let header = request.headers().get(AUTHORIZATION).and_then(|h| h.to_str().ok());
+        let header = request.headers.get(AUTHORIZATION).and_then(|h| h.to_str().ok());
         let token = header.and_then(|h| h.strip_prefix("Bearer ")).ok_or_else(unauthorized)?;
         let digest: [u8; 32] = Sha256::digest(token).into();
         if let Some(user) = self.tokens.get(&digest) {

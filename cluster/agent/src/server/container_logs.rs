@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{ContainerStatus, PodStatus};
 use tokio::sync::mpsc;
 
 use super::Server;
-use super::response::{Body, Query, stream, text};
+use super::response::{Body, ContainerPath, Query, stream, text};
 use crate::container_spec;
 use crate::logs::{self, Options, Streams};
 use crate::pod::backoff::after;
@@ -19,10 +19,8 @@ use crate::pod::workers::WorkerHandle;
 /// Pieces of a log buffered for a slow reader.
 const BACKLOG: usize = 16;
 
-pub async fn serve(server: &Server, parts: &[&str], query: &Query) -> Response<Body> {
-    let [_, namespace, pod, container] = parts else {
-        return text(StatusCode::BAD_REQUEST, "missing namespace, pod or container");
-    };
+pub async fn serve(server: &Server, path: &ContainerPath, query: &Query) -> Response<Body> {
+    let ContainerPath { namespace, pod, container, .. } = path;
     let Some(worker) = server.workers.find(namespace, pod, None) else {
         return text(StatusCode::NOT_FOUND, &format!("pod \"{pod}\" not found"));
     };

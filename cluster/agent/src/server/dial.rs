@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use http::header::{CONNECTION, HeaderName, HeaderValue, UPGRADE};
 use http::{Request, Response, StatusCode};
-use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 
@@ -25,17 +24,10 @@ static ERRNO: HeaderName = HeaderName::from_static("trireme-errno");
 
 pub async fn serve(
     server: &Server,
-    request: Request<Incoming>,
-    parts: &[&str],
+    request: Request<Body>,
+    (ip, port): (IpAddr, u16),
     guard: SessionGuard,
 ) -> Response<Body> {
-    let address = match parts {
-        [_, ip, port] => ip.parse::<IpAddr>().ok().zip(port.parse::<u16>().ok()),
-        _ => None,
-    };
-    let Some((ip, port)) = address else {
-        return text(StatusCode::BAD_REQUEST, "the path must be /dial/IP/PORT");
-    };
     if request.headers().get(UPGRADE).is_none_or(|protocol| protocol != PROTOCOL) {
         return text(StatusCode::BAD_REQUEST, "Upgrade: tcp is required");
     }

@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use http::{Request, Response, StatusCode};
-use hyper::body::Incoming;
 use runtime::{ExecError, ExecSpec, Runtime};
 use tokio::sync::mpsc;
 
 use super::Server;
 use super::limits::SessionGuard;
 use super::remote_command::{self, Client, Output, RequestedStreams};
-use super::response::{Body, Query, text};
+use super::response::{Body, ContainerPath, Query, text};
 use super::{spdy, ws};
 use crate::metrics::Metrics;
 
@@ -28,17 +27,13 @@ struct ContainerCommand {
 
 pub async fn serve(
     server: &Server,
-    request: Request<Incoming>,
-    parts: &[&str],
-    query: Query,
+    request: Request<Body>,
+    is_exec: bool,
+    path: &ContainerPath,
     guard: SessionGuard,
 ) -> Response<Body> {
-    let (namespace, pod, uid, container) = match parts {
-        [_, namespace, pod, container] => (*namespace, *pod, None, *container),
-        [_, namespace, pod, uid, container] => (*namespace, *pod, Some(*uid), *container),
-        _ => return text(StatusCode::BAD_REQUEST, "missing namespace, pod or container"),
-    };
-    let Some(worker) = server.workers.find(namespace, pod, uid) else {
+    let (ContainerPath { namespace, pod, uid, container }, query) = (path, Query::of(request.uri()));
+    let Some(worker) = server.workers.find(namespace, pod, uid.as_deref()) else {
         return text(StatusCode::NOT_FOUND, "pod does not exist");
     };
     let (id, container) = {
@@ -53,9 +48,8 @@ pub async fn serve(
             }
         }
     };
-    let exec = parts[0] == "exec";
     let container_tty = container.tty == Some(true);
-    let tty = if exec { query.flag(&["tty"]) } else { container_tty };
+    let tty = if is_exec { query.flag(&["tty"]) } else { container_tty };
     let requested = RequestedStreams {
         stdin: query.flag(&["input", "stdin"]),
         stdout: query.flag(&["output", "stdout"]),
@@ -65,13 +59,13 @@ pub async fn serve(
     if !(requested.stdin || requested.stdout || requested.stderr) {
         return text(StatusCode::BAD_REQUEST, "you must specify at least 1 of stdin, stdout, stderr");
     }
-    let command = exec.then(|| query.all("command"));
+    let command = is_exec.then(|| query.all("command"));
     if command.as_ref().is_some_and(Vec::is_empty) {
         return text(StatusCode::BAD_REQUEST, "you must specify at least 1 command");
     }
     // With stdinOnce, the end of the input is passed on to the container, which then ends the session.
     let closes_input = container.stdin_once == Some(true) && !container_tty;
-    let ends_with_input = !exec && requested.stdin && !closes_input;
+    let ends_with_input = !is_exec && requested.stdin && !closes_input;
     let (runtime, metrics) = (server.runtime.clone(), server.metrics.clone());
     let command = ContainerCommand { runtime, metrics, id, command, requested, ends_with_input };
     if ws::is_upgrade(&request) {

@@ -7,11 +7,8 @@ use super::response::{Body, json, text};
 use crate::volumes::{Layout, local};
 
 /// `PUT` returns the path of the directory on this node.
-pub async fn serve(layout: &Layout, method: &Method, parts: &[&str]) -> Response<Body> {
-    let [_, name] = parts else {
-        return text(StatusCode::BAD_REQUEST, "the path must be /localVolumes/NAME");
-    };
-    let (layout, name, creates) = (layout.clone(), (*name).to_owned(), method == Method::PUT);
+pub async fn serve(layout: &Layout, method: &Method, name: String) -> Response<Body> {
+    let (layout, creates) = (layout.clone(), method == Method::PUT);
     let work = move || match creates {
         true => local::create(&layout, &name).map(|path| serde_json::json!({ "path": path })),
         false => local::remove(&layout, &name).map(|()| serde_json::json!({})),

@@ -1,6 +1,6 @@
 //! The agent's HTTPS server (port 10250): logs, exec, attach, port-forward, metrics, the pods of the node.
 //!
-//! - this file: connections and routes; `tls`: validity of client certificates; `limits`: connection and session
+//! - this file: connections; `routes`: paths; `tls`: validity of client certificates; `limits`: connection and session
 //!   limits; `auth`: authentication and authorization; `response`: response bodies and query parameters
 //! - `container_logs`; `log_search`; `exec`: exec and attach; `remote_command`: their data, independent of the transport; `ws` and
 //!   `spdy`: the two transports; `port_forward` and `dial`: ports of pods
@@ -21,6 +21,7 @@ mod port_forward;
 mod relay;
 mod remote_command;
 mod response;
+mod routes;
 mod spdy;
 mod stats;
 mod tls;
@@ -31,7 +32,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::{Method, Request, Response, StatusCode};
+use axum::Router;
+use http::{Method, Request, Response};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -41,6 +43,7 @@ use serde_json::Value;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use tower::ServiceExt;
 
 use crate::config::AgentError;
 use crate::credentials::ServingIdentity;
@@ -50,14 +53,15 @@ use crate::volumes::Layout;
 pub use auth::Auth;
 use auth::Caller;
 pub use configz::kubelet_config;
+use limits::ConnectionSlot;
 pub use limits::Limits;
-use limits::{ConnectionSlot, SessionGuard};
 pub use log_search::LogSearch;
 pub use relay::Relay;
-use response::{Body, Query, json, text};
+use response::Body;
 pub use stats::{CpuRates, StatsProvider, UsageHistory};
 use tls::{ClientCertificate, Tls};
 
+/// First segments of the paths, as labels of metrics.
 const PATHS: [&str; 16] = [
     "attach",
     "configz",
@@ -112,6 +116,7 @@ pub async fn start(
     shutdown: CancellationToken,
 ) -> Result<impl Future<Output = ()>, AgentError> {
     let server = Arc::new(server);
+    let router = routes::router(server.clone());
     let tls = watch::Sender::new(read_identity(&mut identity)?);
     let listener = TcpListener::bind(addr).await.map_err(|source| AgentError::Listen { addr, source })?;
     Ok(async move {
@@ -132,8 +137,13 @@ pub async fn start(
             match accepted {
                 Ok((tcp, from)) => match server.limits.connection(from.ip().to_canonical()) {
                     Some(slot) => {
-                        let connection =
-                            server.clone().serve_connection(tls.subscribe(), tcp, slot, shutdown.clone());
+                        let connection = server.clone().serve_connection(
+                            router.clone(),
+                            tls.subscribe(),
+                            tcp,
+                            slot,
+                            shutdown.clone(),
+                        );
                         drop(tokio::spawn(connection));
                     }
                     None => tracing::debug!(%from, "connection closed: too many connections"),
@@ -154,6 +164,7 @@ fn read_identity(identity: &mut watch::Receiver<Option<ServingIdentity>>) -> Res
 impl Server {
     async fn serve_connection(
         self: Arc<Self>,
+        router: Router,
         tls: watch::Receiver<Option<Tls>>,
         tcp: TcpStream,
         mut slot: ConnectionSlot,
@@ -176,16 +187,15 @@ impl Server {
         }
         let builder = builder(session.alpn_protocol() == Some(b"h2"));
         let (is_rejected, invalid) = (slot.is_rejected, certificate.clone().invalid());
-        let service = service_fn(move |request| {
-            let (server, caller, certificate) = (self.clone(), caller.clone(), certificate.clone());
+        let service = service_fn(move |request: Request<Incoming>| {
+            let (server, router, caller) = (self.clone(), router.clone(), caller.clone());
+            let mut request = request.map(Body::new);
+            request.extensions_mut().insert(certificate.clone());
             async move {
-                let is_head = request.method() == Method::HEAD;
-                let response = match is_rejected {
-                    true => limits::too_many_connections(),
-                    false => server.respond(request, caller, certificate).await,
-                };
-                let response = if is_head { response::without_body(response) } else { response };
-                Ok::<_, std::convert::Infallible>(response)
+                Ok::<_, std::convert::Infallible>(match is_rejected {
+                    true => response::for_method(request.method(), limits::too_many_connections()),
+                    false => server.respond(router, request, caller).await,
+                })
             }
         });
         let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
@@ -203,66 +213,16 @@ impl Server {
         drop(slot);
     }
 
-    async fn respond(
-        &self,
-        request: Request<Incoming>,
-        caller: Caller,
-        certificate: ClientCertificate,
-    ) -> Response<Body> {
-        let path = request.uri().path().to_owned();
-        let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
-        let route = parts.first().copied().unwrap_or_default();
-        self.count(request.method(), route);
-        if let Err(response) = self.auth.check(&request, caller).await {
-            return response;
+    /// Authorizes a request, and only then routes it.
+    async fn respond(&self, router: Router, request: Request<Body>, caller: Caller) -> Response<Body> {
+        let (mut head, body) = request.into_parts();
+        self.count(&head.method, auth::first(head.uri.path()));
+        if let Err(response) = self.auth.check(&head, caller).await {
+            return response::for_method(&head.method, response);
         }
-        let query = Query::of(request.uri());
-        match (request.method(), route) {
-            (&Method::GET | &Method::HEAD, "healthz") => text(StatusCode::OK, "ok"),
-            (&Method::GET, "metrics") => self.metrics(&parts).await,
-            (&Method::GET, "pods") => info::pods(self),
-            (&Method::GET, "runningpods") => info::running_pods(self),
-            (&Method::GET | &Method::POST, "stats") if parts.get(1) == Some(&"summary") => {
-                let cpu_and_memory_only = query.get("only_cpu_and_memory") == Some("true");
-                json(&stats::summary(&self.stats, cpu_and_memory_only).await)
-            }
-            (&Method::GET, "configz") => json(&self.configz),
-            (&Method::PUT | &Method::DELETE, "localVolumes") => {
-                local_volumes::serve(&self.layout, request.method(), &parts).await
-            }
-            (&Method::GET, "stats") if parts.get(1) == Some(&"history") => self.usage_history(&query),
-            (&Method::GET, "logSearch") => self.log_search.serve(request.uri()),
-            (&Method::GET, "containerLogs") => container_logs::serve(self, &parts, &query).await,
-            (&Method::GET | &Method::POST, "exec" | "attach" | "portForward") => {
-                let pod = parts.get(1..3).unwrap_or_default().join("/");
-                let slot = match self.limits.session(&pod) {
-                    Ok(slot) => slot,
-                    Err(limit) => return limit.response(),
-                };
-                let guard = SessionGuard { slot, certificate };
-                match route {
-                    "portForward" => port_forward::serve(self, request, &parts, &query, guard).await,
-                    _ => exec::serve(self, request, &parts, query, guard).await,
-                }
-            }
-            (&Method::GET, "dial") => match self.limits.pod_connection() {
-                Ok(slot) => dial::serve(self, request, &parts, SessionGuard { slot, certificate }).await,
-                Err(limit) => limit.response(),
-            },
-            (&Method::GET, "contact") => self.relay.contact(),
-            (&Method::PUT, "machineProbes") => self.relay.probe(parts.get(1).unwrap_or(&"")).await,
-            (&Method::GET, "relay") => match self.limits.relayed_connection() {
-                Ok(slot) => self.relay.serve(request, SessionGuard { slot, certificate }).await,
-                Err(limit) => limit.response(),
-            },
-            // Host log files are not served: any pod that can create links below `/var/log` could read every file of
-            // the machine.
-            (_, "logs") => text(StatusCode::METHOD_NOT_ALLOWED, "logs endpoint is disabled."),
-            (_, known) if PATHS.contains(&known) && known != "stats" => {
-                text(StatusCode::METHOD_NOT_ALLOWED, "405 method not allowed")
-            }
-            _ => text(StatusCode::NOT_FOUND, "404 page not found"),
-        }
+        routes::trim_slashes(&mut head.uri);
+        let Ok(response) = router.oneshot(Request::from_parts(head, body)).await;
+        response
     }
 
     /// Counts only known methods and paths by name, because clients can send any.
@@ -273,29 +233,6 @@ impl Server {
         let long_running = matches!(path, "exec" | "attach" | "portForward");
         let labels = [method, path, "readwrite", if long_running { "true" } else { "false" }];
         self.metrics.http_requests.with_label_values(&labels).inc();
-    }
-
-    /// Returns the usage of the pod in the query, or else of the node.
-    fn usage_history(&self, query: &Query) -> Response<Body> {
-        let Some(name) = query.get("pod") else { return json(&self.stats.history.points("")) };
-        let pod = self
-            .workers
-            .find(query.get("namespace").unwrap_or_default(), name, None)
-            .map(|worker| worker.pod());
-        json(
-            &pod.and_then(|pod| Some(self.stats.history.points(pod.metadata.uid.as_ref()?)))
-                .unwrap_or_default(),
-        )
-    }
-
-    async fn metrics(&self, parts: &[&str]) -> Response<Body> {
-        match parts.get(1).copied() {
-            None => info::metrics(self).await,
-            Some("resource") => response::metrics(stats::resource(&self.stats)),
-            Some("cadvisor") => response::metrics(stats::cadvisor(&self.stats).await),
-            Some("probes") => info::probes(self),
-            Some(_) => text(StatusCode::NOT_FOUND, "404 page not found"),
-        }
     }
 }
 

@@ -12,7 +12,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{SinkExt, StreamExt};
 use http::{Request, Response, StatusCode};
-use hyper::body::Incoming;
 use rustix::net::{AddressFamily, SocketFlags, SocketType};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpSocket, TcpStream};
@@ -21,7 +20,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Server;
 use super::limits::SessionGuard;
-use super::response::{Body, Query, text};
+use super::response::{Body, ContainerPath, Query, text};
 use super::{spdy, ws};
 use crate::pod::spec;
 use crate::spdy::{Session, Stream};
@@ -55,17 +54,12 @@ struct Target {
 
 pub async fn serve(
     server: &Server,
-    request: Request<Incoming>,
-    parts: &[&str],
-    query: &Query,
+    request: Request<Body>,
+    ContainerPath { namespace, pod, uid, .. }: &ContainerPath,
     guard: SessionGuard,
 ) -> Response<Body> {
-    let (namespace, pod, uid) = match parts {
-        [_, namespace, pod] => (*namespace, *pod, None),
-        [_, namespace, pod, uid] => (*namespace, *pod, Some(*uid)),
-        _ => return text(StatusCode::BAD_REQUEST, "missing namespace or pod"),
-    };
-    let Some(worker) = server.workers.find(namespace, pod, uid) else {
+    let query = &Query::of(request.uri());
+    let Some(worker) = server.workers.find(namespace, pod, uid.as_deref()) else {
         return text(StatusCode::NOT_FOUND, "pod does not exist");
     };
     let (uid, name, in_host, ip) = {

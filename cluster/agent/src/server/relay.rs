@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use http::header::{CONNECTION, HeaderValue, UPGRADE};
 use http::{Request, Response, StatusCode};
-use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
@@ -48,7 +47,7 @@ impl Relay {
         }
     }
 
-    pub async fn serve(&self, request: Request<Incoming>, guard: SessionGuard) -> Response<Body> {
+    pub async fn serve(&self, request: Request<Body>, guard: SessionGuard) -> Response<Body> {
         if request.headers().get(UPGRADE).is_none_or(|protocol| protocol != PROTOCOL) {
             return text(StatusCode::BAD_REQUEST, "Upgrade: tcp is required");
         }

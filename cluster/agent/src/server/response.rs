@@ -1,20 +1,16 @@
-//! Response bodies and query parameters.
+//! Response bodies, and the parameters of requests.
 
+pub use axum::body::Body;
 use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
-use http::{HeaderValue, Response, StatusCode, Uri};
-use http_body_util::combinators::BoxBody;
-use http_body_util::{BodyExt, Empty, Full, StreamBody};
-use hyper::body::Frame;
+use http::{HeaderValue, Method, Response, StatusCode, Uri};
 use serde::Serialize;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 
-pub type Body = BoxBody<Bytes, std::convert::Infallible>;
-
 fn with_type(status: StatusCode, kind: &'static str, bytes: Bytes) -> Response<Body> {
-    let mut response = Response::new(Full::new(bytes).boxed());
+    let mut response = Response::new(bytes.into());
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
     response
@@ -37,26 +33,40 @@ pub fn metrics(bytes: Vec<u8>) -> Response<Body> {
 
 /// Response whose body is streamed.
 pub fn stream(pieces: mpsc::Receiver<Bytes>) -> Response<Body> {
-    let frames = ReceiverStream::new(pieces).map(|b| Ok(Frame::data(b)));
-    let mut response = Response::new(BodyExt::boxed(StreamBody::new(frames)));
+    let frames = ReceiverStream::new(pieces).map(Ok::<_, std::convert::Infallible>);
+    let mut response = Response::new(Body::from_stream(frames));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
     response
 }
 
-/// Converts a response to one for a HEAD request: HTTP/2 clients treat a body as a protocol error.
-pub fn without_body(response: Response<Body>) -> Response<Body> {
+/// Removes the body of a response to a HEAD request: HTTP/2 clients treat a body as a protocol error.
+pub fn for_method(method: &Method, response: Response<Body>) -> Response<Body> {
+    if method != Method::HEAD {
+        return response;
+    }
     let length = hyper::body::Body::size_hint(response.body()).exact();
     let (mut parts, _) = response.into_parts();
     if let Some(length) = length {
         parts.headers.insert(CONTENT_LENGTH, length.into());
     }
-    Response::from_parts(parts, Empty::new().boxed())
+    Response::from_parts(parts, Body::empty())
 }
 
 pub fn empty(status: StatusCode) -> Response<Body> {
-    let mut response = Response::new(Full::default().boxed());
+    let mut response = Response::new(Body::empty());
     *response.status_mut() = status;
     response
+}
+
+/// Parameters of the paths of sessions and logs.
+#[derive(serde::Deserialize)]
+pub struct ContainerPath {
+    pub namespace: String,
+    pub pod: String,
+    pub uid: Option<String>,
+    /// Empty for port forwarding.
+    #[serde(default)]
+    pub container: String,
 }
 
 /// Query parameters of a request.

@@ -6,7 +6,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::{CONNECTION, HeaderValue, UPGRADE};
 use http::{Request, Response, StatusCode};
-use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use tokio::sync::mpsc;
 
@@ -28,7 +27,7 @@ pub fn is_upgrade<B>(request: &Request<B>) -> bool {
 
 /// Accepts the upgrade with `protocol` if the client offers it. `handler` receives the session.
 pub fn accept<F, Fut>(
-    request: Request<Incoming>,
+    request: Request<Body>,
     protocol: &'static str,
     guard: SessionGuard,
     handler: F,
@@ -62,7 +61,7 @@ where
 
 /// Exec or attach over SPDY.
 pub fn run_command<F, Fut>(
-    request: Request<Incoming>,
+    request: Request<Body>,
     requested: RequestedStreams,
     guard: SessionGuard,
     command: F,

@@ -8,7 +8,6 @@ use bytes::{BufMut, Bytes, BytesMut};
 use futures::{SinkExt, StreamExt};
 use http::header::{CONNECTION, HeaderName, HeaderValue, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL, UPGRADE};
 use http::{HeaderMap, Request, Response, StatusCode};
-use hyper::body::Incoming;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
@@ -79,7 +78,7 @@ fn choose(offered: &[String]) -> Option<Protocol> {
 
 /// Accepts the upgrade with `protocol`. `handler` receives the socket.
 pub fn accept<F, Fut>(
-    request: Request<Incoming>,
+    request: Request<Body>,
     protocol: &str,
     guard: SessionGuard,
     handler: F,
@@ -118,7 +117,7 @@ where
 
 /// Exec or attach over a WebSocket.
 pub fn run_command<F, Fut>(
-    request: Request<Incoming>,
+    request: Request<Body>,
     requested: RequestedStreams,
     guard: SessionGuard,
     command: F,

@@ -19,7 +19,7 @@ use crate::blocking;
 
 /// Time after which a mount continues only while its server responds. `mount` itself would wait for minutes without a
 /// message, and its pod could not be deleted meanwhile.
-const PATIENCE: Duration = Duration::from_secs(10);
+const MOUNT_WAIT: Duration = Duration::from_secs(10);
 const PING_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit of a mount whose server responds.
 const TIMEOUT: Duration = Duration::from_secs(180);
@@ -98,7 +98,7 @@ impl NfsVolume {
         program.envs(search_path.map(|path| ("PATH", path)));
         tokio::select! {
             mounted = run(program, &arguments, dir) => mounted,
-            error = self.give_up(PATIENCE) => Err(error),
+            error = self.give_up(MOUNT_WAIT) => Err(error),
         }
     }
 

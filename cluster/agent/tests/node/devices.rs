@@ -1,7 +1,7 @@
 //! Pods get the devices of device plugins and DRA drivers, or wait for them.
 
 #[path = "../../src/devices/messages.rs"]
-#[allow(dead_code, reason = "the plug-ins of these tests use only some messages")]
+#[allow(dead_code, reason = "the plugins of these tests use only some messages")]
 mod messages;
 
 use std::convert::Infallible;

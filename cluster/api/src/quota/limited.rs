@@ -4,7 +4,7 @@
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{Of, counts, limits, scope, usage};
+use super::{GroupResource, counts, limits, scope, usage};
 use crate::amounts::amounts;
 use crate::value::get;
 
@@ -27,7 +27,7 @@ pub struct LimitedResource {
 pub fn uncovered(
     limited: &[LimitedResource],
     quotas: &[Value],
-    of: Of<'_>,
+    of: GroupResource<'_>,
     object: &Value,
 ) -> Option<String> {
     let own = limited.iter().filter(|one| one.api_group == of.group && one.resource == of.plural);
@@ -77,7 +77,8 @@ mod tests {
         let pod = |class: &str| json!({"spec": {"priorityClassName": class}});
         let claim =
             json!({"spec": {"storageClassName": "gold", "resources": {"requests": {"storage": "1Gi"}}}});
-        let (pods, claims) = (Of::new("", "pods"), Of::new("", "persistentvolumeclaims"));
+        let (pods, claims) =
+            (GroupResource::new("", "pods"), GroupResource::new("", "persistentvolumeclaims"));
         let gold = "gold.storageclass.storage.k8s.io/requests.storage";
         let table = [
             (pods, pod("other"), vec![], None),
@@ -90,7 +91,7 @@ mod tests {
             (pods, pod("critical"), vec![quota(json!({"pods": "5"}), critical)], None),
             (claims, claim.clone(), vec![], Some(format!("insufficient quota to consume: {gold}"))),
             (claims, claim, vec![quota(json!({gold: "5Gi"}), json!([]))], None),
-            (Of::new("", "secrets"), json!({}), vec![], None),
+            (GroupResource::new("", "secrets"), json!({}), vec![], None),
         ];
         for (of, object, quotas, expected) in table {
             assert_eq!(uncovered(&limited, &quotas, of, &object), expected, "{object}");

@@ -29,12 +29,12 @@ const PLAIN_COUNTS: [&str; 7] = [
 
 /// The resource type of an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Of<'a> {
+pub struct GroupResource<'a> {
     pub group: &'a str,
     pub plural: &'a str,
 }
 
-impl<'a> Of<'a> {
+impl<'a> GroupResource<'a> {
     pub fn new(group: &'a str, plural: &'a str) -> Self {
         Self { group, plural }
     }
@@ -53,7 +53,7 @@ impl<'a> Of<'a> {
 }
 
 /// Returns the full usage of an object, including resources without a quota.
-pub fn usage(of: Of<'_>, object: &Value) -> Amounts {
+pub fn usage(of: GroupResource<'_>, object: &Value) -> Amounts {
     let mut used = Amounts::from([(of.count_name(), Quantity::from(1))]);
     if of.is("pods") {
         used.extend(pod::usage(object));
@@ -75,7 +75,7 @@ pub fn usage(of: Of<'_>, object: &Value) -> Amounts {
 }
 
 /// Returns the names in `hard` that apply to objects of this resource.
-pub fn limits<'h>(of: Of<'_>, hard: &'h Amounts) -> impl Iterator<Item = &'h str> {
+pub fn limits<'h>(of: GroupResource<'_>, hard: &'h Amounts) -> impl Iterator<Item = &'h str> {
     let count = of.count_name();
     hard.keys().map(String::as_str).filter(move |name| {
         *name == count
@@ -88,7 +88,7 @@ pub fn limits<'h>(of: Of<'_>, hard: &'h Amounts) -> impl Iterator<Item = &'h str
 }
 
 /// Returns whether the quota applies to this object: it limits a resource of it, and its scopes match.
-pub fn counts(quota: &Value, of: Of<'_>, object: &Value) -> bool {
+pub fn counts(quota: &Value, of: GroupResource<'_>, object: &Value) -> bool {
     limits(of, &amounts(get(quota, "spec.hard"))).next().is_some() && scope::selects(quota, of, object)
 }
 
@@ -117,7 +117,7 @@ pub enum Refusal {
 /// Returns the quota's new `status.used` when `object` is created or replaces `old`; `None` if it does not change.
 pub fn charge(
     quota: &Value,
-    of: Of<'_>,
+    of: GroupResource<'_>,
     object: &Value,
     old: Option<&Value>,
 ) -> Result<Option<Amounts>, Refusal> {
@@ -127,7 +127,7 @@ pub fn charge(
 /// Like [`charge`], with `more` usage that depends on other objects: [`extended::usage`].
 pub fn charge_with(
     quota: &Value,
-    of: Of<'_>,
+    of: GroupResource<'_>,
     object: &Value,
     old: Option<&Value>,
     more: &Amounts,
@@ -262,7 +262,7 @@ mod tests {
 
     use super::*;
 
-    const PODS: Of<'_> = Of { group: "", plural: "pods" };
+    const PODS: GroupResource<'_> = GroupResource { group: "", plural: "pods" };
 
     fn quota(hard: Value, used: Value) -> Value {
         json!({"metadata": {"name": "q"}, "spec": {"hard": hard}, "status": {"hard": hard, "used": used}})
@@ -280,20 +280,20 @@ mod tests {
     fn usage_of_objects() {
         let ports = json!([{"port": 80}, {"port": 81, "nodePort": 30000}]);
         let table = [
-            (Of::new("apps", "deployments"), json!({}), vec!["count/deployments.apps=1"]),
-            (Of::new("", "secrets"), json!({}), vec!["count/secrets=1", "secrets=1"]),
+            (GroupResource::new("apps", "deployments"), json!({}), vec!["count/deployments.apps=1"]),
+            (GroupResource::new("", "secrets"), json!({}), vec!["count/secrets=1", "secrets=1"]),
             (
-                Of::new("", "services"),
+                GroupResource::new("", "services"),
                 json!({"spec": {"type": "LoadBalancer", "ports": ports}}),
                 vec!["count/services=1", "services=1", "services.loadbalancers=1", "services.nodeports=2"],
             ),
             (
-                Of::new("", "services"),
+                GroupResource::new("", "services"),
                 json!({"spec": {"type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "ports": ports}}),
                 vec!["count/services=1", "services=1", "services.loadbalancers=1", "services.nodeports=1"],
             ),
             (
-                Of::new("", "persistentvolumeclaims"),
+                GroupResource::new("", "persistentvolumeclaims"),
                 json!({"spec": {"storageClassName": "gold", "resources": {"requests": {"storage": "1Gi"}}}}),
                 vec![
                     "count/persistentvolumeclaims=1",
@@ -345,7 +345,7 @@ mod tests {
         ] {
             assert_eq!(charge(quota, PODS, &pod, None).unwrap_err().to_string(), expected);
         }
-        let other = Of::new("", "secrets");
+        let other = GroupResource::new("", "secrets");
         assert_eq!(charge(&limited, other, &json!({}), None), Ok(None), "secrets are not limited");
         let before = requesting("250m");
         let updated = charge(&limited, PODS, &requesting("750m"), Some(&before)).unwrap().unwrap();
@@ -382,6 +382,6 @@ mod tests {
         ] {
             assert_eq!(counts(&quota, PODS, object), expected, "{} {object}", quota["spec"]);
         }
-        assert!(!counts(&scoped("NotTerminating"), Of::new("", "services"), &json!({})));
+        assert!(!counts(&scoped("NotTerminating"), GroupResource::new("", "services"), &json!({})));
     }
 }

@@ -2,12 +2,12 @@
 
 use serde_json::{Value, json};
 
-use super::{Of, pod};
+use super::{GroupResource, pod};
 use crate::value::{get, has, items, text, texts};
 
 /// Returns whether all scopes of the quota match the object. Scopes apply to pods (and one to claims): a quota with
 /// scopes counts no other objects.
-pub(super) fn selects(quota: &Value, of: Of<'_>, object: &Value) -> bool {
+pub(super) fn selects(quota: &Value, of: GroupResource<'_>, object: &Value) -> bool {
     selectors(quota).iter().all(|selector| is_matched(selector, of, object))
 }
 
@@ -18,7 +18,7 @@ pub(super) fn selectors(quota: &Value) -> Vec<Value> {
 }
 
 /// Returns the names of the selectors' scopes that match the object.
-pub(super) fn matching(selectors: &[Value], of: Of<'_>, object: &Value) -> Vec<String> {
+pub(super) fn matching(selectors: &[Value], of: GroupResource<'_>, object: &Value) -> Vec<String> {
     let matched = selectors.iter().filter(|selector| is_matched(selector, of, object));
     matched.map(|selector| text(selector, "scopeName").to_owned()).collect()
 }
@@ -29,12 +29,12 @@ pub(super) fn written(selector: &Value) -> String {
     format!("{{{} {} [{}]}}", text(selector, "scopeName"), text(selector, "operator"), values.join(" "))
 }
 
-fn is_matched(selector: &Value, of: Of<'_>, object: &Value) -> bool {
+fn is_matched(selector: &Value, of: GroupResource<'_>, object: &Value) -> bool {
     let values: Vec<&str> = texts(selector, "values").collect();
     holds(of, object, text(selector, "scopeName"), text(selector, "operator"), &values)
 }
 
-fn holds(of: Of<'_>, object: &Value, scope: &str, operator: &str, values: &[&str]) -> bool {
+fn holds(of: GroupResource<'_>, object: &Value, scope: &str, operator: &str, values: &[&str]) -> bool {
     if scope == "VolumeAttributesClass" && of.is("persistentvolumeclaims") {
         // While a volume is modified, its claim counts for the old and the new class.
         let paths = [
@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn a_claim_that_changes_its_attributes_class_counts_for_both() {
-        let of = Of { group: "", plural: "persistentvolumeclaims" };
+        let of = GroupResource { group: "", plural: "persistentvolumeclaims" };
         let claim = json!({"spec": {"volumeAttributesClassName": "gold"},
             "status": {"currentVolumeAttributesClassName": "silver"}});
         for (class, expected) in [("gold", true), ("silver", true), ("bronze", false)] {

@@ -2,8 +2,8 @@
 
 use serde_json::json;
 
-use crate::more_rules::{CERTIFICATE, PEM};
-use crate::{create, refusal, resource, update};
+use super::more_rules::{CERTIFICATE, PEM};
+use super::{create, refusal, resource, update};
 
 #[test]
 fn string_data_is_merged_into_data() {
@@ -134,7 +134,7 @@ fn certificate_requests_contain_the_requesting_user() {
         r["status"]["conditions"] = json!([{"type": "Approved", "status": "True"}]);
     })
     .unwrap();
-    assert_eq!(approved["status"]["conditions"][0]["lastUpdateTime"], crate::NOW);
+    assert_eq!(approved["status"]["conditions"][0]["lastUpdateTime"], super::NOW);
     let kept = update(path, Some("status"), &approved, |r| r["status"] = json!({"certificate": CERTIFICATE}))
         .unwrap();
     assert_eq!(kept["status"]["conditions"][0]["type"], "Approved");
@@ -212,11 +212,11 @@ const PLAIN_OBJECTS: &[(&str, &str)] = &[
 #[test]
 fn every_kind_accepts_a_minimal_object() {
     for (path, body) in PLAIN_OBJECTS {
-        let mut object = crate::yaml(body);
+        let mut object = super::yaml(body);
         if object["metadata"]["name"].is_null() {
             object["metadata"]["name"] = "x".into();
         }
-        let created = crate::create_in(&resource(path), &object);
+        let created = super::create_in(&resource(path), &object);
         let object = created.unwrap_or_else(|e| panic!("{path}: {}", e.message));
         let same = update(path, None, &object, |_| {});
         let same = same.unwrap_or_else(|e| panic!("{path}: {}", e.message));

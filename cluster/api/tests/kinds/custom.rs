@@ -4,7 +4,7 @@ use api::Registry;
 use api::table::IncludeObject;
 use serde_json::{Value, json};
 
-use crate::{create, create_in, refusal, resource, update, update_in, yaml};
+use super::{create, create_in, refusal, resource, update, update_in, yaml};
 
 const DEFINITIONS: &str = "apiextensions.k8s.io/v1/customresourcedefinitions";
 

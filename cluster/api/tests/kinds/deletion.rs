@@ -3,14 +3,14 @@
 use api::delete::{DeleteOptions, Deletion, before_delete, finished_by_update};
 use serde_json::{Value, json};
 
-use crate::{create, ctx, resource};
+use super::{create, ctx, resource};
 
 const PODS: &str = "/v1/pods";
 const CONFIG_MAPS: &str = "/v1/configmaps";
 
 fn delete(path: &str, object: &Value, options: &str) -> Deletion {
     let r = resource(path);
-    let options = DeleteOptions::parse(&crate::yaml(options)).unwrap();
+    let options = DeleteOptions::parse(&super::yaml(options)).unwrap();
     before_delete(&r, object, &options, &ctx(&r)).unwrap()
 }
 
@@ -62,7 +62,7 @@ fn finalizers_delay_the_deletion() {
         let marked = updated(delete(CONFIG_MAPS, &object, &format!("propagationPolicy: {policy}")));
         assert_eq!(marked["metadata"]["finalizers"], json!([finalizer]));
         assert_eq!(marked["metadata"]["deletionGracePeriodSeconds"], 0);
-        assert_eq!(marked["metadata"]["deletionTimestamp"], crate::NOW);
+        assert_eq!(marked["metadata"]["deletionTimestamp"], super::NOW);
     }
     let mut held = object.clone();
     held["metadata"]["finalizers"] = json!(["a/b"]);
@@ -99,11 +99,11 @@ fn jobs_orphan_their_pods_by_default() {
 fn preconditions_and_options() {
     let object = create(CONFIG_MAPS, "{metadata: {name: a}}").unwrap();
     let r = resource(CONFIG_MAPS);
-    let options = DeleteOptions::parse(&crate::yaml("preconditions: {uid: other}")).unwrap();
+    let options = DeleteOptions::parse(&super::yaml("preconditions: {uid: other}")).unwrap();
     let error = before_delete(&r, &object, &options, &ctx(&r)).unwrap_err();
     assert_eq!(error.code, 409);
     assert!(error.message.contains("the UID in the precondition (other) does not match the UID in record"));
-    let error = DeleteOptions::parse(&crate::yaml("{propagationPolicy: Orphan, orphanDependents: true}"));
+    let error = DeleteOptions::parse(&super::yaml("{propagationPolicy: Orphan, orphanDependents: true}"));
     assert_eq!(
         error.unwrap_err().message,
         "DeleteOptions.meta.k8s.io \"\" is invalid: propagationPolicy: Invalid value: \"Orphan\": orphanDependents and deletionPropagation cannot be both set"

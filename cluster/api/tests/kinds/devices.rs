@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use crate::rules::{Row, check, check_change};
-use crate::{create, refusal, update};
+use super::rules::{Row, check, check_change};
+use super::{create, refusal, update};
 
 const CLASS: &str = "resource.k8s.io/v1/deviceclasses";
 const CLAIM: &str = "resource.k8s.io/v1/resourceclaims";

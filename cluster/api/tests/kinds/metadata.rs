@@ -3,7 +3,7 @@
 use api::status::Status;
 use serde_json::json;
 
-use crate::{create, create_in, refusal, resource, update, yaml};
+use super::{create, create_in, refusal, resource, update, yaml};
 
 const CONFIG_MAPS: &str = "/v1/configmaps";
 

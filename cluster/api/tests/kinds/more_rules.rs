@@ -2,8 +2,8 @@
 
 use serde_json::json;
 
-use crate::rules::{Row, check, check_change};
-use crate::{create, refusal, update};
+use super::rules::{Row, check, check_change};
+use super::{create, refusal, update};
 
 const INGRESS: &str = "networking.k8s.io/v1/ingresses";
 const CLASS: &str = "networking.k8s.io/v1/ingressclasses";

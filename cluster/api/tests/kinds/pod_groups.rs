@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::rules::{Row, check, check_change};
+use super::rules::{Row, check, check_change};
 
 const GROUP: &str = "scheduling.k8s.io/v1alpha2/podgroups";
 const WORKLOAD: &str = "scheduling.k8s.io/v1alpha2/workloads";

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::{create, refusal, resource, update};
+use super::{create, refusal, resource, update};
 
 const PODS: &str = "/v1/pods";
 

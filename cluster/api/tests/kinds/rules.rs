@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::{create, refusal, update};
+use super::{create, refusal, update};
 
 /// Kind, body with an error, and expected parts of the message.
 pub type Row = (&'static str, &'static str, &'static [&'static str]);

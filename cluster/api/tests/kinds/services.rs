@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::{create, refusal, update};
+use super::{create, refusal, update};
 
 const SERVICES: &str = "/v1/services";
 const SIMPLE: &str = "{metadata: {name: s}, spec: {selector: {a: b}, ports: [{port: 80}]}}";

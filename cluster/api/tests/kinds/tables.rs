@@ -3,7 +3,7 @@
 use api::table::{IncludeObject, table};
 use serde_json::{Value, json};
 
-use crate::{NOW, resource, yaml};
+use super::{NOW, resource, yaml};
 
 fn cells(path: &str, object: &str) -> Value {
     let object = yaml(object);

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::{create, resource, yaml};
+use super::{create, resource, yaml};
 
 #[test]
 fn autoscalers_of_v1() {

@@ -2,7 +2,7 @@
 
 use api::pipeline;
 
-use crate::{create, create_warned, resource, yaml};
+use super::{create, create_warned, resource, yaml};
 
 /// Kind, body, and expected warnings in any order.
 type Row = (&'static str, &'static str, &'static [&'static str]);
@@ -206,7 +206,7 @@ fn warnings_about_updates() {
         let (r, old) = (resource(path), create(path, body).unwrap());
         let mut new = old.clone();
         change(&mut new);
-        pipeline::prepare_update(&r, None, &mut new, &old, &crate::ctx(&r)).unwrap();
+        pipeline::prepare_update(&r, None, &mut new, &old, &super::ctx(&r)).unwrap();
         pipeline::validate_update(&r, None, &new, &old).unwrap().len()
     };
     let spec = "{containers: [{name: c, image: i}], nodeSelector: {beta.kubernetes.io/os: l}}";

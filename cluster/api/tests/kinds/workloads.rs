@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::{create, refusal, resource, update};
+use super::{create, refusal, resource, update};
 
 const TEMPLATE: &str = "{metadata: {labels: {a: b}}, spec: {containers: [{name: c, image: 'i:1'}]}}";
 

@@ -1,6 +1,6 @@
 use serde_json::{Value, json};
 
-use crate::support::eval;
+use super::support::eval;
 
 fn data() -> Value {
     json!({"object": {

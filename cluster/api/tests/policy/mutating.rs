@@ -2,7 +2,7 @@ use api::Registry;
 use api::policy::MutatingPolicy;
 use serde_json::{Value, json};
 
-use crate::support::Case;
+use super::support::Case;
 
 fn deployment() -> Value {
     json!({

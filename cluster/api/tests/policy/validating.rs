@@ -2,7 +2,7 @@ use api::cel::{Check, Decision};
 use api::policy::{Annotated, Ask, Conditions, Matched, Validated, ValidatingPolicy, Verdict};
 use serde_json::{Value, json};
 
-use crate::support::Case;
+use super::support::Case;
 
 fn policy(spec: Value) -> ValidatingPolicy {
     ValidatingPolicy::compile(&json!({"metadata": {"name": "p"}, "spec": spec}))

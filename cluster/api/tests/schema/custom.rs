@@ -3,7 +3,7 @@
 use api::schema::{self, Schema};
 use serde_json::{Value, json};
 
-use crate::yaml;
+use super::yaml;
 
 fn spec(properties: &str) -> Schema {
     let schema = json!({

@@ -8,17 +8,12 @@ use api::managed::{self, Writer};
 use api::pipeline::{apply_patch, default, validate_create, validate_update};
 use api::{FieldError, Registry, Resource, Status, schema};
 use serde_json::{Value, json};
+use test_support::cpu_time;
 
 const ITEMS: usize = 200_000;
 
 /// CPU time of one thread. Quadratic algorithms take minutes in any build.
 const LIMIT: Duration = Duration::from_secs(if cfg!(debug_assertions) { 30 } else { 1 });
-
-/// Returns the CPU time of this thread, which is independent of the machine's load.
-fn cpu_time() -> Duration {
-    let text = std::fs::read_to_string("/proc/thread-self/schedstat").expect("Linux");
-    Duration::from_nanos(text.split(' ').next().unwrap().parse().unwrap())
-}
 
 fn measured<T>(what: &str, work: impl FnOnce() -> T) -> T {
     let before = cpu_time();

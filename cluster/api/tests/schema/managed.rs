@@ -7,7 +7,7 @@ use api::schema::{self, Schema};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::yaml;
+use super::yaml;
 
 fn kind(api_version: &str, kind: &str) -> Arc<Schema> {
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));

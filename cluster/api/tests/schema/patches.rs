@@ -4,7 +4,7 @@ use api::patch::{self, PatchError};
 use api::schema;
 use serde_json::{Value, json};
 
-use crate::yaml;
+use super::yaml;
 
 #[test]
 fn json_patches_are_atomic() {

@@ -3,7 +3,7 @@
 use api::schema;
 use serde_json::json;
 
-use crate::yaml;
+use super::yaml;
 
 #[test]
 fn prune_returns_unknown_fields_and_drops_empty_values() {

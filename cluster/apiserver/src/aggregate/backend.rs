@@ -30,9 +30,9 @@ use super::backend_documents::BackendDocuments;
 use super::service::{Address, ApiService, ServiceRef};
 use crate::body::BoxError;
 use crate::nodes::{Agents, insecure_tls};
-use pki::https::{authority, parse_roots};
+use https::{Stream, authority, parse_roots};
 use registry::storage::View;
-use registry::webhook::{Stream, service_host};
+use registry::webhook::service_host;
 
 /// Timeout of the TCP connection and of the TLS handshake, each.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -96,7 +96,7 @@ pub(crate) async fn authenticate(
 }
 
 async fn authenticate_credentials(authn: &Arc<Authn>, request: &Request) -> Result<Arc<User>, Status> {
-    if let Some(certificate) = &request.peer.shown {
+    if let Some(certificate) = &request.peer.client_certificate {
         authn.metrics.client_certificate(certificate.remaining_validity());
     }
     match &request.peer.user {

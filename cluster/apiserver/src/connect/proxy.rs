@@ -53,7 +53,7 @@ pub(crate) async fn proxy(call: &Call) -> Result<Reply, Status> {
         return Ok(reply);
     }
     let prefix = info.path.strip_suffix(info.rest.as_str()).unwrap_or(&info.path).to_owned();
-    let authority = pki::https::authority(&target.host, target.port);
+    let authority = https::authority(&target.host, target.port);
     Ok(Proxied { prefix, authority }.rewrite_reply(reply).await)
 }
 

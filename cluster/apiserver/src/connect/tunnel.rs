@@ -118,7 +118,7 @@ fn outgoing(call: &Call, target: &Endpoint, path: &str, forwarded: Forwarded) ->
         copy_headers(&call.request.headers, headers, kept);
     }
     headers.remove(AUTHORIZATION);
-    let host = pki::https::authority(&target.host, target.port);
+    let host = https::authority(&target.host, target.port);
     headers
         .insert(HOST, host.parse().map_err(|_| Status::internal("the node's address is not a valid host"))?);
     if forwarded == Forwarded::Everything {

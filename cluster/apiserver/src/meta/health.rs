@@ -62,7 +62,7 @@ const START: [&str; 25] = [
     "poststarthook/aggregator-reload-proxy-client-cert",
 ];
 
-/// Returns the checks of a path. Readiness does not include `kms-providers`: a server whose plug-in is unavailable
+/// Returns the checks of a path. Readiness does not include `kms-providers`: a server whose plugin is unavailable
 /// continues with its unwrapped keys.
 fn checks(path: &str) -> Vec<&'static str> {
     let more: &[&str] = match path {

@@ -22,10 +22,10 @@ use tokio_rustls::TlsConnector;
 
 use super::endpoint::Endpoint;
 use super::routes::Routes;
-use pki::https::authority;
+use https::{Stream, authority};
 use pki::user_of_certificate;
 use registry::storage::Store;
-use registry::webhook::{Dialer, Stream};
+use registry::webhook::Dialer;
 
 /// Time limit for connecting; after it the node is reported as unreachable.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);

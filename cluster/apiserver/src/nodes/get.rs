@@ -15,7 +15,7 @@ impl Agents {
     /// Returns the body of a successful response, or the reason why there is none.
     pub(crate) async fn get(&self, agent: &Endpoint, path: &str) -> Result<Incoming, String> {
         let stream = self.connect_agent(agent).await.map_err(|status| status.message)?;
-        let host = pki::https::authority(&agent.host, agent.port);
+        let host = https::authority(&agent.host, agent.port);
         let request = http::Request::get(path).header(HOST, host).body(Empty::<Bytes>::new());
         let request = request.map_err(|error| error.to_string())?;
         let response = async {

@@ -38,14 +38,14 @@ pub(crate) struct Peer {
     /// Common name of the client certificate if it was issued by the front-proxy CA.
     pub front_proxy: Option<String>,
     /// Client certificate.
-    pub shown: Option<Arc<ClientCertificate>>,
+    pub client_certificate: Option<Arc<ClientCertificate>>,
 }
 
 impl Peer {
     /// Returns when the client certificate has expired or its CA is no longer trusted. The connection must be closed
     /// then.
     pub(crate) async fn distrusted(&self) {
-        match &self.shown {
+        match &self.client_certificate {
             Some(shown) => shown.until_untrusted().await,
             None => std::future::pending().await,
         }

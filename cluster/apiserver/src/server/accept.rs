@@ -159,7 +159,7 @@ fn peer_of(server: &Server, address: SocketAddr, trust: ClientTrust, chain: &[Ce
         true => (None, Some(user.map(|u| u.name).unwrap_or_default())),
         false => (user.map(|user| Arc::new(user.authenticated())), None),
     };
-    Peer { address: Some(address), user, front_proxy, shown: trust.client_certificate(chain) }
+    Peer { address: Some(address), user, front_proxy, client_certificate: trust.client_certificate(chain) }
 }
 
 fn set_socket_options(stream: &TcpStream) -> io::Result<()> {

@@ -29,7 +29,12 @@ pub(crate) fn service_for(server: &Arc<Server>, user: User) -> ApiService {
     ApiService(Arc::new(move |parts, body| {
         let (server, peer) = (
             server.clone(),
-            Arc::new(Peer { address: None, user: Some(user.clone()), front_proxy: None, shown: None }),
+            Arc::new(Peer {
+                address: None,
+                user: Some(user.clone()),
+                front_proxy: None,
+                client_certificate: None,
+            }),
         );
         Box::pin(async move {
             let (services, method, start) = (server.services.clone(), parts.method.clone(), Instant::now());
@@ -76,7 +81,7 @@ pub(crate) async fn handle(
     let pretty = request.pretty();
     let stage_results = request.stage_results.clone();
     let audited = server.audit.as_ref().map(|audit| (audit.clone(), audit::begin(&request, &audit_id)));
-    let unanswered = audit::DisconnectRecorder::new(&audited, &record, &stage_results);
+    let disconnect_guard = audit::DisconnectRecorder::new(&audited, &record, &stage_results);
     // A panic must not affect the other requests of this process.
     let caught = api::panics::catch_future(run_with_timeout(&server, &audited, request)).await;
     let panicked = caught.as_ref().err().map(|panic| audit::panic_message(&**panic));
@@ -97,7 +102,7 @@ pub(crate) async fn handle(
         None => audit::record_response(&audited, &record, &stage_results, &mut reply).await,
         Some(what) => audit::record_panic(&audited, &record, &stage_results, &what).await,
     }
-    unanswered.end();
+    disconnect_guard.end();
     end_span(&record, &stage_results, &reply);
     if record.is_resource {
         reply::compress(&mut reply, header_text(encodings.as_ref()));

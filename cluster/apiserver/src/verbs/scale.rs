@@ -3,7 +3,7 @@
 use api::Status;
 use api::codec::{check_as, parse_body};
 use api::pipeline::server_side_apply;
-use api::scale::{KIND, applied_to_parent, read, shown, write as write_scale};
+use api::scale::{KIND, applied_to_parent, read, to_scale, write as write_scale};
 use http::StatusCode;
 use registry::convert;
 use registry::write::Stored;
@@ -44,7 +44,7 @@ pub(crate) async fn scale(call: &Call) -> Result<Reply, Status> {
             let old = convert::for_write(&call.services.webhooks, old, write).await?;
             let current = write.resource.convert_stored(old.value.clone());
             let scale = match is_patch {
-                true => patch_scale(&shown(write.resource, &current), content_type, body)?,
+                true => patch_scale(&to_scale(write.resource, &current), content_type, body)?,
                 false => given.clone(),
             };
             let version = scale["metadata"]["resourceVersion"].as_str().unwrap_or_default();

@@ -11,6 +11,7 @@ use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use serde_json::{Value, json};
+use test_support::wait;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
@@ -272,16 +273,8 @@ async fn discovery_and_openapi_include_aggregated_groups() {
 
 /// Waits until aggregated discovery shows the group's version as expected.
 async fn wait_for_discovery(client: &Client, enough: impl Fn(&Value) -> bool) -> Value {
-    let asking = async {
-        loop {
-            let version = aggregated(client).await;
-            if enough(&version) {
-                return version;
-            }
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(TIMEOUT, asking).await.expect("discovery as expected within the minute")
+    wait::until_async("discovery is as expected", async || wait::check(aggregated(client).await, &enough))
+        .await
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -11,8 +11,8 @@ use apiserver::{AuditConfig, AuditMode, Batching, LogConfig, WebhookConfig};
 use bytes::Bytes;
 use http::Method;
 use serde_json::{Value, json};
+use test_support::wait;
 use tokio::runtime::Handle;
-use tokio::time::Instant;
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const POLICY: &str = "
@@ -143,17 +143,13 @@ async fn audit_events_of_rejections_impersonation_and_watches() {
     let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}});
     admin.post(MAPS, &map).await.expect(201);
     admin.watch(&format!("{MAPS}?watch=1"), |events| !events.is_empty()).await;
-    let deadline = Instant::now() + Duration::from_secs(60);
     let of_watch = || {
         let text = std::fs::read_to_string(&log).unwrap();
         let all = text.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
         all.filter(|e| e["verb"] == "watch").collect::<Vec<_>>()
     };
     // The last event is written when the server notices that the client has disconnected.
-    while of_watch().len() < 3 {
-        assert!(Instant::now() < deadline, "{:?}", of_watch());
-        tokio::task::yield_now().await;
-    }
+    wait::until_async("three events", async || wait::check(of_watch(), |events| events.len() >= 3)).await;
     assert_eq!(stages(&of_watch()), ["RequestReceived", "ResponseStarted", "ResponseComplete"]);
     cluster.stop().await;
 }
@@ -212,12 +208,8 @@ fn ids_of(batch: &Value) -> Vec<String> {
 }
 
 async fn wait_for_batches(receiver: &Hooks, count: usize) -> Vec<Value> {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while receiver.bodies().len() < count {
-        assert!(Instant::now() < deadline, "{:?}", receiver.bodies());
-        tokio::task::yield_now().await;
-    }
-    receiver.bodies()
+    wait::until_async("enough batches", async || wait::check(receiver.bodies(), |all| all.len() >= count))
+        .await
 }
 
 fn kubeconfig(folder: &Path, receiver: &Hooks) -> PathBuf {

@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use apiserver::{Config, StartError, TokenReviewVersion, TokenWebhookConfig};
 use pki::Pki;
 use serde_json::{Value, json};
+use test_support::wait;
 
 use crate::support::bearer::BearerClient;
 use crate::support::https::HttpsServer;
@@ -88,14 +88,10 @@ impl TestDir {
 
 /// Repeats a request until the server accepts the token: it fetches the issuer's keys in the background.
 async fn wait_until_accepted(client: &mut BearerClient, token: &str) -> Value {
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
-    loop {
-        if let Ok(user) = client.whoami(token).await {
-            return user;
-        }
-        assert!(tokio::time::Instant::now() < deadline, "the token was not accepted in time");
-        tokio::task::yield_now().await;
-    }
+    wait::until_async("the token is accepted", async || {
+        client.whoami(token).await.map_err(|refusal| format!("{refusal:?}"))
+    })
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]

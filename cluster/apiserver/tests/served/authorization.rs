@@ -4,6 +4,7 @@ use crate::support::https::HttpsServer;
 use crate::support::{Client, Cluster};
 use pki::Pki;
 use serde_json::{Value, json};
+use test_support::wait;
 
 const ROLES: &str = "/apis/rbac.authorization.k8s.io/v1";
 const REVIEWS: &str = "/apis/authorization.k8s.io/v1";
@@ -17,15 +18,9 @@ async fn wait_for_review_status(
 ) -> Value {
     let plural = format!("{}s", kind.to_lowercase());
     let review = json!({"apiVersion": "authorization.k8s.io/v1", "kind": kind, "spec": spec});
-    let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(60);
-    loop {
-        let status = client.post(&format!("{REVIEWS}/{plural}"), &review).await.expect(201)["status"].clone();
-        if seen(&status) {
-            return status;
-        }
-        assert!(tokio::time::Instant::now() < deadline, "{spec}: {status}");
-        tokio::task::yield_now().await;
-    }
+    let status =
+        async || client.post(&format!("{REVIEWS}/{plural}"), &review).await.expect(201)["status"].take();
+    wait::until_async(&spec.to_string(), async || wait::check(status().await, &seen)).await
 }
 
 fn pods(selectors: &Value) -> Value {

@@ -88,16 +88,12 @@ async fn invalid_stored_values_do_not_fail_lists() {
     let items = listed(&admin, SECRETS).await;
     let data: Vec<&Value> = items.iter().map(|item| &item["data"]).collect();
     assert_eq!(data, [&json!({"k": "YWJjZA=="}), &json!({"k": "", "l": "YQ=="})]);
-    let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(60);
     for (path, expected) in [
         (format!("{SECRETS}/a"), json!({"data": {"k": STANDARD.encode("abcd")}})),
         (format!("{MAPS}/c"), json!({"binaryData": {"k": STANDARD.encode("abc")}})),
     ] {
         let (field, value) = expected.as_object().unwrap().iter().next().unwrap();
-        while admin.get(&path).await.expect(200)[field] != *value {
-            assert!(tokio::time::Instant::now() < deadline, "{path} is never rewritten");
-            tokio::task::yield_now().await;
-        }
+        crate::support::until(|| admin.get(&path), |stored| stored.body[field] == *value).await;
     }
     api.shutdown().await;
     store.shutdown().await;

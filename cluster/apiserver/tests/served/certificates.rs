@@ -230,10 +230,6 @@ async fn join_tokens_are_limited_to_their_role_and_lifetime() {
     let token = cluster.token_of(&terms).await;
     assert_eq!(ask(&token, "late").await, 401);
     let name = JoinToken::secret_name(&token.id);
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
-    while cluster.admin().get(&format!("{SECRETS}/{name}")).await.code != 404 {
-        assert!(tokio::time::Instant::now() < deadline, "the Secret of an expired token stays");
-        tokio::task::yield_now().await;
-    }
+    cluster.admin().until_code(&format!("{SECRETS}/{name}"), 404).await;
     cluster.stop().await;
 }

@@ -40,11 +40,7 @@ async fn cluster_info_is_public_and_signed_with_join_tokens() {
     };
     admin.watch(roles, is_there).await;
     let anybody = cluster.user("system:anonymous", &["system:unauthenticated"]);
-    let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(60);
-    while anybody.get(INFO).await.code != 200 {
-        assert!(tokio::time::Instant::now() < deadline, "cluster-info is not readable");
-        tokio::task::yield_now().await;
-    }
+    anybody.until_code(INFO, 200).await;
     anybody.get(MAPS).await.expect(403);
     anybody.get(&format!("{MAPS}/kube-root-ca.crt")).await.expect(403);
 

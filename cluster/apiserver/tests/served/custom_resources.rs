@@ -2,6 +2,7 @@
 
 use http::Method;
 use serde_json::{Value, json};
+use test_support::wait;
 
 use crate::support::converter::Converter;
 use crate::support::{ApiResponse, Client, Cluster};
@@ -45,15 +46,6 @@ async fn json_patch(client: &Client, path: &str, patch: Value) -> ApiResponse {
     client.request(Method::PATCH, path, &headers, &patch.to_string()).await
 }
 
-/// Repeats a check until it succeeds: replicas and servers apply a definition shortly after its creation.
-async fn until(mut ask: impl AsyncFnMut() -> bool, what: &str) {
-    let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(60);
-    while !ask().await {
-        assert!(tokio::time::Instant::now() < deadline, "{what}");
-        tokio::task::yield_now().await;
-    }
-}
-
 fn open() -> Value {
     json!({"type": "object", "properties": {"spec": {"type": "object", "properties": {
         "a": {"type": "string"}, "b": {"type": "string"},
@@ -76,7 +68,8 @@ async fn stored_objects_are_read_with_the_current_schema() {
     let crd = format!("{DEFINITIONS}/boats.example.com");
     json_patch(&admin, &crd, changed).await.expect(200);
     let wanted = json!({"a": "A"});
-    until(async || admin.get(&one).await.expect(200)["spec"] == wanted, "defaulted and pruned").await;
+    wait::until_async("defaulted and pruned", async || admin.get(&one).await.expect(200)["spec"] == wanted)
+        .await;
     let list = admin.get(&boats).await.expect(200);
     assert_eq!(list["items"][0]["spec"], wanted);
     let events = admin.watch(&format!("{boats}?watch=1"), |events| !events.is_empty()).await;
@@ -85,7 +78,7 @@ async fn stored_objects_are_read_with_the_current_schema() {
     admin.post(&boats, &object("v1", "Boat", "two", json!({}))).await.expect(201);
     json_patch(&admin, &crd, json!([{"op": "remove", "path": format!("{at}/a/default")}])).await.expect(200);
     let two = format!("{boats}/two");
-    until(async || admin.get(&one).await.expect(200)["spec"] != wanted, "no default").await;
+    wait::until_async("no default", async || admin.get(&one).await.expect(200)["spec"] != wanted).await;
     assert_eq!(admin.get(&two).await.expect(200)["spec"], wanted);
     cluster.stop().await;
 }
@@ -138,13 +131,10 @@ async fn conflicting_definition_names_are_not_accepted() {
     assert_eq!(admin.get(&path("v1", "ships")).await.code, 404);
     admin.delete(&format!("{DEFINITIONS}/boats.example.com")).await.expect(200);
     let ships = format!("{DEFINITIONS}/ships.example.com");
-    until(
-        async || {
-            let crd = admin.get(&ships).await.expect(200);
-            condition(&crd, "Established").0 == "True" && admin.get(&path("v1", "ships")).await.code == 200
-        },
-        "the names are free",
-    )
+    wait::until_async("the names are free", async || {
+        let crd = admin.get(&ships).await.expect(200);
+        condition(&crd, "Established").0 == "True" && admin.get(&path("v1", "ships")).await.code == 200
+    })
     .await;
     cluster.stop().await;
 }
@@ -466,7 +456,7 @@ async fn definitions_cannot_use_names_of_built_in_resources() {
     assert_eq!(admin.get(roles).await.expect(200)["kind"], "RoleList");
     admin.delete(&format!("{DEFINITIONS}/{name}")).await.expect(200);
     let gone = async || admin.get(&format!("{DEFINITIONS}/{name}")).await.code == 404;
-    until(gone, "the definition goes away").await;
+    wait::until_async("the definition goes away", gone).await;
     assert_eq!(admin.get(&format!("{roles}/kept")).await.expect(200)["kind"], "Role");
     cluster.stop().await;
 }
@@ -482,18 +472,19 @@ async fn a_definition_is_deleted_if_an_api_service_claims_its_version() {
     admin.post(&widgets, &object("v1", "Widget", "w", json!({}))).await.expect(201);
     // The backend of the APIService does not exist: requests for its version fail.
     let api_service = "/apis/apiregistration.k8s.io/v1/apiservices/v1.example.com";
-    until(async || admin.get(api_service).await.code == 200, "the APIService of the definition").await;
+    wait::until_async("the APIService of the definition", async || admin.get(api_service).await.code == 200)
+        .await;
     let change = json!({
         "metadata": {"labels": {"kube-aggregator.kubernetes.io/automanaged": null}},
         "spec": {"insecureSkipTLSVerify": true, "service": {"namespace": "default", "name": "none"}},
     });
     admin.merge(api_service, &change).await.expect(200);
-    until(async || admin.get(&widgets).await.code == 503, "the backend").await;
+    wait::until_async("the backend", async || admin.get(&widgets).await.code == 503).await;
     let bypass = admin.request(Method::GET, &widgets, &[("trireme-skip-aggregation", "true")], "").await;
     assert_eq!(bypass.code, 503, "only controllers bypass the backend");
     let path = format!("{DEFINITIONS}/widgets.example.com");
     admin.delete(&path).await.expect(200);
-    until(async || admin.get(&path).await.code == 404, "the deletion of the definition").await;
+    wait::until_async("the deletion of the definition", async || admin.get(&path).await.code == 404).await;
     let view = cluster.store.view(store::Consistency::Linearizable).await.unwrap();
     assert_eq!(view.range("/example.com/widgets/", None).count(), 0, "no object remains");
     cluster.stop().await;

@@ -1,30 +1,25 @@
 //! API priority and fairness: classification of requests, queueing, and the built-in configuration objects.
 
-use std::time::Duration;
-
 use crate::support::{ApiResponse, Client, Cluster};
 use serde_json::{Value, json};
-use tokio::time::Instant;
+use test_support::wait;
 
 const SCHEMAS: &str = "/apis/flowcontrol.apiserver.k8s.io/v1/flowschemas";
 const LEVELS: &str = "/apis/flowcontrol.apiserver.k8s.io/v1/prioritylevelconfigurations";
 const FLOW_SCHEMA: &str = "x-kubernetes-pf-flowschema-uid";
 const PRIORITY_LEVEL: &str = "x-kubernetes-pf-prioritylevel-uid";
 
-/// Repeats a request until its response is as expected, for at most one minute.
-async fn until<F>(client: &Client, path: &str, what: &str, mut good: F) -> ApiResponse
-where
-    F: FnMut(&ApiResponse) -> bool,
-{
-    let deadline = Instant::now() + Duration::from_secs(60);
-    loop {
+async fn until(
+    client: &Client,
+    path: &str,
+    what: &str,
+    mut good: impl FnMut(&ApiResponse) -> bool,
+) -> ApiResponse {
+    wait::until_async(what, async || {
         let answer = client.get(path).await;
-        if good(&answer) {
-            return answer;
-        }
-        assert!(Instant::now() < deadline, "{what}: {path} still answers {} {}", answer.code, answer.text);
-        tokio::task::yield_now().await;
-    }
+        if good(&answer) { Ok(answer) } else { Err(format!("{path}: {} {}", answer.code, answer.text)) }
+    })
+    .await
 }
 
 fn header<'a>(answer: &'a ApiResponse, name: &str) -> &'a str {
@@ -73,11 +68,8 @@ async fn metric(admin: &Client, sample: &str) -> Option<f64> {
 }
 
 async fn until_metric(admin: &Client, sample: &str, wanted: f64) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while metric(admin, sample).await != Some(wanted) {
-        assert!(Instant::now() < deadline, "{sample} never was {wanted}");
-        tokio::task::yield_now().await;
-    }
+    let attempt = async || wait::check(metric(admin, sample).await, |found| *found == Some(wanted));
+    wait::until_async(&format!("{sample} is {wanted}"), attempt).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -15,15 +15,6 @@ async fn bind(admin: &Client, namespace: &str, role: &str, user: &str) {
     admin.post(&format!("{ROLES}/namespaces/{namespace}/rolebindings"), &binding).await.expect(201);
 }
 
-/// Waits until the server's RBAC index includes a change.
-async fn wait_for_code(client: &Client, path: &str, code: u16) {
-    let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(60);
-    while client.get(path).await.code.as_u16() != code {
-        assert!(tokio::time::Instant::now() < deadline, "{path} never answered {code}");
-        tokio::task::yield_now().await;
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn rbac_roles_authorize_and_prevent_escalation() {
     let cluster = Cluster::start().await;
@@ -35,7 +26,7 @@ async fn rbac_roles_authorize_and_prevent_escalation() {
         "pods is forbidden: User \"ada\" cannot list resource \"pods\" in API group \"\" in the namespace \"default\""
     );
     bind(&admin, "default", "admin", "ada").await;
-    wait_for_code(&ada, pods, 200).await;
+    ada.until_code(pods, 200).await;
     ada.get("/api/v1/nodes").await.expect(403);
     let role = |verbs: Value, resource: &str| {
         json!({
@@ -101,7 +92,7 @@ async fn impersonation_can_be_limited_to_some_requests() {
     let bob = cluster.user("bob", &[]);
     bind(&admin, "default", "view", "bob").await;
     let pods = "/api/v1/namespaces/default/pods";
-    wait_for_code(&bob, pods, 200).await;
+    bob.until_code(pods, 200).await;
     let get = |path: &'static str, name: &'static str| {
         let ada = ada.clone();
         async move { ada.request(http::Method::GET, path, &[("impersonate-user", name)], "").await }

@@ -131,11 +131,7 @@ async fn nodes_can_read_only_objects_that_their_pods_use() {
     }
     n2.get(&format!("{PODS}/p")).await.expect(403);
     admin.delete(&format!("{PODS}/p?gracePeriodSeconds=0")).await.expect(200);
-    let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(60);
-    while n1.get(&format!("{secrets}/s")).await.code != 403 {
-        assert!(tokio::time::Instant::now() < deadline, "the node keeps what its pod has used");
-        tokio::task::yield_now().await;
-    }
+    n1.until_code(&format!("{secrets}/s"), 403).await;
     cluster.stop().await;
 }
 
@@ -343,11 +339,8 @@ async fn aggregated_roles_require_all_permissions() {
         "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": "ada"}],
     });
     admin.post(&format!("{rbac}/clusterrolebindings"), &binding).await.expect(201);
-    let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(60);
-    while ada.post(&format!("{rbac}/clusterroles"), &role("own", clerk.clone())).await.code == 403 {
-        assert!(tokio::time::Instant::now() < deadline, "ada never became a clerk");
-        tokio::task::yield_now().await;
-    }
+    let (roles, own) = (format!("{rbac}/clusterroles"), role("own", clerk));
+    crate::support::until(|| ada.post(&roles, &own), |response| response.code != 403).await;
     let mut greedy = role("greedy", json!([]));
     greedy["aggregationRule"] =
         json!({"clusterRoleSelectors": [{"matchLabels": {"kubernetes.io/bootstrapping": "rbac-defaults"}}]});

@@ -511,11 +511,7 @@ async fn writing_a_policy_requires_read_access_to_its_params() {
         "subjects": [{"apiGroup": rbac, "kind": "User", "name": "author"}],
     });
     admin.post(&format!("/apis/{rbac}/v1/clusterrolebindings"), &binding).await.expect(201);
-    let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(60);
-    while author.get(&format!("{GROUP}/validatingadmissionpolicies")).await.code == 403 {
-        assert!(tokio::time::Instant::now() < deadline, "the role is never seen");
-        tokio::task::yield_now().await;
-    }
+    author.until_code(&format!("{GROUP}/validatingadmissionpolicies"), 200).await;
     let policy = policy_with_parameters;
     let policies = format!("{GROUP}/validatingadmissionpolicies");
     let refused = author.post(&policies, &policy("p", "Secret")).await.expect(422);

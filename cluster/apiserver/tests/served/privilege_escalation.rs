@@ -1,10 +1,9 @@
 //! Regression tests for privilege escalations.
 
-use std::time::Duration;
-
 use apiserver::{AuditConfig, AuditMode, LogConfig};
 use http::Method;
 use serde_json::{Value, json};
+use test_support::wait;
 
 use crate::support::hooks::{HookResponse, Hooks, rule};
 use crate::support::{Client, Cluster, JSON};
@@ -37,12 +36,9 @@ async fn user_with_rules(cluster: &Cluster, user: &str, rules: &Value) -> Client
             "name": rule["resourceNames"][0].as_str().unwrap_or_default(), "namespace": "default",
         },
     }});
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
     let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
-    while client.post(path, &review).await.expect(201)["status"]["allowed"] != true {
-        assert!(tokio::time::Instant::now() < deadline, "{rules}");
-        tokio::task::yield_now().await;
-    }
+    crate::support::until(|| client.post(path, &review), |review| review.body["status"]["allowed"] == true)
+        .await;
     client
 }
 
@@ -226,22 +222,16 @@ async fn requests_of_disconnected_clients_are_audited() {
         let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "left"}}).to_string();
         client.request(Method::POST, MAPS, &[JSON[0], ("audit-id", "left-1")], &map).await
     });
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
     // The webhook is also called for the server's own requests.
-    while !hooks.reviews("/slow").iter().any(|request| request["name"] == "left") {
-        assert!(tokio::time::Instant::now() < deadline && !leaving.is_finished(), "the webhook is called");
-        tokio::task::yield_now().await;
-    }
+    let is_called = |reviews: &Vec<Value>| reviews.iter().any(|request| request["name"] == "left");
+    wait::until_async("the webhook is called", async || wait::check(hooks.reviews("/slow"), is_called)).await;
     leaving.abort();
-    let event = loop {
+    let event = wait::until_async("the request is audited", async || {
         let text = std::fs::read_to_string(&path).unwrap();
         let mut events = text.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
-        if let Some(event) = events.find(|event| event["auditID"] == "left-1") {
-            break event;
-        }
-        assert!(tokio::time::Instant::now() < deadline, "{text}");
-        tokio::task::yield_now().await;
-    };
+        events.find(|event| event["auditID"] == "left-1").ok_or_else(|| text.clone())
+    })
+    .await;
     assert_eq!(
         (&event["stage"], &event["responseStatus"]["code"]),
         (&json!("ResponseComplete"), &json!(504))

@@ -267,11 +267,7 @@ async fn define_widgets(admin: &Client) {
     let (code, made) = exchange(admin, Method::POST, path, &definition).await;
     let version = &made["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
     assert_eq!((code.as_u16(), &version["type"]), (201, &json!("object")));
-    let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(20);
-    while admin.get(WIDGETS).await.code != 200 {
-        assert!(tokio::time::Instant::now() < deadline, "the definition was never served");
-        tokio::task::yield_now().await;
-    }
+    admin.until_code(WIDGETS, 200).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

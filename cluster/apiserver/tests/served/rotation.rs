@@ -17,6 +17,7 @@ use rustls::{AlertDescription, ClientConfig, RootCertStore};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use serde_json::{Value, json};
+use test_support::wait;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 
@@ -144,11 +145,7 @@ impl Load {
     /// Waits for this number of further responses.
     async fn progress(&self, count: usize) {
         let goal = self.done.load(Ordering::SeqCst) + count;
-        let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
-        while self.done.load(Ordering::SeqCst) < goal {
-            assert!(tokio::time::Instant::now() < deadline, "the clients stand still");
-            tokio::task::yield_now().await;
-        }
+        wait::until_async("the clients continue", async || self.done.load(Ordering::SeqCst) >= goal).await;
     }
 }
 
@@ -267,11 +264,10 @@ async fn ca_rotation_under_load_fails_no_request() {
 
     // All servers and nodes have the new keys, and the old ones are no longer accepted.
     let new_hash = servers[0].pki.ca_hash();
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
-    while servers.iter().any(|s| s.pki.ca_hash() != new_hash || s.pki.ca_pem() != pki.ca_pem()) {
-        assert!(tokio::time::Instant::now() < deadline);
-        tokio::task::yield_now().await;
-    }
+    wait::until_async("all servers have the new CA", async || {
+        servers.iter().all(|s| s.pki.ca_hash() == new_hash && s.pki.ca_pem() == pki.ca_pem())
+    })
+    .await;
     assert!(pki.ca_pem() != old_bundle && pki.front_proxy_ca_pem() != old_front);
     assert!(servers.iter().all(|s| s.pki.front_proxy_ca_pem() == pki.front_proxy_ca_pem()));
     let state = admin.get(STATE).await.expect(200)["data"].clone();
@@ -419,19 +415,12 @@ async fn restored_rotation_state_does_not_remove_keys() {
     let old_ca = cluster.pki.ca_hash();
     start_rotation(&admin, &json!({"kinds": ["ca"], "distributeSeconds": 0, "graceSeconds": 3600})).await;
     phase(&admin, "Overlapping", 1).await;
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
-    while cluster.pki.ca_hash() == old_ca {
-        assert!(tokio::time::Instant::now() < deadline, "the new CA does not issue");
-        tokio::task::yield_now().await;
-    }
+    wait::until_async("the new CA issues", async || cluster.pki.ca_hash() != old_ca).await;
     let new_ca = cluster.pki.ca_hash();
     // State as in a snapshot from before the rotation.
     admin.merge(STATE, &json!({"data": {"state": old}})).await.expect(200);
     phase(&admin, "Overlapping", 2).await;
-    while cluster.pki.ca_hash() != new_ca {
-        assert!(tokio::time::Instant::now() < deadline, "the new CA is gone");
-        tokio::task::yield_now().await;
-    }
+    wait::until_async("the new CA is kept", async || cluster.pki.ca_hash() == new_ca).await;
     cluster.stop().await;
 }
 
@@ -447,17 +436,12 @@ async fn single_server_rotation_updates_the_key_files() {
     phase(&admin, "Stable", 1).await;
     assert_ne!(cluster.pki.ca_hash(), before);
     let maps = "/api/v1/namespaces/kube-system/configmaps";
-    let map = admin.get(&format!("{maps}/extension-apiserver-authentication")).await.expect(200);
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
+    let path = format!("{maps}/extension-apiserver-authentication");
     let is_stable = |map: &Value| {
         map["data"]["client-ca-file"] == cluster.pki.ca_pem().as_str()
             && map["data"]["requestheader-client-ca-file"] == cluster.pki.front_proxy_ca_pem().as_str()
     };
-    let mut map = map;
-    while !is_stable(&map) {
-        assert!(tokio::time::Instant::now() < deadline, "{map}");
-        map = admin.get(&format!("{maps}/extension-apiserver-authentication")).await.expect(200);
-    }
+    crate::support::until(|| admin.get(&path), |map| is_stable(&map.body)).await;
     // An invalid order is removed without effect.
     admin.merge(STATE, &json!({"data": {"order": "nonsense"}})).await.expect(200);
     let dropped = |events: &[Value]| events.last().is_some_and(|e| e["object"]["data"]["order"].is_null());

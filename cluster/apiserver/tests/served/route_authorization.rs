@@ -45,13 +45,11 @@ fn is_at(path: &str, bases: &[&str]) -> bool {
 fn non_resource_routes() -> Vec<Route> {
     let mut routes = Vec::new();
     for (method, pattern) in apiserver::non_resource_routes() {
-        let base = pattern.trim_end_matches("/**");
-        let paths = match base == pattern {
-            true => vec![pattern.replace('*', ABSENT)],
-            false => vec![base.to_owned(), format!("{base}/{ABSENT}")],
-        };
+        let segments =
+            pattern.split('/').map(|segment| if segment.starts_with('{') { ABSENT } else { segment });
+        let path = &Vec::from_iter(segments).join("/");
         let methods = if method == "*" { vec!["get", "post"] } else { vec![method] };
-        for (method, path) in methods.iter().flat_map(|m| paths.iter().map(move |p| (m, p))) {
+        for method in methods {
             let public = PUBLIC.contains(&path.as_str());
             routes.push(Route {
                 method: method.to_uppercase().parse().unwrap(),
@@ -189,7 +187,6 @@ async fn grant(admin: &Client, number: usize, route: &Route) {
 async fn wait_for_rbac_index(cluster: &Cluster, number: usize) {
     let walker = cluster.user(&format!("walker-{number}"), &["system:authenticated"]);
     let review = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectRulesReview", "spec": {"namespace": "default"}});
-    let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(60);
     let nothing = |status: &Value| {
         // By default every user has two rules for reviews and one for paths.
         let count = |field: &str| status[field].as_array().map_or(0, Vec::len);
@@ -198,10 +195,8 @@ async fn wait_for_rbac_index(cluster: &Cluster, number: usize) {
     let nobody = cluster.user("nobody", &["system:authenticated"]);
     let path = "/apis/authorization.k8s.io/v1/selfsubjectrulesreviews";
     let usual = nothing(&nobody.post(path, &review).await.expect(201)["status"]);
-    while nothing(&walker.post(path, &review).await.expect(201)["status"]) == usual {
-        assert!(tokio::time::Instant::now() < deadline, "walker-{number} never got his right");
-        tokio::task::yield_now().await;
-    }
+    crate::support::until(|| walker.post(path, &review), |review| nothing(&review.body["status"]) > usual)
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,7 +1,5 @@
 //! Authorization and execution use the same namespace, whatever form the path has.
 
-use std::time::Duration;
-
 use http::Method;
 use serde_json::{Value, json};
 
@@ -37,11 +35,7 @@ async fn tenant(cluster: &Cluster) -> Client {
         "subjects": [{"apiGroup": group, "kind": "User", "name": "tenant"}],
     });
     admin.post(&format!("/apis/{group}/v1/namespaces/mine/rolebindings"), &binding).await.expect(201);
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
-    while tenant.get(&format!("{NAMESPACES}/mine")).await.code != 200 {
-        assert!(tokio::time::Instant::now() < deadline, "the binding is never seen");
-        tokio::task::yield_now().await;
-    }
+    tenant.until_code(&format!("{NAMESPACES}/mine"), 200).await;
     tenant
 }
 

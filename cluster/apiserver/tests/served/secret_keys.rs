@@ -1,7 +1,6 @@
 //! Keys of encryption at rest: several servers, the EncryptionConfiguration, a KMS plugin.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use apiserver::{Apiserver, Config};
 use base64::Engine;
@@ -9,6 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use pki::Pki;
 use serde_json::{Value, json};
 use store::{Consistency, Store};
+use test_support::wait;
 use tokio_util::sync::DropGuard;
 
 use crate::secrets::{
@@ -19,7 +19,6 @@ use crate::support::{Client, Cluster, controllers, free_address, open_member, re
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const STATUS: &str = "/trireme/v1/encryption";
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One of several servers, each with its own store and directory.
 struct Member {
@@ -145,11 +144,10 @@ async fn is_encrypted(cluster: &Cluster, key: &str) -> bool {
 }
 
 async fn wait_until_encrypted(cluster: &Cluster, key: &str, sealed: bool) {
-    let deadline = Instant::now() + TIMEOUT;
-    while is_encrypted(cluster, key).await != sealed {
-        assert!(Instant::now() < deadline, "{key} sealed: {}", !sealed);
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    wait::until_async(&format!("{key} is encrypted: {sealed}"), async || {
+        is_encrypted(cluster, key).await == sealed
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -183,24 +181,16 @@ async fn encryption_configuration_is_applied_and_reloaded() {
     std::fs::write(&file, configuration("[configmaps]", "[{aescbc: {keys: []}}]")).unwrap();
     let failed =
         || async { admin.get("/metrics").await.text.contains("automatic_reloads_total{status=\"failure\"}") };
-    let deadline = Instant::now() + TIMEOUT;
-    while !failed().await {
-        assert!(Instant::now() < deadline, "the refusal is counted");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    wait::until_async("the refusal is counted", failed).await;
     assert!(is_encrypted(&cluster, "/core/configmaps/default/m").await);
 
     // With another key first, all objects are re-encrypted. With identity first, all are decrypted.
     std::fs::write(&file, configuration("[configmaps]", &format!("[{}, {}]", key(2), key(1)))).unwrap();
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        let status = wait_for_reencryption(&admin).await;
-        if active_key(&status, "secretbox:k2")["objects"].as_u64() > Some(0) {
-            break;
-        }
-        assert!(Instant::now() < deadline, "{status}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    let is_used = |status: &Value| active_key(status, "secretbox:k2")["objects"].as_u64() > Some(0);
+    wait::until_async("the new key is used", async || {
+        wait::check(wait_for_reencryption(&admin).await, is_used)
+    })
+    .await;
     std::fs::write(&file, configuration("[configmaps]", &format!("[{{identity: {{}}}}, {}]", key(2))))
         .unwrap();
     wait_until_encrypted(&cluster, "/core/configmaps/default/m", false).await;
@@ -211,15 +201,7 @@ async fn encryption_configuration_is_applied_and_reloaded() {
 
 /// Waits until the status satisfies `holds`.
 async fn wait_for_encryption_status(admin: &Client, what: &str, holds: impl Fn(&Value) -> bool) -> Value {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        let status = admin.get(STATUS).await.body;
-        if holds(&status) {
-            return status;
-        }
-        assert!(Instant::now() < deadline, "{what}: {status}");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    wait::until_async(what, async || wait::check(admin.get(STATUS).await.body, &holds)).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -259,7 +241,7 @@ async fn kms_plugin_wraps_data_keys() {
     wait_for_encryption_status(&admin, "the failure", |status| status["plugins"][0]["problem"].is_string())
         .await;
     let health = admin.get("/healthz/kms-providers").await;
-    assert!(health.code == 500 && health.text.contains("KMS plug-in vault"), "{}", health.text);
+    assert!(health.code == 500 && health.text.contains("KMS plugin vault"), "{}", health.text);
     admin.get("/readyz").await.expect(200);
     assert_eq!(admin.get(SECRETS).await.expect(200)["items"].as_array().map(Vec::len), Some(20));
     admin.put(&format!("{SECRETS}/s1"), &secret("s1", "two", "x")).await.expect(200);

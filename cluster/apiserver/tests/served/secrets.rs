@@ -1,7 +1,6 @@
 //! Encryption at rest: data in the store, data in responses, and the behaviour without the right key.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -9,6 +8,7 @@ use bytes::Bytes;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use store::{Consistency, Guard, Op, Put, Store, Txn};
+use test_support::wait;
 use tokio_util::sync::DropGuard;
 
 use crate::support::{Client, Cluster, controllers, loopback, open_store, ready};
@@ -17,7 +17,6 @@ use pki::Pki;
 
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const STATUS: &str = "/trireme/v1/encryption";
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Server whose directory remains when it stops.
 struct Server {
@@ -106,14 +105,6 @@ pub fn files_containing(dir: &Path, words: &[&str]) -> Vec<String> {
         words.iter().any(|word| contains_plain_or_base64(&text, word))
     };
     files.iter().filter(has).map(|p| p.display().to_string()).collect()
-}
-
-async fn until<F: Future<Output = bool>>(what: &str, mut holds: impl FnMut() -> F) {
-    let deadline = Instant::now() + TIMEOUT;
-    while !holds().await {
-        assert!(Instant::now() < deadline, "{what}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
 }
 
 pub const SECRET_VALUES: [&str; 7] = [
@@ -288,8 +279,10 @@ async fn delete_unreadable(cluster: &Cluster) {
     });
     admin.post("/apis/rbac.authorization.k8s.io/v1/clusterrolebindings", &binding).await.expect(201);
     let alice = cluster.user("alice", &["system:authenticated"]);
-    until("the role", || async { alice.delete(&format!("{SECRETS}/mine?dryRun=All")).await.code == 200 })
-        .await;
+    wait::until_async("the role", || async {
+        alice.delete(&format!("{SECRETS}/mine?dryRun=All")).await.code == 200
+    })
+    .await;
     let refused = alice.delete(&yours).await.expect(403);
     assert!(refused.to_string().contains("unsafe-delete-ignore-read-errors"), "{refused}");
     let refused = admin.delete(&format!("{SECRETS}/mine?{unsafely}")).await.expect(422);
@@ -318,7 +311,10 @@ async fn secrets_without_their_key_are_unreadable_but_kept() {
     let server = Server::start(dir.path(), |_| {}).await;
     let admin = server.admin();
     let path = format!("{SECRETS}/kept");
-    until("the refusal", || async { admin.get(&path).await.text.contains("is not on this server") }).await;
+    wait::until_async("the refusal", || async {
+        admin.get(&path).await.text.contains("is not on this server")
+    })
+    .await;
     assert_eq!(admin.get(&path).await.code, 500);
     assert_eq!(admin.delete(&path).await.code, 500);
     let refused = admin.post(SECRETS, &secret("new", "two", "x")).await;
@@ -350,24 +346,16 @@ async fn secrets_without_their_key_are_unreadable_but_kept() {
 
 /// Returns the active data key when no re-encryption is pending.
 pub async fn wait_for_reencryption(admin: &Client) -> Value {
-    let mut status = Value::Null;
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        let answer = admin.get(STATUS).await;
-        if answer.code == 200 {
-            status = answer.body;
-            let waiting = status["keys"].as_array().unwrap().iter().any(|k| k["state"] == "waiting");
-            if !waiting
-                && status["inTheClear"] == 0
-                && status["toBeRewritten"] == 0
-                && status["problem"].is_null()
-            {
-                return status;
-            }
-        }
-        assert!(Instant::now() < deadline, "{status}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let is_done = |status: &Value| {
+        status["keys"].as_array().is_some_and(|keys| keys.iter().all(|key| key["state"] != "waiting"))
+            && status["inTheClear"] == 0
+            && status["toBeRewritten"] == 0
+            && status["problem"].is_null()
+    };
+    wait::until_async("all objects are encrypted", async || {
+        wait::check(admin.get(STATUS).await.body, is_done)
+    })
+    .await
 }
 
 pub fn active_key(status: &Value, provider: &str) -> Value {
@@ -397,7 +385,7 @@ async fn key_rotation_reencrypts_all_secrets_and_old_keys_can_be_pruned() {
     assert_eq!(status["keys"].as_array().unwrap().len(), 1, "{status}");
     let file = dir.path().join("pki/encryption-keys.json");
     let old_kek = before["kek"].as_str().unwrap().to_owned();
-    until("the file without the old key", || async {
+    wait::until_async("the file without the old key", || async {
         !std::fs::read_to_string(&file).unwrap().contains(&old_kek)
     })
     .await;

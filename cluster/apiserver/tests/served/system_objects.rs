@@ -1,8 +1,6 @@
 //! Objects that the cluster cannot work without.
 
-use std::time::Duration;
-
-use crate::support::{Cluster, until};
+use crate::support::Cluster;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn system_objects_cannot_be_deleted_or_are_created_again() {
@@ -15,19 +13,15 @@ async fn system_objects_cannot_be_deleted_or_are_created_again() {
         "/api/v1/namespaces/default/endpoints/kubernetes",
         "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes",
     ];
-    let exists = async |path| {
-        let get = async || tokio::join!(admin.get(path), tokio::time::sleep(Duration::from_millis(100))).0;
-        until(get, |response| response.code == 200).await;
-    };
     for path in paths {
-        exists(path).await;
+        admin.until_code(path, 200).await;
         admin.delete(path).await.expect(200);
     }
     // As in a cluster whose earlier release allowed it.
     let ops = vec![store::Op::Delete { key: "/core/namespaces/kube-node-lease".to_owned() }];
     cluster.store.propose(store::Txn { guards: Vec::new(), ops }).await.unwrap();
     for path in paths.into_iter().chain(["/api/v1/namespaces/kube-node-lease"]) {
-        exists(path).await;
+        admin.until_code(path, 200).await;
     }
     cluster.stop().await;
 }

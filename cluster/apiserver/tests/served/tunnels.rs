@@ -215,11 +215,7 @@ async fn allow_get_nodes_proxy(cluster: &Cluster) {
     cluster.admin().post(&format!("{RBAC}/clusterroles"), &role).await.expect(201);
     cluster.admin().post(&format!("{RBAC}/clusterrolebindings"), &binding).await.expect(201);
     let ada = cluster.user("ada", &["system:authenticated"]);
-    let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(60);
-    while ada.get("/api/v1/nodes/absent/proxy/").await.code == 403 {
-        assert!(tokio::time::Instant::now() < deadline, "the server's index of roles never saw the change");
-        tokio::task::yield_now().await;
-    }
+    ada.until_code("/api/v1/nodes/absent/proxy/", 404).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

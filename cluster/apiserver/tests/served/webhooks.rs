@@ -4,6 +4,7 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
+use test_support::wait;
 
 use crate::support::hooks::{HookResponse, Hooks, allow, deny, patch, rule, wait_for_server_config_maps};
 use crate::support::{Client, Cluster};
@@ -295,11 +296,7 @@ async fn unresponsive_webhooks_do_not_block_the_control_plane() {
     }
     let (probe, count) = (admin.clone(), hooks.paths().len());
     let probing = tokio::spawn(async move { probe.post(MAPS, &labelled("probe", "long-fail")).await.code });
-    let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(60);
-    while hooks.paths().len() == count {
-        assert!(tokio::time::Instant::now() < deadline, "the webhook is called");
-        tokio::task::yield_now().await;
-    }
+    wait::until_async("the webhook is called", async || hooks.paths().len() > count).await;
     let failed = admin.post(MAPS, &map("m", json!({}))).await.expect(500);
     assert!(message(&failed).contains("not called: it did not answer in time before"), "{failed}");
     check_control_plane_works(&cluster, &admin).await;
@@ -511,11 +508,7 @@ async fn match_conditions_filter_webhook_requests() {
     admin.post(&format!("{rbac}/clusterroles"), &role).await.expect(201);
     admin.post(&format!("{rbac}/clusterrolebindings"), &binding).await.expect(201);
     let jane = cluster.user("jane", &["system:authenticated"]);
-    let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(60);
-    while jane.get(MAPS).await.code != 200 {
-        assert!(tokio::time::Instant::now() < deadline, "jane may read the maps");
-        tokio::task::yield_now().await;
-    }
+    jane.until_code(MAPS, 200).await;
     let refused = jane.post(MAPS, &map("n", json!({}))).await.expect(400);
     assert_eq!(message(&refused), "admission webhook \"skips.example.com\" denied the request: no");
     jane.delete(&format!("{MAPS}/m")).await.expect(400);

@@ -241,12 +241,8 @@ async fn custom_resources_are_served_until_their_definition_is_deleted() {
     admin.get("/apis/example.com/v1").await.expect(200);
     admin.delete(&format!("{definitions}/widgets.example.com")).await.expect(200);
     // The namespace's objects are deleted first. The server notices the end through its own watch.
-    let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(60);
     for path in [&format!("{definitions}/widgets.example.com"), widgets] {
-        while admin.get(path).await.code != 404 {
-            assert!(tokio::time::Instant::now() < deadline, "{path} is still served");
-            tokio::task::yield_now().await;
-        }
+        admin.until_code(path, 404).await;
     }
     cluster.stop().await;
 }

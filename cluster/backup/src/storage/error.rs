@@ -55,27 +55,17 @@ pub enum StorageError {
         /// Reason.
         problem: String,
     },
-    /// The S3 service cannot be reached.
-    #[error("cannot reach the S3 service at {endpoint}: {problem}. Check the network and AWS_ENDPOINT_URL")]
-    Unreachable {
-        /// URL without credentials.
-        endpoint: String,
-        /// Reason.
-        problem: String,
-    },
-    /// The S3 service refused a request.
-    #[error("the S3 service refused to {action} {object}: {status} {code}: {message}")]
-    Refused {
+    /// The S3 service cannot be reached, or refused a request.
+    #[error("cannot {action} {object}: {problem}. {hint}")]
+    S3 {
         /// Operation.
         action: &'static str,
         /// URL of the object.
         object: String,
-        /// HTTP status.
-        status: u16,
-        /// Error code of S3, for example `AccessDenied`.
-        code: String,
-        /// Text of the service.
-        message: String,
+        /// Reason, with the response of the service.
+        problem: String,
+        /// Advice.
+        hint: &'static str,
     },
 }
 

@@ -163,7 +163,7 @@ impl Storage {
                     move |directory: &Directory| directory.create(&name, expected_bytes, state_bytes);
                 Ok(Upload::to_file(directory.run(create).await?))
             }
-            Storage::S3(bucket) => Ok(Upload::to_bucket(bucket.create(name))),
+            Storage::S3(bucket) => Ok(Upload::to_bucket(s3::NewObject::new(bucket, name))),
         }
     }
 }

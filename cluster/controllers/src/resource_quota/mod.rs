@@ -14,7 +14,7 @@ use crate::{
 use api::{
     amounts::{Amounts, amounts, written},
     extended_resources::claim_status,
-    quota::{Of, counts, extended, total, usage},
+    quota::{GroupResource, counts, extended, total, usage},
 };
 use async_trait::async_trait;
 use client::{Cache, Cacheable, Change, Changes, ObjectKey};
@@ -119,7 +119,7 @@ impl Controller for ResourceQuotaController {
         }
         let (hard, mut unknown) = (amounts(&current["spec"]["hard"]), Vec::new());
         for (group, plural) in resources {
-            let of = Of::new(&group, &plural);
+            let of = GroupResource::new(&group, &plural);
             match self.objects(of, &key.namespace, &quota).await? {
                 Some(objects) => used.extend(usage_of(&current, of, &objects)),
                 None => unknown.extend(api::quota::limits(of, &hard)),
@@ -141,7 +141,7 @@ impl ResourceQuotaController {
     /// needed, they are empty. `None`: the resource has not been listed yet.
     async fn objects(
         &self,
-        of: Of<'_>,
+        of: GroupResource<'_>,
         namespace: &str,
         quota: &ResourceQuota,
     ) -> Result<Option<Vec<Value>>, kube::Error> {
@@ -242,7 +242,7 @@ struct MetadataCaches {
 
 impl MetadataCaches {
     /// Returns the cache of a resource; `None` if the resource is not served.
-    async fn cache(&self, of: Of<'_>) -> Result<Option<Cache<Meta>>, kube::Error> {
+    async fn cache(&self, of: GroupResource<'_>) -> Result<Option<Cache<Meta>>, kube::Error> {
         let key = (of.group.to_owned(), of.plural.to_owned());
         let cell = self.running.lock().entry(key).or_default().clone();
         match cell.get_or_try_init(|| self.start(of)).await {
@@ -253,7 +253,7 @@ impl MetadataCaches {
     }
 
     /// Starts the cache of a resource. The error is `None` if the resource is not served.
-    async fn start(&self, of: Of<'_>) -> Result<Cache<Meta>, Option<kube::Error>> {
+    async fn start(&self, of: GroupResource<'_>) -> Result<Cache<Meta>, Option<kube::Error>> {
         let found = discover(&self.context.client).await?.into_iter().find(|r| {
             r.namespaced && r.watchable && r.resource.group == of.group && r.resource.plural == of.plural
         });
@@ -307,18 +307,20 @@ fn counted(quota: &Value) -> BTreeSet<(String, String)> {
     };
     let mut found: BTreeSet<_> = CACHED
         .iter()
-        .filter(|(group, plural)| api::quota::limits(Of::new(group, plural), &hard).next().is_some())
+        .filter(|(group, plural)| {
+            api::quota::limits(GroupResource::new(group, plural), &hard).next().is_some()
+        })
         .map(|(group, plural)| ((*group).to_owned(), (*plural).to_owned()))
         .collect();
     let others = hard.keys().map(|name| named(name));
-    found.extend(
-        others.filter(|(group, plural)| api::quota::limits(Of::new(group, plural), &hard).next().is_some()),
-    );
+    found.extend(others.filter(|(group, plural)| {
+        api::quota::limits(GroupResource::new(group, plural), &hard).next().is_some()
+    }));
     found
 }
 
 /// Returns the usage of each object that the quota counts.
-fn usage_of(quota: &Value, of: Of<'_>, objects: &[Value]) -> Vec<Amounts> {
+fn usage_of(quota: &Value, of: GroupResource<'_>, objects: &[Value]) -> Vec<Amounts> {
     objects.iter().filter(|object| counts(quota, of, object)).map(|object| usage(of, object)).collect()
 }
 
@@ -359,8 +361,8 @@ mod tests {
         };
         let mut quota = json!({"spec": {"hard": hard}, "status": {}});
         let mut contents =
-            usage_of(&quota, Of::new("", "pods"), &["Running", "Succeeded", "Pending"].map(pod));
-        contents.extend(usage_of(&quota, Of::new("", "secrets"), &vec![Value::Null; 3]));
+            usage_of(&quota, GroupResource::new("", "pods"), &["Running", "Succeeded", "Pending"].map(pod));
+        contents.extend(usage_of(&quota, GroupResource::new("", "secrets"), &vec![Value::Null; 3]));
         let status = plan(&quota, &contents, &[]).expect("no status yet");
         assert_eq!(status, json!({"hard": hard, "used": {"pods": "2", "cpu": "500m", "secrets": "3"}}));
         quota["status"] = status;

@@ -5,7 +5,7 @@ use super::value;
 use api::{
     amounts::{Amounts, amounts},
     quantity::Quantity,
-    quota::{Of, counts, usage},
+    quota::{GroupResource, counts, usage},
 };
 use client::{Cache, Changes, ObjectKey};
 use futures::{FutureExt, StreamExt};
@@ -102,7 +102,7 @@ impl Total {
         for (sum, old) in self.sum.values_mut().zip(self.shares.remove(&name).unwrap_or_default()) {
             *sum = sum.minus(&old);
         }
-        let of = Of::new("", "pods");
+        let of = GroupResource::new("", "pods");
         let Some(used) = pod.filter(|pod| counts(quota, of, pod)).map(|pod| usage(of, pod)) else { return };
         let share: Vec<_> = self.sum.keys().map(|own| used.get(own).copied().unwrap_or_default()).collect();
         self.sum.values_mut().zip(&share).for_each(|(sum, new)| *sum = sum.plus(new));

@@ -100,7 +100,12 @@ impl Controller {
             let key = (workload.namespace.clone(), workload.name.clone());
             let Err(error) = result else { continue };
             if self.failures.get(&key) != Some(&error) {
-                tracing::warn!(namespace = key.0, proxy = key.1, error, "cannot write a proxy, retrying");
+                tracing::warn!(
+                    namespace = key.0,
+                    proxy = key.1,
+                    error,
+                    "cannot update the proxy's objects, retrying"
+                );
             }
             failures.insert(key, error);
         }

@@ -1,19 +1,14 @@
 //! Orders certificates from an ACME server, and stores them in Secrets.
 
 use super::reports::message;
-use crate::{
-    config::{Trust, UpstreamTls},
-    plan::{
-        CERTIFICATE_KEY, Order, PRIVATE_KEY,
-        acme::{ACCOUNT, ACCOUNT_KEY, KEY, THUMBPRINT_KEY, issuer_label, issuer_of},
-    },
-    tls,
+use crate::plan::{
+    CERTIFICATE_KEY, Order, PRIVATE_KEY,
+    acme::{ACCOUNT, ACCOUNT_KEY, KEY, THUMBPRINT_KEY, issuer_label, issuer_of},
 };
 use bytes::Bytes;
 use client::{EventType, Recorder};
 use futures::future::BoxFuture;
-use http_body_util::Limited;
-use hyper_util::rt::TokioIo;
+use http_body_util::{BodyExt, Full};
 use instant_acme::{
     Account, AuthorizationStatus, BodyWrapper, BytesResponse, ChallengeType, HttpClient, Identifier, Key,
     NewOrder, OrderStatus, RetryPolicy,
@@ -23,7 +18,6 @@ use kube::{Api, api::PostParams};
 use rustls_pki_types::PrivatePkcs8KeyDer;
 use std::{error::Error, sync::Arc, time::Duration};
 use tokio::{
-    net::TcpStream,
     sync::Semaphore,
     time::{sleep, timeout},
 };
@@ -123,10 +117,11 @@ async fn attempt(order: &Order, secrets: &Api<Secret>, recorder: &Recorder) -> R
 
 /// Returns the account of the namespace. Its key is created at the first order.
 async fn account(order: &Order, secrets: &Api<Secret>) -> Result<Account, Failure> {
-    let trust = order.ca.clone().map_or(Trust::PublicCas, Trust::Cas);
+    let roots = https::parse_roots(order.ca.as_deref().unwrap_or_default().as_bytes())?;
+    let client = https::Client::new(https::config_with_roots(roots)?.with_no_client_auth())?;
     let register = async |der: PrivatePkcs8KeyDer<'static>| {
         let key = (Key::from_pkcs8_der(der.clone_key())?, der.into());
-        let builder = Account::builder_with_http(Box::new(Https(trust.clone())));
+        let builder = Account::builder_with_http(Box::new(Https(client.clone())));
         Ok::<_, Failure>(builder.create_from_key(key, order.directory.clone()).await?.0)
     };
     let stored = match secrets.get_opt(ACCOUNT).await? {
@@ -169,35 +164,21 @@ fn insert(secret: &mut Secret, data: [(&str, Vec<u8>); 2]) {
     secret.data.get_or_insert_default().extend(data.map(|(key, bytes)| (key.to_owned(), ByteString(bytes))));
 }
 
-/// An HTTPS client with one connection for each request.
-struct Https(Trust);
+struct Https(https::Client);
 
 impl HttpClient for Https {
     fn request(
         &self,
         request: http::Request<BodyWrapper<Bytes>>,
     ) -> BoxFuture<'static, Result<BytesResponse, instant_acme::Error>> {
-        let (trust, url) = (self.0.clone(), request.uri().clone());
+        let (client, url) = (self.0.clone(), request.uri().clone());
         let failed = move |error| instant_acme::Error::Other(format!("{url}: {error}").into());
-        Box::pin(async move { send(trust, request).await.map_err(failed) })
+        Box::pin(async move {
+            let (head, body) = request.into_parts();
+            let Ok(body) = body.collect().await;
+            let response =
+                client.send(http::Request::from_parts(head, body.to_bytes()), RESPONSE_BYTES).await;
+            Ok(response.map_err(failed)?.map(Full::new).into())
+        })
     }
-}
-
-async fn send(
-    trust: Trust,
-    mut request: http::Request<BodyWrapper<Bytes>>,
-) -> Result<BytesResponse, Failure> {
-    let url = request.uri().clone();
-    let authority =
-        url.authority().filter(|_| url.scheme_str() == Some("https")).ok_or("not an HTTPS URL")?;
-    let host = authority.host().trim_matches(['[', ']']);
-    let settings = UpstreamTls { server_name: host.to_owned(), trust, names: Vec::new(), uris: Vec::new() };
-    let tls = tls::client(&settings, None)?;
-    let stream = TcpStream::connect((host, authority.port_u16().unwrap_or(443))).await?;
-    let stream = TokioIo::new(tls.plain.connect(tls.name, stream).await?);
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
-    tokio::spawn(timeout(ATTEMPT, connection));
-    request.headers_mut().insert(http::header::HOST, authority.as_str().try_into()?);
-    *request.uri_mut() = url.path_and_query().map_or("/", |target| target.as_str()).try_into()?;
-    Ok(sender.send_request(request).await?.map(|body| Limited::new(body, RESPONSE_BYTES)).into())
 }

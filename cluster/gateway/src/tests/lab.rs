@@ -24,6 +24,7 @@ use std::{
     },
     time::Duration,
 };
+use test_support::wait;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -81,17 +82,12 @@ impl Proxy {
     }
 
     pub async fn until_metric(&self, line: &str) {
-        let poll = async {
-            loop {
-                if let Ok(stream) = TcpStream::connect((self.address, ADMIN_PORT)).await
-                    && send(Box::new(stream), "GET a/metrics", "").await.contains(line)
-                {
-                    return;
-                }
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(120), poll).await.expect(line);
+        wait::until_async(line, async || {
+            let stream =
+                TcpStream::connect((self.address, ADMIN_PORT)).await.map_err(|error| error.to_string())?;
+            wait::check(send(Box::new(stream), "GET a/metrics", "").await, |metrics| metrics.contains(line))
+        })
+        .await;
     }
 
     pub async fn connect(&self, port: u16) -> Stream {

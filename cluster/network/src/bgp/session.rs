@@ -50,7 +50,7 @@ pub struct Session {
     pub speaker: Speaker,
     pub peer: BgpPeer,
     pub password: Option<BgpPassword>,
-    /// Of all families. The peer gets those of its own.
+    /// Addresses of all families. The peer gets those of its own.
     pub addresses: watch::Receiver<BTreeSet<IpAddr>>,
     pub up: IntGauge,
     pub announced: IntGauge,

@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
@@ -10,6 +9,7 @@ use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use parking_lot::RwLock;
 use serde_json::{Value, json};
+use test_support::wait;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::watch;
@@ -217,7 +217,7 @@ async fn query_udp(server: SocketAddr, message: &Message) -> Message {
     socket.connect(server).await.unwrap();
     socket.send(&message.to_vec().unwrap()).await.unwrap();
     let mut answer = [0; 4096];
-    let len = tokio::time::timeout(Duration::from_secs(10), socket.recv(&mut answer)).await.unwrap().unwrap();
+    let len = tokio::time::timeout(wait::TIMEOUT, socket.recv(&mut answer)).await.unwrap().unwrap();
     Message::from_vec(&answer[..len]).unwrap()
 }
 
@@ -439,7 +439,7 @@ async fn forwarded_queries_are_limited_per_client() {
     let own = query_udp(server, &query("web.shop.svc.cluster.local.", RecordType::A)).await;
     assert_eq!(own.answers.len(), 1);
     let mut answer = [0; 4096];
-    let len = tokio::time::timeout(Duration::from_secs(5), client.recv(&mut answer)).await.unwrap().unwrap();
+    let len = tokio::time::timeout(wait::TIMEOUT, client.recv(&mut answer)).await.unwrap().unwrap();
     let refused = Message::from_vec(&answer[..len]).unwrap();
     assert_eq!(refused.metadata.response_code, ResponseCode::ServFail);
     assert!(forwarded.load(std::sync::atomic::Ordering::SeqCst) < QUERIES);
@@ -448,26 +448,25 @@ async fn forwarded_queries_are_limited_per_client() {
 
 #[tokio::test]
 async fn an_unresponsive_upstream_delays_only_forwarded_queries() {
-    // Bound, but never read.
+    // Bound, but never answers.
     let unresponsive = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let closed: SocketAddr = {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         socket.local_addr().unwrap()
     };
     let (server, shutdown) = serve(vec![unresponsive.local_addr().unwrap(), closed]).await;
-    let started = Instant::now();
-    let answer = query_udp(server, &query("example.org.", RecordType::A)).await;
-    assert_eq!(answer.metadata.response_code, ResponseCode::ServFail);
-    assert!(started.elapsed() < Duration::from_millis(5500), "{:?}", started.elapsed());
-    // Queries for names of the cluster are not delayed.
-    let started = Instant::now();
-    let pending = query("example.com.", RecordType::A);
+    let forwarded = query("example.org.", RecordType::A);
+    let mut forwarded = std::pin::pin!(query_udp(server, &forwarded));
     let own = query("web.shop.svc.cluster.local.", RecordType::A);
-    let (_, took) = tokio::join!(query_udp(server, &pending), async {
-        query_udp(server, &own).await;
-        started.elapsed()
-    });
-    assert!(took < Duration::from_millis(500), "{took:?}");
+    let asked = async {
+        unresponsive.recv(&mut [0; 4096]).await.unwrap();
+        query_udp(server, &own).await
+    };
+    tokio::select! {
+        _ = &mut forwarded => panic!("the query for a name of the cluster has waited for the forwarded one"),
+        answer = asked => assert_eq!(answer.answers.len(), 1),
+    }
+    assert_eq!(forwarded.await.metadata.response_code, ResponseCode::ServFail);
     shutdown.cancel();
 }
 

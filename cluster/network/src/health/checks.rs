@@ -28,42 +28,28 @@ impl Response {
         Response { status, weight, content_type: "application/json", body: body.to_string() }
     }
 
-    fn text(status: u16, body: &str) -> Response {
+    pub fn text(status: u16, body: &str) -> Response {
         Response { status, weight: None, content_type: "text/plain; charset=utf-8", body: body.to_owned() }
     }
 }
 
-/// Response of the service proxy to `path`. `/healthz` fails on nodes that are about to be removed, too, so that load
-/// balancers drain them.
-pub fn proxy_response(proxy: &ProxyStatus, path: &str, node: Option<&Node>, now: Timestamp) -> Response {
-    let is_eligible = is_eligible(node);
-    let is_healthy = match path {
-        "/healthz" => proxy.is_healthy() && is_eligible,
-        "/livez" => proxy.is_healthy(),
-        _ => return Response::text(404, "404 page not found\n"),
-    };
+/// Response of the service proxy. `is_eligible` is for `/healthz`, which fails on nodes that are about to be removed, too, so
+/// that load balancers drain them.
+pub fn proxy_response(proxy: &ProxyStatus, is_eligible: Option<bool>, now: Timestamp) -> Response {
+    let is_healthy = proxy.is_healthy() && is_eligible != Some(false);
     let last_updated = if is_healthy { Some(now) } else { proxy.last_synced };
     let last_updated = last_updated.unwrap_or(Timestamp::UNIX_EPOCH).to_string();
     let mut body = json!({"lastUpdated": last_updated, "currentTime": now.to_string(),
         "healthy": proxy.is_healthy(),
         "status": {"IPv4": {"lastUpdated": last_updated, "healthy": proxy.is_healthy()}}});
-    if path == "/healthz" {
+    if let Some(is_eligible) = is_eligible {
         body["nodeEligible"] = is_eligible.into();
     }
     Response::new(is_healthy, None, &body)
 }
 
-/// Response at the proxy's status port, which only the node itself can reach.
-pub fn status_response(path: &str) -> Response {
-    match path {
-        "/healthz" => Response::text(200, "ok"),
-        "/proxyMode" => Response::text(200, "nftables"),
-        _ => Response::text(404, "404 page not found\n"),
-    }
-}
-
 /// Returns whether load balancers may use the node.
-fn is_eligible(node: Option<&Node>) -> bool {
+pub fn is_eligible(node: Option<&Node>) -> bool {
     let taints = |node: &Node| node.spec.as_ref().and_then(|s| s.taints.clone()).unwrap_or_default();
     node.is_some_and(|node| {
         node.metadata.deletion_timestamp.is_none() && taints(node).iter().all(|t| t.key != DELETION_TAINT)
@@ -174,11 +160,14 @@ mod tests {
             ("/healthz", None, 0, 503),
             ("/livez", Some(&deleted), 0, 200),
             ("/livez", Some(&node), 60, 503),
-            ("/metrics", Some(&node), 0, 404),
         ] {
             let status = ProxyStatus { last_synced: None, lag: Duration::from_secs(lag), is_damaged: false };
             let node: Option<Node> = node.map(|node| from_json(node.clone()));
-            let response = proxy_response(&status, path, node.as_ref(), Timestamp::UNIX_EPOCH);
+            let response = proxy_response(
+                &status,
+                (path == "/healthz").then(|| is_eligible(node.as_ref())),
+                Timestamp::UNIX_EPOCH,
+            );
             assert_eq!(response.status, expected, "{path} {node:?} {lag}");
         }
     }

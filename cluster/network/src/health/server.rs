@@ -1,25 +1,27 @@
 //! Serves health checks over HTTP. Each port has its own listener.
 
 use std::collections::HashMap;
-use std::convert::Infallible;
+use std::future::ready;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::Router;
+use axum::response::IntoResponse;
+use axum::routing::any;
 use client::ObjectKey;
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue, X_CONTENT_TYPE_OPTIONS};
-use http_body_util::Full;
-use hyper::body::{Bytes, Incoming};
-use hyper::service::service_fn;
+use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
+use hyper_util::service::TowerToHyperService;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 use parking_lot::Mutex;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::checks::{Response, ServiceCheck, proxy_response, status_response};
+use super::checks::{Response, ServiceCheck, is_eligible, proxy_response};
 use crate::family::Family;
 use crate::proxy::Proxy;
 
@@ -32,9 +34,6 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of simultaneous connections to one port.
 const MAX_CONNECTIONS: usize = 100;
 const WEIGHT: HeaderName = HeaderName::from_static("x-load-balancing-endpoint-weight");
-
-/// Computes the response to a path.
-type Respond = Arc<dyn Fn(&str) -> Response + Send + Sync>;
 
 /// Health checks of this node.
 pub struct HealthServer {
@@ -61,12 +60,17 @@ impl HealthServer {
         shutdown: &CancellationToken,
     ) -> HealthServer {
         if let Some(address) = address {
-            let proxy = proxy.clone();
-            let respond: Respond = Arc::new(move |path: &str| {
-                proxy_response(&proxy.status(), path, node().as_deref(), Timestamp::now())
-            });
-            tokio::spawn(shutdown.clone().run_until_cancelled_owned(serve(address, respond)));
-            let status = serve((Ipv4Addr::LOCALHOST, STATUS_PORT).into(), Arc::new(status_response));
+            let (proxy, node) = (proxy.clone(), Arc::new(node));
+            let respond =
+                move |is_eligible| ready(proxy_response(&proxy.status(), is_eligible, Timestamp::now()));
+            let live = respond.clone();
+            let router = Router::new().fallback(Response::text(404, "404 page not found\n"));
+            let health = router.clone().route("/livez", any(move || live(None)));
+            let health = health.route("/healthz", any(move || respond(Some(is_eligible(node().as_deref())))));
+            tokio::spawn(shutdown.clone().run_until_cancelled_owned(serve(address, health)));
+            let status = router.route("/healthz", any(Response::text(200, "ok")));
+            let status = status.route("/proxyMode", any(Response::text(200, "nftables")));
+            let status = serve((Ipv4Addr::LOCALHOST, STATUS_PORT).into(), status);
             tokio::spawn(shutdown.clone().run_until_cancelled_owned(status));
         }
         let any_address = if has_ipv6 { Family::V6 } else { Family::V4 }.unspecified();
@@ -93,19 +97,19 @@ impl HealthServer {
     fn listen(&self, service: ObjectKey, check: ServiceCheck) -> ServedCheck {
         let (sender, current) = watch::channel(check);
         let proxy = self.proxy.clone();
-        let respond: Respond = Arc::new(move |_: &str| {
+        let router = Router::new().fallback(move || {
             let check = *current.borrow();
-            check.respond(&service.namespace, &service.name, &proxy.status())
+            ready(check.respond(&service.namespace, &service.name, &proxy.status()))
         });
         let stop = self.shutdown.child_token();
-        let listener = serve((self.any_address, check.port).into(), respond);
+        let listener = serve((self.any_address, check.port).into(), router);
         tokio::spawn(stop.clone().run_until_cancelled_owned(listener));
         ServedCheck { check: sender, _listener: stop.drop_guard() }
     }
 }
 
 /// Serves a port until the future is dropped.
-async fn serve(address: SocketAddr, respond: Respond) {
+async fn serve(address: SocketAddr, router: Router) {
     let mut has_warned = false;
     let listener = loop {
         match TcpListener::bind(address).await {
@@ -127,34 +131,22 @@ async fn serve(address: SocketAddr, respond: Respond) {
             tokio::time::sleep(RETRY_DELAY).await;
             continue;
         };
-        let respond = respond.clone();
+        let service = TowerToHyperService::new(router.clone());
+        let connection =
+            http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service);
         tokio::spawn(async move {
             // Fails if the client disconnects or is too slow.
-            let _ = tokio::time::timeout(CONNECTION_TIMEOUT, serve_connection(stream, respond)).await;
+            let _ = tokio::time::timeout(CONNECTION_TIMEOUT, connection).await;
             drop(permit);
         });
     }
 }
 
-async fn serve_connection(stream: TcpStream, respond: Respond) -> hyper::Result<()> {
-    let service = service_fn(move |request: http::Request<Incoming>| {
-        let response = encode(respond(request.uri().path()));
-        async move { Ok::<_, Infallible>(response) }
-    });
-    hyper::server::conn::http1::Builder::new()
-        .keep_alive(false)
-        .serve_connection(TokioIo::new(stream), service)
-        .await
-}
-
-fn encode(response: Response) -> http::Response<Full<Bytes>> {
-    let mut encoded = http::Response::new(Full::from(response.body));
-    *encoded.status_mut() = http::StatusCode::from_u16(response.status).unwrap_or_default();
-    let headers = encoded.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static(response.content_type));
-    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    if let Some(weight) = response.weight {
-        headers.insert(WEIGHT, HeaderValue::from(weight));
+impl IntoResponse for Response {
+    fn into_response(self) -> axum::response::Response {
+        let headers = [(CONTENT_TYPE, self.content_type), (X_CONTENT_TYPE_OPTIONS, "nosniff")];
+        let weight = self.weight.map(|weight| [(WEIGHT, HeaderValue::from(weight))]);
+        (http::StatusCode::from_u16(self.status).unwrap_or_default(), headers, weight, self.body)
+            .into_response()
     }
-    encoded
 }

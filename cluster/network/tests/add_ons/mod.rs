@@ -32,9 +32,9 @@ fn switch_to_cni(lab: &mut Lab) -> Result<(), NetworkError> {
 
 #[test]
 fn pods_of_the_reference_plugins_have_services_dns_and_host_ports() {
-    let Some(mut lab) = Lab::new(1) else { return };
-    crate::debian::brought("/usr/lib/cni/ptp".as_ref(), "containernetworking-plugins");
-    crate::debian::installed("iptables", "iptables");
+    let mut lab = Lab::new(1);
+    test_support::debian::brought("/usr/lib/cni/ptp".as_ref(), "containernetworking-plugins");
+    test_support::debian::installed("iptables", "iptables");
     let (api, leases) = (lab.api.clone(), lab.nodes[0].state.path().join("ipam"));
     let ipam = json!({"type": "host-local", "dataDir": leases, "routes": [{"dst": "0.0.0.0/0"}]});
     let ptp = json!({"type": "ptp", "ipam": ipam, "capabilities": {"ipRanges": true}});
@@ -49,8 +49,8 @@ fn pods_of_the_reference_plugins_have_services_dns_and_host_ports() {
     let old = lab.nodes[0].pod("old", &[]);
     assert!(matches!(switch_to_cni(&mut lab), Err(NetworkError::OtherPodNetwork { pods: 1, .. })));
     drop(old);
-    eventually("the pod has ended", || switch_to_cni(&mut lab).ok());
-    eventually("the node is ready", || lab.nodes[0].network().ready().ok());
+    eventually("the pod has ended", || switch_to_cni(&mut lab));
+    eventually("the node is ready", || lab.nodes[0].network().ready());
     assert!(!lab.nodes[0].link_names().iter().any(|name| name.starts_with("tr")));
 
     let ports = [HostPort { protocol: Protocol::Tcp, host_ip: None, host_port: 4000, container_port: 8080 }];
@@ -63,7 +63,7 @@ fn pods_of_the_reference_plugins_have_services_dns_and_host_ports() {
             eventually("the Service answers", || a.namespace.tcp(SERVICE).ok()),
             format!("b {}", a.ip)
         );
-        eventually("the node reaches the Service", || lab.nodes[0].namespace.tcp(SERVICE).ok());
+        eventually("the node reaches the Service", || lab.nodes[0].namespace.tcp(SERVICE));
         assert_eq!(a.namespace.resolve("web.default.svc.cluster.local.", TIMEOUT).unwrap().answers.len(), 1);
         assert_eq!(
             eventually("the host port answers", || lab.client.tcp("192.0.2.1:4000").ok()),
@@ -86,7 +86,7 @@ fn pods_of_the_reference_plugins_have_services_dns_and_host_ports() {
 
 #[test]
 fn a_failing_plugin_affects_only_new_pods() {
-    let Some(mut lab) = Lab::new(1) else { return };
+    let mut lab = Lab::new(1);
     let bin = lab.nodes[0].state.path().join("bin");
     std::fs::create_dir(&bin).unwrap();
     // Written by another process: a program cannot be started while a child of this one has it open for writing.
@@ -108,7 +108,7 @@ fn a_failing_plugin_affects_only_new_pods() {
     write_configuration(&lab.nodes[0], "1.1.0", json!([{"type": "recorder"}]));
     reports(&lab, "the daemon is down");
     std::fs::remove_file(bin.join("broken")).unwrap();
-    eventually("the node is ready", || lab.nodes[0].network().ready().ok());
+    eventually("the node is ready", || lab.nodes[0].network().ready());
     let mut pod = lab.nodes[0].pod("a", &[]);
     lab.nodes[0].retain(&["uid-a"]);
     assert!(calls().lines().any(|call| call.starts_with("GC") && call.contains(r#""containerID":"uid-a""#)));
@@ -123,7 +123,7 @@ fn a_failing_plugin_affects_only_new_pods() {
 
     // A new sandbox of the same pod.
     std::fs::remove_file(bin.join("broken")).unwrap();
-    pod.namespace = Namespace::new().unwrap();
+    pod.namespace = Namespace::new();
     lab.nodes[0].attach(&pod, &[]);
     lab.nodes[0].detach(&pod);
     let calls = calls();
@@ -134,7 +134,7 @@ fn a_failing_plugin_affects_only_new_pods() {
 
 #[test]
 fn the_cluster_dns_and_the_service_proxy_can_be_replaced() {
-    let Some(mut lab) = Lab::new(1) else { return };
+    let mut lab = Lab::new(1);
     let (a, b, api) = (lab.nodes[0].pod("a", &[]), lab.nodes[0].pod("b", &[]), lab.api.clone());
     b.namespace.serve("b", 8080);
     lab.client.serve("outside", 9000);

@@ -7,8 +7,8 @@ use std::process::{Child, Command, Stdio};
 use network::{BgpConfig, BgpPassword, NetworkConfig};
 use serde_json::json;
 
-use crate::debian;
 use crate::lab::{Lab, Namespace, eventually};
+use test_support::debian;
 
 const ADDRESSES: [&str; 2] = ["198.51.100.7", "2001:db8::7"];
 
@@ -85,7 +85,7 @@ fn configure(config: &mut NetworkConfig) {
 
 #[test]
 fn a_router_gets_the_routes_of_nodes_with_endpoints_and_keeps_them_during_a_restart() {
-    let Some(mut lab) = Lab::with_families(2, &[4, 6]) else { return };
+    let mut lab = Lab::with_families(2, &[4, 6]);
     let (router, api) = (Router::start(&lab.client), lab.api.clone());
     for node in &mut lab.nodes {
         node.configure = configure;

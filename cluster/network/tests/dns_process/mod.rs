@@ -51,7 +51,7 @@ impl Drop for SetOnDrop<'_> {
 
 #[test]
 fn no_query_is_lost_while_agents_come_and_go() {
-    let Some(mut lab) = Lab::new(1) else { return };
+    let mut lab = Lab::new(1);
     let (a, api) = (lab.nodes[0].pod("a", &[]), lab.api.clone());
     api.service("web", spec(json!({})));
     eventually("the name is known", || a.namespace.resolve(NAME, TIMEOUT).unwrap().answers.pop());
@@ -79,7 +79,7 @@ fn no_query_is_lost_while_agents_come_and_go() {
             });
             api.set_down(!has_server);
             node.restart(&api);
-            eventually("the process is replaced", || (node.dns_process() != before).then_some(()));
+            eventually("the process is replaced", || node.dns_process() != before);
         }
         node.stop();
         let external = scope.spawn(|| a.namespace.resolve("example.org.", TIMEOUT).unwrap());
@@ -96,7 +96,7 @@ fn no_query_is_lost_while_agents_come_and_go() {
 
 #[test]
 fn a_dead_or_frozen_process_is_replaced() {
-    let Some(mut lab) = Lab::new(1) else { return };
+    let mut lab = Lab::new(1);
     let (a, api, node) = (lab.nodes[0].pod("a", &[]), lab.api.clone(), &mut lab.nodes[0]);
     api.service("web", spec(json!({})));
     eventually("the name is known", || a.namespace.resolve(NAME, TIMEOUT).unwrap().answers.pop());
@@ -109,7 +109,7 @@ fn a_dead_or_frozen_process_is_replaced() {
         if restarts {
             node.restart(&api);
         }
-        eventually("the process is replaced", || (node.dns_process() != before).then_some(()));
+        eventually("the process is replaced", || node.dns_process() != before);
         assert_resolves(&a.namespace);
         assert_eq!(node.metric("coredns_dns_requests_total{proto=\"tcp\",type=\"A\"}"), 1);
     }

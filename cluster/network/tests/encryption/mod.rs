@@ -1,4 +1,4 @@
-//! WireGuard between nodes. On a kernel without it, only the refusal is tested.
+//! WireGuard between nodes.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -49,18 +49,29 @@ fn reach_each_other(pods: &[Pod; 2]) {
 }
 
 #[test]
-fn encryption_is_enabled_and_disabled_node_by_node_or_refused_by_the_kernel() {
-    let Some(mut lab) = Lab::with_families(2, &[4, 6]) else { return };
+fn encryption_is_refused_only_by_a_kernel_without_wireguard() {
+    let mut lab = Lab::new(1);
+    let mut probe = std::process::Command::new(test_support::debian::installed("ip", "iproute2"));
+    probe.args(["link", "add", "probe", "type", "wireguard"]);
+    let has_wireguard = lab.client.run(|| probe.output().unwrap().status.success());
+    lab.nodes[0].stop();
+    lab.nodes[0].configure = |config| config.encryption = Encryption::Preferred;
+    match lab.nodes[0].try_start(&lab.api) {
+        Ok(()) => assert!(has_wireguard),
+        Err(error) => {
+            assert!(!has_wireguard && error.to_string().contains("the kernel has no WireGuard"), "{error}")
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs a kernel with WireGuard; .ci/run runs it on such a kernel"]
+fn encryption_is_enabled_and_disabled_node_by_node() {
+    let mut lab = Lab::with_families(2, &[4, 6]);
     let pods = [0, 1].map(|node| lab.nodes[node].pod(&format!("pod{node}"), &[]));
     pods.iter().for_each(|pod| pod.namespace.serve_on(&pod.reference.name, "[::]:8080".parse().unwrap()));
     wait_for_links(&lab, "trireme-vxlan");
-    lab.nodes[0].stop();
-    lab.nodes[0].configure = |config| config.encryption = Encryption::Preferred;
-    if let Err(error) = lab.nodes[0].try_start(&lab.api) {
-        assert!(error.to_string().contains("the kernel has no WireGuard"), "{error}");
-        eprintln!("skipped in part: the kernel has no WireGuard");
-        return reach_each_other(&pods);
-    }
+    restart(&mut lab, 0, |config| config.encryption = Encryption::Preferred);
     eventually("a node without a key", || {
         (lab.nodes[0].metric("trireme_wireguard_nodes_without_key") == 1).then_some(())
     });

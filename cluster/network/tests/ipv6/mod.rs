@@ -58,7 +58,7 @@ fn expose(lab: &Lab, fields: Value, (pod, node): (&Pod, &str)) {
 }
 
 fn pods_and_services(families: &[u8]) {
-    let Some(mut lab) = Lab::with_families(2, families) else { return };
+    let mut lab = Lab::with_families(2, families);
     let ports = [HostPort { protocol: Protocol::Tcp, host_ip: None, host_port: 4000, container_port: 8080 }];
     let (a, b, c) = (pod(&lab, 0, "a", &[]), pod(&lab, 1, "b", &ports), pod(&lab, 1, "c", &[]));
     assert_eq!((ipv6(&b).to_string().as_str(), b.ips.len()), ("fd00:244:0:2::1", families.len()));
@@ -119,7 +119,7 @@ fn pods_and_services_work_without_ipv4() {
 
 #[test]
 fn policies_apply_to_both_families() {
-    let Some(lab) = Lab::with_families(2, &[6, 4]) else { return };
+    let lab = Lab::with_families(2, &[6, 4]);
     let (server, friend, stranger) =
         (pod(&lab, 0, "server", &[]), pod(&lab, 1, "friend", &[]), pod(&lab, 0, "stranger", &[]));
     let probes = |[friends, stranger_v6, stranger_v4]: [bool; 3]| {
@@ -172,7 +172,7 @@ fn policies_apply_to_both_families() {
 
 #[test]
 fn an_ipv6_address_of_a_load_balancer_is_announced_and_fails_over() {
-    let Some(lab) = Lab::with_families(2, &[4, 6]) else { return };
+    let lab = Lab::with_families(2, &[4, 6]);
     let pods = [pod(&lab, 0, "a", &[]), pod(&lab, 1, "b", &[])];
     let answers = |to: &str, expected: &str| {
         eventually(expected, || lab.client.tcp(to).ok().filter(|text| text.starts_with(expected)))

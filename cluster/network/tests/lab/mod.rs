@@ -11,7 +11,7 @@ use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use api::Api;
 use hickory_proto::op::{Message, Query};
@@ -21,10 +21,9 @@ use rtnetlink::packet_route::link::{InfoData, InfoVeth};
 use rtnetlink::{LinkBridge, LinkMessageBuilder, LinkUnspec, LinkVeth};
 use rustix::process::{Pid, Signal, kill_process};
 use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space, unshare_unsafe};
+pub use test_support::wait::{TIMEOUT, until as eventually};
 use tokio_util::sync::CancellationToken;
 
-/// Timeout for operations that must succeed.
-pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// Long enough for one TCP retransmission, since the switch's links take a moment to come up.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 
@@ -32,21 +31,13 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 pub struct Namespace(File);
 
 impl Namespace {
-    /// Creates a namespace; `None` without the permission.
-    pub fn new() -> Option<Self> {
+    pub fn new() -> Self {
         let thread = std::thread::spawn(|| {
             // SAFETY: only this thread, which ends here, uses the new namespace.
             unsafe { unshare_unsafe(UnshareFlags::NEWNET) }?;
             File::open("/proc/thread-self/ns/net")
         });
-        match thread.join().unwrap() {
-            Ok(file) => Some(Self(file)),
-            Err(error) => {
-                assert!(error.kind() == io::ErrorKind::PermissionDenied, "{error}");
-                eprintln!("skipped: creating network namespaces needs CAP_SYS_ADMIN");
-                None
-            }
-        }
+        Self(thread.join().unwrap().expect("this test creates network namespaces: run it as root"))
     }
 
     pub fn path(&self) -> PathBuf {
@@ -83,7 +74,7 @@ impl Namespace {
 
     /// Runs a command of `nft`. Returns its output.
     pub fn nft(&self, command: &str) -> String {
-        let program = crate::debian::installed("nft", "nftables");
+        let program = test_support::debian::installed("nft", "nftables");
         let output = self.run(|| std::process::Command::new(program).arg(command).output().unwrap());
         assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).unwrap()
@@ -91,8 +82,8 @@ impl Namespace {
 
     /// Runs a shell command, which may use `ip`, `bridge` and `nft`.
     pub fn sh(&self, command: &str) {
-        crate::debian::installed("ip", "iproute2");
-        crate::debian::installed("nft", "nftables");
+        test_support::debian::installed("ip", "iproute2");
+        test_support::debian::installed("nft", "nftables");
         let output = self.run(|| std::process::Command::new("sh").args(["-c", command]).output().unwrap());
         assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
     }
@@ -203,18 +194,6 @@ pub fn request(socket: &UdpSocket) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&buffer[..len]).into_owned())
 }
 
-/// Polls `check` until it returns a value.
-pub fn eventually<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        if let Some(value) = check() {
-            return value;
-        }
-        assert!(Instant::now() < deadline, "timeout: {what}");
-        std::thread::yield_now();
-    }
-}
-
 /// A node with its network running.
 pub struct Node {
     pub name: String,
@@ -255,24 +234,24 @@ pub struct Lab {
 impl Lab {
     /// Creates a lab with this many nodes, with addresses from 192.0.2.1 on. Pods of the first node are in
     /// 10.244.1.0/24.
-    pub fn new(nodes: u8) -> Option<Self> {
+    pub fn new(nodes: u8) -> Self {
         Self::with_families(nodes, &[4])
     }
 
     /// `families`: 4 and 6 in the order of the cluster. With 6, nodes have fd00::1 and so on, the external host has fd00::64,
     /// and pods of the first node are in fd00:244:0:1::/64.
-    pub fn with_families(nodes: u8, families: &[u8]) -> Option<Self> {
-        let switch = Namespace::new()?;
+    pub fn with_families(nodes: u8, families: &[u8]) -> Self {
+        let switch = Namespace::new();
         switch.links(|links| async move {
             links.link().add(LinkBridge::new("switch").up().build()).execute().await.unwrap();
         });
-        let client = Namespace::new()?;
+        let client = Namespace::new();
         connect_to_switch(&switch, &client, Ipv4Addr::new(192, 0, 2, 100), families.contains(&6));
         let api = Api::default();
         let mut all = Vec::new();
         for number in 1..=nodes {
             let ip = Ipv4Addr::new(192, 0, 2, number);
-            let namespace = Namespace::new()?;
+            let namespace = Namespace::new();
             connect_to_switch(&switch, &namespace, ip, families.contains(&6));
             let (stacks, pod_cidrs): (Vec<_>, Vec<_>) =
                 families.iter().map(|family| stack(*family, number)).unzip();
@@ -302,9 +281,9 @@ impl Lab {
         let lab = Self { nodes: all, client, api, switch };
         for node in &lab.nodes {
             let network = node.network();
-            eventually("the node is ready", || network.ready().ok());
+            eventually("the node is ready", || network.ready());
         }
-        Some(lab)
+        lab
     }
 
     /// Removes the port of a node from the switch. Its link keeps its carrier.
@@ -432,7 +411,7 @@ impl Node {
         self.stop();
         self.start(api);
         let network = self.network();
-        eventually("the node is ready again", || network.ready().ok());
+        eventually("the node is ready again", || network.ready());
     }
 
     pub fn stop(&mut self) {
@@ -450,8 +429,6 @@ impl Node {
     }
 
     fn connect_to_dns(&self) -> Option<UnixStream> {
-        // The backlog of a frozen process must not fill up.
-        std::thread::sleep(Duration::from_millis(20));
         UnixStream::connect(self.state.path().join("dns.sock")).ok()
     }
 
@@ -501,12 +478,8 @@ impl Node {
     }
 
     pub fn connect(&self, reference: PodRef, ports: &[HostPort]) -> Pod {
-        let mut pod = Pod {
-            reference,
-            namespace: Namespace::new().unwrap(),
-            ip: Ipv4Addr::UNSPECIFIED,
-            ips: Vec::new(),
-        };
+        let mut pod =
+            Pod { reference, namespace: Namespace::new(), ip: Ipv4Addr::UNSPECIFIED, ips: Vec::new() };
         pod.ips = self.attach_all(&pod, ports);
         pod.ip = pod.ips.iter().find_map(|ip| ip.to_string().parse().ok()).unwrap_or(pod.ip);
         pod

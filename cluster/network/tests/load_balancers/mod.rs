@@ -28,7 +28,7 @@ fn owners(lab: &Lab) -> Vec<usize> {
 
 #[test]
 fn an_address_follows_the_endpoints_and_leaves_a_failed_node() {
-    let Some(lab) = Lab::new(2) else { return };
+    let lab = Lab::new(2);
     let pods = [0, 1].map(|node| lab.nodes[node].pod(&format!("pod{node}"), &[]));
     pods.iter().for_each(|pod| pod.namespace.serve(&pod.reference.name, 8080));
     let answers = |node: usize| {
@@ -68,7 +68,7 @@ fn an_address_follows_the_endpoints_and_leaves_a_failed_node() {
 
 #[test]
 fn connections_survive_a_restart_of_the_announcing_agent() {
-    let Some(mut lab) = Lab::new(2) else { return };
+    let mut lab = Lab::new(2);
     let (pod, api) = (lab.nodes[0].pod("a", &[]), lab.api.clone());
     let listener = pod.namespace.run(|| TcpListener::bind("0.0.0.0:8080").unwrap());
     api.endpoints("web", &[(pod.ip, "n1")]);

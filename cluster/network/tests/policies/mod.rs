@@ -22,7 +22,7 @@ fn expose(lab: &Lab, server: &Pod) {
 
 #[test]
 fn ingress_follows_policies_pods_and_namespaces() {
-    let Some(lab) = Lab::new(2) else { return };
+    let lab = Lab::new(2);
     namespace(&lab, "other", "ops");
     let server = pod(&lab, 0, "default", "server", "server");
     let (near, far) = (pod(&lab, 0, "other", "near", "monitor"), pod(&lab, 1, "other", "far", "monitor"));
@@ -76,12 +76,12 @@ fn ingress_follows_policies_pods_and_namespaces() {
     lab.api.delete("networkpolicies", "deny");
     lab.api.delete("networkpolicies", "allow");
     converges(&probes([true; 4]));
-    eventually("the table is removed", || (tables(&lab, 0) == 0).then_some(()));
+    eventually("the table is removed", || tables(&lab, 0) == 0);
 }
 
 #[test]
 fn egress_covers_pods_services_nodes_the_outside_and_dns() {
-    let Some(lab) = Lab::new(2) else { return };
+    let lab = Lab::new(2);
     namespace(&lab, "kube-system", "system");
     let (near, far) = (pod(&lab, 0, "default", "near", "server"), pod(&lab, 1, "default", "far", "server"));
     let (client, other) =
@@ -127,7 +127,7 @@ fn egress_covers_pods_services_nodes_the_outside_and_dns() {
 
 #[test]
 fn cluster_policies_apply_once_their_kind_is_defined() {
-    let Some(mut lab) = Lab::new(1) else { return };
+    let mut lab = Lab::new(1);
     let api = lab.api.clone();
     namespace(&lab, "default", "shop");
     let server = pod(&lab, 0, "default", "server", "server");
@@ -207,7 +207,7 @@ fn connection(client: &Namespace, server: &Namespace, address: &str) -> (TcpStre
 
 #[test]
 fn established_connections_end_when_they_are_forbidden() {
-    let Some(lab) = Lab::new(1) else { return };
+    let lab = Lab::new(1);
     let (server, client) =
         (pod(&lab, 0, "default", "server", "server"), pod(&lab, 0, "default", "client", "client"));
     let open = |port: u16| connection(&client.namespace, &server.namespace, &format!("{}:{port}", server.ip));
@@ -224,14 +224,14 @@ fn established_connections_end_when_they_are_forbidden() {
 
 #[test]
 fn a_pod_waits_for_a_policy_that_its_node_has_not_received() {
-    let Some(lab) = Lab::new(1) else { return };
+    let lab = Lab::new(1);
     let client = pod(&lab, 0, "default", "client", "client");
     lab.api.pause_watches(true);
     policy(&lab, "deny", "server", "Ingress", json!([]));
     let lists = lab.api.lists();
     std::thread::scope(|scope| {
         let starting = scope.spawn(|| pod(&lab, 0, "default", "server", "server"));
-        eventually("the node lists the policies", || (lab.api.lists() > lists).then_some(()));
+        eventually("the node lists the policies", || lab.api.lists() > lists);
         // The next address after the client's.
         holds(&[(
             "before the policy has arrived",
@@ -252,7 +252,7 @@ fn a_pod_waits_for_a_policy_that_its_node_has_not_received() {
 
 #[test]
 fn restarts_neither_open_nor_cut_running_pods() {
-    let Some(mut lab) = Lab::new(2) else { return };
+    let mut lab = Lab::new(2);
     let api = lab.api.clone();
     let server = pod(&lab, 0, "default", "server", "server");
     let (friend, stranger) =
@@ -304,7 +304,7 @@ fn restarts_neither_open_nor_cut_running_pods() {
 
 #[test]
 fn policies_hold_although_the_machine_is_configured_otherwise() {
-    let Some(lab) = Lab::new(1) else { return };
+    let lab = Lab::new(1);
     let (server, client) =
         (pod(&lab, 0, "default", "server", "server"), pod(&lab, 0, "default", "client", "client"));
     let node = &lab.nodes[0].namespace;

@@ -2,7 +2,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
 use std::os::fd::FromRawFd;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use network::{NamedPort, PodAttributes, PodRef, Protocol};
 use serde_json::{Value, json};
@@ -23,14 +23,9 @@ pub fn to(protocol: &str, pod: &Pod, port: u16) -> String {
 /// Waits until all probes have their expected results at once.
 #[track_caller]
 pub fn converges(probes: &[Probe]) {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        let wrong = unexpected(probes, SILENCE);
-        if wrong.is_empty() {
-            return;
-        }
-        assert!(Instant::now() < deadline, "wrong results: {wrong:?}");
-    }
+    test_support::wait::until("all probes have their results", || {
+        test_support::wait::check(unexpected(probes, SILENCE), Vec::is_empty)
+    });
 }
 
 /// Asserts that all probes have their expected results at the first attempt.

@@ -21,7 +21,7 @@ fn damage(node: &Node, part: &str, command: &str) {
 
 #[test]
 fn rules_links_routes_addresses_and_sysctls_are_repaired() {
-    let Some(lab) = Lab::with_families(2, &[4, 6]) else { return };
+    let lab = Lab::with_families(2, &[4, 6]);
     let (node, a, b) = (&lab.nodes[0], lab.nodes[0].pod("a", &[]), lab.nodes[1].pod("b", &[]));
     b.namespace.serve_on("b", "[::]:8080".parse().unwrap());
     lab.api.service("web", spec(json!({})));
@@ -91,7 +91,7 @@ fn rules_links_routes_addresses_and_sysctls_are_repaired() {
 #[test]
 fn policies_of_an_earlier_agent_are_repaired_without_a_server() {
     use crate::policies::probes::pod;
-    let Some(mut lab) = Lab::new(1) else { return };
+    let mut lab = Lab::new(1);
     let (server, client) =
         (pod(&lab, 0, "default", "server", "server"), pod(&lab, 0, "default", "client", "client"));
     policy(&lab, "allow", "server", "Ingress", json!([{"ports": [{"port": 8081}]}]));
@@ -116,7 +116,7 @@ fn policies_of_an_earlier_agent_are_repaired_without_a_server() {
 
 #[test]
 fn after_a_boot_pods_get_addresses_of_the_current_pod_cidr() {
-    let Some(mut lab) = Lab::new(1) else { return };
+    let mut lab = Lab::new(1);
     let (old, api) = (lab.nodes[0].pod("a", &[]), lab.api.clone());
     lab.nodes[0].stop();
     lab.nodes[0].namespace.sh("ip link delete trp0af40101");

@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::AUTHORIZATION;
-use http::{HeaderMap, Method};
+use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use rustls::CertificateError;
 use rustls_pki_types::ServerName;
 use serde_json::Value;
@@ -13,9 +12,10 @@ use sha2::{Digest, Sha256};
 use tokio::net::TcpStream;
 
 use super::pin::EXPECTED_NAME;
-use crate::https::BoxError;
-pub(super) use crate::https::Response;
-use crate::https::{Connection, HttpsError, HttpsRequest, ServerAddress, authority};
+use https::{Client, HttpsError, authority};
+
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
+pub(super) type Response = http::Response<Bytes>;
 
 /// Timeout of connecting, and of the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(6);
@@ -25,9 +25,9 @@ const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 /// Returns the message of a Status, or the beginning of any other body.
 pub(super) fn message(response: &Response) -> String {
-    match serde_json::from_slice::<Value>(&response.body) {
+    match serde_json::from_slice::<Value>(response.body()) {
         Ok(status) => status["message"].as_str().unwrap_or_default().to_owned(),
-        Err(_) => String::from_utf8_lossy(&response.body).chars().take(200).collect(),
+        Err(_) => String::from_utf8_lossy(response.body()).chars().take(200).collect(),
     }
 }
 
@@ -52,23 +52,13 @@ pub(super) async fn post(
     let uri: http::Uri = url.parse()?;
     let host = uri.host().ok_or("the URL has no host")?.trim_matches(['[', ']']);
     let port = uri.port_u16().unwrap_or(6443);
-    let place = ServerAddress { host, port, name: EXPECTED_NAME };
-    let connecting = tokio::time::timeout(CONNECT_TIMEOUT, Connection::open(&place, tls));
-    let mut connection = connecting.await?.map_err(classify)?;
-    let mut headers = HeaderMap::new();
+    let mut request = http::Request::post(format!("https://{}{path}", authority(host, port)));
     if let Some(bearer) = bearer {
-        headers.insert(AUTHORIZATION, format!("Bearer {bearer}").parse()?);
+        request = request.header(AUTHORIZATION, format!("Bearer {bearer}"));
     }
-    let message = HttpsRequest {
-        method: Method::POST,
-        path: path.to_owned(),
-        host: authority(host, port),
-        headers,
-        body: Bytes::from(body.to_string()),
-        max_response_bytes: MAX_RESPONSE_BYTES,
-    };
-    let response = tokio::time::timeout(RESPONSE_TIMEOUT, connection.send(&message)).await??;
-    Ok(response.ok_or("the server has closed the connection")?)
+    let request = request.header(CONTENT_TYPE, "application/json").body(body.to_string().into())?;
+    let client = Client::with_server_name((**tls).clone(), EXPECTED_NAME.to_owned(), CONNECT_TIMEOUT);
+    tokio::time::timeout(RESPONSE_TIMEOUT, client.send(request, MAX_RESPONSE_BYTES)).await?.map_err(classify)
 }
 
 /// Returns the certificate with this hash from the chain that a server sends, as PEM.
@@ -84,7 +74,7 @@ pub(super) async fn pinned_authority(
     let name = ServerName::try_from(EXPECTED_NAME)?;
     let handshake = tokio_rustls::TlsConnector::from(tls.clone()).connect(name, tcp);
     let stream = tokio::time::timeout(CONNECT_TIMEOUT, handshake).await?;
-    let stream = stream.map_err(|error| classify(HttpsError::Tls(error)))?;
+    let stream = stream.map_err(|error| classify(HttpsError::from_causes(&error, host)))?;
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let pinned = chain.iter().find(|c| <[u8; 32]>::from(Sha256::digest(c)) == hash);
     let authority = pinned.map(|der| crate::der::pem("CERTIFICATE", der));
@@ -92,14 +82,9 @@ pub(super) async fn pinned_authority(
 }
 
 fn classify(error: HttpsError) -> RequestError {
-    let HttpsError::Tls(tls) = &error else { return error.into() };
-    let wrong_ca = tls.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>()).is_some_and(|e| {
-        matches!(
-            e,
-            rustls::Error::InvalidCertificate(
-                CertificateError::ApplicationVerificationFailure | CertificateError::UnknownIssuer
-            )
-        )
-    });
-    if wrong_ca { RequestError::WrongCa } else { error.into() }
+    use CertificateError::{ApplicationVerificationFailure, UnknownIssuer};
+    match error {
+        HttpsError::Certificate(ApplicationVerificationFailure | UnknownIssuer) => RequestError::WrongCa,
+        error => error.into(),
+    }
 }

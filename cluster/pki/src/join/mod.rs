@@ -64,7 +64,7 @@ pub async fn join_server(urls: &[String], token: &JoinToken, dir: &Path) -> Resu
     let tls = Arc::new(pin::pinned_client(token.ca_hash)?);
     let response =
         post_to_any(urls, &tls, Some(&token.bearer()), "/trireme/v1/join/server", &json!({})).await?;
-    let files: KeyFiles = serde_json::from_slice(&response.body)?;
+    let files: KeyFiles = serde_json::from_slice(response.body())?;
     Ok(Pki::adopt(files, dir)?)
 }
 
@@ -105,7 +105,7 @@ pub async fn post_to_servers(
 ) -> Result<bytes::Bytes, JoinError> {
     let identity = pki.issue_client("trireme:server", &["system:masters"])?;
     let tls = Arc::new(pki.client_tls(&identity)?);
-    Ok(post_to_any(urls, &tls, None, path, body).await?.body)
+    Ok(post_to_any(urls, &tls, None, path, body).await?.into_body())
 }
 
 /// Fetches the certificate (PEM) of the CA that a token pins, from a server that has a certificate of this CA. A node
@@ -149,12 +149,15 @@ async fn post_to_any(
         let mut failures = Vec::new();
         for url in urls {
             match post(url, tls, bearer, path, body).await {
-                Ok(response) if response.status < 300 => return Ok(response),
-                Ok(response) if matches!(response.status, 409 | 429 | 503 | 504) => {
+                Ok(response) if response.status().as_u16() < 300 => return Ok(response),
+                Ok(response) if matches!(response.status().as_u16(), 409 | 429 | 503 | 504) => {
                     failures.push(format!("{url}: {}", message(&response)));
                 }
                 Ok(response) => {
-                    return Err(JoinError::Refused { status: response.status, message: message(&response) });
+                    return Err(JoinError::Refused {
+                        status: response.status().as_u16(),
+                        message: message(&response),
+                    });
                 }
                 Err(RequestError::WrongCa) => return Err(JoinError::WrongCa(url.clone())),
                 Err(RequestError::Failed(error)) => failures.push(format!("{url}: {error}")),

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use api::byte_string;
 use serde::Deserialize;
 
-use crate::https::{host_and_port, redact_password};
+use https::{host_and_port, redact_password};
 
 /// Reason why a kubeconfig cannot be used.
 #[derive(Debug, thiserror::Error)]

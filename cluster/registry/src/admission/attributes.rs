@@ -172,7 +172,7 @@ impl<'a> Attributes<'a> {
     pub fn to_request_version(&self, object: &Value) -> Result<Value, Status> {
         let requested = self.resource().convert_stored(object.clone());
         match self.is_scale() {
-            true => Ok(scale::shown(self.resource(), &requested)),
+            true => Ok(scale::to_scale(self.resource(), &requested)),
             false => Ok(requested),
         }
     }

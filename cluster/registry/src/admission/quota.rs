@@ -5,7 +5,7 @@ use api::Status;
 use api::amounts::{Amounts, written};
 use api::extended_resources::claim_prefix;
 use api::pipeline::track_update;
-use api::quota::{LimitedResource, Of, charge_with, extended, uncovered};
+use api::quota::{GroupResource, LimitedResource, charge_with, extended, uncovered};
 use serde_json::Value;
 use store::Op;
 
@@ -25,7 +25,7 @@ pub(super) fn check(
     if !write.storage.namespaced || !matches!(write.subresource, None | Some("resize")) {
         return Ok(());
     }
-    let of = Of::new(&write.storage.group, &write.storage.plural);
+    let of = GroupResource::new(&write.storage.group, &write.storage.plural);
     let prefix = format!("/core/resourcequotas/{}/", write.namespace);
     let quotas: Vec<Stored> =
         attributes.view.range(&prefix, None).map(Stored::parse).collect::<Result<_, _>>()?;
@@ -36,7 +36,8 @@ pub(super) fn check(
         }
     }
     // The spec of a claim never changes.
-    let is_new_claim = of == Of::new("resource.k8s.io", "resourceclaims") && attributes.old.is_none();
+    let is_new_claim =
+        of == GroupResource::new("resource.k8s.io", "resourceclaims") && attributes.old.is_none();
     let more =
         if is_new_claim && !quotas.is_empty() { extended_usage(attributes, object)? } else { Amounts::new() };
     for quota in quotas {

@@ -140,7 +140,7 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>, ConfigError> {
     std::fs::read(path).map_err(failed)
 }
 
-/// Parses the rules of a file. KMS plug-ins of `before` with unchanged settings are kept.
+/// Parses the rules of a file. KMS plugins of `before` with unchanged settings are kept.
 pub(crate) fn parse(
     path: &Path,
     bytes: &[u8],

@@ -47,7 +47,7 @@ pub(crate) struct WrappedDek {
     pub kek: String,
     /// Base64.
     pub wrapped: String,
-    /// Annotations that the KMS plug-in needs for decryption.
+    /// Annotations that the KMS plugin needs for decryption.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
     pub created: jiff::Timestamp,
@@ -81,7 +81,7 @@ impl WrappedDek {
         })
     }
 
-    /// From the response of a KMS plug-in.
+    /// From the response of a KMS plugin.
     pub(crate) fn of_kms(id: DekId, plugin: &str, made: &Encrypted) -> Self {
         let annotations = made.annotations.iter().map(|(name, value)| (name.clone(), STANDARD.encode(value)));
         Self {
@@ -94,7 +94,7 @@ impl WrappedDek {
         }
     }
 
-    /// Returns the request data for decryption by the KMS plug-in.
+    /// Returns the request data for decryption by the KMS plugin.
     pub(crate) fn encrypted(&self) -> Option<Encrypted> {
         let decoded = |(name, value): (&String, &String)| Some((name.clone(), STANDARD.decode(value).ok()?));
         Some(Encrypted {

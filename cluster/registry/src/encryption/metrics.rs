@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use prometheus::{GaugeVec, HistogramOpts, HistogramVec, IntCounterVec, IntGaugeVec, Opts, Registry};
 
-/// Kubernetes' buckets for calls of KMS plug-ins, in seconds.
+/// Kubernetes' buckets for calls of KMS plugins, in seconds.
 const KMS_BUCKETS: &[f64] = &[0.000_1, 0.000_4, 0.001_6, 0.006_4, 0.025_6, 0.1, 0.4, 1.6, 6.5, 26.0, 52.0];
 
 #[derive(Clone, Debug)]

@@ -2,7 +2,7 @@
 //!
 //! There are three layers of keys:
 //! - a **key-encryption key** (KEK): in a file of each server (`keyfile`), in the file of
-//!   `--encryption-provider-config`, or inside a KMS plug-in;
+//!   `--encryption-provider-config`, or inside a KMS plugin;
 //! - **data-encryption keys** (DEKs), wrapped by a KEK, in the keyring (`keyring`). It is one object of the store and
 //!   therefore the same on all replicas;
 //! - a key per **write**, derived from the DEK and a random salt (`envelope`).
@@ -16,7 +16,7 @@
 //!
 //! Map: `rules`: encrypted resources; `config`: Kubernetes' configuration file; `envelope`: encrypted form;
 //! `keyring`, `keyfile`, `wrap`: keys; `vault`: encryption and decryption; `cache`: decrypted objects; `kms`:
-//! plug-ins; `metrics`; `offline`: clusters that are created from files.
+//! plugins; `metrics`; `offline`: clusters that are created from files.
 
 mod cache;
 mod config;

@@ -19,7 +19,7 @@ pub(crate) enum Provider {
     Cluster,
     /// A key in the configuration file, named by provider and key (`aesgcm:k1`).
     Key { name: String, kek: Arc<Kek> },
-    /// A KMS plug-in.
+    /// A KMS plugin.
     Kms(Arc<Plugin>),
 }
 
@@ -123,7 +123,7 @@ impl Rules {
         })
     }
 
-    /// Returns the existing plug-in if it has the same settings, otherwise the new one.
+    /// Returns the existing plugin if it has the same settings, otherwise the new one.
     pub(crate) fn reuse_plugin(&self, plugin: Plugin) -> Arc<Plugin> {
         self.plugins().find(|p| p.has_same_settings(&plugin)).cloned().unwrap_or_else(|| Arc::new(plugin))
     }

@@ -160,7 +160,7 @@ impl Vault {
         Ok(true)
     }
 
-    /// Returns the error of a KMS plug-in whose last status call failed.
+    /// Returns the error of a KMS plugin whose last status call failed.
     pub fn kms_health(&self) -> Result<(), String> {
         let rules = self.rules.load_full();
         let failed = rules.plugins().find_map(|plugin| plugin.last_status()?.err());
@@ -273,7 +273,7 @@ impl Vault {
         if let Some(name) = wrapped.provider.strip_prefix("kms:") {
             let plugin = rules.plugins().find(|p| p.name == name);
             let plugin = plugin.ok_or_else(|| {
-                format!("the KMS plug-in {name} is not in this server's encryption configuration")
+                format!("the KMS plugin {name} is not in this server's encryption configuration")
             })?;
             let encrypted = wrapped.encrypted().ok_or("it is not base64 in the keyring")?;
             let secret = plugin.decrypt(wrapped.id, &encrypted).await.map_err(|e| e.to_string())?;

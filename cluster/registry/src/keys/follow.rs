@@ -20,7 +20,7 @@ use crate::storage::{View, WatchItem, WatchRequest, WatchStream};
 const SECRETS: &str = "/core/secrets/";
 /// Maximum time that the start of a server waits for the keys.
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Interval of checks of the configuration file and of the KMS plug-ins, whose status has to be polled.
+/// Interval of checks of the configuration file and of the KMS plugins, whose status has to be polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
 const MAX_BACKOFF: Duration = Duration::from_secs(10);

@@ -35,7 +35,7 @@ const BYTE_VALUES: [(&str, &str); 7] = [
 const REWRITE_INTERVAL: Duration = Duration::from_millis(4);
 /// Number of objects checked between yields to other tasks.
 const YIELD_EVERY: usize = 64;
-/// Maximum time without a change after which the state is checked again: the status of KMS plug-ins is polled.
+/// Maximum time without a change after which the state is checked again: the status of KMS plugins is polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// State for which all objects were found to be stored as they should be. They are checked again when it changes.
@@ -206,9 +206,9 @@ async fn new_key(ring: &Keyring, provider: &Provider) -> Result<Option<WrappedDe
             let secret: Secret = random().map_err(no_random)?;
             let made = plugin.encrypt(id, &secret).await.map_err(failed)?;
             if made.key_id != key_id {
-                // The plug-in has just changed its key; the next status will show it.
+                // The plugin has just changed its key; the next status will show it.
                 return Err(Status::service_unavailable(format!(
-                    "the KMS plug-in {} encrypts with the key {:?}, its status names {key_id:?}",
+                    "the KMS plugin {} encrypts with the key {:?}, its status names {key_id:?}",
                     plugin.name, made.key_id
                 )));
             }

@@ -7,22 +7,18 @@ mod response_cache;
 pub use kubeconfig::{KubeconfigError, from_file};
 pub use response_cache::ResponseCache;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{ACCEPT, AUTHORIZATION, HeaderValue, USER_AGENT};
-use http::{HeaderMap, Method, Uri};
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderValue, USER_AGENT};
+use http::{HeaderMap, Method, Request, Response};
 use rustls::client::WantsClientCert;
 use rustls::{ClientConfig, ConfigBuilder};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use serde_json::Value;
 
-use pki::https::{
-    Connection, HttpsError, HttpsRequest, Pool, Response, ServerAddress, authority, config_with_roots,
-    host_and_port, parse_roots, redact_password,
-};
+use https::{CONNECT_TIMEOUT, Client, HttpsError, config_with_roots, parse_roots, redact_password};
 
 /// Maximum size of a response in bytes.
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
@@ -59,7 +55,7 @@ impl OutboundError {
 /// Trusted CAs, and the credentials of this server.
 #[derive(Clone, Default)]
 pub struct Trust {
-    /// PEM; `None`: the public CAs.
+    /// PEM; `None`: the machine's CAs.
     pub roots: Option<String>,
     /// Certificate chain and key, PEM.
     pub client: Option<(String, String)>,
@@ -80,15 +76,14 @@ pub enum TrustError {
     Name(String),
     #[error("the token contains characters that are not allowed in a header")]
     Bearer,
+    #[error(transparent)]
+    Proxy(#[from] HttpsError),
 }
 
 /// Client with fixed CAs and credentials.
 pub struct OutboundClient {
-    tls: Arc<ClientConfig>,
-    name: Option<String>,
+    client: Client,
     headers: HeaderMap,
-    /// By host and port.
-    pool: Pool<String>,
 }
 
 impl OutboundClient {
@@ -102,15 +97,18 @@ impl OutboundClient {
         if let Some(token) = &trust.bearer {
             headers.insert(AUTHORIZATION, bearer(token)?);
         }
-        let tls = Arc::new(client_config(trust)?);
-        Ok(Self { tls, name: trust.server_name.clone(), headers, pool: Pool::default() })
+        let client = match &trust.server_name {
+            Some(name) => Client::with_server_name(client_config(trust)?, name.clone(), CONNECT_TIMEOUT),
+            None => Client::new(client_config(trust)?)?,
+        };
+        Ok(Self { client, headers })
     }
 
     /// Returns a client with the same CAs and this bearer token.
     pub fn with_bearer(&self, token: &str) -> Result<Self, TrustError> {
         let mut headers = self.headers.clone();
         headers.insert(AUTHORIZATION, bearer(token)?);
-        Ok(Self { tls: self.tls.clone(), name: self.name.clone(), headers, pool: Pool::default() })
+        Ok(Self { client: self.client.clone(), headers })
     }
 
     /// Fetches a document in any format.
@@ -169,28 +167,23 @@ impl OutboundClient {
         match outcome {
             Err(_) => Err(OutboundError::Timeout { method, url: url() }),
             Ok(Err(error)) => Err(OutboundError::Failed { method, url: url(), why: error.to_string() }),
-            Ok(Ok(response)) if (200..300).contains(&response.status) => Ok(response.body),
-            Ok(Ok(Response { status: code, body })) => {
+            Ok(Ok(response)) if response.status().is_success() => Ok(response.into_body()),
+            Ok(Ok(response)) => {
+                let (code, body) = (response.status().as_u16(), response.body());
                 let text = String::from_utf8_lossy(&body[..body.len().min(MAX_QUOTED_BYTES)]).into_owned();
                 Err(OutboundError::Refused { method, url: url(), code, text })
             }
         }
     }
 
-    async fn exchange(&self, method: Method, url: &str, body: Bytes) -> Result<Response, HttpsError> {
-        let invalid = |why: &str| HttpsError::Invalid(why.to_owned());
-        let uri: Uri = url.parse().map_err(|_| invalid("not a URL"))?;
-        let (host, port) = host_and_port(&uri).map_err(invalid)?;
-        let request = HttpsRequest {
-            method,
-            path: uri.path_and_query().map_or("/", |p| p.as_str()).to_owned(),
-            host: uri.authority().map_or_else(|| authority(host, port), ToString::to_string),
-            headers: self.headers.clone(),
-            body,
-            max_response_bytes: MAX_RESPONSE_BYTES,
-        };
-        let server = ServerAddress { host, port, name: self.name.as_deref().unwrap_or(host) };
-        self.pool.exchange(authority(host, port), &request, Connection::open(&server, &self.tls)).await
+    async fn exchange(&self, method: Method, url: &str, body: Bytes) -> Result<Response<Bytes>, HttpsError> {
+        let request = Request::builder().method(method).uri(url).body(body);
+        let mut request = request.map_err(|_| HttpsError::Invalid("not a URL".to_owned()))?;
+        *request.headers_mut() = self.headers.clone();
+        if !request.body().is_empty() {
+            request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        }
+        self.client.send(request, MAX_RESPONSE_BYTES).await
     }
 }
 
@@ -211,7 +204,7 @@ fn parsed(method: Method, url: &str, response: &Bytes) -> Result<Value, Outbound
 fn client_config(trust: &Trust) -> Result<ClientConfig, TrustError> {
     let wrong = |why: String| TrustError::Client(why);
     let roots = match &trust.roots {
-        // An empty file must not select the public CAs.
+        // An empty file must not select the machine's CAs.
         Some(pem) if pem.is_empty() => Err("it is empty".to_owned()),
         pem => parse_roots(pem.as_deref().unwrap_or_default().as_bytes()),
     };

@@ -32,7 +32,7 @@ fn names(host: &str, port: u16) -> Vec<String> {
         let starred = (1..parts.len()).map(|skipped| format!("*.{}", parts[skipped..].join(".")));
         std::iter::once(server.clone()).chain(starred).collect::<Vec<_>>()
     };
-    let mut names = with_stars(pki::https::authority(host, port));
+    let mut names = with_stars(https::authority(host, port));
     if port == HTTPS {
         names.extend(with_stars(host.to_owned()));
     }

@@ -2,32 +2,29 @@
 //! Connections and TLS configurations are reused. A circuit breaker limits the effect of unresponsive webhooks.
 
 mod breaker;
+mod clients;
 mod credentials;
 mod service;
 mod target;
-mod trust;
 
 pub use breaker::Caller;
+pub use clients::Dialer;
 pub use credentials::WebhookCredentials;
 pub use service::{service_endpoint, service_host};
 
-use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
-use http::header::{ACCEPT, AUTHORIZATION, HeaderValue, USER_AGENT};
-use http::{HeaderMap, Method};
-use rustls::ClientConfig;
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
+use http::{Request, Response};
+use https::{Client, HttpsError};
 use serde_json::Value;
-use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::storage::Store;
 use breaker::{Breakers, Outcome};
-use pki::https::{Connection, HttpsError, HttpsRequest, Pool, Response, authority};
+use clients::Clients;
 use target::Target;
-use trust::{BundleHash, TrustCache};
 
 /// Maximum size of a response in bytes.
 const MAX_RESPONSE_BYTES: usize = 16 << 20;
@@ -78,35 +75,17 @@ fn status_message(code: u16, text: &str) -> String {
     }
 }
 
-/// Server address, and the hash of the CA bundle that verified it, with the credentials.
-type Key = (String, BundleHash);
-
-/// Any byte stream.
-pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
-
-/// Opens connections to hosts, pods included.
-pub trait Dialer: Send + Sync {
-    fn dial<'a>(&'a self, host: &'a str, port: u16) -> BoxFuture<'a, io::Result<Box<dyn Stream>>>;
-}
-
 /// Calls webhooks.
 pub struct Webhooks {
-    /// Resolves Services.
-    store: Arc<Store>,
-    dialer: Arc<dyn Dialer>,
-    trust: TrustCache,
-    pool: Pool<Key>,
+    clients: Clients,
     breakers: Breakers,
 }
 
 impl Webhooks {
     pub fn new(store: Arc<Store>, dialer: Arc<dyn Dialer>) -> Self {
-        Self { store, dialer, trust: TrustCache::new(), pool: Pool::default(), breakers: Breakers::default() }
+        Self { clients: Clients::new(store, dialer), breakers: Breakers::default() }
     }
-}
 
-impl Webhooks {
     /// Posts `body` (JSON) to the server of a `clientConfig` and returns the response, all within `limit`.
     /// `credentials`: those of all servers.
     pub async fn call(
@@ -119,15 +98,14 @@ impl Webhooks {
     ) -> Result<Bytes, CallError> {
         let target = Target::from_config(config, limit).map_err(CallError::Config)?;
         let credentials = credentials.of(&target.name, target.port);
-        let (bundle, tls) = self.trust.get(config, credentials).map_err(CallError::Config)?;
+        let client = self.clients.get(config, &target, credentials).map_err(CallError::Config)?;
         let Some(permit) = self.breakers.enter(&target.breaker, caller) else {
             return Err(CallError::CircuitOpen { url: target.url });
         };
         let start = Instant::now();
-        let key = (target.authority.clone(), bundle);
         // Boxed, so that the futures of writes stay small.
         let token = credentials.and_then(|credentials| credentials.token.as_deref());
-        let exchange = Box::pin(self.exchange(&target, (key, &tls), token, body));
+        let exchange = Box::pin(post(&client, &target, token, body));
         let outcome = tokio::time::timeout(caller.limit(limit), exchange).await;
         permit.leave(match &outcome {
             Ok(Ok(_)) => Outcome::Responded(start.elapsed()),
@@ -137,51 +115,39 @@ impl Webhooks {
         match outcome {
             Err(_) => Err(CallError::Timeout { url: target.url }),
             Ok(Err(error)) => Err(CallError::Failed { url: target.url, why: error.to_string() }),
-            Ok(Ok(response)) if (200..300).contains(&response.status) => Ok(response.body),
+            Ok(Ok(response)) if response.status().is_success() => Ok(response.into_body()),
             Ok(Ok(response)) => {
-                let quote = &response.body[..response.body.len().min(MAX_QUOTED_BYTES)];
+                let quote = &response.body()[..response.body().len().min(MAX_QUOTED_BYTES)];
                 Err(CallError::ErrorResponse {
-                    code: response.status,
+                    code: response.status().as_u16(),
                     text: String::from_utf8_lossy(quote).into_owned(),
                 })
             }
         }
     }
+}
 
-    /// Uses an idle connection or opens a new one.
-    async fn exchange(
-        &self,
-        target: &Target,
-        (key, tls): (Key, &Arc<ClientConfig>),
-        token: Option<&str>,
-        body: Bytes,
-    ) -> Result<Response, HttpsError> {
-        let mut headers = HeaderMap::new();
-        if let Some(token) = token {
-            let value = HeaderValue::from_str(&format!("Bearer {token}"));
-            let mut value =
-                value.map_err(|_| HttpsError::Invalid("the token is not a valid header".into()))?;
-            value.set_sensitive(true);
-            headers.insert(AUTHORIZATION, value);
-        }
-        headers.insert(ACCEPT, HeaderValue::from_static("application/json, */*"));
-        headers.insert(USER_AGENT, HeaderValue::from_static("kube-apiserver-admission"));
-        let request = HttpsRequest {
-            method: Method::POST,
-            path: target.path.clone(),
-            host: target.authority.clone(),
-            headers,
-            body,
-            max_response_bytes: MAX_RESPONSE_BYTES,
-        };
-        let open = async {
-            let (host, port) = target.resolve(&self.store).await.map_err(HttpsError::Invalid)?;
-            let dialed = self.dialer.dial(&host, port).await;
-            let stream = dialed.map_err(|error| HttpsError::Connect { at: authority(&host, port), error })?;
-            Connection::from_stream(stream, &target.name, tls).await
-        };
-        self.pool.exchange(key, &request, open).await
+async fn post(
+    client: &Client,
+    target: &Target,
+    token: Option<&str>,
+    body: Bytes,
+) -> Result<Response<Bytes>, HttpsError> {
+    let mut request = Request::post(&target.url).header(CONTENT_TYPE, "application/json");
+    request = request.header(ACCEPT, "application/json, */*").header(USER_AGENT, "kube-apiserver-admission");
+    if target.is_service {
+        // With the port 443, too.
+        request = request.header(HOST, &target.authority);
     }
+    if let Some(token) = token {
+        let value = HeaderValue::from_str(&format!("Bearer {token}"));
+        let mut value = value.map_err(|_| HttpsError::Invalid("the token is not a valid header".into()))?;
+        value.set_sensitive(true);
+        request = request.header(AUTHORIZATION, value);
+    }
+    client
+        .send(request.body(body).map_err(|error| HttpsError::Invalid(error.to_string()))?, MAX_RESPONSE_BYTES)
+        .await
 }
 
 #[cfg(test)]

@@ -2,13 +2,10 @@
 
 use std::time::Duration;
 
-use api::Status;
 use http::Uri;
 use serde_json::Value;
 
-use super::service::service_host;
-use crate::storage::Store;
-use pki::https::{authority, host_and_port, redact_password};
+use https::{authority, host_and_port, redact_password};
 
 /// Address of a webhook.
 #[derive(Debug, PartialEq)]
@@ -22,46 +19,25 @@ pub(super) struct Target {
     /// Name that the certificate must have.
     pub name: String,
     pub port: u16,
-    /// Path with query.
-    pub path: String,
-    destination: Destination,
-}
-
-#[derive(Debug, PartialEq)]
-enum Destination {
-    Host(String, u16),
-    Service { namespace: String, name: String, port: u16 },
+    pub is_service: bool,
 }
 
 impl Target {
     /// Parses a `clientConfig`. `limit` is added to the query, so that the webhook knows its timeout.
     pub(super) fn from_config(config: &Value, limit: Duration) -> Result<Target, String> {
-        let (authority, name, path, destination) = match config["url"].as_str() {
+        let (authority, name, path, port) = match config["url"].as_str() {
             Some(url) => from_url(url)?,
             None => from_service(&config["service"])?,
         };
         let breaker = format!("https://{authority}{path}");
         let seconds = limit.as_secs() + u64::from(limit.subsec_nanos() > 0);
-        let path = format!("{path}?timeout={seconds}s");
-        let (Destination::Host(_, port) | Destination::Service { port, .. }) = destination;
-        let url = format!("https://{authority}{path}");
-        Ok(Target { url, breaker, authority, name, port, path, destination })
-    }
-
-    /// Returns host and port to connect to. For a Service with pods this is one of its ready endpoints, so the
-    /// server needs neither cluster DNS nor a node's service proxy.
-    pub(super) async fn resolve(&self, store: &Store) -> Result<(String, u16), String> {
-        match &self.destination {
-            Destination::Host(host, port) => Ok((host.clone(), *port)),
-            Destination::Service { namespace, name, port } => {
-                let view = store.local_view().await.map_err(|e| e.message)?;
-                service_host(&view, namespace, name, *port).map_err(|status| resolve_error(name, &status))
-            }
-        }
+        let url = format!("{breaker}?timeout={seconds}s");
+        Ok(Target { url, breaker, authority, name, port, is_service: !config["url"].is_string() })
     }
 }
 
-type Parts = (String, String, String, Destination);
+/// Authority, name, path and port.
+type Parts = (String, String, String, u16);
 
 fn from_url(url: &str) -> Result<Parts, String> {
     let bad = |why: &str| format!("{:?}: {why}", redact_password(url));
@@ -69,7 +45,7 @@ fn from_url(url: &str) -> Result<Parts, String> {
     let (host, port) = host_and_port(&uri).map_err(bad)?;
     let host = host.to_owned();
     let authority = uri.authority().map_or_else(|| authority(&host, port), ToString::to_string);
-    Ok((authority, host.clone(), uri.path().to_owned(), Destination::Host(host, port)))
+    Ok((authority, host, uri.path().to_owned(), port))
 }
 
 fn from_service(service: &Value) -> Result<Parts, String> {
@@ -82,15 +58,7 @@ fn from_service(service: &Value) -> Result<Parts, String> {
     let port = u16::try_from(port).map_err(|_| format!("invalid port {port}"))?;
     let dns = format!("{name}.{namespace}.svc");
     let path = format!("/{}", text("path").trim_start_matches('/'));
-    Ok((authority(&dns, port), dns, path, Destination::Service { namespace, name, port }))
-}
-
-/// Returns the error of a Service lookup with the wording of Kubernetes' resolver.
-fn resolve_error(name: &str, status: &Status) -> String {
-    match status.code {
-        404 => format!("service {name:?} not found"),
-        _ => status.message.clone(),
-    }
+    Ok((authority(&dns, port), dns, path, port))
 }
 
 #[cfg(test)]

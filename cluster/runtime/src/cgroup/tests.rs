@@ -226,9 +226,7 @@ fn processes_that_enter_during_the_removal_are_killed() {
     let mut late = sleeper();
     std::thread::scope(|scope| {
         let destroyed = scope.spawn(|| group.destroy(Duration::from_secs(60)));
-        while first.exists() && !destroyed.is_finished() {
-            std::thread::yield_now();
-        }
+        test_support::wait::until("the removal begins", || !first.exists() || destroyed.is_finished());
         let moved = write_control(&dir.join("cgroup.procs"), &late.id().to_string());
         rustix::mount::unmount(&held, rustix::mount::UnmountFlags::DETACH).expect("unmount");
         moved.expect("move");

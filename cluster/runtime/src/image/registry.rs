@@ -103,17 +103,9 @@ struct Token {
 
 /// Formats an error with its causes, because the outermost one only says that something failed.
 pub fn unreachable(error: reqwest::Error) -> RegistryError {
-    let mut text = String::new();
     let error = error.without_url();
     let is_final = error.is_redirect();
-    let mut cause: Option<&dyn std::error::Error> = Some(&error);
-    while let Some(e) = cause {
-        let message = e.to_string();
-        if !text.ends_with(&message) {
-            text = if text.is_empty() { message } else { format!("{text}: {message}") };
-        }
-        cause = e.source();
-    }
+    let mut text = https::describe(&error);
     if text.ends_with(PROXY_REFUSED) {
         text = "the HTTP proxy cannot connect to it".to_owned();
     }

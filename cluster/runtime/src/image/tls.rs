@@ -16,14 +16,6 @@ use crate::spec::{HostConfig, RegistryConfig};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum wait for a response, and for more of it. Registries that fetch the image from another one respond late.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
-/// CA certificates of Debian, Fedora, openSUSE, RHEL and Alpine.
-const SYSTEM_ROOTS: [&str; 5] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/ca-bundle.pem",
-    "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
-    "/etc/ssl/cert.pem",
-];
 
 /// Returns whether a host needs its own client.
 pub fn needs_own_client(host: &HostConfig) -> bool {
@@ -32,18 +24,15 @@ pub fn needs_own_client(host: &HostConfig) -> bool {
 
 /// Creates a client; the error contains the path of an unusable file.
 pub fn client(cfg: &RegistryConfig, host: Option<&HostConfig>) -> Result<reqwest::Client, String> {
-    let mut builder = reqwest::Client::builder()
+    let proxies = https::Proxies::from_environment(cfg.proxy.as_deref()).map_err(|e| e.to_string())?;
+    let builder = reqwest::Client::builder()
+        .proxy(proxies.into_reqwest())
         .connect_timeout(CONNECT_TIMEOUT)
         .read_timeout(READ_TIMEOUT)
         .redirect(redirects::policy(cfg))
         .referer(false)
         .user_agent(concat!("trireme/", env!("CARGO_PKG_VERSION")))
         .tls_backend_preconfigured(tls(host)?);
-    if let Some(proxy) = &cfg.proxy {
-        let exempt = reqwest::NoProxy::from_string(&cfg.no_proxy.join(","));
-        let proxy = reqwest::Proxy::all(proxy).map_err(|e| format!("image proxy: {}", e.without_url()))?;
-        builder = builder.no_proxy().proxy(proxy.no_proxy(exempt));
-    }
     builder.build().map_err(|e| format!("HTTP client: {e}"))
 }
 
@@ -72,16 +61,9 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
     if found.is_empty() { Err(invalid(&"it contains no certificate")) } else { Ok(found) }
 }
 
-/// Returns the machine's CA certificates, or the bundled ones if it has none, and those in the file `more`.
+/// Returns the machine's CA certificates, and those in the file `more`.
 fn roots(more: Option<&Path>) -> Result<RootCertStore, String> {
-    let mut roots = RootCertStore::empty();
-    if let Some(certificates) = SYSTEM_ROOTS.iter().find_map(|path| CertificateDer::pem_file_iter(path).ok())
-    {
-        roots.add_parsable_certificates(certificates.flatten());
-    }
-    if roots.is_empty() {
-        roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned());
-    }
+    let mut roots = https::machine_roots();
     for certificate in more.map(certificates).transpose()?.into_iter().flatten() {
         roots.add(certificate).map_err(|e| format!("{}: {e}", more.unwrap_or(Path::new("")).display()))?;
     }

@@ -21,8 +21,6 @@ use crate::wire::{self, Reply, ShimState};
 
 /// Time limit for killed containers to exit; then the shim exits without them.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
-/// Idle time after which the shim releases memory.
-const IDLE_DELAY: Duration = Duration::from_secs(1);
 /// Time limit for reading the last replies.
 const LAST_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -143,17 +141,7 @@ impl Shim {
         self.containers.values().filter_map(|c| c.streams.as_ref()).for_each(|s| s.interests(&mut interests));
         let mut fds: Vec<PollFd<'_>> =
             interests.into_iter().map(|(fd, flags)| PollFd::from_borrowed_fd(fd, flags)).collect();
-        let (deadline, idle_at) = (self.deadline(), Instant::now() + IDLE_DELAY);
-        if deadline.is_none_or(|at| idle_at < at) {
-            poll(&mut fds, Some(idle_at))?;
-            if fds.iter().all(|fd| fd.revents().is_empty()) {
-                // Directly before waiting again, because pages used in between would stay in memory.
-                super::memory::release_program_pages();
-                poll(&mut fds, deadline)?;
-            }
-        } else {
-            poll(&mut fds, deadline)?;
-        }
+        poll(&mut fds, self.deadline())?;
         let ready = fds.iter().filter(|fd| !fd.revents().is_empty());
         Ok(Ready(ready.map(|fd| (fd.as_fd().as_raw_fd(), fd.revents())).collect()))
     }

@@ -1,4 +1,4 @@
-//! Reduces the memory of shims: releases unused pages, and shares the others between shims.
+//! Reduces the memory of shims: shares the constants of the binary between them.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -23,15 +23,6 @@ pub fn share_constants() -> io::Result<()> {
         }
     }
     Ok(())
-}
-
-/// Releases the program's pages; those that are used again are read from the page cache.
-pub fn release_program_pages() {
-    for (start, length) in pages_of(|h| h.p_type == libc::PT_LOAD && h.p_flags & libc::PF_W == 0) {
-        // SAFETY: these pages were never written, so that the file has the same bytes.
-        // If the kernel refuses, the pages stay in memory.
-        let _refused = unsafe { libc::madvise(start as *mut _, length, libc::MADV_DONTNEED) };
-    }
 }
 
 /// Returns address and length of the selected segments of the program and its libraries, in whole pages.

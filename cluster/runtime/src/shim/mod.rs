@@ -33,7 +33,6 @@ mod template;
 
 use std::ffi::OsString;
 
-pub use memory::release_program_pages;
 pub use template::leave_agent;
 
 /// Runs the template of an agent's shims, and in its forks the shims. `args` are the arguments after the

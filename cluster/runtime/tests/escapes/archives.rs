@@ -4,8 +4,8 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
 use tar::EntryType;
 
-use super::support::*;
 use super::*;
+use crate::support::*;
 
 type Entry<'a> = (&'a str, EntryType, u32, &'a str, &'a [u8]);
 

@@ -1,7 +1,7 @@
 //! Leaked file descriptors and working directories of the machine.
 
-use super::support::*;
 use super::*;
+use crate::support::*;
 
 /// All possible numbers of a leaked descriptor.
 const NUMBERS: std::ops::Range<u32> = 3..32;

@@ -1,7 +1,7 @@
 //! Processes that enter a container controlled by an attacker.
 
-use super::support::*;
 use super::*;
+use crate::support::*;
 use runtime::{SandboxSpec, Seccomp};
 
 /// A process that enters a container temporarily has the machine's root directory, file descriptors and working

@@ -5,8 +5,8 @@ use std::os::unix::fs::MetadataExt;
 use serde_json::{Value, json};
 use tar::EntryType;
 
-use super::support::*;
 use super::*;
+use crate::support::*;
 use runtime::RuntimeError;
 
 type Entry<'a> = (&'a str, EntryType, u32, &'a str, &'a [u8]);

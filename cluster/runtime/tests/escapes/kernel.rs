@@ -1,7 +1,7 @@
 //! Kernel files that make the machine run a program or stop.
 
-use super::support::*;
 use super::*;
+use crate::support::*;
 
 /// Settings that name a program which the kernel runs as root on the machine, and other dangerous settings.
 const SWITCHES: [&str; 9] = [

@@ -1,7 +1,7 @@
 //! Files that the machine writes or reads for a container, replaced by links.
 
-use super::support::*;
 use super::*;
+use crate::support::*;
 
 /// A container with access to the log directory (such as a log collector) replaces another container's log by a link
 /// to a file of the machine. That container's output must not be appended to this file.

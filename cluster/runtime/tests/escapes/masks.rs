@@ -1,7 +1,7 @@
 //! Files that the runtime masks or writes by name, in directories controlled by the attacker.
 
-use super::support::*;
 use super::*;
+use crate::support::*;
 use runtime::ExecSpec;
 
 const PATTERN: &str = "/proc/sys/kernel/core_pattern";

@@ -1,7 +1,7 @@
 //! Attacks on the runtime's own program, which runs as root on the machine.
 
-use super::support::*;
 use super::*;
+use crate::support::*;
 use runtime::{ExecSpec, Runtime};
 use tokio::io::AsyncReadExt;
 

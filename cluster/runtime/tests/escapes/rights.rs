@@ -1,7 +1,7 @@
 //! Excessive permissions of processes in containers.
 
-use super::support::*;
 use super::*;
+use crate::support::*;
 use runtime::{SandboxSpec, Seccomp};
 
 /// CVE-2016-8867, CVE-2022-24769, CVE-2022-29162: non-root users keep capabilities, or regain them through programs

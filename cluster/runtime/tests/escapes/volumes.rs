@@ -1,7 +1,7 @@
 //! Volumes whose files a container changes while other containers are started with them.
 
-use super::support::*;
 use super::*;
+use crate::support::*;
 use runtime::ContainerSpec;
 
 fn sub_path(volume: &Path, sub: &str) -> Mount {

@@ -1,5 +1,6 @@
 //! A runtime in a temporary root, with a busybox image made from Debian's busybox-static.
-#![allow(dead_code)]
+
+pub mod registry;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -7,11 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use runtime::*;
+use test_support::wait;
 
-#[path = "../../../../chaos-tests/debian.rs"]
-pub mod debian;
-#[path = "../../../../chaos-tests/traces.rs"]
-pub mod traces;
+pub use test_support::debian;
+pub use test_support::traces;
 
 pub const BUSYBOX: &str = "docker.io/library/busybox:latest";
 /// Maximum number of bytes that `exec_sync` keeps per stream.
@@ -228,12 +228,7 @@ pub async fn wait_for(mut done: impl FnMut() -> bool) {
 }
 
 pub async fn wait_for_async<F: Future<Output = bool>>(mut done: impl FnMut() -> F) {
-    let deadline = std::time::Instant::now() + Duration::from_secs(60);
-    let mut pace = tokio::time::interval(Duration::from_millis(5));
-    while !done().await {
-        assert!(std::time::Instant::now() < deadline, "the condition is not met in time");
-        pace.tick().await;
-    }
+    wait::until_async("the condition is met", async || done().await).await;
 }
 
 /// Kills a process that this test has started.

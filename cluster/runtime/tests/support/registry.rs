@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+use test_support::wait;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -24,8 +25,7 @@ impl Drop for Registry {
     }
 }
 
-#[path = "../../../../chaos-tests/ports.rs"]
-mod ports;
+use test_support::ports;
 
 impl Registry {
     /// Starts a registry; `extra` is added to its configuration.
@@ -49,12 +49,7 @@ impl Registry {
         command.arg("serve").arg(&path).stdout(log.try_clone().expect("log")).stderr(log);
         let process = command.spawn().expect("the registry runs");
         let registry = Registry { address, process, dir };
-        let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
-        let mut pace = tokio::time::interval(std::time::Duration::from_millis(20));
-        while TcpStream::connect(address).await.is_err() {
-            assert!(std::time::Instant::now() < deadline, "the registry does not start");
-            pace.tick().await;
-        }
+        wait::until_async("the registry listens", async || TcpStream::connect(address).await).await;
         registry
     }
 

@@ -12,7 +12,6 @@ use crate::{resources::Resource, state::pod_info::PodInfo};
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 use serde_json::{Map, Value, json};
-use settings::describe;
 use std::{collections::HashMap, sync::Arc};
 
 /// Extenders score from 0 to 10, plugins from 0 to 100.
@@ -262,7 +261,7 @@ impl Extender {
     /// Returns the response, unless it has an error.
     async fn post(&self, verb: &str, body: Value) -> Result<Value, ExtenderError> {
         let failed = |reason: &dyn std::fmt::Display| self.error(format!("{verb}: {reason}"));
-        let transport = |error: reqwest::Error| failed(&describe(&error.without_url()));
+        let transport = |error: reqwest::Error| failed(&https::describe(&error.without_url()));
         let request =
             self.client.post(format!("{}/{verb}", self.url)).header("content-type", "application/json");
         let mut response = request.body(body.to_string()).send().await.map_err(transport)?;

@@ -1,5 +1,6 @@
 //! Settings of an extender in the configuration, and the HTTP client that they describe.
 
+use https::{Proxies, describe};
 use k8s_openapi::ByteString;
 use reqwest::{
     Certificate, ClientBuilder, Identity, Url,
@@ -58,8 +59,9 @@ impl ExtenderSettings {
             text => api::duration::parse(text).ok_or("httpTimeout: must be a duration like 5s")?,
         };
         let timeout = if timeout.is_zero() { DEFAULT_TIMEOUT } else { timeout };
-        let mut builder =
-            self.tls(reqwest::Client::builder().timeout(timeout), url.scheme() == "https", warnings)?;
+        let proxies = Proxies::from_environment(None).map_err(|error| format!("urlPrefix: {error}"))?;
+        let builder = reqwest::Client::builder().proxy(proxies.into_reqwest()).http1_only().timeout(timeout);
+        let mut builder = self.tls(builder, url.scheme() == "https", warnings)?;
         if !self.tls_config.server_name.is_empty() {
             let host = url.host_str().unwrap_or("").trim_matches(['[', ']']).to_owned();
             builder = builder.dns_resolver(FixedHost(host)).no_proxy();
@@ -110,12 +112,6 @@ fn pem(field: &str, file: &Option<PathBuf>, data: &Option<ByteString>) -> Result
         }
         (None, None) => Ok(Vec::new()),
     }
-}
-
-/// Returns an error with its causes.
-pub(super) fn describe(error: &(dyn std::error::Error + 'static)) -> String {
-    let causes = std::iter::successors(Some(error), |error| error.source());
-    causes.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
 /// Resolves the name in a certificate to the addresses of this host.

@@ -1,12 +1,12 @@
-//! Stands in for the crate of this name, which openraft counts batch sizes with (`[patch.crates-io]` in the
-//! workspace's manifest). That one builds tables for every width that a histogram could have, 27 MB in each
-//! process, and openraft uses the smallest. Here: four buckets for each power of two, no tables. To be
-//! dropped as soon as the crate makes its tables when they are asked for.
+//! Replaces the crate of this name, in which openraft counts batch sizes (`[patch.crates-io]` in the workspace's manifest).
+//!
+//! The original builds tables for every bucket width, 27 MB in each process. This one has four buckets for each power of two,
+//! and no tables. Remove it when the original builds its tables on demand.
 
 use std::fmt;
 use std::marker::PhantomData;
 
-/// Two bits below the highest one choose the bucket, as in the crate that this stands in for.
+/// Two bits below the highest one choose the bucket, as in the original.
 const FRACTION_BITS: u32 = 2;
 const BUCKETS: usize = ((u64::BITS - FRACTION_BITS + 1) << FRACTION_BITS) as usize;
 
@@ -28,12 +28,12 @@ impl<D> Histogram<D> {
         self.record_n(value, 1);
     }
 
-    /// Counts `value` so many times.
+    /// Counts `value` repeatedly.
     pub fn record_n(&mut self, value: u64, times: u64) {
         self.counts[bucket(value)] += times;
     }
 
-    /// The smallest value of the bucket below which the given part (0 to 1) of all values lies.
+    /// Returns the lower bound of the bucket of a quantile (0 to 1).
     fn quantile(&self, part: f64) -> u64 {
         let total: u64 = self.counts.iter().sum();
         let rank = (total as f64 * part) as u64;

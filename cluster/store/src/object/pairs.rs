@@ -18,7 +18,7 @@ impl Pairs {
         Pairs::pack(pairs, |_| None)
     }
 
-    /// Like [`Pairs::new`], for names that many objects have and that are no secret: they stay in memory for good.
+    /// Like [`Pairs::new`], for names that many objects have and that are no secret: they stay in memory permanently.
     pub(crate) fn with_interned_names<'a>(pairs: impl Iterator<Item = (&'a str, &'a str)>) -> Pairs {
         Pairs::pack(pairs, |name| {
             INTERNED.iter().position(|slot| **slot.get_or_init(|| name.into()) == *name)

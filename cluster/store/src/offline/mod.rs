@@ -205,7 +205,7 @@ fn create_cluster(
     let leader = LeaderId::new(last_term.unwrap_or(0) + 1, id);
     let log_id = LogId::new(leader, last.map_or(1, |id| id.index + 1));
     // The member corrects the address as soon as it leads.
-    let node = Peer { addr: String::new(), folder: member.directory_id };
+    let node = Peer { addr: String::new(), directory_id: member.directory_id };
     let membership = Membership::new(vec![BTreeSet::from([id])], BTreeMap::from([(id, node)]));
     let membership = membership.map_err(|error| OpenError::Raft { problem: error.to_string() })?;
     state.root.applied = Some(log_id);

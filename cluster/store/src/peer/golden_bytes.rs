@@ -64,7 +64,7 @@ fn messages_of_raft() {
     ];
     let append =
         AppendRequest { vote: vote(), prev_log_id: Some(log_id(7)), leader_commit: Some(log_id(6)), entries };
-    let node = Peer { addr: "h:1".to_owned(), folder: 7 };
+    let node = Peer { addr: "h:1".to_owned(), directory_id: 7 };
     let membership = Membership::new(vec![BTreeSet::from([1])], BTreeMap::from([(1, node)])).expect("valid");
     let meta = SnapshotMeta {
         last_log_id: Some(log_id(9)),

@@ -31,7 +31,7 @@ pub(crate) struct AcknowledgedLog {
     pub boot: u64,
 }
 
-/// All other members that this one has met.
+/// All other members that this one has connected to.
 pub(crate) type KnownPeers = BTreeMap<MemberId, KnownPeer>;
 
 /// Reads the file. Returns no peers if it is missing or cannot be decoded.

@@ -167,16 +167,16 @@ where
     let send_permits = permits.clone();
     let (failed, mut failure) = mpsc::unbounded_channel::<CallError>();
     let (sent, mut sent_seen) = tokio::sync::watch::channel(0u64);
-    #[cfg(feature = "sabotage")]
+    #[cfg(debug_assertions)]
     let acknowledged = Arc::new(parking_lot::Mutex::new(Vec::new()));
-    #[cfg(feature = "sabotage")]
+    #[cfg(debug_assertions)]
     let sender_acknowledged = acknowledged.clone();
     let sender = AbortOnDropHandle::new(tokio::spawn(async move {
         while let Some(request) = input.next().await {
             // The semaphore is never closed.
             let Ok(permit) = send_permits.acquire().await else { return };
             permit.forget();
-            #[cfg(feature = "sabotage")]
+            #[cfg(debug_assertions)]
             sender_acknowledged.lock().extend(acknowledged_without_response(&request));
             let body = AppendRef::of(&request);
             if let Err(error) = requests.send_sized(Kind::AppendStream, &body, body.size()).await {
@@ -204,7 +204,7 @@ where
     };
     let state = Some((responses, next_response, sender, permits));
     Box::pin(futures::stream::unfold(state, move |state| {
-        #[cfg(feature = "sabotage")]
+        #[cfg(debug_assertions)]
         let acknowledged = acknowledged.clone();
         async move {
             let (mut responses, mut next_response, sender, permits) = state?;
@@ -219,7 +219,7 @@ where
             match result {
                 Ok(Ok(matched)) => Some((Ok(Ok(matched)), Some((responses, next_response, sender, permits)))),
                 Ok(Err(refused)) => Some((Ok(Err(refused)), None)),
-                #[cfg(feature = "sabotage")]
+                #[cfg(debug_assertions)]
                 Err(_) if !acknowledged.lock().is_empty() => Some((Ok(Ok(acknowledged.lock().pop())), None)),
                 Err(error) => Some((Err(rpc_error(&error)), None)),
             }
@@ -253,7 +253,7 @@ fn end_if_behind(
 }
 
 /// Returns the last entry of a request that changes the membership, if it must count as acknowledged in any case.
-#[cfg(feature = "sabotage")]
+#[cfg(debug_assertions)]
 fn acknowledged_without_response(request: &AppendRequest) -> Option<crate::raft::LogId> {
     use crate::raft::Payload;
     let change = request.entries.iter().any(|entry| matches!(entry.payload, Payload::Membership(_)));

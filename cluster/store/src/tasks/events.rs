@@ -13,7 +13,7 @@ pub(crate) struct EventDispatcher {
     pub published: Arc<Published>,
     pub hub: Arc<Hub>,
     pub peers: Arc<Peers>,
-    #[cfg(feature = "sabotage")]
+    #[cfg(debug_assertions)]
     pub leadership: tokio::sync::watch::Receiver<crate::leadership::Leadership>,
 }
 
@@ -21,10 +21,10 @@ impl EventDispatcher {
     pub(crate) async fn run(self) {
         let mut applied = self.published.applied();
         let mut was_member = false;
-        #[cfg(feature = "sabotage")]
+        #[cfg(debug_assertions)]
         let mut leadership = self.leadership.clone();
         loop {
-            #[cfg(feature = "sabotage")]
+            #[cfg(debug_assertions)]
             if crate::sabotage::is(crate::sabotage::Sabotage::EventLostAtLeaderChange)
                 && leadership.has_changed().unwrap_or(false)
                 && self.hub.skip_change(&self.published.root())

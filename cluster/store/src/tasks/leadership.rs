@@ -94,7 +94,7 @@ impl LeadershipPublisher {
             if members.get(id) != Some(node) {
                 members.insert(*id, node.clone());
                 address_book.set_address(*id, &node.addr);
-                address_book.set_joined_directory(*id, Some(node.folder));
+                address_book.set_joined_directory(*id, Some(node.directory_id));
             }
             if *id != self.peers.me() {
                 // Connect now, so that a failure of the peer is noticed at once.

@@ -272,7 +272,7 @@ impl Hub {
     }
 
     /// Skips the next change without delivering it; returns false if there is none yet.
-    #[cfg(feature = "sabotage")]
+    #[cfg(debug_assertions)]
     pub(crate) fn skip_change(&self, root: &Root) -> bool {
         let skipped = root.history.get(root.position_after(self.routed.load(Ordering::Acquire)));
         if let Some(change) = skipped {

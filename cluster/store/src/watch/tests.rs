@@ -354,7 +354,7 @@ async fn progress_notices_are_sent_while_there_are_no_events() {
     assert_eq!(available(&mut stream), ["=0"]);
     sim.put("/other");
     sim.dispatch();
-    let item = tokio::time::timeout(Duration::from_secs(10), stream.next()).await.expect("in time");
+    let item = tokio::time::timeout(test_support::wait::TIMEOUT, stream.next()).await.expect("in time");
     assert!(matches!(item, Some(Ok(WatchItem::Progress(1)))), "{item:?}");
 }
 

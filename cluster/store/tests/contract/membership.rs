@@ -182,7 +182,7 @@ async fn members_that_join_together_write_without_delay() {
             let (id, addr) = (index as MemberId + 1, cluster.addrs[index].to_string());
             tokio::spawn(tokio::time::timeout(DEADLINE, async move {
                 while first.add_member(id, addr.clone()).await.is_err() {
-                    tokio::task::yield_now().await;
+                    tokio::time::sleep(std::time::Duration::from_millis(2)).await;
                 }
                 for turn in 0..20 {
                     apply(&store, create(&format!("/w/{id}/{turn}"), "v")).await.expect("written");

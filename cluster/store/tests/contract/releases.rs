@@ -58,7 +58,7 @@ async fn a_single_member_raises_the_version() {
 }
 
 /// The entry would stop every member that cannot decode it, again at each start.
-#[cfg(feature = "sabotage")]
+#[cfg(debug_assertions)]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_proposal_that_the_leader_cannot_decode_never_enters_the_log() {
     use store::{Rejection, WriteError};

@@ -1,4 +1,4 @@
-//! Messages of the Container Storage Interface (`csi.v1.Node`) and of plug-in registration, with the fields that the
+//! Messages of the Container Storage Interface (`csi.v1.Node`) and of plugin registration, with the fields that the
 //! agent uses.
 
 use std::collections::BTreeMap;

@@ -17,7 +17,7 @@ use super::messages::{
 /// Time limit for one call: mounting may include formatting.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Calls a method of the plug-in that listens on `socket`.
+/// Calls a method of the plugin that listens on `socket`.
 pub(super) async fn call<Q, A>(socket: &Path, method: &'static str, request: Q) -> Result<A, RpcError>
 where
     Q: Message + 'static,

@@ -63,7 +63,7 @@ impl PluginHandler for Registration {
         let versions = &plugin.supported_versions;
         if !versions.iter().any(|version| version.trim_start_matches('v').starts_with("1.")) {
             return Err(Refused(format!(
-                "plug-in versions {versions:?} are not supported: version 1 is required"
+                "plugin versions {versions:?} are not supported: version 1 is required"
             )));
         }
         let (endpoint, refused) =

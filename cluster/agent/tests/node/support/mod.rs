@@ -2,13 +2,11 @@
 //! links.
 
 pub mod api;
-#[path = "../../../../../chaos-tests/debian.rs"]
-pub mod debian;
+pub use test_support::debian;
 pub mod disk;
-#[path = "../../../../../chaos-tests/ports.rs"]
-mod ports;
-#[path = "../../../../../chaos-tests/traces.rs"]
-mod traces;
+use test_support::ports;
+use test_support::traces;
+use test_support::wait;
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -329,13 +327,7 @@ impl Node {
 
 /// Polls a condition that no event reports.
 pub async fn eventually(what: &str, is: impl Fn() -> bool) {
-    let mut looks = tokio::time::interval(Duration::from_millis(10));
-    let work = async {
-        while !is() {
-            looks.tick().await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), work).await.unwrap_or_else(|_| panic!("not so: {what}"));
+    wait::until_async(what, async || is()).await;
 }
 
 pub fn container_id(pod: &Value) -> String {

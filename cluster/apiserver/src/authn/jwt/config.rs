@@ -7,7 +7,7 @@ use api::FieldError;
 use http::Uri;
 use serde::Deserialize;
 
-use pki::https::{parse_roots, redact_password};
+use https::{parse_roots, redact_password};
 
 /// Contents of the configuration file.
 #[derive(Debug, Default, Deserialize)]

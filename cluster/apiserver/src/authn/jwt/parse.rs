@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use api::FieldError;
 
-use pki::https::redact_password;
+use https::redact_password;
 use serde_json::Value;
 
 use super::compile::CompiledClaims;

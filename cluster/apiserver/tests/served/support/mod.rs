@@ -19,6 +19,7 @@ use http_body_util::{BodyExt, Full};
 use pki::{JoinRole, JoinToken, Pki, TokenOptions};
 use serde_json::Value;
 use store::{Limits, Store, StoreConfig, Timings};
+use test_support::wait;
 use tokio_util::sync::DropGuard;
 use tower::Service;
 
@@ -34,9 +35,8 @@ pub fn loopback() -> SocketAddr {
     "127.0.0.1:0".parse().unwrap()
 }
 
-#[path = "../../../../../chaos-tests/ports.rs"]
-mod ports;
 pub use ports::free_address;
+use test_support::ports;
 
 impl Cluster {
     pub async fn start() -> Cluster {
@@ -54,6 +54,7 @@ impl Cluster {
     }
 
     async fn start_as(limits: Limits, change: impl FnOnce(&mut Config)) -> Cluster {
+        test_support::fail_at_panics_of_the_store();
         let dir = tempfile::tempdir().unwrap();
         let pki = Pki::create(&dir.path().join("pki")).unwrap();
         let registry = prometheus::Registry::new();
@@ -292,16 +293,17 @@ where
     F: Fn() -> Fut,
     Fut: Future<Output = ApiResponse>,
 {
-    let asking = async {
-        loop {
-            let answer = ask().await;
-            if enough(&answer) {
-                return answer;
-            }
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(std::time::Duration::from_secs(60), asking)
-        .await
-        .expect("an answer as expected within the minute")
+    wait::until_async("the response is as expected", async || {
+        let answer = ask().await;
+        if enough(&answer) { Ok(answer) } else { Err(format!("{} {}", answer.code, answer.text)) }
+    })
+    .await
+}
+
+impl Client {
+    /// Waits until a GET of `path` has this status code.
+    pub async fn until_code(&self, path: &str, code: u16) {
+        let attempt = async || wait::check(self.get(path).await.code, |found| *found == code);
+        wait::until_async(&format!("{path} answers {code}"), attempt).await;
+    }
 }

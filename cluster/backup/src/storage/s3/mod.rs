@@ -1,14 +1,10 @@
 //! Client for S3 services: AWS, MinIO, Ceph and others.
 //!
-//! A client of our own, because it needs only seven requests, and the HTTP client, hashes and MACs are dependencies
-//! already. `settings`: credentials, region and endpoint; `signature`: signed requests; `client`: requests with
-//! retries; `xml`: responses; `object`: a new object, in parts.
+//! `settings`: credentials, region and endpoint; `client`: the client for them; `object`: a new object, in parts.
 
 mod client;
 mod object;
 mod settings;
-mod signature;
-mod xml;
 
 pub use object::NewObject;
 
@@ -16,10 +12,12 @@ use std::fmt;
 use std::io;
 
 use futures::{StreamExt, TryStreamExt};
+use object_store::aws::AmazonS3;
+use object_store::path::Path;
+use object_store::{ObjectStore, ObjectStoreExt};
 
 use super::error::StorageError;
 use super::{Content, StoredFile};
-use client::Client;
 
 /// Bucket, and the part of the keys before the names of backups.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,10 +40,6 @@ impl BucketUrl {
             && (prefix.is_empty() || prefix.split('/').all(is_part));
         valid.then(|| BucketUrl { bucket: bucket.to_owned(), prefix: prefix.to_owned() })
     }
-
-    fn key(&self, name: &str) -> String {
-        if self.prefix.is_empty() { name.to_owned() } else { format!("{}/{name}", self.prefix) }
-    }
 }
 
 impl fmt::Display for BucketUrl {
@@ -58,47 +52,46 @@ impl fmt::Display for BucketUrl {
 /// Bucket with backups.
 pub struct Bucket {
     url: BucketUrl,
-    client: Client,
+    store: AmazonS3,
+    /// Advice after a failure.
+    hint: &'static str,
 }
 
 impl Bucket {
     pub(super) fn open(url: &BucketUrl) -> Result<Bucket, StorageError> {
         let settings = settings::Settings::load(|name| std::env::var(name).ok())?;
-        Ok(Bucket { url: url.clone(), client: Client::new(&url.bucket, settings)? })
+        let hint = match settings.keys {
+            Some(_) => "Check the network, AWS_ENDPOINT_URL and the permissions",
+            None => "AWS_ACCESS_KEY_ID is not set, so the role of this machine is used",
+        };
+        Ok(Bucket { url: url.clone(), store: client::connect(&url.bucket, settings)?, hint })
     }
 
     pub(super) async fn list(&self) -> Result<Vec<StoredFile>, StorageError> {
-        let prefix = self.url.key("");
-        let mut files = Vec::new();
-        let mut token = None;
-        loop {
-            let mut query = vec![("list-type", "2"), ("prefix", prefix.as_str()), ("delimiter", "/")];
-            query.extend(token.as_deref().map(|token| ("continuation-token", token)));
-            let response = self.client.send("list", "GET", "", &query, Vec::new().into()).await?;
-            let xml = self.client.text(response).await?;
-            files.extend(xml::elements(&xml, "Contents").filter_map(|content| {
-                let name = xml::text(content, "Key")?.strip_prefix(&prefix)?.to_owned();
-                Some(StoredFile { name, bytes: xml::text(content, "Size")?.parse().ok()? })
-            }));
-            token = xml::text(&xml, "NextContinuationToken");
-            if token.is_none() {
-                return Ok(files);
-            }
-        }
+        let list =
+            self.store.list_with_delimiter(Some(&self.path("")?)).await.map_err(self.failed("list", ""))?;
+        let files = list.objects.iter().filter_map(|object| {
+            Some(StoredFile { name: object.location.filename()?.to_owned(), bytes: object.size })
+        });
+        Ok(files.collect())
     }
 
     pub(super) async fn read(&self, name: &str) -> Result<Content, StorageError> {
-        let key = self.url.key(name);
-        let response = self.client.send("read", "GET", &key, &[], Vec::new().into()).await?;
-        let failed = |error: reqwest::Error| io::Error::other(client::describe(&error.without_url()));
-        Ok(response.bytes_stream().map_err(failed).boxed())
+        let object = self.store.get(&self.path(name)?).await.map_err(self.failed("read", name))?;
+        Ok(object.into_stream().map_err(|error| io::Error::other(https::describe(&error))).boxed())
     }
 
     pub(super) async fn delete(&self, name: &str) -> Result<(), StorageError> {
-        self.client.send("delete", "DELETE", &self.url.key(name), &[], Vec::new().into()).await.map(drop)
+        self.store.delete(&self.path(name)?).await.map_err(self.failed("delete", name))
     }
 
-    pub(super) fn create(&self, name: &str) -> NewObject<'_> {
-        NewObject::new(self, &self.client, self.url.key(name))
+    fn path(&self, name: &str) -> Result<Path, StorageError> {
+        Path::parse(format!("{}/{name}", self.url.prefix))
+            .map_err(|error| self.failed("address", name)(error.into()))
+    }
+
+    fn failed(&self, action: &'static str, name: &str) -> impl FnOnce(object_store::Error) -> StorageError {
+        let (object, hint) = (format!("s3://{}/{name}", self.url), self.hint);
+        move |error| StorageError::S3 { action, object, problem: https::describe(&error), hint }
     }
 }

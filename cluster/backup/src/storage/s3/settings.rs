@@ -1,19 +1,32 @@
 //! Credentials and settings for S3, from the environment variables and files that all S3 clients use.
 //!
-//! Credentials of the machine's role are not used: nothing is requested from the cloud's metadata service.
+//! Without keys, the credentials are those of a role: from a web identity token, a container's endpoint, or the cloud's
+//! metadata service.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
 
+use object_store::aws::{AmazonS3ConfigKey as Key, AwsCredential};
+
 use crate::storage::StorageError;
 
 const DEFAULT_REGION: &str = "us-east-1";
+/// Variables that say where the credentials of a role come from.
+const ROLE_VARIABLES: [(&str, Key); 8] = [
+    ("AWS_WEB_IDENTITY_TOKEN_FILE", Key::WebIdentityTokenFile),
+    ("AWS_ROLE_ARN", Key::RoleArn),
+    ("AWS_ROLE_SESSION_NAME", Key::RoleSessionName),
+    ("AWS_ENDPOINT_URL_STS", Key::StsEndpoint),
+    ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", Key::ContainerCredentialsRelativeUri),
+    ("AWS_CONTAINER_CREDENTIALS_FULL_URI", Key::ContainerCredentialsFullUri),
+    ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", Key::ContainerAuthorizationTokenFile),
+    ("AWS_EC2_METADATA_SERVICE_ENDPOINT", Key::MetadataEndpoint),
+];
 
-#[derive(Debug, PartialEq, Eq)]
 pub(super) struct Settings {
-    pub access_key: String,
-    pub secret_key: String,
-    pub session_token: Option<String>,
+    /// `None`: those of a role.
+    pub keys: Option<AwsCredential>,
+    pub role: HashMap<Key, String>,
     pub region: String,
     /// URL of another service than that of AWS.
     pub endpoint: Option<String>,
@@ -43,16 +56,27 @@ impl Settings {
                 credential("aws_session_token"),
             ),
         };
-        let (Some(access_key), Some(secret_key), session_token) = keys else {
-            return Err(StorageError::NoCredentials);
+        let role = ROLE_VARIABLES
+            .iter()
+            .filter_map(|(name, key)| Some((*key, variable(name)?.trim_end_matches('/').to_owned())));
+        let role: HashMap<Key, String> = role.collect();
+        let has = |keys: &[Key]| keys.iter().all(|key| role.contains_key(key));
+        let has_role = has(&[Key::WebIdentityTokenFile, Key::RoleArn])
+            || has(&[Key::ContainerCredentialsRelativeUri])
+            || has(&[Key::ContainerCredentialsFullUri, Key::ContainerAuthorizationTokenFile])
+            || !variable("AWS_EC2_METADATA_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true"));
+        let keys = match keys {
+            (Some(key_id), Some(secret_key), token) => Some(AwsCredential { key_id, secret_key, token }),
+            // A misspelt profile must not select the role.
+            (None, None, _) if has_role && (profile == "default" || !config.is_empty()) => None,
+            _ => return Err(StorageError::NoCredentials),
         };
         let mut setting = |variables: &[&str], key: &str| {
             variables.iter().find_map(|name| variable(name)).or_else(|| config.remove(key))
         };
         Ok(Settings {
-            access_key,
-            secret_key,
-            session_token,
+            keys,
+            role,
             region: setting(&["AWS_REGION", "AWS_DEFAULT_REGION"], "region")
                 .unwrap_or_else(|| DEFAULT_REGION.to_owned()),
             endpoint: setting(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"], "endpoint_url"),
@@ -106,7 +130,8 @@ mod tests {
         };
         let summary = |settings: Settings| {
             let endpoint = settings.endpoint.unwrap_or_default();
-            [settings.access_key, settings.secret_key, settings.region, endpoint].join(" ")
+            let keys = settings.keys.unwrap();
+            [keys.key_id, keys.secret_key, settings.region, endpoint].join(" ")
         };
         assert_eq!(summary(load(&[]).unwrap()), "A S r1 ");
         assert_eq!(summary(load(&[("AWS_PROFILE", "x")]).unwrap()), "X Y us-east-1 http://x");
@@ -114,6 +139,9 @@ mod tests {
         assert_eq!(summary(load(&own).unwrap()), "E F r2 ");
         assert!(matches!(load(&own[..1]), Err(StorageError::NoCredentials)));
         let none = [("AWS_SHARED_CREDENTIALS_FILE", "/nonexistent/file")];
-        assert!(matches!(load(&none), Err(StorageError::NoCredentials)));
+        assert!(load(&none).unwrap().keys.is_none());
+        for no_role in [("AWS_EC2_METADATA_DISABLED", "true"), ("AWS_PROFILE", "misspelt")] {
+            assert!(matches!(load(&[none[0], no_role]), Err(StorageError::NoCredentials)));
+        }
     }
 }

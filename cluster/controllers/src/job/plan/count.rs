@@ -139,7 +139,7 @@ impl Step<'_> {
         }
     }
 
-    /// Returns whether the failure of this pod fails its index for good.
+    /// Returns whether the failure of this pod fails its index permanently.
     fn fails_index(&self, pod: &Pod, limit: i32) -> bool {
         match self.failure_action(pod) {
             Action::FailIndex => true,

@@ -379,7 +379,7 @@ fn every_index_has_its_own_limit_and_delay() {
     let running = independent(json!({}), json!({}));
     let pods = [retried("a", 0, 0, "Failed"), retried("b", 1, 0, "Running"), retried("c", 2, 1, "Failed")];
     let plan = decide(&running, &pods, 4);
-    // The last index has failed for good. The first one is in backoff, and its pod is kept for its failure count.
+    // The last index has failed permanently. The first one is in backoff, and its pod is kept for its failure count.
     assert_eq!(plan.status.as_ref().unwrap().failed_indexes.as_deref(), Some("2"));
     assert_eq!((names(&plan.release), recorded_failures(&plan)), (vec!["c"], vec!["c-uid".to_owned()]));
     assert_eq!((plan.create.len(), plan.again_after), (0, Some(Duration::from_secs(6))));

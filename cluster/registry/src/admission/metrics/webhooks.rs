@@ -55,17 +55,17 @@ impl WebhookMetrics {
             )?,
             requests: counter(
                 "request_total",
-                "Calls of webhooks by the code they came to.",
+                "Webhook calls by status code.",
                 &["name", "type", "operation", "code", "rejected"],
             )?,
             rejections: counter(
                 "rejection_count",
-                "Requests that webhooks, or calling them, made fail.",
+                "Requests rejected by a webhook or a call error.",
                 &["name", "type", "operation", "error_type", "rejection_code"],
             )?,
             fail_open: counter(
                 "fail_open_count",
-                "Requests that went on although a webhook could not be called.",
+                "Requests that failed open: they continued after a call error.",
                 &["name", "type"],
             )?,
             condition_durations: HistogramVec::new(

@@ -1,7 +1,7 @@
-//! KMS plug-ins: Kubernetes' `v2.KeyManagementService`, gRPC over a Unix socket.
+//! KMS plugins: Kubernetes' `v2.KeyManagementService`, gRPC over a Unix socket.
 //!
-//! A plug-in is called when a data key is created, once per data key when a server starts, and for its status. It is
-//! never called while a request is served: unwrapped data keys stay usable while the plug-in is unavailable.
+//! A plugin is called when a data key is created, once per data key when a server starts, and for its status. It is
+//! never called while a request is served: unwrapped data keys stay usable while the plugin is unavailable.
 
 mod message;
 
@@ -19,23 +19,23 @@ use super::envelope::DekId;
 use super::metrics::Metrics;
 use super::wrap::Secret;
 
-/// Kubernetes' limits for responses of a plug-in.
+/// Kubernetes' limits for responses of a plugin.
 const MAX_KEY_ID_BYTES: usize = 1024;
 const MAX_CIPHERTEXT_BYTES: usize = 1024;
 const MAX_ANNOTATION_BYTES: usize = 32 << 10;
 
-/// Error of a call to a plug-in.
+/// Error of a call to a plugin.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum KmsError {
     /// The call failed.
-    #[error("{method} of the KMS plug-in {name} failed: {why}")]
+    #[error("{method} of the KMS plugin {name} failed: {why}")]
     Call { name: String, method: &'static str, why: RpcError },
     /// The response is invalid.
-    #[error("{method} of the KMS plug-in {name} returned an invalid response: {why}")]
+    #[error("{method} of the KMS plugin {name} returned an invalid response: {why}")]
     InvalidResponse { name: String, method: &'static str, why: String },
 }
 
-/// Client of one plug-in.
+/// Client of one plugin.
 #[derive(Debug)]
 pub(crate) struct Plugin {
     pub name: String,
@@ -46,7 +46,7 @@ pub(crate) struct Plugin {
     last: Mutex<Option<Result<String, KmsError>>>,
 }
 
-/// A secret encrypted by the plug-in.
+/// A secret encrypted by the plugin.
 pub(crate) struct Encrypted {
     pub ciphertext: Vec<u8>,
     pub key_id: String,
@@ -70,7 +70,7 @@ impl Plugin {
         self.last.lock().clone()
     }
 
-    /// Calls the plug-in's Status. Returns the ID of its current key.
+    /// Calls the plugin's Status. Returns the ID of its current key.
     pub(crate) async fn status(&self) -> Result<String, KmsError> {
         let outcome = self.fetch_status().await;
         *self.last.lock() = Some(outcome.clone());
@@ -86,7 +86,7 @@ impl Plugin {
         }
         if status.healthz != "ok" {
             return Err(
-                self.invalid_response(METHOD, format!("the plug-in is not healthy: {:?}", status.healthz))
+                self.invalid_response(METHOD, format!("the plugin is not healthy: {:?}", status.healthz))
             );
         }
         self.key_id(METHOD, status.key_id)

@@ -66,9 +66,8 @@ impl Tls {
     }
 }
 
-#[path = "../../../../../chaos-tests/ports.rs"]
-mod ports;
 pub use ports::free_address as free_port;
+use test_support::ports;
 
 /// Members of a cluster, open or closed.
 pub struct Cluster {
@@ -94,6 +93,7 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn empty() -> Cluster {
+        test_support::fail_at_panics_of_the_store();
         // Logs are shown with RUST_LOG=info and --nocapture. A second call in the same process fails without effect.
         drop(
             tracing_subscriber::fmt()
@@ -230,19 +230,7 @@ impl Cluster {
     }
 }
 
-/// Polls the condition until it returns a value.
-pub async fn until<T>(what: &str, mut condition: impl AsyncFnMut() -> Option<T>) -> T {
-    let attempt = async {
-        let mut ticks = tokio::time::interval(Duration::from_millis(2));
-        loop {
-            if let Some(value) = condition().await {
-                return value;
-            }
-            ticks.tick().await;
-        }
-    };
-    tokio::time::timeout(DEADLINE, attempt).await.unwrap_or_else(|_| panic!("not in time: {what}"))
-}
+pub use test_support::wait::until_async as until;
 
 /// Returns a write of an object that contains its revision.
 pub fn put(key: &str, data: &str) -> Put {

@@ -6,6 +6,7 @@ use http::{Method, Request, Response};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Bytes;
 use serde_json::json;
+use test_support::wait;
 
 use super::node_service::{Driver, capabilities};
 use super::*;
@@ -163,12 +164,7 @@ async fn drivers_register_with_their_sockets() {
 }
 
 async fn until(what: &str, is_so: impl Fn() -> bool) {
-    let waiting = async {
-        while !is_so() {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(30), waiting).await.expect(what);
+    wait::until_async(what, async || is_so()).await;
 }
 
 #[tokio::test]

@@ -1,0 +1,197 @@
+//! Cluster under test, started by `trireme local up` and removed at the end, also after a failure.
+
+use std::path::PathBuf;
+use std::process::{Command, Output, Stdio};
+use std::time::Instant;
+
+use rustix::process::Signal;
+
+use test_support::termination::terminate;
+
+/// Running cluster. Stopped and removed when dropped, unless `TRIREME_KEEP` is set.
+pub struct Cluster {
+    /// Files of the test; the cluster's data directory is one of them.
+    dir: tempfile::TempDir,
+    /// Port of the API on the host's loopback address.
+    pub port: u16,
+}
+
+/// The program under test.
+pub fn program() -> Command {
+    Command::new(env!("CARGO_BIN_EXE_trireme"))
+}
+
+impl Cluster {
+    /// Runs `trireme local up` with these options, which later calls of `up` keep.
+    pub fn up_with(options: &[&str]) -> Cluster {
+        let dir = tempfile::tempdir_in("/var/tmp").expect("a directory");
+        let cluster = Cluster { dir, port: free_port() };
+        let begun = Instant::now();
+        let output = cluster.run_up_with(options);
+        assert!(output.status.success(), "up failed: {}{}", text(&output), cluster.logs());
+        println!("up to Ready: {:.2} s", begun.elapsed().as_secs_f64());
+        cluster
+    }
+
+    /// `trireme local up` with this cluster's data directory.
+    pub fn run_up(&self) -> Output {
+        self.run_up_with(&[])
+    }
+
+    fn run_up_with(&self, options: &[&str]) -> Output {
+        let port = format!("--port={}", self.port);
+        let [open, private] =
+            [crate::cluster::images::REGISTRY_PORT, crate::cluster::images::PRIVATE_REGISTRY_PORT]
+                .map(|port| format!("--insecure-registry=127.0.0.1:{port}"));
+        self.trireme(&[&["up", &port, &open, &private], options].concat())
+    }
+
+    /// Runs `trireme` with this cluster's data directory.
+    pub fn trireme(&self, arguments: &[&str]) -> Output {
+        self.command(arguments).output().expect("the program runs")
+    }
+
+    /// As [`Cluster::trireme`], but returns the command without running it.
+    pub fn command(&self, arguments: &[&str]) -> Command {
+        let (first, rest) =
+            arguments.split_at(if arguments[0] == "node" || arguments[0] == "image" { 2 } else { 1 });
+        let mut command = program();
+        command.args(first).arg("--data-dir").arg(self.data_dir()).args(rest).stdin(Stdio::null());
+        command
+    }
+
+    /// Runs a command in the network namespace of a server or node.
+    pub fn on(&self, host: &str, command: &[&str]) -> Output {
+        let mut arguments = vec!["node", "shell", host, "--"];
+        arguments.extend(command);
+        self.trireme(&arguments)
+    }
+
+    pub fn kubeconfig(&self) -> PathBuf {
+        self.data_dir().join("admin.kubeconfig")
+    }
+
+    /// A path for a file of the test, outside the cluster's data directory.
+    pub fn scratch(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    fn data_dir(&self) -> PathBuf {
+        self.dir.path().join("cluster")
+    }
+
+    /// Data directory of a server or node.
+    pub fn host_dir(&self, host: &str) -> PathBuf {
+        self.data_dir().join(host)
+    }
+
+    /// Network namespace of a server, a node, or the switch between them.
+    pub fn netns(&self, host: &str) -> PathBuf {
+        PathBuf::from(format!("/run/netns/{}-{host}", self.id()))
+    }
+
+    /// Process id of a server, node or the balancer, as recorded by `up`.
+    pub fn pid(&self, part: &str) -> i32 {
+        let record =
+            std::fs::read(self.data_dir().join("run").join(format!("{part}.json"))).expect("a record");
+        let record: serde_json::Value = serde_json::from_slice(&record).expect("a record is JSON");
+        i32::try_from(record["pid"].as_i64().expect("a pid")).expect("a pid")
+    }
+
+    /// Kills the process of a server, node or the balancer with SIGKILL, and waits for its end.
+    pub fn kill(&self, part: &str) {
+        terminate(self.pid(part), Signal::KILL).unwrap_or_else(|error| panic!("cannot kill {part}: {error}"));
+    }
+
+    /// The server that leads the Raft group.
+    pub fn leader(&self) -> String {
+        let shown = text(&self.trireme(&["status"]));
+        let line = shown.lines().find(|line| line.contains("leader"));
+        let name = line.and_then(|line| line.split_whitespace().next());
+        name.unwrap_or_else(|| panic!("no leader in:\n{shown}")).to_owned()
+    }
+
+    /// Last lines of all logs, for failure messages.
+    pub fn logs(&self) -> String {
+        let Ok(entries) = std::fs::read_dir(self.data_dir().join("log")) else { return String::new() };
+        let mut shown = String::new();
+        for entry in entries.flatten() {
+            let log = std::fs::read(entry.path()).unwrap_or_default();
+            let log = String::from_utf8_lossy(&log).into_owned();
+            let lines: Vec<&str> = log.lines().collect();
+            let tail = lines[lines.len().saturating_sub(40)..].join("\n");
+            shown.push_str(&format!("\n== {}\n{tail}\n", entry.path().display()));
+        }
+        shown
+    }
+
+    /// Runs `down --purge` and checks that no mount, control group, process or file of the cluster is left.
+    pub fn down_leaves_no_trace(self) {
+        let id = self.id();
+        let output = self.trireme(&["down", "--purge", "--grace-period=0"]);
+        assert!(output.status.success(), "down failed: {}", text(&output));
+        let mounts = std::fs::read_to_string("/proc/self/mountinfo").expect("the mount table");
+        let folder = self.data_dir().display().to_string();
+        let left: Vec<&str> =
+            mounts.lines().filter(|line| line.contains(&folder) || line.contains(&id)).collect();
+        assert!(left.is_empty(), "mounts left: {left:#?}");
+        let cgroups: Vec<_> = find_cgroups(&id);
+        assert!(cgroups.is_empty(), "cgroups left: {cgroups:#?}");
+        let processes = processes_that_mention(&folder);
+        assert!(processes.is_empty(), "processes left: {processes:#?}");
+        assert!(!self.data_dir().exists(), "the data directory still exists");
+    }
+
+    /// The name that its network namespaces and control groups begin with.
+    pub fn id(&self) -> String {
+        let known = std::fs::read(self.data_dir().join("cluster.json")).expect("cluster.json");
+        let known: serde_json::Value = serde_json::from_slice(&known).expect("JSON");
+        format!("trireme-{}", known["id"].as_str().expect("an id"))
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        if !self.data_dir().exists() {
+            return;
+        }
+        if std::thread::panicking() {
+            eprintln!("{}", self.logs());
+        }
+        if std::env::var_os("TRIREME_KEEP").is_none() {
+            let output = self.trireme(&["down", "--purge", "--grace-period=0"]);
+            if !output.status.success() {
+                eprintln!("down failed: {}", text(&output));
+            }
+        }
+    }
+}
+
+/// Standard output and standard error of a command.
+pub fn text(output: &Output) -> String {
+    format!("{}{}", String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr))
+}
+
+pub fn free_port() -> u16 {
+    test_support::ports::free_address().port()
+}
+
+fn find_cgroups(name: &str) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    let mut folders = vec![PathBuf::from("/sys/fs/cgroup")];
+    for _depth in 0..2 {
+        let entries =
+            folders.drain(..).filter_map(|folder| std::fs::read_dir(folder).ok()).flatten().flatten();
+        let next: Vec<PathBuf> = entries.map(|entry| entry.path()).filter(|path| path.is_dir()).collect();
+        found.extend(next.iter().filter(|path| path.file_name().is_some_and(|file| file == name)).cloned());
+        folders = next;
+    }
+    found
+}
+
+fn processes_that_mention(what: &str) -> Vec<String> {
+    let entries = std::fs::read_dir("/proc").expect("/proc").flatten();
+    let lines = entries.filter_map(|entry| std::fs::read(entry.path().join("cmdline")).ok());
+    let shown = lines.map(|line| String::from_utf8_lossy(&line).replace('\0', " "));
+    shown.filter(|line| line.contains(what)).collect()
+}

@@ -1,0 +1,96 @@
+//! Local clusters, started by `trireme local up`. Each file has the steps of one topic.
+//!
+//! The steps of [`STEPS`] share a cluster of three servers and two nodes. A second cluster shows what faults do to running
+//! applications (`outages/`), a third one has IPv6 (`dual_stack.rs`), and a fourth one is watched with Prometheus and the
+//! console (`observability/`).
+
+mod admin;
+mod admission;
+mod autoscaling;
+mod clients;
+mod containers;
+mod dual_stack;
+mod errors;
+mod failover;
+mod gateways;
+mod governance;
+mod hello;
+mod identity;
+mod images;
+mod kubectl;
+mod local;
+mod network;
+mod nodes;
+mod observability;
+mod oci;
+mod outages;
+mod scheduling;
+mod secrets;
+mod storage;
+mod survival;
+mod tools;
+mod verbs;
+mod why;
+mod writer;
+
+use libtest_mimic::Trial;
+
+use crate::steps::{self, Group};
+use local::Cluster;
+
+type Step = fn(&Cluster);
+
+const STEPS: &[(&str, Step)] = &[
+    ("invalid_arguments", errors::invalid_arguments),
+    ("get_and_describe", hello::inspect),
+    ("invalid_manifests", errors::invalid_manifests),
+    ("services", network::services),
+    ("network_policies", network::policies),
+    ("load_balancers", network::load_balancers),
+    ("images", images::import_and_pull),
+    ("ingress_and_gateway", gateways::all),
+    ("exec_logs_and_port_forward", containers::streams),
+    ("container_restarts", containers::restarts),
+    ("pod_features", containers::features),
+    ("volumes", storage::keeps_data),
+    ("autoscaler", autoscaling::under_load),
+    ("preemption", scheduling::preemption),
+    ("resource_claims", scheduling::resource_claims),
+    ("gang_scheduling", scheduling::gang),
+    ("why", why::broken_objects),
+    ("kubectl_commands", verbs::all),
+    ("authentication", identity::all),
+    ("admission", admission::all),
+    ("fairness_and_rotation", governance::all),
+    ("secret_encryption", secrets::all),
+    ("python_client", clients::python),
+    ("kill_leader", failover::leader),
+    ("kill_agent", failover::agent),
+    ("kill_shim", survival::shim),
+    ("remove_node", nodes::remove),
+    ("kill_all", failover::up_restarts_all),
+    ("members_and_snapshots", admin::members_and_snapshots),
+    ("lost_data_directory", admin::lost_data_dir),
+    ("lost_quorum", admin::lost_quorum),
+];
+
+/// Starts a cluster with what all steps may use: the example application, the image [`images::BUSYBOX`], the namespace `box`.
+fn start(options: &[&str]) -> Cluster {
+    let cluster = Cluster::up_with(options);
+    images::import(&cluster, &oci::busybox());
+    cluster.k("create namespace box");
+    hello::deploy(&cluster);
+    cluster
+}
+
+pub fn tests() -> Vec<Trial> {
+    let group = Group::new("cluster", || start(&[]));
+    let mut tests: Vec<_> = STEPS.iter().map(|(name, step)| group.step(name, step)).collect();
+    tests.push(group.end("down_leaves_no_trace", Cluster::down_leaves_no_trace));
+    tests.extend(outages::tests());
+    // In a thread of its own, which enters another network namespace.
+    let dual_stack = || std::thread::spawn(dual_stack::all).join().expect("the test passes");
+    tests.push(steps::test("dual_stack::the_host_reaches_the_cluster", dual_stack));
+    tests.extend(observability::tests());
+    tests
+}

@@ -1,0 +1,87 @@
+//! A deleted cluster is restored from its backups: one in a file, one in an S3 service.
+
+mod objects;
+mod s3;
+mod server;
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use s3::S3;
+use server::Host;
+
+/// Starts the restored cluster and compares it, through the kubeconfig of the deleted one.
+async fn compare(kubeconfig: &str, expected: &BTreeMap<String, Value>) {
+    let found = objects::all(&objects::connect(kubeconfig)).await;
+    for (path, object) in expected {
+        assert_eq!(found.get(path), Some(object), "{path}");
+    }
+    let new: Vec<_> = found.keys().filter(|path| !expected.contains_key(*path)).collect();
+    assert!(new.is_empty(), "objects that the deleted cluster did not have: {new:?}");
+}
+
+#[tokio::main]
+pub async fn run() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let s3 = S3::start(std::net::TcpListener::bind("127.0.0.1:0").expect("a port"));
+    let environment = vec![
+        ("AWS_ACCESS_KEY_ID", s3::ACCESS_KEY.to_owned()),
+        ("AWS_SECRET_ACCESS_KEY", s3::SECRET_KEY.to_owned()),
+        ("AWS_ENDPOINT_URL", s3.url.clone()),
+        ("AWS_EC2_METADATA_SERVICE_ENDPOINT", s3.url.clone()),
+    ];
+    let mut host = Host::new(dir.path(), environment);
+    let path = |name: &str| dir.path().join(name).display().to_string();
+    let (data_dir, key_file) = (host.data_dir().display().to_string(), path("backup.key"));
+
+    // The default: a file in the data directory.
+    let server = host.start(&[]);
+    let kubeconfig = host.create_kubeconfig();
+    objects::create(&objects::connect(&kubeconfig)).await;
+    assert!(host.snapshot_ok(&["save"]).contains("s1:"));
+    let expected = objects::all(&objects::connect(&kubeconfig)).await;
+    let listed: Value = serde_json::from_str(&host.snapshot_ok(&["list", "-o", "json"])).expect("JSON");
+    let name = listed[0]["name"].as_str().expect("a name");
+    let copy = path(name);
+    std::fs::copy(host.data_dir().join("backups").join(name), &copy).expect("a copy");
+    drop(server);
+    std::fs::remove_dir_all(host.data_dir()).expect("deleted");
+    host.snapshot_ok(&["restore", &copy, "--data-dir", &data_dir]);
+
+    // An S3 service, which gets only encrypted backups.
+    let public_key = host.snapshot_ok(&["create-key", &key_file]);
+    let options = ["--backup-target", "s3://bucket/a b", "--backup-public-key", public_key.trim()];
+    let server = host.start(&options);
+    compare(&kubeconfig, &expected).await;
+    // An object of somebody else, which begins the list.
+    s3.put("/bucket/a b/other", b"x");
+    host.snapshot_ok(&["save"]);
+    drop(server);
+    std::fs::remove_dir_all(host.data_dir()).expect("deleted");
+    // From here on, the credentials are those of the machine's role.
+    host.environment.retain(|(name, _)| !name.contains("ACCESS_KEY"));
+    let listed = host.snapshot_ok(&["list", "s3://bucket/a b", "-o", "json"]);
+    let listed: Value = serde_json::from_str(&listed).expect("JSON");
+    assert!(!listed.to_string().contains("other"), "{listed}");
+    let name = listed[0]["name"].as_str().expect("a name");
+    let content = s3.get(&format!("/bucket/a b/{name}"));
+    assert!(content.len() > 8 << 20 && !s3.has_unfinished_objects(), "sent in several parts");
+    let backup = format!("s3://bucket/a b/{name}");
+    let refused = host.snapshot(&["restore", &backup, "--data-dir", &data_dir]);
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("--key-file"));
+    host.snapshot_ok(&["restore", &backup, "--data-dir", &data_dir, "--key-file", &key_file]);
+    let server = host.start(&options);
+    compare(&kubeconfig, &expected).await;
+    drop(server);
+
+    // Damaged files are refused, and leave nothing behind.
+    let truncated = path("truncated");
+    std::fs::write(&truncated, &content[..content.len() / 2]).expect("written");
+    let other = path("other");
+    for arguments in [&["verify", truncated.as_str()][..], &["restore", &truncated, "--data-dir", &other]] {
+        let refused = host.snapshot(&[arguments, &["--key-file", &key_file]].concat());
+        assert!(String::from_utf8_lossy(&refused.stderr).contains("damaged or truncated"), "{refused:?}");
+    }
+    assert!(!dir.path().join("other/pki").exists() && !dir.path().join("other/store").exists());
+}

@@ -1,0 +1,80 @@
+//! What the tests of several crates need: waiting, ports, Debian packages, the previous release, records of slow suites.
+
+pub mod debian;
+pub mod ports;
+pub mod previous_release;
+pub mod slow;
+pub mod termination;
+pub mod traces;
+pub mod wait;
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// Returns the root directory of the repository.
+pub fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("two directories above this crate")
+}
+
+/// Returns the directory for files that outlive a checkout. It can be deleted at any time.
+pub fn cache_dir() -> PathBuf {
+    let in_home = || std::env::home_dir().expect("a home directory").join(".cache");
+    let dir = std::env::var_os("XDG_CACHE_HOME").map_or_else(in_home, PathBuf::from).join("trireme-tests");
+    std::fs::create_dir_all(&dir).unwrap_or_else(|error| panic!("cannot create {}: {error}", dir.display()));
+    dir
+}
+
+/// Runs a command and returns its standard output. Panics with all its output if it fails.
+#[track_caller]
+pub fn run(command: &mut Command) -> String {
+    let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert!(output.status.success(), "{command:?}: {text}{}", String::from_utf8_lossy(&output.stderr));
+    text
+}
+
+/// Returns the CPU time of this thread. Unlike the clock, it does not depend on the machine's load.
+pub fn cpu_time() -> std::time::Duration {
+    rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime).try_into().expect("a positive time")
+}
+
+/// Ends the test program at a panic in the store. tokio would catch it in a background task, and the test might pass.
+pub fn fail_at_panics_of_the_store() {
+    static INSTALLED: std::sync::Once = std::sync::Once::new();
+    INSTALLED.call_once(|| {
+        let report = std::panic::take_hook();
+        std::panic::set_hook(Box::new(move |panic| {
+            if panic.location().is_some_and(|at| at.file().starts_with("cluster/store/src")) {
+                // `eprintln!` would be captured, and lost.
+                let _ = writeln!(std::io::stderr(), "{:?} {panic}", std::thread::current().name());
+                std::process::exit(101);
+            }
+            report(panic);
+        }));
+    });
+}
+
+/// Returns cargo, in the repository. It lacks the variables that cargo sets for tests: build scripts would run again.
+pub fn cargo() -> Command {
+    let mut cargo = Command::new(env!("CARGO"));
+    let is_for_tests = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
+    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_for_tests)) {
+        cargo.env_remove(name);
+    }
+    cargo.current_dir(root());
+    cargo
+}
+
+/// Returns the `trireme` binary of today's source, for tests of other packages: cargo does not build it for them.
+pub fn program() -> PathBuf {
+    let release = (!cfg!(debug_assertions)).then_some("--release");
+    run(cargo().args(["build", "--package", "trireme", "--bin", "trireme"]).args(release));
+    profile_dir().join("trireme")
+}
+
+/// Returns the directory of the running test's profile, such as `target/debug`.
+fn profile_dir() -> PathBuf {
+    let test = std::env::current_exe().expect("the path of this test");
+    test.ancestors().nth(2).expect("a test is in PROFILE/deps").to_owned()
+}

@@ -1,0 +1,6 @@
+//! Decoding, schemas, validation and policies, through the public interface of the crate.
+
+mod fuzz;
+mod kinds;
+mod policy;
+mod schema;

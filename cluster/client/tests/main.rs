@@ -1,0 +1,4 @@
+//! Caches, electors and connections, against mock servers.
+
+mod cache;
+mod failover;

@@ -1,0 +1,33 @@
+//! The web console, and the diagnosis that it shares with `trireme why`.
+//!
+//! The console in `web/` is an API client in plain JavaScript, which browsers run as it is. `main.js` has a map of its modules.
+
+pub mod why;
+
+macro_rules! files {
+    ($($name:literal),*) => { &[$(($name, include_str!(concat!("../web/", $name)))),*] };
+}
+
+/// Names and contents of the files that servers serve below `/console`.
+pub const FILES: &[(&str, &str)] = files![
+    "index.html",
+    "style.css",
+    "icon.svg",
+    "main.js",
+    "dom.js",
+    "api.js",
+    "sign_in.js",
+    "credentials.js",
+    "health.js",
+    "overview.js",
+    "list.js",
+    "object.js",
+    "summary.js",
+    "actions.js",
+    "editor.js",
+    "diff.js",
+    "logs.js",
+    "charts.js",
+    "terminal.js",
+    "screen.js"
+];

@@ -1,0 +1,57 @@
+//! The answer: a chain of objects, the state of the last one, and what helps.
+
+use std::fmt;
+
+use super::objects::{Object, items, text};
+
+#[derive(serde::Serialize)]
+pub struct Answer {
+    /// As `KIND/NAME`, from the object in question to the one with the cause.
+    chain: Vec<String>,
+    state: String,
+    /// `None` if nothing is wrong.
+    help: Option<String>,
+}
+
+impl Answer {
+    pub fn fine(object: &Object, state: impl Into<String>) -> Answer {
+        Answer { chain: vec![object.to_string()], state: state.into(), help: None }
+    }
+
+    pub fn held_up(object: &Object, cause: impl Into<String>, help: impl Into<String>) -> Answer {
+        Answer { help: Some(help.into()), ..Answer::fine(object, cause) }
+    }
+
+    pub fn is_held_up(&self) -> bool {
+        self.help.is_some()
+    }
+
+    /// Returns this as the answer for an object that depends on the first one of the chain.
+    pub fn via(mut self, object: &Object) -> Answer {
+        self.chain.insert(0, object.to_string());
+        self
+    }
+
+    /// Returns the answer for an object whose deletion waits for finalizers.
+    pub fn for_finalizers(object: &Object) -> Option<Answer> {
+        let names: Vec<_> = items(&object["metadata"]["finalizers"]).map(text).collect();
+        let patch = object.kubectl("patch", r#"--type=merge -p '{"metadata":{"finalizers":null}}'"#);
+        (object.is_deleting() && !names.is_empty()).then(|| {
+            let cause = format!("its deletion waits for the finalizer {}", names.join(", "));
+            Answer::held_up(
+                object,
+                cause,
+                format!("Start the controller of the finalizer. If it is gone permanently: {patch}"),
+            )
+        })
+    }
+}
+
+/// Two lines. Messages come from other users and programs: their control characters do not reach the terminal.
+impl fmt::Display for Answer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let line = |text: &str| text.trim().replace(char::is_control, " ");
+        writeln!(f, "{}: {}", self.chain.join(" > "), line(&self.state))?;
+        write!(f, "{}", line(self.help.as_deref().unwrap_or("Nothing holds it up.")))
+    }
+}

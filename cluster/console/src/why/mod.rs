@@ -1,0 +1,98 @@
+//! Follows an object to the cause that holds it up, and names a command that helps.
+//!
+//! `objects` reads the API, `answer` is the result. The other files each examine one kind, and call each other where the
+//! chain continues: `service` and `workload` lead to `pod`, which leads to `container`, `claim` and `node`.
+
+mod answer;
+mod claim;
+mod container;
+mod namespace;
+mod node;
+mod objects;
+mod pod;
+mod service;
+mod workload;
+
+use anyhow::{Context, Result, bail};
+use api::Status;
+use futures::future::BoxFuture;
+use serde_json::Value;
+
+use answer::Answer;
+use objects::{Kind, Lookup, Object, Objects};
+
+type Examine = fn(&Objects, &Object) -> Result<Answer>;
+
+/// Kinds with their short names in kubectl.
+const KINDS: [(Kind, &str, Examine); 10] = [
+    (objects::POD, "po", pod::examine),
+    (objects::DEPLOYMENT, "deploy", workload::examine),
+    (objects::REPLICA_SET, "rs", workload::examine),
+    (objects::STATEFUL_SET, "sts", workload::examine),
+    (objects::DAEMON_SET, "ds", workload::examine),
+    (objects::JOB, "job", workload::examine),
+    (objects::SERVICE, "svc", service::examine),
+    (objects::CLAIM, "persistentvolumeclaim", claim::examine),
+    (objects::NODE, "no", node::examine),
+    (objects::NAMESPACE, "ns", namespace::examine),
+];
+
+/// Returns the answer as text, for the command line. Calls `connect` inside a tokio runtime, if the names are valid.
+pub fn describe(
+    connect: impl FnOnce() -> Result<kube::Client>,
+    kind: &str,
+    namespace: &str,
+    name: &str,
+) -> Result<String> {
+    let (kind, examine) = find_kind(kind)?;
+    for name in [name, namespace] {
+        if let Some(reason) = api::names::subdomain(name).first() {
+            bail!("invalid name {name:?}: {reason}");
+        }
+    }
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    let client = runtime.block_on(async { connect() })?;
+    let objects = Objects { runtime: runtime.handle().clone(), client };
+    let place = if kind.is_namespaced { format!(" in the namespace {namespace}") } else { String::new() };
+    match objects.get(kind, namespace, name)? {
+        Lookup::Found(object) => Ok(examine(&objects, &object)?.to_string()),
+        Lookup::Missing => bail!("{}/{name} does not exist{place}", kind.name),
+        Lookup::Forbidden(message) => bail!("{message}"),
+    }
+}
+
+/// Answers in a server, for the console. `client` has the permissions of the user.
+pub fn explain(
+    client: kube::Client,
+    [resource, namespace, name]: [String; 3],
+) -> BoxFuture<'static, Result<Value, Status>> {
+    let objects = Objects { runtime: tokio::runtime::Handle::current(), client };
+    let examine = move || {
+        let failed = |error: anyhow::Error| Status::service_unavailable(format!("{error:#}"));
+        let (kind, examine) = find_kind(&resource).map_err(failed)?;
+        let is_valid =
+            [&name, &namespace].iter().all(|name| name.is_empty() || api::names::subdomain(name).is_empty());
+        match if is_valid { objects.get(kind, &namespace, &name).map_err(failed)? } else { Lookup::Missing } {
+            Lookup::Found(object) => Ok(serde_json::json!(examine(&objects, &object).map_err(failed)?)),
+            Lookup::Missing => Err(Status::not_found("", &resource, &name)),
+            Lookup::Forbidden(message) => Err(Status::failure(403, "Forbidden", message)),
+        }
+    };
+    let caught = move || {
+        api::panics::catch(examine).unwrap_or_else(|_| Err(Status::internal("the examination panicked")))
+    };
+    Box::pin(async {
+        tokio::task::spawn_blocking(caught).await.map_err(|error| Status::internal(error.to_string()))?
+    })
+}
+
+/// Accepts names as kubectl prints and reads them: `deployment.apps`, `deployments`, `deploy`.
+fn find_kind(text: &str) -> Result<(Kind, Examine)> {
+    let name = text.split('.').next().unwrap_or(text).to_lowercase();
+    let found =
+        KINDS.iter().find(|(kind, other, _)| [kind.name, kind.plural, other].contains(&name.as_str()));
+    let known = || KINDS.map(|(kind, ..)| kind.name).join(", ");
+    found
+        .map(|(kind, _, examine)| (*kind, *examine))
+        .with_context(|| format!("unknown kind {text:?}: use {}", known()))
+}

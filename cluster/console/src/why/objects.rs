@@ -1,0 +1,186 @@
+//! Reads objects and their events from the API, with the permissions of the user.
+
+use std::fmt;
+use std::ops::Deref;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, bail};
+use kube::api::ListParams;
+use serde_json::Value;
+
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+#[derive(Clone, Copy, PartialEq)]
+pub struct Kind {
+    /// Name for kubectl.
+    pub name: &'static str,
+    pub plural: &'static str,
+    /// Path of its group and version.
+    prefix: &'static str,
+    pub is_namespaced: bool,
+}
+
+const fn namespaced(prefix: &'static str, name: &'static str, plural: &'static str) -> Kind {
+    Kind { name, plural, prefix, is_namespaced: true }
+}
+
+const fn cluster_scoped(prefix: &'static str, name: &'static str, plural: &'static str) -> Kind {
+    Kind { name, plural, prefix, is_namespaced: false }
+}
+
+pub const POD: Kind = namespaced("api/v1", "pod", "pods");
+pub const SERVICE: Kind = namespaced("api/v1", "service", "services");
+pub const CLAIM: Kind = namespaced("api/v1", "pvc", "persistentvolumeclaims");
+const EVENT: Kind = namespaced("api/v1", "event", "events");
+pub const NODE: Kind = cluster_scoped("api/v1", "node", "nodes");
+pub const NAMESPACE: Kind = cluster_scoped("api/v1", "namespace", "namespaces");
+pub const DEPLOYMENT: Kind = namespaced("apis/apps/v1", "deployment", "deployments");
+pub const REPLICA_SET: Kind = namespaced("apis/apps/v1", "replicaset", "replicasets");
+pub const STATEFUL_SET: Kind = namespaced("apis/apps/v1", "statefulset", "statefulsets");
+pub const DAEMON_SET: Kind = namespaced("apis/apps/v1", "daemonset", "daemonsets");
+pub const JOB: Kind = namespaced("apis/batch/v1", "job", "jobs");
+pub const BUDGET: Kind = namespaced("apis/policy/v1", "pdb", "poddisruptionbudgets");
+pub const ENDPOINT_SLICE: Kind = namespaced("apis/discovery.k8s.io/v1", "endpointslice", "endpointslices");
+pub const NETWORK_POLICY: Kind = namespaced("apis/networking.k8s.io/v1", "networkpolicy", "networkpolicies");
+pub const STORAGE_CLASS: Kind = cluster_scoped("apis/storage.k8s.io/v1", "storageclass", "storageclasses");
+
+/// An object of the API. Dereferences to its JSON, and is displayed as `KIND/NAME`.
+pub struct Object {
+    pub kind: Kind,
+    value: Value,
+}
+
+pub enum Lookup {
+    Found(Object),
+    Missing,
+    /// With the message of the server.
+    Forbidden(String),
+}
+
+pub struct Objects {
+    /// Runtime with worker threads. The methods block, and must be called outside of it.
+    pub runtime: tokio::runtime::Handle,
+    pub client: kube::Client,
+}
+
+impl Objects {
+    /// `namespace` is ignored for cluster-scoped kinds.
+    pub fn get(&self, kind: Kind, namespace: &str, name: &str) -> Result<Lookup> {
+        self.send(kind, http::Request::get(format!("{}/{name}", kind.path(namespace))).body(Vec::new())?)
+    }
+
+    /// Lists a namespace, or all if it is empty.
+    pub fn list(&self, kind: Kind, namespace: &str, params: &ListParams) -> Result<Vec<Object>> {
+        match self.send(kind, kube::core::Request::new(kind.path(namespace)).list(params)?)? {
+            Lookup::Found(list) => {
+                Ok(items(&list["items"]).map(|item| Object { kind, value: item.clone() }).collect())
+            }
+            Lookup::Missing => bail!("the server does not serve {}", kind.plural),
+            Lookup::Forbidden(message) => bail!("{message}"),
+        }
+    }
+
+    /// Returns the message of the newest event of an object that `matches`.
+    pub fn event(&self, object: &Object, matches: impl Fn(&Value) -> bool) -> Result<Option<String>> {
+        let params = ListParams::default().fields(&format!("involvedObject.uid={}", object.uid()));
+        let events = self.list(EVENT, object.namespace(), &params)?;
+        let revision = |event: &&Object| text(&event["metadata"]["resourceVersion"]).parse::<u64>().ok();
+        let newest = events.iter().filter(|event| matches(event)).max_by_key(revision);
+        Ok(newest.map(|event| text(&event["message"]).to_owned()))
+    }
+
+    fn send(&self, kind: Kind, request: http::Request<Vec<u8>>) -> Result<Lookup> {
+        let response = async { tokio::time::timeout(TIMEOUT, self.client.request(request)).await };
+        match self.runtime.block_on(response).context("the API server does not respond")? {
+            Ok(value) => Ok(Lookup::Found(Object { kind, value })),
+            Err(kube::Error::Api(status)) if status.code == 404 => Ok(Lookup::Missing),
+            Err(kube::Error::Api(status)) if status.code == 403 => Ok(Lookup::Forbidden(status.message)),
+            Err(kube::Error::Api(status)) => Err(anyhow!("{}", status.message)),
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+impl Kind {
+    fn path(self, namespace: &str) -> String {
+        match self.is_namespaced && !namespace.is_empty() {
+            true => format!("/{}/namespaces/{namespace}/{}", self.prefix, self.plural),
+            false => format!("/{}/{}", self.prefix, self.plural),
+        }
+    }
+}
+
+impl Object {
+    pub fn name(&self) -> &str {
+        text(&self["metadata"]["name"])
+    }
+
+    pub fn namespace(&self) -> &str {
+        text(&self["metadata"]["namespace"])
+    }
+
+    pub fn uid(&self) -> &str {
+        text(&self["metadata"]["uid"])
+    }
+
+    pub fn is_deleting(&self) -> bool {
+        self["metadata"]["deletionTimestamp"].is_string()
+    }
+
+    pub fn is_owned_by(&self, owner: &Object) -> bool {
+        items(&self["metadata"]["ownerReferences"]).any(|reference| reference["uid"] == owner.uid())
+    }
+
+    /// Returns whether this is a pod that has succeeded or failed.
+    pub fn has_ended(&self) -> bool {
+        matches!(text(&self["status"]["phase"]), "Succeeded" | "Failed")
+    }
+
+    /// Returns whether a label selector matches this object.
+    pub fn matches(&self, selector: &Value) -> bool {
+        let selector = api::selector::LabelSelector::from_value(selector).ok().flatten();
+        selector.is_some_and(|selector| selector.matches_map(&self["metadata"]["labels"]))
+    }
+
+    /// Returns the condition of this type if it has this status.
+    pub fn condition(&self, kind: &str, status: &str) -> Option<&Value> {
+        items(&self["status"]["conditions"]).find(|own| own["type"] == kind && own["status"] == status)
+    }
+
+    /// Returns a command line of kubectl for this object.
+    pub fn kubectl(&self, verb: &str, options: &str) -> String {
+        self.kubectl_nearby(format!("{verb} {self} {options}").trim_end())
+    }
+
+    /// Returns a command line of kubectl in the namespace of this object.
+    pub fn kubectl_nearby(&self, arguments: &str) -> String {
+        match self.namespace() {
+            "" => format!("kubectl {arguments}"),
+            namespace => format!("kubectl -n {namespace} {arguments}"),
+        }
+    }
+}
+
+impl Deref for Object {
+    type Target = Value;
+
+    fn deref(&self) -> &Value {
+        &self.value
+    }
+}
+
+impl fmt::Display for Object {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.kind.name, self.name())
+    }
+}
+
+/// Returns a string, or an empty one for other values.
+pub fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// Returns the items of an array, or none for other values.
+pub fn items(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().into_iter().flatten()
+}

@@ -1,0 +1,179 @@
+//! Backups of the cluster for `trireme admin snapshot`: requests and lists them, and reads them from a directory or S3.
+
+use std::fs::File;
+use std::io::Write;
+use std::os::fd::AsRawFd;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, bail};
+use backup::record::{self, Backup, Record};
+use backup::{BackupName, PrivateKey, Reader, Target};
+use client::kube::Api;
+use client::kube::runtime::wait::await_condition;
+use k8s_openapi::api::core::v1::ConfigMap;
+use store::OpenError;
+
+use super::connect;
+use crate::support::output::{OutputFormat, table};
+use crate::support::requests::api_error;
+
+/// Time to wait for a requested backup.
+const TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Creates a key pair for encrypted backups, and prints the public key.
+pub fn create_key(path: &Path) -> Result<()> {
+    use std::os::unix::fs::OpenOptionsExt;
+    let key = PrivateKey::generate();
+    // Never replaces a file: backups cannot be read without their key.
+    let file = std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
+    let written = file.and_then(|mut file| {
+        file.write_all(key.to_file_text().as_bytes())?;
+        file.sync_all()
+    });
+    written.with_context(|| format!("create {}", path.display()))?;
+    println!("{}", key.public());
+    eprintln!(
+        "The private key is in {}. Store it outside of the cluster: without it, the backups cannot be read.\nSet \
+         --backup-public-key of all servers to the public key above.",
+        path.display()
+    );
+    Ok(())
+}
+
+/// Requests a backup from the running cluster and waits for it.
+pub async fn request(target: &connect::Target) -> Result<()> {
+    let client = target.client()?;
+    let id = format!("{:016x}", rand::random::<u64>());
+    record::request(&client, &id).await.map_err(api_error)?;
+    let maps = Api::<ConfigMap>::namespaced(client, record::NAMESPACE);
+    let is_completed = |map: Option<&ConfigMap>| {
+        // A later request replaces this one: its backup is as good.
+        map.is_some_and(|map| Record::of(Some(map)).completed_request.as_deref() == record::request_of(map))
+    };
+    let completed = tokio::time::timeout(TIMEOUT, await_condition(maps, record::CONFIG_MAP, is_completed));
+    let map = completed.await.map_err(|_| {
+        anyhow!(
+            "no backup within {} minutes. The log of the server that leads the store shows its progress (`trireme admin \
+             member list`)",
+            TIMEOUT.as_secs() / 60
+        )
+    })??;
+    let record = Record::of(map.as_ref());
+    match (record.current_failure(), &record.last_success) {
+        (Some(failure), _) => bail!("backup by {} failed: {}", failure.server, failure.reason),
+        (None, None) => bail!("the cluster reported no backup"),
+        (None, Some(backup)) => {
+            println!("Saved {} in {} ({}).", backup.name, backup.location, size(backup.bytes));
+            Ok(())
+        }
+    }
+}
+
+/// Prints the backups in a directory or bucket, or those that the running cluster knows.
+pub async fn list(location: Option<&str>, target: &connect::Target, format: OutputFormat) -> Result<()> {
+    let backups = match location {
+        Some(location) => stored(location).await?,
+        None => {
+            let map = record::read(&target.client()?).await.map_err(api_error)?;
+            Record::of(map.as_ref()).backups
+        }
+    };
+    if format.is_structured() {
+        return format.print(&backups);
+    }
+    if backups.is_empty() {
+        println!("No backups. `trireme admin snapshot save` makes one.");
+        return Ok(());
+    }
+    let mut table = table(&["NAME", "CREATED", "SIZE", "LOCATION"]);
+    for backup in backups {
+        let created = BackupName::parse(&backup.name).map_or(String::new(), |name| name.time.to_string());
+        table.add_row([backup.name, created, size(backup.bytes), backup.location]);
+    }
+    println!("{table}");
+    Ok(())
+}
+
+/// Returns the backups in a directory or bucket, newest first.
+async fn stored(location: &str) -> Result<Vec<Backup>> {
+    let target: Target = location.parse()?;
+    if let Target::Directory(path) = &target
+        && !path.exists()
+    {
+        bail!("cannot list backups: {} does not exist", path.display());
+    }
+    let files = target.open()?.list().await?.into_iter();
+    let mut found: Vec<_> =
+        files.filter_map(|file| Some((BackupName::parse(&file.name)?.time, file))).collect();
+    found.sort_by_key(|(time, _)| std::cmp::Reverse(*time));
+    let location = target.to_string();
+    let backup = |(_, file): (_, backup::StoredFile)| Backup {
+        name: file.name,
+        location: location.clone(),
+        bytes: file.bytes,
+    };
+    Ok(found.into_iter().map(backup).collect())
+}
+
+/// Formats a size with its unit.
+pub fn size(bytes: u64) -> String {
+    if bytes < 1_000_000 {
+        format!("{:.1} kB", bytes as f64 / 1e3)
+    } else {
+        format!("{:.1} MB", bytes as f64 / 1e6)
+    }
+}
+
+/// Opens a backup or snapshot: a path, or an S3 URL.
+pub async fn open(backup: &str, key_file: Option<&PathBuf>) -> Result<Reader> {
+    let key = match key_file {
+        Some(path) => {
+            let text = std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
+            Some(PrivateKey::from_file_text(&text).with_context(|| path.display().to_string())?)
+        }
+        None => None,
+    };
+    let (target, name) = Target::of_file(backup)?;
+    let content = target.open()?.read(&name).await?;
+    Reader::open(content, key).await.with_context(|| backup.to_owned())
+}
+
+/// Calls `read` with the path of a pipe from which it reads the snapshot: it needs no space on a disk.
+pub async fn read_snapshot<T: Send + 'static>(
+    mut reader: Reader,
+    backup: &str,
+    read: impl FnOnce(&Path) -> Result<T, OpenError> + Send + 'static,
+) -> Result<T> {
+    let (output, input) = std::io::pipe().context("create a pipe")?;
+    let path = PathBuf::from(format!("/proc/self/fd/{}", output.as_raw_fd()));
+    let task = tokio::task::spawn_blocking({
+        let path = path.clone();
+        move || {
+            let result = read(&path);
+            // Not earlier: the path is valid while it is open. Later, writing to the pipe would not end.
+            drop(output);
+            result
+        }
+    });
+    let mut input = File::from(std::os::fd::OwnedFd::from(input));
+    let mut copied = Ok(());
+    while copied.is_ok() {
+        match reader.next().await {
+            Ok(Some(bytes)) if input.write_all(&bytes).is_ok() => {}
+            // The end, or `read` has failed and returns the reason.
+            Ok(_) => break,
+            Err(error) => copied = Err(error),
+        }
+    }
+    // Without its end the snapshot is incomplete: `read` refuses it.
+    drop(input);
+    let result = task.await.context("the snapshot reader panicked")?;
+    copied.with_context(|| backup.to_owned())?;
+    result.map_err(|error| match error {
+        OpenError::Unusable { path: failed, problem } if failed == path => {
+            anyhow!("cannot use {backup}: {problem}")
+        }
+        error => error.into(),
+    })
+}

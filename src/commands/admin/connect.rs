@@ -1,0 +1,163 @@
+//! Connects to a running cluster as administrator: by a kubeconfig, or by the keys of a server on this machine.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Result;
+use pki::Pki;
+
+use crate::host::process_record::ProcessRecord;
+use crate::host::server_access::{admin_endpoints, load_pki, recorded_urls};
+use crate::local::local_cluster;
+use crate::support::data_dir::{self, Defaults, KUBECONFIG_FILE, Kind};
+use crate::support::kubeconfig;
+
+/// Selects the cluster.
+#[derive(clap::Args, Debug)]
+pub struct Target {
+    /// Kubeconfig of the cluster [default: $KUBECONFIG, else the local cluster's, else that of the server on
+    /// this machine, else ~/.kube/config].
+    #[arg(long, value_name = "FILE")]
+    kubeconfig: Option<PathBuf>,
+    /// Context of the kubeconfig. With it, ~/.kube/config is the default after $KUBECONFIG [default: the current context].
+    #[arg(long, value_name = "NAME", conflicts_with = "data_dir")]
+    context: Option<String>,
+    /// Data directory of a server on this machine. Its keys are used instead of a kubeconfig.
+    #[arg(long, value_name = "DIR", conflicts_with = "kubeconfig")]
+    data_dir: Option<PathBuf>,
+    /// URL of the API server, instead of the kubeconfig's [default with --data-dir: that server].
+    #[arg(long, value_name = "URL")]
+    server: Option<String>,
+}
+
+impl Target {
+    /// Returns a client of the cluster. Must be called within a tokio runtime.
+    pub fn client(&self) -> Result<kube::Client> {
+        Ok(client::connect(self.endpoints()?)?)
+    }
+
+    /// Returns the cluster's addresses and the administrator's credentials.
+    pub fn endpoints(&self) -> Result<client::Endpoints> {
+        let mut endpoints = match &self.data_dir {
+            Some(dir) => server_endpoints(dir)?,
+            None => self.kubeconfig_endpoints()?,
+        };
+        if let Some(server) = &self.server {
+            endpoints.urls = vec![server.clone()];
+        }
+        Ok(endpoints)
+    }
+
+    /// Returns the URL for other machines: with a server's data directory, that of its kubeconfig.
+    pub fn public_url(&self, endpoints: &client::Endpoints) -> String {
+        let dir =
+            self.data_dir.as_ref().filter(|_| self.server.is_none() && !is_loopback(&endpoints.urls[0]));
+        let own = dir.and_then(|dir| pki::Access::read(&dir.join(KUBECONFIG_FILE)).ok());
+        own.map_or_else(|| endpoints.urls[0].clone(), |access| access.server)
+    }
+
+    /// Returns the cluster's keys if a server's data directory was given.
+    pub fn pki(&self) -> Result<Option<Pki>> {
+        self.data_dir.as_deref().map(load_pki).transpose()
+    }
+
+    fn kubeconfig_endpoints(&self) -> Result<client::Endpoints> {
+        let paths = self.kubeconfig_paths();
+        let mut endpoints = kubeconfig::read(&paths, self.context.as_deref())?;
+        // The kubeconfig of a server may name the virtual IP, which no server has without a quorum.
+        let dir = paths[0]
+            .parent()
+            .filter(|dir| paths[0].ends_with(KUBECONFIG_FILE) && data_dir::kind(dir) == Some(Kind::Server));
+        let own = dir.and_then(ProcessRecord::read).map(|record| record.urls).unwrap_or_default();
+        endpoints
+            .urls
+            .extend(own.into_iter().take(1).filter(|url| *url != endpoints.urls[0]).collect::<Vec<_>>());
+        Ok(endpoints)
+    }
+
+    /// Returns the files to merge; at least one.
+    fn kubeconfig_paths(&self) -> Vec<PathBuf> {
+        let variable = std::env::var_os("KUBECONFIG").unwrap_or_default();
+        let listed: Vec<_> =
+            std::env::split_paths(&variable).filter(|path| !path.as_os_str().is_empty()).collect();
+        let of_user = PathBuf::from(std::env::var_os("HOME").unwrap_or_default()).join(".kube/config");
+        match &self.kubeconfig {
+            Some(path) => vec![path.clone()],
+            None if !listed.is_empty() => listed,
+            None if self.context.is_some() => vec![of_user],
+            None => vec![default_kubeconfig(&Defaults::default()).unwrap_or_else(|| {
+                if of_user.exists() {
+                    eprintln!("Using the current context of {}.", of_user.display());
+                }
+                of_user
+            })],
+        }
+    }
+}
+
+/// Returns the kubeconfig of the local cluster or the server on this machine, if there is one.
+fn default_kubeconfig(defaults: &Defaults) -> Option<PathBuf> {
+    let own = [(defaults.local(), Kind::LocalCluster), (defaults.server(), Kind::Server)];
+    let found = own.into_iter().find(|(dir, kind)| data_dir::kind(dir) == Some(*kind));
+    // Users other than root cannot look into the directories. They must not reach another cluster by mistake.
+    let unreadable = || {
+        [defaults.local(), defaults.server()].into_iter().find(|dir| dir.exists() && dir.read_dir().is_err())
+    };
+    found.map(|(dir, _)| dir).or_else(unreadable).map(|dir| dir.join(KUBECONFIG_FILE))
+}
+
+/// Returns the endpoints of the server with this data directory.
+pub fn server_endpoints(data_dir: &Path) -> Result<client::Endpoints> {
+    Ok(client::Endpoints { urls: server_urls(data_dir), ..admin_endpoints(data_dir)? })
+}
+
+/// Servers of a local cluster have no address on this machine: they are reached through the balancer.
+fn server_urls(data_dir: &Path) -> Vec<String> {
+    let data_dir = data_dir.canonicalize().unwrap_or_else(|_| data_dir.to_owned());
+    if let Some(Ok((_, cluster))) = data_dir.parent().map(local_cluster::load)
+        && cluster.server_hosts().any(|host| data_dir.ends_with(host.name))
+    {
+        return vec![cluster.url()];
+    }
+    recorded_urls(&data_dir)
+}
+
+/// Returns whether a URL has a loopback address, which only this machine reaches.
+pub fn is_loopback(url: &str) -> bool {
+    ["//127.", "//localhost", "//[::1]"].iter().any(|host| url.contains(host))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn servers_of_a_local_cluster_are_reached_through_the_balancer() {
+        let dir = tempfile::tempdir().unwrap();
+        let data = |name: &str| dir.path().join(name);
+        for name in ["server", "server-1"] {
+            std::fs::create_dir(data(name)).unwrap();
+        }
+        assert_eq!(server_urls(&data("server")), ["https://127.0.0.1:6443"]);
+        let urls = ["https://10.0.0.1:7443".to_owned(), "https://127.0.0.1:7443".to_owned()];
+        ProcessRecord::write(&data("server"), "s1", urls.to_vec());
+        ProcessRecord::write(&data("server-1"), "server-1", vec!["https://10.200.0.11:6443".to_owned()]);
+        assert_eq!(server_urls(&data("server")), urls);
+        let cluster = local_cluster::layout::Cluster::sample();
+        std::fs::write(data(data_dir::CLUSTER_FILE), serde_json::to_vec(&cluster).unwrap()).unwrap();
+        assert_eq!(server_urls(&data("server-1")), [format!("https://127.0.0.1:{}", cluster.port)]);
+        assert_eq!(server_urls(&data("server")), urls);
+    }
+
+    #[test]
+    fn the_default_kubeconfig_is_that_of_the_cluster_on_this_machine() {
+        let dir = tempfile::tempdir().unwrap();
+        let defaults = Defaults::below(dir.path());
+        assert_eq!(default_kubeconfig(&defaults), None);
+        std::fs::create_dir(defaults.server()).unwrap();
+        std::fs::write(defaults.server().join("member.json"), "{}").unwrap();
+        assert_eq!(default_kubeconfig(&defaults).unwrap(), defaults.server().join("admin.kubeconfig"));
+        std::fs::create_dir(defaults.local()).unwrap();
+        std::fs::write(defaults.local().join("cluster.json"), "{}").unwrap();
+        assert_eq!(default_kubeconfig(&defaults).unwrap(), defaults.local().join("admin.kubeconfig"));
+    }
+}

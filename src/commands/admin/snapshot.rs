@@ -1,0 +1,200 @@
+//! `trireme admin snapshot`: backups of the cluster, and snapshots of its data without the keys.
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, bail};
+use futures::AsyncReadExt;
+use store::offline::{self, SnapshotSummary};
+
+use super::backup;
+use super::connect::Target;
+use super::new_cluster::{Keys, NewCluster, now_ms};
+use crate::support::output::OutputFormat;
+use crate::support::requests::{api_error, request};
+
+#[derive(clap::Subcommand, Debug)]
+pub enum Action {
+    /// Back up a running cluster now: the leader saves a backup, with the cluster's keys, in its --backup-target. With
+    /// FILE, save only the data, to a file on this machine.
+    Save {
+        /// Path of the snapshot to create. Only the owner can read it. Secrets in it are encrypted, and it does not
+        /// contain the keys.
+        file: Option<PathBuf>,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// List the backups of a running cluster, or those in a directory or bucket.
+    #[command(visible_alias = "get", alias = "ls")]
+    List {
+        /// Directory or s3://BUCKET/PREFIX. Needs no running cluster.
+        location: Option<String>,
+        /// Output format.
+        #[arg(short, long, value_enum, default_value_t)]
+        output: OutputFormat,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Verify the integrity of a backup or snapshot.
+    Verify {
+        /// Path or S3 URL.
+        backup: String,
+        /// File with the private key of an encrypted backup.
+        #[arg(long, value_name = "FILE")]
+        key_file: Option<PathBuf>,
+    },
+    /// Create a new cluster with one server from a backup or snapshot.
+    Restore {
+        /// Path or S3 URL.
+        backup: String,
+        /// Data directory for the new server.
+        #[arg(long, value_name = "DIR")]
+        data_dir: PathBuf,
+        /// File with the private key of an encrypted backup.
+        #[arg(long, value_name = "FILE")]
+        key_file: Option<PathBuf>,
+        #[command(flatten)]
+        keys: Keys,
+    },
+    /// Convert the snapshot of a stopped server to the format of release 0.1, before going back to it.
+    Convert {
+        /// Data directory of the server.
+        #[arg(long, value_name = "DIR")]
+        data_dir: PathBuf,
+    },
+    /// Create a key pair for encrypted backups. Prints the public key.
+    CreateKey {
+        /// Path of the private key to create.
+        file: PathBuf,
+    },
+}
+
+/// Runs the subcommand.
+pub fn run(action: &Action) -> Result<()> {
+    // A second thread: reading a snapshot blocks the first one while a download continues.
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    match action {
+        Action::Save { file: None, target } => runtime.block_on(backup::request(target)),
+        Action::Save { file: Some(file), target } => runtime.block_on(save(file, target)),
+        Action::List { location, output, target } => {
+            runtime.block_on(backup::list(location.as_deref(), target, *output))
+        }
+        Action::Verify { backup, key_file } => runtime.block_on(verify(backup, key_file.as_ref())),
+        Action::Restore { backup, data_dir, key_file, keys } => {
+            runtime.block_on(restore(backup, data_dir, key_file.as_ref(), keys))
+        }
+        Action::Convert { data_dir } => convert(data_dir),
+        Action::CreateKey { file } => backup::create_key(file),
+    }
+}
+
+async fn verify(backup: &str, key_file: Option<&PathBuf>) -> Result<()> {
+    let reader = backup::open(backup, key_file).await?;
+    let has_keys = reader.header.is_some();
+    let summary = backup::read_snapshot(reader, backup, offline::verify).await?;
+    println!("{backup} is valid.");
+    print_summary(&summary);
+    println!("  keys      {}", if has_keys { "included" } else { "not included" });
+    Ok(())
+}
+
+fn convert(data_dir: &Path) -> Result<()> {
+    let dir = data_dir.display();
+    match offline::convert_snapshot(&data_dir.join("store")) {
+        Err(store::OpenError::Locked { .. }) => bail!("the server of {dir} is running: stop it first"),
+        Err(error) => return Err(error.into()),
+        Ok(None) => println!("Nothing to do: {dir} has no snapshot."),
+        Ok(Some(summary)) => {
+            println!("Converted the snapshot in {dir}. Go back before this release makes its next snapshot.");
+            print_summary(&summary);
+        }
+    }
+    Ok(())
+}
+
+async fn save(file: &Path, target: &Target) -> Result<()> {
+    if file.exists() {
+        bail!("{} already exists: specify another file", file.display());
+    }
+    let mut partial = file.as_os_str().to_owned();
+    partial.push(".partial");
+    let partial = PathBuf::from(partial);
+    let downloaded = download(&partial, target).await;
+    let Ok(summary) = downloaded else {
+        // The first error is reported; an error while deleting the incomplete file does not matter.
+        drop(std::fs::remove_file(&partial));
+        return downloaded.map(drop);
+    };
+    std::fs::rename(&partial, file).with_context(|| format!("write {}", file.display()))?;
+    println!("Saved to {}.", file.display());
+    print_summary(&summary);
+    Ok(())
+}
+
+/// Downloads the snapshot to a file and verifies it.
+async fn download(path: &Path, target: &Target) -> Result<SnapshotSummary> {
+    let client = target.client()?;
+    let mut stream =
+        client.request_stream(request("GET", "/trireme/v1/snapshot", None)?).await.map_err(api_error)?;
+    let mut file = create_private(path)?;
+    let mut buffer = vec![0; 256 << 10];
+    loop {
+        let read = stream.read(&mut buffer).await.context("snapshot download interrupted: try again")?;
+        if read == 0 {
+            break;
+        }
+        file.write_all(&buffer[..read]).with_context(|| format!("write {}", path.display()))?;
+    }
+    file.sync_all().with_context(|| format!("write {}", path.display()))?;
+    // Incomplete or corrupted downloads are not accepted as snapshots.
+    offline::verify(path).context("snapshot download incomplete: try again")
+}
+
+fn create_private(path: &Path) -> Result<std::fs::File> {
+    use std::os::unix::fs::OpenOptionsExt;
+    let mut options = std::fs::OpenOptions::new();
+    options.write(true).create(true).truncate(true).mode(0o600);
+    options.open(path).with_context(|| format!("create {}", path.display()))
+}
+
+fn print_summary(summary: &SnapshotSummary) {
+    println!("  revision  {} (history from {})", summary.revision, summary.oldest);
+    println!("  objects   {} ({} bytes)", summary.objects, summary.bytes);
+    println!("  members   {}", summary.voters.iter().map(u64::to_string).collect::<Vec<_>>().join(", "));
+}
+
+async fn restore(backup: &str, data_dir: &Path, key_file: Option<&PathBuf>, keys: &Keys) -> Result<()> {
+    let reader = backup::open(backup, key_file).await?;
+    let encryption_config =
+        reader.header.as_ref().and_then(|header| header.encryption_provider_config.clone());
+    let new = match &reader.header {
+        Some(header) if keys.is_default() => NewCluster::with_keys(data_dir, &header.pki)?,
+        _ => NewCluster::prepare(data_dir, keys)?,
+    };
+    let has_keys = reader.header.is_some();
+    let (store, id) = (new.store(), new.id);
+    let restore = move |path: &Path| offline::restore(path, &store, id, now_ms());
+    let summary = backup::read_snapshot(reader, backup, restore).await.inspect_err(|_| new.remove_keys())?;
+    new.finish()?;
+    println!("Restored to {}.", data_dir.display());
+    print_summary(&summary);
+    if !has_keys {
+        println!(
+            "\nDecrypting Secrets requires the encryption keys of the old cluster (encryption-keys.json in its directory \
+             pki, or its KMS plugin)."
+        );
+    }
+    let mut option = String::new();
+    if let Some(text) = encryption_config {
+        let path = data_dir.join("encryption-provider-config.yaml");
+        crate::support::private_files::write(&path, text.as_bytes())?;
+        option = format!(" --encryption-provider-config {}", path.display());
+    }
+    println!(
+        "\nThe revision was increased and the history removed, so that watches of clients of the old cluster list \
+         again.\nStart the server with: trireme server --data-dir {}{option}\nOther servers join it with empty data \
+         directories.",
+        data_dir.display()
+    );
+    Ok(())
+}

@@ -1,0 +1,212 @@
+//! `trireme admin token`: manages join tokens.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use k8s_openapi::jiff::Timestamp;
+use pki::{JoinRole, JoinToken, TokenOptions, ca_hash};
+use serde_json::{Value, json};
+
+use super::connect::{Target, is_loopback};
+use crate::support::duration;
+use crate::support::output::{self, OutputFormat};
+use crate::support::requests::{SECRETS, api_error, create_token, request};
+
+const BOOTSTRAP_TOKEN: &str = "bootstrap.kubernetes.io/token";
+const SINGLE_USE_ANNOTATION: &str = "trireme.io/single-use";
+const MIN_TTL: Duration = Duration::from_secs(60);
+/// Tokens with a longer lifetime are more likely to leak.
+const MAX_TTL: Duration = Duration::from_secs(7 * 86_400);
+
+#[derive(clap::Subcommand, Debug)]
+pub enum Action {
+    /// Create a token and print it.
+    Create {
+        /// Role of the joining machine: server or node.
+        #[arg(long, value_enum)]
+        role: Role,
+        /// Lifetime of the token (90s, 15m, 24h, 7d).
+        #[arg(long, value_name = "DURATION", default_value = "24h", value_parser = duration::parse)]
+        ttl: Duration,
+        /// Allow several servers to join with the token until it expires. Node tokens always allow this.
+        #[arg(long)]
+        reusable: bool,
+        /// Description of the token's purpose.
+        #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
+        description: String,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// List the tokens, without their secrets.
+    #[command(visible_alias = "get", alias = "ls")]
+    List {
+        /// Output format.
+        #[arg(short, long, value_enum, default_value_t)]
+        output: OutputFormat,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Delete a token. It becomes invalid immediately.
+    #[command(aliases = ["remove", "rm"])]
+    Delete {
+        /// ID of the token, as shown by `list`, or the whole token.
+        token: String,
+        #[command(flatten)]
+        target: Target,
+    },
+}
+
+#[derive(clap::ValueEnum, Clone, Copy, Debug)]
+pub enum Role {
+    Node,
+    Server,
+}
+
+/// Runs the subcommand.
+pub fn run(action: &Action) -> Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(execute(action))
+}
+
+async fn execute(action: &Action) -> Result<()> {
+    match action {
+        Action::Create { role, ttl, reusable, description, target } => {
+            if !(MIN_TTL..=MAX_TTL).contains(ttl) {
+                bail!("--ttl must be between 1m and 7d");
+            }
+            let (role, single_use) = match role {
+                Role::Node => (JoinRole::Node, false),
+                Role::Server => (JoinRole::Server, !reusable),
+            };
+            let terms = TokenOptions { role, ttl: *ttl, single_use, description: description.clone() };
+            let endpoints = target.endpoints()?;
+            let (hash, server) = (ca_hash(&endpoints.ca_pem)?, target.public_url(&endpoints));
+            let token = create_token(&client::connect(endpoints)?, hash, &terms).await?;
+            println!("{token}");
+            print_instructions(&terms, &server);
+            Ok(())
+        }
+        Action::List { output, target } => {
+            let path = format!("{SECRETS}?fieldSelector=type%3D{}", BOOTSTRAP_TOKEN.replace('/', "%2F"));
+            let list: Value =
+                target.client()?.request(request("GET", &path, None)?).await.map_err(api_error)?;
+            print(*output, &list)
+        }
+        Action::Delete { token, target } => {
+            let id = token_id(token)?;
+            let path = format!("{SECRETS}/{}", JoinToken::secret_name(&id));
+            let deleted: Result<Value, _> = target.client()?.request(request("DELETE", &path, None)?).await;
+            deleted.map_err(api_error).with_context(|| format!("delete token {id}"))?;
+            println!("Token {id} was deleted.");
+            Ok(())
+        }
+    }
+}
+
+/// Prints how to use the token to standard error.
+fn print_instructions(terms: &TokenOptions, server: &str) {
+    let (command, what) = match terms.role {
+        JoinRole::Node => ("agent", "nodes"),
+        JoinRole::Server if terms.single_use => ("server", "one server"),
+        JoinRole::Server => ("server", "servers"),
+    };
+    eprintln!(
+        "\nThe token allows {what} to join within {}. Copy it to a file on the joining machine, and run there:\n\n    \
+         trireme {command} --join {server} --token-file FILE\n",
+        duration::format(terms.ttl)
+    );
+    if is_loopback(server) {
+        eprintln!(
+            "({server} is reachable only from this machine: replace it by an address that the other machine reaches.)"
+        );
+    }
+}
+
+/// Returns the ID in `T1HASH::ID.SECRET`, `ID.SECRET` or `ID`.
+fn token_id(token: &str) -> Result<String> {
+    let bearer = token.trim().rsplit("::").next().unwrap_or_default();
+    let id = bearer.split('.').next().unwrap_or_default();
+    match id.len() == 6 && id.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit()) {
+        true => Ok(id.to_owned()),
+        false => bail!("invalid token ID {id:?}: must be six characters of a-z and 0-9"),
+    }
+}
+
+fn print(output: OutputFormat, list: &Value) -> Result<()> {
+    let now = Timestamp::now();
+    let tokens: Vec<Value> =
+        list["items"].as_array().into_iter().flatten().map(|s| describe(s, now)).collect();
+    if output.is_structured() {
+        return output.print(&tokens);
+    }
+    if tokens.is_empty() {
+        println!("There are no tokens. Create one with `trireme admin token create`.");
+        return Ok(());
+    }
+    let mut table = output::table(&["ID", "ROLE", "EXPIRES IN", "USE", "DESCRIPTION"]);
+    for token in tokens {
+        let text = |field: &str| token[field].as_str().unwrap_or_default().to_owned();
+        let expires = match token["secondsLeft"].as_i64() {
+            None => "never".to_owned(),
+            Some(left) => {
+                u64::try_from(left).map_or("expired".to_owned(), |s| duration::format(Duration::from_secs(s)))
+            }
+        };
+        let usage = if token["singleUse"] == true { "once" } else { "unlimited" };
+        table.add_row([text("id"), text("role"), expires, usage.to_owned(), text("description")]);
+    }
+    println!("{table}");
+    Ok(())
+}
+
+/// Describes a token by its Secret, without the token's secret part.
+fn describe(secret: &Value, now: Timestamp) -> Value {
+    let data = |field: &str| {
+        let bytes = STANDARD.decode(secret["data"][field].as_str().unwrap_or_default()).unwrap_or_default();
+        String::from_utf8(bytes).unwrap_or_default()
+    };
+    let groups = data("auth-extra-groups");
+    let is = |role: JoinRole| groups.split(',').any(|group| group.trim() == role.group());
+    let role = match (is(JoinRole::Node), is(JoinRole::Server)) {
+        (true, true) => "node, server",
+        (true, false) => "node",
+        (false, true) => "server",
+        (false, false) => "other",
+    };
+    let expiry = data("expiration").parse::<Timestamp>().ok();
+    json!({
+        "id": data("token-id"), "role": role, "description": data("description"), "expires": expiry,
+        "secondsLeft": expiry.map(|expiry| expiry.as_second() - now.as_second()),
+        "singleUse": secret["metadata"]["annotations"][SINGLE_USE_ANNOTATION] == "true",
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_id_is_found_in_every_form_of_a_token() {
+        for text in ["abc123", "abc123.0123456789abcdef", "T1ff::abc123.0123456789abcdef\n"] {
+            assert_eq!(token_id(text).unwrap(), "abc123");
+        }
+        for invalid in ["", "ABC123", "abc12", "abc1234"] {
+            assert!(token_id(invalid).is_err(), "{invalid}");
+        }
+    }
+
+    #[test]
+    fn a_listed_token_does_not_contain_its_secret() {
+        let token = JoinToken::generate([1; 32]);
+        let ttl = Duration::from_secs(3600);
+        let terms =
+            TokenOptions { role: JoinRole::Server, ttl, single_use: true, description: "for s2".into() };
+        let listed = describe(&token.secret_object(&terms), Timestamp::now());
+        assert_eq!((&listed["id"], &listed["role"]), (&token.id.clone().into(), &"server".into()));
+        assert_eq!(listed["singleUse"], true);
+        assert!((3590..=3600).contains(&listed["secondsLeft"].as_i64().unwrap()));
+        assert!(!listed.to_string().contains(&token.secret));
+    }
+}

@@ -1,0 +1,145 @@
+//! Checks of the kernel, cgroups, disks and clock.
+
+use std::path::Path;
+
+use runtime::requirements::{self, MIN_KERNEL};
+
+use super::finding::Finding;
+use crate::daemons::installation::Installation;
+
+/// Free space below which a server soon refuses writes, and a node cannot pull images.
+const MIN_FREE_BYTES: u64 = 2 << 30;
+
+pub async fn check(installation: &Installation) -> Vec<Finding> {
+    let mut findings = vec![clock()];
+    findings.extend(installation.server.as_ref().map(|server| disk("server disk", &server.data_dir, false)));
+    let Some(agent) = &installation.agent else { return findings };
+    findings.push(disk("node disk", &agent.data_dir, true));
+    findings.push(kernel(&rustix::system::uname().release().to_string_lossy()));
+    findings.push(cgroups());
+    findings.push(apparmor(requirements::has_apparmor().then(requirements::check_apparmor)));
+    findings.push(module("overlayfs", "overlay", requirements::check_overlayfs()));
+    match network::requirements::try_kernel(agent.stacks[0].cluster_cidr).await {
+        Ok(trials) => findings
+            .extend(trials.into_iter().map(|trial| module(trial.feature, trial.modules, trial.result))),
+        Err(error) => findings.push(Finding::error(
+            "namespaces",
+            format!("cannot create a network namespace: {error}"),
+            "Use a kernel with CONFIG_NET_NS, and a positive sysctl user.max_net_namespaces",
+        )),
+    }
+    findings
+}
+
+fn kernel(release: &str) -> Finding {
+    let mut numbers =
+        release.split(|letter: char| !letter.is_ascii_digit()).map(|number| number.parse().unwrap_or(0));
+    let version = (numbers.next().unwrap_or(0), numbers.next().unwrap_or(0));
+    match version >= MIN_KERNEL {
+        true => Finding::ok("kernel", release),
+        false => Finding::error(
+            "kernel",
+            release,
+            format!("Install Linux {}.{} or later", MIN_KERNEL.0, MIN_KERNEL.1),
+        ),
+    }
+}
+
+fn module(feature: &str, modules: &str, trial: Result<(), impl std::fmt::Display>) -> Finding {
+    match trial {
+        Ok(()) => Finding::ok(feature, "available"),
+        Err(error) => Finding::error(
+            feature,
+            error.to_string(),
+            format!(
+                "Run `modprobe -a {modules}`. If a module is missing, install those of this kernel, or reboot after its upgrade"
+            ),
+        ),
+    }
+}
+
+fn cgroups() -> Finding {
+    match requirements::missing_controllers() {
+        Ok(missing) if missing.is_empty() => Finding::ok("cgroups", "cpu, memory and pids are available"),
+        Ok(missing) => Finding::error(
+            "cgroups",
+            format!("missing controllers: {}", missing.join(", ")),
+            "Mount /sys/fs/cgroup. Remove `cgroup_disable=` from the kernel's command line; on a Raspberry Pi, add \
+             `cgroup_enable=memory`",
+        ),
+        Err(error) => Finding::error(
+            "cgroups",
+            format!("cannot read the controllers: {error}"),
+            "Mount /proc and /sys/fs/cgroup",
+        ),
+    }
+}
+
+/// `default_profile` is `None` without AppArmor.
+fn apparmor(default_profile: Option<Result<(), String>>) -> Finding {
+    match default_profile {
+        None => Finding::ok("AppArmor", "not enabled in this kernel"),
+        Some(Ok(())) => Finding::ok("AppArmor", "confines unprivileged containers"),
+        Some(Err(reason)) => Finding::warning(
+            "AppArmor",
+            format!("containers run unconfined: {reason}"),
+            "Install the package apparmor, and mount securityfs at /sys/kernel/security",
+        ),
+    }
+}
+
+fn disk(check: &str, data_dir: &Path, has_containers: bool) -> Finding {
+    let (dir, name) =
+        (data_dir.ancestors().find(|dir| dir.exists()).unwrap_or(Path::new(".")), data_dir.display());
+    let other_disk = "Mount a local disk (ext4, XFS, Btrfs) there, or set dataDir";
+    let stats = match rustix::fs::statvfs(dir) {
+        Ok(stats) if !stats.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY) => stats,
+        Ok(_) => return Finding::error(check, format!("{name} is read-only"), other_disk),
+        Err(error) => return Finding::error(check, format!("{name}: {error}"), other_disk),
+    };
+    if has_containers && let Ok(Some(kind)) = requirements::unsuitable_file_system(dir) {
+        return Finding::error(
+            check,
+            format!("{name} is on {kind}, which cannot hold the files of containers"),
+            other_disk,
+        );
+    }
+    let free = stats.f_bavail * stats.f_frsize;
+    let message = format!("{:.1} GB free for {name}", free as f64 / 1e9);
+    match free >= MIN_FREE_BYTES {
+        true => Finding::ok(check, message),
+        false => Finding::warning(check, message, "Free at least 2 GiB, or set dataDir to a larger disk"),
+    }
+}
+
+fn clock() -> Finding {
+    // SAFETY: all zeros are a valid `timex`; with the mode 0 the call only reads the state of the clock.
+    let state = unsafe { libc::adjtimex(&mut std::mem::zeroed()) };
+    match state {
+        -1 | libc::TIME_ERROR => Finding::warning(
+            "clock",
+            "not synchronized: certificates and tokens need the same time on all machines",
+            "Install systemd-timesyncd or chrony",
+        ),
+        _ => Finding::ok("clock", "synchronized"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::finding::Status;
+    use super::*;
+
+    #[test]
+    fn kernels_are_compared_by_their_numbers() {
+        for (release, expected) in [
+            ("6.1.0-18-amd64", Status::Ok),
+            ("5.14.0-427.el9.x86_64", Status::Ok),
+            ("5.12-rc1", Status::Ok),
+            ("5.4.0", Status::Error),
+            ("4.19.0", Status::Error),
+        ] {
+            assert_eq!(kernel(release).status, expected, "{release}");
+        }
+    }
+}

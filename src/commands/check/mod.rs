@@ -1,0 +1,66 @@
+//! `trireme check`: reports what this machine lacks for its server or agent, and the remedy for each.
+//!
+//! - `machine`: kernel, cgroups, disks, clock; `connectivity`: ports, addresses, firewalls, the cluster to join
+//! - `finding`: the result of one check
+
+mod connectivity;
+mod finding;
+mod machine;
+
+use anyhow::{Result, bail};
+
+use crate::daemons::installation::{self, ConfigFiles, Installation};
+use crate::daemons::server;
+use crate::support::errors;
+use crate::support::output::OutputFormat;
+use finding::{Finding, Status};
+
+/// Options of `trireme check`.
+#[derive(clap::Args, Debug)]
+pub struct Options {
+    #[command(flatten)]
+    files: ConfigFiles,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t)]
+    output: OutputFormat,
+}
+
+/// Prints all findings. Fails if the server or agent would not work.
+pub fn run(options: &Options) -> Result<()> {
+    let findings = match crate::host::privilege::check() {
+        Err(error) => vec![Finding::error("privileges", error.to_string(), "")],
+        Ok(()) => match settings(&options.files) {
+            Err(error) => vec![Finding::error("configuration", errors::with_causes(&error), "")],
+            Ok((installation, source)) => {
+                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+                let mut findings = vec![Finding::ok("configuration", source)];
+                findings.extend(runtime.block_on(machine::check(&installation)));
+                findings.extend(runtime.block_on(connectivity::check(&installation)));
+                findings
+            }
+        },
+    };
+    match options.output.is_structured() {
+        true => options.output.print(&findings)?,
+        false => findings.iter().for_each(|finding| println!("{finding}")),
+    }
+    match findings.iter().filter(|finding| finding.status == Status::Error).count() {
+        0 => Ok(()),
+        failed => bail!("{failed} of {} checks failed", findings.len()),
+    }
+}
+
+/// Returns the settings to check, and their source. Without files they are those of `trireme server --with-agent`.
+fn settings(files: &ConfigFiles) -> Result<(Installation, String)> {
+    let paths: Vec<_> =
+        files.server().into_iter().chain(files.agent()).map(|path| path.display().to_string()).collect();
+    if !paths.is_empty() {
+        return Ok((files.resolve()?, paths.join(", ")));
+    }
+    let server = server::Settings::resolve(&installation::parse(&["--with-agent".to_owned()])?)?;
+    let agent = Some(installation::agent_of(&server, None)?.1);
+    Ok((
+        Installation { server: Some(server), agent },
+        "no files: defaults of a server with an agent".to_owned(),
+    ))
+}

@@ -1,0 +1,279 @@
+//! `trireme image`: manages images of a node, or of all nodes of a local cluster at once.
+
+mod output;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, bail};
+use futures::future::join_all;
+use serde_json::json;
+
+use crate::local::local_cluster;
+use crate::support::data_dir::{self, AGENT_SOCKET, Defaults};
+use crate::support::errors;
+use crate::support::image_api::{self, Image, Request, Response};
+use crate::support::output::OutputFormat;
+
+#[derive(clap::Subcommand, Debug)]
+pub enum Action {
+    /// Pull an image from its registry.
+    Pull {
+        /// Name of the image.
+        image: String,
+        /// User name for the registry. The password is asked for without echo, or read from standard input if that is no
+        /// terminal.
+        #[arg(long, value_name = "NAME")]
+        user: Option<String>,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Import an image archive (docker-save or OCI layout; plain, gzip or zstd).
+    Import {
+        /// Path of the archive; `-` reads standard input.
+        #[arg(value_name = "FILE")]
+        archive: PathBuf,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// List images.
+    #[command(visible_alias = "get", alias = "ls")]
+    List {
+        /// Output format.
+        #[arg(short, long, value_enum, default_value_t)]
+        output: OutputFormat,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Show details of an image, as JSON per node.
+    Inspect {
+        /// Name, ID or ID prefix of the image.
+        image: String,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Remove an image.
+    #[command(name = "delete", aliases = ["rm", "remove"])]
+    Rm {
+        /// Name, ID or ID prefix of the image.
+        image: String,
+        /// Remove the image even if containers or pods use it.
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Remove images that no pod uses.
+    Prune {
+        #[command(flatten)]
+        target: Target,
+    },
+}
+
+/// Selects the nodes.
+#[derive(clap::Args, Debug)]
+pub struct Target {
+    /// Data directory of a local cluster or of an agent [default: the local cluster if it runs, else the agent on
+    /// this machine].
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// Node of the local cluster to use (repeatable) [default: all].
+    #[arg(long = "node", value_name = "NAME")]
+    nodes: Vec<String>,
+}
+
+/// Agent of one node, and its socket.
+#[derive(Clone, Debug)]
+struct Agent {
+    node: String,
+    socket: PathBuf,
+}
+
+/// Runs the subcommand through the agents' sockets.
+pub fn run(action: Action) -> Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async {
+        match action {
+            Action::Pull { image, user, target } => {
+                let user = user.map(|user| Ok::<_, std::io::Error>((user, password()?))).transpose()?;
+                change(&target, Request::Pull { image, user }, "pulled").await
+            }
+            Action::Import { archive, target } => import(&archive, &target).await,
+            Action::List { output, target } => list(&target, output).await,
+            Action::Inspect { image, target } => inspect(image, &target).await,
+            Action::Rm { image, force, target } => {
+                change(&target, Request::Remove { image, force }, "removed").await
+            }
+            Action::Prune { target } => change(&target, Request::Prune, "removed").await,
+        }
+    })
+}
+
+fn password() -> std::io::Result<String> {
+    if std::io::IsTerminal::is_terminal(&std::io::stdin()) {
+        return rpassword::prompt_password("Password: ");
+    }
+    let mut text = String::new();
+    std::io::stdin().read_line(&mut text)?;
+    Ok(text.trim_end_matches(['\r', '\n']).to_owned())
+}
+
+/// Returns the data directory of the selected local cluster or agent.
+fn directory(target: &Target, defaults: &Defaults) -> PathBuf {
+    let (local, agent) = (defaults.local(), defaults.agent());
+    let is_running = || {
+        local_cluster::load(&local).is_ok_and(|(files, cluster)| local_cluster::is_running(&files, &cluster))
+    };
+    match &target.data_dir {
+        Some(given) => given.clone(),
+        None if agent.join(AGENT_SOCKET).exists() && !is_running() => agent,
+        None => local,
+    }
+}
+
+/// Returns the selected agents.
+fn agents(target: &Target) -> Result<Vec<Agent>> {
+    let directory = directory(target, &Defaults::default());
+    let own = directory.join(AGENT_SOCKET);
+    if own.exists() {
+        return Ok(vec![Agent { node: "this node".to_owned(), socket: own }]);
+    }
+    let (files, cluster) = local_cluster::load(&directory)?;
+    let known: Vec<String> = cluster.node_hosts().map(|node| node.name).collect();
+    if let Some(unknown) = target.nodes.iter().find(|name| !known.contains(name)) {
+        bail!("node {unknown:?} does not exist: the nodes are {}", known.join(", "));
+    }
+    if !local_cluster::is_running(&files, &cluster) {
+        bail!(
+            "the local cluster is stopped: start it with `trireme local up{}`",
+            data_dir::option(&directory)
+        );
+    }
+    let wanted = known.into_iter().filter(|name| target.nodes.is_empty() || target.nodes.contains(name));
+    let socket = |node: &str| files.host(node).join(AGENT_SOCKET);
+    Ok(wanted.map(|node| Agent { socket: socket(&node), node }).collect())
+}
+
+/// Sends the request to all agents concurrently. Returns the result per node.
+async fn send_all(target: &Target, request: &Request) -> Result<Vec<(String, Result<Response>)>> {
+    let agents = agents(target)?;
+    let bars = output::ProgressBars::new(agents.iter().map(|agent| agent.node.as_str()));
+    let responses = join_all(agents.iter().enumerate().map(|(i, agent)| {
+        let bars = &bars;
+        async move { image_api::send(&agent.socket, request, |progress| bars.update(i, progress)).await }
+    }));
+    let responses = responses.await;
+    bars.clear();
+    Ok(agents.into_iter().map(|agent| agent.node).zip(responses).collect())
+}
+
+/// Sends a request that changes images, and prints the result per node.
+async fn change(target: &Target, request: Request, done: &str) -> Result<()> {
+    let mut failures = output::Failures::default();
+    for (node, response) in send_all(target, &request).await? {
+        match response {
+            Ok(Response::Images(images)) if images.is_empty() => println!("{node}: no image {done}"),
+            Ok(Response::Images(images)) => {
+                images.iter().for_each(|image| println!("{node}: {done} {}", output::line(image)));
+            }
+            Ok(other) => failures.add(node, format!("unexpected response {other:?}")),
+            Err(error) => failures.add(node, errors::with_causes(&error)),
+        }
+    }
+    if failures.is_empty() { Ok(()) } else { bail!("{failures}") }
+}
+
+async fn import(archive: &Path, target: &Target) -> Result<()> {
+    let mut copy = None;
+    let path = if archive == Path::new("-") {
+        // Agents import from a file, so standard input is copied to one in their directory.
+        let directory = directory(target, &Defaults::default());
+        let run = directory.join("run");
+        let file = copy_input(if run.is_dir() { &run } else { &directory })?;
+        copy.insert(file).0.clone()
+    } else {
+        archive.canonicalize().with_context(|| format!("open {}", archive.display()))?
+    };
+    change(target, Request::Import { path }, "imported").await
+}
+
+/// Temporary file, deleted on drop.
+struct TemporaryFile(PathBuf);
+
+impl Drop for TemporaryFile {
+    fn drop(&mut self) {
+        if let Err(error) = std::fs::remove_file(&self.0) {
+            tracing::warn!(path = %self.0.display(), %error, "deleting a temporary file failed");
+        }
+    }
+}
+
+/// Copies standard input to a file in `dir`.
+fn copy_input(dir: &Path) -> Result<TemporaryFile> {
+    let path = std::path::absolute(dir)?.join(format!(".import-{}", std::process::id()));
+    let mut file = std::fs::File::create_new(&path).with_context(|| format!("create {}", path.display()))?;
+    let temporary = TemporaryFile(path);
+    let copied = std::io::copy(&mut std::io::stdin().lock(), &mut file).context("read the archive")?;
+    if copied == 0 { bail!("standard input is empty") } else { Ok(temporary) }
+}
+
+async fn list(target: &Target, format: OutputFormat) -> Result<()> {
+    let mut rows = Vec::new();
+    for (node, response) in send_all(target, &Request::List).await? {
+        match response.with_context(|| format!("list the images of {node}"))? {
+            Response::Images(images) => rows.extend(images.into_iter().map(|image| (node.clone(), image))),
+            other => bail!("{node}: unexpected response {other:?}"),
+        }
+    }
+    if format.is_structured() {
+        let describe = |(node, image): &(String, Image)| json!({"node": node, "names": image.names, "id": image.id, "size": image.size});
+        return format.print(&rows.iter().map(describe).collect::<Vec<_>>());
+    }
+    println!("{}", output::table(&rows, format));
+    Ok(())
+}
+
+async fn inspect(image: String, target: &Target) -> Result<()> {
+    let mut found = BTreeMap::new();
+    let mut failures = output::Failures::default();
+    for (node, response) in send_all(target, &Request::Inspect { image }).await? {
+        match response {
+            Ok(Response::Details(details)) => drop(found.insert(node, details)),
+            Ok(other) => failures.add(node, format!("unexpected response {other:?}")),
+            Err(error) => failures.add(node, errors::with_causes(&error)),
+        }
+    }
+    if found.is_empty() {
+        bail!("{failures}");
+    }
+    println!("{}", serde_json::to_string_pretty(&found)?);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::host::process::Process;
+    use crate::local::local_cluster::layout::{Cluster, Files};
+
+    #[test]
+    fn the_agent_of_this_machine_is_found() {
+        let dir = tempfile::tempdir().unwrap();
+        let defaults = Defaults::below(dir.path());
+        let mut target = Target { data_dir: None, nodes: Vec::new() };
+        assert_eq!(directory(&target, &defaults), defaults.local());
+        std::fs::create_dir(defaults.agent()).unwrap();
+        std::fs::write(defaults.agent().join(AGENT_SOCKET), "").unwrap();
+        assert_eq!(directory(&target, &defaults), defaults.agent());
+        // A running local cluster takes precedence.
+        let (files, cluster) = (Files { root: defaults.local() }, Cluster::sample());
+        std::fs::create_dir_all(defaults.local().join("run")).unwrap();
+        std::fs::write(files.cluster(), serde_json::to_vec(&cluster).unwrap()).unwrap();
+        assert_eq!(directory(&target, &defaults), defaults.agent(), "it is stopped");
+        std::fs::write(files.process("balancer"), serde_json::to_vec(&Process::own().unwrap()).unwrap())
+            .unwrap();
+        assert_eq!(directory(&target, &defaults), defaults.local());
+        target.data_dir = Some("/given".into());
+        assert_eq!(directory(&target, &defaults), Path::new("/given"));
+    }
+}

@@ -1,0 +1,12 @@
+//! Commands that administer a cluster or one machine of it, and then exit.
+
+pub mod admin;
+pub mod check;
+pub mod config;
+pub mod image;
+pub mod logs;
+pub mod node;
+pub mod reset;
+pub mod status;
+pub mod upgrade;
+pub mod why;

@@ -1,0 +1,215 @@
+//! `trireme status`: shows the servers and nodes on this machine, with their state and memory use.
+//!
+//! `local`: the servers and nodes of a local cluster; `machine`: this machine's server and agent of a real cluster;
+//! `backups`: the cluster's last backup.
+
+mod backups;
+mod local;
+mod machine;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use client::kube;
+use k8s_openapi::api::core::v1::Node;
+use serde::{Deserialize, Serialize};
+
+use crate::host::process::Process;
+use crate::local::local_cluster;
+use crate::support::data_dir::{self, Defaults, Kind};
+use crate::support::errors;
+use crate::support::output::{self, OutputFormat};
+
+/// Timeout of requests to the API.
+const API_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Options of `trireme status`.
+#[derive(clap::Args, Debug)]
+pub struct Options {
+    /// Data directory of a local cluster, a server or an agent [default: all on this machine].
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t)]
+    output: OutputFormat,
+}
+
+impl Options {
+    /// Selects the default local cluster, unless a directory is given.
+    pub fn of_local_cluster(self) -> Options {
+        Options { data_dir: Some(data_dir::local(self.data_dir.as_deref())), ..self }
+    }
+}
+
+/// Status of one data directory.
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Report {
+    data_dir: PathBuf,
+    processes: Vec<Row>,
+    kubeconfig: Option<PathBuf>,
+    /// Backups and problems.
+    messages: Vec<String>,
+}
+
+/// Status of one server, node or balancer.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Row {
+    name: String,
+    /// PID, `stopping` or `stopped`.
+    process: String,
+    address: String,
+    state: &'static str,
+    memory_bytes: Option<u64>,
+    release: String,
+}
+
+impl Report {
+    fn print(&self) {
+        let mut table = output::table(&["NAME", "PROCESS", "ADDRESS", "STATE", "MEMORY", "RELEASE"]);
+        for Row { name, process, address, state, memory_bytes, release } in &self.processes {
+            let memory = memory_bytes.map_or(String::new(), |bytes| format!("{:.1} MB", bytes as f64 / 1e6));
+            table.add_row([name, process, address, *state, &memory, release]);
+        }
+        if !self.processes.is_empty() {
+            println!("{table}");
+        }
+        self.kubeconfig.iter().for_each(|path| println!("\nKUBECONFIG={}", path.display()));
+        self.messages.iter().for_each(|line| println!("{line}"));
+    }
+}
+
+/// Raft member in the response of `/trireme/v1/members`.
+#[derive(Debug, Deserialize)]
+struct Member {
+    id: u64,
+    addr: String,
+    #[serde(default)]
+    voter: bool,
+    #[serde(default)]
+    leader: bool,
+    release: Option<String>,
+}
+
+/// Response of one server.
+#[derive(Debug, Deserialize)]
+struct Members {
+    /// ID of the member that responded.
+    id: u64,
+    members: Vec<Member>,
+}
+
+/// Prints a table for each data directory.
+pub fn run(options: &Options) -> Result<()> {
+    let found = match &options.data_dir {
+        Some(dir) => data_dir::kind(dir).map(|kind| (dir.clone(), kind)).into_iter().collect(),
+        None => Defaults::default().existing(),
+    };
+    if found.is_empty() {
+        bail!("{}", nothing_found(options.data_dir.as_deref()));
+    }
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let report = |(dir, kind): &(PathBuf, Kind)| match kind {
+        Kind::LocalCluster => local::report(dir, &runtime),
+        Kind::Server | Kind::Agent => Ok(machine::report(dir, *kind, &runtime)),
+    };
+    if options.output.is_structured() {
+        return options.output.print(&found.iter().map(report).collect::<Result<Vec<_>>>()?);
+    }
+    for (i, entry @ (dir, kind)) in found.iter().enumerate() {
+        if i > 0 {
+            println!();
+        }
+        if found.len() > 1 || options.output == OutputFormat::Wide {
+            println!("{}:", heading(dir, *kind));
+        }
+        report(entry)?.print();
+    }
+    Ok(())
+}
+
+fn heading(dir: &Path, kind: Kind) -> String {
+    let owner = match kind {
+        Kind::LocalCluster => "Local cluster",
+        Kind::Server => "Server",
+        Kind::Agent => "Node",
+    };
+    format!("{owner} in {}", dir.display())
+}
+
+fn nothing_found(given: Option<&Path>) -> String {
+    match given {
+        Some(dir) => format!(
+            "no data of a local cluster, server or agent in {0}: `trireme local up --data-dir {0}` creates a local cluster there",
+            dir.display()
+        ),
+        None => "no local cluster, server or agent in the default directories: `trireme local up` creates a local cluster, \
+                 --data-dir selects another directory"
+            .to_owned(),
+    }
+}
+
+async fn members(client: &kube::Client) -> Result<Members> {
+    Ok(client.request(http::Request::get("/trireme/v1/members").body(Vec::new())?).await?)
+}
+
+/// State and release of a server or node.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct State {
+    state: &'static str,
+    release: String,
+}
+
+impl State {
+    fn of_server(member: &Member) -> State {
+        State { state: role(member), release: member.release.clone().unwrap_or_default() }
+    }
+
+    fn of_node(node: &Node) -> State {
+        let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
+        // The Kubernetes version, followed by the release.
+        let release = info.and_then(|info| info.kubelet_version.split_once("+trireme."));
+        State {
+            state: readiness(node),
+            release: release.map_or(String::new(), |(_, release)| release.to_owned()),
+        }
+    }
+}
+
+fn role(member: &Member) -> &'static str {
+    match (member.leader, member.voter) {
+        (true, _) => "leader",
+        (false, true) => "follower",
+        (false, false) => "learner",
+    }
+}
+
+fn readiness(node: &Node) -> &'static str {
+    if local_cluster::is_ready(node) { "Ready" } else { "NotReady" }
+}
+
+/// Runs a request to the API with a timeout. The error is the reason to show to the user.
+fn with_timeout<T>(
+    runtime: &tokio::runtime::Runtime,
+    request: impl Future<Output = Result<T>>,
+) -> Result<T, String> {
+    match runtime.block_on(async { tokio::time::timeout(API_TIMEOUT, request).await }) {
+        Ok(result) => result.map_err(|error| errors::with_causes(&error)),
+        Err(_) => Err(format!("no response within {} s", API_TIMEOUT.as_secs())),
+    }
+}
+
+/// Returns a table row; `record` is the file that identifies the process.
+fn row(record: &Path, name: &str, address: &str, state: &State) -> Row {
+    let process = Process::find(record);
+    let pid = match &process {
+        Ok(Some(process)) => process.pid.to_string(),
+        Ok(None) => "stopped".to_owned(),
+        Err(_) => "stopping".to_owned(),
+    };
+    let memory_bytes = process.ok().flatten().and_then(|process| process.resident_bytes());
+    let (name, address, release) = (name.to_owned(), address.to_owned(), state.release.clone());
+    Row { name, process: pid, address, state: state.state, memory_bytes, release }
+}

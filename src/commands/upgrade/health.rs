@@ -1,0 +1,145 @@
+//! Health of a server or node, from requests that every release answers.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+use jiff::Timestamp;
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::Node;
+use kube::Api;
+use serde_json::Value;
+
+use crate::commands::admin::connect;
+use crate::daemons::installation::Installation;
+use crate::daemons::{agent, server};
+use crate::host::process::Process;
+use crate::host::process_record::ProcessRecord;
+use crate::local::local_cluster;
+use crate::support::requests::{api_error, request};
+
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Longest silence, in milliseconds, and largest backlog, in log entries, of a healthy member. An idle cluster has one heartbeat
+/// a second.
+pub const MAX_SILENCE_MS: u64 = 1_500;
+const MAX_BEHIND: u64 = 1_000;
+
+/// Members of the store that must be healthy.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Members {
+    /// All voters: the cluster then keeps its quorum while one of them restarts.
+    All,
+    Own,
+}
+
+/// Returns the reason if the server or the agent is not healthy. The agent must have sent a heartbeat after `since`.
+pub fn check(machine: &Installation, since: Timestamp, members: Members) -> Result<()> {
+    let all = async {
+        if let Some(server) = &machine.server {
+            check_members(&server_members(server).await?, members)?;
+        }
+        if let (Some(server), Some(agent), Members::Own) = (&machine.server, &machine.agent, members) {
+            let start = |dir| {
+                Process::find(&ProcessRecord::path(dir)).ok().flatten().map(|process| process.started_ticks)
+            };
+            ensure!(
+                start(&agent.data_dir) >= start(&server.data_dir),
+                "the server has not restarted its agent"
+            );
+        }
+        match &machine.agent {
+            Some(agent) => check_node(agent, since).await,
+            None => Ok(()),
+        }
+    };
+    block_on(all)
+}
+
+/// Returns whether the server of this machine is ready.
+pub fn is_serving(machine: &Installation) -> bool {
+    machine.server.as_ref().is_some_and(|server| block_on(server_members(server)).is_ok())
+}
+
+/// Returns an error if a restart of this machine's server could cost the cluster its quorum.
+pub fn check_quorum(machine: &Installation) -> Result<()> {
+    // A server that is not ready is no loss.
+    match machine.server.as_ref().map(|server| block_on(server_members(server))) {
+        Some(Ok(list)) => check_members(&list, Members::All),
+        None | Some(Err(_)) => Ok(()),
+    }
+}
+
+fn block_on<T>(all: impl Future<Output = Result<T>>) -> Result<T> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async { tokio::time::timeout(TIMEOUT, all).await.context("the API does not respond")? })
+}
+
+/// Returns the members of the store if the server is ready.
+async fn server_members(settings: &server::Settings) -> Result<Value> {
+    let endpoints = connect::server_endpoints(&settings.data_dir)?;
+    let client = client::connect(client::Endpoints { urls: settings.urls(), ..endpoints })?;
+    client
+        .request_text(request("GET", "/readyz", None)?)
+        .await
+        .map_err(api_error)
+        .context("the server is not ready")?;
+    client.request(request("GET", "/trireme/v1/members", None)?).await.map_err(api_error)
+}
+
+fn check_members(list: &Value, members: Members) -> Result<()> {
+    if let Some(problem) = list["problem"].as_str() {
+        bail!("{problem}");
+    }
+    let is_required =
+        |member: &&Value| member["id"] == list["id"] || (members == Members::All && member["voter"] == true);
+    for member in list["members"].as_array().into_iter().flatten().filter(is_required) {
+        let within = |field: &str, limit| member[field].as_u64().is_some_and(|value| value <= limit);
+        let is_healthy =
+            member["leader"] == true || (within("silentMs", MAX_SILENCE_MS) && within("behind", MAX_BEHIND));
+        ensure!(
+            is_healthy,
+            "the server {} is down or has not caught up",
+            member["addr"].as_str().unwrap_or_default()
+        );
+    }
+    Ok(())
+}
+
+async fn check_node(settings: &agent::Settings, since: Timestamp) -> Result<()> {
+    let urls =
+        ProcessRecord::read(&settings.data_dir).map_or_else(|| settings.join.clone(), |record| record.urls);
+    let (client, name) = (agent::node_client(&settings.data_dir, urls)?, &settings.name);
+    let lease =
+        Api::<Lease>::namespaced(client.clone(), "kube-node-lease").get(name).await.map_err(api_error)?;
+    let renewed = lease.spec.and_then(|spec| spec.renew_time);
+    ensure!(renewed.is_some_and(|time| time.0 >= since), "the node {name} sends no heartbeats");
+    let node = Api::<Node>::all(client).get(name).await.map_err(api_error)?;
+    ensure!(local_cluster::is_ready(&node), "the node {name} is not Ready");
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_server_restarts_only_while_the_other_voters_are_healthy() {
+        let own = json!({"id": 1, "addr": "a", "voter": true, "leader": true});
+        for (other, expected) in [
+            (json!({"voter": true, "silentMs": 50, "behind": 0}), true),
+            (json!({"voter": true, "silentMs": 1010, "behind": 0}), true),
+            (json!({"voter": true, "silentMs": 9000, "behind": 0}), false),
+            (json!({"voter": true, "silentMs": 50, "behind": 90000}), false),
+            (json!({"voter": true}), false),
+            (json!({"voter": false}), true),
+        ] {
+            let list = json!({"id": 1, "members": [own, other]});
+            assert_eq!(check_members(&list, Members::All).is_ok(), expected, "{other}");
+            check_members(&list, Members::Own).unwrap();
+        }
+        assert!(
+            check_members(&json!({"id": 1, "members": [own], "problem": "no quorum"}), Members::Own).is_err()
+        );
+    }
+}

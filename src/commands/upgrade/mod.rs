@@ -1,0 +1,174 @@
+//! `trireme upgrade`: replaces the program of this machine's services with the program that runs the command.
+//!
+//! The new program does the work, so every earlier release can be upgraded, and a program that does not run on this
+//! machine changes nothing.
+//!
+//! - `service`: a running unit with its settings; `health`: decides whether a server or node works
+
+mod health;
+mod service;
+
+use std::fs::File;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail, ensure};
+
+use crate::host::privilege;
+use crate::host::systemd::{self, Unit};
+use crate::support::release::RELEASE;
+use crate::support::{duration, errors, progress};
+use service::{Service, digest};
+
+const OWN_PROGRAM: &str = "/proc/self/exe";
+const UNHEALTHY: &str = "nothing was changed, because the cluster is not healthy (--force continues anyway)";
+/// `deploy/upgrade.sh` drains a machine only after this output.
+const DRY_RUN: &str = "A restart is needed.";
+
+/// Options of `trireme upgrade`.
+#[derive(clap::Args, Debug)]
+pub struct Options {
+    /// Restart only this service [default: the server, then the agent].
+    #[arg(long, value_name = "SERVICE")]
+    only: Option<Unit>,
+    /// Go back to the program that ran before this one.
+    #[arg(long)]
+    rollback: bool,
+    /// Time for each service to become healthy.
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = duration::parse)]
+    timeout: Duration,
+    /// Only check, and print whether a restart is needed.
+    #[arg(long)]
+    dry_run: bool,
+    /// Continue even if a server of the cluster, or this node, is not healthy before.
+    #[arg(long)]
+    force: bool,
+}
+
+/// Upgrades the services. If one does not become healthy, all go back to the previous program.
+pub fn run(options: &Options) -> Result<()> {
+    privilege::check()?;
+    ensure!(
+        systemd::is_running(),
+        "systemd does not run: replace the program, and restart the server or agent yourself"
+    );
+    let mut services = Vec::new();
+    for unit in Unit::ALL.into_iter().filter(|unit| options.only.is_none_or(|only| only == *unit)) {
+        services
+            .extend(Service::find(unit).with_context(|| format!("read the settings of {}", unit.name()))?);
+    }
+    let Some(program) = services.first().map(|service| service.program.clone()) else {
+        let units = options.only.map_or("trireme-server or trireme-agent", Unit::name);
+        bail!("no service {units} is started on this machine");
+    };
+    if services.iter().any(|service| service.program != program) {
+        bail!("the server and the agent have different programs: upgrade each with --only");
+    }
+    let lock =
+        File::open(program.parent().unwrap_or(&program)).context("open the directory of the program")?;
+    ensure!(lock.try_lock().is_ok(), "another upgrade is running on this machine");
+    let new = digest(Path::new(OWN_PROGRAM))?;
+    if options.rollback {
+        return undo(&services, &program, &new, options);
+    }
+    upgrade(services, &program, &new, options)
+}
+
+/// Goes back, if this program is installed or runs.
+fn undo(services: &[Service], program: &Path, new: &[u8], options: &Options) -> Result<()> {
+    let is_running = services.iter().any(|service| service.runs(new));
+    if !is_running && digest(program)? != new {
+        println!("Nothing to do: this machine does not have release {RELEASE}.");
+        return Ok(());
+    }
+    if !options.force {
+        services.iter().try_for_each(|service| health::check_quorum(&service.settings)).context(UNHEALTHY)?;
+    }
+    if options.dry_run {
+        println!("{DRY_RUN}");
+        return Ok(());
+    }
+    roll_back(services, program, options.timeout)?;
+    println!("This machine runs the previous program again.");
+    Ok(())
+}
+
+fn upgrade(mut services: Vec<Service>, program: &Path, new: &[u8], options: &Options) -> Result<()> {
+    if !options.force {
+        progress::step("health", || services.iter().try_for_each(Service::check)).context(UNHEALTHY)?;
+    }
+    services.retain(|service| !service.runs(new));
+    let Some(first) = services.first() else {
+        println!("Nothing to do: release {RELEASE} is running.");
+        return if options.dry_run || digest(program)? == new {
+            Ok(())
+        } else {
+            install(Path::new(OWN_PROGRAM), program)
+        };
+    };
+    if options.dry_run {
+        println!("{DRY_RUN}");
+        return Ok(());
+    }
+    progress::step("program", || {
+        // A package manager may have replaced the file already: the running process has the previous program.
+        let running = first.running_program().unwrap_or_else(|| program.to_owned());
+        if digest(&running)? != new {
+            install(&running, &previous(program))?;
+        }
+        install(Path::new(OWN_PROGRAM), program)
+    })?;
+    let Err(error) = services.iter().try_for_each(|service| service.restart(options.timeout)) else {
+        println!("Upgraded to release {RELEASE}.");
+        return Ok(());
+    };
+    eprintln!("{}. Going back to the previous program.", errors::with_causes(&error));
+    roll_back(&services, program, options.timeout).context("the upgrade failed, and so did going back")?;
+    bail!("the upgrade failed, and this machine runs the previous program again")
+}
+
+/// Restores the previous program, and restarts the services that do not run it.
+fn roll_back(services: &[Service], program: &Path, timeout: Duration) -> Result<()> {
+    let saved = previous(program);
+    ensure!(
+        saved.exists(),
+        "{} does not exist: this machine was not upgraded with this command",
+        saved.display()
+    );
+    progress::step("previous program", || install(&saved, program))?;
+    let old = digest(&saved)?;
+    for service in services.iter().filter(|service| !service.runs(&old)) {
+        let Err(error) = service.restart(timeout) else { continue };
+        if service.settings.server.is_none() || health::is_serving(&service.settings) {
+            return Err(error);
+        }
+        // The previous release may refuse the store, once the cluster version has been raised.
+        eprintln!("{}. Installing release {RELEASE} again.", errors::with_causes(&error));
+        install(Path::new(OWN_PROGRAM), program)?;
+        service.restart(timeout)?;
+        bail!("the server does not work with the previous program, and runs release {RELEASE} again");
+    }
+    Ok(())
+}
+
+fn previous(program: &Path) -> PathBuf {
+    program.with_added_extension("previous")
+}
+
+/// Copies a program. `to` is replaced in one step, after the copy is on the disk.
+fn install(from: &Path, to: &Path) -> Result<()> {
+    let temporary = to.with_added_extension("new");
+    let copy = || {
+        let mut file = File::options().write(true).create(true).truncate(true).open(&temporary)?;
+        std::io::copy(&mut File::open(from)?, &mut file)?;
+        file.set_permissions(std::fs::Permissions::from_mode(0o755))?;
+        file.sync_all()?;
+        drop(file);
+        std::fs::rename(&temporary, to)
+    };
+    // Frees the space of an incomplete copy; the error of the copy is the one to report.
+    copy()
+        .inspect_err(|_| drop(std::fs::remove_file(&temporary)))
+        .with_context(|| format!("write {}", to.display()))
+}

@@ -1,0 +1,49 @@
+//! Options of `trireme agent` for the logs of removed pods. In the configuration file they are below `logs`.
+
+use agent::AgentConfig;
+use anyhow::{Context, Result};
+use api::quantity::Quantity;
+use serde::Deserialize;
+
+#[derive(clap::Args, Clone, Debug, Default, Deserialize)]
+#[group(skip)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub struct LogOptions {
+    /// Disk space for the logs of removed pods and containers; 0 removes them at once [default: 512Mi].
+    #[arg(long, value_name = "AMOUNT")]
+    log_retention_size: Option<String>,
+    /// Age at which these logs are removed [default: 7d].
+    #[arg(long, value_name = "DURATION")]
+    log_retention_age: Option<String>,
+    /// Shared directory or bucket to which all container logs are copied.
+    #[arg(long, value_name = "DIR|s3://BUCKET/PREFIX")]
+    log_archive: Option<String>,
+}
+
+impl LogOptions {
+    /// Merges the flags with the configuration file. Flags override the file.
+    pub fn or(&self, file: &Self) -> Self {
+        let text = |field: fn(&Self) -> &Option<String>| field(self).clone().or_else(|| field(file).clone());
+        Self {
+            log_retention_size: text(|o| &o.log_retention_size),
+            log_retention_age: text(|o| &o.log_retention_age),
+            log_archive: text(|o| &o.log_archive),
+        }
+    }
+
+    /// Validates the options and writes them to the agent's configuration.
+    pub fn apply(&self, config: &mut AgentConfig) -> Result<()> {
+        if let Some(text) = &self.log_retention_size {
+            let bytes = Quantity::parse(text).ok().and_then(|amount| amount.value().try_into().ok());
+            config.log_retention.max_bytes = bytes
+                .with_context(|| format!("invalid --log-retention-size {text:?}: must be like 512Mi"))?;
+        }
+        if let Some(text) = &self.log_retention_age {
+            config.log_retention.max_age =
+                crate::support::duration::parse(text).context("--log-retention-age")?;
+        }
+        config.log_archive =
+            self.log_archive.as_deref().map(crate::support::log_archive::open).transpose()?;
+        Ok(())
+    }
+}

@@ -1,0 +1,302 @@
+//! `trireme agent`: runs one node with its containers, pod network, service proxy and DNS.
+//!
+//! - `options`, with `add_ons`, `images` and `machine`: flags and configuration file; `registries`: `registries.yaml`
+//! - `join`: credentials of the node; `dns`: the process of the cluster DNS
+
+mod add_ons;
+mod bgp;
+pub mod dns;
+mod images;
+mod join;
+mod logs;
+mod machine;
+mod options;
+mod registries;
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use agent::credentials::{self, CertificateManager};
+use anyhow::{Context, Result};
+use tokio::sync::watch;
+
+use crate::host::process_record::ProcessRecord;
+use crate::support::config;
+use crate::support::data_dir::AGENT_SOCKET;
+use crate::support::logging::LogOptions;
+use crate::support::release::RELEASE;
+pub use join::{has_joined, node_client};
+pub use options::{Directories, Options, ServerDefaults, Settings};
+use options::{log_dirs, owns_machine};
+
+/// Worker threads of the async runtime, and threads for blocking file operations.
+const MAX_WORKERS: usize = 4;
+const MAX_BLOCKING_THREADS: usize = 16;
+/// Default data directory of a kubelet, where CSI drivers and other add-ons expect the node's files.
+pub const KUBELET_DIR: &str = "/var/lib/kubelet";
+
+/// Name that only API servers' certificates contain. It is verified instead of the address, so a server can have any
+/// address.
+const SERVER_NAME: &str = "kubernetes.default.svc";
+
+/// Returns the directory of the container runtime, with images and containers.
+pub fn runtime_root(data_dir: &Path) -> PathBuf {
+    data_dir.join("runtime")
+}
+
+/// Runs the node until a signal stops it. Its containers continue to run.
+pub fn run(options: &Options, log: &LogOptions) -> Result<()> {
+    crate::host::privilege::check()?;
+    let settings = options.resolve()?;
+    // The allocator keeps a part of the heap per thread. A limit keeps memory use low on large machines, and after
+    // the simultaneous start of a hundred pods.
+    let threads = std::thread::available_parallelism().map_or(1, usize::from).min(MAX_WORKERS);
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(threads)
+        .max_blocking_threads(MAX_BLOCKING_THREADS)
+        .enable_all()
+        .build()?;
+    let root = runtime_root(&settings.data_dir);
+    let result = runtime.block_on(async {
+        let purge = tokio::spawn(purge_free_memory());
+        let result = run_node(settings, log).await;
+        purge.abort();
+        result
+    });
+    drop(runtime);
+    result.inspect_err(|error| stop_duplicates(error, &root))
+}
+
+/// Stops the containers of this machine if another one has taken over its node name, and with it its pods.
+fn stop_duplicates(error: &anyhow::Error, runtime_root: &Path) {
+    if !matches!(error.downcast_ref(), Some(agent::NameConflict::InUse { .. })) {
+        return;
+    }
+    let stop = || -> Result<()> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        Ok(runtime.block_on(agent::stop_pods(runtime_root, Duration::MAX, |_| {}))?)
+    };
+    if let Err(error) = stop() {
+        tracing::error!(%error, "containers not stopped: they also run on the other machine");
+    }
+}
+
+/// Returns free memory to the machine within seconds, for use by pods. The allocator alone would keep it until the
+/// next allocation of new pages, which is rare in an agent with a steady set of pods. Returning every page at once
+/// would cost more than all other memory management of a pod start.
+async fn purge_free_memory() {
+    unsafe extern "C" {
+        fn mi_option_set(option: std::ffi::c_int, value: std::ffi::c_long);
+    }
+    /// `mi_option_purge_delay`, in milliseconds.
+    const PURGE_DELAY: std::ffi::c_int = 15;
+    // SAFETY: calls a function of the allocator that is linked into this program; it only sets a number.
+    unsafe { mi_option_set(PURGE_DELAY, 100) };
+    loop {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        crate::support::allocator::release_unused();
+    }
+}
+
+async fn run_node(settings: Settings, log: &LogOptions) -> Result<()> {
+    let stop = crate::support::signals::cancel_on_termination()?;
+    crate::support::private_files::create_dir(&settings.data_dir)?;
+    if owns_machine(&settings.data_dir) {
+        link_kubelet_dir(&settings.data_dir);
+    }
+    if let Some(url) = &settings.tracing_endpoint {
+        observe::trace::start(url, "kubelet", &settings.name, 0)
+            .map_err(|reason| anyhow::anyhow!("invalid --tracing-endpoint {url:?}: {reason}"))?;
+    }
+    let is_new = !settings.data_dir.join("pods").exists();
+    let containers = open_runtime(&settings).await?;
+    let credentials = join::load_or_join(&settings).await?;
+    let client_identity = &credentials.client;
+    let (endpoints, follow) = watch::channel(client::Endpoints {
+        urls: settings.join.clone(),
+        ca_pem: credentials.ca_pem.clone(),
+        identity: Some((client_identity.cert_pem.clone(), client_identity.key_pem.clone())),
+        token: None,
+    });
+    tokio::spawn(keep_record(settings.data_dir.clone(), settings.name.clone(), endpoints.subscribe()));
+    let neighbours = Arc::new(agent::Neighbours::new(endpoints.subscribe()));
+    let route = client::Route { server_name: Some(SERVER_NAME), detour: Some(neighbours.clone()) };
+    let (client, servers) = client::connect_live(follow, route)?;
+    let caches = network::Caches::start(&client, &settings.data_dir.join("cluster"));
+    let others = neighbours.clone().follow(settings.name.clone(), caches.nodes.clone());
+    tokio::spawn(stop.clone().run_until_cancelled_owned(others));
+    let (slices, join) = (caches.slices.clone(), settings.join.clone());
+    let published = agent::follow_servers(settings.name.clone(), slices, join, endpoints.clone());
+    tokio::spawn(stop.clone().run_until_cancelled_owned(published));
+    let (node_name, address) = (settings.name.clone(), settings.stacks[0].node_ip);
+    let claim = agent::NameClaim { client: client.clone(), node_name, address };
+    let Some(claimed) = stop.run_until_cancelled(claim.at_start(is_new)).await else { return Ok(()) };
+    claimed?;
+    let (serving, tls) = watch::channel(credentials::serving_identity(&credentials));
+    let registry = prometheus::Registry::new();
+    let renewer = CertificateManager {
+        node_name: settings.name.clone(),
+        addresses: vec![settings.stacks[0].node_ip],
+        dir: join::credentials_dir(&settings.data_dir),
+        client: client.clone(),
+        endpoints,
+        serving,
+        credentials,
+        metrics: credentials::CertificateMetrics::register(&registry)?,
+    };
+    let network = network::start(network_config(&settings, &registry, log)?, caches, stop.clone()).await?;
+    let mut config = agent_config(&settings, tls, registry, neighbours)?;
+    config.servers = Some(servers);
+    let pod_images = agent::PodImages::new(&client, &settings.name, config.static_pod_dir.clone());
+    let socket = settings.data_dir.join(AGENT_SOCKET);
+    let image_api = crate::support::image_api::serve(&socket, containers.clone(), pod_images.clone())?;
+    let renewal = tokio::spawn(renewer.run(stop.clone()));
+    let result = agent::run(config, client, containers, network, pod_images, stop).await;
+    renewal.abort();
+    image_api.abort();
+    result.map_err(|error| match error {
+        agent::AgentError::Heartbeat(agent::HeartbeatError::Conflict(conflict)) => conflict.into(),
+        other => other.into(),
+    })
+}
+
+/// Validates the settings that the agent would otherwise read only after it has joined.
+pub fn validate(settings: &Settings) -> Result<()> {
+    let nowhere = client::Endpoints { urls: Vec::new(), ca_pem: String::new(), identity: None, token: None };
+    let neighbours = Arc::new(agent::Neighbours::new(watch::channel(nowhere).1));
+    agent_config(settings, watch::channel(None).1, prometheus::Registry::new(), neighbours)?;
+    settings.images.registries(runtime::RegistryConfig::default()).map(drop)
+}
+
+/// Keeps the current servers in the process record, for commands on this machine.
+async fn keep_record(data_dir: PathBuf, name: String, mut endpoints: watch::Receiver<client::Endpoints>) {
+    loop {
+        let urls = endpoints.borrow_and_update().urls.clone();
+        tokio::task::block_in_place(|| ProcessRecord::write(&data_dir, &name, urls));
+        if endpoints.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Links the kubelet's default data directory to this agent's, unless the path exists.
+fn link_kubelet_dir(data_dir: &Path) {
+    match std::os::unix::fs::symlink(data_dir, KUBELET_DIR) {
+        Err(error) if std::fs::canonicalize(KUBELET_DIR).ok() != std::fs::canonicalize(data_dir).ok() => {
+            tracing::warn!(
+                %error,
+                "CSI drivers will not find this node: {KUBELET_DIR} is not a link to {}. Move it away and restart the \
+                 agent",
+                data_dir.display()
+            );
+        }
+        Ok(()) | Err(_) => {}
+    }
+}
+
+async fn open_runtime(settings: &Settings) -> Result<Arc<runtime::Runtime>> {
+    let config = runtime::RuntimeConfig {
+        root: runtime_root(&settings.data_dir),
+        shim_exe: std::env::current_exe().context("find the path of this program")?,
+        cgroup_parent: settings.cgroup_parent.clone(),
+        registries: settings.images.registries(runtime::RegistryConfig {
+            insecure_http: settings.insecure_registries.clone(),
+            proxy: settings.image_proxy.clone(),
+            ..Default::default()
+        })?,
+    };
+    Ok(runtime::Runtime::open(config).await?)
+}
+
+fn network_config(
+    settings: &Settings,
+    registry: &prometheus::Registry,
+    log: &LogOptions,
+) -> Result<network::NetworkConfig> {
+    let upstream_dns = if settings.upstream_dns.is_empty() {
+        config::name_servers(Path::new(config::RESOLV_CONF))?
+    } else {
+        settings.upstream_dns.clone()
+    };
+    Ok(network::NetworkConfig {
+        node_name: settings.name.clone(),
+        stacks: settings.stacks.clone(),
+        interface: None,
+        state_dir: settings.data_dir.join("network"),
+        cluster_domain: settings.cluster_domain.clone(),
+        dns_ip: crate::support::families::dns_address(settings.stacks[0].service_cidr)?,
+        dns_command: dns::command(&settings.cgroup_parent, log),
+        external_dns: settings.add_ons.cluster_dns,
+        has_service_proxy: settings.add_ons.has_service_proxy,
+        uses_cni: settings.add_ons.uses_cni,
+        cni: settings.add_ons.cni.clone(),
+        encryption: settings.add_ons.encryption,
+        bgp: settings.bgp.clone(),
+        upstream_dns,
+        healthz_address: settings.healthz_address,
+        registry: registry.clone(),
+    })
+}
+
+fn agent_config(
+    settings: &Settings,
+    tls: watch::Receiver<Option<agent::ServingIdentity>>,
+    registry: prometheus::Registry,
+    neighbours: Arc<agent::Neighbours>,
+) -> Result<agent::AgentConfig> {
+    let (log_dir, log_links_dir) = log_dirs(&settings.data_dir);
+    let mut config = agent::AgentConfig {
+        cdi_dirs: vec!["/etc/cdi".into(), "/var/run/cdi".into()],
+        release: RELEASE.to_owned(),
+        node_name: settings.name.clone(),
+        node_ip: settings.stacks[0].node_ip,
+        second_node_ip: settings.stacks.get(1).map(|stack| stack.node_ip),
+        data_dir: settings.data_dir.clone(),
+        log_dir,
+        log_links_dir,
+        log_limits: runtime::LogLimits::default(),
+        log_retention: observe::logs::retention::Retention::DEFAULT,
+        log_archive: None,
+        listen: SocketAddr::new(settings.stacks[0].node_ip, settings.port),
+        tls,
+        labels: settings.labels.iter().cloned().collect(),
+        taints: Vec::new(),
+        cloud: agent::CloudProvider::default(),
+        max_pods: settings.max_pods,
+        pod_max_pids: None,
+        reserved_cpu_millis: 0,
+        reserved_memory_bytes: 0,
+        reserved_disk_bytes: 0,
+        eviction: agent::Eviction::default(),
+        shutdown_grace: agent::ShutdownGrace::default(),
+        systemd: agent::Systemd::default(),
+        iscsi: agent::IscsiHost::default(),
+        static_pod_dir: None,
+        neighbours,
+        servers: None,
+        resolv_conf: settings.resolv_conf.clone(),
+        security: settings.security.clone(),
+        runtime_handlers: settings.runtime_handlers.clone(),
+        images: settings.images.settings()?,
+        timings: agent::Timings::default(),
+        registry,
+    };
+    settings.machine.apply(&mut config, &settings.data_dir)?;
+    settings.logs.apply(&mut config)?;
+    Ok(config)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::support::data_dir::Defaults;
+
+    #[test]
+    fn only_the_default_data_directory_has_its_logs_in_var_log() {
+        let machine = (PathBuf::from("/var/log/pods"), Some(PathBuf::from("/var/log/containers")));
+        assert_eq!(log_dirs(&Defaults::default().agent()), machine);
+        assert_eq!(log_dirs(Path::new("/srv/n1")), (PathBuf::from("/srv/n1/pod-logs"), None));
+    }
+}

@@ -1,0 +1,343 @@
+//! Options of `trireme agent`, from flags or a configuration file.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, bail};
+use ipnet::IpNet;
+use serde::Deserialize;
+
+use super::add_ons::{AddOnOptions, AddOns};
+use super::bgp::BgpOptions;
+use super::images::ImageOptions;
+use super::logs::LogOptions;
+use super::machine::MachineOptions;
+use crate::support::config;
+use crate::support::data_dir::Defaults;
+use crate::support::families::{self, PerFamily};
+
+const CGROUP_PARENT: &str = "trireme";
+/// Directories in which log collectors expect container logs, and links to them.
+const LOG_DIRS: [&str; 2] = ["/var/log/pods", "/var/log/containers"];
+
+/// Options of `trireme agent`. The configuration file has the same options in camelCase.
+#[derive(clap::Args, Clone, Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields, default)]
+pub struct Options {
+    /// Configuration file (YAML). Flags override it.
+    #[arg(long, value_name = "FILE")]
+    #[serde(skip)]
+    config: Option<PathBuf>,
+    /// Name of the node [default: host name].
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
+    /// Data directory: keys, images, containers, pods [default: /var/lib/trireme/agent].
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// API server through which to join the cluster (https://HOST:PORT, repeatable). Other servers are discovered.
+    #[arg(long, value_name = "URL")]
+    join: Vec<String>,
+    /// Join token, needed only for joining. Create one with `trireme admin token create --role node`.
+    #[arg(long, value_name = "TOKEN", env = "TRIREME_TOKEN", hide_env_values = true)]
+    token: Option<String>,
+    /// File that contains the join token.
+    #[arg(long, value_name = "FILE")]
+    token_file: Option<PathBuf>,
+    /// IP address at which other machines reach this node; with dual stack one of each family [default: detected from the
+    /// default route].
+    #[arg(long, value_name = "IP[,IP]")]
+    node_ip: Option<PerFamily<IpAddr>>,
+    /// Port of the node's kubelet API [default: 10250].
+    #[arg(long, value_name = "PORT")]
+    port: Option<u16>,
+    /// Parent cgroup of all pods [default: trireme].
+    #[arg(long, value_name = "CGROUP")]
+    cgroup_parent: Option<String>,
+    /// HTTP proxy for image pulls; NO_PROXY applies [default: HTTPS_PROXY and HTTP_PROXY].
+    #[arg(long, value_name = "URL")]
+    image_proxy: Option<String>,
+    /// Registry to access over HTTP, without TLS (repeatable).
+    #[arg(long = "insecure-registry", value_name = "HOST:PORT")]
+    insecure_registries: Vec<String>,
+    #[command(flatten)]
+    images: ImageOptions,
+    /// DNS server for names outside the cluster (repeatable) [default: name servers in /etc/resolv.conf].
+    #[arg(long, value_name = "IP:PORT")]
+    upstream_dns: Vec<SocketAddr>,
+    /// resolv.conf of pods with `dnsPolicy: Default` [default: /etc/resolv.conf, or that of systemd-resolved].
+    #[arg(long, value_name = "FILE")]
+    resolv_conf: Option<PathBuf>,
+    /// Address for health checks of the service proxy by load balancers (/healthz); port 0 disables them [default:
+    /// 0.0.0.0:10256, or :: with IPv6].
+    #[arg(long, value_name = "IP:PORT")]
+    healthz_bind_address: Option<SocketAddr>,
+    /// Labels to register the node with (comma-separated, repeatable).
+    #[arg(long, alias = "label", value_name = "KEY=VALUE", value_delimiter = ',')]
+    #[serde(alias = "labels")]
+    node_labels: Vec<String>,
+    /// Maximum number of pods on this node [default: 110].
+    #[arg(long, value_name = "N")]
+    max_pods: Option<u32>,
+    /// Directory of `Localhost` seccomp profiles [default: `seccomp` in the data directory].
+    #[arg(long, value_name = "DIR")]
+    seccomp_dir: Option<PathBuf>,
+    /// Use the RuntimeDefault seccomp profile, instead of Unconfined, for containers that set none.
+    #[arg(long)]
+    seccomp_default: bool,
+    /// Unsafe sysctls that pods may set, besides the safe ones; a trailing * matches any ending (comma-separated,
+    /// repeatable).
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    allowed_unsafe_sysctls: Vec<String>,
+    /// OCI runtime, such as runsc, for pods whose RuntimeClass has the handler NAME; the arguments are its global
+    /// options (repeatable).
+    #[arg(long = "runtime-handler", value_name = "NAME=PROGRAM[,ARG...]")]
+    runtime_handlers: Vec<String>,
+    #[command(flatten)]
+    machine: MachineOptions,
+    #[command(flatten)]
+    logs: LogOptions,
+    /// OTLP/HTTP receiver of traces, such as `http://collector:4318` [default: no tracing].
+    #[arg(long, value_name = "URL")]
+    tracing_endpoint: Option<String>,
+    /// IP range for Services, as on the servers [default: 10.96.0.0/16, fd00:10:96::/112 for IPv6].
+    #[arg(long, value_name = "CIDR[,CIDR]")]
+    service_cidr: Option<PerFamily<IpNet>>,
+    /// IP range for pods, as on the servers [default: 10.244.0.0/16].
+    #[arg(long, value_name = "CIDR[,CIDR]")]
+    cluster_cidr: Option<PerFamily<IpNet>>,
+    /// DNS domain of the cluster [default: cluster.local].
+    #[arg(long, value_name = "DOMAIN")]
+    cluster_domain: Option<String>,
+    #[command(flatten)]
+    network: AddOnOptions,
+    #[command(flatten)]
+    bgp: BgpOptions,
+}
+
+/// Resolved options, with defaults.
+pub struct Settings {
+    pub name: String,
+    pub data_dir: PathBuf,
+    pub join: Vec<String>,
+    pub token: Option<String>,
+    /// One for each address family; not empty.
+    pub stacks: Vec<network::Stack>,
+    pub port: u16,
+    pub cgroup_parent: String,
+    pub image_proxy: Option<String>,
+    pub insecure_registries: Vec<String>,
+    pub images: ImageOptions,
+    pub upstream_dns: Vec<SocketAddr>,
+    pub resolv_conf: PathBuf,
+    pub healthz_address: Option<SocketAddr>,
+    pub labels: Vec<(String, String)>,
+    pub max_pods: u32,
+    pub security: agent::SecurityConfig,
+    pub runtime_handlers: Vec<runtime::Handler>,
+    pub machine: MachineOptions,
+    pub logs: LogOptions,
+    pub tracing_endpoint: Option<String>,
+    pub cluster_domain: String,
+    pub add_ons: AddOns,
+    pub bgp: Option<network::BgpConfig>,
+}
+
+/// Locations of an agent's data.
+pub struct Directories {
+    pub data_dir: PathBuf,
+    pub cgroup_parent: String,
+    pub log_dir: PathBuf,
+    pub log_links_dir: Option<PathBuf>,
+}
+
+/// Values that an agent takes from the server that starts it, as on the command line.
+pub struct ServerDefaults {
+    pub name: String,
+    pub join: String,
+    pub node_ip: String,
+    pub cluster_cidr: String,
+    pub service_cidr: Option<String>,
+    pub cluster_domain: String,
+}
+
+impl ServerDefaults {
+    /// Returns the flags for the agent's configuration file, and for each value that the file does not set.
+    pub fn arguments(self, path: Option<&Path>) -> Result<Vec<String>> {
+        let file: Options = config::read(path)?;
+        let flags = [
+            ("config", true, path.map(|path| path.display().to_string())),
+            ("name", file.name.is_none(), Some(self.name)),
+            ("join", file.join.is_empty(), Some(self.join)),
+            ("node-ip", file.node_ip.is_none(), Some(self.node_ip)),
+            ("cluster-cidr", file.cluster_cidr.is_none(), Some(self.cluster_cidr)),
+            ("service-cidr", file.service_cidr.is_none(), self.service_cidr),
+            ("cluster-domain", file.cluster_domain.is_none(), Some(self.cluster_domain)),
+        ];
+        let needed = flags.into_iter().filter(|(_, is_needed, _)| *is_needed);
+        Ok(needed.filter_map(|(flag, _, value)| Some(format!("--{flag}={}", value?))).collect())
+    }
+}
+
+/// Returns whether the agent may use the kubelet's own directories. Other agents may run on the machine beside one with
+/// another data directory, for example those of a local cluster.
+pub(super) fn owns_machine(data_dir: &Path) -> bool {
+    data_dir == Defaults::default().agent()
+}
+
+/// Returns the default directory of container logs, and that of the links to them.
+pub(super) fn log_dirs(data_dir: &Path) -> (PathBuf, Option<PathBuf>) {
+    let [logs, links] = LOG_DIRS.map(PathBuf::from);
+    if owns_machine(data_dir) { (logs, Some(links)) } else { (data_dir.join("pod-logs"), None) }
+}
+
+impl Options {
+    /// Returns the options of `trireme agent --config FILE`.
+    pub fn of_file(config: Option<PathBuf>) -> Options {
+        Options { config, ..Options::default() }
+    }
+
+    /// Returns the directories in the configuration file, or their defaults.
+    pub fn directories(&self) -> Result<Directories> {
+        let file: Options = config::read(self.config.as_deref())?;
+        let data_dir = file.data_dir.unwrap_or_else(|| Defaults::default().agent());
+        let (log_dir, log_links_dir) = log_dirs(&data_dir);
+        let cgroup_parent = file.cgroup_parent.unwrap_or_else(|| CGROUP_PARENT.into());
+        Ok(Directories {
+            data_dir,
+            cgroup_parent,
+            log_dir: file.machine.pod_logs_dir.unwrap_or(log_dir),
+            log_links_dir,
+        })
+    }
+
+    /// Reads the configuration file, merges it with the flags, which override it, and fills in the defaults.
+    pub fn resolve(&self) -> Result<Settings> {
+        let file: Options = config::read(self.config.as_deref())?;
+        let stacks = self.stacks(&file);
+        let join = merge(&self.join, file.join);
+        if join.is_empty() {
+            bail!("--join is required: the URL of an API server, such as https://HOST:6443");
+        }
+        let token_file = self.token_file.clone().or(file.token_file);
+        let labels = merge(&self.node_labels, file.node_labels);
+        let allowed_unsafe_sysctls = merge(&self.allowed_unsafe_sysctls, file.allowed_unsafe_sysctls);
+        agent::check_allowed_sysctls(&allowed_unsafe_sysctls)
+            .map_err(|reason| anyhow::anyhow!("--allowed-unsafe-sysctls: {reason}"))?;
+        let handlers = merge(&self.runtime_handlers, file.runtime_handlers);
+        let data_dir = self.data_dir.clone().or(file.data_dir).unwrap_or_else(|| Defaults::default().agent());
+        let stacks = stacks?;
+        let has_ipv6 = stacks.iter().any(|stack| stack.node_ip.is_ipv6());
+        Ok(Settings {
+            name: self.name.clone().or(file.name).map_or_else(config::host_name, Ok)?,
+            join,
+            token: config::token(self.token.clone().or(file.token), token_file.as_deref())?,
+            bgp: self.bgp.resolve(&file.bgp, &stacks)?,
+            stacks,
+            port: self.port.or(file.port).unwrap_or(10250),
+            cgroup_parent: self
+                .cgroup_parent
+                .clone()
+                .or(file.cgroup_parent)
+                .unwrap_or_else(|| CGROUP_PARENT.into()),
+            image_proxy: self.image_proxy.clone().or(file.image_proxy),
+            insecure_registries: merge(&self.insecure_registries, file.insecure_registries),
+            images: self.images.or(&file.images),
+            upstream_dns: merge(&self.upstream_dns, file.upstream_dns),
+            resolv_conf: self.resolv_conf.clone().or(file.resolv_conf).unwrap_or_else(config::resolv_conf),
+            healthz_address: self
+                .healthz_bind_address
+                .or(file.healthz_bind_address)
+                .or(Some(default_healthz_address(has_ipv6)))
+                .filter(|address| address.port() != 0),
+            labels: labels.iter().map(|label| parse_label(label)).collect::<Result<_>>()?,
+            max_pods: self.max_pods.or(file.max_pods).unwrap_or(110),
+            security: agent::SecurityConfig {
+                seccomp_dir: self
+                    .seccomp_dir
+                    .clone()
+                    .or(file.seccomp_dir)
+                    .unwrap_or(data_dir.join("seccomp")),
+                seccomp_default: self.seccomp_default || file.seccomp_default,
+                allowed_unsafe_sysctls,
+            },
+            runtime_handlers: runtime::Handler::load_all(&handlers).context("--runtime-handler")?,
+            data_dir,
+            add_ons: self.network.resolve(&file.network)?,
+            logs: self.logs.or(&file.logs),
+            tracing_endpoint: self.tracing_endpoint.clone().or_else(|| file.tracing_endpoint.clone()),
+            machine: self.machine.or(&file.machine),
+            cluster_domain: self
+                .cluster_domain
+                .clone()
+                .or(file.cluster_domain)
+                .unwrap_or_else(|| "cluster.local".into()),
+        })
+    }
+
+    fn stacks(&self, file: &Options) -> Result<Vec<network::Stack>> {
+        let pods = families::cluster_cidrs(self.cluster_cidr.clone().or(file.cluster_cidr.clone()))?;
+        let services =
+            self.service_cidr.as_ref().or(file.service_cidr.as_ref()).map_or(&[][..], |all| &all.0);
+        let services = families::service_cidrs(&pods, services)?;
+        let ips = self.node_ip.as_ref().or(file.node_ip.as_ref()).map_or(&[][..], |all| &all.0);
+        let detect = |is_ipv6| config::detect_address("--node-ip", is_ipv6);
+        let ips = families::for_each_family(&pods, ("--node-ip", ips), detect)?;
+        let stack = |i: usize| network::Stack {
+            node_ip: ips[i],
+            service_cidr: services[i].trunc(),
+            cluster_cidr: pods[i].trunc(),
+        };
+        Ok((0..pods.len()).map(stack).collect())
+    }
+}
+
+/// Returns the listen address of kube-proxy's `/healthz`, which load balancers of clouds check.
+fn default_healthz_address(has_ipv6: bool) -> SocketAddr {
+    SocketAddr::new(if has_ipv6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() }, 10256)
+}
+
+fn merge<T: Clone>(flags: &[T], file: Vec<T>) -> Vec<T> {
+    if flags.is_empty() { file } else { flags.to_vec() }
+}
+
+fn parse_label(text: &str) -> Result<(String, String)> {
+    let (key, value) =
+        text.split_once('=').with_context(|| format!("invalid label {text:?}: must be KEY=VALUE"))?;
+    Ok((key.to_owned(), value.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn former_names_of_options_and_keys_still_work() {
+        #[derive(clap::Parser)]
+        struct Program {
+            #[command(flatten)]
+            options: Options,
+        }
+        let arguments = ["x", "--label=a=b", "--label=c=d", "--taint=k:NoExecute", "--reserved=cpu=1"];
+        let flags = <Program as clap::Parser>::parse_from(arguments).options;
+        assert_eq!(flags.node_labels, ["a=b", "c=d"]);
+        let text = "labels: [a=b, c=d]\nmachine: {taints: ['k:NoExecute'], reserved: [cpu=1]}\n";
+        let file: Options = api::config_file::read(text).unwrap();
+        assert_eq!(format!("{file:?}"), format!("{flags:?}"));
+    }
+
+    #[test]
+    fn a_flag_in_camel_case_is_a_key() {
+        let parse = |text: &str| config::parse::<Options>(text).map(|options| format!("{options:?}"));
+        let guessed =
+            parse("insecureRegistry: [r]\nevictionHard: [x]\nlabel: [a=b]\nmachine: {podLogsDir: /l}");
+        let documented =
+            parse("insecureRegistries: [r]\nnodeLabels: [a=b]\nmachine: {evictionHard: [x], podLogsDir: /l}");
+        assert_eq!(guessed.unwrap(), documented.unwrap());
+        for (text, expected) in [
+            ("evictionHard: [x]\nmachine: {evictionHard: [y]}", "conflicts with machine.evictionHard"),
+            ("evictionHard: [x]\nprot: 1", "prot"),
+        ] {
+            assert!(parse(text).unwrap_err().to_string().contains(expected), "{text}");
+        }
+    }
+}

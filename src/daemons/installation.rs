@@ -1,0 +1,123 @@
+//! The server and the agent of this machine, as their configuration files describe them.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result};
+
+use crate::daemons::{agent, server};
+
+const SERVER_FILE: &str = "/etc/trireme/server.yaml";
+const AGENT_FILE: &str = "/etc/trireme/agent.yaml";
+
+/// Selects the configuration files.
+#[derive(clap::Args, Debug, Default)]
+pub struct ConfigFiles {
+    /// Configuration file of the server [default: /etc/trireme/server.yaml, if it exists].
+    #[arg(long, value_name = "FILE")]
+    server_config: Option<PathBuf>,
+    /// Configuration file of the agent [default: /etc/trireme/agent.yaml, if it exists].
+    #[arg(long, value_name = "FILE")]
+    agent_config: Option<PathBuf>,
+}
+
+/// Settings of the processes that this machine runs.
+pub struct Installation {
+    pub server: Option<server::Settings>,
+    pub agent: Option<agent::Settings>,
+}
+
+impl ConfigFiles {
+    pub fn server(&self) -> Option<PathBuf> {
+        given_or_existing(self.server_config.as_deref(), SERVER_FILE)
+    }
+
+    pub fn agent(&self) -> Option<PathBuf> {
+        given_or_existing(self.agent_config.as_deref(), AGENT_FILE)
+    }
+
+    /// Returns the flags that select the same files in another command.
+    pub fn arguments(&self) -> Vec<String> {
+        let files = [("server", &self.server_config), ("agent", &self.agent_config)].into_iter();
+        files
+            .filter_map(|(role, path)| Some(format!("--{role}-config={}", path.as_ref()?.display())))
+            .collect()
+    }
+
+    /// Validates the files and resolves their settings.
+    pub fn resolve(&self) -> Result<Installation> {
+        let server =
+            self.server().map(|file| server::Settings::resolve(&server::Options::of_file(Some(file))));
+        let server = server.transpose()?;
+        let agent = match &server {
+            Some(server) if server.with_agent => Some(agent_of(server, self.agent_config.as_deref())?.1),
+            _ => self.agent().map(|file| agent::Options::of_file(Some(file)).resolve()).transpose()?,
+        };
+        agent.as_ref().map(agent::validate).transpose()?;
+        Ok(Installation { server, agent })
+    }
+
+    /// Returns the directories of the server and the agent. Needs neither a network nor the files that the
+    /// configuration names.
+    pub fn directories(&self) -> Result<(server::Directories, agent::Directories)> {
+        let server = server::Options::of_file(self.server()).directories()?;
+        let file =
+            given_or_existing(self.agent_config.as_deref().or(server.agent_config.as_deref()), AGENT_FILE);
+        Ok((server, agent::Options::of_file(file).directories()?))
+    }
+}
+
+/// Returns the arguments and the settings of the agent of `trireme server --with-agent`. `config` replaces its
+/// configuration file.
+pub fn agent_of(server: &server::Settings, config: Option<&Path>) -> Result<(Vec<String>, agent::Settings)> {
+    let list =
+        |ranges: Vec<ipnet::IpNet>| ranges.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+    let defaults = agent::ServerDefaults {
+        name: server.name.clone(),
+        join: server.urls().swap_remove(0),
+        node_ip: server.advertise_address.to_string(),
+        cluster_cidr: list(server.cluster_cidrs.iter().map(|(cidr, _)| *cidr).collect()),
+        service_cidr: server.service_cidrs.clone().map(list),
+        cluster_domain: server.cluster_domain.clone(),
+    };
+    let file = given_or_existing(config.or(server.agent_config.as_deref()), AGENT_FILE);
+    let arguments = defaults.arguments(file.as_deref())?;
+    let settings = parse::<agent::Options>(&arguments)?.resolve().context("options of the agent")?;
+    Ok((arguments, settings))
+}
+
+/// Parses the flags of `trireme server` or `trireme agent`.
+pub fn parse<T: clap::Args + clap::FromArgMatches>(arguments: &[String]) -> Result<T> {
+    let command = T::augment_args(clap::Command::new("trireme").no_binary_name(true));
+    let command = <crate::support::logging::LogOptions as clap::Args>::augment_args(command);
+    Ok(T::from_arg_matches(&command.try_get_matches_from(arguments)?)?)
+}
+
+fn given_or_existing(given: Option<&Path>, default: &str) -> Option<PathBuf> {
+    given.map(Path::to_owned).or_else(|| Some(PathBuf::from(default)).filter(|path| path.exists()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_agent_of_a_server_takes_from_it_what_its_own_file_does_not_set() {
+        let dir = tempfile::tempdir().unwrap();
+        let write = |name: &str, text: &str| {
+            std::fs::write(dir.path().join(name), text).unwrap();
+            Some(dir.path().join(name))
+        };
+        let server = "withAgent: true\nname: s1\nadvertiseAddress: 192.0.2.7\nclusterCidr: 10.9.0.0/16\n";
+        let files = ConfigFiles {
+            server_config: write("server", server),
+            agent_config: write("agent", "name: n1\nmaxPods: 7"),
+        };
+        let agent = files.resolve().unwrap().agent.unwrap();
+        assert_eq!((agent.name.as_str(), agent.max_pods), ("n1", 7));
+        assert_eq!(agent.join, ["https://192.0.2.7:6443"]);
+        assert_eq!(agent.stacks[0].node_ip.to_string(), "192.0.2.7");
+        assert_eq!(agent.stacks[0].cluster_cidr.to_string(), "10.9.0.0/16");
+        write("agent", "evictionHard: [memory]");
+        assert!(format!("{:#}", files.resolve().err().unwrap()).contains("eviction"));
+    }
+}

@@ -1,0 +1,464 @@
+//! `trireme server`: runs an API server with its Raft member, controllers and scheduler.
+//!
+//! - `options`, with `backup_options` and `eviction`: flags and configuration file; `settings` resolves them, with `admission`, `audit`,
+//!   `identity` and `oidc`
+//! - `member`: identity of this server as a member of the store; `member_record`: protection against a second cluster
+//! - `admin_kubeconfig`: kubeconfig of the administrator; `leaders`: previous leaders;
+//!   `service_range`: addresses of Services; `load_balancer`: those of load balancers; `disk`: detection of disk errors
+//! - `gateways`: the controller of Ingresses and Gateways; `virtual_ip`: the common address of the API
+
+mod admin_kubeconfig;
+mod admission;
+mod audit;
+mod backup_options;
+mod disk;
+mod eviction;
+mod gateways;
+mod identity;
+mod leaders;
+mod load_balancer;
+mod member;
+mod member_record;
+mod observability;
+mod oidc;
+mod options;
+mod service_range;
+mod set_options;
+mod settings;
+mod virtual_ip;
+
+pub use member::{has_keys, has_state, new_member_id, record_member};
+pub use options::{Directories, Options};
+pub use settings::Settings;
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use futures::future::{BoxFuture, OptionFuture};
+use ipnet::IpNet;
+use pki::{self, Pki};
+use tokio_util::sync::CancellationToken;
+
+use crate::host::notify;
+use crate::host::process_record::ProcessRecord;
+use crate::support::data_dir::KUBECONFIG_FILE;
+use crate::support::release::RELEASE;
+use backup_options::BackupSettings;
+use leaders::lost_leaders;
+use member::{Member, STORE_DIR};
+
+/// Interval between attempts to restart the server after a disk error.
+const DISK_RETRY: Duration = Duration::from_secs(5);
+/// Timeout for background tasks when the runtime shuts down.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Runs the server until a signal stops it. A full, read-only or failed disk stops the server, but not the process:
+/// the server restarts when the disk works again. `ready` is cancelled when the server is ready for the first time.
+pub fn run(settings: &Settings, ready: &CancellationToken) -> Result<()> {
+    let control = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    let stop = control.block_on(async { crate::support::signals::cancel_on_termination() })?;
+    store::on_thread_idle(crate::support::allocator::release_unused);
+    let mut is_restart = false;
+    loop {
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .on_thread_park(crate::support::allocator::release_unused)
+            .enable_all()
+            .build()?;
+        let result = runtime.block_on(serve(settings, ready, &stop));
+        // Ends all tasks of the failed server before it restarts.
+        runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
+        let Err(error) = result else { return Ok(()) };
+        let Some((problem, advice)) = disk::reason_to_retry(&error, is_restart) else { return Err(error) };
+        let retry_s = DISK_RETRY.as_secs();
+        tracing::error!(
+            "disk error: {problem}. This server is stopped and retries every {retry_s} s: {advice}"
+        );
+        is_restart = true;
+        let stopped = control.block_on(async { tokio::time::timeout(DISK_RETRY, stop.cancelled()).await });
+        if stopped.is_ok() {
+            return Ok(());
+        }
+    }
+}
+
+/// Removes the record that this machine had a member, after its data was deleted on purpose.
+pub fn forget_member(directories: &Directories) -> Result<()> {
+    member_record::remove(&directories.member_record_dir, &directories.data_dir)
+}
+
+async fn serve(settings: &Settings, ready: &CancellationToken, stop: &CancellationToken) -> Result<()> {
+    let mut virtual_ip =
+        OptionFuture::from(settings.virtual_ip.map(virtual_ip::Holder::open)).await.transpose()?;
+    crate::support::private_files::create_dir(&settings.data_dir)?;
+    let mut member = member::load(&settings.data_dir)?;
+    if settings.join.is_empty() && !member.joined {
+        member_record::refuse_second_cluster(&settings.member_record_dir, &settings.data_dir)?;
+    }
+    let pki = load_pki(settings, &member).await?;
+    if let Some(file) = &settings.identity.signing_key_file {
+        pki.use_signing_keys(file).context("--service-account-signing-key-file")?;
+    }
+    let (store, registry) = open_store(settings, &pki, &mut member).await?;
+    if !member.joined {
+        tokio::select! {
+            joined = create_or_join(settings, &pki, &store, member.id) => joined?,
+            // Catching up can take long. After a restart the server continues to join.
+            () = stop.cancelled() => {
+                store.shutdown().await;
+                return Ok(());
+            }
+        }
+        member.joined = true;
+        member::write(&settings.data_dir, &member)?;
+    }
+    member_record::update(&settings.member_record_dir, &settings.data_dir, member.id);
+    ProcessRecord::write(&settings.data_dir, &settings.name, settings.urls());
+    let range = stop.run_until_cancelled(service_range::of_cluster(settings, &store)).await;
+    let Some(service_cidrs) = range.transpose()? else {
+        store.shutdown().await;
+        return Ok(());
+    };
+    load_balancer::check_outside(&settings.load_balancer_addresses, &service_cidrs, "--service-cidr")?;
+    let api = start_api(settings, &service_cidrs, &pki, &registry, &store).await?;
+    let (id, pki, registry) = (member.id, &pki, &registry);
+    let serving = Serving { settings, service_cidrs, id, pki, registry, store: &store, api, ready, stop };
+    let Some(holder) = &mut virtual_ip else { return serve_api(serving).await };
+    let result = tokio::select! {
+        result = serve_api(serving) => result,
+        () = holder.follow(&store, stop) => unreachable!("it never returns"),
+    };
+    holder.release().await;
+    result
+}
+
+/// Runs the components until the server is stopped or its store fails, then stops all parts.
+async fn serve_api(serving: Serving<'_>) -> Result<()> {
+    let (store, mut components) = (serving.store, Components::default());
+    let result = tokio::select! {
+        result = run_until_stopped(&serving, &mut components) => result,
+        reason = store.stopped() => Err(anyhow::Error::new(reason).context("the store stopped")),
+    };
+    if result.is_err() {
+        // The remaining tasks end with the runtime. Clients should switch to another server immediately.
+        store.shutdown().await;
+        return result;
+    }
+    tracing::info!("stopping");
+    store.announce_stop().await;
+    let stopped = tokio::select! {
+        stopped = stop_in_order(components, store, serving.api) => stopped,
+        // The other servers are stopping, too: there is no member to transfer leadership to, and no quorum for
+        // writes.
+        () = store.quorum_stopped() => Ok(()),
+    };
+    store.shutdown().await;
+    stopped
+}
+
+/// Stops the controllers and the scheduler, transfers leadership and completes requests in progress.
+async fn stop_in_order(
+    components: Components,
+    store: &store::Store,
+    api: apiserver::Apiserver,
+) -> Result<()> {
+    components.stop().await?;
+    if let Err(error) = store.transfer_leadership().await {
+        tracing::info!(%error, "leadership transfer failed");
+    }
+    api.shutdown().await;
+    Ok(())
+}
+
+/// Parts of a running server.
+struct Serving<'a> {
+    settings: &'a Settings,
+    service_cidrs: Vec<IpNet>,
+    id: u64,
+    pki: &'a Pki,
+    registry: &'a prometheus::Registry,
+    store: &'a store::Store,
+    api: apiserver::Apiserver,
+    ready: &'a CancellationToken,
+    stop: &'a CancellationToken,
+}
+
+/// Controllers and scheduler of this server, once started.
+#[derive(Default)]
+struct Components {
+    stop: CancellationToken,
+    running: Vec<tokio::task::JoinHandle<()>>,
+}
+
+impl Components {
+    async fn stop(self) -> Result<()> {
+        self.stop.cancel();
+        for component in self.running {
+            component.await.context("a component panicked")?;
+        }
+        Ok(())
+    }
+}
+
+/// Waits until the API is ready, starts the components, reports readiness, and returns when the server is stopped.
+async fn run_until_stopped(serving: &Serving<'_>, components: &mut Components) -> Result<()> {
+    let Serving { settings, api, stop, .. } = serving;
+    tokio::select! {
+        () = api.ready() => {}
+        () = stop.cancelled() => return Ok(()),
+    }
+    // Not earlier: the RBAC objects of these components are created before the API is ready.
+    components.running = start_components(serving, &components.stop);
+    notify::ready(&settings.name);
+    serving.ready.cancel();
+    tracing::info!(name = settings.name, "ready");
+    stop.cancelled().await;
+    Ok(())
+}
+
+/// Returns the cluster's keys: loads them, fetches them from the cluster to join, or creates them for a new cluster.
+async fn load_pki(settings: &Settings, member: &Member) -> Result<Pki> {
+    let dir = settings.data_dir.join("pki");
+    if member.joined {
+        return Pki::load(&dir).context(
+            "load this member's keys: restore the directory pki from a backup, or, only if other servers run, remove the \
+             data directory and join again",
+        );
+    }
+    if settings.join.is_empty() {
+        return Ok(Pki::create(&dir)?);
+    }
+    if has_keys(&settings.data_dir) {
+        // An interrupted join got as far as fetching the keys.
+        return Pki::load(&dir)
+            .with_context(|| format!("load the keys in {0}: to join again, remove {0}", dir.display()));
+    }
+    let Some(token) = &settings.token else {
+        bail!(
+            "joining requires a token: create one with `trireme admin token create --role server`, and set --token or \
+             --token-file"
+        );
+    };
+    let token = token.parse().context("invalid join token")?;
+    pki::join_server(&settings.join, &token, &dir).await.context("join the cluster")
+}
+
+/// Opens the store with a registry for its metrics. A server that has not joined yet takes the member ID from its
+/// store, with which it began to join.
+async fn open_store(
+    settings: &Settings,
+    pki: &Pki,
+    member: &mut Member,
+) -> Result<(store::Store, prometheus::Registry)> {
+    let mut config = store_config(settings, pki, member.id)?;
+    let mut opened = store::Store::open(config.clone()).await;
+    if let Err(store::OpenError::ForeignDirectory { found, .. }) = opened
+        && !member.joined
+    {
+        member.id = found;
+        // With a new registry: the first attempt has registered its metrics in the other one.
+        config = store_config(settings, pki, found)?;
+        opened = store::Store::open(config.clone()).await;
+    }
+    Ok((opened?, config.registry))
+}
+
+/// Key prefixes that remain writable when the store is full: Leases, and the registrations of running API servers.
+const VITAL_PREFIXES: [&str; 2] = ["/coordination.k8s.io/leases/", "/trireme/servers/"];
+
+fn store_config(settings: &Settings, pki: &Pki, id: store::MemberId) -> Result<store::StoreConfig> {
+    let peer = pki.peer_tls(&settings.name)?;
+    let mut limits = store::Limits { vital: &VITAL_PREFIXES, ..store::Limits::of_this_machine() };
+    // 0 selects the default, as in etcd.
+    if let Some(bytes) = settings.quota_backend_bytes.filter(|bytes| *bytes > 0) {
+        limits.total_bytes = bytes;
+    }
+    let mut timings = store::Timings::default();
+    // All clients of a virtual IP talk to the leader, so no request would show the others that it has failed.
+    if settings.virtual_ip.is_some() {
+        timings.quiescent_heartbeat = None;
+    }
+    Ok(store::StoreConfig {
+        id,
+        release: RELEASE.to_owned(),
+        data_dir: settings.data_dir.join(STORE_DIR),
+        peer_listen: settings.peer_listen,
+        peer_advertise: settings.peer_address(),
+        tls_server: peer.server,
+        tls_client: peer.client,
+        peer_server_name: peer.server_name,
+        timings,
+        limits,
+        history: store::DEFAULT_HISTORY,
+        registry: prometheus::Registry::new(),
+    })
+}
+
+async fn create_or_join(settings: &Settings, pki: &Pki, store: &store::Store, id: u64) -> Result<()> {
+    if settings.join.is_empty() {
+        store.init_cluster().await.context("create the cluster")?;
+    } else {
+        pki::join_member(&settings.join, pki, id, &settings.peer_address(), settings.learner)
+            .await
+            .context("join the store")?;
+    }
+    Ok(())
+}
+
+async fn start_api(
+    settings: &Settings,
+    service_cidrs: &[IpNet],
+    pki: &Pki,
+    registry: &prometheus::Registry,
+    store: &store::Store,
+) -> Result<apiserver::Apiserver> {
+    let advertise = SocketAddr::new(settings.advertise_address, settings.listen.port()).to_string();
+    let mut config = apiserver::Config::new(
+        &settings.name,
+        settings.listen,
+        &advertise,
+        settings.data_dir.clone(),
+        pki.clone(),
+    );
+    config.release = RELEASE.to_owned();
+    config.options = settings.options.clone();
+    config.service_cidrs = service_cidrs.to_vec();
+    config.dns_ip = crate::support::families::dns_address(service_cidrs[0])?;
+    config.cluster_domain = settings.cluster_domain.clone();
+    config.extra_names = settings.tls_san.clone();
+    config.encryption_config = settings.encryption_provider_config.clone();
+    config.registry = registry.clone();
+    config.admission = settings.admission.clone();
+    config.admission.default_tolerations = settings.eviction.default_tolerations;
+    settings.identity.apply(&mut config);
+    settings.observability.apply(&settings.name, &mut config)?;
+    config.audit = settings.audit.clone();
+    config.concurrency = settings.max_requests.unwrap_or(config.concurrency);
+    Ok(apiserver::start(config, store.clone()).await?)
+}
+
+fn start_components(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<tokio::task::JoinHandle<()>> {
+    let Serving { settings, service_cidrs, id, pki, registry, store, api, .. } = serving;
+    let registry = *registry;
+    let controller_client =
+        client::in_process(api.in_process("system:kube-controller-manager", &["system:authenticated"]));
+    let scheduler_client =
+        client::in_process(api.in_process("system:kube-scheduler", &["system:authenticated"]));
+    let identity = format!("{}_{id}", settings.name);
+    let lost = lost_leaders(store, stop.clone());
+    let shared = controllers::SharedCaches::start(&controller_client);
+    // The scheduler shares the controllers' caches: there can be a hundred thousand of these objects.
+    let scheduler_caches = scheduler::Caches {
+        pods: shared.pods.clone(),
+        nodes: shared.nodes.clone(),
+        namespaces: shared.namespaces.clone(),
+        claims: shared.claims.clone(),
+        volumes: shared.volumes.clone(),
+        classes: shared.classes.clone(),
+        csi_nodes: shared.csi_nodes.clone(),
+        attachments: shared.attachments.clone(),
+        drivers: shared.drivers.clone(),
+        budgets: shared.budgets.clone(),
+        resource_claims: shared.resource_claims.clone(),
+        resource_slices: shared.resource_slices.clone(),
+        services: shared.services.clone(),
+        replica_sets: shared.replica_sets.clone(),
+        stateful_sets: shared.stateful_sets.clone(),
+        replication_controllers: shared.replication_controllers.clone(),
+        groups: client::Cache::start(kube::Api::all(scheduler_client.clone())),
+        device_classes: client::Cache::start(kube::Api::all(scheduler_client.clone())),
+        capacities: client::Cache::start(kube::Api::all(scheduler_client.clone())),
+    };
+    let options = controllers::Options {
+        identity: identity.clone(),
+        cluster_cidrs: settings.cluster_cidrs.clone(),
+        load_balancer_addresses: settings.load_balancer_addresses.clone(),
+        pki: (*pki).clone(),
+        server_names: controllers::ServerNames {
+            advertised: SocketAddr::new(settings.advertise_address, settings.listen.port()).to_string(),
+            certificate: api.serving_names(),
+            service_cidrs: service_cidrs.clone(),
+        },
+        registry: registry.clone(),
+        failed_holder: Some(lost.clone()),
+        quiescent: Some(store.quiescent()),
+        external: vec![gateways::controller(&shared)],
+        shared,
+        node_monitoring: settings.eviction.node_monitoring.clone(),
+        terminated_pod_gc_threshold: settings.eviction.terminated_pod_gc_threshold,
+    };
+    let mut scheduler_options = scheduler::Options::new(&identity, registry.clone());
+    scheduler_options.config = settings.scheduler.clone();
+    scheduler_options.failed_holder = Some(lost);
+    scheduler_options.quiescent = Some(store.quiescent());
+    scheduler_options.caches = Some(scheduler_caches);
+    vec![
+        tokio::spawn(controllers::run(controller_client, options, stop.clone())),
+        tokio::spawn(scheduler::run(scheduler_client, scheduler_options, stop.clone())),
+        tokio::spawn(admin_kubeconfig::keep(
+            settings.data_dir.join(KUBECONFIG_FILE),
+            settings.public_url(),
+            (*pki).clone(),
+            stop.clone(),
+        )),
+        tokio::spawn(run_backups(serving, stop)),
+        tokio::spawn(apply_manifests(serving, stop.clone())),
+    ]
+}
+
+fn apply_manifests(serving: &Serving<'_>, stop: CancellationToken) -> impl Future<Output = ()> + use<> {
+    let client = client::in_process(serving.api.in_process("system:trireme:manifests", &["system:masters"]));
+    let run = crate::daemons::manifests::run(
+        client,
+        serving.settings.manifests_dir.clone(),
+        serving.settings.name.clone(),
+    );
+    async move { stop.run_until_cancelled(run).await.unwrap_or_default() }
+}
+
+fn run_backups(serving: &Serving<'_>, stop: &CancellationToken) -> BoxFuture<'static, ()> {
+    let Serving { settings, registry, store, api, .. } = serving;
+    let BackupSettings { schedule, retention, target, public_key } = settings.backup.clone();
+    let options = backup::Options {
+        server: settings.name.clone(),
+        schedule,
+        retention,
+        target,
+        public_key,
+        pki: settings.data_dir.join("pki"),
+        encryption_provider_config: settings.encryption_provider_config.clone(),
+        registry: (*registry).clone(),
+    };
+    // The identity that Kubernetes' API servers have for themselves.
+    let client = client::in_process(api.in_process("system:apiserver", &["system:masters"]));
+    backup::run(client, (*store).clone(), options, stop.clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_server_that_has_not_joined_takes_the_id_of_its_store() {
+        let dir = tempfile::tempdir().unwrap();
+        // The store needs a known port before it listens.
+        let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+        let settings = Settings::resolve(&Options {
+            name: Some("s1".to_owned()),
+            data_dir: Some(dir.path().to_owned()),
+            advertise_address: Some(free.ip()),
+            peer_listen: Some(free),
+            ..Options::default()
+        })
+        .unwrap();
+        let pki = Pki::create(&dir.path().join("pki")).unwrap();
+        for (id, joined, expected) in [(7, false, Some(7)), (8, false, Some(7)), (8, true, None)] {
+            let mut member = Member { id, joined };
+            let opened = open_store(&settings, &pki, &mut member).await;
+            assert_eq!(opened.is_ok().then_some(member.id), expected, "{id} {joined}");
+            if let Ok((store, _)) = opened {
+                store.shutdown().await;
+            }
+        }
+    }
+}

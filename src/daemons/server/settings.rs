@@ -1,0 +1,251 @@
+//! Settings of a server: its options merged with the configuration file, with defaults.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+
+use anyhow::Result;
+use ipnet::IpNet;
+
+use super::backup_options::BackupSettings;
+use super::eviction::EvictionSettings;
+use super::identity::Identity;
+use super::observability::ObservabilityOptions;
+use super::options::Options;
+use super::set_options::set_options;
+use super::{admission, audit, load_balancer, member_record};
+use crate::support::config;
+use crate::support::data_dir::Defaults;
+use crate::support::families;
+
+/// Resolved options of `trireme server`.
+pub struct Settings {
+    /// Options that were set, without credentials.
+    pub options: BTreeMap<String, String>,
+    pub name: String,
+    pub data_dir: PathBuf,
+    pub listen: SocketAddr,
+    pub advertise_address: IpAddr,
+    pub peer_listen: SocketAddr,
+    pub join: Vec<String>,
+    pub learner: bool,
+    pub token: Option<String>,
+    pub with_agent: bool,
+    pub agent_config: Option<PathBuf>,
+    pub virtual_ip: Option<IpAddr>,
+    pub manifests_dir: PathBuf,
+    /// Additional names of the serving certificate, with the virtual IP.
+    pub tls_san: Vec<String>,
+    pub member_record_dir: PathBuf,
+    /// `None`: the ranges in the store, or the defaults of a new cluster.
+    pub service_cidrs: Option<Vec<IpNet>>,
+    /// One for each address family, with the prefix length of a node's part; not empty.
+    pub cluster_cidrs: Vec<(IpNet, u8)>,
+    pub load_balancer_addresses: Vec<controllers::AddressRange>,
+    pub cluster_domain: String,
+    pub encryption_provider_config: Option<PathBuf>,
+    pub admission: apiserver::AdmissionConfig,
+    pub scheduler: scheduler::Config,
+    pub(super) identity: Identity,
+    pub audit: Option<apiserver::AuditConfig>,
+    pub max_requests: Option<usize>,
+    pub quota_backend_bytes: Option<u64>,
+    pub(super) eviction: EvictionSettings,
+    pub(super) backup: BackupSettings,
+    pub(super) observability: ObservabilityOptions,
+}
+
+impl Settings {
+    /// Reads the configuration file, merges it with the flags, which override it, and fills in the defaults.
+    pub fn resolve(flags: &Options) -> Result<Settings> {
+        let file: Options = config::read(flags.config.as_deref())?;
+        let options = set_options(flags, &file)?;
+        let identity = Identity::resolve(flags, &file)?;
+        let (audit, max_requests) = (audit::config(flags, &file)?, max_requests(flags, &file));
+        let cluster_cidrs = cluster_cidrs(flags, &file)?;
+        let pods: Vec<IpNet> = cluster_cidrs.iter().map(|(cidr, _)| *cidr).collect();
+        let any_address = |port: u16| SocketAddr::new(unspecified(pods[0]), port);
+        let listen = flags.listen.or(file.listen).unwrap_or_else(|| any_address(6443));
+        let (virtual_ip, tls_san) = virtual_ip_and_names(flags, &file, listen)?;
+        let pool = merge(&flags.load_balancer_addresses, &file.load_balancer_addresses);
+        let pool = load_balancer::parse(&pool, &pods)?;
+        load_balancer::check_outside(&pool, virtual_ip.map(IpNet::from).as_slice(), "--virtual-ip")?;
+        let admission = admission_config(flags, &file)?;
+        let services = flags.service_cidr.clone().or(file.service_cidr);
+        let token_file = flags.token_file.clone().or(file.token_file);
+        let member_record_dir = flags.member_record_dir.clone().or(file.member_record_dir);
+        let token = flags.token.clone().or(file.token);
+        let data_dir =
+            flags.data_dir.clone().or(file.data_dir).unwrap_or_else(|| Defaults::default().server());
+        Ok(Settings {
+            options,
+            admission: apiserver::AdmissionConfig { has_load_balancer: !pool.is_empty(), ..admission },
+            load_balancer_addresses: pool,
+            identity,
+            scheduler: scheduler_config(flags.scheduler_config.as_ref().or(file.scheduler_config.as_ref()))?,
+            audit,
+            max_requests,
+            eviction: flags.eviction.resolve(&file.eviction)?,
+            quota_backend_bytes: flags.quota_backend_bytes.or(file.quota_backend_bytes),
+            name: flags.name.clone().or(file.name).map_or_else(config::host_name, Ok)?,
+            backup: flags.backup.resolve(&file.backup, &data_dir)?,
+            observability: flags.observability.resolve(&file.observability)?,
+            manifests_dir: flags
+                .manifests_dir
+                .clone()
+                .or(file.manifests_dir)
+                .unwrap_or(data_dir.join("manifests")),
+            with_agent: flags.with_agent || file.with_agent,
+            agent_config: flags.agent_config.clone().or(file.agent_config),
+            virtual_ip,
+            data_dir,
+            listen,
+            advertise_address: advertise_address(
+                flags.advertise_address.or(file.advertise_address),
+                pods[0],
+            )?,
+            peer_listen: flags.peer_listen.or(file.peer_listen).unwrap_or_else(|| any_address(2380)),
+            join: merge(&flags.join, &file.join),
+            learner: flags.learner || file.learner,
+            token: config::token(token, token_file.as_deref())?,
+            tls_san,
+            member_record_dir: member_record_dir.unwrap_or(member_record::DEFAULT_DIR.into()),
+            service_cidrs: services.map(|given| families::service_cidrs(&pods, &given.0)).transpose()?,
+            cluster_cidrs,
+            cluster_domain: flags
+                .cluster_domain
+                .clone()
+                .or(file.cluster_domain)
+                .unwrap_or("cluster.local".into()),
+            encryption_provider_config: flags
+                .encryption_provider_config
+                .clone()
+                .or(file.encryption_provider_config),
+        })
+    }
+
+    /// Returns the URLs of this server's API: the advertised address, and the loopback address if the API listens on
+    /// it.
+    pub fn urls(&self) -> Vec<String> {
+        let port = self.listen.port();
+        let mut urls = vec![format!("https://{}", SocketAddr::new(self.advertise_address, port))];
+        if self.listen.ip().is_unspecified() {
+            urls.push(format!("https://127.0.0.1:{port}"));
+        }
+        urls
+    }
+
+    /// Returns the URL for kubeconfigs.
+    pub fn public_url(&self) -> String {
+        format!(
+            "https://{}",
+            SocketAddr::new(self.virtual_ip.unwrap_or(self.advertise_address), self.listen.port())
+        )
+    }
+
+    /// Returns the address (`IP:PORT`) at which other members reach this one.
+    pub fn peer_address(&self) -> String {
+        SocketAddr::new(self.advertise_address, self.peer_listen.port()).to_string()
+    }
+}
+
+fn merge(flags: &[String], file: &[String]) -> Vec<String> {
+    if flags.is_empty() { file } else { flags }.to_vec()
+}
+
+/// Returns the virtual IP, and the additional names of the serving certificate.
+fn virtual_ip_and_names(
+    flags: &Options,
+    file: &Options,
+    listen: SocketAddr,
+) -> Result<(Option<IpAddr>, Vec<String>)> {
+    let mut names = merge(&flags.tls_san, &file.tls_san);
+    let Some(address) = flags.virtual_ip.or(file.virtual_ip) else { return Ok((None, names)) };
+    if !listen.ip().is_unspecified() || (address.is_ipv6() && listen.is_ipv4()) {
+        let all = SocketAddr::new(unspecified(address.into()), listen.port());
+        anyhow::bail!("--virtual-ip {address} needs --listen {all}, not {listen}");
+    }
+    names.push(address.to_string());
+    Ok((Some(address), names))
+}
+
+fn admission_config(flags: &Options, file: &Options) -> Result<apiserver::AdmissionConfig> {
+    admission::config(
+        &merge(&flags.enable_admission_plugins, &file.enable_admission_plugins),
+        &merge(&flags.disable_admission_plugins, &file.disable_admission_plugins),
+        flags.admission_control_config_file.as_deref().or(file.admission_control_config_file.as_deref()),
+    )
+}
+
+/// Returns the sum of Kubernetes' two in-flight limits, which API priority and fairness shares among its levels.
+fn max_requests(flags: &Options, file: &Options) -> Option<usize> {
+    let reads = flags.max_requests_inflight.or(file.max_requests_inflight);
+    let writes = flags.max_mutating_requests_inflight.or(file.max_mutating_requests_inflight);
+    reads.or(writes).map(|_| reads.unwrap_or(0) + writes.unwrap_or(0))
+}
+
+fn cluster_cidrs(flags: &Options, file: &Options) -> Result<Vec<(IpNet, u8)>> {
+    let size = flags.node_cidr_mask_size.or(file.node_cidr_mask_size).unwrap_or(24);
+    anyhow::ensure!((16..=28).contains(&size), "--node-cidr-mask-size must be from 16 to 28, not {size}");
+    let size_ipv6 = flags.node_cidr_mask_size_ipv6.or(file.node_cidr_mask_size_ipv6).unwrap_or(64);
+    let with_size = |cidr: IpNet| match cidr {
+        IpNet::V4(_) => Ok((cidr, size)),
+        IpNet::V6(_) if (48..=120).contains(&size_ipv6) && size_ipv6 > cidr.prefix_len() => {
+            Ok((cidr, size_ipv6))
+        }
+        IpNet::V6(_) => anyhow::bail!(
+            "--node-cidr-mask-size-ipv6 must be from 48 to 120 and longer than the prefix of --cluster-cidr {cidr}, not {size_ipv6}"
+        ),
+    };
+    families::cluster_cidrs(flags.cluster_cidr.clone().or(file.cluster_cidr.clone()))?
+        .into_iter()
+        .map(with_size)
+        .collect()
+}
+
+/// Pods reach the servers through a Service of the first family, whose range is `pods`.
+fn advertise_address(given: Option<IpAddr>, pods: IpNet) -> Result<IpAddr> {
+    match given {
+        Some(address) if address.is_ipv4() && pods.addr().is_ipv6() => {
+            anyhow::bail!(
+                "--advertise-address {address} must be an IPv6 address, like the first range of --cluster-cidr"
+            )
+        }
+        Some(address) => Ok(address),
+        None => config::detect_address("--advertise-address", pods.addr().is_ipv6()),
+    }
+}
+
+fn unspecified(family: IpNet) -> IpAddr {
+    if family.addr().is_ipv6() { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() }
+}
+
+fn scheduler_config(path: Option<&PathBuf>) -> Result<scheduler::Config> {
+    let Some(path) = path else { return Ok(scheduler::Config::default()) };
+    scheduler::Config::read(path)
+        .map_err(|error| anyhow::anyhow!("--scheduler-config {}: {error}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_api_must_listen_on_the_virtual_ip() {
+        for (keys, expected) in [
+            ("virtualIp: 192.0.2.100", Ok("https://192.0.2.100:6443")),
+            ("virtualIp: fd00::100, listen: '[::]:443'", Ok("https://[fd00::100]:443")),
+            ("virtualIp: fd00::100", Err("needs --listen [::]:6443")),
+            ("virtualIp: 192.0.2.100, listen: '192.0.2.7:443'", Err("needs --listen 0.0.0.0:443")),
+            ("virtualIp: 192.0.2.100, loadBalancerAddresses: [192.0.2.96/28]", Err("overlaps --virtual-ip")),
+        ] {
+            let options =
+                config::parse(&format!("{{name: a, advertiseAddress: 192.0.2.7, {keys}}}")).unwrap();
+            match (Settings::resolve(&options).map(|settings| settings.public_url()), expected) {
+                (Ok(url), Ok(expected)) => assert_eq!(url, expected),
+                (Err(error), Err(part)) => assert!(error.to_string().contains(part), "{error}"),
+                (found, _) => panic!("{keys}: {found:?}"),
+            }
+        }
+    }
+}

@@ -1,0 +1,123 @@
+//! `trireme server --with-agent`: runs an agent beside the server.
+//!
+//! The agent is a separate process, which continues when the server stops or fails: the pods of this machine keep their
+//! probes and restarts while the store is repaired or restored. The next server process restarts it when it is ready, so that
+//! the agent gets the new program and configuration.
+
+use std::path::PathBuf;
+use std::process::{Command, ExitStatus, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow};
+use pki::{JoinRole, TokenOptions};
+use tokio_util::sync::CancellationToken;
+
+use crate::daemons::{agent, installation, server};
+use crate::host::process::Process;
+use crate::host::process_record::ProcessRecord;
+use crate::host::server_access;
+use crate::support::logging::LogOptions;
+use crate::support::requests;
+
+/// Delay before an agent that has exited is started again.
+const RESTART_DELAY: Duration = Duration::from_secs(1);
+const TOKEN_TTL: Duration = Duration::from_secs(600);
+/// Time that the agent has to stop before it is killed.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Runs a server, and its agent if the options ask for one.
+pub fn run_server(options: &server::Options, log: &LogOptions) -> Result<()> {
+    let settings = server::Settings::resolve(options)?;
+    if !settings.with_agent {
+        return server::run(&settings, &CancellationToken::new());
+    }
+    crate::host::privilege::check()?;
+    let (arguments, agent) = installation::agent_of(&settings, None)?;
+    agent::validate(&agent)?;
+    anyhow::ensure!(
+        agent.data_dir != settings.data_dir,
+        "the server and its agent need separate data directories"
+    );
+    let supervisor = Supervisor {
+        // Before an upgrade replaces the file, after which the kernel reports no path.
+        program: std::env::current_exe().context("find the path of this program")?,
+        arguments: [vec!["agent".to_owned()], arguments, log.arguments()].concat(),
+        agent_dir: agent.data_dir.clone(),
+        server_dir: settings.data_dir.clone(),
+        ready: CancellationToken::new(),
+    };
+    let (ready, stop) = (supervisor.ready.clone(), CancellationToken::new());
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let supervise = stop.clone().run_until_cancelled_owned(supervisor.run());
+    let thread =
+        std::thread::Builder::new().name("agent".into()).spawn(move || runtime.block_on(supervise))?;
+    let result = server::run(&settings, &ready);
+    stop.cancel();
+    thread.join().map_err(|_| anyhow!("the thread that supervises the agent panicked"))?;
+    if let Ok(Some(agent)) = Process::find(&ProcessRecord::path(&agent.data_dir)) {
+        tracing::info!("the agent continues to run: `kill {}` stops it", agent.pid);
+    }
+    result
+}
+
+struct Supervisor {
+    program: PathBuf,
+    arguments: Vec<String>,
+    agent_dir: PathBuf,
+    server_dir: PathBuf,
+    /// Cancelled when the server is ready.
+    ready: CancellationToken,
+}
+
+impl Supervisor {
+    /// Keeps an agent running.
+    async fn run(self) {
+        loop {
+            match self.run_once().await {
+                Ok(status) => tracing::warn!(%status, "the agent has exited: starting it again"),
+                Err(error) => tracing::error!("cannot start the agent: {error:#}"),
+            }
+            tokio::time::sleep(RESTART_DELAY).await;
+        }
+    }
+
+    /// Replaces the agent of an earlier server process, if there is one. Returns when the new agent has exited.
+    async fn run_once(&self) -> Result<ExitStatus> {
+        if let Some(earlier) = Process::find(&ProcessRecord::path(&self.agent_dir))? {
+            tracing::info!(pid = earlier.pid, "the agent is running: restarting it when the server is ready");
+            self.ready.run_until_cancelled(earlier.exited()).await.transpose()?;
+            earlier.stop(STOP_TIMEOUT)?;
+        }
+        let mut command = Command::new(&self.program);
+        command
+            .args(&self.arguments)
+            .stdin(Stdio::null())
+            .env_remove("NOTIFY_SOCKET")
+            .env_remove("TRIREME_TOKEN");
+        if !agent::has_joined(&self.agent_dir) {
+            command.env("TRIREME_TOKEN", self.token().await);
+        }
+        let mut child = command.spawn().with_context(|| format!("start {}", self.program.display()))?;
+        Process::of(child.id())?.exited().await?;
+        Ok(child.wait()?)
+    }
+
+    /// Waits for the server, and creates a join token.
+    async fn token(&self) -> String {
+        let description = "agent of a server".to_owned();
+        let terms = TokenOptions { role: JoinRole::Node, ttl: TOKEN_TTL, single_use: false, description };
+        self.ready.cancelled().await;
+        loop {
+            let created = async {
+                let endpoints = server_access::admin_endpoints(&self.server_dir)?;
+                let hash = pki::ca_hash(&endpoints.ca_pem)?;
+                requests::create_token(&client::connect(endpoints)?, hash, &terms).await
+            };
+            match created.await {
+                Ok(token) => return token.to_string(),
+                Err(error) => tracing::warn!("no join token for the agent yet: {error:#}"),
+            }
+            tokio::time::sleep(RESTART_DELAY).await;
+        }
+    }
+}

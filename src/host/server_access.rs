@@ -1,0 +1,33 @@
+//! Access to a server on this machine with the keys in its data directory.
+
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use pki::Pki;
+
+use crate::host::process_record::ProcessRecord;
+
+/// Returns the URLs of the server with this data directory, and administrator credentials issued with its keys.
+pub fn admin_endpoints(data_dir: &Path) -> Result<client::Endpoints> {
+    let pki = load_pki(data_dir)?;
+    let admin = pki.issue_client("kubernetes-admin", &["system:masters"])?;
+    Ok(client::Endpoints {
+        urls: recorded_urls(data_dir),
+        ca_pem: pki.ca_pem(),
+        identity: Some((admin.cert_pem, admin.key_pem)),
+        token: None,
+    })
+}
+
+/// Returns the URLs that the server has recorded. Those of release 0.1 recorded none.
+pub fn recorded_urls(data_dir: &Path) -> Vec<String> {
+    ProcessRecord::read(data_dir)
+        .map_or_else(|| vec!["https://127.0.0.1:6443".to_owned()], |server| server.urls)
+}
+
+/// Loads the cluster's keys from the data directory of a server.
+pub fn load_pki(data_dir: &Path) -> Result<Pki> {
+    Pki::load(&data_dir.join("pki")).with_context(|| {
+        format!("{} is not the data directory of a server, or its keys cannot be read", data_dir.display())
+    })
+}

@@ -1,0 +1,124 @@
+//! `trireme local down`: stops a local cluster and removes everything except its data directory.
+//!
+//! - `grace`: stops containers within their grace period
+//! - `leftovers`: mounts and files of the cluster
+
+mod grace;
+mod leftovers;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context, Result};
+
+use crate::host::privilege;
+use crate::host::process::Process;
+use crate::local::local_cluster::layout::{Cluster, Files};
+use crate::local::local_cluster::{self, egress, host_link, lock, switch};
+use crate::support::data_dir;
+use crate::support::progress;
+
+/// Time that a process has to stop before it is killed.
+const STOP_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Options of `trireme local down`.
+#[derive(clap::Args, Debug)]
+pub struct Options {
+    /// Data directory of the cluster [default: /var/lib/trireme/local].
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// Delete the cluster's data, too: objects, images, logs, keys.
+    #[arg(long)]
+    purge: bool,
+    #[command(flatten)]
+    grace: grace::GracePeriod,
+}
+
+/// Stops the cluster. Idempotent.
+pub fn run(options: &Options) -> Result<()> {
+    privilege::check()?;
+    let root = data_dir::local(options.data_dir.as_deref());
+    if !root.join(data_dir::CLUSTER_FILE).exists() {
+        println!("There is no local cluster in {}.", root.display());
+        return Ok(());
+    }
+    let (files, cluster) = local_cluster::load(&root)?;
+    let lock = lock::take(&files)?;
+    let nodes: Vec<String> = cluster.node_hosts().map(|node| node.name).collect();
+    let servers: Vec<String> = cluster.server_hosts().map(|server| server.name).collect();
+    progress::step("agents", || stop_all(&files, &nodes))?;
+    grace::stop(&options.grace, &files, &cluster)?;
+    progress::step("containers", || remove_containers(&files, &cluster))?;
+    progress::step("servers", || stop_all(&files, &servers))?;
+    progress::step("balancer", || stop_all(&files, &["balancer".to_owned()]))?;
+    progress::step("network", || remove_network(&files, &cluster))?;
+    progress::step("mounts", || leftovers::unmount(&files, &cluster))?;
+    if options.purge {
+        for kept in progress::step("data", || leftovers::remove(&files, &cluster))? {
+            println!(
+                "{} was not removed: `trireme local up` did not mount this file system.",
+                kept.display()
+            );
+        }
+    }
+    drop(lock);
+    Ok(())
+}
+
+/// Stops the named processes concurrently.
+fn stop_all(files: &Files, names: &[String]) -> Result<()> {
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = names.iter().map(|name| scope.spawn(move || stop(files, name))).collect();
+        threads.into_iter().try_for_each(|thread| {
+            thread.join().unwrap_or_else(|_| Err(anyhow::anyhow!("the thread that stops a process panicked")))
+        })
+    })
+}
+
+fn stop(files: &Files, name: &str) -> Result<()> {
+    let record = files.process(name);
+    if let Some(process) = Process::find(&record)? {
+        process.stop(STOP_TIMEOUT).with_context(|| format!("stop {name}"))?;
+    }
+    match std::fs::remove_file(&record) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            Err(error).with_context(|| format!("remove {}", record.display()))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn remove_containers(files: &Files, cluster: &Cluster) -> Result<()> {
+    for node in cluster.node_hosts() {
+        let root = crate::daemons::agent::runtime_root(&files.host(&node.name));
+        runtime::Runtime::purge(&root, &cluster.cgroup_parent(&node.name))
+            .with_context(|| format!("remove the containers of {}", node.name))?;
+    }
+    remove_cgroups(&format!("trireme-{}", cluster.id))
+}
+
+/// Removes the parent cgroup of all nodes, from every hierarchy (cgroup v1 has one per controller).
+fn remove_cgroups(name: &str) -> Result<()> {
+    let root = Path::new("/sys/fs/cgroup");
+    let hierarchies =
+        std::fs::read_dir(root).context("read /sys/fs/cgroup")?.flatten().map(|entry| entry.path());
+    for cgroup in hierarchies.chain([root.to_owned()]).map(|hierarchy| hierarchy.join(name)) {
+        if cgroup.is_dir() {
+            std::fs::remove_dir(&cgroup).with_context(|| format!("remove {}", cgroup.display()))?;
+        }
+    }
+    Ok(())
+}
+
+fn remove_network(files: &Files, cluster: &Cluster) -> Result<()> {
+    egress::remove(files, cluster)?;
+    host_link::remove(cluster)?;
+    switch::remove(&cluster.id)?;
+    let dir = PathBuf::from(format!("/run/trireme-{}", cluster.id));
+    match std::fs::remove_dir_all(&dir) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            Err(error).with_context(|| format!("remove {}", dir.display()))
+        }
+        _ => Ok(()),
+    }
+}

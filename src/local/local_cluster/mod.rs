@@ -1,0 +1,85 @@
+//! The local cluster of `trireme local up`: its configuration, processes, keys and network.
+//!
+//! - `layout`: names, addresses and files
+//! - `lock`: prevents concurrent changes
+//! - `switch`: virtual switch that connects the hosts; `egress`: connection of pods to outside networks;
+//!   `host_link`: connection of the host to the switch
+
+pub mod egress;
+pub mod host_link;
+pub mod layout;
+pub mod lock;
+pub mod switch;
+
+use std::path::Path;
+
+use anyhow::{Context, Result, bail};
+use k8s_openapi::api::core::v1::Node;
+use pki::Pki;
+
+use crate::host::process::Process;
+use crate::support::data_dir;
+use layout::{Cluster, Files};
+
+/// Reads the configuration of the local cluster in `dir`.
+pub fn load(dir: &Path) -> Result<(Files, Cluster)> {
+    if !dir.join(data_dir::CLUSTER_FILE).exists() {
+        bail!(
+            "no local cluster in {}: `trireme local up{}` creates one",
+            dir.display(),
+            data_dir::option(dir)
+        );
+    }
+    let files = Files { root: dir.canonicalize().with_context(|| format!("open {}", dir.display()))? };
+    let path = files.cluster();
+    let bytes = std::fs::read(&path).with_context(|| format!("read {}", path.display()))?;
+    let cluster = parse(&path, &bytes)?;
+    Ok((files, cluster))
+}
+
+/// Parses `cluster.json`.
+pub fn parse(path: &Path, bytes: &[u8]) -> Result<Cluster> {
+    serde_json::from_slice(bytes).with_context(|| {
+        format!(
+            "{} is damaged: restore it from a copy, or create another cluster with another --data-dir and --port",
+            path.display()
+        )
+    })
+}
+
+/// Returns whether any process of the cluster runs. After `trireme local down` none does.
+pub fn is_running(files: &Files, cluster: &Cluster) -> bool {
+    let names = cluster.hosts().into_iter().map(|host| host.name).chain(["balancer".to_owned()]);
+    names.into_iter().any(|name| !matches!(Process::find(&files.process(&name)), Ok(None)))
+}
+
+/// Loads the cluster's keys from the first server that has them.
+pub fn load_pki(files: &Files, cluster: &Cluster) -> Result<Pki> {
+    let mut last = anyhow::anyhow!("no server in {} has keys", files.root.display());
+    for server in cluster.server_hosts() {
+        match Pki::load(&files.host(&server.name).join("pki")) {
+            Ok(pki) => return Ok(pki),
+            Err(error) => last = error.into(),
+        }
+    }
+    Err(last)
+}
+
+/// Returns a client with the administrator's credentials, through the balancer.
+pub fn connect(files: &Files, cluster: &Cluster) -> Result<kube::Client> {
+    let pki = load_pki(files, cluster)?;
+    let admin = pki.issue_client("kubernetes-admin", &["system:masters"])?;
+    let endpoints = client::Endpoints {
+        urls: vec![cluster.url()],
+        ca_pem: pki.ca_pem(),
+        identity: Some((admin.cert_pem, admin.key_pem)),
+        token: None,
+    };
+    Ok(client::connect(endpoints)?)
+}
+
+/// Returns whether the node has the condition Ready=True.
+pub fn is_ready(node: &Node) -> bool {
+    let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.into_iter().any(|condition| condition.type_ == "Ready" && condition.status == "True")
+}

@@ -1,0 +1,49 @@
+//! `trireme local shell`: runs commands in the network of a server or node of a local cluster.
+
+use std::os::fd::AsFd;
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::Command;
+
+use anyhow::{Context, Result, bail};
+
+use crate::host::netns;
+use crate::local::local_cluster;
+use crate::support::data_dir;
+
+/// Options of `trireme local shell`.
+#[derive(clap::Args, Debug)]
+pub struct Options {
+    /// Name of the server or node, as shown by `trireme local status`.
+    name: String,
+    /// Data directory of the cluster [default: /var/lib/trireme/local].
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// Command to run [default: $SHELL].
+    #[arg(last = true)]
+    command: Vec<String>,
+}
+
+/// Replaces this process with the command.
+pub fn run(options: Options) -> Result<()> {
+    let Options { name, data_dir, command } = options;
+    crate::host::privilege::check()?;
+    let (_, cluster) = local_cluster::load(&data_dir::local(data_dir.as_deref()))?;
+    let names: Vec<String> = cluster.hosts().into_iter().map(|host| host.name).collect();
+    if name != "switch" && !names.contains(&name) {
+        bail!("{name:?} does not exist: the servers and nodes are {}", names.join(", "));
+    }
+    let path = cluster.netns_path(&name);
+    if !netns::is_namespace(&path) {
+        bail!("{name} has no network namespace: start the cluster with `trireme local up`");
+    }
+    let namespace = std::fs::File::open(&path).with_context(|| format!("open {}", path.display()))?;
+    netns::enter(namespace.as_fd()).context("enter the network namespace")?;
+    let command = if command.is_empty() { vec![default_shell()] } else { command };
+    let error = Command::new(&command[0]).args(&command[1..]).env("TRIREME_NODE", &name).exec();
+    Err(error).with_context(|| format!("run {}", command[0]))
+}
+
+fn default_shell() -> String {
+    std::env::var("SHELL").unwrap_or_else(|_| "/bin/sh".to_owned())
+}

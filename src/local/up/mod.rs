@@ -1,0 +1,284 @@
+//! `trireme local up`: runs a cluster of several hosts on one machine, each in its own network namespace.
+//!
+//! It only combines `trireme server`, `trireme agent` and `trireme balancer`. Running it again starts or creates
+//! missing parts and keeps the others.
+//!
+//! - `start`: starts the processes; `ready`: waits until the nodes are ready
+
+mod ready;
+mod start;
+
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+use anyhow::{Context, Result, bail};
+
+use crate::host::privilege;
+use crate::local::local_cluster::layout::{Cluster, Files, IpFamily, NODES_MAX, SERVERS_MAX};
+use crate::local::local_cluster::{self, egress, host_link, lock, switch};
+use crate::support::data_dir;
+use crate::support::progress;
+
+/// Options of `trireme local up`.
+#[derive(clap::Args, Debug)]
+pub struct Options {
+    /// Data directory of the cluster [default: /var/lib/trireme/local].
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// Number of API servers, each a Raft member (1 to 9) [default: 3].
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=i64::from(SERVERS_MAX)))]
+    servers: Option<u8>,
+    /// Number of nodes that run pods (0 to 100) [default: 2].
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(0..=i64::from(NODES_MAX)))]
+    nodes: Option<u8>,
+    /// Port of the API on the host's loopback address [default: 6443].
+    #[arg(long, value_name = "PORT")]
+    port: Option<u16>,
+    /// Address families of a new cluster [default: ipv4].
+    #[arg(long, value_name = "FAMILY")]
+    ip_family: Option<IpFamily>,
+    /// Allow pods to connect to outside networks, through NAT on the host (`trireme local down` removes it).
+    #[arg(long)]
+    egress: bool,
+    /// Connect the host to the cluster's network, so that it reaches load balancers and node ports; `=false` disconnects it.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    connect_host: Option<bool>,
+    /// Registry to access over HTTP, without TLS (repeatable).
+    #[arg(long, value_name = "HOST:PORT")]
+    insecure_registry: Vec<String>,
+    /// OCI runtime, such as runsc, for pods whose RuntimeClass has the handler NAME (repeatable). Replaces the handlers
+    /// of earlier runs; an empty value removes them.
+    #[arg(long, value_name = "NAME=PROGRAM[,ARG...]")]
+    runtime_handler: Vec<String>,
+    /// Option for every `trireme server`, such as --server-arg=--console=false (repeatable). Replaces those of earlier runs; an
+    /// empty value removes them.
+    #[arg(long, value_name = "OPTION")]
+    server_arg: Vec<String>,
+    /// The same for every `trireme agent`.
+    #[arg(long, value_name = "OPTION")]
+    agent_arg: Vec<String>,
+}
+
+/// Creates or repairs the cluster. Returns when all nodes are ready.
+pub fn run(options: &Options) -> Result<()> {
+    let begun = Instant::now();
+    privilege::check()?;
+    let root = data_dir::local(options.data_dir.as_deref());
+    if !root.join(data_dir::CLUSTER_FILE).exists() {
+        data_dir::refuse_shared(&root)?;
+    }
+    let files = create_dirs(&root)?;
+    let _lock = lock::take(&files)?;
+    let (previous, cluster) = configure(&files, options)?;
+    progress::step("network", || switch::ensure(&cluster))?;
+    if cluster.egress {
+        progress::step("egress", || egress::ensure(&files, &cluster))?;
+    }
+    if cluster.connects_host {
+        progress::step("host link", || host_link::ensure(&cluster))?;
+    } else if previous.as_ref().is_some_and(|previous| previous.connects_host) {
+        host_link::remove(&cluster)?;
+    }
+    start::all(&files, &cluster)?;
+    let kubeconfig = start::write_kubeconfig(&files, &cluster)?;
+    progress::step("nodes ready", || ready::wait(&files, &cluster))?;
+    println!("\nThe cluster is ready after {:.1} s. Use it:\n", begun.elapsed().as_secs_f64());
+    println!("    export KUBECONFIG={}", kubeconfig.display());
+    println!("    kubectl get nodes\n");
+    for note in previous.iter().flat_map(|previous| notes(previous, &cluster)) {
+        println!("{note}");
+    }
+    let option = data_dir::option(&files.root);
+    println!(
+        "`trireme status{option}` shows the servers and nodes. `trireme local down{option}` stops the cluster; --purge also \
+         deletes its data."
+    );
+    Ok(())
+}
+
+/// Returns notes about what the user has to do after a change of the cluster.
+fn notes(previous: &Cluster, current: &Cluster) -> Vec<String> {
+    let mut notes = Vec::new();
+    if previous.port != current.port {
+        notes.push(format!(
+            "The port of the API changed from {} to {}: update copies of the kubeconfig.\n",
+            previous.port, current.port
+        ));
+    }
+    if previous.runtime_handlers != current.runtime_handlers {
+        notes.push(
+            "Running nodes keep their runtime handlers: run `trireme local down`, then `up` again.\n"
+                .to_owned(),
+        );
+    }
+    if (&previous.server_arguments, &previous.agent_arguments)
+        != (&current.server_arguments, &current.agent_arguments)
+    {
+        notes.push(
+            "Running servers and agents keep their options: run `trireme local down`, then `up` again.\n"
+                .to_owned(),
+        );
+    }
+    let new: Vec<String> = current.node_hosts().skip(previous.nodes.into()).map(|node| node.name).collect();
+    if !new.is_empty() {
+        notes.push(format!(
+            "Previously imported images are not on {}: import them again with --node.\n",
+            new.join(", ")
+        ));
+    }
+    notes
+}
+
+/// Creates the cluster's directories if they do not exist.
+fn create_dirs(root: &Path) -> Result<Files> {
+    for name in ["log", "run"] {
+        let path = root.join(name);
+        std::fs::create_dir_all(&path).with_context(|| format!("create {}", path.display()))?;
+    }
+    let root = root.canonicalize().with_context(|| format!("open {}", root.display()))?;
+    Ok(Files { root })
+}
+
+/// Merges the options into the recorded configuration, if there is one, and records the result. Returns both.
+fn configure(files: &Files, options: &Options) -> Result<(Option<Cluster>, Cluster)> {
+    let path = files.cluster();
+    let previous = match std::fs::read(&path) {
+        Ok(bytes) => Some(local_cluster::parse(&path, &bytes)?),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+        Err(error) => return Err(error).with_context(|| format!("read {}", path.display())),
+    };
+    let cluster = merge(previous.as_ref(), options)?;
+    runtime::Handler::load_all(&cluster.runtime_handlers).context("--runtime-handler")?;
+    if cluster.connects_host {
+        host_link::check(&cluster)?;
+    }
+    if previous.as_ref().is_none_or(|previous| previous.port != cluster.port) {
+        // A port that cannot be used must not be recorded.
+        start::refuse_busy_port(cluster.port)?;
+    }
+    if previous.as_ref() != Some(&cluster) {
+        crate::support::private_files::write(&path, &serde_json::to_vec_pretty(&cluster)?)?;
+    }
+    Ok((previous, cluster))
+}
+
+fn merge(previous: Option<&Cluster>, options: &Options) -> Result<Cluster> {
+    let default = || Cluster {
+        id: hex::encode(rand::random::<[u8; 3]>()),
+        servers: 3,
+        nodes: 2,
+        port: 6443,
+        egress: false,
+        connects_host: false,
+        insecure_registries: vec![],
+        runtime_handlers: vec![],
+        server_arguments: vec![],
+        agent_arguments: vec![],
+        ip_family: options.ip_family.unwrap_or_default(),
+        gateway_secret: hex::encode(rand::random::<[u8; 16]>()),
+    };
+    let mut cluster = previous.cloned().unwrap_or_else(default);
+    let counts =
+        [("servers", &mut cluster.servers, options.servers), ("nodes", &mut cluster.nodes, options.nodes)];
+    for (hosts, current, requested) in counts {
+        let requested = requested.unwrap_or(*current);
+        if previous.is_some() && requested < *current {
+            bail!(
+                "invalid --{hosts} {requested}: the cluster has {current} {hosts}, and `up` cannot remove any"
+            );
+        }
+        *current = requested;
+    }
+    if options.ip_family.is_some_and(|family| family != cluster.ip_family) {
+        bail!(
+            "--ip-family of a cluster cannot change: delete it with `trireme local down --purge`, or use another --data-dir"
+        );
+    }
+    cluster.port = options.port.unwrap_or(cluster.port);
+    cluster.egress |= options.egress;
+    cluster.connects_host = options.connect_host.unwrap_or(cluster.connects_host);
+    for registry in &options.insecure_registry {
+        if !cluster.insecure_registries.contains(registry) {
+            cluster.insecure_registries.push(registry.clone());
+        }
+    }
+    for (kept, given) in [
+        (&mut cluster.runtime_handlers, &options.runtime_handler),
+        (&mut cluster.server_arguments, &options.server_arg),
+        (&mut cluster.agent_arguments, &options.agent_arg),
+    ] {
+        if !given.is_empty() {
+            *kept = given.iter().filter(|text| !text.is_empty()).cloned().collect();
+        }
+    }
+    Ok(cluster)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn options(servers: Option<u8>, nodes: Option<u8>) -> Options {
+        Options {
+            data_dir: None,
+            servers,
+            nodes,
+            port: None,
+            ip_family: None,
+            egress: false,
+            connect_host: None,
+            insecure_registry: vec!["127.0.0.1:5000".into()],
+            runtime_handler: Vec::new(),
+            server_arg: Vec::new(),
+            agent_arg: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn a_cluster_grows_but_never_shrinks() {
+        let first = merge(None, &options(None, None)).unwrap();
+        assert_eq!((first.servers, first.nodes), (3, 2));
+        let second = merge(Some(&first), &options(None, Some(4))).unwrap();
+        assert_eq!((second.servers, second.nodes), (3, 4));
+        assert_eq!(second.insecure_registries, ["127.0.0.1:5000"]);
+        assert_eq!(merge(Some(&second), &options(None, None)).unwrap(), second);
+        let refused = merge(Some(&second), &options(Some(1), None)).unwrap_err().to_string();
+        assert!(refused.contains("3 servers"), "{refused}");
+    }
+
+    #[test]
+    fn runtime_handlers_are_kept_until_they_are_replaced() {
+        let mut cluster = Cluster::sample();
+        for (given, expected) in
+            [(Some("a=x"), Some("a=x")), (None, Some("a=x")), (Some("b=y"), Some("b=y")), (Some(""), None)]
+        {
+            let runtime_handler = given.into_iter().map(str::to_owned).collect();
+            cluster = merge(Some(&cluster), &Options { runtime_handler, ..options(None, None) }).unwrap();
+            assert_eq!(cluster.runtime_handlers, Vec::from_iter(expected));
+        }
+    }
+
+    #[test]
+    fn a_port_in_use_is_not_recorded() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = Files { root: dir.path().to_owned() };
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let options = Options { port: Some(port), ..options(None, None) };
+        assert!(format!("{:#}", configure(&files, &options).unwrap_err()).contains("--port"));
+        assert!(local_cluster::load(dir.path()).unwrap_err().to_string().contains("no local cluster"));
+        drop(listener);
+        let (previous, cluster) = configure(&files, &options).unwrap();
+        assert_eq!((previous, cluster.port), (None, port));
+        assert_eq!(local_cluster::load(dir.path()).unwrap().1, cluster);
+        assert!(!local_cluster::is_running(&files, &cluster));
+    }
+
+    #[test]
+    fn notes_describe_what_the_user_has_to_do() {
+        let previous = Cluster::sample();
+        assert!(notes(&previous, &previous).is_empty());
+        let notes = notes(&previous, &Cluster { port: 9443, nodes: 4, ..previous.clone() });
+        assert!(notes[0].contains("16443 to 9443") && notes[1].contains("node-3, node-4"), "{notes:?}");
+    }
+}

@@ -1,0 +1,90 @@
+//! Watches the nodes until all of the cluster's are Ready.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use client::kube::Api;
+use client::kube::runtime::watcher::{self, Event};
+use futures::{StreamExt, TryStreamExt};
+use k8s_openapi::api::core::v1::Node;
+
+use super::start::tail;
+use crate::host::process::Process;
+use crate::local::local_cluster::layout::{Cluster, Files};
+use crate::local::local_cluster::{connect, is_ready};
+
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Returns when each node has the condition Ready=True.
+pub fn wait(files: &Files, cluster: &Cluster) -> Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async {
+        let client = connect(files, cluster)?;
+        let nodes: BTreeSet<String> = cluster.node_hosts().map(|node| node.name).collect();
+        let mut ready = BTreeSet::new();
+        let result = tokio::time::timeout(READY_TIMEOUT, async {
+            tokio::select! {
+                result = wait_until_ready(client, &nodes, &mut ready) => result,
+                error = wait_for_exit(files, &nodes) => Err(error),
+            }
+        });
+        match result.await {
+            Ok(result) => result,
+            Err(_) => {
+                let missing: Vec<&String> = nodes.difference(&ready).collect();
+                bail!(
+                    "nodes not ready after {} s: {missing:?}. See {}",
+                    READY_TIMEOUT.as_secs(),
+                    files.log(missing[0]).display()
+                )
+            }
+        }
+    })
+}
+
+/// Returns an error when the process of one of the nodes has exited, since that node will not become ready.
+async fn wait_for_exit(files: &Files, nodes: &BTreeSet<String>) -> anyhow::Error {
+    let mut tick = tokio::time::interval(Duration::from_millis(250));
+    loop {
+        tick.tick().await;
+        // A process that was killed but does not exit counts as exited.
+        let has_exited = |name: &&String| !matches!(Process::find(&files.process(name)), Ok(Some(_)));
+        if let Some(name) = nodes.iter().find(has_exited) {
+            let log = files.log(name);
+            return anyhow::anyhow!(
+                "{name} exited during its start. Last lines of {}:\n{}",
+                log.display(),
+                tail(&log)
+            );
+        }
+    }
+}
+
+async fn wait_until_ready(
+    client: kube::Client,
+    expected: &BTreeSet<String>,
+    ready: &mut BTreeSet<String>,
+) -> Result<()> {
+    let nodes: Api<Node> = Api::all(client);
+    let mut events = watcher::watcher(nodes, watcher::Config::default()).boxed();
+    while !expected.is_subset(ready) {
+        let event = match events.try_next().await {
+            Ok(event) => event.context("the watch of the nodes ended")?,
+            // The watcher reconnects.
+            Err(error) => {
+                tracing::debug!(%error, "watching the nodes failed");
+                continue;
+            }
+        };
+        if let Event::Apply(node) | Event::InitApply(node) = event {
+            let name = node.metadata.name.clone().unwrap_or_default();
+            if is_ready(&node) {
+                ready.insert(name)
+            } else {
+                ready.remove(&name)
+            };
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,294 @@
+//! Starts the processes of a local cluster, each in its own namespace, in the order that joining requires.
+
+use std::collections::BTreeSet;
+use std::io::{Read, Seek, SeekFrom};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail};
+use pki::{JoinRole, TokenOptions};
+
+use crate::daemons::{agent, server};
+use crate::host::notify::Listener;
+use crate::host::process::{Process, Spawn};
+use crate::local::local_cluster::layout::{
+    API_PORT, Cluster, Files, GATEWAY_PORT, Host, IpFamily, LOAD_BALANCER_ADDRESSES, Role, switch_address,
+};
+use crate::local::local_cluster::{connect, load_pki};
+use crate::support::data_dir::Defaults;
+use crate::support::families::{CLUSTER_CIDRS, PerFamily};
+use crate::support::{config, private_files, progress, requests};
+
+/// Timeout for the servers to become ready.
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The nodes share a disk with the user's other data, which may be almost full permanently. Therefore pressure begins
+/// only when little space is left in bytes.
+const EVICTION_HARD: [&str; 3] = ["memory.available<100Mi", "nodefs.available<1Gi", "nodefs.inodesFree<1%"];
+/// Lifetime of join tokens, which the started hosts use immediately.
+const TOKEN_TTL: Duration = Duration::from_secs(600);
+
+/// Starts all processes that do not run, and waits until the servers are ready.
+pub fn all(files: &Files, cluster: &Cluster) -> Result<()> {
+    progress::step("balancer", || start_balancer(files, cluster))?;
+    let notify = Listener::open(&PathBuf::from(format!("/run/trireme-{}/notify.sock", cluster.id)))?;
+    let all: Vec<Host> = cluster.server_hosts().collect();
+    let has_state = |host: &Host| server::has_state(&files.host(&host.name));
+    if all.iter().any(has_state) {
+        // Nodes that have joined before start in parallel with the servers. Servers that have the cluster's keys need
+        // no token.
+        start_agents(files, cluster, false)?;
+        let has_keys = |host: &&Host| server::has_keys(&files.host(&host.name));
+        let existing: Vec<Host> = all.iter().filter(has_keys).cloned().collect();
+        progress::step("servers", || start_servers(files, cluster, &existing, &notify, false))?;
+    } else {
+        // The data of all servers was deleted on purpose: their records must not prevent a new cluster.
+        remove_records(&files.members())?;
+        let first: Vec<Host> = all.iter().take(1).cloned().collect();
+        progress::step("first server", || start_servers(files, cluster, &first, &notify, true))?;
+    }
+    // A server is ready now and can issue tokens. The nodes start in parallel with the remaining servers.
+    start_agents(files, cluster, true)?;
+    progress::step("all servers", || start_servers(files, cluster, &all, &notify, false))
+}
+
+fn remove_records(dir: &Path) -> Result<()> {
+    match std::fs::remove_dir_all(dir) {
+        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+            Err(error).with_context(|| format!("remove {}", dir.display()))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Writes `DIR/admin.kubeconfig`, which uses the balancer's address.
+pub fn write_kubeconfig(files: &Files, cluster: &Cluster) -> Result<PathBuf> {
+    let path = files.kubeconfig();
+    let pki = load_pki(files, cluster)?;
+    let text = pki.admin_kubeconfig(&cluster.url())?;
+    private_files::write(&path, text.as_bytes())?;
+    if let Some(link) = Defaults::default().kubeconfig_link(&files.root)
+        && !link.exists()
+    {
+        // A dangling link of a cluster that is gone.
+        let _ = std::fs::remove_file(&link);
+        std::os::unix::fs::symlink("local/admin.kubeconfig", &link)
+            .with_context(|| format!("create {}", link.display()))?;
+    }
+    Ok(path)
+}
+
+fn start_balancer(files: &Files, cluster: &Cluster) -> Result<()> {
+    let name = "balancer";
+    let servers: Vec<String> = cluster.api_addresses().iter().map(ToString::to_string).collect();
+    let arguments = vec![
+        name.into(),
+        format!("--listen=127.0.0.1:{}", cluster.port),
+        format!("--netns={}", cluster.netns_path("switch").display()),
+        format!("--servers={}", servers.join(",")),
+        format!("--gateway={}:{GATEWAY_PORT}", switch_address()),
+    ];
+    let command = arguments.join(" ");
+    if let Some(running) = Process::find(&files.process(name))? {
+        if std::fs::read_to_string(files.config(name)).is_ok_and(|previous| previous == command) {
+            return Ok(());
+        }
+        running.stop(Duration::from_secs(2))?;
+    }
+    refuse_busy_port(cluster.port)?;
+    std::fs::write(files.config(name), command)?;
+    let environment = vec![("TRIREME_GATEWAY_SECRET", cluster.gateway_secret.clone())];
+    let spawn = Spawn {
+        arguments,
+        environment,
+        namespace: None,
+        log: &files.log(name),
+        record: &files.process(name),
+    };
+    Process::start(&spawn).map(drop)
+}
+
+/// Returns an error if another program listens on the port.
+pub fn refuse_busy_port(port: u16) -> Result<()> {
+    std::net::TcpListener::bind(("127.0.0.1", port)).map(drop).with_context(|| {
+        format!(
+            "port {port} on 127.0.0.1 is in use: stop the program that listens on it, or set another --port"
+        )
+    })
+}
+
+/// Starts those of `hosts` that do not run, and waits until they are ready. `creates_cluster`: the only host in the
+/// list creates the cluster.
+fn start_servers(
+    files: &Files,
+    cluster: &Cluster,
+    hosts: &[Host],
+    notify: &Listener,
+    creates_cluster: bool,
+) -> Result<()> {
+    let mut waiting = BTreeSet::new();
+    for server in hosts {
+        if Process::find(&files.process(&server.name))?.is_some() {
+            continue;
+        }
+        let configuration = server_configuration(files, cluster, server, creates_cluster)?;
+        launch(files, cluster, server, "server", &configuration, Some(notify))?;
+        waiting.insert(server.name.clone());
+    }
+    let deadline = Instant::now() + READY_TIMEOUT;
+    while !waiting.is_empty() {
+        // The wait is short, so that a server that has exited is noticed.
+        if let Some(ready) = notify.next(Duration::from_millis(200))? {
+            waiting.remove(&ready);
+        }
+        for name in &waiting {
+            if Process::find(&files.process(name))?.is_none() {
+                bail!(
+                    "{name} exited during its start. Last lines of {}:\n{}",
+                    files.log(name).display(),
+                    tail(&files.log(name))
+                );
+            }
+        }
+        if Instant::now() > deadline {
+            let names: Vec<&str> = waiting.iter().map(String::as_str).collect();
+            bail!(
+                "servers not ready after {} s: {}. See {}",
+                READY_TIMEOUT.as_secs(),
+                names.join(", "),
+                files.log(names[0]).display()
+            );
+        }
+    }
+    Ok(())
+}
+
+fn server_configuration(
+    files: &Files,
+    cluster: &Cluster,
+    server: &Host,
+    creates_cluster: bool,
+) -> Result<serde_json::Value> {
+    let address = cluster.addresses(server)[0];
+    let mut configuration = serde_json::json!({
+        "name": server.name,
+        "dataDir": files.host(&server.name),
+        "listen": SocketAddr::new(address, API_PORT),
+        "advertiseAddress": address,
+        "peerListen": SocketAddr::new(address, 2380),
+        "tlsSan": ["127.0.0.1", "localhost"],
+        "memberRecordDir": files.members(),
+        "loadBalancerAddresses": cluster.ip_family.select(LOAD_BALANCER_ADDRESSES),
+    });
+    set_families(&mut configuration, cluster);
+    if !creates_cluster && !server::has_state(&files.host(&server.name)) {
+        configuration["join"] = join_urls(cluster).into();
+        if !server::has_keys(&files.host(&server.name)) {
+            configuration["token"] = create_token(files, cluster, JoinRole::Server, &server.name)?.into();
+        }
+    }
+    Ok(configuration)
+}
+
+/// Starts the agents that do not run. Agents that have not joined yet are started only with `may_join`.
+fn start_agents(files: &Files, cluster: &Cluster, may_join: bool) -> Result<()> {
+    // A node has its own network namespace: a resolver of this machine on a loopback address is not there.
+    let upstream_dns = config::name_servers(&config::resolv_conf())?;
+    for node in cluster.node_hosts() {
+        let joins = !agent::has_joined(&files.host(&node.name));
+        if Process::find(&files.process(&node.name))?.is_some() || (joins && !may_join) {
+            continue;
+        }
+        let mut configuration = serde_json::json!({
+            "name": node.name,
+            "dataDir": files.host(&node.name),
+            "join": join_urls(cluster),
+            "nodeIp": PerFamily(cluster.addresses(&node)),
+            "upstreamDns": upstream_dns,
+            "cgroupParent": cluster.cgroup_parent(&node.name),
+            "imageProxy": cluster.gateway_url(),
+            // The disk belongs to the user of this machine. Unused images are deleted when a node's images take up as
+            // much space as is free.
+            "images": {"imageGcSharedDisk": true, "imageGcHighThreshold": 50, "imageGcLowThreshold": 40},
+            "insecureRegistries": cluster.insecure_registries,
+            "runtimeHandlers": cluster.runtime_handlers,
+            "machine": {"evictionHard": EVICTION_HARD},
+        });
+        set_families(&mut configuration, cluster);
+        if joins {
+            configuration["token"] = create_token(files, cluster, JoinRole::Node, &node.name)?.into();
+        }
+        launch(files, cluster, &node, "agent", &configuration, None)?;
+    }
+    Ok(())
+}
+
+fn set_families(configuration: &mut serde_json::Value, cluster: &Cluster) {
+    if cluster.ip_family != IpFamily::Ipv4 {
+        configuration["clusterCidr"] = cluster.ip_family.select(CLUSTER_CIDRS).join(",").into();
+    }
+}
+
+fn launch(
+    files: &Files,
+    cluster: &Cluster,
+    host: &Host,
+    subcommand: &str,
+    configuration: &serde_json::Value,
+    notify: Option<&Listener>,
+) -> Result<()> {
+    debug_assert_eq!(subcommand == "server", host.role == Role::Server);
+    let path = files.config(&host.name);
+    // JSON is valid YAML, so this is an ordinary configuration file.
+    private_files::write(&path, &serde_json::to_vec_pretty(configuration)?)?;
+    let further =
+        if host.role == Role::Server { &cluster.server_arguments } else { &cluster.agent_arguments };
+    let mut environment = Vec::from_iter(notify.map(Listener::variable));
+    if host.role == Role::Node {
+        // Nodes reach every registry through the image gateway.
+        environment.extend(["NO_PROXY", "no_proxy"].map(|name| (name, String::new())));
+    }
+    let spawn = Spawn {
+        arguments: [&[subcommand.into(), format!("--config={}", path.display())], &further[..]].concat(),
+        environment,
+        namespace: Some(&cluster.netns_path(&host.name)),
+        log: &files.log(&host.name),
+        record: &files.process(&host.name),
+    };
+    Process::start(&spawn).with_context(|| format!("start {}", host.name)).map(drop)
+}
+
+fn join_urls(cluster: &Cluster) -> Vec<String> {
+    cluster.api_addresses().iter().map(|address| format!("https://{address}")).collect()
+}
+
+/// Creates a join token for one host.
+fn create_token(files: &Files, cluster: &Cluster, role: JoinRole, host: &str) -> Result<String> {
+    let terms = TokenOptions {
+        role,
+        ttl: TOKEN_TTL,
+        single_use: true,
+        description: format!("trireme local up: {host}"),
+    };
+    let ca_hash = load_pki(files, cluster)?.ca_hash();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let created = runtime.block_on(async {
+        let client = connect(files, cluster)?;
+        requests::create_token(&client, ca_hash, &terms).await
+    });
+    Ok(created.with_context(|| format!("create a join token for {host}"))?.to_string())
+}
+
+/// Returns the last lines of a log file.
+pub fn tail(path: &Path) -> String {
+    const BYTES: u64 = 2000;
+    let read = || -> std::io::Result<String> {
+        let mut file = std::fs::File::open(path)?;
+        let length = file.metadata()?.len();
+        file.seek(SeekFrom::Start(length.saturating_sub(BYTES)))?;
+        let mut bytes = Vec::new();
+        file.read_to_end(&mut bytes)?;
+        Ok(String::from_utf8_lossy(&bytes).into_owned())
+    };
+    read().unwrap_or_else(|error| format!("({}: {error})", path.display()))
+}

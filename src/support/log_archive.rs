@@ -1,0 +1,60 @@
+//! The option `--log-archive` of servers and agents: a directory, or a bucket of an S3 service.
+
+use std::io;
+use std::sync::Arc;
+
+use anyhow::{Result, anyhow};
+use async_trait::async_trait;
+use backup::{Storage, Target};
+use futures::TryStreamExt;
+use observe::logs::archive::{Archive, Directory, MAX_SEGMENT_BYTES};
+
+/// Opens the archive. Nothing is read or written yet: an unavailable archive must not keep a process from starting.
+pub fn open(text: &str) -> Result<Arc<dyn Archive>> {
+    match text.parse() {
+        Ok(Target::Directory(path)) => Ok(Arc::new(Directory(path))),
+        Ok(bucket) => Ok(Arc::new(Bucket(bucket))),
+        Err(_) => Err(anyhow!("invalid --log-archive {text:?}: must be a directory or s3://BUCKET/PREFIX")),
+    }
+}
+
+#[derive(Debug)]
+struct Bucket(Target);
+
+impl Bucket {
+    fn open(&self, dir: &str) -> io::Result<Storage> {
+        let target: Target = format!("{}/{dir}", self.0).parse().map_err(io::Error::other)?;
+        target.open().map_err(io::Error::other)
+    }
+}
+
+#[async_trait]
+impl Archive for Bucket {
+    async fn write(&self, dir: &str, name: &str, bytes: Vec<u8>) -> io::Result<()> {
+        let storage = self.open(dir)?;
+        let mut upload = storage.create(name, bytes.len() as u64, 0).await.map_err(io::Error::other)?;
+        if let Err(error) = upload.write(&bytes).await {
+            upload.abort().await;
+            return Err(io::Error::other(error));
+        }
+        upload.finish(name).await.map(drop).map_err(io::Error::other)
+    }
+
+    async fn list(&self, dir: &str) -> io::Result<Vec<String>> {
+        let files = self.open(dir)?.list().await.map_err(io::Error::other)?;
+        Ok(files.into_iter().map(|file| file.name).collect())
+    }
+
+    async fn read(&self, dir: &str, name: &str) -> io::Result<Vec<u8>> {
+        let content = self.open(dir)?.read(name).await.map_err(io::Error::other)?;
+        let append = async |mut bytes: Vec<u8>, piece: bytes::Bytes| {
+            bytes.extend_from_slice(&piece);
+            if bytes.len() as u64 > MAX_SEGMENT_BYTES {
+                Err(io::Error::other("the file is too large"))
+            } else {
+                Ok(bytes)
+            }
+        };
+        content.try_fold(Vec::new(), append).await
+    }
+}

@@ -1,0 +1,105 @@
+//! The program's own log, on standard error.
+
+use tracing_subscriber::EnvFilter;
+
+/// Libraries that log routine events at a high level, and the level from which their messages matter.
+const QUIET_LIBRARIES: &str = "openraft=error,hickory_server=warn";
+
+/// Options of all commands.
+#[derive(clap::Args, Clone, Debug, Default)]
+#[command(next_help_heading = "Log")]
+pub struct LogOptions {
+    /// Lowest level to log: error, warn, info, debug or trace; or a filter such as `store=debug,info` [default: info].
+    #[arg(long, global = true, value_name = "LEVEL", env = "TRIREME_LOG")]
+    log_level: Option<String>,
+    /// Format of the log [default: text].
+    #[arg(long, global = true, value_name = "FORMAT", env = "TRIREME_LOG_FORMAT")]
+    log_format: Option<Format>,
+}
+
+#[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
+enum Format {
+    Text,
+    Json,
+}
+
+impl LogOptions {
+    /// Starts the log.
+    pub fn start(&self) {
+        let filter = filter(self.log_level.as_deref().unwrap_or_default());
+        let log = tracing_subscriber::fmt()
+            .with_env_filter(filter)
+            .with_writer(std::io::stderr)
+            // When the log cannot be written (full disk), this report would go to the same place and panic.
+            .log_internal_errors(false);
+        match self.log_format {
+            Some(Format::Json) => log.json().flatten_event(true).init(),
+            Some(Format::Text) | None => {
+                log.with_target(false).with_ansi(std::io::IsTerminal::is_terminal(&std::io::stderr())).init();
+            }
+        }
+    }
+
+    /// Returns the flags that give another process of this program the same log.
+    pub fn arguments(&self) -> Vec<String> {
+        let level = self.log_level.iter().map(|level| format!("--log-level={level}"));
+        level.chain((self.log_format == Some(Format::Json)).then(|| "--log-format=json".to_owned())).collect()
+    }
+}
+
+/// An invalid level is only reported: it must not keep a service from starting.
+fn filter(level: &str) -> EnvFilter {
+    let with_level = |level: &str| EnvFilter::new(format!("{level},{QUIET_LIBRARIES}"));
+    if level.is_empty() {
+        return with_level("info");
+    }
+    if level.parse::<tracing::level_filters::LevelFilter>().is_ok() {
+        return with_level(level);
+    }
+    match EnvFilter::try_new(level) {
+        Ok(filter) if level.contains(['=', ',', ':']) => filter,
+        // A single word names a module, and would disable the log of all others.
+        Ok(_) => {
+            eprintln!(
+                "trireme: {level:?} is no log level: logging the module of this name, and all others at info"
+            );
+            with_level(&format!("{level},info"))
+        }
+        Err(error) => {
+            eprintln!("trireme: invalid --log-level {level:?}: {error}. Logging at info");
+            with_level("info")
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mistyped_level_does_not_disable_the_log() {
+        for (level, part) in
+            [("", "info"), ("debug", "openraft=error"), ("store=debug", "store=debug"), ("dbg", "info")]
+        {
+            assert!(filter(level).to_string().contains(part), "{level}");
+        }
+        assert!(filter("store=loud").to_string().contains("info"));
+    }
+
+    #[test]
+    fn a_log_on_a_full_disk_does_not_end_the_process() {
+        let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
+        let mut log = std::process::Command::new(std::env::current_exe().unwrap());
+        log.args(["--exact", "support::logging::tests::log_an_error", "--ignored", "--nocapture"])
+            .stderr(full);
+        let output = log.output().unwrap();
+        assert!(output.status.success() && String::from_utf8_lossy(&output.stdout).contains("1 passed"));
+    }
+
+    #[test]
+    #[ignore = "the other process of the test above"]
+    fn log_an_error() {
+        LogOptions::default().start();
+        tracing::error!("written to a full disk");
+    }
+}

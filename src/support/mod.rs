@@ -1,0 +1,19 @@
+//! Small parts that daemons and commands share: files, settings, output, signals.
+
+pub mod allocator;
+pub mod config;
+pub mod confirm;
+pub mod data_dir;
+pub mod duration;
+pub mod errors;
+pub mod families;
+pub mod image_api;
+pub mod kubeconfig;
+pub mod log_archive;
+pub mod logging;
+pub mod output;
+pub mod private_files;
+pub mod progress;
+pub mod release;
+pub mod requests;
+pub mod signals;

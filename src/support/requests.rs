@@ -1,0 +1,41 @@
+//! Requests to the API that several commands send.
+
+use anyhow::Result;
+use http::Request;
+use pki::{JoinToken, TokenOptions};
+use serde_json::Value;
+
+/// Path of the Secrets that hold join tokens.
+pub const SECRETS: &str = "/api/v1/namespaces/kube-system/secrets";
+
+/// Builds a request to any path, with an optional JSON body.
+pub fn request(method: &str, path: &str, body: Option<&serde_json::Value>) -> Result<Request<Vec<u8>>> {
+    let bytes = body.map(serde_json::to_vec).transpose()?.unwrap_or_default();
+    let built = Request::builder().method(method).uri(path).header("content-type", "application/json");
+    Ok(built.body(bytes)?)
+}
+
+/// Converts an API error to its message, with a hint on how to fix it.
+pub fn api_error(error: kube::Error) -> anyhow::Error {
+    let kube::Error::Api(status) = error else { return error.into() };
+    let hint = match status.code {
+        403 => ": this command requires the kubeconfig of an administrator (group system:masters)",
+        503 if status.message.contains("no quorum") => {
+            ". Start the stopped servers. If most servers are lost permanently, use `trireme admin recover`"
+        }
+        _ => "",
+    };
+    anyhow::anyhow!("{}{hint}", status.message)
+}
+
+/// Creates a join token. It is valid when this function returns.
+pub async fn create_token(
+    client: &kube::Client,
+    ca_hash: [u8; 32],
+    terms: &TokenOptions,
+) -> Result<JoinToken> {
+    let token = JoinToken::generate(ca_hash);
+    let body = token.secret_object(terms);
+    let _: Value = client.request(request("POST", SECRETS, Some(&body))?).await.map_err(api_error)?;
+    Ok(token)
+}

@@ -13,7 +13,7 @@ use crate::object::{Applied, EventKind, Head, Object, Pairs, Revision, expiry, s
 use crate::raft::{
     Batch, Body, Entry, GuardRef, OpRef, Payload, Proposal, PutRef, StoredMembership, Ticket, TxnRef,
 };
-use crate::sabotage::{self, Sabotage};
+use crate::sabotage::{self, Sabotage, invariant};
 use crate::state::changed_keys::ChangedKeys;
 use crate::state::root::{Change, Checkpoint, Root};
 
@@ -95,6 +95,11 @@ impl State {
         boot: u64,
         mut done: impl FnMut(Ticket, Outcome),
     ) -> io::Result<()> {
+        let (applied, next) = (self.root.applied, entry.log_id);
+        invariant!(
+            applied.is_none_or(|id| id.index + 1 == next.index),
+            "entry {next} is applied after {applied:?}"
+        );
         match &entry.payload {
             Payload::Blank => {}
             Payload::Membership(membership) => {
@@ -119,7 +124,33 @@ impl State {
             }
         }
         self.root.applied = Some(entry.log_id);
+        // So rarely that the cost for each entry is constant.
+        let size = (self.root.objects.len() + self.root.history.len()).next_power_of_two();
+        if cfg!(debug_assertions) && next.index.is_multiple_of(size as u64 / 4 + 1) {
+            self.assert_consistent();
+        }
         Ok(())
+    }
+
+    /// Compares the sizes and indexes with the objects and the history.
+    fn assert_consistent(&self) {
+        let root = &self.root;
+        let (objects, history) = (|| root.objects.values(), || root.history.iter());
+        invariant!(
+            root.bytes == objects().map(|object| object.memory_bytes()).sum::<u64>(),
+            "wrong size of the objects"
+        );
+        invariant!(
+            root.history_bytes == history().map(|change| change.history_bytes()).sum::<u64>(),
+            "wrong size of the history"
+        );
+        invariant!(
+            objects().all(|object| object.revision <= root.revision),
+            "an object is newer than its state"
+        );
+        invariant!(history().is_sorted_by_key(|change| change.revision), "the history is out of order");
+        let expiries = objects().filter_map(|object| Some((object.expires_ms?.get(), object.key.clone())));
+        invariant!(self.expiries == expiries.collect(), "wrong expiry times");
     }
 
     /// Applies one proposal, at the time in its entry.

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use crate::error::Compacted;
 use crate::object::Revision;
+use crate::sabotage::invariant;
 use crate::state::root::Root;
 use crate::view::View;
 
@@ -94,6 +95,13 @@ impl Published {
 
     /// Replaces the newest state.
     pub(crate) fn publish(&self, root: &Root) {
+        let (before, revision) = (self.root.load().revision, root.revision);
+        invariant!(revision >= before, "revision {revision} is published after {before}");
+        let newest = root.history.back().map_or(root.oldest_revision, |change| change.revision);
+        invariant!(
+            (root.oldest_revision..=revision).contains(&newest),
+            "the history of {revision} ends at {newest}"
+        );
         let mut log_time = self.log_time.lock();
         if log_time.map_or(0, |log| log.ms) < root.clock_ms {
             *log_time = Some(LogTime { ms: root.clock_ms, applied_at: Instant::now() });

@@ -11,6 +11,7 @@ use super::locations::{EntryLocation, Locations};
 use super::record::{self, Record, Start};
 use crate::disk::DiskFile;
 use crate::raft::{Entry, LogId, Payload, Vote};
+use crate::sabotage::invariant;
 
 /// 200,000 entries count for 128 MiB.
 const MIN_ENTRY_COST: u64 = 672;
@@ -91,6 +92,15 @@ impl Index {
 
     pub(super) fn last_id(&self) -> Option<LogId> {
         self.entries.last().map(|location| location.id).or(self.purged)
+    }
+
+    /// Returns whether the cache ends with the last entry of the log, and has no gap.
+    pub(super) fn is_cache_consistent(&self) -> bool {
+        let id = |cached: Option<&(Entry, usize)>| cached.map(|(entry, _)| entry.log_id);
+        id(self.cached.front()).is_none_or(|first| {
+            id(self.cached.back()) == self.last_id()
+                && first.index + self.cached.len() as u64 == self.next_index()
+        })
     }
 
     /// Index of the first entry, or of the next one if the log is empty.
@@ -279,6 +289,10 @@ impl Index {
             }
             let cached =
                 index.checked_sub(first_cached).map(|position| self.cached[position as usize].0.clone());
+            invariant!(
+                cached.as_ref().is_none_or(|entry| entry.log_id == location.id),
+                "wrong entry {index} is cached"
+            );
             if cached.is_none()
                 && let Some(file) = self.segments.get(&location.segment).and_then(|s| s.file.clone())
             {

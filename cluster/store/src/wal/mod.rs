@@ -46,7 +46,7 @@ use crate::error::OpenError;
 use crate::member::MemberId;
 use crate::metrics::Metrics;
 use crate::raft::{Entry, LogId, Types, Vote};
-use crate::sabotage::{self, Sabotage};
+use crate::sabotage::{self, Sabotage, invariant};
 
 /// Maximum size of the entries in one replication request, in bytes.
 const READ_BYTES: usize = 1 << 20;
@@ -274,6 +274,7 @@ impl RaftLogStorage<Types> for Wal {
     {
         let mut index = self.index.lock();
         let jobs = index.append(entries.into_iter(), Completion::Raft(callback))?;
+        debug_assert!(index.is_cache_consistent(), "appended entries cannot be read");
         self.writer.submit(jobs);
         if index.appended
             > index.config.snapshot_bytes.max(index.state_bytes / 2).saturating_add(index.history_allowance)
@@ -286,6 +287,12 @@ impl RaftLogStorage<Types> for Wal {
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
         let (mut index, mut jobs) = (self.index.lock(), Vec::new());
+        let kept = last_log_id.map(|id| id.index);
+        let committed = index.committed.map(|id| id.index).min(index.last_id().map(|id| id.index));
+        invariant!(
+            kept >= committed,
+            "the log is truncated after {kept:?}, but committed up to {committed:?}"
+        );
         index.truncate_after(last_log_id);
         index.write_record(&Record::Truncate(last_log_id), false, Completion::None, &mut jobs);
         self.writer.submit(jobs);

@@ -18,7 +18,7 @@ use crate::blocking::{SimulatedDelay, call_idle_hook};
 use crate::directory_lock::LockGuard;
 use crate::disk::DiskFile;
 use crate::error::OpenError;
-use crate::sabotage::{self, Sabotage};
+use crate::sabotage::{self, Sabotage, invariant};
 
 /// Maximum number of bytes written between two syncs.
 const MAX_GROUP_BYTES: usize = 16 << 20;
@@ -219,6 +219,7 @@ impl WriterThread {
         if let Err(error) = result.and_then(|()| self.sync_group(&mut group)) {
             self.fail(&error, &mut group);
         }
+        invariant!(group.completions.is_empty(), "a log write has no result");
         self.completed.fetch_add(group.bytes as u64, Ordering::SeqCst);
         group.close
     }
@@ -238,6 +239,16 @@ impl WriterThread {
             }
             _ if self.failed.is_some() => self.check_failed(),
             Job::Write { segment, at, bytes, sync, done } => {
+                // The end is 0 until the first write after the start.
+                let (current, end) = (self.current, self.end);
+                invariant!(
+                    segment == current && (at == end || end == 0),
+                    "log write at {segment}:{at}, not {current}:{end}"
+                );
+                invariant!(
+                    sync || matches!(done, Completion::None),
+                    "a log write is acknowledged without a sync"
+                );
                 group.completions.push(done);
                 group.sync |= sync;
                 group.bytes += bytes.len();
@@ -247,6 +258,7 @@ impl WriterThread {
                 self.config.disk_space.retry_if_full(|| self.file.write_at(&bytes, at))
             }
             Job::Create { segment, header } => {
+                invariant!(segment == self.current + 1, "log segment {segment} follows {}", self.current);
                 self.truncate_preallocated()?;
                 self.file.sync()?;
                 let file = self.create(segment, &header)?;
@@ -302,6 +314,7 @@ impl WriterThread {
     /// Writes zeros after the last record if a small write has used up the earlier ones. Runs after the callers
     /// were notified, so none waits for it. Read after a crash, the zeros are the end of the log.
     fn preallocate(&mut self, written: usize) -> io::Result<()> {
+        invariant!(self.failed.is_none(), "the log is written after a failure");
         if written > SMALL_WRITE_BYTES
             || self.end <= self.preallocated_end
             || !self.config.disk_space.has_spare_space()

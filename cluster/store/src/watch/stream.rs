@@ -18,7 +18,7 @@ use super::hub::Hub;
 use super::watcher::{Taken, Watcher};
 use crate::error::{Compacted, WatchError};
 use crate::object::Revision;
-use crate::sabotage::{self, Sabotage};
+use crate::sabotage::{self, Sabotage, invariant};
 use crate::state::Root;
 
 /// Changes of the history examined before the task yields.
@@ -36,6 +36,8 @@ pub struct WatchStream {
     live: Option<Live>,
     /// Revision of the last event delivered.
     delivered: Revision,
+    /// Revision of the last progress notice.
+    announced: Revision,
     progress: ProgressNotices,
     done: bool,
 }
@@ -74,6 +76,7 @@ impl WatchStream {
             ready: VecDeque::new(),
             live: None,
             delivered: 0,
+            announced: 0,
             progress: ProgressNotices { interval: Some(progress), timer: None, caught_up: false },
             done: false,
         }
@@ -209,12 +212,22 @@ impl futures::Stream for WatchStream {
                 return Poll::Ready(Some(Ok(WatchItem::Progress(revision))));
             }
             if let Some(event) = this.ready.pop_front() {
+                let (from, delivered, announced) =
+                    (this.watcher.request.from, this.delivered, this.announced);
+                invariant!(
+                    event.revision >= from.max(delivered) && event.revision > announced,
+                    "event {} of a watch from {from} follows event {delivered} and progress {announced}",
+                    event.revision
+                );
                 this.delivered = event.revision;
                 return Poll::Ready(Some(Ok(WatchItem::Event(event))));
             }
             match ready!(this.poll_next_revision(context)) {
                 Ok(None) => {}
-                Ok(Some(revision)) => return Poll::Ready(Some(Ok(WatchItem::Progress(revision)))),
+                Ok(Some(revision)) => {
+                    this.announced = this.announced.max(revision);
+                    return Poll::Ready(Some(Ok(WatchItem::Progress(revision))));
+                }
                 Err(end) => return this.end(end),
             }
         }

@@ -2,5 +2,6 @@
 
 mod fuzz;
 mod kinds;
+mod paths;
 mod policy;
 mod schema;

@@ -164,7 +164,6 @@ impl Wal {
     }
 
     /// Returns the available entries from `first` up to, but excluding, `end`.
-    #[cfg(debug_assertions)]
     pub(crate) async fn entries(&self, first: u64, end: u64) -> io::Result<Vec<Entry>> {
         self.read(first, end, usize::MAX).await
     }

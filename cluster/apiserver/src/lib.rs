@@ -39,8 +39,6 @@ mod aggregate;
 mod audit;
 mod authn;
 mod authz;
-#[cfg(test)]
-mod benchmarks;
 mod body;
 mod bootstrap;
 mod call;

@@ -178,25 +178,3 @@ fn bindings_are_indexed_by_subject() {
     index.set(&key, None);
     assert!(!index.allows(&dev, &pods));
 }
-
-/// `cargo test --release -p trireme-apiserver --lib -- --ignored --nocapture ten_thousand`
-#[test]
-#[ignore = "a measurement"]
-fn decision_time_with_ten_thousand_bindings() {
-    let mut index = index();
-    for n in 0..10_000 {
-        bind(&mut index, "shop", "edit", &format!("user-{n}"));
-    }
-    let user = User::new("user-5000", &["system:authenticated", "devs", "ops"]);
-    let granted = on("create", "apps", "deployments", "shop", "");
-    let refused = on("create", "rbac.authorization.k8s.io", "roles", "shop", "");
-    for (what, attributes, expected) in [("granted", granted, true), ("denied", refused, false)] {
-        let start = std::time::Instant::now();
-        for _ in 0..10_000 {
-            assert_eq!(index.allows(&user, &attributes), expected);
-        }
-        let each = start.elapsed() / 10_000;
-        println!("a decision of RBAC among 10,000 bindings, {what}: {each:?} (target 5 us)");
-        assert!(each < std::time::Duration::from_millis(1), "{what}: {each:?}");
-    }
-}

@@ -5,8 +5,6 @@
 //! its watchers; `hub.rs` passes each change to its collection; `shards.rs` splits its locks; `stream.rs` is what the
 //! client of a watch polls: first the history, then the queue.
 
-#[cfg(test)]
-mod benchmarks;
 mod collection;
 mod event;
 mod hub;

@@ -12,7 +12,7 @@ static CLUSTER: Mutex<()> = Mutex::new(());
 
 /// The source of the binary and of this test.
 const INPUTS: &[&str] =
-    &["src", "cluster", "chaos-tests/history.rs", "chaos-tests/invariants", "chaos-tests/live"];
+    &["src", "cluster", "deploy", "chaos-tests/history.rs", "chaos-tests/invariants", "chaos-tests/live"];
 
 /// Duration of fault injection in seconds.
 const SECONDS: u64 = 10;

@@ -3,7 +3,7 @@
 use tracing_subscriber::EnvFilter;
 
 /// Libraries that log routine events at a high level, and the level from which their messages matter.
-const QUIET_LIBRARIES: &str = "openraft=error,hickory_server=warn";
+const QUIET_LIBRARIES: &str = "openraft=error,hickory_server=warn,object_store=warn";
 
 /// Options of all commands.
 #[derive(clap::Args, Clone, Debug, Default)]

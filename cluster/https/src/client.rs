@@ -62,7 +62,7 @@ pub struct Client(Transport);
 
 #[derive(Clone, Debug)]
 enum Transport {
-    Reqwest(reqwest::Client),
+    Reqwest(reqwest::Client, Arc<Proxies>),
     /// reqwest can neither use a stream of the caller, nor request another name than the URL's.
     Dialed(Arc<legacy::Client<BoxCloneSyncService<Uri, Secured, HttpsError>, Full<Bytes>>>),
 }
@@ -76,7 +76,8 @@ impl Client {
         tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         let client =
             builder(tls)?.http2_keep_alive_interval(PING_INTERVAL).http2_keep_alive_while_idle(true).build();
-        Ok(Client(Transport::Reqwest(client.map_err(|error| HttpsError::Invalid(describe(&error)))?)))
+        let client = client.map_err(|error| HttpsError::Invalid(describe(&error)))?;
+        Ok(Client(Transport::Reqwest(client, Proxies::from_environment(None)?.into())))
     }
 
     /// Returns a client without a proxy, for servers whose certificate has `name` instead of the URL's host.
@@ -134,7 +135,10 @@ impl Client {
         let (host, port) = host_and_port(request.uri()).map_err(|why| HttpsError::Invalid(why.to_owned()))?;
         let at = authority(host, port);
         match &self.0 {
-            Transport::Reqwest(client) => {
+            Transport::Reqwest(client, proxies) => {
+                let proxy = request.uri().to_string().parse().ok().and_then(|url| proxies.for_url(&url));
+                let at = proxy
+                    .map_or(at, |proxy| format!("{} (HTTPS_PROXY)", proxy.origin().ascii_serialization()));
                 let failed = |error: reqwest::Error| HttpsError::from_causes(&error.without_url(), &at);
                 let response = client.execute(request.try_into().map_err(failed)?).await.map_err(failed)?;
                 read(http::Response::from(response), limit, &at).await

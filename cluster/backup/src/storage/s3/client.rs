@@ -12,7 +12,7 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
 use object_store::{
-    ClientConfigKey, ClientOptions, CredentialProvider, RetryConfig, StaticCredentialProvider,
+    BackoffConfig, ClientConfigKey, ClientOptions, CredentialProvider, RetryConfig, StaticCredentialProvider,
 };
 use reqwest::Url;
 
@@ -23,7 +23,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for sending a part and receiving the beginning of the response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// Repetitions of a request, after a failed connection or an error of the service.
-const RETRIES: usize = 4;
+const RETRIES: usize = 3;
+/// Shortest pause before a repetition.
+const BACKOFF: Duration = Duration::from_secs(1);
 
 pub(super) fn connect(bucket: &str, settings: Settings) -> Result<AmazonS3, StorageError> {
     let invalid =
@@ -45,7 +47,11 @@ pub(super) fn connect(bucket: &str, settings: Settings) -> Result<AmazonS3, Stor
         .with_region(&settings.region)
         .with_client_options(ClientOptions::new().with_connect_timeout(CONNECT_TIMEOUT))
         .with_http_connector(Connector { tls, signer: signer.clone() })
-        .with_retry(RetryConfig { max_retries: RETRIES, ..RetryConfig::default() })
+        .with_retry(RetryConfig {
+            max_retries: RETRIES,
+            backoff: BackoffConfig { init_backoff: BACKOFF, ..BackoffConfig::default() },
+            ..RetryConfig::default()
+        })
         // Not every service can delete several objects with one request.
         .with_disable_bulk_delete(true);
     builder = match &settings.endpoint {

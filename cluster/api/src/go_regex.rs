@@ -11,7 +11,7 @@ pub(crate) fn compile(source: &str, most_bytes: usize) -> Result<Regex, regex::E
 }
 
 /// Translates a Go pattern to the syntax of `regex`. Invalid patterns remain invalid.
-pub(crate) fn translate(source: &str) -> String {
+pub fn translate(source: &str) -> String {
     let mut out = String::with_capacity(source.len());
     let mut rest = source;
     while let Some(letter) = rest.chars().next() {

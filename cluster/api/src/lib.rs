@@ -68,7 +68,7 @@ pub mod discovery;
 pub mod duration;
 pub mod extended_resources;
 pub mod field;
-mod go_regex;
+pub mod go_regex;
 pub mod json_reader;
 pub mod json_value;
 mod jsonpath;

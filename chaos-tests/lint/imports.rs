@@ -15,7 +15,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("trireme-https", &[]),
     ("trireme-console", &["trireme-api", "trireme-client"]),
     ("trireme-client", &["trireme-api"]),
-    ("trireme-corefile", &[]),
+    ("trireme-corefile", &["trireme-api"]),
     ("trireme-grpc", &[]),
     ("trireme-observe", &["trireme-api"]),
     ("trireme-pki", &["trireme-api"]),

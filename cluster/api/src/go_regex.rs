@@ -3,13 +3,6 @@
 //! Both follow RE2, but `regex` has nested classes, set operations and word boundaries where Go has plain characters,
 //! and its `\d`, `\s` and `\w` are not limited to ASCII.
 
-use regex::{Regex, RegexBuilder};
-
-/// Compiles a Go pattern. `most_bytes` limits the compiled size.
-pub(crate) fn compile(source: &str, most_bytes: usize) -> Result<Regex, regex::Error> {
-    RegexBuilder::new(&translate(source)).size_limit(most_bytes).build()
-}
-
 /// Translates a Go pattern to the syntax of `regex`. Invalid patterns remain invalid.
 pub fn translate(source: &str) -> String {
     let mut out = String::with_capacity(source.len());
@@ -130,7 +123,10 @@ fn member<'a>(text: &'a str, out: &mut String) -> &'a str {
 
 #[cfg(test)]
 mod tests {
+    use regex::Regex;
+
     use super::*;
+    use crate::pattern::{Dialect, compile};
 
     /// Pattern, matching texts, other texts.
     const PATTERNS: &[(&str, &[&str], &[&str])] = &[
@@ -159,7 +155,7 @@ mod tests {
     fn patterns_match_as_in_go() {
         for (source, matching, others) in PATTERNS {
             // `[a--]` is a range whose end is before its start.
-            let Ok(pattern) = compile(source, 1 << 20) else {
+            let Ok(pattern) = compile::<Regex>(source, Dialect::Go) else {
                 assert!(matching.is_empty(), "{source}: {}", translate(source));
                 continue;
             };
@@ -175,7 +171,7 @@ mod tests {
     #[test]
     fn invalid_patterns_remain_invalid() {
         for source in ["(", "[a", "[", "[]", "a\\", "[a-\\", "[z-a]", "*", r"\x{", r"\pé\", r"[\"] {
-            assert!(compile(source, 1 << 20).is_err(), "{source}: {}", translate(source));
+            assert!(compile::<Regex>(source, Dialect::Go).is_err(), "{source}: {}", translate(source));
         }
     }
 }

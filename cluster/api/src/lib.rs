@@ -21,9 +21,10 @@
 //!   values and back
 //! - [`kinds`]: one file per built-in kind or small family of kinds
 //! - [`meta`], `metadata_rules`: object metadata, and its rules in requests
+//! - `size_limits`: limits of lists in objects; [`reserved_addresses`]: addresses that Services must not use
 //! - [`delete`], [`scale`]: deletion, the scale subresource
-//! - [`schema`]: structural schemas, and the functions that prune, default and validate by them; `go_regex`: Go's
-//!   regular expressions
+//! - [`schema`]: structural schemas, and the functions that prune, default and validate by them; [`pattern`]: regular
+//!   expressions of users; [`go_regex`]: their syntax in Go
 //! - [`patch`]: JSON patch, merge patch, strategic merge patch
 //! - [`managed`]: managedFields and server-side apply
 //! - [`cel`]: CEL: parser, type checker, cost estimate, interpreter; [`admission_expressions`]: variables of admission
@@ -82,6 +83,7 @@ pub mod node_restriction;
 pub mod openapi;
 pub mod panics;
 pub mod patch;
+pub mod pattern;
 pub mod pem;
 pub mod pipeline;
 pub mod pod_references;
@@ -93,10 +95,12 @@ pub mod quantity;
 pub mod quota;
 pub mod registry;
 mod release;
+pub mod reserved_addresses;
 pub mod resource;
 pub mod scale;
 pub mod schema;
 pub mod selector;
+mod size_limits;
 pub mod status;
 pub mod table;
 pub mod user;

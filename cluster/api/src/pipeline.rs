@@ -18,6 +18,7 @@ use crate::resource::Resource;
 use crate::schema;
 use crate::status::{Cause, Status};
 use crate::value::{copy, get, has, remove, same, set_default};
+use crate::{pattern, size_limits};
 
 /// Text of a `Warning: 299` header.
 pub type Warning = String;
@@ -137,6 +138,8 @@ fn spec_changed(resource: &Resource, new: &Value, old: &Value) -> bool {
 
 /// Validates a new object.
 pub fn validate_create(resource: &Resource, object: &Value) -> Result<Vec<Warning>, Status> {
+    // First, because the other rules take long for such objects.
+    reject(resource, object, size_limits::validate(resource, object, None))?;
     let mut errors = Vec::new();
     if resource.is_stored() {
         field::extend(&mut errors, metadata_rules::validate(resource, object));
@@ -158,6 +161,9 @@ pub fn validate_update(
     old: &Value,
 ) -> Result<Vec<Warning>, Status> {
     let strategy = resource.strategy;
+    if subresource != Some("status") {
+        reject(resource, new, size_limits::validate(resource, new, Some(old)))?;
+    }
     let mut errors = metadata_rules::validate_update(resource, new, old);
     if resource.custom.is_some() {
         field::extend(&mut errors, schema::validate(&resource.schema(), new, Some(old)));
@@ -165,7 +171,10 @@ pub fn validate_update(
     match subresource {
         None | Some("scale") => {
             field::extend(&mut errors, ratchet(resource, strategy.validate(resource, new), old));
-            field::extend(&mut errors, strategy.validate_update(resource, new, old));
+            field::extend(
+                &mut errors,
+                ratchet_patterns(resource, strategy.validate_update(resource, new, old), old),
+            );
         }
         Some(name) => {
             field::extend(
@@ -205,6 +214,20 @@ fn ratchet(resource: &Resource, mut errors: Vec<crate::FieldError>, old: &Value)
         let stored = resource.strategy.validate(resource, old);
         let stored: HashSet<String> = stored.iter().map(ToString::to_string).filter(is_ratcheted).collect();
         errors.retain(|error| !stored.contains(&error.to_string()));
+    }
+    errors
+}
+
+/// Ignores the errors about patterns above the limits that the stored object has, too.
+fn ratchet_patterns(
+    resource: &Resource,
+    mut errors: Vec<crate::FieldError>,
+    old: &Value,
+) -> Vec<crate::FieldError> {
+    let is_limit = |error: &crate::FieldError| error.detail.contains(pattern::EXCEEDS);
+    if errors.iter().any(is_limit) {
+        let stored = resource.strategy.validate_create(resource, old);
+        errors.retain(|error| !(is_limit(error) && stored.contains(error)));
     }
     errors
 }

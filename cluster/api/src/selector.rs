@@ -7,6 +7,22 @@ use crate::names;
 use crate::status::Status;
 use crate::value::{has, items, members, text, texts};
 
+/// Maximum number of requirements in a selector of a request. Each is tested on every object and event.
+const MAX_REQUIREMENTS: usize = 100;
+
+/// Checks the number of requirements in the selector `parameter` of a request.
+///
+/// # Errors
+/// 400 with the limit.
+pub fn check_requirements(parameter: &str, count: usize) -> Result<(), Status> {
+    if count > MAX_REQUIREMENTS {
+        return Err(Status::bad_request(format!(
+            "{parameter} must have at most {MAX_REQUIREMENTS} requirements, not {count}"
+        )));
+    }
+    Ok(())
+}
+
 /// Comparison operator of a requirement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Operator {
@@ -31,7 +47,7 @@ pub struct Requirement {
 
 impl Requirement {
     fn matches(&self, value: Option<&str>) -> bool {
-        let listed = |value: &str| self.values.iter().any(|v| v == value);
+        let listed = |value: &str| self.values.binary_search_by(|v| v.as_str().cmp(value)).is_ok();
         let number = |text: &str| text.parse::<i64>().ok();
         let bound = || self.values.first().and_then(|v| number(v));
         match (self.operator, value) {

@@ -2,15 +2,15 @@
 
 use std::str::FromStr;
 
-use regex::{Regex, RegexBuilder};
+use api::pattern::{self, Dialect};
+use regex::Regex;
 
 /// Maximum number of blocks around a line.
 const MAX_DEPTH: usize = 4;
 /// Maximum number of words.
 const MAX_WORDS: usize = 100_000;
-/// Maximum number of regular expressions, and the maximum size of each after compilation.
+/// Maximum number of regular expressions.
 const MAX_PATTERNS: usize = 200;
-const MAX_PATTERN_BYTES: usize = 1 << 20;
 
 /// An error or a warning.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -52,7 +52,7 @@ impl Directive {
     }
 
     pub fn pattern(&self, word: &str) -> Result<Regex, Problem> {
-        RegexBuilder::new(word).size_limit(MAX_PATTERN_BYTES).build().map_err(|error| {
+        pattern::compile(word, Dialect::Corefile).map_err(|error| {
             let reason = error.to_string();
             self.problem(format!(
                 "invalid regular expression {word:?}: {}",

@@ -6,12 +6,13 @@ use kube_cel::KubeCelExt;
 use kube_cel::cel::common::ast::{CallExpr, Expr, IdedExpr};
 use kube_cel::cel::objects::Key;
 use kube_cel::cel::{Context, Value as CelValue};
+use regex::Regex;
 
 use super::eval::{Eval, key_of, no_overload};
 use super::operators::library_error;
 use super::values::{TypeValue, Val, as_optional, map_of, opaque, optional, text, type_name, weight};
 use super::{CALL_LIMIT, EvalError, authz, library, parse, quantities};
-use crate::{go_regex, panics};
+use crate::{panics, pattern};
 
 static FUNCTIONS: LazyLock<Context<'static>> = LazyLock::new(|| Context::default().with_all());
 
@@ -20,6 +21,8 @@ const ARGUMENTS: [&str; 8] = ["@0", "@1", "@2", "@3", "@4", "@5", "@6", "@7"];
 const TARGET: &str = "@target";
 /// Maximum precision in a format string, in digits.
 const MAX_PRECISION: usize = 1000;
+/// Cost of finding out that a pattern is invalid or above the limits. Logical operators ignore that error, so it can repeat.
+const REFUSED_PATTERN_COST_PER_BYTE: u64 = 10;
 
 type Step = Result<Val, EvalError>;
 
@@ -47,6 +50,9 @@ impl<'a> Eval<'a> {
             None => call.func_name.clone(),
         };
         self.charge_call(&name, target.as_ref(), &args)?;
+        if let Some(result) = self.search(&name, target.as_ref(), &args) {
+            return result;
+        }
         if let Some(target) = &target {
             let own = authz::method(self.env, target, &name, &args);
             if let Some(result) = own.or_else(|| quantities::method(target, &name, &args)) {
@@ -58,9 +64,6 @@ impl<'a> Eval<'a> {
         } else if let Some(result) = own_function(&name, &args).or_else(|| quantities::function(&name, &args))
         {
             return result;
-        }
-        if let ("find" | "findAll", Some(Val::String(pattern))) = (name.as_str(), args.first_mut()) {
-            *pattern = Arc::new(go_regex::translate(pattern));
         }
         call_library(space, &call.func_name, target, args)
     }
@@ -106,17 +109,44 @@ impl<'a> Eval<'a> {
             ("startsWith", Val::String(s), [Val::String(part)]) => s.starts_with(part.as_str()).into(),
             ("endsWith", Val::String(s), [Val::String(part)]) => s.ends_with(part.as_str()).into(),
             ("contains", Val::String(s), [Val::String(part)]) => s.contains(part.as_str()).into(),
-            ("matches", Val::String(s), [Val::String(pattern)]) => return Some(self.matches(s, pattern)),
-            ("startsWith" | "endsWith" | "contains" | "matches", ..) => return Some(Err(no_overload())),
+            ("startsWith" | "endsWith" | "contains", ..) => return Some(Err(no_overload())),
             _ => return None,
         }))
     }
 
-    fn matches(&self, text: &str, pattern: &str) -> Step {
-        match self.program.patterns.get(pattern) {
-            Some(regex) => Ok(regex.is_match(text).into()),
-            None => parse::pattern(pattern).map(|r| r.is_match(text).into()).map_err(EvalError::Failed),
+    /// Evaluates the functions with patterns. None reaches the library, which would compile without limits.
+    fn search(&mut self, name: &str, target: Option<&Val>, args: &[Val]) -> Option<Step> {
+        let (subject, source, limit) = match (name, target, args) {
+            ("matches" | "find" | "findAll", Some(Val::String(subject)), [Val::String(source)])
+            | ("matches", None, [Val::String(subject), Val::String(source)]) => (subject, source, usize::MAX),
+            ("findAll", Some(Val::String(subject)), [Val::String(source), Val::Int(limit)]) => {
+                (subject, source, usize::try_from(*limit).unwrap_or(usize::MAX))
+            }
+            ("matches" | "find" | "findAll", ..) => return Some(Err(no_overload())),
+            _ => return None,
+        };
+        Some(self.pattern(source).map(|regex| match name {
+            "matches" => regex.is_match(subject).into(),
+            "find" => text(regex.find(subject).map_or("", |found| found.as_str())),
+            _ => Val::List(Arc::new(
+                regex.find_iter(subject).take(limit).map(|found| text(found.as_str())).collect(),
+            )),
+        }))
+    }
+
+    /// Returns a compiled pattern. One that is not a constant is charged for its compilation, once.
+    fn pattern(&mut self, source: &str) -> Result<&Regex, EvalError> {
+        if let Some(regex) = self.program.patterns.get(source) {
+            return Ok(regex);
         }
+        if !self.patterns.contains_key(source) {
+            let failed = |error| EvalError::failed(format!("error parsing regexp: {error}"));
+            let cost = pattern::estimate(source);
+            self.charge(cost.clone().unwrap_or(source.len() as u64 * REFUSED_PATTERN_COST_PER_BYTE))?;
+            let regex = cost.and_then(|_| parse::pattern(source)).map_err(failed)?;
+            self.patterns.insert(source.to_owned(), regex);
+        }
+        Ok(&self.patterns[source])
     }
 }
 
@@ -200,9 +230,6 @@ fn own_function(name: &str, args: &[Val]) -> Option<Step> {
         ("string", [Val::Bool(b)]) => text(b.to_string()),
         ("string" | "int" | "uint" | "double" | "bytes", [value]) if has_type(name, value) => value.clone(),
         ("int", [Val::Timestamp(time)]) => Val::Int(time.timestamp()),
-        ("matches", [Val::String(s), Val::String(pattern)]) => {
-            return Some(parse::pattern(pattern).map(|r| r.is_match(s).into()).map_err(EvalError::Failed));
-        }
         ("cel.@mapInsert", [Val::Map(map), rest @ ..]) => return Some(inserted(&map.map, rest)),
         ("cel.@sortBy", [Val::List(items), Val::List(keys)]) => return Some(sorted(items, keys)),
         _ => return None,

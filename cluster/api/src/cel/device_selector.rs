@@ -15,6 +15,9 @@ use super::{
 use crate::quantity::Quantity;
 
 const VARIABLE: &str = "device";
+/// Maximum cost of compiling patterns for each byte of an expression. A claim can have hundreds of expressions, but their
+/// total length is limited.
+const PATTERN_COST_PER_BYTE: u64 = 200;
 
 /// A compiled selector.
 #[derive(Debug)]
@@ -40,7 +43,8 @@ impl DeviceSelector {
         let mut scope = Scope::default();
         scope.variables.insert(VARIABLE.to_owned(), Type::fields("kubernetes.DRADevice", fields));
         let failed = |error| format!("compilation failed: {error}");
-        let program = Program::compile(source).map_err(failed)?;
+        let program =
+            Program::compile_within(source, source.len() as u64 * PATTERN_COST_PER_BYTE).map_err(failed)?;
         match check(&program, &scope).map_err(failed)? {
             Type::Bool | Type::Dyn => Ok(DeviceSelector(program)),
             other => Err(format!("must evaluate to bool or the unknown type, not {}", other.name())),

@@ -33,7 +33,7 @@ pub fn evaluate(program: &Program, env: &dyn Activation) -> Outcome {
 /// program that uses them.
 pub fn evaluate_here(program: &Program, env: &dyn Activation) -> Outcome {
     let unordered = env.unordered_lists();
-    let mut eval = Eval { program, env, unordered, locals: Vec::new(), cost: 0 };
+    let mut eval = Eval { program, env, unordered, locals: Vec::new(), patterns: HashMap::new(), cost: 0 };
     let result = eval.eval(&program.root);
     Outcome { result, cost: eval.cost }
 }
@@ -44,6 +44,8 @@ pub(super) struct Eval<'a> {
     pub unordered: UnorderedLists,
     /// Innermost scope last.
     pub locals: Vec<(&'a str, Val)>,
+    /// Compiled patterns that are not constants of the program.
+    pub patterns: HashMap<String, regex::Regex>,
     pub cost: u64,
 }
 

@@ -12,7 +12,7 @@ use regex::Regex;
 use super::nesting::{MAX_NESTING, nesting};
 use super::signs::without_pairs;
 use super::stack::on_large_stack;
-use crate::go_regex;
+use crate::pattern::{self, Dialect, PatternError};
 
 /// Tree depth up to which any thread's stack suffices.
 const SHALLOW: usize = 40;
@@ -24,8 +24,8 @@ const DEEPEST_VALUE: usize = 300;
 const LONGEST: usize = 100_000;
 /// Maximum errors reported per expression: each quotes its line.
 const MAX_ERRORS: usize = 10;
-/// Maximum size of a compiled regular expression, in bytes.
-const LARGEST_REGEX: usize = 1 << 20;
+/// Maximum work of compiling the constant patterns of an expression, in the unit of costs.
+const MAX_PATTERN_COST: u64 = 3_000_000;
 
 /// Name of a comprehension's accumulator variable.
 pub(super) const RESULT: &str = "@result";
@@ -60,6 +60,11 @@ pub struct Program {
 impl Program {
     /// Compiles an expression. The error is the compiler's message.
     pub fn compile(source: &str) -> Result<Self, String> {
+        Self::compile_within(source, MAX_PATTERN_COST)
+    }
+
+    /// Compiles an expression whose constant patterns may cost `max_pattern_cost` together.
+    pub(super) fn compile_within(source: &str, max_pattern_cost: u64) -> Result<Self, String> {
         let size = source.chars().count();
         if size > LONGEST {
             return Err(format!("expression code point size exceeds limit: size: {size}, limit {LONGEST}"));
@@ -73,9 +78,9 @@ impl Program {
                 wrong.errors.truncate(MAX_ERRORS);
                 wrong.to_string()
             })?;
-            let mut patterns = HashMap::new();
             expand(&mut root)?;
-            constants(&mut root, &mut patterns);
+            let patterns =
+                compile_patterns(&mut root, max_pattern_cost).map_err(|error| error.to_string())?;
             let mut composed = BTreeSet::new();
             let depth = Depth { tree: measure(&mut root, &mut composed), value: value_depth(&mut root) };
             if depth.value > DEEPEST_VALUE {
@@ -119,8 +124,8 @@ impl Program {
     }
 }
 
-pub(super) fn pattern(text: &str) -> Result<Regex, String> {
-    go_regex::compile(text, LARGEST_REGEX).map_err(|e| format!("error parsing regexp: {e}"))
+pub(super) fn pattern(text: &str) -> Result<Regex, PatternError> {
+    pattern::compile(text, Dialect::Go)
 }
 
 /// Calls `visit` for all children of a node.
@@ -200,15 +205,37 @@ fn number_nodes(expression: &mut IdedExpr, next: &mut u64) {
     children(expression, &mut |child| number_nodes(child, next));
 }
 
-fn constants(expression: &mut IdedExpr, patterns: &mut HashMap<String, Regex>) {
-    if let Expr::Call(call) = &expression.expr
-        && call.func_name == "matches"
-        && let Some(Expr::Literal(LiteralValue::String(text))) = call.args.last().map(|arg| &arg.expr)
-        && let Ok(regex) = pattern(text.inner())
-    {
-        patterns.insert(text.inner().to_owned(), regex);
+/// Compiles the constant patterns. Invalid ones are left to the type checker and the interpreter.
+fn compile_patterns(root: &mut IdedExpr, max_cost: u64) -> Result<HashMap<String, Regex>, PatternError> {
+    let (mut sources, mut cost) = (Vec::new(), 0_u64);
+    constant_patterns(root, &mut sources);
+    for source in &sources {
+        match pattern::estimate(source) {
+            Ok(more) => cost = cost.saturating_add(more),
+            Err(PatternError::Syntax(_)) => {}
+            Err(limit) => return Err(limit),
+        }
+        if cost > max_cost {
+            return Err(PatternError::Limit(format!(
+                "{max_cost} for the cost of compiling this expression's patterns"
+            )));
+        }
     }
-    children(expression, &mut |child| constants(child, patterns));
+    Ok(sources.into_iter().filter_map(|source| pattern(&source).ok().map(|regex| (source, regex))).collect())
+}
+
+fn constant_patterns(expression: &mut IdedExpr, sources: &mut Vec<String>) {
+    if let Expr::Call(call) = &expression.expr {
+        let argument = match call.func_name.as_str() {
+            "matches" => call.args.last(),
+            "find" | "findAll" => call.args.first(),
+            _ => None,
+        };
+        if let Some(Expr::Literal(LiteralValue::String(text))) = argument.map(|arg| &arg.expr) {
+            sources.push(text.inner().to_owned());
+        }
+    }
+    children(expression, &mut |child| constant_patterns(child, sources));
 }
 
 /// Expands the macros below a node, then those of the node itself.

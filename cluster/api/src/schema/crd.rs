@@ -154,7 +154,7 @@ fn validations(map: &Map<String, Value>, depth: usize) -> Option<ValueValidation
         Some(Bound { at, exclusive })
     };
     let text = |name: &str| map.get(name).and_then(Value::as_str);
-    let pattern = text("pattern").and_then(|source| Pattern::new(source).ok());
+    let pattern = text("pattern").and_then(Pattern::new);
     let validations = ValueValidations {
         format: text("format").and_then(Format::of),
         values: map.get("enum").and_then(Value::as_array).cloned().unwrap_or_default(),

@@ -12,6 +12,12 @@ use serde_saphyr::options::DuplicateKeyPolicy;
 use super::Parsed;
 use crate::value::{MOST_PROBLEMS, brief};
 
+/// Maximum number of keys and values in a YAML document.
+const MAX_YAML_NODES: usize = 250_000;
+/// Keys and values, and bytes of text, that aliases may add to the smallest document. Each of its bytes allows two more.
+const ALIASED_NODES: usize = 10_000;
+const ALIASED_BYTES: usize = 3 << 20;
+
 pub(super) fn json(body: &[u8]) -> Result<Parsed, serde_json::Error> {
     if let Some(value) = crate::json_value::parse_without_duplicates(body) {
         return Ok(Parsed { value, duplicates: Vec::new() });
@@ -26,7 +32,10 @@ pub(super) fn json(body: &[u8]) -> Result<Parsed, serde_json::Error> {
 
 pub(super) fn yaml(text: &str) -> Result<Parsed, serde_saphyr::Error> {
     let mut tracker = FieldTracker::default();
+    let max_nodes = (ALIASED_NODES + 2 * text.len()).min(MAX_YAML_NODES);
+    let max_bytes = ALIASED_BYTES + 2 * text.len();
     let options = serde_saphyr::options! {
+        budget: serde_saphyr::budget! { max_nodes: max_nodes, max_total_scalar_bytes: max_bytes },
         duplicate_keys: DuplicateKeyPolicy::LastWins,
         // Kubernetes reads YAML 1.1.
         legacy_octal_numbers: true,
@@ -34,6 +43,13 @@ pub(super) fn yaml(text: &str) -> Result<Parsed, serde_saphyr::Error> {
     };
     let value = serde_saphyr::with_deserializer_from_str_with_options(text, options, |deserializer| {
         Node::<Spanned<String>>::new(&mut tracker).deserialize(deserializer)
+    });
+    let value = value.map_err(|error| match error.to_string() {
+        // Within an alias, the library keeps only the text of the cause.
+        text if text.contains("budget breached: Nodes") || text.contains("budget breached: ScalarBytes") => {
+            Error::custom(format!("document exceeds the limit of {max_nodes} values or {max_bytes} bytes, with its aliases expanded"))
+        }
+        _ => error,
     })?;
     let duplicates = tracker.duplicates;
     Ok(Parsed { value, duplicates })

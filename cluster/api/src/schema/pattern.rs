@@ -2,26 +2,30 @@
 
 use regex::Regex;
 
-use crate::go_regex;
+use crate::pattern::{self, Dialect, PatternError};
 
-/// A compiled `pattern` of a schema.
+/// A `pattern` of a schema.
 #[derive(Debug)]
 pub struct Pattern {
     source: String,
-    regex: Regex,
+    /// A stored definition may have a pattern above the limits. No text matches it.
+    regex: Result<Regex, PatternError>,
 }
 
 impl Pattern {
-    pub(super) fn new(source: &str) -> Result<Self, regex::Error> {
-        Ok(Self { source: source.to_owned(), regex: Regex::new(&go_regex::translate(source))? })
+    /// Returns `None` if the syntax is invalid.
+    pub(super) fn new(source: &str) -> Option<Self> {
+        match pattern::compile(source, Dialect::Go) {
+            Err(PatternError::Syntax(_)) => None,
+            regex => Some(Self { source: source.to_owned(), regex }),
+        }
     }
 
-    pub(super) fn is_match(&self, text: &str) -> bool {
-        self.regex.is_match(text)
-    }
-
-    /// Returns the pattern as written in the schema.
-    pub(super) fn as_str(&self) -> &str {
-        &self.source
+    /// Returns the reason why a text is not valid.
+    pub(super) fn mismatch(&self, text: &str) -> Option<String> {
+        match &self.regex {
+            Ok(regex) => (!regex.is_match(text)).then(|| format!("should match '{}'", self.source)),
+            Err(error) => Some(format!("cannot be checked with the pattern of its definition: {error}")),
+        }
     }
 }

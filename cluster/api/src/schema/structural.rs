@@ -3,8 +3,8 @@
 
 use serde_json::{Map, Value, json};
 
-use super::pattern::Pattern;
 use crate::field::{self, FieldError, FieldErrorKind};
+use crate::pattern::{self, Dialect};
 
 type Node = Map<String, Value>;
 
@@ -213,7 +213,7 @@ impl Checker {
             }
         }
         if let Some(source) = node.get("pattern").and_then(Value::as_str)
-            && let Err(error) = Pattern::new(source)
+            && let Err(error) = pattern::compile::<regex::Regex>(source, Dialect::Go)
         {
             let detail = format!("must be a valid regular expression, but isn't: {error}");
             field::add(&mut self.errors, FieldError::invalid(child(path, "pattern"), source, detail));

@@ -160,8 +160,8 @@ fn check_value(validations: &ValueValidations, value: &Value, path: &str, errors
                 let min = validations.min_length.unwrap_or_default();
                 invalid(format!("should be at least {min} chars long"));
             }
-            if let Some(pattern) = validations.pattern.as_ref().filter(|p| !p.is_match(text)) {
-                invalid(format!("should match '{}'", pattern.as_str()));
+            if let Some(reason) = validations.pattern.as_ref().and_then(|pattern| pattern.mismatch(text)) {
+                invalid(reason);
             }
             if let Some(max) = validations.max_length.filter(|max| length > *max) {
                 field::add(errors, FieldError::too_long(path, max as usize));

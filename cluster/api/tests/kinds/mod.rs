@@ -10,6 +10,7 @@ mod pod_groups;
 mod pods;
 mod rules;
 mod services;
+mod sizes;
 mod tables;
 mod versions;
 mod warnings;

@@ -273,3 +273,25 @@ fn functions_do_not_panic() {
     }
     assert!(answered > 200, "{answered}");
 }
+
+#[test]
+fn patterns_from_objects_are_limited_and_charged_once() {
+    let with = |source: &str, patterns: Vec<String>| eval(source, json!({"object": patterns}));
+    let costly = vec![format!("(?i){}", r"[\S]".repeat(300))];
+    for call in [
+        "'a'.matches(object[0])",
+        "matches('a', object[0])",
+        "'a'.find(object[0])",
+        "'a'.findAll(object[0], 1)",
+    ] {
+        assert!(with(call, costly.clone()).unwrap_err().contains("exceeds the limit of 8 classes"), "{call}");
+    }
+    let any = "object.exists(p, 'a'.matches(p))";
+    assert_eq!(with(any, vec![r"\pL{20}".to_owned(); 1000]), Ok(json!(false)));
+    let distinct = (0..1000).map(|n| format!(r"\pL{{20}}{n}")).collect();
+    assert!(with(any, distinct).unwrap_err().contains("cost limit exceeded"));
+    assert_eq!(
+        with("'1 22 3'.findAll('[0-9]+', 2) + 'a'.findAll('a', -1)", vec![]),
+        Ok(json!(["1", "22", "a"]))
+    );
+}

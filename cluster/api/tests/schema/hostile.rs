@@ -49,3 +49,26 @@ fn a_panic_in_a_library_fails_the_rule() {
         assert!(error.detail.starts_with("'no such overload': call arguments did not match"), "{error}");
     }
 }
+
+#[test]
+fn aliases_of_yaml_expand_in_proportion_to_the_document() {
+    let level = |n: usize| format!("l{n}: &l{n} [{}]\n", vec![format!("*l{}", n - 1); 10].join(","));
+    let nested = format!("l0: &l0 x\n{}", (1..=7).map(level).collect::<String>());
+    let long = format!("a: &a {}\nb: [{}]", "x".repeat(100_000), ["*a"; 90].join(","));
+    for text in [nested, long] {
+        let start = test_support::cpu_time();
+        let error = api::schema::parse_yaml(&text).map(drop).unwrap_err().to_string();
+        assert!(
+            error.contains(&format!("exceeds the limit of {} values", 10_000 + 2 * text.len())),
+            "{error}"
+        );
+        assert!(test_support::cpu_time() - start < std::time::Duration::from_millis(100));
+    }
+    // 20 containers share 100 variables.
+    let env: String = (0..100).map(|n| format!("- {{name: VARIABLE_{n}, value: value}}\n")).collect();
+    let shared = format!("env: &env\n{env}containers:\n{}", "- env: *env\n".repeat(20));
+    assert_eq!(
+        api::schema::parse_yaml(&shared).unwrap().value["containers"][19]["env"][99]["value"],
+        "value"
+    );
+}

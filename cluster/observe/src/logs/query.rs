@@ -1,16 +1,17 @@
 //! Parameters of a search.
 
-use api::selector::LabelSelector;
+use api::pattern::{self, Dialect};
+use api::selector::{LabelSelector, check_requirements};
 use jiff::Timestamp;
-use regex::bytes::{Regex, RegexBuilder};
+use regex::bytes::Regex;
 
 use super::results::{Source, time_text};
 
 const DEFAULT_LIMIT: usize = 200;
 /// Maximum number of lines that one search returns.
 pub const MAX_LIMIT: usize = 5000;
-/// Maximum size of a compiled regular expression, in bytes.
-const MAX_PATTERN_BYTES: usize = 1 << 20;
+/// Number of characters of a parameter that an error quotes.
+const QUOTED_CHARS: usize = 100;
 
 /// A search. Empty texts select everything.
 #[derive(Clone, Debug)]
@@ -30,13 +31,14 @@ pub struct Query {
 }
 
 impl Query {
-    /// Parses the parameters of a URL.
+    /// Parses the parameters of a URL. A pattern can take 0.1 s: do not call this on the workers of a runtime.
     ///
     /// # Errors
     /// The parameter that is invalid or unknown, with the reason.
     pub fn parse<'p>(parameters: impl IntoIterator<Item = (&'p str, &'p str)>) -> Result<Self, String> {
         let selector = |text: &str| {
             LabelSelector::parse(text)
+                .and_then(|parsed| check_requirements("it", parsed.requirements.len()).map(|()| parsed))
                 .map(|parsed| (text.to_owned(), parsed))
                 .map_err(|status| status.message)
         };
@@ -52,8 +54,9 @@ impl Query {
             labels: selector("")?,
             pattern: None,
         };
+        let mut source = None;
         for (name, value) in parameters.into_iter().filter(|(_, value)| !value.is_empty()) {
-            let invalid = |reason: &str| format!("invalid {name} {value:?}: {reason}");
+            let invalid = |reason: &str| invalid(name, value, reason);
             let time = || value.parse().map(Some).map_err(|_| invalid("must be like 2026-01-02T15:04:05Z"));
             match name {
                 "namespace" => query.namespace = value.to_owned(),
@@ -61,11 +64,7 @@ impl Query {
                 "container" => query.container = value.to_owned(),
                 "node" => query.node = value.to_owned(),
                 "labelSelector" => query.labels = selector(value).map_err(|reason| invalid(&reason))?,
-                "pattern" => {
-                    let built =
-                        RegexBuilder::new(value).multi_line(true).size_limit(MAX_PATTERN_BYTES).build();
-                    query.pattern = Some(built.map_err(|error| invalid(&error.to_string()))?);
-                }
+                "pattern" => source = Some(value),
                 "since" => query.since = time()?,
                 "until" => query.until = time()?,
                 "limit" => {
@@ -80,6 +79,11 @@ impl Query {
         }
         if query.follow && query.until.is_some() {
             return Err("until cannot be combined with follow".to_owned());
+        }
+        // Only the last one counts, and a URL can have hundreds.
+        if let Some(source) = source {
+            let compiled = pattern::compile(source, Dialect::LogSearch);
+            query.pattern = Some(compiled.map_err(|error| invalid("pattern", source, &error.to_string()))?);
         }
         Ok(query)
     }
@@ -112,4 +116,9 @@ impl Query {
         names.iter().all(|(wanted, name)| wanted.is_empty() || wanted == name)
             && self.labels.1.matches_by(|key| source.labels.get(key).map(String::as_str))
     }
+}
+
+fn invalid(name: &str, value: &str, reason: &str) -> String {
+    let quoted: String = value.chars().take(QUOTED_CHARS).collect();
+    format!("invalid {name} {quoted:?}{}: {reason}", if quoted.len() < value.len() { "..." } else { "" })
 }

@@ -14,6 +14,9 @@ use kube::Api;
 pub const SLICES_BY_SERVICE: &str = "service";
 /// Index of the Services whose address the cluster's own load balancer controller has assigned. Its only value is empty.
 pub const SERVICES_TO_ANNOUNCE: &str = "announce";
+/// Indexes of Services by their node ports, and by their ports if they have `externalIPs`.
+pub const SERVICES_BY_NODE_PORT: &str = "node-port";
+pub const SERVICES_BY_EXTERNAL_PORT: &str = "external-port";
 const ASSIGNED_CONDITION: &str = "trireme.io/AddressAssigned";
 const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 /// Time after which Services are served without ServiceCIDRs. Earlier releases kept no copy of them on disk.
@@ -40,7 +43,9 @@ impl Caches {
         let slices = Cache::<EndpointSlice>::builder(Api::all(client.clone()))
             .index(SLICES_BY_SERVICE, slice_index_values);
         let services = Cache::<Service>::builder(Api::all(client.clone()))
-            .index(SERVICES_TO_ANNOUNCE, announce_index_values);
+            .index(SERVICES_TO_ANNOUNCE, announce_index_values)
+            .index(SERVICES_BY_NODE_PORT, node_ports)
+            .index(SERVICES_BY_EXTERNAL_PORT, external_ports);
         let policies = Cache::<NetworkPolicy>::builder(Api::all(client.clone())).consistent();
         let policies = policies.trim(|policy| policy.metadata.annotations = None);
         Caches {
@@ -82,6 +87,19 @@ fn announce_index_values(service: &Service) -> Vec<String> {
         .filter(|c| c.type_ == ASSIGNED_CONDITION && c.status == "True")
         .map(|_| String::new())
         .collect()
+}
+
+/// Returns the node ports of a Service, with that of its health check.
+pub fn node_ports(service: &Service) -> Vec<String> {
+    let Some(spec) = &service.spec else { return Vec::new() };
+    let ports = spec.ports.iter().flatten().filter_map(|port| port.node_port);
+    ports.chain(spec.health_check_node_port).map(|port| port.to_string()).collect()
+}
+
+fn external_ports(service: &Service) -> Vec<String> {
+    let spec =
+        service.spec.iter().filter(|spec| spec.external_ips.as_ref().is_some_and(|ips| !ips.is_empty()));
+    spec.flat_map(|spec| spec.ports.iter().flatten()).map(|port| port.port.to_string()).collect()
 }
 
 fn slice_index_values(slice: &EndpointSlice) -> Vec<String> {

@@ -13,11 +13,16 @@ use k8s_openapi::api::networking::v1::ServiceCIDR;
 use tokio_util::sync::CancellationToken;
 
 use crate::backoff::Backoff;
-use crate::caches::{SLICES_BY_SERVICE, affected_services, wait_for_service_cidrs};
+use crate::caches::{
+    SERVICES_BY_EXTERNAL_PORT, SERVICES_BY_NODE_PORT, SLICES_BY_SERVICE, affected_services, node_ports,
+    wait_for_service_cidrs,
+};
 use crate::drift::Guard;
 use crate::health::{HealthServer, service_check};
-use crate::proxy::{Change, NodeContext, Owner, Proxy, SyncError, service_rules};
-use crate::reserved::{depends_on_reserved, reserved_frontends};
+use crate::proxy::{
+    Change, Frontend, NodeContext, Owner, Proxy, Reserved, ServiceRules, SyncError, service_rules,
+};
+use crate::reserved::depends_on_reserved;
 use crate::service_ranges::service_ranges;
 use crate::service_routes::ServiceRoutes;
 
@@ -34,6 +39,7 @@ pub struct ProxyController {
     pub routes: ServiceRoutes,
     /// Those of the cluster, without further ServiceCIDRs.
     pub service_ranges: Vec<IpNet>,
+    pub pod_cidrs: Vec<IpNet>,
     pub service_cidrs: Cache<ServiceCIDR>,
     pub nodes: Cache<Node>,
     pub services: Cache<Service>,
@@ -83,7 +89,7 @@ impl ProxyController {
             }
             tokio::select! {
                 change = service_changes.next() => match change {
-                    Some(change) => dirty.extend([change.key]),
+                    Some(change) => dirty.extend(self.affected_by(&change)),
                     None => return,
                 },
                 change = slice_changes.next() => match change {
@@ -95,7 +101,7 @@ impl ProxyController {
                 _ = self.routes.guard.alert() => self.routes.repair().await,
             }
             while let Some(Some(change)) = service_changes.next().now_or_never() {
-                dirty.insert(change.key);
+                dirty.extend(self.affected_by(&change));
             }
             while let Some(Some(change)) = slice_changes.next().now_or_never() {
                 dirty.extend(affected_services(&change));
@@ -120,7 +126,7 @@ impl ProxyController {
         let mut service_ranges = service_ranges(&self.service_ranges, &self.service_cidrs.list());
         service_ranges.retain(|_| self.is_enabled);
         let api_servers = self.slices.get("default", "kubernetes");
-        let reserved = reserved_frontends(api_servers.as_deref(), &self.nodes.list());
+        let reserved = Reserved::new(api_servers.as_deref(), &self.nodes.list(), &self.pod_cidrs);
         let (node_ips, dns_ip) = (self.node_ips.clone(), self.dns_ip);
         NodeContext { node_name: self.node_name.clone(), node_ips, zone, dns_ip, service_ranges, reserved }
     }
@@ -134,11 +140,31 @@ impl ProxyController {
         let check = service.as_ref().and_then(|s| service_check(s, &slices, &self.node_name));
         self.health.set(key, check);
         let owner = Owner::Service { namespace: key.namespace.to_string(), name: key.name.to_string() };
-        let rules = service.map(|s| service_rules(&s, &slices, context));
+        let mut rules = service.map(|s| service_rules(&s, &slices, context));
+        rules.iter_mut().for_each(|rules| self.yield_to_node_ports(key, rules, context));
         if let Some(omitted) = rules.as_ref().map(|r| r.omitted).filter(|n| *n > 0) {
             tracing::warn!(service = %key, omitted, "too many ports and addresses in a service: some are not proxied");
         }
         (owner, rules)
+    }
+
+    /// Removes the frontends of `externalIPs` that are the node port of another Service at the address of a node.
+    fn yield_to_node_ports(&self, key: &ObjectKey, rules: &mut ServiceRules, context: &NodeContext) {
+        let is_taken = |frontend: &Frontend| {
+            let owners = || self.services.by_index(SERVICES_BY_NODE_PORT, &frontend.port.to_string());
+            context.reserved.node_addresses.contains(&frontend.address)
+                && !rules.assigned_ips.contains(&frontend.address)
+                && owners().iter().any(|owner| ObjectKey::from_object(&**owner) != *key)
+        };
+        rules.inside.retain(|frontend, _| !is_taken(frontend));
+        rules.outside.retain(|frontend, _| !is_taken(frontend));
+    }
+
+    /// Returns a changed Service, and those that yield to its node ports.
+    fn affected_by(&self, change: &client::Change<Service>) -> Vec<ObjectKey> {
+        let ports = change.old.iter().chain(&change.new).flat_map(|service| node_ports(service));
+        let others = ports.flat_map(|port| self.services.by_index(SERVICES_BY_EXTERNAL_PORT, &port));
+        others.map(|other| ObjectKey::from_object(&*other)).chain([change.key.clone()]).collect()
     }
 
     async fn apply(

@@ -71,6 +71,7 @@ pub async fn start(
         ),
         node_ips,
         service_ranges: cfg.stacks.iter().map(|stack| stack.service_cidr.trunc()).collect(),
+        pod_cidrs: cfg.stacks.iter().map(|stack| stack.cluster_cidr.trunc()).collect(),
         service_cidrs,
         nodes,
         services,

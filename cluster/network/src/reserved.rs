@@ -1,29 +1,54 @@
-//! Addresses and ports that no Service may use: those of API servers, agents and the overlay.
+//! Addresses and ports that no Service may use: those of servers, agents, the overlay, pods and load balancers.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use api::reserved_addresses::{ANNOTATION, ReservedAddresses};
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use kube::ResourceExt;
 
 use crate::Protocol;
 use crate::overlay::{VXLAN_PORT, WIREGUARD_PORT};
-use crate::proxy::Frontend;
+use crate::proxy::{Frontend, Reserved};
 
-/// Returns the reserved frontends. `api_servers` is the EndpointSlice `default/kubernetes`.
-pub fn reserved_frontends(api_servers: Option<&EndpointSlice>, nodes: &[Arc<Node>]) -> BTreeSet<Frontend> {
-    let mut found: BTreeSet<Frontend> = api_servers.map(endpoint_frontends).unwrap_or_default();
-    for agent in nodes.iter().filter_map(|node| client::nodes::agent_address(node)) {
-        let address = agent.ip();
-        found.insert(Frontend { address, protocol: Protocol::Tcp, port: agent.port() });
-        found.extend([VXLAN_PORT, WIREGUARD_PORT].map(|port| Frontend {
-            address,
-            protocol: Protocol::Udp,
-            port,
-        }));
+impl Reserved {
+    /// `api_servers` is the EndpointSlice `default/kubernetes`.
+    pub fn new(api_servers: Option<&EndpointSlice>, nodes: &[Arc<Node>], pod_cidrs: &[IpNet]) -> Reserved {
+        let published = api_servers.map(published).unwrap_or_default();
+        let tcp = |address, port| Frontend { address, protocol: Protocol::Tcp, port };
+        let mut frontends = api_servers.map(endpoint_frontends).unwrap_or_default();
+        frontends.extend(published.servers.iter().map(|server| tcp(server.ip(), server.port())));
+        let mut node_addresses = BTreeSet::new();
+        for node in nodes {
+            let agent = client::nodes::agent_address(node);
+            let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
+            for address in addresses.filter_map(|entry| entry.address.parse().ok()) {
+                node_addresses.insert(address);
+                frontends.extend(agent.map(|agent| tcp(address, agent.port())));
+                frontends.extend([VXLAN_PORT, WIREGUARD_PORT].map(|port| Frontend {
+                    address,
+                    protocol: Protocol::Udp,
+                    port,
+                }));
+            }
+        }
+        Reserved {
+            frontends,
+            networks: pod_cidrs.iter().copied().chain(published.pool).collect(),
+            node_addresses,
+        }
     }
-    found
+}
+
+fn published(slice: &EndpointSlice) -> ReservedAddresses {
+    let Some(text) = slice.annotations().get(ANNOTATION) else { return ReservedAddresses::default() };
+    serde_json::from_str(text).unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot read the annotation {ANNOTATION}: external IPs can take over the ports of servers");
+        ReservedAddresses::default()
+    })
 }
 
 fn endpoint_frontends(slice: &EndpointSlice) -> BTreeSet<Frontend> {
@@ -52,23 +77,30 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn api_servers_agents_and_the_overlay_are_reserved() {
+    fn servers_agents_and_the_overlay_are_reserved() {
+        let published =
+            r#"{"servers": ["10.0.0.1:2380", "10.0.0.100:6443"], "pool": ["10.0.0.200/30"], "later": 1}"#;
         let slice: EndpointSlice =
-            serde_json::from_value(json!({"addressType": "IPv4", "ports": [{"port": 6443}],
+            serde_json::from_value(json!({"metadata": {"annotations": {ANNOTATION: published}}, "addressType": "IPv4", "ports": [{"port": 6443}],
             "endpoints": [{"addresses": ["10.0.0.1"]}]}))
             .unwrap();
         let node: Node = serde_json::from_value(json!({"metadata": {"name": "n"}, "status": {
             "addresses": [{"type": "InternalIP", "address": "10.0.0.2"}]}}))
         .unwrap();
-        let found = reserved_frontends(Some(&slice), &[Arc::new(node)]);
-        let shown: Vec<_> = found.iter().map(|f| (f.address.to_string(), f.protocol, f.port)).collect();
+        let networks = ["10.244.0.0/16", "10.0.0.200/30"].map(|range| range.parse().unwrap());
+        let found = Reserved::new(Some(&slice), &[Arc::new(node)], &networks[..1]);
+        assert_eq!(found.networks, networks);
+        let shown: Vec<_> =
+            found.frontends.iter().map(|f| (f.address.to_string(), f.protocol, f.port)).collect();
         assert_eq!(
             shown,
             [
+                ("10.0.0.1".to_owned(), Protocol::Tcp, 2380),
                 ("10.0.0.1".to_owned(), Protocol::Tcp, 6443),
                 ("10.0.0.2".to_owned(), Protocol::Tcp, 10250),
                 ("10.0.0.2".to_owned(), Protocol::Udp, 8472),
                 ("10.0.0.2".to_owned(), Protocol::Udp, 51871),
+                ("10.0.0.100".to_owned(), Protocol::Tcp, 6443),
             ]
         );
     }

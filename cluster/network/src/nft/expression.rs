@@ -412,6 +412,11 @@ impl Expression {
         Self::has_state(n::ct::STATE_INVALID)
     }
 
+    /// Matches the packets of a connection until its first reply. Uses the last register.
+    pub fn is_new() -> [Self; 3] {
+        Self::has_state(n::ct::STATE_NEW)
+    }
+
     /// Matches invalid and untracked packets. Uses the last register.
     pub fn has_no_connection() -> [Self; 3] {
         Self::has_state(n::ct::STATE_INVALID | n::ct::STATE_UNTRACKED)

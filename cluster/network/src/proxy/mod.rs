@@ -21,7 +21,7 @@ mod state;
 mod sync;
 
 pub use ruleset::{RulesetConfig, TABLE};
-pub use service::{Frontend, NodeContext, host_port_rules, service_rules};
+pub use service::{Frontend, NodeContext, Reserved, ServiceRules, host_port_rules, service_rules};
 pub use state::Owner;
 pub use sync::{Change, Proxy, ProxyStatus, SyncError, remove_table, try_table};
 

@@ -13,7 +13,7 @@
 //! balance-N with affinity: (daddr . protocol . dport . saddr) in @affinity, while that is in @sticky-endpoints
 //! nat postrouting: marked, to a cluster IP from outside the cluster, hairpin, pods leaving the cluster,
 //!   127.0.0.1 leaving the node                                  -> masquerade
-//! filter forward, output: remaining traffic to @service-ranges, or @rejected -> reject
+//! filter forward, output: remaining traffic to @service-ranges, or new connections to @rejected -> reject
 //! raw prerouting, output: 127.0.0.0/8 not from `lo` is dropped; cluster DNS on port 53 is not tracked;
 //!   IPv6 from a pod with a source address that is not its own is dropped
 //! ```
@@ -242,7 +242,9 @@ fn reject_rules(batch: &mut Batch, config: &RulesetConfig) {
         to_service.extend(config.dns.map(|dns| E::not_equal(r, dns.ip().bytes())));
         batch.add_rule(name, &join([&to_service, &[reject()]]));
         let rejected = E::Contains { set: "rejected".into(), key: Register(0) };
-        batch.add_rule(name, &join([&frontend_key(batch.family, false), &[rejected, reject()]]));
+        // An external address may be that of a host with open connections.
+        batch
+            .add_rule(name, &join([&E::is_new(), &frontend_key(batch.family, false), &[rejected, reject()]]));
     }
     // A packet outside the TCP window would pass untranslated, and the receiver would reset the client's
     // connection.

@@ -19,6 +19,8 @@ const DEFAULT_AFFINITY_SECONDS: u32 = 10_800;
 /// Maximum cost of one Service on a node, counted in endpoints of its frontends; its external addresses have
 /// a budget of the same size. It allows 5,000 endpoints on ten ports that are also node ports.
 const MAX_COST: usize = 100_000;
+/// Maximum number of endpoints, ready or not, that are read for all ports of a Service together.
+const MAX_READ_ENDPOINTS: usize = 2 * MAX_COST;
 /// Minimum cost of a frontend: it needs more memory in the agent than an endpoint.
 const FRONTEND_COST: usize = 10;
 /// Label of Services that another proxy implements.
@@ -79,8 +81,9 @@ pub struct ServiceRules {
     pub local_endpoints: BTreeSet<IpAddr>,
     /// Number of frontends that were omitted because the Service exceeds its maximum cost.
     pub omitted: usize,
-    /// Cluster IPs of the Service: they take precedence over the external addresses of other Services.
-    pub cluster_ips: BTreeSet<IpAddr>,
+    /// Cluster IPs of the Service, and the addresses of its load balancers: they take precedence over the `externalIPs` of
+    /// other Services.
+    pub assigned_ips: BTreeSet<IpAddr>,
     /// Creation time of the Service in Unix seconds: if two Services have the same external address, the
     /// older one gets it.
     pub created_s: i64,
@@ -110,9 +113,18 @@ pub struct NodeContext {
     /// Ranges of cluster IPs. External addresses in them are omitted, because they may be the cluster IP of another
     /// Service.
     pub service_ranges: Vec<IpNet>,
-    /// API servers, agents and the overlay. External addresses of Services do not replace them: nodes would lose the
-    /// control plane or each other.
-    pub reserved: BTreeSet<Frontend>,
+    pub reserved: Reserved,
+}
+
+/// Addresses that the `externalIPs` of Services do not get.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Reserved {
+    /// API servers, the store, agents and the overlay: nodes would lose the control plane or each other.
+    pub frontends: BTreeSet<Frontend>,
+    /// The pod network, and the pool of load balancers.
+    pub networks: Vec<IpNet>,
+    /// Addresses of nodes, at which node ports take precedence.
+    pub node_addresses: BTreeSet<IpAddr>,
 }
 
 #[derive(Clone, Debug)]
@@ -169,6 +181,8 @@ impl Addresses {
         }
         let balancer_ips = balancer_ips(service, family);
         let external = spec.external_ips.iter().flatten().filter_map(|a| family.parse(a));
+        let external =
+            external.filter(|ip| !context.reserved.networks.iter().any(|range| range.contains(ip)));
         let mut external_ips: BTreeSet<IpAddr> = external.chain(balancer_ips.iter().copied()).collect();
         let is_allowed = |address: &IpAddr| Some(*address) != context.dns_ip;
         cluster_ips.retain(is_allowed);
@@ -225,16 +239,15 @@ struct PortEndpoints {
 impl PortEndpoints {
     fn new(
         spec: &ServiceSpec,
-        port: &ServicePort,
         protocol: Protocol,
-        slices: &[&EndpointSlice],
+        slices: &[(&EndpointSlice, u16)],
         context: &NodeContext,
     ) -> PortEndpoints {
-        let mut candidates = candidates(port, protocol, slices, context);
+        let mut candidates = candidates(slices, context);
         // Through a node port, other machines could send frames to the overlay of a node.
         candidates.retain(|_, c| {
             let frontend = Frontend { address: c.address.ip(), protocol, port: c.address.port() };
-            protocol != Protocol::Udp || !context.reserved.contains(&frontend)
+            protocol != Protocol::Udp || !context.reserved.frontends.contains(&frontend)
         });
         let cluster = apply_topology_hints(&candidates, &usable(&candidates, |_| true), context);
         let local = usable(&candidates, |c| c.is_local);
@@ -266,7 +279,8 @@ fn add_family(
 ) {
     let Some(spec) = &service.spec else { return };
     let Some(addresses) = Addresses::new(service, spec, family, context) else { return };
-    rules.cluster_ips.extend(&addresses.cluster_ips);
+    rules.assigned_ips.extend(addresses.cluster_ips.iter().chain(&addresses.balancer_ips));
+    let slices = index_ports(slices);
     rules.created_s = service.metadata.creation_timestamp.as_ref().map_or(0, |created| created.0.as_second());
     let affinity_seconds = affinity_seconds(spec);
     let is_external_local = spec.external_traffic_policy.as_deref() == Some("Local");
@@ -278,9 +292,19 @@ fn add_family(
     };
     // Separate budgets: too many external addresses do not displace the cluster IPs.
     let (mut own_budget, mut external_budget) = (Budget::new(), Budget::new());
+    let mut readable = MAX_READ_ENDPOINTS;
     for port in spec.ports.iter().flatten() {
         let Some(protocol) = Protocol::from_api(port.protocol.as_deref()) else { continue };
-        let endpoints = PortEndpoints::new(spec, port, protocol, slices, context);
+        let slices =
+            slices.get(&(port.name.as_deref().unwrap_or(""), protocol)).map_or(&[][..], Vec::as_slice);
+        let listed: usize =
+            slices.iter().map(|(slice, _)| slice.endpoints.as_ref().map_or(0, Vec::len)).sum();
+        let Some(left) = readable.checked_sub(listed) else {
+            rules.omitted += 1;
+            continue;
+        };
+        readable = left;
+        let endpoints = PortEndpoints::new(spec, protocol, slices, context);
         rules.local_endpoints.extend(endpoints.local.iter().map(|e| e.ip()));
         let fitting = own_budget.take(addresses.cluster_ips.len(), endpoints.internal.len());
         for &address in addresses.cluster_ips.iter().take(fitting) {
@@ -294,7 +318,7 @@ fn add_family(
         let fitting = external_budget.take(addresses.external_ips.len(), cost);
         let external = addresses.external_ips.iter().take(fitting);
         let external = external.map(|&address| Frontend { address, protocol, port: port.port as u16 });
-        let mut frontends: Vec<_> = external.filter(|f| !context.reserved.contains(f)).collect();
+        let mut frontends: Vec<_> = external.filter(|f| !context.reserved.frontends.contains(f)).collect();
         frontends.extend(
             node_port(port, protocol, family).filter(|_| own_budget.take(1, endpoints.cluster.len()) == 1),
         );
@@ -364,22 +388,32 @@ fn affinity_seconds(spec: &ServiceSpec) -> Option<u32> {
     Some(configured.and_then(|s| u32::try_from(s).ok()).unwrap_or(DEFAULT_AFFINITY_SECONDS))
 }
 
+/// Slices by the name and protocol of their ports, each with the number of that port.
+type SlicesByPort<'a> = BTreeMap<(&'a str, Protocol), Vec<(&'a EndpointSlice, u16)>>;
+
+fn index_ports<'a>(slices: &[&'a EndpointSlice]) -> SlicesByPort<'a> {
+    let mut index = SlicesByPort::new();
+    for &slice in slices {
+        for port in slice.ports.iter().flatten() {
+            let number = port.port.and_then(|number| u16::try_from(number).ok());
+            if let Some((protocol, number)) = Protocol::from_api(port.protocol.as_deref()).zip(number) {
+                index
+                    .entry((port.name.as_deref().unwrap_or(""), protocol))
+                    .or_default()
+                    .push((slice, number));
+            }
+        }
+    }
+    index
+}
+
 /// Returns all endpoints of a Service port, ready or not, by address.
 fn candidates<'a>(
-    port: &ServicePort,
-    port_protocol: Protocol,
-    slices: &[&'a EndpointSlice],
+    slices: &[(&'a EndpointSlice, u16)],
     context: &NodeContext,
 ) -> BTreeMap<SocketAddr, Candidate<'a>> {
     let mut found = BTreeMap::new();
-    for slice in slices {
-        let port_name = port.name.as_deref().unwrap_or("");
-        let number = slice.ports.iter().flatten().find_map(|p| {
-            let is_match = p.name.as_deref().unwrap_or("") == port_name
-                && Protocol::from_api(p.protocol.as_deref()) == Some(port_protocol);
-            if is_match { p.port.and_then(|n| u16::try_from(n).ok()) } else { None }
-        });
-        let Some(number) = number else { continue };
+    for &(slice, number) in slices {
         for endpoint in slice.endpoints.iter().flatten() {
             let is_local = endpoint.node_name.as_deref() == Some(&context.node_name);
             // The addresses of an endpoint are fungible; according to the API documentation, clients use the

@@ -100,7 +100,7 @@ struct Chain {
     users: usize,
 }
 
-/// An owner's claim to a slot. The smallest one wins: a cluster IP before an external address, then the older
+/// An owner's claim to a slot. The smallest one wins: an assigned address before one of `externalIPs`, then the older
 /// Service.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Claim {
@@ -111,7 +111,7 @@ struct Claim {
 
 impl Claim {
     fn new(owner: &Owner, rules: &ServiceRules, slot: Slot) -> Claim {
-        let is_external = !rules.cluster_ips.contains(&slot.frontend.address);
+        let is_external = !rules.assigned_ips.contains(&slot.frontend.address);
         Claim { is_external, created_s: rules.created_s, owner: owner.clone() }
     }
 }
@@ -133,6 +133,10 @@ impl State {
         }
         let mut delta = Delta::default();
         let mut classes_before: BTreeMap<Class, Option<u32>> = BTreeMap::new();
+        // The owner of a frontend decides in both scopes.
+        let inside = changed.iter().filter(|slot| slot.scope == Scope::Inside);
+        let outside: Vec<Slot> = inside.map(|slot| Slot { scope: Scope::Outside, ..*slot }).collect();
+        changed.extend(outside.into_iter().filter(|slot| self.slots.contains_key(slot)));
         for slot in changed {
             self.update_slot(slot, &mut delta, &mut classes_before);
         }
@@ -172,7 +176,7 @@ impl State {
         Some(&self.slots.get(&Slot { scope, frontend })?.effective.as_ref()?.target)
     }
 
-    /// Returns the number of frontends in force.
+    /// Returns the number of frontends that have claims.
     pub fn len(&self) -> usize {
         self.slots.len()
     }
@@ -213,7 +217,7 @@ impl State {
         }
     }
 
-    /// Puts the target of the smallest claim in force.
+    /// Puts the winning target in force.
     fn update_slot(
         &mut self,
         slot: Slot,
@@ -221,11 +225,10 @@ impl State {
         classes_before: &mut BTreeMap<Class, Option<u32>>,
     ) {
         let Some(claims) = self.slots.get_mut(&slot) else { return };
-        let old = claims.effective.take();
-        let new_target = claims.targets.first_key_value();
+        let (old, is_unclaimed) = (claims.effective.take(), claims.targets.is_empty());
         let new_target =
-            new_target.map(|(_, target)| with_stable_order(old.as_ref().map(|o| &o.target), target));
-        if claims.targets.is_empty() {
+            self.winner(slot).map(|target| with_stable_order(old.as_ref().map(|o| &o.target), target));
+        if is_unclaimed {
             self.slots.remove(&slot);
         }
         if old.as_ref().map(|o| &o.target) == new_target.as_ref() {
@@ -249,6 +252,17 @@ impl State {
             claims.effective = new.clone();
         }
         delta.slots.insert(slot, (old, new));
+    }
+
+    /// Returns the target of the smallest claim. For clients outside, only the winner for those inside can have one.
+    fn winner(&self, slot: Slot) -> Option<&Target> {
+        let targets = &self.slots.get(&slot)?.targets;
+        let inside =
+            (slot.scope == Scope::Outside).then(|| self.slots.get(&Slot { scope: Scope::Inside, ..slot }));
+        match inside.flatten().and_then(|inside| inside.targets.keys().next()) {
+            Some(claim) => targets.get(claim),
+            None => targets.values().next(),
+        }
     }
 
     /// Returns the numbers of a target's endpoints if it has session affinity; remaining endpoints keep

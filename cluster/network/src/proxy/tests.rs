@@ -10,7 +10,8 @@ use serde_json::{Value, json};
 
 use super::conntrack::{StaleFlowFilter, Tuple, flow};
 use super::service::{
-    Backend, Frontend, Masquerade, NodeContext, ServiceRules, Target, host_port_rules, service_rules,
+    Backend, Frontend, Masquerade, NodeContext, Reserved, ServiceRules, Target, host_port_rules,
+    service_rules,
 };
 use super::state::{Delta, Owner, Scope, Slot, State};
 use crate::{HostPort, Protocol};
@@ -29,11 +30,15 @@ fn context() -> NodeContext {
         zone: Some("z1".into()),
         dns_ip: Some(IpAddr::from([10, 96, 0, 10])),
         service_ranges: vec!["10.96.0.0/16".parse().unwrap()],
-        reserved: [
-            Frontend { address: IpAddr::from([192, 0, 2, 1]), protocol: Protocol::Tcp, port: 6443 },
-            Frontend { address: IpAddr::from([192, 0, 2, 2]), protocol: Protocol::Udp, port: 5353 },
-        ]
-        .into(),
+        reserved: Reserved {
+            frontends: [
+                Frontend { address: IpAddr::from([192, 0, 2, 1]), protocol: Protocol::Tcp, port: 6443 },
+                Frontend { address: IpAddr::from([192, 0, 2, 2]), protocol: Protocol::Udp, port: 5353 },
+            ]
+            .into(),
+            networks: vec!["10.244.0.0/16".parse().unwrap()],
+            ..Reserved::default()
+        },
     }
 }
 
@@ -398,8 +403,8 @@ fn a_frontend_of_two_services_passes_to_the_other_when_one_is_deleted() {
 fn a_cluster_ip_stays_with_its_service_and_an_external_address_with_the_older() {
     let frontend = tcp("203.0.113.5", 80);
     let claim = |to: &str, cluster_ip: bool, created_s: i64| {
-        let cluster_ips = cluster_ip.then_some(frontend.address).into_iter().collect();
-        ServiceRules { cluster_ips, created_s, ..balancing(frontend, &[to]) }
+        let assigned_ips = cluster_ip.then_some(frontend.address).into_iter().collect();
+        ServiceRules { assigned_ips, created_s, ..balancing(frontend, &[to]) }
     };
     for (first_claim, second_claim) in [((true, 9), (false, 1)), ((false, 1), (false, 9))] {
         for (first, second) in [("a", "b"), ("b", "a")] {
@@ -415,17 +420,53 @@ fn a_cluster_ip_stays_with_its_service_and_an_external_address_with_the_older() 
 }
 
 #[test]
-fn external_addresses_in_the_service_range_are_ignored() {
+fn external_addresses_in_the_service_range_or_the_pod_network_are_ignored() {
     let slices = [slice(&[("10.244.1.2", "n1", true, true, false)])];
     let mut taking = service(json!({"clusterIP": "10.96.0.20", "ports": ports(),
-        "externalIPs": ["10.96.0.1", "203.0.113.5"]}));
+        "externalIPs": ["10.96.0.1", "10.244.2.7", "203.0.113.5"]}));
     taking.status =
         serde_json::from_value(json!({"loadBalancer": {"ingress": [{"ip": "10.96.0.2"}]}})).unwrap();
     taking.metadata.creation_timestamp = serde_json::from_value(json!("1970-01-01T00:01:40Z")).unwrap();
     let found = service_rules(&taking, &slices.iter().collect::<Vec<_>>(), &context());
     let addresses: BTreeSet<String> = found.inside.keys().map(|f| f.address.to_string()).collect();
     assert_eq!(addresses, ["0.0.0.0", "10.96.0.20", "203.0.113.5"].map(str::to_owned).into());
-    assert_eq!((found.cluster_ips, found.created_s), ([IpAddr::from([10, 96, 0, 20])].into(), 100));
+    assert_eq!(found.created_s, 100);
+}
+
+#[test]
+fn a_load_balancer_keeps_its_address_in_both_scopes() {
+    let frontend = tcp("203.0.113.5", 80);
+    let serving = |pod: &str| slice(&[(pod, "n1", true, true, false)]);
+    let spec = json!({"clusterIP": "10.96.0.21", "ports": ports(), "externalIPs": ["203.0.113.5"], "externalTrafficPolicy": "Local"});
+    let older = rules(spec, &[serving("10.244.1.9")]);
+    let mut balanced = service(json!({"clusterIP": "10.96.0.20", "ports": ports()}));
+    balanced.status =
+        serde_json::from_value(json!({"loadBalancer": {"ingress": [{"ip": "203.0.113.5"}]}})).unwrap();
+    let balanced =
+        ServiceRules { created_s: 100, ..service_rules(&balanced, &[&serving("10.244.1.2")], &context()) };
+    let mut state = State::default();
+    let targets = |state: &State| {
+        [Scope::Inside, Scope::Outside].map(|scope| endpoints(state.target(scope, frontend)).concat())
+    };
+    state.update([(owner("older"), Some(older))]);
+    let delta = state.update([(owner("shop"), Some(balanced))]);
+    assert_eq!(targets(&state), ["10.244.1.2:8080", ""]);
+    assert!(delta.slots[&Slot { scope: Scope::Outside, frontend }].1.is_none());
+    state.update([(owner("shop"), None)]);
+    assert_eq!(targets(&state), ["10.244.1.9:8080"; 2]);
+}
+
+#[test]
+fn ports_times_endpoints_are_read_up_to_a_limit() {
+    let ports: Vec<Value> = (1..=20_000).map(|n| json!({"name": format!("p{n}"), "port": n})).collect();
+    let mut large = slice_of(
+        (0..1000).map(|n| json!({"addresses": [format!("10.244.{}.{}", n / 250, n % 250)]})).collect(),
+    );
+    large.ports = serde_json::from_value(json!(ports)).unwrap();
+    let start = test_support::cpu_time();
+    let found = rules(json!({"clusterIP": "10.96.0.20", "ports": ports}), &[large]);
+    assert!(test_support::cpu_time() - start < std::time::Duration::from_secs(10));
+    assert_eq!((found.inside.len(), found.omitted), (100, 19_900));
 }
 
 #[test]

@@ -47,6 +47,14 @@ pub fn load_balancers(cluster: &Cluster) {
     create("first", "");
     status("first", r#""ip":"10.200.0.201""#);
     answers();
+    let pod = cluster.field(&format!("pod/{} -n hello", first_pod(cluster)), ".status.podIP");
+    for (address, reason) in [("10.200.0.201", "pool of load balancers"), (pod.trim(), "pod network")] {
+        let patch = format!(r#"-n hello patch service hello -p {{"spec":{{"externalIPs":["{address}"]}}}}"#);
+        assert!(cluster.k_fails(&patch).contains(reason), "{address}");
+    }
+    cluster.k_until("-n default get endpointslice kubernetes -o jsonpath={.metadata.annotations}", |shown| {
+        (11..=13).all(|server| shown.contains(&format!("10.200.0.{server}:2380")))
+    });
     create("second", "loadBalancerIP: 10.200.0.201, externalTrafficPolicy: Local,");
     status("second", "AddressInUse");
     cluster.k(r#"-n hello patch service first -p {"spec":{"type":"ClusterIP"}}"#);

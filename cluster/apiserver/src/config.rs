@@ -36,6 +36,12 @@ pub struct Config {
     /// Range of Services' cluster IPs. The first address is that of the `kubernetes` Service.
     /// One for each address family of the cluster; not empty.
     pub service_cidrs: Vec<IpNet>,
+    /// Pod network, one range for each family.
+    pub pod_cidrs: Vec<IpNet>,
+    /// Addresses that the servers assign to Services of type LoadBalancer.
+    pub load_balancer_pool: Vec<IpNet>,
+    /// Address of the API at the virtual IP.
+    pub virtual_address: Option<SocketAddr>,
     /// Port range of NodePort Services.
     pub node_ports: RangeInclusive<u16>,
     /// DNS domain of the cluster.
@@ -144,6 +150,9 @@ impl Config {
             name: name.to_owned(),
             data_dir,
             service_cidrs: vec![IpNet::new_assert([10, 96, 0, 0].into(), 16)],
+            pod_cidrs: Vec::new(),
+            load_balancer_pool: Vec::new(),
+            virtual_address: None,
             node_ports: 30000..=32767,
             cluster_domain: "cluster.local".to_owned(),
             dns_ip: [10, 96, 0, 10].into(),

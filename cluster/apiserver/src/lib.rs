@@ -26,7 +26,7 @@
 //!   logs, sessions and proxies; `nodes`: connections to agents and pods; `socket`: logs and watches over WebSockets
 //! - `stall_monitor`: ends responses whose clients accept no data
 //! - `meta`: discovery, OpenAPI, health, metrics; `aggregate`: API aggregation (APIServices)
-//! - `resource_metrics`: `metrics.k8s.io`; `views`: search in logs, usage and causes; `log_searches`: their limits; `console`: its files
+//! - `resource_metrics`: `metrics.k8s.io`; `views`: search in logs, usage and causes; `open_requests`: their limits; `console`: its files
 //! - `join`: joining servers; `store_administration`: members and snapshots of the store
 //! - `encryption`: encryption at rest
 //! - `bootstrap`: objects that every cluster has from the start; `running_servers`, `key_reports`: what servers report
@@ -50,11 +50,11 @@ mod fairness;
 mod in_process;
 mod join;
 mod key_reports;
-mod log_searches;
 mod meta;
 mod metrics;
 mod nodes;
 mod non_resource;
+mod open_requests;
 mod reply;
 mod request;
 mod resource_metrics;

@@ -1,7 +1,8 @@
 //! Registrations of the running API servers: one key of the store per server, with a TTL.
 
+use api::reserved_addresses::ReservedAddresses;
 use registry::storage::View;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// Key prefix of the registrations.
@@ -26,6 +27,9 @@ pub(crate) struct RunningServer {
     pub address: String,
     /// The machine's ID (machine-id(5)); empty: unknown.
     pub machine: String,
+    /// Addresses that its options reserve; none in earlier releases.
+    #[serde(skip)]
+    pub reserved: ReservedAddresses,
 }
 
 pub(crate) fn running_servers(view: &View) -> impl Iterator<Item = RunningServer> {
@@ -36,6 +40,7 @@ pub(crate) fn running_servers(view: &View) -> impl Iterator<Item = RunningServer
             name: name_in(&object.key)?.to_owned(),
             address: text("address"),
             machine: text("machine"),
+            reserved: ReservedAddresses::deserialize(&value["reserved"]).unwrap_or_default(),
         })
     })
 }

@@ -36,7 +36,7 @@ pub(crate) struct Services {
     pub fairness: Arc<Fairness>,
     pub agents: Arc<Agents>,
     pub resource_metrics: Arc<Collector>,
-    pub log_searches: crate::log_searches::LogSearches,
+    pub open_requests: crate::open_requests::OpenRequests,
     pub metrics: Metrics,
     pub stall_monitor: Arc<StallMonitor>,
     /// Cancelled when the server stops: ends long-running responses.

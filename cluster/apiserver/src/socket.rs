@@ -87,8 +87,9 @@ pub(crate) fn upgrade_to_websocket(call: &Call, content: Content, reply: Reply) 
     // Watches are counted where they are served.
     let open = (content == Content::Log).then(|| call.services.metrics.long_running(&call.request.info));
     let stop = call.services.stop.clone();
+    let permit = call.request.permit.lock().take();
     tokio::spawn(async move {
-        let _open = open;
+        let _open = (open, permit);
         let io = match connection.await {
             Ok(io) => TokioIo::new(io),
             Err(error) => return tracing::debug!(%error, "upgrade to WebSocket failed"),

@@ -28,7 +28,14 @@ impl Load {
     /// Announces the number of bytes that the request handles next. If it is large, the request is heavy from here
     /// on.
     pub async fn record_size(&self, bytes: usize) {
-        if bytes >= HEAVY_BYTES && !self.0.swap(true, Ordering::Relaxed) {
+        if bytes >= HEAVY_BYTES {
+            self.mark_heavy().await;
+        }
+    }
+
+    /// Makes the request heavy from here on, for work that is large although its input is small.
+    pub async fn mark_heavy(&self) {
+        if !self.0.swap(true, Ordering::Relaxed) {
             // Yields once, so that the next poll is already a heavy one.
             let mut ended = false;
             poll_fn(|context| match std::mem::replace(&mut ended, true) {
@@ -40,6 +47,11 @@ impl Load {
             })
             .await;
         }
+    }
+
+    /// Returns the request to the workers after the current poll.
+    pub fn mark_light(&self) {
+        self.0.store(false, Ordering::Relaxed);
     }
 
     fn is_heavy(&self) -> bool {

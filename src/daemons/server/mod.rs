@@ -323,6 +323,10 @@ async fn start_api(
     config.release = RELEASE.to_owned();
     config.options = settings.options.clone();
     config.service_cidrs = service_cidrs.to_vec();
+    config.pod_cidrs = settings.cluster_cidrs.iter().map(|(cidr, _)| *cidr).collect();
+    config.load_balancer_pool =
+        settings.load_balancer_addresses.iter().flat_map(|range| range.networks()).collect();
+    config.virtual_address = settings.virtual_ip.map(|ip| SocketAddr::new(ip, settings.listen.port()));
     config.dns_ip = crate::support::families::dns_address(service_cidrs[0])?;
     config.cluster_domain = settings.cluster_domain.clone();
     config.extra_names = settings.tls_san.clone();

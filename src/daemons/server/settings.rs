@@ -79,7 +79,7 @@ impl Settings {
             flags.data_dir.clone().or(file.data_dir).unwrap_or_else(|| Defaults::default().server());
         Ok(Settings {
             options,
-            admission: apiserver::AdmissionConfig { has_load_balancer: !pool.is_empty(), ..admission },
+            admission,
             load_balancer_addresses: pool,
             identity,
             scheduler: scheduler_config(flags.scheduler_config.as_ref().or(file.scheduler_config.as_ref()))?,

@@ -211,7 +211,7 @@ fn join_upgraded(
     let mut reply = Reply::new(ApiBody::empty());
     *reply.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     *reply.headers_mut() = headers::incoming(response.headers(), true);
-    let open = aggregator.services.metrics.long_running(&request.info);
+    let open = (aggregator.services.metrics.long_running(&request.info), request.permit.lock().take());
     let (stop, peer) = (aggregator.services.stop.clone(), request.peer.clone());
     tokio::spawn(async move {
         let _open = open;

@@ -1,7 +1,7 @@
 //! `pods/NAME/proxy`, `services/NAME/proxy`, `nodes/NAME/proxy`.
 
 use api::Status;
-use http::header::{HeaderValue, LOCATION};
+use http::header::{CONTENT_SECURITY_POLICY, HeaderValue, LOCATION};
 use http::{Method, StatusCode};
 use registry::authorization::{Attributes, Target};
 
@@ -12,6 +12,9 @@ use crate::body::ApiBody;
 use crate::call::Call;
 use crate::nodes::{ProxyName, node_target, pod_target, service_target};
 use crate::reply::Reply;
+
+/// Gives a page an origin of its own, so that its scripts cannot read the token of the console.
+const SANDBOX: &str = "sandbox allow-scripts allow-forms allow-popups allow-modals allow-downloads";
 
 pub(crate) async fn proxy(call: &Call) -> Result<Reply, Status> {
     let info = &call.request.info;
@@ -48,13 +51,24 @@ pub(crate) async fn proxy(call: &Call) -> Result<Reply, Status> {
     if target.agent_node.is_some() && info.verb == "get" && !is_read_only(&path) {
         require_create_permission(call).await?;
     }
-    let reply = forward(call, &target, &path, Forwarded::Everything).await?;
+    let mut reply = forward(call, &target, &path, Forwarded::Everything).await?;
+    if !call.services.cfg.console.is_empty() && !is_from_kubectl_proxy(call) {
+        // In addition to the pod's own policies: browsers enforce all of them.
+        reply.headers_mut().append(CONTENT_SECURITY_POLICY, HeaderValue::from_static(SANDBOX));
+    }
     if call.request.method == Method::HEAD || reply.status() == StatusCode::SWITCHING_PROTOCOLS {
         return Ok(reply);
     }
     let prefix = info.path.strip_suffix(info.rest.as_str()).unwrap_or(&info.path).to_owned();
     let authority = https::authority(&target.host, target.port);
     Ok(Proxied { prefix, authority }.rewrite_reply(reply).await)
+}
+
+/// Returns whether the browser talks to a proxy on its own machine. Pages then have that origin instead of the console's, and
+/// dashboards need it for their requests. A page cannot add this header to a navigation.
+fn is_from_kubectl_proxy(call: &Call) -> bool {
+    let client = call.request.header("x-forwarded-for").split(',').next().unwrap_or_default();
+    client.trim().parse::<std::net::IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
 /// The agent trusts this server, so a user with read access only must not run commands through it.

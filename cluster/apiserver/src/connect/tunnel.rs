@@ -158,7 +158,7 @@ fn join_upgraded(call: &Call, response: http::Response<hyper::body::Incoming>) -
     let mut reply = Reply::new(ApiBody::empty());
     *reply.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     copy_headers(response.headers(), reply.headers_mut(), &[CONNECTION, UPGRADE]);
-    let open = call.services.metrics.long_running(&call.request.info);
+    let open = (call.services.metrics.long_running(&call.request.info), call.request.permit.lock().take());
     let (stop, peer) = (call.services.stop.clone(), call.request.peer.clone());
     tokio::spawn(async move {
         let _open = open;

@@ -8,6 +8,8 @@ use parking_lot::Mutex;
 
 use crate::body::BoxError;
 
+use super::RequestInfo;
+
 /// Maximum size of a body in bytes. Larger ones are refused with 413, as in Kubernetes.
 pub(crate) const MAX_BODY_BYTES: usize = 3 << 20;
 
@@ -55,6 +57,46 @@ impl RequestBody {
                 joined.extend_from_slice(&more);
                 Ok(joined.freeze())
             }
+        }
+    }
+}
+
+/// Returns whether a small body can cause much work: by aliases of YAML, copies of a JSON patch, or patterns and
+/// expressions, which are compiled.
+pub(super) fn may_expand(info: &RequestInfo, content_type: &str, body: &[u8]) -> bool {
+    let has = |text: &[u8]| body.windows(text.len()).any(|part| part == text);
+    match (info.resource.as_str(), content_type) {
+        ("customresourcedefinitions" | "validatingadmissionpolicies" | "mutatingadmissionpolicies", _)
+            if info.subresource.is_empty() =>
+        {
+            true
+        }
+        // JSON and YAML can write any letter as an escape.
+        ("resourceclaims" | "resourceclaimtemplates", _) if has(b"expression") || has(b"\\") => true,
+        (_, "application/json-patch+json") => has(b"copy") || has(b"\\u"),
+        _ => content_type.ends_with("yaml") && body.contains(&b'*') && body.contains(&b'&'),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bodies_that_expand_are_heavy() {
+        let claims = "/apis/resource.k8s.io/v1/namespaces/n/resourceclaims";
+        let maps = "/api/v1/namespaces/n/configmaps";
+        for (path, content_type, body, expected) in [
+            (maps, "application/yaml", "a: &a [1]\nb: *a", true),
+            (maps, "application/apply-patch+yaml", "verbs: ['*']", false),
+            (maps, "application/json", r#"{"a": "*&"}"#, false),
+            (maps, "application/json-patch+json", r#"[{"op": "\u0063opy"}]"#, true),
+            (maps, "application/json-patch+json", r#"[{"op": "add"}]"#, false),
+            (claims, "application/json", r#"{"cel": {"expression": "true"}}"#, true),
+            (claims, "application/json", "{}", false),
+        ] {
+            let info = RequestInfo::parse(&http::Method::POST, path, false, None);
+            assert_eq!(may_expand(&info, content_type, body.as_bytes()), expected, "{body}");
         }
     }
 }

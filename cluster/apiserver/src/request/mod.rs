@@ -26,6 +26,8 @@ use http::{HeaderMap, HeaderValue, Method};
 use api::User;
 use pki::ClientCertificate;
 
+use crate::open_requests::Permit;
+
 const FORWARDED_FOR: &str = "x-forwarded-for";
 
 /// Properties of the client's connection.
@@ -64,6 +66,8 @@ pub(crate) struct Request {
     pub peer: Arc<Peer>,
     /// The connection after the response with status 101.
     pub upgrade: parking_lot::Mutex<Option<hyper::upgrade::OnUpgrade>>,
+    /// Counts a long-running request. The task of an upgraded connection keeps it.
+    pub permit: parking_lot::Mutex<Option<Arc<Permit>>>,
     /// Results of the stages so far, shared with the audit log.
     pub stage_results: Arc<StageResults>,
 }
@@ -130,7 +134,7 @@ impl Request {
     /// Reads the body with its media type. Protobuf is converted to JSON.
     pub(crate) async fn read_body(&self) -> Result<(bytes::Bytes, &str), api::Status> {
         let body = self.body.read().await?;
-        self.stage_results.context.load.record_size(body.len()).await;
+        self.record_load(&body).await;
         let read = match self.content_type() {
             PROTOBUF if !body.is_empty() => (api::protobuf::to_json(&body)?, "application/json"),
             _ => (body, self.header(http::header::CONTENT_TYPE)),
@@ -142,9 +146,17 @@ impl Request {
     /// Reads the body of a patch without conversion.
     pub(crate) async fn read_patch(&self) -> Result<bytes::Bytes, api::Status> {
         let body = self.body.read().await?;
-        self.stage_results.context.load.record_size(body.len()).await;
+        self.record_load(&body).await;
         self.record_body(&body);
         Ok(body)
+    }
+
+    async fn record_load(&self, body: &[u8]) {
+        let load = &self.stage_results.context.load;
+        match body::may_expand(&self.info, self.content_type(), body) {
+            true => load.mark_heavy().await,
+            false => load.record_size(body.len()).await,
+        }
     }
 
     fn record_body(&self, body: &bytes::Bytes) {

@@ -70,7 +70,8 @@ fn services(cfg: Config, store: store::Store, stages: &Stages) -> Result<Service
         policy_metrics: PolicyMetrics::new(&cfg.registry)?,
         stages: stages.clone(),
         service_cidrs: cfg.service_cidrs.clone(),
-        has_load_balancer: cfg.admission.has_load_balancer,
+        pod_cidrs: cfg.pod_cidrs.clone(),
+        load_balancer_pool: cfg.load_balancer_pool.clone(),
     };
     let admission = Admission::new(handles, &cfg.admission)?;
     let ranges = Ranges::new(cfg.service_cidrs.clone(), cfg.node_ports.clone());
@@ -91,7 +92,7 @@ fn services(cfg: Config, store: store::Store, stages: &Stages) -> Result<Service
         fairness,
         resource_metrics: Collector::new(agents.clone()),
         agents,
-        log_searches: Default::default(),
+        open_requests: Default::default(),
         metrics: Metrics::new(&cfg.registry, started, &cfg.release, &cfg.advertise)?,
         stall_monitor: StallMonitor::new(&cfg.registry)?,
         stop: CancellationToken::new(),

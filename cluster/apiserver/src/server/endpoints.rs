@@ -1,6 +1,7 @@
 //! Endpoints of the `kubernetes` Service: the running servers. As in Kubernetes, every server registers itself and
 //! maintains the endpoints: it renews a key with a short TTL, and updates Endpoints and EndpointSlice when the keys of
-//! the servers change, or a user has changed these objects.
+//! the servers change, or a user has changed these objects. The EndpointSlice also tells the service proxies which other
+//! addresses are reserved.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -8,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::Status;
+use api::reserved_addresses::{ANNOTATION, ReservedAddresses};
 use bytes::Bytes;
 use futures::StreamExt;
 use serde_json::{Value, json};
@@ -43,7 +45,11 @@ pub(super) async fn run(services: Arc<Services>) {
 
 async fn renew_registration(services: &Arc<Services>, key: &str) {
     let machine = std::fs::read_to_string("/etc/machine-id").unwrap_or_default();
-    let value = json!({"address": services.cfg.advertise, "machine": machine.trim()});
+    let reserved = ReservedAddresses {
+        servers: services.cfg.virtual_address.into_iter().collect(),
+        pool: services.cfg.load_balancer_pool.iter().copied().collect(),
+    };
+    let value = json!({"address": services.cfg.advertise, "machine": machine.trim(), "reserved": reserved});
     let value = Bytes::from(value.to_string());
     let timer = AlignedTimer::from_host_clock();
     let mut ready = services.bootstrapped.subscribe();
@@ -100,29 +106,49 @@ fn registered_addresses(view: &View) -> BTreeSet<(IpAddr, u16)> {
         .collect()
 }
 
+/// Returns the addresses that any server reserves, so that all write the same. Members count also while they are down: they
+/// could not come back otherwise.
+fn reserved_addresses(services: &Services, view: &View) -> ReservedAddresses {
+    let members = services.store.status().members;
+    let servers = members.iter().filter_map(|member| member.addr.parse().ok()).collect();
+    let mut reserved = ReservedAddresses { servers, ..ReservedAddresses::default() };
+    for server in running_servers(view) {
+        reserved.servers.extend(server.reserved.servers);
+        reserved.pool.extend(server.reserved.pool);
+    }
+    reserved
+}
+
 /// Registered servers, and the revisions of the objects that must list them.
 #[derive(Default, PartialEq)]
 struct Observed {
     running: BTreeSet<(IpAddr, u16)>,
+    reserved: ReservedAddresses,
     revisions: [Option<Revision>; 2],
 }
 
 impl Observed {
-    fn from_view(view: &View) -> Observed {
+    fn from_view(services: &Services, view: &View) -> Observed {
         let revisions = OBJECT_KEYS.map(|key| view.get(key).map(|object| object.revision));
-        Observed { running: registered_addresses(view), revisions }
+        Observed {
+            running: registered_addresses(view),
+            reserved: reserved_addresses(services, view),
+            revisions,
+        }
     }
 }
 
 /// Writes the endpoints if the servers or the objects have changed since they were `checked`.
 async fn reconcile(services: &Arc<Services>, checked: &mut Observed) {
     // Most events are renewals, and need no quorum read. A change that the local view lacks causes another event.
-    if services.store.local_view().await.is_ok_and(|view| Observed::from_view(&view) == *checked) {
+    if services.store.local_view().await.is_ok_and(|view| Observed::from_view(services, &view) == *checked) {
         return;
     }
     // An old view would restore the endpoints of a server that has stopped.
-    let Ok(now) = services.store.fresh_view().await.map(|view| Observed::from_view(&view)) else { return };
-    let written = if now.running.is_empty() { Ok(()) } else { write_endpoints(services, &now.running).await };
+    let Ok(now) = services.store.fresh_view().await.map(|view| Observed::from_view(services, &view)) else {
+        return;
+    };
+    let written = if now.running.is_empty() { Ok(()) } else { write_endpoints(services, &now).await };
     match written {
         // An object that was just created could be deleted again before the next check.
         Ok(()) if !now.running.is_empty() && now.revisions.contains(&None) => {}
@@ -131,7 +157,8 @@ async fn reconcile(services: &Arc<Services>, checked: &mut Observed) {
     }
 }
 
-async fn write_endpoints(services: &Arc<Services>, running: &BTreeSet<(IpAddr, u16)>) -> Result<(), Status> {
+async fn write_endpoints(services: &Arc<Services>, observed: &Observed) -> Result<(), Status> {
+    let running = &observed.running;
     let port = running.first().map_or(6443, |(_, port)| *port);
     let addresses: Vec<String> = running.iter().map(|(ip, _)| ip.to_string()).collect();
     let endpoints = json!({
@@ -152,6 +179,7 @@ async fn write_endpoints(services: &Arc<Services>, running: &BTreeSet<(IpAddr, u
         "metadata": {
             "name": "kubernetes", "namespace": "default",
             "labels": {"kubernetes.io/service-name": "kubernetes"},
+            "annotations": {ANNOTATION: json!(observed.reserved).to_string()},
         },
         "addressType": if services.cfg.api_service_ip().is_ipv4() { "IPv4" } else { "IPv6" },
         "endpoints": addresses.iter().map(|ip| json!({"addresses": [ip], "conditions": ready})).collect::<Vec<_>>(),
@@ -160,7 +188,7 @@ async fn write_endpoints(services: &Arc<Services>, running: &BTreeSet<(IpAddr, u
     create_or_update(services, "discovery.k8s.io", "endpointslices", slice, "endpoints").await
 }
 
-/// Creates the object, or replaces only the field that the server owns.
+/// Creates the object, or replaces only the field and the annotation that the server owns.
 async fn create_or_update(
     services: &Arc<Services>,
     group: &str,
@@ -179,8 +207,13 @@ async fn create_or_update(
         };
     }
     let edit = |stored: &mut Value| {
-        let differs = stored[field] != object[field];
+        let mut differs = stored[field] != object[field];
         stored[field] = object[field].clone();
+        let reserved = &object["metadata"]["annotations"][ANNOTATION];
+        if !reserved.is_null() {
+            differs |= stored["metadata"]["annotations"][ANNOTATION] != *reserved;
+            stored["metadata"]["annotations"][ANNOTATION] = reserved.clone();
+        }
         differs
     };
     services.writer.edit(write, "kubernetes", edit).await

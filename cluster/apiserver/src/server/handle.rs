@@ -14,6 +14,7 @@ use super::Server;
 use crate::audit::Audited;
 use crate::in_process::ApiService;
 use crate::metrics::{self, Outcome, RequestLabels};
+use crate::open_requests::Permit;
 use crate::reply::{self, Reply};
 use crate::request::{Negotiated, Peer, Query, Request, RequestBody, RequestInfo, StageResults, View};
 use crate::{audit, authn, authz, console, fairness, routes, views};
@@ -76,6 +77,7 @@ pub(crate) async fn handle(
         body,
         peer,
         upgrade: parking_lot::Mutex::new(upgrade),
+        permit: parking_lot::Mutex::default(),
         stage_results: Arc::new(StageResults { context, ..StageResults::default() }),
     };
     let pretty = request.pretty();
@@ -204,6 +206,7 @@ async fn run_stages(
     let permitted = authz::authorize(&services.authorizers, identified).await?;
     server.stages.observe("authorize", start);
     let is_watch = permitted.request.info.verb == "watch";
+    let open = count_long_running(server, &permitted)?;
     // Boxed, so that the verbs' state does not enlarge the futures around it.
     let reply = match permitted.request.info.view {
         None => boxed(|| routes::dispatch(services, &server.aggregation, permitted)).await?,
@@ -214,9 +217,28 @@ async fn run_stages(
             return Box::pin(views::serve(services, view, permitted, api)).await;
         }
     };
+    let reply = match open {
+        Some(permit) => reply.map(|body| body.keep(permit)),
+        None => reply,
+    };
     Ok(match seat {
         // The initial part of a watch is over: further events arrive at the rate of changes.
         Some(seat) if !is_watch => reply.map(|body| seat.hold_until_sent(body)),
         _ => reply,
     })
+}
+
+/// Returns the permit of a long-running request. A connection that is upgraded takes it from the request.
+fn count_long_running(
+    server: &Server,
+    permitted: &authz::AuthorizedRequest,
+) -> Result<Option<Arc<Permit>>, Status> {
+    let request = &permitted.request;
+    if !request.info.is_long_running() {
+        return Ok(None);
+    }
+    let permit =
+        server.services.open_requests.acquire_long_running(request.info.verb, &permitted.user)?.map(Arc::new);
+    *request.permit.lock() = permit.clone();
+    Ok(permit)
 }

@@ -1,6 +1,6 @@
 //! Selection of objects by list, watch and deletecollection.
 
-use api::selector::{FieldRequirement, FieldSelector, LabelSelector};
+use api::selector::{FieldRequirement, FieldSelector, LabelSelector, check_requirements};
 use api::{Resource, Status};
 use registry::encryption::{DecryptError, is_secret_field};
 use serde_json::Value;
@@ -25,6 +25,8 @@ impl Selection {
         let query = &call.request.query;
         let labels = LabelSelector::parse(query.get("labelSelector"))?;
         let mut fields = FieldSelector::parse(query.get("fieldSelector"))?;
+        check_requirements("labelSelector", labels.requirements.len())?;
+        check_requirements("fieldSelector", fields.requirements.len())?;
         // Authorization for one object covers only that object, whichever form of the path names it.
         let authorized_name = call.name();
         if !authorized_name.is_empty() && fields.required("metadata.name") != Some(authorized_name) {

@@ -41,8 +41,11 @@ pub(super) async fn search(
     user: &User,
 ) -> Result<Reply, Status> {
     let parameters = request.query.pairs().iter().map(|(name, value)| (name.as_str(), value.as_str()));
+    let permit = services.open_requests.log_searches.acquire(user)?;
+    request.stage_results.context.load.mark_heavy().await;
     let mut query = Query::parse(parameters).map_err(Status::bad_request)?;
-    let permit = services.log_searches.acquire(&user.name)?;
+    // Compiling the pattern is over. Later polls merge lines, and must not wait for other heavy requests.
+    request.stage_results.context.load.mark_light();
     let view = services.store.local_view().await?;
     restrict_to_namespace(&mut query, &request.info.namespace, &view)?;
     let nodes = offload::run_blocking_if(true, || nodes(&view, &query.node));

@@ -26,6 +26,6 @@ pub(crate) async fn serve(
     match view {
         View::Logs => logs::search(services, &permitted.request, &permitted.user).await,
         View::Usage => usage::history(services, &permitted.request.info).await,
-        View::Why => why::explain(services, &permitted.request, api).await,
+        View::Why => why::explain(services, &permitted.request, &permitted.user, api).await,
     }
 }

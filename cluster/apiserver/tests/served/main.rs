@@ -37,6 +37,7 @@ mod secrets;
 mod store_administration;
 mod support;
 mod system_objects;
+mod tenants;
 mod tokens;
 mod tunnels;
 mod warnings;

@@ -260,6 +260,21 @@ async fn proxy_forwards_all_methods() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn proxied_pages_do_not_share_the_origin_of_the_console() {
+    let cluster = Cluster::start_with(|config| config.console = vec![("index.html", "".into())]).await;
+    let (port, _heads) = agent(&cluster).await;
+    place_pod(&cluster, port).await;
+    for (client, is_sandboxed) in [("", true), ("192.0.2.7", true), ("127.0.0.1", false)] {
+        let path = "/api/v1/nodes/n1/proxy/metrics/page";
+        let page = cluster.admin().request(Method::GET, path, &[("x-forwarded-for", client)], "").await;
+        let policy = page.headers.get("content-security-policy").map_or("", |value| value.to_str().unwrap());
+        assert_eq!((page.code.as_u16(), policy.starts_with("sandbox")), (200, is_sandboxed), "{client}");
+        assert!(!policy.contains("allow-same-origin"));
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn aborted_responses_are_counted() {
     let cluster = Cluster::start().await;
     let (port, _heads) = agent(&cluster).await;

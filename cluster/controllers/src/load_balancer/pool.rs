@@ -1,6 +1,6 @@
 //! Ranges of addresses for LoadBalancer Services.
 
-use ipnet::{IpAddrRange, IpNet, Ipv4AddrRange, Ipv6AddrRange};
+use ipnet::{IpAddrRange, IpNet, IpSubnets, Ipv4AddrRange, Ipv4Subnets, Ipv6AddrRange, Ipv6Subnets};
 use std::{fmt, net::IpAddr, str::FromStr};
 
 /// Inclusive range of one family, written as `192.0.2.10-192.0.2.19`, `192.0.2.16/28` or `192.0.2.10`.
@@ -14,6 +14,15 @@ impl AddressRange {
     /// Returns whether the range has an address of `network`.
     pub fn overlaps(&self, network: IpNet) -> bool {
         self.first <= network.broadcast() && network.network() <= self.last
+    }
+
+    /// Returns the fewest networks that have exactly these addresses.
+    pub fn networks(&self) -> impl Iterator<Item = IpNet> + use<> {
+        match (self.first, self.last) {
+            (IpAddr::V4(first), IpAddr::V4(last)) => IpSubnets::from(Ipv4Subnets::new(first, last, 0)),
+            (IpAddr::V6(first), IpAddr::V6(last)) => Ipv6Subnets::new(first, last, 0).into(),
+            _ => unreachable!("a range has one family"),
+        }
     }
 
     pub fn is_ipv4(&self) -> bool {

@@ -31,8 +31,6 @@ pub struct AdmissionConfig {
     pub cluster_tolerations: ClusterTolerations,
     /// Tolerations that the plugin DefaultTolerationSeconds adds to pods.
     pub default_tolerations: DefaultTolerations,
-    /// The servers have addresses for Services of type LoadBalancer.
-    pub has_load_balancer: bool,
 }
 
 impl AdmissionConfig {

@@ -26,6 +26,8 @@ pub struct Handles {
     pub stages: Stages,
     /// Ranges of Services' cluster IPs, one for each family.
     pub service_cidrs: Vec<IpNet>,
-    /// The servers have addresses for Services of type LoadBalancer.
-    pub has_load_balancer: bool,
+    /// Pod network, one range for each family.
+    pub pod_cidrs: Vec<IpNet>,
+    /// Addresses that the servers assign to Services of type LoadBalancer.
+    pub load_balancer_pool: Vec<IpNet>,
 }

@@ -1,17 +1,17 @@
 //! External addresses of Services must not be in the range of cluster IPs, where they would intercept the traffic of
-//! another Service.
+//! another Service. External IPs must not be those of pods or of the pool of load balancers either.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
 
-use api::{FieldError, Status};
+use api::{FieldError, Status, field};
 use ipnet::IpNet;
 use serde_json::Value;
 
 use super::Attributes;
 use crate::service_ranges::service_ranges;
 
-/// Rejects new external addresses within the range of cluster IPs. Existing ones may stay.
+/// Rejects new external addresses within these ranges. Existing ones may stay.
 ///
 /// # Errors
 /// 422 with each such address.
@@ -20,8 +20,18 @@ pub(super) fn check(attributes: &Attributes<'_>, service: &Value) -> Result<(), 
         return Ok(());
     }
     let ranges = service_ranges(&attributes.handles.service_cidrs, attributes.view);
-    let errors: Vec<_> =
-        ranges.into_iter().flat_map(|range| problems(range, service, attributes.old)).collect();
+    let mut errors = Vec::new();
+    field::extend(&mut errors, ranges.into_iter().flat_map(|range| problems(range, service, attributes.old)));
+    let handles = attributes.handles;
+    for (ranges, what) in [
+        (&handles.pod_cidrs, "the pod network"),
+        (
+            &handles.load_balancer_pool,
+            "the pool of load balancers: request its addresses with loadBalancerIP",
+        ),
+    ] {
+        field::extend(&mut errors, foreign_external_ips(ranges, what, service, attributes.old));
+    }
     match errors.is_empty() {
         true => Ok(()),
         false => Err(Status::invalid("", "Service", attributes.name, errors)),
@@ -34,6 +44,24 @@ fn problems(range: IpNet, service: &Value, old: Option<&Value>) -> Vec<FieldErro
     let refused = addresses(service).filter(|(_, address)| is_refused(address));
     let why = format!("must not be in the range of cluster IPs ({range})");
     refused.map(|(path, address)| FieldError::invalid(path, address.to_string(), why.clone())).collect()
+}
+
+/// Returns an error for each external IP in `ranges` that the Service neither has already, nor was assigned.
+fn foreign_external_ips(
+    ranges: &[IpNet],
+    what: &str,
+    service: &Value,
+    old: Option<&Value>,
+) -> Vec<FieldError> {
+    // Anybody can request an address.
+    let own = old.into_iter().flat_map(addresses).filter(|(path, _)| path != "spec.loadBalancerIP");
+    let own: HashSet<IpAddr> = own.map(|(_, address)| address).collect();
+    let external = addresses(service).filter(|(path, _)| path.starts_with("spec.externalIPs"));
+    let refused =
+        external.filter(|(_, ip)| ranges.iter().any(|range| range.contains(ip)) && !own.contains(ip));
+    refused
+        .map(|(path, ip)| FieldError::invalid(path, ip.to_string(), format!("must not be in {what}")))
+        .collect()
 }
 
 /// Returns the addresses of a Service besides its cluster IPs, with their field paths.

@@ -57,7 +57,7 @@ pub(super) fn warn(attributes: &Attributes<'_>, object: &Value) {
 /// A `loadBalancerClass` names its controller. A controller without a class is detected by the addresses it has
 /// assigned to other Services.
 fn has_load_balancer(attributes: &Attributes<'_>, service: &Value) -> bool {
-    if attributes.handles.has_load_balancer || service["spec"]["loadBalancerClass"].is_string() {
+    if !attributes.handles.load_balancer_pool.is_empty() || service["spec"]["loadBalancerClass"].is_string() {
         return true;
     }
     attributes.view.range(SERVICES, None).any(|other| {

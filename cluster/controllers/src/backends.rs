@@ -4,12 +4,16 @@ use crate::{
     objects::{labels, name, namespace, uid},
     pods::{is_deleting, is_ready, is_terminal, node_name},
 };
+use client::ObjectKey;
 use k8s_openapi::{
-    api::core::v1::{ContainerPort, ObjectReference, Pod, Service, ServicePort},
+    api::core::v1::{ObjectReference, Pod, Service, ServicePort},
     apimachinery::pkg::util::intstr::IntOrString,
 };
 use kube::core::{Selector, SelectorExt};
-use std::sync::Arc;
+use std::{collections::HashMap, sync::Arc};
+
+/// Maximum product of the ports and pods of a Service: each pod gets a copy of the ports.
+const MAX_POD_PORTS: usize = 250_000;
 
 /// Port of a Service, resolved for a pod.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -62,7 +66,16 @@ pub(crate) fn backends(service: &Service, pods: &[Arc<Pod>]) -> Vec<Backend> {
             pod: pod.clone(),
         })
     };
-    selected.filter(|pod| !addresses(pod).is_empty()).filter_map(backend).collect()
+    let mut selected: Vec<_> = selected.filter(|pod| !addresses(pod).is_empty()).collect();
+    let port_count = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten()).count();
+    let max_pods = MAX_POD_PORTS / port_count.max(1);
+    if selected.len() > max_pods {
+        let (service, omitted) = (ObjectKey::from_object(service), selected.len() - max_pods);
+        tracing::warn!(%service, omitted, "ports times pods of a service exceed {MAX_POD_PORTS}: some pods are not endpoints");
+        selected.sort_by_key(|pod| (!is_ready(pod), name(&pod.metadata)));
+        selected.truncate(max_pods);
+    }
+    selected.into_iter().filter_map(backend).collect()
 }
 
 /// Returns all IP addresses of the pod.
@@ -105,13 +118,14 @@ fn hostname(service: &Service, pod: &Pod) -> Option<String> {
 /// them.
 fn ports(service: &Service, pod: &Pod) -> Option<Vec<Port>> {
     let service_ports = service.spec.as_ref().and_then(|spec| spec.ports.as_deref()).unwrap_or(&[]);
+    let named = named_ports(pod);
     let mut found: Vec<Port> = service_ports
         .iter()
         .filter_map(|port| {
             Some(Port {
                 name: port.name.clone().unwrap_or_default(),
                 protocol: protocol(port.protocol.as_deref()),
-                port: target_port(port, pod)?,
+                port: target_port(port, &named)?,
                 app_protocol: port.app_protocol.clone(),
             })
         })
@@ -124,20 +138,26 @@ fn protocol(protocol: Option<&str>) -> String {
     protocol.filter(|p| !p.is_empty()).unwrap_or("TCP").to_owned()
 }
 
-fn target_port(port: &ServicePort, pod: &Pod) -> Option<i32> {
+/// Port numbers by name and protocol.
+type NamedPorts<'p> = HashMap<(&'p str, String), i32>;
+
+/// Returns the named ports of the containers and sidecars. The first one of a name counts.
+fn named_ports(pod: &Pod) -> NamedPorts<'_> {
+    let Some(spec) = &pod.spec else { return NamedPorts::new() };
+    let sidecars =
+        spec.init_containers.iter().flatten().filter(|c| c.restart_policy.as_deref() == Some("Always"));
+    let all = spec.containers.iter().chain(sidecars).flat_map(|c| c.ports.iter().flatten());
+    all.rev()
+        .filter_map(|p| Some(((p.name.as_deref()?, protocol(p.protocol.as_deref())), p.container_port)))
+        .collect()
+}
+
+fn target_port(port: &ServicePort, named: &NamedPorts) -> Option<i32> {
     match port.target_port.as_ref() {
         None | Some(IntOrString::Int(0)) => Some(port.port),
         Some(IntOrString::Int(number)) => Some(*number),
-        Some(IntOrString::String(port_name)) => {
-            let spec = pod.spec.as_ref()?;
-            let sidecars = spec.init_containers.iter().flatten();
-            let sidecars = sidecars.filter(|c| c.restart_policy.as_deref() == Some("Always"));
-            let all = spec.containers.iter().chain(sidecars).flat_map(|c| c.ports.iter().flatten());
-            let fits = |p: &&ContainerPort| {
-                p.name.as_deref() == Some(port_name)
-                    && protocol(p.protocol.as_deref()) == protocol(port.protocol.as_deref())
-            };
-            all.into_iter().find(fits).map(|p| p.container_port)
+        Some(IntOrString::String(name)) => {
+            named.get(&(name.as_str(), protocol(port.protocol.as_deref()))).copied()
         }
     }
 }

@@ -18,8 +18,16 @@ pub(crate) fn is_terminal(pod: &Pod) -> bool {
 
 /// Maximum number of pods created or deleted for one owner in one reconciliation.
 pub(crate) const BURST_REPLICAS: usize = 500;
+/// Maximum size of the copies of a spec in one plan, as JSON.
+const BURST_BYTES: usize = 8 << 20;
 /// Delay before a pod that its node rejected is replaced: the next one would probably be rejected, too.
 const REJECTED_POD_BACKOFF: Duration = Duration::from_secs(10);
+
+/// Returns the maximum number of pods in one plan for an owner with this spec: fewer if the spec is large.
+pub(crate) fn burst_size(spec: &impl serde::Serialize) -> usize {
+    let bytes = serde_json::to_vec(spec).map_or(BURST_BYTES, |json| json.len());
+    (BURST_BYTES / bytes).clamp(1, BURST_REPLICAS)
+}
 
 /// Returns the time until a pod that failed before it had a container may be replaced; `None` if it may be now.
 pub(crate) fn replacement_backoff(pod: &Pod, now: Timestamp) -> Option<Duration> {

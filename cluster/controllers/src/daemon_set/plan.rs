@@ -81,6 +81,9 @@ pub(crate) fn plan(snapshot: &Snapshot, now: Timestamp) -> Option<Plan> {
     let lost = by_node.into_values().flatten().filter(|pod| node_name(pod).is_none() && !is_deleting(pod));
     let mut delete: Vec<Arc<Pod>> = unused.chain(lost).collect();
     let missing = node_plans.iter().filter(|node_plan| node_plan.create);
+    // Creating these triggers the next reconciliation.
+    let burst = if missing.clone().nth(1).is_some() { pods::burst_size(&spec.template) } else { 1 };
+    let missing = missing.take(burst);
     let mut create: Vec<Pod> =
         missing.map(|node_plan| new_pod(set, &node_plan.node, snapshot.hash)).collect();
     if set.metadata.deletion_timestamp.is_some() {

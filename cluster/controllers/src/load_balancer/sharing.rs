@@ -1,7 +1,7 @@
 //! Decides which Services may have the same address.
 
-use k8s_openapi::api::core::v1::{Service, ServicePort};
-use std::{net::IpAddr, sync::Arc};
+use k8s_openapi::api::core::v1::Service;
+use std::{collections::HashSet, net::IpAddr, sync::Arc};
 
 /// Annotations with a key that Services share an address by. The second is that of MetalLB.
 const ANNOTATIONS: [&str; 2] = ["trireme.io/shared-address", "metallb.io/allow-shared-ip"];
@@ -33,13 +33,15 @@ pub(super) fn can_share(service: &Service, other: &Service) -> bool {
             (true, true) => own.selector.is_some() && own.selector == theirs.selector,
             (own, theirs) => own == theirs,
         };
-    let is_taken = |port: &ServicePort| {
-        theirs.ports.iter().flatten().any(|p| (p.port, &p.protocol) == (port.port, &port.protocol))
+    let has_same_port = || {
+        let taken: HashSet<_> =
+            theirs.ports.iter().flatten().map(|port| (port.port, &port.protocol)).collect();
+        own.ports.iter().flatten().any(|port| taken.contains(&(port.port, &port.protocol)))
     };
     key(service).is_some_and(|own| key(other) == Some(own))
         && service.metadata.namespace == other.metadata.namespace
         && has_same_nodes
-        && !own.ports.iter().flatten().any(is_taken)
+        && !has_same_port()
 }
 
 fn key(service: &Service) -> Option<&String> {

@@ -15,6 +15,7 @@ use k8s_openapi::api::{
     core::v1::{PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod, PodTemplateSpec, Volume},
 };
 use std::{
+    cell::LazyCell,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::Duration,
@@ -182,10 +183,13 @@ impl<'a> Step<'a> {
     /// Plans one step: create missing pods from the first ordinal up, delete surplus ones and replace old ones
     /// from the last down.
     fn plan_pods(&self, create: &mut Vec<i32>, delete: &mut Vec<Arc<Pod>>) {
+        let burst = LazyCell::new(|| {
+            pods::burst_size(&(&self.snapshot.set.spec, &self.snapshot.revisions.current_template))
+        });
         for number in self.first..self.end {
             let waits = match self.pods.get(&number) {
                 // Creating these triggers the next reconciliation.
-                None if create.len() >= pods::BURST_REPLICAS => return,
+                None if !create.is_empty() && create.len() >= *burst => return,
                 None => {
                     create.push(number);
                     true
@@ -628,5 +632,9 @@ mod tests {
     fn one_step_creates_a_limited_number_of_pods() {
         let (plan, _) = full(&set(i32::MAX, json!({ "podManagementPolicy": "Parallel" })), "");
         assert_eq!(plan.create.len(), pods::BURST_REPLICAS);
+        let claims = json!([{ "metadata": { "name": "data", "annotations": { "a": "x".repeat(1 << 20) } } }]);
+        let large =
+            set(i32::MAX, json!({ "podManagementPolicy": "Parallel", "volumeClaimTemplates": claims }));
+        assert_eq!(full(&large, "").0.create.len(), 7);
     }
 }

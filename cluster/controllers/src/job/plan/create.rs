@@ -7,7 +7,7 @@ use super::{
 use crate::{
     objects::{name, namespace, owner_reference, remaining, uid},
     pods::TRACKING_FINALIZER,
-    pods::{BURST_REPLICAS, from_template},
+    pods::{burst_size, from_template},
 };
 use k8s_openapi::api::core::v1::{EnvVar, EnvVarSource, ObjectFieldSelector, Pod};
 use std::{
@@ -22,7 +22,7 @@ impl Step<'_> {
     /// Creates `number` pods, except for indexes that are in backoff.
     pub(super) fn create_pods(&mut self, number: usize) {
         // Creating these triggers the next reconciliation.
-        let number = number.min(BURST_REPLICAS);
+        let number = if number > 1 { number.min(burst_size(&self.spec.template)) } else { number };
         if !self.is_indexed() {
             self.create = vec![self.pod(); number];
             return;

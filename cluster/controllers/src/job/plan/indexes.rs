@@ -4,6 +4,7 @@ use crate::objects::annotation;
 use k8s_openapi::api::core::v1::Pod;
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Range,
     sync::Arc,
 };
 
@@ -66,14 +67,26 @@ pub(super) fn index_of(pod: &Pod) -> Option<i32> {
 
 /// Parses `1,3-5,7`; ignores indexes that are not below `end`.
 pub(super) fn parse_indexes(text: &str, end: i32) -> BTreeSet<i32> {
-    let mut indexes = BTreeSet::new();
-    for part in text.split(',').filter(|part| !part.is_empty()) {
+    parse_ranges(text, end).into_iter().flatten().collect()
+}
+
+/// Like [`parse_indexes`], but returns ranges in ascending order, none empty or overlapping. A few bytes of a spec can name
+/// billions of indexes.
+pub(super) fn parse_ranges(text: &str, end: i32) -> Vec<Range<i32>> {
+    let parse = |part: &str| {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
-        if let (Ok(first), Ok(last)) = (first.parse::<i32>(), last.parse::<i32>()) {
-            indexes.extend(first.max(0)..end.min(last.saturating_add(1)));
+        Some(first.parse::<i32>().ok()?.max(0)..end.min(last.parse::<i32>().ok()?.saturating_add(1)))
+    };
+    let mut ranges: Vec<_> = text.split(',').filter_map(parse).filter(|range| !range.is_empty()).collect();
+    ranges.sort_unstable_by_key(|range| range.start);
+    ranges.dedup_by(|next, kept| {
+        let overlaps = next.start <= kept.end;
+        if overlaps {
+            kept.end = kept.end.max(next.end);
         }
-    }
-    indexes
+        overlaps
+    });
+    ranges
 }
 
 /// Formats a set as `1,3-5,7`.

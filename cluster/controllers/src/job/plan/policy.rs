@@ -1,6 +1,6 @@
 //! Pod failure policy and success policy of a Job.
 
-use super::indexes::parse_indexes;
+use super::indexes::parse_ranges;
 use crate::objects::{name, namespace};
 use k8s_openapi::api::{
     batch::v1::{
@@ -86,8 +86,9 @@ pub(super) fn on_success(
     policy.rules.iter().position(|rule| {
         let is_enough = |number: usize| rule.succeeded_count.is_some_and(|count| number as i32 >= count);
         let Some(text) = &rule.succeeded_indexes else { return is_enough(succeeded.len()) };
-        let indexes = parse_indexes(text, completions);
-        let reached = indexes.intersection(succeeded).count();
-        !indexes.is_empty() && (reached == indexes.len() || is_enough(reached))
+        let ranges = parse_ranges(text, completions);
+        let named: usize = ranges.iter().map(ExactSizeIterator::len).sum();
+        let reached = ranges.into_iter().flat_map(|range| succeeded.range(range)).count();
+        named > 0 && (reached == named || is_enough(reached))
     })
 }

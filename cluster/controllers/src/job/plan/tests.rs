@@ -470,3 +470,22 @@ fn after_a_success_other_pods_do_not_count_as_failed() {
     let status = last.status.unwrap();
     assert_eq!((status.completed_indexes.as_deref(), status.failed), (Some("0"), None));
 }
+
+#[test]
+fn the_size_of_a_plan_does_not_depend_on_numbers_in_the_spec() {
+    let rules = |indexes: &str| json!({ "rules": [{ "succeededIndexes": indexes }] });
+    for (indexes, is_met) in [("0-2147483646", false), ("1,0-1,0", true), ("0-2", false)] {
+        let spec =
+            json!({ "completions": i32::MAX, "completionMode": "Indexed", "successPolicy": rules(indexes) });
+        let plan = decide(
+            &job(spec, json!({ "startTime": START })),
+            &[indexed(0, "Succeeded"), indexed(1, "Succeeded")],
+            1,
+        );
+        assert_eq!(!conditions(&plan).is_empty(), is_met, "{indexes}");
+    }
+    let container = json!({ "name": "c", "args": ["x".repeat(1 << 20)] });
+    let template = json!({ "spec": { "containers": [container], "restartPolicy": "Never" } });
+    let large = job(json!({ "completions": null, "parallelism": i32::MAX, "template": template }), json!({}));
+    assert_eq!(decide(&large, &[], 0).create.len(), 7);
+}

@@ -182,3 +182,16 @@ fn traffic_distribution_sets_topology_hints_of_ready_endpoints() {
         assert_eq!(serde_json::to_value(hints).unwrap(), json!([expected, null]), "{distribution}");
     }
 }
+
+#[test]
+fn a_service_with_very_many_ports_keeps_a_limited_number_of_ready_pods() {
+    let ports: Vec<Value> =
+        (1..=20_000).map(|n| json!({ "name": format!("p{n}"), "port": n, "targetPort": "http" })).collect();
+    let pods: Vec<_> =
+        (0..1000).map(|n| backend(&format!("p{n}"), "10.0.0.1", 80, json!({ "ready": n >= 900 }))).collect();
+    let found = backends(&service(json!({ "ports": ports })), &pods);
+    assert_eq!(
+        found.iter().map(|backend| (backend.ready, backend.ports.len())).collect::<Vec<_>>(),
+        [(true, 20_000); 12]
+    );
+}

@@ -29,6 +29,9 @@ pub const ANNOTATION_GRACE: &str = "io.kubernetes.pod.terminationGracePeriod";
 /// Annotation of a container: its stop signal, if it is not SIGTERM.
 pub const ANNOTATION_STOP_SIGNAL: &str = "trireme.io/stop-signal";
 
+/// `PATH_MAX` of Linux.
+const MAX_PATH_BYTES: usize = 4096;
+
 /// Error of a container specification: the message of `CreateContainerConfigError`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SpecError {
@@ -41,6 +44,8 @@ pub enum SpecError {
          (pod: \"{pod}\", container: {container})"
     )]
     ImageUserIsName { user: String, pod: String, container: String },
+    #[error("subPathExpr expands to more than {MAX_PATH_BYTES} bytes")]
+    SubPathTooLong,
     #[error("cannot find volume \"{volume}\" to mount into container \"{container}\"")]
     NoVolume { volume: String, container: String },
     #[error("localhostProfile must be set if {0} type is Localhost")]
@@ -391,13 +396,20 @@ fn sub_path(m: &VolumeMount, lookup: impl Fn(&str) -> Option<String>) -> Result<
 /// Expands `subPathExpr`. Its variables must not be empty.
 fn expand_path(expr: &str, lookup: impl Fn(&str) -> Option<String>) -> Result<String, SpecError> {
     let missing = std::cell::RefCell::new(std::collections::BTreeSet::new());
-    let text = expand(expr, |name| {
-        let value = lookup(name).filter(|v| !v.is_empty());
-        if value.is_none() {
-            missing.borrow_mut().insert(name.to_owned());
-        }
-        value
-    });
+    let limit = ExpansionLimit::default();
+    let text = expand(
+        expr,
+        limit.apply(|name| {
+            let value = lookup(name).filter(|v| !v.is_empty());
+            if value.is_none() {
+                missing.borrow_mut().insert(name.to_owned());
+            }
+            value
+        }),
+    );
+    if text.len() > MAX_PATH_BYTES || limit.check().is_err() {
+        return Err(SpecError::SubPathTooLong);
+    }
     let missing: Vec<String> = missing.into_inner().into_iter().collect();
     if missing.is_empty() { Ok(text) } else { Err(SpecError::SubPathExpr(missing.join(", "))) }
 }
@@ -514,6 +526,7 @@ mod tests {
             ("subPath", "a/b", Ok("a/b")),
             ("subPathExpr", "$(A)/b", Ok("1/b")),
             ("subPathExpr", "$(A)/$(NO)", Err("missing value for NO")),
+            ("subPathExpr", &"$(A)".repeat(4097), Err("subPathExpr expands to more than 4096 bytes")),
             ("subPathExpr", "/$(A)", Err("error SubPath `/1` must not be an absolute path")),
             ("subPath", "a/../..", Err("unable to provision SubPath `a/../..`: must not contain '..'")),
         ];

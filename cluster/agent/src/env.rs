@@ -152,7 +152,7 @@ fn env_from(input: &EnvInput<'_>, env: &mut Ordered, limit: &ExpansionLimit) -> 
             match input.objects.config_maps.get(&r.name) {
                 Some(object) => {
                     for (k, v) in object.data.iter().flatten() {
-                        limit.add(v);
+                        [prefix, k, v].into_iter().for_each(|text| limit.add(text));
                         limit.check()?;
                         env.set(format!("{prefix}{k}"), v.clone());
                     }
@@ -166,7 +166,7 @@ fn env_from(input: &EnvInput<'_>, env: &mut Ordered, limit: &ExpansionLimit) -> 
                 Some(object) => {
                     for (k, v) in object.data.iter().flatten() {
                         let value = String::from_utf8_lossy(&v.0).into_owned();
-                        limit.add(&value);
+                        [prefix, k, &value].into_iter().for_each(|text| limit.add(text));
                         limit.check()?;
                         env.set(format!("{prefix}{k}"), value);
                     }
@@ -235,9 +235,10 @@ impl ExpansionLimit {
     /// Wraps `lookup`, which returns empty values once the limit is exceeded.
     pub fn apply(&self, lookup: impl Fn(&str) -> Option<String>) -> impl Fn(&str) -> Option<String> {
         move |name| {
-            let value = lookup(name)?;
-            self.add(&value);
-            Some(if self.check().is_ok() { value } else { String::new() })
+            if self.check().is_err() {
+                return Some(String::new());
+            }
+            lookup(name).inspect(|value| self.add(value))
         }
     }
 
@@ -255,13 +256,17 @@ impl ExpansionLimit {
 pub fn expand(text: &str, lookup: impl Fn(&str) -> Option<String>) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
+    // Without it, every `$(` after the last `)` would be searched to the end.
+    let unclosed = text.rfind(')').map_or(text.len(), |at| text.len() - at - 1);
     while let Some(at) = rest.find('$') {
         out.push_str(&rest[..at]);
         let after = &rest[at + 1..];
         if let Some(tail) = after.strip_prefix('$') {
             out.push('$');
             rest = tail;
-        } else if let Some((name, tail)) = after.strip_prefix('(').and_then(|t| t.split_once(')')) {
+        } else if let Some((name, tail)) =
+            after.strip_prefix('(').filter(|t| t.len() > unclosed).and_then(|t| t.split_once(')'))
+        {
             match lookup(name) {
                 Some(value) => out.push_str(&value),
                 None => out.push_str(&format!("$({name})")),
@@ -539,6 +544,31 @@ mod tests {
         let often: Vec<Value> =
             (0..9).map(|n| json!({"prefix": format!("P{n}_"), "configMapRef": {"name": "c"}})).collect();
         assert_eq!(env_of(json!({"name": "a", "envFrom": often}), &objects).unwrap_err(), EnvError::TooLarge);
+        let keys = ConfigMap {
+            data: Some((0..100).map(|n| (n.to_string(), String::new())).collect()),
+            ..ConfigMap::default()
+        };
+        let objects =
+            ReferencedObjects { config_maps: HashMap::from([("c".to_owned(), Arc::new(keys))]), ..objects };
+        let prefixed = json!([{"prefix": "P".repeat(1 << 20), "configMapRef": {"name": "c"}}]);
+        assert_eq!(
+            env_of(json!({"name": "a", "envFrom": prefixed}), &objects).unwrap_err(),
+            EnvError::TooLarge
+        );
+    }
+
+    #[test]
+    fn expansion_takes_linear_time() {
+        let (start, limit, lookups) = (test_support::cpu_time(), ExpansionLimit::default(), Cell::new(0));
+        let unclosed = "$(".repeat(500_000);
+        assert!(expand(&unclosed, |_| None) == unclosed);
+        assert!(test_support::cpu_time() - start < std::time::Duration::from_secs(2));
+        let large = |_: &str| {
+            lookups.set(lookups.get() + 1);
+            Some("x".repeat(1 << 20))
+        };
+        expand(&"$(A)".repeat(1000), limit.apply(large));
+        assert_eq!((lookups.get(), limit.check()), (5, Err(EnvError::TooLarge)));
     }
 
     #[test]

@@ -123,7 +123,7 @@ impl Agent {
         let workers = PodWorkers::default();
         let agent = Agent {
             metrics: Metrics::register(&cfg.registry)?,
-            sources: Sources::new(client.clone(), layout.object_copies()),
+            sources: Sources::new(client.clone(), cfg.servers.clone(), layout.object_copies()),
             services: follow_services(&client, &cfg.data_dir),
             disk_usage: Arc::new(DiskUsageProvider::new(
                 runtime.clone(),

@@ -24,6 +24,9 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 /// same ones (each refers to the cluster's CA bundle), and need not wait for them.
 const KEEP_WATCHING: Duration = Duration::from_secs(30);
 
+/// A server allows 1,000 requests on a connection. If watches used them all, the agent's other requests would wait for ever.
+const WATCHES_PER_CONNECTION: usize = 500;
+
 /// The objects were not received: no API server, or no permission.
 #[derive(Debug, thiserror::Error)]
 #[error("failed to sync {0} cache: timed out waiting for the condition")]
@@ -32,7 +35,10 @@ pub struct NotSynced(&'static str);
 /// All watched objects of the node. Clones share them.
 #[derive(Clone)]
 pub struct Sources {
-    client: kube::Client,
+    /// The agent's own client comes first.
+    connections: Arc<Mutex<Vec<Arc<kube::Client>>>>,
+    /// Source of further connections.
+    servers: Option<client::Servers>,
     /// Directory of the copies.
     copies: PathBuf,
     watched: Arc<Mutex<ByName>>,
@@ -41,7 +47,13 @@ pub struct Sources {
 /// By namespace and reference.
 type ByName = HashMap<(String, SourceRef), Weak<Watched>>;
 
-enum Watched {
+struct Watched {
+    cache: WatchedCache,
+    /// Counts this watch on its connection.
+    _connection: Arc<kube::Client>,
+}
+
+enum WatchedCache {
     ConfigMap(Cache<ConfigMap>),
     Secret(Cache<Secret>),
 }
@@ -61,17 +73,38 @@ fn file_name(namespace: &str, source: &SourceRef) -> String {
 }
 
 impl Sources {
-    pub fn new(client: kube::Client, copies: PathBuf) -> Self {
-        Sources { client, copies, watched: Arc::default() }
+    pub fn new(client: kube::Client, servers: Option<client::Servers>, copies: PathBuf) -> Self {
+        Sources {
+            connections: Arc::new(Mutex::new(vec![Arc::new(client)])),
+            servers,
+            copies,
+            watched: Arc::default(),
+        }
     }
 
-    fn watch_one<K>(&self, namespace: &str, name: &str, copy: &str) -> Cache<K>
+    /// Returns a connection with room for a watch. Each clone of it counts as one.
+    fn connection(&self) -> Arc<kube::Client> {
+        let mut all = self.connections.lock();
+        if let Some(free) = all.iter().find(|client| Arc::strong_count(client) <= WATCHES_PER_CONNECTION) {
+            return free.clone();
+        }
+        match self.servers.as_ref().map(client::Servers::connect_more) {
+            Some(Ok(client)) => all.push(Arc::new(client)),
+            Some(Err(error)) => {
+                tracing::error!(%error, "cannot open a further connection for ConfigMaps and Secrets")
+            }
+            None => {}
+        }
+        all[all.len() - 1].clone()
+    }
+
+    fn watch_one<K>(&self, client: &kube::Client, namespace: &str, name: &str, copy: &str) -> Cache<K>
     where
         K: Cacheable
             + Serialize
             + kube::Resource<DynamicType = (), Scope = k8s_openapi::NamespaceResourceScope>,
     {
-        let api = Api::namespaced(self.client.clone(), namespace);
+        let api = Api::namespaced(client.clone(), namespace);
         Cache::builder(api).fields(&format!("metadata.name={name}")).keep_in(self.copies.join(copy)).start()
     }
 
@@ -120,10 +153,16 @@ impl Sources {
                     return (r, known);
                 }
                 let copy = file_name(namespace, &r);
-                let new = Arc::new(match &r {
-                    SourceRef::ConfigMap(name) => Watched::ConfigMap(self.watch_one(namespace, name, &copy)),
-                    SourceRef::Secret(name) => Watched::Secret(self.watch_one(namespace, name, &copy)),
-                });
+                let client = self.connection();
+                let cache = match &r {
+                    SourceRef::ConfigMap(name) => {
+                        WatchedCache::ConfigMap(self.watch_one(&client, namespace, name, &copy))
+                    }
+                    SourceRef::Secret(name) => {
+                        WatchedCache::Secret(self.watch_one(&client, namespace, name, &copy))
+                    }
+                };
+                let new = Arc::new(Watched { cache, _connection: client });
                 all.insert(key, Arc::downgrade(&new));
                 (r, new)
             })
@@ -148,20 +187,20 @@ impl PodSources {
         let mut objects = ReferencedObjects::default();
         let all = self.watched.read().clone();
         for (r, watched) in &all {
-            match (&**watched, r) {
-                (Watched::ConfigMap(cache), SourceRef::ConfigMap(name)) => {
+            match (&watched.cache, r) {
+                (WatchedCache::ConfigMap(cache), SourceRef::ConfigMap(name)) => {
                     synced(cache, "configmap").await?;
                     if let Some(object) = cache.get(&self.namespace, name) {
                         objects.config_maps.insert(name.clone(), object);
                     }
                 }
-                (Watched::Secret(cache), SourceRef::Secret(name)) => {
+                (WatchedCache::Secret(cache), SourceRef::Secret(name)) => {
                     synced(cache, "secret").await?;
                     if let Some(object) = cache.get(&self.namespace, name) {
                         objects.secrets.insert(name.clone(), object);
                     }
                 }
-                (Watched::ConfigMap(_) | Watched::Secret(_), _) => {}
+                (WatchedCache::ConfigMap(_) | WatchedCache::Secret(_), _) => {}
             }
         }
         Ok(objects)
@@ -169,9 +208,9 @@ impl PodSources {
 
     /// Yields whenever one of the objects changes, and once for each that exists.
     pub fn changes(&self) -> SelectAll<BoxStream<'static, ()>> {
-        let one = |watched: &Watched| match watched {
-            Watched::ConfigMap(cache) => cache.changes().map(|_| ()).boxed(),
-            Watched::Secret(cache) => cache.changes().map(|_| ()).boxed(),
+        let one = |watched: &Watched| match &watched.cache {
+            WatchedCache::ConfigMap(cache) => cache.changes().map(|_| ()).boxed(),
+            WatchedCache::Secret(cache) => cache.changes().map(|_| ()).boxed(),
         };
         futures::stream::select_all(self.watched.read().iter().map(|(_, w)| one(w)))
     }
@@ -180,7 +219,8 @@ impl PodSources {
 impl Drop for PodSources {
     fn drop(&mut self) {
         let all = self.watched.get_mut().drain(..).map(|(_, watched)| watched);
-        let kept: Vec<_> = all.filter(|watched| matches!(**watched, Watched::ConfigMap(_))).collect();
+        let kept: Vec<_> =
+            all.filter(|watched| matches!(watched.cache, WatchedCache::ConfigMap(_))).collect();
         // Outside of the async runtime, the agent is ending.
         if let Ok(runtime) = tokio::runtime::Handle::try_current()
             && !kept.is_empty()
@@ -198,4 +238,34 @@ async fn synced<K: Cacheable>(cache: &Cache<K>, kind: &'static str) -> Result<()
         return Ok(());
     }
     tokio::time::timeout(SYNC_TIMEOUT, cache.synced()).await.map_err(|_| NotSynced(kind))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn watches_leave_room_on_their_connections() {
+        let ca = rcgen::generate_simple_self_signed(["ca".to_owned()]).unwrap();
+        let endpoints = client::Endpoints {
+            urls: vec!["https://127.0.0.1:1".to_owned()],
+            ca_pem: ca.cert.pem(),
+            identity: None,
+            token: None,
+        };
+        let (_sender, endpoints) = tokio::sync::watch::channel(endpoints);
+        let (client, servers) = client::connect_live(endpoints, client::Route::default()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let sources = Sources::new(client, Some(servers), dir.path().to_owned());
+        let open = |namespace, count| {
+            sources.open(namespace, (0..count).map(|n: usize| SourceRef::Secret(n.to_string())).collect())
+        };
+        let watches =
+            || Vec::from_iter(sources.connections.lock().iter().map(|client| Arc::strong_count(client) - 1));
+        let (greedy, _neighbour) = (open("greedy", 1000), open("neighbour", 1));
+        assert_eq!(watches(), [500, 500, 1]);
+        drop(greedy);
+        let _later = open("later", 2);
+        assert_eq!(watches(), [2, 0, 1]);
+    }
 }

@@ -109,6 +109,14 @@ impl Servers {
     pub fn connect_separately(&self) -> Result<(kube::Client, Servers), ConnectError> {
         follow(self.endpoints.clone(), self.route.clone(), false)
     }
+
+    /// Returns a further client like the first one, for watches that do not fit on its connection.
+    ///
+    /// # Errors
+    /// The current servers or credentials are invalid.
+    pub fn connect_more(&self) -> Result<kube::Client, ConnectError> {
+        Ok(follow(self.endpoints.clone(), self.route.clone(), true)?.0)
+    }
 }
 
 impl fmt::Debug for Servers {

@@ -4,6 +4,7 @@ mod grpc;
 pub mod http;
 mod threshold;
 
+use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -142,10 +143,9 @@ async fn attempt(target: &Target, probe: &Probe) -> Result<Option<Warning>, Fail
 
 /// Command of a probe, expanded with the variables that the container declares by value.
 fn command(exec: &ExecAction, container: &Container) -> Result<Vec<String>, EnvError> {
-    let declared = |name: &str| {
-        let var = container.env.iter().flatten().rfind(|e| e.name == name)?;
-        Some(var.value.clone().unwrap_or_default())
-    };
+    let values: HashMap<&str, _> =
+        container.env.iter().flatten().map(|var| (var.name.as_str(), &var.value)).collect();
+    let declared = |name: &str| Some(values.get(name)?.as_deref().unwrap_or_default().to_owned());
     let limit = ExpansionLimit::default();
     let declared = limit.apply(declared);
     let command = exec.command.iter().flatten().map(|word| expand(word, &declared)).collect();

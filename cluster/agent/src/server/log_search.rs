@@ -7,13 +7,13 @@ use bytes::Bytes;
 use http::{Response, StatusCode, Uri};
 use jiff::Timestamp;
 use observe::logs::{MAX_LIMIT, Newest, Query};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::response::{self, Body};
 use crate::logs::{LogHistory, WRITE_DELAY};
 
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
-/// Searches that read files at the same time. Further ones wait: the threads for file operations also start pods.
+/// Searches that compile their pattern or read files at the same time. Further ones wait: the threads for file operations also start pods.
 const MAX_SEARCHES: usize = 2;
 
 #[derive(Clone)]
@@ -27,11 +27,12 @@ impl LogSearch {
         Self { logs, permits: Arc::new(Semaphore::new(MAX_SEARCHES)) }
     }
 
-    pub(super) fn serve(&self, uri: &Uri) -> Response<Body> {
-        let pairs: Vec<_> = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes()).collect();
-        let query = match Query::parse(pairs.iter().map(|(name, value)| (&**name, &**value))) {
-            Ok(query) => query,
-            Err(reason) => return response::text(StatusCode::BAD_REQUEST, &reason),
+    pub(super) async fn serve(&self, uri: &Uri) -> Response<Body> {
+        let text = uri.query().unwrap_or_default().to_owned();
+        let query = match self.parse(text).await {
+            Some(Ok(query)) => query,
+            Some(Err(reason)) => return response::text(StatusCode::BAD_REQUEST, &reason),
+            None => return response::text(StatusCode::INTERNAL_SERVER_ERROR, "cannot parse the search"),
         };
         let (own, (sender, pieces)) = (self.clone(), mpsc::channel(1));
         tokio::spawn(async move {
@@ -41,6 +42,14 @@ impl LogSearch {
             }
         });
         response::stream(pieces)
+    }
+
+    async fn parse(&self, text: String) -> Option<Result<Query, String>> {
+        let parse = move || {
+            let pairs: Vec<_> = form_urlencoded::parse(text.as_bytes()).collect();
+            Query::parse(pairs.iter().map(|(name, value)| (&**name, &**value)))
+        };
+        run_with(self.permits.clone().acquire_owned().await.ok()?, parse).await
     }
 
     /// Returns `None` if the client has gone.
@@ -67,10 +76,18 @@ impl LogSearch {
     async fn search(&self, query: Query) -> Option<Newest> {
         let permit = self.permits.clone().acquire_owned().await.ok()?;
         let logs = self.logs.snapshot();
-        let search = move || {
-            let _permit = permit;
-            logs.search(&query)
-        };
-        tokio::task::spawn_blocking(search).await.ok()
+        run_with(permit, move || logs.search(&query)).await
     }
+}
+
+/// Runs work outside of the workers. It keeps the permit until it ends, also if the client has gone.
+async fn run_with<T: Send + 'static>(
+    permit: OwnedSemaphorePermit,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Option<T> {
+    let work = move || {
+        let _permit = permit;
+        work()
+    };
+    tokio::task::spawn_blocking(work).await.ok()
 }

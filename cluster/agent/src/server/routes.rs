@@ -35,7 +35,7 @@ pub fn router(server: Arc<Server>) -> Router {
         .route("/stats/history", get(usage_history))
         .route("/logs", any(host_logs))
         .route("/logs/{*file}", any(host_logs))
-        .route("/logSearch", get(async |server: Agent, uri: Uri| server.log_search.serve(&uri)))
+        .route("/logSearch", get(async |server: Agent, uri: Uri| server.log_search.serve(&uri).await))
         .route("/containerLogs/{namespace}/{pod}/{container}", get(logs))
         .route("/exec/{namespace}/{pod}/{container}", session(Session::Exec))
         .route("/exec/{namespace}/{pod}/{uid}/{container}", session(Session::Exec))

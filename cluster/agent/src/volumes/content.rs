@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{
-    ConfigMap, DownwardAPIVolumeFile, KeyToPath, Pod, Secret, ServiceAccountTokenProjection, Volume,
-    VolumeProjection,
+    DownwardAPIVolumeFile, KeyToPath, Pod, ServiceAccountTokenProjection, Volume, VolumeProjection,
 };
 
 use crate::env::{self, EnvError, NodeValues, ReferencedObjects, SourceRef};
@@ -35,6 +34,8 @@ pub enum ContentError {
     NoToken(String),
     #[error("{0} volumes are not supported by this node")]
     Unsupported(&'static str),
+    #[error("the pod's files from ConfigMaps, Secrets and the downward API exceed {} MiB", MAX_POD_BYTES >> 20)]
+    TooLarge,
 }
 
 /// Input for a volume's content.
@@ -47,6 +48,10 @@ pub struct ContentInput<'a> {
 }
 
 const DEFAULT_MODE: i32 = 0o644;
+/// Maximum size of these files in all volumes of a pod. A few bytes of its spec can copy a value of 1 MiB.
+const MAX_POD_BYTES: usize = 128 << 20;
+/// Size that a smaller file counts as: a page.
+const MIN_FILE_BYTES: usize = 4096;
 
 /// ConfigMaps and Secrets referenced by a volume.
 pub fn references(volume: &Volume) -> Vec<SourceRef> {
@@ -77,9 +82,13 @@ fn projections(volume: &Volume) -> impl Iterator<Item = &VolumeProjection> {
     volume.projected.iter().flat_map(|p| p.sources.iter().flatten())
 }
 
-/// Files of a volume; `None` for volumes without content from the API.
-pub fn payload(input: &ContentInput<'_>, volume: &Volume) -> Result<Option<Payload>, ContentError> {
-    let mut out = Payload::new();
+/// Files of a volume; `None` for volumes without content from the API. `used_bytes` adds up the volumes of a pod.
+pub fn payload(
+    input: &ContentInput<'_>,
+    volume: &Volume,
+    used_bytes: &mut usize,
+) -> Result<Option<Payload>, ContentError> {
+    let mut out = Output { files: Payload::new(), used_bytes };
     if let Some(source) = &volume.config_map {
         let mode = mode(source.default_mode);
         config_map(input, &source.name, source.items.as_deref(), source.optional, mode, &mut out)?;
@@ -96,7 +105,23 @@ pub fn payload(input: &ContentInput<'_>, volume: &Volume) -> Result<Option<Paylo
     } else {
         return Ok(None);
     }
-    Ok(Some(out))
+    Ok(Some(out.files))
+}
+
+struct Output<'a> {
+    files: Payload,
+    used_bytes: &'a mut usize,
+}
+
+impl Output<'_> {
+    fn add(&mut self, path: &str, data: &[u8], mode: u32, owner: Option<u32>) -> Result<(), ContentError> {
+        *self.used_bytes += data.len().max(MIN_FILE_BYTES);
+        if *self.used_bytes > MAX_POD_BYTES {
+            return Err(ContentError::TooLarge);
+        }
+        self.files.insert(path.to_owned(), File { data: data.to_vec(), mode, owner });
+        Ok(())
+    }
 }
 
 fn mode(given: Option<i32>) -> u32 {
@@ -108,7 +133,7 @@ fn project(
     volume: &Volume,
     p: &VolumeProjection,
     mode: u32,
-    out: &mut Payload,
+    out: &mut Output,
 ) -> Result<(), ContentError> {
     if let Some(s) = &p.config_map {
         config_map(input, &s.name, s.items.as_deref(), s.optional, mode, out)?;
@@ -126,7 +151,7 @@ fn project(
         let has_group =
             input.pod.spec.as_ref().and_then(|s| s.security_context.as_ref()).and_then(|c| c.fs_group);
         let mode = if owner.is_some() || has_group.is_some() { 0o600 } else { mode };
-        out.insert(s.path.clone(), File { data: token.clone().into_bytes(), mode, owner });
+        out.add(&s.path, token.as_bytes(), mode, owner)?;
     }
     if p.cluster_trust_bundle.is_some() {
         return Err(ContentError::Unsupported("clusterTrustBundle"));
@@ -156,7 +181,7 @@ fn config_map(
     items: Option<&[KeyToPath]>,
     optional: Option<bool>,
     mode: u32,
-    out: &mut Payload,
+    out: &mut Output,
 ) -> Result<(), ContentError> {
     let optional = optional == Some(true);
     let Some(object) = input.objects.config_maps.get(name) else {
@@ -165,14 +190,13 @@ fn config_map(
         }
         return Err(ContentError::NotFound { kind: "configmap", name: name.to_owned() });
     };
-    let all = config_map_data(object);
-    pick(&all, items, optional, mode, out).map_err(ContentError::NoConfigKey)
-}
-
-fn config_map_data(object: &ConfigMap) -> BTreeMap<String, Vec<u8>> {
-    let text = object.data.iter().flatten().map(|(k, v)| (k.clone(), v.clone().into_bytes()));
-    let binary = object.binary_data.iter().flatten().map(|(k, v)| (k.clone(), v.0.clone()));
-    text.chain(binary).collect()
+    let text = object.data.iter().flatten().map(|(key, value)| (key, value.as_bytes()));
+    let binary = object.binary_data.iter().flatten().map(|(key, value)| (key, &value.0[..]));
+    let get = |key: &str| {
+        let binary = object.binary_data.as_ref().and_then(|all| all.get(key)).map(|value| &value.0[..]);
+        binary.or_else(|| Some(object.data.as_ref()?.get(key)?.as_bytes()))
+    };
+    pick((text.chain(binary), get), items, (!optional).then_some(ContentError::NoConfigKey), mode, out)
 }
 
 fn secret(
@@ -181,7 +205,7 @@ fn secret(
     items: Option<&[KeyToPath]>,
     optional: Option<bool>,
     mode: u32,
-    out: &mut Payload,
+    out: &mut Output,
 ) -> Result<(), ContentError> {
     let optional = optional == Some(true);
     let Some(object) = input.objects.secrets.get(name) else {
@@ -190,33 +214,29 @@ fn secret(
         }
         return Err(ContentError::NotFound { kind: "secret", name: name.to_owned() });
     };
-    pick(&secret_data(object), items, optional, mode, out).map_err(ContentError::NoSecretKey)
+    let all = object.data.iter().flatten().map(|(key, value)| (key, &value.0[..]));
+    let get = |key: &str| Some(&object.data.as_ref()?.get(key)?.0[..]);
+    pick((all, get), items, (!optional).then_some(ContentError::NoSecretKey), mode, out)
 }
 
-fn secret_data(object: &Secret) -> BTreeMap<String, Vec<u8>> {
-    object.data.iter().flatten().map(|(k, v)| (k.clone(), v.0.clone())).collect()
-}
-
-/// Copies all keys, or the listed ones under their paths. The error is the missing key.
-fn pick(
-    all: &BTreeMap<String, Vec<u8>>,
+/// Copies all keys, or the listed ones under their paths. `missing` makes the error for a key that is not optional.
+fn pick<'d>(
+    (mut all, get): (impl Iterator<Item = (&'d String, &'d [u8])>, impl Fn(&str) -> Option<&'d [u8]>),
     items: Option<&[KeyToPath]>,
-    optional: bool,
+    missing: Option<fn(String) -> ContentError>,
     mode: u32,
-    out: &mut Payload,
-) -> Result<(), String> {
+    out: &mut Output,
+) -> Result<(), ContentError> {
     let Some(items) = items.filter(|i| !i.is_empty()) else {
-        out.extend(all.iter().map(|(k, v)| (k.clone(), File { data: v.clone(), mode, owner: None })));
-        return Ok(());
+        return all.try_for_each(|(key, data)| out.add(key, data, mode, None));
     };
     for item in items {
-        match all.get(&item.key) {
-            Some(data) => {
-                let mode = item.mode.map_or(mode, |m| (m & 0o777) as u32);
-                out.insert(item.path.clone(), File { data: data.clone(), mode, owner: None });
+        match (get(&item.key), missing) {
+            (Some(data), _) => {
+                out.add(&item.path, data, item.mode.map_or(mode, |m| (m & 0o777) as u32), None)?
             }
-            None if optional => {}
-            None => return Err(item.key.clone()),
+            (None, Some(error)) => return Err(error(item.key.clone())),
+            (None, None) => {}
         }
     }
     Ok(())
@@ -226,7 +246,7 @@ fn downward<'a>(
     input: &ContentInput<'_>,
     items: impl Iterator<Item = &'a DownwardAPIVolumeFile>,
     mode: u32,
-    out: &mut Payload,
+    out: &mut Output,
 ) -> Result<(), ContentError> {
     for item in items {
         let text = match (&item.field_ref, &item.resource_field_ref) {
@@ -235,7 +255,7 @@ fn downward<'a>(
             (None, None) => String::new(),
         };
         let mode = item.mode.map_or(mode, |m| (m & 0o777) as u32);
-        out.insert(item.path.clone(), File { data: text.into_bytes(), mode, owner: None });
+        out.add(&item.path, text.as_bytes(), mode, None)?;
     }
     Ok(())
 }
@@ -243,6 +263,7 @@ fn downward<'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use k8s_openapi::api::core::v1::{ConfigMap, Secret};
     use serde_json::{Value, json};
     use std::collections::HashMap;
     use std::sync::Arc;
@@ -265,7 +286,7 @@ mod tests {
         let volume: Volume = serde_json::from_value(volume).unwrap();
         let input =
             ContentInput { pod: &pod, node: &NodeValues::default(), objects: &objects, tokens: &tokens };
-        let payload = payload(&input, &volume)?.unwrap();
+        let payload = payload(&input, &volume, &mut 0)?.unwrap();
         Ok(payload
             .iter()
             .map(|(p, f)| format!("{p}:{:o}:{}", f.mode, String::from_utf8_lossy(&f.data)))
@@ -319,5 +340,27 @@ mod tests {
         for (volume, expected) in cases {
             assert_eq!(files(volume).unwrap_err().to_string(), expected);
         }
+    }
+
+    #[test]
+    fn the_volumes_of_a_pod_have_one_limit() {
+        let large =
+            ConfigMap { data: Some([("k".to_owned(), "x".repeat(1 << 20))].into()), ..ConfigMap::default() };
+        let objects = ReferencedObjects {
+            config_maps: HashMap::from([("c".to_owned(), Arc::new(large))]),
+            ..ReferencedObjects::default()
+        };
+        let input = ContentInput {
+            pod: &Pod::default(),
+            node: &NodeValues::default(),
+            objects: &objects,
+            tokens: &BTreeMap::new(),
+        };
+        let items: Vec<Value> = (0..10).map(|n| json!({"key": "k", "path": n.to_string()})).collect();
+        let volume =
+            serde_json::from_value(json!({"name": "v", "configMap": {"name": "c", "items": items}})).unwrap();
+        let mut used_bytes = 0;
+        let refused = (0..100).find_map(|n| Some((n, payload(&input, &volume, &mut used_bytes).err()?)));
+        assert_eq!(refused, Some((12, ContentError::TooLarge)));
     }
 }

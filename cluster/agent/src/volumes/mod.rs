@@ -413,12 +413,14 @@ impl PodVolumes {
         let (pod, objects, node) = (pod.clone(), objects.clone(), node.clone());
         let work = move || {
             let input = ContentInput { pod: &pod, node: &node, objects: &objects, tokens: &tokens };
-            let mut paths = VolumePaths::new();
+            let (mut paths, mut used_bytes) = (VolumePaths::new(), 0);
             for volume in spec::spec(&pod).volumes.iter().flatten() {
                 let path = match &resolved {
                     // The runtime mounts the image's content itself.
                     _ if volume.image.is_some() => Ok(None),
-                    _ if is_api_data(volume) => write_files(&layout, &input, volume).map(Some),
+                    _ if is_api_data(volume) => {
+                        write_files(&layout, &input, volume, &mut used_bytes).map(Some)
+                    }
                     Some(all) => set_up(&layout, &input, volume, all.get(&volume.name)).map(Some),
                     None => Ok(None),
                 };

@@ -20,9 +20,10 @@ pub(super) fn write_files(
     layout: &Layout,
     input: &ContentInput<'_>,
     volume: &Volume,
+    used_bytes: &mut usize,
 ) -> Result<VolumePath, VolumeError> {
     let dir = layout.volume(spec::uid(input.pod), volume);
-    let (Some(path), Some(payload)) = (dir, content::payload(input, volume)?) else {
+    let (Some(path), Some(payload)) = (dir, content::payload(input, volume, used_bytes)?) else {
         return Err(VolumeError::Unsupported(kind(volume)));
     };
     if path.starts_with(layout.pod_memory(spec::uid(input.pod))) {

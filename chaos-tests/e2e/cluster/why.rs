@@ -15,6 +15,8 @@ const ANSWERS: &[Expected] = &[
     ("pod/gated", "scheduling gate example.com/gate", "kubectl -n why patch pod/gated"),
     ("pod/other-scheduler", "the scheduler other has not handled it", "get leases"),
     ("pod/no-claim", "PersistentVolumeClaim absent does not exist", "get pvc"),
+    ("pod/query-claim", "PersistentVolumeClaim ?watch=true does not exist", "get pvc"),
+    ("pod/escape-claim", "PersistentVolumeClaim ?fieldSelector=%1B%5B31mX does not exist", "get pvc"),
     (
         "pod/bad-claim",
         "pod/bad-claim > pvc/no-class: its StorageClass absent does not exist",
@@ -124,6 +126,8 @@ fn pods() -> Vec<Value> {
         ("other-scheduler", json!({"schedulerName": "other"})),
         ("finalizer", json!({"schedulerName": "other"})),
         ("no-claim", claim("absent")),
+        ("query-claim", claim("?watch=true")),
+        ("escape-claim", claim("?fieldSelector=%1B%5B31mX")),
         ("bad-claim", claim("no-class")),
         ("no-config-map", json!({"volumes": [{"name": "v", "configMap": {"name": "absent"}}]})),
         ("init-hangs", json!({"initContainers": [setup]})),

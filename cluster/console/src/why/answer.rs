@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::objects::{Object, items, text};
+use super::objects::{Object, items, printable, text};
 
 #[derive(serde::Serialize)]
 pub struct Answer {
@@ -47,11 +47,10 @@ impl Answer {
     }
 }
 
-/// Two lines. Messages come from other users and programs: their control characters do not reach the terminal.
+/// Two lines.
 impl fmt::Display for Answer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let line = |text: &str| text.trim().replace(char::is_control, " ");
-        writeln!(f, "{}: {}", self.chain.join(" > "), line(&self.state))?;
-        write!(f, "{}", line(self.help.as_deref().unwrap_or("Nothing holds it up.")))
+        writeln!(f, "{}: {}", self.chain.join(" > "), printable(&self.state))?;
+        write!(f, "{}", printable(self.help.as_deref().unwrap_or("Nothing holds it up.")))
     }
 }

@@ -70,9 +70,7 @@ pub fn explain(
     let examine = move || {
         let failed = |error: anyhow::Error| Status::service_unavailable(format!("{error:#}"));
         let (kind, examine) = find_kind(&resource).map_err(failed)?;
-        let is_valid =
-            [&name, &namespace].iter().all(|name| name.is_empty() || api::names::subdomain(name).is_empty());
-        match if is_valid { objects.get(kind, &namespace, &name).map_err(failed)? } else { Lookup::Missing } {
+        match objects.get(kind, &namespace, &name).map_err(failed)? {
             Lookup::Found(object) => Ok(serde_json::json!(examine(&objects, &object).map_err(failed)?)),
             Lookup::Missing => Err(Status::not_found("", &resource, &name)),
             Lookup::Forbidden(message) => Err(Status::failure(403, "Forbidden", message)),

@@ -66,6 +66,11 @@ pub struct Objects {
 impl Objects {
     /// `namespace` is ignored for cluster-scoped kinds.
     pub fn get(&self, kind: Kind, namespace: &str, name: &str) -> Result<Lookup> {
+        // Names come from free text such as `claimName`, which must not become a part of the URL.
+        let is_name = |name: &str| api::names::subdomain(name).is_empty();
+        if !is_name(name) || !(namespace.is_empty() || is_name(namespace)) {
+            return Ok(Lookup::Missing);
+        }
         self.send(kind, http::Request::get(format!("{}/{name}", kind.path(namespace))).body(Vec::new())?)
     }
 
@@ -94,8 +99,10 @@ impl Objects {
         match self.runtime.block_on(response).context("the API server does not respond")? {
             Ok(value) => Ok(Lookup::Found(Object { kind, value })),
             Err(kube::Error::Api(status)) if status.code == 404 => Ok(Lookup::Missing),
-            Err(kube::Error::Api(status)) if status.code == 403 => Ok(Lookup::Forbidden(status.message)),
-            Err(kube::Error::Api(status)) => Err(anyhow!("{}", status.message)),
+            Err(kube::Error::Api(status)) if status.code == 403 => {
+                Ok(Lookup::Forbidden(printable(&status.message)))
+            }
+            Err(kube::Error::Api(status)) => Err(anyhow!("{}", printable(&status.message))),
             Err(error) => Err(error.into()),
         }
     }
@@ -173,6 +180,11 @@ impl fmt::Display for Object {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.kind.name, self.name())
     }
+}
+
+/// Replaces control characters: messages come from other users and programs, and go to a terminal.
+pub fn printable(text: &str) -> String {
+    text.trim().replace(char::is_control, " ")
 }
 
 /// Returns a string, or an empty one for other values.

@@ -70,7 +70,9 @@ pub async fn run() {
     let backup = format!("s3://bucket/a b/{name}");
     let refused = host.snapshot(&["restore", &backup, "--data-dir", &data_dir]);
     assert!(String::from_utf8_lossy(&refused.stderr).contains("--key-file"));
-    host.snapshot_ok(&["restore", &backup, "--data-dir", &data_dir, "--key-file", &key_file]);
+    let restored = host.snapshot_ok(&["restore", &backup, "--data-dir", &data_dir, "--key-file", &key_file]);
+    let ca = std::fs::read_to_string(format!("{data_dir}/pki/ca.crt")).expect("the CA");
+    assert!(restored.contains(&hex::encode(pki::ca_hash(&ca).expect("a certificate"))), "{restored}");
     let server = host.start(&options);
     compare(&kubeconfig, &expected).await;
     drop(server);

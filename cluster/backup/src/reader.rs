@@ -25,6 +25,11 @@ pub enum ReadError {
     /// The backup is encrypted, and there is no key.
     #[error("the backup is encrypted: set --key-file to the private key of its --backup-public-key")]
     KeyRequired,
+    /// There is a key, but the file is not encrypted: it may have replaced the backup.
+    #[error(
+        "the file is not encrypted, although --key-file is set. If you expect that and trust the file, omit --key-file"
+    )]
+    NotEncrypted,
     /// Decryption failed.
     #[error(transparent)]
     Decrypt(DecryptError),
@@ -49,13 +54,17 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// Reads the beginning of a backup. `key` is ignored if it is not encrypted.
+    /// Reads the beginning of a backup.
     ///
     /// # Errors
-    /// It is damaged, or encrypted for another key.
+    /// It is damaged, or not encrypted for `key`.
     pub async fn open(content: Content, key: Option<PrivateKey>) -> Result<Reader, ReadError> {
         let mut reader = Reader { content: content.fuse().boxed(), ready: Vec::new(), header: None };
         while reader.ready.len() < MAGIC_BYTES && reader.read_more().await? {}
+        let is_plain = [SNAPSHOT_MAGIC, contents::MAGIC].iter().any(|magic| reader.ready.starts_with(magic));
+        if is_plain && key.is_some() {
+            return Err(ReadError::NotEncrypted);
+        }
         if reader.ready.starts_with(encryption::MAGIC) {
             let start = futures::stream::iter([Ok(std::mem::take(&mut reader.ready).into())]);
             let key = key.ok_or(ReadError::KeyRequired)?;

@@ -113,6 +113,7 @@ mod tests {
         write(None).await;
         assert!(read(&storage, None).await.unwrap() == expected);
         let key = PrivateKey::generate();
+        assert!(matches!(read(&storage, Some(key.clone())).await, Err(ReadError::NotEncrypted)));
         let text = key.to_file_text();
         let bytes = write(Some(&key.public())).await;
         let path = dir.path().join(NAME);

@@ -90,12 +90,26 @@ pub fn run(action: &Action) -> Result<()> {
 
 async fn verify(backup: &str, key_file: Option<&PathBuf>) -> Result<()> {
     let reader = backup::open(backup, key_file).await?;
-    let has_keys = reader.header.is_some();
+    let ca = ca_hash(&reader)?;
     let summary = backup::read_snapshot(reader, backup, offline::verify).await?;
     println!("{backup} is valid.");
     print_summary(&summary);
-    println!("  keys      {}", if has_keys { "included" } else { "not included" });
+    println!("  keys      {}", if ca.is_some() { "included" } else { "not included" });
+    print_ca(ca.as_deref());
     Ok(())
+}
+
+/// Returns the hash of the CA in a backup, as join tokens contain it; `None` for a snapshot without keys.
+fn ca_hash(reader: &::backup::Reader) -> Result<Option<String>> {
+    let Some(header) = &reader.header else { return Ok(None) };
+    let pem = header.pki.get("ca.crt").context("the backup has no ca.crt")?;
+    Ok(Some(hex::encode(pki::ca_hash(pem).context("ca.crt of the backup")?)))
+}
+
+fn print_ca(hash: Option<&str>) {
+    if let Some(hash) = hash {
+        println!("  CA        sha256:{hash}");
+    }
 }
 
 fn convert(data_dir: &Path) -> Result<()> {
@@ -165,20 +179,21 @@ fn print_summary(summary: &SnapshotSummary) {
 
 async fn restore(backup: &str, data_dir: &Path, key_file: Option<&PathBuf>, keys: &Keys) -> Result<()> {
     let reader = backup::open(backup, key_file).await?;
+    let ca = ca_hash(&reader)?;
     let encryption_config =
         reader.header.as_ref().and_then(|header| header.encryption_provider_config.clone());
     let new = match &reader.header {
         Some(header) if keys.is_default() => NewCluster::with_keys(data_dir, &header.pki)?,
         _ => NewCluster::prepare(data_dir, keys)?,
     };
-    let has_keys = reader.header.is_some();
     let (store, id) = (new.store(), new.id);
     let restore = move |path: &Path| offline::restore(path, &store, id, now_ms());
     let summary = backup::read_snapshot(reader, backup, restore).await.inspect_err(|_| new.remove_keys())?;
     new.finish()?;
     println!("Restored to {}.", data_dir.display());
     print_summary(&summary);
-    if !has_keys {
+    print_ca(ca.as_deref().filter(|_| keys.is_default()));
+    if ca.is_none() {
         println!(
             "\nDecrypting Secrets requires the encryption keys of the old cluster (encryption-keys.json in its directory \
              pki, or its KMS plugin)."

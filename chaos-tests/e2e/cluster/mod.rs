@@ -57,6 +57,7 @@ const STEPS: &[(&str, Step)] = &[
     ("preemption", scheduling::preemption),
     ("resource_claims", scheduling::resource_claims),
     ("gang_scheduling", scheduling::gang),
+    ("controller_threads", scheduling::own_threads),
     ("why", why::broken_objects),
     ("kubectl_commands", verbs::all),
     ("authentication", identity::all),

@@ -115,3 +115,17 @@ pub fn gang(cluster: &Cluster) {
     cluster.k("label node node-1 gang-");
     cluster.k("delete namespace/gang --timeout=120s");
 }
+
+/// The controllers and the scheduler do not run on the threads of Raft and the API.
+pub fn own_threads(cluster: &Cluster) {
+    let threads = |server: usize| {
+        let pid = cluster.pid(&format!("server-{server}"));
+        std::fs::read_dir(format!("/proc/{pid}/task")).expect("the server runs").flatten()
+    };
+    let ticks = |thread: std::fs::DirEntry| {
+        let stat = std::fs::read_to_string(thread.path().join("stat")).ok()?;
+        stat.split_once("(controllers) ")?.1.split(' ').nth(11)?.parse::<u64>().ok()
+    };
+    let user_ticks: u64 = (1..=3).flat_map(threads).filter_map(ticks).sum();
+    assert!(user_ticks >= 5, "{user_ticks}");
+}

@@ -38,6 +38,7 @@ use anyhow::{Context, Result, bail};
 use futures::future::{BoxFuture, OptionFuture};
 use ipnet::IpNet;
 use pki::{self, Pki};
+use tokio::runtime::{Handle, Runtime};
 use tokio_util::sync::CancellationToken;
 
 use crate::host::notify;
@@ -61,12 +62,11 @@ pub fn run(settings: &Settings, ready: &CancellationToken) -> Result<()> {
     store::on_thread_idle(crate::support::allocator::release_unused);
     let mut is_restart = false;
     loop {
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .on_thread_park(crate::support::allocator::release_unused)
-            .enable_all()
-            .build()?;
-        let result = runtime.block_on(serve(settings, ready, &stop));
+        // Tenants choose how long a step of a controller or the scheduler takes. It must not delay Raft or the API.
+        let (runtime, controllers) = (new_runtime("server")?, new_runtime("controllers")?);
+        let result = runtime.block_on(serve(settings, controllers.handle(), ready, &stop));
         // Ends all tasks of the failed server before it restarts.
+        controllers.shutdown_timeout(SHUTDOWN_TIMEOUT);
         runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
         let Err(error) = result else { return Ok(()) };
         let Some((problem, advice)) = disk::reason_to_retry(&error, is_restart) else { return Err(error) };
@@ -82,12 +82,26 @@ pub fn run(settings: &Settings, ready: &CancellationToken) -> Result<()> {
     }
 }
 
+fn new_runtime(thread_name: &str) -> std::io::Result<Runtime> {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    builder
+        .thread_name(thread_name)
+        .on_thread_park(crate::support::allocator::release_unused)
+        .enable_all()
+        .build()
+}
+
 /// Removes the record that this machine had a member, after its data was deleted on purpose.
 pub fn forget_member(directories: &Directories) -> Result<()> {
     member_record::remove(&directories.member_record_dir, &directories.data_dir)
 }
 
-async fn serve(settings: &Settings, ready: &CancellationToken, stop: &CancellationToken) -> Result<()> {
+async fn serve(
+    settings: &Settings,
+    controllers: &Handle,
+    ready: &CancellationToken,
+    stop: &CancellationToken,
+) -> Result<()> {
     let mut virtual_ip =
         OptionFuture::from(settings.virtual_ip.map(virtual_ip::Holder::open)).await.transpose()?;
     crate::support::private_files::create_dir(&settings.data_dir)?;
@@ -122,7 +136,8 @@ async fn serve(settings: &Settings, ready: &CancellationToken, stop: &Cancellati
     load_balancer::check_outside(&settings.load_balancer_addresses, &service_cidrs, "--service-cidr")?;
     let api = start_api(settings, &service_cidrs, &pki, &registry, &store).await?;
     let (id, pki, registry) = (member.id, &pki, &registry);
-    let serving = Serving { settings, service_cidrs, id, pki, registry, store: &store, api, ready, stop };
+    let serving =
+        Serving { settings, controllers, service_cidrs, id, pki, registry, store: &store, api, ready, stop };
     let Some(holder) = &mut virtual_ip else { return serve_api(serving).await };
     let result = tokio::select! {
         result = serve_api(serving) => result,
@@ -173,6 +188,8 @@ async fn stop_in_order(
 /// Parts of a running server.
 struct Serving<'a> {
     settings: &'a Settings,
+    /// Runtime of the controllers and the scheduler, with their caches and their requests to the API.
+    controllers: &'a Handle,
     service_cidrs: Vec<IpNet>,
     id: u64,
     pki: &'a Pki,
@@ -343,6 +360,7 @@ async fn start_api(
 
 fn start_components(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<tokio::task::JoinHandle<()>> {
     let Serving { settings, service_cidrs, id, pki, registry, store, api, .. } = serving;
+    let _runtime = serving.controllers.enter();
     let registry = *registry;
     let controller_client =
         client::in_process(api.in_process("system:kube-controller-manager", &["system:authenticated"]));

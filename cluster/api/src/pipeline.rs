@@ -23,6 +23,20 @@ use crate::{pattern, size_limits};
 /// Text of a `Warning: 299` header.
 pub type Warning = String;
 
+/// Refuses an object with too long lists. Call this before [`default`], which multiplies their size. Validation repeats it for
+/// the result of admission.
+pub fn check_sizes(
+    resource: &Resource,
+    subresource: Option<&str>,
+    object: &Value,
+    old: Option<&Value>,
+) -> Result<(), Status> {
+    match subresource {
+        Some("status") => Ok(()),
+        _ => reject(resource, object, size_limits::validate(resource, object, old)),
+    }
+}
+
 /// Sets the kind's defaults.
 pub fn default(resource: &Resource, object: &mut Value) {
     if resource.custom.is_some() {
@@ -138,8 +152,7 @@ fn spec_changed(resource: &Resource, new: &Value, old: &Value) -> bool {
 
 /// Validates a new object.
 pub fn validate_create(resource: &Resource, object: &Value) -> Result<Vec<Warning>, Status> {
-    // First, because the other rules take long for such objects.
-    reject(resource, object, size_limits::validate(resource, object, None))?;
+    check_sizes(resource, None, object, None)?;
     let mut errors = Vec::new();
     if resource.is_stored() {
         field::extend(&mut errors, metadata_rules::validate(resource, object));
@@ -161,9 +174,7 @@ pub fn validate_update(
     old: &Value,
 ) -> Result<Vec<Warning>, Status> {
     let strategy = resource.strategy;
-    if subresource != Some("status") {
-        reject(resource, new, size_limits::validate(resource, new, Some(old)))?;
-    }
+    check_sizes(resource, subresource, new, Some(old))?;
     let mut errors = metadata_rules::validate_update(resource, new, old);
     if resource.custom.is_some() {
         field::extend(&mut errors, schema::validate(&resource.schema(), new, Some(old)));

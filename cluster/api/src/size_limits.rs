@@ -11,6 +11,8 @@ use crate::{Resource, pod_references};
 
 const MAX_LABELS: usize = 1000;
 const MAX_SELECTOR_VALUES: usize = 1000;
+/// Covers the lists without a limit of their own, such as `env`.
+const MAX_POD_VALUES: usize = 100_000;
 const MAX_CONTAINERS: usize = 500;
 const MAX_VOLUMES: usize = 1000;
 const MAX_MOUNTS: usize = 10_000;
@@ -127,6 +129,7 @@ fn pod(pod: &mut Part) {
     pod.limit("spec", containers().count(), MAX_CONTAINERS, "containers");
     pod.limit("spec", total("volumeMounts"), MAX_MOUNTS, "volume mounts");
     pod.limit("spec", total("ports"), MAX_PORTS, "ports");
+    pod.limit("spec", scalars(spec), MAX_POD_VALUES, "values");
     pod.list("spec.volumes", MAX_VOLUMES);
     pod.list("spec.tolerations", MAX_TOLERATIONS);
     let referenced = pod_references::of(whole);

@@ -68,6 +68,8 @@ const LIMITS: &[Row] = &[
     (POD, 10_000, "volume mounts", |n| {
         container("volumeMounts", list(n, |i| json!({"name": "v", "mountPath": format!("/{i}")})))
     }),
+    // With its defaults, the pod has 14 other values.
+    (POD, 100_000, "values", |n| container("args", list(n - 14, |_| json!("a")))),
     (POD, 20_000, "ports", |n| container("ports", list(n, |i| json!({"containerPort": i + 1})))),
     (POD, 1000, "ConfigMaps and Secrets", |n| {
         container("envFrom", list(n, |i| json!({"secretRef": {"name": format!("s{i}")}})))

@@ -82,6 +82,10 @@ async fn costly_requests_are_refused_with_their_limit() {
         let refused = user.get(&path).await.expect(400).to_string();
         assert!(refused.contains(limit) && refused.len() < 1000, "{refused:.300}");
     }
+    // Defaults and admission would add to each container.
+    let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": vec![json!({}); 100_001]}});
+    let refused = cluster.admin().post("/api/v1/namespaces/default/pods", &pod).await.expect(422);
+    assert!(refused.to_string().contains("100001: must have at most 100000 values"), "{refused}");
     let level = |n: usize| format!("l{n}: &l{n} [{}]\n", vec![format!("*l{}", n - 1); 10].join(","));
     let body = format!("l0: &l0 x\n{}", (1..=7).map(level).collect::<String>());
     let review = "/apis/authentication.k8s.io/v1/selfsubjectreviews";

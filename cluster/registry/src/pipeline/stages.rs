@@ -1,8 +1,8 @@
 //! Stages between the client's bytes and the store's transaction.
 
 use api::pipeline::{
-    default, identify, prepare_create, prepare_update, track_update, validate_create, validate_requested,
-    validate_update,
+    check_sizes, default, identify, prepare_create, prepare_update, track_update, validate_create,
+    validate_requested, validate_update,
 };
 use api::{Resource, Status};
 use serde_json::Value;
@@ -54,10 +54,11 @@ impl Decoded {
         old: Option<&Stored>,
     ) -> Result<Admitted, Status> {
         write.record_size(old.map_or(0, |old| old.object.size())).await;
+        let old = old.map(|o| &o.value);
+        check_sizes(write.storage, write.subresource, &self.object, old)?;
         self.dedupe_owners("");
         default(write.storage, &mut self.object);
         let ctx = write.ctx();
-        let old = old.map(|o| &o.value);
         identify(write.storage, &mut self.object, old.is_none(), &ctx)?;
         if !self.tracked {
             // Fields set by admission have no manager.

@@ -4,7 +4,7 @@
 //! - [`layout`]: directories and mounts; `removal`: their removal; `walk`: traversal of files that others may change at
 //!   the same time
 //! - [`content`]: files from ConfigMaps, Secrets and the downward API (pure); `atomic`: their atomic update; `token`:
-//!   service account tokens
+//!   service account tokens; `large`: skips unchanged large ones
 //! - [`empty_dir`], `host_path`, `nfs`, [`iscsi`]; `claims`: persistent volumes; `expand`: their expansion; `in_use`:
 //!   volumes in use, as reported to the cluster
 //! - `local_volume`: PersistentVolumes of type `local`; `local_device`: those on block devices; [`local`]: those of the
@@ -25,6 +25,7 @@ mod file_system;
 mod host_path;
 mod in_use;
 pub mod iscsi;
+mod large;
 pub mod layout;
 pub mod local;
 mod local_device;
@@ -62,6 +63,7 @@ use empty_dir::EmptyDirError;
 use host_path::HostPathError;
 pub use in_use::VolumesInUse;
 use iscsi::{Iscsi, IscsiError, IscsiVolume};
+use large::LargeVolumes;
 pub use layout::Layout;
 use local_volume::LocalVolumeError;
 use nfs::{NfsError, NfsVolume};
@@ -163,6 +165,7 @@ struct Work {
     next_run: Option<Timestamp>,
     /// The volumes are being removed: nothing new may be created.
     closed: bool,
+    large: LargeVolumes,
 }
 
 /// Volumes of one pod: set up by [`PodVolumes::prepare`], updated by [`PodVolumes::refresh`].
@@ -411,15 +414,20 @@ impl PodVolumes {
         let has_local_volume = self.has_local_volume.load(Ordering::Relaxed);
         let may_hang = resolved.is_some() && may_hang(pod);
         let (pod, objects, node) = (pod.clone(), objects.clone(), node.clone());
-        let work = move || {
+        let mut large = std::mem::take(&mut work.large);
+        let write = move || {
             let input = ContentInput { pod: &pod, node: &node, objects: &objects, tokens: &tokens };
             let (mut paths, mut used_bytes) = (VolumePaths::new(), 0);
             for volume in spec::spec(&pod).volumes.iter().flatten() {
                 let path = match &resolved {
                     // The runtime mounts the image's content itself.
                     _ if volume.image.is_some() => Ok(None),
+                    None if large.is_unchanged(&objects, volume, &mut used_bytes) => Ok(None),
                     _ if is_api_data(volume) => {
-                        write_files(&layout, &input, volume, &mut used_bytes).map(Some)
+                        let before = used_bytes;
+                        let path = write_files(&layout, &input, volume, &mut used_bytes);
+                        large.note(&objects, volume, used_bytes - before);
+                        path.map(Some)
                     }
                     Some(all) => set_up(&layout, &input, volume, all.get(&volume.name)).map(Some),
                     None => Ok(None),
@@ -433,9 +441,10 @@ impl PodVolumes {
                 let written = layout.write_volume_record(spec::uid(&pod), &record);
                 written.map_err(|e| format!("volumes of the pod not recorded: {e}"))?;
             }
-            Ok::<_, String>(resolved.map(|_| paths))
+            Ok::<_, String>((resolved.map(|_| paths), large))
         };
-        let paths = blocking::run_apart_if(may_hang, work).await.map_err(|e| e.to_string())??;
+        let (paths, large) = blocking::run_apart_if(may_hang, write).await.map_err(|e| e.to_string())??;
+        work.large = large;
         if let Some(paths) = paths {
             *self.paths.lock() = Arc::new(paths);
         }

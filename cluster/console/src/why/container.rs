@@ -41,7 +41,8 @@ fn creation_failure(objects: &Objects, pod: &Object) -> Result<Option<Answer>> {
 
 fn help_for(pod: &Object, message: &str) -> String {
     let lower = message.to_lowercase();
-    let kind = ["configmap", "secret"].into_iter().find(|kind| lower.contains(kind));
+    let kind =
+        ["configmap", "secret"].into_iter().find(|kind| lower.contains(kind) && !lower.contains(" exceed "));
     match kind {
         Some(kind) => format!(
             "Create or complete it, and the pod starts: {}",

@@ -14,6 +14,12 @@ pub struct Options {
     /// File with the routing table, as JSON with or without gzip. It is loaded again when it is replaced.
     #[arg(long, value_name = "FILE")]
     routes: PathBuf,
+    /// Directory with the parts that the file of a large table lists.
+    #[arg(long, env = "TRIREME_PARTS", value_name = "DIR")]
+    parts: Option<PathBuf>,
+    /// File with endpoints that replace those of the table. It need not exist, and is loaded again when it is replaced.
+    #[arg(long, env = "TRIREME_ENDPOINTS", value_name = "FILE")]
+    endpoints: Option<PathBuf>,
     /// Address to listen on [default: all].
     #[arg(long, value_name = "IP")]
     bind_address: Option<IpAddr>,
@@ -40,8 +46,9 @@ pub fn run(options: Options) -> Result<()> {
         }
     };
     let stop = runtime.block_on(async { crate::support::signals::cancel_on_termination() })?;
-    let Options { routes, bind_address, access_log, .. } = options;
-    let options = proxy::Options { routes, bind_address, access_log, shutdown_delay: SHUTDOWN_DELAY };
+    let Options { routes, parts, endpoints, bind_address, access_log, .. } = options;
+    let options =
+        proxy::Options { routes, parts, endpoints, bind_address, access_log, shutdown_delay: SHUTDOWN_DELAY };
     let result = runtime.block_on(proxy::run(options, stop));
     runtime.shutdown_background();
     Ok(result?)

@@ -20,16 +20,26 @@ pub fn key(hostname: &str) -> &str {
     hostname.strip_prefix('*').unwrap_or(hostname)
 }
 
-/// Returns the values that apply to a host, the most specific first.
+/// Returns the host name of a key, for messages.
+pub fn name(key: &str) -> String {
+    format!("{}{key}", if key.is_empty() || key.starts_with('.') { "*" } else { "" })
+}
+
+/// Returns the key of the wildcard that covers a host by one label.
+pub fn wildcard(host: &str) -> &str {
+    host.find('.').map_or(host, |start| &host[start..])
+}
+
+/// Returns the keys and values that apply to a host, the most specific first.
 pub fn lookup<'a, T>(
     table: &'a BTreeMap<String, T>,
     host: &str,
     flavor: Flavor,
-) -> impl Iterator<Item = &'a T> {
+) -> impl Iterator<Item = (&'a String, &'a T)> {
     let limit = if flavor == Flavor::Ingress { 1 } else { usize::MAX };
     let wildcards = host.match_indices('.').take(limit).map(|(start, _)| &host[start..]);
     let any = (!host.is_empty()).then_some("");
-    [host].into_iter().chain(wildcards).chain(any).filter_map(|key| table.get(key)).take(limit)
+    [host].into_iter().chain(wildcards).chain(any).filter_map(|key| table.get_key_value(key)).take(limit)
 }
 
 /// Returns the key of the hosts that both keys cover.
@@ -56,7 +66,11 @@ mod tests {
             ("x.y.b.c", Flavor::Ingress, &[""]),
         ];
         for (host, flavor, expected) in rows {
-            assert_eq!(lookup(&table, host, flavor).copied().collect::<Vec<_>>(), expected, "{host}");
+            assert_eq!(
+                lookup(&table, host, flavor).map(|(key, _)| key).collect::<Vec<_>>(),
+                expected,
+                "{host}"
+            );
         }
     }
 

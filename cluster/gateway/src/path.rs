@@ -1,6 +1,21 @@
 //! Normalization of request paths: a request must not pass one rule and reach the resource of another.
 
+use crate::text::quoted;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use std::borrow::Cow;
+
+pub const ACME_CHALLENGES: &str = "/.well-known/acme-challenge/";
+
+/// Bytes that a path cannot contain as they are (RFC 3986, section 3.3).
+pub const ENCODED: &AsciiSet = &{
+    let (mut set, plain) = (NON_ALPHANUMERIC.union(AsciiSet::EMPTY), b"/-._~!$&'()*+,;=:@");
+    let mut index = 0;
+    while index < plain.len() {
+        set = set.remove(plain[index]);
+        index += 1;
+    }
+    set
+};
 
 /// Returns the path that backends receive: unreserved characters decoded and dot segments resolved (RFC 3986,
 /// section 6.2.2). `None` if it is malformed, or hides a dot segment that only some servers resolve.
@@ -47,20 +62,29 @@ fn decode_unreserved(path: &str) -> Option<String> {
     Some(decoded)
 }
 
-/// Returns the form of a canonical path that rules are compared with: without encoded or repeated slashes.
+/// Returns the bytes of a path, without repeated slashes. Regular expressions of Ingresses match these.
+pub fn decoded(path: &str) -> Cow<'_, [u8]> {
+    let mut bytes = Cow::from(percent_decode_str(path));
+    if bytes.windows(2).any(|two| two == b"//") {
+        bytes.to_mut().dedup_by(|a, b| *a == b'/' && *b == b'/');
+    }
+    bytes
+}
+
+/// Returns the form of a path that rules are compared with. All encodings of the same bytes have the same form.
 pub fn comparable(path: &str) -> Cow<'_, str> {
-    if !path.contains("//") && !path.contains("%2F") {
+    let is_usual = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'/' | b'-' | b'.' | b'_');
+    if path.bytes().all(is_usual) && !path.contains("//") {
         return path.into();
     }
-    let mut characters: Vec<char> = path.replace("%2F", "/").chars().collect();
-    characters.dedup_by(|a, b| *a == '/' && *b == '/');
-    String::from_iter(characters).into()
+    percent_encode(&decoded(path), ENCODED).to_string().into()
 }
 
 /// Returns the comparable form of the path of a rule.
 pub fn of_rule(path: &str) -> Result<String, String> {
-    let canonical = canonical(path).ok_or_else(|| format!("{path:?} is not a valid absolute path"))?;
-    Ok(comparable(&canonical).into_owned())
+    let comparable = comparable(path);
+    let canonical = canonical(&comparable).map(Cow::into_owned);
+    canonical.ok_or_else(|| format!("{} is not a valid absolute path", quoted(path)))
 }
 
 /// Returns the rest of a path that begins with these whole segments. `prefix` has no trailing slash.
@@ -80,6 +104,8 @@ mod tests {
             ("/open/../%61dmin/.", Some(("/admin/", "/admin/"))),
             ("/open/%2e%2E/../admin", Some(("/admin", "/admin"))),
             ("//admin%2fx", Some(("//admin%2Fx", "/admin/x"))),
+            ("/b%c3%bcro/a%3Ab", Some(("/b%C3%BCro/a%3Ab", "/b%C3%BCro/a:b"))),
+            ("/büro/[%25]", Some(("/büro/[%25]", "/b%C3%BCro/%5B%25%5D"))),
             ("/open/..%2fadmin", None),
             ("/open/..;/admin", None),
             ("/open\\..\\admin", None),

@@ -1,19 +1,18 @@
 //! Values of the routing table that are stored as text and used in parsed form.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
-use std::ops::Deref;
+use std::{ops::Deref, sync::Arc};
 
-/// Memory limit of a compiled regular expression.
-const REGEX_BYTES: usize = 1 << 20;
+/// Messages show this many bytes of a value.
+const QUOTED_BYTES: usize = 100;
 
 pub type Name = Text<http::HeaderName>;
 pub type Value = Text<http::HeaderValue>;
-pub type Pattern = Text<regex::Regex>;
 
 /// A valid value with its text.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct Text<T> {
-    text: String,
+    text: Arc<str>,
     parsed: T,
 }
 
@@ -23,41 +22,29 @@ pub trait Parse: Sized {
 
 impl Parse for http::HeaderName {
     fn parse(text: &str) -> Result<Self, String> {
-        text.parse().map_err(|_| format!("{text:?} is not a valid header name"))
+        text.parse().map_err(|_| format!("{} is not a valid header name", quoted(text)))
     }
 }
 
 impl Parse for http::HeaderValue {
     fn parse(text: &str) -> Result<Self, String> {
-        text.parse().map_err(|_| format!("{text:?} is not a valid header value"))
+        text.parse().map_err(|_| format!("{} is not a valid header value", quoted(text)))
     }
 }
 
-impl Parse for regex::Regex {
-    fn parse(text: &str) -> Result<Self, String> {
-        regex::RegexBuilder::new(text).size_limit(REGEX_BYTES).build().map_err(|error| {
-            let error = error.to_string();
-            let reason = error.lines().last().unwrap_or_default().trim_start_matches("error: ");
-            format!("{text:?} is not a valid regular expression: {reason}")
-        })
-    }
+/// Returns a user's value for a message: in quotes, escaped and shortened.
+pub fn quoted(text: &str) -> String {
+    let start = &text[..text.floor_char_boundary(QUOTED_BYTES)];
+    format!("{start:?}{}", if start.len() < text.len() { "..." } else { "" })
 }
 
 impl<T: Parse> Text<T> {
     pub fn new(text: &str) -> Result<Self, String> {
-        Ok(Self { parsed: T::parse(text)?, text: text.to_owned() })
+        Ok(Self { parsed: T::parse(text)?, text: text.into() })
     }
 
     pub fn text(&self) -> &str {
         &self.text
-    }
-}
-
-impl Pattern {
-    /// Returns a pattern that must match all of its input.
-    pub fn whole(text: &str) -> Result<Self, String> {
-        // Alone first: unbalanced parentheses would escape from the group.
-        Self::new(text).and_then(|_| Self::new(&format!("^(?:{text})$")))
     }
 }
 

@@ -1,7 +1,7 @@
 //! TLS settings towards clients and backends.
 
 use crate::{
-    certificates::{KeyPair, roots},
+    certificates::{self, KeyPair, roots},
     config::{ClientValidation, Termination, Trust, UpstreamTls},
 };
 use rustls::{
@@ -36,7 +36,11 @@ pub fn server(termination: &Termination) -> Result<Arc<ServerConfig>, String> {
     let mut keys = keys.collect::<Result<Vec<_>, _>>()?;
     if keys.is_empty() {
         let made = rcgen::generate_simple_self_signed([SELF_SIGNED_NAME.to_owned()]).map_err(text)?;
-        keys.push(KeyPair { chain: made.cert.pem(), key: made.signing_key.serialize_pem() }.load()?.into());
+        keys.push(
+            KeyPair { chain: made.cert.pem().into(), key: made.signing_key.serialize_pem().into() }
+                .load()?
+                .into(),
+        );
     }
     let clients = match &termination.clients {
         None => WebPkiClientVerifier::no_client_auth(),
@@ -75,7 +79,8 @@ impl ResolvesServerCert for Certificates {
     }
 }
 
-/// Asks for a client certificate, and accepts any or none.
+/// Asks for a client certificate, and accepts any or none. The client must have its key. Unlike the library, this can
+/// parse certificates of version 1.
 #[derive(Debug)]
 struct AnyClient(WebPkiSupportedAlgorithms);
 
@@ -103,7 +108,16 @@ impl ClientCertVerifier for AnyClient {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        crypto::verify_tls12_signature(message, certificate, signature, &self.0)
+        let parsed = certificates::parse(certificate).map_err(|_| CertificateError::BadEncoding)?;
+        let key = &parsed.public_key().subject_public_key.data;
+        let schemes = self.0.mapping.iter().filter(|(scheme, _)| *scheme == signature.scheme);
+        let mut algorithms = schemes.flat_map(|(_, algorithms)| *algorithms);
+        match algorithms
+            .any(|algorithm| algorithm.verify_signature(key, message, signature.signature()).is_ok())
+        {
+            true => Ok(HandshakeSignatureValid::assertion()),
+            false => Err(CertificateError::BadSignature.into()),
+        }
     }
 
     fn verify_tls13_signature(
@@ -112,7 +126,13 @@ impl ClientCertVerifier for AnyClient {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        crypto::verify_tls13_signature(message, certificate, signature, &self.0)
+        let parsed = certificates::parse(certificate).map_err(|_| CertificateError::BadEncoding)?;
+        crypto::verify_tls13_signature_with_raw_key(
+            message,
+            &parsed.public_key().raw.into(),
+            signature,
+            &self.0,
+        )
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -3,8 +3,14 @@
 use std::sync::Arc;
 
 use controllers::{ExternalController, SharedCaches, Term};
+use ipnet::IpNet;
 
-pub fn controller(shared: &SharedCaches) -> ExternalController {
+use super::settings::Settings;
+
+pub fn controller(shared: &SharedCaches, settings: &Settings, service_cidrs: &[IpNet]) -> ExternalController {
+    let networks =
+        settings.cluster_cidrs.iter().map(|(cidr, _)| cidr).chain(service_cidrs).copied().collect();
+    let cluster = gateway::controller::Cluster { networks, domain: settings.cluster_domain.clone() };
     let shared = shared.clone();
     Arc::new(move |Term { client, stop, deployments, slices, slices_by_service, definitions }| {
         let caches = gateway::controller::SharedCaches {
@@ -16,6 +22,6 @@ pub fn controller(shared: &SharedCaches) -> ExternalController {
             slices_by_service,
             definitions,
         };
-        gateway::controller::run(client, caches, stop)
+        gateway::controller::run(client, caches, cluster.clone(), stop)
     })
 }

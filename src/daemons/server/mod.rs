@@ -404,7 +404,7 @@ fn start_components(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<toki
         registry: registry.clone(),
         failed_holder: Some(lost.clone()),
         quiescent: Some(store.quiescent()),
-        external: vec![gateways::controller(&shared)],
+        external: vec![gateways::controller(&shared, settings, service_cidrs)],
         shared,
         node_monitoring: settings.eviction.node_monitoring.clone(),
         terminated_pod_gc_threshold: settings.eviction.terminated_pod_gc_threshold,

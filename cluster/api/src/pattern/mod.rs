@@ -76,7 +76,10 @@ pub fn compile<R: Compiled>(source: &str, dialect: Dialect) -> Result<R, Pattern
 }
 
 /// Estimates the work of compiling a Go pattern, in the unit of CEL's costs: about 0.1 us.
-pub(crate) fn estimate(source: &str) -> Result<u64, PatternError> {
+///
+/// # Errors
+/// The pattern is invalid, or exceeds a limit.
+pub fn estimate(source: &str) -> Result<u64, PatternError> {
     Ok(check(source, Dialect::Go)?.1)
 }
 

@@ -1,18 +1,16 @@
 //! The caches of the controller. Those of Gateway API run while its CRDs are installed, those of Secrets and
 //! ConfigMaps while there is something to serve.
 
-use super::lookup::{CacheLookup, CheckedPairs, Dependency};
-use crate::plan::{self, CA_KEY, CERTIFICATE_KEY, GROUP, Kind, PRIVATE_KEY, Snapshot, acme, workload};
-use client::{Cache, Cacheable, Change, ObjectKey};
+use super::lookup::{CacheLookup, Certificates, Dependency, SharedCaches};
+use crate::plan::{self, GROUP, Kind, Snapshot, secrets::is_old_release, trim_config_map, workload};
+use client::{Cache, Cacheable, Change};
 use futures::{
     FutureExt, StreamExt,
     stream::{BoxStream, SelectAll},
 };
 use jiff::Timestamp;
 use k8s_openapi::api::{
-    apps::v1::Deployment,
-    core::v1::{ConfigMap, Namespace, Node, Secret, Service},
-    discovery::v1::EndpointSlice,
+    core::v1::{ConfigMap, Node, Secret},
     networking::v1::{Ingress, IngressClass},
 };
 use kube::{
@@ -34,22 +32,10 @@ const SECRET_TYPES: &str = "type!=helm.sh/release.v1,type!=kubernetes.io/service
 /// While a cache is being filled, the CRDs are checked at this interval: its CRD may have been deleted.
 const SYNC_CHECK: Duration = Duration::from_secs(1);
 
-/// Caches of other controllers. They must be complete.
-pub struct SharedCaches {
-    pub nodes: Cache<Node>,
-    pub namespaces: Cache<Namespace>,
-    pub services: Cache<Service>,
-    pub deployments: Cache<Deployment>,
-    pub slices: Cache<EndpointSlice>,
-    /// Name of the index of `slices` by `NAMESPACE/SERVICE`.
-    pub slices_by_service: &'static str,
-    pub definitions: Cache<DynamicObject>,
-}
-
-/// A change that needs a new plan: always, or if the last plan has read one of these objects.
+/// A change that needs a new plan: always, or if the last plan has read this object.
 enum Trigger {
     Always,
-    IfRead(Vec<Dependency>),
+    IfRead(Option<Dependency>),
 }
 
 pub struct Watches {
@@ -63,7 +49,7 @@ pub struct Watches {
     /// Never locked: the mutex makes the streams `Sync`.
     triggers: Mutex<SelectAll<BoxStream<'static, Trigger>>>,
     read: HashSet<Dependency>,
-    checked: CheckedPairs,
+    checked: Certificates,
 }
 
 impl Watches {
@@ -80,7 +66,6 @@ impl Watches {
             triggers(&shared.namespaces, if_read),
             triggers(&shared.services, if_read),
             triggers(&shared.deployments, if_read),
-            triggers(&shared.slices, if_service_read),
         ];
         Self {
             client,
@@ -92,7 +77,7 @@ impl Watches {
             config_maps: None,
             triggers: Mutex::new(triggers.into_iter().collect()),
             read: HashSet::new(),
-            checked: CheckedPairs::new(),
+            checked: Certificates::new(),
         }
     }
 
@@ -100,8 +85,8 @@ impl Watches {
     pub async fn changed(&mut self) {
         loop {
             match self.triggers.get_mut().next().await {
-                Some(Trigger::IfRead(objects))
-                    if !objects.iter().any(|object| self.read.contains(object)) => {}
+                Some(Trigger::IfRead(object))
+                    if object.as_ref().is_none_or(|object| !self.read.contains(object)) => {}
                 _ => return,
             }
         }
@@ -126,14 +111,20 @@ impl Watches {
                 ingress_classes: self.classes.list(),
                 ingresses: self.ingresses.list(),
                 custom: self.custom.iter().map(|(kind, (_, cache))| (*kind, cache.list())).collect(),
-                failures: BTreeMap::new(),
+                has_old_nodes: self
+                    .shared
+                    .nodes
+                    .list()
+                    .iter()
+                    .filter_map(|node| release(node))
+                    .any(is_old_release),
                 now: Timestamp::now(),
+                ..Snapshot::default()
             };
             if !self.follow_needs(plan::needs(&snapshot, &self.lookup())) {
-                return (
-                    snapshot,
-                    CacheLookup { checked_before: std::mem::take(&mut self.checked), ..self.lookup() },
-                );
+                let mut lookup = self.lookup();
+                lookup.checked_before = std::mem::take(&mut self.checked);
+                return (snapshot, lookup);
             }
         }
     }
@@ -182,7 +173,11 @@ impl Watches {
             let cache = cache.consistent().trim(trim_secret).start();
             self.triggers.get_mut().push(triggers(&cache, |change| {
                 let is_own = change.both().any(|secret| workload::is_managed(&secret.metadata));
-                if is_own { Trigger::Always } else { if_read(change) }
+                if is_own {
+                    only_if(!change.key.name.ends_with(&workload::endpoints_secret("")))
+                } else {
+                    if_read(change)
+                }
             }));
             (self.secrets, is_started) = (Some(cache), true);
         }
@@ -195,18 +190,10 @@ impl Watches {
         is_started
     }
 
-    fn lookup(&self) -> CacheLookup {
-        CacheLookup {
-            namespaces: self.shared.namespaces.clone(),
-            services: self.shared.services.clone(),
-            slices: (self.shared.slices.clone(), self.shared.slices_by_service),
-            deployments: self.shared.deployments.clone(),
-            secrets: self.secrets.clone(),
-            config_maps: self.config_maps.clone(),
-            read: HashSet::new().into(),
-            checked_before: CheckedPairs::new(),
-            checked: CheckedPairs::new().into(),
-        }
+    pub fn lookup(&self) -> CacheLookup {
+        let mut lookup = CacheLookup::new(self.shared.clone());
+        (lookup.secrets, lookup.config_maps) = (self.secrets.clone(), self.config_maps.clone());
+        lookup
     }
 
     /// Returns the release of the nodes, if all have the same.
@@ -223,18 +210,11 @@ fn triggers<K: Cacheable>(cache: &Cache<K>, map: fn(&Change<K>) -> Trigger) -> B
 }
 
 fn only_if(is_relevant: bool) -> Trigger {
-    if is_relevant { Trigger::Always } else { Trigger::IfRead(Vec::new()) }
+    if is_relevant { Trigger::Always } else { Trigger::IfRead(None) }
 }
 
 fn if_read<K: Cacheable>(change: &Change<K>) -> Trigger {
-    Trigger::IfRead(vec![(TypeId::of::<K>(), change.key.clone())])
-}
-
-fn if_service_read(change: &Change<EndpointSlice>) -> Trigger {
-    let services =
-        change.both().filter_map(|slice| slice.metadata.labels.as_ref()?.get("kubernetes.io/service-name"));
-    let key = |service: &String| ObjectKey::new(change.key.namespace.clone(), service.as_str());
-    Trigger::IfRead(services.map(|service| (TypeId::of::<EndpointSlice>(), key(service))).collect())
+    Trigger::IfRead(Some((TypeId::of::<K>(), change.key.clone())))
 }
 
 fn release(node: &Node) -> Option<&str> {
@@ -253,15 +233,7 @@ fn served_version(definition: &Value) -> Option<&'static str> {
 }
 
 fn trim_secret(secret: &mut Secret) {
-    let keys = [CERTIFICATE_KEY, PRIVATE_KEY, CA_KEY, workload::ROUTES_KEY, acme::THUMBPRINT_KEY];
-    secret.data.iter_mut().for_each(|data| data.retain(|key, _| keys.contains(&key.as_str())));
     if !workload::is_managed(&secret.metadata) {
-        secret.metadata.annotations = None;
+        plan::trim_secret(secret);
     }
-}
-
-fn trim_config_map(map: &mut ConfigMap) {
-    let is_settings = map.metadata.name.as_deref() == Some(acme::SETTINGS.1);
-    map.data.iter_mut().for_each(|data| data.retain(|key, _| is_settings || key == CA_KEY));
-    (map.binary_data, map.metadata.annotations) = (None, None);
 }

@@ -1,17 +1,18 @@
 //! Writes the objects of proxies with server-side apply, so that users can set all other fields.
 
-use super::{reports::message, watches::Watches};
+use super::{reports::message, secrets::put, watches::Watches};
 use crate::plan::{
     Removal,
-    workload::{RELEASE, REPLICAS, Workload, is_managed},
+    secrets::{FORMAT, Files, ROUTES_KEY},
+    workload::{LABEL, RELEASE, REPLICAS, Workload, is_managed},
 };
 use k8s_openapi::api::{
     apps::v1::Deployment,
     core::v1::{Secret, Service},
 };
 use kube::{
-    Api,
-    api::{ApiResource, DeleteParams, DynamicObject, Patch, PatchParams},
+    Api, ResourceExt,
+    api::{ApiResource, DeleteParams, DynamicObject, ListParams, Patch, PatchParams},
 };
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -26,13 +27,28 @@ pub struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    pub async fn write(&self, workload: &Workload) -> Result<(), String> {
-        let Workload { namespace, name, .. } = workload;
-        let secret = self.watches.secrets.as_ref().and_then(|secrets| secrets.get(namespace, name));
-        if workload.ports.is_empty() && secret.is_none() {
-            return Ok(());
+    /// Returns whether the table is stored: one without ports gets no new Secret.
+    pub async fn write_table(&self, workload: &Workload, files: &Files) -> Result<bool, String> {
+        let (Workload { namespace, name, .. }, secrets) = (workload, self.watches.secrets.as_ref());
+        let stored = secrets.and_then(|secrets| secrets.get(namespace, name));
+        if workload.ports.is_empty() && stored.is_none() {
+            return Ok(false);
         }
-        self.apply(workload, ApiResource::erase::<Secret>(&()), workload.secret()?, json!(secret)).await?;
+        let mut metadata = workload.secret_metadata();
+        for (name, data) in &files.parts {
+            let written = put(self.client, &metadata, name, data.clone(), true).await?;
+            secrets.into_iter().zip(written).for_each(|(cache, secret)| cache.record_write(secret));
+        }
+        metadata.name = Some(name.clone());
+        metadata.annotations = (!files.is_downgraded).then(|| [(FORMAT.into(), "2".into())].into());
+        let data = Some([(ROUTES_KEY.into(), k8s_openapi::ByteString(files.routes.clone()))].into());
+        let secret = json!(Secret { metadata, data, ..Secret::default() });
+        self.apply(workload, ApiResource::erase::<Secret>(&()), secret, json!(stored)).await.map(|()| true)
+    }
+
+    /// Writes the Service and the Deployment.
+    pub async fn write_others(&self, workload: &Workload, has_parts: bool) -> Result<(), String> {
+        let Workload { namespace, name, .. } = workload;
         if workload.ports.is_empty() {
             return Ok(());
         }
@@ -44,7 +60,7 @@ impl Writer<'_> {
             spec.and_then(|spec| spec.template.metadata.as_ref()?.annotations.as_ref()?.get(RELEASE));
         let release = self.watches.common_release().or_else(|| old_release.cloned()).unwrap_or_default();
         let deployment =
-            workload.deployment(spec.and_then(|spec| spec.replicas).unwrap_or(REPLICAS), &release);
+            workload.deployment(spec.and_then(|spec| spec.replicas).unwrap_or(REPLICAS), &release, has_parts);
         self.apply(workload, ApiResource::erase::<Deployment>(&()), deployment, json!(old)).await
     }
 
@@ -90,10 +106,16 @@ impl Writer<'_> {
         &self,
         Removal { namespace, name, with_service }: &Removal,
     ) -> Result<(), kube::Error> {
+        let secrets = Api::<Secret>::namespaced(self.client.clone(), namespace);
+        for secret in secrets.list_metadata(&ListParams::default().labels(&format!("{LABEL}={name}"))).await?
+        {
+            if is_managed(&secret.metadata) {
+                secrets.delete(&secret.name_any(), &DeleteParams::background()).await?;
+            }
+        }
         let service = with_service.then(|| ApiResource::erase::<Service>(&()));
         // The Deployment comes last: plans ask for the removal while it exists.
-        let others = [ApiResource::erase::<Secret>(&()), ApiResource::erase::<Deployment>(&())];
-        for resource in service.into_iter().chain(others) {
+        for resource in service.into_iter().chain([ApiResource::erase::<Deployment>(&())]) {
             let api = Api::<DynamicObject>::namespaced_with(self.client.clone(), namespace, &resource);
             if api.get_opt(name).await?.is_some_and(|stored| is_managed(&stored.metadata)) {
                 api.delete(name, &DeleteParams::background()).await?;
@@ -141,7 +163,7 @@ mod tests {
             [(json!({}), default), (own.clone(), own), (json!({"limits": {"cpu": "50m"}}), json!({}))]
         {
             let containers = json!([{"name": "sidecar"}, {"name": "proxy", "resources": resources}]);
-            let mut wanted = workload.deployment(REPLICAS, "");
+            let mut wanted = workload.deployment(REPLICAS, "", false);
             keep_resources(&json!({"spec": {"template": {"spec": {"containers": containers}}}}), &mut wanted);
             assert_eq!(wanted["spec"]["template"]["spec"]["containers"][0]["resources"], expected);
         }

@@ -5,17 +5,16 @@
 
 use super::{
     objects::{Lookup, Snapshot, annotation},
-    output::{Order, Plan, Warning},
-    references::{CA_KEY, CERTIFICATE_KEY, text},
+    output::{Order, Plan, WARNINGS, Warning},
+    references::{CA_KEY, THUMBPRINT_KEY, text},
     workload::Workload,
 };
-use crate::config::Protocol;
+use crate::{certificates::Certificate, config::Protocol};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ObjectReference, Secret};
 use kube::api::ObjectMeta;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
-use x509_parser::{extensions::GeneralName, pem::parse_x509_pem};
 
 /// Annotation that requests certificates, and label of the Secrets that hold them: see [`issuer_label`].
 pub const KEY: &str = "trireme.io/acme";
@@ -24,7 +23,10 @@ pub const SETTINGS: (&str, &str) = ("kube-system", "trireme-acme");
 /// The Secret with the account of a namespace, and its keys.
 pub const ACCOUNT: &str = "trireme-acme-account";
 pub const ACCOUNT_KEY: &str = "key.der";
-pub const THUMBPRINT_KEY: &str = "thumbprint";
+/// Most hosts of a certificate, as at Let's Encrypt.
+pub const HOSTS: usize = 100;
+/// Certificates with a shorter lifetime are renewed after half of it, others after two thirds.
+const SHORT_LIFETIME_SECONDS: i64 = 10 * 24 * 3600;
 /// Length of a SHA-256 digest in base64.
 const THUMBPRINT_LENGTH: usize = 43;
 
@@ -33,6 +35,8 @@ pub struct Request {
     pub object: ObjectReference,
     pub secret: String,
     pub hosts: Vec<String>,
+    /// One of them that belongs to another namespace.
+    pub foreign_host: Option<String>,
 }
 
 pub fn is_requested(metadata: &ObjectMeta) -> bool {
@@ -48,7 +52,7 @@ pub fn issuer_of(secret: &Secret) -> Option<&String> {
     secret.metadata.labels.as_ref()?.get(KEY)
 }
 
-/// Makes the proxy answer the challenges for these requests, and adds the orders that are due.
+/// Makes the proxy answer the challenges for these requests, and adds their orders.
 pub fn plan(
     requests: Vec<Request>,
     workload: &mut Workload,
@@ -57,7 +61,7 @@ pub fn plan(
     plan: &mut Plan,
 ) {
     let mut orders = BTreeMap::<(String, String), Order>::new();
-    let mut owners = BTreeMap::new();
+    let (mut owners, mut warnings) = (BTreeMap::new(), BTreeMap::<_, usize>::new());
     for request in requests {
         match check(&request, workload, lookup, &mut owners) {
             Ok(order) => {
@@ -65,6 +69,11 @@ pub fn plan(
                 orders.entry(key).or_insert(order).hosts.extend(request.hosts);
             }
             Err(why) => {
+                let count = warnings.entry(request.object.uid.clone()).or_default();
+                *count += 1;
+                if *count > WARNINGS {
+                    continue;
+                }
                 let message = format!("No certificate is ordered for Secret {}: {why}", request.secret);
                 plan.warnings.push(Warning {
                     object: request.object,
@@ -74,16 +83,19 @@ pub fn plan(
             }
         }
     }
-    for order in orders.into_values() {
+    for mut order in orders.into_values() {
         let thumbprint =
             lookup.secret(&order.namespace, ACCOUNT).map(|account| text(&account, THUMBPRINT_KEY));
         if let Some(thumbprint) = thumbprint.filter(|thumbprint| thumbprint.len() == THUMBPRINT_LENGTH) {
             workload.config.acme.extend(order.hosts.iter().map(|host| (host.clone(), thumbprint.clone())));
         }
         let secret = lookup.secret(&order.namespace, &order.secret);
-        if !secret.is_some_and(|secret| is_current(&secret, &order, snapshot.now).unwrap_or(false)) {
-            plan.orders.push((order, is_serving));
+        let secret = secret.filter(|secret| issuer_of(secret) == Some(&issuer_label(&order.directory)));
+        if let Some(current) = secret.and_then(|secret| lookup.certificate(&secret).ok()) {
+            (order.is_due, order.replaces) =
+                (is_due(&current, &order, snapshot.now), current.renewal_id.clone());
         }
+        plan.orders.push((order, is_serving));
     }
 }
 
@@ -95,8 +107,8 @@ fn check(
     owners: &mut BTreeMap<String, String>,
 ) -> Result<Order, String> {
     let namespace = request.object.namespace.clone().unwrap_or_default();
-    let settings =
-        lookup.config_map(SETTINGS.0, SETTINGS.1).and_then(|map| map.data.clone()).unwrap_or_default();
+    let (map, none) = (lookup.config_map(SETTINGS.0, SETTINGS.1), BTreeMap::new());
+    let settings = map.as_ref().and_then(|map| map.data.as_ref()).unwrap_or(&none);
     let directory = settings.get("directory").filter(|url| url.starts_with("https://"));
     let Some(directory) =
         directory.filter(|_| settings.get("agreeToTerms").is_some_and(|value| value == "true"))
@@ -109,7 +121,13 @@ fn check(
     if !api::names::subdomain(&request.secret).is_empty() {
         return Err("that is not a valid name".into());
     }
-    if request.hosts.iter().any(|host| host.is_empty() || host.starts_with('*')) {
+    if let Some(host) = &request.foreign_host {
+        return Err(format!("another namespace had the host {host} first"));
+    }
+    if request.hosts.len() > HOSTS {
+        return Err(format!("it has more hosts than the limit of {HOSTS}"));
+    }
+    if request.hosts.is_empty() || request.hosts.iter().any(|host| host.is_empty() || host.starts_with('*')) {
         return Err("it needs host names without wildcards".into());
     }
     if !workload.config.ports.iter().any(|port| (port.number, port.protocol) == (80, Protocol::Http)) {
@@ -124,25 +142,21 @@ fn check(
         }
     }
     Ok(Order {
-        object: request.object.clone(),
+        // Another version of the object must not start the order again.
+        object: ObjectReference { resource_version: None, ..request.object.clone() },
         namespace,
         secret: request.secret.clone(),
         hosts: BTreeSet::new(),
         directory: directory.clone(),
         ca: settings.get(CA_KEY).cloned(),
+        is_due: true,
+        replaces: None,
     })
 }
 
-/// Returns whether the certificate is from this server, has all hosts, and more than a third of its lifetime left.
-fn is_current(secret: &Secret, order: &Order, now: Timestamp) -> Option<bool> {
-    let (_, pem) = parse_x509_pem(text(secret, CERTIFICATE_KEY).as_bytes()).ok()?;
-    let certificate = pem.parse_x509().ok()?;
-    let names = &certificate.subject_alternative_name().ok()??.value.general_names;
-    let [start, end] =
-        [certificate.validity.not_before, certificate.validity.not_after].map(|time| time.timestamp());
-    Some(
-        *issuer_of(secret)? == issuer_label(&order.directory)
-            && order.hosts.iter().all(|host| names.contains(&GeneralName::DNSName(host)))
-            && now.as_second() < end - (end - start) / 3,
-    )
+/// Returns whether a certificate lacks a host, or is near its end.
+fn is_due(current: &Certificate, order: &Order, now: Timestamp) -> bool {
+    let [start, end] = current.validity;
+    let margin = (end - start) / if end - start < SHORT_LIFETIME_SECONDS { 2 } else { 3 };
+    now.as_second() >= end - margin || !order.hosts.iter().all(|host| current.names.contains(host))
 }

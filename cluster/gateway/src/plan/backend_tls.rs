@@ -105,7 +105,7 @@ fn settings(
             let message = unresolved.map_or("No CA certificate is given", |problem| &problem.message);
             return Err(problem("NoValidCACertificate", message));
         }
-        None => Trust::Cas(cas),
+        None => Trust::Cas(cas.into()),
     };
     let server_name = validation.hostname.clone();
     if ServerName::try_from(server_name.as_str()).is_err() {

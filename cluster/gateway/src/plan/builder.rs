@@ -2,9 +2,12 @@
 
 use super::objects::{Lookup, name, namespace};
 use crate::{
-    config::{Address, Config, Listener, Port, Protocol, Rule, Table, Termination, Upstream, UpstreamTls},
+    config::{
+        Address, Config, Filter, Listener, Port, Protocol, Rule, Table, Termination, Upstream, UpstreamTls,
+    },
     hosts::Flavor,
 };
+use ipnet::IpNet;
 use k8s_openapi::api::{
     core::v1::{Service, ServicePort},
     discovery::v1::EndpointSlice,
@@ -14,20 +17,45 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 
+/// Filters with more JSON than this are shared.
+const COPIED_BYTES: usize = 100;
+
 pub struct Builder {
     pub config: Config,
-    upstreams: HashMap<(String, bool, Option<UpstreamTls>), usize>,
+    /// False for a table that only serves to estimate its size.
+    pub has_endpoints: bool,
+    upstreams: HashMap<UpstreamKey, usize>,
+    filters: HashMap<String, usize>,
     terminations: HashMap<Termination, usize>,
 }
+
+type UpstreamKey = (String, bool, Option<UpstreamTls>, Option<Vec<IpNet>>);
 
 impl Builder {
     pub fn new(flavor: Flavor) -> Self {
         let config = Config { flavor, ..Config::default() };
-        Self { config, upstreams: HashMap::new(), terminations: HashMap::new() }
+        Self {
+            config,
+            has_endpoints: true,
+            upstreams: HashMap::new(),
+            filters: HashMap::new(),
+            terminations: HashMap::new(),
+        }
     }
 
     pub fn rule(&mut self, rule: Rule) -> usize {
         push(&mut self.config.rules, rule)
+    }
+
+    /// Returns the filter if it is small, or else a reference to its only copy.
+    pub fn share(&mut self, filter: Filter) -> Filter {
+        let json = serde_json::to_string(&filter).expect("filters have only text as keys");
+        if json.len() <= COPIED_BYTES {
+            return filter;
+        }
+        Filter::Shared(
+            *self.filters.entry(json).or_insert_with(|| push(&mut self.config.shared_filters, filter)),
+        )
     }
 
     pub fn table(&mut self, table: Table) -> usize {
@@ -47,9 +75,16 @@ impl Builder {
         ports[index].listeners.entry(host.to_owned()).or_insert(listener);
     }
 
-    /// Adds a server outside the cluster; `address` is `HOST:PORT`.
-    pub fn external(&mut self, address: String, is_http2: bool, tls: Option<UpstreamTls>) -> usize {
-        self.upstream(address.clone(), is_http2, tls, || (String::new(), vec![Address::External(address)]))
+    /// Adds a server at `HOST:PORT`, which must not be in the `refused` networks.
+    pub fn external(
+        &mut self,
+        address: String,
+        refused: &[IpNet],
+        is_http2: bool,
+        tls: Option<UpstreamTls>,
+    ) -> usize {
+        let key = (address.clone(), is_http2, tls, Some(refused.to_vec()));
+        self.upstream(key, || (String::new(), vec![Address::External(address)]))
     }
 
     pub fn service(
@@ -65,22 +100,29 @@ impl Builder {
         let name = format!("{}/{}:{}{suffix}", namespace(metadata), name(metadata), port.port);
         let is_http2 = is_http2 || matches!(port.app_protocol.as_deref(), Some("kubernetes.io/h2c" | "grpc"));
         let salt = metadata.uid.clone().unwrap_or_default();
-        self.upstream(name, is_http2, tls, || (salt, endpoints(lookup, service, port)))
-    }
-
-    fn upstream(
-        &mut self,
-        name: String,
-        is_http2: bool,
-        tls: Option<UpstreamTls>,
-        resolve: impl FnOnce() -> (String, Vec<Address>),
-    ) -> usize {
-        let all = &mut self.config.upstreams;
-        *self.upstreams.entry((name, is_http2, tls)).or_insert_with_key(|(name, _, tls)| {
-            let (salt, endpoints) = resolve();
-            push(all, Upstream { name: name.clone(), salt, endpoints, is_http2, tls: tls.clone() })
+        let has_endpoints = self.has_endpoints;
+        self.upstream((name, is_http2, tls, None), || {
+            (salt, if has_endpoints { endpoints(lookup, service, port) } else { Vec::new() })
         })
     }
+
+    fn upstream(&mut self, key: UpstreamKey, resolve: impl FnOnce() -> (String, Vec<Address>)) -> usize {
+        let all = &mut self.config.upstreams;
+        *self.upstreams.entry(key).or_insert_with_key(|key| {
+            let ((name, is_http2, tls, external), (salt, endpoints)) = (key.clone(), resolve());
+            push(all, Upstream { name, salt, endpoints, is_http2, tls, external })
+        })
+    }
+}
+
+/// Returns the endpoints that a new plan would give to the upstream `NAMESPACE/SERVICE:PORT`, while that port exists.
+pub fn current_endpoints(lookup: &dyn Lookup, upstream: &str) -> Option<Vec<Address>> {
+    let (namespace, rest) = upstream.split_once('/')?;
+    let (name, rest) = rest.split_once(':')?;
+    let (number, wanted) = rest.split_once('/').unwrap_or((rest, "TCP"));
+    let service = lookup.service(namespace, name)?;
+    let port = ports(&service).find(|port| Ok(port.port) == number.parse() && protocol(port) == wanted)?;
+    Some(endpoints(lookup, &service, port))
 }
 
 fn push<T>(list: &mut Vec<T>, item: T) -> usize {

@@ -3,6 +3,7 @@
 use super::{
     acme,
     backend_tls::Policies,
+    budget::Budget,
     builder::Builder,
     classes,
     listeners::{self, INSECURE_FALLBACK, Listener, client_validation},
@@ -16,7 +17,7 @@ use super::{
     workload::{Workload, is_managed, name_for},
 };
 use crate::{
-    config::{self, Config, Protocol},
+    config::{self, Config, Protocol, Termination},
     hosts::{self, Flavor},
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
@@ -54,10 +55,11 @@ pub fn plan(snapshot: &Snapshot, lookup: &dyn Lookup, plan: &mut Plan) {
     plan.new_class = classes::missing(snapshot);
     plan.statuses.extend(classes::statuses(snapshot));
     let (mut routes, mut policies) = (routes::all(snapshot), Policies::new(snapshot, lookup));
+    let mut budget = Budget::default();
     for gateway in served(snapshot, lookup) {
         let namespace = namespace(&gateway.metadata);
         let referrer = Referrer { snapshot, lookup, kind: Kind::Gateway, namespace };
-        let (mut workload, status) = plan_gateway(gateway, referrer, &mut routes, &mut policies);
+        let (mut workload, status) = plan_gateway(gateway, referrer, &mut routes, &mut policies, &mut budget);
         let is_serving = workload.observe(snapshot, lookup).1.is_none();
         acme::plan(acme_requests(gateway), &mut workload, is_serving, (snapshot, lookup), plan);
         plan.workloads.push(workload);
@@ -79,10 +81,13 @@ fn plan_gateway(
     referrer: Referrer<'_>,
     routes: &mut [Route<'_>],
     policies: &mut Policies<'_>,
+    budget: &mut Budget,
 ) -> (Workload, Value) {
     let spec::Parsed { spec: gateway, error, ignored } = spec::parse::<spec::Gateway>(object);
     let Referrer { snapshot, lookup, .. } = referrer;
     let mut listeners = listeners::resolve(&gateway, referrer);
+    let terminations = listeners.iter().filter_map(|listener| listener.termination.as_ref());
+    let excess = budget.charge(referrer.namespace, terminations.map(Termination::bytes).sum()).err();
     let mut builder = Builder::new(Flavor::Gateway);
     let identity = gateway.tls.backend.client_certificate_ref.as_ref();
     let identity =
@@ -91,8 +96,8 @@ fn plan_gateway(
     let metadata = &object.metadata;
     let mut parent =
         Parent { metadata, referrer, listeners: &mut listeners, builder: &mut builder, policies };
-    routes.iter_mut().for_each(|route| route.attach(&mut parent));
-    let refusal = error.map(|error| problem("Invalid", error));
+    routes::attach(routes, &mut parent, budget);
+    let refusal = error.or(excess).map(|error| problem("Invalid", error));
     let refusal = refusal.or_else(|| classes::refusal(classes::of_gateway(snapshot, object)?));
     let refusal = refusal.or_else(|| find_refusal(&gateway, &listeners));
     let mut workload = new_workload(object, &gateway);
@@ -147,6 +152,7 @@ fn acme_requests(gateway: &DynamicObject) -> Vec<acme::Request> {
             object: object.clone(),
             secret: first.name,
             hosts: vec![listener.hostname],
+            foreign_host: None,
         })
     };
     spec::parse::<spec::Gateway>(gateway).spec.listeners.into_iter().filter_map(request).collect()

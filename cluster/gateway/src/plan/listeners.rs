@@ -117,8 +117,11 @@ impl<'a> Listener<'a> {
             }
             self.unresolved = self.unresolved.take().or(unresolved);
             let is_optional = validation.mode == INSECURE_FALLBACK;
-            clients =
-                Some(if is_optional { ClientValidation::Optional } else { ClientValidation::Required(ca) });
+            clients = Some(if is_optional {
+                ClientValidation::Optional
+            } else {
+                ClientValidation::Required(ca.into())
+            });
         }
         self.termination = Some(Termination { certificates, clients, is_http });
     }

@@ -1,6 +1,7 @@
 //! Input of a plan.
 
-use crate::certificates::KeyPair;
+use crate::certificates::Certificate;
+use ipnet::IpNet;
 use jiff::Timestamp;
 use k8s_openapi::api::{
     apps::v1::Deployment,
@@ -68,7 +69,29 @@ pub struct Snapshot {
     pub custom: BTreeMap<Kind, Vec<Arc<DynamicObject>>>,
     /// Reasons why proxies could not be written, by their namespace and name.
     pub failures: BTreeMap<(String, String), String>,
+    pub owners: Owners,
+    pub cluster: Cluster,
+    /// True if a node runs proxies of release 0.2.
+    pub has_old_nodes: bool,
     pub now: Timestamp,
+}
+
+/// For the proxy of each IngressClass, the namespace that had each host first.
+pub type Owners = BTreeMap<String, Arc<BTreeMap<String, String>>>;
+
+/// The addresses and names inside the cluster.
+#[derive(Clone)]
+pub struct Cluster {
+    /// Those of pods and of Services.
+    pub networks: Vec<IpNet>,
+    /// The DNS domain of Services.
+    pub domain: String,
+}
+
+impl Default for Cluster {
+    fn default() -> Self {
+        Self { networks: Vec::new(), domain: "cluster.local".into() }
+    }
 }
 
 impl Snapshot {
@@ -89,10 +112,8 @@ pub trait Lookup {
     fn secret(&self, namespace: &str, name: &str) -> Option<Arc<Secret>>;
     fn config_map(&self, namespace: &str, name: &str) -> Option<Arc<ConfigMap>>;
 
-    /// Checks a key pair. That is slow for RSA, so implementations may remember the results.
-    fn check(&self, pair: &KeyPair) -> Result<(), String> {
-        pair.load().map(drop)
-    }
+    /// Checks a TLS Secret. That is slow for RSA, so implementations may remember the results.
+    fn certificate(&self, secret: &Secret) -> Result<Arc<Certificate>, String>;
 }
 
 /// Returns the sort key that resolves conflicts: the older object wins, then the first by name.

@@ -1,14 +1,20 @@
 //! Result of planning.
 
-use super::{status::StatusUpdate, workload::Workload};
+use super::{objects::Owners, secrets::Files, status::StatusUpdate, workload::Workload};
 use k8s_openapi::api::{core::v1::ObjectReference, networking::v1::Ingress};
 use serde_json::Value;
 use std::{collections::BTreeSet, sync::Arc};
+
+/// Most events of one object, and as many for its certificates.
+pub const WARNINGS: usize = 20;
 
 #[derive(Default)]
 pub struct Plan {
     /// All proxies, whether they have changed or not.
     pub workloads: Vec<Workload>,
+    /// The encoded table of each workload.
+    pub files: Vec<Result<Files, String>>,
+    pub owners: Owners,
     pub removals: Vec<Removal>,
     /// GatewayClass to create.
     pub new_class: Option<Value>,
@@ -17,7 +23,7 @@ pub struct Plan {
     pub ingress_statuses: Vec<(Arc<Ingress>, Value)>,
     /// All current warnings. Ingresses have no conditions.
     pub warnings: Vec<Warning>,
-    /// Certificates that are due, and whether their proxy can answer challenges.
+    /// Certificates that ACME provides, and whether their proxy can answer challenges.
     pub orders: Vec<(Order, bool)>,
     /// True if the plan depends on the time, and must be computed again soon.
     pub is_provisional: bool,
@@ -48,6 +54,9 @@ pub struct Order {
     pub directory: String,
     /// CAs of the ACME server in PEM, in place of the public ones.
     pub ca: Option<String>,
+    pub is_due: bool,
+    /// Identifies the current certificate in the server's renewal information.
+    pub replaces: Option<String>,
 }
 
 impl Plan {

@@ -5,14 +5,24 @@ use super::{
     spec::Reference,
     status::{Problem, items, problem},
 };
-use crate::certificates::{KeyPair, roots};
-use k8s_openapi::api::core::v1::Secret;
+use crate::{
+    certificates::{BUNDLE_BYTES, Certificate, KeyPair, bundle},
+    passwords,
+};
+use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use serde_json::Value;
+use std::{collections::BTreeMap, sync::Arc};
 
 /// Keys of Secrets and ConfigMaps that plans read.
 pub const CERTIFICATE_KEY: &str = "tls.crt";
 pub const PRIVATE_KEY: &str = "tls.key";
 pub const CA_KEY: &str = "ca.crt";
+pub const REVOCATIONS_KEY: &str = "ca.crl";
+pub const USERS_KEY: &str = "auth";
+pub const THUMBPRINT_KEY: &str = "thumbprint";
+/// Limit of a ConfigMap with settings or headers, and the annotation that marks a larger one in the cache.
+const VALUES_BYTES: usize = 32 << 10;
+const TRIMMED: &str = "trimmed";
 
 /// An object that refers to others.
 #[derive(Clone, Copy)]
@@ -60,7 +70,9 @@ impl<'a> Referrer<'a> {
             ));
         }
         let namespace = self.permit("Secret", namespace.as_deref(), name)?;
-        key_pair(self.lookup, namespace, name).map_err(|message| problem(invalid, message))
+        certificate(self.lookup, namespace, name)
+            .map(|found| found.pair.clone())
+            .map_err(|message| problem(invalid, message))
     }
 
     /// Returns the PEM of all usable CA certificates, and the first problem.
@@ -68,7 +80,11 @@ impl<'a> Referrer<'a> {
         let (mut pem, mut first) = (String::new(), None);
         for reference in references {
             match self.ca(reference, wrong_kind) {
-                Ok(ca) => pem.extend([ca.as_str(), "\n"]),
+                Ok(ca) if pem.len() + ca.len() > BUNDLE_BYTES => {
+                    let message = format!("The CA certificates exceed the limit of {BUNDLE_BYTES} bytes");
+                    first.get_or_insert(problem("InvalidCACertificateRef", message));
+                }
+                Ok(ca) => pem.push_str(&ca),
                 Err(problem) => _ = first.get_or_insert(problem),
             }
         }
@@ -95,8 +111,7 @@ impl<'a> Referrer<'a> {
         let invalid =
             |why: String| problem("InvalidCACertificateRef", format!("{kind} {namespace}/{name} {why}"));
         let pem = pem.ok_or_else(|| invalid("does not exist".into()))?;
-        roots(&pem).map_err(|error| invalid(format!("has no usable {CA_KEY}: {error}")))?;
-        Ok(pem)
+        bundle(&pem).map_err(|error| invalid(format!("has no usable {CA_KEY}: {error}")))
     }
 }
 
@@ -105,14 +120,51 @@ pub fn is_core(group: &Option<String>) -> bool {
 }
 
 /// Returns the checked contents of a TLS Secret.
-pub fn key_pair(lookup: &dyn Lookup, namespace: &str, name: &str) -> Result<KeyPair, String> {
+pub fn certificate(lookup: &dyn Lookup, namespace: &str, name: &str) -> Result<Arc<Certificate>, String> {
     let secret =
         lookup.secret(namespace, name).ok_or_else(|| format!("Secret {namespace}/{name} does not exist"))?;
-    let pair = KeyPair { chain: text(&secret, CERTIFICATE_KEY), key: text(&secret, PRIVATE_KEY) };
-    lookup.check(&pair).map_err(|error| {
+    lookup.certificate(&secret).map_err(|error| {
         format!("Secret {namespace}/{name} has no usable {CERTIFICATE_KEY} and {PRIVATE_KEY}: {error}")
-    })?;
-    Ok(pair)
+    })
+}
+
+pub fn parse_certificate(secret: &Secret) -> Result<Arc<Certificate>, String> {
+    Certificate::parse(&text(secret, CERTIFICATE_KEY), &text(secret, PRIVATE_KEY)).map(Arc::new)
+}
+
+/// Returns the data of a ConfigMap with settings or headers.
+pub fn values(map: &ConfigMap) -> Result<&BTreeMap<String, String>, String> {
+    static NONE: BTreeMap<String, String> = BTreeMap::new();
+    if is_large(map) || super::objects::annotation(&map.metadata, TRIMMED) == Some("") {
+        return Err(format!("it exceeds the limit of {VALUES_BYTES} bytes"));
+    }
+    Ok(map.data.as_ref().unwrap_or(&NONE))
+}
+
+fn is_large(map: &ConfigMap) -> bool {
+    map.data.iter().flatten().map(|(key, value)| key.len() + value.len()).sum::<usize>() > VALUES_BYTES
+}
+
+/// Drops what no plan reads.
+pub fn trim_config_map(map: &mut ConfigMap) {
+    let is_large = is_large(map);
+    (map.binary_data, map.metadata.annotations) =
+        (None, is_large.then(|| [(TRIMMED.into(), String::new())].into()));
+    let is_read = |key: &str| !is_large || [CA_KEY, "directory", "agreeToTerms"].contains(&key);
+    map.data.iter_mut().for_each(|data| data.retain(|key, _| is_read(key)));
+}
+
+/// Drops what no plan reads from a Secret of a user.
+pub fn trim_secret(secret: &mut Secret) {
+    let keys = [CERTIFICATE_KEY, PRIVATE_KEY, CA_KEY, REVOCATIONS_KEY, USERS_KEY, THUMBPRINT_KEY];
+    let is_hash = |value: &[u8]| {
+        value.len() <= passwords::HASH_BYTES && (value.starts_with(b"$") || value.starts_with(b"{"))
+    };
+    secret
+        .data
+        .iter_mut()
+        .for_each(|data| data.retain(|key, value| keys.contains(&key.as_str()) || is_hash(&value.0)));
+    secret.metadata.annotations = None;
 }
 
 pub fn text(secret: &Secret, key: &str) -> String {

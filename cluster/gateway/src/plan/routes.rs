@@ -2,6 +2,7 @@
 
 use super::{
     backend_tls::Policies,
+    budget::Budget,
     builder::Builder,
     listeners::Listener,
     objects::{GROUP, Kind, Snapshot, name, namespace, precedence},
@@ -10,7 +11,7 @@ use super::{
     spec,
     status::{Condition, Problem, StatusUpdate, items, problem, shared_list},
 };
-use crate::hosts;
+use crate::{config::files::json_bytes, hosts};
 use jiff::Timestamp;
 use kube::api::{DynamicObject, ObjectMeta};
 use serde_json::Value;
@@ -42,31 +43,86 @@ pub struct Parent<'a, 'l, 'p> {
     pub policies: &'a mut Policies<'p>,
 }
 
-impl Route<'_> {
-    /// Adds the route to the listeners of `parent` that it selects and that allow it.
-    pub fn attach(&mut self, parent: &mut Parent<'_, '_, '_>) {
-        let (object, kind) = (self.object, self.kind);
-        let namespace = namespace(&object.metadata);
-        let references = items(&object.data["spec"]["parentRefs"]).iter();
-        let references: Vec<_> = references.filter(|r| refers_to(r, namespace, parent.metadata)).collect();
-        if references.is_empty() {
-            return;
+/// Attaches the routes that refer to a Gateway, as far as they fit into its table.
+pub fn attach(routes: &mut [Route<'_>], parent: &mut Parent<'_, '_, '_>, budget: &mut Budget) {
+    let gateway = parent.metadata;
+    let routes: Vec<_> =
+        routes.iter_mut().filter(|route| route.references(gateway).next().is_some()).collect();
+    let admitted =
+        budget.admit(&routes, |route| namespace(&route.object.metadata), |_, route| route.measure(parent));
+    for (route, admitted) in routes.into_iter().zip(admitted) {
+        match admitted {
+            Ok(measured) => route.attach(parent, measured),
+            Err(reason) => {
+                let conditions =
+                    vec![Condition::unless("Accepted", Some(&problem("UnsupportedValue", reason)))];
+                route.parents.extend(
+                    route.references(gateway).map(|reference| (reference.clone(), conditions.clone())),
+                );
+            }
         }
-        let route = spec::parse::<spec::Route>(object);
-        let selected: Vec<_> =
-            references.iter().map(|r| self.select(r, &route.spec.hostnames, parent)).collect();
-        let attached: BTreeSet<usize> = selected.iter().flatten().flatten().copied().collect();
-        // A route that no listener takes is converted only for its status.
-        let mut unused = Builder::new(hosts::Flavor::Gateway);
+    }
+}
+
+/// A route, and the listeners that each of its references to a Gateway selects.
+struct Measured {
+    route: spec::Parsed<spec::Route>,
+    selected: Vec<Result<Vec<usize>, Problem>>,
+    /// Converted for a table of its own. That suffices for the status.
+    converted: Converted,
+}
+
+impl<'a> Route<'a> {
+    fn references<'g>(&self, gateway: &'g ObjectMeta) -> impl Iterator<Item = &'a Value> + use<'a, 'g> {
+        let object: &'a DynamicObject = self.object;
+        items(&object.data["spec"]["parentRefs"])
+            .iter()
+            .filter(move |r| refers_to(r, namespace(&object.metadata), gateway))
+    }
+
+    /// Without a builder, it uses that of the Gateway.
+    fn convert(
+        &self,
+        route: &spec::Parsed<spec::Route>,
+        parent: &mut Parent<'_, '_, '_>,
+        builder: Option<&mut Builder>,
+    ) -> Converted {
         let converter = Converter {
-            referrer: Referrer { kind, namespace, ..parent.referrer },
-            name: name(&object.metadata),
+            referrer: Referrer {
+                kind: self.kind,
+                namespace: namespace(&self.object.metadata),
+                ..parent.referrer
+            },
+            name: name(&self.object.metadata),
             gateway: parent.metadata,
-            builder: if attached.is_empty() { &mut unused } else { &mut *parent.builder },
+            builder: builder.unwrap_or(&mut *parent.builder),
             policies: &mut *parent.policies,
             converted: Converted::default(),
         };
-        let converted = converter.convert(&route);
+        converter.convert(route)
+    }
+
+    /// Also returns its bytes in the table, which has its entries once for each listener and host.
+    fn measure(&self, parent: &mut Parent<'_, '_, '_>) -> (Measured, usize) {
+        let route = spec::parse::<spec::Route>(self.object);
+        let hostnames = &route.spec.hostnames;
+        let selected: Vec<_> =
+            self.references(parent.metadata).map(|r| self.select(r, hostnames, parent)).collect();
+        let attached: BTreeSet<usize> = selected.iter().flatten().flatten().copied().collect();
+        let copies: usize =
+            attached.iter().map(|index| common_hosts(parent.listeners[*index].spec, hostnames).len()).sum();
+        let mut own = Builder::new(hosts::Flavor::Gateway);
+        let converted = self.convert(&route, parent, Some(&mut own));
+        let bytes = json_bytes(&own.config)
+            + (json_bytes(&converted.entries) + 300) * copies
+            + converted.patterns.table_bytes();
+        (Measured { route, selected, converted }, bytes)
+    }
+
+    /// Adds the route to the listeners of `parent` that it selects and that allow it.
+    fn attach(&mut self, parent: &mut Parent<'_, '_, '_>, Measured { route, selected, converted }: Measured) {
+        let attached: BTreeSet<usize> = selected.iter().flatten().flatten().copied().collect();
+        let converted = if attached.is_empty() { converted } else { self.convert(&route, parent, None) };
         for index in attached {
             let listener = &mut parent.listeners[index];
             listener.attached_routes += usize::from(converted.refusal().is_none());
@@ -74,7 +130,7 @@ impl Route<'_> {
                 listener.table.entry(host.to_owned()).or_default().extend(converted.entries.iter().cloned());
             }
         }
-        for (reference, selected) in references.into_iter().zip(selected) {
+        for (reference, selected) in self.references(parent.metadata).zip(selected) {
             let mut conditions = converted.conditions(selected.err());
             conditions.extend(Condition::ignored(&route.ignored));
             self.parents.push((reference.clone(), conditions));

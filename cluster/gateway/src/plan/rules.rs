@@ -2,6 +2,7 @@
 
 use super::{
     backend_tls::Policies,
+    budget::Patterns,
     builder::{self, Builder},
     filters, matches,
     objects::Kind,
@@ -25,6 +26,7 @@ const DEFAULT_BACKOFF_MS: u64 = 25;
 #[derive(Default)]
 pub struct Converted {
     pub entries: Vec<Entry>,
+    pub patterns: Patterns,
     valid_rules: usize,
     invalid_rules: Vec<String>,
     unresolved: Option<Problem>,
@@ -67,7 +69,7 @@ impl<'a> Converter<'a, '_> {
         self.converted.invalid_rules.extend(route.error.clone());
         let label = format!("{}/{}/{}", self.referrer.kind.name(), self.referrer.namespace, self.name);
         for (index, given) in route.spec.rules.iter().enumerate() {
-            let entries = match matches::entries(given) {
+            let entries = match matches::entries(given, &mut self.converted.patterns) {
                 Ok(entries) => entries,
                 Err(error) => {
                     self.converted.invalid_rules.push(format!("spec.rules[{index}]: {error}"));
@@ -94,7 +96,12 @@ impl<'a> Converter<'a, '_> {
         for backend in &given.backend_refs {
             let upstream = self.upstream(backend, self.referrer.kind);
             let filters = self.filters(&backend.filters)?;
-            backends.push(Backend { weight: backend.weight.unwrap_or(1), upstream, filters });
+            backends.push(Backend {
+                weight: backend.weight.unwrap_or(1),
+                upstream,
+                filters,
+                is_canary: false,
+            });
         }
         Ok(Rule {
             filters: self.filters(&given.filters)?,
@@ -221,7 +228,7 @@ fn retry(given: &spec::Retry) -> Result<Retry, String> {
         return Err(format!("retry.attempts is {attempts}, the limit is {MOST_RETRIES}"));
     }
     let backoff_ms = milliseconds(&given.backoff)?.unwrap_or(DEFAULT_BACKOFF_MS);
-    Ok(Retry { attempts, codes: given.codes.clone(), backoff_ms })
+    Ok(Retry { attempts, codes: given.codes.clone(), backoff_ms, only: None })
 }
 
 /// `id` identifies the rule: by default, each has its own sessions.

@@ -5,7 +5,13 @@ use super::{
     status::{Problem, problem},
 };
 use crate::config::{ADMIN_PORT, Config, DRAIN_SECONDS};
-use k8s_openapi::{ByteString, api::core::v1::Service, apimachinery::pkg::apis::meta::v1::OwnerReference};
+use k8s_openapi::{
+    api::{
+        apps::v1::Deployment,
+        core::v1::{ObjectReference, Service},
+    },
+    apimachinery::pkg::apis::meta::v1::OwnerReference,
+};
 use kube::api::ObjectMeta;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -14,14 +20,14 @@ use std::{
     net::IpAddr,
 };
 
-/// Label of all objects of a proxy. Its value is their name.
+/// Label of all objects of a proxy. Its value is their name, up to a dot.
 pub const LABEL: &str = "trireme.io/gateway";
 /// Annotation of pods with the release of the nodes. The pods are replaced when it changes.
 pub const RELEASE: &str = "trireme.io/release";
-/// Key of the routing table in the Secret.
-pub const ROUTES_KEY: &str = "routes.json.gz";
-/// The API's limit for the data of a Secret.
-const SECRET_BYTES: usize = 1 << 20;
+/// Number of Secrets for the parts of a large table.
+pub const PART_SECRETS: usize = 80;
+/// Key of the changed endpoints in their Secret.
+pub const ENDPOINTS_KEY: &str = "endpoints.json.gz";
 /// Replicas of a new Deployment. Users may scale it.
 pub const REPLICAS: i32 = 2;
 
@@ -54,7 +60,20 @@ pub fn is_managed(metadata: &ObjectMeta) -> bool {
         .labels
         .as_ref()
         .and_then(|labels| labels.get(LABEL))
-        .is_some_and(|n| Some(n) == metadata.name.as_ref())
+        .is_some_and(|proxy| metadata.name.as_ref().and_then(|name| name.split('.').next()) == Some(proxy))
+}
+
+pub fn part_secret(proxy: &str, index: usize) -> String {
+    format!("{proxy}.part-{index}")
+}
+
+pub fn endpoints_secret(proxy: &str) -> String {
+    format!("{proxy}.endpoints")
+}
+
+pub fn has_parts_volume(deployment: &Deployment) -> bool {
+    let pod = deployment.spec.as_ref().and_then(|spec| spec.template.spec.as_ref());
+    pod.iter().flat_map(|pod| pod.volumes.iter().flatten()).any(|volume| volume.name == "parts")
 }
 
 impl Workload {
@@ -86,21 +105,23 @@ impl Workload {
         })
     }
 
-    pub fn secret(&self) -> Result<Value, String> {
-        let bytes = self.config.encode().map_err(|error| error.to_string())?;
-        if bytes.len() > SECRET_BYTES {
-            return Err(format!(
-                "the routing table has {} bytes, the limit is {SECRET_BYTES}. The previous one stays in use: move \
-                 certificates to another Gateway or IngressClass",
-                bytes.len()
-            ));
+    /// Returns the metadata of its Secrets, without a name. It lacks the annotations, with which other controllers would
+    /// copy them.
+    pub fn secret_metadata(&self) -> ObjectMeta {
+        ObjectMeta {
+            namespace: Some(self.namespace.clone()),
+            labels: Some(self.all_labels()),
+            owner_references: Some(vec![self.owner.clone()]),
+            ..ObjectMeta::default()
         }
-        let mut metadata = self.metadata();
-        // Other controllers copy Secrets that have their annotations.
-        metadata["annotations"] = json!({});
-        Ok(
-            json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": {ROUTES_KEY: ByteString(bytes)}}),
-        )
+    }
+
+    /// Returns the IngressClass or Gateway, for events.
+    pub fn owner_reference(&self) -> ObjectReference {
+        let OwnerReference { api_version, kind, name, uid, .. } = self.owner.clone();
+        let namespace = (kind == "Gateway").then(|| self.namespace.clone());
+        let [api_version, kind, name, uid] = [api_version, kind, name, uid].map(Some);
+        ObjectReference { api_version, kind, name, uid, namespace, ..ObjectReference::default() }
     }
 
     pub fn service(&self) -> Value {
@@ -119,7 +140,7 @@ impl Workload {
         json!({"apiVersion": "v1", "kind": "Service", "metadata": self.metadata(), "spec": spec})
     }
 
-    pub fn deployment(&self, replicas: i32, release: &str) -> Value {
+    pub fn deployment(&self, replicas: i32, release: &str, has_parts: bool) -> Value {
         let mut annotations = self.annotations.clone();
         annotations.insert(RELEASE.into(), release.into());
         json!({
@@ -127,13 +148,13 @@ impl Workload {
             "spec": {
                 "replicas": replicas, "revisionHistoryLimit": 2, "selector": {"matchLabels": {LABEL: self.name}},
                 "strategy": {"type": "RollingUpdate", "rollingUpdate": {"maxSurge": "100%", "maxUnavailable": 0}},
-                "template": {"metadata": {"labels": self.all_labels(), "annotations": annotations}, "spec": self.pod()},
+                "template": {"metadata": {"labels": self.all_labels(), "annotations": annotations}, "spec": self.pod(has_parts)},
             },
         })
     }
 
     /// Returns the `spec` of the pods. It meets the Pod Security Standard `restricted`.
-    fn pod(&self) -> Value {
+    fn pod(&self, has_parts: bool) -> Value {
         let health = json!({"path": "/healthz", "port": "metrics"});
         let prefer = |weight: u8, keys: &str| {
             json!({"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": weight, "podAffinityTerm": {
@@ -141,6 +162,27 @@ impl Workload {
                 keys: ["pod-template-hash"],
             }}]})
         };
+        let mut volumes = vec![
+            ("routes", "/etc/gateway", ("secret", json!({"secretName": self.name}))),
+            (
+                "endpoints",
+                "/etc/gateway-endpoints",
+                ("secret", json!({"secretName": endpoints_secret(&self.name), "optional": true})),
+            ),
+        ];
+        // Variables instead of options: the program of release 0.2 would refuse those.
+        let mut variables =
+            vec![json!({"name": "TRIREME_ENDPOINTS", "value": format!("{}/{ENDPOINTS_KEY}", volumes[1].1)})];
+        if has_parts {
+            let source =
+                |index| json!({"secret": {"name": part_secret(&self.name, index), "optional": true}});
+            volumes.push((
+                "parts",
+                "/etc/gateway-parts",
+                ("projected", json!({"sources": Vec::from_iter((0..PART_SECRETS).map(source))})),
+            ));
+            variables.push(json!({"name": "TRIREME_PARTS", "value": volumes[2].1}));
+        }
         let mut pod = json!({
             "automountServiceAccountToken": false, "enableServiceLinks": false,
             "terminationGracePeriodSeconds": DRAIN_SECONDS + 5,
@@ -151,13 +193,13 @@ impl Workload {
                 "seccompProfile": {"type": "RuntimeDefault"},
                 "sysctls": [{"name": "net.ipv4.ip_unprivileged_port_start", "value": "0"}],
             },
-            "volumes": [{"name": "routes", "secret": {"secretName": self.name}}],
+            "volumes": volumes.iter().map(|(name, _, source)| json!({"name": name, source.0: source.1})).collect::<Vec<_>>(),
             "containers": [{
                 // Agents make the image themselves. Those of earlier releases must not ask a registry for it.
                 "name": "proxy", "image": "trireme/gateway", "imagePullPolicy": "Never",
-                "args": [format!("--routes=/etc/gateway/{ROUTES_KEY}")],
+                "args": ["--routes=/etc/gateway/routes.json.gz"], "env": variables,
                 "ports": [{"name": "metrics", "containerPort": ADMIN_PORT, "protocol": "TCP"}],
-                "volumeMounts": [{"name": "routes", "mountPath": "/etc/gateway", "readOnly": true}],
+                "volumeMounts": volumes.iter().map(|(name, path, _)| json!({"name": name, "mountPath": path, "readOnly": true})).collect::<Vec<_>>(),
                 "resources": {"requests": {"cpu": "100m", "memory": "64Mi"}},
                 "readinessProbe": {"httpGet": health, "periodSeconds": 2, "timeoutSeconds": 5},
                 "livenessProbe": {"httpGet": health, "timeoutSeconds": 5, "failureThreshold": 6},

@@ -1,11 +1,10 @@
 //! Authorization of requests by an HTTP server.
 
 use super::{
-    body::RequestBody,
-    exchange::{FORWARDED_FOR, FORWARDED_HOST, FORWARDED_PROTO, Outgoing, Target, remove_hop_by_hop},
+    context::Context,
+    exchange::{Outgoing, remove_hop_by_hop},
     forward::{Failure, Forward},
-    pool::Pool,
-    record::Client,
+    origin::{FORWARDED_FOR, FORWARDED_HOST, FORWARDED_PROTO},
     response::{self, Response},
 };
 use crate::config::{Auth, AuthRequest};
@@ -26,34 +25,41 @@ const NEVER_COPIED: [HeaderName; 6] = [
     header::SERVER,
 ];
 
-pub enum Decision {
-    /// With the cookies that the server sets for the client.
-    Allow(Vec<HeaderValue>),
-    Deny(Box<Response>),
-}
+/// Headers in which ingress-nginx and Traefik describe the request, with their templates.
+const DESCRIPTIONS: [(&str, &str); 6] = [
+    ("x-original-method", "$request_method"),
+    ("x-forwarded-method", "$request_method"),
+    ("x-original-url", "$scheme://$http_host$request_uri"),
+    ("x-original-uri", "$request_uri"),
+    ("x-forwarded-uri", "$request_uri"),
+    ("x-auth-request-redirect", "$request_uri"),
+];
 
-/// Asks the server, and copies headers of its approval into the request.
+/// Asks the server. Returns the response if it refuses, and otherwise copies headers of its approval into the request.
 pub async fn check(
     auth: &Auth,
-    pool: &Pool,
-    (client, target): (&Client, &Target),
+    context: &mut Context<'_>,
     request: &mut Outgoing,
-) -> Result<Decision, Failure> {
+) -> Result<Option<Response>, Failure> {
     let invalid =
         || Failure::Request(StatusCode::BAD_REQUEST, "invalid URL for the authorization server".into());
-    let mut question = question(&auth.request, client, target, request).ok_or_else(invalid)?;
-    let mut answer = Forward::within(TIMEOUT, pool, &client.state.metrics).send(&mut question).await?;
+    let mut question = question(&auth.request, context, request).ok_or_else(invalid)?;
+    let pool = context.routing.pool(auth.upstream);
+    let mut answer =
+        Forward::within(TIMEOUT, &pool, &context.client.state.metrics).send(&mut question).await?;
     remove_hop_by_hop(answer.headers_mut());
     let (status, headers) = (answer.status(), answer.headers());
-    let cookies = headers.get_all(header::SET_COOKIE).iter().cloned();
-    let cookies = match &auth.request {
-        AuthRequest::Prefixed { .. } if status == StatusCode::OK => Vec::new(),
-        AuthRequest::Prefixed { .. } => return Ok(Decision::Deny(answer.into())),
-        AuthRequest::Fixed { .. } if status.is_success() => cookies.collect(),
+    match &auth.request {
+        AuthRequest::Prefixed { .. } if status == StatusCode::OK => {}
+        AuthRequest::Prefixed { .. } => return Ok(Some(answer)),
+        AuthRequest::Fixed { .. } if status.is_success() => {
+            let cookies = headers.get_all(header::SET_COOKIE).iter().cloned();
+            context.response_headers.extend(cookies.map(|cookie| (header::SET_COOKIE, Some(cookie))));
+        }
         // The server can be anywhere: its response is not for the client.
         AuthRequest::Fixed { sign_in, .. } => {
             let mut refusal = match (status.as_u16(), sign_in) {
-                (401, Some(url)) => response::redirect(302, target.expand(url, client)),
+                (401, Some(url)) => response::redirect(302, context.expand(url, request)),
                 (401 | 403, _) => response::local(status),
                 _ => {
                     return Err(Failure::Request(
@@ -63,45 +69,48 @@ pub async fn check(
                 }
             };
             copy(headers, refusal.headers_mut(), [&header::WWW_AUTHENTICATE, &header::SET_COOKIE]);
-            return Ok(Decision::Deny(refusal.into()));
-        }
-    };
-    match &auth.copied {
-        Some(names) => copy(headers, &mut request.headers, names.iter().map(|name| &**name)),
-        None => {
-            copy(headers, &mut request.headers, headers.keys().filter(|name| !NEVER_COPIED.contains(name)))
+            return Ok(Some(refusal));
         }
     }
-    Ok(Decision::Allow(cookies))
-}
-
-fn question(style: &AuthRequest, client: &Client, target: &Target, request: &Outgoing) -> Option<Outgoing> {
-    let mut headers = HeaderMap::new();
-    let (method, uri) = match style {
-        AuthRequest::Prefixed { prefix, headers: names } => {
-            copy(&request.headers, &mut headers, ALWAYS_SENT.iter().chain(names.iter().map(|name| &**name)));
-            (request.method.clone(), format!("{prefix}{}", request.target))
-        }
-        AuthRequest::Fixed { host, target: uri, .. } => {
-            headers.clone_from(&request.headers);
-            [header::CONTENT_LENGTH, header::EXPECT].iter().for_each(|name| drop(headers.remove(name)));
-            headers.insert(header::HOST, HeaderValue::clone(host));
-            headers.insert("x-original-method", request.method.as_str().try_into().ok()?);
-            for (name, template) in [
-                ("x-original-url", "$scheme://$http_host$request_uri"),
-                ("x-original-uri", "$request_uri"),
-                ("x-forwarded-uri", "$request_uri"),
-                ("x-auth-request-redirect", "$request_uri"),
-            ] {
-                headers.insert(name, target.expand(template, client).try_into().ok()?);
-            }
-            (Method::GET, uri.clone())
-        }
+    let names: Vec<_> = match &auth.copied {
+        Some(names) => names.iter().map(|name| &**name).collect(),
+        None => headers.keys().filter(|name| !NEVER_COPIED.contains(name)).collect(),
     };
-    Some(Outgoing { method, target: uri.try_into().ok()?, headers, body: RequestBody::EMPTY })
+    // Also those that the approval lacks: a client must not supply them.
+    names.iter().for_each(|name| request.remove(name));
+    copy(headers, &mut request.headers, names);
+    context.approval = Some(answer.into_parts().0.headers);
+    Ok(None)
 }
 
-/// Replaces these headers. Those that `from` lacks are removed: a client must not supply them.
+fn question(style: &AuthRequest, context: &Context<'_>, request: &Outgoing) -> Option<Outgoing> {
+    match style {
+        AuthRequest::Prefixed { prefix, headers: names } => {
+            let mut headers = HeaderMap::new();
+            copy(&request.headers, &mut headers, ALWAYS_SENT.iter().chain(names.iter().map(|name| &**name)));
+            let target = format!("{prefix}{}", request.target).try_into().ok()?;
+            Some(Outgoing::without_body(request.method.clone(), target, headers))
+        }
+        AuthRequest::Fixed { host, target, method, headers, .. } => {
+            let method = method.as_ref().map_or(Some(Method::GET), |method| method.parse().ok())?;
+            let target = context.expand(target, request)?.try_into().ok()?;
+            let mut question = Outgoing::without_body(method, target, request.headers.clone());
+            [header::CONTENT_LENGTH, header::EXPECT].iter().for_each(|name| question.remove(name));
+            question.headers.insert(header::HOST, HeaderValue::clone(host));
+            let descriptions =
+                DESCRIPTIONS.into_iter().map(|(name, text)| (HeaderName::from_static(name), text));
+            for (name, template) in
+                descriptions.chain(headers.iter().map(|(name, text)| ((**name).clone(), &**text)))
+            {
+                question.remove(&name);
+                question.headers.extend(context.header_value(template, request)?.map(|value| (name, value)));
+            }
+            Some(question)
+        }
+    }
+}
+
+/// Replaces these headers.
 fn copy<'a>(from: &HeaderMap, to: &mut HeaderMap, names: impl IntoIterator<Item = &'a HeaderName>) {
     for name in names {
         to.remove(name);

@@ -1,13 +1,14 @@
 //! A TCP connection of a client: TLS, then HTTP or a tunnel.
 
 use super::{
+    origin::read_proxy_header,
     record::{Client, Handshake},
     request,
     socket::Stream,
     state::State,
     tunnel::Tunnel,
 };
-use crate::config::Protocol;
+use crate::{config::Protocol, hosts::Flavor};
 use hyper::service::service_fn;
 use hyper_util::{
     rt::{TokioExecutor, TokioIo},
@@ -46,11 +47,27 @@ enum Payload {
 /// `close` ends an HTTP connection after its current requests.
 pub async fn serve(
     state: Arc<State>,
-    stream: TcpStream,
-    client: IpAddr,
+    mut stream: TcpStream,
+    peer: IpAddr,
     (port, protocol): (u16, Protocol),
     close: CancellationToken,
 ) {
+    let mut proxied = None;
+    if expects_proxy_protocol(&state, peer) {
+        match timeout(HANDSHAKE_TIMEOUT, Box::pin(read_proxy_header(&mut stream)))
+            .await
+            .unwrap_or_else(|late| Err(late.into()))
+        {
+            Ok(header) => proxied = header,
+            // A health check that only connects.
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return,
+            Err(error) => {
+                state.metrics.handshake_failures.inc();
+                return tracing::debug!(%peer, %error, "invalid header of the PROXY protocol");
+            }
+        }
+    }
+    let client = proxied.map_or(peer, |(address, _)| address);
     state.metrics.connections.inc();
     let accepted = match protocol {
         Protocol::Http => Ok((Box::new(stream) as Stream, Payload::Http(None))),
@@ -62,7 +79,7 @@ pub async fn serve(
     };
     match accepted {
         Ok((stream, Payload::Http(tls))) => {
-            serve_http(Arc::new(Client::new(state.clone(), client, port, tls)), stream, close).await;
+            serve_http(Arc::new(Client::new(state.clone(), peer, port, proxied, tls)), stream, close).await;
         }
         Ok((stream, Payload::Bytes(host, is_terminated))) => {
             Box::pin(Tunnel { state: &state, client, port, protocol, host, is_terminated }.serve(stream))
@@ -76,6 +93,11 @@ pub async fn serve(
     state.metrics.connections.dec();
 }
 
+fn expects_proxy_protocol(state: &State, peer: IpAddr) -> bool {
+    let settings = &state.routing.load().config.settings;
+    settings.has_proxy_protocol && settings.trusts(peer)
+}
+
 async fn accept_tls(state: &State, mut stream: TcpStream, port: u16) -> io::Result<(Stream, Payload)> {
     let (server_name, hello) = read_hello(&mut stream).await?;
     let (reader, writer) = stream.into_split();
@@ -84,12 +106,18 @@ async fn accept_tls(state: &State, mut stream: TcpStream, port: u16) -> io::Resu
     let listener = routing.listener(port, Protocol::Tls, &server_name);
     let listener = listener.ok_or_else(|| io::Error::other(format!("no listener for {server_name:?}")))?;
     let Some(index) = listener.tls else { return Ok((Box::new(stream), Payload::Bytes(server_name, false))) };
-    let stream = Box::new(TlsAcceptor::from(routing.servers[index].clone()).accept(stream).await?);
+    let stream =
+        Box::new(TlsAcceptor::from(routing.server(index).map_err(io::Error::other)?).accept(stream).await?);
     let termination = &routing.config.terminations[index];
     if !termination.is_http {
         return Ok((stream, Payload::Bytes(server_name, true)));
     }
-    Ok((stream, Payload::Http(Some(Handshake { server_name, validation: termination.clients.clone() }))))
+    let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+    let validation = termination.clients.clone();
+    Ok((
+        stream,
+        Payload::Http(Some(Handshake { server_name, validation, certificates, verified: None.into() })),
+    ))
 }
 
 /// Returns the server name of the ClientHello, and all bytes that were read.
@@ -119,6 +147,13 @@ async fn serve_http(client: Arc<Client>, stream: Stream, close: CancellationToke
         Box::pin(futures::FutureExt::map(response, Ok::<_, Infallible>))
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
+    // Some old clients and servers need the usual spelling of names, which nginx keeps.
+    let keeps_case = client.state.routing.load().config.flavor == Flavor::Ingress;
+    builder
+        .http1()
+        .max_headers(request::HEADERS)
+        .preserve_header_case(keeps_case)
+        .title_case_headers(keeps_case);
     builder.http2().max_header_list_size(HEADER_BYTES);
     let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
     let mut closed = pin!(close.cancelled());

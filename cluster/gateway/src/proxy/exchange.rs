@@ -1,9 +1,13 @@
 //! A request on its way through the proxy.
 
-use super::{body::RequestBody, record::Client};
-use crate::{path, variables::Variables};
+use super::{
+    body::RequestBody,
+    origin::{FORWARDED_FOR, FORWARDED_HOST, FORWARDED_PORT, FORWARDED_PROTO, Origin, REAL_IP},
+    record::Client,
+};
+use crate::{config::Config, hosts::Flavor, path};
 use http::{
-    HeaderMap, HeaderName, HeaderValue, Method, Uri, Version,
+    Extensions, HeaderMap, HeaderName, HeaderValue, Method, Uri, Version,
     header::{self, CONNECTION},
     request::Parts,
     uri::Authority,
@@ -18,11 +22,6 @@ const HOP_BY_HOP: [HeaderName; 6] = [
     HeaderName::from_static("keep-alive"),
     HeaderName::from_static("proxy-connection"),
 ];
-pub const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
-pub const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
-pub const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
-const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
-const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
 /// Target of the client's request.
 pub struct Target {
@@ -32,6 +31,7 @@ pub struct Target {
     pub host: String,
     /// Canonical.
     pub path: String,
+    pub origin: Origin,
 }
 
 /// Request to a backend.
@@ -42,11 +42,15 @@ pub struct Outgoing {
     /// With `Host`.
     pub headers: HeaderMap,
     pub body: RequestBody,
+    /// Has the spelling of the names of headers.
+    pub extensions: Extensions,
+    /// Whether the name of a header has other characters than letters, digits and hyphens.
+    has_unusual_names: bool,
 }
 
 impl Target {
     /// Returns `None` if the request is malformed or ambiguous.
-    pub fn new(parts: &Parts) -> Option<Self> {
+    pub fn new(parts: &Parts, origin: Origin) -> Option<Self> {
         let mut hosts = parts.headers.get_all(header::HOST).into_iter();
         let authority = match (parts.uri.authority(), hosts.next(), hosts.next()) {
             (_, _, Some(_)) => return None,
@@ -58,7 +62,7 @@ impl Target {
         let parsed = Authority::try_from(authority.as_bytes()).ok().filter(|a| !a.as_str().contains('@'))?;
         let host = parsed.host().trim_end_matches('.').to_ascii_lowercase();
         let path = path::canonical(parts.uri.path())?.into_owned();
-        Some(Self { uri: parts.uri.clone(), authority, host, path })
+        Some(Self { uri: parts.uri.clone(), authority, host, path, origin })
     }
 
     /// Returns `path` with the query of the request.
@@ -68,18 +72,17 @@ impl Target {
             None => path.to_owned(),
         }
     }
-
-    /// Expands a template whose variables the controller has checked.
-    pub fn expand(&self, template: &str, client: &Client) -> String {
-        let (authority, target) = (self.authority.to_str().unwrap_or_default(), self.with_query(&self.path));
-        let variables = Variables { scheme: client.scheme(), host: &self.host, authority, target: &target };
-        variables.expand(template).unwrap_or_default()
-    }
 }
 
 impl Outgoing {
     /// Returns `None` if the path is not valid.
-    pub fn new(parts: Parts, body: RequestBody, target: &Target, client: &Client) -> Option<Self> {
+    pub fn new(
+        parts: Parts,
+        body: RequestBody,
+        target: &Target,
+        client: &Client,
+        config: &Config,
+    ) -> Option<Self> {
         let mut headers = parts.headers;
         let accepts_trailers = tokens(&headers, &header::TE).any(|token| token == "trailers");
         remove_hop_by_hop(&mut headers);
@@ -89,25 +92,81 @@ impl Outgoing {
         if parts.version == Version::HTTP_2 {
             join_cookies(&mut headers);
         }
-        // Clients cannot be trusted with these.
-        headers.remove(header::FORWARDED);
-        headers.reserve(5);
+        let mut has_unusual_names = headers.keys().any(is_unusual);
+        if has_unusual_names && config.flavor == Flavor::Ingress {
+            // As nginx does.
+            let is_allowed =
+                |byte: u8| is_usual(byte) || (byte == b'_' && config.settings.allows_underscores);
+            remove_where(&mut headers, |name| !name.as_str().bytes().all(is_allowed));
+            has_unusual_names = config.settings.allows_underscores;
+        }
+        if has_unusual_names {
+            let own = [FORWARDED_FOR, FORWARDED_HOST, FORWARDED_PORT, FORWARDED_PROTO, REAL_IP];
+            remove_where(&mut headers, |name| is_unusual(name) && own.iter().any(|own| is_alias(name, own)));
+        }
         headers.insert(header::HOST, target.authority.clone());
-        headers.insert(FORWARDED_FOR, client.headers.0.clone());
-        headers.insert(REAL_IP, client.headers.0.clone());
-        headers.insert(FORWARDED_HOST, target.authority.clone());
-        headers.insert(FORWARDED_PORT, client.headers.1.clone());
-        headers.insert(FORWARDED_PROTO, HeaderValue::from_static(client.scheme()));
+        target.origin.describe(&mut headers, &target.authority, client, (config.flavor, &config.settings));
         let target = match parts.uri.path_and_query() {
             Some(given) if given.path() == target.path => given.clone().into(),
             _ => target.with_query(&target.path).try_into().ok()?,
         };
-        Some(Self { method: parts.method, target, headers, body })
+        Some(Self {
+            method: parts.method,
+            target,
+            headers,
+            body,
+            extensions: parts.extensions,
+            has_unusual_names,
+        })
+    }
+
+    /// Returns a request of the proxy itself.
+    pub fn without_body(method: Method, target: Uri, headers: HeaderMap) -> Self {
+        let has_unusual_names = headers.keys().any(is_unusual);
+        Self {
+            method,
+            target,
+            headers,
+            body: RequestBody::EMPTY,
+            extensions: Extensions::new(),
+            has_unusual_names,
+        }
+    }
+
+    /// Removes a header, also in the spellings that CGI and its successors map to the same variable.
+    pub fn remove(&mut self, name: &HeaderName) {
+        self.headers.remove(name);
+        if self.has_unusual_names || is_unusual(name) {
+            remove_where(&mut self.headers, |other| is_alias(other, name));
+        }
     }
 }
 
+fn is_usual(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || byte == b'-'
+}
+
+fn is_unusual(name: &HeaderName) -> bool {
+    !name.as_str().bytes().all(is_usual)
+}
+
+fn is_alias(a: &HeaderName, b: &HeaderName) -> bool {
+    let variable = |byte: u8| if byte.is_ascii_alphanumeric() { byte } else { b'_' };
+    a.as_str().bytes().map(variable).eq(b.as_str().bytes().map(variable))
+}
+
+fn remove_where(headers: &mut HeaderMap, is_removed: impl Fn(&HeaderName) -> bool) {
+    let names: Vec<_> = headers.keys().filter(|name| is_removed(name)).cloned().collect();
+    names.iter().for_each(|name| drop(headers.remove(name)));
+}
+
+pub fn cookie<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+    let lists = headers.get_all(header::COOKIE).into_iter().filter_map(|value| value.to_str().ok());
+    lists.flat_map(|list| list.split(';')).find_map(|pair| pair.trim().strip_prefix(name)?.strip_prefix('='))
+}
+
 /// Returns the items of a header that is a list.
-fn tokens<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> + use<'a> {
+pub fn tokens<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> + use<'a> {
     let values = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
     values.flat_map(|value| value.split(',')).map(str::trim)
 }

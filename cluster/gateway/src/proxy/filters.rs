@@ -1,182 +1,204 @@
 //! Applies the filters of a rule to a request and to its response.
 
 use super::{
-    auth::{self, Decision},
+    access,
+    context::Context,
     cors,
-    exchange::{Outgoing, Target},
+    exchange::Outgoing,
     forward::Forward,
-    record::Client,
     response::{self, Response},
-    routing::Routing,
 };
 use crate::{
-    config::{Entry, Filter, HeaderChanges, PathChange, PathMatch, Redirect},
-    path,
+    config::{Filter, HeaderChanges, HeaderTemplates, PathChange, PathMatch, Redirect},
+    path::{self, ACME_CHALLENGES},
 };
 use http::{HeaderMap, HeaderValue, StatusCode, header};
 use http_body_util::BodyExt;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 const MIRROR_TIMEOUT: Duration = Duration::from_secs(30);
-pub const ACME_CHALLENGES: &str = "/.well-known/acme-challenge/";
 
-pub struct Filters<'a> {
-    pub routing: &'a Routing,
-    pub client: &'a Client,
-    pub target: &'a Target,
-    pub entry: &'a Entry,
-    /// The client's header `Origin`.
-    pub origin: Option<HeaderValue>,
-    /// Cookies of the authorization server.
-    pub cookies: Vec<HeaderValue>,
-    pub error: Option<String>,
+/// Returns the response if a filter ends the request.
+pub async fn on_request(
+    context: &mut Context<'_>,
+    filters: &[Filter],
+    request: &mut Outgoing,
+) -> Option<Response> {
+    let config = &context.routing.config;
+    for filter in filters.iter().map(|filter| config.filter(filter)) {
+        let response = match filter {
+            Filter::Auth(_) | Filter::BasicAuth(_) | Filter::Any(_) => {
+                Box::pin(access::authorize(context, filter, request)).await
+            }
+            _ => apply(context, filter, request),
+        };
+        if response.is_some() {
+            return response;
+        }
+    }
+    None
 }
 
-impl Filters<'_> {
-    /// Returns the response if a filter ends the request.
-    pub async fn on_request(&mut self, filters: &[Filter], request: &mut Outgoing) -> Option<Response> {
-        for filter in filters {
-            let response = match filter {
-                Filter::Auth(auth) => {
-                    let pool = &self.routing.pools[auth.upstream];
-                    match Box::pin(auth::check(auth, pool, (self.client, self.target), request)).await {
-                        Ok(Decision::Allow(cookies)) => {
-                            self.cookies.extend(cookies);
-                            None
-                        }
-                        Ok(Decision::Deny(response)) => Some(*response),
-                        Err(failure) => {
-                            self.error = Some(format!("authorization: {failure}"));
-                            Some(response::local(StatusCode::INTERNAL_SERVER_ERROR))
-                        }
-                    }
+fn apply(context: &mut Context<'_>, filter: &Filter, request: &mut Outgoing) -> Option<Response> {
+    let (client, target) = (context.client, context.target);
+    match filter {
+        Filter::Refuse(code) => {
+            let is_error = *code >= 500;
+            context.error =
+                is_error.then(|| "the rule is invalid: see the status and the events of its route".into());
+            return Some(response::with_code(*code));
+        }
+        Filter::Sources { allow, deny } if !access::is_admitted(allow, deny, target.origin.address) => {
+            return Some(response::local(StatusCode::FORBIDDEN));
+        }
+        Filter::RequireTls if !target.origin.is_https && !target.path.starts_with(ACME_CHALLENGES) => {
+            return Some(response::redirect(308, context.expand("https://$host$request_uri", request)));
+        }
+        Filter::ClientCertificate(wanted) => return access::check_certificate(context, wanted, request),
+        Filter::Limit(limit) => {
+            match client.state.limiter.admit(
+                limit,
+                &context.rule.route,
+                target.origin.address,
+                Instant::now(),
+            ) {
+                Ok(permit) => context.permit = permit,
+                Err(code) => {
+                    context.error = Some("the client exceeds a limit of the route".into());
+                    return Some(response::with_code(code));
                 }
-                _ => self.apply(filter, request),
-            };
-            if response.is_some() {
-                return response;
             }
         }
-        None
-    }
-
-    fn apply(&mut self, filter: &Filter, request: &mut Outgoing) -> Option<Response> {
-        let Self { client, target, .. } = *self;
-        match filter {
-            Filter::Refuse(code) => {
-                self.error = Some("the rule is invalid: see the status and the events of its route".into());
-                return Some(response::with_code(*code));
-            }
-            Filter::Sources { allow, deny } if !is_admitted(allow, deny, client.address) => {
-                return Some(response::local(StatusCode::FORBIDDEN));
-            }
-            Filter::RequireTls if client.tls.is_none() && !target.path.starts_with(ACME_CHALLENGES) => {
-                return Some(response::redirect(308, target.expand("https://$host$request_uri", client)));
-            }
-            Filter::Redirect(redirect) => {
-                return Some(response::redirect(redirect.status, self.location(redirect)));
-            }
-            Filter::RedirectTo { url, status } => {
-                return Some(response::redirect(*status, target.expand(url, client)));
-            }
-            Filter::Cors(cors) => return cors::preflight(cors, &request.method, &request.headers),
-            Filter::RequestHeaders(changes) => change(changes, &mut request.headers),
-            Filter::Rewrite { host, path } => {
-                if let Some(host) = host {
-                    request.headers.insert(header::HOST, HeaderValue::clone(host));
-                }
-                if let Some(change) = path {
-                    let uri =
-                        self.changed_path(change).and_then(|path| target.with_query(&path).try_into().ok());
-                    let Some(uri) = uri else { return Some(response::local(StatusCode::BAD_REQUEST)) };
-                    request.target = uri;
-                }
-            }
-            Filter::Mirror { upstream, numerator, denominator } => {
-                if rand::random_range(0..*denominator.max(&1)) < *numerator {
-                    self.mirror(*upstream, request);
-                }
-            }
-            Filter::Sources { .. } | Filter::RequireTls | Filter::ResponseHeaders(_) | Filter::Auth(_) => {}
+        Filter::Redirect(redirect) => {
+            return Some(response::redirect(redirect.status, location(context, redirect, request)));
         }
-        None
-    }
-
-    pub fn on_response(&mut self, filters: &[Filter], headers: &mut HeaderMap) {
-        self.cookies.drain(..).for_each(|cookie| _ = headers.append(header::SET_COOKIE, cookie));
-        for filter in filters {
-            match filter {
-                Filter::ResponseHeaders(changes) => change(changes, headers),
-                Filter::Cors(cors) => cors::add_headers(cors, self.origin.as_ref(), headers),
-                _ => {}
+        Filter::RedirectTo { url, status } => {
+            return Some(response::redirect(*status, context.expand(url, request)));
+        }
+        Filter::Cors(cors) => return cors::preflight(cors, &request.method, &request.headers),
+        Filter::RequestHeaders(changes) => {
+            changes
+                .remove
+                .iter()
+                .chain(changes.set.iter().map(|(name, _)| name))
+                .for_each(|name| request.remove(name));
+            change(changes, &mut request.headers);
+        }
+        Filter::Headers(templates) => {
+            return set_headers(context, templates, request)
+                .is_none()
+                .then(|| response::local(StatusCode::BAD_REQUEST));
+        }
+        Filter::Rewrite { host, path } => {
+            if let Some(change) = path {
+                let uri = changed_target(context, change, request).and_then(|target| target.try_into().ok());
+                let Some(uri) = uri else { return Some(response::local(StatusCode::BAD_REQUEST)) };
+                request.target = uri;
+            }
+            if let Some(host) = host {
+                request.headers.insert(header::HOST, HeaderValue::clone(host));
             }
         }
-    }
-
-    fn location(&self, redirect: &Redirect) -> String {
-        let scheme = redirect.scheme.as_deref().unwrap_or(self.client.scheme());
-        let usual = if scheme == "https" { 443 } else { 80 };
-        let port = redirect.port.unwrap_or(if redirect.scheme.is_some() { usual } else { self.client.port });
-        let port = if port == usual { String::new() } else { format!(":{port}") };
-        let path = redirect.path.as_ref().and_then(|change| self.changed_path(change));
-        let target = self.target.with_query(path.as_ref().unwrap_or(&self.target.path));
-        format!("{scheme}://{}{port}{target}", redirect.host.as_ref().unwrap_or(&self.target.host))
-    }
-
-    /// Returns `None` if the client's part would form a dot segment in the new path.
-    fn changed_path(&self, change: &PathChange) -> Option<String> {
-        // The path as it was sent keeps its encoded slashes; the rule may have matched only the other form.
-        let (sent, compared) = (self.target.path.as_str(), path::comparable(&self.target.path));
-        let changed = match (change, &self.entry.path) {
-            (PathChange::Prefix(new), PathMatch::Prefix(old)) => {
-                let rest = path::strip_segments(sent, old).or_else(|| path::strip_segments(&compared, old));
-                format!("{}{}", new.trim_end_matches('/'), rest.unwrap_or_default())
+        Filter::Mirror { upstream, numerator, denominator } => {
+            if rand::random_range(0..*denominator.max(&1)) < *numerator {
+                mirror(context, *upstream, request);
             }
-            (PathChange::Full(new) | PathChange::Prefix(new), _) => return Some(new.clone()),
-            (PathChange::Template(template), matched) => {
-                let groups = match matched {
-                    PathMatch::Regex(pattern) => {
-                        pattern.captures(sent).or_else(|| pattern.captures(&compared))
-                    }
-                    _ => None,
-                };
-                let mut parts = template.split('$');
-                let start = parts.next().unwrap_or_default().to_owned();
-                parts.fold(start, |text, part| {
-                    let (digit, rest) = part.split_at_checked(1).unwrap_or_default();
-                    let group = groups.as_ref().and_then(|groups| groups.get(digit.parse().ok()?));
-                    text + group.map_or("", |group| group.as_str()) + rest
-                })
-            }
-        };
-        let changed = if changed.starts_with('/') { changed } else { format!("/{changed}") };
-        let path = changed.split('?').next().unwrap_or_default();
-        let has_dots = path::comparable(path).split('/').any(|segment| matches!(segment, "." | ".."));
-        (!has_dots && path::canonical(path).is_some()).then_some(changed)
+        }
+        Filter::Sources { .. } | Filter::RequireTls | Filter::ResponseHeaders(_) => {}
+        Filter::Auth(_) | Filter::BasicAuth(_) | Filter::Any(_) | Filter::Shared(_) => {
+            unreachable!("on_request handles these")
+        }
     }
+    None
+}
 
-    fn mirror(&self, upstream: usize, request: &mut Outgoing) {
-        let (state, pool) = (self.client.state.clone(), self.routing.pools[upstream].clone());
-        let Ok(permit) = state.mirrors.clone().try_acquire_owned() else {
-            return state.metrics.failures.with_label_values(&["too_many_mirrors"]).inc();
-        };
-        let (method, target, headers) =
-            (request.method.clone(), request.target.clone(), request.headers.clone());
-        let mut copy = Outgoing { method, target, headers, body: request.body.mirror() };
-        tokio::spawn(async move {
-            if let Ok(mut response) =
-                Forward::within(MIRROR_TIMEOUT, &pool, &state.metrics).send(&mut copy).await
-            {
-                while let Some(Ok(_)) = response.body_mut().frame().await {}
+pub fn on_response(context: &Context<'_>, filters: &[Filter], headers: &mut HeaderMap) {
+    let config = &context.routing.config;
+    for filter in filters {
+        match (config.filter(filter), &config.settings.hsts) {
+            (Filter::ResponseHeaders(changes), _) => change(changes, headers),
+            (Filter::Cors(cors), _) => cors::add_headers(cors, context.origin.as_ref(), headers),
+            (Filter::RequireTls, Some(policy)) if context.client.tls.is_some() => {
+                headers.insert(header::STRICT_TRANSPORT_SECURITY, HeaderValue::clone(policy));
             }
-            drop(permit);
-        });
+            _ => {}
+        }
     }
 }
 
-pub fn is_admitted(allow: &[ipnet::IpNet], deny: &[ipnet::IpNet], client: std::net::IpAddr) -> bool {
-    let is_in = |ranges: &[ipnet::IpNet]| ranges.iter().any(|range| range.contains(&client));
-    (allow.is_empty() || is_in(allow)) && !is_in(deny)
+/// Returns `None` if the values are too long.
+fn set_headers(context: &mut Context<'_>, templates: &HeaderTemplates, request: &mut Outgoing) -> Option<()> {
+    for (list, is_replacing) in [(&templates.response, true), (&templates.added_to_response, false)] {
+        for (name, template) in list {
+            let value = context.header_value(template, request)?.map(|value| ((**name).clone(), Some(value)));
+            context
+                .response_headers
+                .extend(is_replacing.then(|| ((**name).clone(), None)).into_iter().chain(value));
+        }
+    }
+    let values: Vec<_> = templates
+        .request
+        .iter()
+        .map(|(_, text)| context.header_value(text, request))
+        .collect::<Option<_>>()?;
+    for ((name, _), value) in templates.request.iter().zip(values) {
+        request.remove(name);
+        request.headers.extend(value.map(|value| ((**name).clone(), value)));
+    }
+    Some(())
+}
+
+fn location(context: &Context<'_>, redirect: &Redirect, request: &Outgoing) -> Option<String> {
+    let target = context.target;
+    let scheme = redirect.scheme.as_deref().unwrap_or(target.origin.scheme());
+    let usual = if scheme == "https" { 443 } else { 80 };
+    let port = redirect.port.unwrap_or(if redirect.scheme.is_some() { usual } else { target.origin.port });
+    let port = if port == usual { String::new() } else { format!(":{port}") };
+    let changed = redirect.path.as_ref().and_then(|change| changed_target(context, change, request));
+    let rest = changed.unwrap_or_else(|| target.with_query(&target.path));
+    Some(format!("{scheme}://{}{port}{rest}", redirect.host.as_ref().unwrap_or(&target.host)))
+}
+
+/// Returns the new path and query; `None` if the client's part would form a dot segment.
+fn changed_target(context: &Context<'_>, change: &PathChange, request: &Outgoing) -> Option<String> {
+    let target = context.target;
+    let changed = match (change, &context.entry.path) {
+        (PathChange::Prefix(new), PathMatch::Prefix(old)) => {
+            // The path as it was sent keeps its encoded slashes; the rule may have matched only the other form.
+            let compared = path::comparable(&target.path);
+            let rest =
+                path::strip_segments(&target.path, old).or_else(|| path::strip_segments(&compared, old));
+            format!("{}{}", new.trim_end_matches('/'), rest.unwrap_or_default())
+        }
+        (PathChange::Full(new) | PathChange::Prefix(new), _) => return Some(target.with_query(new)),
+        (PathChange::Template(template), _) => context.expand(template.trim_end_matches('?'), request)?,
+    };
+    let changed = if changed.starts_with('/') { changed } else { format!("/{changed}") };
+    let path = changed.split('?').next().unwrap_or_default();
+    if path::comparable(path).split('/').any(|segment| matches!(segment, "." | ".."))
+        || path::canonical(path).is_none()
+    {
+        return None;
+    }
+    let drops_query = matches!(change, PathChange::Template(template) if template.ends_with('?'));
+    Some(if drops_query { changed } else { target.with_query(&changed) })
+}
+
+fn mirror(context: &Context<'_>, upstream: usize, request: &mut Outgoing) {
+    let (state, pool) = (context.client.state.clone(), context.routing.pool(upstream));
+    let Ok(permit) = state.mirrors.clone().try_acquire_owned() else {
+        return state.metrics.failures.with_label_values(&["too_many_mirrors"]).inc();
+    };
+    let mut copy =
+        Outgoing::without_body(request.method.clone(), request.target.clone(), request.headers.clone());
+    copy.body = request.body.mirror();
+    tokio::spawn(async move {
+        if let Ok(mut response) = Forward::within(MIRROR_TIMEOUT, &pool, &state.metrics).send(&mut copy).await
+        {
+            while let Some(Ok(_)) = response.body_mut().frame().await {}
+        }
+        drop(permit);
+    });
 }
 
 fn change(changes: &HeaderChanges, headers: &mut HeaderMap) {

@@ -14,7 +14,7 @@ use http_body_util::BodyExt;
 use std::{error::Error, io, sync::Arc, time::Duration};
 use tokio::time::{Instant, sleep, timeout_at};
 
-/// Further attempts that need no `retry` in the rule, because no backend can have acted on the request twice.
+/// Further attempts that need no `retry` in the rule, because the request was not sent or is idempotent.
 pub const FAILOVERS: u32 = 2;
 /// Bodies up to this length are kept for retries. Requests with others are sent only once.
 const RETRY_BODY_BYTES: u64 = 64 << 10;
@@ -95,18 +95,23 @@ impl<'a> Forward<'a> {
         request: &mut Outgoing,
         deadline: Option<Instant>,
     ) -> Result<Response, Failure> {
+        let only = self.retry.and_then(|retry| retry.only);
+        let has_method = request.method.is_idempotent()
+            || (self.retry.is_some() && only.is_none_or(|only| only.non_idempotent));
         if self.retry.is_some()
+            && has_method
             && request.body.size_hint().exact().is_some_and(|n| (1..=RETRY_BODY_BYTES).contains(&n))
         {
             let body = request.body.for_attempt().collect().await.map_err(|error| Failure::from(&error))?;
             request.body = RequestBody::Whole(Some(body.to_bytes()));
         }
-        let mut retries =
-            self.retry.filter(|_| request.body.is_repeatable()).map_or(0, |retry| retry.attempts);
-        let (mut failovers, mut may_reuse) = (FAILOVERS, true);
-        let mut pinned = self.endpoint.take();
+        let is_repeatable = has_method && request.body.is_repeatable();
+        let (mut retries, last_start) =
+            (self.retry.map_or(0, |retry| retry.attempts), after(only.and_then(|o| o.within_ms)));
+        let mut failovers = if only.is_none() && self.pool.endpoints.len() > 1 { FAILOVERS } else { 0 };
+        let (mut pinned, mut may_reuse) = (self.endpoint.take(), true);
         loop {
-            self.endpoint = pinned.take().or_else(|| self.pool.choose());
+            self.endpoint = pinned.take().or_else(|| self.pool.choose_after(self.endpoint));
             let deadline = after(self.timeouts.backend_ms).into_iter().chain(deadline).min();
             let result = match (self.endpoint, deadline) {
                 (None, _) => Err(Failure::NoEndpoint),
@@ -117,7 +122,7 @@ impl<'a> Forward<'a> {
                 }
             };
             let is_retried = match result.as_ref().inspect_err(|failure| failure.count(self.metrics)) {
-                Err(Failure::Connect(_)) if failovers > 0 && self.pool.endpoints.len() > 1 => {
+                Err(failure) if failovers > 0 && self.fails_over(failure, is_repeatable) => {
                     failovers -= 1;
                     continue;
                 }
@@ -126,12 +131,18 @@ impl<'a> Forward<'a> {
                     continue;
                 }
                 Err(Failure::Request(..)) => false,
-                Err(_) => true,
+                Err(Failure::Connect(_) | Failure::NoEndpoint) => {
+                    only.is_none_or(|only| only.errors || only.timeouts)
+                }
+                _ if !is_repeatable => false,
+                Err(Failure::Timeout) => only.is_none_or(|only| only.timeouts),
+                Err(_) => only.is_none_or(|only| only.errors),
                 Ok(response) => {
                     self.retry.is_some_and(|retry| retry.codes.contains(&response.status().as_u16()))
                 }
             };
-            let Some(retry) = self.retry.filter(|_| is_retried && retries > 0) else {
+            let has_time = || last_start.is_none_or(|last| Instant::now() < last);
+            let Some(retry) = self.retry.filter(|_| is_retried && retries > 0 && has_time()) else {
                 let mut response = result?;
                 response.body_mut().deadline = deadline;
                 response.body_mut().read_timeout = self.timeouts.read_ms.map(Duration::from_millis);
@@ -140,6 +151,14 @@ impl<'a> Forward<'a> {
             drop(result);
             retries -= 1;
             sleep(Duration::from_millis(retry.backoff_ms)).await;
+        }
+    }
+
+    fn fails_over(&self, failure: &Failure, is_repeatable: bool) -> bool {
+        match failure {
+            Failure::Connect(_) => true,
+            Failure::Response(_) => is_repeatable && self.retry.is_none(),
+            _ => false,
         }
     }
 
@@ -208,21 +227,24 @@ impl<'a> Forward<'a> {
         let mut message = Request::new(request.body.for_attempt());
         (*message.method_mut(), *message.uri_mut(), *message.headers_mut()) =
             (request.method.clone(), uri, headers);
+        if !is_http2 && self.pool.keeps_case {
+            message.extensions_mut().clone_from(&request.extensions);
+        }
         Ok(message)
     }
 }
 
 /// On failure, returns the body if nothing was sent.
 async fn exchange(
-    sender: Sender,
+    mut sender: Sender,
     message: Request<RequestBody>,
 ) -> Result<Response, (hyper::Error, Option<RequestBody>)> {
-    let (result, lease) = match sender {
-        Sender::Http1(mut lease) => (lease.sender().try_send_request(message).await, Some(lease)),
-        Sender::Http2(mut sender) => (sender.try_send_request(message).await, None),
+    let result = match &mut sender {
+        Sender::Http1(lease) => lease.sender().try_send_request(message).await,
+        Sender::Http2(multiplexed) => multiplexed.sender.clone().try_send_request(message).await,
     };
     match result {
-        Ok(response) => Ok(response.map(|body| ResponseBody::from_backend(body, lease))),
+        Ok(response) => Ok(response.map(|body| ResponseBody::from_backend(body, sender))),
         Err(mut error) => {
             let unsent = error.take_message().map(Request::into_body);
             Err((error.into_error(), unsent))

@@ -4,8 +4,10 @@ use super::{exchange::Target, record::Client, routing::Routing};
 use crate::{
     config::{Entry, Listener, PathMatch, ValueMatch},
     path,
+    pattern::{Meter, TooCostly},
 };
-use http::{StatusCode, request::Parts};
+use http::{HeaderValue, StatusCode, request::Parts};
+use std::borrow::Cow;
 
 pub fn find<'r>(
     routing: &'r Routing,
@@ -25,38 +27,78 @@ pub fn find<'r>(
             return Err(StatusCode::MISDIRECTED_REQUEST);
         }
     }
-    let path = path::comparable(&target.path);
-    routing
-        .entries(of_host, &target.host)
-        .find(|entry| matches(entry, &path, parts))
-        .ok_or(StatusCode::NOT_FOUND)
+    let comparable = path::comparable(&target.path);
+    let mut request =
+        Compared { target, comparable: &comparable, decoded: None, parts, meter: Meter::default() };
+    for entry in routing.entries(of_host, &target.host) {
+        if request.matches(entry).map_err(|TooCostly| StatusCode::URI_TOO_LONG)? {
+            return Ok(entry);
+        }
+    }
+    Err(StatusCode::NOT_FOUND)
 }
 
-fn matches(entry: &Entry, path: &str, parts: &Parts) -> bool {
-    let has_path = match &entry.path {
-        PathMatch::Exact(exact) => path == exact,
-        PathMatch::Prefix(prefix) => path::strip_segments(path, prefix).is_some(),
-        PathMatch::StartsWith(start) => path.starts_with(start),
-        PathMatch::Regex(pattern) => pattern.is_match(path),
-    };
-    has_path
-        && entry.method.as_ref().is_none_or(|method| method == parts.method.as_str())
-        && entry.headers.iter().all(|(name, wanted)| {
-            parts
-                .headers
-                .get_all(&**name)
-                .iter()
-                .any(|value| value.to_str().is_ok_and(|value| is(wanted, value)))
-        })
-        && entry.query.iter().all(|(name, wanted)| {
+/// A request in the forms that entries are compared with.
+struct Compared<'a> {
+    target: &'a Target,
+    comparable: &'a str,
+    decoded: Option<Cow<'a, [u8]>>,
+    parts: &'a Parts,
+    meter: Meter,
+}
+
+impl Compared<'_> {
+    fn matches(&mut self, entry: &Entry) -> Result<bool, TooCostly> {
+        if !self.has_path(&entry.path)?
+            || entry.method.as_ref().is_some_and(|method| method != self.parts.method.as_str())
+        {
+            return Ok(false);
+        }
+        let parts = self.parts;
+        for (name, wanted) in &entry.headers {
+            if !self.has_value(wanted, parts.headers.get_all(&**name).iter().map(HeaderValue::as_bytes))? {
+                return Ok(false);
+            }
+        }
+        for (name, wanted) in &entry.query {
             let mut parameters = form_urlencoded::parse(parts.uri.query().unwrap_or_default().as_bytes());
-            parameters.find(|(key, _)| key == name).is_some_and(|(_, value)| is(wanted, &value))
-        })
-}
+            let first = parameters.find(|(key, _)| key == name);
+            if !self.has_value(wanted, first.iter().map(|(_, value)| value.as_bytes()))? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
 
-fn is(wanted: &ValueMatch, value: &str) -> bool {
-    match wanted {
-        ValueMatch::Exact(exact) => value == exact,
-        ValueMatch::Regex(pattern) => pattern.is_match(value),
+    fn has_path(&mut self, wanted: &PathMatch) -> Result<bool, TooCostly> {
+        let (path, sent) = (self.comparable, self.target.path.as_str());
+        Ok(match wanted {
+            PathMatch::Exact(exact) => path == exact,
+            PathMatch::Prefix(prefix) => path::strip_segments(path, prefix).is_some(),
+            PathMatch::StartsWith(start) => path.starts_with(start),
+            PathMatch::Location(location) => {
+                let decoded = self.decoded.get_or_insert_with(|| path::decoded(sent));
+                // In PCRE, `$` also matches before a final newline.
+                location.is_match(decoded, &mut self.meter)?
+                    || (decoded.ends_with(b"\n")
+                        && location.is_match(&decoded[..decoded.len() - 1], &mut self.meter)?)
+            }
+            // Its author may have written the bytes beyond ASCII with or without encoding.
+            PathMatch::Regex(pattern) => {
+                pattern.is_match(path.as_bytes(), &mut self.meter)?
+                    || (path.contains('%') && pattern.is_match(&path::decoded(sent), &mut self.meter)?)
+            }
+        })
+    }
+
+    fn has_value<'v>(
+        &mut self,
+        wanted: &ValueMatch,
+        mut values: impl Iterator<Item = &'v [u8]>,
+    ) -> Result<bool, TooCostly> {
+        values.try_fold(false, |found, value| match wanted {
+            ValueMatch::Exact(exact) => Ok(found || value == exact.as_bytes()),
+            ValueMatch::Regex(pattern) => Ok(found || pattern.is_match(value, &mut self.meter)?),
+        })
     }
 }

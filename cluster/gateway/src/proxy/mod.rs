@@ -2,21 +2,29 @@
 //!
 //! - process: `state` is shared by all connections; `routing` is one loaded table; `reload` follows the file;
 //!   `ports` listens; `admin` serves health and metrics; `metrics`, `access_log`, `record` observe requests
-//! - connections: `socket`, `connection` (TLS and HTTP of clients), `tunnel`, `udp`
-//! - requests: `request` runs the steps `matching`, `filters` (with `cors`, `auth`) and `forward` on an `exchange`;
-//!   `body` and `response` stream; `session` pins clients; `pool` has the connections to backends
+//! - connections: `socket`, `connection` (TLS and HTTP of clients), `origin` (proxies in front), `tunnel`, `udp`
+//! - requests: `request` runs the steps `matching`, `filters`, `delivery` and `compression` on an `exchange` in its `context`
+//! - filters: `access` enforces restrictions, with `auth` and `logins`; `limits`; `cors`
+//! - delivery: `session` pins clients; `forward` retries; `pool` has the connections; `body` and `response` stream
 
+mod access;
 mod access_log;
 mod admin;
 mod auth;
 pub(crate) mod body;
+mod compression;
 mod connection;
+mod context;
 mod cors;
+mod delivery;
 mod exchange;
 mod filters;
 mod forward;
+mod limits;
+mod logins;
 mod matching;
 mod metrics;
+mod origin;
 mod pool;
 mod ports;
 mod record;
@@ -32,6 +40,7 @@ mod udp;
 
 use crate::config::{ADMIN_PORT, DRAIN_SECONDS};
 use ports::Ports;
+use reload::{Changes, Loader};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use state::State;
 use std::{
@@ -51,6 +60,10 @@ const MAINTENANCE: Duration = Duration::from_secs(10);
 pub struct Options {
     /// File with the routing table.
     pub routes: PathBuf,
+    /// Directory with the parts of a large table.
+    pub parts: Option<PathBuf>,
+    /// File with the endpoints that have changed since.
+    pub endpoints: Option<PathBuf>,
     /// `None`: all addresses.
     pub bind_address: Option<IpAddr>,
     pub access_log: bool,
@@ -76,9 +89,19 @@ pub async fn run(options: Options, stop: CancellationToken) -> Result<(), StartE
         tracing::warn!(%error, "cannot raise the limit of open files");
     }
     let routes_error = |source| StartError::Routes { path: options.routes.clone(), source };
-    let mut changes = reload::Changes::watch(&options.routes).map_err(routes_error)?;
     let state = Arc::new(State::new(options.access_log)?);
-    reload::load(&state, &options.routes).await.map_err(routes_error)?;
+    let (routes, parts, endpoints) = (options.routes.clone(), options.parts, options.endpoints);
+    let table_files = parts.iter().map(|directory| directory.join("*")).chain([routes.clone()]);
+    let mut changes = Changes::watch(table_files).map_err(routes_error)?;
+    let mut endpoint_changes = Changes::watch(endpoints.clone()).map_err(routes_error)?;
+    let loader =
+        Arc::new(Loader { state: state.clone(), routes, parts, endpoints, changes: Default::default() });
+    loader.load_endpoints();
+    while !loader.load().await.map_err(routes_error)? {
+        if stop.run_until_cancelled(changes.next()).await.is_none() {
+            return Ok(());
+        }
+    }
     let mut ports = Ports::new(state.clone(), options.bind_address);
     ports.update().await.map_err(|(port, source)| StartError::Listen { port, source })?;
     let admin = socket::listen(options.bind_address, ADMIN_PORT);
@@ -101,16 +124,23 @@ pub async fn run(options: Options, stop: CancellationToken) -> Result<(), StartE
         let mut maintenance = interval(MAINTENANCE);
         loop {
             tokio::select! {
-                () = changes.next() => reload::reload(&state, &options.routes).await,
-                _ = maintenance.tick() => state.routing.load().pools.iter().for_each(|pool| pool.close_idle()),
+                () = changes.next() => loader.reload().await,
+                _ = maintenance.tick() => state.routing.load().pools.iter().for_each(|pool| pool.load().close_idle()),
             }
             if let Err((port, error)) = ports.update().await {
                 tracing::error!(port, %error, "cannot listen, retrying");
             }
         }
     };
+    let follow_endpoints = async {
+        loop {
+            endpoint_changes.next().await;
+            loader.load_endpoints();
+        }
+    };
     tokio::select! {
         () = drain => {}
+        () = follow_endpoints => {}
         () = follow => {}
         () = admin::serve(admin, state.clone()) => {}
     }

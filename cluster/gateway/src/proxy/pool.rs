@@ -6,17 +6,21 @@ use super::{
 };
 use crate::{
     certificates::KeyPair,
-    config::{Address, Upstream},
+    config::{Address, Upstream, is_outside},
     tls,
 };
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use ipnet::IpNet;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use std::{
     collections::HashMap,
+    future::poll_fn,
+    hash::{DefaultHasher, Hash, Hasher},
     io,
-    net::IpAddr,
+    net::SocketAddr,
+    pin::Pin,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -32,11 +36,22 @@ const IDLE_TIME: Duration = Duration::from_secs(4);
 const IDLE_CONNECTIONS: usize = 1024;
 /// An endpoint that could not be reached is avoided for this long.
 const AVOIDANCE: Duration = Duration::from_secs(10);
+/// Flow control of HTTP/2. The window of a connection holds those of all its streams, so that clients that do not read
+/// cannot stall the others.
+const STREAM_WINDOW: u32 = 512 << 10;
+const STREAMS: usize = 2000;
+const CONNECTION_WINDOW: u32 = STREAM_WINDOW * (STREAMS as u32 + 1);
+/// Most header fields of a response.
+const HEADERS: usize = 1024;
 
 pub struct Pool {
     pub endpoints: Vec<Arc<Endpoint>>,
     pub is_http2: bool,
     tls: Option<tls::Client>,
+    /// Whether the names of headers keep their spelling.
+    pub keeps_case: bool,
+    /// See [`Upstream::external`].
+    external: Option<Vec<IpNet>>,
     next: AtomicUsize,
 }
 
@@ -48,13 +63,19 @@ pub struct Endpoint {
     failed_at: Mutex<Option<Instant>>,
     /// The most recently used one is last.
     idle: Mutex<Vec<(http1::SendRequest<RequestBody>, Instant)>>,
-    multiplexed: Mutex<Option<http2::SendRequest<RequestBody>>>,
+    multiplexed: Mutex<Vec<Arc<Multiplexed>>>,
+}
+
+/// An HTTP/2 connection. Its endpoint has one reference to it, and each stream another.
+pub struct Multiplexed {
+    pub sender: http2::SendRequest<RequestBody>,
+    connection: Arc<Mutex<http2::Connection<TokioIo<Stream>, RequestBody, TokioExecutor>>>,
 }
 
 /// A connection that takes a request.
 pub enum Sender {
     Http1(Lease),
-    Http2(http2::SendRequest<RequestBody>),
+    Http2(Arc<Multiplexed>),
 }
 
 /// An HTTP/1 connection in use. It returns to its endpoint when it is dropped and its exchange is complete.
@@ -64,24 +85,24 @@ pub struct Lease {
 }
 
 impl Pool {
-    /// `previous` must have the same settings.
-    pub fn new(
-        upstream: &Upstream,
-        identity: Option<&KeyPair>,
-        previous: Option<&Pool>,
-    ) -> Result<Self, String> {
-        let tls = match previous {
-            Some(previous) => previous.tls.clone(),
-            None => upstream.tls.as_ref().map(|settings| tls::client(settings, identity)).transpose()?,
-        };
-        let known = previous.iter().flat_map(|previous| &previous.endpoints);
-        let known: HashMap<_, _> = known.map(|endpoint| (&endpoint.address, endpoint)).collect();
-        let endpoints = upstream.endpoints.iter().map(|address| match known.get(address) {
+    pub fn new(upstream: &Upstream, identity: Option<&KeyPair>, keeps_case: bool) -> Result<Self, String> {
+        let tls = upstream.tls.as_ref().map(|settings| tls::client(settings, identity)).transpose()?;
+        let endpoints =
+            upstream.endpoints.iter().map(|address| Endpoint::new(address, &upstream.salt).into());
+        let (is_http2, external) = (upstream.is_http2, upstream.external.clone());
+        Ok(Self { endpoints: endpoints.collect(), is_http2, tls, keeps_case, external, next: 0.into() })
+    }
+
+    /// Returns a pool with the same settings. Endpoints that stay keep their connections.
+    pub fn with_endpoints(&self, addresses: &[Address], salt: &str) -> Self {
+        let known: HashMap<_, _> =
+            self.endpoints.iter().map(|endpoint| (&endpoint.address, endpoint)).collect();
+        let endpoints = addresses.iter().map(|address| match known.get(address) {
             Some(endpoint) => Arc::clone(endpoint),
-            None => Arc::new(Endpoint::new(address, &upstream.salt)),
+            None => Arc::new(Endpoint::new(address, salt)),
         });
-        let next = previous.map_or(0, |previous| previous.next.load(Relaxed)).into();
-        Ok(Self { endpoints: endpoints.collect(), is_http2: upstream.is_http2, tls, next })
+        let (tls, external, next) = (self.tls.clone(), self.external.clone(), self.next.load(Relaxed).into());
+        Self { endpoints: endpoints.collect(), tls, external, next, ..*self }
     }
 
     pub fn has_tls(&self) -> bool {
@@ -97,10 +118,32 @@ impl Pool {
         self.endpoints.iter().filter_map(|_| next()).find(|endpoint| !endpoint.is_avoided()).or_else(next)
     }
 
+    /// Like [`Self::choose`], but after an attempt with this endpoint has failed.
+    pub fn choose_after(&self, failed: Option<&Arc<Endpoint>>) -> Option<&Arc<Endpoint>> {
+        let Some(index) =
+            failed.and_then(|failed| self.endpoints.iter().position(|e| Arc::ptr_eq(e, failed)))
+        else {
+            return self.choose();
+        };
+        let mut others = self.endpoints[index + 1..].iter().chain(&self.endpoints[..=index]);
+        others.clone().find(|endpoint| !endpoint.is_avoided()).or(others.next())
+    }
+
+    /// Chooses by rendezvous hashing: a key moves only if its endpoint leaves, or to a new one.
+    pub fn choose_by_key(&self, key: &str) -> Option<&Arc<Endpoint>> {
+        let mut of_key = DefaultHasher::new();
+        key.hash(&mut of_key);
+        self.endpoints.iter().max_by_key(|endpoint| {
+            let mut hasher = of_key.clone();
+            endpoint.id.hash(&mut hasher);
+            (!endpoint.is_avoided(), hasher.finish())
+        })
+    }
+
     /// Opens a connection, and notes a failure.
     pub async fn open(&self, endpoint: &Endpoint, options: Connect) -> io::Result<Stream> {
         let connect = async {
-            let stream = connect(&endpoint.address).await?;
+            let stream = connect(&endpoint.address, self.external.as_deref()).await?;
             socket::tune(&stream)?;
             let Some(tls) = self.tls.as_ref().filter(|_| options.with_tls) else {
                 return Ok(Box::new(stream) as Stream);
@@ -118,13 +161,25 @@ impl Pool {
     pub async fn handshake(&self, endpoint: &Arc<Endpoint>, options: Connect) -> io::Result<Sender> {
         let stream = TokioIo::new(self.open(endpoint, options).await?);
         if options.is_http2 {
-            let (sender, connection) =
-                http2::handshake(TokioExecutor::new(), stream).await.map_err(io::Error::other)?;
-            tokio::spawn(connection);
-            *endpoint.multiplexed.lock() = Some(sender.clone());
-            return Ok(Sender::Http2(sender));
+            let mut builder = http2::Builder::new(TokioExecutor::new());
+            builder
+                .initial_stream_window_size(STREAM_WINDOW)
+                .initial_connection_window_size(CONNECTION_WINDOW);
+            // Until the server has stated its limit.
+            let handshake = builder.initial_max_send_streams(1).handshake(stream);
+            let (sender, connection) = handshake.await.map_err(io::Error::other)?;
+            let multiplexed = Arc::new(Multiplexed { sender, connection: Mutex::new(connection).into() });
+            let connection = multiplexed.connection.clone();
+            tokio::spawn(poll_fn(move |cx| Pin::new(&mut *connection.lock()).poll(cx)));
+            endpoint.multiplexed.lock().push(multiplexed.clone());
+            return Ok(Sender::Http2(multiplexed));
         }
-        let (sender, connection) = http1::handshake(stream).await.map_err(io::Error::other)?;
+        let mut builder = http1::Builder::new();
+        builder
+            .max_headers(HEADERS)
+            .preserve_header_case(self.keeps_case)
+            .title_case_headers(self.keeps_case);
+        let (sender, connection) = builder.handshake(stream).await.map_err(io::Error::other)?;
         tokio::spawn(connection.with_upgrades());
         Ok(Sender::Http1(Lease { sender: Some(sender), endpoint: endpoint.clone() }))
     }
@@ -132,6 +187,11 @@ impl Pool {
     pub fn close_idle(&self) {
         for endpoint in &self.endpoints {
             endpoint.idle.lock().retain(|(_, since)| since.elapsed() < IDLE_TIME);
+            let mut is_first = true;
+            endpoint
+                .multiplexed
+                .lock()
+                .retain(|open| std::mem::take(&mut is_first) || Arc::strong_count(open) > 1);
         }
     }
 }
@@ -144,28 +204,18 @@ pub struct Connect {
     pub with_tls: bool,
 }
 
-async fn connect(address: &Address) -> io::Result<TcpStream> {
-    match address {
-        Address::Socket(address) => TcpStream::connect(address).await,
-        Address::External(name) => {
-            let addresses: Vec<_> =
-                lookup_host(name).await?.filter(|address| is_remote(address.ip())).collect();
-            if addresses.is_empty() {
-                return Err(io::Error::other(format!("{name} has only loopback or link-local addresses")));
-            }
-            TcpStream::connect(&addresses[..]).await
-        }
-    }
-}
-
-/// Returns whether users may direct the proxy to this address. The API has the same rule for endpoints.
-fn is_remote(address: IpAddr) -> bool {
-    let address = address.to_canonical();
-    let is_link_local = match address {
-        IpAddr::V4(address) => address.is_link_local(),
-        IpAddr::V6(address) => address.is_unicast_link_local(),
+/// `external` has the networks that an address of a user's choice must not be in.
+async fn connect(address: &Address, external: Option<&[IpNet]>) -> io::Result<TcpStream> {
+    let mut addresses: Vec<SocketAddr> = match address {
+        Address::Socket(address) if external.is_none() => return TcpStream::connect(address).await,
+        Address::Socket(address) => vec![*address],
+        Address::External(name) => lookup_host(name).await?.collect(),
     };
-    !is_link_local && !address.is_loopback() && !address.is_unspecified()
+    addresses.retain(|address| is_outside(address.ip(), external.unwrap_or_default()));
+    if addresses.is_empty() {
+        return Err(io::Error::other("the name has only addresses that are local, or inside the cluster"));
+    }
+    TcpStream::connect(&addresses[..]).await
 }
 
 impl Endpoint {
@@ -191,7 +241,14 @@ impl Endpoint {
     /// Returns an open connection.
     pub fn reuse(self: &Arc<Self>, is_http2: bool) -> Option<Sender> {
         if is_http2 {
-            return self.multiplexed.lock().clone().filter(|sender| !sender.is_closed()).map(Sender::Http2);
+            let mut all = self.multiplexed.lock();
+            all.retain(|open| !open.sender.is_closed());
+            let limit = |open: &Multiplexed| open.connection.lock().current_max_send_streams().min(STREAMS);
+            return all
+                .iter()
+                .find(|open| Arc::strong_count(open) <= limit(open))
+                .cloned()
+                .map(Sender::Http2);
         }
         let mut idle = self.idle.lock();
         let (sender, _) = std::iter::from_fn(|| idle.pop())
@@ -222,16 +279,5 @@ impl Drop for Lease {
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         let endpoint = self.endpoint.clone();
         runtime.spawn(async move { sender.ready().await.map(|()| endpoint.keep(sender)) });
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn external_servers_must_not_be_local() {
-        for local in ["127.0.0.2", "::1", "::ffff:127.0.0.1", "0.0.0.0", "169.254.1.1", "fe80::1"] {
-            assert!(!super::is_remote(local.parse().unwrap()), "{local}");
-        }
-        assert!(super::is_remote("10.96.0.7".parse().unwrap()));
     }
 }

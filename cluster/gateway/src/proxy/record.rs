@@ -2,12 +2,18 @@
 
 use super::{
     access_log::{Line, RequestLine, milliseconds},
+    limits::Permit,
     metrics::RouteMetrics,
     pool::Endpoint,
     state::State,
 };
-use crate::config::{ClientValidation, Protocol};
+use crate::{
+    client_certificates::Authorities,
+    config::{ClientValidation, Protocol},
+};
 use http::{HeaderValue, Method, StatusCode, Uri};
+use parking_lot::Mutex;
+use rustls_pki_types::CertificateDer;
 use std::{
     net::IpAddr,
     sync::{
@@ -23,10 +29,12 @@ const CLIENT_CLOSED: u16 = 499;
 /// An HTTP connection of a client.
 pub struct Client {
     pub state: Arc<State>,
-    pub address: IpAddr,
+    pub peer: IpAddr,
     pub port: u16,
+    /// The address and port that the PROXY protocol has reported.
+    pub proxied: Option<(IpAddr, u16)>,
     pub tls: Option<Handshake>,
-    /// Address and port as values of headers.
+    /// `peer` and `port` as values of headers.
     pub headers: (HeaderValue, HeaderValue),
     pub started_requests: AtomicU64,
     pub ended_requests: AtomicU64,
@@ -36,20 +44,36 @@ pub struct Handshake {
     pub server_name: String,
     /// How the client's certificate was checked.
     pub validation: Option<ClientValidation>,
+    pub certificates: Vec<CertificateDer<'static>>,
+    pub verified: Mutex<Option<Verification>>,
 }
 
+/// The result of verifying a client's certificates, after the CAs and the depth that it applies to.
+type Verification = (Arc<Authorities>, usize, Result<(), String>);
+
 impl Client {
-    pub fn new(state: Arc<State>, address: IpAddr, port: u16, tls: Option<Handshake>) -> Self {
-        let headers = (address.to_string().try_into().expect("an address is a valid header"), port.into());
-        Self { state, address, port, tls, headers, started_requests: 0.into(), ended_requests: 0.into() }
+    pub fn new(
+        state: Arc<State>,
+        peer: IpAddr,
+        port: u16,
+        proxied: Option<(IpAddr, u16)>,
+        tls: Option<Handshake>,
+    ) -> Self {
+        let headers = (peer.to_string().try_into().expect("an address is a valid header"), port.into());
+        Self {
+            state,
+            peer,
+            port,
+            proxied,
+            tls,
+            headers,
+            started_requests: 0.into(),
+            ended_requests: 0.into(),
+        }
     }
 
     pub fn protocol(&self) -> Protocol {
         if self.tls.is_some() { Protocol::Tls } else { Protocol::Http }
-    }
-
-    pub fn scheme(&self) -> &'static str {
-        if self.tls.is_some() { "https" } else { "http" }
     }
 }
 
@@ -59,20 +83,36 @@ pub struct Record {
     started: Instant,
     method: Method,
     uri: Uri,
+    pub address: IpAddr,
     pub authority: Option<HeaderValue>,
     pub route: Option<Arc<RouteMetrics>>,
     pub endpoint: Option<Arc<Endpoint>>,
     pub status: Option<StatusCode>,
     pub bytes_sent: u64,
     pub error: Option<String>,
+    pub permit: Option<Permit>,
 }
 
 impl Record {
     pub fn new(client: Arc<Client>, method: Method, uri: Uri) -> Self {
         client.started_requests.fetch_add(1, Relaxed);
         let (started, bytes_sent) = (Instant::now(), 0);
+        let address = client.proxied.map_or(client.peer, |(address, _)| address);
         let (authority, route, endpoint, status, error) = (None, None, None, None, None);
-        Self { client, started, method, uri, authority, route, endpoint, status, bytes_sent, error }
+        Self {
+            client,
+            started,
+            method,
+            uri,
+            address,
+            authority,
+            route,
+            endpoint,
+            status,
+            bytes_sent,
+            error,
+            permit: None,
+        }
     }
 }
 
@@ -86,7 +126,7 @@ impl Drop for Record {
         let status = self.status.map_or(CLIENT_CLOSED, |status| status.as_u16());
         log.write(&Line {
             time: jiff::Timestamp::now(),
-            client: self.client.address,
+            client: self.address,
             host: self.authority.as_ref().and_then(|authority| authority.to_str().ok()).unwrap_or_default(),
             request: Some(RequestLine { method: self.method.as_str(), path: self.uri.path(), status }),
             bytes_sent: self.bytes_sent,

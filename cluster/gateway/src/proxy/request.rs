@@ -2,28 +2,23 @@
 
 use super::{
     body::RequestBody,
-    exchange::{Outgoing, Target, remove_hop_by_hop, requested_upgrade, set_upgrade},
-    filters::{ACME_CHALLENGES, Filters},
-    forward::Forward,
-    matching,
-    pool::Endpoint,
+    compression,
+    context::Context,
+    delivery,
+    exchange::{Outgoing, Target, requested_upgrade},
+    filters, matching,
+    origin::Origin,
     record::{Client, Record},
     response::{self, Response, local},
-    routing::choose_backend,
-    session,
 };
-use crate::config::{Backend, Config, Rule};
+use crate::{config::Config, path::ACME_CHALLENGES};
 use http::{HeaderValue, Method, Request, StatusCode, Version, header};
 use http_body::Body;
-use hyper::{body::Incoming, upgrade::OnUpgrade};
-use hyper_util::rt::TokioIo;
+use hyper::body::Incoming;
 use std::sync::{Arc, atomic::Ordering};
 
 /// Most header fields of a request. Header maps panic at 32,768.
-const HEADERS: usize = 1024;
-
-/// A request to switch protocols, and the client's connection afterwards.
-type Upgrade = Option<(HeaderValue, OnUpgrade)>;
+pub const HEADERS: usize = 1024;
 
 pub async fn handle(client: Arc<Client>, request: Request<Incoming>) -> Response {
     let mut record = Record::new(client.clone(), request.method().clone(), request.uri().clone());
@@ -54,44 +49,60 @@ async fn route(
     if parts.headers.len() > HEADERS {
         return Err(StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE);
     }
-    let target = Target::new(&parts).ok_or(StatusCode::BAD_REQUEST)?;
-    record.authority = Some(target.authority.clone());
     let routing = client.state.routing.load_full();
-    if let Some(answer) = acme_answer(&routing.config, &target) {
+    let config = &routing.config;
+    let target = Target::new(&parts, Origin::new(client, &config.settings, &parts.headers));
+    let target = target.ok_or(StatusCode::BAD_REQUEST)?;
+    (record.authority, record.address) = (Some(target.authority.clone()), target.origin.address);
+    if let Some(answer) = acme_answer(config, &target) {
         return Ok(response::with_text(StatusCode::OK, answer));
     }
     let entry = matching::find(&routing, client, &target, &parts)?;
-    let rule = &routing.config.rules[entry.rule];
+    let rule = &config.rules[entry.rule];
     record.route = Some(routing.routes[entry.rule].clone());
     if rule.max_body_bytes.is_some_and(|limit| body.size_hint().lower() > limit) {
         return Err(StatusCode::PAYLOAD_TOO_LARGE);
     }
     let upgrade = requested_upgrade(&parts).and_then(|protocol| Some((protocol, parts.extensions.remove()?)));
-    let origin = parts.headers.get(header::ORIGIN).cloned();
-    let body = RequestBody::new(body, rule.max_body_bytes);
-    let mut request = Outgoing::new(parts, body, &target, client).ok_or(StatusCode::BAD_REQUEST)?;
-    let mut filters = Filters {
+    let gzip = config
+        .settings
+        .gzip
+        .as_ref()
+        .map(|gzip| (gzip, compression::accepts_gzip(&parts.method, &parts.headers)));
+    let mut context = Context {
         routing: &routing,
         client,
         target: &target,
         entry,
-        origin,
-        cookies: Vec::new(),
+        rule,
+        origin: parts.headers.get(header::ORIGIN).cloned(),
+        approval: None,
+        response_headers: Vec::new(),
+        permit: None,
         error: None,
+        authorization: None,
+        expansions: Default::default(),
     };
-    let mut response = match filters.on_request(&rule.filters, &mut request).await {
+    let body = RequestBody::new(body, rule.max_body_bytes);
+    let mut request = Outgoing::new(parts, body, &target, client, config).ok_or(StatusCode::BAD_REQUEST)?;
+    let mut response = match filters::on_request(&mut context, &rule.filters, &mut request).await {
         Some(response) => response,
-        None => {
-            let session = session::resume(&routing, rule, &request.headers);
-            let backend = session.map(|(backend, _)| backend).or_else(|| choose_backend(rule));
-            let choice = Choice { rule, backend, pinned: session.map(|(_, endpoint)| endpoint) };
-            let mut response = choice.serve(&mut filters, &mut request, upgrade, record).await;
-            filters.on_response(backend.map_or(&[], |backend| &backend.filters), response.headers_mut());
-            response
-        }
+        None => delivery::deliver(&mut context, &mut request, upgrade, record).await,
     };
-    filters.on_response(&rule.filters, response.headers_mut());
-    record.error = filters.error;
+    if rule.error_codes.contains(&response.status().as_u16()) {
+        Box::pin(delivery::replace_error(&context, &request, &mut response)).await;
+    }
+    filters::on_response(&context, &rule.filters, response.headers_mut());
+    for (name, value) in context.response_headers {
+        match value {
+            Some(value) => _ = response.headers_mut().append(name, value),
+            None => _ = response.headers_mut().remove(name),
+        }
+    }
+    if let Some((settings, is_accepted)) = gzip {
+        compression::compress(settings, is_accepted, &mut response);
+    }
+    (record.error, record.permit) = (context.error, context.permit);
     Ok(response)
 }
 
@@ -100,71 +111,4 @@ fn acme_answer(config: &Config, target: &Target) -> Option<String> {
     let token = target.path.strip_prefix(ACME_CHALLENGES)?;
     let is_valid = token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
     config.acme.get(&target.host).filter(|_| is_valid).map(|thumbprint| format!("{token}.{thumbprint}"))
-}
-
-/// The backend of a request, and the endpoint of its session.
-struct Choice<'a> {
-    rule: &'a Rule,
-    backend: Option<&'a Backend>,
-    pinned: Option<&'a Arc<Endpoint>>,
-}
-
-impl<'a> Choice<'a> {
-    async fn serve(
-        &self,
-        filters: &mut Filters<'a>,
-        request: &mut Outgoing,
-        upgrade: Upgrade,
-        record: &mut Record,
-    ) -> Response {
-        let Self { rule, backend, pinned } = *self;
-        if let Some(response) =
-            filters.on_request(backend.map_or(&[], |backend| &backend.filters), request).await
-        {
-            return response;
-        }
-        let Some(upstream) = backend.and_then(|backend| backend.upstream) else {
-            filters.error = Some("the rule has no valid backend".into());
-            let is_unavailable = rule.invalid_is_unavailable;
-            return local(if is_unavailable {
-                StatusCode::SERVICE_UNAVAILABLE
-            } else {
-                StatusCode::INTERNAL_SERVER_ERROR
-            });
-        };
-        if let Some((protocol, _)) = &upgrade {
-            set_upgrade(&mut request.headers, protocol.clone());
-        }
-        let (client, pool) = (filters.client, &filters.routing.pools[upstream]);
-        let (metrics, timeouts, retry) = (&client.state.metrics, rule.timeouts, rule.retry.as_ref());
-        let mut forward = Forward { pool, metrics, timeouts, retry, endpoint: pinned };
-        let result = forward.send(request).await;
-        record.endpoint = forward.endpoint.cloned();
-        let mut response = match result {
-            Ok(response) => response,
-            Err(failure) => {
-                filters.error = Some(failure.to_string());
-                return local(failure.status());
-            }
-        };
-        remove_hop_by_hop(response.headers_mut());
-        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            let Some((protocol, upgraded)) = upgrade else { return local(StatusCode::BAD_GATEWAY) };
-            set_upgrade(response.headers_mut(), protocol);
-            client.state.connections.spawn(join(upgraded, hyper::upgrade::on(&mut response)));
-        }
-        if let (Some(session), Some(endpoint)) = (&rule.session, forward.endpoint)
-            && !pinned.is_some_and(|pinned| Arc::ptr_eq(pinned, endpoint))
-        {
-            session::begin(session, endpoint, client.tls.is_some(), response.headers_mut());
-        }
-        response
-    }
-}
-
-/// Copies between two upgraded connections until they end.
-async fn join(client: OnUpgrade, backend: OnUpgrade) {
-    if let Ok((client, backend)) = tokio::try_join!(client, backend) {
-        _ = tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(backend)).await;
-    }
 }

@@ -1,14 +1,16 @@
 //! Responses: those of the proxy itself, and those that it streams from backends.
 
-use super::{pool::Lease, record::Record};
+use super::{pool::Sender, record::Record};
 use bytes::Bytes;
+use flate2::{Compression, write::GzEncoder};
 use http::{HeaderValue, StatusCode, header};
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
 use std::{
     error::Error,
+    io::Write,
     pin::Pin,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
     time::Duration,
 };
 use tokio::time::{Instant, Sleep, sleep_until};
@@ -19,7 +21,9 @@ type BoxError = Box<dyn Error + Send + Sync>;
 #[derive(Default)]
 pub struct ResponseBody {
     text: Option<Bytes>,
-    backend: Option<(Incoming, Option<Lease>)>,
+    /// With its connection, which is in use until the end.
+    backend: Option<(Incoming, Sender)>,
+    encoder: Option<Box<GzEncoder<Vec<u8>>>>,
     pub deadline: Option<Instant>,
     /// Longest silence of the backend.
     pub read_timeout: Option<Duration>,
@@ -45,16 +49,40 @@ pub fn with_code(code: u16) -> Response {
     local(StatusCode::from_u16(code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR))
 }
 
-pub fn redirect(code: u16, location: String) -> Response {
-    let Ok(location) = location.try_into() else { return local(StatusCode::BAD_REQUEST) };
+/// Responds with 400 if the request has made the location invalid.
+pub fn redirect(code: u16, location: Option<String>) -> Response {
+    let Some(Ok(location)) = location.map(HeaderValue::try_from) else {
+        return local(StatusCode::BAD_REQUEST);
+    };
     let mut response = with_code(code);
     response.headers_mut().insert(header::LOCATION, location);
     response
 }
 
 impl ResponseBody {
-    pub fn from_backend(body: Incoming, lease: Option<Lease>) -> Self {
-        Self { backend: Some((body, lease)), ..Self::default() }
+    pub fn from_backend(body: Incoming, sender: Sender) -> Self {
+        Self { backend: Some((body, sender)), ..Self::default() }
+    }
+
+    pub fn compress(&mut self, level: u32) {
+        self.encoder = Some(GzEncoder::new(Vec::new(), Compression::new(level)).into());
+    }
+
+    /// Flushes after each chunk: the backend may stream events. Trailers are dropped.
+    fn poll_compressed(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
+        let frame = ready!(self.poll_backend(cx)).transpose()?;
+        let Some(mut encoder) = self.encoder.take() else { return Poll::Ready(frame.map(Ok)) };
+        let compressed = match frame.and_then(|frame| frame.into_data().ok()) {
+            Some(data) => {
+                encoder.write_all(&data).and_then(|()| encoder.flush())?;
+                std::mem::take(self.encoder.insert(encoder).get_mut())
+            }
+            None => {
+                self.backend = None;
+                encoder.finish()?
+            }
+        };
+        Poll::Ready(Some(Ok(Frame::data(compressed.into()))))
     }
 
     fn poll_backend(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
@@ -89,7 +117,7 @@ impl Body for ResponseBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        let polled = self.poll_backend(cx);
+        let polled = if self.encoder.is_some() { self.poll_compressed(cx) } else { self.poll_backend(cx) };
         match (&polled, &mut self.record) {
             (Poll::Ready(Some(Ok(frame))), Some(record)) => {
                 record.bytes_sent += frame.data_ref().map_or(0, Bytes::len) as u64;
@@ -101,11 +129,13 @@ impl Body for ResponseBody {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.backend.as_ref().map_or(self.text.is_none(), |(body, _)| body.is_end_stream())
+        self.encoder.is_none()
+            && self.backend.as_ref().map_or(self.text.is_none(), |(body, _)| body.is_end_stream())
     }
 
     fn size_hint(&self) -> SizeHint {
         match &self.backend {
+            _ if self.encoder.is_some() => SizeHint::default(),
             Some((body, _)) => body.size_hint(),
             None => SizeHint::with_exact(self.text.as_ref().map_or(0, Bytes::len) as u64),
         }

@@ -1,6 +1,6 @@
 //! Session persistence. A session is `ENDPOINT.START`: proxies keep no state about it.
 
-use super::{pool::Endpoint, routing::Routing};
+use super::{exchange::cookie, pool::Endpoint, routing::Routing};
 use crate::config::{Backend, Rule, Session};
 use http::{HeaderMap, header};
 use std::sync::Arc;
@@ -10,16 +10,11 @@ pub fn resume<'r>(
     routing: &'r Routing,
     rule: &'r Rule,
     request: &HeaderMap,
-) -> Option<(&'r Backend, &'r Arc<Endpoint>)> {
+) -> Option<(&'r Backend, Arc<Endpoint>)> {
     let session = rule.session.as_ref()?;
     let value = match session.cookie {
         None => request.get(&*session.name)?.to_str().ok()?,
-        Some(_) => {
-            let headers = request.get_all(header::COOKIE).into_iter().filter_map(|value| value.to_str().ok());
-            let mut cookies =
-                headers.flat_map(|value| value.split(';')).filter_map(|pair| pair.trim().split_once('='));
-            cookies.find(|(name, _)| *name == session.name.text())?.1
-        }
+        Some(_) => cookie(request, session.name.text())?,
     };
     let (id, start) = value.split_once('.')?;
     let start: u64 = start.parse().ok()?;
@@ -27,10 +22,9 @@ pub fn resume<'r>(
         return None;
     }
     rule.backends.iter().find_map(|backend| {
-        let mut endpoints = routing.pools[backend.upstream?].endpoints.iter();
-        endpoints
-            .find(|endpoint| endpoint.id == id && !endpoint.is_avoided())
-            .map(|endpoint| (backend, endpoint))
+        let pool = routing.pool(backend.upstream?);
+        let endpoint = pool.endpoints.iter().find(|endpoint| endpoint.id == id && !endpoint.is_avoided())?;
+        Some((backend, endpoint.clone()))
     })
 }
 

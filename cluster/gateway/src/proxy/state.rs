@@ -1,6 +1,6 @@
 //! State that all connections of a proxy share.
 
-use super::{access_log::AccessLog, metrics::Metrics, routing::Routing};
+use super::{access_log::AccessLog, limits::Limiter, logins::Logins, metrics::Metrics, routing::Routing};
 use arc_swap::ArcSwap;
 use std::sync::{Arc, atomic::AtomicBool};
 use tokio::sync::Semaphore;
@@ -20,6 +20,8 @@ pub struct State {
     /// Connections of clients, including upgraded ones.
     pub connections: TaskTracker,
     pub mirrors: Arc<Semaphore>,
+    pub limiter: Limiter,
+    pub logins: Logins,
 }
 
 impl State {
@@ -33,6 +35,8 @@ impl State {
             closing: CancellationToken::new(),
             connections: TaskTracker::new(),
             mirrors: Arc::new(Semaphore::new(MIRRORS)),
+            limiter: Limiter::new(),
+            logins: Logins::new(),
         })
     }
 }

@@ -1,11 +1,11 @@
 //! Connections that do not carry HTTP: TCPRoutes, TLSRoutes, and Ingresses that pass TLS through.
 
 use super::{
+    access::is_admitted,
     access_log::{Line, milliseconds},
-    filters::is_admitted,
     forward::{FAILOVERS, Failure},
     pool::{CONNECT_TIMEOUT, Connect, Pool},
-    routing::{Routing, choose_backend},
+    routing::Routing,
     socket::Stream,
     state::State,
 };
@@ -52,13 +52,13 @@ impl Tunnel<'_> {
     pub fn find(&self, routing: &Routing) -> Option<(String, Option<Arc<Pool>>)> {
         let listener = routing.listener(self.port, self.protocol, &self.host)?;
         let rule = &routing.config.rules[routing.entries(listener, &self.host).next()?.rule];
-        let is_refused = rule.filters.iter().any(|filter| match filter {
-            Filter::Refuse(_) | Filter::Auth(_) => true,
+        let is_refused = rule.filters.iter().any(|filter| match routing.config.filter(filter) {
             Filter::Sources { allow, deny } => !is_admitted(allow, deny, self.client),
-            _ => false,
+            other => other.is_restriction(),
         });
-        let upstream = choose_backend(rule).and_then(|backend| backend.upstream).filter(|_| !is_refused);
-        Some((rule.route.clone(), upstream.map(|index| routing.pools[index].clone())))
+        let upstream =
+            routing.choose_backend(rule).and_then(|backend| backend.upstream).filter(|_| !is_refused);
+        Some((rule.route.clone(), upstream.map(|index| routing.pool(index))))
     }
 
     async fn connect(&self, pool: &Pool, name: &mut Option<String>) -> Result<Stream, Failure> {

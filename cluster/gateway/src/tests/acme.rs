@@ -48,9 +48,13 @@ fn certificates_are_ordered_when_they_are_missing_or_outdated() {
         let objects = with_ingress(objects, "app", host);
         let mut snapshot = objects.snapshot();
         snapshot.now = format!("{year}-01-01T00:00:00Z").parse().unwrap();
-        let plan = plan(&snapshot, &objects);
+        let plan = plan(&snapshot, &objects.lookup());
         let warning = plan.warnings.iter().find(|warning| warning.reason == "CertificateNotOrdered");
-        assert_eq!((plan.orders.len(), warning.is_some()), (orders, refusal.is_some()), "{year} {refusal:?}");
+        assert_eq!(
+            (plan.orders.iter().filter(|(order, _)| order.is_due).count(), warning.is_some()),
+            (orders, refusal.is_some()),
+            "{year} {refusal:?}"
+        );
         assert!(warning.zip(refusal).is_none_or(|(warning, part)| warning.message.contains(part)));
     }
 }

@@ -153,9 +153,9 @@ fn a_second_plan_changes_nothing_and_keeps_the_entries_of_other_controllers() {
     );
     let mut later = objects.snapshot();
     later.now += jiff::SignedDuration::from_hours(1);
-    let second = crate::plan::plan(&later, &objects);
+    let second = crate::plan::plan(&later, &objects.lookup());
     assert_eq!(second.statuses.len(), 0);
-    assert_eq!(second.workloads[0].secret(), first.workloads[0].secret());
+    assert_eq!(second.files[0].as_ref().unwrap().routes, first.files[0].as_ref().unwrap().routes);
 }
 
 #[test]
@@ -168,7 +168,7 @@ fn a_proxy_outlives_its_class_but_not_a_change_of_the_controller() {
         objects.with("{kind: GatewayClass, name: trireme, spec: {controllerName: example.com/other}}");
     let plan = objects.plan();
     assert_eq!((plan.workloads.len(), plan.removals.len(), plan.new_class.is_some()), (0, 1, false));
-    assert_eq!((plan.statuses.len(), needs(&objects.snapshot(), &objects)), (0, (false, false)));
+    assert_eq!((plan.statuses.len(), needs(&objects.snapshot(), &objects.lookup())), (0, (false, false)));
 }
 
 #[test]

@@ -41,7 +41,7 @@ fn only_ingresses_of_own_classes_are_served() {
             "{field:?} {more}"
         );
         assert_eq!(plan.ingress_statuses.len(), usize::from(expected.is_some()));
-        assert_eq!(needs(&objects.snapshot(), &objects), (expected.is_some(), false));
+        assert_eq!(needs(&objects.snapshot(), &objects.lookup()), (expected.is_some(), false));
     }
 }
 
@@ -55,16 +55,40 @@ fn unsupported_restrictions_close_an_ingress_and_other_annotations_are_reported(
         ("auth-url", "https://$host/oauth2/auth", None),
         ("proxy-body-size", "8 megabytes", ignored),
         ("proxy-buffering", "on", ignored),
-        ("limit-rps", "5", ignored),
+        ("limit-rate", "5", ignored),
+        ("auth-url", "", None),
+        ("whitelist-source-range", "", closed),
+        ("auth-signin", "https://a.test", ignored),
+        ("upstream-vhost", "$service_name.$namespace.svc.cluster.local", None),
+        ("konghq.com/strip-path", "false", ignored),
+        ("ingress.kubernetes.io/rewrite-target", "/", ignored),
+        ("ingress.kubernetes.io/whitelist-source-range", "10.0.0.0/8", closed),
         ("enable-modsecurity", "false", ignored),
-        ("rewrite-target", "/$uri", ignored),
+        ("rewrite-target", "/$unknown", closed),
+        ("permanent-redirect", "https://$unknown", closed),
+        ("canary", "yes", closed),
+        ("backend-protocol", "FCGI", closed),
+        ("whitelist-source-range", ",", closed),
+        ("whitelist-source-ranges", "10.0.0.0/8", closed),
+        ("auth-secret", "users", closed),
+        ("ingress.pomerium.io/allowed_users", "[a]", closed),
+        ("ingress.pomerium.io/allow_any_authenticated_user", "true", closed),
+        ("traefik.ingress.kubernetes.io/router.entrypoints", "internal", closed),
+        ("traefik.ingress.kubernetes.io/router.entrypoints", "websecure", None),
+        ("traefik.ingress.kubernetes.io/router.entrypoints", "web,websecure", ignored),
+        ("alb.ingress.kubernetes.io/scheme", "internal", closed),
+        ("alb.ingress.kubernetes.io/scheme", "internet-facing", ignored),
+        ("appgw.ingress.kubernetes.io/use-private-ip", "true", closed),
+        ("konghq.com/methods", "GET", closed),
+        ("haproxy.org/timeout-server", "5s", ignored),
+        ("ingress.kubernetes.io/backends", "{}", None),
         ("whitelist-source-range", "10.0.0.0/33", closed),
         ("auth-type", "basic", closed),
         ("auth-tls-secret", "app/ca", closed),
         ("auth-url", "http://$http_x_auth/", closed),
         ("configuration-snippet", "deny all;", closed),
         ("proxy-ssl-verify", "on", closed),
-        ("kubernetes.io/ingress.allow-http", "false", closed),
+        ("kubernetes.io/ingress.allow-http", "false", None),
         ("traefik.ingress.kubernetes.io/router.middlewares", "auth@file", closed),
         ("haproxy.org/allow-list", "10.0.0.0/8", closed),
     ] {
@@ -78,7 +102,7 @@ fn unsupported_restrictions_close_an_ingress_and_other_annotations_are_reported(
         );
         assert!(plan.warnings.iter().all(|warning| warning.message.contains(name)));
         let is_refused =
-            matches!(plan.workloads[0].config.rules[0].filters.first(), Some(Filter::Refuse(503)));
+            plan.workloads[0].config.rules[0].filters.iter().any(|f| matches!(f, Filter::Refuse(503)));
         assert_eq!(is_refused, expected == closed, "{name}");
     }
 }

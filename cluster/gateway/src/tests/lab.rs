@@ -3,7 +3,7 @@
 use super::objects::Objects;
 use crate::{
     certificates::KeyPair,
-    config::{ADMIN_PORT, Termination, Trust, UpstreamTls},
+    config::{ADMIN_PORT, Config, Termination, Trust, UpstreamTls, files},
     plan::Lookup,
     proxy::{self, Options, socket::Stream},
     tls,
@@ -36,6 +36,19 @@ use tokio_util::sync::CancellationToken;
 /// Added to the ports of listeners: the results are unprivileged, and below the range that the kernel assigns.
 pub const PORT_OFFSET: u16 = 21_000;
 
+/// Returns a loopback address for one proxy, so that all can use the same ports.
+pub fn own_address() -> IpAddr {
+    static STARTED: AtomicU8 = AtomicU8::new(1);
+    let [.., high, low] = std::process::id().to_be_bytes();
+    IpAddr::from([127, high | 128, low, STARTED.fetch_add(1, Ordering::Relaxed)])
+}
+
+/// Returns the file of a table, with its ports moved.
+pub fn table_file(mut config: Config) -> Vec<u8> {
+    config.ports.iter_mut().for_each(|port| port.number += PORT_OFFSET);
+    files::compress(&files::to_json(&config).unwrap())
+}
+
 pub struct Proxy {
     pub address: IpAddr,
     directory: tempfile::TempDir,
@@ -46,15 +59,14 @@ pub struct Proxy {
 
 impl Proxy {
     pub async fn start(objects: &Objects) -> Self {
-        // Each proxy has its own address, so that all can use the same ports.
-        static STARTED: AtomicU8 = AtomicU8::new(1);
-        let [.., high, low] = std::process::id().to_be_bytes();
-        let address = IpAddr::from([127, high | 128, low, STARTED.fetch_add(1, Ordering::Relaxed)]);
+        let address = own_address();
         let (directory, stop) = (tempfile::tempdir().unwrap(), CancellationToken::new());
         let routes = directory.path().join("routes");
         std::fs::write(&routes, "{}").unwrap();
         let options = Options {
             routes,
+            parts: Some(directory.path().to_owned()),
+            endpoints: Some(directory.path().join("endpoints")),
             bind_address: Some(address),
             access_log: false,
             shutdown_delay: Duration::ZERO,
@@ -68,17 +80,30 @@ impl Proxy {
     }
 
     pub async fn load(&mut self, objects: &Objects) {
-        let mut config = objects.plan().workloads.remove(0).config;
-        config.ports.iter_mut().for_each(|port| port.number += PORT_OFFSET);
-        self.replace_file(&config.encode().unwrap());
+        let file = table_file(objects.plan().workloads.remove(0).config);
+        self.load_file(&file).await;
+    }
+
+    pub async fn load_file(&mut self, file: &[u8]) {
+        if std::fs::read(self.directory.path().join("routes")).unwrap() == file {
+            return;
+        }
+        self.replace_file("routes", file);
         self.loads += 1;
         self.until_metric(&format!("loads_total{{result=\"success\"}} {}", self.loads)).await;
     }
 
-    pub fn replace_file(&self, bytes: &[u8]) {
-        let [new, routes] = ["new", "routes"].map(|name| self.directory.path().join(name));
+    pub fn replace_file(&self, name: &str, bytes: &[u8]) {
+        let [new, file] = ["new", name].map(|name| self.directory.path().join(name));
         std::fs::write(&new, bytes).unwrap();
-        std::fs::rename(new, routes).unwrap();
+        std::fs::rename(new, file).unwrap();
+    }
+
+    /// Checks responses for texts; those that begin with `!` must be absent.
+    pub async fn check(&self, rows: &[(&str, &[&str])]) {
+        for (request, parts) in rows {
+            assert_parts(request, &self.get(request).await, parts);
+        }
     }
 
     pub async fn until_metric(&self, line: &str) {
@@ -114,9 +139,29 @@ impl Proxy {
     }
 }
 
+#[track_caller]
+pub fn assert_parts(request: &str, response: &str, parts: &[&str]) {
+    for part in parts {
+        let absent = part.strip_prefix('!');
+        assert_eq!(
+            response.contains(absent.unwrap_or(part)),
+            absent.is_none(),
+            "{request}: {part}\n{response}"
+        );
+    }
+}
+
+/// Returns the objects with the Services `a`, `b`, and `both`.
+pub async fn with_backends(objects: Objects) -> (Objects, Backend, Backend) {
+    let (a, b) = (Backend::start("a", None).await, Backend::start("b", None).await);
+    let objects = objects.service("a", "TCP", &[a.address]).service("b", "TCP", &[b.address]);
+    (objects.service("both", "TCP", &[a.address, b.address]), a, b)
+}
+
 pub fn key_pair(objects: &Objects, name: &str) -> Option<KeyPair> {
-    let data = objects.secret("app", name)?.data.clone()?;
-    let [chain, key] = ["tls.crt", "tls.key"].map(|key| String::from_utf8(data[key].0.clone()).unwrap());
+    let data = objects.lookup().secret("app", name)?.data.clone()?;
+    let [chain, key] =
+        ["tls.crt", "tls.key"].map(|key| String::from_utf8(data[key].0.clone()).unwrap().into());
     Some(KeyPair { chain, key })
 }
 
@@ -130,11 +175,21 @@ pub fn head(request: &str) -> String {
 }
 
 /// Sends a request, and returns the raw response; it is empty if the connection is refused.
-pub async fn send(mut stream: Stream, request: &str, body: &str) -> String {
+pub async fn send_raw(mut stream: Stream, request: &str, body: &str) -> Vec<u8> {
     _ = stream.write_all((head(&format!("{request}|connection: close")) + body).as_bytes()).await;
     let mut response = Vec::new();
     _ = stream.read_to_end(&mut response).await;
-    String::from_utf8_lossy(&response).into_owned()
+    response
+}
+
+/// Like [`send_raw`], with the names of the response's headers in lower case.
+pub async fn send(stream: Stream, request: &str, body: &str) -> String {
+    let response = String::from_utf8_lossy(&send_raw(stream, request, body).await).into_owned();
+    let (head, body) = response.split_at(response.find("\r\n\r\n").unwrap_or(0));
+    let line = |line: &str| {
+        line.split_once(':').map_or(line.into(), |(name, value)| format!("{}:{value}", name.to_lowercase()))
+    };
+    head.split("\r\n").map(line).collect::<Vec<_>>().join("\r\n") + body
 }
 
 /// Reads until the text has arrived.
@@ -147,7 +202,8 @@ pub async fn read_until(stream: &mut Stream, end: &str) -> String {
 }
 
 /// A server that describes each request in its response, as `NAME VERSION METHOD TARGET`, headers, and `body=BODY.`.
-/// It responds with the status in the header `status-NAME`, waits for `release` if there is a header `wait`, sends
+/// It responds with the status in the header `status-NAME` and the headers in `reply-NAME-HEADER`,
+/// waits for `release` if there is a header `wait`, sends
 /// trailers if asked to, and echoes on upgraded connections.
 pub struct Backend {
     pub address: SocketAddr,
@@ -192,7 +248,12 @@ async fn respond(
     release: Arc<Notify>,
 ) -> hyper::Result<Response<Body>> {
     let headers = request.headers().clone();
-    let response = Response::builder().header("x-user", name);
+    let mut response = Response::builder().header("x-user", name);
+    for (header, value) in &headers {
+        if let Some(header) = header.as_str().strip_prefix(&format!("reply-{name}-")) {
+            response = response.header(header, value);
+        }
+    }
     if headers.contains_key("upgrade") {
         tokio::spawn(async move {
             let (mut reader, mut writer) =

@@ -1,6 +1,9 @@
 //! A cluster that consists of YAML documents.
 
-use crate::plan::{Kind, Lookup, Plan, Snapshot, plan};
+use crate::{
+    certificates::Certificate,
+    plan::{Cluster, Kind, Lookup, Plan, Snapshot, parse_certificate, plan},
+};
 use k8s_openapi::{
     ByteString,
     api::{
@@ -11,7 +14,7 @@ use k8s_openapi::{
 };
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use std::{net::SocketAddr, sync::Arc};
+use std::{collections::HashMap, net::SocketAddr, sync::Arc};
 
 const CLASSES: &str = "
 {kind: GatewayClass, name: trireme, spec: {controllerName: trireme.io/gateway}}
@@ -36,7 +39,15 @@ impl Objects {
         self
     }
 
-    pub fn add(&mut self, mut object: Value) {
+    pub fn add(&mut self, object: Value) {
+        self.push(object);
+        let (new, key) = (self.0.pop().unwrap(), |object: &Value| key(object).map(str::to_owned));
+        self.0.retain(|old| key(old) != key(&new));
+        self.0.push(new);
+    }
+
+    /// Like [`Self::add`], for a new name.
+    pub fn push(&mut self, mut object: Value) {
         let kind = object["kind"].as_str().unwrap().to_owned();
         let created = jiff::Timestamp::from_second(self.0.len() as i64).unwrap();
         let mut metadata = json!({"uid": format!("{kind}-{}", object["name"]), "creationTimestamp": created});
@@ -48,8 +59,6 @@ impl Objects {
                 metadata[field] = value;
             }
         }
-        let key = |metadata: &Value| (metadata["namespace"].clone(), metadata["name"].clone());
-        self.0.retain(|old| old["kind"] != kind || key(&old["metadata"]) != key(&metadata));
         object["metadata"] = metadata;
         self.0.push(object);
     }
@@ -75,7 +84,28 @@ impl Objects {
         let [chain, key] =
             [made.cert.pem(), made.signing_key.serialize_pem()].map(|pem| ByteString(pem.into()));
         let data = json!({"tls.crt": chain, "ca.crt": chain, "tls.key": key});
-        self.add(json!({"kind": "Secret", "namespace": namespace, "name": name, "data": data}));
+        self.push(json!({"kind": "Secret", "namespace": namespace, "name": name, "data": data}));
+        self
+    }
+
+    pub fn secret(mut self, name: &str, data: &[(&str, &str)]) -> Self {
+        let data: Value =
+            data.iter().map(|(key, text)| (*key, json!(ByteString(text.as_bytes().into())))).collect();
+        self.add(json!({"kind": "Secret", "name": name, "data": data}));
+        self
+    }
+
+    /// Gives the class a ConfigMap.
+    pub fn settings(mut self, data: &[(&str, &str)]) -> Self {
+        let data: Value = data.iter().copied().collect();
+        self.add(json!({"kind": "ConfigMap", "namespace": "kube-system", "name": "settings", "data": data}));
+        let class = self.0.iter_mut().find(|object| object["kind"] == "IngressClass").unwrap();
+        class["spec"]["parameters"] = json!({"kind": "ConfigMap", "name": "settings"});
+        self
+    }
+
+    pub fn and(mut self, objects: impl IntoIterator<Item = Value>) -> Self {
+        objects.into_iter().for_each(|object| self.add(object));
         self
     }
 
@@ -84,10 +114,14 @@ impl Objects {
         objects.map(|object| (&object["metadata"], serde_json::from_value(object.clone()).unwrap()))
     }
 
-    fn get<K: DeserializeOwned>(&self, kind: &str, namespace: &str, name: &str) -> Option<Arc<K>> {
-        let is_wanted =
-            |meta: &Value| meta["namespace"].as_str().unwrap_or("") == namespace && meta["name"] == name;
-        self.all(kind).find(|(metadata, _)| is_wanted(metadata)).map(|(_, object)| object)
+    pub fn lookup(&self) -> Index<'_> {
+        let mut index = HashMap::<_, Vec<_>>::new();
+        for object in &self.0 {
+            let ([kind, namespace, name], labels) = (key(object), &object["metadata"]["labels"]);
+            let name = labels["kubernetes.io/service-name"].as_str().unwrap_or(name);
+            index.entry([kind, namespace, name].join("/")).or_default().push(object);
+        }
+        Index(index)
     }
 
     pub fn snapshot(&self) -> Snapshot {
@@ -96,17 +130,47 @@ impl Objects {
             ingress_classes: self.all("IngressClass").map(|(_, class)| class).collect(),
             ingresses: self.all("Ingress").map(|(_, ingress)| ingress).collect(),
             custom: Kind::all().map(of_kind).collect(),
+            cluster: Cluster { networks: vec!["10.244.0.0/16".parse().unwrap()], ..Cluster::default() },
             now: jiff::Timestamp::now(),
             ..Snapshot::default()
         }
     }
 
     pub fn plan(&self) -> Plan {
-        plan(&self.snapshot(), self)
+        plan(&self.snapshot(), &self.lookup())
+    }
+
+    /// Returns `OBJECT REASON: MESSAGE` for each warning.
+    pub fn warnings(&self) -> Vec<String> {
+        let warnings = self.plan().warnings.into_iter();
+        warnings.map(|w| format!("{} {}: {}", w.object.name.unwrap(), w.reason, w.message)).collect()
     }
 }
 
-impl Lookup for Objects {
+fn key(object: &Value) -> [&str; 3] {
+    [&object["kind"], &object["metadata"]["namespace"], &object["metadata"]["name"]]
+        .map(|text| text.as_str().unwrap_or(""))
+}
+
+/// Objects by `KIND/NAMESPACE/NAME`; slices by the name of their Service.
+pub struct Index<'a>(HashMap<String, Vec<&'a Value>>);
+
+impl Index<'_> {
+    fn all<K: DeserializeOwned>(&self, kind: &str, namespace: &str, name: &str) -> Vec<Arc<K>> {
+        let objects = self.0.get(&format!("{kind}/{namespace}/{name}")).into_iter().flatten();
+        objects.map(|object| Arc::new(K::deserialize(*object).unwrap())).collect()
+    }
+
+    fn get<K: DeserializeOwned>(&self, kind: &str, namespace: &str, name: &str) -> Option<Arc<K>> {
+        self.all(kind, namespace, name).pop()
+    }
+}
+
+impl Lookup for Index<'_> {
+    fn certificate(&self, secret: &Secret) -> Result<Arc<Certificate>, String> {
+        parse_certificate(secret)
+    }
+
     fn namespace(&self, name: &str) -> Option<Arc<Namespace>> {
         self.get("Namespace", "", name)
     }
@@ -115,12 +179,8 @@ impl Lookup for Objects {
         self.get("Service", namespace, name)
     }
 
-    fn slices(&self, _: &str, service: &str) -> Vec<Arc<EndpointSlice>> {
-        let slices = self.all("EndpointSlice");
-        slices
-            .filter(|(metadata, _)| metadata["labels"]["kubernetes.io/service-name"] == service)
-            .map(|s| s.1)
-            .collect()
+    fn slices(&self, namespace: &str, service: &str) -> Vec<Arc<EndpointSlice>> {
+        self.all("EndpointSlice", namespace, service)
     }
 
     fn deployment(&self, namespace: &str, name: &str) -> Option<Arc<Deployment>> {
@@ -151,4 +211,16 @@ pub fn ingress(
     let path = json!({"path": path, "pathType": kind, "backend": {"service": {"name": service, "port": {"number": 80}}}});
     let spec = json!({"rules": [{"host": host, "http": {"paths": [path]}}]});
     json!({"kind": "Ingress", "name": name, "annotations": annotations, "spec": spec})
+}
+
+/// Returns an Ingress for all paths of a host, with the backend `a`.
+pub fn site(name: &str, annotations: &[(&str, &str)]) -> Value {
+    ingress(name, &format!("{name}.test"), ("Prefix", "/"), "a", annotations)
+}
+
+/// Sets a field, given as a JSON pointer whose parent exists.
+pub fn with(mut object: Value, pointer: &str, value: Value) -> Value {
+    let (parent, field) = pointer.rsplit_once('/').unwrap();
+    object.pointer_mut(parent).unwrap()[field] = value;
+    object
 }

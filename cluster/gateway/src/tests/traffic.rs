@@ -1,7 +1,7 @@
 //! Objects are planned, a proxy loads the result, and clients send requests through it.
 
 use super::{
-    lab::{Backend, PORT_OFFSET, Proxy, head, key_pair, read_until, send},
+    lab::{Backend, PORT_OFFSET, Proxy, head, key_pair, read_until, send, with_backends},
     objects::{Objects, ingress},
 };
 use crate::proxy::body::RequestBody;
@@ -16,28 +16,6 @@ use tokio::{
 
 const GATEWAY: &str = "{kind: Gateway, name: gw, spec: {gatewayClassName: trireme, listeners: [
   {name: web, port: 80, protocol: HTTP}]}}";
-
-/// Checks responses for texts; those that begin with `!` must be absent.
-async fn check(proxy: &Proxy, rows: &[(&str, &[&str])]) {
-    for (request, parts) in rows {
-        let response = proxy.get(request).await;
-        for part in *parts {
-            let absent = part.strip_prefix('!');
-            assert_eq!(
-                response.contains(absent.unwrap_or(part)),
-                absent.is_none(),
-                "{request}: {part}\n{response}"
-            );
-        }
-    }
-}
-
-/// Returns the objects with the Services `a`, `b`, and `both`.
-async fn with_backends(objects: Objects) -> (Objects, Backend, Backend) {
-    let (a, b) = (Backend::start("a", None).await, Backend::start("b", None).await);
-    let objects = objects.service("a", "TCP", &[a.address]).service("b", "TCP", &[b.address]);
-    (objects.service("both", "TCP", &[a.address, b.address]), a, b)
-}
 
 /// Returns an HTTPRoute; `@NAME` stands for a reference to a Service.
 fn route(name: &str, spec: &str) -> String {
@@ -55,11 +33,11 @@ fn ingresses() -> Objects {
     for object in [
         ingress("root", "a.test", ("Prefix", "/"), "a", &[("proxy-body-size", "4"), ("app-root", "/start")]),
         ingress("admin", "a.test", ("Prefix", "/admin/"), "b", &[("whitelist-source-range", "10.0.0.0/8")]),
-        ingress("closed", "a.test", ("Prefix", "/private"), "b", &[("auth-type", "basic")]),
+        ingress("closed", "a.test", ("Prefix", "/private"), "b", &[("auth-type", "digest")]),
         ingress("exact", "a.test", ("Exact", "/admin/open"), "b", &[("enable-cors", "true")]),
         ingress(
             "rewrite",
-            "a.test",
+            "regex.test",
             regex,
             "b",
             &[("rewrite-target", "/v1/$2"), ("upstream-vhost", "inner")],
@@ -74,7 +52,7 @@ fn ingresses() -> Objects {
             "a",
             &[("permanent-redirect", "https://new.test$request_uri")],
         ),
-        ingress("pcre", "a.test", ("Prefix", "/inner/?(?!open)"), "b", &restricted),
+        ingress("pcre", "regex.test", ("Prefix", r"/inner/?(a)\1"), "b", &restricted),
         secure,
     ] {
         objects.add(object);
@@ -87,17 +65,23 @@ async fn ingresses_route_by_host_and_path() {
     let (objects, mut a, _b) = with_backends(ingresses()).await;
     let proxy = Proxy::start(&objects).await;
     let rows: &[(&str, &[&str])] = &[
-        ("GET A.test:80/x?y|x-forwarded-for: 10.0.0.1", &["a HTTP/1.1 GET /x?y", "for: 127.", "!10.0.0.1"]),
+        (
+            "GET A.test:80/x?y|x-forwarded-for: 10.0.0.1",
+            &["a HTTP/1.1 GET /x?y", "> x-forwarded-for: 127.", "!> x-forwarded-for: 10"],
+        ),
         ("GET a.test/x|connection: x-real-ip, x-hop|x-hop: 1", &["x-real-ip", "!x-hop"]),
         ("GET a.test/", &["302", "location: /start"]),
         ("GET a.test/admin", &["403"]),
         ("GET a.test/x/..//%61dmin%2fy", &["403"]),
         ("GET a.test/x/..%2fadmin", &["400"]),
         ("GET a.test/administrator", &["a HTTP"]),
-        ("GET a.test/Innermost", &["503"]),
+        ("GET regex.test/Innermost", &["503"]),
         ("GET a.test/private/x", &["503"]),
         ("GET a.test/admin/open|origin: http://o", &["b HTTP", "allow-origin: http://o", "!credentials"]),
-        ("GET a.test/APP/x%2Fy?z", &["b HTTP/1.1 GET /v1/x%2Fy?z", "> host: inner", "!> host: a.test"]),
+        (
+            "GET regex.test/APP/x%20y?z",
+            &["b HTTP/1.1 GET /v1/x%20y?z", "> host: inner", "!> host: regex.test"],
+        ),
         ("GET a.test/x|x-new: always", &["b HTTP"]),
         ("GET a.test/x|cookie: old=1; new=always", &["b HTTP"]),
         ("GET a.test/x|x-new: never|cookie: new=always", &["a HTTP"]),
@@ -110,7 +94,7 @@ async fn ingresses_route_by_host_and_path() {
         ("GET a.test/x|host: b.test", &["400"]),
         ("GET a.test/x|connection: upgrade|upgrade: h2c", &["200 OK", "!upgrade"]),
     ];
-    check(&proxy, rows).await;
+    proxy.check(rows).await;
     for (header, body) in
         [("content-length: 5", "12345"), ("transfer-encoding: chunked", "5\r\n12345\r\n0\r\n\r\n")]
     {
@@ -183,7 +167,7 @@ async fn http_routes_match_and_filter() {
         ("GET h/empty", &["503"]),
         ("GET h/slow|wait: 1", &["504"]),
     ];
-    check(&Proxy::start(&objects).await, rows).await;
+    Proxy::start(&objects).await.check(rows).await;
 }
 
 #[tokio::test]
@@ -217,7 +201,7 @@ async fn requests_are_retried_mirrored_and_pinned() {
         let cookie = first.split("set-cookie: ").nth(1).unwrap().split(';').next().unwrap();
         let backend = if first.contains("a HTTP") { "a HTTP" } else { "b HTTP" };
         let request = format!("GET h/session|cookie: other=1; {cookie}");
-        check(&proxy, &[(request.as_str(), &[backend, "!set-cookie"][..]); 8]).await;
+        proxy.check(&[(request.as_str(), &[backend, "!set-cookie"][..]); 8]).await;
         backends.insert(backend);
     }
 }
@@ -236,7 +220,7 @@ async fn connections_survive_new_tables_and_are_drained() {
     assert!(get().await.contains("a HTTP"));
     proxy.load(&objects.with(&route("r", "rules: [{backendRefs: [{@b}]}]"))).await;
     assert!(get().await.contains("b HTTP"));
-    proxy.replace_file(br#"{"rules": [{"futureRestriction": true}]}"#);
+    proxy.replace_file("routes", br#"{"rules": [{"futureRestriction": true}]}"#);
     proxy.until_metric("result=\"failure\"} 1").await;
     assert!(get().await.contains("b HTTP"));
     plain.write_all(head("GET h/|wait: 1").as_bytes()).await.unwrap();
@@ -306,7 +290,7 @@ async fn grpc_tls_tcp_and_udp_are_routed() {
             .contains("a HTTP")
     );
     assert!(proxy.tls("unknown.example", None, None, false).await.is_none());
-    check(&proxy, &[("GET h/", &["b HTTP", "!x-forwarded-for"])]).await;
+    proxy.check(&[("GET h/", &["b HTTP", "!x-forwarded-for"])]).await;
     let (client, mut buffer) = (UdpSocket::bind("127.0.0.1:0").await.unwrap(), [0; 4]);
     client.send_to(b"ping", (proxy.address, 80 + PORT_OFFSET)).await.unwrap();
     let (_, flow) = udp.recv_from(&mut buffer).await.unwrap();

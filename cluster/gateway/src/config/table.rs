@@ -1,26 +1,15 @@
-//! The routing table of a proxy: the only thing that the controller and the proxies share.
-//!
-//! Its parts refer to each other by index. Proxies of the previous release read it during an upgrade, and refuse
-//! unknown fields, which may be restrictions: omit a new field while it has its default value.
+//! Listeners, rules and upstreams.
 
+use super::filters::Filter;
 use crate::{
     certificates::KeyPair,
     hosts::Flavor,
-    text::{Name, Pattern, Value},
+    pattern::{Location, Pattern},
+    text::{Name, Value},
 };
-use flate2::{Compression, read::GzDecoder, write::GzEncoder};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
-use std::{
-    collections::BTreeMap,
-    io::{self, Read, Write},
-    net::SocketAddr,
-};
-
-/// Port of `/healthz` and `/metrics`. Listeners cannot use it.
-pub const ADMIN_PORT: u16 = 10254;
-/// Time that a terminating proxy gives to open connections, in seconds.
-pub const DRAIN_SECONDS: u64 = 55;
+use std::{collections::BTreeMap, net::SocketAddr, ops::Not, sync::Arc};
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -36,50 +25,92 @@ pub struct Config {
     pub client_certificate: Option<KeyPair>,
     /// Thumbprints of ACME accounts, by the hosts whose challenges the proxy answers.
     pub acme: BTreeMap<String, String>,
+    /// Large filters, which many rules may have.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub shared_filters: Vec<Filter>,
+    /// Keys of hosts without entries of their own, and those of the hosts whose entries they use.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub aliases: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "Settings::is_default")]
+    pub settings: Settings,
+    /// For the next plan: the namespace that had each host first.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub owners: BTreeMap<String, String>,
 }
 
 pub type Table = BTreeMap<String, Vec<Entry>>;
 
 impl Config {
-    /// Returns JSON, compressed with gzip.
-    pub fn encode(&self) -> io::Result<Vec<u8>> {
-        let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
-        encoder.write_all(&serde_json::to_vec(self)?)?;
-        encoder.finish()
+    /// Returns the filter itself, or the shared one that it refers to.
+    pub fn filter<'a>(&'a self, filter: &'a Filter) -> &'a Filter {
+        if let Filter::Shared(index) = filter { &self.shared_filters[*index] } else { filter }
     }
 
-    /// Decodes JSON with or without gzip, and checks the indexes.
-    pub fn decode(bytes: &[u8]) -> io::Result<Config> {
-        let mut plain = Vec::new();
-        let is_gzip = bytes.starts_with(&[0x1f, 0x8b]);
-        if is_gzip {
-            GzDecoder::new(bytes).read_to_end(&mut plain)?;
-        }
-        let config: Config = serde_json::from_slice(if is_gzip { &plain } else { bytes })?;
-        config
-            .has_valid_indexes()
-            .then_some(config)
-            .ok_or_else(|| io::Error::other("an index is out of range"))
-    }
-
-    fn has_valid_indexes(&self) -> bool {
+    pub fn has_valid_indexes(&self) -> bool {
         let mut listeners = self.ports.iter().flat_map(|port| port.listeners.values());
         let mut entries = self.tables.iter().flat_map(Table::values).flatten();
         let backends = || self.rules.iter().flat_map(|rule| &rule.backends);
-        let filters =
+        let mut filters =
             self.rules.iter().flat_map(|rule| &rule.filters).chain(backends().flat_map(|b| &b.filters));
-        let of_filters = filters.filter_map(|filter| match filter {
-            Filter::Mirror { upstream, .. } | Filter::Auth(Auth { upstream, .. }) => Some(*upstream),
-            _ => None,
-        });
+        let upstreams = backends().map(|b| b.upstream).chain(self.rules.iter().map(|r| r.default_backend));
         listeners
             .all(|l| l.table < self.tables.len() && l.tls.is_none_or(|tls| tls < self.terminations.len()))
             && entries.all(|entry| entry.rule < self.rules.len())
-            && backends()
-                .filter_map(|b| b.upstream)
-                .chain(of_filters)
-                .all(|index| index < self.upstreams.len())
+            && upstreams.flatten().all(|index| index < self.upstreams.len())
+            && filters.all(|filter| self.is_valid(filter, self.shared_filters.len()))
+            && self.shared_filters.iter().all(|filter| self.is_valid(filter, 0))
     }
+
+    /// `shared` is the number of shared filters that it may refer to.
+    fn is_valid(&self, filter: &Filter, shared: usize) -> bool {
+        match filter {
+            Filter::Mirror { upstream, .. } => *upstream < self.upstreams.len(),
+            Filter::Auth(auth) => auth.upstream < self.upstreams.len(),
+            Filter::Shared(index) => *index < shared,
+            Filter::Any(filters) => filters
+                .iter()
+                .all(|filter| !matches!(filter, Filter::Any(_)) && self.is_valid(filter, shared)),
+            _ => true,
+        }
+    }
+}
+
+/// Settings of an IngressClass.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Settings {
+    /// Proxies in front of this one. The next four fields apply only to their connections.
+    pub trusted: Vec<IpNet>,
+    pub has_proxy_protocol: bool,
+    /// Header with the address of the client.
+    pub client_header: Option<Name>,
+    /// Whether `X-Forwarded-Proto`, `-Host` and `-Port` are kept.
+    pub keeps_forwarded_headers: bool,
+    /// Whether `X-Forwarded-For` is extended instead of replaced.
+    pub extends_forwarded_for: bool,
+    pub allows_underscores: bool,
+    /// `Strict-Transport-Security` for rules that require TLS.
+    pub hsts: Option<Value>,
+    pub gzip: Option<Gzip>,
+}
+
+impl Settings {
+    fn is_default(&self) -> bool {
+        self.trusted.is_empty() && !self.allows_underscores && self.hsts.is_none() && self.gzip.is_none()
+    }
+
+    pub fn trusts(&self, address: std::net::IpAddr) -> bool {
+        self.trusted.iter().any(|range| range.contains(&address))
+    }
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Gzip {
+    pub level: u32,
+    pub least_bytes: u64,
+    /// Media types, or `*`.
+    pub types: Vec<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -118,10 +149,17 @@ pub struct Termination {
     pub is_http: bool,
 }
 
+impl Termination {
+    pub fn bytes(&self) -> usize {
+        let cas = if let Some(ClientValidation::Required(pem)) = &self.clients { pem.len() } else { 0 };
+        cas + self.certificates.iter().map(|pair| pair.chain.len() + pair.key.len()).sum::<usize>()
+    }
+}
+
 #[derive(Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ClientValidation {
     /// Clients need a certificate from one of these CAs, which are in PEM.
-    Required(String),
+    Required(Arc<str>),
     /// Clients are asked for a certificate, and admitted with any or none.
     Optional,
 }
@@ -143,6 +181,7 @@ pub enum PathMatch {
     Prefix(String),
     StartsWith(String),
     Regex(Pattern),
+    Location(Location),
 }
 
 impl Default for PathMatch {
@@ -170,6 +209,14 @@ pub struct Rule {
     pub retry: Option<Retry>,
     pub session: Option<Session>,
     pub max_body_bytes: Option<u64>,
+    /// A template. Requests with the same result go to the same endpoint.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hash_by: Option<String>,
+    /// The upstream for requests whose backend has no endpoint, and for the pages of `error_codes`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub default_backend: Option<usize>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub error_codes: Vec<u16>,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -179,6 +226,9 @@ pub struct Backend {
     /// `None` if the reference is invalid.
     pub upstream: Option<usize>,
     pub filters: Vec<Filter>,
+    /// While it has no endpoint, its requests go to the first backend.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub is_canary: bool,
 }
 
 #[derive(Clone, Copy, Default, Serialize, Deserialize)]
@@ -200,6 +250,20 @@ pub struct Retry {
     pub attempts: u32,
     pub codes: Vec<u16>,
     pub backoff_ms: u64,
+    /// Without it, all failures and methods are retried, in addition to the proxy's own failover.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub only: Option<RetryConditions>,
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RetryConditions {
+    pub errors: bool,
+    pub timeouts: bool,
+    /// Whether a request that was sent is repeated with any method.
+    pub non_idempotent: bool,
+    /// No attempt starts later than this after the first.
+    pub within_ms: Option<u64>,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -212,115 +276,28 @@ pub struct Session {
     pub lifetime_seconds: Option<u64>,
 }
 
-#[derive(Clone, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub enum Filter {
-    /// Responds with this status.
-    Refuse(u16),
-    /// Refuses clients in `deny`, and those outside a non-empty `allow`.
-    Sources {
-        allow: Vec<IpNet>,
-        deny: Vec<IpNet>,
-    },
-    /// Redirects plain HTTP to HTTPS, except for ACME challenges.
-    RequireTls,
-    RequestHeaders(HeaderChanges),
-    ResponseHeaders(HeaderChanges),
-    Redirect(Redirect),
-    /// Redirects to a URL with variables.
-    RedirectTo {
-        url: String,
-        status: u16,
-    },
-    Rewrite {
-        host: Option<Value>,
-        path: Option<PathChange>,
-    },
-    Mirror {
-        upstream: usize,
-        numerator: u32,
-        denominator: u32,
-    },
-    Cors(Cors),
-    Auth(Auth),
-}
-
-impl Filter {
-    pub fn is_restriction(&self) -> bool {
-        matches!(self, Self::Refuse(_) | Self::Sources { .. } | Self::Auth(_))
-    }
-}
-
-#[derive(Clone, Default, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct HeaderChanges {
-    pub set: Vec<(Name, Value)>,
-    pub add: Vec<(Name, Value)>,
-    pub remove: Vec<Name>,
-}
-
-#[derive(Clone, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Redirect {
-    pub scheme: Option<String>,
-    pub host: Option<String>,
-    pub port: Option<u16>,
-    pub path: Option<PathChange>,
-    pub status: u16,
-}
-
-#[derive(Clone, Serialize, Deserialize)]
-pub enum PathChange {
-    Full(String),
-    /// Replaces the matched prefix.
-    Prefix(String),
-    /// Replaces the path; `$1` to `$9` are the groups of the matched regular expression.
-    Template(String),
-}
-
-#[derive(Clone, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Cors {
-    /// Each may contain one `*`.
-    pub origins: Vec<String>,
-    /// These three are lists with commas, or `*`.
-    pub methods: Value,
-    pub headers: Value,
-    pub exposed: Value,
-    pub credentials: bool,
-    pub max_age_seconds: u32,
-}
-
-/// Authorization of each request by an HTTP server.
-#[derive(Clone, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Auth {
-    pub upstream: usize,
-    pub request: AuthRequest,
-    /// Headers of the authorization response that the backend receives; `None`: all.
-    pub copied: Option<Vec<Name>>,
-}
-
-#[derive(Clone, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub enum AuthRequest {
-    /// The client's method, its path behind `prefix`, and some of its headers. Denials are passed through.
-    Prefixed { prefix: String, headers: Vec<Name> },
-    /// A GET with all headers of the client, as ingress-nginx sends it. On 401, clients are redirected to `sign_in`.
-    Fixed { host: Value, target: String, sign_in: Option<String> },
-}
-
 /// A port of a Service, or a server outside the cluster.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Upstream {
-    /// `NAMESPACE/SERVICE:PORT`, for logs.
+    /// `NAMESPACE/SERVICE:PORT`, with `/UDP` for that protocol, or `HOST:PORT`.
     pub name: String,
     /// Keeps clients from computing the addresses of endpoints from their sessions.
     pub salt: String,
     pub endpoints: Vec<Address>,
     pub is_http2: bool,
     pub tls: Option<UpstreamTls>,
+    /// Set if a user has chosen the address: it must be neither local nor in one of these networks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub external: Option<Vec<IpNet>>,
+}
+
+impl Upstream {
+    /// Returns the namespace and name of its Service.
+    pub fn service(&self) -> Option<(&str, &str)> {
+        let (namespace, rest) = self.name.split_once('/')?;
+        Some((namespace, rest.split_once(':')?.0))
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -347,5 +324,10 @@ pub enum Trust {
     Anyone,
     PublicCas,
     /// CA certificates in PEM.
-    Cas(String),
+    Cas(Arc<str>),
+}
+
+/// Returns whether an address that a user has chosen is neither local nor in one of these networks.
+pub fn is_outside(address: std::net::IpAddr, networks: &[IpNet]) -> bool {
+    https::is_remote(address) && !networks.iter().any(|network| network.contains(&address.to_canonical()))
 }

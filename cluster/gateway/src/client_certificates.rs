@@ -1,0 +1,103 @@
+//! Verifies the certificates of an Ingress's clients. As in nginx, this follows the handshake, so that a refused client
+//! gets a response.
+
+use crate::{
+    certificates::{certificates, parse, roots},
+    text::Parse,
+};
+use rustls::{
+    crypto::ring,
+    server::{WebPkiClientVerifier, danger::ClientCertVerifier},
+};
+use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime, pem::PemObject};
+use std::{collections::HashSet, sync::Arc};
+use x509_parser::{
+    certificate::X509Certificate,
+    objects::{oid_registry, oid2abbrev},
+    parse_x509_crl,
+    x509::{X509Name, X509Version},
+};
+
+/// CA certificates and their revocation lists, parsed from one text in PEM.
+pub struct Authorities {
+    verifier: Arc<dyn ClientCertVerifier>,
+    certificates: Vec<CertificateDer<'static>>,
+    /// Issuers and serial numbers.
+    revoked: HashSet<(Vec<u8>, Vec<u8>)>,
+}
+
+impl Parse for Arc<Authorities> {
+    fn parse(text: &str) -> Result<Self, String> {
+        let builder =
+            WebPkiClientVerifier::builder_with_provider(roots(text)?.into(), ring::default_provider().into());
+        let mut revoked = HashSet::new();
+        for der in CertificateRevocationListDer::pem_slice_iter(text.as_bytes()) {
+            let der = der.map_err(|error| format!("invalid revocation list: {error}"))?;
+            let (_, list) =
+                parse_x509_crl(&der).map_err(|error| format!("invalid revocation list: {error}"))?;
+            let serials = list.iter_revoked_certificates().map(|entry| entry.raw_serial().to_vec());
+            revoked.extend(serials.map(|serial| (issuer_digest(list.issuer()), serial)));
+        }
+        let verifier = builder.build().map_err(|error| error.to_string())?;
+        Ok(Arc::new(Authorities { verifier, certificates: certificates(text)?, revoked }))
+    }
+}
+
+fn issuer_digest(name: &X509Name<'_>) -> Vec<u8> {
+    <sha2::Sha256 as sha2::Digest>::digest(name.as_raw()).to_vec()
+}
+
+impl Authorities {
+    /// Verifies a client's certificate, with at most `depth` of its intermediate ones.
+    pub fn verify(&self, chain: &[CertificateDer<'_>], depth: usize) -> Result<(), String> {
+        let (leaf, intermediates) = chain.split_first().ok_or("no certificate")?;
+        let intermediates = &intermediates[..depth.min(intermediates.len())];
+        for der in chain {
+            let certificate = parse(der)?;
+            if self
+                .revoked
+                .contains(&(issuer_digest(certificate.issuer()), certificate.raw_serial().to_vec()))
+            {
+                return Err("certificate revoked".into());
+            }
+        }
+        let parsed = parse(leaf)?;
+        if parsed.version() == X509Version::V1 {
+            return self.verify_version_1(&parsed);
+        }
+        let verified = self.verifier.verify_client_cert(leaf, intermediates, UnixTime::now());
+        verified.map(drop).map_err(|error| error.to_string())
+    }
+
+    /// `openssl x509 -req` makes such certificates. They have no extensions, and must come directly from one of the CAs.
+    fn verify_version_1(&self, leaf: &X509Certificate<'_>) -> Result<(), String> {
+        if !leaf.validity().is_valid() {
+            return Err("certificate expired or not yet valid".into());
+        }
+        let has_signed = |ca: X509Certificate<'_>| {
+            ca.subject().as_raw() == leaf.issuer().as_raw()
+                && leaf.verify_signature(Some(ca.public_key())).is_ok()
+        };
+        let is_trusted = self.certificates.iter().any(|der| parse(der).is_ok_and(has_signed));
+        is_trusted.then_some(()).ok_or_else(|| "unknown issuer".into())
+    }
+}
+
+/// Formats a name as RFC 2253 and nginx do: `CN=client,O=Example`.
+pub fn distinguished_name(name: &X509Name<'_>) -> String {
+    let escape = |(index, byte): (usize, &u8)| match byte {
+        b',' | b'+' | b'"' | b'\\' | b'<' | b'>' | b';' => format!("\\{}", char::from(*byte)),
+        b'#' | b' ' if index == 0 => format!("\\{}", char::from(*byte)),
+        b' '..=b'~' => char::from(*byte).to_string(),
+        _ => format!("\\{byte:02X}"),
+    };
+    let attributes = name.iter_attributes().map(|attribute| {
+        let kind = match oid2abbrev(attribute.attr_type(), oid_registry()) {
+            Ok("Email") => "emailAddress".to_owned(),
+            Ok(known) => known.to_owned(),
+            Err(_) => attribute.attr_type().to_id_string(),
+        };
+        format!("{kind}={}", attribute.as_slice().iter().enumerate().map(escape).collect::<String>())
+    });
+    Vec::from_iter(attributes).into_iter().rev().collect::<Vec<_>>().join(",")
+}

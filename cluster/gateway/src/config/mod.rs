@@ -1,0 +1,20 @@
+//! The routing table of a proxy: the only thing that the controller and the proxies share.
+//!
+//! Its parts refer to each other by index. Proxies of the previous release read it during an upgrade, and refuse
+//! unknown fields, which may be restrictions: omit a new field while it has its default value, and reset it in `downgrade`.
+//!
+//! - `table`: listeners, rules and upstreams; `filters`: what rules do to requests; `files`: both as files
+
+mod downgrade;
+pub mod files;
+mod filters;
+mod table;
+
+pub use downgrade::downgrade;
+pub use filters::*;
+pub use table::*;
+
+/// Port of `/healthz` and `/metrics`. Listeners cannot use it.
+pub const ADMIN_PORT: u16 = 10254;
+/// Time that a terminating proxy gives to open connections, in seconds.
+pub const DRAIN_SECONDS: u64 = 55;

@@ -1,0 +1,29 @@
+//! Ingresses, with the meaning that ingress-nginx gives them.
+//!
+//! - `proxies`: classes, statuses, and one proxy for each class
+//! - reading: `annotations` is the reader, `unsupported` judges the rest; `class` has the settings of a class, `settings`
+//!   those of an Ingress, with `access`, `balancing` and `snippets`
+//! - converting: `owners` of hosts; `prepared` has one Ingress with its `paths` and certificates; `backends`; `rules`;
+//!   `host` orders entries; `listeners` chooses certificates; `table` assembles all
+
+mod access;
+mod annotations;
+mod backends;
+mod balancing;
+mod class;
+mod host;
+mod listeners;
+mod owners;
+mod paths;
+mod prepared;
+mod proxies;
+mod rules;
+mod settings;
+mod snippets;
+mod table;
+mod unsupported;
+
+pub use annotations::{Effect, Missing, Verdict};
+pub use proxies::{NAMESPACE, class_name, has_parameters, plan, served};
+pub use settings::read_class;
+pub use table::{Input, convert};

@@ -1,0 +1,185 @@
+//! Ingresses: their classes and statuses, and one proxy for each class that has any.
+
+use super::{
+    class::Class,
+    owners,
+    settings::read_class,
+    table::{self, Input, Outcome},
+};
+use crate::plan::{
+    acme,
+    objects::{CONTROLLER, Lookup, Snapshot, annotation, name, precedence},
+    output::{Plan, WARNINGS, Warning},
+    references::values,
+    workload::{Workload, is_managed, name_for},
+};
+use k8s_openapi::api::networking::v1::{Ingress, IngressClass, IngressTLS};
+use kube::Resource;
+use serde_json::{Value, json};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    sync::Arc,
+};
+
+/// Namespace of the proxies.
+pub const NAMESPACE: &str = "kube-system";
+/// A Service without an address is reported when it is older than this.
+const ADDRESS_SECONDS: i64 = 5;
+const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
+const DEFAULT_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";
+
+fn own_classes(snapshot: &Snapshot) -> impl Iterator<Item = &Arc<IngressClass>> {
+    snapshot.ingress_classes.iter().filter(|class| {
+        class.spec.as_ref().is_some_and(|spec| spec.controller.as_deref() == Some(CONTROLLER))
+            && class.metadata.deletion_timestamp.is_none()
+    })
+}
+
+/// Returns the Ingresses of a class. Those without a class belong to it only if it is the only default.
+fn of_class<'a>(snapshot: &'a Snapshot, class: &'a IngressClass) -> impl Iterator<Item = &'a Arc<Ingress>> {
+    let classes = snapshot.ingress_classes.iter().map(|class| &class.metadata);
+    let defaults: Vec<_> =
+        classes.filter(|class| annotation(class, DEFAULT_ANNOTATION) == Some("true")).collect();
+    let default = if let [only] = defaults[..] { Some(name(only)) } else { None };
+    snapshot
+        .ingresses
+        .iter()
+        .filter(move |ingress| class_name(ingress).or(default) == Some(name(&class.metadata)))
+}
+
+pub fn class_name(ingress: &Ingress) -> Option<&str> {
+    let field = ingress.spec.as_ref().and_then(|spec| spec.ingress_class_name.as_deref());
+    field.or(annotation(&ingress.metadata, CLASS_ANNOTATION))
+}
+
+pub fn served(snapshot: &Snapshot) -> impl Iterator<Item = &Arc<Ingress>> {
+    own_classes(snapshot).flat_map(|class| of_class(snapshot, class))
+}
+
+pub fn has_parameters(snapshot: &Snapshot) -> bool {
+    own_classes(snapshot).any(|class| class.spec.as_ref().is_some_and(|spec| spec.parameters.is_some()))
+}
+
+/// Reads the ConfigMap that `spec.parameters` names.
+fn settings(class: &IngressClass, lookup: &dyn Lookup, warnings: &mut Vec<Warning>) -> Class {
+    let mut warn =
+        |reason, message| warnings.push(Warning { object: class.object_ref(&()), reason, message });
+    let defaults = || read_class(&BTreeMap::new(), NAMESPACE, lookup).0;
+    let Some(given) = class.spec.as_ref().and_then(|spec| spec.parameters.as_ref()) else {
+        return defaults();
+    };
+    if given.kind != "ConfigMap" || given.api_group.as_ref().is_some_and(|group| !group.is_empty()) {
+        warn("FieldIgnored", "spec.parameters has no effect: it must name a ConfigMap".into());
+        return defaults();
+    }
+    let (namespace, name) = (given.namespace.as_deref().unwrap_or(NAMESPACE), &given.name);
+    let map = lookup.config_map(namespace, name);
+    match map.as_deref().ok_or("it does not exist".to_owned()).and_then(values) {
+        Ok(data) => {
+            let (class, verdicts) = read_class(data, namespace, lookup);
+            verdicts
+                .iter()
+                .filter_map(|verdict| verdict.event("setting"))
+                .for_each(|(reason, message)| warn(reason, message));
+            class
+        }
+        Err(error) => {
+            warn(
+                "RequestsRefused",
+                format!(
+                    "ConfigMap {namespace}/{name}: {error}. It may restrict access, so all requests get 503"
+                ),
+            );
+            Class { is_closed: true, ..defaults() }
+        }
+    }
+}
+
+fn warning(ingress: &Ingress, reason: &'static str, message: impl Into<String>) -> Warning {
+    Warning { object: ingress.object_ref(&()), reason, message: message.into() }
+}
+
+fn warnings(ingress: &Ingress, outcome: &Outcome, class: &Class) -> Vec<Warning> {
+    let of_class = ("RequestsRefused", "All requests get 503: see the events of the IngressClass".to_owned());
+    let mut all: Vec<_> = outcome.verdicts.iter().filter_map(|verdict| verdict.event("annotation")).collect();
+    all.extend(outcome.warnings.iter().cloned().chain(class.is_closed.then_some(of_class)));
+    all.sort_by_key(|(reason, _)| *reason != "RequestsRefused");
+    all.dedup();
+    all.into_iter().take(WARNINGS).map(|(reason, message)| warning(ingress, reason, message)).collect()
+}
+
+pub fn plan(snapshot: &Snapshot, lookup: &dyn Lookup, plan: &mut Plan) {
+    for class in own_classes(snapshot) {
+        let proxy = name_for(name(&class.metadata), "ingress");
+        let mut ingresses: Vec<_> = of_class(snapshot, class).collect();
+        if ingresses.is_empty() {
+            // The Service stays: DNS records point to its address.
+            if lookup.deployment(NAMESPACE, &proxy).is_some_and(|deployment| is_managed(&deployment.metadata))
+            {
+                plan.remove(NAMESPACE, proxy, false);
+            }
+            continue;
+        }
+        ingresses.sort_by_key(|ingress| precedence(&ingress.metadata));
+        let (settings, none) = (settings(class, lookup, &mut plan.warnings), Arc::default());
+        let (config, outcomes) = table::convert(&Input {
+            ingresses: &Vec::from_iter(ingresses.iter().map(|ingress| &***ingress)),
+            class: &settings,
+            cluster: &snapshot.cluster,
+            owners: snapshot.owners.get(&proxy).unwrap_or(&none),
+            lookup,
+        });
+        plan.owners.insert(proxy.clone(), config.owners.clone().into());
+        let outcomes = || ingresses.iter().zip(&outcomes);
+        plan.warnings.extend(outcomes().flat_map(|(ingress, outcome)| warnings(ingress, outcome, &settings)));
+        let mut workload = Workload::new(NAMESPACE, proxy, class.owner_ref(&()).unwrap_or_default(), config);
+        (workload.ports, workload.is_critical) = ([(80, false), (443, false)].into(), true);
+        let (addresses, pending) = workload.observe(snapshot, lookup);
+        let requests = outcomes().flat_map(|(ingress, outcome)| acme_requests(ingress, outcome)).collect();
+        acme::plan(requests, &mut workload, pending.is_none(), (snapshot, lookup), plan);
+        let created =
+            lookup.service(NAMESPACE, &workload.name).and_then(|service| precedence(&service.metadata).0);
+        let is_new = created.is_none_or(|time| snapshot.now.duration_since(time).as_secs() < ADDRESS_SECONDS);
+        plan.is_provisional |= is_new && addresses.is_empty();
+        let pending = pending.filter(|p| p.reason == "NoResources" || (p.reason != "Pending" && !is_new));
+        for ingress in &ingresses {
+            plan.warnings
+                .extend(pending.iter().map(|pending| warning(ingress, pending.reason, &pending.message)));
+            plan.ingress_statuses
+                .extend(status(ingress, &addresses).map(|status| ((*ingress).clone(), status)));
+        }
+        plan.workloads.push(workload);
+    }
+}
+
+fn acme_requests(ingress: &Ingress, outcome: &Outcome) -> Vec<acme::Request> {
+    let Some(spec) =
+        ingress.spec.as_ref().filter(|_| outcome.is_served && acme::is_requested(&ingress.metadata))
+    else {
+        return Vec::new();
+    };
+    // The first entry without hosts is for those of the rules. Further ones would not be used.
+    let of_rules: BTreeSet<_> =
+        owners::rules(ingress).map(|(_, rule)| rule.host.clone().unwrap_or_default()).collect();
+    let mut of_rules = Some(Vec::from_iter(of_rules));
+    let request = |tls: &IngressTLS| {
+        let hosts = tls.hosts.clone().filter(|hosts| !hosts.is_empty()).or_else(|| of_rules.take())?;
+        let foreign_host = hosts.iter().find(|host| outcome.foreign_hosts.contains(*host)).cloned();
+        Some(acme::Request {
+            object: ingress.object_ref(&()),
+            secret: tls.secret_name.clone()?,
+            hosts,
+            foreign_host,
+        })
+    };
+    spec.tls.iter().flatten().filter_map(request).collect()
+}
+
+/// Returns the new list of addresses, if it differs.
+fn status(ingress: &Ingress, addresses: &[String]) -> Option<Value> {
+    let old = ingress.status.as_ref().and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
+    let old = old.into_iter().flatten().filter_map(|entry| entry.ip.as_ref().or(entry.hostname.as_ref()));
+    let entry = |address: &String| json!({if address.parse::<IpAddr>().is_ok() { "ip" } else { "hostname" }: address});
+    old.ne(addresses).then(|| addresses.iter().map(entry).collect())
+}

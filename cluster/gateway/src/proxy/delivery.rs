@@ -1,0 +1,140 @@
+//! Chooses the backend and endpoint of an admitted request, and gets its response.
+
+use super::{
+    context::Context,
+    exchange::{Outgoing, remove_hop_by_hop, set_upgrade},
+    filters,
+    forward::Forward,
+    limits::Permit,
+    pool::Endpoint,
+    record::Record,
+    response::{Response, local},
+    session,
+};
+use crate::config::Backend;
+use http::{HeaderValue, Method, StatusCode, Uri, header};
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use std::{sync::Arc, time::Duration};
+
+const ERROR_PAGE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A request to switch protocols, and the client's connection afterwards.
+pub type Upgrade = Option<(HeaderValue, OnUpgrade)>;
+
+pub async fn deliver(
+    context: &mut Context<'_>,
+    request: &mut Outgoing,
+    upgrade: Upgrade,
+    record: &mut Record,
+) -> Response {
+    let (resumed, pinned) = session::resume(context.routing, context.rule, &request.headers).unzip();
+    let backend = resumed.or_else(|| context.routing.choose_backend(context.rule));
+    let own_filters = backend.map_or(&[][..], |backend| &backend.filters);
+    let mut response = match filters::on_request(context, own_filters, request).await {
+        Some(response) => response,
+        None => send(context, (backend, pinned), request, upgrade, record).await,
+    };
+    filters::on_response(context, own_filters, response.headers_mut());
+    response
+}
+
+/// `pinned` is the endpoint of the request's session.
+async fn send(
+    context: &mut Context<'_>,
+    (backend, pinned): (Option<&Backend>, Option<Arc<Endpoint>>),
+    request: &mut Outgoing,
+    upgrade: Upgrade,
+    record: &mut Record,
+) -> Response {
+    let Context { routing, client, rule, .. } = *context;
+    let mut upstream = backend.and_then(|backend| backend.upstream);
+    if rule.default_backend.is_some() && !routing.has_endpoints(upstream) {
+        describe_error(context, StatusCode::SERVICE_UNAVAILABLE, request);
+        upstream = rule.default_backend;
+    }
+    let Some(pool) = upstream.map(|upstream| routing.pool(upstream)) else {
+        context.error = Some("the rule has no valid backend".into());
+        let is_unavailable = rule.invalid_is_unavailable;
+        return local(if is_unavailable {
+            StatusCode::SERVICE_UNAVAILABLE
+        } else {
+            StatusCode::INTERNAL_SERVER_ERROR
+        });
+    };
+    if let Some((protocol, _)) = &upgrade {
+        set_upgrade(&mut request.headers, protocol.clone());
+    }
+    let hashed = || pool.choose_by_key(&context.expand(rule.hash_by.as_ref()?, request)?);
+    let (metrics, timeouts, retry) = (&client.state.metrics, rule.timeouts, rule.retry.as_ref());
+    let mut forward =
+        Forward { pool: &pool, metrics, timeouts, retry, endpoint: pinned.as_ref().or_else(hashed) };
+    let result = forward.send(request).await;
+    record.endpoint = forward.endpoint.cloned();
+    let mut response = match result {
+        Ok(response) => response,
+        Err(failure) => {
+            context.error = Some(failure.to_string());
+            return local(failure.status());
+        }
+    };
+    remove_hop_by_hop(response.headers_mut());
+    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        let Some((protocol, upgraded)) = upgrade else { return local(StatusCode::BAD_GATEWAY) };
+        set_upgrade(response.headers_mut(), protocol);
+        client.state.connections.spawn(join(
+            upgraded,
+            hyper::upgrade::on(&mut response),
+            context.permit.take(),
+        ));
+    }
+    if let (Some(session), Some(endpoint)) = (&rule.session, forward.endpoint)
+        && !pinned.as_ref().is_some_and(|pinned| Arc::ptr_eq(pinned, endpoint))
+    {
+        session::begin(session, endpoint, context.target.origin.is_https, response.headers_mut());
+    }
+    response
+}
+
+/// Replaces an error response by the page of the default backend, if that answers.
+pub async fn replace_error(context: &Context<'_>, request: &Outgoing, response: &mut Response) {
+    let Some(pool) = context.rule.default_backend.map(|upstream| context.routing.pool(upstream)) else {
+        return;
+    };
+    let mut headers = request.headers.clone();
+    for name in [header::CONTENT_LENGTH, header::EXPECT, header::UPGRADE, header::CONNECTION] {
+        headers.remove(name);
+    }
+    let mut question = Outgoing::without_body(Method::GET, Uri::from_static("/"), headers);
+    describe_error(context, response.status(), &mut question);
+    let mut forward = Forward::within(ERROR_PAGE_TIMEOUT, &pool, &context.client.state.metrics);
+    if let Ok(mut page) = forward.send(&mut question).await {
+        remove_hop_by_hop(page.headers_mut());
+        let challenge = response.headers_mut().remove(header::WWW_AUTHENTICATE);
+        page.headers_mut().extend(challenge.map(|challenge| (header::WWW_AUTHENTICATE, challenge)));
+        *response = page;
+    }
+}
+
+/// Sets the headers with which ingress-nginx describes an error to a default backend.
+fn describe_error(context: &Context<'_>, status: StatusCode, request: &mut Outgoing) {
+    for (name, template) in [
+        ("x-code", status.as_str()),
+        ("x-format", "$http_accept"),
+        ("x-original-uri", "$request_uri"),
+        ("x-namespace", "$namespace"),
+        ("x-ingress-name", "$ingress_name"),
+        ("x-service-name", "$service_name"),
+        ("x-service-port", "$service_port"),
+    ] {
+        let value = context.header_value(template, request).flatten();
+        request.headers.insert(name, value.unwrap_or(HeaderValue::from_static("")));
+    }
+}
+
+/// Copies between two upgraded connections until they end.
+async fn join(client: OnUpgrade, backend: OnUpgrade, _permit: Option<Permit>) {
+    if let Ok((client, backend)) = tokio::try_join!(client, backend) {
+        _ = tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(backend)).await;
+    }
+}

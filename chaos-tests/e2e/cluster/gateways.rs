@@ -2,8 +2,10 @@
 
 use serde_json::json;
 
-use crate::cluster::local::Cluster;
-use crate::cluster::network::until_answered;
+use test_support::wait;
+
+use crate::cluster::local::{Cluster, text};
+use crate::cluster::network::{fetch, until_answered};
 
 const INGRESS: &str = "apiVersion: networking.k8s.io/v1
 kind: Ingress
@@ -68,6 +70,8 @@ pub fn all(cluster: &Cluster) {
     cluster.k_until("-n hello get events --field-selector reason=AnnotationIgnored", |shown| {
         shown.contains("proxy-buffering")
     });
+    endpoints_need_no_table(cluster, &address("ingress hello", ".status.loadBalancer.ingress[0].ip"));
+    annotations_are_checked(cluster);
     cluster.k("-n hello delete ingress/hello gateway/web");
     cluster.k_until(proxies, |shown| shown.trim().is_empty());
     cluster.k("-n kube-system delete service trireme-ingress");
@@ -75,6 +79,57 @@ pub fn all(cluster: &Cluster) {
         cluster.k(&format!("delete crd {plural}.gateway.networking.k8s.io"));
     }
     cluster.k_until("get pods -A -l trireme.io/gateway -o name", |shown| shown.trim().is_empty());
+}
+
+/// Changes only an EndpointSlice.
+fn endpoints_need_no_table(cluster: &Cluster, address: &str) {
+    let service = |name: &str| json!({"service": {"name": name, "port": {"name": "http"}}});
+    let set_backend = |name| {
+        let patch = json!({"spec": {"defaultBackend": service(name)}});
+        cluster.k(&format!("-n hello patch ingress hello --type merge -p {patch}"));
+    };
+    let set_endpoints = |endpoints| {
+        let slice = json!({
+            "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4",
+            "metadata": {"name": "manual", "namespace": "hello", "labels": {"kubernetes.io/service-name": "manual"}},
+            "ports": [{"name": "http", "port": 8080}], "endpoints": endpoints,
+        });
+        cluster.apply(&slice.to_string());
+    };
+    let target = format!("{address} 80");
+    let until_unavailable = || {
+        wait::until("503", || wait::check(fetch(cluster, "server-1", &target), |text| text.contains(" 503 ")))
+    };
+    let manual = json!({"metadata": {"name": "manual", "namespace": "hello"}, "apiVersion": "v1", "kind": "Service",
+        "spec": {"ports": [{"name": "http", "port": 80}]}});
+    cluster.apply(&manual.to_string());
+    set_backend("manual");
+    until_unavailable();
+    let pod = cluster.k("-n hello get endpointslices -l kubernetes.io/service-name=hello -o jsonpath={.items[0].endpoints[0].addresses[0]}");
+    set_endpoints(json!([{"addresses": [pod.trim()]}]));
+    until_answered(cluster, "server-1", &target);
+    cluster
+        .k_until("-n kube-system get secrets -o name", |shown| shown.contains("trireme-ingress.endpoints"));
+    set_endpoints(json!([]));
+    until_unavailable();
+    cluster.k("-n hello delete service/manual endpointslice/manual --ignore-not-found");
+}
+
+fn annotations_are_checked(cluster: &Cluster) {
+    let check = |arguments: &[&str]| {
+        let output =
+            crate::cluster::local::program().args(["check", "ingress"]).args(arguments).output().unwrap();
+        (output.status.success(), text(&output))
+    };
+    let (is_served, shown) = check(&["--kubeconfig", cluster.kubeconfig().to_str().unwrap()]);
+    assert!(is_served && shown.contains("ignored nginx.ingress.kubernetes.io/proxy-buffering"), "{shown}");
+    let file = cluster.scratch("ingress.yaml");
+    std::fs::write(&file, INGRESS.replace("proxy-buffering", "enable-modsecurity")).unwrap();
+    let (is_served, shown) = check(&["-f", file.to_str().unwrap()]);
+    assert!(
+        !is_served && shown.contains("closes  nginx.ingress.kubernetes.io/enable-modsecurity"),
+        "{shown}"
+    );
 }
 
 /// Installs definitions without schemas, in place of those of Gateway API.

@@ -2,6 +2,8 @@
 
 use serde_json::{Value, json};
 
+use test_support::wait;
+
 use crate::cluster::images::BUSYBOX;
 use crate::cluster::local::{Cluster, text};
 
@@ -126,6 +128,7 @@ pub fn own_threads(cluster: &Cluster) {
         let stat = std::fs::read_to_string(thread.path().join("stat")).ok()?;
         stat.split_once("(controllers) ")?.1.split(' ').nth(11)?.parse::<u64>().ok()
     };
-    let user_ticks: u64 = (1..=3).flat_map(threads).filter_map(ticks).sum();
-    assert!(user_ticks >= 5, "{user_ticks}");
+    wait::until("CPU time of the controllers' threads", || {
+        wait::check((1..=3).flat_map(threads).filter_map(ticks).sum::<u64>(), |user_ticks| *user_ticks >= 5)
+    });
 }

@@ -1,10 +1,11 @@
 //! `trireme check`: reports what this machine lacks for its server or agent, and the remedy for each.
 //!
 //! - `machine`: kernel, cgroups, disks, clock; `connectivity`: ports, addresses, firewalls, the cluster to join
-//! - `finding`: the result of one check
+//! - `finding`: the result of one check; `ingress`: the subcommand for Ingresses
 
 mod connectivity;
 mod finding;
+mod ingress;
 mod machine;
 
 use anyhow::{Result, bail};
@@ -17,7 +18,10 @@ use finding::{Finding, Status};
 
 /// Options of `trireme check`.
 #[derive(clap::Args, Debug)]
+#[command(args_conflicts_with_subcommands = true)]
 pub struct Options {
+    #[command(subcommand)]
+    subject: Option<Subject>,
     #[command(flatten)]
     files: ConfigFiles,
     /// Output format.
@@ -25,8 +29,17 @@ pub struct Options {
     output: OutputFormat,
 }
 
+#[derive(clap::Subcommand, Debug)]
+enum Subject {
+    /// Report for each annotation of the Ingresses in any cluster or in files whether it works, is ignored or closes its Ingress.
+    Ingress(ingress::Options),
+}
+
 /// Prints all findings. Fails if the server or agent would not work.
 pub fn run(options: &Options) -> Result<()> {
+    if let Some(Subject::Ingress(options)) = &options.subject {
+        return ingress::run(options);
+    }
     let findings = match crate::host::privilege::check() {
         Err(error) => vec![Finding::error("privileges", error.to_string(), "")],
         Ok(()) => match settings(&options.files) {

@@ -50,9 +50,10 @@ pub fn list(dir: &Path) -> io::Result<BTreeMap<String, Stamp>> {
 pub fn parse(text: &str) -> Result<Vec<Value>> {
     let mut objects = Vec::new();
     for (line, document) in documents(text) {
-        let parsed =
-            api::schema::parse_yaml(document).map_err(|error| anyhow!("document at line {line}: {error}"))?;
-        let items = match parsed.value {
+        // A long list in JSON may exceed the limit of YAML documents.
+        let parsed = api::schema::parse_yaml(document).map(|parsed| parsed.value);
+        let parsed = parsed.or_else(|error| serde_json::from_str(document).map_err(|_| error));
+        let items = match parsed.map_err(|error| anyhow!("document at line {line}: {error}"))? {
             Value::Null => Vec::new(),
             list if list["kind"].as_str().is_some_and(|kind| kind.ends_with("List"))
                 && list["items"].is_array() =>

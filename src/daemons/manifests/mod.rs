@@ -4,7 +4,7 @@
 //!
 //! - `files`: finds and parses them; `record`: selects the newest if servers have different copies
 
-mod files;
+pub mod files;
 mod record;
 
 use std::collections::BTreeMap;

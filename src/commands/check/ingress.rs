@@ -1,0 +1,162 @@
+//! `trireme check ingress`: reports how the Ingresses of any cluster, or in files, would be served.
+
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use gateway::check::{Effect, Missing, Objects, Report};
+use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service};
+use k8s_openapi::api::networking::v1::Ingress;
+use kube::api::{Api, ApiResource, DynamicObject, ListParams};
+use serde_json::json;
+
+use crate::commands::admin::connect::Target;
+use crate::daemons::manifests::files;
+use crate::support::output::OutputFormat;
+
+/// Options of `trireme check ingress`.
+#[derive(clap::Args, Debug)]
+pub struct Options {
+    /// File or directory with manifests, instead of a cluster; `-` for standard input. Can be repeated.
+    #[arg(short = 'f', long = "filename", value_name = "FILE")]
+    files: Vec<PathBuf>,
+    /// Check only this namespace of the cluster; for files, the namespace of objects without one [default: all].
+    #[arg(short, long)]
+    namespace: Option<String>,
+    /// Check all namespaces of the cluster, as is the default.
+    #[arg(short = 'A', long, hide = true, conflicts_with = "namespace")]
+    all_namespaces: bool,
+    /// ConfigMap with the settings of ingress-nginx. It is checked, too, and applies to the Ingresses.
+    #[arg(long, value_name = "NAMESPACE/NAME")]
+    configmap: Option<String>,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t)]
+    output: OutputFormat,
+    #[command(flatten)]
+    target: Target,
+}
+
+/// Prints the effect of each annotation. Fails if the requests of an Ingress would be refused.
+pub fn run(options: &Options) -> Result<()> {
+    let settings = options
+        .configmap
+        .as_ref()
+        .map(|name| name.split_once('/').context("--configmap must be NAMESPACE/NAME"));
+    let (mut objects, settings) = (Objects::default(), settings.transpose()?);
+    if options.files.is_empty() {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        runtime.block_on(read_cluster(options, settings, &mut objects))?;
+    }
+    for path in &options.files {
+        read_path(path, options.namespace.as_deref().unwrap_or("default"), &mut objects)?;
+    }
+    let (reports, _) = objects.check(settings).map_err(|error| anyhow!(error))?;
+    ensure!(options.files.is_empty() || !reports.is_empty(), "the files contain no Ingress");
+    let count = |effect| reports.iter().filter(|report| report.effect == effect).count();
+    let [works, ignored, closed] = [Effect::Works, Effect::Ignored, Effect::Closes].map(count);
+    if options.output.is_structured() {
+        options.output.print(&reports)?;
+    } else {
+        reports.iter().for_each(print);
+        println!(
+            "{} checked: {works} unchanged, {ignored} served with something ignored, {closed} closed",
+            reports.len()
+        );
+    }
+    if closed > 0 {
+        bail!("requests would get 503 for {closed} of {}", reports.len());
+    }
+    Ok(())
+}
+
+fn print(report: &Report) {
+    // Values of any user of the cluster.
+    let line = |text: String| println!("{}", text.trim_end().replace(char::is_control, " "));
+    line(report.object.clone());
+    for finding in &report.findings {
+        let effect = json!(finding.effect);
+        line(format!("  {:8}{} {}", effect.as_str().unwrap_or_default(), finding.subject, finding.reason));
+    }
+}
+
+fn read_path(path: &Path, namespace: &str, objects: &mut Objects) -> Result<()> {
+    if path.is_dir() {
+        for file in files::list(path)?.keys().map(|name| path.join(name)) {
+            // A directory of manifests also has other files, such as kustomization.yaml.
+            let has_ingress = || {
+                std::fs::read(&file)
+                    .map_or(true, |bytes| decode(&bytes).is_ok_and(|text| text.contains("Ingress")))
+            };
+            read_path(&file, namespace, objects)
+                .or_else(|error| if has_ingress() { Err(error) } else { Ok(()) })?;
+        }
+        return Ok(());
+    }
+    let mut read = || {
+        let mut bytes = Vec::new();
+        match path == Path::new("-") {
+            true => _ = std::io::stdin().read_to_end(&mut bytes)?,
+            false => bytes = std::fs::read(path)?,
+        }
+        let mut all = files::parse(&decode(&bytes)?)?.into_iter();
+        all.try_for_each(|object| objects.add(object, namespace)).map_err(|error| anyhow!(error))
+    };
+    read().with_context(|| path.display().to_string())
+}
+
+/// Decodes UTF-8, or the UTF-16 that PowerShell writes for `kubectl get > FILE`.
+fn decode(bytes: &[u8]) -> Result<String> {
+    let units = |unit: fn([u8; 2]) -> u16| Vec::from_iter(bytes[2..].as_chunks().0.iter().copied().map(unit));
+    Ok(match bytes {
+        [0xff, 0xfe, ..] => String::from_utf16(&units(u16::from_le_bytes))?,
+        [0xfe, 0xff, ..] => String::from_utf16(&units(u16::from_be_bytes))?,
+        _ => std::str::from_utf8(bytes)?.trim_start_matches('\u{feff}').to_owned(),
+    })
+}
+
+/// Only reads. Services, Secrets and ConfigMaps that the user may not read are assumed to be valid.
+async fn read_cluster(
+    options: &Options,
+    settings: Option<(&str, &str)>,
+    objects: &mut Objects,
+) -> Result<()> {
+    let client = options.target.client()?;
+    let api = |resource: &ApiResource, namespace: Option<&str>| match namespace {
+        Some(namespace) => Api::<DynamicObject>::namespaced_with(client.clone(), namespace, resource),
+        None => Api::all_with(client.clone(), resource),
+    };
+    let add = |objects: &mut Objects, resource: &ApiResource, object: DynamicObject| {
+        let mut object = json!(object);
+        (object["apiVersion"], object["kind"]) = (json!(resource.api_version), json!(resource.kind));
+        objects.add(object, "").map_err(|error| anyhow!(error))
+    };
+    for (resource, is_required) in
+        [(ApiResource::erase::<Ingress>(&()), true), (ApiResource::erase::<Service>(&()), false)]
+    {
+        match api(&resource, options.namespace.as_deref()).list(&ListParams::default()).await {
+            Err(kube::Error::Api(status)) if status.code == 403 && !is_required => {}
+            list => {
+                let list = list.with_context(|| format!("list {}", resource.plural))?;
+                list.into_iter().try_for_each(|object| add(objects, &resource, object))?;
+            }
+        }
+    }
+    let (secrets, config_maps) = (ApiResource::erase::<Secret>(&()), ApiResource::erase::<ConfigMap>(&()));
+    if let Some((namespace, name)) = settings {
+        let map = api(&config_maps, Some(namespace)).get(name).await;
+        add(objects, &config_maps, map.with_context(|| format!("read ConfigMap {namespace}/{name}"))?)?;
+    }
+    for Missing { kind, namespace, name } in objects.check(settings).map_err(|error| anyhow!(error))?.1 {
+        let resource = if kind == "Secret" { &secrets } else { &config_maps };
+        match api(resource, Some(&namespace)).get(&name).await {
+            Err(kube::Error::Api(status)) if status.code == 403 => {}
+            Err(kube::Error::Api(status)) if status.code == 404 => {
+                objects.note_absent(Missing { kind, namespace, name })
+            }
+            object => {
+                add(objects, resource, object.with_context(|| format!("read {kind} {namespace}/{name}"))?)?
+            }
+        }
+    }
+    Ok(())
+}

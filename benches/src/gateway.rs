@@ -39,6 +39,9 @@ pub struct Args {
     /// Concurrent connections of wrk.
     #[arg(long, default_value_t = 64)]
     connections: u32,
+    /// Serve an Ingress instead of a Gateway: names of headers keep their spelling, and requests get an ID.
+    #[arg(long)]
+    ingress: bool,
 }
 
 pub fn run(args: &Args) -> Result<()> {
@@ -47,7 +50,7 @@ pub fn run(args: &Args) -> Result<()> {
     // Its own loopback address, so that the ports are free.
     let [.., high, low] = std::process::id().to_be_bytes();
     let address = Ipv4Addr::new(127, high | 128, low, 1);
-    write_files(dir.path(), address)?;
+    write_files(dir.path(), address, args.ingress)?;
     let start =
         |program: &Path, arguments: &str, port| start(program, arguments, dir.path(), (address, port));
     let (nginx, haproxy) = (Path::new("/usr/sbin/nginx"), Path::new("/usr/sbin/haproxy"));
@@ -116,12 +119,13 @@ fn wrk(args: &Args, url: &str, keeps_connections: bool) -> Result<f64> {
     }
 }
 
-fn write_files(dir: &Path, address: Ipv4Addr) -> Result<()> {
+fn write_files(dir: &Path, address: Ipv4Addr, is_ingress: bool) -> Result<()> {
     let made = rcgen::generate_simple_self_signed(["bench.test".to_owned()])?;
     let (chain, key) = (made.cert.pem(), made.signing_key.serialize_pem());
     let [own, nginx, haproxy] = PROXIES.map(|(_, port)| port);
     let backend = format!("{address}:{BACKEND_PORT}");
     let routes = json!({
+        "flavor": if is_ingress { "Ingress" } else { "Gateway" },
         "ports": [
             {"number": own, "protocol": "Http", "listeners": {"": {"table": 0}}},
             {"number": own + 1, "protocol": "Tls", "listeners": {"": {"table": 0, "tls": 0}}},

@@ -23,6 +23,7 @@ fn all_node_benchmarks_run() {
         "agent, CPU",
         "leftovers of 1,000 pods",
         "log throughput of one container",
+        "changed endpoint in use",
         "trireme agent",
         "`refused`",
     ] {

@@ -12,6 +12,7 @@
 //! | `exec.rs` | `exec` through the API |
 //! | `footprint.rs` | memory and CPU usage of the agent and its shims |
 //! | `leftovers.rs` | kernel resources and directories that are left after 1,000 pods |
+//! | `ingresses.rs` | changes of endpoints behind few and many Ingresses |
 //! | `container_runtime.rs` | container start without a cluster, compared with crun or runc (`oci_runtime.rs`) |
 //! | `logs.rs` | log throughput of a container |
 //! | `service_proxy.rs` | the service proxy with many Services, compared with kube-proxy |
@@ -20,6 +21,7 @@ mod cluster;
 mod container_runtime;
 mod exec;
 mod footprint;
+mod ingresses;
 mod leftovers;
 mod log_search;
 mod logs;
@@ -81,6 +83,8 @@ enum NodeBenchmark {
     Burst,
     /// Starts and deletes 1,000 pods, and looks for leftovers.
     Leftovers,
+    /// Changes endpoints behind 100 and 10,000 Ingresses.
+    Ingresses,
     /// Runs containers without a cluster, compared with crun or runc.
     Runtime,
     /// Measures the log throughput of a container.
@@ -91,11 +95,12 @@ enum NodeBenchmark {
     Proxy,
 }
 
-const ALL: [NodeBenchmark; 8] = [
+const ALL: [NodeBenchmark; 9] = [
     NodeBenchmark::Pod,
     NodeBenchmark::Exec,
     NodeBenchmark::Burst,
     NodeBenchmark::Leftovers,
+    NodeBenchmark::Ingresses,
     NodeBenchmark::Runtime,
     NodeBenchmark::Logs,
     NodeBenchmark::LogSearch,

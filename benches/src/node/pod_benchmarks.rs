@@ -36,6 +36,7 @@ pub async fn run(
                     "\nleftovers are not measured: the cluster was not started by `trireme local up`"
                 ),
             },
+            NodeBenchmark::Ingresses => super::ingresses::run(args, cluster).await?,
             NodeBenchmark::Runtime
             | NodeBenchmark::Logs
             | NodeBenchmark::LogSearch

@@ -9,7 +9,7 @@ use super::{
     response::{self, Response},
 };
 use crate::{
-    config::{Filter, HeaderChanges, HeaderTemplates, PathChange, PathMatch, Redirect},
+    config::{Filter, HeaderChanges, HeaderTemplates, Limit, PathChange, PathMatch, Redirect},
     path::{self, ACME_CHALLENGES},
 };
 use http::{HeaderMap, HeaderValue, StatusCode, header};
@@ -40,7 +40,7 @@ pub async fn on_request(
 }
 
 fn apply(context: &mut Context<'_>, filter: &Filter, request: &mut Outgoing) -> Option<Response> {
-    let (client, target) = (context.client, context.target);
+    let target = context.target;
     match filter {
         Filter::Refuse(code) => {
             let is_error = *code >= 500;
@@ -55,20 +55,7 @@ fn apply(context: &mut Context<'_>, filter: &Filter, request: &mut Outgoing) -> 
             return Some(response::redirect(308, context.expand("https://$host$request_uri", request)));
         }
         Filter::ClientCertificate(wanted) => return access::check_certificate(context, wanted, request),
-        Filter::Limit(limit) => {
-            match client.state.limiter.admit(
-                limit,
-                &context.rule.route,
-                target.origin.address,
-                Instant::now(),
-            ) {
-                Ok(permit) => context.permit = permit,
-                Err(code) => {
-                    context.error = Some("the client exceeds a limit of the route".into());
-                    return Some(response::with_code(code));
-                }
-            }
-        }
+        Filter::Limit(limit) => return check_limit(context, limit),
         Filter::Redirect(redirect) => {
             return Some(response::redirect(redirect.status, location(context, redirect, request)));
         }
@@ -124,6 +111,16 @@ pub fn on_response(context: &Context<'_>, filters: &[Filter], headers: &mut Head
             _ => {}
         }
     }
+}
+
+fn check_limit(context: &mut Context<'_>, limit: &Limit) -> Option<Response> {
+    let (limiter, client) = (&context.client.state.limiter, context.target.origin.address);
+    let code = limiter
+        .admit(limit, &context.rule.route, client, Instant::now())
+        .map(|permit| context.permit = permit)
+        .err()?;
+    context.error = Some("the client exceeds a limit of the route".into());
+    Some(response::with_code(code))
 }
 
 /// Returns `None` if the values are too long.

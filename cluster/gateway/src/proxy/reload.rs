@@ -32,9 +32,15 @@ impl Changes {
     }
 
     pub async fn next(&mut self) {
-        let read = |watcher: &OwnedFd| Ok(rustix::io::read(watcher, &mut [0_u8; 4096])?);
-        self.0.async_io(Interest::READABLE, read).await.expect("an inotify descriptor is readable");
+        let drain = |watcher: &OwnedFd| Ok(rustix::io::read(watcher, &mut [0_u8; 4096])?);
+        self.0.async_io(Interest::READABLE, drain).await.expect("an inotify descriptor is readable");
     }
+}
+
+/// In a volume, reads behind the link that is replaced. The link for a new file follows later, without such a change.
+fn read(file: &Path) -> io::Result<Vec<u8>> {
+    let behind_link = file.with_file_name("..data").join(file.file_name().unwrap_or_default());
+    std::fs::read(behind_link).or_else(|_| std::fs::read(file))
 }
 
 pub struct Loader {
@@ -68,13 +74,12 @@ impl Loader {
     }
 
     fn load_table(&self) -> io::Result<bool> {
-        let (file, previous) = (std::fs::read(&self.routes)?, self.state.routing.load_full());
+        let (file, previous) = (read(&self.routes)?, self.state.routing.load_full());
         let digest = files::digest(&file);
         if digest == previous.digest {
             return Ok(true);
         }
-        let read_part =
-            |name: &str| std::fs::read(self.parts.as_ref().ok_or(io::ErrorKind::NotFound)?.join(name));
+        let read_part = |name: &str| read(&self.parts.as_ref().ok_or(io::ErrorKind::NotFound)?.join(name));
         let config = match files::load(&file, read_part) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 tracing::info!("waiting for parts of the routing table");
@@ -98,7 +103,7 @@ impl Loader {
     /// Applies the file of changed endpoints, if it exists. The work does not depend on the size of the table.
     pub fn load_endpoints(&self) {
         let Some(file) = &self.endpoints else { return };
-        match std::fs::read(file).and_then(|bytes| files::decode(&bytes)) {
+        match read(file).and_then(|bytes| files::decode(&bytes)) {
             Ok(latest) => {
                 let mut changes = self.changes.lock();
                 changes.latest = latest;

@@ -152,8 +152,7 @@ impl Drop for Running {
     }
 }
 
-#[tokio::test]
-async fn proxies_of_the_previous_release_serve_a_downgraded_table() {
+fn with_old_and_new_features() -> Objects {
     let ranges = (
         "whitelist-source-range",
         "10.0.0.0/8,192.0.2.0/24,198.51.100.0/24,203.0.113.0/24,172.16.0.0/12,2001:db8::/32",
@@ -165,33 +164,34 @@ async fn proxies_of_the_previous_release_serve_a_downgraded_table() {
         ("upstream-hash-by", "$uri"),
         ("proxy-read-timeout", "99"),
     ];
-    let objects = Objects::new("")
-        .secret("users", &[("auth", "jane:{PLAIN}x")])
-        .settings(&[("use-gzip", "true")])
-        .and([
-            site("shop", &new),
-            ingress(
-                "canary",
-                "shop.test",
-                ("Prefix", "/"),
-                "b",
-                &[("canary", "true"), ("canary-by-header", "x-new")],
-            ),
-            site("office", &[ranges]),
-            site("login", &[("auth-url", "http://b.app.svc/"), ("auth-signin", "https://$host/start")]),
-            site("header", &[("configuration-snippet", "proxy_set_header X-User '';")]),
-            ingress("braces", "regex.test", ("ImplementationSpecific", r"/{id}/[\w-.]+"), "a", &[]),
-            site("basic", &[("auth-type", "basic"), ("auth-secret", "users")]),
-            ingress(
-                "regex",
-                "regex.test",
-                ("ImplementationSpecific", "/app(/|$)(.*)"),
-                "a",
-                &[("rewrite-target", "/$2")],
-            ),
-            ingress("ahead", "regex.test", ("ImplementationSpecific", "/app/secret(?!s)"), "a", &[ranges]),
-        ]);
-    let (objects, _a, _b) = with_backends(objects).await;
+    Objects::new("").secret("users", &[("auth", "jane:{PLAIN}x")]).settings(&[("use-gzip", "true")]).and([
+        site("shop", &new),
+        ingress(
+            "canary",
+            "shop.test",
+            ("Prefix", "/"),
+            "b",
+            &[("canary", "true"), ("canary-by-header", "x-new")],
+        ),
+        site("office", &[ranges]),
+        site("login", &[("auth-url", "http://b.app.svc/"), ("auth-signin", "https://$host/start")]),
+        site("header", &[("configuration-snippet", "proxy_set_header X-User '';")]),
+        ingress("braces", "regex.test", ("ImplementationSpecific", r"/{id}/[\w-.]+"), "a", &[]),
+        site("basic", &[("auth-type", "basic"), ("auth-secret", "users")]),
+        ingress(
+            "regex",
+            "regex.test",
+            ("ImplementationSpecific", "/app(/|$)(.*)"),
+            "a",
+            &[("rewrite-target", "/$2")],
+        ),
+        ingress("ahead", "regex.test", ("ImplementationSpecific", "/app/secret(?!s)"), "a", &[ranges]),
+    ])
+}
+
+#[tokio::test]
+async fn proxies_of_the_previous_release_serve_a_downgraded_table() {
+    let (objects, _a, _b) = with_backends(with_old_and_new_features()).await;
     let mut plan = plan(&Snapshot { has_old_nodes: true, ..objects.snapshot() }, &objects.lookup());
     assert!(
         plan.warnings.iter().any(|warning| warning.message.contains("2 routes, such as Ingress/app/header"))

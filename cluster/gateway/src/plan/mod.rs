@@ -44,7 +44,7 @@ pub fn plan(snapshot: &Snapshot, lookup: &dyn Lookup) -> Plan {
                 object: workload.owner_reference(),
                 reason: "RequestsRefused",
                 message: format!(
-                    "{} routes, such as {route}, get 503 until all nodes have been upgraded",
+                    "Until all nodes have been upgraded, {route} gets 503 (routes affected: {})",
                     refused.len()
                 ),
             }));

@@ -194,7 +194,9 @@ async fn proxies_of_the_previous_release_serve_a_downgraded_table() {
     let (objects, _a, _b) = with_backends(with_old_and_new_features()).await;
     let mut plan = plan(&Snapshot { has_old_nodes: true, ..objects.snapshot() }, &objects.lookup());
     assert!(
-        plan.warnings.iter().any(|warning| warning.message.contains("2 routes, such as Ingress/app/header"))
+        plan.warnings
+            .iter()
+            .any(|warning| warning.message.contains("Ingress/app/header gets 503 (routes affected: 2)"))
     );
     let (file, address) = (table_file(plan.workloads.remove(0).config), own_address());
     let directory = tempfile::tempdir().unwrap();

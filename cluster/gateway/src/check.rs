@@ -34,14 +34,14 @@ pub struct Report {
     pub findings: Vec<Finding>,
 }
 
-/// What becomes of an annotation, a key or a rule.
+/// Result for an annotation, a key or a rule.
 #[derive(Serialize)]
 pub struct Finding {
     /// Its name, or `spec`.
     pub subject: String,
-    /// Whether it works.
+    /// Effect on requests.
     pub effect: Effect,
-    /// Why not, or on which condition.
+    /// Reason or condition of the effect.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub reason: String,
 }

@@ -86,7 +86,7 @@ pub struct ClientCertificate {
     pub subject: Option<Pattern>,
     /// Template of the URL for refused clients.
     pub error_page: Option<String>,
-    /// Whether the backend receives the certificate.
+    /// Passes the certificate to the backend.
     pub is_passed: bool,
 }
 

@@ -84,9 +84,9 @@ pub struct Settings {
     pub has_proxy_protocol: bool,
     /// Header with the address of the client.
     pub client_header: Option<Name>,
-    /// Whether `X-Forwarded-Proto`, `-Host` and `-Port` are kept.
+    /// Keeps `X-Forwarded-Proto`, `-Host` and `-Port`.
     pub keeps_forwarded_headers: bool,
-    /// Whether `X-Forwarded-For` is extended instead of replaced.
+    /// Appends to `X-Forwarded-For` instead of replacing it.
     pub extends_forwarded_for: bool,
     pub allows_underscores: bool,
     /// `Strict-Transport-Security` for rules that require TLS.
@@ -260,7 +260,7 @@ pub struct Retry {
 pub struct RetryConditions {
     pub errors: bool,
     pub timeouts: bool,
-    /// Whether a request that was sent is repeated with any method.
+    /// Also retries non-idempotent requests that were sent.
     pub non_idempotent: bool,
     /// No attempt starts later than this after the first.
     pub within_ms: Option<u64>,

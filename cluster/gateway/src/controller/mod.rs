@@ -92,7 +92,7 @@ struct Controller {
 /// A plan, and the endpoints in the table of each of its workloads.
 type Planned = (Plan, Vec<Option<Arc<Table>>>);
 
-/// What a new leader needs of a stored table.
+/// Fields of a stored table that a new leader reads.
 #[derive(Default, serde::Deserialize)]
 #[serde(default)]
 struct Stored {

@@ -1,4 +1,4 @@
-//! A request with its rule, and what its filters have found so far.
+//! A request with its rule and the state of its filters.
 
 use super::{
     exchange::{Outgoing, Target, cookie},

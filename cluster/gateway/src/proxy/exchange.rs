@@ -44,7 +44,7 @@ pub struct Outgoing {
     pub body: RequestBody,
     /// Has the spelling of the names of headers.
     pub extensions: Extensions,
-    /// Whether the name of a header has other characters than letters, digits and hyphens.
+    /// True if the name of a header has other characters than letters, digits and hyphens.
     has_unusual_names: bool,
 }
 

@@ -33,7 +33,7 @@ pub struct Origin {
     pub address: IpAddr,
     pub is_https: bool,
     pub port: u16,
-    /// Whether the request's forwarded headers come from a trusted proxy.
+    /// True if the request's forwarded headers come from a trusted proxy.
     is_forwarded: bool,
 }
 

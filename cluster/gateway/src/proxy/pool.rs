@@ -48,7 +48,7 @@ pub struct Pool {
     pub endpoints: Vec<Arc<Endpoint>>,
     pub is_http2: bool,
     tls: Option<tls::Client>,
-    /// Whether the names of headers keep their spelling.
+    /// Preserves the case of header names.
     pub keeps_case: bool,
     /// See [`Upstream::external`].
     external: Option<Vec<IpNet>>,

@@ -32,7 +32,7 @@ pub struct Access<'a> {
     pub limit: Option<Filter>,
     pub basic: Option<Filter>,
     pub external: Option<ExternalAuth<'a>>,
-    /// Whether one of `allowed`, `basic` and `external` suffices.
+    /// `satisfy: any`: one of `allowed`, `basic` and `external` suffices.
     pub is_any: bool,
 }
 
@@ -135,7 +135,7 @@ fn certificate(a: &mut Annotations<'_>) -> Option<ClientCertificate> {
     if !a.has("auth-tls-secret") {
         return None;
     }
-    // Whether it is off, admits clients without a certificate, and admits those with an invalid one.
+    // Flags of each mode: disabled, admits a missing certificate, admits an invalid one.
     let modes = [
         ("on", (false, false, false)),
         ("off", (true, true, true)),

@@ -29,7 +29,7 @@ const DEPENDENT: [(&str, &str); 13] = [
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-/// What becomes of an annotation, a path or a whole Ingress.
+/// Effect of an annotation, a path or a whole Ingress.
 pub enum Effect {
     /// It has its meaning.
     Works,
@@ -60,7 +60,7 @@ pub struct Missing {
     pub name: String,
 }
 
-/// Where references lead.
+/// Scope of references to Secrets and ConfigMaps.
 #[derive(Clone, Copy)]
 pub struct Scope<'a> {
     pub lookup: &'a dyn Lookup,

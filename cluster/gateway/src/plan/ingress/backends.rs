@@ -29,7 +29,7 @@ pub struct Backends<'a> {
     pub ports_read: Cell<usize>,
 }
 
-/// Whether a backend speaks HTTP/2, and TLS.
+/// Protocol flags of a backend: HTTP/2, TLS.
 pub type Protocol = (bool, bool);
 
 /// Returns TLS without verification, which is what ingress-nginx uses for backends and authorization servers.

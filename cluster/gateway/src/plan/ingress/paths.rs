@@ -1,4 +1,4 @@
-//! What the paths of a host match, and in which order.
+//! Path matching and precedence within a host.
 //!
 //! Without regular expressions, an exact path wins, then the longest. If one Ingress of a host uses them, all paths of the
 //! host are expressions for the beginning of the path, whatever their type, and the longest text is tried first.

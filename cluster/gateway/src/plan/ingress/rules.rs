@@ -16,7 +16,7 @@ use crate::{
 use k8s_openapi::api::networking::v1::IngressBackend;
 use std::collections::HashMap;
 
-/// What all paths of a namespace on one host have in common.
+/// Settings shared by the paths of a namespace on one host.
 #[derive(Default)]
 pub struct HostSettings<'a> {
     /// Its key.

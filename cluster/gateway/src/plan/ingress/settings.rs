@@ -20,7 +20,7 @@ const CORS_METHODS: &str = "GET, PUT, POST, DELETE, PATCH, OPTIONS";
 const CORS_HEADERS: &str = "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,Content-Type,Range,Authorization";
 const CORS_MAX_AGE_SECONDS: u32 = 1_728_000;
 const ENCODED_IN_TARGET: &percent_encoding::AsciiSet = &percent_encoding::CONTROLS.add(b' ');
-/// Whether each uses HTTP/2, and TLS.
+/// Values of `backend-protocol` with their flags: HTTP/2, TLS.
 const PROTOCOLS: [(&str, (bool, bool)); 5] = [
     ("HTTP", (false, false)),
     ("AUTO_HTTP", (false, false)),
@@ -41,10 +41,10 @@ const RESTRICTIONS: [&str; 6] = [
 /// Settings of one Ingress.
 pub struct Settings<'a> {
     pub verdicts: Vec<Verdict>,
-    /// Whether its requests are refused, and those of the other Ingresses of its hosts.
+    /// Refuses its own requests, and those of the other Ingresses of its hosts.
     pub is_closed: bool,
     pub closes_hosts: bool,
-    /// Whether it is closed, or restricts access beyond what its class does.
+    /// True if it is closed, or restricts access beyond what its class does.
     pub is_restricted: bool,
     /// See [`Annotations::secret_bytes`].
     pub secret_bytes: usize,

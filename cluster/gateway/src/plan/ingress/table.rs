@@ -36,7 +36,7 @@ pub struct Input<'a> {
     pub lookup: &'a dyn Lookup,
 }
 
-/// What has become of one Ingress.
+/// Result of converting one Ingress.
 #[derive(Default)]
 pub struct Outcome {
     pub is_served: bool,
@@ -105,7 +105,7 @@ fn regex_hosts<'a>(ingresses: &[&'a Ingress], owners: &Owners<'_>) -> HashSet<&'
     found
 }
 
-/// What an Ingress asks for all paths of a host.
+/// Host-wide settings of a namespace.
 #[derive(Default)]
 struct Common {
     is_closed: bool,

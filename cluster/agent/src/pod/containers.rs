@@ -177,6 +177,11 @@ pub fn start_result(
     if attempt != expected {
         return;
     }
+    let is_lost = std::mem::take(&mut c.is_start_lost);
+    let result = match result {
+        Ok(instance) if is_lost => Err(StartFailure::Ended(lost(instance, now))),
+        other => other,
+    };
     c.replacing &= matches!(result, Err(StartFailure::NotCreated { .. } | StartFailure::VolumeLost(_)));
     match result {
         Ok(instance) => {
@@ -197,7 +202,7 @@ pub fn start_result(
         }
         Err(StartFailure::VolumeLost(_)) => c.run = Run::Waiting { reason: WaitReason::NotDue, until: None },
         Err(StartFailure::NotCreated { reason, message }) => {
-            let until = Some(after(now, CREATE_RETRY_S));
+            let until = (!is_lost).then(|| after(now, CREATE_RETRY_S));
             c.run = Run::Waiting { reason: WaitReason::Create { reason, message }, until };
         }
     }
@@ -214,7 +219,7 @@ pub fn post_start_hook_started(
 ) {
     let ending = !state.is_live() || state.fenced || state.restarting_all;
     let c = &mut state.containers[i];
-    if c.run == Run::Starting(None) && attempt == c.next_attempt() {
+    if c.run == Run::Starting(None) && attempt == c.next_attempt() && !c.is_start_lost {
         c.attempt = attempt;
         c.created = true;
         c.run = Run::Starting(Some(instance));
@@ -362,27 +367,28 @@ fn image_changed(state: &mut PodState, before: &Container, now: Timestamp, fx: &
     }
 }
 
+/// Returns the end of an instance whose sandbox is gone.
+fn lost(instance: Instance, now: Timestamp) -> Terminated {
+    Terminated {
+        id: instance.id,
+        exit_code: 137,
+        signal: None,
+        reason: "ContainerStatusUnknown".to_owned(),
+        message: "The container could not be located when the pod was terminated".to_owned(),
+        started_at: Some(instance.started_at),
+        finished_at: Some(now),
+    }
+}
+
 /// Handles the loss of the sandbox's shim, and of all containers with it: the pod starts again, init containers
 /// included.
 pub fn sandbox_lost(state: &mut PodState, now: Timestamp, fx: &mut Vec<Effect>) {
     for i in 0..state.containers.len() {
-        let Some(instance) = state.containers[i].run.instance().cloned() else {
-            let c = &mut state.containers[i];
-            if c.run == Run::Starting(None) {
-                c.run = Run::Waiting { reason: WaitReason::NotDue, until: None };
-            }
-            continue;
-        };
-        let lost = Terminated {
-            id: instance.id,
-            exit_code: 137,
-            signal: None,
-            reason: "ContainerStatusUnknown".to_owned(),
-            message: "The container could not be located when the pod was terminated".to_owned(),
-            started_at: Some(instance.started_at),
-            finished_at: Some(now),
-        };
-        exited(state, lost, fx);
+        let c = &mut state.containers[i];
+        match c.run.instance().cloned() {
+            Some(instance) => exited(state, lost(instance, now), fx),
+            None => c.is_start_lost = c.run == Run::Starting(None),
+        }
     }
     let ended_permanently =
         all_done(state) || state.is_deleting() || state.removed || state.failure.is_some();

@@ -114,6 +114,9 @@ pub struct ContainerState {
     /// The agent stopped an instance to replace it, and the replacement does not run yet. Until then the container does
     /// not count as ended, whatever its restart policy.
     pub replacing: bool,
+    /// The sandbox was lost while an instance was being started. The next sandbox waits for the result, or that instance could
+    /// start in it.
+    pub is_start_lost: bool,
     /// It was running when pod termination began: the sidecar before it waits for it.
     pub ran_at_termination: bool,
     /// Resources with which the newest instance was started, or to which it was resized: `resources` of its status.
@@ -244,6 +247,7 @@ impl ContainerState {
             probed_ready: false,
             restart: RestartMode::ByPolicy,
             replacing: false,
+            is_start_lost: false,
             ran_at_termination: false,
             enacted: spec.resources.clone().unwrap_or_default(),
             enacted_pod_level: spec::spec(pod).resources.clone(),

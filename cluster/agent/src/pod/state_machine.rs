@@ -228,7 +228,7 @@ fn set_up(state: &mut PodState, now: Timestamp, fx: &mut Vec<Effect>) {
         state.volumes = busy(&state.volumes);
         fx.push(Effect::PrepareVolumes);
     }
-    if due(&state.sandbox, now) {
+    if due(&state.sandbox, now) && !state.containers.iter().any(|c| c.is_start_lost) {
         state.sandbox = busy(&state.sandbox);
         fx.push(Effect::CreateSandbox { attempt: state.sandbox_attempt });
     }

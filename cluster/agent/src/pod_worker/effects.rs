@@ -145,6 +145,10 @@ impl EffectExecutor {
         {
             self.events.pod(&state.pod, Some(&container), true, "Failed", format!("Error: {message}"));
         }
+        // The loss of a shim is not handled while its sandbox is being set up.
+        if id.is_none() && !self.runtime.sandbox(state.uid()).is_some_and(|sandbox| sandbox.ready) {
+            context.inbox.send(Input::SandboxLost);
+        }
         context.inbox.send(Input::Started { container: i, attempt, result });
         if let Some(id) = id.filter(|id| self.has_exited(id)) {
             self.report_exit(context, Some(container), &id).await;

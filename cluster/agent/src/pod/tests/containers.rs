@@ -163,3 +163,27 @@ fn status_updates_do_not_retry_a_failed_container_creation() {
     w.input(Input::Updated(Arc::new(updated)));
     assert_eq!(w.running(), ["a"], "the object itself may have been the cause");
 }
+
+#[test]
+fn a_start_in_progress_ends_before_a_lost_sandbox_is_replaced() {
+    let instance = Instance { id: "late".into(), started_at: at(0), user: None };
+    let not_created = StartFailure::NotCreated { reason: "CreateContainerError", message: String::new() };
+    for (result, attempt) in [(Ok(instance), 2), (Err(not_created), 1)] {
+        let mut pod = TestPod::new(json!({"containers": [{"name": "a", "image": "i"}]}));
+        let mut step = |input| step(&mut pod.state, input, at(0));
+        // The exit of the container is reported before the loss of its shim.
+        step(Input::Exited(ended("a0", 137, 0)));
+        let started = step(Input::Image { container: 0, result: Ok("sha256:1".into()) });
+        assert_eq!(started, [Effect::Start { container: 0, attempt: 1 }]);
+        let effects = step(Input::SandboxLost);
+        assert!(effects.iter().all(|effect| matches!(effect, Effect::Event { .. })), "{effects:?}");
+        pod.log.clear();
+        pod.input(Input::Started { container: 0, attempt: 1, result });
+        pod.now = 60;
+        pod.input(Input::Wake);
+        let is_work =
+            |effect: &&Effect| matches!(effect, Effect::CreateSandbox { .. } | Effect::Start { .. });
+        let work: Vec<&Effect> = pod.log.iter().filter(is_work).collect();
+        assert_eq!(work, [&Effect::CreateSandbox { attempt: 1 }, &Effect::Start { container: 0, attempt }]);
+    }
+}

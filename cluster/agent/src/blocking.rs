@@ -31,3 +31,25 @@ pub async fn run_apart_if<T: Send + 'static>(
         tokio::task::spawn_blocking(work).await.map_err(io::Error::other)
     }
 }
+
+/// Runs a future on a thread and a runtime of its own, until the returned one is dropped. For work that must go on while other
+/// tasks wait for a disk.
+pub async fn run_on_own_runtime<T: Send + 'static>(
+    name: &str,
+    work: impl Future<Output = T> + Send + 'static,
+) -> io::Result<T> {
+    let (mut sender, result) = tokio::sync::oneshot::channel();
+    std::thread::Builder::new().name(name.to_owned()).spawn(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        let until_dropped = async {
+            tokio::select! {
+                output = work => Some(output),
+                () = sender.closed() => None,
+            }
+        };
+        let output = runtime.map(|runtime| runtime.block_on(until_dropped)).transpose();
+        // The caller may have ended meanwhile.
+        let _ = output.map(|output| sender.send(output));
+    })?;
+    result.await.map_err(|_| io::Error::other("thread panicked"))?
+}

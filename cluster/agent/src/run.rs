@@ -175,11 +175,12 @@ impl Agent {
         };
         let plugins = [self.devices.registrations(), vec![self.csi.registration()]].concat();
         let (archive, archived_until) = (cfg.log_archive.as_deref(), &self.metrics.archived_until);
+        let manager = self.pod_manager(static_pods);
         tokio::select! {
             () = self.node_reporter(deleted_tx).run() => ended(shutdown, "node status"),
             error = self.heartbeat(is_deleted).run() => Err(error.into()),
             () = self.record.clone().keep_on_disk() => ended(shutdown, "contact record"),
-            () = self.contact_monitor().run(contact_tx) => ended(shutdown, "contact"),
+            () = manager.watchdog().run(self.contact_monitor(), contact_tx) => ended(shutdown, "contact"),
             () = self.shutdown_manager().run() => ended(shutdown, "shutdown manager"),
             () = allocation::run(self.workers.clone(), capacity, requests) => ended(shutdown, "resize"),
             () = self.cgroup_manager().run() => ended(shutdown, "cgroups"),
@@ -188,7 +189,7 @@ impl Agent {
                 ended(shutdown, "image garbage collection")
             }
             () = static_pods::follow(static_pod_dir, node_name, static_pods_tx) => ended(shutdown, "static pods"),
-            () = self.pod_manager(static_pods).run(contact) => ended(shutdown, "pod manager"),
+            () = manager.run(contact) => ended(shutdown, "pod manager"),
             () = plugin_registry::run(self.layout.registry(), plugins) => ended(shutdown, "plugin registry"),
             () = self.devices.run(self.workers.clone(), &cfg.node_name) => ended(shutdown, "devices"),
             () = self.log_history.run(archive, &cfg.data_dir, archived_until) => ended(shutdown, "log history"),

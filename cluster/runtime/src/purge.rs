@@ -1,7 +1,11 @@
 //! Kills and removes everything that a root has started, with or without an agent.
 
 use std::io;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+
+use rustix::process::Pid;
 
 use crate::cgroup::{Group, KILL_TIMEOUT, Layout};
 use crate::error::RuntimeError;
@@ -55,27 +59,27 @@ pub fn list_dir(dir: &Path) -> Result<Vec<PathBuf>, RuntimeError> {
     }
 }
 
-/// Kills the shim of a sandbox directory, and with it its containers. The PID in the state file is only used
-/// if the working directory of that process is the sandbox directory, as for a shim.
+/// Kills the shim of a sandbox directory, and with it its containers.
 pub fn kill_shim(dir: &Path) {
     let state: Option<ShimState> =
         std::fs::read(dir.join(wire::STATE)).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
-    let Some(pid) = state.map(|s| s.shim_pid as i32).and_then(rustix::process::Pid::from_raw) else { return };
-    let Ok(fd) = rustix::process::pidfd_open(pid, rustix::process::PidfdFlags::empty()) else { return };
-    let cwd = std::fs::metadata(format!("/proc/{}/cwd", pid.as_raw_nonzero()));
-    let same = |a: std::fs::Metadata, b: std::fs::Metadata| {
-        use std::os::unix::fs::MetadataExt;
-        (a.dev(), a.ino()) == (b.dev(), b.ino())
-    };
-    if let (Ok(cwd), Ok(dir)) = (cwd, std::fs::metadata(dir))
-        && same(cwd, dir)
-    {
-        // It may exit by itself at this moment, which is the goal.
-        let _gone = rustix::process::pidfd_send_signal(&fd, rustix::process::Signal::KILL);
-        let mut fds = [rustix::event::PollFd::new(&fd, rustix::event::PollFlags::IN)];
-        let limit = rustix::time::Timespec { tv_sec: 5, tv_nsec: 0 };
-        let _ended = rustix::event::poll(&mut fds, Some(&limit));
+    let pid = state.and_then(|state| Pid::from_raw(state.shim_pid as i32));
+    let Some(fd) = pid.and_then(|pid| signal_shim(pid, dir)) else { return };
+    let mut fds = [rustix::event::PollFd::new(&fd, rustix::event::PollFlags::IN)];
+    let limit = rustix::time::Timespec { tv_sec: 5, tv_nsec: 0 };
+    let _ended = rustix::event::poll(&mut fds, Some(&limit));
+}
+
+/// Sends SIGKILL to a process if its working directory is the sandbox directory `dir`, as for a shim. Returns its pidfd then.
+pub fn signal_shim(pid: Pid, dir: &Path) -> Option<OwnedFd> {
+    let fd = rustix::process::pidfd_open(pid, rustix::process::PidfdFlags::empty()).ok()?;
+    let identity = |path: &Path| std::fs::metadata(path).ok().map(|found| (found.dev(), found.ino()));
+    if identity(Path::new(&format!("/proc/{}/cwd", pid.as_raw_nonzero())))? != identity(dir)? {
+        return None;
     }
+    // It may exit by itself at this moment, which is the goal.
+    let _gone = rustix::process::pidfd_send_signal(&fd, rustix::process::Signal::KILL);
+    Some(fd)
 }
 
 /// Unmounts everything below the root. This runtime mounts nothing there, but volumes of the agent may be

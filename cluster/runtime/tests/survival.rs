@@ -109,6 +109,23 @@ async fn a_shim_that_stalls_while_the_agent_starts_keeps_its_containers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_container_is_stopped_although_its_shim_is_frozen() {
+    let f = Fixture::with_busybox("frozenshim").await;
+    let sandbox = f.sandbox("p").await;
+    let [ends, stays] =
+        [f.start("p", f.spec("a", "sleep 1000")).await, f.start("p", f.spec("b", "sleep 1000")).await];
+    let stat = format!("/proc/{}/stat", f.runtime().container(&ends).expect("known").pid);
+    signal(sandbox.pid, libc::SIGSTOP);
+    let (stopped, ()) =
+        tokio::join!(f.runtime().stop_container(&ends, libc::SIGTERM, Duration::ZERO), async {
+            wait_for(|| std::fs::read_to_string(&stat).expect("its parent is frozen").contains(") Z ")).await;
+            signal(sandbox.pid, libc::SIGCONT);
+        });
+    stopped.expect("stopped");
+    assert_eq!(f.exec(&stays, "echo alive").await.out, "alive\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn containers_are_killed_with_their_shim() {
     let f = Fixture::with_busybox("shimdeath").await;
     let sandbox = f.sandbox("p").await;

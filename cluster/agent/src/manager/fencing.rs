@@ -19,6 +19,7 @@ use crate::volumes::Layout;
 const LIST_RETRY: Duration = Duration::from_millis(500);
 
 /// Stops and restores the pods that must not run twice.
+#[derive(Clone)]
 pub struct Fencing {
     pub client: kube::Client,
     pub node_name: String,

@@ -1,10 +1,11 @@
 //! Pod manager: runs one worker for each pod of the node, from the API's pods, static pods and running containers.
 //!
-//! `fencing`: pods that must not run twice while this node may be isolated; `restored`: pods that a restore has
+//! `fencing`: pods that must not run twice while this node may be isolated, and `watchdog`, which enforces its deadlines; `restored`: pods that a restore has
 //! brought back
 
 mod fencing;
 mod restored;
+mod watchdog;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -34,6 +35,7 @@ use crate::static_pods::{self, MirrorPods, StaticPods};
 use crate::volumes::Layout;
 pub use fencing::Fencing;
 use restored::RestoredPods;
+use watchdog::Watchdog;
 
 /// Starts the workers of the node's pods, and passes events and changes to them.
 pub struct PodManager {
@@ -63,6 +65,10 @@ struct Notices {
 }
 
 impl PodManager {
+    pub fn watchdog(&self) -> Watchdog {
+        Watchdog { fencing: self.fencing.clone(), runtime: self.runtime.clone() }
+    }
+
     /// Runs the pod workers. Containers keep running when this future is dropped.
     ///
     /// Starts static pods at once, because the API server may be one of them. The others start when they are listed: by
@@ -80,7 +86,9 @@ impl PodManager {
         let (mut listed, mut is_clean) = (false, false);
         let mut fence_queries = JoinSet::new();
         loop {
-            let fence_at = self.fencing.fence(*contact.borrow(), self.record.last());
+            // A copy: while fencing waits for the disk, the contact monitor must be able to publish.
+            let current = *contact.borrow();
+            let fence_at = self.fencing.fence(current, self.record.last());
             tokio::select! {
                 () = self.cache.synced(), if !listed => {
                     self.handle_queued(&mut changes, &notices).await;

@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, OwnerReference};
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::claim::{LEASE_S, NameClaim, NameConflict};
@@ -27,12 +27,10 @@ const LONGEST_TIMEOUT: Duration = Duration::from_secs(10);
 pub enum HeartbeatError {
     #[error(transparent)]
     Conflict(#[from] NameConflict),
-    #[error("cannot start the thread for heartbeats: {0}")]
+    #[error("the thread for heartbeats failed: {0}")]
     Thread(#[from] std::io::Error),
     #[error("cannot connect for heartbeats: {0}")]
     Connect(#[from] client::ConnectError),
-    #[error("the thread for heartbeats panicked")]
-    Panicked,
 }
 
 /// Renews the node's Lease.
@@ -51,22 +49,8 @@ pub struct Heartbeat {
 impl Heartbeat {
     /// Renews the Lease until this future is dropped, and records each renewal that an API server has acknowledged.
     pub async fn run(self) -> HeartbeatError {
-        let (mut sender, ended) = oneshot::channel();
-        let work = move || {
-            let error = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-                Ok(runtime) => runtime.block_on(async {
-                    tokio::select! {
-                        Err(error) = self.send_forever() => Some(error),
-                        () = sender.closed() => None,
-                    }
-                }),
-                Err(error) => Some(error.into()),
-            };
-            // The agent may have ended meanwhile.
-            let _ = error.map(|error| sender.send(error));
-        };
-        match std::thread::Builder::new().name("heartbeat".to_owned()).spawn(work) {
-            Ok(_) => ended.await.unwrap_or(HeartbeatError::Panicked),
+        match crate::blocking::run_on_own_runtime("heartbeat", self.send_forever()).await {
+            Ok(Err(error)) => error,
             Err(error) => error.into(),
         }
     }

@@ -128,6 +128,20 @@ async fn an_isolated_node_stops_only_pods_that_must_not_run_twice() {
     eventually("the one that was replaced is gone", || runtime.sandbox("uid-db-0").is_none()).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn an_isolated_node_fences_although_its_disk_stalls() {
+    let node = Node::start_with("stalled", quick()).await;
+    let pod = node.ready(&bind(&node, "db-0", stubborn("StatefulSet"))).await;
+    // Writing to a pipe without a reader blocks, as writing to a stalled disk does.
+    let mark = node.dir.join("agent/pods/uid-db-0/fenced");
+    rustix::fs::mkfifoat(rustix::fs::CWD, &mark, rustix::fs::Mode::RWXU).unwrap();
+    node.add_neighbour(free_port()).await;
+    node.api.set_down(true);
+    eventually("it is killed", || !runs(&node, &pod)).await;
+    let _reader = std::fs::File::options().read(true).write(true).open(&mark).unwrap();
+    std::fs::remove_file(mark).unwrap();
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_control_plane_outage_stops_no_pod_even_if_the_agent_restarts() {
     let mut node = Node::start_with("outage", quick()).await;

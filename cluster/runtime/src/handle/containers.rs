@@ -19,6 +19,9 @@ use crate::wire::{Reply, Request};
 /// Maximum wait of `exec_sync` for output after the process has exited: a background process may keep the pipe open.
 const LATE_OUTPUT_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Time after a grace period in which the shim must have ended the container. Shorter than the servers' margin for fencing.
+const SHIM_MARGIN: Duration = Duration::from_secs(1);
+
 /// Result of [`Runtime::exec_sync`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ExecOutput {
@@ -70,12 +73,23 @@ impl Runtime {
     /// Sends `signal` (for example 15), and after `grace` kills all processes. Returns when the container has
     /// exited.
     pub async fn stop_container(&self, id: &str, signal: i32, grace: Duration) -> Result<(), RuntimeError> {
-        let (_, status) = self.sandboxes.container(id)?;
+        let (entry, status) = self.sandboxes.container(id)?;
         if status.state == ContainerState::Exited {
             return Ok(());
         }
         let grace_ms = u64::try_from(grace.as_millis()).unwrap_or(u64::MAX);
-        self.sandboxes.request(id, Request::Stop { id: id.to_owned(), signal, grace_ms }).await.map(drop)
+        let request = Request::Stop { id: id.to_owned(), signal, grace_ms };
+        let mut stopped = std::pin::pin!(self.sandboxes.request(id, request));
+        if let Ok(result) = tokio::time::timeout(grace.saturating_add(SHIM_MARGIN), &mut stopped).await {
+            return result.map(drop);
+        }
+        // Fencing relies on the deadline, also if the shim is frozen or waits for its disk.
+        tracing::warn!(
+            container = id,
+            "the shim has not stopped the container in time: killing its processes"
+        );
+        Group::of_container(&self.layout, entry.cgroup().join(id)).kill();
+        stopped.await.map(drop)
     }
 
     /// Sends a signal to the container's first process.

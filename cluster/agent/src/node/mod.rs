@@ -38,6 +38,7 @@ pub use status::NodeObject;
 const RETRY: Duration = Duration::from_millis(300);
 /// Changes within this time are written together.
 const SETTLE: Duration = Duration::from_millis(100);
+const NETWORK_START_TIMEOUT: Duration = Duration::from_secs(20);
 /// Check interval for sources without change notifications (images, the network).
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// A restore raises the cluster's revision by more than this, and the writes between two checks do not.
@@ -67,6 +68,8 @@ impl NodeReporter {
         let api: Api<Node> = Api::all(self.client.clone());
         self.events.node(false, "Starting", "Starting kubelet.".to_owned());
         let mut node = Arc::new(self.register(&api).await);
+        self.node.send_replace(Some(node.clone()));
+        self.wait_for_network(&node).await;
         let own = Cache::builder(api.clone()).fields(&format!("metadata.name={name}")).start();
         let mut changes = own.changes();
         let mut pressures = self.object.pressures.clone();
@@ -124,6 +127,21 @@ impl NodeReporter {
                 () = self.object.network.ready_changed(&network) => {}
             }
             tokio::time::sleep(SETTLE).await;
+        }
+    }
+
+    /// Gives the network of a Ready node time to start, so that a restart of its agent does not make it unready.
+    async fn wait_for_network(&self, node: &Node) {
+        let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+        let network = &self.object.network;
+        let started = async {
+            while let problem @ Err(_) = network.ready() {
+                network.ready_changed(&problem).await;
+            }
+        };
+        if conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True") {
+            // After the timeout, the status reports the problem.
+            let _ = tokio::time::timeout(NETWORK_START_TIMEOUT, started).await;
         }
     }
 

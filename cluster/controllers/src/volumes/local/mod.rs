@@ -3,8 +3,8 @@
 //! The node's agent creates and removes the directory (`nodes/NAME/proxy/localVolumes/DIRECTORY`); the node affinity
 //! of the volume restricts it to that node. Its size is not enforced: all volumes of a node share its disk.
 //!
-//! Directory names are never reused, so that a delayed removal cannot delete the data of another volume. The
-//! object of a volume is kept until its directory is removed, even while its node is unavailable.
+//! A directory has the name of its volume, with the UID of the claim. So no other claim ever gets it, and an attempt that a failover
+//! interrupts leaves no second one. The object of a volume is kept until its directory is removed, even while its node is unavailable.
 
 mod plan;
 
@@ -13,20 +13,18 @@ use crate::{
     api_errors::{error_message, has_status_code, ignore_not_found},
     context::ControllerContext,
     controller::{Controller, changed_keys, mapped_keys, run_controller},
-    objects::{api_in, name, namespace, safe_hash, uid_precondition},
+    objects::{api_in, name, namespace, uid_precondition},
 };
 use async_trait::async_trait;
 use client::{
     EventType, ObjectKey, Recorder,
     volumes::{PROVISIONING_FAILURE, SELECTED_NODE, annotate, class_of_claim, volume_name},
 };
-use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use kube::api::{Api, PostParams};
-use parking_lot::Mutex;
 use plan::{ClaimStep, VolumeStep};
 use serde::Deserialize;
-use std::{collections::HashMap, time::Duration};
+use std::time::Duration;
 
 /// Keys with a namespace are claims, those without are volumes.
 pub(crate) async fn run(context: ControllerContext) {
@@ -40,12 +38,7 @@ pub(crate) async fn run(context: ControllerContext) {
     });
     let sources = vec![changed_keys(&context.caches.claims), changed_keys(&context.caches.volumes), nodes];
     let recorder = context.recorder(LOCAL_PROVISIONER);
-    run_controller(
-        context.clone(),
-        LocalVolumeProvisioner { context, recorder, directories: Mutex::default() },
-        sources,
-    )
-    .await;
+    run_controller(context.clone(), LocalVolumeProvisioner { context, recorder }, sources).await;
 }
 
 /// The agent's response after creating a directory.
@@ -58,8 +51,6 @@ struct Directory {
 struct LocalVolumeProvisioner {
     context: ControllerContext,
     recorder: Recorder,
-    /// Names of the directories that are being created for claims.
-    directories: Mutex<HashMap<ObjectKey, String>>,
 }
 
 #[async_trait]
@@ -82,10 +73,7 @@ impl Controller for LocalVolumeProvisioner {
             }
             return Ok(None);
         }
-        let Some(claim) = caches.claims.get(&key.namespace, &key.name) else {
-            self.directories.lock().remove(key);
-            return Ok(None);
-        };
+        let Some(claim) = caches.claims.get(&key.namespace, &key.name) else { return Ok(None) };
         let class = caches.classes.get("", class_of_claim(&claim));
         let volume = caches.volumes.get("", volume_name(&claim));
         match plan::plan_claim(&claim, class.as_deref(), volume.as_deref()) {
@@ -113,15 +101,7 @@ impl LocalVolumeProvisioner {
             return self.report_failure(claim, &format!("node \"{node}\" not found")).await;
         };
         let Some(class) = caches.classes.get("", class_of_claim(claim)) else { return Ok(()) };
-        // A name that may already belong to a volume is kept for the claim: the next attempt finds out.
-        let new_name =
-            || format!("{volume}-{}", safe_hash(Timestamp::now().as_nanosecond().to_string().as_bytes()));
-        let key = ObjectKey::from_object(claim);
-        let known =
-            self.directories.lock().get(&key).filter(|directory| directory.starts_with(&volume)).cloned();
-        let directory = known.unwrap_or_else(new_name);
-        self.directories.lock().insert(key.clone(), directory.clone());
-        let path = match self.send_to_agent::<Directory>(&node, &directory, http::Method::PUT).await {
+        let path = match self.send_to_agent::<Directory>(&node, &volume, http::Method::PUT).await {
             Ok(created) => created.path,
             Err(error) => {
                 let why = format!("node \"{}\": {}", name(&node.metadata), error_message(&error));
@@ -138,13 +118,15 @@ impl LocalVolumeProvisioner {
             }
             Err(error) if has_status_code(&error, 409) => {
                 let other = api.get_opt(&volume).await?;
-                if other.is_some_and(|other| plan::directory_name(&other) != Some(&directory)) {
-                    self.send_to_agent::<serde_json::Value>(&node, &directory, http::Method::DELETE).await?;
+                let is_ours = |other: &PersistentVolume| {
+                    plan::is_on_node(other, &node) && plan::directory_name(other) == Some(&volume)
+                };
+                if other.is_some_and(|other| !is_ours(&other)) {
+                    self.send_to_agent::<serde_json::Value>(&node, &volume, http::Method::DELETE).await?;
                 }
             }
             Err(error) => return Err(error),
         }
-        self.directories.lock().remove(&key);
         Ok(())
     }
 

@@ -7,12 +7,12 @@
 //!
 //! | path | content |
 //! |---|---|
-//! | `main.rs` | command line: `sim`, `live`, `check` |
+//! | `main.rs` | command line: `sim`, `live`, `cluster`, `check` |
 //! | `history.rs` | history format: one JSON record per line |
 //! | `invariants/` | one invariant per file, and the linearizability checker |
 //! | `sim/` | simulator: real stores in one thread, on simulated time, network and disks |
 //! | `live/` | fault injection and workload for a cluster of real processes |
-//! | `support/`, `lint/` | crates of their own: helpers for the tests of all crates; rules for the source tree |
+//! | `cluster/`, `support/`, `lint/` | crates of their own: chaos tests of whole clusters; helpers for the tests of all crates; rules for the source tree |
 //! | `e2e/` | end-to-end tests, of the root package |
 
 pub mod history;

@@ -17,7 +17,7 @@ use tracing_subscriber::EnvFilter;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Tests the replicated store under faults.
+/// Tests the store and whole clusters under faults.
 #[derive(Parser)]
 struct Args {
     #[command(subcommand)]
@@ -43,6 +43,8 @@ enum Command {
     },
     /// Injects faults into a cluster of real processes. Needs root.
     Live(LiveArgs),
+    /// Injects faults into a whole cluster with applications. Needs root.
+    Cluster(cluster_chaos::Options),
     /// Checks a recorded history.
     Check {
         /// History file, as `--history` writes it.
@@ -123,6 +125,7 @@ fn main() -> ExitCode {
             )
         }
         Command::Live(args) => live(args),
+        Command::Cluster(options) => cluster_chaos::run(&options).map_err(|error| format!("{error:#}")),
         Command::Check { history } => check(&history),
     };
     match done {

@@ -5,7 +5,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 
 use crate::commands::{admin, check, config, image, logs, node, reset, status, upgrade, why};
 use crate::daemons::{agent, balancer, gateway, server, with_agent};
-use crate::local::{down, shell, up};
+use crate::local::{chaos, down, shell, up};
 use crate::support::logging::LogOptions;
 
 /// Kubernetes, rowed by three: a Kubernetes-compatible cluster in one binary.
@@ -49,7 +49,7 @@ enum Command {
     Why(why::Options),
     /// Search the logs of all pods, also of deleted ones.
     Logs(logs::Options),
-    /// Administer a cluster: members, backups, certificates, tokens, encryption keys, recovery, support bundles.
+    /// Administer a cluster: members, backups, certificates, tokens, encryption keys, drills, recovery, support bundles.
     #[command(subcommand)]
     Admin(admin::Action),
     /// Run a cluster for tests and development: several servers and nodes on this machine.
@@ -81,6 +81,8 @@ enum Local {
     Status(status::Options),
     /// Run a command, or a shell, in the network namespace of a server or node.
     Shell(shell::Options),
+    /// Inject random faults while your applications run, and report gaps, restarts and failed calls.
+    Chaos(chaos::Options),
 }
 
 impl Arguments {
@@ -103,6 +105,7 @@ impl Arguments {
             Command::Local(Local::Down(options)) | Command::Down(options) => down::run(&options),
             Command::Local(Local::Status(options)) => status::run(&options.of_local_cluster()),
             Command::Local(Local::Shell(options)) => shell::run(options),
+            Command::Local(Local::Chaos(options)) => chaos::run(&options),
             Command::Check(options) => check::run(&options),
             Command::Config(action) => config::run(&action),
             Command::Upgrade(options) => upgrade::run(&options),

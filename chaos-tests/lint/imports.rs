@@ -38,6 +38,8 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("trireme-backup", &["trireme-api", "trireme-client", "trireme-store"]),
     // Signs certificates and rotates keys.
     ("trireme-controllers", &["trireme-api", "trireme-client", "trireme-pki"]),
+    ("trireme-faults", &["trireme-client", "trireme-pki"]),
+    ("trireme-cluster-chaos", &["trireme-faults", "trireme-test-support"]),
     ("trireme-gateway", &["trireme-api", "trireme-client"]),
     ("trireme-scheduler", &["trireme-api", "trireme-client"]),
     ("trireme-runtime", &[]),

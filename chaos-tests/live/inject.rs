@@ -6,8 +6,8 @@ use rustix::process::Signal;
 
 use super::cluster::{LiveCluster, SERVERS};
 use super::plan::Fault;
-use super::stop::StopRequest;
 use crate::sim::rng::SimRng;
+use faults::StopRequest;
 
 /// Shortest and longest time for which a slow disk is frozen, and works in between, milliseconds.
 const FROZEN_MS: (u64, u64) = (100, 900);

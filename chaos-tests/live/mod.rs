@@ -15,7 +15,6 @@
 //! | `objects.rs` | translates calls into API requests, and responses into outcomes |
 //! | `connection.rs` | HTTPS connection to one server |
 //! | `recorder.rs`, `summary.rs` | history of the run, and its key figures |
-//! | `stop.rs` | early end on Ctrl-C and SIGTERM |
 
 mod clients;
 mod cluster;
@@ -25,7 +24,6 @@ mod objects;
 pub mod plan;
 mod recorder;
 pub mod run;
-mod stop;
 pub mod summary;
 mod upgrade;
 mod watchers;

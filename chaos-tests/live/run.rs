@@ -10,13 +10,13 @@ use std::time::{Duration, Instant};
 use super::cluster::{LiveCluster, SERVERS};
 use super::inject;
 use super::plan::{Fault, Plan, Step, Victim};
-use super::stop::StopRequest;
 use super::summary::{BEGINS, Summary};
 use super::upgrade;
 use super::workload::{self, ClusterEndpoints, WorkloadState};
 use crate::history::{self, Record, What};
 use crate::invariants::{self, Violation};
 use crate::sim::rng::SimRng;
+use faults::StopRequest;
 
 /// Maximum time until every server is ready after a fault was healed.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);

@@ -10,10 +10,10 @@ use rustix::process::Signal;
 
 use super::cluster::{LiveCluster, SERVERS};
 use super::run::wait_until_ready;
-use super::stop::StopRequest;
 use super::summary::BEGINS;
 use super::workload::{ClusterEndpoints, WorkloadState};
 use crate::history::What;
+use faults::StopRequest;
 
 /// Time between the stop of a server and the start of the other program.
 const DOWN: Duration = Duration::from_millis(500);

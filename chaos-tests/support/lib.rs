@@ -73,8 +73,8 @@ pub fn program() -> PathBuf {
     profile_dir().join("trireme")
 }
 
-/// Returns the directory of the running test's profile, such as `target/debug`.
+/// Returns the directory of the running program's profile, such as `target/debug`. Tests are in its directory `deps`.
 fn profile_dir() -> PathBuf {
-    let test = std::env::current_exe().expect("the path of this test");
-    test.ancestors().nth(2).expect("a test is in PROFILE/deps").to_owned()
+    let program = std::env::current_exe().expect("the path of this program");
+    program.ancestors().skip(1).find(|dir| !dir.ends_with("deps")).expect("a parent directory").to_owned()
 }

@@ -4,7 +4,7 @@
 //! probes and restarts while the store is repaired or restored. The next server process restarts it when it is ready, so that
 //! the agent gets the new program and configuration.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
@@ -12,6 +12,7 @@ use anyhow::{Context, Result, anyhow};
 use pki::{JoinRole, TokenOptions};
 use tokio_util::sync::CancellationToken;
 
+use crate::daemons::server::restart;
 use crate::daemons::{agent, installation, server};
 use crate::host::process::Process;
 use crate::host::process_record::ProcessRecord;
@@ -27,20 +28,44 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs a server, and its agent if the options ask for one.
 pub fn run_server(options: &server::Options, log: &LogOptions) -> Result<()> {
+    // Before an upgrade replaces the file, after which the kernel reports no path.
+    let program = std::env::current_exe().context("find the path of this program")?;
     let settings = server::Settings::resolve(options)?;
-    if !settings.with_agent {
-        return server::run(&settings, &CancellationToken::new());
-    }
+    let check = || {
+        let next = server::Settings::resolve(options)?;
+        restart::check_program(&program).and_then(|()| restart::check_settings(&settings, &next))?;
+        if next.with_agent { agent_of(&next).map(drop) } else { Ok(()) }
+    };
+    let run = |ready: &CancellationToken| server::run(&settings, ready, &check);
+    let restarts = match settings.with_agent {
+        true => beside_agent(&settings, &program, log, run)?,
+        false => run(&CancellationToken::new())?,
+    };
+    if restarts { restart::execute_again(&program) } else { Ok(()) }
+}
+
+/// Returns the arguments and the valid settings of the server's agent.
+fn agent_of(settings: &server::Settings) -> Result<(Vec<String>, agent::Settings)> {
     crate::host::privilege::check()?;
-    let (arguments, agent) = installation::agent_of(&settings, None)?;
+    let (arguments, agent) = installation::agent_of(settings, None)?;
     agent::validate(&agent)?;
     anyhow::ensure!(
         agent.data_dir != settings.data_dir,
         "the server and its agent need separate data directories"
     );
+    Ok((arguments, agent))
+}
+
+/// Keeps the agent running while `run_server` runs, which reports its readiness with the token.
+fn beside_agent<T>(
+    settings: &server::Settings,
+    program: &Path,
+    log: &LogOptions,
+    run_server: impl FnOnce(&CancellationToken) -> Result<T>,
+) -> Result<T> {
+    let (arguments, agent) = agent_of(settings)?;
     let supervisor = Supervisor {
-        // Before an upgrade replaces the file, after which the kernel reports no path.
-        program: std::env::current_exe().context("find the path of this program")?,
+        program: program.to_owned(),
         arguments: [vec!["agent".to_owned()], arguments, log.arguments()].concat(),
         agent_dir: agent.data_dir.clone(),
         server_dir: settings.data_dir.clone(),
@@ -51,7 +76,7 @@ pub fn run_server(options: &server::Options, log: &LogOptions) -> Result<()> {
     let supervise = stop.clone().run_until_cancelled_owned(supervisor.run());
     let thread =
         std::thread::Builder::new().name("agent".into()).spawn(move || runtime.block_on(supervise))?;
-    let result = server::run(&settings, &ready);
+    let result = run_server(&ready);
     stop.cancel();
     thread.join().map_err(|_| anyhow!("the thread that supervises the agent panicked"))?;
     if let Ok(Some(agent)) = Process::find(&ProcessRecord::path(&agent.data_dir)) {
@@ -87,6 +112,10 @@ impl Supervisor {
             tracing::info!(pid = earlier.pid, "the agent is running: restarting it when the server is ready");
             self.ready.run_until_cancelled(earlier.exited()).await.transpose()?;
             earlier.stop(STOP_TIMEOUT)?;
+            // After a drill it is a child of this process. Otherwise the call fails.
+            if let Some(pid) = rustix::process::Pid::from_raw(earlier.pid) {
+                let _ = rustix::process::waitpid(Some(pid), rustix::process::WaitOptions::NOHANG);
+            }
         }
         let mut command = Command::new(&self.program);
         command

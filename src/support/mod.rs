@@ -15,5 +15,7 @@ pub mod output;
 pub mod private_files;
 pub mod progress;
 pub mod release;
+pub mod report;
 pub mod requests;
+pub mod restart_request;
 pub mod signals;

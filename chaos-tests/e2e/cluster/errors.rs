@@ -18,6 +18,9 @@ pub fn invalid_arguments(cluster: &Cluster) {
     assert!(refused(&remote).contains("--backup-public-key"));
     assert!(text(&cluster.trireme(&["node", "shell", "node-9"])).contains("node-1"));
     assert!(text(&cluster.trireme(&["up", "--servers=1"])).contains("cannot remove any"));
+    assert!(refused(&["local", "chaos", "--fault=kill"]).contains("must be one of kill-server"));
+    assert!(refused(&["local", "chaos", "-f", "/nonexistent.yaml"]).contains("/nonexistent.yaml"));
+    assert!(refused(&["admin", "drill", "--probe=ftp://a"]).contains("http or https"));
     port_in_use(&refused);
     unreachable_server(&refused);
     damaged_data_dir(&refused);

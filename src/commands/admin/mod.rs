@@ -1,11 +1,12 @@
 //! `trireme admin`: administers the cluster's store, certificates, tokens and encryption keys.
 //!
-//! `member`, `certs`, `token`, `kubeconfig`, `secrets` and `snapshot save` need a running cluster. `snapshot verify`,
+//! `member`, `certs`, `token`, `kubeconfig`, `secrets`, `drill` and `snapshot save` need a running cluster. `snapshot verify`,
 //! `snapshot restore`, `recover` and `import` work on files.
 
 pub mod backup;
 mod certs;
 pub mod connect;
+mod drill;
 mod import;
 mod kubeconfig;
 mod member;
@@ -37,6 +38,8 @@ pub enum Action {
     /// Show and rotate the encryption keys of Secrets.
     #[command(subcommand, alias = "secrets")]
     Encryption(secrets::Action),
+    /// Let each server lead, restart each, and report the effects. Stops at the first problem.
+    Drill(drill::Options),
     /// Write an archive with the state of this machine and the cluster, without secrets, for a bug report.
     Support(support::Options),
     /// Recover a cluster that lost its quorum, from the remaining data directories.
@@ -54,6 +57,7 @@ pub fn run(action: Action) -> Result<()> {
         Action::Token(action) => token::run(&action),
         Action::Kubeconfig(options) => kubeconfig::run(&options),
         Action::Encryption(action) => secrets::run(&action),
+        Action::Drill(options) => drill::run(&options),
         Action::Support(options) => support::run(&options),
         Action::Recover(options) => recover::run(&options),
         Action::Import(options) => import::run(&options),

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
+pub use faults::monitor::health::{MAX_SILENCE_MS, Members};
+use faults::monitor::health::{MEMBERS, check_members};
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
@@ -18,18 +20,6 @@ use crate::local::local_cluster;
 use crate::support::requests::{api_error, request};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest silence, in milliseconds, and largest backlog, in log entries, of a healthy member. An idle cluster has one heartbeat
-/// a second.
-pub const MAX_SILENCE_MS: u64 = 1_500;
-const MAX_BEHIND: u64 = 1_000;
-
-/// Members of the store that must be healthy.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Members {
-    /// All voters: the cluster then keeps its quorum while one of them restarts.
-    All,
-    Own,
-}
 
 /// Returns the reason if the server or the agent is not healthy. The agent must have sent a heartbeat after `since`.
 pub fn check(machine: &Installation, since: Timestamp, members: Members) -> Result<()> {
@@ -82,26 +72,7 @@ async fn server_members(settings: &server::Settings) -> Result<Value> {
         .await
         .map_err(api_error)
         .context("the server is not ready")?;
-    client.request(request("GET", "/trireme/v1/members", None)?).await.map_err(api_error)
-}
-
-fn check_members(list: &Value, members: Members) -> Result<()> {
-    if let Some(problem) = list["problem"].as_str() {
-        bail!("{problem}");
-    }
-    let is_required =
-        |member: &&Value| member["id"] == list["id"] || (members == Members::All && member["voter"] == true);
-    for member in list["members"].as_array().into_iter().flatten().filter(is_required) {
-        let within = |field: &str, limit| member[field].as_u64().is_some_and(|value| value <= limit);
-        let is_healthy =
-            member["leader"] == true || (within("silentMs", MAX_SILENCE_MS) && within("behind", MAX_BEHIND));
-        ensure!(
-            is_healthy,
-            "the server {} is down or has not caught up",
-            member["addr"].as_str().unwrap_or_default()
-        );
-    }
-    Ok(())
+    client.request(request("GET", MEMBERS, None)?).await.map_err(api_error)
 }
 
 async fn check_node(settings: &agent::Settings, since: Timestamp) -> Result<()> {
@@ -115,31 +86,4 @@ async fn check_node(settings: &agent::Settings, since: Timestamp) -> Result<()> 
     let node = Api::<Node>::all(client).get(name).await.map_err(api_error)?;
     ensure!(local_cluster::is_ready(&node), "the node {name} is not Ready");
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn a_server_restarts_only_while_the_other_voters_are_healthy() {
-        let own = json!({"id": 1, "addr": "a", "voter": true, "leader": true});
-        for (other, expected) in [
-            (json!({"voter": true, "silentMs": 50, "behind": 0}), true),
-            (json!({"voter": true, "silentMs": 1010, "behind": 0}), true),
-            (json!({"voter": true, "silentMs": 9000, "behind": 0}), false),
-            (json!({"voter": true, "silentMs": 50, "behind": 90000}), false),
-            (json!({"voter": true}), false),
-            (json!({"voter": false}), true),
-        ] {
-            let list = json!({"id": 1, "members": [own, other]});
-            assert_eq!(check_members(&list, Members::All).is_ok(), expected, "{other}");
-            check_members(&list, Members::Own).unwrap();
-        }
-        assert!(
-            check_members(&json!({"id": 1, "members": [own], "problem": "no quorum"}), Members::Own).is_err()
-        );
-    }
 }

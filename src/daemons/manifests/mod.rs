@@ -92,7 +92,7 @@ impl Tracked {
     }
 }
 
-/// Applies all objects of a file, also after one has failed. Returns their number.
+/// Applies all objects of a file. Returns their number.
 async fn apply_file(
     client: &kube::Client,
     path: PathBuf,
@@ -103,9 +103,14 @@ async fn apply_file(
     let text = tokio::fs::read_to_string(&path).await.context("read the file")?;
     let objects = files::parse(&text)?;
     record::claim(client, name, record::Entry::new(&text, stamp.modified, server)).await?;
+    apply_all(client, &objects, FIELD_MANAGER).await.map(|()| objects.len())
+}
+
+/// Applies objects on the server side, also after one has failed.
+pub async fn apply_all(client: &kube::Client, objects: &[Value], manager: &str) -> Result<()> {
     let (mut kinds, mut failures) = (Vec::new(), Vec::new());
-    for object in &objects {
-        if let Err(error) = apply(client, object, &mut kinds).await {
+    for object in objects {
+        if let Err(error) = apply(client, object, manager, &mut kinds).await {
             let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
             failures.push(format!(
                 "{} {}: {error}",
@@ -114,11 +119,16 @@ async fn apply_file(
             ));
         }
     }
-    if failures.is_empty() { Ok(objects.len()) } else { bail!("{}", failures.join("; ")) }
+    if failures.is_empty() { Ok(()) } else { bail!("{}", failures.join("; ")) }
 }
 
 /// Applies an object on the server side. `kinds` caches the results of discovery.
-async fn apply(client: &kube::Client, object: &Value, kinds: &mut Vec<(ApiResource, Scope)>) -> Result<()> {
+async fn apply(
+    client: &kube::Client,
+    object: &Value,
+    manager: &str,
+    kinds: &mut Vec<(ApiResource, Scope)>,
+) -> Result<()> {
     let text = |path: &str| object.pointer(path).and_then(Value::as_str).unwrap_or_default();
     let (api_version, kind) = (text("/apiVersion"), text("/kind"));
     let known =
@@ -139,7 +149,7 @@ async fn apply(client: &kube::Client, object: &Value, kinds: &mut Vec<(ApiResour
         (Scope::Namespaced, "") => kube::Api::default_namespaced_with(client.clone(), &resource),
         (Scope::Namespaced, namespace) => kube::Api::namespaced_with(client.clone(), namespace, &resource),
     };
-    let parameters = PatchParams::apply(FIELD_MANAGER).force().validation_strict();
+    let parameters = PatchParams::apply(manager).force().validation_strict();
     let applied = api.patch(text("/metadata/name"), &parameters, &Patch::Apply(object)).await;
     applied.map(drop).map_err(|error| anyhow!("{}", message(error)))
 }

@@ -31,6 +31,13 @@ pub(super) struct Identity {
 }
 
 impl Identity {
+    /// Returns the files that a server reads at its start.
+    pub(super) fn files(&self) -> impl Iterator<Item = &PathBuf> {
+        [&self.authentication_config, &self.authorization_config, &self.signing_key_file]
+            .into_iter()
+            .flatten()
+    }
+
     /// Merges and validates the options. Flags override the file.
     pub(super) fn resolve(flags: &Options, file: &Options) -> Result<Self> {
         fn either<T: Clone>(a: &Option<T>, b: &Option<T>) -> Option<T> {

@@ -5,7 +5,7 @@
 //! - `member`: identity of this server as a member of the store; `member_record`: protection against a second cluster
 //! - `admin_kubeconfig`: kubeconfig of the administrator; `leaders`: previous leaders;
 //!   `service_range`: addresses of Services; `load_balancer`: those of load balancers; `disk`: detection of disk errors
-//! - `gateways`: the controller of Ingresses and Gateways; `virtual_ip`: the common address of the API
+//! - `gateways`: the controller of Ingresses and Gateways; `virtual_ip`: the common address of the API; `restart`: drills
 
 mod admin_kubeconfig;
 mod admission;
@@ -22,6 +22,7 @@ mod member_record;
 mod observability;
 mod oidc;
 mod options;
+pub mod restart;
 mod service_range;
 mod set_options;
 mod settings;
@@ -48,6 +49,7 @@ use crate::support::release::RELEASE;
 use backup_options::BackupSettings;
 use leaders::lost_leaders;
 use member::{Member, STORE_DIR};
+use restart::OptionsCheck;
 
 /// Interval between attempts to restart the server after a disk error.
 const DISK_RETRY: Duration = Duration::from_secs(5);
@@ -56,19 +58,21 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs the server until a signal stops it. A full, read-only or failed disk stops the server, but not the process:
 /// the server restarts when the disk works again. `ready` is cancelled when the server is ready for the first time.
-pub fn run(settings: &Settings, ready: &CancellationToken) -> Result<()> {
+/// Returns whether it has stopped in order to restart.
+pub fn run(settings: &Settings, ready: &CancellationToken, check: OptionsCheck<'_>) -> Result<bool> {
     let control = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-    let stop = control.block_on(async { crate::support::signals::cancel_on_termination() })?;
+    let terminated = control.block_on(async { crate::support::signals::cancel_on_termination() })?;
+    let stop = terminated.child_token();
     store::on_thread_idle(crate::support::allocator::release_unused);
     let mut is_restart = false;
     loop {
         // Tenants choose how long a step of a controller or the scheduler takes. It must not delay Raft or the API.
         let (runtime, controllers) = (new_runtime("server")?, new_runtime("controllers")?);
-        let result = runtime.block_on(serve(settings, controllers.handle(), ready, &stop));
+        let result = runtime.block_on(serve(settings, controllers.handle(), ready, &stop, check));
         // Ends all tasks of the failed server before it restarts.
         controllers.shutdown_timeout(SHUTDOWN_TIMEOUT);
         runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
-        let Err(error) = result else { return Ok(()) };
+        let Err(error) = result else { return Ok(restart::is_due(&terminated)) };
         let Some((problem, advice)) = disk::reason_to_retry(&error, is_restart) else { return Err(error) };
         let retry_s = DISK_RETRY.as_secs();
         tracing::error!(
@@ -77,7 +81,7 @@ pub fn run(settings: &Settings, ready: &CancellationToken) -> Result<()> {
         is_restart = true;
         let stopped = control.block_on(async { tokio::time::timeout(DISK_RETRY, stop.cancelled()).await });
         if stopped.is_ok() {
-            return Ok(());
+            return Ok(restart::is_due(&terminated));
         }
     }
 }
@@ -101,6 +105,7 @@ async fn serve(
     controllers: &Handle,
     ready: &CancellationToken,
     stop: &CancellationToken,
+    check: OptionsCheck<'_>,
 ) -> Result<()> {
     let mut virtual_ip =
         OptionFuture::from(settings.virtual_ip.map(virtual_ip::Holder::open)).await.transpose()?;
@@ -136,12 +141,13 @@ async fn serve(
     load_balancer::check_outside(&settings.load_balancer_addresses, &service_cidrs, "--service-cidr")?;
     let api = start_api(settings, &service_cidrs, &pki, &registry, &store).await?;
     let (id, pki, registry) = (member.id, &pki, &registry);
+    let store = &store;
     let serving =
-        Serving { settings, controllers, service_cidrs, id, pki, registry, store: &store, api, ready, stop };
+        Serving { settings, controllers, service_cidrs, id, pki, registry, store, api, ready, stop, check };
     let Some(holder) = &mut virtual_ip else { return serve_api(serving).await };
     let result = tokio::select! {
         result = serve_api(serving) => result,
-        () = holder.follow(&store, stop) => unreachable!("it never returns"),
+        () = holder.follow(store, stop) => unreachable!("it never returns"),
     };
     holder.release().await;
     result
@@ -198,6 +204,7 @@ struct Serving<'a> {
     api: apiserver::Apiserver,
     ready: &'a CancellationToken,
     stop: &'a CancellationToken,
+    check: OptionsCheck<'a>,
 }
 
 /// Controllers and scheduler of this server, once started.
@@ -229,7 +236,12 @@ async fn run_until_stopped(serving: &Serving<'_>, components: &mut Components) -
     notify::ready(&settings.name);
     serving.ready.cancel();
     tracing::info!(name = settings.name, "ready");
-    stop.cancelled().await;
+    let client = client::in_process(api.in_process("system:apiserver", &["system:masters"]));
+    let address = settings.api_address();
+    if stop.run_until_cancelled(restart::requested(client, &address, serving.check)).await.is_some() {
+        tracing::info!("restarting for a drill");
+        stop.cancel();
+    }
     Ok(())
 }
 
@@ -329,7 +341,7 @@ async fn start_api(
     registry: &prometheus::Registry,
     store: &store::Store,
 ) -> Result<apiserver::Apiserver> {
-    let advertise = SocketAddr::new(settings.advertise_address, settings.listen.port()).to_string();
+    let advertise = settings.api_address();
     let mut config = apiserver::Config::new(
         &settings.name,
         settings.listen,
@@ -397,7 +409,7 @@ fn start_components(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<toki
         load_balancer_addresses: settings.load_balancer_addresses.clone(),
         pki: (*pki).clone(),
         server_names: controllers::ServerNames {
-            advertised: SocketAddr::new(settings.advertise_address, settings.listen.port()).to_string(),
+            advertised: settings.api_address(),
             certificate: api.serving_names(),
             service_cidrs: service_cidrs.clone(),
         },

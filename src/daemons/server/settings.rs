@@ -143,6 +143,11 @@ impl Settings {
         )
     }
 
+    /// Returns `HOST:PORT` at which other machines reach this server's API.
+    pub fn api_address(&self) -> String {
+        SocketAddr::new(self.advertise_address, self.listen.port()).to_string()
+    }
+
     /// Returns the address (`IP:PORT`) at which other members reach this one.
     pub fn peer_address(&self) -> String {
         SocketAddr::new(self.advertise_address, self.peer_listen.port()).to_string()

@@ -5,8 +5,9 @@
 //!
 //! `workload.rs` is what runs in the cluster, `traffic.rs` holds connections to it from nodes, `faults.rs` breaks and
 //! heals machines and links, `pods.rs` compares the pods before and after. `mistakes.rs` has the scenarios of an
-//! operator's mistakes and their repair.
+//! operator's mistakes and their repair, `drills.rs` those of the commands with which users try faults.
 
+mod drills;
 mod faults;
 mod mistakes;
 mod pods;
@@ -41,6 +42,8 @@ const SCENARIOS: &[(&str, Scenario)] = &[
     ("cut_off_from_the_servers", cut_off_from_the_servers),
     ("isolated_node", isolated),
     ("rolling_reboot", rolling_reboot),
+    ("drill", drills::drill),
+    ("local_chaos", drills::local_chaos),
     ("dead_node", dead_node),
     ("second_machine", mistakes::second_machine),
     ("restore", mistakes::restore),

@@ -1,0 +1,127 @@
+//! The times in which the injected faults may disturb the cluster, by docs/failures.md. Pure.
+//!
+//! Overlapping faults need no cases of their own: a reaction that takes some seconds is due when these have passed without a
+//! disturbance of the parts that it needs.
+
+use faults::fault::Condition::{self, *};
+use faults::fault::{Injected, is_server};
+use faults::schedule::Hosts;
+
+use crate::times::Times;
+
+/// Seconds in which a daemon starts or reconnects after its fault, on a busy machine.
+pub const RECOVERY: f64 = 6.0;
+/// Seconds by which a fault may precede its record, and a heartbeat the fault.
+pub const TOLERANCE: f64 = 1.5;
+/// Seconds in which servers elect another leader and clients change to it.
+const FAILOVER: f64 = 3.0;
+
+/// Conditions in which a server may not count for the quorum.
+const IMPAIRED_SERVER: &[Condition] =
+    &[Off, Silent, Lossy, LinkCut, PortClosed, DaemonAway, Slow, DiskStalled, DiskFull];
+
+/// The faults of a run.
+pub struct Bounds<'a> {
+    pub faults: &'a [Injected],
+    pub hosts: &'a Hosts,
+}
+
+pub fn has(fault: &Injected, conditions: &[Condition]) -> bool {
+    fault.causes.iter().any(|condition| conditions.contains(condition))
+}
+
+impl Bounds<'_> {
+    /// Returns the times of the faults that match.
+    pub fn when(&self, matches: impl Fn(&Injected) -> bool) -> Times {
+        self.faults.iter().filter(|fault| matches(fault)).map(|fault| (fault.from, fault.to)).collect()
+    }
+
+    /// Returns the times in which a host has one of the conditions.
+    pub fn during(&self, host: &str, conditions: &[Condition]) -> Times {
+        self.when(|fault| has(fault, conditions) && fault.hosts.iter().any(|other| other == host))
+    }
+
+    /// The same for any host.
+    pub fn anywhere(&self, conditions: &[Condition]) -> Times {
+        self.when(|fault| has(fault, conditions))
+    }
+
+    /// Returns the union of `times` of all nodes but one.
+    pub fn other_nodes(&self, node: &str, times: impl Fn(&str) -> Times) -> Times {
+        self.hosts.nodes.iter().filter(|other| *other != node).map(|other| times(other)).collect()
+    }
+
+    /// Returns the faults of servers, each with these servers and its time until they have recovered.
+    fn server_faults(&self) -> Vec<(&Injected, Vec<&String>, Times)> {
+        let impair = self.faults.iter().filter(|fault| has(fault, IMPAIRED_SERVER));
+        let all = impair.map(|fault| {
+            let servers: Vec<&String> = fault.hosts.iter().filter(|host| is_server(host)).collect();
+            (fault, servers, Times::between(fault.from, fault.to + RECOVERY))
+        });
+        all.filter(|(fault, servers, _)| servers.len() > usize::from(has(fault, &[LinkCut]))).collect()
+    }
+
+    /// Returns the times in which the API may be unavailable.
+    pub fn no_quorum(&self) -> Times {
+        let faults = self.server_faults();
+        let mut times = self.anywhere(&[ApiRefuses, Restored]).longer(RECOVERY);
+        for (index, (fault, servers, own)) in faults.iter().enumerate() {
+            let of_others =
+                faults[..index].iter().filter(|(_, others, _)| others != servers || servers.len() > 1);
+            times = times | (own.clone() & of_others.map(|(.., times)| times.clone()).collect());
+            if servers.len() > 1 && !has(fault, &[LinkCut]) {
+                times = times | own.clone();
+            }
+        }
+        times
+    }
+
+    /// Returns the times in which controllers may be delayed.
+    pub fn control_plane_disturbed(&self) -> Times {
+        let of_fault = |(fault, _, times): (&Injected, _, Times)| match has(fault, &[Lossy, Slow]) {
+            true => times,
+            false => Times::from_iter([(fault.from, fault.from), (fault.to, fault.to)]).longer(FAILOVER),
+        };
+        self.no_quorum() | self.server_faults().into_iter().map(of_fault).collect()
+    }
+
+    /// Returns the times in which a node's agent may not act.
+    pub fn agent_away(&self, node: &str) -> Times {
+        self.during(node, &[Off, DaemonAway, Slow]).longer(RECOVERY)
+    }
+
+    /// Returns the times in which a node may reach no server although its machine is connected: it has no other node to connect
+    /// through, or no server that works.
+    fn without_route(&self, node: &str) -> Times {
+        let neighbours = [Off, Silent, Lossy, LinkCut, CutFromServers, PortClosed, DaemonAway, Slow, Drained];
+        let direct = self.during(node, &[CutFromServers])
+            | (self.during(node, &[LinkCut]) & self.control_plane_disturbed());
+        (direct | self.no_quorum())
+            & self.other_nodes(node, |other| self.during(other, &neighbours).longer(RECOVERY))
+    }
+
+    /// Returns the times in which the heartbeats of a node may be missing.
+    pub fn no_heartbeats(&self, node: &str) -> Times {
+        let causes = [Off, Silent, AllSilent, Lossy, DaemonAway, Slow];
+        self.during(node, &causes).longer(FAILOVER)
+            | self.during(node, &[Off, DaemonAway, NodeDeleted]).longer(RECOVERY)
+            | self.without_route(node)
+    }
+
+    /// Returns the times in which a node's machine may answer no other.
+    pub fn unanswering(&self, node: &str) -> Times {
+        self.during(node, &[Off, Silent, Lossy, PortClosed]) | self.without_route(node)
+    }
+
+    /// Returns the times in which a node may be late to learn of a change in the API, or to report one.
+    pub fn node_disturbed(&self, node: &str) -> Times {
+        let route = self.during(node, &[LinkCut, CutFromServers]);
+        let new_route = (route.starts() | route.ends()).longer(FAILOVER);
+        self.control_plane_disturbed() | self.no_heartbeats(node) | new_route
+    }
+
+    /// The same for starting and stopping containers, which needs the node's disk and shims.
+    pub fn runtime_disturbed(&self, node: &str) -> Times {
+        self.node_disturbed(node) | self.during(node, &[DiskStalled, DiskFull, ShimAway])
+    }
+}

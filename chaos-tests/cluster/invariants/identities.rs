@@ -1,0 +1,25 @@
+//! No two containers run as the same member of a StatefulSet.
+
+use faults::fault::Condition::{DaemonAway, Silent};
+
+use super::History;
+use crate::records::Run;
+
+pub fn check(history: &History<'_>) -> Vec<(f64, String)> {
+    let violation = |(index, run): (usize, &Run)| {
+        let at = run.twice?;
+        let other = history.runs[..index]
+            .iter()
+            .filter(|other| other.identity.pod == run.identity.pod)
+            .max_by(|a, b| a.last.total_cmp(&b.last));
+        // The documented limit of fencing: the agent is away while its machine is isolated.
+        let cannot_fence = other.is_some_and(|other| {
+            let during = |condition| history.bounds.during(&other.identity.node, &[condition]);
+            let away = during(DaemonAway).touching(&during(Silent));
+            away.longer(crate::bounds::RECOVERY + 5.0).contains(at)
+        });
+        let other = other.map_or("another container".to_owned(), ToString::to_string);
+        (!cannot_fence).then(|| (at, format!("{run} started while {other} was running")))
+    };
+    history.runs.iter().enumerate().filter_map(violation).collect()
+}

@@ -1,0 +1,53 @@
+//! Invariants of a run. Each compares what the applications have recorded with what the faults may cause. Pure.
+
+mod api;
+mod calls;
+mod identities;
+mod jobs;
+mod nodes;
+mod policies;
+mod stops;
+#[cfg(test)]
+mod tests;
+mod volumes;
+
+use faults::Problem;
+use faults::monitor::changes::Change;
+use faults::monitor::writer::Writes;
+
+use crate::bounds::Bounds;
+use crate::records::Run;
+
+pub use calls::required_share;
+
+/// Observations of a run, from time 0 on.
+pub struct History<'a> {
+    pub bounds: Bounds<'a>,
+    pub runs: &'a [Run],
+    pub writes: &'a Writes,
+    /// Changes in the API, with the times at which they were seen.
+    pub changes: &'a [(f64, Change)],
+}
+
+/// Returns the time and the description of each violation.
+type Invariant = fn(&History<'_>) -> Vec<(f64, String)>;
+
+const INVARIANTS: &[(&str, Invariant)] = &[
+    ("api-writes", api::lost_writes),
+    ("api-available", api::gaps),
+    ("volume-writes", volumes::lost_writes),
+    ("volume-owner", volumes::foreign_volumes),
+    ("one-identity", identities::check),
+    ("no-needless-stop", stops::check),
+    ("nodes-ready", nodes::check),
+    ("policy", policies::check),
+    ("job-runs", jobs::check),
+    ("calls", calls::check),
+];
+
+pub fn check(history: &History<'_>) -> Vec<Problem> {
+    let violations = |(name, invariant): &(&'static str, Invariant)| {
+        invariant(history).into_iter().map(|(at, text)| Problem::new(at, name, text)).collect::<Vec<_>>()
+    };
+    INVARIANTS.iter().flat_map(violations).collect()
+}

@@ -1,0 +1,205 @@
+//! Each invariant reports a history that breaks it, and accepts the same history under a fault that allows it.
+
+use faults::fault::Injected;
+use faults::monitor::calls::Call;
+use faults::monitor::changes::ChangeKind;
+
+use super::*;
+use crate::records::{Identity, Volume};
+
+/// Kind, host, beginning and end.
+type Fault = (&'static str, &'static str, u32, u32);
+
+fn run(pod: &str, node: &str, start: f64, stop: Option<f64>) -> Run {
+    let app = pod.split('-').next().unwrap().to_owned();
+    let identity = Identity {
+        pod: pod.into(),
+        uid: format!("{pod}{start}"),
+        node: node.into(),
+        app,
+        ..Identity::default()
+    };
+    Run { identity, start, last: stop.unwrap_or(1000.0), is_running: stop.is_none(), ..Run::default() }
+}
+
+fn call(at: f64, has_failed: bool) -> Call {
+    Call { source: "node-3".into(), from: at, to: at + 0.5, error: has_failed.then(|| "refused".into()) }
+}
+
+fn violated(faults: &[Fault], runs: &[Run], writes: &Writes) -> Vec<&'static str> {
+    violated_with(faults, runs, writes, &[])
+}
+
+fn violated_with(
+    faults: &[Fault],
+    runs: &[Run],
+    writes: &Writes,
+    changes: &[(f64, Change)],
+) -> Vec<&'static str> {
+    let injected = |(kind, hosts, from, to): &Fault| {
+        let causes = crate::kinds::all().iter().find(|known| known.name == *kind).unwrap().causes;
+        let hosts = hosts.split(' ').map(str::to_owned).collect();
+        Injected { hosts, from: f64::from(*from), to: f64::from(*to), causes, ..Injected::default() }
+    };
+    let (faults, hosts): (Vec<_>, _) = (faults.iter().map(injected).collect(), crate::lab::hosts());
+    let history = History { bounds: Bounds { faults: &faults, hosts: &hosts }, runs, writes, changes };
+    check(&history).into_iter().map(|problem| problem.rule).collect()
+}
+
+#[test]
+fn containers_are_stopped_only_after_the_documented_times() {
+    let cases: &[(&[Fault], &str, u32, bool)] = &[
+        (&[], "web-a", 30, false),
+        (&[("unplug-node", "node-1", 10, 25)], "web-a", 26, true),
+        (&[("unplug-node", "node-1", 10, 13)], "web-a", 14, false),
+        (&[("unplug-node", "node-2", 5, 40), ("unplug-node", "node-1", 10, 30)], "web-a", 31, false),
+        (&[("drain-node", "node-1", 10, 25)], "web-a", 11, true),
+        (&[("drain-node", "node-1", 10, 25)], "client-a", 11, false),
+        (&[("unplug-node", "node-2", 10, 25)], "web-a", 26, false),
+        (&[("unplug-node", "node-1", 10, 70)], "member-0", 71, false),
+        (&[("unplug-node", "node-1", 10, 400)], "member-0", 315, true),
+        (&[("unplug-node", "node-1", 10, 400)], "client-a", 401, false),
+        (&[("unplug-node", "node-1", 10, 70)], "fast-0", 16, false),
+        (&[("unplug-node", "node-1", 10, 70)], "fast-0", 23, true),
+        (&[("unplug-all-nodes", "node-1 node-2 node-3", 10, 30)], "web-a", 31, false),
+        (&[("kill-agent", "node-1", 10, 30)], "web-a", 31, false),
+        (&[("kill-agent", "node-1", 10, 30)], "fast-0", 31, false),
+        (&[("kill-agent", "node-1", 10, 80)], "fast-0", 81, true),
+        (&[("kill-agent", "node-1", 10, 30), ("close-agent-port", "node-1", 5, 30)], "web-a", 31, true),
+        (&[("close-peer-port", "server-1", 10, 70)], "web-a", 40, false),
+        (&[("kill-all-servers", "server-1 server-2 server-3", 10, 70)], "fast-0", 40, false),
+        (&[("stall-disk", "node-1", 10, 30)], "web-a", 31, false),
+        (&[("reboot-node", "node-1", 10, 12)], "db-0", 10, true),
+        (&[("reboot-node", "node-1", 10, 12)], "db-0", 20, false),
+    ];
+    for (faults, pod, at, is_allowed) in cases {
+        let found = violated(faults, &[run(pod, "node-1", -9.0, Some(f64::from(*at)))], &Writes::default());
+        assert_eq!(
+            found,
+            Vec::from_iter((!is_allowed).then_some("no-needless-stop")),
+            "{faults:?} {pod} {at}"
+        );
+    }
+}
+
+#[test]
+fn calls_fail_only_within_the_bounds() {
+    let silent = ("unplug-node", "node-1", 10, 70);
+    let cases: &[(&[Fault], &str, u32, Option<&str>)] = &[
+        (&[], "web", 20, Some("calls")),
+        (&[silent], "web", 14, None),
+        (&[silent], "web", 30, Some("calls")),
+        (&[silent, ("kill-agent", "node-3", 12, 40)], "web", 30, None),
+        (&[silent, ("kill-server", "server-1", 5, 60)], "web", 30, Some("calls")),
+        (
+            &[silent, ("kill-server", "server-1", 5, 60), ("freeze-server", "server-2", 8, 40)],
+            "web",
+            30,
+            None,
+        ),
+        (&[("kill-agent", "node-3", 10, 40)], "web", 20, Some("calls")),
+        (&[("kill-agent", "node-3", 10, 40)], "ingress", 20, Some("calls")),
+        (&[("flush-firewall", "node-3", 10, 10)], "web", 11, None),
+        (&[("flush-firewall", "node-3", 10, 10)], "web", 15, Some("calls")),
+        (&[("freeze-proxy", "node-1", 10, 20)], "ingress", 15, None),
+        (&[("freeze-proxy", "node-1", 10, 20)], "web", 15, Some("calls")),
+        (&[silent], "ingress", 30, None),
+        (&[silent], "ingress", 60, Some("calls")),
+        (&[("flush-firewall", "node-2", 10, 10)], "forbidden", 11, Some("policy")),
+        (&[], "forbidden", 20, Some("policy")),
+        (&[("flush-firewall", "node-1", 10, 10)], "forbidden", 11, None),
+        (&[("flush-firewall", "node-1", 10, 10)], "forbidden", 15, Some("policy")),
+    ];
+    for (faults, name, at, expected) in cases {
+        let calls = vec![((*name).to_owned(), call(f64::from(*at), *name != "forbidden"))];
+        let runs = [
+            run("web-a", "node-2", -9.0, None),
+            run("vault-a", "node-1", -9.0, None),
+            Run { calls, ..run("client-a", "node-3", -9.0, None) },
+        ];
+        assert_eq!(
+            violated(faults, &runs, &Writes::default()),
+            Vec::from_iter(*expected),
+            "{faults:?} {name} {at}"
+        );
+    }
+}
+
+#[test]
+fn volumes_identities_and_jobs() {
+    let reboot: &[Fault] = &[("reboot-node", "node-1", 10, 12)];
+    let db = |owner: &str, count| {
+        let found = Some(Volume { owner: owner.into(), count });
+        vec![
+            Run { synced: 7, ..run("db-0", "node-1", -9.0, Some(10.0)) },
+            Run { found, ..run("db-0", "node-1", 15.0, None) },
+        ]
+    };
+    let twice = vec![
+        run("fast-0", "node-1", -9.0, None),
+        Run { twice: Some(30.0), ..run("fast-0", "node-2", 30.0, None) },
+    ];
+    let jobs = |pod: &str, count| {
+        (0..count)
+            .map(|n| Run {
+                has_finished: true,
+                ..run(pod, "node-1", f64::from(5 + 20 * n), Some(f64::from(9 + 20 * n)))
+            })
+            .collect()
+    };
+    let cases: &[(&[Fault], Vec<Run>, Option<&str>)] = &[
+        (reboot, db("db-0", 7), None),
+        (reboot, db("db-0", 6), Some("volume-writes")),
+        (reboot, db("", 0), Some("volume-writes")),
+        (reboot, db("db-1", 9), Some("volume-owner")),
+        (&[("unplug-node", "node-1", 10, 40)], twice.clone(), Some("one-identity")),
+        (&[("unplug-node", "node-1", 10, 40), ("kill-agent", "node-1", 12, 40)], twice, None),
+        (&[], jobs("job-a", 2), Some("job-runs")),
+        (reboot, jobs("job-a", 2), None),
+        (reboot, jobs("failing-a", 2), None),
+        (reboot, jobs("failing-a", 3), Some("job-runs")),
+    ];
+    for (faults, runs, expected) in cases {
+        assert_eq!(
+            violated(faults, runs, &Writes::default()),
+            Vec::from_iter(*expected),
+            "{faults:?} {runs:?}"
+        );
+    }
+}
+
+#[test]
+fn writes_are_kept_and_go_on_with_a_quorum() {
+    let lost = Writes { lost: vec![Problem::new(20.0, "api-writes", "")], ..Writes::default() };
+    let gap = Writes { calls: (10..30).map(|at| call(f64::from(at), true)).collect(), ..Writes::default() };
+    let full = ("fill-disk", "server-1", 10, 30);
+    let cases: &[(&[Fault], &Writes, Option<&str>)] = &[
+        (&[("kill-all-servers", "server-1 server-2 server-3", 10, 19)], &lost, Some("api-writes")),
+        (&[("restore", "", 10, 19)], &lost, None),
+        (&[full], &gap, Some("api-available")),
+        (&[full, ("kill-server", "server-1", 10, 30)], &gap, Some("api-available")),
+        (&[full, ("kill-server", "server-2", 10, 30)], &gap, None),
+    ];
+    for (faults, writes, expected) in cases {
+        assert_eq!(violated(faults, &[], writes), Vec::from_iter(*expected), "{faults:?}");
+    }
+}
+
+#[test]
+fn nodes_are_unready_only_without_heartbeats() {
+    for (fault, is_allowed) in [
+        (("unplug-node", "node-1", 10, 30), true),
+        (("unplug-node", "node-2", 10, 30), false),
+        (("kill-agent", "node-1", 10, 30), false),
+        (("unplug-server", "server-1", 10, 30), false),
+    ] {
+        let change = Change {
+            kind: ChangeKind::NodeNotReady,
+            node: "node-1".into(),
+            text: String::new(),
+            was_stable: true,
+        };
+        let found = violated_with(&[fault], &[], &Writes::default(), &[(20.0, change)]);
+        assert_eq!(found, Vec::from_iter((!is_allowed).then_some("nodes-ready")), "{fault:?}");
+    }
+}

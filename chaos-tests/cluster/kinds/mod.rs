@@ -1,0 +1,61 @@
+//! The table of faults that need a disposable cluster with its own disks and clocks.
+//!
+//! - `machine`: disks, power and clocks; `procedures`: restores, rotations and upgrades; `mistakes`: an operator's mistakes
+
+mod machine;
+mod mistakes;
+mod procedures;
+
+use faults::Injection;
+use faults::fault::Condition::*;
+use faults::fault::Kind;
+use faults::fault::Length::{Any, Instant, Short};
+use faults::fault::Resource::{Clock, Disk, Everything, Machine, Nothing};
+use faults::fault::Target::*;
+use faults::inject::kind;
+
+/// A schedule that has this fault begins with it, on a cluster of the previous release.
+pub const UPGRADE: &str = "upgrade";
+
+#[rustfmt::skip]
+static KINDS: &[Kind<Injection>] = &[
+    kind("power-cut",            Host,     Machine,    Any,     &[Off],                                  machine::cut_power),
+    kind("power-cut-all",        AllHosts, Everything, Short,   &[Off],                                  machine::cut_power),
+    Kind { values: &[0, 10], ..
+    kind("fill-disk",            Host,     Disk,       Any,     &[DiskFull],                             machine::fill_disk) },
+    kind("stall-disk",           Host,     Disk,       Any,     &[DiskStalled],                          machine::stall_disk),
+    kind("slow-disk",            Host,     Disk,       Short,   &[Slow],                                 machine::slow_disk),
+    Kind { values: &[-120, -20, 20, 400, 3600], ..
+    kind("step-clock",           Host,     Clock,      Any,     &[],                                     machine::step_clock) },
+    kind("restore",              Cluster,  Everything, Short,   &[Restored, ServicesBroken, PodStopped], procedures::restore),
+    kind("rotate-certificates",  Cluster,  Nothing,    Instant, &[],                                     procedures::rotate_certificates),
+    kind("rotate-encryption",    Cluster,  Nothing,    Instant, &[],                                     procedures::rotate_encryption),
+    kind("replace-stolen-keys",  Cluster,  Everything, Instant, &[],                                     procedures::replace_stolen_keys),
+    kind(UPGRADE,                AllHosts, Everything, Instant, &[DaemonAway, DnsAway, ProxyAway],       procedures::upgrade),
+    kind("delete-node",          Node,     Machine,    Short,   &[NodeDeleted, Drained],                 mistakes::delete_node),
+    kind("delete-system-object", Cluster,  Nothing,    Instant, &[],                                     mistakes::delete_system_object),
+    kind("broken-webhook",       Cluster,  Nothing,    Short,   &[ApiRefuses],                           mistakes::broken_webhook),
+];
+
+/// Returns the kinds of both tables.
+pub fn all() -> Vec<&'static Kind<Injection>> {
+    faults::inject::KINDS.iter().chain(KINDS).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_manuals_name_every_kind() {
+        let read = |path| std::fs::read_to_string(test_support::root().join(path)).unwrap();
+        for (manual, kinds) in
+            [(read("docs/chaos.md"), faults::inject::KINDS), (read("chaos-tests/README.md"), super::KINDS)]
+        {
+            let missing: Vec<_> = kinds
+                .iter()
+                .map(|kind| kind.name)
+                .filter(|name| !manual.contains(&format!("`{name}`")))
+                .collect();
+            assert!(missing.is_empty(), "{missing:?}");
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! Procedures from the manual: a restore, rotations of keys, an upgrade.
+
+use std::process::Command;
+
+use anyhow::{Context, Result};
+use faults::api::{items, text};
+use faults::inject::operator::{note_failure, without_api};
+use faults::inject::process::stop_and_wait;
+use faults::monitor::health;
+use faults::programs::output;
+use faults::{Injection, LocalCluster, StopRequest};
+use rustix::process::Signal;
+use serde_json::json;
+
+use crate::lab;
+use crate::workload::{PODS, SERVICES};
+
+/// Seconds for one step of a procedure.
+const TIMEOUT: f64 = 90.0;
+
+/// Runs `trireme admin` with the keys of the first server.
+fn admin(cluster: &LocalCluster, arguments: &[&str]) -> Result<String> {
+    let program = cluster.program.lock().path.clone();
+    let mut command = Command::new("timeout");
+    command.arg(TIMEOUT.to_string()).arg(program).arg("admin").args(arguments);
+    output(command.arg("--data-dir").arg(cluster.dir(&cluster.hosts.servers[0])))
+}
+
+fn until_healthy(cluster: &LocalCluster) -> Result<()> {
+    StopRequest::default()
+        .retry(TIMEOUT, || health::servers(&cluster.api).and_then(|()| health::nodes(&cluster.api)))
+}
+
+/// Saves a snapshot, breaks a Service and deletes a pod, and undoes that with a restore.
+pub fn restore(injection: &Injection) -> Result<()> {
+    let (cluster, api) = (&injection.cluster, &injection.cluster.api);
+    until_healthy(cluster)?;
+    let path =
+        |name: &str| lab::beside(cluster, &format!("{name}-{}", injection.number)).display().to_string();
+    let (snapshot, keys, pod) = (path("snapshot"), path("keys"), format!("{PODS}/member-0"));
+    admin(cluster, &["snapshot", "save", &snapshot])?;
+    api.send(
+        "PATCH",
+        &format!("{SERVICES}/web"),
+        &json!({"spec": {"ports": [{"port": 80, "targetPort": 9}]}}),
+    )?;
+    if let Ok(found) = api.get(&pod) {
+        injection.affects(text(&found, "/spec/nodeName"), text(&found, "/metadata/uid"), "member-0");
+        api.delete(&pod)?;
+    }
+    injection.hold();
+    let servers = &cluster.hosts.servers;
+    stop_and_wait(cluster, servers, Signal::KILL)?;
+    output(Command::new("cp").arg("-a").arg(cluster.dir(&servers[0]).join("pki")).arg(&keys))?;
+    for server in servers {
+        output(Command::new("find").arg(cluster.dir(server)).args([
+            "-mindepth",
+            "1",
+            "!",
+            "-name",
+            "lost+found",
+            "-delete",
+        ]))?;
+    }
+    admin(cluster, &["snapshot", "restore", &snapshot, "--pki", &keys])?;
+    let program = cluster.program.lock().clone();
+    lab::up(&program, &cluster.root, &[])?;
+    servers.iter().try_for_each(|server| cluster.start(server))
+}
+
+/// Begins a rotation, which goes on during later faults. The command fails without the API, and during another rotation.
+pub fn rotate_certificates(injection: &Injection) -> Result<()> {
+    let started = admin(&injection.cluster, &["certs", "rotate", "--all", "--distribute=5s", "--no-wait"]);
+    note_failure(injection, started.map_err(last_line));
+    Ok(())
+}
+
+pub fn rotate_encryption(injection: &Injection) -> Result<()> {
+    note_failure(injection, admin(&injection.cluster, &["encryption", "rotate"]).map_err(last_line));
+    Ok(())
+}
+
+/// Leaves out the command of an error.
+fn last_line(error: anyhow::Error) -> anyhow::Error {
+    let text = error.to_string();
+    anyhow::anyhow!("{}", text.rsplit("trireme: ").next().unwrap_or_default())
+}
+
+/// Rotates all keys, and invalidates the old ones at once.
+pub fn replace_stolen_keys(injection: &Injection) -> Result<()> {
+    let cluster = &injection.cluster;
+    until_healthy(cluster)?;
+    // After an error, another rotation is in progress.
+    note_failure(injection, admin(cluster, &["certs", "rotate", "--all", "--no-wait"]).map_err(last_line));
+    admin(cluster, &["certs", "rotate", "--finish"])?;
+    admin(cluster, &["encryption", "rotate"]).map(drop)
+}
+
+/// Restarts the servers, then the agents, with the program under test, as docs/upgrade.md says.
+pub fn upgrade(injection: &Injection) -> Result<()> {
+    let cluster = &injection.cluster;
+    raise_tolerations(cluster)?;
+    cluster.program.lock().path = std::fs::read_link(lab::beside(cluster, "program"))?;
+    for host in cluster.hosts.all() {
+        stop_and_wait(cluster, std::slice::from_ref(&host), Signal::TERM)?;
+        cluster.start(&host)?;
+        injection.pause(3.0);
+        until_healthy(cluster).with_context(|| format!("after the upgrade of {host}"))?;
+    }
+    raise_tolerations(cluster)
+}
+
+/// The previous release gave pods tolerations of 5 s.
+fn raise_tolerations(cluster: &LocalCluster) -> Result<()> {
+    for pod in cluster.api.list("/api/v1/pods").map_err(without_api)? {
+        let mut tolerations = items(&pod, "/spec/tolerations").to_vec();
+        let short = tolerations.iter_mut().filter(|toleration| toleration["tolerationSeconds"] == 5);
+        if short.map(|toleration| toleration["tolerationSeconds"] = 300.into()).count() > 0 {
+            let path = format!(
+                "/api/v1/namespaces/{}/pods/{}",
+                text(&pod, "/metadata/namespace"),
+                text(&pod, "/metadata/name")
+            );
+            match cluster.api.send("PATCH", &path, &json!({"spec": {"tolerations": tolerations}})) {
+                Err(error) if faults::api::status_code(&error) != Some(404) => return Err(error),
+                _ => {}
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,101 @@
+//! Finds what nodes keep of pods that no longer exist: processes, cgroups, mounts, directories, routes and rules.
+
+use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+
+use anyhow::{Result, ensure};
+use faults::api::text;
+use faults::inject::machine::{cgroups, mounts, subdirectories};
+use faults::processes::{self, pod_of_cgroup};
+use faults::{LocalCluster, StopRequest};
+use ipnet::Ipv4Net;
+use serde_json::Value;
+
+use crate::workload::{DEVICE_VOLUME, NAMESPACE};
+
+/// Seconds in which a namespace must be gone with all that belongs to it.
+const REMOVAL_TIMEOUT: f64 = 120.0;
+
+/// Compares the nodes with the API.
+pub fn check(cluster: &LocalCluster) -> Result<()> {
+    let pods = cluster.api.list("/api/v1/pods")?;
+    let nodes = cluster.api.list("/api/v1/nodes")?;
+    let ranges: Vec<Ipv4Net> =
+        nodes.iter().filter_map(|node| text(node, "/spec/podCIDR").parse().ok()).collect();
+    let is_active = |pod: &&Value| !matches!(text(pod, "/status/phase"), "Succeeded" | "Failed");
+    let addresses: BTreeSet<&str> =
+        pods.iter().filter(is_active).map(|pod| text(pod, "/status/podIP")).collect();
+    for node in &cluster.hosts.nodes {
+        let own: BTreeSet<&str> = pods
+            .iter()
+            .filter(|pod| pod["spec"]["nodeName"] == **node)
+            .map(|pod| text(pod, "/metadata/uid"))
+            .collect();
+        for (what, uid) in traces(cluster, node)? {
+            ensure!(own.contains(uid.as_str()), "{node} has {what} of the deleted pod {uid}");
+        }
+        for (program, arguments) in [("nft", ["list", "ruleset"]), ("ip", ["route", "show"])] {
+            let shown = cluster.run(node, program, &arguments)?;
+            for word in shown.split(|c: char| !c.is_ascii_digit() && c != '.') {
+                let is_of_pod = |ip: Ipv4Addr| {
+                    ranges.iter().any(|range| range.contains(&ip) && range.hosts().next() < Some(ip))
+                };
+                ensure!(
+                    !word.parse().is_ok_and(is_of_pod) || addresses.contains(word),
+                    "`{program}` on {node} shows {word}, which no pod has"
+                );
+            }
+        }
+        let links =
+            cluster.run(node, "ip", &["-oneline", "link", "show", "type", "veth"])?.lines().count() - 1;
+        let expected = pods.iter().filter(is_active).filter(|pod| pod["spec"]["nodeName"] == **node).count();
+        ensure!(links == expected, "{node} has {links} links for {expected} pods");
+    }
+    Ok(())
+}
+
+/// Returns each thing on a node that belongs to a pod, with the UID of that pod.
+fn traces(cluster: &LocalCluster, node: &str) -> Result<Vec<(&'static str, String)>> {
+    let dir = cluster.dir(node);
+    let mut found = Vec::new();
+    for (what, paths) in [
+        ("a directory", subdirectories(&dir.join("pods"))),
+        ("a sandbox", subdirectories(&dir.join("runtime/sandboxes"))),
+        ("a mount", mounts(cluster, node)?),
+    ] {
+        let parts = paths.iter().flat_map(|path| path.iter().filter_map(|part| part.to_str()));
+        found.extend(
+            parts.filter(|part| uuid::Uuid::try_parse(part).is_ok()).map(|uid| (what, uid.to_owned())),
+        );
+    }
+    let groups = cgroups(cluster, node);
+    found.extend(
+        groups.iter().filter_map(|path| Some(("a cgroup", pod_of_cgroup(path.to_str()?)?.to_owned()))),
+    );
+    let all = processes::of_node(&cluster.cgroup(node), &cluster.netns(node))?;
+    found.extend(
+        all.into_iter().filter(|process| !process.pod.is_empty()).map(|process| ("a process", process.pod)),
+    );
+    Ok(found)
+}
+
+/// Deletes all applications, and checks that nothing is left of them.
+pub fn check_removal(cluster: &LocalCluster, stop: &StopRequest) -> Result<()> {
+    let api = &cluster.api;
+    stop.retry(REMOVAL_TIMEOUT, || api.delete(NAMESPACE).and_then(|()| api.delete(DEVICE_VOLUME)))?;
+    stop.retry(REMOVAL_TIMEOUT, || {
+        for path in [
+            "/api/v1/namespaces?fieldSelector=metadata.name%3Dchaos",
+            "/api/v1/pods",
+            "/api/v1/persistentvolumes",
+        ] {
+            let left: Vec<String> = api.list(path)?.iter().map(faults::api::full_name).collect();
+            ensure!(left.is_empty(), "{path} still has {left:?}");
+        }
+        for node in &cluster.hosts.nodes {
+            let left = subdirectories(&cluster.dir(node).join("local-volumes"));
+            ensure!(left.is_empty(), "{node} still has the volumes {left:?}");
+        }
+        check(cluster)
+    })
+}

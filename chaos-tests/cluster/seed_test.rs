@@ -1,0 +1,11 @@
+//! One short seed on a real cluster. Needs root.
+
+use clap::Parser;
+use cluster_chaos::Options;
+
+#[test]
+fn a_short_schedule_breaks_no_invariant() {
+    let reports = format!("--report-dir={}/chaos", env!("CARGO_TARGET_TMPDIR"));
+    let options = Options::parse_from(["cluster", "--seed=1", "--for=40s", "--shrink=0", &reports]);
+    assert!(cluster_chaos::run(&options).unwrap());
+}

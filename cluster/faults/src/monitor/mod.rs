@@ -1,0 +1,10 @@
+//! Observes a cluster as its users do.
+//!
+//! - `calls`: results of repeated calls; `probe`: HTTP requests; `writer`: writes to the API
+//! - `changes`: restarts of containers, deleted pods, unready nodes; `health`: conditions of a healthy cluster
+
+pub mod calls;
+pub mod changes;
+pub mod health;
+pub mod probe;
+pub mod writer;

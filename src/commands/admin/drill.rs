@@ -1,0 +1,274 @@
+//! `trireme admin drill`: lets each server lead, and restarts each, while it observes the cluster.
+
+use std::net::{SocketAddr, UdpSocket};
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use faults::api::{items, status_code, text};
+use faults::fault::Injected;
+use faults::monitor::calls::CallSummary;
+use faults::monitor::changes::{ChangeKind, State};
+use faults::monitor::health;
+use faults::monitor::probe::{self, Probe, Probes, Url};
+use faults::monitor::writer::{self, Writer};
+use faults::report::Journal;
+use faults::{Api, Clock, Problem, StopRequest};
+use serde_json::{Value, json};
+
+use super::connect::{Target, is_loopback};
+use crate::support::report::ReportOptions;
+use crate::support::restart_request::{self as request, NAME, NAMESPACE};
+use crate::support::{confirm, duration};
+
+/// Fewest voters with which the API stays available while one restarts.
+const VOTERS_MIN: usize = 3;
+/// Seconds in which a healthy cluster passes a check, and in which a server or node responds. Kubelets send a heartbeat every 10 s.
+const CHECK_TIMEOUT: f64 = 10.0;
+const RESPONSE_TIMEOUT: f64 = 30.0;
+
+/// Options of `trireme admin drill`.
+#[derive(clap::Args, Debug)]
+pub struct Options {
+    /// URL of an application, which this machine requests four times a second (repeatable).
+    #[arg(long, value_name = "URL", value_parser = probe::parse_url)]
+    probe: Vec<Url>,
+    /// Longest time for which writes to the API or a probe may fail.
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = duration::parse)]
+    max_gap: Duration,
+    /// Time for which the cluster is observed after each step.
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration::parse)]
+    pause: Duration,
+    /// Time for a server to restart and catch up.
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = duration::parse)]
+    timeout: Duration,
+    /// Begin although some nodes are not Ready.
+    #[arg(long)]
+    allow_unready_nodes: bool,
+    /// Do not ask for confirmation.
+    #[arg(short, long)]
+    yes: bool,
+    #[command(flatten)]
+    report: ReportOptions,
+    #[command(flatten)]
+    target: Target,
+}
+
+enum Step {
+    /// Transfers leadership to the member with this ID and peer address.
+    HandOver(u64, String),
+    /// Restarts the server with this name and address.
+    Restart(String, String),
+}
+
+/// A drill in progress.
+struct Drill<'a> {
+    options: &'a Options,
+    api: Api,
+    journal: Journal,
+    clock: Clock,
+    stop: StopRequest,
+}
+
+/// Runs the drill. Returns an error if it found a problem.
+pub fn run(options: &Options) -> Result<()> {
+    options.report.prepare()?;
+    let endpoints = with_all_servers(options.target.endpoints()?)?;
+    if !options.yes {
+        eprintln!(
+            "The servers of the cluster at {} will be restarted, one after the other.",
+            endpoints.urls[0]
+        );
+        confirm::ask("drill")?;
+    }
+    let (journal, clock) = (Journal::new("Drill", None, true), Clock::start());
+    let drill =
+        Drill { options, api: connect(&endpoints)?, journal, clock, stop: StopRequest::on_signals()? };
+    let calls = drill.run(&endpoints).unwrap_or_else(|error| {
+        drill.journal.problem(Problem::new(
+            clock.now(),
+            "preconditions",
+            format!("nothing was restarted: {error:#}"),
+        ));
+        Vec::new()
+    });
+    options.report.finish("drill", &drill.journal.finish(clock.now(), calls))
+}
+
+fn connect(endpoints: &client::Endpoints) -> Result<Api> {
+    let endpoints = endpoints.clone();
+    Api::new(None, move || Ok(endpoints.clone()))
+}
+
+/// Adds the addresses of all servers: the kubeconfig may name one of those that will restart.
+fn with_all_servers(mut endpoints: client::Endpoints) -> Result<client::Endpoints> {
+    let api = connect(&endpoints)?;
+    let servers = StopRequest::default()
+        .retry(CHECK_TIMEOUT, || api.get(health::SERVERS))
+        .context("list the servers")?;
+    let addresses: Vec<SocketAddr> =
+        items(&servers, "").iter().filter_map(|server| text(server, "/address").parse().ok()).collect();
+    // Behind a tunnel, or the balancer of a local cluster, they belong to another network than this machine's.
+    let is_on_this_machine = |address: &SocketAddr| UdpSocket::bind((address.ip(), 0)).is_ok();
+    if !is_loopback(&endpoints.urls[0]) || addresses.iter().any(is_on_this_machine) {
+        endpoints.urls.extend(addresses.iter().map(|address| format!("https://{address}")));
+    }
+    Ok(endpoints)
+}
+
+impl Drill<'_> {
+    /// Executes the steps up to the first problem. Returns an error only if it has not begun.
+    fn run(&self, endpoints: &client::Endpoints) -> Result<Vec<CallSummary>> {
+        let steps = self.stop.retry(CHECK_TIMEOUT, || self.plan())?;
+        let mut probes = Vec::new();
+        for url in &self.options.probe {
+            let probe = Probe::new(url)?;
+            probe.call().with_context(|| format!("the probe {url} fails"))?;
+            probes.push(Probes::start(url, vec![probe], self.clock));
+        }
+        let mut state = State::read(&self.api)?;
+        let writer = Writer::start(connect(endpoints)?, "trireme-drill", self.clock)?;
+        let calls = || {
+            let of_probes =
+                probes.iter().map(|probes| CallSummary::new(probes.url.as_str(), &probes.calls()));
+            [CallSummary::new(writer::NAME, &writer.writes().calls)]
+                .into_iter()
+                .chain(of_probes)
+                .collect::<Vec<_>>()
+        };
+        for step in &steps {
+            let mut problems = self
+                .execute(step)
+                .and_then(|()| self.observe(&mut state))
+                .unwrap_or_else(|error| vec![Problem::new(self.clock.now(), "step", format!("{error:#}"))]);
+            if self.stop.is_set() {
+                // Waits were cut short.
+                problems = vec![Problem::new(self.clock.now(), "interrupted", "the drill was interrupted")];
+            }
+            problems.extend(writer.writes().lost);
+            problems.extend(
+                calls().iter().filter_map(|calls| calls.gap_above(self.options.max_gap.as_secs_f64())),
+            );
+            if !problems.is_empty() {
+                problems.into_iter().for_each(|problem| self.journal.problem(problem));
+                break;
+            }
+        }
+        Ok(calls())
+    }
+
+    /// Returns the steps, if the cluster is healthy.
+    fn plan(&self) -> Result<Vec<Step>> {
+        self.check_servers()?;
+        if !self.options.allow_unready_nodes {
+            health::nodes(&self.api)
+                .map_err(|error| anyhow!("{error:#}. --allow-unready-nodes ignores that"))?;
+        }
+        let members = self.api.get(health::MEMBERS)?;
+        let mut voters: Vec<&Value> =
+            items(&members, "/members").iter().filter(|member| member["voter"] == true).collect();
+        ensure!(
+            voters.len() >= VOTERS_MIN,
+            "a drill needs {VOTERS_MIN} voting servers, and this cluster has {}",
+            voters.len()
+        );
+        voters.sort_by_key(|member| member["leader"] == true);
+        let hand_over =
+            |member: &&Value| Some(Step::HandOver(member["id"].as_u64()?, text(member, "/addr").to_owned()));
+        let restart =
+            |server| Step::Restart(text(server, "/name").to_owned(), text(server, "/address").to_owned());
+        let servers = self.api.get(health::SERVERS)?;
+        Ok(voters.iter().filter_map(hand_over).chain(items(&servers, "").iter().map(restart)).collect())
+    }
+
+    /// Checks the servers for longer than one that has just stopped still counts as healthy.
+    fn check_servers(&self) -> Result<()> {
+        health::servers(&self.api)?;
+        self.stop.wait(Duration::from_millis(health::MAX_SILENCE_MS));
+        health::servers(&self.api)
+    }
+
+    fn execute(&self, step: &Step) -> Result<()> {
+        ensure!(!self.stop.is_set(), "the drill was interrupted");
+        let (kind, host) = match step {
+            Step::HandOver(_, address) => ("hand-over-to", address),
+            Step::Restart(name, _) => ("restart", name),
+        };
+        let record = Injected {
+            kind: kind.to_owned(),
+            hosts: vec![host.clone()],
+            from: self.clock.now(),
+            ..Injected::default()
+        };
+        self.journal.announce(&record, 0);
+        let result = match step {
+            Step::HandOver(id, _) => {
+                self.hand_over(*id).with_context(|| format!("{host} does not take over"))
+            }
+            Step::Restart(name, address) => self.restart(name, address),
+        };
+        self.journal.fault(Injected { to: self.clock.now(), ..record });
+        result
+    }
+
+    fn hand_over(&self, id: u64) -> Result<()> {
+        self.stop.retry(RESPONSE_TIMEOUT, || {
+            let list = self.api.send("POST", &format!("{}/{id}/lead", health::MEMBERS), &Value::Null)?;
+            ensure!(list["leader"] == id, "the leader is the member {}", list["leader"]);
+            Ok(())
+        })
+    }
+
+    fn restart(&self, name: &str, address: &str) -> Result<()> {
+        let collection = format!("/api/v1/namespaces/{NAMESPACE}/configmaps");
+        let object = json!({"metadata": {"name": NAME}, "data": {request::ADDRESS: address, request::STATE: request::REQUESTED}});
+        let created = self.api.create(&collection, &object);
+        if created.as_ref().is_err_and(|error| status_code(error) == Some(409)) {
+            bail!("another drill is running. If not, run `kubectl -n {NAMESPACE} delete configmap {NAME}`");
+        }
+        let path = format!("{collection}/{NAME}");
+        let result = created.and_then(|()| self.wait_for_restart(name, &path));
+        result.and(StopRequest::default().retry(CHECK_TIMEOUT, || self.api.delete(&path)))
+    }
+
+    fn wait_for_restart(&self, name: &str, path: &str) -> Result<()> {
+        let data_after = |state: &str, seconds| {
+            self.stop.retry(seconds, || {
+                let data = self.api.get(path)?["data"].take();
+                ensure!(data[request::STATE] != state, "its state is still {state:?}");
+                Ok(data)
+            })
+        };
+        let response = data_after(request::REQUESTED, RESPONSE_TIMEOUT).with_context(|| {
+            format!("{name} does not respond to the request to restart, which needs release 0.3")
+        })?;
+        if response[request::STATE] == request::REFUSED {
+            bail!("{name} refuses to restart: {}", response[request::REASON].as_str().unwrap_or_default());
+        }
+        let timeout = self.options.timeout;
+        data_after(request::RESTARTING, timeout.as_secs_f64()).map(drop).with_context(|| {
+            format!(
+                "{name} is not back after {} (see `journalctl -u trireme-server` there)",
+                duration::format(timeout)
+            )
+        })
+    }
+
+    /// Waits until the servers are healthy, and for the pause. Returns the harm to healthy pods and nodes since `state`.
+    fn observe(&self, state: &mut State) -> Result<Vec<Problem>> {
+        self.stop.retry(self.options.timeout.as_secs_f64(), || health::servers(&self.api))?;
+        self.stop.wait(self.options.pause);
+        self.stop.retry(RESPONSE_TIMEOUT, || self.check_servers())?;
+        let heartbeats = self.stop.retry(CHECK_TIMEOUT, || health::heartbeats(&self.api))?;
+        self.stop.retry(RESPONSE_TIMEOUT, || health::heartbeats_since(&self.api, &heartbeats))?;
+        let later = self.stop.retry(CHECK_TIMEOUT, || State::read(&self.api))?;
+        let mut problems = Vec::new();
+        for change in std::mem::replace(state, later).changes(state) {
+            // Pods also end in rollouts.
+            if change.was_stable && matches!(change.kind, ChangeKind::Restart | ChangeKind::NodeNotReady) {
+                problems.push(Problem::new(self.clock.now(), "disruption", change.text.clone()));
+            }
+            self.journal.change(self.clock.now(), change);
+        }
+        Ok(problems)
+    }
+}

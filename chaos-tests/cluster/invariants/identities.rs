@@ -1,6 +1,6 @@
 //! No two containers run as the same member of a StatefulSet.
 
-use faults::fault::Condition::{DaemonAway, Silent};
+use faults::fault::Condition::DaemonAway;
 
 use super::History;
 use crate::records::Run;
@@ -12,10 +12,10 @@ pub fn check(history: &History<'_>) -> Vec<(f64, String)> {
             .iter()
             .filter(|other| other.identity.pod == run.identity.pod)
             .max_by(|a, b| a.last.total_cmp(&b.last));
-        // The documented limit of fencing: the agent is away while its machine is isolated.
+        // The documented limit of fencing: the agent is away while its machine does not answer.
         let cannot_fence = other.is_some_and(|other| {
-            let during = |condition| history.bounds.during(&other.identity.node, &[condition]);
-            let away = during(DaemonAway).touching(&during(Silent));
+            let (bounds, node) = (&history.bounds, &other.identity.node);
+            let away = bounds.during(node, &[DaemonAway]).touching(&bounds.unanswering(node));
             away.longer(crate::bounds::RECOVERY + 5.0).contains(at)
         });
         let other = other.map_or("another container".to_owned(), ToString::to_string);

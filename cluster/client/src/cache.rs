@@ -11,8 +11,11 @@ use crate::{
 };
 use kube::{Api, api::WatchParams};
 use serde::Serialize;
-use std::{path::PathBuf, sync::Arc};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 use tokio_util::sync::{CancellationToken, DropGuard};
+
+/// Time after which [`Cache::catch_up`] restarts a watch again. It doubles, so that a long list can finish.
+const FIRST_CATCH_UP_LIMIT: Duration = Duration::from_millis(250);
 
 /// Cache of one resource, or of a selection of it, kept current by a watch. Clones share it; the watch ends when
 /// the last clone is dropped.
@@ -110,6 +113,7 @@ impl<K: Cacheable> CacheBuilder<K> {
             client: self.api.into_client(),
             params: self.params,
             is_consistent: self.is_consistent,
+            restart: store.restart.clone(),
             handler: store.clone(),
         };
         if let Some(copy) = self.copy {
@@ -235,6 +239,20 @@ impl<K: Cacheable> Cache<K> {
         let _ = self.store.revision.subscribe().wait_for(|r| *r >= revision).await;
     }
 
+    /// Like [`Cache::reached`], but restarts the watch of a cache that is behind, so that a server confirms the revision at
+    /// once. For rare events, such as the start of a term of leadership.
+    pub async fn catch_up(&self, revision: u64) {
+        self.synced().await;
+        let mut limit = FIRST_CATCH_UP_LIMIT;
+        while self.revision() < revision {
+            self.store.restart.notify_one();
+            // The bookmark may be older than `revision`.
+            if tokio::time::timeout(limit, self.reached(revision)).await.is_err() {
+                limit *= 2;
+            }
+        }
+    }
+
     /// Returns a stream of changes that starts with every object in the cache.
     pub fn changes(&self) -> Changes<K> {
         Changes::new(self.store.subscribe(Initial::All))
@@ -251,7 +269,7 @@ impl<K: Cacheable> Cache<K> {
     }
 
     /// Stores the object that the API returned for the caller's own write, before the watch delivers it. Ignored
-    /// if the cache has a newer revision. Not for caches of a selection.
+    /// if the cache has a newer revision. In a cache of a selection, the object must be selected.
     pub fn record_write(&self, mut object: K) {
         let current = self.revision();
         if current == 0 || revision_of(object.meta()) <= current {

@@ -11,6 +11,7 @@ use kube::{
 };
 use serde::de::Error as _;
 use std::{sync::Arc, time::Duration};
+use tokio::sync::Notify;
 
 /// Timeout requested for each watch, in seconds.
 const WATCH_SECONDS: u32 = 290;
@@ -21,6 +22,9 @@ const LONGEST_BACKOFF: Duration = Duration::from_secs(2);
 const IDLE_LIMIT: Duration = Duration::from_secs(WATCH_SECONDS as u64 + 5);
 /// Annotation of the bookmark that ends the initial events of a streaming list.
 const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
+
+/// Request header of a watch: the server sends a bookmark as soon as the watch has caught up, and not only after seconds.
+pub const EARLY_BOOKMARK_HEADER: &str = "trireme-early-bookmark";
 
 /// Part of the message with which servers refuse a revision that they have not reached.
 const TOO_LARGE: &str = "Too large resource version";
@@ -50,9 +54,18 @@ pub async fn follow_ownership<K: Resource>(api: Api<K>, handler: Arc<dyn WatchHa
     let resource_url = api.resource_url().to_owned();
     let client = api.into_client();
     let params = default_params();
-    Reflector { resource_url, client, params, is_consistent: false, is_ownership_only: true, handler }
-        .run()
-        .await;
+    let restart = Arc::default();
+    Reflector {
+        resource_url,
+        client,
+        params,
+        is_consistent: false,
+        is_ownership_only: true,
+        restart,
+        handler,
+    }
+    .run()
+    .await;
 }
 
 pub(crate) fn default_params() -> WatchParams {
@@ -68,6 +81,8 @@ pub(crate) struct Reflector {
     pub is_consistent: bool,
     /// See [`OWNERSHIP_ONLY_HEADER`].
     pub is_ownership_only: bool,
+    /// Replaces the watch, or its backoff, by one with [`EARLY_BOOKMARK_HEADER`].
+    pub restart: Arc<Notify>,
     pub handler: Arc<dyn WatchHandler>,
 }
 
@@ -94,9 +109,16 @@ impl Reflector {
     pub async fn run(mut self) {
         let mut backoff = FIRST_BACKOFF;
         let mut resume: Option<u64> = None;
-        let mut newest = None;
+        let (mut newest, mut wants_bookmark) = (None, false);
         loop {
-            let end = match self.watch(&mut resume).await {
+            let end = tokio::select! {
+                end = self.watch(&mut resume, wants_bookmark) => end,
+                () = self.restart.notified() => {
+                    wants_bookmark = true;
+                    continue;
+                }
+            };
+            let end = match end {
                 WatchEnd::Failed(kube::Error::Api(status))
                     if resume.is_none() && NO_STREAMING_LIST.contains(&status.code) =>
                 {
@@ -122,13 +144,13 @@ impl Reflector {
                     self.handler.watch_failed();
                 }
             }
-            tokio::time::sleep(backoff).await;
+            wants_bookmark |= tokio::time::timeout(backoff, self.restart.notified()).await.is_ok();
             backoff = (backoff * 2).min(LONGEST_BACKOFF);
         }
     }
 
     /// Sends one watch request, starting from `resume` or with a complete list.
-    async fn watch(&self, resume: &mut Option<u64>) -> WatchEnd {
+    async fn watch(&self, resume: &mut Option<u64>, wants_bookmark: bool) -> WatchEnd {
         let mut params = self.params.clone();
         params.send_initial_events = resume.is_none();
         let newest = if self.is_consistent { "" } else { "0" };
@@ -140,6 +162,9 @@ impl Reflector {
         };
         if self.is_ownership_only {
             request.headers_mut().insert(OWNERSHIP_ONLY_HEADER, http::HeaderValue::from_static("true"));
+        }
+        if wants_bookmark {
+            request.headers_mut().insert(EARLY_BOOKMARK_HEADER, http::HeaderValue::from_static("true"));
         }
         let body = match self.client.request_stream(request).await {
             Ok(body) => body,

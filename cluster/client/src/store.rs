@@ -44,6 +44,8 @@ pub(crate) struct Store {
     pub failed: watch::Sender<bool>,
     /// Notified when a reader waits for the objects.
     pub awaited: Notify,
+    /// Notified when a reader needs a bookmark.
+    pub restart: Arc<Notify>,
     decode: Decode,
     indexes: Vec<Index>,
     packer: Option<Arc<Packer>>,
@@ -69,6 +71,7 @@ impl Store {
             current: watch::Sender::new(false),
             failed: watch::Sender::new(false),
             awaited: Notify::new(),
+            restart: Arc::default(),
             decode,
             indexes: indexes.into_iter().map(|(_, values)| values).collect(),
             packer,

@@ -34,6 +34,8 @@ use registry::storage::{Object, ReadError, Revision, WatchError, WatchItem, Watc
 /// Events that are available together are sent together, up to this size in bytes. All events of one revision are sent
 /// together, whatever their size.
 const MAX_BATCH_BYTES: usize = 64 << 10;
+/// Request header: the first bookmark is sent as soon as the watch has caught up.
+const EARLY_BOOKMARK_HEADER: &str = "trireme-early-bookmark";
 /// Interval between two bookmarks of a watch.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(10);
 /// A watch without timeoutSeconds ends after 30 to 60 minutes (Kubernetes' --min-request-timeout), so that the load
@@ -112,7 +114,7 @@ async fn start_watch(call: &Call, part: Part) -> Result<Reply, Status> {
         sent: start.from,
         bookmark_revision: start.from,
         last_event_revision: start.from,
-        caught_up: false,
+        is_bookmark_due: call.request.headers.contains_key(EARLY_BOOKMARK_HEADER),
         listing_since: None,
         start,
         events,
@@ -262,8 +264,8 @@ struct WatchState {
     bookmark_revision: Revision,
     /// Revision of the last event that the client was sent.
     last_event_revision: Revision,
-    /// The first progress notice has arrived. Later ones arrive when a bookmark is due.
-    caught_up: bool,
+    /// The next progress notice becomes a bookmark. The first arrives after catching up, later ones when a bookmark is due.
+    is_bookmark_due: bool,
     /// Set while some initial events were sent, and more follow.
     listing_since: Option<Instant>,
     events: WatchStream,
@@ -398,7 +400,7 @@ impl WatchState {
 
     fn progress(&mut self, revision: Revision, batch: &mut Batch) {
         self.sent = self.sent.max(revision);
-        let is_due = std::mem::replace(&mut self.caught_up, true);
+        let is_due = std::mem::replace(&mut self.is_bookmark_due, true);
         if self.bookmarks && is_due && self.sent > self.bookmark_revision {
             self.bookmark_revision = self.sent;
             batch.push(self.encoder.bookmark(self.sent, false));

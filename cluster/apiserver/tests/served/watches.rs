@@ -151,3 +151,19 @@ async fn the_bookmark_of_a_table_has_a_row_with_its_annotation() {
     }
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_idle_cache_catches_up_without_waiting_for_a_periodic_bookmark() {
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    let api = kube::Api::all(client::in_process(admin.service.clone()));
+    let pods = client::Cache::<client::k8s_openapi::api::core::v1::Pod>::start(api);
+    pods.synced().await;
+    let written = map(&admin, "a", "red").await;
+    let revision = written["metadata"]["resourceVersion"].as_str().unwrap().parse().unwrap();
+    // Every restart of the watch postpones its periodic bookmark: without an early one, this takes more than 25 s.
+    let limit = std::time::Duration::from_secs(20);
+    tokio::time::timeout(limit, pods.catch_up(revision)).await.expect("an early bookmark");
+    assert!(pods.revision() >= revision);
+    cluster.stop().await;
+}

@@ -6,6 +6,7 @@ use crate::{
     indexes::{BY_LABEL, BY_SELECTOR, label_values, orphan_values, selector_values},
     objects::controller_uid,
     pods,
+    sabotage::{self, Sabotage},
 };
 use client::{
     Cache, CacheBuilder, Cacheable, resource_claims,
@@ -63,9 +64,9 @@ pub(crate) const ROOT_CA: &str = "kube-root-ca.crt";
 /// Name of the ConfigMap in `kube-public` with which clients verify the cluster.
 pub(crate) const CLUSTER_INFO: &str = "cluster-info";
 
-/// Longest time that a new leader waits for idle caches to confirm that they have all writes of its predecessor.
-/// The writes themselves arrive long before.
-pub(crate) const CATCH_UP_LIMIT: Duration = Duration::from_millis(150);
+/// Longest time that a new leader waits for the writes of its predecessor, which usually take milliseconds. One broken watch, such
+/// as that of Secrets while a KMS is down, must not stop all controllers.
+const CATCH_UP_LIMIT: Duration = Duration::from_secs(10);
 
 /// Number of pods that are kept decoded: enough for a DaemonSet in the largest cluster. The others are kept as JSON.
 const DECODED_PODS: usize = 6000;
@@ -252,65 +253,65 @@ impl Caches {
         }
     }
 
-    /// Returns when every cache has at least all writes before `revision`.
+    /// Returns when every cache has a complete list and, within [`CATCH_UP_LIMIT`], all writes up to `revision`.
     pub async fn caught_up(&self, revision: u64) {
-        tokio::join!(
-            self.pods.synced(),
-            self.nodes.synced(),
-            self.namespaces.synced(),
-            self.services.synced(),
-            self.endpoints.synced(),
-            self.slices.synced(),
-            self.deployments.synced(),
-            self.replica_sets.synced(),
-            self.replication_controllers.synced(),
-            self.daemon_sets.synced(),
-            self.stateful_sets.synced(),
-            self.revisions.synced(),
-            self.claims.synced(),
-            self.volumes.synced(),
-            self.classes.synced(),
-            self.drivers.synced(),
-            self.attachments.synced(),
-            self.jobs.synced(),
-            self.cron_jobs.synced(),
-            self.budgets.synced(),
-            self.autoscalers.synced(),
-            self.quotas.synced(),
-            self.service_accounts.synced(),
-            self.root_ca.synced(),
-            self.node_leases.synced(),
-            self.cluster_roles.synced(),
-            self.certificate_requests.synced(),
-            self.account_secrets.synced(),
-            self.bootstrap_tokens.synced(),
-            self.cluster_info.synced(),
-            self.system_config_maps.synced(),
-            self.definitions.synced(),
-            self.admission_policies.synced(),
-            self.flow_schemas.synced(),
-            self.priority_levels.synced(),
-            self.attributes_classes.synced(),
-            self.service_cidrs.synced(),
-            self.ip_addresses.synced(),
-            self.resource_claims.synced(),
-            self.resource_slices.synced(),
-            self.claim_templates.synced(),
-            self.device_classes.synced(),
-        );
-        let reached = async {
-            tokio::join!(
-                self.pods.reached(revision),
-                self.replica_sets.reached(revision),
-                self.deployments.reached(revision),
-                self.jobs.reached(revision),
-                self.stateful_sets.reached(revision),
-            )
-        };
-        // Idle caches are not behind; they have only not received a bookmark yet.
-        if tokio::time::timeout(CATCH_UP_LIMIT, reached).await.is_err() {
-            tracing::debug!(revision, "some caches have not confirmed the revision of the election yet");
+        self.catch_up(0).await;
+        if sabotage::is(Sabotage::CachesNotConfirmed) {
+            return;
         }
+        if tokio::time::timeout(CATCH_UP_LIMIT, self.catch_up(revision)).await.is_err() {
+            tracing::warn!(
+                revision,
+                "controllers start although some caches may lack writes of the last leader"
+            );
+        }
+    }
+
+    async fn catch_up(&self, revision: u64) {
+        tokio::join!(
+            self.pods.catch_up(revision),
+            self.nodes.catch_up(revision),
+            self.namespaces.catch_up(revision),
+            self.services.catch_up(revision),
+            self.endpoints.catch_up(revision),
+            self.slices.catch_up(revision),
+            self.deployments.catch_up(revision),
+            self.replica_sets.catch_up(revision),
+            self.replication_controllers.catch_up(revision),
+            self.daemon_sets.catch_up(revision),
+            self.stateful_sets.catch_up(revision),
+            self.revisions.catch_up(revision),
+            self.claims.catch_up(revision),
+            self.volumes.catch_up(revision),
+            self.classes.catch_up(revision),
+            self.drivers.catch_up(revision),
+            self.attachments.catch_up(revision),
+            self.jobs.catch_up(revision),
+            self.cron_jobs.catch_up(revision),
+            self.budgets.catch_up(revision),
+            self.autoscalers.catch_up(revision),
+            self.quotas.catch_up(revision),
+            self.service_accounts.catch_up(revision),
+            self.root_ca.catch_up(revision),
+            self.node_leases.catch_up(revision),
+            self.cluster_roles.catch_up(revision),
+            self.certificate_requests.catch_up(revision),
+            self.account_secrets.catch_up(revision),
+            self.bootstrap_tokens.catch_up(revision),
+            self.cluster_info.catch_up(revision),
+            self.system_config_maps.catch_up(revision),
+            self.definitions.catch_up(revision),
+            self.admission_policies.catch_up(revision),
+            self.flow_schemas.catch_up(revision),
+            self.priority_levels.catch_up(revision),
+            self.attributes_classes.catch_up(revision),
+            self.service_cidrs.catch_up(revision),
+            self.ip_addresses.catch_up(revision),
+            self.resource_claims.catch_up(revision),
+            self.resource_slices.catch_up(revision),
+            self.claim_templates.catch_up(revision),
+            self.device_classes.catch_up(revision),
+        );
     }
 }
 

@@ -3,6 +3,7 @@
 use crate::{
     api_errors::{error_message, is_namespace_terminating},
     context::ControllerContext,
+    sabotage::{self, Sabotage},
 };
 use api::panics;
 use async_trait::async_trait;
@@ -55,9 +56,17 @@ where
     K: Cacheable,
     I: IntoIterator<Item = ObjectKey>,
 {
+    let is_ignored =
+        |change: &Change<K>| sabotage::is(Sabotage::ReplacedObjectsIgnored) && is_replaced(change);
     changes
+        .filter(move |change| std::future::ready(!is_ignored(change)))
         .flat_map(move |change| futures::stream::iter(keys(&change).into_iter().collect::<Vec<_>>()))
         .boxed()
+}
+
+/// Returns whether the object was deleted and created again, and the subscriber has missed the time between.
+pub(crate) fn is_replaced<K: Cacheable>(change: &Change<K>) -> bool {
+    change.old.as_ref().zip(change.new.as_ref()).is_some_and(|(old, new)| old.meta().uid != new.meta().uid)
 }
 
 /// Returns the keys of the changed objects of `cache`.

@@ -17,7 +17,8 @@
 //! resources; `backends.rs` resolves the pods of a Service; `history.rs` keeps the revisions of templates;
 //! `servers.rs` finds the API servers, `key_changes.rs` follows the cluster's keys, `bootstrap_tokens.rs` and
 //! `definitions.rs` read bootstrap tokens and custom resource definitions; `external.rs` serves controllers of other crates;
-//! `slow_resources.rs` limits the workers that wait for an extension of the API.
+//! `slow_resources.rs` limits the workers that wait for an extension of the API; `sabotage.rs` has deliberate bugs for the
+//! simulator.
 //!
 //! Controllers:
 //! - workloads: `deployment`, `replicas` (ReplicaSet, ReplicationController), `stateful_set`, `daemon_set`, `job`,
@@ -70,6 +71,7 @@ mod pods;
 mod replicas;
 mod resource_claims;
 mod resource_quota;
+pub mod sabotage;
 mod servers;
 mod service_account;
 mod service_account_tokens;
@@ -94,8 +96,10 @@ pub use external::{ExternalController, Term};
 use futures::future::BoxFuture;
 pub use load_balancer::AddressRange;
 use node::heartbeats::Heartbeats;
+pub use node::machine::MachineProbe;
 pub use node::options::NodeMonitoring;
 use pki::Pki;
+use sabotage::Sabotage;
 pub use servers::ServerNames;
 use std::sync::Arc;
 use tokio::{sync::watch, task::JoinSet};
@@ -129,14 +133,120 @@ pub struct Options {
     pub external: Vec<ExternalController>,
 }
 
+/// Parts of the controllers that a simulation replaces.
+#[derive(Clone)]
+pub struct Environment {
+    /// Names of the controllers that run, of [`names`]; `None`: all.
+    pub only: Option<Vec<String>>,
+    pub machine_answers: MachineProbe,
+}
+
+/// Inputs of controllers besides their context.
+#[derive(Clone)]
+struct Inputs {
+    options: Arc<Options>,
+    environment: Environment,
+    /// Leadership, while the Lease is renewed in time.
+    confirmed: watch::Receiver<Option<Leadership>>,
+    heartbeats: Heartbeats,
+}
+
+/// Starts a controller. Boxed: the code that runs a task is compiled once and not for each controller.
+type Start = fn(ControllerContext, &Inputs) -> BoxFuture<'static, ()>;
+
+/// All controllers by name. Each needs a scenario in `chaos-tests/controllers/scenarios`.
+const CONTROLLERS: &[(&str, Start)] = &[
+    ("deployment", |context, _| Box::pin(deployment::run(context))),
+    ("replicaset", |context, _| Box::pin(replicas::run_replica_sets(context))),
+    ("replicationcontroller", |context, _| Box::pin(replicas::run_replication_controllers(context))),
+    ("endpoint-slices", |context, _| Box::pin(slices::run(context))),
+    ("endpoint-slice-mirroring", |context, _| Box::pin(slices::run_mirror(context))),
+    ("endpoints", |context, _| Box::pin(endpoints::run(context))),
+    ("service-cidr", |context, inputs| {
+        Box::pin(service_cidr::run(
+            context,
+            inputs.options.cluster_cidrs.iter().map(|(cidr, _)| *cidr).collect(),
+        ))
+    }),
+    ("load-balancer", |context, inputs| {
+        Box::pin(load_balancer::run(context, inputs.options.load_balancer_addresses.clone()))
+    }),
+    ("namespace", |context, _| Box::pin(namespace::run(context))),
+    ("garbage-collector", |context, _| Box::pin(gc::run(context))),
+    ("service-account", |context, _| Box::pin(service_account::run_accounts(context))),
+    ("root-ca", |context, inputs| {
+        Box::pin(service_account::run_root_ca(context, inputs.options.pki.clone()))
+    }),
+    ("node-lifecycle", |context, inputs| Box::pin(monitor_nodes(context, inputs.clone()))),
+    ("taint-eviction", |context, _| Box::pin(node::eviction::run(context))),
+    ("pod-gc", |context, inputs| Box::pin(pod_gc::run(context, inputs.options.terminated_pod_gc_threshold))),
+    ("node-ipam", |context, inputs| Box::pin(node::ipam::run(context, inputs.options.cluster_cidrs.clone()))),
+    ("node-secret-ttl", |context, _| Box::pin(node::secret_ttl::run(context))),
+    ("daemonset", |context, _| Box::pin(daemon_set::run(context))),
+    ("statefulset", |context, _| Box::pin(stateful_set::run(context))),
+    ("job", |context, _| Box::pin(job::run(context))),
+    ("cronjob", |context, _| Box::pin(cron_job::run(context))),
+    ("ttl-after-finished", |context, _| Box::pin(ttl::run(context))),
+    ("autoscaler", |context, _| Box::pin(autoscaler::run(context))),
+    ("disruption", |context, _| Box::pin(disruption::run(context))),
+    ("stale-pod-disruption", |context, _| Box::pin(disruption::stale_condition::run(context))),
+    ("resource-quota", |context, _| Box::pin(resource_quota::run(context))),
+    ("resource-claims", |context, _| Box::pin(resource_claims::run(context))),
+    ("cluster-role", |context, _| Box::pin(cluster_role::run(context))),
+    ("certificates", |context, inputs| {
+        Box::pin(certificates::run(context, inputs.options.pki.clone(), inputs.options.server_names.clone()))
+    }),
+    ("certificate-authorities", |context, inputs| {
+        Box::pin(certificate_authorities::run(context, inputs.options.pki.clone()))
+    }),
+    ("service-account-tokens", |context, inputs| {
+        Box::pin(service_account_tokens::run(context, inputs.options.pki.clone()))
+    }),
+    ("bootstrap-signer", |context, inputs| {
+        Box::pin(bootstrap_signer::run(
+            context,
+            inputs.options.pki.clone(),
+            inputs.options.server_names.advertised.clone(),
+        ))
+    }),
+    ("token-cleaner", |context, _| Box::pin(token_cleaner::run(context))),
+    ("legacy-token-cleaner", |context, _| Box::pin(legacy_token_cleaner::run(context))),
+    ("custom-resources", |context, _| Box::pin(custom_resources::run(context))),
+    ("admission-policies", |context, _| Box::pin(admission_policies::run(context))),
+    ("flow-control", |context, _| Box::pin(flow_control::run(context))),
+    ("storage-migration", |context, _| Box::pin(storage_migration::run(context))),
+    ("attach-detach", |context, _| Box::pin(volumes::attach::run(context))),
+    ("volume-binder", |context, _| Box::pin(volumes::binder::run(context))),
+    ("local-volumes", |context, _| Box::pin(volumes::local::run(context))),
+    ("ephemeral-volumes", |context, _| Box::pin(volumes::ephemeral::run(context))),
+    ("volume-protection", |context, _| Box::pin(volumes::protection::run(context))),
+    ("class-protection", |context, _| Box::pin(volumes::class_protection::run(context))),
+];
+
+/// Returns the names of all controllers.
+pub fn names() -> impl Iterator<Item = &'static str> {
+    CONTROLLERS.iter().map(|(name, _)| *name)
+}
+
 /// Runs the controllers while this server leads, until `shutdown`; then releases the lease.
 ///
 /// Boxed, so that its code is generated in this crate and not in each caller's.
 pub fn run(client: kube::Client, options: Options, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
-    Box::pin(work(client, options, shutdown))
+    let machine_answers: MachineProbe = Arc::new(|address| Box::pin(client::nodes::machine_answers(address)));
+    run_in(Environment { only: None, machine_answers }, client, options, shutdown)
 }
 
-async fn work(client: kube::Client, options: Options, shutdown: CancellationToken) {
+/// Like [`run`], in another environment.
+pub fn run_in(
+    environment: Environment,
+    client: kube::Client,
+    options: Options,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    Box::pin(work(environment, client, options, shutdown))
+}
+
+async fn work(environment: Environment, client: kube::Client, options: Options, shutdown: CancellationToken) {
     let mut config = ElectorConfig::new("kube-controller-manager", &options.identity);
     config.registry = Some(options.registry.clone());
     config.failed_holder.clone_from(&options.failed_holder);
@@ -144,12 +254,13 @@ async fn work(client: kube::Client, options: Options, shutdown: CancellationToke
     let metrics = QueueMetrics::new(&options.registry);
     let caches = Arc::new(Caches::start(&client, options.shared.clone()));
     let heartbeats = Heartbeats::start(&caches, options.node_monitoring.silent_grace(), shutdown.clone());
-    let options = Arc::new(options);
     let elector = Elector::start(client.clone(), config, shutdown.clone());
+    let inputs =
+        Inputs { options: Arc::new(options), environment, confirmed: elector.confirmed(), heartbeats };
     run_while_leading(elector.leadership(), shutdown, |held, stop| {
         let client = fenced(&client, &held);
         let context = ControllerContext { client, caches: caches.clone(), metrics: metrics.clone(), stop };
-        run_term(context, held, elector.confirmed(), heartbeats.clone(), options.clone())
+        run_term(context, held, &inputs)
     })
     .await;
     elector.stopped().await;
@@ -157,84 +268,29 @@ async fn work(client: kube::Client, options: Options, shutdown: CancellationToke
 
 /// Runs the node lifecycle controller while the Lease is renewed in time. When this server cannot write, nodes may be unable
 /// to send heartbeats, too: their grace periods start again afterwards.
-async fn monitor_nodes(
-    term: ControllerContext,
-    confirmed: watch::Receiver<Option<Leadership>>,
-    heartbeats: Heartbeats,
-    options: Arc<Options>,
-) {
+async fn monitor_nodes(term: ControllerContext, inputs: Inputs) {
+    let Inputs { options, environment, confirmed, heartbeats } = inputs;
     run_while_leading(confirmed, term.stop.clone(), |_, stop| {
-        heartbeats.begin_term(tokio::time::Instant::now());
-        let context = ControllerContext { stop, ..term.clone() };
-        node::lifecycle::run(context, heartbeats.clone(), options.node_monitoring.clone())
+        if !sabotage::is(Sabotage::NoFreshStart) {
+            heartbeats.begin_term(tokio::time::Instant::now());
+        }
+        let (context, probe) =
+            (ControllerContext { stop, ..term.clone() }, environment.machine_answers.clone());
+        node::lifecycle::run(context, heartbeats.clone(), options.node_monitoring.clone(), probe)
     })
     .await;
 }
 
 /// Runs the controllers for one term of leadership.
-async fn run_term(
-    context: ControllerContext,
-    held: Leadership,
-    confirmed: watch::Receiver<Option<Leadership>>,
-    heartbeats: Heartbeats,
-    options: Arc<Options>,
-) {
+async fn run_term(context: ControllerContext, held: Leadership, inputs: &Inputs) {
     if context.stop.run_until_cancelled(context.caches.caught_up(held.since_revision)).await.is_none() {
         return;
     }
-    let (pki, server_names) = (&options.pki, &options.server_names);
-    // Boxed: the code that runs a task is compiled once and not for each controller.
-    let controllers: Vec<BoxFuture<'static, ()>> = vec![
-        Box::pin(deployment::run(context.clone())),
-        Box::pin(replicas::run_replica_sets(context.clone())),
-        Box::pin(replicas::run_replication_controllers(context.clone())),
-        Box::pin(slices::run(context.clone())),
-        Box::pin(slices::run_mirror(context.clone())),
-        Box::pin(endpoints::run(context.clone())),
-        Box::pin(service_cidr::run(
-            context.clone(),
-            options.cluster_cidrs.iter().map(|(cidr, _)| *cidr).collect(),
-        )),
-        Box::pin(load_balancer::run(context.clone(), options.load_balancer_addresses.clone())),
-        Box::pin(namespace::run(context.clone())),
-        Box::pin(gc::run(context.clone())),
-        Box::pin(service_account::run_accounts(context.clone())),
-        Box::pin(service_account::run_root_ca(context.clone(), options.pki.clone())),
-        Box::pin(monitor_nodes(context.clone(), confirmed, heartbeats, options.clone())),
-        Box::pin(node::eviction::run(context.clone())),
-        Box::pin(pod_gc::run(context.clone(), options.terminated_pod_gc_threshold)),
-        Box::pin(node::ipam::run(context.clone(), options.cluster_cidrs.clone())),
-        Box::pin(node::secret_ttl::run(context.clone())),
-        Box::pin(daemon_set::run(context.clone())),
-        Box::pin(stateful_set::run(context.clone())),
-        Box::pin(job::run(context.clone())),
-        Box::pin(cron_job::run(context.clone())),
-        Box::pin(ttl::run(context.clone())),
-        Box::pin(autoscaler::run(context.clone())),
-        Box::pin(disruption::run(context.clone())),
-        Box::pin(disruption::stale_condition::run(context.clone())),
-        Box::pin(resource_quota::run(context.clone())),
-        Box::pin(resource_claims::run(context.clone())),
-        Box::pin(cluster_role::run(context.clone())),
-        Box::pin(certificates::run(context.clone(), pki.clone(), server_names.clone())),
-        Box::pin(certificate_authorities::run(context.clone(), pki.clone())),
-        Box::pin(service_account_tokens::run(context.clone(), pki.clone())),
-        Box::pin(bootstrap_signer::run(context.clone(), pki.clone(), server_names.advertised.clone())),
-        Box::pin(token_cleaner::run(context.clone())),
-        Box::pin(legacy_token_cleaner::run(context.clone())),
-        Box::pin(custom_resources::run(context.clone())),
-        Box::pin(admission_policies::run(context.clone())),
-        Box::pin(flow_control::run(context.clone())),
-        Box::pin(storage_migration::run(context.clone())),
-        Box::pin(volumes::attach::run(context.clone())),
-        Box::pin(volumes::binder::run(context.clone())),
-        Box::pin(volumes::local::run(context.clone())),
-        Box::pin(volumes::ephemeral::run(context.clone())),
-        Box::pin(volumes::protection::run(context.clone())),
-        Box::pin(volumes::class_protection::run(context.clone())),
-    ];
-    let mut tasks: JoinSet<()> = controllers.into_iter().collect();
-    tasks.extend(options.external.iter().map(|run| run(Term::new(&context))));
+    let only = inputs.environment.only.as_ref();
+    let chosen =
+        CONTROLLERS.iter().filter(|(name, _)| only.is_none_or(|only| only.iter().any(|one| one == name)));
+    let mut tasks: JoinSet<()> = chosen.map(|(_, start)| start(context.clone(), inputs)).collect();
+    tasks.extend(inputs.options.external.iter().map(|run| run(Term::new(&context))));
     while let Some(ended) = tasks.join_next().await {
         if let Err(error) = ended {
             tracing::error!(%error, "controller ended abnormally");

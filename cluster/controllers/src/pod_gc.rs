@@ -9,6 +9,7 @@ use crate::{
     node::{eviction::add_disruption_target, lifecycle::force_delete},
     objects::{api_in, creation_time, name, namespace},
     pods::{is_deleting, is_terminal, node_name},
+    sabotage::{self, Sabotage},
 };
 use async_trait::async_trait;
 use client::{ObjectKey, placement::taints};
@@ -94,7 +95,8 @@ fn all_terminated() -> ObjectKey {
 
 fn is_out_of_service(node: &Node) -> bool {
     let ready = crate::node::is_ready(node);
-    !ready && taints(node).iter().any(|taint| taint.key == OUT_OF_SERVICE)
+    let is_declared = taints(node).iter().any(|taint| taint.key == OUT_OF_SERVICE);
+    !ready && (is_declared || sabotage::is(Sabotage::UnreadyNodesOutOfService))
 }
 
 /// Decision about a pod, with the reason for its deletion.

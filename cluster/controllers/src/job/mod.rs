@@ -19,6 +19,7 @@ use crate::{
         update_status,
     },
     pods::{TRACKING_FINALIZER, is_deleting, job_of},
+    sabotage::{self, Sabotage},
 };
 use async_trait::async_trait;
 use client::{EventType, ObjectKey, Recorder};
@@ -79,6 +80,9 @@ impl JobController {
             self.release(pod).await?;
         }
         adopt_and_release(&pods, &caches.pods, &owner_reference(job), &plan.claimed).await?;
+        for pod in plan.release.iter().filter(|_| sabotage::is(Sabotage::JobPodsReleasedFirst)) {
+            self.release(pod).await?;
+        }
         if let Some(status) = &plan.status {
             let api: Api<Job> = api_in(&self.context.client, namespace(&job.metadata));
             update_status(&api, &caches.jobs, &Job { status: Some(status.clone()), ..job.clone() }).await?;

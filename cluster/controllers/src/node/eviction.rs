@@ -8,6 +8,7 @@ use crate::{
     controller::{Controller, mapped_keys, pod_keys, run_controller},
     objects::{api_in, name, namespace, remaining, time, uid_precondition},
     pods::{is_active, node_name},
+    sabotage::{self, Sabotage},
 };
 use async_trait::async_trait;
 use client::{
@@ -92,6 +93,7 @@ fn plan(pod: &Pod, node: &Node, first_seen: Timestamp, now: Timestamp) -> Decisi
         };
     }
     match shortest {
+        Some(_) if sabotage::is(Sabotage::TolerationsIgnored) => Decision::Evict,
         Some(seconds) if tainted => remaining(since, api::duration::seconds(seconds), now)
             .map_or(Decision::Evict, Decision::EvictAfter),
         _ => Decision::Keep,

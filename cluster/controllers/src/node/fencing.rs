@@ -5,6 +5,7 @@
 //! Missing heartbeats therefore prove that the pod has ended only if this node alone became unreachable.
 
 use super::options::{NodeMonitoring, SILENT_GRACE};
+use crate::sabotage::{self, Sabotage};
 use client::{
     fencing::{stop_duration, unreachable_toleration},
     nodes::has_agent,
@@ -50,7 +51,8 @@ pub(super) enum Release {
 impl UnreachableNode {
     /// Decides whether the node has been the only one without heartbeats for `duration`.
     pub fn alone_for(&self, duration: Duration, now: Instant) -> Release {
-        let since = self.returned.map_or(self.last, |returned| returned.max(self.last));
+        let returned = self.returned.filter(|_| !sabotage::is(Sabotage::ReturnsIgnored));
+        let since = returned.map_or(self.last, |returned| returned.max(self.last));
         let left = duration.saturating_sub(now.saturating_duration_since(since));
         if !left.is_zero() {
             return Release::After(left);
@@ -63,6 +65,7 @@ impl UnreachableNode {
             Some(other) if now.saturating_duration_since(*other) < SILENT_GRACE => {
                 Release::After(RECENT_HEARTBEAT)
             }
+            Some(_) if sabotage::is(Sabotage::SimultaneousFailuresIgnored) => Release::Now,
             Some(_) => Release::Blocked,
         }
     }
@@ -74,7 +77,9 @@ pub(super) fn release(node: &UnreachableNode, pod: &Pod, options: &NodeMonitorin
     let Some(toleration) = toleration else { return Release::Blocked };
     // Agents use at least the default.
     let grace = options.silent_grace().max(SILENT_GRACE).max(node.announced_grace);
-    node.alone_for(grace + toleration + stop_duration(pod) + MARGIN, now)
+    let stopping =
+        if sabotage::is(Sabotage::ReleasedWhileStopping) { Duration::ZERO } else { stop_duration(pod) };
+    node.alone_for(grace + toleration + stopping + MARGIN, now)
 }
 
 /// Returns whether the agent has received the spec of a terminating pod. A toleration may have been shortened since

@@ -7,7 +7,7 @@ use super::{
     grace_period::grace_period_patch,
     health::{Observed, Plan, plan},
     heartbeats::{Heartbeats, renewed},
-    machine::{Machine, OVERDUE, Prober},
+    machine::{Machine, MachineProbe, OVERDUE, Prober},
     options::{NodeMonitoring, SILENT_GRACE},
     replacement::{Action, Class, Related, SilentNode, classify, decide},
     taints::{condition, has_eviction_taint},
@@ -20,6 +20,7 @@ use crate::{
     controller::{Controller, Keys, mapped_keys, pod_keys, run_controller},
     objects::{api_in, controller_of, labels, name, namespace, time, uid_precondition},
     pods::{is_deleting, is_ready, node_name},
+    sabotage::{self, Sabotage},
 };
 use async_trait::async_trait;
 use client::{
@@ -50,7 +51,12 @@ const ZONE_LABELS: [[&str; 2]; 2] = [
 /// Label of nodes that are ignored when the state of their zone is determined.
 const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-disruption";
 
-pub(crate) async fn run(context: ControllerContext, heartbeats: Heartbeats, options: NodeMonitoring) {
+pub(crate) async fn run(
+    context: ControllerContext,
+    heartbeats: Heartbeats,
+    options: NodeMonitoring,
+    probe: MachineProbe,
+) {
     let caches = &context.caches;
     let nodes = mapped_keys(&caches.nodes, |change| {
         // The state of the other nodes decides about evictions.
@@ -66,7 +72,7 @@ pub(crate) async fn run(context: ControllerContext, heartbeats: Heartbeats, opti
     let (reconcile, reviewed) = unbounded();
     let controller = NodeLifecycleController {
         recorder: context.recorder("node-controller"),
-        prober: Prober::new(context.clone(), heartbeats.clone(), reconcile.clone()),
+        prober: Prober::new(context.clone(), heartbeats.clone(), probe, reconcile.clone()),
         heartbeats,
         options,
         zones: Mutex::default(),
@@ -193,7 +199,8 @@ impl NodeLifecycleController {
                 self.recorder.event_for(node, EventType::Normal, "NodeNotReady", message);
             }
         }
-        if let Some(taints) = &plan.taints {
+        let keeps_taints = is_node_ready(node) && sabotage::is(Sabotage::TaintsKept);
+        if let Some(taints) = plan.taints.as_ref().filter(|_| !keeps_taints) {
             let patch = serde_json::json!({ "metadata": { "resourceVersion": version }, "spec": { "taints": taints } });
             nodes.record_write(api.patch(node_name, &params, &Patch::Merge(patch)).await?);
         }
@@ -313,8 +320,7 @@ impl NodeLifecycleController {
             others: heartbeats.others,
             returned: heartbeats.returned,
             announced_grace: announced_grace(node),
-            fences: fences(node)
-                && !machine.has_answered
+            fences: (fences(node) && !machine.has_answered || sabotage::is(Sabotage::AbsentAgentTrusted))
                 && began.is_some_and(|began| had_ready_peer(node_name, began, &caches.nodes.list())),
         }
     }

@@ -4,10 +4,14 @@
 //! nodes do not reach it either, and if this server does reach another machine.
 
 use super::heartbeats::Heartbeats;
-use crate::{context::ControllerContext, objects::name};
+use crate::{
+    context::ControllerContext,
+    objects::name,
+    sabotage::{self, Sabotage},
+};
 use client::{
     ObjectKey,
-    nodes::{PROBE_TIMEOUT, agent_address, has_agent, machine_answers},
+    nodes::{PROBE_TIMEOUT, agent_address, has_agent},
 };
 use futures::{
     FutureExt, StreamExt, channel::mpsc::UnboundedSender, future::BoxFuture, stream::FuturesUnordered,
@@ -30,6 +34,9 @@ const INDIRECT_TIMEOUT: Duration = PROBE_TIMEOUT.saturating_add(Duration::from_s
 const MAX_PROBES: usize = 256;
 /// Other nodes are asked only while at most this number of machines is probed.
 const MAX_INDIRECT_PROBES: usize = 16;
+
+/// Returns whether the machine at an agent's address accepts or refuses a connection.
+pub type MachineProbe = Arc<dyn Fn(SocketAddr) -> BoxFuture<'static, bool> + Send + Sync>;
 
 /// Result of one probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -92,6 +99,7 @@ impl History {
 pub(super) struct Prober {
     context: ControllerContext,
     heartbeats: Heartbeats,
+    machine_answers: MachineProbe,
     histories: Arc<Mutex<HashMap<String, History>>>,
     permits: Arc<Semaphore>,
     /// Receives the key of a node after each probe.
@@ -102,10 +110,11 @@ impl Prober {
     pub fn new(
         context: ControllerContext,
         heartbeats: Heartbeats,
+        machine_answers: MachineProbe,
         probed: UnboundedSender<ObjectKey>,
     ) -> Self {
         let permits = Arc::new(Semaphore::new(MAX_PROBES));
-        Prober { context, heartbeats, histories: Arc::default(), permits, probed }
+        Prober { context, heartbeats, machine_answers, histories: Arc::default(), permits, probed }
     }
 
     /// Returns the state of a node's machine.
@@ -152,7 +161,10 @@ impl Prober {
 
     async fn probe(&self, node: &str, address: SocketAddr) -> Probed {
         let _permit = self.permits.acquire().await;
-        let mut own = machine_answers(address).boxed();
+        if sabotage::is(Sabotage::MachinesNotProbed) {
+            return Probed::Silent;
+        }
+        let mut own = (self.machine_answers)(address);
         let early = tokio::time::timeout(HEAD_START, &mut own).await;
         if early == Ok(true) {
             return Probed::Answers;
@@ -164,7 +176,7 @@ impl Prober {
         let others = self.heartbeats.latest_except(node);
         for other in others.iter().filter_map(|other| self.context.caches.nodes.get("", other)) {
             let Some(address) = agent_address(&other) else { continue };
-            probes.push(machine_answers(address).map(proves(Probed::Silent)).boxed());
+            probes.push((self.machine_answers)(address).map(proves(Probed::Silent)).boxed());
             if are_few && has_agent(&other) {
                 probes.push(self.answers_other(other, node).map(proves(Probed::Answers)).boxed());
             }

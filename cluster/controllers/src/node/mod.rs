@@ -16,7 +16,7 @@ mod health;
 pub(crate) mod heartbeats;
 pub(crate) mod ipam;
 pub(crate) mod lifecycle;
-mod machine;
+pub(crate) mod machine;
 pub(crate) mod options;
 mod replacement;
 pub(crate) mod secret_ttl;

@@ -8,6 +8,7 @@ use super::{
 use crate::{
     objects::controller_of,
     pods::{is_active, is_deleting},
+    sabotage::{self, Sabotage},
 };
 use client::fencing::unreachable_toleration;
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
@@ -41,6 +42,9 @@ pub(super) struct Related<'a> {
 
 /// Returns the class of a pod. One that sets its own toleration has chosen when it is replaced.
 pub(super) fn classify(pod: &Pod, related: &Related<'_>) -> Class {
+    if sabotage::is(Sabotage::AllPodsPinned) {
+        return Class::Pinned;
+    }
     if related.must_run_once {
         let is_daemon = controller_of(&pod.metadata).is_some_and(|owner| owner.kind == "DaemonSet");
         return if related.has_local_volume || is_daemon { Class::Pinned } else { Class::RunsOnce };

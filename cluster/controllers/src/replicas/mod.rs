@@ -18,6 +18,7 @@ use crate::{
         uid_precondition, update_status,
     },
     pods,
+    sabotage::{self, Sabotage},
 };
 use async_trait::async_trait;
 use client::{Cache, EventType, ObjectKey, Recorder};
@@ -184,7 +185,9 @@ impl<K: ReplicaOwner> ReplicaController<K> {
             Ok(created) => {
                 let message = format!("Created pod: {}", name(&created.metadata));
                 self.recorder.event(reference, EventType::Normal, "SuccessfulCreate", message);
-                self.context.caches.pods.record_write(created);
+                if !sabotage::is(Sabotage::OwnWritesNotRecorded) {
+                    self.context.caches.pods.record_write(created);
+                }
                 Ok(())
             }
             Err(error) => {

@@ -4,7 +4,6 @@
 mod pod_usage;
 
 use crate::{
-    caches::CATCH_UP_LIMIT,
     context::ControllerContext,
     controller::{Controller, Keys, changed_keys, keys_of_changes, mapped_keys, run_controller},
     discovered::{Meta, discover},
@@ -37,6 +36,8 @@ const WAITING_LIMIT: usize = 64;
 /// Time for which workers wait for the first list of a resource, and the delay before the next attempt. An aggregated API or
 /// a conversion webhook may fail for any time.
 const FIRST_LIST_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longest time for which a calculation waits for idle caches to confirm the revision of the quota.
+const CATCH_UP_LIMIT: Duration = Duration::from_millis(150);
 /// Resources for which quotas limit more than the number of objects; the controllers have caches of them.
 const CACHED: [(&str, &str); 4] =
     [("", "pods"), ("", "services"), ("", "persistentvolumeclaims"), ("resource.k8s.io", "resourceclaims")];

@@ -14,6 +14,7 @@ use crate::{
         uid_precondition, update_status,
     },
     pods::is_deleting,
+    sabotage::{self, Sabotage},
 };
 use async_trait::async_trait;
 use client::{EventType, ObjectKey, Recorder};
@@ -80,6 +81,11 @@ impl Controller for StatefulSetController {
             update,
         };
         let pods = claimable(&caches.pods, &set.metadata, selector(&spec.selector).as_ref());
+        if let Some(pod) =
+            pods.iter().find(|pod| sabotage::is(Sabotage::TerminatingMembersReplaced) && is_deleting(pod))
+        {
+            crate::node::lifecycle::force_delete(&self.context, pod).await?;
+        }
         let claims = |name: &str| caches.claims.get(&key.namespace, name);
         let snapshot = Snapshot { set: &set, pods: &pods, claims: &claims, revisions };
         let Some(plan) = plan(&snapshot, Timestamp::now()) else { return Ok(None) };

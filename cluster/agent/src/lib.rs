@@ -31,7 +31,7 @@
 //! | `devices`, `plugin_registry` | device plugins, DRA drivers, pod resources API; registration of plugins |
 //! | `hooks`, `probe`, `security`, `runtime_class` | hooks, probes, unsupported security settings and runtimes |
 //! | `env`, `env_files`, `sources`, `service_account_token` | environment variables, ConfigMaps, Secrets, tokens |
-//! | `contact`, [`credentials`] | connectivity to the API servers; certificates and their renewal |
+//! | [`contact`], [`credentials`] | connectivity to the API servers; certificates and their renewal |
 //! | `metrics`, `events` | `kubelet_*` metrics, events |
 //! | [`pod`] | pod lifecycle: state machine, status, QoS (pure) |
 //! | `blocking`, `inotify`, `keyed_lock` | file system work on its own threads, file change notifications, locks by name |
@@ -41,7 +41,7 @@ mod allocation;
 mod blocking;
 mod cgroups;
 mod config;
-mod contact;
+pub mod contact;
 mod container_spec;
 pub mod credentials;
 mod devices;
@@ -87,9 +87,11 @@ pub use images::{
     ImageSettings, PodImages, PodsUnknown, ProviderError, Verification, gc::Policy as ImageGcPolicy,
 };
 pub use logs::{LogError, Options as LogOptions, stream as stream_log};
+pub use manager::Fencing;
 pub use node::{CloudProvider, HeartbeatError, NameClaim, NameConflict, ShutdownGrace, Systemd};
 pub use pressure::{Eviction, EvictionOptions};
 pub use run::run;
 pub use security::{SecurityConfig, check_allowed_sysctls};
 pub use stop_pods::stop_pods;
+pub use volumes::Layout;
 pub use volumes::iscsi::IscsiHost;

@@ -179,8 +179,8 @@ impl Agent {
         tokio::select! {
             () = self.node_reporter(deleted_tx).run() => ended(shutdown, "node status"),
             error = self.heartbeat(is_deleted).run() => Err(error.into()),
-            () = self.record.clone().keep_on_disk() => ended(shutdown, "contact record"),
             () = manager.watchdog().run(self.contact_monitor(), contact_tx) => ended(shutdown, "contact"),
+            () = self.record.clone().keep_on_disk(cfg.data_dir.clone()) => ended(shutdown, "contact record"),
             () = self.shutdown_manager().run() => ended(shutdown, "shutdown manager"),
             () = allocation::run(self.workers.clone(), capacity, requests) => ended(shutdown, "resize"),
             () = self.cgroup_manager().run() => ended(shutdown, "cgroups"),

@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::sabotage::{self, Sabotage};
+
 /// A node's connectivity to the API servers, as reported to other nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -52,9 +54,13 @@ pub fn decide(silence: Duration, others: usize, reports: &[Report], grace: Durat
         return Diagnosis::Isolated;
     }
     // They lost contact for the same reason as this node, or later.
-    let reports_without_contact =
-        reports.iter().map(Report::silence).filter(|other| *other <= silence + 2 * grace);
+    let reports_without_contact = reports
+        .iter()
+        .map(Report::silence)
+        .filter(|other| *other <= silence + 2 * grace || sabotage::is(Sabotage::OldSilenceProvesOutage));
     match reports_without_contact.max() {
+        None if sabotage::is(Sabotage::IsolationCountsAsOutage) => Diagnosis::Outage,
+        Some(_) if sabotage::is(Sabotage::OutageCountsAsIsolation) => Diagnosis::Isolated,
         None => Diagnosis::Isolated,
         Some(longest) if longest > grace => Diagnosis::Outage,
         Some(_) => Diagnosis::Unclear,

@@ -8,6 +8,7 @@ use std::time::Duration;
 use client::fencing::{must_run_once, unreachable_toleration};
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 
+use super::sabotage::{self, Sabotage};
 use crate::pod::spec;
 
 /// Returns the time without contact after which the pod must be stopped, because it must not run twice and may have
@@ -22,6 +23,9 @@ pub fn limit(pod: &Pod, owns_volume: bool, monitor_grace: Duration) -> Option<Du
     let must_be_one = owns_volume || must_run_once(&without_volumes, |_| None);
     if !must_be_one || is_daemon || spec::is_static(pod) {
         return None;
+    }
+    if sabotage::is(Sabotage::TolerationNotAwaited) {
+        return Some(monitor_grace);
     }
     unreachable_toleration(pod).map(|tolerated| monitor_grace + tolerated)
 }

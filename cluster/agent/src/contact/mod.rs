@@ -5,15 +5,18 @@
 //! reports distinguish a control plane outage, which stops no pod, from isolation of this node, which stops the pods
 //! that must not run twice.
 //!
-//! - `servers`: list of API servers; `neighbours`: agents of other nodes, and the relay through them
+//! - `servers`: list of API servers; `neighbours`: agents of other nodes, and the relay through them; `transport`: requests
+//!   to them
 //! - `record`: time of the last acknowledged heartbeat; `decide`: outage or isolation (pure); `fence`: pods that an
-//!   isolated node stops (pure); this file: the monitoring loop
+//!   isolated node stops (pure); `sabotage`: deliberate bugs for the simulator; this file: the monitoring loop
 
 pub mod decide;
 pub mod fence;
 pub mod neighbours;
 mod record;
+pub mod sabotage;
 pub mod servers;
+mod transport;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +29,7 @@ use tokio::time::Instant;
 use decide::Diagnosis;
 use neighbours::{Neighbours, Round};
 pub use record::ContactRecord;
+pub use transport::NeighbourTransport;
 
 /// Number of failed heartbeats after which the neighbours are queried.
 const MISSED: u32 = 2;

@@ -1,7 +1,4 @@
 //! Agents of other nodes: their connectivity to the API servers, and connections to these relayed through them.
-//!
-//! Requests use mutual TLS with the node certificates; `server::relay` is the other side. The relayed data is itself
-//! TLS between this node and an API server, so that the neighbour can neither read nor change it.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,25 +6,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use client::{Cache, Endpoints, Stream};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
-use http::header::{CONNECTION, HOST, UPGRADE};
-use http::{Request, Response, StatusCode};
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper::body::Incoming;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::Node;
 use parking_lot::Mutex;
-use rustls_pki_types::ServerName;
-use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
-use tokio_rustls::TlsConnector;
+use tokio::time::Instant;
 
 use super::decide::Report;
+use super::transport::{MutualTls, NeighbourTransport};
 
 /// Default time without heartbeats after which the cluster considers a node unreachable.
 pub const MONITOR_GRACE: Duration = Duration::from_secs(5);
@@ -35,20 +23,14 @@ pub const MONITOR_GRACE: Duration = Duration::from_secs(5);
 const NOT_READY: [&str; 2] = ["node.kubernetes.io/unreachable", "node.kubernetes.io/not-ready"];
 /// Number of neighbours queried at once.
 const SAMPLE: usize = 8;
-/// Time limit for connecting to a neighbour, and for the response of a near one.
-const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1000);
-/// The limit for the response grows by this multiple of the time that connecting took.
-const ROUND_TRIPS: u32 = 3;
 /// Time for which the result of a query is reused.
 const REUSE_FOR: Duration = Duration::from_millis(800);
 /// Number of neighbours tried as relay per connection.
 const MAX_RELAYS: usize = 3;
-const MAX_REPORT_BYTES: usize = 4096;
 
 /// Agents of the other nodes.
 pub struct Neighbours {
-    /// The cluster's CAs and this node's client certificate.
-    credentials: watch::Receiver<Endpoints>,
+    transport: Arc<dyn NeighbourTransport>,
     /// By node name; `None` until the Nodes are known.
     known: Mutex<Option<BTreeMap<String, Neighbour>>>,
     latest: tokio::sync::Mutex<Option<(Instant, Arc<Round>)>>,
@@ -78,7 +60,12 @@ impl std::fmt::Debug for Neighbours {
 impl Neighbours {
     /// Starts without neighbours. Requests use the credentials of the node's API client.
     pub fn new(credentials: watch::Receiver<Endpoints>) -> Neighbours {
-        Neighbours { credentials, known: Mutex::default(), latest: tokio::sync::Mutex::default() }
+        Neighbours::with_transport(Arc::new(MutualTls { credentials }))
+    }
+
+    /// Starts without neighbours. Requests use `transport`.
+    pub fn with_transport(transport: Arc<dyn NeighbourTransport>) -> Neighbours {
+        Neighbours { transport, known: Mutex::default(), latest: tokio::sync::Mutex::default() }
     }
 
     /// Keeps the list in step with the Node objects. Returns when the cache ends.
@@ -86,12 +73,17 @@ impl Neighbours {
         let mut changes = nodes.changes();
         while changes.next().await.is_some() {
             while let Some(Some(_)) = changes.next().now_or_never() {}
-            let others = nodes.list().into_iter().filter_map(|node| {
-                let name = node.metadata.name.clone().filter(|name| *name != own_name)?;
-                Some((name, neighbour(&node)?))
-            });
-            *self.known.lock() = Some(others.collect());
+            self.update(&own_name, &nodes.list());
         }
+    }
+
+    /// Replaces the list by the agents of `nodes`, except this node.
+    pub fn update(&self, own_name: &str, nodes: &[Arc<Node>]) {
+        let others = nodes.iter().filter_map(|node| {
+            let name = node.metadata.name.clone().filter(|name| name != own_name)?;
+            Some((name, neighbour(node)?))
+        });
+        *self.known.lock() = Some(others.collect());
     }
 
     /// Returns the address of another node's agent.
@@ -113,7 +105,7 @@ impl Neighbours {
         let known = known.into_iter().flatten().map(|neighbour| neighbour.address).collect();
         let offset = jiff::Timestamp::now().as_second().unsigned_abs() as usize;
         let queries = sample(known, offset).into_iter().map(|address| async move {
-            match self.report(address).await {
+            match self.transport.report(address).await {
                 Ok(report) => Some((address, report)),
                 Err(error) => {
                     tracing::debug!(%address, %error, "neighbour did not respond");
@@ -125,48 +117,6 @@ impl Neighbours {
         let round = Arc::new(Round { others, reports });
         *latest = Some((Instant::now(), round.clone()));
         round
-    }
-
-    async fn report(&self, address: SocketAddr) -> io::Result<Report> {
-        let began = Instant::now();
-        let tcp = timeout(RESPONSE_TIMEOUT, TcpStream::connect(address)).await??;
-        timeout(RESPONSE_TIMEOUT + began.elapsed() * ROUND_TRIPS, self.read_report(tcp)).await?
-    }
-
-    async fn read_report(&self, tcp: TcpStream) -> io::Result<Report> {
-        let response = self.send(tcp, Request::get("/contact")).await?;
-        if response.status() != StatusCode::OK {
-            return Err(io::Error::other(format!("response {}", response.status())));
-        }
-        let body =
-            Limited::new(response.into_body(), MAX_REPORT_BYTES).collect().await.map_err(io::Error::other)?;
-        Ok(serde_json::from_slice(&body.to_bytes())?)
-    }
-
-    async fn relay(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>> {
-        let request = Request::get("/relay").header(CONNECTION, "Upgrade").header(UPGRADE, "tcp");
-        let response =
-            self.send(timeout(RESPONSE_TIMEOUT, TcpStream::connect(address)).await??, request).await?;
-        if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-            return Err(io::Error::other(format!("{address}: response {}", response.status())));
-        }
-        Ok(Box::new(TokioIo::new(hyper::upgrade::on(response).await.map_err(io::Error::other)?)))
-    }
-
-    /// Sends a request over a new connection.
-    async fn send(&self, tcp: TcpStream, request: http::request::Builder) -> io::Result<Response<Incoming>> {
-        let mut tls = client::tls_config(&self.credentials.borrow()).map_err(io::Error::other)?;
-        tls.alpn_protocols = vec![b"http/1.1".to_vec()];
-        let address = tcp.peer_addr()?;
-        tcp.set_nodelay(true)?;
-        let name = ServerName::IpAddress(address.ip().into());
-        let stream = TlsConnector::from(Arc::new(tls)).connect(name, tcp).await?;
-        let (mut sender, connection) =
-            http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-        // Ends with its request, or with the upgraded connection.
-        tokio::spawn(connection.with_upgrades());
-        let request = request.header(HOST, address.to_string()).body(Empty::<Bytes>::new());
-        sender.send_request(request.map_err(io::Error::other)?).await.map_err(io::Error::other)
     }
 }
 
@@ -180,7 +130,7 @@ impl client::Detour for Neighbours {
                 .filter(|(_, report)| report.is_direct && report.has_contact(MONITOR_GRACE));
             let mut last_error = io::Error::other("no other node has contact to an API server");
             for (address, _) in candidates.take(MAX_RELAYS) {
-                match self.relay(*address).await {
+                match self.transport.relay(*address).await {
                     Ok(stream) => return Ok(stream),
                     Err(error) => last_error = error,
                 }

@@ -9,6 +9,8 @@ use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::sabotage::{self, Sabotage};
+
 const FILE: &str = "last-contact";
 /// Longest delay of the file behind the state in memory.
 const WRITE_INTERVAL: Duration = Duration::from_secs(5);
@@ -17,7 +19,6 @@ const CHANGE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Contact record of one node.
 pub struct ContactRecord {
-    path: PathBuf,
     started: Instant,
     /// Ages of both times at process start, as the previous process recorded them.
     contact_before: Duration,
@@ -36,8 +37,12 @@ struct State {
 impl ContactRecord {
     /// Continues the previous process's record in `data_dir`.
     pub fn open(data_dir: &Path) -> ContactRecord {
-        let path = data_dir.join(FILE);
-        let text = std::fs::read_to_string(&path).unwrap_or_default();
+        ContactRecord::resume(&std::fs::read_to_string(data_dir.join(FILE)).unwrap_or_default())
+    }
+
+    /// Continues the record that the previous process has saved as `text`.
+    pub fn resume(text: &str) -> ContactRecord {
+        let text = if sabotage::is(Sabotage::RecordNotResumed) { "" } else { text };
         let now = Timestamp::now();
         let mut ages = text.lines().map_while(|line| {
             let age = now.duration_since(line.trim().parse::<Timestamp>().ok()?);
@@ -45,13 +50,7 @@ impl ContactRecord {
         });
         let contact_before = ages.next().unwrap_or_default();
         let ruled_out_before = ages.next().unwrap_or(contact_before);
-        ContactRecord {
-            path,
-            started: Instant::now(),
-            contact_before,
-            ruled_out_before,
-            state: Mutex::default(),
-        }
+        ContactRecord { started: Instant::now(), contact_before, ruled_out_before, state: Mutex::default() }
     }
 
     /// Records that an API server acknowledged the heartbeat sent at `sent`.
@@ -67,8 +66,25 @@ impl ContactRecord {
         state.ruled_out = state.ruled_out.max(Some(at));
     }
 
-    /// Keeps the file up to date, on a thread that may wait for the disk. Never returns.
-    pub async fn keep_on_disk(self: Arc<Self>) {
+    /// Keeps the file in `data_dir` up to date, on a thread that may wait for the disk. Never returns.
+    pub async fn keep_on_disk(self: Arc<Self>, data_dir: PathBuf) {
+        let save = |text: String| {
+            let (path, staged) = (data_dir.join(FILE), data_dir.join(FILE).with_extension("new"));
+            async move {
+                let file = path.clone();
+                let write =
+                    move || std::fs::write(&staged, text).and_then(|()| std::fs::rename(&staged, file));
+                // On a full disk the previous record remains.
+                if let Err(error) = crate::blocking::run(write).await {
+                    tracing::warn!(path = %path.display(), %error, "contact record not written");
+                }
+            }
+        };
+        self.keep(save).await;
+    }
+
+    /// Calls `save` with the text for the next process when the record has changed. Never returns.
+    pub async fn keep<F: Future<Output = ()>>(self: Arc<Self>, save: impl Fn(String) -> F) {
         let mut written = None;
         loop {
             let ruled_out = self.state.lock().ruled_out;
@@ -76,16 +92,12 @@ impl ContactRecord {
                 tokio::time::sleep(CHANGE_INTERVAL).await;
                 continue;
             }
-            let record = self.clone();
-            // On a full disk the previous record remains.
-            if let Err(error) = crate::blocking::run(move || record.write()).await {
-                tracing::warn!(path = %self.path.display(), %error, "contact record not written");
-            }
+            save(self.text()).await;
             tokio::time::sleep(WRITE_INTERVAL).await;
         }
     }
 
-    fn write(&self) -> std::io::Result<()> {
+    fn text(&self) -> String {
         let state = *self.state.lock();
         let moment = |last, before| {
             let age = SignedDuration::try_from(self.age(last, before)).unwrap_or_default();
@@ -93,9 +105,7 @@ impl ContactRecord {
         };
         let (contact, ruled_out) =
             (moment(state.contact, self.contact_before), moment(state.ruled_out, self.ruled_out_before));
-        let staged = self.path.with_extension("new");
-        std::fs::write(&staged, format!("{contact}\n{ruled_out}\n"))?;
-        std::fs::rename(&staged, &self.path)
+        format!("{contact}\n{ruled_out}\n")
     }
 
     /// Age of a time recorded by this process (`last`) or else by the previous one (`before`).

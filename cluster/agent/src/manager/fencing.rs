@@ -9,6 +9,7 @@ use kube::api::ListParams;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use crate::contact::sabotage::{self, Sabotage};
 use crate::contact::{Contact, MonitorGrace, fence};
 use crate::pod::input::Input;
 use crate::pod::spec;
@@ -64,8 +65,18 @@ impl Fencing {
         next
     }
 
+    /// Returns whether a pod without a worker must stay fenced until an API server is reachable: it must not run twice, and
+    /// the node has only an old list of its pods. A pod that has been running here all the time continues.
+    pub fn may_run_elsewhere(&self, pod: &Pod, is_list_current: bool, was_running: bool) -> bool {
+        if is_list_current || sabotage::is(Sabotage::StartsWithoutServer) {
+            self.layout.set_fenced(spec::uid(pod), false);
+            return false;
+        }
+        self.limit(pod).is_some() && (!was_running || self.layout.is_fenced(spec::uid(pod)))
+    }
+
     /// Time without contact after which the pod must be stopped because it must not run twice; `None`: never.
-    pub fn limit(&self, pod: &Pod) -> Option<Duration> {
+    pub(super) fn limit(&self, pod: &Pod) -> Option<Duration> {
         // It cannot run elsewhere, so the servers never release it.
         if self.layout.volume_record(spec::uid(pod)).is_some_and(|record| record.has_local_volume) {
             return None;
@@ -88,7 +99,7 @@ impl Fencing {
 
     /// Lifts the fence of pods still bound to this node. The watch removes the others.
     pub fn unfence<'a>(&self, uids: impl Iterator<Item = &'a String>) {
-        for uid in uids {
+        for uid in uids.filter(|_| !sabotage::is(Sabotage::NeverUnfenced)) {
             self.layout.set_fenced(uid, false);
             if let Some(worker) = self.workers.get(uid) {
                 worker.send(Input::Unfenced);

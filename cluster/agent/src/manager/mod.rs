@@ -188,7 +188,9 @@ impl PodManager {
 
     fn start_worker(&self, mut state: PodState, notices: &Notices) {
         let must_wait = self.restored.must_wait(&state);
-        state.fenced |= self.may_run_elsewhere(&state) || must_wait;
+        let was_running = self.runtime.sandbox(state.uid()).is_some_and(|sandbox| sandbox.ready);
+        state.fenced |=
+            self.fencing.may_run_elsewhere(&state.pod, self.cache.is_current(), was_running) || must_wait;
         let (uid, is_static) = (state.uid().to_owned(), spec::is_static(&state.pod));
         let worker = self.starter.start(state, notices.finished.clone());
         if must_wait {
@@ -202,18 +204,6 @@ impl PodManager {
             tokio::spawn(async move { shutdown.run_until_cancelled(maintain).await });
         }
         self.workers.insert(uid, worker);
-    }
-
-    /// Returns whether the pod must stay fenced until an API server is reachable: it must not run twice, and the node
-    /// has only an old list of its pods. A pod that has been running here all the time continues.
-    fn may_run_elsewhere(&self, state: &PodState) -> bool {
-        let uid = state.uid();
-        if self.cache.is_current() {
-            self.layout.set_fenced(uid, false);
-            return false;
-        }
-        let was_running = self.runtime.sandbox(uid).is_some_and(|sandbox| sandbox.ready);
-        self.fencing.limit(&state.pod).is_some() && (!was_running || self.layout.is_fenced(uid))
     }
 
     /// Initial state of a pod: new, or recovered from the runtime and the API. Also returns the ids of its containers

@@ -28,14 +28,15 @@ use tokio::time::Instant;
 
 use decide::Diagnosis;
 use neighbours::{Neighbours, Round};
-pub use record::ContactRecord;
+pub use record::{Boot, ContactRecord};
 pub use transport::NeighbourTransport;
 
 /// Number of failed heartbeats after which the neighbours are queried.
 const MISSED: u32 = 2;
 
 /// Consecutive queries that must find the node isolated: a busy neighbour may miss one. Matters after a restart of the
-/// agent, when the silence is older than the process.
+/// agent, when the silence is older than the process. They must be over after 7 s without contact: the servers replace
+/// a pod without a toleration after 9 s.
 const CONFIRMED: u32 = 3;
 
 /// Connectivity between this node and the API servers.
@@ -78,7 +79,7 @@ impl ContactMonitor {
     pub async fn run(self, contact: watch::Sender<Contact>) {
         let mut ticks = tokio::time::interval(self.heartbeat);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let (mut isolated, mut counted) = (0, None);
+        let (mut isolated, mut previous) = (0, None);
         loop {
             ticks.tick().await;
             let started = Instant::now();
@@ -88,16 +89,10 @@ impl ContactMonitor {
                     Contact::Good
                 }
                 _ => {
-                    let round = self.neighbours.query().await;
+                    let round = self.neighbours.query(previous.as_ref()).await;
                     let diagnosis = self.diagnose(&round);
-                    if diagnosis != Some(Diagnosis::Isolated) {
-                        isolated = 0;
-                    } else if counted
-                        .replace(round.clone())
-                        .is_none_or(|before| !Arc::ptr_eq(&before, &round))
-                    {
-                        isolated += 1;
-                    }
+                    previous = Some(round);
+                    isolated = if diagnosis == Some(Diagnosis::Isolated) { isolated + 1 } else { 0 };
                     match diagnosis {
                         Some(Diagnosis::Isolated) if isolated < CONFIRMED => Contact::None,
                         Some(Diagnosis::Isolated) => Contact::Isolated(self.record.possibly_isolated_since()),
@@ -137,5 +132,47 @@ fn log(before: Contact, now: Contact) {
             tracing::info!("contact to the API servers restored")
         }
         _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+    use std::net::SocketAddr;
+
+    use serde_json::json;
+
+    use super::*;
+
+    /// Network that drops all packets.
+    struct Silence;
+
+    #[async_trait::async_trait]
+    impl NeighbourTransport for Silence {
+        async fn report(&self, _: SocketAddr) -> io::Result<decide::Report> {
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            Err(io::ErrorKind::TimedOut.into())
+        }
+
+        async fn relay(&self, _: SocketAddr) -> io::Result<Box<dyn client::Stream>> {
+            Err(io::ErrorKind::TimedOut.into())
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn isolation_is_confirmed_within_seven_seconds() {
+        let other = json!({"metadata": {"name": "other"}, "status": {"nodeInfo": {"containerRuntimeVersion": "trireme://0"},
+            "addresses": [{"type": "InternalIP", "address": "10.0.0.7"}]}});
+        let neighbours = Arc::new(Neighbours::with_transport(Arc::new(Silence)));
+        neighbours.update("own", &[Arc::new(serde_json::from_value(other).unwrap())]);
+        let (record, last) = (Arc::new(ContactRecord::resume("", Boot::current())), Instant::now());
+        record.acknowledged(last);
+        let grace = MonitorGrace { node: watch::channel(None).1, minimum: neighbours::MONITOR_GRACE };
+        let (publish, mut contact) = watch::channel(Contact::Good);
+        tokio::spawn(
+            ContactMonitor { heartbeat: Duration::from_secs(1), record, neighbours, grace }.run(publish),
+        );
+        contact.wait_for(|contact| *contact == Contact::Isolated(last)).await.unwrap();
+        assert_eq!(last.elapsed().as_secs(), 7);
     }
 }

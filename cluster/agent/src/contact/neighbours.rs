@@ -92,10 +92,12 @@ impl Neighbours {
     }
 
     /// Queries the neighbours in parallel: all of them, or a sample if there are many.
-    pub async fn query(&self) -> Arc<Round> {
+    /// A recent result is reused, unless it is `previous`.
+    pub async fn query(&self, previous: Option<&Arc<Round>>) -> Arc<Round> {
         let mut latest = self.latest.lock().await;
         if let Some((at, round)) = &*latest
             && at.elapsed() < REUSE_FOR
+            && previous.is_none_or(|previous| !Arc::ptr_eq(previous, round))
         {
             return round.clone();
         }
@@ -123,7 +125,7 @@ impl Neighbours {
 impl client::Detour for Neighbours {
     fn open(&self) -> BoxFuture<'_, io::Result<Box<dyn Stream>>> {
         Box::pin(async {
-            let round = self.query().await;
+            let round = self.query(None).await;
             let candidates = round
                 .reports
                 .iter()

@@ -21,6 +21,8 @@ pub enum Sabotage {
     StartsWithoutServer,
     /// Fenced pods stay stopped when contact is restored.
     NeverUnfenced,
+    /// A restarted agent measures the time without contact with the wall clock.
+    RecordByWallClock,
 }
 
 /// All sabotages, with their names on the command line.
@@ -32,6 +34,7 @@ pub const SABOTAGES: &[(&str, Sabotage)] = &[
     ("record-not-resumed", Sabotage::RecordNotResumed),
     ("starts-without-server", Sabotage::StartsWithoutServer),
     ("never-unfenced", Sabotage::NeverUnfenced),
+    ("record-by-wall-clock", Sabotage::RecordByWallClock),
 ];
 
 static CHOSEN: AtomicU8 = AtomicU8::new(0);

@@ -176,6 +176,12 @@ impl PodGcController {
     /// Deletes a pod whose end no agent will confirm. It is marked as failed first, for controllers that count
     /// pods.
     async fn delete_unconfirmed(&self, pod: &Pod) -> Result<(), kube::Error> {
+        // The cache may be outdated: the machine may be back, and run the pod.
+        if let Some(node) = node_name(pod)
+            && !is_out_of_service(&Api::<Node>::all(self.context.client.clone()).get(node).await?)
+        {
+            return Ok(());
+        }
         if !is_terminal(pod) {
             let api: Api<Pod> = api_in(&self.context.client, namespace(&pod.metadata));
             let failed = json!({ "metadata": { "uid": pod.metadata.uid }, "status": { "phase": "Failed" } });

@@ -37,6 +37,12 @@ pub enum Sabotage {
     OwnWritesNotRecorded,
     /// A new leader acts on caches that lack the writes of its predecessor.
     CachesNotConfirmed,
+    /// Tolerations expire by the wall clock of the leader.
+    EvictionByWallClock,
+    /// Pods are evicted for the taints of a cached Node, without confirmation by the API.
+    EvictionFromCache,
+    /// Pods are released from a node whose agent may not have seen the return of its only peer.
+    ReturnedPeersTrusted,
 }
 
 /// All sabotages, with their names on the command line.
@@ -56,6 +62,9 @@ pub const SABOTAGES: &[(&str, Sabotage)] = &[
     ("replaced-objects-ignored", Sabotage::ReplacedObjectsIgnored),
     ("own-writes-not-recorded", Sabotage::OwnWritesNotRecorded),
     ("caches-not-confirmed", Sabotage::CachesNotConfirmed),
+    ("eviction-by-wall-clock", Sabotage::EvictionByWallClock),
+    ("eviction-from-cache", Sabotage::EvictionFromCache),
+    ("returned-peers-trusted", Sabotage::ReturnedPeersTrusted),
 ];
 
 static CHOSEN: AtomicU8 = AtomicU8::new(0);

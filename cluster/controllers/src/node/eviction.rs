@@ -1,12 +1,13 @@
 //! Taint-based eviction: deletes pods from nodes whose NoExecute taints they do not tolerate, or only for a
 //! limited time.
 
+use super::taints::{condition, is_about_readiness};
 use crate::{
     api_errors::ignore_not_found,
     caches::BY_NODE,
     context::ControllerContext,
     controller::{Controller, mapped_keys, pod_keys, run_controller},
-    objects::{api_in, name, namespace, remaining, time, uid_precondition},
+    objects::{api_in, name, namespace, time, uid, uid_precondition},
     pods::{is_active, node_name},
     sabotage::{self, Sabotage},
 };
@@ -23,6 +24,10 @@ use kube::{
 };
 use parking_lot::Mutex;
 use std::{collections::HashMap, time::Duration};
+use tokio::time::Instant;
+
+/// Delay before the next check of a pod whose eviction the API's Node does not confirm.
+const RECHECK: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(context: ControllerContext) {
     let pods = pod_keys(&context.caches.pods, |change| {
@@ -51,13 +56,17 @@ pub(crate) async fn run(context: ControllerContext) {
 struct TaintEvictionController {
     context: ControllerContext,
     recorder: Recorder,
-    /// Time when each pod was first seen on a tainted node in this term of leadership. Tolerations do not expire
+    /// Time when each pod was first seen with the taints of its node in this term of leadership. Tolerations do not expire
     /// earlier: nodes may have been unable to report while there was no leader.
     first_seen: Mutex<HashMap<ObjectKey, FirstSeen>>,
 }
 
 struct FirstSeen {
-    at: Timestamp,
+    /// By the monotonic clock: a change of the system time evicts no pod.
+    at: Instant,
+    uid: String,
+    /// Times at which the taints were added. A new one restarts the tolerations.
+    added: Vec<Timestamp>,
     /// The pod will be evicted when its toleration expires.
     is_scheduled: bool,
 }
@@ -74,10 +83,9 @@ enum Decision {
     EvictAfter(Duration),
 }
 
-fn plan(pod: &Pod, node: &Node, first_seen: Timestamp, now: Timestamp) -> Decision {
+fn plan(pod: &Pod, node: &Node, tainted_for: Duration) -> Decision {
     let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or(&[]);
     let mut shortest: Option<i64> = None;
-    let mut since = first_seen;
     let mut tainted = false;
     for taint in no_execute(node) {
         tainted = true;
@@ -85,7 +93,6 @@ fn plan(pod: &Pod, node: &Node, first_seen: Timestamp, now: Timestamp) -> Decisi
         if matching.peek().is_none() {
             return Decision::Evict;
         }
-        since = since.max(taint.time_added.as_ref().map_or(first_seen, |added| added.0));
         let limit = matching.filter_map(|toleration| toleration.toleration_seconds).min();
         shortest = match (shortest, limit) {
             (Some(a), Some(b)) => Some(a.min(b)),
@@ -94,8 +101,10 @@ fn plan(pod: &Pod, node: &Node, first_seen: Timestamp, now: Timestamp) -> Decisi
     }
     match shortest {
         Some(_) if sabotage::is(Sabotage::TolerationsIgnored) => Decision::Evict,
-        Some(seconds) if tainted => remaining(since, api::duration::seconds(seconds), now)
-            .map_or(Decision::Evict, Decision::EvictAfter),
+        Some(seconds) if tainted => match api::duration::seconds(seconds).saturating_sub(tainted_for) {
+            Duration::ZERO => Decision::Evict,
+            left => Decision::EvictAfter(left),
+        },
         _ => Decision::Keep,
     }
 }
@@ -118,22 +127,48 @@ impl Controller for TaintEvictionController {
             }
             return Ok(None);
         };
-        let now = Timestamp::now();
-        let decision = {
-            let mut first_seen = self.first_seen.lock();
-            let seen = first_seen.entry(key.clone()).or_insert(FirstSeen { at: now, is_scheduled: false });
-            let decision = plan(pod, node, seen.at, now);
-            seen.is_scheduled = matches!(decision, Decision::EvictAfter(_));
-            decision
-        };
-        match decision {
+        match self.decide(key, pod, node) {
             Decision::Keep => Ok(None),
             Decision::EvictAfter(delay) => Ok(Some(delay)),
+            Decision::Evict if !self.is_confirmed(node).await? => Ok(Some(RECHECK)),
             Decision::Evict => {
                 evict(&self.context, &self.recorder, pod).await?;
                 Ok(None)
             }
         }
+    }
+}
+
+impl TaintEvictionController {
+    fn decide(&self, key: &ObjectKey, pod: &Pod, node: &Node) -> Decision {
+        let added: Vec<_> = no_execute(node).filter_map(|taint| Some(taint.time_added.as_ref()?.0)).collect();
+        let (mut first_seen, now) = (self.first_seen.lock(), Instant::now());
+        let earlier = first_seen.get(key).filter(|seen| {
+            seen.uid == uid(&pod.metadata) && added.iter().all(|time| seen.added.contains(time))
+        });
+        let at = earlier.map_or(now, |seen| seen.at);
+        let tainted_for = match added.iter().max().filter(|_| sabotage::is(Sabotage::EvictionByWallClock)) {
+            Some(added) => Timestamp::now().duration_since(*added).try_into().unwrap_or_default(),
+            None => now - at,
+        };
+        let decision = plan(pod, node, tainted_for);
+        let is_scheduled = matches!(decision, Decision::EvictAfter(_));
+        first_seen
+            .insert(key.clone(), FirstSeen { at, uid: uid(&pod.metadata).to_owned(), added, is_scheduled });
+        decision
+    }
+
+    /// Returns whether the API's Node has the taints of the cached one, and they are not about to be removed.
+    async fn is_confirmed(&self, cached: &Node) -> Result<bool, kube::Error> {
+        if sabotage::is(Sabotage::EvictionFromCache) {
+            return Ok(true);
+        }
+        let current = Api::<Node>::all(self.context.client.clone()).get_opt(name(&cached.metadata)).await?;
+        Ok(current.is_some_and(|node| {
+            let is_back =
+                condition(&node, "Ready") == Some("True") && no_execute(&node).any(is_about_readiness);
+            no_execute(&node).eq(no_execute(cached)) && !is_back
+        }))
     }
 }
 
@@ -185,38 +220,33 @@ pub(crate) async fn add_disruption_target(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{START, at, object, pod};
+    use crate::testing::{START, object, pod};
     use serde_json::{Value, json};
 
-    fn decide(tolerations: Value, taints: Value, first_seen: i64, now: i64) -> Decision {
+    fn decide(tolerations: Value, taints: Value, tainted_s: u64) -> Decision {
         let pod = pod("a", json!({ "node": "n1", "spec": { "containers": [], "tolerations": tolerations } }));
         let node: Node = object(json!({ "metadata": { "name": "n1" }, "spec": { "taints": taints } }));
-        plan(&pod, &node, at(first_seen), at(now))
+        plan(&pod, &node, Duration::from_secs(tainted_s))
     }
 
     #[test]
     fn which_pods_are_evicted_and_when() {
         let unreachable = json!([{ "key": "unreachable", "effect": "NoExecute", "timeAdded": START }]);
         let tolerates = |seconds: Value| json!([{ "key": "unreachable", "operator": "Exists", "tolerationSeconds": seconds }]);
-        assert_eq!(decide(json!([]), unreachable.clone(), 0, 0), Decision::Evict);
+        assert_eq!(decide(json!([]), unreachable.clone(), 0), Decision::Evict);
         let after = |seconds| Decision::EvictAfter(Duration::from_secs(seconds));
-        assert_eq!(decide(tolerates(json!(5)), unreachable.clone(), 0, 2), after(3));
-        assert_eq!(decide(tolerates(json!(5)), unreachable.clone(), 0, 5), Decision::Evict);
-        assert_eq!(decide(tolerates(Value::Null), unreachable.clone(), 0, 500), Decision::Keep);
-        // A new leader restarts the toleration period.
-        assert_eq!(decide(tolerates(json!(5)), unreachable.clone(), 60, 60), after(5));
+        assert_eq!(decide(tolerates(json!(5)), unreachable.clone(), 2), after(3));
+        assert_eq!(decide(tolerates(json!(5)), unreachable.clone(), 5), Decision::Evict);
+        assert_eq!(decide(tolerates(Value::Null), unreachable.clone(), 500), Decision::Keep);
         // A toleration may have any length.
         let longest = Decision::EvictAfter(api::duration::LONGEST);
-        assert_eq!(decide(tolerates(json!(i64::MAX)), unreachable.clone(), 0, 0), longest);
-        assert_eq!(decide(json!([]), json!([{ "key": "k", "effect": "NoSchedule" }]), 0, 0), Decision::Keep);
-        // A taint without a time counts from when it was first seen.
-        let without_time = json!([{ "key": "unreachable", "effect": "NoExecute" }]);
-        assert_eq!(decide(tolerates(json!(5)), without_time, 2, 5), after(2));
+        assert_eq!(decide(tolerates(json!(i64::MAX)), unreachable.clone(), 0), longest);
+        assert_eq!(decide(json!([]), json!([{ "key": "k", "effect": "NoSchedule" }]), 0), Decision::Keep);
         // Of several taints the shortest toleration counts.
         let two = json!([{ "key": "unreachable", "effect": "NoExecute", "timeAdded": START },
             { "key": "b", "effect": "NoExecute", "timeAdded": START }]);
         let mixed = json!([{ "key": "unreachable", "operator": "Exists" },
             { "key": "b", "operator": "Exists", "tolerationSeconds": 1 }]);
-        assert_eq!(decide(mixed, two, 0, 1), Decision::Evict);
+        assert_eq!(decide(mixed, two, 1), Decision::Evict);
     }
 }

@@ -2,7 +2,7 @@
 //! no node unreachable. Tracked while another server leads, too.
 
 use crate::caches::Caches;
-use client::nodes::has_agent;
+use client::{Change, fencing::UNREACHABLE, nodes::has_agent, placement::taints};
 use futures::StreamExt;
 use jiff::Timestamp;
 use k8s_openapi::api::{coordination::v1::Lease, core::v1::Node};
@@ -17,6 +17,9 @@ use tokio_util::sync::CancellationToken;
 
 /// A node without a heartbeat for this long may be isolated: heartbeats are sent every second.
 const LATE: Duration = Duration::from_secs(2);
+
+/// Time within which connected agents receive a change of a Node.
+const NODE_DELIVERY: Duration = Duration::from_secs(10);
 
 /// Number of nodes that are remembered as the latest senders of a heartbeat.
 const LATEST: usize = 4;
@@ -40,6 +43,8 @@ struct State {
     fresh_start: Option<Instant>,
     /// Last time when an agent sent a heartbeat again after its grace period.
     returned: Option<Instant>,
+    /// Last time when each node lost the taint of unreachable nodes.
+    untainted: HashMap<String, Instant>,
     /// Time without a heartbeat after which a node is unreachable.
     grace: Duration,
 }
@@ -68,14 +73,7 @@ impl Heartbeats {
                             recorder.record(&change.key.name, is_agent, Instant::now());
                         }
                     }
-                    Some(change) = nodes.next() => match &change.new {
-                        // The grace period of a new node begins now.
-                        Some(node) if change.old.as_deref().map(posted) != Some(posted(node)) => {
-                            recorder.record(&change.key.name, has_agent(node), Instant::now());
-                        }
-                        Some(_) => {}
-                        None => recorder.remove_node(&change.key.name, has_agent(change.latest()), Instant::now()),
-                    },
+                    Some(change) = nodes.next() => recorder.record_change(&change, Instant::now()),
                     else => break,
                 }
             }
@@ -92,6 +90,7 @@ impl Heartbeats {
             newest: None,
             fresh_start: None,
             returned: None,
+            untainted: HashMap::new(),
             grace,
         };
         Self(Arc::new(Mutex::new(state)))
@@ -116,12 +115,31 @@ impl Heartbeats {
         state.latest.truncate(LATEST);
     }
 
+    fn record_change(&self, change: &Change<Node>, now: Instant) {
+        let (name, old) = (&change.key.name, change.old.as_deref());
+        let Some(node) = &change.new else { return self.remove_node(name, has_agent(change.latest()), now) };
+        // The grace period of a new node begins now.
+        if old.map(posted) != Some(posted(node)) {
+            self.record(name, has_agent(node), now);
+        }
+        let is_tainted = |node: &Node| taints(node).iter().any(|taint| taint.key == UNREACHABLE);
+        if old.is_some_and(is_tainted) && !is_tainted(node) {
+            self.0.lock().untainted.insert(name.to_string(), now);
+        }
+    }
+
+    /// Returns whether an agent that lost contact at `last` may still consider `node` unreachable.
+    pub(super) fn may_seem_unreachable(&self, node: &str, last: Instant) -> bool {
+        self.0.lock().untainted.get(node).is_some_and(|at| *at + NODE_DELIVERY > last)
+    }
+
     /// Removes a deleted node.
     fn remove_node(&self, node: &str, is_agent: bool, now: Instant) {
         let mut state = self.0.lock();
         let last =
             state.last.remove(node).filter(|last| is_agent && now.saturating_duration_since(*last) >= LATE);
         state.latest.retain(|name| name != node);
+        state.untainted.remove(node);
         state.deleted.extend(last.map(|last| (node.to_owned(), last)));
         let excess = state.deleted.len().saturating_sub(MAX_DELETED);
         state.deleted.drain(..excess);
@@ -232,6 +250,23 @@ mod tests {
             (vec![second(20)], Some(second(20))),
             "the node has returned"
         );
+    }
+
+    #[test]
+    fn the_return_of_a_node_takes_time_to_reach_the_agents() {
+        let (heartbeats, start) = (Heartbeats::new(Duration::from_secs(5)), Instant::now());
+        let second = |second| start + Duration::from_secs(second);
+        let tainted =
+            serde_json::json!({ "spec": { "taints": [{ "key": UNREACHABLE, "effect": "NoSchedule" }] } });
+        let (old, new) = (Some(Arc::new(crate::testing::object(tainted))), Some(Arc::default()));
+        heartbeats.record_change(
+            &Change { key: client::ObjectKey::new("", "n"), old, new, stored: None },
+            second(20),
+        );
+        let seems_unreachable =
+            [5, 20, 29, 30].map(|last| heartbeats.may_seem_unreachable("n", second(last)));
+        assert_eq!(seems_unreachable, [true, true, true, false]);
+        assert!(!heartbeats.may_seem_unreachable("other", second(20)));
     }
 
     #[test]

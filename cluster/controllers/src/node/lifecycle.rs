@@ -315,13 +315,18 @@ impl NodeLifecycleController {
         let unready = unready.and_then(|c| c.last_transition_time.as_ref()).map(|since| since.0);
         let lease = caches.node_leases.get(NODE_LEASES, node_name);
         let began = lease.as_deref().and_then(renewed).into_iter().chain(unready).min();
+        // An agent without a ready peer does not fence.
+        let mut peers = caches.nodes.list();
+        if !sabotage::is(Sabotage::ReturnedPeersTrusted) {
+            peers.retain(|peer| !self.heartbeats.may_seem_unreachable(name(&peer.metadata), heartbeats.own));
+        }
         UnreachableNode {
             last: heartbeats.own,
             others: heartbeats.others,
             returned: heartbeats.returned,
             announced_grace: announced_grace(node),
             fences: (fences(node) && !machine.has_answered || sabotage::is(Sabotage::AbsentAgentTrusted))
-                && began.is_some_and(|began| had_ready_peer(node_name, began, &caches.nodes.list())),
+                && began.is_some_and(|began| had_ready_peer(node_name, began, &peers)),
         }
     }
 }

@@ -71,7 +71,7 @@ pub(crate) fn desired_taints(node: &Node, ready: &str, eviction: Eviction, now: 
     taints
 }
 
-fn is_about_readiness(taint: &Taint) -> bool {
+pub(super) fn is_about_readiness(taint: &Taint) -> bool {
     matches!(taint.key.as_str(), NOT_READY | UNREACHABLE)
 }
 

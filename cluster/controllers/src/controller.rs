@@ -56,17 +56,24 @@ where
     K: Cacheable,
     I: IntoIterator<Item = ObjectKey>,
 {
-    let is_ignored =
-        |change: &Change<K>| sabotage::is(Sabotage::ReplacedObjectsIgnored) && is_replaced(change);
-    changes
-        .filter(move |change| std::future::ready(!is_ignored(change)))
-        .flat_map(move |change| futures::stream::iter(keys(&change).into_iter().collect::<Vec<_>>()))
-        .boxed()
+    let mut keys_of_steps = move |change| steps(change).iter().flat_map(&mut keys).collect::<Vec<_>>();
+    changes.flat_map(move |change| futures::stream::iter(keys_of_steps(change))).boxed()
 }
 
-/// Returns whether the object was deleted and created again, and the subscriber has missed the time between.
-pub(crate) fn is_replaced<K: Cacheable>(change: &Change<K>) -> bool {
-    change.old.as_ref().zip(change.new.as_ref()).is_some_and(|(old, new)| old.meta().uid != new.meta().uid)
+/// Returns a deletion and a creation if the object was replaced by another one of its name, and else the change itself. A
+/// cache merges the two after missed events, and for a slow subscriber.
+fn steps<K: Cacheable>(change: Change<K>) -> Vec<Change<K>> {
+    match (&change.old, &change.new) {
+        (Some(old), Some(new)) if old.meta().uid != new.meta().uid => {
+            if sabotage::is(Sabotage::ReplacedObjectsIgnored) {
+                return Vec::new();
+            }
+            let deletion =
+                Change { key: change.key.clone(), old: change.old.clone(), new: None, stored: None };
+            vec![deletion, Change { old: None, ..change }]
+        }
+        _ => vec![change],
+    }
 }
 
 /// Returns the keys of the changed objects of `cache`.

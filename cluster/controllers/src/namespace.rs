@@ -108,11 +108,14 @@ impl Controller for NamespaceController {
         if namespace.metadata.deletion_timestamp.is_none() || !finalizers.iter().any(|f| f == FINALIZER) {
             return Ok(None);
         }
+        // The cache may be outdated: a new namespace of this name has new contents.
+        let api: Api<Namespace> = Api::all(self.context.client.clone());
+        let current =
+            api.get_opt(&key.name).await?.filter(|current| current.metadata.uid == namespace.metadata.uid);
+        let Some(mut namespace) = current else { return Ok(None) };
         let content = self.delete_contents(&key.name).await;
-        let mut namespace = (*namespace).clone();
         if let Some(status) = plan(&namespace, &content, Timestamp::now()) {
             namespace.status = Some(status);
-            let api: Api<Namespace> = Api::all(self.context.client.clone());
             let Some(written) =
                 ignore_not_found(api.replace_status(&key.name, &PostParams::default(), &namespace).await)?
             else {

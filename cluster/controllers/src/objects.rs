@@ -1,6 +1,6 @@
 //! Helpers for the metadata of any object: owners, selectors, names.
 
-use crate::api_errors::ignore_not_found;
+use crate::{api_errors::ignore_not_found, discovered::Meta};
 use client::{Cache, Cacheable, ObjectKey};
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -13,7 +13,7 @@ use k8s_openapi::{
 use kube::{
     Api, Resource,
     api::{DeleteParams, ObjectMeta, Patch, PatchParams, PostParams, Preconditions},
-    core::{NamespaceResourceScope, Selector, SelectorExt},
+    core::{ApiResource, GroupVersionKind, NamespaceResourceScope, Selector, SelectorExt, Status},
 };
 use serde::Serialize;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -142,6 +142,9 @@ pub(crate) async fn adopt_and_release<K>(
 where
     K: Cacheable + Serialize,
 {
+    if let Some(first) = claimed.adopt.first() {
+        check_can_adopt(api.clone().into_client(), namespace(first.meta()), owner).await?;
+    }
     for object in &claimed.adopt {
         let patch =
             serde_json::json!({ "metadata": { "uid": object.meta().uid, "ownerReferences": [owner] } });
@@ -162,6 +165,23 @@ where
     Ok(())
 }
 
+/// Fails unless the API has the owner, and is not deleting it. A cached owner may have been deleted with `--cascade=orphan`: if it
+/// adopted its orphans, the garbage collector would delete them.
+async fn check_can_adopt(
+    client: kube::Client,
+    namespace: &str,
+    owner: &OwnerReference,
+) -> Result<(), kube::Error> {
+    let (group, version) = owner.api_version.rsplit_once('/').unwrap_or(("", &owner.api_version));
+    let resource = ApiResource::from_gvk(&GroupVersionKind::gvk(group, version, &owner.kind));
+    let current = Api::<Meta>::namespaced_with(client, namespace, &resource).get(&owner.name).await?.metadata;
+    if uid(&current) == owner.uid && current.deletion_timestamp.is_none() {
+        return Ok(());
+    }
+    let message = format!("{} {} cannot adopt objects: it was deleted", owner.kind, owner.name);
+    Err(kube::Error::Api(Status::failure(&message, "Conflict").with_code(409).boxed()))
+}
+
 /// Writes the status of `object` and stores the result in the cache.
 pub(crate) async fn update_status<K>(api: &Api<K>, cache: &Cache<K>, object: &K) -> Result<(), kube::Error>
 where
@@ -178,6 +198,13 @@ pub(crate) fn uid_precondition(meta: &ObjectMeta) -> DeleteParams {
         preconditions: Some(Preconditions { uid: meta.uid.clone(), resource_version: None }),
         ..DeleteParams::default()
     }
+}
+
+/// Returns parameters that delete exactly this version of the object: for decisions that a later change may reverse.
+pub(crate) fn version_precondition(meta: &ObjectMeta) -> DeleteParams {
+    let preconditions =
+        Preconditions { uid: meta.uid.clone(), resource_version: meta.resource_version.clone() };
+    DeleteParams { preconditions: Some(preconditions), ..DeleteParams::default() }
 }
 
 /// Returns the client for a namespaced kind in one namespace.

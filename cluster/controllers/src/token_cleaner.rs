@@ -5,7 +5,7 @@ use crate::{
     bootstrap_tokens::expiration,
     context::ControllerContext,
     controller::{Controller, changed_keys, run_controller},
-    objects::{api_in, uid_precondition},
+    objects::{api_in, version_precondition},
 };
 use async_trait::async_trait;
 use client::ObjectKey;
@@ -35,7 +35,7 @@ impl Controller for TokenCleaner {
         let left = time_left(&token, Timestamp::now());
         if left.is_some_and(|left| left.is_zero()) {
             let api: Api<Secret> = api_in(&self.context.client, &key.namespace);
-            ignore_not_found(api.delete(&key.name, &uid_precondition(&token.metadata)).await)?;
+            ignore_not_found(api.delete(&key.name, &version_precondition(&token.metadata)).await)?;
             tracing::info!(secret = %key, "deleted an expired bootstrap token");
             return Ok(None);
         }

@@ -4,7 +4,7 @@ use crate::{
     api_errors::ignore_not_found,
     context::ControllerContext,
     controller::{Controller, changed_keys, run_controller},
-    objects::{api_in, name, remaining, uid_precondition},
+    objects::{api_in, name, remaining, version_precondition},
 };
 use async_trait::async_trait;
 use client::ObjectKey;
@@ -39,7 +39,8 @@ impl Controller for TtlAfterFinishedController {
             Some(_) => {
                 let api: Api<Job> = api_in(&self.context.client, &key.namespace);
                 let policy = Some(PropagationPolicy::Foreground);
-                let params = DeleteParams { propagation_policy: policy, ..uid_precondition(&job.metadata) };
+                let params =
+                    DeleteParams { propagation_policy: policy, ..version_precondition(&job.metadata) };
                 ignore_not_found(api.delete(name(&job.metadata), &params).await)?;
                 Ok(None)
             }

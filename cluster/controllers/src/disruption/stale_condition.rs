@@ -51,7 +51,7 @@ impl Controller for StaleConditionController {
         }
         let reset = json!({ "type": DISRUPTION_TARGET, "status": "False", "reason": null, "message": null,
             "observedGeneration": pod.metadata.generation, "lastTransitionTime": time(now) });
-        let patch = json!({ "metadata": { "uid": pod.metadata.uid }, "status": { "conditions": [reset] } });
+        let patch = json!({ "metadata": { "resourceVersion": pod.metadata.resource_version }, "status": { "conditions": [reset] } });
         let api: Api<Pod> = api_in(&self.context.client, &key.namespace);
         ignore_not_found(
             api.patch_status(&key.name, &PatchParams::default(), &Patch::Strategic(patch)).await,

@@ -8,12 +8,16 @@ use crate::{
 use async_trait::async_trait;
 use client::{EventType, ObjectKey, Recorder};
 use ipnet::IpNet;
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, NodeSpec};
 use kube::{
     Api,
     api::{Patch, PatchParams},
 };
-use std::{collections::HashSet, sync::Arc, time::Duration};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+    time::Duration,
+};
 use tokio::sync::Mutex;
 
 /// Runs the controller: every node gets a range of each network, with the prefix length beside it.
@@ -31,12 +35,8 @@ pub(crate) async fn run(context: ControllerContext, cluster_cidrs: Vec<(IpNet, u
             .collect(),
     });
     let recorder = context.recorder("cidrAllocator");
-    let controller = NodeIpamController {
-        context: context.clone(),
-        cluster_cidrs,
-        recorder,
-        one_at_a_time: Mutex::new(()),
-    };
+    let controller =
+        NodeIpamController { context: context.clone(), cluster_cidrs, recorder, attempts: Mutex::default() };
     run_controller(context, controller, vec![changed_keys(&nodes), freed]).await;
 }
 
@@ -44,8 +44,9 @@ struct NodeIpamController {
     context: ControllerContext,
     cluster_cidrs: Vec<(IpNet, u8)>,
     recorder: Recorder,
-    /// Serializes assignments: two at a time would choose the same range.
-    one_at_a_time: Mutex<()>,
+    /// Nodes with the ranges of failed writes, which may have been applied nevertheless. The lock serializes assignments: two
+    /// at a time would choose the same range.
+    attempts: Mutex<HashMap<ObjectKey, Arc<Node>>>,
 }
 
 #[async_trait]
@@ -56,24 +57,31 @@ impl Controller for NodeIpamController {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
         let nodes = &self.context.caches.nodes;
-        let _guard = self.one_at_a_time.lock().await;
+        let mut attempts = self.attempts.lock().await;
         let Some(node) = nodes.get("", &key.name).filter(|n| ranges_of(n).is_empty()) else {
+            attempts.remove(key);
             return Ok(None);
         };
-        let all = nodes.list();
-        let ranges: Option<Vec<IpNet>> =
-            self.cluster_cidrs.iter().map(|(cidr, size)| plan(*cidr, *size, &all)).collect();
+        let all = [nodes.list(), attempts.values().cloned().collect()].concat();
+        let first_free = || self.cluster_cidrs.iter().map(|(cidr, size)| plan(*cidr, *size, &all)).collect();
+        let ranges = attempts.get(key).map(|attempt| ranges_of(attempt)).or_else(first_free);
         let Some(ranges) = ranges else {
             let message = format!("Node {} has no pod addresses: all ranges are in use", key.name);
             self.recorder.event_for(&*node, EventType::Warning, "CIDRNotAvailable", message);
             return Ok(None);
         };
+        let spec = NodeSpec {
+            pod_cidrs: Some(ranges.iter().map(IpNet::to_string).collect()),
+            ..NodeSpec::default()
+        };
+        attempts.insert(key.clone(), Arc::new(Node { spec: Some(spec), ..Node::default() }));
         let patch = serde_json::json!({ "metadata": { "uid": node.metadata.uid },
             "spec": { "podCIDR": ranges[0], "podCIDRs": ranges } });
         let api: Api<Node> = Api::all(self.context.client.clone());
         let patched = api.patch(name(&node.metadata), &PatchParams::default(), &Patch::Merge(patch)).await?;
         tracing::info!(node = %key.name, ?ranges, "pod address range assigned");
         nodes.record_write(patched);
+        attempts.remove(key);
         Ok(None)
     }
 }

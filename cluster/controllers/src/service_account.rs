@@ -10,7 +10,7 @@ use crate::{
     objects::{annotation, api_in, name},
 };
 use async_trait::async_trait;
-use client::ObjectKey;
+use client::{Cache, Cacheable, ObjectKey};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, ServiceAccount};
 use kube::{
     Api,
@@ -20,6 +20,8 @@ use pki::{Pki, rotation::Kind};
 use std::{collections::BTreeMap, time::Duration};
 
 const DEFAULT: &str = "default";
+/// Time for a cache to receive an object that it lacks.
+const CACHE_DELAY: Duration = Duration::from_secs(1);
 const DESCRIPTION_KEY: &str = "kubernetes.io/description";
 const DESCRIPTION: &str = "The certificate authority that signs the serving certificates of the API servers, as \
     seen from inside the cluster. It is not meant for anything else.";
@@ -63,6 +65,21 @@ fn ignore_expected_errors<T>(result: Result<T, kube::Error>) -> Result<Option<T>
     }
 }
 
+/// Stores a created object in its cache, so that its deletion is noticed even if the watch misses both. Returns when to check
+/// again for one that exists, but is not in the cache.
+fn record_creation<K: Cacheable>(
+    cache: &Cache<K>,
+    result: Result<K, kube::Error>,
+) -> Result<Option<Duration>, kube::Error> {
+    if result.as_ref().is_err_and(|error| has_status_code(error, 409)) {
+        return Ok(Some(CACHE_DELAY));
+    }
+    if let Some(created) = ignore_expected_errors(result)? {
+        cache.record_write(created);
+    }
+    Ok(None)
+}
+
 struct ServiceAccountController {
     context: ControllerContext,
 }
@@ -81,10 +98,7 @@ impl Controller for ServiceAccountController {
         }
         let api: Api<ServiceAccount> = api_in(&self.context.client, &key.name);
         let account = ServiceAccount { metadata: meta(DEFAULT, &key.name), ..ServiceAccount::default() };
-        if let Some(created) = ignore_expected_errors(api.create(&PostParams::default(), &account).await)? {
-            caches.service_accounts.record_write(created);
-        }
-        Ok(None)
+        record_creation(&caches.service_accounts, api.create(&PostParams::default(), &account).await)
     }
 }
 
@@ -120,7 +134,8 @@ impl Controller for RootCaPublisher {
         };
         match caches.root_ca.get(&key.name, ROOT_CA) {
             None => {
-                ignore_expected_errors(api.create(&PostParams::default(), &desired).await)?;
+                let created = api.create(&PostParams::default(), &desired).await;
+                return record_creation(&caches.root_ca, created);
             }
             Some(found)
                 if found.data != desired.data || (&*key.name == "kube-system" && !has_key(&found)) =>

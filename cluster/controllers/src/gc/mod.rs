@@ -43,6 +43,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time after which owners are released, too, although they may have dependents in those resources. As in Kubernetes.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
 const RELEASE_RETRY: Duration = Duration::from_millis(500);
+/// Delay before the next check of an object whose owner is not in the graph: a watch may miss both its creation and its deletion.
+const OWNER_RECHECK: Duration = Duration::from_secs(30);
 
 /// State shared by the workers.
 #[derive(Clone)]
@@ -154,6 +156,9 @@ impl Collector {
         };
         match self.slow.limit(&resource, api.get(&owner.name)).await {
             Ok(found) if found.metadata.uid.as_deref() == Some(&owner.uid) => {
+                if resource.watchable {
+                    self.queue.add_after(item.uid.clone(), OWNER_RECHECK);
+                }
                 Ok(OwnerState::from_item(&Item::new(&resource, &found)))
             }
             Ok(_) => Ok(OwnerState::Absent),

@@ -44,15 +44,27 @@ impl Controller for ClassProtectionController {
     async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
         let caches = &self.context.caches;
         let Some(class) = caches.attributes_classes.get("", &key.name) else { return Ok(None) };
-        let is_in_use = class.metadata.deletion_timestamp.is_some()
-            && (caches.claims.list().iter().any(|claim| classes_of_claim(claim).any(|c| c == &*key.name))
-                || caches.volumes.list().iter().any(|volume| class_of_volume(volume) == Some(&*key.name)));
+        if class.metadata.deletion_timestamp.is_some() && !self.is_used(&key.name) {
+            // The caches may lack a reference that is older than the deletion.
+            let revision =
+                class.metadata.resource_version.as_deref().and_then(|r| r.parse().ok()).unwrap_or(0);
+            tokio::join!(caches.claims.catch_up(revision), caches.volumes.catch_up(revision));
+        }
+        let is_in_use = class.metadata.deletion_timestamp.is_some() && self.is_used(&key.name);
         if let Some(metadata) = with_finalizer(&class.metadata, FINALIZER, is_in_use) {
             let api: Api<VolumeAttributesClass> = Api::all(self.context.client.clone());
             let changed = VolumeAttributesClass { metadata, ..(*class).clone() };
             ignore_not_found(api.replace(&key.name, &PostParams::default(), &changed).await)?;
         }
         Ok(None)
+    }
+}
+
+impl ClassProtectionController {
+    fn is_used(&self, class: &str) -> bool {
+        let caches = &self.context.caches;
+        caches.claims.list().iter().any(|claim| classes_of_claim(claim).any(|c| c == class))
+            || caches.volumes.list().iter().any(|volume| class_of_volume(volume) == Some(class))
     }
 }
 

@@ -24,6 +24,9 @@ use std::time::Duration;
 const CLAIM_FINALIZER: &str = "kubernetes.io/pvc-protection";
 const VOLUME_FINALIZER: &str = "kubernetes.io/pv-protection";
 
+/// Delay before the next check of a claim whose pod is not in the cache: a watch may miss both its creation and its deletion.
+const USER_RECHECK: Duration = Duration::from_secs(5);
+
 /// Keys with a namespace are claims, those without are volumes.
 pub(crate) async fn run(context: ControllerContext) {
     let pods = pod_keys(&context.caches.pods, |change| {
@@ -85,7 +88,11 @@ impl Controller for VolumeProtectionController {
             return Ok(None);
         }
         let Some(claim) = caches.claims.get(&key.namespace, &key.name) else { return Ok(None) };
-        let in_use = claim.metadata.deletion_timestamp.is_some() && self.in_use(&claim).await?;
+        let is_deleting = claim.metadata.deletion_timestamp.is_some();
+        let in_use = is_deleting && self.has_cached_user(&claim);
+        if is_deleting && !in_use && self.has_user(&claim).await? {
+            return Ok(Some(USER_RECHECK));
+        }
         if let Some(metadata) = with_finalizer(&claim.metadata, CLAIM_FINALIZER, in_use) {
             let api: Api<PersistentVolumeClaim> = api_in(&self.context.client, &key.namespace);
             let changed = PersistentVolumeClaim { metadata, ..(*claim).clone() };
@@ -96,12 +103,13 @@ impl Controller for VolumeProtectionController {
 }
 
 impl VolumeProtectionController {
-    /// Queries the API before a claim is released, as the cache may lack a new pod.
-    async fn in_use(&self, claim: &PersistentVolumeClaim) -> Result<bool, kube::Error> {
+    fn has_cached_user(&self, claim: &PersistentVolumeClaim) -> bool {
         let key = claim_key(namespace(&claim.metadata), name(&claim.metadata));
-        if self.context.caches.pods.by_index(BY_CLAIM, &key).iter().any(|pod| blocks_deletion(pod, claim)) {
-            return Ok(true);
-        }
+        self.context.caches.pods.by_index(BY_CLAIM, &key).iter().any(|pod| blocks_deletion(pod, claim))
+    }
+
+    /// Queries the API before a claim is released, as the cache may lack a new pod.
+    async fn has_user(&self, claim: &PersistentVolumeClaim) -> Result<bool, kube::Error> {
         let api: Api<Pod> = api_in(&self.context.client, namespace(&claim.metadata));
         Ok(api.list(&ListParams::default()).await?.items.iter().any(|pod| blocks_deletion(pod, claim)))
     }

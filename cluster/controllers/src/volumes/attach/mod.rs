@@ -8,16 +8,15 @@ use crate::{
     api_errors::{has_status_code, ignore_not_found},
     caches::{BY_CLAIM, BY_NODE, claim_key},
     context::ControllerContext,
-    controller::{Controller, Keys, changed_keys, mapped_keys, pod_keys, run_controller},
+    controller::{Controller, Keys, changed_keys, keys_of_changes, mapped_keys, pod_keys, run_controller},
     objects::{name, namespace, uid, uid_precondition},
     pods::{is_terminal, node_name},
 };
 use async_trait::async_trait;
 use client::{
-    ObjectKey, Recorder,
+    Cache, ObjectKey, Recorder,
     volumes::{attachment_name, claim_ref, claims_of, driver_volume, volume_name},
 };
-use jiff::Timestamp;
 use k8s_openapi::api::{
     core::v1::{CSIPersistentVolumeSource, Node, PersistentVolume, Pod},
     storage::v1::{VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec},
@@ -33,6 +32,7 @@ use std::{
     sync::Arc,
     time::Duration,
 };
+use tokio::time::Instant;
 
 /// Keys are persistent volumes.
 pub(crate) async fn run(context: ControllerContext) {
@@ -48,7 +48,15 @@ pub(crate) async fn run(context: ControllerContext) {
         names.filter(|name| !name.is_empty()).map(|name| ObjectKey::new("", name)).collect::<Vec<_>>()
     });
     let volumes = changed_keys(&context.caches.volumes);
-    let sources = vec![volumes, claims, on_pods(&context), on_nodes(&context), attachments, drivers];
+    let sources = vec![
+        volumes,
+        claims,
+        on_pods(&context),
+        on_nodes(&context),
+        on_new_nodes(&context),
+        attachments,
+        drivers,
+    ];
     let recorder = context.recorder("attachdetach-controller");
     run_controller(
         context.clone(),
@@ -68,10 +76,7 @@ fn on_pods(context: &ControllerContext) -> Keys {
         if state(&change.old) == state(&change.new) {
             return Vec::new();
         }
-        let pod = change.latest();
-        let keys = claims_of(pod).map(|claim| claim_key(namespace(&pod.metadata), &claim));
-        let reserved = keys.flat_map(|key| volumes.by_index(BY_CLAIM, &key));
-        reserved.map(|volume| ObjectKey::from_object(&*volume)).collect()
+        volumes_of(change.latest(), &volumes)
     })
 }
 
@@ -95,12 +100,27 @@ fn on_nodes(context: &ControllerContext) -> Keys {
     })
 }
 
+/// Returns the volumes of pods whose node arrives in the cache after them.
+fn on_new_nodes(context: &ControllerContext) -> Keys {
+    let (pods, volumes) = (context.caches.pods.clone(), context.caches.volumes.clone());
+    keys_of_changes(context.caches.nodes.later_changes(), move |change| {
+        let pods = if change.old.is_none() { pods.by_index(BY_NODE, &change.key.name) } else { Vec::new() };
+        pods.iter().flat_map(|pod| volumes_of(pod, &volumes)).collect::<Vec<_>>()
+    })
+}
+
+fn volumes_of(pod: &Pod, volumes: &Cache<PersistentVolume>) -> Vec<ObjectKey> {
+    let keys = claims_of(pod).map(|claim| claim_key(namespace(&pod.metadata), &claim));
+    let reserved = keys.flat_map(|key| volumes.by_index(BY_CLAIM, &key));
+    reserved.map(|volume| ObjectKey::from_object(&*volume)).collect()
+}
+
 struct AttachDetachController {
     context: ControllerContext,
     recorder: Recorder,
     /// Since when volumes are unused on nodes to which they are still attached. As in Kubernetes, a new leader
     /// restarts the count.
-    unused_since: Mutex<HashMap<ObjectKey, BTreeMap<String, Timestamp>>>,
+    unused_since: Mutex<HashMap<ObjectKey, BTreeMap<String, Instant>>>,
 }
 
 #[async_trait]
@@ -130,7 +150,7 @@ impl Controller for AttachDetachController {
             attachments: &attachments,
             nodes: &nodes,
             unused_since: &unused_since,
-            now: Timestamp::now(),
+            now: Instant::now(),
         });
         if !plan.unused_since.is_empty() {
             self.unused_since.lock().insert(key.clone(), plan.unused_since.clone());
@@ -212,7 +232,11 @@ impl AttachDetachController {
         forced: bool,
     ) -> Result<bool, kube::Error> {
         let api: Api<Node> = Api::all(self.context.client.clone());
-        let mut known = self.context.caches.nodes.get("", node).map(|node| (*node).clone());
+        let mut known = match is_attached {
+            true => self.context.caches.nodes.get("", node).map(|node| (*node).clone()),
+            // A cached Node may lack the volume in both lists. No write would then reveal that it is outdated.
+            false => api.get_opt(node).await?,
+        };
         loop {
             let Some(now) = known else { return Ok(true) };
             if !is_attached && !forced && volumes_in_use(&now).iter().any(|used| used == id) {

@@ -5,16 +5,16 @@
 //! a pod uses it, except by force from a failed node.
 
 use crate::{
-    objects::{name, remaining},
+    objects::name,
     pods::{is_terminal, node_name},
 };
 use client::volumes::{attachment_name, driver_volume};
-use jiff::Timestamp;
 use k8s_openapi::api::{
     core::v1::{AttachedVolume, CSIPersistentVolumeSource, Node, PersistentVolume, Pod},
     storage::v1::VolumeAttachment,
 };
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use tokio::time::Instant;
 
 /// Time that an unreachable node keeps volumes that no pod needs there; then they are detached by force.
 const MAX_WAIT_FOR_UNMOUNT: Duration = Duration::from_secs(360);
@@ -37,7 +37,7 @@ pub(super) struct Plan {
     /// Pods that wait until it is detached from another node.
     pub blocked: Vec<String>,
     /// Since when it is unused on nodes to which it is still attached.
-    pub unused_since: BTreeMap<String, Timestamp>,
+    pub unused_since: BTreeMap<String, Instant>,
     /// Time until the next check if nothing changes.
     pub again_after: Option<Duration>,
 }
@@ -59,8 +59,8 @@ pub(super) struct Snapshot<'a> {
     /// Existing nodes of the pods and attachments.
     pub nodes: &'a BTreeMap<String, Arc<Node>>,
     /// Result of the previous plan.
-    pub unused_since: &'a BTreeMap<String, Timestamp>,
-    pub now: Timestamp,
+    pub unused_since: &'a BTreeMap<String, Instant>,
+    pub now: Instant,
 }
 
 pub(super) fn plan(snapshot: &Snapshot<'_>) -> Plan {
@@ -115,7 +115,7 @@ fn plan_detach(snapshot: &Snapshot<'_>, node: &str, plan: &mut Plan) {
     let id = driver_volume(&snapshot.source.driver, &snapshot.source.volume_handle);
     // Without a Node object the state is unknown: the machine may be running.
     let mounted = known.is_none_or(|node| volumes_in_use(node).contains(&id));
-    let left = remaining(since, MAX_WAIT_FOR_UNMOUNT, snapshot.now);
+    let left = MAX_WAIT_FOR_UNMOUNT.checked_sub(snapshot.now - since).filter(|left| !left.is_zero());
     let is_unreachable = !known.is_some_and(|node| is_ready(node));
     let forced = known.is_some_and(|node| is_out_of_service(node)) || (is_unreachable && left.is_none());
     if forced || !mounted {
@@ -172,7 +172,7 @@ fn can_attach_to_several_nodes(volume: &PersistentVolume) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{at, object, pod};
+    use crate::testing::{object, pod};
     use serde_json::json;
 
     const ID: &str = "kubernetes.io/csi/d^h";
@@ -183,7 +183,7 @@ mod tests {
         attached: &'static [&'static str],
         nodes: Vec<(&'static str, Arc<Node>)>,
         /// Seconds for which the volume has been unused on `n1`.
-        idle_s: i64,
+        idle_s: u64,
     }
 
     fn node(ready: bool, used: bool, taint: &str) -> Arc<Node> {
@@ -210,14 +210,15 @@ mod tests {
         };
         let attachments: Vec<_> = case.attached.iter().map(attachment).collect();
         let nodes = case.nodes.iter().map(|(name, node)| ((*name).to_owned(), node.clone())).collect();
+        let start = Instant::now();
         let created = plan(&Snapshot {
             volume: &volume,
             source: &source,
             pods: &case.pods,
             attachments: &attachments,
             nodes: &nodes,
-            unused_since: &BTreeMap::from([("n1".to_owned(), at(0))]),
-            now: at(case.idle_s),
+            unused_since: &BTreeMap::from([("n1".to_owned(), start)]),
+            now: start + Duration::from_secs(case.idle_s),
         });
         let mut words: Vec<String> = created.attached.iter().map(|node| format!("attached {node}")).collect();
         let detach = |d: &Detach| format!("{} {}", if d.forced { "force" } else { "detach" }, d.node);
@@ -277,7 +278,7 @@ mod tests {
                 attachments: &[Arc::new(attachment)],
                 nodes: &BTreeMap::from([("n1".to_owned(), Arc::new(node))]),
                 unused_since: &BTreeMap::new(),
-                now: at(0),
+                now: Instant::now(),
             });
             let event = super::super::attach_event(&created, &volume, &[], &on("n1", "Pending"));
             assert_eq!(event.map(|event| event.message).as_deref(), expected, "{status}");

@@ -22,7 +22,7 @@ use kube::{
     api::{DeleteParams, PostParams, PropagationPolicy},
 };
 use plan::{Plan, plan};
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 pub(crate) async fn run(context: ControllerContext) {
     let jobs = mapped_keys(&context.caches.jobs, |change| {
@@ -61,14 +61,11 @@ impl CronJobController {
         for (kind, reason, message) in &plan.events {
             self.recorder.event_for(cron, *kind, reason, message.clone());
         }
-        for job in &plan.delete {
-            let policy = Some(PropagationPolicy::Background);
-            let params = DeleteParams { propagation_policy: policy, ..uid_precondition(&job.metadata) };
-            if ignore_not_found(jobs.delete(name(&job.metadata), &params).await)?.is_some() {
-                let message = format!("Deleted job {}", name(&job.metadata));
-                self.recorder.event_for(cron, EventType::Normal, "SuccessfulDelete", message);
-            }
-        }
+        let has_succeeded =
+            |job: &&Arc<Job>| job.status.as_ref().is_some_and(|status| status.completion_time.is_some());
+        // Successful Jobs are deleted last: until the status is written, only they have the time of the last success.
+        let (successful, others): (Vec<_>, Vec<_>) = plan.delete.iter().partition(has_succeeded);
+        self.delete(cron, &jobs, &others).await?;
         let mut status = plan.status.clone();
         if let (Some(job), Some(status)) = (&plan.create, &mut status)
             && let Some(created) = self.create(cron, &jobs, job).await?
@@ -80,6 +77,23 @@ impl CronJobController {
         if let Some(status) = status {
             let api: Api<CronJob> = api_in(&self.context.client, namespace(&cron.metadata));
             update_status(&api, &caches.cron_jobs, &CronJob { status: Some(status), ..cron.clone() }).await?;
+        }
+        self.delete(cron, &jobs, &successful).await
+    }
+
+    async fn delete(
+        &self,
+        cron: &CronJob,
+        jobs: &Api<Job>,
+        surplus: &[&Arc<Job>],
+    ) -> Result<(), kube::Error> {
+        for job in surplus {
+            let policy = Some(PropagationPolicy::Background);
+            let params = DeleteParams { propagation_policy: policy, ..uid_precondition(&job.metadata) };
+            if ignore_not_found(jobs.delete(name(&job.metadata), &params).await)?.is_some() {
+                let message = format!("Deleted job {}", name(&job.metadata));
+                self.recorder.event_for(cron, EventType::Normal, "SuccessfulDelete", message);
+            }
         }
         Ok(())
     }

@@ -23,6 +23,19 @@ pub(crate) fn condition<'a>(status: &'a DeploymentStatus, kind: &str) -> Option<
     status.conditions.iter().flatten().find(|c| c.type_ == kind)
 }
 
+/// Returns whether the condition Progressing is missing, or reports the completion of another ReplicaSet's rollout: the status
+/// may not have been written after the creation of `set`.
+pub(crate) fn lacks_progress_of(status: &DeploymentStatus, set: &ReplicaSet) -> bool {
+    condition(status, "Progressing").is_none_or(|progress| {
+        let named = progress
+            .message
+            .as_deref()
+            .and_then(|text| text.strip_prefix("ReplicaSet \"")?.split('"').next());
+        progress.reason.as_deref() == Some(COMPLETE)
+            && named.is_some_and(|named| named != name(&set.metadata))
+    })
+}
+
 /// Sets a condition. It is left unchanged if status and reason are equal, and keeps its transition time if the
 /// status is equal.
 pub(crate) fn set(

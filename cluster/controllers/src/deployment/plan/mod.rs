@@ -195,8 +195,7 @@ impl Step<'_> {
         if changed {
             self.update_set(set.clone(), None);
         }
-        if status::deadline(deployment).is_some() && status::condition(&self.status, "Progressing").is_none()
-        {
+        if status::deadline(deployment).is_some() && status::lacks_progress_of(&self.status, &set) {
             let message = format!("Found new replica set {:?}", name(&set.metadata));
             status::set(&mut self.status, "Progressing", "True", "FoundNewReplicaSet", &message, self.now);
         }

@@ -61,7 +61,8 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
 const COMMON_CRATES: &[&str] = &["trireme-features", "trireme-https"];
 
 /// Crates that may import all others. No crate may import them.
-const TOP_LEVEL_CRATES: &[&str] = &["trireme", "chaos-tests", "trireme-benches", "trireme-lint"];
+const TOP_LEVEL_CRATES: &[&str] =
+    &["trireme", "chaos-tests", "chaos-controllers", "trireme-benches", "trireme-lint"];
 
 /// Crates that `api` must not import: it does no I/O and uses no async runtime or randomness.
 const BANNED_IN_API: &[&str] = &["tokio", "hyper", "rand", "rustix", "trireme-https", "reqwest", "openraft"];

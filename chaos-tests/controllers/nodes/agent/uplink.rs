@@ -1,0 +1,188 @@
+//! Model of an agent's connections: to the API servers, directly or through another node, and to other agents.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use agent::Neighbours;
+use agent::contact::decide::Report;
+use agent::contact::{ContactRecord, NeighbourTransport};
+use api::Status;
+use api::meta::micro_time;
+use api::value::set;
+use async_trait::async_trait;
+use client::{Detour, Stream};
+use parking_lot::Mutex;
+use tokio::time::{Instant, MissedTickBehavior, sleep, timeout};
+
+use crate::api::{Author, Connection};
+use crate::clock;
+use crate::nodes::conditions::Conditions;
+use crate::nodes::plan::{Host, SERVERS};
+use crate::nodes::world::{World, node_at, node_name};
+
+pub const HEARTBEAT: Duration = Duration::from_secs(1);
+const LONGEST_TIMEOUT: Duration = Duration::from_secs(10);
+const DETOUR_DELAY: Duration = Duration::from_secs(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy)]
+struct Route {
+    relay: Option<usize>,
+    server: usize,
+}
+
+pub struct Uplink {
+    world: Arc<World>,
+    node: usize,
+    route: Mutex<Option<Route>>,
+    pub is_direct: Arc<AtomicBool>,
+}
+
+impl Uplink {
+    pub fn new(world: Arc<World>, node: usize) -> Arc<Uplink> {
+        Arc::new(Uplink { world, node, route: Mutex::default(), is_direct: Arc::default() })
+    }
+
+    /// Returns whether requests succeed now.
+    pub fn is_connected(&self) -> bool {
+        let conditions = self.world.conditions.lock();
+        self.route.lock().is_some_and(|route| {
+            self.crosses(&conditions, route, Conditions::connects) && conditions.has_quorum(route.server)
+        })
+    }
+
+    /// Renews the Lease with the interval and the time limits of the agent. Never returns.
+    pub async fn send_heartbeats(self: Arc<Self>, record: Arc<ContactRecord>, neighbours: Arc<Neighbours>) {
+        let mut ticks = tokio::time::interval(HEARTBEAT);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut limit = HEARTBEAT * 2;
+        loop {
+            ticks.tick().await;
+            let sent = Instant::now();
+            let renewed = timeout(limit, self.renew(&neighbours)).await;
+            if renewed == Ok(true) {
+                record.acknowledged(sent);
+                self.world.acknowledged.lock()[self.node] = clock::since_start(sent);
+                limit = sent.elapsed() * 4;
+            } else {
+                *self.route.lock() = None;
+                limit *= if renewed.is_err() { 2 } else { 1 };
+            }
+            limit = limit.clamp(HEARTBEAT * 2, LONGEST_TIMEOUT);
+        }
+    }
+
+    /// Returns whether the renewal was acknowledged. Does not return if a packet is lost.
+    async fn renew(&self, neighbours: &Neighbours) -> bool {
+        let Some(route) = self.connect(neighbours).await else { return false };
+        let (world, renewed) = (&self.world, micro_time(jiff::Timestamp::now()));
+        let delay = world
+            .conditions
+            .lock()
+            .delay(Host::Node(self.node), route.relay.map_or(Host::Server(0), Host::Node));
+        sleep(delay).await;
+        if !self.crosses(&world.conditions.lock(), route, Conditions::passes)
+            || !world.conditions.lock().has_quorum(route.server)
+        {
+            return std::future::pending().await;
+        }
+        let lease = world.store.target("leases", "kube-node-lease", &node_name(self.node));
+        world.store.edit(Author::Model, &lease, &mut |lease| set(lease, "spec.renewTime", renewed.as_str()));
+        sleep(delay).await;
+        if !self.crosses(&world.conditions.lock(), route, Conditions::connects) {
+            return std::future::pending().await;
+        }
+        true
+    }
+
+    /// Returns the current route if it is direct, or else the best one.
+    async fn connect(&self, neighbours: &Neighbours) -> Option<Route> {
+        let current = *self.route.lock();
+        let direct = server_for(&self.world, self.node).map(|server| Route { relay: None, server });
+        let mut route = current.filter(|route| route.relay.is_none()).or(direct).or(current);
+        if route.is_none() {
+            sleep(DETOUR_DELAY).await;
+            let mut relayed = timeout(CONNECT_TIMEOUT, neighbours.open()).await.ok()?.ok()?;
+            let [relay, server] = tokio::io::AsyncReadExt::read_u16(&mut relayed).await.ok()?.to_be_bytes();
+            route = Some(Route { relay: Some(relay.into()), server: server.into() });
+        }
+        self.is_direct.store(route?.relay.is_none(), Relaxed);
+        *self.route.lock() = route;
+        route
+    }
+
+    /// Returns whether `works` holds for each hop of the route.
+    fn crosses(
+        &self,
+        conditions: &Conditions,
+        route: Route,
+        works: fn(&Conditions, Host, Host) -> bool,
+    ) -> bool {
+        let (node, server) = (Host::Node(self.node), Host::Server(route.server));
+        match route.relay {
+            None => works(conditions, node, server),
+            Some(relay) => {
+                conditions.runs_agent(relay)
+                    && works(conditions, node, Host::Node(relay))
+                    && works(conditions, Host::Node(relay), server)
+            }
+        }
+    }
+
+    /// Connects to the agent of another node.
+    async fn reach(&self, other: usize) -> io::Result<crate::nodes::world::Listener> {
+        if !self.world.connect(Host::Node(self.node), Host::Node(other), CONNECT_TIMEOUT).await {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        if !self.world.conditions.lock().has_agent(other) {
+            return Err(io::ErrorKind::ConnectionRefused.into());
+        }
+        if let Some(listener) = self.world.listener(other) {
+            return Ok(listener);
+        }
+        sleep(RESPONSE_TIMEOUT).await;
+        Err(io::ErrorKind::TimedOut.into())
+    }
+}
+
+/// Returns a server to which the node can connect, if possible one with a quorum.
+fn server_for(world: &World, node: usize) -> Option<usize> {
+    let conditions = world.conditions.lock();
+    let servers = (0..SERVERS).filter(|server| conditions.connects(Host::Node(node), Host::Server(*server)));
+    servers.min_by_key(|server| (!conditions.has_quorum(*server), (server + node) % SERVERS))
+}
+
+#[async_trait]
+impl NeighbourTransport for Uplink {
+    async fn report(&self, address: SocketAddr) -> io::Result<Report> {
+        let other = node_at(address);
+        let agent = self.reach(other).await?;
+        let silence_ms = agent.record.silence().as_millis() as u64;
+        let delay = self.world.conditions.lock().delay(Host::Node(self.node), Host::Node(other));
+        sleep(delay).await;
+        Ok(Report { silence_ms, is_direct: agent.is_direct.load(Relaxed) })
+    }
+
+    /// Returns a stream that contains the numbers of the relaying node and of its server.
+    async fn relay(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>> {
+        let relay = node_at(address);
+        self.reach(relay).await?;
+        let server = server_for(&self.world, relay).ok_or(io::ErrorKind::HostUnreachable)?;
+        Ok(Box::new(io::Cursor::new(vec![relay as u8, server as u8])))
+    }
+}
+
+#[async_trait]
+impl Connection for Uplink {
+    fn author(&self) -> Author {
+        Author::Model
+    }
+
+    async fn send(&self) -> Result<(), Status> {
+        if self.is_connected() { Ok(()) } else { Err(Status::service_unavailable("no server answers")) }
+    }
+}

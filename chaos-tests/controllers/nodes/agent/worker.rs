@@ -1,0 +1,145 @@
+//! Pod worker: the real state machine, whose effects are executed at once on the simulated machine.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Instant;
+
+use agent::pod::adopt::{Observed, ObservedState, adopt};
+use agent::pod::clock::{Clock, shift};
+use agent::pod::effect::Effect;
+use agent::pod::input::Input;
+use agent::pod::state::{Instance, PodState, Run, Terminated};
+use agent::pod::workers::{Inbox, Message, PodView, WorkerHandle};
+use agent::pod::{spec, state_machine};
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
+use tokio::sync::{mpsc, watch};
+
+use crate::clock;
+use crate::nodes::machine::{Container, Machine};
+
+pub struct Worker {
+    pub state: PodState,
+    /// The pod has ended, and is to be deleted from the API.
+    pub must_delete: bool,
+    inputs: VecDeque<Input>,
+    messages: mpsc::UnboundedReceiver<Message>,
+    view: watch::Sender<PodView>,
+    clock: Clock,
+}
+
+/// Returns the state of a pod, with the container that the machine may have from an earlier agent.
+pub fn initial_state(pod: Arc<Pod>, machine: &Machine) -> PodState {
+    let container = machine.containers.get(spec::uid(&pod));
+    let observed = container.map(|container| Observed {
+        name: "main".to_owned(),
+        attempt: container.attempt,
+        image_id: String::new(),
+        state: match container.is_running {
+            true => ObservedState::Running(instance(container.attempt)),
+            false => ObservedState::Exited(killed(container.attempt)),
+        },
+    });
+    let sandbox = container.filter(|container| container.has_sandbox).map(|_| 0);
+    adopt(pod, sandbox, observed.into_iter().collect(), Timestamp::now()).0
+}
+
+impl Worker {
+    pub fn start(state: PodState) -> (Worker, WorkerHandle) {
+        let (inbox, messages) = Inbox::new();
+        let (view, viewer) =
+            watch::channel(PodView { state: Arc::new(state.clone()), status: Arc::default() });
+        let (inputs, clock) = (VecDeque::from([Input::Wake]), Clock::new(Timestamp::now(), Instant::now()));
+        (
+            Worker { state, must_delete: false, inputs, messages, view, clock },
+            WorkerHandle { inbox, view: viewer },
+        )
+    }
+
+    pub fn is_ready(&self) -> bool {
+        matches!(self.state.containers[0].run, Run::Running(_))
+    }
+
+    /// Handles all pending inputs. Returns whether there were any.
+    pub fn run(&mut self, machine: &mut Machine, note: &dyn Fn(&Pod, &str)) -> bool {
+        let now = Timestamp::now();
+        if let Some(by) = self.clock.moved(now, Instant::now()) {
+            shift(&mut self.state, by);
+        }
+        let has_exited = machine.containers.get(self.state.uid()).filter(|container| !container.is_running);
+        if let Some(container) = has_exited.filter(|_| self.state.containers[0].run.instance().is_some()) {
+            self.inputs.push_back(Input::Exited(killed(container.attempt)));
+        }
+        while let Ok(Message::Input(input)) = self.messages.try_recv() {
+            self.inputs.push_back(input);
+        }
+        self.inputs
+            .extend(state_machine::next_wake(&self.state).filter(|at| *at <= now).map(|_| Input::Wake));
+        if self.inputs.is_empty() {
+            return false;
+        }
+        while let Some(input) = self.inputs.pop_front() {
+            if matches!(input, Input::Fenced { .. }) {
+                note(&self.state.pod, "fenced");
+                machine.fenced.push(self.state.pod.clone());
+            }
+            for effect in state_machine::step(&mut self.state, input, now) {
+                let result = self.execute(effect, machine, note);
+                self.inputs.extend(result);
+            }
+        }
+        self.view.send_modify(|view| view.state = Arc::new(self.state.clone()));
+        true
+    }
+
+    fn execute(&mut self, effect: Effect, machine: &mut Machine, note: &dyn Fn(&Pod, &str)) -> Option<Input> {
+        let (pod, uid) = (&self.state.pod, self.state.uid());
+        match effect {
+            Effect::PrepareVolumes => Some(Input::VolumesReady(Ok(()))),
+            Effect::CreateSandbox { .. } => Some(Input::SandboxReady(Ok(vec![[10, 244, 0, 2].into()]))),
+            Effect::EnsureImage { container } => Some(Input::Image { container, result: Ok(String::new()) }),
+            Effect::Start { container, attempt } => {
+                note(pod, "started");
+                let pod_name = spec::name(pod).to_owned();
+                let started =
+                    Container { pod_name, attempt, is_running: true, kill_at: None, has_sandbox: true };
+                machine.containers.insert(uid.to_owned(), started);
+                Some(Input::Started { container, attempt, result: Ok(instance(attempt)) })
+            }
+            Effect::Stop { grace_s, hook, .. } => {
+                let at =
+                    clock::now() + spec::seconds(if hook { grace_s.max(spec::MIN_GRACE_S) } else { grace_s });
+                let container = machine.containers.get_mut(uid)?;
+                container.kill_at = Some(container.kill_at.map_or(at, |earlier| earlier.min(at)));
+                None
+            }
+            Effect::CleanUp => Some(Input::CleanedUp(Ok(()))),
+            Effect::DeleteFromApi => {
+                self.must_delete = true;
+                None
+            }
+            Effect::Purge => {
+                machine.containers.remove(uid);
+                Some(Input::Purged)
+            }
+            _ => None,
+        }
+    }
+}
+
+fn instance(attempt: u32) -> Instance {
+    Instance { id: attempt.to_string(), started_at: Timestamp::now(), user: None }
+}
+
+fn killed(attempt: u32) -> Terminated {
+    let (id, reason, now) = (attempt.to_string(), "Error".to_owned(), Some(Timestamp::now()));
+    Terminated {
+        id,
+        exit_code: 137,
+        signal: None,
+        reason,
+        message: String::new(),
+        started_at: now,
+        finished_at: now,
+    }
+}

@@ -1,0 +1,105 @@
+//! State that the processes of a run share.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use agent::Neighbours;
+use agent::contact::ContactRecord;
+use parking_lot::Mutex;
+use tokio::time::sleep;
+
+use super::conditions::Conditions;
+use super::plan::{Host, Plan};
+use crate::api::Store;
+use crate::clock;
+use crate::rng::SimRng;
+
+/// Time after which a lost SYN is sent again.
+const SYN_RETRY: Duration = Duration::from_secs(1);
+/// Longest backoff of a failed watch.
+pub const WATCH_BACKOFF: Duration = Duration::from_secs(2);
+
+/// Parts of a running agent that answer other hosts.
+#[derive(Clone)]
+pub struct Listener {
+    pub record: Arc<ContactRecord>,
+    pub neighbours: Arc<Neighbours>,
+    pub is_direct: Arc<AtomicBool>,
+}
+
+pub struct World {
+    pub seed: u64,
+    pub plan: Plan,
+    pub store: Arc<Store>,
+    pub conditions: Mutex<Conditions>,
+    /// By node.
+    pub listeners: Mutex<Vec<Option<Listener>>>,
+    /// Send time of the last acknowledged heartbeat of each node.
+    pub acknowledged: Mutex<Vec<Duration>>,
+    /// Events of the timeline that are no changes in the API.
+    pub notes: Mutex<Vec<(Duration, String)>>,
+}
+
+impl World {
+    pub fn new(seed: u64, plan: Plan) -> Arc<World> {
+        Arc::new(World {
+            seed,
+            store: Store::new(plan.default_toleration_s),
+            conditions: Mutex::default(),
+            listeners: Mutex::new(vec![None; plan.nodes]),
+            acknowledged: Mutex::new(vec![Duration::ZERO; plan.nodes]),
+            notes: Mutex::default(),
+            plan,
+        })
+    }
+
+    pub fn note(&self, text: String) {
+        self.notes.lock().push((clock::now(), text));
+    }
+
+    /// Returns the time after which a host's failed watch of a resource is retried.
+    pub fn watch_backoff(&self, host: Host, plural: &str) -> Duration {
+        let longest_ms = WATCH_BACKOFF.as_millis() as u64;
+        Duration::from_millis(SimRng::new(self.seed, &format!("{host:?} {plural}")).below(longest_ms))
+    }
+
+    /// Returns the agent of a node, if it runs.
+    pub fn listener(&self, node: usize) -> Option<Listener> {
+        self.listeners.lock()[node].clone().filter(|_| self.conditions.lock().runs_agent(node))
+    }
+
+    /// Opens a TCP connection. Returns whether the other machine has accepted or refused it within `limit`.
+    pub async fn connect(&self, from: Host, to: Host, limit: Duration) -> bool {
+        let attempts = async {
+            while !self.conditions.lock().connects(from, to) {
+                sleep(SYN_RETRY).await;
+            }
+            let round_trip = self.conditions.lock().delay(from, to) * 2;
+            sleep(round_trip).await;
+        };
+        tokio::time::timeout(limit, attempts).await.is_ok()
+    }
+}
+
+pub fn node_name(node: usize) -> String {
+    format!("n{node}")
+}
+
+/// Returns the number of the node with this name.
+pub fn node_named(name: &str) -> Option<usize> {
+    name.strip_prefix('n')?.parse().ok()
+}
+
+pub fn node_ip(node: usize) -> IpAddr {
+    IpAddr::from([10, 0, 1, node as u8])
+}
+
+/// Returns the node of an agent's address.
+pub fn node_at(address: SocketAddr) -> usize {
+    match address.ip() {
+        IpAddr::V4(ip) => ip.octets()[3].into(),
+        IpAddr::V6(ip) => panic!("no node has the address {ip}"),
+    }
+}

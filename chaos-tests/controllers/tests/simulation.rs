@@ -1,0 +1,78 @@
+//! Tests of the simulations: runs are deterministic, none violates an invariant, every sabotage is detected.
+
+use std::process::Command;
+
+use test_support::slow;
+
+/// Default number of seeds; `CHAOS_SEEDS` overrides it.
+const SEEDS: &str = "2000";
+
+/// The source of the code under test, of the simulations and of this test.
+const INPUTS: &[&str] = &[
+    "cluster/agent/src",
+    "cluster/api/src",
+    "cluster/client/src",
+    "cluster/controllers/src",
+    "cluster/pki/src",
+    "chaos-tests/controllers",
+    "chaos-tests/controllers/tests",
+    "chaos-tests/sim/entropy.rs",
+    "chaos-tests/sim/rng.rs",
+];
+
+/// Returns the output of the simulator. Panics if it finds a violation.
+fn simulate(arguments: &[&str]) -> String {
+    test_support::run(Command::new(env!("CARGO_BIN_EXE_chaos-controllers")).args(arguments))
+}
+
+/// Returns the number in the line `NAME: NUMBER`.
+fn count(output: &str, name: &str) -> u64 {
+    let number = output.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": ")?.parse().ok());
+    number.unwrap_or_else(|| panic!("no {name} in {output}"))
+}
+
+#[test]
+fn runs_are_deterministic() {
+    let timelines = |seed: &str, jobs: &str| {
+        let output = simulate(&["nodes", "--timeline", "--seeds", "10", "--seed", seed, "--jobs", jobs]);
+        output.rsplit_once("10 seeds").expect("a summary").0.to_owned()
+    };
+    let first = timelines("1", "1");
+    assert_eq!(first, timelines("1", "3"));
+    assert_ne!(first, timelines("2", "3"), "different seeds give different runs");
+}
+
+#[test]
+fn every_controller_has_a_scenario_that_passes_without_faults() {
+    assert!(count(&simulate(&["faults", "--fault", "none"]), "none") > 30);
+}
+
+#[test]
+fn long_simulation_of_nodes_violates_no_invariant() {
+    slow::unless_passed("simulated_nodes", INPUTS, || {
+        let seeds = std::env::var("CHAOS_SEEDS").unwrap_or_else(|_| SEEDS.to_owned());
+        let (output, seeds) =
+            (simulate(&["nodes", "--seeds", &seeds]), seeds.parse::<u64>().expect("a number"));
+        for event in ["fenced pods", "evicted pods", "released pods"] {
+            assert!(count(&output, event) > seeds / 10, "too few {event}: {output}");
+        }
+    });
+}
+
+#[test]
+fn long_simulation_of_controllers_survives_every_fault() {
+    slow::unless_passed("simulated_controllers", INPUTS, || {
+        let output = simulate(&["faults"]);
+        for kind in ["crash", "gap", "delay", "stale-restart"] {
+            assert!(count(&output, kind) > 50, "too few faults of the kind {kind}: {output}");
+        }
+    });
+}
+
+#[test]
+fn long_simulation_detects_every_sabotage() {
+    slow::unless_passed("sabotaged_controllers", INPUTS, || {
+        simulate(&["nodes", "--sabotage", "all", "--seeds", "100"]);
+        simulate(&["faults", "--sabotage", "all"]);
+    });
+}

@@ -211,7 +211,8 @@ impl PodNetwork for BuiltInNetwork {
         if self.pod_cidrs.borrow().is_empty() {
             return Err("the node has no pod CIDR yet".into());
         }
-        if !self.proxy.is_synced() {
+        // A failed update is repeated at once, and the previous rules are in force meanwhile.
+        if !self.proxy.has_current_rules() {
             return Err("the service proxy has not synced yet".into());
         }
         Ok(())

@@ -242,7 +242,7 @@ impl State {
         for class in old_class.iter().chain(&new_class) {
             classes_before.entry(*class).or_insert_with(|| self.classes.get(class).map(|chain| chain.id));
         }
-        let class_id = new_class.map_or(DROPPED, |class| self.acquire_class(class));
+        let class_id = new_class.map_or(DROPPED, |class| self.acquire_class(class, classes_before[&class]));
         old_class.iter().for_each(|class| self.release_class(class));
         let new = new_target.map(|target| {
             let endpoint_ids = self.endpoint_ids(old.as_ref(), &target);
@@ -280,11 +280,10 @@ impl State {
         endpoints.iter().map(|e| known.get(e).copied().unwrap_or_else(|| self.next_id())).collect()
     }
 
-    fn acquire_class(&mut self, class: Class) -> u32 {
-        let id = match self.classes.get(&class) {
-            Some(chain) => chain.id,
-            None => self.next_id(),
-        };
+    /// `in_kernel`: the number of the class before this update. Its chain stays if one slot leaves it and another one takes it.
+    fn acquire_class(&mut self, class: Class, in_kernel: Option<u32>) -> u32 {
+        let known = self.classes.get(&class).map(|chain| chain.id).or(in_kernel);
+        let id = known.unwrap_or_else(|| self.next_id());
         self.classes.entry(class).or_insert(Chain { id, users: 0 }).users += 1;
         id
     }

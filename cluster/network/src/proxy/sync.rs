@@ -159,9 +159,10 @@ impl Proxy {
         batch
     }
 
-    /// Returns whether the kernel's table matches the Services.
-    pub fn is_synced(&self) -> bool {
-        *self.synced.borrow()
+    /// Returns whether the table matches the Services, or did so less than [`MAX_LAG`] ago.
+    pub fn has_current_rules(&self) -> bool {
+        let status = self.status();
+        status.last_synced.is_some() && status.lag < MAX_LAG
     }
 
     /// Returns the status for health checks.
@@ -171,7 +172,7 @@ impl Proxy {
         ProxyStatus { last_synced: last.at, lag, is_damaged: self.monitor.is_damaged() }
     }
 
-    /// Watches the value of [`Self::is_synced`].
+    /// Watches whether the kernel's table matches the Services.
     pub fn synced(&self) -> watch::Receiver<bool> {
         self.synced.subscribe()
     }

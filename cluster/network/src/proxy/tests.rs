@@ -362,6 +362,20 @@ fn a_delta_has_only_the_differences_and_keeps_indexes() {
 }
 
 #[test]
+fn a_class_stays_if_one_service_leaves_it_and_another_takes_it() {
+    let (one, two): (&[&str], &[&str]) = (&["10.0.0.1:1"], &["10.0.0.1:1", "10.0.0.2:1"]);
+    let rules = |a, b| {
+        [("a", "10.96.0.20", a), ("b", "10.96.0.21", b)]
+            .map(|(name, address, to)| (owner(name), Some(balancing(tcp(address, 80), to))))
+    };
+    let mut state = State::default();
+    state.update(rules(one, two));
+    let swapped = state.update(rules(two, one));
+    // The kernel refuses to delete a chain that is in use.
+    assert!(swapped.new_classes.is_empty() && swapped.old_classes.is_empty(), "{swapped:?}");
+}
+
+#[test]
 fn the_number_of_a_sticky_endpoint_is_never_reused() {
     let mut state = State::default();
     let frontend = tcp("10.96.0.20", 80);

@@ -11,15 +11,19 @@
 
 use std::fs::File;
 use std::io::{self, Read, Write};
-use std::net::{TcpListener, TcpStream, ToSocketAddrs};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream, ToSocketAddrs};
+use std::os::fd::FromRawFd;
 use std::os::unix::fs::FileExt;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{park_timeout, spawn};
 use std::time::Duration;
 
 const SIGTERM: i32 = 15;
 const CLOCK_MONOTONIC: i32 = 1;
+const AF_INET: u16 = 2;
+const SOCK_STREAM: i32 = 1;
+const EINPROGRESS: i32 = 115;
 const TICK: Duration = Duration::from_millis(250);
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// Time for which it serves after SIGTERM.
@@ -30,6 +34,9 @@ static IS_TERMINATED: AtomicBool = AtomicBool::new(false);
 
 unsafe extern "C" {
     fn clock_gettime(clock: i32, time: *mut [i64; 2]) -> i32;
+    fn socket(domain: i32, kind: i32, protocol: i32) -> i32;
+    fn bind(fd: i32, address: *const [u8; 16], length: u32) -> i32;
+    fn connect(fd: i32, address: *const [u8; 16], length: u32) -> i32;
     fn signal(number: i32, handler: extern "C" fn(i32)) -> usize;
 }
 
@@ -169,12 +176,40 @@ fn record_call(name: &str, address: &str) {
 fn call(address: &str) -> io::Result<String> {
     let address = address.to_socket_addrs()?.next().ok_or(io::ErrorKind::NotFound)?;
     let at = |error: io::Error| io::Error::other(format!("{address}: {error}"));
-    let mut stream = TcpStream::connect_timeout(&address, TIMEOUT).map_err(at)?;
+    let mut stream = connect_from_new_port(address).map_err(at)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     stream.write_all(b"GET / HTTP/1.1\r\nhost: web.example\r\nconnection: close\r\n\r\n").map_err(at)?;
     let response = io::read_to_string(stream).map_err(at)?;
     match response.split_once("\r\n\r\n") {
         Some((head, body)) if head.starts_with("HTTP/1.1 200") => Ok(body.to_owned()),
         _ => Err(at(io::Error::other(response.lines().next().unwrap_or("no response")))),
+    }
+}
+
+/// Connects from a port that this pod has not used for minutes. The kernel tracks an unanswered connection for two minutes, and
+/// would send a new one from the same port to the same endpoint, also if that is gone by then.
+fn connect_from_new_port(address: SocketAddr) -> io::Result<TcpStream> {
+    static LAST: AtomicU64 = AtomicU64::new(0);
+    LAST.fetch_max((now() * 100.0) as u64, Ordering::Relaxed);
+    let port = 10_000 + (LAST.fetch_add(1, Ordering::Relaxed) % 50_000) as u16;
+    let SocketAddr::V4(address) = address else { return Err(io::ErrorKind::Unsupported.into()) };
+    let raw = |ip: Ipv4Addr, port: u16| {
+        let mut raw = [0; 16];
+        raw[..8].copy_from_slice(&[&AF_INET.to_ne_bytes()[..], &port.to_be_bytes(), &ip.octets()].concat());
+        raw
+    };
+    let check = |result: i32| match io::Error::last_os_error() {
+        _ if result >= 0 => Ok(result),
+        error if error.raw_os_error() == Some(EINPROGRESS) => Err(io::ErrorKind::TimedOut.into()),
+        error => Err::<_, io::Error>(error),
+    };
+    // SAFETY: the stream owns the new descriptor, and the addresses have the layout of a `sockaddr_in`.
+    unsafe {
+        let fd = check(socket(AF_INET.into(), SOCK_STREAM, 0))?;
+        let stream = TcpStream::from_raw_fd(fd);
+        // It also limits `connect`.
+        stream.set_write_timeout(Some(TIMEOUT))?;
+        check(bind(fd, &raw(Ipv4Addr::UNSPECIFIED, port), 16))?;
+        check(connect(fd, &raw(*address.ip(), address.port()), 16)).map(|_| stream)
     }
 }

@@ -49,8 +49,8 @@ fn every_controller_has_a_scenario_that_passes_without_faults() {
 
 #[test]
 fn long_simulation_of_nodes_violates_no_invariant() {
-    slow::unless_passed("simulated_nodes", INPUTS, || {
-        let seeds = std::env::var("CHAOS_SEEDS").unwrap_or_else(|_| SEEDS.to_owned());
+    let seeds = std::env::var("CHAOS_SEEDS").unwrap_or_else(|_| SEEDS.to_owned());
+    slow::unless_passed(&format!("simulated_nodes_{seeds}"), INPUTS, || {
         let (output, seeds) =
             (simulate(&["nodes", "--seeds", &seeds]), seeds.parse::<u64>().expect("a number"));
         for event in ["fenced pods", "evicted pods", "released pods"] {

@@ -53,8 +53,8 @@ fn runs_are_deterministic() {
 
 #[test]
 fn long_simulation_of_seeds_violates_no_invariant() {
-    slow::unless_passed("simulated_seeds", INPUTS, || {
-        let seeds = std::env::var("CHAOS_SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(SEEDS);
+    let seeds = std::env::var("CHAOS_SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(SEEDS);
+    slow::unless_passed(&format!("simulated_seeds_{seeds}"), INPUTS, || {
         let summary = batch(1, seeds).run_with(program()).expect("runs");
         assert_eq!(summary.runs, seeds);
         assert!(summary.operations > seeds * 100, "too few client operations: {}", summary.operations);

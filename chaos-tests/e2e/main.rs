@@ -3,11 +3,13 @@
 //! - `cluster/`: local clusters, their features, and faults
 //! - `restore/`: backups of a deleted cluster
 //! - `install/`: release files on Debian machines with systemd
+//! - `machine/`: the Debian package on a virtual machine with its own kernel; only with `--ignored`
 //!
 //! `cargo test --test e2e -- --list` lists the tests; `cargo test --test e2e NAME` runs those whose name contains NAME.
 
 mod cluster;
 mod install;
+mod machine;
 mod restore;
 mod steps;
 
@@ -19,5 +21,6 @@ fn main() -> std::process::ExitCode {
     let mut tests = cluster::tests();
     tests.push(steps::test("backups::a_deleted_cluster_is_restored", restore::run));
     tests.extend(install::tests());
+    tests.extend(machine::tests());
     libtest_mimic::run(&arguments, tests).exit_code()
 }

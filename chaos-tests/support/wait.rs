@@ -10,6 +10,9 @@ use tokio::time::Instant;
 pub const TIMEOUT: Duration = Duration::from_secs(120);
 const SHORTEST_PAUSE: Duration = Duration::from_millis(2);
 const LONGEST_PAUSE: Duration = Duration::from_millis(100);
+/// Time limit and pause of [`until_emulated`].
+const EMULATED_TIMEOUT: Duration = Duration::from_secs(360);
+const EMULATED_PAUSE: Duration = Duration::from_secs(2);
 
 /// Result of an attempt. Prefer a `Result`: a timeout prints its error.
 pub trait Attempt {
@@ -57,6 +60,21 @@ pub fn until<A: Attempt>(what: &str, mut attempt: impl FnMut() -> A) -> A::Value
             Ok(value) => return value,
             Err(state) => std::thread::sleep(pause(start.elapsed(), what, caller, &state)),
         }
+    }
+}
+
+/// [`until`] for a machine with an emulated CPU: it needs more time, and each attempt slows it down.
+#[track_caller]
+pub fn until_emulated<A: Attempt>(what: &str, mut attempt: impl FnMut() -> A) -> A::Value {
+    let start = Instant::now();
+    loop {
+        let state = match attempt().into_result() {
+            Ok(value) => return value,
+            Err(state) => state,
+        };
+        let is_in_time = start.elapsed() < EMULATED_TIMEOUT;
+        assert!(is_in_time, "not within {EMULATED_TIMEOUT:?}: {what}\nlast state: {state}");
+        std::thread::sleep(EMULATED_PAUSE);
     }
 }
 

@@ -28,7 +28,7 @@ mod scheduling;
 mod secrets;
 mod storage;
 mod survival;
-mod tools;
+pub mod tools;
 mod verbs;
 mod why;
 mod writer;

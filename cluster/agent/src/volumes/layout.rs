@@ -197,11 +197,17 @@ pub fn create_private_dir(dir: &Path) -> io::Result<()> {
     fs::set_permissions(dir, fs::Permissions::from_mode(0o750))
 }
 
-/// Mounts a virtual file system.
+/// Mounts a virtual file system. A tmpfs is kept out of swap if the kernel has that option (Linux 6.4).
 pub fn mount(target: &Path, kind: &str, options: &str) -> io::Result<()> {
-    let options = std::ffi::CString::new(options).map_err(io::Error::other)?;
-    let flags = MountFlags::NOSUID | MountFlags::NODEV;
-    rustix::mount::mount(kind, target, kind, flags, Some(options.as_c_str())).map_err(io::Error::from)
+    let mount_with = |options: &str| {
+        let options = std::ffi::CString::new(options).map_err(io::Error::other)?;
+        let flags = MountFlags::NOSUID | MountFlags::NODEV;
+        rustix::mount::mount(kind, target, kind, flags, Some(options.as_c_str())).map_err(io::Error::from)
+    };
+    if kind == "tmpfs" && mount_with(&format!("noswap,{options}")).is_ok() {
+        return Ok(());
+    }
+    mount_with(options)
 }
 
 /// Returns whether `dir` itself is a mount point.
@@ -295,6 +301,19 @@ mod tests {
         for (path, expected) in [("/x", true), ("/d/x", false), ("/d/e", true), ("/d/e/f", true)] {
             assert_eq!(is_shared(&text, Path::new(path)), expected, "{path}");
         }
+    }
+
+    #[test]
+    fn secrets_are_not_swapped_if_the_kernel_has_the_option() {
+        let (dir, probe) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let has_option =
+            rustix::mount::mount("tmpfs", probe.path(), "tmpfs", MountFlags::empty(), c"noswap").is_ok();
+        let layout = Layout::new(dir.path());
+        layout.prepare().unwrap();
+        let mounts = fs::read_to_string("/proc/self/mounts").unwrap();
+        layout.unmount_all().and_then(|()| unmount_below(probe.path())).unwrap();
+        let line = mounts.lines().find(|line| line.contains(layout.memory().to_str().unwrap())).unwrap();
+        assert_eq!((line.contains("mode=750"), line.contains("noswap")), (true, has_option), "{line}");
     }
 
     #[test]

@@ -58,7 +58,8 @@ pub fn fail_at_panics_of_the_store() {
 /// Returns cargo, in the repository. It lacks the variables that cargo sets for tests: build scripts would run again.
 pub fn cargo() -> Command {
     let mut cargo = Command::new(env!("CARGO"));
-    let is_for_tests = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
+    let is_for_tests =
+        |name: &str| ["CARGO_PKG_", "CARGO_MANIFEST_", "OUT_DIR"].iter().any(|start| name.starts_with(start));
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_for_tests)) {
         cargo.env_remove(name);
     }

@@ -57,7 +57,8 @@ pub fn devices_and_cgroups(node: &Node) {
     let read_disk =
         "mknod /dev/root-disk b $(tr : ' ' </sys/block/vda/dev); head -c 512 /dev/root-disk | wc -c";
     assert_eq!(node.exec("privileged", read_disk), "512");
-    node.refuses("client", &format!("set -o pipefail; {read_disk}"), "Operation not permitted");
+    // Its mounts have `nodev`.
+    node.refuses("client", &format!("set -o pipefail; {read_disk}"), "Permission denied");
 
     node.exec(
         "privileged",

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
 
@@ -118,7 +119,8 @@ impl Process {
         let pid = Pid::from_raw(self.pid).context("process ID 0")?;
         match pidfd_open(pid, PidfdFlags::empty()) {
             Ok(handle) => Ok((started_ticks(self.pid) == Some(self.started_ticks)).then_some(handle)),
-            Err(rustix::io::Errno::SRCH) => Ok(None),
+            // The last two, depending on the kernel: the process is being reaped, or the ID is that of a thread now.
+            Err(Errno::SRCH | Errno::INVAL | Errno::NOENT) => Ok(None),
             Err(error) => Err(error).with_context(|| format!("open process {}", self.pid)),
         }
     }
@@ -141,7 +143,7 @@ fn detach(namespace: Option<&File>) -> io::Result<()> {
 
 fn send(handle: &OwnedFd, signal: Signal) -> Result<()> {
     match pidfd_send_signal(handle, signal) {
-        Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
+        Ok(()) | Err(Errno::SRCH) => Ok(()),
         Err(error) => {
             Err(error).with_context(|| format!("send a signal to the process with fd {}", handle.as_raw_fd()))
         }
@@ -190,6 +192,13 @@ mod tests {
             std::fs::write(&record, serde_json::to_vec(&process).unwrap()).unwrap();
             assert_eq!(Process::find(&record).unwrap().is_some(), expected);
         }
+    }
+
+    #[test]
+    fn an_id_that_a_thread_has_taken_over_is_no_process() {
+        let handle =
+            || Process { pid: rustix::thread::gettid().as_raw_nonzero().get(), started_ticks: 0 }.handle();
+        assert!(std::thread::spawn(handle).join().unwrap().unwrap().is_none());
     }
 
     #[test]

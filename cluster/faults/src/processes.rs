@@ -40,7 +40,7 @@ impl Process {
             }
         });
         match sent {
-            Ok(()) | Err(Errno::SRCH) => Ok(()),
+            Ok(()) | Err(Errno::SRCH | Errno::INVAL | Errno::NOENT) => Ok(()),
             Err(error) => Err(error).with_context(|| format!("send a signal to process {}", self.pid)),
         }
     }

@@ -37,6 +37,7 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
     ),
     ("gateway/src/plan/classes.rs", &["spec.controllerName", "spec.gatewayClassName", "spec.parametersRef"]),
     ("gateway/src/plan/routes.rs", &["spec.parentRefs"]),
+    ("local/chaos/probes.rs", &["spec.parentRefs"]),
     // Not paths.
     ("backup/src/record.rs", &["status.json"]),
     ("controllers/src/flow_control.rs", &["v1"]),

@@ -18,7 +18,8 @@ pub fn write(path: &Path, bytes: &[u8]) -> Result<()> {
             OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
         file.write_all(bytes)?;
         file.sync_all()?;
-        std::fs::rename(&temporary, path)
+        std::fs::rename(&temporary, path)?;
+        std::fs::File::open(path.with_file_name("."))?.sync_all()
     };
     replace().with_context(|| format!("write {}", path.display()))
 }

@@ -21,7 +21,8 @@ pub fn write_private(path: &Path, text: &str) -> Result<(), PkiError> {
             .open(&temporary)?;
         file.write_all(text.as_bytes())?;
         file.sync_all()?;
-        std::fs::rename(&temporary, path)
+        std::fs::rename(&temporary, path)?;
+        std::fs::File::open(path.with_file_name("."))?.sync_all()
     };
     write().map_err(|source| PkiError::File { path: path.to_owned(), source })
 }

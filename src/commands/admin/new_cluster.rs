@@ -136,6 +136,9 @@ impl NewCluster {
 
     /// Records the member ID in the data directory.
     pub fn finish(&self) -> Result<()> {
+        // Copied keys must outlast a power cut, like the store that needs them.
+        let synced = std::fs::File::open(&self.data_dir).and_then(|dir| Ok(rustix::fs::syncfs(dir)?));
+        synced.with_context(|| format!("write {}", self.data_dir.display()))?;
         server::record_member(&self.data_dir, self.id, self.has_keys)
     }
 }

@@ -83,7 +83,7 @@ impl PodManager {
         let _ = static_pods.wait_for(Option::is_some).await;
         self.sync_static_pods(&notices).await;
         let mut changes = self.cache.changes();
-        let (mut listed, mut is_clean) = (false, false);
+        let (mut listed, mut is_clean, mut deferred) = (false, false, Vec::new());
         let mut fence_queries = JoinSet::new();
         loop {
             // A copy: while fencing waits for the disk, the contact monitor must be able to publish.
@@ -91,10 +91,12 @@ impl PodManager {
             let fence_at = self.fencing.fence(current, self.record.last());
             tokio::select! {
                 () = self.cache.synced(), if !listed => {
-                    self.handle_queued(&mut changes, &notices).await;
+                    deferred = self.handle_first_list(&mut changes, &notices).await;
                     listed = true;
                 }
                 () = self.cache.current(), if listed && !is_clean => {
+                    self.handle_queued(&mut changes, &notices).await;
+                    self.add_deferred(std::mem::take(&mut deferred), &notices).await;
                     self.remove_orphans(&mut changes, &notices).await;
                     is_clean = true;
                     self.restored.set_listed();
@@ -134,6 +136,40 @@ impl PodManager {
     async fn handle_queued(&self, changes: &mut Changes<Pod>, notices: &Notices) {
         while let Some(Some(change)) = changes.next().now_or_never() {
             self.handle_change(change, notices).await;
+        }
+    }
+
+    /// Like [`Self::handle_queued`], but returns the pods that must wait for a current list. The copy on disk may not show that
+    /// their containers have run, and a power cut may have erased the runtime's records of them.
+    async fn handle_first_list(&self, changes: &mut Changes<Pod>, notices: &Notices) -> Vec<Arc<Pod>> {
+        let is_copy = !self.cache.is_current();
+        let running = self.runtime.containers().into_iter().filter(|c| c.state == ContainerState::Running);
+        let running: HashSet<String> = running.map(|container| container.sandbox_id).collect();
+        let may_have_ended = |pod: &Pod| {
+            let is_ready = self.runtime.sandbox(spec::uid(pod)).is_some_and(|sandbox| sandbox.ready);
+            spec::restart_policy(pod) != "Always" && !is_ready && !running.contains(spec::uid(pod))
+        };
+        let mut deferred = Vec::new();
+        while let Some(Some(change)) = changes.next().now_or_never() {
+            match change.new {
+                Some(pod) if is_copy && change.old.is_none() && may_have_ended(&pod) => deferred.push(pod),
+                _ => self.handle_change(change, notices).await,
+            }
+        }
+        deferred
+    }
+
+    /// Adds those of the pods that still exist, and have not changed.
+    async fn add_deferred(&self, pods: Vec<Arc<Pod>>, notices: &Notices) {
+        for old in pods {
+            let (uid, current) = (spec::uid(&old), self.cache.get(spec::namespace(&old), spec::name(&old)));
+            if let Some(pod) =
+                current.filter(|pod| spec::uid(pod) == uid && static_pods::mirrored_hash(pod).is_none())
+                && self.workers.get(uid).is_none()
+                && !self.workers.is_admitted(uid)
+            {
+                self.add(static_pods::from_api(pod), notices).await;
+            }
         }
     }
 

@@ -118,3 +118,41 @@ async fn running_pods_survive_a_full_disk() {
     node.api.wait(&late, |p| restarted(p, 0)).await;
     node.api.wait(&path, |p| restarted(p, 1)).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_completed_pod_does_not_run_again_when_a_power_cut_has_erased_its_records() {
+    let mut node = Node::start("erased").await;
+    let (dir, copy) = (node.dir.clone(), node.dir.join("agent/cluster/pods.json"));
+    let bind = |name: &str, policy: &str, then: &str| {
+        let mut main = shell("a", &format!("echo started >>/h/{name}; {then}"));
+        main["volumeMounts"] = json!([{"name": "h", "mountPath": "/h"}]);
+        let volumes =
+            json!([{"name": "h", "hostPath": {"path": dir.join("starts"), "type": "DirectoryOrCreate"}}]);
+        node.bind(name, json!({"restartPolicy": policy, "containers": [main], "volumes": volumes}))
+    };
+    let starts = |name: &str| {
+        std::fs::read_to_string(dir.join("starts").join(name)).map_or(0, |text| text.lines().count())
+    };
+    let (once, witness) = (bind("once", "Never", "true"), bind("witness", "Always", POLITE));
+    node.api.wait(&once, |pod| phase(pod) == "Succeeded").await;
+    node.ready(&witness).await;
+    let has_both = |text: String| text.contains("uid-once") && text.contains("uid-witness");
+    eventually("the copy has both pods", || {
+        std::fs::read_to_string(&copy).is_ok_and(has_both) && starts("witness") == 1
+    })
+    .await;
+    node.api.set_down(true);
+    node.reboot_after(|| {
+        let without_status = std::fs::read_to_string(&copy).unwrap().replace("\"status\":{", "\"lost\":{");
+        std::fs::write(&copy, without_status).unwrap();
+        for records in ["sandboxes", "containers"].map(|name| dir.join("runtime").join(name)) {
+            std::fs::remove_dir_all(&records).and_then(|()| std::fs::create_dir(&records)).unwrap();
+        }
+    })
+    .await;
+    eventually("the other pod starts from the copy", || starts("witness") == 2).await;
+    node.api.set_down(false);
+    node.delete(&witness).await;
+    node.delete(&once).await;
+    assert_eq!(starts("once"), 1);
+}

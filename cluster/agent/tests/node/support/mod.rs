@@ -248,8 +248,14 @@ impl Node {
 
     /// Simulates a power failure: all processes and mounts are lost. Then starts the node again.
     pub async fn reboot(&mut self) {
+        self.reboot_after(|| {}).await;
+    }
+
+    /// Like [`Node::reboot`], and calls `change` while the node is off.
+    pub async fn reboot_after(&mut self, change: impl FnOnce()) {
         self.end().await;
         Traces::power_failure(&self.dir, &self.cgroup);
+        change();
         std::fs::write(self.dir.join("runtime/images/boot"), "another\n").expect("write");
         self.open().await;
         self.begin();

@@ -98,8 +98,10 @@ fn check_token(api: &Api, pod: &Value, shared: &Path) -> Result<()> {
     let token = std::fs::read_to_string(shared.join("tokens").join(text(pod, "/metadata/uid")))?;
     let review =
         api.send("POST", "/apis/authentication.k8s.io/v1/tokenreviews", &json!({"spec": {"token": token}}))?;
+    // As in Kubernetes, the deletion of a service account revokes its tokens.
+    let is_revoked = text(&review, "/status/error").starts_with("service account UID");
     ensure!(
-        review["status"]["authenticated"] == true,
+        is_revoked || review["status"]["authenticated"] == true,
         "the token of {} is refused: {}",
         pod["metadata"]["name"],
         review["status"]

@@ -212,3 +212,30 @@ async fn huge_pages_are_limited() {
     };
     assert_eq!(places.into_iter().find_map(limit).as_deref(), Some("4194304\n"));
 }
+
+/// As the images of Caddy and ingress-nginx do under the restricted Pod Security Standard.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_program_gets_its_file_capabilities_without_new_privileges() {
+    let f = Fixture::new("file-capability").await;
+    // Revision 2, effective; CAP_NET_BIND_SERVICE is permitted.
+    let attribute = [0x0200_0001_u32, 1 << 10, 0, 0, 0].map(u32::to_le_bytes).concat();
+    let mut layer = tar::Builder::new(Vec::new());
+    layer.append_pax_extensions([("SCHILY.xattr.security.capability", &attribute[..])]).expect("tar");
+    let program = std::fs::read(test_support::debian::busybox()).expect("busybox");
+    let entry = tar_of(&[("cat", tar::EntryType::Regular, 0o755, "", &program)]);
+    let layer = [&layer.get_ref()[..], &entry].concat();
+    let archive = f.root.join("capable.tar");
+    std::fs::write(&archive, docker_archive_of(&[&busybox_layer(), &layer], "capable")).expect("write");
+    let image_id = f.runtime().import_archive(&archive).await.expect("import").remove(0).id;
+    f.sandbox("p").await;
+    for (name, program, expected) in [("with", "/cat", "0400"), ("without", "/bin/cat", "0000")] {
+        let mut spec = ContainerSpec { image_id: image_id.clone(), no_new_privs: true, ..f.spec(name, "") };
+        spec.command = vec![program.into(), "/proc/self/status".into()];
+        (spec.user.uid, spec.cap_drop, spec.cap_add) =
+            (Some(33), vec!["ALL".into()], vec!["NET_BIND_SERVICE".into()]);
+        let (status, _) = f.run("p", spec).await;
+        for set in ["CapPrm", "CapEff"] {
+            assert!(status.contains(&format!("{set}:\t{expected:0>16}")), "{program}: {status}");
+        }
+    }
+}

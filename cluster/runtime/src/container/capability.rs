@@ -95,11 +95,11 @@ pub fn raise_all() -> io::Result<()> {
 }
 
 /// Sets effective and permitted capabilities.
-pub fn set(bits: u64) -> io::Result<()> {
-    let permitted = caps::read(None, CapSet::Permitted).map_err(io::Error::other)?;
-    let wanted: CapsHashSet = expand(bits).intersection(&permitted).copied().collect();
-    caps::set(None, CapSet::Effective, &wanted).map_err(io::Error::other)?;
-    caps::set(None, CapSet::Permitted, &wanted).map_err(io::Error::other)
+pub fn set(effective: u64, permitted: u64) -> io::Result<()> {
+    let held = caps::read(None, CapSet::Permitted).map_err(io::Error::other)?;
+    let wanted = |bits: u64| -> CapsHashSet { expand(bits).intersection(&held).copied().collect() };
+    caps::set(None, CapSet::Effective, &wanted(effective)).map_err(io::Error::other)?;
+    caps::set(None, CapSet::Permitted, &wanted(permitted)).map_err(io::Error::other)
 }
 
 #[cfg(test)]

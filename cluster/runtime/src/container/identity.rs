@@ -155,6 +155,7 @@ fn named_group(name: &str, group: &str) -> Result<u32, Failure> {
 /// Changes to the user and groups, and irrevocably drops all capabilities but those of the container.
 pub fn drop_privileges(identity: &Identity, capabilities: u64) -> Result<(), Failure> {
     capability::limit_to(capabilities).step("limit capabilities")?;
+    rustix::thread::set_keep_capabilities(true).step("keep capabilities")?;
     // SAFETY: plain calls with values that live through them; this process has one thread.
     unsafe {
         crate::sys::check(libc::setgroups(identity.groups.len(), identity.groups.as_ptr()))
@@ -162,10 +163,10 @@ pub fn drop_privileges(identity: &Identity, capabilities: u64) -> Result<(), Fai
         crate::sys::check(libc::setresgid(identity.gid, identity.gid, identity.gid)).step("setgid")?;
         crate::sys::check(libc::setresuid(identity.uid, identity.uid, identity.uid)).step("setuid")?;
     }
-    // Root keeps the set. For other users the kernel has just cleared it, and no ambient capabilities are
-    // granted.
-    let kept = if identity.uid == 0 { capabilities } else { 0 };
-    capability::set(kept).step("set capabilities")
+    // Other users than root lose the permitted set in execve, except for the file capabilities of the program. With
+    // no_new_privs, the kernel grants only those that were permitted before.
+    let effective = if identity.uid == 0 { capabilities } else { 0 };
+    capability::set(effective, capabilities).step("set capabilities")
 }
 
 /// Sets process limits. Raising a hard limit requires CAP_SYS_RESOURCE; without it, a warning is reported.

@@ -8,6 +8,13 @@ use std::net::IpAddr;
 pub(super) const CONDITION: &str = "trireme.io/AddressAssigned";
 /// `loadBalancerClass` of this controller. It also handles Services without a class.
 const CLASS: &str = "trireme.io/layer2";
+/// Annotations with requested addresses, separated by commas: those of MetalLB, kube-vip and Cilium.
+const REQUESTS: [&str; 4] = [
+    "metallb.io/loadBalancerIPs",
+    "metallb.universe.tf/loadBalancerIPs",
+    "kube-vip.io/loadbalancerIPs",
+    "lbipam.cilium.io/ips",
+];
 
 /// Desired status of a Service.
 #[derive(Debug, PartialEq, Eq)]
@@ -52,13 +59,14 @@ pub(super) fn plan(
     let mut families: Vec<bool> =
         spec.ip_families.iter().flatten().take(served).map(|name| name == "IPv4").collect();
     families.extend(families.is_empty().then_some(true));
-    let request = spec.load_balancer_ip.as_deref().filter(|text| !text.is_empty());
+    let (field, requests) = requests(service);
     let choose = |is_ipv4: bool| {
         let current = current.iter().copied().find(|address| address.is_ipv4() == is_ipv4);
         let pool: Vec<_> = pool.iter().copied().filter(|range| range.is_ipv4() == is_ipv4).collect();
-        let chosen = match request.filter(|text| families.len() == 1 || text.contains(':') != is_ipv4) {
+        let of_family = requests.iter().find(|text| text.contains(':') != is_ipv4);
+        let chosen = match of_family.or(requests.first().filter(|_| families.len() == 1)) {
             Some(text) if text.parse().ok() != current || current.is_none() => {
-                requested(text, &pool, user_of)
+                requested((field, text), &pool, user_of)
             }
             _ => current.map_or_else(|| first_free(&pool, user_of), Ok),
         };
@@ -83,19 +91,28 @@ pub(super) fn condition(service: &Service) -> Option<&Condition> {
     service.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == CONDITION)
 }
 
+/// Returns the addresses that a Service requests, and the field or annotation with them.
+fn requests(service: &Service) -> (&'static str, Vec<&str>) {
+    let annotated =
+        REQUESTS.iter().filter_map(|name| Some((*name, service.metadata.annotations.as_ref()?.get(*name)?)));
+    let in_spec =
+        service.spec.iter().filter_map(|spec| Some(("spec.loadBalancerIP", spec.load_balancer_ip.as_ref()?)));
+    let found = in_spec.chain(annotated).find(|(_, list)| !list.trim().is_empty());
+    found.map_or(("", Vec::new()), |(field, list)| (field, list.split(',').map(str::trim).collect()))
+}
+
 fn requested(
-    text: &str,
+    (field, text): (&str, &str),
     pool: &[AddressRange],
     user_of: &dyn Fn(IpAddr) -> Option<&'static str>,
 ) -> Result<IpAddr, Outcome> {
     let Some(address) = text.parse().ok().filter(|address| pool.iter().any(|range| range.contains(*address)))
     else {
-        let message =
-            format!("spec.loadBalancerIP {text} is not among the servers' --load-balancer-addresses");
+        let message = format!("{field} {text} is not among the servers' --load-balancer-addresses");
         return Err(Outcome::Pending("AddressNotInPool", message));
     };
     match user_of(address) {
-        Some(user) => Err(Outcome::Pending("AddressInUse", format!("spec.loadBalancerIP {text} is {user}"))),
+        Some(user) => Err(Outcome::Pending("AddressInUse", format!("{field} {text} is {user}"))),
         None => Ok(address),
     }
 }
@@ -131,6 +148,27 @@ mod tests {
             let spec = json!({ "type": "LoadBalancer", "ipFamilies": families, "clusterIPs": families, "loadBalancerIP": request });
             let expected = Outcome::Assigned(expected.iter().map(|text| text.parse().unwrap()).collect());
             assert_eq!(plan(&object(json!({ "spec": spec })), pool, &|_| None), expected, "{spec}");
+        }
+    }
+
+    #[test]
+    fn annotations_of_other_load_balancers_request_addresses() {
+        let pool = ["192.0.2.0/29", "fd00::/126"].map(|range| range.parse().unwrap());
+        let families = ["IPv4", "IPv6"];
+        for name in REQUESTS {
+            let outcome = |request: &str| {
+                let spec = json!({ "type": "LoadBalancer", "ipFamilies": families, "clusterIPs": families });
+                plan(
+                    &object(json!({ "metadata": { "annotations": { name: request } }, "spec": spec })),
+                    &pool,
+                    &|_| None,
+                )
+            };
+            let requested = ["192.0.2.5", "fd00::3"].map(|text| text.parse().unwrap());
+            assert_eq!(outcome("fd00::3, 192.0.2.5"), Outcome::Assigned(requested.into()));
+            assert!(
+                matches!(outcome("192.0.2.99,fd00::99"), Outcome::Pending("AddressNotInPool", why) if why.starts_with(name))
+            );
         }
     }
 

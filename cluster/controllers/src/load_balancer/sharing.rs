@@ -3,8 +3,9 @@
 use k8s_openapi::api::core::v1::Service;
 use std::{collections::HashSet, net::IpAddr, sync::Arc};
 
-/// Annotations with a key that Services share an address by. The second is that of MetalLB.
-const ANNOTATIONS: [&str; 2] = ["trireme.io/shared-address", "metallb.io/allow-shared-ip"];
+/// Annotations with a key that Services share an address by. The others are those of MetalLB.
+const ANNOTATIONS: [&str; 3] =
+    ["trireme.io/shared-address", "metallb.io/allow-shared-ip", "metallb.universe.tf/allow-shared-ip"];
 
 /// Returns the addresses of other Services that `service` may have, too.
 pub(super) fn shared_addresses(service: &Service, all: impl FnOnce() -> Vec<Arc<Service>>) -> Vec<IpAddr> {

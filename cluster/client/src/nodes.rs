@@ -8,6 +8,8 @@ use std::{
 };
 use tokio::net::TcpStream;
 
+/// Label of the nodes with a kubelet. A controller sets it.
+pub const KUBELET_LABEL: &str = "trireme.io/kubelet";
 /// Port of an agent whose Node names none.
 const AGENT_PORT: u16 = 10250;
 /// Time limit of [`machine_answers`]. Allows for one lost packet.
@@ -18,6 +20,12 @@ pub const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 pub fn has_agent(node: &Node) -> bool {
     let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
     info.is_some_and(|info| info.container_runtime_version.starts_with("trireme://"))
+}
+
+/// Returns whether the node has reported another runtime than that of the agent.
+pub fn has_kubelet(node: &Node) -> bool {
+    let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
+    info.is_some_and(|info| !info.container_runtime_version.is_empty()) && !has_agent(node)
 }
 
 /// Returns whether the machine accepts or refuses a connection to its agent's port. The kernel does that also while

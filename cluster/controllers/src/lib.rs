@@ -181,7 +181,7 @@ const CONTROLLERS: &[(&str, Start)] = &[
     ("taint-eviction", |context, _| Box::pin(node::eviction::run(context))),
     ("pod-gc", |context, inputs| Box::pin(pod_gc::run(context, inputs.options.terminated_pod_gc_threshold))),
     ("node-ipam", |context, inputs| Box::pin(node::ipam::run(context, inputs.options.cluster_cidrs.clone()))),
-    ("node-secret-ttl", |context, _| Box::pin(node::secret_ttl::run(context))),
+    ("node-secret-ttl", |context, _| Box::pin(node::kubelets::run(context))),
     ("daemonset", |context, _| Box::pin(daemon_set::run(context))),
     ("statefulset", |context, _| Box::pin(stateful_set::run(context))),
     ("job", |context, _| Box::pin(job::run(context))),

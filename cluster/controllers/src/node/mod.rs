@@ -7,7 +7,7 @@
 //!   must not run twice), with the settings of `options`. `grace_period` sends the grace period to the agents
 //! - `eviction`: taint-based eviction
 //! - `ipam`: pod address ranges
-//! - `secret_ttl`: time for which kubelets may cache Secrets
+//! - `kubelets`: the label of nodes with a kubelet, and the time for which they may cache Secrets
 
 pub(crate) mod eviction;
 mod fencing;
@@ -15,11 +15,11 @@ mod grace_period;
 mod health;
 pub(crate) mod heartbeats;
 pub(crate) mod ipam;
+pub(crate) mod kubelets;
 pub(crate) mod lifecycle;
 pub(crate) mod machine;
 pub(crate) mod options;
 mod replacement;
-pub(crate) mod secret_ttl;
 mod taints;
 mod zones;
 

@@ -208,6 +208,10 @@ impl Workload {
                 },
             }],
         });
+        // Kubelets do not have the image.
+        let terms = json!([{"matchExpressions": [{"key": client::nodes::KUBELET_LABEL, "operator": "DoesNotExist"}]}]);
+        pod["affinity"]["nodeAffinity"] =
+            json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}});
         if self.is_critical {
             pod["priorityClassName"] = "system-cluster-critical".into();
         }

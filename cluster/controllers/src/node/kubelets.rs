@@ -1,4 +1,5 @@
-//! Annotation of nodes with the time for which kubelets may cache Secrets and ConfigMaps: longer in larger clusters.
+//! Metadata for nodes with a kubelet: a label that marks them, and on all nodes the time for which kubelets may cache Secrets and
+//! ConfigMaps, which is longer in larger clusters.
 
 use crate::{
     api_errors::ignore_not_found,
@@ -7,10 +8,13 @@ use crate::{
     objects::annotation,
 };
 use async_trait::async_trait;
-use client::ObjectKey;
+use client::{
+    ObjectKey,
+    nodes::{KUBELET_LABEL, has_kubelet},
+};
 use k8s_openapi::api::core::v1::Node;
 use kube::{
-    Api,
+    Api, ResourceExt,
     api::{Patch, PatchParams},
 };
 use serde_json::json;
@@ -42,9 +46,11 @@ impl Controller for TtlController {
         let Some(node) = nodes.get("", &key.name) else { return Ok(None) };
         let current = annotation(&node.metadata, TTL).and_then(|ttl| ttl.parse().ok());
         let ttl = ttl(current, nodes.len());
-        if current != Some(ttl) {
+        let has_kubelet = has_kubelet(&node);
+        if current != Some(ttl) || has_kubelet != node.labels().contains_key(KUBELET_LABEL) {
             let api: Api<Node> = Api::all(self.context.client.clone());
-            let patch = json!({ "metadata": { "annotations": { TTL: ttl.to_string() } } });
+            let labels = json!({ KUBELET_LABEL: has_kubelet.then_some("true") });
+            let patch = json!({ "metadata": { "annotations": { TTL: ttl.to_string() }, "labels": labels } });
             ignore_not_found(api.patch(&key.name, &PatchParams::default(), &Patch::Merge(patch)).await)?;
         }
         Ok(None)

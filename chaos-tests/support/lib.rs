@@ -1,6 +1,8 @@
-//! What the tests of several crates need: waiting, ports, Debian packages, the previous release, records of slow suites.
+//! What the tests of several crates need: waiting, ports, Debian packages, certificates, the previous release,
+//! records of slow suites.
 
 pub mod debian;
+pub mod openssl;
 pub mod ports;
 pub mod previous_release;
 pub mod slow;

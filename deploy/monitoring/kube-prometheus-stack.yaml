@@ -7,3 +7,7 @@ prometheus:
   serviceAccount: {create: false, name: prometheus}
   prometheusSpec:
     additionalScrapeConfigsSecret: {enabled: true, name: trireme-scrape-configs, key: jobs.yml}
+prometheus-node-exporter:
+  extraArgs:
+    # The mounts of pods are below the agent's directory, where the exporter cannot read them.
+    - --collector.filesystem.mount-points-exclude=^/(dev|proc|sys|run/netns|var/lib/(kubelet|docker|trireme/agent)/.+)($|/)

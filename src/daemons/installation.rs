@@ -48,6 +48,7 @@ impl ConfigFiles {
         let server =
             self.server().map(|file| server::Settings::resolve(&server::Options::of_file(Some(file))));
         let server = server.transpose()?;
+        server.as_ref().map(server::validate).transpose()?;
         let agent = match &server {
             Some(server) if server.with_agent => Some(agent_of(server, self.agent_config.as_deref())?.1),
             _ => self.agent().map(|file| agent::Options::of_file(Some(file)).resolve()).transpose()?,

@@ -9,6 +9,9 @@ use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
+use k8s_openapi::api::core::v1::Node;
+use kube::ResourceExt;
+use kube::api::{Patch, PatchParams};
 use pki::{JoinRole, TokenOptions};
 use tokio_util::sync::CancellationToken;
 
@@ -22,6 +25,7 @@ use crate::support::requests;
 
 /// Delay before an agent that has exited is started again.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
+const ROLE_LABEL: &str = "node-role.kubernetes.io/control-plane";
 const TOKEN_TTL: Duration = Duration::from_secs(600);
 /// Time that the agent has to stop before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -48,7 +52,7 @@ pub fn run_server(options: &server::Options, log: &LogOptions) -> Result<()> {
 fn agent_of(settings: &server::Settings) -> Result<(Vec<String>, agent::Settings)> {
     crate::host::privilege::check()?;
     let (arguments, agent) = installation::agent_of(settings, None)?;
-    agent::validate(&agent)?;
+    agent::validate_for_start(&agent)?;
     anyhow::ensure!(
         agent.data_dir != settings.data_dir,
         "the server and its agent need separate data directories"
@@ -68,6 +72,7 @@ fn beside_agent<T>(
         program: program.to_owned(),
         arguments: [vec!["agent".to_owned()], arguments, log.arguments()].concat(),
         agent_dir: agent.data_dir.clone(),
+        node_name: agent.name.clone(),
         server_dir: settings.data_dir.clone(),
         ready: CancellationToken::new(),
     };
@@ -89,14 +94,38 @@ struct Supervisor {
     program: PathBuf,
     arguments: Vec<String>,
     agent_dir: PathBuf,
+    node_name: String,
     server_dir: PathBuf,
     /// Cancelled when the server is ready.
     ready: CancellationToken,
 }
 
 impl Supervisor {
-    /// Keeps an agent running.
+    /// Keeps an agent running, and labels its node.
     async fn run(self) {
+        tokio::join!(self.keep_running(), self.label_node());
+    }
+
+    /// Gives the node the role label that manifests select. A node may not do that itself.
+    async fn label_node(&self) {
+        self.ready.cancelled().await;
+        let label = async || -> Result<()> {
+            let nodes =
+                kube::Api::<Node>::all(client::connect(server_access::admin_endpoints(&self.server_dir)?)?);
+            // k3s and kubeadm give it different values.
+            if !nodes.get(&self.node_name).await?.labels().contains_key(ROLE_LABEL) {
+                let patch = Patch::Merge(serde_json::json!({"metadata": {"labels": {ROLE_LABEL: ""}}}));
+                nodes.patch(&self.node_name, &PatchParams::default(), &patch).await?;
+            }
+            Ok(())
+        };
+        while let Err(error) = label().await {
+            tracing::debug!("the node has no role label yet: {error:#}");
+            tokio::time::sleep(RESTART_DELAY).await;
+        }
+    }
+
+    async fn keep_running(&self) {
         loop {
             match self.run_once().await {
                 Ok(status) => tracing::warn!(%status, "the agent has exited: starting it again"),

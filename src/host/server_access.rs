@@ -16,6 +16,7 @@ pub fn admin_endpoints(data_dir: &Path) -> Result<client::Endpoints> {
         ca_pem: pki.ca_pem(),
         identity: Some((admin.cert_pem, admin.key_pem)),
         token: None,
+        ..Default::default()
     })
 }
 

@@ -1,10 +1,11 @@
 //! Clients from kubeconfig files.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
-use kube::config::{ExecConfig, Kubeconfig, KubeconfigError};
+use anyhow::{Context, Result, bail, ensure};
+use api::config_file;
+use kube::config::{ExecConfig, Kubeconfig};
 use pki::Access;
 use serde_json::{Value, json};
 
@@ -20,14 +21,7 @@ pub fn read(paths: &[PathBuf], context: Option<&str>) -> Result<client::Endpoint
     };
     let mut merged = Kubeconfig::default();
     for path in files {
-        let file = Kubeconfig::read_from(std::path::absolute(path)?).and_then(|file| merged.merge(file));
-        // The parser's own message quotes the lines around an error, which may contain a key.
-        let file = file.map_err(|error| match error {
-            KubeconfigError::Parse(_) => {
-                Access::read(path).err().map_or_else(|| anyhow!("a field has a wrong type"), Into::into)
-            }
-            other => other.into(),
-        });
+        let file = read_one(&std::path::absolute(path)?).and_then(|file| Ok(merged.merge(file)?));
         merged = file.with_context(|| format!("invalid kubeconfig {}", path.display()))?;
     }
     merged.current_context = context.map(str::to_owned).or(merged.current_context);
@@ -38,6 +32,26 @@ pub fn read(paths: &[PathBuf], context: Option<&str>) -> Result<client::Endpoint
             .with_context(|| format!("run the credential plugin {name:?} of {names}"))?;
     }
     endpoints(access).with_context(|| format!("invalid kubeconfig {names}"))
+}
+
+/// Reads one file, and makes the paths in it absolute.
+fn read_one(path: &Path) -> Result<Kubeconfig> {
+    let mut file: Kubeconfig = config_file::read(&std::fs::read(path).and_then(config_file::decode)?)?;
+    let clusters = file.clusters.iter_mut().filter_map(|named| named.cluster.as_mut());
+    let mut paths: Vec<&mut String> =
+        clusters.filter_map(|cluster| cluster.certificate_authority.as_mut()).collect();
+    for user in file.auth_infos.iter_mut().filter_map(|named| named.auth_info.as_mut()) {
+        // A command without a slash is searched in PATH.
+        let command =
+            user.exec.as_mut().and_then(|exec| exec.command.as_mut()).filter(|name| name.contains('/'));
+        let files =
+            [user.client_certificate.as_mut(), user.client_key.as_mut(), user.token_file.as_mut(), command];
+        paths.extend(files.into_iter().flatten());
+    }
+    for name in paths.into_iter().filter(|name| !name.is_empty()) {
+        *name = path.with_file_name(&*name).display().to_string();
+    }
+    Ok(file)
 }
 
 fn exec_plugin(file: &Kubeconfig) -> Option<&ExecConfig> {
@@ -76,9 +90,15 @@ fn endpoints(access: Access) -> Result<client::Endpoints> {
         };
         bail!("its user has neither a client certificate with its key nor a token{unsupported}");
     }
+    let trust = match (&access.ca_pem, access.unsupported.contains(&"insecure-skip-tls-verify")) {
+        (Some(_), _) => client::Trust::Ca,
+        (None, true) => client::Trust::Anyone,
+        (None, false) => client::Trust::MachineCas,
+    };
     Ok(client::Endpoints {
         urls: vec![access.server],
-        ca_pem: access.ca_pem.context("its cluster has no certificate authority")?,
+        trust,
+        ca_pem: access.ca_pem.unwrap_or_default(),
         identity: access.client,
         token: access.token,
     })
@@ -121,13 +141,10 @@ mod tests {
 
     #[test]
     fn errors_name_the_missing_part() {
-        let cases = [
-            ("client-certificate-data: QQ==, client-key-data: QQ==", "no certificate authority"),
-            (
-                "auth-provider: {name: x}",
-                "neither a client certificate with its key nor a token; not supported: auth-provider",
-            ),
-        ];
+        let cases = [(
+            "auth-provider: {name: x}",
+            "neither a client certificate with its key nor a token; not supported: auth-provider",
+        )];
         for (user, expected) in cases {
             let text = format!(
                 "current-context: c\ncontexts: [{{name: c, context: {{cluster: c, user: u}}}}]\n\

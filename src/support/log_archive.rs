@@ -1,7 +1,9 @@
 //! The option `--log-archive` of servers and agents: a directory, or a bucket of an S3 service.
 
-use std::io;
-use std::sync::Arc;
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+use std::{fmt, io};
 
 use anyhow::{Result, anyhow};
 use async_trait::async_trait;
@@ -13,18 +15,37 @@ use observe::logs::archive::{Archive, Directory, MAX_SEGMENT_BYTES};
 pub fn open(text: &str) -> Result<Arc<dyn Archive>> {
     match text.parse() {
         Ok(Target::Directory(path)) => Ok(Arc::new(Directory(path))),
-        Ok(bucket) => Ok(Arc::new(Bucket(bucket))),
+        Ok(target) => Ok(Arc::new(Bucket { target, clients: Mutex::default() })),
         Err(_) => Err(anyhow!("invalid --log-archive {text:?}: must be a directory or s3://BUCKET/PREFIX")),
     }
 }
 
-#[derive(Debug)]
-struct Bucket(Target);
+/// Time for which a client and its connections are used. The next one reads the credentials again.
+const CLIENT_LIFETIME: Duration = Duration::from_secs(300);
+
+struct Bucket {
+    target: Target,
+    /// Clients by directory, with the time of their creation.
+    clients: Mutex<HashMap<String, (Arc<Storage>, Instant)>>,
+}
+
+impl fmt::Debug for Bucket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.target.fmt(f)
+    }
+}
 
 impl Bucket {
-    fn open(&self, dir: &str) -> io::Result<Storage> {
-        let target: Target = format!("{}/{dir}", self.0).parse().map_err(io::Error::other)?;
-        target.open().map_err(io::Error::other)
+    fn open(&self, dir: &str) -> io::Result<Arc<Storage>> {
+        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        clients.retain(|_, (_, created)| created.elapsed() < CLIENT_LIFETIME);
+        if let Some((client, _)) = clients.get(dir) {
+            return Ok(client.clone());
+        }
+        let target: Target = format!("{}/{dir}", self.target).parse().map_err(io::Error::other)?;
+        let client = Arc::new(target.open().map_err(io::Error::other)?);
+        clients.insert(dir.to_owned(), (client.clone(), Instant::now()));
+        Ok(client)
     }
 }
 
@@ -56,5 +77,9 @@ impl Archive for Bucket {
             }
         };
         content.try_fold(Vec::new(), append).await
+    }
+
+    async fn delete(&self, dir: &str, name: &str) -> io::Result<()> {
+        self.open(dir)?.delete(name).await.map_err(io::Error::other)
     }
 }

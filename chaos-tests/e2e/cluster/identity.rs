@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
+use test_support::openssl::{Issued, Request};
 
 use crate::cluster::local::{Cluster, text};
 
@@ -14,6 +15,7 @@ pub fn all(cluster: &Cluster) {
     impersonation(cluster);
     tokens(cluster);
     certificates(cluster);
+    certificates_of_openssl(cluster);
     cluster.k("delete namespace governed --wait=false");
 }
 
@@ -123,4 +125,23 @@ fn certificates(cluster: &Cluster) {
     let refused = cluster.k_fails(&format!("--kubeconfig {} get pods -n governed", config.display()));
     assert!(refused.contains("User \"eve\" cannot list resource \"pods\""), "{refused}");
     cluster.k("delete csr eve mallory");
+}
+
+/// Certificates of version 1, signed with the key of the cluster's CA as many guides describe it.
+fn certificates_of_openssl(cluster: &Cluster) {
+    let read = |name: &str| {
+        std::fs::read_to_string(cluster.host_dir("server-1").join("pki").join(name)).expect(name)
+    };
+    let ca = Issued { certificate: read("ca.crt"), key: read("ca.key") };
+    for (key, options, expected) in
+        [("P-521", "", "User \"jane\" cannot list"), ("P-256", "-days -1", "expired")]
+    {
+        let issued =
+            Request { key, options, ..Request::new("/CN=jane", "") }.issue(Some(&ca), &cluster.scratch(""));
+        let [certificate, key] = [issued.certificate, issued.key].map(|pem| STANDARD.encode(pem));
+        let user = json!({"client-certificate-data": certificate, "client-key-data": key});
+        let config = kubeconfig(cluster, "jane", &user.to_string());
+        let refused = cluster.k_fails(&format!("--kubeconfig {} get pods -n governed", config.display()));
+        assert!(refused.contains(expected), "{refused}");
+    }
 }

@@ -2,7 +2,7 @@
 //!
 //! The steps of [`STEPS`] share a cluster of three servers and two nodes. A second cluster shows what faults do to running
 //! applications (`outages/`), a third one has IPv6 (`dual_stack.rs`), and a fourth one is watched with Prometheus and the
-//! console (`observability/`).
+//! console (`observability/`). Nodes with kubelets join a fifth one (`kubelet/`).
 
 mod admin;
 mod admission;
@@ -12,12 +12,14 @@ mod containers;
 mod dual_stack;
 mod errors;
 mod failover;
+mod files;
 mod gateways;
 mod governance;
 mod hello;
 mod identity;
 mod images;
 mod kubectl;
+mod kubelet;
 mod local;
 mod network;
 mod nodes;
@@ -30,6 +32,7 @@ mod storage;
 mod survival;
 pub mod tools;
 mod verbs;
+mod webhook;
 mod why;
 mod writer;
 
@@ -46,6 +49,7 @@ const STEPS: &[(&str, Step)] = &[
     ("invalid_manifests", errors::invalid_manifests),
     ("services", network::services),
     ("network_policies", network::policies),
+    ("custom_dns", network::custom_dns),
     ("load_balancers", network::load_balancers),
     ("images", images::import_and_pull),
     ("ingress_and_gateway", gateways::all),
@@ -62,6 +66,7 @@ const STEPS: &[(&str, Step)] = &[
     ("kubectl_commands", verbs::all),
     ("authentication", identity::all),
     ("admission", admission::all),
+    ("self_signed_webhook", |cluster| webhook::is_called_on(cluster, "node-1")),
     ("fairness_and_rotation", governance::all),
     ("secret_encryption", secrets::all),
     ("python_client", clients::python),
@@ -93,5 +98,7 @@ pub fn tests() -> Vec<Trial> {
     let dual_stack = || std::thread::spawn(dual_stack::all).join().expect("the test passes");
     tests.push(steps::test("dual_stack::the_host_reaches_the_cluster", dual_stack));
     tests.extend(observability::tests());
+    tests.extend(kubelet::tests());
+    tests.push(steps::test("files::are_read_as_people_write_them", files::all));
     tests
 }

@@ -27,6 +27,21 @@ pub fn services(cluster: &Cluster) {
     the_api_from_a_pod(cluster, &pod);
 }
 
+/// The ConfigMap `coredns-custom` of k3s applies without a Corefile, and beside a line that is not supported.
+pub fn custom_dns(cluster: &Cluster) {
+    let address = cluster.field("service/hello -n hello", ".spec.clusterIP");
+    let block =
+        format!("home.example {{\n  k8s_external a\n  hosts {{\n    {address} nas.home.example\n  }}\n}}");
+    let map = serde_json::json!({
+        "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "coredns-custom"}, "data": {"home.server": block},
+    });
+    let created = text(&cluster.try_k_with_input("-n kube-system create -f -", &map.to_string()));
+    assert!(created.contains("Warning: custom/home.server line 2"), "{created}");
+    let get = format!("-n hello exec {} -- wget -q -O - http://nas.home.example/", first_pod(cluster));
+    cluster.k_until(&get, |response| response.contains("hello-"));
+    cluster.k("-n kube-system delete configmap coredns-custom");
+}
+
 /// A Service gets an address that a machine outside the pod network reaches. Another one waits for that address.
 pub fn load_balancers(cluster: &Cluster) {
     let create = |name: &str, spec: &str| {

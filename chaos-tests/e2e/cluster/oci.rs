@@ -21,11 +21,16 @@ const APPLETS: &[&str] = &[
 
 /// Builds an image with busybox and links for its applets.
 pub fn busybox() -> Image {
+    with_command(&["sh"])
+}
+
+/// Like [`busybox`], with another default command.
+pub fn with_command(command: &[&str]) -> Image {
     let layer = layer(&crate::cluster::tools::busybox());
     let config = serde_json::json!({
         "architecture": "amd64",
         "os": "linux",
-        "config": {"Env": ["PATH=/bin"], "Cmd": ["sh"]},
+        "config": {"Env": ["PATH=/bin"], "Cmd": command},
         "rootfs": {"type": "layers", "diff_ids": [digest(&layer)]},
     });
     let config = config.to_string().into_bytes();

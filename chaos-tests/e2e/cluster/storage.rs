@@ -1,5 +1,7 @@
 //! Persistent volumes: provisioned for the claims of a StatefulSet, reused by its pods, deleted with the claims.
 
+use serde_json::json;
+
 use crate::cluster::images::BUSYBOX;
 use crate::cluster::local::Cluster;
 
@@ -43,6 +45,7 @@ pub fn keeps_data(cluster: &Cluster) {
         "the pod must run on the node of its volume"
     );
     cluster.k_until("-n disks exec db-0 -- cat /data/starts", |starts| starts == "db-0\ndb-0\n");
+    assert_backup_programs_find(cluster, &node, &volume);
 
     // A claim in use is not deleted before its pod. Its volume is deleted with it.
     cluster.k("-n disks delete pvc data-db-0 --wait=false");
@@ -52,4 +55,22 @@ pub fn keeps_data(cluster: &Cluster) {
     cluster.k("delete namespace disks --wait=true --timeout=120s");
     cluster.k_until("get pv -o name", |left| !left.contains(&volume));
     assert!(!std::path::Path::new(&dir).exists(), "{dir}");
+}
+
+/// Velero mounts the node's directory `pods`, and looks for `UID/volumes/*/PERSISTENT-VOLUME`.
+fn assert_backup_programs_find(cluster: &Cluster, node: &str, volume: &str) {
+    let (uid, pods) =
+        (cluster.field("pod/db-0 -n disks", ".metadata.uid"), cluster.host_dir(node).join("pods"));
+    let container = json!({
+        "name": "main", "image": BUSYBOX, "command": ["sh", "-c", format!("cat /host_pods/{uid}/volumes/*/{volume}/starts")],
+        "volumeMounts": [{"name": "pods", "mountPath": "/host_pods", "mountPropagation": "HostToContainer"}],
+    });
+    let volumes = json!([{"name": "pods", "hostPath": {"path": pods}}]);
+    let spec =
+        json!({"nodeName": node, "restartPolicy": "Never", "containers": [container], "volumes": volumes});
+    cluster.k_create(
+        "-n disks",
+        &json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "backup"}, "spec": spec}),
+    );
+    cluster.k_until("-n disks logs backup", |starts| starts == "db-0\ndb-0\n");
 }

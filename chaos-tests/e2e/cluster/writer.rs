@@ -43,6 +43,7 @@ fn connect(cluster: &Cluster) -> kube::Client {
         ca_pem: decode(&inside["certificate-authority-data"]),
         identity: Some((decode(&user["client-certificate-data"]), decode(&user["client-key-data"]))),
         token: None,
+        ..Default::default()
     };
     client::connect(endpoints).expect("a client")
 }

@@ -28,6 +28,7 @@ pub fn connect(kubeconfig: &str) -> kube::Client {
         ca_pem: decoded(&cluster["certificate-authority-data"]),
         identity: Some((decoded(&user["client-certificate-data"]), decoded(&user["client-key-data"]))),
         token: None,
+        ..Default::default()
     };
     client::connect(endpoints).expect("valid credentials")
 }

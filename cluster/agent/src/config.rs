@@ -62,6 +62,8 @@ pub struct AgentConfig {
     pub eviction: Eviction,
     /// Directories of CDI specifications; later ones override earlier ones.
     pub cdi_dirs: Vec<PathBuf>,
+    /// Problems of the machine, as reasons and messages of the Node's events.
+    pub warnings: Vec<(&'static str, String)>,
     /// Directory of static pod manifests.
     pub static_pod_dir: Option<PathBuf>,
     /// Agents of the other nodes, contacted when no API server answers.

@@ -18,9 +18,10 @@
 //! | module | content |
 //! |---|---|
 //! | `run`, `stop_pods` | builds and runs the parts of the agent; stops the pods of a node without an agent |
+//! | `network_only`, `cri` | the agent beside a kubelet; the read-only CRI socket |
 //! | `server`, [`spdy`] | HTTPS server: logs, exec, attach, port-forward, metrics |
 //! | `directories` | preparation and cleanup of the data and log directories |
-//! | `config` | configuration and errors |
+//! | `config`, `caches` | configuration and errors; caches of pods and Services |
 //! | `manager`, `orphans` | pods of this node, one worker for each; cleanup after deleted pods |
 //! | `pod_worker` | executes what the state machine of a pod decides: sandboxes, containers, probes |
 //! | `node`, `admission` | the Node object, its heartbeats, graceful node shutdown; admission of new pods |
@@ -39,11 +40,13 @@
 mod admission;
 mod allocation;
 mod blocking;
+mod caches;
 mod cgroups;
 mod config;
 pub mod contact;
 mod container_spec;
 pub mod credentials;
+mod cri;
 mod devices;
 mod directories;
 mod disk_usage;
@@ -58,6 +61,7 @@ mod logs;
 mod manager;
 mod metrics;
 mod network_files;
+mod network_only;
 mod node;
 mod orphans;
 mod plugin_registry;
@@ -84,10 +88,12 @@ pub use contact::servers::follow as follow_servers;
 pub use credentials::ServingIdentity;
 pub use directories::cleanup;
 pub use images::{
-    ImageSettings, PodImages, PodsUnknown, ProviderError, Verification, gc::Policy as ImageGcPolicy,
+    ImageSettings, PodImages, PodsUnknown, ProviderError, Verification, check_provider_config,
+    gc::Policy as ImageGcPolicy,
 };
 pub use logs::{LogError, Options as LogOptions, stream as stream_log};
 pub use manager::Fencing;
+pub use network_only::{CNI_PLUGIN, CniRequest, NetworkOnly, answers_cni, remove_cni_files};
 pub use node::{CloudProvider, HeartbeatError, NameClaim, NameConflict, ShutdownGrace, Systemd};
 pub use pressure::{Eviction, EvictionOptions};
 pub use run::run;

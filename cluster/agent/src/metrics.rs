@@ -67,6 +67,12 @@ impl Probes {
     }
 }
 
+/// Registers the counter of the requests to the agent's server.
+pub fn http_requests(registry: &Registry) -> prometheus::Result<IntCounterVec> {
+    let labels = ["method", "path", "server_type", "long_running"];
+    Registrar(registry).counter("kubelet_http_requests_total", "Requests to the agent's server.", &labels)
+}
+
 fn start_buckets() -> Vec<f64> {
     vec![0.01, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 30.0, 60.0, 300.0]
 }
@@ -128,11 +134,7 @@ impl Metrics {
                 "Containers that have ended.",
                 &["container_type", "exit_code", "reason"],
             )?,
-            http_requests: registrar.counter(
-                "kubelet_http_requests_total",
-                "Requests to the agent's server.",
-                &["method", "path", "server_type", "long_running"],
-            )?,
+            http_requests: http_requests(registrar.0)?,
             evictions: registrar.counter(
                 "kubelet_evictions",
                 "Pods evicted, by eviction signal.",

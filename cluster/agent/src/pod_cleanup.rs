@@ -41,6 +41,8 @@ impl PodCleanup {
 
     /// Returns a pod's volumes and devices to their drivers. The failure of one driver does not delay the others.
     pub async fn release(&self, uid: &str) -> Result<(), String> {
+        let (layout, id) = (self.layout.clone(), uid.to_owned());
+        blocking::run_apart(move || layout.hide_by_claim(&id)).await.flatten().map_err(|e| e.to_string())?;
         let (csi, iscsi, devices) =
             tokio::join!(self.csi.unmount_all(uid), self.iscsi.unmount_all(uid), self.devices.release(uid));
         csi.map_err(|e| e.to_string()).and(iscsi.map_err(|e| e.to_string())).and(devices)

@@ -1,12 +1,10 @@
 //! Assembles the parts of the agent and runs them.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use client::{Cache, Recorder};
 use futures::future::BoxFuture;
-use k8s_openapi::api::core::v1::{Node, Pod, Service};
-use kube::Api;
+use k8s_openapi::api::core::v1::{Node, Service};
 use network::PodNetwork;
 use runtime::Runtime;
 use tokio::sync::{mpsc, watch};
@@ -14,13 +12,15 @@ use tokio_util::sync::CancellationToken;
 
 use crate::admission::AdmissionHandler;
 use crate::allocation::{self, AllocationRequest, Amount};
+use crate::caches::{follow_pods, follow_services};
 use crate::cgroups::CgroupManager;
 use crate::config::{AgentConfig, AgentError};
 use crate::contact::{Contact, ContactMonitor, ContactRecord, MonitorGrace};
+use crate::cri::CriServer;
 use crate::devices::{CHECKPOINT_FILE, DeviceManager};
 use crate::directories::{prepare_dirs, prepare_logs};
 use crate::disk_usage::DiskUsageProvider;
-use crate::env::{self, NodeValues};
+use crate::env::NodeValues;
 use crate::events::EventRecorder;
 use crate::images::{self, ImageManager, PodImages};
 use crate::logs::{LogHistory, LogLinks};
@@ -107,6 +107,7 @@ impl Agent {
         let log_links = prepare_logs(&cfg, &runtime)?;
         let recorder = Recorder::new(client.clone(), "kubelet", &cfg.node_name);
         let events = EventRecorder::new(recorder.clone(), &cfg.node_name);
+        cfg.warnings.iter().for_each(|(reason, message)| events.node(true, reason, message.clone()));
         let images = ImageManager::open(
             &cfg.images,
             &cfg.data_dir,
@@ -194,6 +195,7 @@ impl Agent {
             () = self.devices.run(self.workers.clone(), &cfg.node_name) => ended(shutdown, "devices"),
             () = self.log_history.run(archive, &cfg.data_dir, archived_until) => ended(shutdown, "log history"),
             () = self.usage_history.run(&self.runtime, &self.workers) => ended(shutdown, "usage history"),
+            () = self.cri_server().run() => ended(shutdown, "CRI socket"),
             () = serving => ended(shutdown, "server"),
             () = shutdown.cancelled() => Ok(()),
         }
@@ -205,6 +207,17 @@ impl Agent {
             workers: self.workers.clone(),
             cpu_milli: self.resources.allocatable("cpu"),
             memory_bytes: self.runtime.capacity().memory_bytes.saturating_sub(self.cfg.reserved_memory_bytes),
+        }
+    }
+
+    fn cri_server(&self) -> CriServer {
+        let (runtime, network, workers) = (self.runtime.clone(), self.network.clone(), self.workers.clone());
+        CriServer {
+            runtime,
+            network,
+            workers,
+            disk_usage: self.disk_usage.clone(),
+            data_dir: self.cfg.data_dir.clone(),
         }
     }
 
@@ -236,7 +249,7 @@ impl Agent {
             },
             configz: server::kubelet_config(&self.cfg, &self.network.dns()),
             auth: Auth::new(self.client.clone(), &self.cfg.node_name),
-            limits: server::Limits::default(),
+            limits: Arc::default(),
         }
     }
 
@@ -322,7 +335,7 @@ impl Agent {
     }
 
     fn pod_manager(&self, static_pods: watch::Receiver<StaticPods>) -> PodManager {
-        let cache = follow_pods(&self.client, &self.cfg);
+        let cache = follow_pods(&self.client, &self.cfg.node_name, &self.cfg.data_dir);
         let cleanup = Arc::new(PodCleanup {
             devices: self.devices.clone(),
             runtime: self.runtime.clone(),
@@ -471,24 +484,6 @@ impl Agent {
             log_dir: self.cfg.log_dir.clone(),
         }
     }
-}
-
-/// Cache of the Services, for the service environment variables of containers.
-fn follow_services(client: &kube::Client, data_dir: &Path) -> Cache<Service> {
-    let api = Api::<Service>::all(client.clone());
-    let copy = data_dir.join("cluster/service-variables.json");
-    Cache::builder(api).trim(env::trim_service).keep_in(copy).start()
-}
-
-/// Cache of the pods bound to this node.
-fn follow_pods(client: &kube::Client, cfg: &AgentConfig) -> Cache<Pod> {
-    let api = Api::<Pod>::all(client.clone());
-    Cache::builder(api)
-        .fields(&format!("spec.nodeName={}", cfg.node_name))
-        // An old list could start a pod that runs elsewhere by now.
-        .consistent()
-        .keep_in(cfg.data_dir.join("cluster/pods.json"))
-        .start()
 }
 
 /// Result when a component of the agent returns: an error unless the agent is shutting down.

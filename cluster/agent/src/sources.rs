@@ -252,6 +252,7 @@ mod tests {
             ca_pem: ca.cert.pem(),
             identity: None,
             token: None,
+            ..Default::default()
         };
         let (_sender, endpoints) = tokio::sync::watch::channel(endpoints);
         let (client, servers) = client::connect_live(endpoints, client::Route::default()).unwrap();

@@ -39,7 +39,8 @@
 //!   and OpenAPI documents; `release`: the version that clients see
 //! - [`status`], [`field`]: error responses, and validation errors of fields
 //! - [`user`]: identity of a request's user; [`value`]: access to fields of JSON objects
-//! - [`config_file`]: configuration files of the programs; [`panics`]: caught panics; [`deadline`]: time limit of CPU
+//! - [`other_products`]: kinds and annotations of k3s and MetalLB that have no effect
+//! - [`config_file`]: files that people write; [`panics`]: caught panics; [`deadline`]: time limit of CPU
 //!   work
 //!
 //! A new built-in kind needs a file, `kinds/NAME.rs`, and a line in each table that applies:
@@ -81,6 +82,7 @@ mod metadata_rules;
 pub mod names;
 pub mod node_restriction;
 pub mod openapi;
+pub mod other_products;
 pub mod panics;
 pub mod patch;
 pub mod pattern;
@@ -113,3 +115,6 @@ pub use release::kubernetes_version;
 pub use resource::Resource;
 pub use status::Status;
 pub use user::User;
+
+/// Annotation of a Node with a kubelet: the port of the agent that provides its network.
+pub const NETWORK_AGENT_PORT: &str = "trireme.io/network-agent-port";

@@ -268,10 +268,11 @@ fn forbidden_labels(new: &Value, old: &Value) -> Vec<String> {
     let (new, old) = (new.as_object().unwrap_or(&none), old.as_object().unwrap_or(&none));
     let keys: BTreeSet<&String> =
         new.keys().chain(old.keys()).filter(|k| new.get(*k) != old.get(*k)).collect();
-    keys.into_iter().filter(|key| !is_own(key)).cloned().collect()
+    keys.into_iter().filter(|key| !may_set_label(key)).cloned().collect()
 }
 
-fn is_own(label: &str) -> bool {
+/// Returns whether a node may set this label on its Node.
+pub fn may_set_label(label: &str) -> bool {
     let domain = label.split_once('/').map_or("", |(domain, _)| domain);
     let within =
         |of: &str| domain.strip_suffix(of).is_some_and(|rest| rest.is_empty() || rest.ends_with('.'));

@@ -101,6 +101,10 @@ pub struct Config {
     pub explain: Option<Explain>,
     /// Keys and certificates of the cluster.
     pub pki: Pki,
+    /// Refuses kubelets that have signed their own serving certificate.
+    pub verifies_kubelets: bool,
+    /// Creates the IngressClass of the built-in controller.
+    pub has_gateway_controller: bool,
 }
 
 /// Gets the API with the user's permissions, and resource, namespace and name of an object. Returns the response.
@@ -180,6 +184,8 @@ impl Config {
             console: Vec::new(),
             log_archive: None,
             explain: None,
+            verifies_kubelets: false,
+            has_gateway_controller: true,
             pki,
         }
     }

@@ -83,5 +83,6 @@ pub use in_process::ApiService;
 pub use non_resource::non_resource_routes;
 pub use registry::admission::{AdmissionConfig, DefaultTolerations, EventLimits, ImagePolicy};
 pub use registry::webhook::WebhookCredentials;
+pub use server::check_files;
 pub use service::{Apiserver, start};
 pub use start_error::StartError;

@@ -6,8 +6,8 @@ use crate::{
 };
 use http::{HeaderValue, Request, Response, Uri};
 use kube::client::Body;
-use rustls::{ClientConfig, RootCertStore, crypto::ring};
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject};
+use rustls::ClientConfig;
+use rustls_pki_types::ServerName;
 use std::{fmt, io, sync::Arc};
 use tokio::{net::TcpStream, sync::watch};
 use tokio_rustls::TlsConnector;
@@ -17,7 +17,7 @@ use tower::{BoxError, Service};
 const DEFAULT_PORT: u16 = 443;
 
 /// Addresses of a cluster's API servers and the credentials for them.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Endpoints {
     /// `https://host:port` of every server, in order of preference.
     pub urls: Vec<String>,
@@ -27,6 +27,18 @@ pub struct Endpoints {
     pub identity: Option<(String, String)>,
     /// Bearer token, sent with every request.
     pub token: Option<String>,
+    pub trust: Trust,
+}
+
+/// Certificates that servers may have.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Trust {
+    /// Those of [`Endpoints::ca_pem`].
+    #[default]
+    Ca,
+    MachineCas,
+    /// `insecure-skip-tls-verify` of a kubeconfig.
+    Anyone,
 }
 
 /// Error of creating a client from [`Endpoints`].
@@ -218,29 +230,17 @@ fn server(url: &str) -> Result<Server, ConnectError> {
 
 /// Returns the TLS settings of a client with these credentials, for HTTP/2.
 pub fn tls_config(endpoints: &Endpoints) -> Result<ClientConfig, ConnectError> {
-    let bad_ca = |e: &dyn std::fmt::Display| ConnectError::BadCa(e.to_string());
-    let bad_identity = |e: &dyn std::fmt::Display| ConnectError::BadIdentity(e.to_string());
-    let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(endpoints.ca_pem.as_bytes()) {
-        roots.add(certificate.map_err(|e| bad_ca(&e))?).map_err(|e| bad_ca(&e))?;
-    }
-    if roots.is_empty() {
-        return Err(ConnectError::BadCa("it contains no PEM certificate".into()));
-    }
-    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .map_err(|e| bad_ca(&e))?
-        .with_root_certificates(roots);
-    let mut config = match &endpoints.identity {
-        None => builder.with_no_client_auth(),
-        Some((certificate, key)) => {
-            let chain = CertificateDer::pem_slice_iter(certificate.as_bytes())
-                .collect::<Result<Vec<_>, _>>()
-                .map_err(|e| bad_identity(&e))?;
-            let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|e| bad_identity(&e))?;
-            builder.with_client_auth_cert(chain, key).map_err(|e| bad_identity(&e))?
+    let builder = match endpoints.trust {
+        Trust::Ca => {
+            let roots = https::Roots::from_pem(endpoints.ca_pem.as_bytes());
+            let roots = roots.map_err(|_| ConnectError::BadCa("it contains no PEM certificate".into()))?;
+            https::config_with_roots(roots.valid_early())
         }
+        Trust::MachineCas => https::config_with_roots(https::Roots::machine()),
+        Trust::Anyone => https::config_without_verification(),
     };
+    let identity = endpoints.identity.as_ref().map(|(chain, key)| (chain.as_bytes(), key.as_bytes()));
+    let mut config = https::with_identity(builder, identity).map_err(ConnectError::BadIdentity)?;
     config.alpn_protocols = vec![b"h2".to_vec()];
     Ok(config)
 }

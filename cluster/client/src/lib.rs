@@ -56,7 +56,9 @@ pub mod volumes;
 
 pub use cache::{Cache, CacheBuilder};
 pub use changes::{Change, Changes};
-pub use connect::{ConnectError, Endpoints, Route, Servers, connect, connect_live, in_process, tls_config};
+pub use connect::{
+    ConnectError, Endpoints, Route, Servers, Trust, connect, connect_live, in_process, tls_config,
+};
 pub use connection::Detour;
 pub use elector::{Elector, ElectorConfig, FailedHolder, Leadership, run_while_leading};
 pub use entry::Stored;

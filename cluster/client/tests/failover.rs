@@ -157,7 +157,9 @@ async fn fails_over_to_another_server_and_resumes_watches() {
     let (first, first_tasks) = serve("one", acceptor(&authority), log.clone()).await;
     let (second, second_tasks) = serve("two", acceptor(&authority), log.clone()).await;
     let urls = [first, second].map(|address| format!("https://{address}")).to_vec();
-    let client = connect(Endpoints { urls, ca_pem: authority.pem, identity: None, token: None }).unwrap();
+    let client =
+        connect(Endpoints { urls, ca_pem: authority.pem, identity: None, token: None, ..Default::default() })
+            .unwrap();
 
     assert_eq!(get(&client).await, "one");
     let cache: Cache<ConfigMap> = Cache::start(Api::all(client.clone()));
@@ -185,7 +187,14 @@ async fn a_list_after_a_restore_replaces_newer_objects() {
         let (first, first_tasks) = serve("one", acceptor(&authority), log.clone()).await;
         let (second, _second_tasks) = serve(restored, acceptor(&authority), log.clone()).await;
         let urls = [first, second].map(|address| format!("https://{address}")).to_vec();
-        let client = connect(Endpoints { urls, ca_pem: authority.pem, identity: None, token: None }).unwrap();
+        let client = connect(Endpoints {
+            urls,
+            ca_pem: authority.pem,
+            identity: None,
+            token: None,
+            ..Default::default()
+        })
+        .unwrap();
         let cache: Cache<ConfigMap> = Cache::start(Api::all(client));
         cache.synced().await;
         let mut changes = cache.later_changes();
@@ -227,7 +236,9 @@ async fn a_distant_server_is_reached() {
     let authority = authority();
     let (server, _tasks) = serve("one", acceptor(&authority), Log::default()).await;
     let urls = vec![format!("https://{}", far_away(server, Duration::from_millis(1100)).await)];
-    let client = connect(Endpoints { urls, ca_pem: authority.pem, identity: None, token: None }).unwrap();
+    let client =
+        connect(Endpoints { urls, ca_pem: authority.pem, identity: None, token: None, ..Default::default() })
+            .unwrap();
     assert_eq!(get(&client).await, "one");
 }
 
@@ -237,7 +248,9 @@ async fn a_request_that_is_not_polled_blocks_no_other() {
     let (authority, log) = (authority(), Log::default());
     let (server, _tasks) = serve("one", acceptor(&authority), log).await;
     let urls = vec![format!("https://{server}")];
-    let client = connect(Endpoints { urls, ca_pem: authority.pem, identity: None, token: None }).unwrap();
+    let client =
+        connect(Endpoints { urls, ca_pem: authority.pem, identity: None, token: None, ..Default::default() })
+            .unwrap();
     let mut paused = Box::pin(get(&client));
     assert!(futures::poll!(&mut paused).is_pending());
     // Meanwhile the client's own task drives the request.
@@ -257,7 +270,9 @@ async fn fails_over_from_a_server_that_refuses_watches() {
     let (first, _first_tasks) = serve("no quorum", acceptor(&authority), log.clone()).await;
     let (second, _second_tasks) = serve("two", acceptor(&authority), log.clone()).await;
     let urls = [first, second].map(|address| format!("https://{address}")).to_vec();
-    let client = connect(Endpoints { urls, ca_pem: authority.pem, identity: None, token: None }).unwrap();
+    let client =
+        connect(Endpoints { urls, ca_pem: authority.pem, identity: None, token: None, ..Default::default() })
+            .unwrap();
     let cache: Cache<ConfigMap> = Cache::start(Api::all(client));
     tokio::time::timeout(Duration::from_secs(30), cache.synced()).await.expect("it watches the other server");
     assert!(log.lock().unwrap()[0].starts_with("no quorum"));
@@ -270,7 +285,7 @@ async fn new_credentials_are_used_and_watches_continue() {
     let (first, _first_tasks) = serve("one", acceptor(&old), log.clone()).await;
     let (second, _second_tasks) = serve("two", acceptor(&new), log.clone()).await;
     let urls = [first, second].map(|address| format!("https://{address}")).to_vec();
-    let endpoints = Endpoints { urls, ca_pem: old.pem, identity: None, token: None };
+    let endpoints = Endpoints { urls, ca_pem: old.pem, identity: None, token: None, ..Default::default() };
     let (sender, receiver) = tokio::sync::watch::channel(endpoints);
     let (client, _) = connect_live(receiver, Route::default()).unwrap();
     assert_eq!(get(&client).await, "one");
@@ -297,8 +312,13 @@ async fn new_servers_are_used_and_interrupt_nothing() {
     let (first, first_tasks) = serve("one", acceptor(&authority), log.clone()).await;
     let (second, _second_tasks) = serve("two", acceptor(&authority), log.clone()).await;
     let [first, second] = [first, second].map(|address| format!("https://{address}"));
-    let endpoints =
-        Endpoints { urls: vec![first.clone()], ca_pem: authority.pem, identity: None, token: None };
+    let endpoints = Endpoints {
+        urls: vec![first.clone()],
+        ca_pem: authority.pem,
+        identity: None,
+        token: None,
+        ..Default::default()
+    };
     let (sender, receiver) = tokio::sync::watch::channel(endpoints);
     let (client, _) = connect_live(receiver, Route::default()).unwrap();
     let cache: Cache<ConfigMap> = Cache::start(Api::all(client.clone()));
@@ -324,6 +344,7 @@ async fn a_detour_is_used_while_no_server_is_reachable() {
         ca_pem: authority.pem.clone(),
         identity: None,
         token: None,
+        ..Default::default()
     };
     let (_sender, receiver) = tokio::sync::watch::channel(endpoints);
     let route = Route { server_name: Some("servers"), detour: Some(Arc::new(DetourTo(hidden))) };
@@ -349,8 +370,13 @@ async fn a_cache_starts_from_its_copy_until_a_server_answers() {
     let (address, tasks) = serve("one", acceptor(&authority), log.clone()).await;
     let urls = vec![format!("https://{address}")];
     let client = || {
-        let endpoints =
-            Endpoints { urls: urls.clone(), ca_pem: authority.pem.clone(), identity: None, token: None };
+        let endpoints = Endpoints {
+            urls: urls.clone(),
+            ca_pem: authority.pem.clone(),
+            identity: None,
+            token: None,
+            ..Default::default()
+        };
         connect(endpoints).unwrap()
     };
     let start = || Cache::<ConfigMap>::builder(Api::all(client())).keep_in(copy.clone()).start();
@@ -376,6 +402,7 @@ fn unusable_endpoints_are_refused() {
         ca_pem: ca.to_owned(),
         identity: None,
         token: None,
+        ..Default::default()
     };
     let error = |endpoints| connect(endpoints).err().map(|e| e.to_string()).unwrap_or_default();
     assert!(error(endpoints("http://a:1", "")).contains("is not an https://HOST:PORT address"));

@@ -28,7 +28,11 @@ pub struct Forward {
 }
 
 impl Forward {
-    pub(crate) fn parse(line: &Directive, words: &[&str]) -> Result<Forward, Problem> {
+    pub(crate) fn parse(
+        line: &Directive,
+        words: &[&str],
+        warnings: &mut Vec<Problem>,
+    ) -> Result<Forward, Problem> {
         if !(2..=MAX_UPSTREAMS + 1).contains(&words.len()) {
             return Err(line.expected(&format!("a zone and 1 to {MAX_UPSTREAMS} servers")));
         }
@@ -47,7 +51,10 @@ impl Forward {
                 ["policy", "random" | "round_robin"] | ["prefer_udp"] => {}
                 // The agent has its own limits and detection of failed servers.
                 ["max_concurrent" | "max_fails" | "health_check" | "expire", _, ..] => {}
-                _ => return Err(option.expected("except, policy or force_tcp")),
+                [name, ..] if api::config_file::closest(name, ["except"]).is_some() => {
+                    return Err(option.expected("except"));
+                }
+                _ => warnings.push(option.ignored()),
             }
         }
         Ok(forward)

@@ -3,11 +3,9 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use crate::files::{Files, key_of};
 use crate::names::{self, Domain};
 use crate::syntax::{Directive, Problem};
-
-/// Directory in which the pods of CoreDNS have the keys of the ConfigMap.
-const DIRECTORY: &str = "/etc/coredns/";
 
 /// Fixed addresses of names.
 #[derive(Clone, Debug, Default)]
@@ -26,16 +24,16 @@ impl Hosts {
     pub(crate) fn parse(
         line: &Directive,
         words: &[&str],
-        files: &BTreeMap<String, String>,
+        files: &Files,
         warnings: &mut Vec<Problem>,
     ) -> Result<Hosts, Problem> {
         let zones = names::zones(line, words.get(1..).unwrap_or_default())?;
         let mut hosts = Hosts { zones, ttl: 3600, ..Hosts::default() };
         if let Some(path) = words.first() {
-            match files.get(path.strip_prefix(DIRECTORY).unwrap_or(path)) {
-                Some(text) => hosts.read_file(line, text)?,
+            match files.get(key_of(path)) {
+                Some(text) => hosts.read_file(line, text, warnings),
                 None => {
-                    warnings.push(line.problem(format!("{path} is ignored: no such key in this ConfigMap")))
+                    warnings.push(line.problem(format!("{path} is ignored: the ConfigMaps have no such key")))
                 }
             }
         }
@@ -46,7 +44,7 @@ impl Hosts {
                 ["ttl", seconds] => hosts.ttl = option.number::<u16>(seconds)?.into(),
                 ["no_reverse"] => has_reverse = false,
                 ["reload", _] => {}
-                entry => hosts.add(option, entry)?,
+                entry => hosts.add(option, entry, warnings),
             }
         }
         hosts.names.retain(|_, _| has_reverse);
@@ -68,27 +66,35 @@ impl Hosts {
         !names::covers(&self.zones, name) || self.fallthrough.as_ref().is_some_and(|z| names::covers(z, name))
     }
 
-    fn read_file(&mut self, line: &Directive, text: &str) -> Result<(), Problem> {
-        for entry in text.lines() {
+    fn read_file(&mut self, line: &Directive, text: &str, warnings: &mut Vec<Problem>) {
+        for entry in api::config_file::normalize(text).lines() {
             let words: Vec<&str> = entry.split('#').next().unwrap_or_default().split_whitespace().collect();
             if !words.is_empty() {
-                self.add(line, &words)?;
+                self.add(line, &words, warnings);
             }
         }
-        Ok(())
     }
 
-    fn add(&mut self, line: &Directive, entry: &[&str]) -> Result<(), Problem> {
+    fn add(&mut self, line: &Directive, entry: &[&str], warnings: &mut Vec<Problem>) {
         let Some(address) = entry[0].parse::<IpAddr>().ok().filter(|_| entry.len() > 1) else {
-            return Err(
-                line.problem(format!("invalid host {:?}: expected an address and names", entry.join(" ")))
-            );
+            let problem =
+                line.problem(format!("invalid host {:?}: expected an address and names", entry.join(" ")));
+            return warnings.push(problem.skipped());
         };
         for word in &entry[1..] {
-            let name = names::name(line, word)?;
-            self.addresses.entry(name.clone()).or_default().push(address);
-            self.names.entry(Domain::reverse(address)).or_default().push(name);
+            match names::name(line, word) {
+                Ok(name) => {
+                    self.addresses.entry(name.clone()).or_default().push(address);
+                    self.names.entry(Domain::reverse(address)).or_default().push(name);
+                }
+                Err(_) if word.starts_with('*') => {
+                    warnings.push(
+                        line.problem(format!("`hosts` has no wildcards: use `template` for {word}"))
+                            .skipped(),
+                    );
+                }
+                Err(problem) => warnings.push(problem.skipped()),
+            }
         }
-        Ok(())
     }
 }

@@ -1,34 +1,32 @@
 //! Reads a Corefile, the configuration of CoreDNS. API servers report its problems, and nodes configure the cluster DNS by it.
 //!
 //! Invariants:
-//! - Pure: files are keys of the same ConfigMap.
-//! - An unsupported part that affects responses or access is an error. Any other is ignored with a warning.
+//! - Pure: files are keys of ConfigMaps.
+//! - An invalid or unsupported line is ignored with a warning, unless queries would then go elsewhere or be answered for more
+//!   clients: that is an error, as is invalid syntax.
 //!
 //! Map:
+//! - `files.rs` the ConfigMaps; `import.rs` imports of files
 //! - `syntax.rs` words, directives and blocks; `names.rs` domain names
 //! - `server.rs` server blocks; `forward.rs`, `hosts.rs`, `rewrite.rs`, `template.rs` one directive each
 
+mod files;
 mod forward;
 mod hosts;
+mod import;
 mod names;
 mod rewrite;
 mod server;
 mod syntax;
 mod template;
 
-use std::collections::BTreeMap;
-
+pub use files::{CONFIG_MAPS, Files, NAMESPACE, files_of};
 pub use forward::{Forward, Upstream};
 pub use hosts::Hosts;
 pub use names::Domain;
 pub use server::Server;
 pub use syntax::Problem;
 pub use template::{Template, TemplateAnswer};
-
-/// Namespace and name of the ConfigMap.
-pub const CONFIG_MAP: (&str, &str) = ("kube-system", "coredns");
-/// Key of the Corefile in the ConfigMap.
-const KEY: &str = "Corefile";
 
 /// Server blocks of a Corefile.
 #[derive(Clone, Debug, Default)]
@@ -39,13 +37,13 @@ pub struct Corefile {
 }
 
 impl Corefile {
-    /// Reads the `data` of the ConfigMap. Without the key `Corefile` there are no server blocks.
+    /// Reads the Corefile with its imports. Without files there are no server blocks.
     ///
     /// # Errors
-    /// The first invalid or unsupported line.
-    pub fn parse(data: &BTreeMap<String, String>) -> Result<Corefile, Problem> {
+    /// The first line that can neither be applied nor ignored.
+    pub fn parse(data: &Files) -> Result<Corefile, Problem> {
         let mut file = Corefile::default();
-        for block in syntax::parse(data.get(KEY).map_or("", String::as_str))? {
+        for block in import::expand(data, &mut file.warnings)? {
             let Some(server) = server::parse(&block, data, &mut file.warnings)? else { continue };
             if let Some(zone) = server.zones.iter().find(|z| file.servers.iter().any(|s| s.zones.contains(z)))
             {

@@ -1,7 +1,8 @@
 //! Server blocks.
 
-use std::collections::BTreeMap;
+use api::config_file::closest;
 
+use crate::files::Files;
 use crate::forward::Forward;
 use crate::hosts::Hosts;
 use crate::names::{self, Domain};
@@ -49,6 +50,33 @@ impl Server {
         if names::covers(&self.cached_zones, name) && !is_excepted { self.cache_seconds } else { 0 }
     }
 
+    /// Reads a line without which the rest of its block still works.
+    fn read_optional(
+        &mut self,
+        line: &Directive,
+        files: &Files,
+        warnings: &mut Vec<Problem>,
+    ) -> Result<(), Problem> {
+        match &line.words()[..] {
+            ["rewrite", ..] => self.rewrites.push(Rewrite::parse(line)?),
+            ["template", words @ ..] => self.templates.push(Template::parse(line, words)?),
+            ["hosts", ..] if self.hosts.is_some() => {
+                return Err(line.problem("a block can have only one `hosts`"));
+            }
+            ["hosts", words @ ..] => self.hosts = Some(Hosts::parse(line, words, files, warnings)?),
+            ["cache", words @ ..] => self.read_cache(line, words, warnings)?,
+            ["kubernetes", words @ ..] => self.read_kubernetes(line, words, warnings)?,
+            ["log"] if line.block.is_empty() => self.logs_queries = true,
+            // The agent always does what these are for.
+            ["errors" | "health" | "ready" | "prometheus" | "loop" | "reload" | "loadbalance", ..] => {}
+            ["file" | "auto", ..] => {
+                return Err(line.problem("zone files are not supported: use `hosts` or `template`"));
+            }
+            _ => warnings.push(line.ignored()),
+        }
+        Ok(())
+    }
+
     fn read_cache(
         &mut self,
         line: &Directive,
@@ -90,24 +118,19 @@ impl Server {
                 ["pods", "insecure"] => {}
                 ["fallthrough", zones @ ..]
                     if !zones.is_empty() && zones.iter().all(|z| z.contains(".arpa")) => {}
-                ["pods" | "fallthrough" | "startup_timeout", ..] => warnings.push(option.ignored()),
-                _ => return Err(option.expected("ttl, pods or fallthrough")),
+                _ => warnings.push(option.ignored()),
             }
         }
         Ok(())
     }
 }
 
-/// Reads a directive of the top level; `None` if it is ignored. `files`: the data of the ConfigMap.
+/// Reads a directive of the top level; `None` if it is ignored.
 pub fn parse(
     block: &Directive,
-    files: &BTreeMap<String, String>,
+    files: &Files,
     warnings: &mut Vec<Problem>,
 ) -> Result<Option<Server>, Problem> {
-    if block.words()[0] == "import" {
-        warnings.extend(import(block)?);
-        return Ok(None);
-    }
     if block.block.is_empty() {
         return Err(block.expected("zones, then directives in braces, with spaces around the braces"));
     }
@@ -117,34 +140,22 @@ pub fn parse(
     }
     for line in &block.block {
         match &line.words()[..] {
-            ["forward", words @ ..] => server.forwards.push(Forward::parse(line, words)?),
-            ["rewrite", ..] => server.rewrites.push(Rewrite::parse(line)?),
-            ["template", words @ ..] => server.templates.push(Template::parse(line, words)?),
-            ["hosts", ..] if server.hosts.is_some() => {
-                return Err(line.problem("a block can have only one `hosts`"));
+            ["forward", words @ ..] => server.forwards.push(Forward::parse(line, words, warnings)?),
+            [name @ ("acl" | "view"), ..] => {
+                return Err(line.problem(format!(
+                    "`{name}` is not supported, and its zones would be open without it: use NetworkPolicies"
+                )));
             }
-            ["hosts", words @ ..] => server.hosts = Some(Hosts::parse(line, words, files, warnings)?),
-            ["cache", words @ ..] => server.read_cache(line, words, warnings)?,
-            ["kubernetes", words @ ..] => server.read_kubernetes(line, words, warnings)?,
-            ["log"] if line.block.is_empty() => server.logs_queries = true,
-            ["import", ..] => warnings.extend(import(line)?),
-            // The agent always does what these are for.
-            ["errors" | "health" | "ready" | "prometheus" | "loop" | "reload" | "loadbalance", ..] => {}
-            [
-                "log" | "debug" | "bind" | "bufsize" | "autopath" | "minimal" | "nsid" | "pprof" | "trace",
-                ..,
-            ]
-            | ["cancel" | "metadata" | "multisocket" | "dnstap", ..] => warnings.push(line.ignored()),
-            _ => return Err(line.expected("forward, hosts, rewrite, template, cache, kubernetes or log")),
+            [name, ..] if *name == "proxy" || closest(name, ["forward"]).is_some() => {
+                return Err(line.expected("forward"));
+            }
+            _ => {
+                let result = server.read_optional(line, files, warnings);
+                warnings.extend(result.err().map(Problem::skipped));
+            }
         }
     }
     Ok(Some(server))
-}
-
-/// A pattern may match no file, as in the Corefile of k3s.
-fn import(line: &Directive) -> Result<[Problem; 1], Problem> {
-    let problem = line.problem("`import` is not supported: copy the imported lines into the Corefile");
-    if line.words().iter().any(|word| word.contains('*')) { Ok([problem]) } else { Err(problem) }
 }
 
 fn zones(block: &Directive, warnings: &mut Vec<Problem>) -> Result<Vec<Domain>, Problem> {

@@ -1,6 +1,7 @@
 //! Syntax of a Corefile: lines of words, each with an optional block in braces.
 
 use std::str::FromStr;
+use std::sync::Arc;
 
 use api::pattern::{self, Dialect};
 use regex::Regex;
@@ -8,21 +9,29 @@ use regex::Regex;
 /// Maximum number of blocks around a line.
 const MAX_DEPTH: usize = 4;
 /// Maximum number of words.
-const MAX_WORDS: usize = 100_000;
-/// Maximum number of regular expressions.
-const MAX_PATTERNS: usize = 200;
+pub const MAX_WORDS: usize = 100_000;
 
 /// An error or a warning.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("Corefile line {line}: {message}")]
+#[error("{file} line {line}: {message}")]
 pub struct Problem {
+    /// Key of [`Files`](crate::Files).
+    pub file: String,
     pub line: usize,
     pub message: String,
 }
 
+impl Problem {
+    /// Turns the error of a line into the warning that the line is ignored.
+    pub(crate) fn skipped(self) -> Problem {
+        Problem { message: format!("{}. It is ignored", self.message), ..self }
+    }
+}
+
 /// A line with its block. It has at least one word.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Directive {
+    file: Arc<str>,
     line: usize,
     words: Vec<String>,
     pub block: Vec<Directive>,
@@ -34,7 +43,7 @@ impl Directive {
     }
 
     pub fn problem(&self, message: impl Into<String>) -> Problem {
-        Problem { line: self.line, message: message.into() }
+        Problem { file: self.file.to_string(), line: self.line, message: message.into() }
     }
 
     /// Returns the error for a line that does not have the form `usage`.
@@ -69,33 +78,27 @@ enum Token {
     LineEnd,
 }
 
-/// Returns the directives at the top level.
-pub fn parse(text: &str) -> Result<Vec<Directive>, Problem> {
-    let tokens = tokens(text)?;
-    let is_pattern =
-        |(_, token): &&(usize, Token)| matches!(token, Token::Word(w) if w == "regex" || w == "match");
-    if let Some((line, _)) = tokens.iter().filter(is_pattern).nth(MAX_PATTERNS) {
-        return Err(Problem {
-            line: *line,
-            message: format!("more than {MAX_PATTERNS} regular expressions"),
-        });
-    }
-    block(&mut tokens.into_iter(), None, 0)
+/// Returns the directives at the top level of a file.
+pub fn parse(file: &str, text: &str) -> Result<Vec<Directive>, Problem> {
+    let tokens = tokens(file, &api::config_file::normalize(text))?;
+    block(&file.into(), &mut tokens.into_iter(), None, 0)
 }
 
 /// Reads up to the end of the block that begins at the line `opened`.
 fn block(
+    file: &Arc<str>,
     tokens: &mut impl Iterator<Item = (usize, Token)>,
     opened: Option<usize>,
     depth: usize,
 ) -> Result<Vec<Directive>, Problem> {
-    let error = |line, message: &str| Err(Problem { line, message: message.to_owned() });
+    let error =
+        |line, message: &str| Err(Problem { file: file.to_string(), line, message: message.to_owned() });
     let (mut all, mut is_in_line) = (Vec::<Directive>::new(), false);
     while let Some((line, token)) = tokens.next() {
         match (token, all.last_mut()) {
             (Token::Word(word), Some(last)) if is_in_line => last.words.push(word),
             (Token::Word(word), _) => {
-                all.push(Directive { line, words: vec![word], block: Vec::new() });
+                all.push(Directive { file: file.clone(), line, words: vec![word], block: Vec::new() });
                 is_in_line = true;
             }
             // A list of zones continues after a comma.
@@ -105,7 +108,7 @@ fn block(
             }
             (Token::Open, _) if depth == MAX_DEPTH => return error(line, "blocks are nested too deeply"),
             (Token::Open, Some(last)) if last.block.is_empty() => {
-                last.block = block(tokens, Some(line), depth + 1)?;
+                last.block = block(file, tokens, Some(line), depth + 1)?;
                 is_in_line = false;
             }
             (Token::Open, _) => return error(line, "unexpected `{`: a block needs a zone or a directive"),
@@ -116,10 +119,10 @@ fn block(
     opened.map_or(Ok(all), |line| error(line, "this block has no closing `}`"))
 }
 
-fn tokens(text: &str) -> Result<Vec<(usize, Token)>, Problem> {
+fn tokens(file: &str, text: &str) -> Result<Vec<(usize, Token)>, Problem> {
     let mut all = Vec::new();
     for (line, mut rest) in (1..).zip(text.lines()) {
-        let error = |message: String| Err(Problem { line, message });
+        let error = |message: String| Err(Problem { file: file.to_owned(), line, message });
         loop {
             rest = rest.trim_start();
             if rest.is_empty() || rest.starts_with('#') {

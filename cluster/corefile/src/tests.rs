@@ -3,7 +3,7 @@
 use super::*;
 
 fn parse(text: &str) -> Result<Corefile, Problem> {
-    let files = [(KEY, text), ("NodeHosts", "# nodes\n192.0.2.1 node-1 # first\n")];
+    let files = [("Corefile", text), ("NodeHosts", "# nodes\n192.0.2.1 node-1 # first\n")];
     Corefile::parse(&files.map(|(key, text)| (key.to_owned(), text.to_owned())).into())
 }
 
@@ -22,7 +22,7 @@ fn the_directives_of_kubeadm_and_k3s_are_read() {
          cache 30 {\n disable success cluster.local\n }\n loop\n reload\n loadbalance",
     )
     .unwrap();
-    assert_eq!(file.warnings.iter().map(|warning| warning.line).collect::<Vec<_>>(), [2]);
+    assert_eq!(file.warnings, []);
     let server = &file.servers[0];
     assert_eq!((server.cluster_ttl, &server.forwards[0].to[..]), (Some(30), &[Upstream::Node][..]));
     assert_eq!(["a.org", "a.cluster.local"].map(|name| server.cache_seconds(&Domain::new(name))), [30, 0]);
@@ -39,27 +39,73 @@ fn problems_name_their_line() {
         (parse("a.org {\n log\n}\nA.org.:53 {\n log\n}"), 4, "a.org."),
         (parse("a..org {\n log\n}"), 1, "invalid domain name"),
         (parse(&"a { ".repeat(50)), 1, "too deeply"),
-        (parse("import other"), 1, "import"),
+        (parse("import Corefile"), 1, "too deeply"),
+        (in_block("foward . 192.0.2.1"), 2, "expected forward"),
         (in_block("log\nacl"), 3, "`acl`"),
         (in_block("forward ."), 2, "servers"),
         (in_block("forward . tls://192.0.2.1"), 2, "without TLS"),
         (in_block("forward . dns.example.org"), 2, "expected IP"),
         (in_block("forward . {$UPSTREAM}"), 2, "environment"),
-        (in_block("forward . 192.0.2.1 {\n policy fastest\n}"), 3, "policy fastest"),
-        (in_block("hosts {\n 192.0.2 a.org\n}"), 3, "invalid host"),
-        (in_block("rewrite type ANY HINFO"), 2, "rewrite [stop"),
-        (in_block("rewrite name regex ( b"), 2, "regular expression"),
-        (in_block("template IN A {\n answer \"{{ .Name }} 60 IN A {{ .Group.a }}\"\n}"), 3, "VALUE"),
         (in_block("template IN A {\n answer \"open\n}"), 3, "quotation"),
-        (in_block("kubernetes a.local b.local"), 2, "--cluster-domain"),
     ] {
         let problem = result.unwrap_err();
         assert!(problem.line == line && problem.message.contains(part), "{part}: {problem}");
     }
-    for file in [in_block("autopath @kubernetes"), in_block("hosts /etc/hosts"), parse("\n.:5353 {\n acl\n}")]
-    {
-        assert_eq!(file.unwrap().warnings[0].line, 2);
+}
+
+#[test]
+fn other_lines_apply_beside_an_ignored_one() {
+    for (lines, line, part) in [
+        ("forward a.org 192.0.2.1 {\n policy fastest\n}", 3, "policy fastest"),
+        ("hosts {\n 192.0.2 a.org\n}", 3, "invalid host"),
+        ("hosts {\n 192.0.2.1 *.a.org\n}", 3, "use `template`"),
+        ("hosts /etc/hosts", 2, "no such key"),
+        ("rewrite type ANY HINFO", 2, "rewrite [stop"),
+        ("rewrite name regex ( b", 2, "regular expression"),
+        ("template IN A {\n answer \"{{ .Name }} 60 IN A {{ .Group.a }}\"\n}", 3, "VALUE"),
+        ("kubernetes a.local b.local", 2, "--cluster-domain"),
+        ("k8s_external example.org", 2, "k8s_external"),
+        ("import other", 2, "other is ignored"),
+    ] {
+        let file = in_block(&format!("{lines}\nforward . 192.0.2.53")).unwrap();
+        let [warning] = &file.warnings[..] else { panic!("{lines}: {:?}", file.warnings) };
+        assert!(warning.line == line && warning.message.contains(part), "{part}: {warning}");
+        assert!(
+            file.servers[0].forwards.iter().any(|forward| forward.matches(&Domain::new("b.org"))),
+            "{lines}"
+        );
     }
+    assert_eq!(parse("\n.:5353 {\n acl\n}").unwrap().warnings[0].line, 2);
+}
+
+#[test]
+fn the_custom_config_map_of_k3s_is_imported() {
+    let custom = [
+        (
+            "custom/home.server",
+            "\u{feff}(common) {\r log\r}\rhome.org {\r import common\r hosts /etc/coredns/custom/names\r}",
+        ),
+        ("custom/names", "192.0.2.7 nas.home.org"),
+        ("custom/shop.override", "rewrite name shop.org web.org"),
+    ];
+    let parse = |main: Option<&str>| {
+        let files = custom.into_iter().chain(main.map(|text| ("Corefile", text)));
+        Corefile::parse(&files.map(|(key, text)| (key.to_owned(), text.to_owned())).collect()).unwrap()
+    };
+    for main in
+        [None, Some(".:53 {\n import /etc/coredns/custom/*.override\n}\nimport /etc/coredns/custom/*.server")]
+    {
+        let file = parse(main);
+        assert_eq!(file.warnings, []);
+        assert_eq!(file.servers[0].rewrite(&Domain::new("shop.org")), Some(Domain::new("web.org")));
+        assert!(file.servers[1].logs_queries);
+        assert!(file.servers[1].hosts.as_ref().unwrap().addresses(&Domain::new("nas.home.org")).is_some());
+    }
+    let unused = parse(Some(". {\n log\n}")).warnings;
+    assert_eq!(
+        Vec::from_iter(unused.iter().map(|warning| warning.file.as_str())),
+        custom.map(|(key, _)| key)
+    );
 }
 
 #[test]

@@ -216,7 +216,13 @@ impl Settings {
                 .ok_or_else(|| anyhow!("no server has keys"))?;
             let admin = pki.issue_client("kubernetes-admin", &["system:masters"])?;
             let identity = Some((admin.cert_pem, admin.key_pem));
-            Ok(client::Endpoints { urls: urls.clone(), ca_pem: pki.ca_pem(), identity, token: None })
+            Ok(client::Endpoints {
+                urls: urls.clone(),
+                ca_pem: pki.ca_pem(),
+                identity,
+                token: None,
+                ..Default::default()
+            })
         })
     }
 }

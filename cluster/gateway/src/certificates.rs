@@ -4,7 +4,7 @@ use base64::{
     Engine,
     prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD},
 };
-use rustls::{RootCertStore, crypto::ring, sign::CertifiedKey};
+use rustls::sign::CertifiedKey;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -38,17 +38,7 @@ pub struct Certificate {
 
 impl KeyPair {
     pub fn load(&self) -> Result<CertifiedKey, String> {
-        let chain = certificates(&self.chain)?;
-        let key = ring::default_provider().key_provider.load_private_key(private_key(&self.key)?);
-        let key = key.map_err(|error| error.to_string())?;
-        // rustls would compare the keys, but it cannot parse certificates of version 1.
-        if key
-            .public_key()
-            .is_some_and(|own| parse(&chain[0]).is_ok_and(|leaf| *own != *leaf.public_key().raw))
-        {
-            return Err("the key does not belong to the certificate".into());
-        }
-        Ok(CertifiedKey::new(chain, key))
+        https::parse_identity(self.chain.as_bytes(), self.key.as_bytes())
     }
 }
 
@@ -96,12 +86,10 @@ fn within(bytes: usize, limit: usize) -> Result<(), String> {
 }
 
 /// Loads one or more CA certificates.
-pub fn roots(pem: &str) -> Result<RootCertStore, String> {
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates(pem)? {
-        roots.add(certificate).map_err(|error| error.to_string())?;
-    }
-    Ok(roots)
+pub fn roots(pem: &str) -> Result<https::Roots, String> {
+    let all = certificates(pem)?;
+    all.iter().try_for_each(|der| parse(der).map(drop))?;
+    Ok(https::Roots::default().with(all))
 }
 
 pub fn parse<'a>(der: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, String> {
@@ -111,8 +99,7 @@ pub fn parse<'a>(der: &'a CertificateDer<'_>) -> Result<X509Certificate<'a>, Str
 }
 
 pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, String> {
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
-    all.ok().filter(|all| !all.is_empty()).ok_or_else(|| "it contains no certificate in PEM".to_owned())
+    https::parse_certificates(pem.as_bytes())
 }
 
 fn private_key(pem: &str) -> Result<PrivateKeyDer<'static>, String> {

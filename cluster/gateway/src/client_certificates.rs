@@ -2,34 +2,27 @@
 //! gets a response.
 
 use crate::{
-    certificates::{certificates, parse, roots},
+    certificates::{parse, roots},
     text::Parse,
-};
-use rustls::{
-    crypto::ring,
-    server::{WebPkiClientVerifier, danger::ClientCertVerifier},
 };
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime, pem::PemObject};
 use std::{collections::HashSet, sync::Arc};
 use x509_parser::{
-    certificate::X509Certificate,
     objects::{oid_registry, oid2abbrev},
     parse_x509_crl,
-    x509::{X509Name, X509Version},
+    x509::X509Name,
 };
 
 /// CA certificates and their revocation lists, parsed from one text in PEM.
 pub struct Authorities {
-    verifier: Arc<dyn ClientCertVerifier>,
-    certificates: Vec<CertificateDer<'static>>,
+    roots: https::Roots,
     /// Issuers and serial numbers.
     revoked: HashSet<(Vec<u8>, Vec<u8>)>,
 }
 
 impl Parse for Arc<Authorities> {
     fn parse(text: &str) -> Result<Self, String> {
-        let builder =
-            WebPkiClientVerifier::builder_with_provider(roots(text)?.into(), ring::default_provider().into());
+        let roots = roots(text)?;
         let mut revoked = HashSet::new();
         for der in CertificateRevocationListDer::pem_slice_iter(text.as_bytes()) {
             let der = der.map_err(|error| format!("invalid revocation list: {error}"))?;
@@ -38,8 +31,7 @@ impl Parse for Arc<Authorities> {
             let serials = list.iter_revoked_certificates().map(|entry| entry.raw_serial().to_vec());
             revoked.extend(serials.map(|serial| (issuer_digest(list.issuer()), serial)));
         }
-        let verifier = builder.build().map_err(|error| error.to_string())?;
-        Ok(Arc::new(Authorities { verifier, certificates: certificates(text)?, revoked }))
+        Ok(Arc::new(Authorities { roots, revoked }))
     }
 }
 
@@ -61,25 +53,8 @@ impl Authorities {
                 return Err("certificate revoked".into());
             }
         }
-        let parsed = parse(leaf)?;
-        if parsed.version() == X509Version::V1 {
-            return self.verify_version_1(&parsed);
-        }
-        let verified = self.verifier.verify_client_cert(leaf, intermediates, UnixTime::now());
-        verified.map(drop).map_err(|error| error.to_string())
-    }
-
-    /// `openssl x509 -req` makes such certificates. They have no extensions, and must come directly from one of the CAs.
-    fn verify_version_1(&self, leaf: &X509Certificate<'_>) -> Result<(), String> {
-        if !leaf.validity().is_valid() {
-            return Err("certificate expired or not yet valid".into());
-        }
-        let has_signed = |ca: X509Certificate<'_>| {
-            ca.subject().as_raw() == leaf.issuer().as_raw()
-                && leaf.verify_signature(Some(ca.public_key())).is_ok()
-        };
-        let is_trusted = self.certificates.iter().any(|der| parse(der).is_ok_and(has_signed));
-        is_trusted.then_some(()).ok_or_else(|| "unknown issuer".into())
+        let verified = self.roots.verify(leaf, intermediates, https::Usage::Client, UnixTime::now());
+        verified.map_err(|error| error.to_string())
     }
 }
 

@@ -241,7 +241,7 @@ mod tests {
     #[tokio::test]
     #[ignore = "the other process of the test above"]
     async fn request_with_the_environment() {
-        let tls = crate::config_with_roots(crate::parse_roots(b"").unwrap()).unwrap().with_no_client_auth();
+        let tls = crate::config_with_roots(crate::Roots::machine()).with_no_client_auth();
         let request = Request::get("https://issuer.invalid/keys").body(Bytes::new()).unwrap();
         assert_eq!(Client::new(tls).unwrap().send(request, 2).await.unwrap().body(), "ok");
     }

@@ -68,12 +68,18 @@ fn causes<'e>(error: &'e (dyn Error + 'static)) -> impl Iterator<Item = &'e (dyn
     })
 }
 
-fn certificate_problem(why: &CertificateError) -> String {
+/// Describes a refused certificate in the words of Go.
+pub fn certificate_problem(why: &CertificateError) -> String {
     match why {
         CertificateError::UnknownIssuer => "certificate signed by unknown authority".to_owned(),
-        CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
+        CertificateError::Expired | CertificateError::NotValidYet => {
             "certificate has expired or is not yet valid".to_owned()
         }
+        CertificateError::InvalidPurpose => "certificate specifies an incompatible key usage".to_owned(),
+        CertificateError::UnhandledCriticalExtension => "unhandled critical extension".to_owned(),
+        CertificateError::BadSignature => "invalid signature".to_owned(),
+        CertificateError::BadEncoding => "malformed certificate".to_owned(),
+        CertificateError::Other(reason) => reason.to_string(),
         CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. } => {
             format!("certificate is not valid for the requested name: {why}")
         }

@@ -1,20 +1,28 @@
-//! Outgoing HTTPS: webhooks, token issuers, S3, registries, ACME, traces. All of them use this crate, and so the machine's CAs
-//! and proxy settings.
+//! TLS, and outgoing HTTPS: webhooks, token issuers, S3, registries, ACME, traces. All of them use this crate, and so the machine's
+//! CAs and proxy settings.
 //!
-//! - `trust`: trusted CAs; `proxy`: `HTTPS_PROXY` and `NO_PROXY`; `url`: URLs, and their form in errors
+//! - `x509`: verifies certificates by the rules of Go; `identity`: own certificates and keys; `handshake`: both, for rustls
+//! - `proxy`: `HTTPS_PROXY` and `NO_PROXY`; `url`: URLs, and their form in errors
 //! - `error`: failures in the words of Kubernetes; `client`: requests with a response of limited size
 //! - `address`: addresses that users may not direct connections to
 
 mod address;
 mod client;
 mod error;
+mod handshake;
+mod identity;
 mod proxy;
-mod trust;
 mod url;
+mod x509;
 
 pub use address::is_remote;
 pub use client::{CONNECT_TIMEOUT, Client, Connection, Stream, builder};
-pub use error::{HttpsError, describe};
+pub use error::{HttpsError, certificate_problem, describe};
+pub use handshake::{
+    ClientBuilder, ClientVerifier, config_with_check, config_with_roots, config_without_verification,
+    provider, server_config,
+};
+pub use identity::{certified_key, parse_certificates, parse_identity, with_identity};
 pub use proxy::Proxies;
-pub use trust::{config_with_roots, machine_roots, parse_roots};
 pub use url::{authority, host_and_port, redact_password};
+pub use x509::{Roots, Usage, verify_name, verify_signature};

@@ -62,7 +62,9 @@ impl OldKeys {
     /// # Errors
     /// The file cannot be read or is not an `EncryptionConfiguration`.
     pub fn read(path: &Path) -> Result<Self> {
-        let text = std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
+        let text = std::fs::read(path)
+            .and_then(api::config_file::decode)
+            .with_context(|| format!("read {}", path.display()))?;
         let configuration: Configuration =
             api::config_file::read(&text).with_context(|| format!("{} is invalid", path.display()))?;
         if configuration.kind != "EncryptionConfiguration" {

@@ -19,6 +19,7 @@ mod decrypt;
 mod definition;
 mod etcd;
 mod kine;
+mod networks;
 mod objects;
 mod report;
 mod row;
@@ -26,6 +27,7 @@ mod rules;
 mod sqlite;
 
 pub use self::decrypt::OldKeys;
+pub use self::networks::Networks;
 pub use self::objects::{Imported, convert};
 pub use self::report::Report;
 pub use self::row::{Row, Rows};

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use anyhow::{Context, Result, anyhow, ensure};
 use api::pipeline::{default, prepare_create};
 use api::{Ctx, Registry, Resource, Status, User, conversion, protobuf};
-use ipnet::Ipv4Net;
 use jiff::Timestamp;
 use registry::alloc::reservations;
 use registry::write::encoded;
@@ -20,12 +19,14 @@ use store::offline::ImportedObject;
 
 use super::decrypt::OldKeys;
 use super::definition::to_v1;
+use super::networks::Networks;
 use super::report::Report;
 use super::row::{PREFIX, Row, Rows};
-use super::rules::{common_range, current_version, excluded, excluded_key, first_ipv4};
+use super::rules::{current_version, excluded, excluded_key};
 
 const PROTOBUF: &[u8] = b"k8s\0";
-const SERVICE_RANGE: &str = "/registry/ranges/serviceips";
+/// Keys with the ranges of Services, of the first and the second family.
+const SERVICE_RANGES: [&str; 2] = ["/registry/ranges/serviceips", "/registry/ranges/secondaryserviceips"];
 
 /// Objects of the new cluster.
 pub struct Imported {
@@ -35,9 +36,7 @@ pub struct Imported {
     /// True if a checksum of the whole database was verified.
     pub verified: bool,
     pub report: Report,
-    pub service_cidr: Option<Ipv4Net>,
-    /// Range of the pods' addresses, if the old cluster has a record of it.
-    pub cluster_cidr: Option<Ipv4Net>,
+    pub networks: Networks,
     /// Latest time in an object, in milliseconds since the Unix epoch.
     pub newest_ms: u64,
 }
@@ -57,8 +56,8 @@ struct Found {
 pub fn convert(rows: Rows, keys: &OldKeys, now: Timestamp) -> Result<Imported> {
     let Rows { rows, revision: newest_revision, verified } = rows;
     let mut report = Report::default();
-    let (found, range) = decode_all(rows, keys, &mut report)?;
-    let facts = Facts::of(&found, range);
+    let (found, ranges) = decode_all(rows, keys, &mut report)?;
+    let facts = Facts::of(&found, &ranges);
     let mut converter = Converter::new(&found);
     let mut objects = Vec::with_capacity(found.len());
     for Found { object, key, revision, create_revision } in found {
@@ -67,6 +66,7 @@ pub fn convert(rows: Rows, keys: &OldKeys, now: Timestamp) -> Result<Imported> {
             report.leave_out(&kind, reason);
             continue;
         }
+        report.note_foreign(&object);
         match converter.put(object) {
             Ok(put) => objects.push(ImportedObject { put, revision, create_revision }),
             Err(reason) => report.unreadable(&key, reason),
@@ -84,26 +84,19 @@ pub fn convert(rows: Rows, keys: &OldKeys, now: Timestamp) -> Result<Imported> {
     missing.dedup_by(|a, b| a.key == b.key);
     let new = |put| ImportedObject { put, revision: newest_revision, create_revision: newest_revision };
     objects.extend(missing.into_iter().map(new));
-    let Facts { service_cidr, cluster_cidr, newest_ms } = facts;
-    Ok(Imported {
-        objects,
-        revision: newest_revision,
-        verified,
-        report,
-        service_cidr,
-        cluster_cidr,
-        newest_ms,
-    })
+    let Facts { networks, newest_ms } = facts;
+    Ok(Imported { objects, revision: newest_revision, verified, report, networks, newest_ms })
 }
 
-/// Decodes all values. Also returns the range from which kube-apiserver allocates the addresses of Services.
-fn decode_all(rows: Vec<Row>, keys: &OldKeys, report: &mut Report) -> Result<(Vec<Found>, Option<Ipv4Net>)> {
-    let mut range = None;
+/// Decodes all values. Also returns the ranges from which kube-apiserver allocates the addresses of Services.
+fn decode_all(rows: Vec<Row>, keys: &OldKeys, report: &mut Report) -> Result<(Vec<Found>, [String; 2])> {
+    let mut ranges = <[String; 2]>::default();
     let mut found = Vec::with_capacity(rows.len());
     for Row { key, value, revision, create_revision } in rows {
         if let Some((kind, reason)) = excluded_key(&key) {
-            if key == SERVICE_RANGE {
-                range = decode(&value).ok().and_then(|object| first_ipv4(object["range"].as_str()?));
+            if let Some(family) = SERVICE_RANGES.iter().position(|known| *known == key) {
+                ranges[family] =
+                    decode(&value).unwrap_or_default()["range"].as_str().unwrap_or_default().to_owned();
             }
             report.leave_out(kind, reason);
             continue;
@@ -115,7 +108,7 @@ fn decode_all(rows: Vec<Row>, keys: &OldKeys, report: &mut Report) -> Result<(Ve
         }
     }
     ensure!(!found.is_empty(), "it contains no Kubernetes objects: no key begins with {}", PREFIX);
-    Ok((found, range))
+    Ok((found, ranges))
 }
 
 /// Decodes the protobuf or JSON form of an object.
@@ -135,26 +128,12 @@ fn decode(value: &[u8]) -> Result<Value, String> {
 
 /// Settings of the old cluster that its objects show.
 struct Facts {
-    service_cidr: Option<Ipv4Net>,
-    cluster_cidr: Option<Ipv4Net>,
+    networks: Networks,
     newest_ms: u64,
 }
 
 impl Facts {
-    fn of(found: &[Found], range: Option<Ipv4Net>) -> Self {
-        let of_kind = |kind: &'static str| {
-            found.iter().map(|found| &found.object).filter(move |object| object["kind"] == kind)
-        };
-        let named =
-            |kind, name: &'static str| of_kind(kind).find(|object| object["metadata"]["name"] == name);
-        let cidrs = named("ServiceCIDR", "kubernetes").and_then(|object| object["spec"]["cidrs"].as_array());
-        let stored = cidrs.into_iter().flatten().find_map(|cidr| first_ipv4(cidr.as_str()?));
-        let kubeadm = named("ConfigMap", "kubeadm-config").and_then(|map| {
-            let text = map["data"]["ClusterConfiguration"].as_str()?;
-            let configuration: Value = api::config_file::read(text).ok()?;
-            first_ipv4(configuration["networking"]["podSubnet"].as_str()?)
-        });
-        let nodes = of_kind("Node").filter_map(|node| first_ipv4(node["spec"]["podCIDR"].as_str()?));
+    fn of(found: &[Found], ranges: &[String]) -> Self {
         let times = found.iter().flat_map(|found| {
             let object = &found.object;
             [&object["metadata"]["creationTimestamp"], &object["spec"]["renewTime"], &object["lastTimestamp"]]
@@ -162,20 +141,21 @@ impl Facts {
         let times = times.filter_map(|time| time.as_str()?.parse::<Timestamp>().ok());
         let newest = times.max().map_or(0, Timestamp::as_millisecond);
         Self {
-            service_cidr: stored.or(range),
-            cluster_cidr: kubeadm.or_else(|| common_range(nodes)),
+            networks: Networks::of(found.iter().map(|found| &found.object), ranges),
             newest_ms: u64::try_from(newest).unwrap_or(0),
         }
     }
 
     /// Returns the object with the range of Services, which clusters older than Kubernetes 1.33 do not have.
     fn service_range(&self) -> Result<Option<Put>, Status> {
-        let Some(range) = self.service_cidr else { return Ok(None) };
+        if self.networks.services.is_empty() {
+            return Ok(None);
+        }
         let builtin = Registry::builtin();
         let resource = builtin.get("networking.k8s.io", "v1", "servicecidrs").expect("a built-in kind");
         let mut object = json!({
             "apiVersion": "networking.k8s.io/v1", "kind": "ServiceCIDR",
-            "metadata": {"name": "kubernetes"}, "spec": {"cidrs": [range.to_string()]},
+            "metadata": {"name": "kubernetes"}, "spec": {"cidrs": self.networks.services},
         });
         default(resource, &mut object);
         prepare_create(resource, &mut object, &ctx())?;

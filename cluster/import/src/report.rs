@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::fmt::{Display, Formatter, Result};
 
+use api::other_products::{foreign_keys, foreign_kinds};
+
 /// Objects of the old cluster that were not imported.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Report {
@@ -10,11 +12,23 @@ pub struct Report {
     left_out: BTreeMap<(String, &'static str), usize>,
     /// Key and reason of each object that cannot be read.
     unreadable: Vec<(String, String)>,
+    /// Number of imported objects that need a controller of another product, by kind and advice.
+    foreign: BTreeMap<(String, &'static str), usize>,
 }
 
 impl Report {
     pub fn leave_out(&mut self, kind: &str, reason: &'static str) {
         *self.left_out.entry((kind.to_owned(), reason)).or_default() += 1;
+    }
+
+    /// Counts an object whose kind, annotations or labels Trireme does not act on.
+    pub fn note_foreign(&mut self, object: &serde_json::Value) {
+        let kind = object["kind"].as_str().unwrap_or_default();
+        let keys =
+            foreign_keys(object).filter(|_| matches!(kind, "Service" | "Node")).map(|(_, advice)| advice);
+        if let Some(advice) = foreign_kinds(object).map(|kinds| kinds.advice).into_iter().chain(keys).next() {
+            *self.foreign.entry((kind.to_owned(), advice)).or_default() += 1;
+        }
     }
 
     pub fn unreadable(&mut self, key: &str, reason: impl Display) {
@@ -36,6 +50,11 @@ impl Display for Report {
         for (key, reason) in &self.unreadable {
             writeln!(f, "  {key}: {reason}")?;
         }
-        Ok(())
+        if !self.foreign.is_empty() {
+            writeln!(f, "\nImported, but without effect unless you keep their controller:")?;
+        }
+        self.foreign
+            .iter()
+            .try_for_each(|((kind, advice), count)| writeln!(f, "  {count:>6}  {kind}: {advice}"))
     }
 }

@@ -1,5 +1,6 @@
 //! Rules of the import: excluded objects, and old API versions that can be read as current ones.
 
+use ipnet::IpNet;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
@@ -112,16 +113,27 @@ fn is_managed_by_server(service: &Value, _: Timestamp) -> bool {
     service["metadata"]["labels"]["kube-aggregator.kubernetes.io/automanaged"].is_string()
 }
 
-/// Returns the first IPv4 range of a comma-separated list.
-pub fn first_ipv4(list: &str) -> Option<ipnet::Ipv4Net> {
-    list.split(',').find_map(|range| range.trim().parse().ok())
+/// Returns the first range of each family in lists with commas, in their order.
+pub fn one_per_family<'l>(lists: impl IntoIterator<Item = &'l str>) -> Vec<IpNet> {
+    let mut found: Vec<IpNet> = Vec::new();
+    for range in lists
+        .into_iter()
+        .flat_map(|list| list.split(','))
+        .filter_map(|range| range.trim().parse::<IpNet>().ok())
+    {
+        if found.iter().all(|known| known.addr().is_ipv4() != range.addr().is_ipv4()) {
+            found.push(range);
+        }
+    }
+    found
 }
 
-/// Returns the range from which nodes get theirs: the smallest one of at most 16 bits that contains all of them.
-pub fn common_range(nodes: impl Iterator<Item = ipnet::Ipv4Net>) -> Option<ipnet::Ipv4Net> {
-    nodes.fold(None, |range: Option<ipnet::Ipv4Net>, node| {
-        let mut range =
-            range.or_else(|| ipnet::Ipv4Net::new(node.network(), 16.min(node.prefix_len())).ok())?;
+/// Returns the range from which nodes get theirs, which are of one family: the smallest one that contains all of them, with a
+/// prefix of at most 16 bits, or 56 for IPv6.
+pub fn common_range(nodes: impl Iterator<Item = IpNet>) -> Option<IpNet> {
+    nodes.fold(None, |range: Option<IpNet>, node| {
+        let usual = if node.addr().is_ipv4() { 16 } else { 56 };
+        let mut range = range.or_else(|| IpNet::new(node.network(), node.prefix_len().min(usual)).ok())?;
         while !range.contains(&node) {
             range = range.supernet()?;
         }
@@ -207,6 +219,7 @@ mod tests {
             let range = common_range(nodes.iter().map(|node| node.parse().unwrap()));
             assert_eq!(range.map(|range| range.to_string()).as_deref(), expected, "{nodes:?}");
         }
-        assert_eq!(first_ipv4("fd00::/48, 10.42.0.0/16"), "10.42.0.0/16".parse().ok());
+        let ranges = one_per_family(["fd00::/48, 10.42.0.0/16", "10.43.0.0/16"]);
+        assert_eq!(Vec::from_iter(ranges.iter().map(ToString::to_string)), ["fd00::/48", "10.42.0.0/16"]);
     }
 }

@@ -73,8 +73,7 @@ fn objects_are_those_that_the_old_api_server_returned() {
             assert!(report.contains(&format!("{kind}: ")), "{kind}: {report}");
         }
         assert!(!report.contains("cannot be read"), "{report}");
-        assert_eq!(imported.service_cidr, "10.96.0.0/12".parse().ok());
-        assert_eq!(imported.cluster_cidr, "10.200.0.0/16".parse().ok());
+        assert_eq!(imported.networks.flags().0, " --service-cidr 10.96.0.0/12 --cluster-cidr 10.200.0.0/16");
         let reserved = |key: &str| imported.objects.iter().any(|object| object.put.key == key);
         assert!(reserved("/trireme/nodeports/31080"), "the node port of a Service");
     }

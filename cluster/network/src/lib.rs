@@ -80,7 +80,7 @@ pub use cni_config::{CniConfig, CniError};
 pub use dns::run_process as run_dns_process;
 pub use family::Stack;
 pub use identity::{NamedPort, PodAttributes};
-pub use kernel::KernelError;
+pub use kernel::{KernelError, NODE_LINK_PREFIX as POD_LINK_PREFIX};
 pub use netlink::RequestError;
 pub use netns::unpin as unpin_namespace;
 pub use node::{cleanup, start};

@@ -34,7 +34,7 @@ pub fn start(
         return Err("must be the URL of an OTLP/HTTP receiver, such as http://collector:4318".to_owned());
     }
     let url = format!("{}/v1/traces", endpoint.trim_end_matches('/').trim_end_matches("/v1/traces"));
-    let tls = https::config_with_roots(https::machine_roots()).map_err(|error| error.to_string())?;
+    let tls = https::config_with_roots(https::Roots::machine());
     let builder = https::builder(tls.with_no_client_auth()).map_err(|error| error.to_string())?;
     // A blocking client cannot be built on a thread of tokio.
     let client = std::thread::spawn(|| {

@@ -8,13 +8,12 @@ use api::User;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ring::signature::{ECDSA_P256_SHA256_FIXED, RSA_PKCS1_2048_8192_SHA256, UnparsedPublicKey};
-use rustls::server::danger::ClientCertVerifier;
 use rustls_pki_types::{CertificateDer, UnixTime};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::keys::Pki;
 use super::subject::user_of_certificate;
-use super::verify::{CaPurpose, ReloadingVerifier};
+use super::verify::roots;
 
 /// Start of such a token.
 pub const CERTIFICATE_TOKEN: &str = "trireme-certificate.";
@@ -37,9 +36,8 @@ impl Pki {
         if !(now.as_secs()..=now.as_secs() + MAX_LIFETIME).contains(&expiry) {
             return Err("it has expired, or is valid for more than 12 hours");
         }
-        let verifier =
-            ReloadingVerifier::new(self, CaPurpose::Cluster, false).or(Err("the CAs cannot be read"))?;
-        verifier.verify_client_cert(&certificate, &[], now).or(Err("its certificate is not trusted"))?;
+        let trusted = roots(&self.keys().cluster).verify(&certificate, &[], https::Usage::Client, now);
+        trusted.or(Err("its certificate is not trusted"))?;
         let (_, parsed) = X509Certificate::from_der(&certificate).or(Err("its certificate is malformed"))?;
         let key: &[u8] = &parsed.public_key().subject_public_key.data;
         let (ecdsa, rsa) = (

@@ -296,9 +296,7 @@ mod tests {
         let roots_of = |pem: &str| {
             let mut roots = rustls::RootCertStore::empty();
             roots.add(crate::identity::certificate_der(pem, "ca").unwrap()).unwrap();
-            WebPkiServerVerifier::builder_with_provider(roots.into(), crate::identity::provider())
-                .build()
-                .unwrap()
+            WebPkiServerVerifier::builder_with_provider(roots.into(), https::provider()).build().unwrap()
         };
         let old = roots_of(&pki.ca_pem());
         let both = pki.add(&[Kind::Ca]).unwrap();

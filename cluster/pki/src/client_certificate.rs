@@ -9,7 +9,6 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 use tokio::sync::watch;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::error::PkiError;
 use super::keys::Pki;
 
 /// Verifies client certificates at any time, with the rules of the TLS handshake.
@@ -21,8 +20,8 @@ pub struct ClientTrust {
 
 impl Pki {
     /// Returns the verifier for new connections.
-    pub fn client_trust(&self) -> Result<ClientTrust, PkiError> {
-        Ok(ClientTrust { verifier: self.clients_and_front_proxies()?, changes: self.changes() })
+    pub fn client_trust(&self) -> ClientTrust {
+        ClientTrust { verifier: self.clients_and_front_proxies(), changes: self.changes() }
     }
 }
 

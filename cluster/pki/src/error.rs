@@ -32,9 +32,6 @@ pub enum PkiError {
     /// rustls rejects the certificate or key.
     #[error("TLS: {0}")]
     Tls(#[from] rustls::Error),
-    /// The certificate verifier could not be built.
-    #[error("TLS verifier: {0}")]
-    Verifier(#[from] rustls::server::VerifierBuilderError),
     /// The service-account key is neither a P-256 key nor an RSA key of at least 2048 bits.
     #[error(
         "cannot use the service-account key (sa.key): {0}. It must be a P-256 key, or an RSA key of at least 2048 bits"

@@ -3,22 +3,20 @@
 
 use std::sync::Arc;
 
+use https::{ClientVerifier, Usage};
 use rcgen::ExtendedKeyUsagePurpose;
 use rustls::client::ResolvesClientCert;
-use rustls::client::danger::HandshakeSignatureValid;
-use rustls::server::WebPkiClientVerifier;
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use rustls::server::danger::ClientCertVerifier;
 use rustls_pki_types::{CertificateDer, UnixTime};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::error::PkiError;
-use super::identity::{IssuedCertificate, provider};
+use super::identity::IssuedCertificate;
 use super::issue::sign;
 use super::keys::Pki;
 use super::renew::AutoRenewedCertificate;
 use super::templates::leaf;
-use super::verify::{CaPurpose, ReloadingVerifier, roots};
+use super::verify::{CaPurpose, CurrentRoots, roots};
 
 /// Common name that a front proxy's certificate must have.
 pub const ALLOWED_NAME: &str = "front-proxy-client";
@@ -56,67 +54,18 @@ impl Pki {
         if named.is_none() || !keys.front_proxies.all().iter().any(|ca| issuer(ca.der()) == named) {
             return false;
         }
-        let verifier = roots(&keys.front_proxies)
-            .and_then(|roots| Ok(WebPkiClientVerifier::builder_with_provider(roots, provider()).build()?));
-        verifier.is_ok_and(|v| v.verify_client_cert(leaf, between, UnixTime::now()).is_ok())
+        roots(&keys.front_proxies).verify(leaf, between, Usage::Client, UnixTime::now()).is_ok()
     }
 
     /// Verifier for optional client certificates, issued by the cluster CA or the front-proxy CA.
-    pub(super) fn clients_and_front_proxies(&self) -> Result<Arc<dyn ClientCertVerifier>, PkiError> {
-        Ok(Arc::new(Either {
-            clients: ReloadingVerifier::new(self, CaPurpose::Cluster, true)?,
-            front_proxies: ReloadingVerifier::new(self, CaPurpose::FrontProxies, true)?,
-        }))
-    }
-}
-
-/// Accepts certificates of either of two CAs.
-#[derive(Debug)]
-struct Either {
-    clients: Arc<dyn ClientCertVerifier>,
-    front_proxies: Arc<dyn ClientCertVerifier>,
-}
-
-impl ClientCertVerifier for Either {
-    fn client_auth_mandatory(&self) -> bool {
-        self.clients.client_auth_mandatory()
-    }
-
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.clients.root_hint_subjects()
-    }
-
-    fn verify_client_cert(
-        &self,
-        leaf: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        let first = self.clients.verify_client_cert(leaf, between, now);
-        // Report the error of the cluster CA.
-        first
-            .or_else(|refusal| self.front_proxies.verify_client_cert(leaf, between, now).map_err(|_| refusal))
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.clients.verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.clients.verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.clients.supported_verify_schemes()
+    pub(super) fn clients_and_front_proxies(&self) -> Arc<dyn ClientCertVerifier> {
+        let [clients, proxies] =
+            [CaPurpose::Cluster, CaPurpose::FrontProxies].map(|purpose| CurrentRoots::new(self, purpose));
+        let verifier = ClientVerifier::new(move |leaf, between, now| {
+            let verify = |roots: &CurrentRoots| roots.get().verify(leaf, between, Usage::Client, now);
+            // Reports the error of the cluster CA.
+            verify(&clients).or_else(|refusal| verify(&proxies).map_err(|_| refusal))
+        });
+        Arc::new(verifier.optional())
     }
 }

@@ -1,8 +1,5 @@
 //! A certificate chain with its key, as PEM and for rustls.
 
-use std::sync::Arc;
-
-use rustls::crypto::{CryptoProvider, ring};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
@@ -15,10 +12,6 @@ pub struct IssuedCertificate {
     pub cert_pem: String,
     /// PKCS #8.
     pub key_pem: String,
-}
-
-pub(super) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
 }
 
 /// Converts an identity to rustls' certificate chain and key.

@@ -150,7 +150,10 @@ fn read_signers(dir: &Path, names: &[&str]) -> Result<String, PkiError> {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, PkiError> {
-    std::fs::read(path).map_err(|source| PkiError::File { path: path.to_owned(), source })
+    std::fs::read(path)
+        .and_then(api::config_file::decode)
+        .map(String::into_bytes)
+        .map_err(|source| PkiError::File { path: path.to_owned(), source })
 }
 
 fn private_keys(path: &Path) -> Result<Vec<KeyPair>, PkiError> {

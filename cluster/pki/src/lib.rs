@@ -71,5 +71,5 @@ pub use subject::{Subject, user_of_certificate};
 pub use tls::PeerTls;
 pub use token::{
     InvalidJoinToken, JoinRole, JoinToken, SINGLE_USE, TOKEN_SECRET_PREFIX, TokenOptions, ca_hash,
-    random_text,
+    ca_key_hash, random_text,
 };

@@ -14,7 +14,7 @@ use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 
 use super::error::PkiError;
-use super::identity::{IssuedCertificate, chain_and_key, provider};
+use super::identity::{IssuedCertificate, chain_and_key};
 use super::inspect::{CertificateInfo, describe};
 use super::keys::{Keys, Pki};
 use super::presented::PresentedCertificate;
@@ -38,7 +38,7 @@ impl Current {
         let issued = issue(pki)?;
         let (chain, key) = chain_and_key(&issued)?;
         let certificate_info = describe(usage, &issued.cert_pem)?;
-        let key = Arc::new(CertifiedKey::from_der(chain, key, &provider())?);
+        let key = Arc::new(CertifiedKey::from_der(chain, key, &https::provider())?);
         Ok(Self { key, certificate_info, from })
     }
 

@@ -149,8 +149,10 @@ impl CertificateRequest {
         let der =
             api::pem::signing_request(spec_request).map_err(|why| CsrError::Unusable(why.to_string()))?;
         let request = parse_der(&der)?;
-        request.verify_signature().map_err(|why| CsrError::Unusable(why.to_string()))?;
         let info = &request.certification_request_info;
+        let signature = &request.signature_value.data;
+        https::verify_signature(&request.signature_algorithm, &info.subject_pki, info.raw, signature)
+            .map_err(|why| CsrError::Unusable(https::certificate_problem(&why)))?;
         let Subject { common_name, organizations } =
             Subject::of(&info.subject).map_err(|why| CsrError::NotAllowed(why.to_string()))?;
         let mut csr = CertificateRequest {
@@ -380,7 +382,7 @@ mod tests {
         // rustls accepts it with its key.
         let mut roots = rustls::RootCertStore::empty();
         roots.add(crate::identity::certificate_der(&pki.ca_pem(), "ca").unwrap()).unwrap();
-        let provider = crate::identity::provider();
+        let provider = https::provider();
         let verifier = rustls::client::WebPkiServerVerifier::builder_with_provider(roots.into(), provider)
             .build()
             .unwrap();

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use rustls::client::Resumption;
 use rustls::server::NoServerSessionStorage;
 use rustls::{ClientConfig, ServerConfig};
+use rustls_pki_types::CertificateDer;
 
 use super::error::PkiError;
-use super::identity::{IssuedCertificate, chain_and_key, provider};
+use super::identity::{IssuedCertificate, chain_and_key};
 use super::keys::Pki;
 use super::renew::AutoRenewedCertificate;
-use super::verify::{CaPurpose, ReloadingVerifier, roots};
+use super::verify::{CaPurpose, CurrentRoots, roots};
 
 /// Name in every peer certificate: peers are verified by their CA, not by their address.
 const PEER_NAME: &str = "peer.trireme.internal";
@@ -43,17 +44,13 @@ impl Pki {
         let identity = AutoRenewedCertificate::new(self, "Raft peer", move |pki| {
             pki.issue_peer(&common_name, PEER_NAME)
         })?;
-        let trust = ReloadingVerifier::new(self, CaPurpose::Peers, false)?;
-        let mut server = ServerConfig::builder_with_provider(provider())
+        let trust = || CurrentRoots::new(self, CaPurpose::Peers);
+        let mut server = ServerConfig::builder_with_provider(https::provider())
             .with_protocol_versions(&[&rustls::version::TLS13])?
-            .with_client_cert_verifier(trust.clone())
+            .with_client_cert_verifier(Arc::new(trust().for_clients()))
             .with_cert_resolver(identity.clone());
         without_resumption(&mut server);
-        let mut client = ClientConfig::builder_with_provider(provider())
-            .with_protocol_versions(&[&rustls::version::TLS13])?
-            .dangerous()
-            .with_custom_certificate_verifier(trust)
-            .with_client_cert_resolver(identity);
+        let mut client = trust().for_servers().with_client_cert_resolver(identity);
         client.resumption = Resumption::disabled();
         Ok(PeerTls { server: Arc::new(server), client: Arc::new(client), server_name: PEER_NAME.to_owned() })
     }
@@ -64,9 +61,8 @@ impl Pki {
         let identity = AutoRenewedCertificate::new(self, "API server", move |pki| {
             pki.issue_server(&common_name, &names)
         })?;
-        let mut config = ServerConfig::builder_with_provider(provider())
-            .with_safe_default_protocol_versions()?
-            .with_client_cert_verifier(self.clients_and_front_proxies()?)
+        let mut config = https::server_config()
+            .with_client_cert_verifier(self.clients_and_front_proxies())
             .with_cert_resolver(identity);
         without_resumption(&mut config);
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
@@ -75,14 +71,42 @@ impl Pki {
 
     /// TLS configuration of connections to the agents, with the identity that they expect of an API server.
     pub fn agent_tls(&self) -> Result<ClientConfig, PkiError> {
-        let identity = AutoRenewedCertificate::new(self, "client of the nodes", |pki| {
-            pki.issue_client("kube-apiserver-kubelet-client", &["kubeadm:cluster-admins"])
+        let identity = ("kube-apiserver-kubelet-client", "kubeadm:cluster-admins");
+        self.node_tls(identity, CurrentRoots::new(self, CaPurpose::Cluster).for_servers())
+    }
+
+    /// Like [`Pki::agent_tls`], but verifies only certificates that name the cluster's CA: kubelets sign their own by default.
+    /// A node can direct these connections to any server, so their identity may only use the API of kubelets.
+    pub fn kubelet_tls(&self) -> Result<ClientConfig, PkiError> {
+        let current = CurrentRoots::new(self, CaPurpose::Cluster);
+        let identity = ("trireme:kubelet-client", "trireme:kubelet-clients");
+        self.node_tls(
+            identity,
+            https::config_with_check(move |leaf, between, name, now| {
+                let roots = current.get();
+                if roots.is_named_in([leaf].into_iter().chain(between)) {
+                    roots.verify_server(leaf, between, name, now)
+                } else {
+                    Ok(())
+                }
+            }),
+        )
+    }
+
+    /// Returns whether a chain claims to come from the cluster's CA.
+    pub fn names_cluster_ca(&self, chain: &[CertificateDer<'_>]) -> bool {
+        roots(&self.keys().cluster).is_named_in(chain.iter())
+    }
+
+    fn node_tls(
+        &self,
+        (user, group): (&'static str, &'static str),
+        builder: https::ClientBuilder,
+    ) -> Result<ClientConfig, PkiError> {
+        let identity = AutoRenewedCertificate::new(self, "client of the nodes", move |pki| {
+            pki.issue_client(user, &[group])
         })?;
-        let mut config = ClientConfig::builder_with_provider(provider())
-            .with_safe_default_protocol_versions()?
-            .dangerous()
-            .with_custom_certificate_verifier(ReloadingVerifier::new(self, CaPurpose::Cluster, true)?)
-            .with_client_cert_resolver(identity);
+        let mut config = builder.with_client_cert_resolver(identity);
         config.resumption = Resumption::disabled();
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         Ok(config)
@@ -91,9 +115,6 @@ impl Pki {
     /// TLS configuration of a client of the API servers with this identity.
     pub(super) fn client_tls(&self, identity: &IssuedCertificate) -> Result<ClientConfig, PkiError> {
         let (chain, key) = chain_and_key(identity)?;
-        Ok(ClientConfig::builder_with_provider(provider())
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots(&self.keys().cluster)?)
-            .with_client_auth_cert(chain, key)?)
+        Ok(https::config_with_roots(roots(&self.keys().cluster)).with_client_auth_cert(chain, key)?)
     }
 }

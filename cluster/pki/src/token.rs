@@ -63,6 +63,17 @@ pub fn ca_hash(pem: &str) -> Result<[u8; 32], PkiError> {
     Ok(Sha256::digest(certificate_der(pem, "CA")?).into())
 }
 
+/// Returns the SHA-256 of the public key of a PEM text's first certificate, which kubeadm pins.
+///
+/// # Errors
+/// It is not a certificate.
+pub fn ca_key_hash(pem: &str) -> Result<[u8; 32], PkiError> {
+    let der = certificate_der(pem, "CA")?;
+    let (_, ca) = x509_parser::parse_x509_certificate(&der)
+        .map_err(|_| PkiError::Authority("it does not parse".to_owned()))?;
+    Ok(Sha256::digest(ca.public_key().raw).into())
+}
+
 /// `T1<sha256 hex of the CA's DER>::<id>.<secret>`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinToken {

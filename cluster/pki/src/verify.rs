@@ -1,20 +1,12 @@
 //! Certificate verification that follows CA changes: every handshake uses the current CAs.
 
-use std::fmt;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use rustls::client::WebPkiServerVerifier;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
-use rustls::server::WebPkiClientVerifier;
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme};
-use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use https::{ClientBuilder, ClientVerifier, Roots, Usage};
+use rustls_pki_types::{CertificateDer, UnixTime};
 
 use super::authority::Authorities;
-use super::error::PkiError;
-use super::identity::provider;
 use super::keys::{Keys, Pki};
 
 /// Purpose of the CAs.
@@ -26,151 +18,63 @@ pub(super) enum CaPurpose {
 }
 
 impl CaPurpose {
-    fn authorities(self, keys: &Keys) -> &Authorities {
-        match self {
+    fn roots(self, keys: &Keys) -> Roots {
+        roots(match self {
             CaPurpose::Cluster => &keys.cluster,
             CaPurpose::Peers => &keys.peers,
             CaPurpose::FrontProxies => &keys.front_proxies,
-        }
-    }
-}
-
-pub(super) fn roots(authorities: &Authorities) -> Result<Arc<RootCertStore>, PkiError> {
-    let mut roots = RootCertStore::empty();
-    authorities.all().iter().try_for_each(|authority| roots.add(authority.der().clone()))?;
-    Ok(Arc::new(roots))
-}
-
-impl Pki {
-    /// Returns a verifier for the certificates of Raft peers, for any point in time, with the current CAs.
-    pub fn peer_trust(&self) -> Result<impl Fn(&[CertificateDer<'_>], UnixTime) -> bool + use<>, PkiError> {
-        let trust = ReloadingVerifier::new(self, CaPurpose::Peers, false)?;
-        Ok(move |chain: &[CertificateDer<'_>], at: UnixTime| {
-            let leaf = chain.split_first();
-            leaf.is_some_and(|(leaf, between)| trust.verify_client_cert(leaf, between, at).is_ok())
         })
     }
 }
 
-struct Verifiers {
-    from: Arc<Keys>,
-    clients: Arc<dyn ClientCertVerifier>,
-    servers: Arc<dyn ServerCertVerifier>,
+pub(super) fn roots(authorities: &Authorities) -> Roots {
+    Roots::default().with(authorities.all().iter().map(|authority| authority.der().clone())).valid_early()
 }
 
-/// Verifies server and client certificates.
-pub(super) struct ReloadingVerifier {
+impl Pki {
+    /// Returns a verifier for the certificates of Raft peers, for any point in time, with the current CAs.
+    pub fn peer_trust(&self) -> impl Fn(&[CertificateDer<'_>], UnixTime) -> bool + use<> {
+        let trust = CurrentRoots::new(self, CaPurpose::Peers);
+        move |chain: &[CertificateDer<'_>], at: UnixTime| {
+            let leaf = chain.split_first();
+            leaf.is_some_and(|(leaf, between)| trust.get().verify(leaf, between, Usage::Client, at).is_ok())
+        }
+    }
+}
+
+/// The CAs of one purpose, parsed again when the keys change.
+pub(super) struct CurrentRoots {
     pki: Pki,
     purpose: CaPurpose,
-    /// Client certificates are optional.
-    optional: bool,
-    built: ArcSwap<Verifiers>,
+    parsed: ArcSwap<(Arc<Keys>, Roots)>,
 }
 
-impl ReloadingVerifier {
-    pub(super) fn new(pki: &Pki, purpose: CaPurpose, optional: bool) -> Result<Arc<Self>, PkiError> {
-        let built = ArcSwap::from_pointee(build(pki.keys(), purpose)?);
-        Ok(Arc::new(Self { pki: pki.clone(), purpose, optional, built }))
+impl CurrentRoots {
+    pub(super) fn new(pki: &Pki, purpose: CaPurpose) -> CurrentRoots {
+        let keys = pki.keys();
+        let parsed = ArcSwap::from_pointee((keys.clone(), purpose.roots(&keys)));
+        CurrentRoots { pki: pki.clone(), purpose, parsed }
     }
 
-    fn built(&self) -> Result<Arc<Verifiers>, Error> {
-        let (keys, built) = (self.pki.keys(), self.built.load_full());
-        if Arc::ptr_eq(&keys, &built.from) {
-            return Ok(built);
+    pub(super) fn get(&self) -> Roots {
+        let (keys, parsed) = (self.pki.keys(), self.parsed.load());
+        if Arc::ptr_eq(&keys, &parsed.0) {
+            return parsed.1.clone();
         }
-        let fresh = Arc::new(build(keys, self.purpose).map_err(|error| Error::General(error.to_string()))?);
-        self.built.store(fresh.clone());
-        Ok(fresh)
-    }
-}
-
-fn build(from: Arc<Keys>, purpose: CaPurpose) -> Result<Verifiers, PkiError> {
-    let roots = roots(purpose.authorities(&from))?;
-    let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider()).build()?;
-    let servers = WebPkiServerVerifier::builder_with_provider(roots, provider()).build()?;
-    Ok(Verifiers { from, clients, servers })
-}
-
-impl fmt::Debug for ReloadingVerifier {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("ReloadingVerifier").field("purpose", &self.purpose).finish_non_exhaustive()
-    }
-}
-
-impl ClientCertVerifier for ReloadingVerifier {
-    /// Sends no CA names: the trusted CAs may change, and clients then send the certificate that they have.
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &[]
+        let roots = self.purpose.roots(&keys);
+        self.parsed.store(Arc::new((keys, roots.clone())));
+        roots
     }
 
-    fn client_auth_mandatory(&self) -> bool {
-        !self.optional
+    /// Returns a verifier that sends no names of CAs: they may change, and clients then send the certificate that they have.
+    pub(super) fn for_clients(self) -> ClientVerifier {
+        ClientVerifier::new(move |leaf, between, now| self.get().verify(leaf, between, Usage::Client, now))
     }
 
-    fn verify_client_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        self.built()?.clients.verify_client_cert(end_entity, intermediates, now)
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, cert, dss, &provider().signature_verification_algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, cert, dss, &provider().signature_verification_algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        provider().signature_verification_algorithms.supported_schemes()
-    }
-}
-
-impl ServerCertVerifier for ReloadingVerifier {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        let servers = &self.built()?.servers;
-        servers.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        ClientCertVerifier::verify_tls12_signature(self, message, cert, dss)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        ClientCertVerifier::verify_tls13_signature(self, message, cert, dss)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        ClientCertVerifier::supported_verify_schemes(self)
+    /// Begins the configuration of a client of servers with these CAs.
+    pub(super) fn for_servers(self) -> ClientBuilder {
+        https::config_with_check(move |leaf, between, name, now| {
+            self.get().verify_server(leaf, between, name, now)
+        })
     }
 }

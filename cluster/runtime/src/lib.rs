@@ -44,7 +44,9 @@ mod wire;
 pub use error::{ExecError, HandlerError, ImageError, OpenError, PullError, RuntimeError};
 pub use handle::{DirectSandbox, ExecSession, Runtime, stop_all};
 pub use handler::BUILT_IN_HANDLERS;
-pub use image::{ImageConfig, ImageInfo, NeededImages, PullProgress, Pulled, Pulling, Removal};
+pub use image::{
+    ImageConfig, ImageInfo, NeededImages, PullProgress, Pulled, Pulling, Removal, check_registries,
+};
 pub use spec::*;
 pub use status::*;
 pub use tree::{remove_tree, tree_usage};

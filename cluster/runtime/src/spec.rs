@@ -29,7 +29,7 @@ pub struct RegistryConfig {
     /// Mirrors by registry host, tried in order before the registry; `*` for all registries without their
     /// own.
     pub mirrors: BTreeMap<String, Vec<Mirror>>,
-    /// Credentials and certificates by host.
+    /// Credentials and certificates by host; `*` has the certificates for all hosts without an entry.
     pub hosts: BTreeMap<String, HostConfig>,
     /// Never contact a registry that has mirrors; use only the mirrors.
     pub only_mirrors: bool,

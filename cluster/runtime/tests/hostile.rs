@@ -107,6 +107,34 @@ async fn hostile_responses_are_rejected() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_token_that_is_refused_without_a_challenge_is_replaced() {
+    let f = Fixture::new("expired").await;
+    for refusal in ["400 Bad Request", "401 Unauthorized", "403 Forbidden"] {
+        let valid = Arc::new(Mutex::new("first"));
+        let current = valid.clone();
+        let registry = Hostile::start(move |head, own| {
+            let token = *current.lock().expect("lock");
+            let challenge = format!("WWW-Authenticate: Bearer realm=\"http://{own}/token\"\r\n");
+            match head.contains("authorization: bearer") {
+                _ if head.starts_with("get /token") => {
+                    respond("200 OK", "", &format!(r#"{{"token":"{token}"}}"#))
+                }
+                true if head.contains(&format!("bearer {token}")) => respond("404 Not Found", "", ""),
+                true if !refusal.starts_with("401") => respond(refusal, "", ""),
+                _ => respond("401 Unauthorized", &challenge, ""),
+            }
+        })
+        .await;
+        for token in ["first", "second"] {
+            *valid.lock().expect("lock") = token;
+            let error =
+                f.runtime().pull(&format!("{}/demo", registry.address), &[]).await.expect_err(refusal);
+            assert!(error.to_string().contains("not found"), "{refusal}, {token}: {error}");
+        }
+    }
+}
+
 /// CVE-2020-15157: a registry refers its clients to another server, which requests their credentials.
 #[tokio::test(flavor = "multi_thread")]
 async fn cve_2020_15157_credentials_are_sent_only_to_the_registry() {

@@ -129,7 +129,9 @@ pub fn size(bytes: u64) -> String {
 pub async fn open(backup: &str, key_file: Option<&PathBuf>) -> Result<Reader> {
     let key = match key_file {
         Some(path) => {
-            let text = std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
+            let text = std::fs::read(path)
+                .and_then(api::config_file::decode)
+                .with_context(|| format!("read {}", path.display()))?;
             Some(PrivateKey::from_file_text(&text).with_context(|| path.display().to_string())?)
         }
         None => None,

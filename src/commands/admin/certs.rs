@@ -258,6 +258,13 @@ async fn rotate(options: &Rotate) -> Result<()> {
         }
         _ => {}
     }
+    let kubelets = format!("/api/v1/nodes?limit=1&labelSelector={}", client::nodes::KUBELET_LABEL);
+    let kubelets: Value = client.request(request("GET", &kubelets, None)?).await.map_err(api_error)?;
+    if !kubelets["items"][0].is_null() {
+        eprintln!(
+            "Warning: kubelets do not follow a change of the cluster's CA. Join them again before the old one is removed."
+        );
+    }
     let body = json!({"data": {"order": serde_json::to_string(&order)?}});
     let mut patch = request("PATCH", &format!("{CONFIG_MAPS}/{STATE_CONFIG_MAP}"), Some(&body))?;
     patch

@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use import::{Imported, OldKeys};
-use ipnet::Ipv4Net;
 use pki::ImportedKeys;
 
 use super::new_cluster::{NewCluster, now_ms};
@@ -61,11 +60,9 @@ fn notes(imported: &Imported, without_key: &[String], data_dir: &Path) -> String
             "\nWarning: the CA {certificate} has no private key. Certificates that it issued are not accepted."
         );
     }
-    let ranges = [("service-cidr", imported.service_cidr), ("cluster-cidr", imported.cluster_cidr)];
-    let option = |(name, range): &(&str, Option<Ipv4Net>)| Some(format!(" --{name} {}", (*range)?));
-    let ranges: String = ranges.iter().filter_map(option).collect();
+    let (ranges, sizes) = imported.networks.flags();
     notes += &format!(
-        "\n{}\nStart the server with: trireme server --data-dir {}{ranges}\nOther servers join it with empty data \
+        "\n{}\nStart the server with: trireme server --data-dir {}{ranges}{sizes}\nOther servers join it with empty data \
          directories.",
         imported.report,
         data_dir.display()

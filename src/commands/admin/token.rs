@@ -82,10 +82,14 @@ async fn execute(action: &Action) -> Result<()> {
             };
             let terms = TokenOptions { role, ttl: *ttl, single_use, description: description.clone() };
             let endpoints = target.endpoints()?;
+            if endpoints.trust != client::Trust::Ca {
+                bail!("a join token pins the cluster's CA: use a kubeconfig with certificate-authority-data");
+            }
             let (hash, server) = (ca_hash(&endpoints.ca_pem)?, target.public_url(&endpoints));
+            let key_hash = pki::ca_key_hash(&endpoints.ca_pem)?;
             let token = create_token(&client::connect(endpoints)?, hash, &terms).await?;
             println!("{token}");
-            print_instructions(&terms, &server);
+            print_instructions(&terms, &server, key_hash);
             Ok(())
         }
         Action::List { output, target } => {
@@ -106,7 +110,7 @@ async fn execute(action: &Action) -> Result<()> {
 }
 
 /// Prints how to use the token to standard error.
-fn print_instructions(terms: &TokenOptions, server: &str) {
+fn print_instructions(terms: &TokenOptions, server: &str, key_hash: [u8; 32]) {
     let (command, what) = match terms.role {
         JoinRole::Node => ("agent", "nodes"),
         JoinRole::Server if terms.single_use => ("server", "one server"),
@@ -117,6 +121,14 @@ fn print_instructions(terms: &TokenOptions, server: &str) {
          trireme {command} --join {server} --token-file FILE\n",
         duration::format(terms.ttl)
     );
+    if terms.role == JoinRole::Node {
+        eprintln!(
+            "For a node with a kubelet, add --network-only, and also run:\n\n    \
+             kubeadm join {} --token \"$(cut -d: -f3 FILE)\" --discovery-token-ca-cert-hash sha256:{}\n",
+            server.trim_start_matches("https://"),
+            hex::encode(key_hash)
+        );
+    }
     if is_loopback(server) {
         eprintln!(
             "({server} is reachable only from this machine: replace it by an address that the other machine reaches.)"

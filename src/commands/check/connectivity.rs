@@ -189,8 +189,13 @@ async fn cluster(urls: &[String], token: Option<&str>, role: &str) -> Finding {
 /// Returns the difference between the clocks of this machine and a server, in seconds. Does not send the token.
 async fn clock_offset(urls: &[String], token: &pki::JoinToken) -> Result<u64> {
     let ca_pem = pki::pinned_ca(urls, token).await?;
-    let client =
-        client::connect(client::Endpoints { urls: urls.to_vec(), ca_pem, identity: None, token: None })?;
+    let client = client::connect(client::Endpoints {
+        urls: urls.to_vec(),
+        ca_pem,
+        identity: None,
+        token: None,
+        ..Default::default()
+    })?;
     let response = client.send(http::Request::get("/livez").body(Vec::new().into())?).await?;
     let date = response.headers().get(http::header::DATE).context("the response has no date")?.to_str()?;
     Ok(Timestamp::now().duration_since(jiff::fmt::rfc2822::parse(date)?.timestamp()).as_secs().unsigned_abs())

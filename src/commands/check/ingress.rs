@@ -4,6 +4,7 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use api::config_file::decode;
 use gateway::check::{Effect, Missing, Objects, Report};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service};
 use k8s_openapi::api::networking::v1::Ingress;
@@ -85,7 +86,7 @@ fn read_path(path: &Path, namespace: &str, objects: &mut Objects) -> Result<()> 
             // A directory of manifests also has other files, such as kustomization.yaml.
             let has_ingress = || {
                 std::fs::read(&file)
-                    .map_or(true, |bytes| decode(&bytes).is_ok_and(|text| text.contains("Ingress")))
+                    .map_or(true, |bytes| decode(bytes).is_ok_and(|text| text.contains("Ingress")))
             };
             read_path(&file, namespace, objects)
                 .or_else(|error| if has_ingress() { Err(error) } else { Ok(()) })?;
@@ -98,20 +99,10 @@ fn read_path(path: &Path, namespace: &str, objects: &mut Objects) -> Result<()> 
             true => _ = std::io::stdin().read_to_end(&mut bytes)?,
             false => bytes = std::fs::read(path)?,
         }
-        let mut all = files::parse(&decode(&bytes)?)?.into_iter();
+        let mut all = files::parse(&decode(bytes)?)?.into_iter();
         all.try_for_each(|object| objects.add(object, namespace)).map_err(|error| anyhow!(error))
     };
     read().with_context(|| path.display().to_string())
-}
-
-/// Decodes UTF-8, or the UTF-16 that PowerShell writes for `kubectl get > FILE`.
-fn decode(bytes: &[u8]) -> Result<String> {
-    let units = |unit: fn([u8; 2]) -> u16| Vec::from_iter(bytes[2..].as_chunks().0.iter().copied().map(unit));
-    Ok(match bytes {
-        [0xff, 0xfe, ..] => String::from_utf16(&units(u16::from_le_bytes))?,
-        [0xfe, 0xff, ..] => String::from_utf16(&units(u16::from_be_bytes))?,
-        _ => std::str::from_utf8(bytes)?.trim_start_matches('\u{feff}').to_owned(),
-    })
 }
 
 /// Only reads. Services, Secrets and ConfigMaps that the user may not read are assumed to be valid.

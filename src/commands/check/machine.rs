@@ -5,6 +5,8 @@ use std::path::Path;
 use runtime::requirements::{self, MIN_KERNEL};
 
 use super::finding::Finding;
+use crate::daemons::agent::kubelet_dir::{self, KUBELET_DIR};
+use crate::daemons::agent::owns_machine;
 use crate::daemons::installation::Installation;
 
 /// Free space below which a server soon refuses writes, and a node cannot pull images.
@@ -17,6 +19,10 @@ pub async fn check(installation: &Installation) -> Vec<Finding> {
     findings.push(disk("node disk", &agent.data_dir, true));
     findings.push(kernel(&rustix::system::uname().release().to_string_lossy()));
     findings.push(cgroups());
+    if owns_machine(&agent.data_dir) && !agent.add_ons.is_network_only {
+        let obstacle = kubelet_dir::obstacle(Path::new(KUBELET_DIR), &agent.data_dir);
+        findings.extend(obstacle.map(|message| Finding::warning("kubelet directory", message, "")));
+    }
     findings.push(apparmor(requirements::has_apparmor().then(requirements::check_apparmor)));
     findings.push(module("overlayfs", "overlay", requirements::check_overlayfs()));
     match network::requirements::try_kernel(agent.stacks[0].cluster_cidr).await {

@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
-use crate::daemons::agent::{Directories, KUBELET_DIR};
+use crate::daemons::agent::Directories;
+use crate::daemons::agent::kubelet_dir::{self, KUBELET_DIR};
 use crate::host::mounts;
 use crate::host::systemd::Unit;
 use crate::support::data_dir::{AGENT_SOCKET, Defaults, KUBECONFIG_FILE, MEMBER_FILE};
@@ -15,7 +16,8 @@ const SERVER: [&str; 6] =
     ["store", KUBECONFIG_FILE, "process.json", "encryption-provider-config.yaml", "pki", MEMBER_FILE];
 /// Prefixes of the directories in which a recovery or restore keeps other copies of the store.
 const STORE_COPIES: [&str; 3] = ["store.before-", "store.founding", "store.recovered"];
-const AGENT: [&str; 17] = [
+const AGENT: [&str; 18] = [
+    "cri",
     "pods",
     "plugins",
     "plugins_registry",
@@ -55,9 +57,10 @@ pub fn remove_agent(dir: &Path, agent: &Directories, purge: bool) -> Result<Vec<
         runtime::remove_tree(&path).with_context(|| format!("remove {}", path.display()))?;
     }
     let links = agent.log_links_dir.as_deref().map(entries).transpose()?.unwrap_or_default();
-    let is_kubelet_link = std::fs::read_link(KUBELET_DIR).is_ok_and(|target| target == agent.data_dir);
-    let dead = links.into_iter().filter(|link| link.is_symlink() && !link.exists());
-    for link in dead.chain(is_kubelet_link.then(|| KUBELET_DIR.into())) {
+    kubelet_dir::unlink(Path::new(KUBELET_DIR), &agent.data_dir)
+        .with_context(|| format!("remove {KUBELET_DIR}"))?;
+    ::agent::remove_cni_files(dir).context("remove the CNI plugin")?;
+    for link in links.into_iter().filter(|link| link.is_symlink() && !link.exists()) {
         std::fs::remove_file(&link).with_context(|| format!("remove {}", link.display()))?;
     }
     agent.log_links_dir.iter().chain([&agent.log_dir]).for_each(|dir| remove_if_empty(dir));

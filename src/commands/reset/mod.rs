@@ -135,15 +135,25 @@ fn stop<'d>(data_dirs: impl Iterator<Item = &'d PathBuf>) -> Result<()> {
 /// Stops and removes the containers, then their network and mounts.
 fn remove_pods(dir: &Path, agent: &crate::daemons::agent::Directories, grace: Duration) -> Result<()> {
     let root = crate::daemons::agent::runtime_root(dir);
-    if !root.exists() {
+    let has_containers = root.exists();
+    if !has_containers && !dir.join("network").exists() {
         // The agent has never run here, or an earlier reset is complete. Cgroup and network may be another agent's.
         return Ok(());
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     progress::step("containers", || {
-        runtime.block_on(agent::stop_pods(&root, grace, |_| ()))?;
+        if has_containers {
+            runtime.block_on(agent::stop_pods(&root, grace, |_| ()))?;
+        }
+        // It also ends the DNS process.
         Ok(runtime::Runtime::purge(&root, &agent.cgroup_parent)?)
     })?;
+    if !has_containers {
+        println!(
+            "If a kubelet stays on this machine, run `kubectl annotate node NAME {}-`.",
+            api::NETWORK_AGENT_PORT
+        );
+    }
     progress::step("network", || Ok(runtime.block_on(network::cleanup(&dir.join("network")))?))?;
     progress::step("mounts", || mounts::unmount_node(dir))
 }

@@ -79,6 +79,11 @@ async fn check_node(settings: &agent::Settings, since: Timestamp) -> Result<()> 
     let urls =
         ProcessRecord::read(&settings.data_dir).map_or_else(|| settings.join.clone(), |record| record.urls);
     let (client, name) = (agent::node_client(&settings.data_dir, urls)?, &settings.name);
+    if settings.add_ons.is_network_only {
+        // The heartbeats are the kubelet's.
+        let answers = ::agent::answers_cni(&settings.data_dir).await;
+        answers.with_context(|| format!("the CNI plugin of {name} does not answer"))?;
+    }
     let lease =
         Api::<Lease>::namespaced(client.clone(), "kube-node-lease").get(name).await.map_err(api_error)?;
     let renewed = lease.spec.and_then(|spec| spec.renew_time);

@@ -15,6 +15,9 @@ pub struct AddOnOptions {
     /// Implementation of the pod network and of NetworkPolicies: the agent, or CNI plugins [default: builtin].
     #[arg(long, value_name = "KIND")]
     pod_network: Option<PodNetwork>,
+    /// Run beside a kubelet, which runs the pods: provide only their network, Services and DNS, as their CNI plugin.
+    #[arg(long)]
+    network_only: bool,
     /// Encrypt the traffic between pods of different nodes. Nodes without this option are reached unencrypted (preferred) or
     /// not at all (required) [default: off].
     #[arg(long, value_name = "MODE")]
@@ -57,6 +60,7 @@ enum WireGuard {
 
 /// Resolved options.
 pub struct AddOns {
+    pub is_network_only: bool,
     pub encryption: Encryption,
     pub uses_cni: bool,
     pub cni: network::CniConfig,
@@ -80,6 +84,7 @@ impl AddOnOptions {
             "--wireguard needs the built-in pod network: with --pod-network=cni, enable encryption in the CNI plugin"
         );
         Ok(AddOns {
+            is_network_only: self.network_only || file.network_only,
             encryption,
             uses_cni,
             cni: network::CniConfig {

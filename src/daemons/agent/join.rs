@@ -31,7 +31,13 @@ pub fn node_client(data_dir: &Path, urls: Vec<String>) -> Result<kube::Client> {
     let stored =
         credentials::load(&credentials_dir(data_dir))?.context("the node has not joined a cluster")?;
     let identity = Some((stored.client.cert_pem, stored.client.key_pem));
-    Ok(client::connect(client::Endpoints { urls, ca_pem: stored.ca_pem, identity, token: None })?)
+    Ok(client::connect(client::Endpoints {
+        urls,
+        ca_pem: stored.ca_pem,
+        identity,
+        token: None,
+        ..Default::default()
+    })?)
 }
 
 /// Loads the node's credentials, or requests new ones with the join token.
@@ -56,6 +62,7 @@ pub async fn load_or_join(settings: &Settings) -> Result<Credentials> {
         ca_pem: ca_pem.clone(),
         identity: None,
         token: Some(token.bearer()),
+        ..Default::default()
     })?;
     let joined = credentials::join(&client, &ca_pem, &settings.name, &dir).await;
     joined.with_context(|| format!("join the cluster (if the token has expired: {NEW_TOKEN})"))

@@ -38,7 +38,7 @@ pub struct MachineOptions {
     #[serde(alias = "reserved")]
     system_reserved: Vec<String>,
     /// Maximum number of processes and threads per pod; -1 or 0 disables the limit [default: -1].
-    #[arg(long, value_name = "N", allow_negative_numbers = true)]
+    #[arg(long, alias = "pod-pids-limit", value_name = "N", allow_negative_numbers = true)]
     #[serde(alias = "podPidsLimit")]
     pod_max_pids: Option<i64>,
     /// Hard eviction thresholds: below them pods are evicted immediately (comma-separated, repeatable) [default:

@@ -1,16 +1,21 @@
 //! `trireme agent`: runs one node with its containers, pod network, service proxy and DNS.
 //!
 //! - `options`, with `add_ons`, `images` and `machine`: flags and configuration file; `registries`: `registries.yaml`
-//! - `join`: credentials of the node; `dns`: the process of the cluster DNS
+//! - `join`: credentials of the node; `member`: its connection; `registration`: checks that it can register; `dns`: the process of the cluster DNS
+//! - `kubelet_dir`: the link from the kubelet's directory; `cni_plugin`: the plugin for the pods of a kubelet
 
 mod add_ons;
 mod bgp;
+pub mod cni_plugin;
 pub mod dns;
 mod images;
 mod join;
+pub mod kubelet_dir;
 mod logs;
 mod machine;
+mod member;
 mod options;
+mod registration;
 mod registries;
 
 use std::net::SocketAddr;
@@ -18,28 +23,24 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use agent::credentials::{self, CertificateManager};
 use anyhow::{Context, Result};
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
-use crate::host::process_record::ProcessRecord;
 use crate::support::config;
 use crate::support::data_dir::AGENT_SOCKET;
 use crate::support::logging::LogOptions;
 use crate::support::release::RELEASE;
 pub use join::{has_joined, node_client};
+use kubelet_dir::KUBELET_DIR;
+use member::Member;
+use options::log_dirs;
+pub use options::owns_machine;
 pub use options::{Directories, Options, ServerDefaults, Settings};
-use options::{log_dirs, owns_machine};
 
 /// Worker threads of the async runtime, and threads for blocking file operations.
 const MAX_WORKERS: usize = 4;
 const MAX_BLOCKING_THREADS: usize = 16;
-/// Default data directory of a kubelet, where CSI drivers and other add-ons expect the node's files.
-pub const KUBELET_DIR: &str = "/var/lib/kubelet";
-
-/// Name that only API servers' certificates contain. It is verified instead of the address, so a server can have any
-/// address.
-const SERVER_NAME: &str = "kubernetes.default.svc";
 
 /// Returns the directory of the container runtime, with images and containers.
 pub fn runtime_root(data_dir: &Path) -> PathBuf {
@@ -50,6 +51,7 @@ pub fn runtime_root(data_dir: &Path) -> PathBuf {
 pub fn run(options: &Options, log: &LogOptions) -> Result<()> {
     crate::host::privilege::check()?;
     let settings = options.resolve()?;
+    validate_for_start(&settings)?;
     // The allocator keeps a part of the heap per thread. A limit keeps memory use low on large machines, and after
     // the simultaneous start of a hundred pods.
     let threads = std::thread::available_parallelism().map_or(1, usize::from).min(MAX_WORKERS);
@@ -103,55 +105,32 @@ async fn purge_free_memory() {
 async fn run_node(settings: Settings, log: &LogOptions) -> Result<()> {
     let stop = crate::support::signals::cancel_on_termination()?;
     crate::support::private_files::create_dir(&settings.data_dir)?;
-    if owns_machine(&settings.data_dir) {
-        link_kubelet_dir(&settings.data_dir);
-    }
     if let Some(url) = &settings.tracing_endpoint {
         observe::trace::start(url, "kubelet", &settings.name, 0)
             .map_err(|reason| anyhow::anyhow!("invalid --tracing-endpoint {url:?}: {reason}"))?;
     }
+    if settings.add_ons.is_network_only {
+        return run_network(&settings, log, stop).await;
+    }
     let is_new = !settings.data_dir.join("pods").exists();
     let containers = open_runtime(&settings).await?;
-    let credentials = join::load_or_join(&settings).await?;
-    let client_identity = &credentials.client;
-    let (endpoints, follow) = watch::channel(client::Endpoints {
-        urls: settings.join.clone(),
-        ca_pem: credentials.ca_pem.clone(),
-        identity: Some((client_identity.cert_pem.clone(), client_identity.key_pem.clone())),
-        token: None,
-    });
-    tokio::spawn(keep_record(settings.data_dir.clone(), settings.name.clone(), endpoints.subscribe()));
-    let neighbours = Arc::new(agent::Neighbours::new(endpoints.subscribe()));
-    let route = client::Route { server_name: Some(SERVER_NAME), detour: Some(neighbours.clone()) };
-    let (client, servers) = client::connect_live(follow, route)?;
-    let caches = network::Caches::start(&client, &settings.data_dir.join("cluster"));
-    let others = neighbours.clone().follow(settings.name.clone(), caches.nodes.clone());
-    tokio::spawn(stop.clone().run_until_cancelled_owned(others));
-    let (slices, join) = (caches.slices.clone(), settings.join.clone());
-    let published = agent::follow_servers(settings.name.clone(), slices, join, endpoints.clone());
-    tokio::spawn(stop.clone().run_until_cancelled_owned(published));
+    let Member { client, servers, neighbours, caches, tls, registry, renewer } =
+        Member::connect(&settings, &stop).await?;
     let (node_name, address) = (settings.name.clone(), settings.stacks[0].node_ip);
     let claim = agent::NameClaim { client: client.clone(), node_name, address };
     let Some(claimed) = stop.run_until_cancelled(claim.at_start(is_new)).await else { return Ok(()) };
     claimed?;
-    let (serving, tls) = watch::channel(credentials::serving_identity(&credentials));
-    let registry = prometheus::Registry::new();
-    let renewer = CertificateManager {
-        node_name: settings.name.clone(),
-        addresses: vec![settings.stacks[0].node_ip],
-        dir: join::credentials_dir(&settings.data_dir),
-        client: client.clone(),
-        endpoints,
-        serving,
-        credentials,
-        metrics: credentials::CertificateMetrics::register(&registry)?,
-    };
+    let linked = owns_machine(&settings.data_dir)
+        .then(|| kubelet_dir::link(Path::new(KUBELET_DIR), &settings.data_dir));
+    let warning = linked.and_then(Result::err).inspect(|message| tracing::warn!("{message}"));
     let network = network::start(network_config(&settings, &registry, log)?, caches, stop.clone()).await?;
     let mut config = agent_config(&settings, tls, registry, neighbours)?;
     config.servers = Some(servers);
+    config.warnings.extend(warning.map(|message| ("KubeletDirectoryNotLinked", message)));
     let pod_images = agent::PodImages::new(&client, &settings.name, config.static_pod_dir.clone());
     let socket = settings.data_dir.join(AGENT_SOCKET);
     let image_api = crate::support::image_api::serve(&socket, containers.clone(), pod_images.clone())?;
+    agent::remove_cni_files(&settings.data_dir).context("remove the CNI plugin of --network-only")?;
     let renewal = tokio::spawn(renewer.run(stop.clone()));
     let result = agent::run(config, client, containers, network, pod_images, stop).await;
     renewal.abort();
@@ -162,38 +141,53 @@ async fn run_node(settings: Settings, log: &LogOptions) -> Result<()> {
     })
 }
 
+/// Provides the network for the pods of a kubelet.
+async fn run_network(settings: &Settings, log: &LogOptions, stop: CancellationToken) -> Result<()> {
+    anyhow::ensure!(
+        !runtime_root(&settings.data_dir).exists(),
+        "{} has the containers of an agent without --network-only: drain the node, and run `trireme reset` first",
+        settings.data_dir.display()
+    );
+    runtime::shim::create_cgroup(Path::new(&settings.cgroup_parent))
+        .context("create the cgroup of the DNS process")?;
+    let Member { client, caches, tls, registry, renewer, .. } = Member::connect(settings, &stop).await?;
+    let nodes = caches.nodes.clone();
+    let network = network::start(network_config(settings, &registry, log)?, caches, stop.clone()).await?;
+    let agent = agent::NetworkOnly {
+        node_name: settings.name.clone(),
+        data_dir: settings.data_dir.clone(),
+        listen: SocketAddr::new(settings.stacks[0].node_ip, settings.port),
+        cni: (!settings.add_ons.uses_cni).then(|| settings.add_ons.cni.clone()),
+        tls,
+        registry,
+        client,
+        nodes,
+        network,
+    };
+    let renewal = tokio::spawn(renewer.run(stop.clone()));
+    let result = agent.run(stop).await;
+    renewal.abort();
+    Ok(result?)
+}
+
 /// Validates the settings that the agent would otherwise read only after it has joined.
 pub fn validate(settings: &Settings) -> Result<()> {
-    let nowhere = client::Endpoints { urls: Vec::new(), ca_pem: String::new(), identity: None, token: None };
-    let neighbours = Arc::new(agent::Neighbours::new(watch::channel(nowhere).1));
-    agent_config(settings, watch::channel(None).1, prometheus::Registry::new(), neighbours)?;
-    settings.images.registries(runtime::RegistryConfig::default()).map(drop)
+    let neighbours = Arc::new(agent::Neighbours::new(watch::channel(client::Endpoints::default()).1));
+    let config = agent_config(settings, watch::channel(None).1, prometheus::Registry::new(), neighbours)?;
+    registration::check(settings, &config.taints)?;
+    config.images.providers.iter().try_for_each(|(path, _)| agent::check_provider_config(path))?;
+    let registries = settings.images.registries(runtime::RegistryConfig::default())?;
+    runtime::check_registries(&registries)
+        .map_err(|why| anyhow::anyhow!("invalid registry configuration: {why}"))
 }
 
-/// Keeps the current servers in the process record, for commands on this machine.
-async fn keep_record(data_dir: PathBuf, name: String, mut endpoints: watch::Receiver<client::Endpoints>) {
-    loop {
-        let urls = endpoints.borrow_and_update().urls.clone();
-        tokio::task::block_in_place(|| ProcessRecord::write(&data_dir, &name, urls));
-        if endpoints.changed().await.is_err() {
-            return;
-        }
+/// Like [`validate`], but a node that has joined only logs the problem: its pods need their agent more than a mirror or a label.
+pub fn validate_for_start(settings: &Settings) -> Result<()> {
+    match validate(settings) {
+        Err(error) if has_joined(&settings.data_dir) => tracing::warn!("invalid configuration: {error:#}"),
+        other => other?,
     }
-}
-
-/// Links the kubelet's default data directory to this agent's, unless the path exists.
-fn link_kubelet_dir(data_dir: &Path) {
-    match std::os::unix::fs::symlink(data_dir, KUBELET_DIR) {
-        Err(error) if std::fs::canonicalize(KUBELET_DIR).ok() != std::fs::canonicalize(data_dir).ok() => {
-            tracing::warn!(
-                %error,
-                "CSI drivers will not find this node: {KUBELET_DIR} is not a link to {}. Move it away and restart the \
-                 agent",
-                data_dir.display()
-            );
-        }
-        Ok(()) | Err(_) => {}
-    }
+    Ok(())
 }
 
 async fn open_runtime(settings: &Settings) -> Result<Arc<runtime::Runtime>> {
@@ -273,6 +267,7 @@ fn agent_config(
         shutdown_grace: agent::ShutdownGrace::default(),
         systemd: agent::Systemd::default(),
         iscsi: agent::IscsiHost::default(),
+        warnings: Vec::new(),
         static_pod_dir: None,
         neighbours,
         servers: None,

@@ -35,7 +35,7 @@ pub struct Options {
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// API server through which to join the cluster (https://HOST:PORT, repeatable). Other servers are discovered.
-    #[arg(long, value_name = "URL")]
+    #[arg(long, value_name = "URL", value_delimiter = ',')]
     join: Vec<String>,
     /// Join token, needed only for joining. Create one with `trireme admin token create --role node`.
     #[arg(long, value_name = "TOKEN", env = "TRIREME_TOKEN", hide_env_values = true)]
@@ -47,7 +47,7 @@ pub struct Options {
     /// default route].
     #[arg(long, value_name = "IP[,IP]")]
     node_ip: Option<PerFamily<IpAddr>>,
-    /// Port of the node's kubelet API [default: 10250].
+    /// Port of the node's kubelet API [default: 10250; with --network-only, 10251].
     #[arg(long, value_name = "PORT")]
     port: Option<u16>,
     /// Parent cgroup of all pods [default: trireme].
@@ -57,13 +57,13 @@ pub struct Options {
     #[arg(long, value_name = "URL")]
     image_proxy: Option<String>,
     /// Registry to access over HTTP, without TLS (repeatable).
-    #[arg(long = "insecure-registry", value_name = "HOST:PORT")]
+    #[arg(long = "insecure-registry", value_name = "HOST:PORT", value_delimiter = ',')]
     insecure_registries: Vec<String>,
     #[command(flatten)]
     images: ImageOptions,
     /// DNS server for names outside the cluster (repeatable) [default: name servers in /etc/resolv.conf].
-    #[arg(long, value_name = "IP:PORT")]
-    upstream_dns: Vec<SocketAddr>,
+    #[arg(long, value_name = "IP[:PORT]", value_delimiter = ',')]
+    upstream_dns: Vec<NameServer>,
     /// resolv.conf of pods with `dnsPolicy: Default` [default: /etc/resolv.conf, or that of systemd-resolved].
     #[arg(long, value_name = "FILE")]
     resolv_conf: Option<PathBuf>,
@@ -112,6 +112,28 @@ pub struct Options {
     network: AddOnOptions,
     #[command(flatten)]
     bgp: BgpOptions,
+}
+
+/// Address of a DNS server, by default with port 53.
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(try_from = "String")]
+struct NameServer(SocketAddr);
+
+impl std::str::FromStr for NameServer {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let address = text.parse().or_else(|_| text.parse().map(|ip| SocketAddr::new(ip, 53)));
+        address.map(NameServer).or(Err("must be an IP address, or IP:PORT"))
+    }
+}
+
+impl TryFrom<String> for NameServer {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        text.parse()
+    }
 }
 
 /// Resolved options, with defaults.
@@ -180,7 +202,7 @@ impl ServerDefaults {
 
 /// Returns whether the agent may use the kubelet's own directories. Other agents may run on the machine beside one with
 /// another data directory, for example those of a local cluster.
-pub(super) fn owns_machine(data_dir: &Path) -> bool {
+pub fn owns_machine(data_dir: &Path) -> bool {
     data_dir == Defaults::default().agent()
 }
 
@@ -227,13 +249,14 @@ impl Options {
         let data_dir = self.data_dir.clone().or(file.data_dir).unwrap_or_else(|| Defaults::default().agent());
         let stacks = stacks?;
         let has_ipv6 = stacks.iter().any(|stack| stack.node_ip.is_ipv6());
+        let add_ons = self.network.resolve(&file.network)?;
         Ok(Settings {
             name: self.name.clone().or(file.name).map_or_else(config::host_name, Ok)?,
             join,
             token: config::token(self.token.clone().or(file.token), token_file.as_deref())?,
             bgp: self.bgp.resolve(&file.bgp, &stacks)?,
             stacks,
-            port: self.port.or(file.port).unwrap_or(10250),
+            port: self.port.or(file.port).unwrap_or(if add_ons.is_network_only { 10251 } else { 10250 }),
             cgroup_parent: self
                 .cgroup_parent
                 .clone()
@@ -242,7 +265,10 @@ impl Options {
             image_proxy: self.image_proxy.clone().or(file.image_proxy),
             insecure_registries: merge(&self.insecure_registries, file.insecure_registries),
             images: self.images.or(&file.images),
-            upstream_dns: merge(&self.upstream_dns, file.upstream_dns),
+            upstream_dns: merge(&self.upstream_dns, file.upstream_dns)
+                .iter()
+                .map(|server| server.0)
+                .collect(),
             resolv_conf: self.resolv_conf.clone().or(file.resolv_conf).unwrap_or_else(config::resolv_conf),
             healthz_address: self
                 .healthz_bind_address
@@ -262,7 +288,7 @@ impl Options {
             },
             runtime_handlers: runtime::Handler::load_all(&handlers).context("--runtime-handler")?,
             data_dir,
-            add_ons: self.network.resolve(&file.network)?,
+            add_ons,
             logs: self.logs.or(&file.logs),
             tracing_endpoint: self.tracing_endpoint.clone().or_else(|| file.tracing_endpoint.clone()),
             machine: self.machine.or(&file.machine),
@@ -303,7 +329,7 @@ fn merge<T: Clone>(flags: &[T], file: Vec<T>) -> Vec<T> {
 fn parse_label(text: &str) -> Result<(String, String)> {
     let (key, value) =
         text.split_once('=').with_context(|| format!("invalid label {text:?}: must be KEY=VALUE"))?;
-    Ok((key.to_owned(), value.to_owned()))
+    Ok((key.trim().to_owned(), value.trim().to_owned()))
 }
 
 #[cfg(test)]

@@ -17,12 +17,16 @@ pub const DEFAULT_FILE: &str = "/etc/trireme/registries.yaml";
 struct File {
     mirrors: BTreeMap<String, Option<MirrorEntry>>,
     configs: BTreeMap<String, ConfigEntry>,
+    /// The older form of `configs.HOST.auth`.
+    auths: BTreeMap<String, Auth>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct MirrorEntry {
+    #[serde(alias = "endpoints")]
     endpoint: Vec<String>,
+    #[serde(alias = "rewrites")]
     rewrite: BTreeMap<String, String>,
 }
 
@@ -46,9 +50,9 @@ struct Auth {
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct Tls {
-    ca_file: Option<PathBuf>,
-    cert_file: Option<PathBuf>,
-    key_file: Option<PathBuf>,
+    ca_file: String,
+    cert_file: String,
+    key_file: String,
     insecure_skip_verify: bool,
 }
 
@@ -62,7 +66,7 @@ pub struct Registries {
 /// Reads `given`, or the default file if it exists.
 pub fn read(given: Option<&Path>) -> Result<Registries> {
     let path = given.unwrap_or(Path::new(DEFAULT_FILE));
-    let text = match std::fs::read_to_string(path) {
+    let text = match std::fs::read(path).and_then(api::config_file::decode) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound && given.is_none() => {
             return Ok(Registries::default());
         }
@@ -72,30 +76,39 @@ pub fn read(given: Option<&Path>) -> Result<Registries> {
 }
 
 fn parse(text: &str) -> Result<Registries> {
-    let file: File = api::config_file::read(text)?;
+    let mut file: File = api::config_file::read(text)?;
+    for (host, auth) in file.auths {
+        file.configs.entry(host).or_default().auth.get_or_insert(auth);
+    }
     let mirrors = file.mirrors.into_iter().map(|(registry, entry)| {
         let entry = entry.unwrap_or_default();
         let rewrites: Vec<(String, String)> = entry.rewrite.into_iter().collect();
         let mirror = |url| Mirror { url, rewrites: rewrites.clone() };
-        (registry, entry.endpoint.into_iter().map(mirror).collect())
+        (host_name(&registry), entry.endpoint.into_iter().map(mirror).collect())
     });
     let mirrors = mirrors.collect();
     let hosts = file.configs.into_iter().map(|(host, entry)| {
         let config = host_config(entry).with_context(|| format!("configs: {host:?}"))?;
-        Ok((host, config))
+        Ok((host_name(&host), config))
     });
     Ok(Registries { mirrors, hosts: hosts.collect::<Result<_>>()? })
 }
 
+/// Returns the host of a key, which people also write as a URL.
+fn host_name(key: &str) -> String {
+    key.trim_start_matches("https://").trim_start_matches("http://").trim_end_matches('/').to_owned()
+}
+
 fn host_config(entry: ConfigEntry) -> Result<HostConfig> {
     let tls = entry.tls.unwrap_or_default();
-    let identity = match (tls.cert_file, tls.key_file) {
+    let path = |text: String| (!text.is_empty()).then(|| PathBuf::from(text));
+    let identity = match (path(tls.cert_file), path(tls.key_file)) {
         (Some(certificate), Some(key)) => Some((certificate, key)),
         (None, None) => None,
         _ => bail!("tls requires both cert_file and key_file, or neither"),
     };
-    let auth = entry.auth.map(credentials).transpose()?;
-    Ok(HostConfig { auth, ca_file: tls.ca_file, identity, skip_verify: tls.insecure_skip_verify })
+    let auth = entry.auth.map(credentials).transpose()?.filter(|auth| *auth != RegistryAuth::default());
+    Ok(HostConfig { auth, ca_file: path(tls.ca_file), identity, skip_verify: tls.insecure_skip_verify })
 }
 
 fn credentials(auth: Auth) -> Result<RegistryAuth> {

@@ -1,14 +1,16 @@
 //! Files in the manifests directory, and the objects in them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use anyhow::{Result, anyhow, ensure};
+use api::config_file::{documents, has_manifest_ending};
 use serde_json::Value;
 
-const EXTENSIONS: [&str; 3] = [".yaml", ".yml", ".json"];
+/// Ending of a file that switches off the manifest of the same name, as in k3s.
+const SKIP: &str = ".skip";
 
 /// Properties of a file that change with its content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,33 +19,60 @@ pub struct Stamp {
     size: u64,
 }
 
-/// Returns the manifests in `dir` and its subdirectories by their relative paths; none if `dir` does not exist. Skips
-/// names that begin with a dot.
+/// Files in a directory and its subdirectories, by their relative paths. Names that begin with a dot are left out.
+#[derive(Debug, Default)]
+pub struct Listing {
+    pub manifests: BTreeMap<String, Stamp>,
+    /// Other files, with the reason why they are not applied.
+    pub ignored: BTreeSet<(String, &'static str)>,
+}
+
+/// Returns the manifests of [`scan`].
 pub fn list(dir: &Path) -> io::Result<BTreeMap<String, Stamp>> {
-    let entries = match std::fs::read_dir(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
-        entries => entries?,
+    Ok(scan(dir)?.manifests)
+}
+
+/// Lists a directory, and follows links. It has no files if it does not exist.
+pub fn scan(dir: &Path) -> io::Result<Listing> {
+    let mut listing = Listing::default();
+    add_directory(&mut listing, dir, "", &[])?;
+    Ok(listing)
+}
+
+/// `above`: the real paths of the directories that contain this one.
+fn add_directory(listing: &mut Listing, dir: &Path, prefix: &str, above: &[PathBuf]) -> io::Result<()> {
+    let real = match dir.canonicalize() {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        real => real?,
     };
-    let mut found = BTreeMap::new();
-    for entry in entries {
+    if above.contains(&real) {
+        listing.ignored.insert((prefix.to_owned(), "it is a link to a directory above it"));
+        return Ok(());
+    }
+    let above = [above, &[real]].concat();
+    for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        if name.starts_with('.') {
-            continue;
-        }
-        if entry.file_type()?.is_dir() {
-            found.extend(
-                list(&entry.path())?.into_iter().map(|(path, stamp)| (format!("{name}/{path}"), stamp)),
-            );
-        } else if EXTENSIONS.iter().any(|extension| name.ends_with(extension))
-            // Follows links. The file may have been removed meanwhile.
-            && let Ok(file) = std::fs::metadata(entry.path())
-            && file.is_file()
-        {
-            found.insert(name, Stamp { modified: file.modified()?, size: file.len() });
-        }
+        let path = format!("{prefix}{name}");
+        let reason = match std::fs::metadata(entry.path()) {
+            _ if name.starts_with('.') || name.ends_with(SKIP) => continue,
+            Err(_) => "it cannot be read, or is a link that leads nowhere",
+            Ok(file) if file.is_dir() => {
+                add_directory(listing, &entry.path(), &format!("{path}/"), &above)?;
+                continue;
+            }
+            Ok(file) if !file.is_file() || !has_manifest_ending(&name) => {
+                "only files that end with .yaml, .yml or .json are applied"
+            }
+            Ok(_) if dir.join(format!("{name}{SKIP}")).exists() => "a .skip file switches it off",
+            Ok(file) => {
+                listing.manifests.insert(path, Stamp { modified: file.modified()?, size: file.len() });
+                continue;
+            }
+        };
+        listing.ignored.insert((path, reason));
     }
-    Ok(found)
+    Ok(())
 }
 
 /// Returns the objects of all documents and lists in a file: Namespaces and CustomResourceDefinitions first.
@@ -78,26 +107,6 @@ pub fn parse(text: &str) -> Result<Vec<Value>> {
     Ok(objects)
 }
 
-/// Splits at lines that begin with `---`, as kubectl does. Returns the documents that have more than comments, with the
-/// numbers of their first lines.
-fn documents(text: &str) -> Vec<(usize, &str)> {
-    let (mut starts, mut offset) = (vec![(1, 0)], 0);
-    for (number, line) in text.split_inclusive('\n').enumerate() {
-        if line
-            .strip_prefix("---")
-            .is_some_and(|rest| rest.is_empty() || rest.starts_with(char::is_whitespace))
-        {
-            starts.push((number + 1, offset));
-        }
-        offset += line.len();
-    }
-    let ends = starts.iter().skip(1).map(|(_, start)| *start).chain([text.len()]);
-    let is_blank =
-        |line: &str| matches!(line.trim_start_matches("---").trim_start().chars().next(), None | Some('#'));
-    let all = starts.iter().zip(ends).map(|((line, start), end)| (*line, &text[*start..end]));
-    all.filter(|(_, document)| !document.lines().all(is_blank)).collect()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -129,9 +138,21 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         assert!(list(&dir.path().join("missing")).unwrap().is_empty());
         std::fs::create_dir(dir.path().join("chart")).unwrap();
-        for name in ["a.yaml", "a.yaml~", ".a.yaml", "notes.txt", "chart/b.json"] {
+        let other = tempfile::tempdir().unwrap();
+        std::fs::write(other.path().join("c.YML"), "").unwrap();
+        for (link, target) in
+            [("linked", other.path()), ("chart/up", dir.path()), ("gone.yaml", Path::new("nowhere"))]
+        {
+            std::os::unix::fs::symlink(target, dir.path().join(link)).unwrap();
+        }
+        for name in ["a.yaml", ".a.yaml", "b.yaml.txt", "chart/b.json", "off.yaml", "off.yaml.skip"] {
             std::fs::write(dir.path().join(name), "").unwrap();
         }
-        assert_eq!(Vec::from_iter(list(dir.path()).unwrap().into_keys()), ["a.yaml", "chart/b.json"]);
+        let ignored = scan(dir.path()).unwrap().ignored.into_iter().map(|(name, _)| name);
+        assert_eq!(Vec::from_iter(ignored), ["b.yaml.txt", "chart/up/", "gone.yaml", "off.yaml"]);
+        assert_eq!(
+            Vec::from_iter(list(dir.path()).unwrap().into_keys()),
+            ["a.yaml", "chart/b.json", "linked/c.YML"]
+        );
     }
 }

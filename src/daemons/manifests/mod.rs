@@ -7,7 +7,7 @@
 pub mod files;
 mod record;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -34,23 +34,27 @@ struct Tracked {
     /// Delay after the next failure.
     retry: Duration,
     /// Last result that was logged.
-    reported: Option<Result<usize, String>>,
+    reported: Option<Result<String, String>>,
 }
 
 /// Keeps the files of `dir` applied, until the future is dropped. `server`: the name of this server.
 pub async fn run(client: kube::Client, dir: PathBuf, server: String) {
     let events = Recorder::new(client.clone(), FIELD_MANAGER, &server);
     let mut tracked: BTreeMap<String, Tracked> = BTreeMap::new();
-    let mut is_readable = true;
+    let (mut is_readable, mut ignored) = (true, BTreeSet::new());
     loop {
-        let listed = files::list(&dir);
+        let listed = files::scan(&dir);
         if let Err(error) = &listed
             && is_readable
         {
             tracing::warn!(dir = %dir.display(), %error, "cannot read the manifests directory");
         }
         is_readable = listed.is_ok();
-        let found = listed.unwrap_or_default();
+        let files::Listing { manifests: found, ignored: others } = listed.unwrap_or_default();
+        for (file, reason) in others.difference(&ignored) {
+            tracing::info!(file, reason, "file in the manifests directory ignored");
+        }
+        ignored = others;
         tracked.retain(|name, file| found.get(name) == Some(&file.stamp));
         for (name, stamp) in found {
             let new = || Tracked { stamp, due: Instant::now() + POLL / 2, retry: POLL, reported: None };
@@ -75,35 +79,41 @@ impl Tracked {
     fn finish(
         &mut self,
         name: &str,
-        result: Result<usize, String>,
+        result: Result<String, String>,
     ) -> Option<(EventType, &'static str, String)> {
         let is_new = self.reported.as_ref() != Some(&result);
         match &result {
-            Ok(objects) if is_new => tracing::info!(file = name, objects, "manifest applied"),
+            Ok(summary) if is_new => tracing::info!(file = name, summary, "manifest applied"),
             Err(reason) if is_new => tracing::warn!(file = name, reason, "manifest not applied"),
             Ok(_) | Err(_) => {}
         }
         self.retry = if result.is_ok() { POLL } else { (2 * self.retry).min(REAPPLY) };
         self.due = Instant::now() + if result.is_ok() { REAPPLY } else { self.retry };
         match self.reported.insert(result) {
-            Ok(objects) => is_new.then(|| (EventType::Normal, "Applied", format!("{objects} objects"))),
+            Ok(summary) => is_new.then(|| (EventType::Normal, "Applied", summary.clone())),
             Err(reason) => Some((EventType::Warning, "ApplyFailed", reason.clone())),
         }
     }
 }
 
-/// Applies all objects of a file. Returns their number.
+/// Applies all objects of a file. Returns their number, with advice if some are for another product.
 async fn apply_file(
     client: &kube::Client,
     path: PathBuf,
     name: &str,
     stamp: Stamp,
     server: &str,
-) -> Result<usize> {
-    let text = tokio::fs::read_to_string(&path).await.context("read the file")?;
+) -> Result<String> {
+    let text = tokio::fs::read(&path).await.and_then(api::config_file::decode).context("read the file")?;
     let objects = files::parse(&text)?;
     record::claim(client, name, record::Entry::new(&text, stamp.modified, server)).await?;
-    apply_all(client, &objects, FIELD_MANAGER).await.map(|()| objects.len())
+    let foreign = objects.iter().find_map(api::other_products::foreign_kinds);
+    let advice = foreign
+        .map_or(String::new(), |kinds| format!(". Unless {} runs: {}", kinds.controller, kinds.advice));
+    match apply_all(client, &objects, FIELD_MANAGER).await {
+        Ok(()) => Ok(format!("{} objects{advice}", objects.len())),
+        Err(error) => bail!("{error}{advice}"),
+    }
 }
 
 /// Applies objects on the server side, also after one has failed.

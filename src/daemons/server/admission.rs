@@ -137,7 +137,9 @@ fn without_kind(mut value: Value, kinds: &[(&str, &str)]) -> Result<Value, Strin
 }
 
 fn parse<T: serde::de::DeserializeOwned>(path: &Path) -> Result<T> {
-    let text = std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
+    let text = std::fs::read(path)
+        .and_then(api::config_file::decode)
+        .with_context(|| format!("read {}", path.display()))?;
     api::config_file::read(&text).with_context(|| format!("invalid configuration file {}", path.display()))
 }
 

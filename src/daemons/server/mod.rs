@@ -1,7 +1,7 @@
 //! `trireme server`: runs an API server with its Raft member, controllers and scheduler.
 //!
 //! - `options`, with `backup_options` and `eviction`: flags and configuration file; `settings` resolves them, with `admission`, `audit`,
-//!   `identity` and `oidc`
+//!   `identity` and `oidc`; `api_config` passes them to the API server, and validates them
 //! - `member`: identity of this server as a member of the store; `member_record`: protection against a second cluster
 //! - `admin_kubeconfig`: kubeconfig of the administrator; `leaders`: previous leaders;
 //!   `service_range`: addresses of Services; `load_balancer`: those of load balancers; `disk`: detection of disk errors
@@ -9,6 +9,7 @@
 
 mod admin_kubeconfig;
 mod admission;
+mod api_config;
 mod audit;
 mod backup_options;
 mod disk;
@@ -28,11 +29,11 @@ mod set_options;
 mod settings;
 mod virtual_ip;
 
+pub use api_config::validate;
 pub use member::{has_keys, has_state, new_member_id, record_member};
 pub use options::{Directories, Options};
 pub use settings::Settings;
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -341,39 +342,15 @@ async fn start_api(
     registry: &prometheus::Registry,
     store: &store::Store,
 ) -> Result<apiserver::Apiserver> {
-    let advertise = settings.api_address();
-    let mut config = apiserver::Config::new(
-        &settings.name,
-        settings.listen,
-        &advertise,
-        settings.data_dir.clone(),
-        pki.clone(),
-    );
-    config.release = RELEASE.to_owned();
-    config.options = settings.options.clone();
-    config.service_cidrs = service_cidrs.to_vec();
-    config.pod_cidrs = settings.cluster_cidrs.iter().map(|(cidr, _)| *cidr).collect();
-    config.load_balancer_pool =
-        settings.load_balancer_addresses.iter().flat_map(|range| range.networks()).collect();
-    config.virtual_address = settings.virtual_ip.map(|ip| SocketAddr::new(ip, settings.listen.port()));
-    config.dns_ip = crate::support::families::dns_address(service_cidrs[0])?;
-    config.cluster_domain = settings.cluster_domain.clone();
-    config.extra_names = settings.tls_san.clone();
-    config.encryption_config = settings.encryption_provider_config.clone();
+    let mut config = api_config::build(settings, service_cidrs, pki)?;
     config.registry = registry.clone();
-    config.admission = settings.admission.clone();
-    config.admission.default_tolerations = settings.eviction.default_tolerations;
-    settings.identity.apply(&mut config);
     settings.observability.apply(&settings.name, &mut config)?;
-    config.audit = settings.audit.clone();
-    config.concurrency = settings.max_requests.unwrap_or(config.concurrency);
     Ok(apiserver::start(config, store.clone()).await?)
 }
 
 fn start_components(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<tokio::task::JoinHandle<()>> {
     let Serving { settings, service_cidrs, id, pki, registry, store, api, .. } = serving;
     let _runtime = serving.controllers.enter();
-    let registry = *registry;
     let controller_client =
         client::in_process(api.in_process("system:kube-controller-manager", &["system:authenticated"]));
     let scheduler_client =
@@ -403,25 +380,27 @@ fn start_components(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<toki
         device_classes: client::Cache::start(kube::Api::all(scheduler_client.clone())),
         capacities: client::Cache::start(kube::Api::all(scheduler_client.clone())),
     };
+    let gateway =
+        settings.has_gateway_controller.then(|| gateways::controller(&shared, settings, service_cidrs));
     let options = controllers::Options {
         identity: identity.clone(),
         cluster_cidrs: settings.cluster_cidrs.clone(),
         load_balancer_addresses: settings.load_balancer_addresses.clone(),
         pki: (*pki).clone(),
         server_names: controllers::ServerNames {
-            advertised: settings.api_address(),
+            advertised: settings.public_address().to_string(),
             certificate: api.serving_names(),
             service_cidrs: service_cidrs.clone(),
         },
-        registry: registry.clone(),
+        registry: (*registry).clone(),
         failed_holder: Some(lost.clone()),
         quiescent: Some(store.quiescent()),
-        external: vec![gateways::controller(&shared, settings, service_cidrs)],
+        external: Vec::from_iter(gateway),
         shared,
         node_monitoring: settings.eviction.node_monitoring.clone(),
         terminated_pod_gc_threshold: settings.eviction.terminated_pod_gc_threshold,
     };
-    let mut scheduler_options = scheduler::Options::new(&identity, registry.clone());
+    let mut scheduler_options = scheduler::Options::new(&identity, (*registry).clone());
     scheduler_options.config = settings.scheduler.clone();
     scheduler_options.failed_holder = Some(lost);
     scheduler_options.quiescent = Some(store.quiescent());

@@ -40,7 +40,9 @@ pub(super) fn configuration(flags: &Options, file: &Options) -> Result<Option<St
     };
     let mut issuer = json!({"url": url, "audiences": [client]});
     if let Some(path) = ca_file {
-        let pem = std::fs::read_to_string(&path).with_context(|| format!("--oidc-ca-file {path}"))?;
+        let pem = std::fs::read(&path)
+            .and_then(api::config_file::decode)
+            .with_context(|| format!("--oidc-ca-file {path}"))?;
         issuer["certificateAuthority"] = pem.into();
     }
     let mut mappings = json!({"username": {"claim": username, "prefix": username_prefix}});

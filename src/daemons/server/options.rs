@@ -44,7 +44,7 @@ pub struct Options {
     pub(super) peer_listen: Option<SocketAddr>,
     /// Servers of the cluster to join (https://HOST:PORT, repeatable). Without it, a server with an empty data
     /// directory creates a new cluster.
-    #[arg(long, help_heading = STORE, value_name = "URL")]
+    #[arg(long, help_heading = STORE, value_name = "URL", value_delimiter = ',')]
     pub(super) join: Vec<String>,
     /// Join as a learner, without a vote, until `trireme admin member promote`.
     #[arg(long, help_heading = STORE)]
@@ -67,11 +67,19 @@ pub struct Options {
     /// Unused address of the servers' subnet at which the API is always reachable: the leader has it. Set it on all servers.
     #[arg(long, value_name = "IP")]
     pub(super) virtual_ip: Option<IpAddr>,
+    /// Do not run the built-in controller of Ingresses and Gateways, and create no classes for it. Set it on all servers.
+    #[arg(long)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) disable_gateway_controller: bool,
+    /// Require that kubelets have a serving certificate of the cluster's CA, as agents always do.
+    #[arg(long, help_heading = ACCESS)]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) verify_kubelet_certificates: bool,
     /// Directory of manifests to apply, and to keep applied [default: `manifests` in the data directory].
     #[arg(long, value_name = "DIR")]
     pub(super) manifests_dir: Option<PathBuf>,
     /// Additional host name or IP address for the serving certificate (repeatable).
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub(super) tls_san: Vec<String>,
     /// Directory for the record of this server's member ID, outside the data directory. With such a record, a server
     /// whose data directory is empty (disk not mounted, data lost) does not create a second cluster [default:
@@ -87,7 +95,7 @@ pub struct Options {
     pub(super) cluster_cidr: Option<PerFamily<IpNet>>,
     /// Unused addresses of the nodes' network for Services of type LoadBalancer: FIRST-LAST, a CIDR or one address
     /// (repeatable).
-    #[arg(long, help_heading = NETWORK, value_name = "RANGE")]
+    #[arg(long, help_heading = NETWORK, value_name = "RANGE", value_delimiter = ',')]
     pub(super) load_balancer_addresses: Vec<String>,
     /// Prefix length of the range for the pods of each new node, from 16 to 28 [default: 24].
     #[arg(long, help_heading = NETWORK, value_name = "BITS")]

@@ -31,6 +31,8 @@ pub struct Settings {
     pub learner: bool,
     pub token: Option<String>,
     pub with_agent: bool,
+    pub has_gateway_controller: bool,
+    pub verify_kubelet_certificates: bool,
     pub agent_config: Option<PathBuf>,
     pub virtual_ip: Option<IpAddr>,
     pub manifests_dir: PathBuf,
@@ -95,6 +97,9 @@ impl Settings {
                 .clone()
                 .or(file.manifests_dir)
                 .unwrap_or(data_dir.join("manifests")),
+            has_gateway_controller: !(flags.disable_gateway_controller || file.disable_gateway_controller),
+            verify_kubelet_certificates: flags.verify_kubelet_certificates
+                || file.verify_kubelet_certificates,
             with_agent: flags.with_agent || file.with_agent,
             agent_config: flags.agent_config.clone().or(file.agent_config),
             virtual_ip,
@@ -137,10 +142,12 @@ impl Settings {
 
     /// Returns the URL for kubeconfigs.
     pub fn public_url(&self) -> String {
-        format!(
-            "https://{}",
-            SocketAddr::new(self.virtual_ip.unwrap_or(self.advertise_address), self.listen.port())
-        )
+        format!("https://{}", self.public_address())
+    }
+
+    /// Returns the address for clients that know only one: the virtual IP, if there is one.
+    pub fn public_address(&self) -> SocketAddr {
+        SocketAddr::new(self.virtual_ip.unwrap_or(self.advertise_address), self.listen.port())
     }
 
     /// Returns `HOST:PORT` at which other machines reach this server's API.

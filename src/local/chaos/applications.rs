@@ -29,12 +29,14 @@ pub fn read(paths: &[PathBuf]) -> Result<Vec<Value>> {
 
 fn read_path(path: &Path) -> Result<Vec<Value>> {
     if path == Path::new("-") {
-        files::parse(&std::io::read_to_string(std::io::stdin())?)
+        let mut bytes = Vec::new();
+        std::io::Read::read_to_end(&mut std::io::stdin(), &mut bytes)?;
+        files::parse(&api::config_file::decode(bytes)?)
     } else if path.is_dir() {
         let read_file = |name: String| read_path(&path.join(&name)).context(name);
         Ok(files::list(path)?.into_keys().map(read_file).collect::<Result<Vec<_>>>()?.concat())
     } else {
-        files::parse(&std::fs::read_to_string(path)?)
+        files::parse(&std::fs::read(path).and_then(api::config_file::decode)?)
     }
 }
 

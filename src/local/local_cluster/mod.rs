@@ -74,6 +74,7 @@ pub fn connect(files: &Files, cluster: &Cluster) -> Result<kube::Client> {
         ca_pem: pki.ca_pem(),
         identity: Some((admin.cert_pem, admin.key_pem)),
         token: None,
+        ..Default::default()
     };
     Ok(client::connect(endpoints)?)
 }

@@ -1,10 +1,8 @@
 //! Keys of the configuration files, derived from the definitions of the flags.
 
-use anyhow::{Result, bail};
 use api::config_file;
 use clap::{Arg, Args, Command};
 use serde::de::DeserializeOwned;
-use serde_json::{Map, Value};
 
 /// Sections of the agent's file. Keys outside of them are at the top level.
 pub const SECTIONS: [&str; 6] = ["", "images", "network", "bgp", "machine", "logs"];
@@ -22,6 +20,15 @@ impl Key {
     pub fn path(&self) -> String {
         if self.section.is_empty() { self.name.clone() } else { format!("{}.{}", self.section, self.name) }
     }
+
+    /// Returns whether `written` is the key or its flag, in any spelling, singular or plural.
+    pub fn is_named(&self, written: &str) -> bool {
+        let flags = self.flag.get_long().into_iter().chain(self.flag.get_all_aliases().unwrap_or_default());
+        let singular = |name: &str| name.strip_suffix('s').unwrap_or(name).to_owned();
+        flags
+            .chain([self.name.as_str()])
+            .any(|name| config_file::is_same_key(&singular(name), &singular(written)))
+    }
 }
 
 /// Returns the keys of the options `T`, in the order of their flags.
@@ -33,27 +40,6 @@ pub fn all<T: Args + DeserializeOwned>() -> Vec<Key> {
         Some(Key { section, name, flag: flag.clone() })
     };
     options.get_arguments().filter_map(key).collect()
-}
-
-/// Moves top-level keys that are flags in camelCase to the section and name that the options have for them. Returns
-/// whether it moved any.
-pub fn normalize(file: &mut Map<String, Value>, keys: &[Key]) -> Result<bool> {
-    let mut has_moved = false;
-    for key in keys {
-        let flags = key.flag.get_long().into_iter().chain(key.flag.get_all_aliases().unwrap_or_default());
-        for name in flags.map(camel_case).filter(|name| !keys.iter().any(|other| other.path() == *name)) {
-            let Some(value) = file.remove(&name) else { continue };
-            let section = match key.section {
-                "" => Some(&mut *file),
-                section => file.entry(section).or_insert_with(|| Map::new().into()).as_object_mut(),
-            };
-            if section.is_none_or(|section| section.insert(key.name.clone(), value).is_some()) {
-                bail!("{name} conflicts with {}: set only one of them", key.path());
-            }
-            has_moved = true;
-        }
-    }
-    Ok(has_moved)
 }
 
 fn camel_case(name: &str) -> String {

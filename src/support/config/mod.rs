@@ -1,48 +1,47 @@
 //! Shared by `trireme server` and `trireme agent`: the configuration file, and defaults detected from the machine.
 
+mod k3s_keys;
 pub mod keys;
+mod options_file;
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, bail, ensure};
 use api::config_file;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
+
+pub use options_file::parse;
 
 /// Reads a YAML configuration file. Without a path it returns the defaults; unknown fields are errors.
 pub fn read<T: clap::Args + DeserializeOwned + Default>(path: Option<&Path>) -> Result<T> {
     let Some(path) = path else { return Ok(T::default()) };
-    let text = std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
+    let text = std::fs::read(path)
+        .and_then(config_file::decode)
+        .with_context(|| format!("read {}", path.display()))?;
     parse(&text).with_context(|| format!("invalid configuration file {}", path.display()))
 }
 
-/// Parses a configuration file. Each flag in camelCase is a top-level key, too.
-pub fn parse<T: clap::Args + DeserializeOwned + Default>(text: &str) -> Result<T> {
-    let error = match config_file::read(text) {
-        Ok(options) => return Ok(options),
-        Err(error) => error,
-    };
-    let mut file = match config_file::read(text) {
-        // Only comments.
-        Ok(Value::Null) => return Ok(T::default()),
-        Ok(Value::Object(file)) => file,
-        _ => return Err(error.into()),
-    };
-    if !keys::normalize(&mut file, &keys::all::<T>())? {
-        return Err(error.into());
+/// Checks the options with which a machine joins a cluster. `role`: that of its token.
+pub fn check_join(urls: &[String], token: Option<&str>, role: &str) -> Result<()> {
+    for url in urls {
+        let is_valid = |uri: http::Uri| https::host_and_port(&uri).is_ok() && matches!(uri.path(), "" | "/");
+        ensure!(
+            url.parse().is_ok_and(is_valid),
+            "invalid --join {url:?}: must be like https://192.0.2.10:6443"
+        );
     }
-    // Positions in the rewritten text would mislead.
-    let without_position = |text: String| text.split(" at line ").next().unwrap_or_default().to_owned();
-    config_file::read(&Value::Object(file).to_string())
-        .map_err(|error| anyhow!(without_position(error.to_string())))
+    let parsed = token.map(str::parse::<pki::JoinToken>).transpose();
+    parsed
+        .map(drop)
+        .with_context(|| format!("invalid token: create one with `trireme admin token create --role {role}`"))
 }
 
 /// Returns the given token, or the content of the token file.
 pub fn token(given: Option<String>, file: Option<&Path>) -> Result<Option<String>> {
     match (given, file) {
         (Some(_), Some(_)) => bail!("--token and --token-file are mutually exclusive"),
-        (None, Some(file)) => match std::fs::read_to_string(file) {
+        (None, Some(file)) => match std::fs::read(file).and_then(config_file::decode) {
             Ok(text) => Ok(Some(text.trim().to_owned())),
             // Only joining needs the token, so its file may be deleted afterwards.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
@@ -94,7 +93,7 @@ fn resolv_conf_of([usual, of_resolved]: [PathBuf; 2]) -> PathBuf {
 
 /// Returns the name servers in a resolv.conf(5), with port 53. A missing file has none.
 pub fn name_servers(path: &Path) -> Result<Vec<SocketAddr>> {
-    let text = match std::fs::read_to_string(path) {
+    let text = match std::fs::read(path).and_then(config_file::decode) {
         Ok(text) => text,
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
         Err(error) => return Err(error).with_context(|| format!("read {}", path.display())),

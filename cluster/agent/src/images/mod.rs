@@ -31,7 +31,7 @@ use provider::Providers;
 use records::{ImageRecords, ImageRef};
 
 pub use needed::{PodImages, PodsUnknown};
-pub use provider_config::ConfigError as ProviderError;
+pub use provider_config::{ConfigError as ProviderError, check as check_provider_config};
 pub use records::Verification;
 
 /// Prefix of images that are built into the program and in no registry.

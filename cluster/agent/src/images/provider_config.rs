@@ -147,8 +147,7 @@ pub fn read(path: &Path) -> Result<Vec<Provider>, ConfigError> {
         let entries = std::fs::read_dir(path).map_err(io_error(path))?;
         let all =
             entries.map(|e| e.map(|e| e.path())).collect::<Result<Vec<_>, _>>().map_err(io_error(path))?;
-        let fits =
-            |file: &PathBuf| file.extension().is_some_and(|e| e == "yaml" || e == "yml" || e == "json");
+        let fits = |file: &PathBuf| api::config_file::has_manifest_ending(&file.to_string_lossy());
         files = all.into_iter().filter(fits).collect();
         files.sort();
         if files.is_empty() {
@@ -157,7 +156,7 @@ pub fn read(path: &Path) -> Result<Vec<Provider>, ConfigError> {
     }
     let mut providers: Vec<Provider> = Vec::new();
     for file in files {
-        let text = std::fs::read_to_string(&file).map_err(io_error(&file))?;
+        let text = std::fs::read(&file).and_then(api::config_file::decode).map_err(io_error(&file))?;
         let found = parse(&text).map_err(|reason| ConfigError::Format { path: file, reason })?;
         for provider in found {
             let is_duplicate = providers.iter().any(|known| known.name == provider.name);
@@ -175,6 +174,11 @@ fn parse(text: &str) -> Result<Vec<Provider>, String> {
         return Err(format!("unexpected kind {} of {}", file.kind, file.api_version));
     }
     if file.providers.is_empty() { Err("no providers".to_owned()) } else { Ok(file.providers) }
+}
+
+/// Validates a CredentialProviderConfig, or a directory of them.
+pub fn check(path: &Path) -> Result<(), ConfigError> {
+    read(path).map(drop)
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use jiff::Timestamp;
 use kube::ResourceExt;
 use observe::logs::NodeLogs;
 use observe::logs::archive::{self, Archive};
+use observe::logs::merge::{MergeError, merge};
 use observe::logs::retention::{self, Retention};
 use parking_lot::Mutex;
 use prometheus::IntGauge;
@@ -18,6 +19,9 @@ use crate::pod::workers::PodWorkers;
 
 const RETENTION_INTERVAL: Duration = Duration::from_secs(30);
 const ARCHIVE_INTERVAL: Duration = Duration::from_secs(5);
+const MERGE_INTERVAL: Duration = Duration::from_secs(300);
+/// Pause of the merging after a deletion has failed.
+const MERGE_PAUSE: Duration = Duration::from_secs(24 * 3600);
 /// Time within which a shim writes a line after it has taken its time.
 pub const WRITE_DELAY: Duration = Duration::from_millis(500);
 /// File in the data directory with the time up to which the archive is complete.
@@ -54,7 +58,8 @@ impl LogHistory {
         match archive {
             Some(archive) => drop(tokio::join!(
                 self.enforce_retention(),
-                self.keep_archive(archive, data_dir, archived_until)
+                self.keep_archive(archive, data_dir, archived_until),
+                self.keep_merged(archive)
             )),
             None => self.enforce_retention().await,
         }
@@ -103,6 +108,22 @@ impl LogHistory {
         loop {
             self.trim(self.retention).await;
             tokio::time::sleep(RETENTION_INTERVAL).await;
+        }
+    }
+
+    async fn keep_merged(&self, archive: &dyn Archive) {
+        loop {
+            tokio::time::sleep(MERGE_INTERVAL).await;
+            match merge(archive, &self.node_name, Timestamp::now()).await {
+                Ok(()) => {}
+                Err(MergeError::Other(error)) => {
+                    tracing::warn!(%error, "files of the log archive not merged")
+                }
+                Err(MergeError::NotDeleted(error)) => {
+                    tracing::warn!(%error, "cannot delete merged files of the log archive: searches get slow. Next attempt in a day");
+                    tokio::time::sleep(MERGE_PAUSE).await;
+                }
+            }
         }
     }
 

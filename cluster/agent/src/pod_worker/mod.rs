@@ -19,6 +19,6 @@ pub use container::ContainerManager;
 pub use effects::EffectExecutor;
 pub use exit::observe;
 pub use prober::Prober;
-pub use sandbox::SandboxManager;
+pub use sandbox::{SandboxManager, host_ports, pod_ref};
 pub use stop::ContainerStopper;
 pub use worker::WorkerStarter;

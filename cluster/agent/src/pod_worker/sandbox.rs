@@ -149,7 +149,8 @@ impl SandboxManager {
     }
 }
 
-fn pod_ref(pod: &Pod) -> PodRef {
+/// Describes a pod for the network.
+pub fn pod_ref(pod: &Pod) -> PodRef {
     PodRef {
         uid: spec::uid(pod).to_owned(),
         namespace: spec::namespace(pod).to_owned(),
@@ -158,7 +159,8 @@ fn pod_ref(pod: &Pod) -> PodRef {
     }
 }
 
-fn host_ports(pod: &Pod) -> Vec<HostPort> {
+/// Returns the ports of the node that lead to a pod.
+pub fn host_ports(pod: &Pod) -> Vec<HostPort> {
     let containers = spec::all_containers(pod);
     let ports = containers.iter().flat_map(|(_, c)| c.ports.iter().flatten());
     let published = ports.filter_map(|p| {

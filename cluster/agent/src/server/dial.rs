@@ -10,11 +10,9 @@ use http::{Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 
-use super::Server;
-use super::limits::SessionGuard;
+use super::limits::{Limits, SessionGuard};
 use super::response::{Body, empty, text};
-use crate::pod::spec;
-use crate::pod::workers::PodView;
+use super::tls::ClientCertificate;
 
 /// Upgrade protocol: raw bytes.
 const PROTOCOL: &str = "tcp";
@@ -22,16 +20,22 @@ const CONNECT: Duration = Duration::from_secs(3);
 /// Header with the `errno` of a failed connection, so that the other side can report the same error.
 static ERRNO: HeaderName = HeaderName::from_static("trireme-errno");
 
+/// `is_pod`: the address is that of a pod of this node. Nothing else on the node's networks can be reached this way.
 pub async fn serve(
-    server: &Server,
+    limits: &Limits,
+    certificate: ClientCertificate,
     request: Request<Body>,
     (ip, port): (IpAddr, u16),
-    guard: SessionGuard,
+    is_pod: bool,
 ) -> Response<Body> {
+    let guard = match limits.pod_connection() {
+        Ok(slot) => SessionGuard { slot, certificate },
+        Err(limit) => return limit.response(),
+    };
     if request.headers().get(UPGRADE).is_none_or(|protocol| protocol != PROTOCOL) {
         return text(StatusCode::BAD_REQUEST, "Upgrade: tcp is required");
     }
-    if !is_pod(server, ip) {
+    if !is_pod {
         return text(StatusCode::NOT_FOUND, &format!("no pod of this node has the address {ip}"));
     }
     let connecting = tokio::time::timeout(CONNECT, TcpStream::connect((ip, port)));
@@ -53,14 +57,6 @@ pub async fn serve(
     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("Upgrade"));
     response.headers_mut().insert(UPGRADE, HeaderValue::from_static(PROTOCOL));
     response
-}
-
-/// Only pods can be reached this way, nothing else on the node's networks.
-fn is_pod(server: &Server, ip: IpAddr) -> bool {
-    let has_address = |view: &PodView| {
-        spec::spec(&view.state.pod).host_network != Some(true) && view.state.ips.contains(&ip)
-    };
-    server.workers.views().iter().any(has_address)
 }
 
 fn connection_failed(error: &io::Error) -> Response<Body> {

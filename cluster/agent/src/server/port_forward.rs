@@ -26,8 +26,6 @@ use crate::pod::spec;
 use crate::spdy::{Session, Stream};
 
 const PROTOCOL: &str = "portforward.k8s.io";
-/// The older WebSocket protocol: channel `2n` has the data of the n-th port in the query, `2n + 1` its errors.
-const CHANNELS: &str = "v4.channel.k8s.io";
 const TUNNEL: &str = "SPDY/3.1+portforward.k8s.io";
 const CONNECT: Duration = Duration::from_secs(10);
 /// Time limit for the second stream of a pair, as in the kubelet.
@@ -81,16 +79,17 @@ pub async fn serve(
         return spdy::accept(request, PROTOCOL, guard, move |session| forward_streams(session, target));
     }
     if ws::is_upgrade(&request) {
-        let ports = ports(query);
-        if ws::offered(&request).iter().any(|o| o == CHANNELS) && !ports.is_empty() {
-            return ws::accept(request, CHANNELS, guard, move |socket| {
-                forward_channels(socket, ports, target)
+        let (ports, offered) = (ports(query), ws::offered(&request));
+        if let Some(protocol) = ws::Protocol::of_port_forward(&offered).filter(|_| !ports.is_empty()) {
+            return ws::accept(request, protocol.name(), guard, move |socket| {
+                forward_channels(socket, protocol, ports, target)
             });
         }
-        if !ws::offered(&request).iter().any(|o| o == TUNNEL) {
+        if !offered.iter().any(|name| name == TUNNEL) {
             return text(
                 StatusCode::BAD_REQUEST,
-                "port-forward needs the subprotocol SPDY/3.1+portforward.k8s.io",
+                "port-forward needs the subprotocol SPDY/3.1+portforward.k8s.io, or the parameter `ports` with \
+                 v4.channel.k8s.io, v4.base64.channel.k8s.io or none",
             );
         }
         return ws::accept(request, TUNNEL, guard, move |socket| {
@@ -101,14 +100,16 @@ pub async fn serve(
 }
 
 fn ports(query: &Query) -> Vec<u16> {
-    let all = query.all("ports");
+    // kube-apiserver passes `ports` on as `port`.
+    let all = [query.all("ports"), query.all("port")].concat();
     let mut ports: Vec<u16> = all.iter().flat_map(|p| p.split(',')).filter_map(|p| p.parse().ok()).collect();
     ports.truncate(MAX_PORTS);
     ports
 }
 
-/// Forwards all ports over one WebSocket, with one connection for each.
-async fn forward_channels(socket: ws::Socket, ports: Vec<u16>, target: Target) {
+/// Forwards all ports over one WebSocket, with one connection for each. Channel `2n` has the data of the n-th port, `2n + 1` its
+/// errors.
+async fn forward_channels(socket: ws::Socket, protocol: ws::Protocol, ports: Vec<u16>, target: Target) {
     let (mut sink, mut source) = socket.split();
     let (out, mut out_rx) = mpsc::channel::<(u8, Bytes)>(BACKLOG);
     let mut inputs = Vec::new();
@@ -116,7 +117,7 @@ async fn forward_channels(socket: ws::Socket, ports: Vec<u16>, target: Target) {
         let data = 2 * n as u8;
         let number = Bytes::copy_from_slice(&port.to_le_bytes());
         for channel in [data, data + 1] {
-            if sink.send(ws::binary(channel, &number)).await.is_err() {
+            if sink.send(ws::message(protocol, channel, &number)).await.is_err() {
                 return;
             }
         }
@@ -129,7 +130,7 @@ async fn forward_channels(socket: ws::Socket, ports: Vec<u16>, target: Target) {
         tokio::select! {
             message = source.next() => {
                 let Some(Ok(message)) = message else { return };
-                let Some((channel, payload)) = ws::parse_binary(message) else { continue };
+                let Some((channel, payload)) = protocol.parse(message) else { continue };
                 let input = inputs.get(usize::from(channel / 2)).filter(|_| channel % 2 == 0);
                 if let Some(input) = input {
                     // The pod may have closed the connection.
@@ -138,7 +139,7 @@ async fn forward_channels(socket: ws::Socket, ports: Vec<u16>, target: Target) {
             }
             next = out_rx.recv() => {
                 let Some((channel, bytes)) = next else { return };
-                if sink.send(ws::binary(channel, &bytes)).await.is_err() {
+                if sink.send(ws::message(protocol, channel, &bytes)).await.is_err() {
                     return;
                 }
             }

@@ -13,6 +13,8 @@ use super::limits::SessionGuard;
 use super::response::{ContainerPath, Query, json, metrics, text};
 use super::tls::ClientCertificate;
 use super::{Server, container_logs, dial, exec, info, local_volumes, port_forward, stats};
+use crate::pod::spec;
+use crate::pod::workers::PodView;
 
 type Agent = State<Arc<Server>>;
 type Certificate = Extension<ClientCertificate>;
@@ -54,14 +56,6 @@ pub fn router(server: Arc<Server>) -> Router {
         .method_not_allowed_fallback(async || text(StatusCode::METHOD_NOT_ALLOWED, "405 method not allowed"))
         .fallback(async || text(StatusCode::NOT_FOUND, "404 page not found"))
         .with_state(server)
-}
-
-/// Removes further slashes at the ends of the path: clients of the kubelet write `/pods/`.
-pub fn trim_slashes(uri: &mut Uri) {
-    let query = uri.query().map_or(String::new(), |query| format!("?{query}"));
-    if let Ok(trimmed) = format!("/{}{query}", uri.path().trim_matches('/')).parse() {
-        *uri = trimmed;
-    }
 }
 
 async fn summary(server: Agent, uri: Uri) -> Response {
@@ -116,10 +110,11 @@ async fn dial(
     Extension(certificate): Certificate,
     request: Request,
 ) -> Response {
-    match server.limits.pod_connection() {
-        Ok(slot) => dial::serve(&server, request, address, SessionGuard { slot, certificate }).await,
-        Err(limit) => limit.response(),
-    }
+    let has_address = |view: &PodView| {
+        spec::spec(&view.state.pod).host_network != Some(true) && view.state.ips.contains(&address.0)
+    };
+    let is_pod = server.workers.views().iter().any(has_address);
+    dial::serve(&server.limits, certificate, request, address, is_pod).await
 }
 
 async fn relay(server: Agent, Extension(certificate): Certificate, request: Request) -> Response {

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
-use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
+use rustls::sign::SingleCertAndKey;
+use rustls_pki_types::{CertificateDer, UnixTime};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -29,26 +28,14 @@ pub struct Tls {
 impl Tls {
     /// Client certificates are optional, but verified if present.
     pub fn new(identity: &ServingIdentity) -> Result<Tls, AgentError> {
-        let invalid = |e: &dyn std::fmt::Display| AgentError::Certificate(e.to_string());
-        let certs = |pem: &str| -> Result<Vec<CertificateDer<'static>>, AgentError> {
-            CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().map_err(|e| invalid(&e))
-        };
-        let key = PrivateKeyDer::from_pem_slice(identity.key_pem.as_bytes()).map_err(|e| invalid(&e))?;
-        let mut roots = rustls::RootCertStore::empty();
-        for ca in certs(&identity.client_ca_pem)? {
-            roots.add(ca).map_err(|e| invalid(&e))?;
-        }
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider.clone())
-            .allow_unauthenticated()
-            .build()
-            .map_err(|e| invalid(&e))?;
-        let mut config = rustls::ServerConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .map_err(|e| invalid(&e))?
+        let roots =
+            https::Roots::from_pem(identity.client_ca_pem.as_bytes()).map_err(AgentError::Certificate)?;
+        let own = https::parse_identity(identity.cert_pem.as_bytes(), identity.key_pem.as_bytes());
+        let own = SingleCertAndKey::from(own.map_err(AgentError::Certificate)?);
+        let verifier = Arc::new(https::ClientVerifier::with_roots(roots.valid_early()).optional());
+        let mut config = https::server_config()
             .with_client_cert_verifier(verifier.clone())
-            .with_single_cert(certs(&identity.cert_pem)?, key)
-            .map_err(|e| invalid(&e))?;
+            .with_cert_resolver(Arc::new(own));
         // A resumed session would not be verified again, although its certificate may have expired.
         config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
         config.send_tls13_tickets = 0;

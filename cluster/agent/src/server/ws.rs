@@ -154,17 +154,10 @@ async fn read(
 ) -> Source {
     let mut stdin = Some(stdin);
     while let Some(Ok(message)) = source.next().await {
-        let data = match message {
-            Message::Binary(data) if protocol.base64 => decode(&data),
-            Message::Binary(data) => Some(data),
-            Message::Text(text) if protocol.base64 => decode(text.as_bytes()),
-            Message::Text(text) => Some(Bytes::from(text)),
-            Message::Close(_) => break,
-            _ => None,
-        };
-        let Some((channel, payload)) = data.as_ref().and_then(|d| Some((*d.first()?, d.slice(1..)))) else {
-            continue;
-        };
+        if message.is_close() {
+            break;
+        }
+        let Some((channel, payload)) = protocol.parse(message) else { continue };
         match channel {
             STDIN => {
                 if let Some(tx) = &stdin
@@ -196,7 +189,8 @@ fn decode(data: &[u8]) -> Option<Bytes> {
     Some(out.freeze())
 }
 
-fn message(protocol: Protocol, channel: u8, payload: &[u8]) -> Message {
+/// Returns the message with `payload` on `channel`.
+pub fn message(protocol: Protocol, channel: u8, payload: &[u8]) -> Message {
     if protocol.base64 {
         return Message::Text(format!("{}{}", (b'0' + channel) as char, STANDARD.encode(payload)).into());
     }
@@ -261,15 +255,28 @@ async fn write(
     }
 }
 
-/// Message with `payload` on `channel`.
-pub fn binary(channel: u8, payload: &[u8]) -> Message {
-    message(PROTOCOLS[1], channel, payload)
-}
+impl Protocol {
+    /// Returns the protocol of a port-forward with channels: the first one that the client offers, of those of the kubelet.
+    pub fn of_port_forward(offered: &[String]) -> Option<Protocol> {
+        let known: Vec<String> = offered.iter().filter(|name| name.starts_with("v4.")).cloned().collect();
+        choose(&known).filter(|_| offered.is_empty() || !known.is_empty())
+    }
 
-/// Channel and payload of a binary message.
-pub fn parse_binary(message: Message) -> Option<(u8, Bytes)> {
-    let Message::Binary(data) = message else { return None };
-    Some((*data.first()?, data.slice(1..)))
+    pub fn name(self) -> &'static str {
+        self.name
+    }
+
+    /// Returns the channel of a message with data, and its payload.
+    pub fn parse(self, message: Message) -> Option<(u8, Bytes)> {
+        let data = match message {
+            Message::Binary(data) if self.base64 => decode(&data)?,
+            Message::Binary(data) => data,
+            Message::Text(text) if self.base64 => decode(text.as_bytes())?,
+            Message::Text(text) => Bytes::from(text),
+            _ => return None,
+        };
+        Some((*data.first()?, data.slice(1..)))
+    }
 }
 
 /// Byte stream within the binary messages of a socket.

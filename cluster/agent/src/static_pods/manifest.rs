@@ -38,7 +38,16 @@ impl From<Status> for ManifestError {
 pub fn parse(bytes: &[u8], file: &Path, node: &str, now: Timestamp) -> Result<Pod, ManifestError> {
     let registry = Registry::builtin();
     let resource = registry.get("", "v1", "pods").ok_or(ManifestError::NoName)?;
-    let decoded = api::codec::decode(bytes, "application/yaml", resource, FieldValidation::Ignore)?;
+    let text = api::config_file::decode(bytes.to_vec())
+        .map_err(|error| ManifestError::Invalid(error.to_string()))?;
+    let document = match api::config_file::documents(&text)[..] {
+        [_, (line, _), ..] => {
+            return Err(ManifestError::Invalid(format!("line {line}: a file can have only one static pod")));
+        }
+        ref all => all.first().map_or("", |(_, document)| *document),
+    };
+    let decoded =
+        api::codec::decode(document.as_bytes(), "application/yaml", resource, FieldValidation::Ignore)?;
     let mut object = decoded.object;
     let name = object["metadata"]["name"].as_str().filter(|n| !n.is_empty()).ok_or(ManifestError::NoName)?;
     let name = format!("{name}-{}", node.to_lowercase());

@@ -67,6 +67,8 @@ pub struct CsiVolume {
 /// Volume of a claim, and how the pod may use it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ClaimedVolume {
+    /// Name of the PersistentVolume.
+    pub name: String,
     pub backing: Backing,
     pub read_only: bool,
     /// Excludes use of the volume by other nodes at the same time.
@@ -110,7 +112,13 @@ pub async fn resolve(
     let (read_only, is_exclusive) =
         (used_read_only || is_read_only(&backing), !own && is_exclusive(&claim, &backing));
     let is_node_local = client::fencing::is_node_local(&found, node);
-    Ok(Some(ClaimedVolume { backing, read_only, is_exclusive, is_node_local }))
+    Ok(Some(ClaimedVolume {
+        name: volume_name(&claim).to_owned(),
+        backing,
+        read_only,
+        is_exclusive,
+        is_node_local,
+    }))
 }
 
 /// Returns whether pods with this claim must not run on two nodes. Volumes that exist only on this node are safe from

@@ -41,6 +41,11 @@ impl Layout {
         if is_mounted(&self.memory())? { Ok(()) } else { mount(&self.memory(), "tmpfs", "mode=0750") }
     }
 
+    /// Creates only the directories that the provisioner of local volumes needs. Blocking.
+    pub fn prepare_local_volumes(&self) -> io::Result<()> {
+        [self.pods(), self.memory(), self.local_volumes()].iter().try_for_each(|dir| create_private_dir(dir))
+    }
+
     /// Mounts the tmpfs for Secrets again if it was unmounted: they must not reach the disk. Blocking.
     pub fn restore_memory(&self) -> io::Result<()> {
         let is_in_memory =

@@ -9,6 +9,7 @@
 //!   volumes in use, as reported to the cluster
 //! - `local_volume`: PersistentVolumes of type `local`; `local_device`: those on block devices; [`local`]: those of the
 //!   node's own provisioner; `file_system`: formatting and mounting of devices; `programs`: programs of the machine
+//! - `by_claim`: persistent volumes under their own names, for backup programs
 //! - [`csi`]: volumes of CSI drivers; `ownership`: `fsGroup`; [`stats`]: usage of volumes; `record`: locations of a
 //!   pod's volumes, for an agent that starts while no API server answers; `path`: one location, and its check
 //!
@@ -16,6 +17,7 @@
 //! the agent finds its mounts in `/proc/self/mountinfo`, which serves as their journal.
 
 mod atomic;
+mod by_claim;
 mod claims;
 pub mod content;
 pub mod csi;
@@ -178,6 +180,8 @@ pub struct PodVolumes {
     paths: Mutex<Arc<VolumePaths>>,
     /// One of the resolved claims has a volume that no other node can use.
     has_local_volume: AtomicBool,
+    /// Names of the PersistentVolumes that the agent sets up itself, by their names in the pod.
+    persistent: Mutex<BTreeMap<String, String>>,
 }
 
 impl PodVolumes {
@@ -190,6 +194,7 @@ impl PodVolumes {
             drivers,
             paths: Mutex::default(),
             has_local_volume: AtomicBool::default(),
+            persistent: Mutex::default(),
         }
     }
 
@@ -223,7 +228,26 @@ impl PodVolumes {
             resolved.extend(one.map(|one| (volume.name.clone(), one)));
         }
         drop(work);
-        self.write(pod, objects, node, Some(resolved)).await
+        self.write(pod, objects, node, Some(resolved)).await?;
+        self.show_by_claim(pod).await;
+        Ok(())
+    }
+
+    /// Only logs a failure: the pod does not need these mounts.
+    async fn show_by_claim(&self, pod: &Pod) {
+        let work = self.drivers.lock().await;
+        let (persistent, paths) = (self.persistent.lock().clone(), self.paths());
+        if work.closed || persistent.is_empty() {
+            return;
+        }
+        let (layout, uid) = (self.manager.layout.clone(), spec::uid(pod).to_owned());
+        let show = move || {
+            let mut all = persistent.iter().filter_map(|(volume, name)| Some((name, paths.get(volume)?)));
+            all.try_for_each(|(name, volume)| layout.show_by_claim(&uid, name, &volume.path))
+        };
+        if let Err(error) = blocking::run_apart(show).await.flatten() {
+            tracing::warn!(pod = %spec::display(pod), %error, "backup programs will not find a volume");
+        }
     }
 
     /// Resolves a volume that needs the API, a CSI driver or a storage server; `None` for others.
@@ -288,6 +312,9 @@ impl PodVolumes {
         let VolumeManager { client, node_name, .. } = &self.manager;
         let claimed = claims::resolve(client, node_name, pod, volume).await?;
         self.has_local_volume.fetch_or(claimed.as_ref().is_some_and(|c| c.is_node_local), Ordering::Relaxed);
+        // Not those of iSCSI: an agent of release 0.2 could not release their devices.
+        let own = claimed.iter().filter(|c| matches!(c.backing, Backing::Local(_) | Backing::Nfs(_)));
+        self.persistent.lock().extend(own.map(|claimed| (volume.name.clone(), claimed.name.clone())));
         Ok(match claimed {
             Some(ClaimedVolume { backing: Backing::Csi(found), read_only, is_exclusive, .. }) => {
                 let name = volume.name.clone();

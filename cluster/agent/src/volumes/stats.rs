@@ -95,9 +95,13 @@ fn usage_of_volumes(
         // A mount point without a mount would report the node's disk.
         match mounts.iter().find(|dir| is_mount_point(dir).unwrap_or(false)) {
             Some(dir) => fs_usage(dir),
-            None => [layout.local_links(uid), layout.iscsi_links(uid)]
-                .iter()
-                .find_map(|dir| fs_usage(&dir.join(name))),
+            None => {
+                let (local, iscsi) = (layout.local_links(uid), layout.iscsi_links(uid));
+                // `by_claim` renames a link with the name of a PersistentVolume.
+                [local.join(name), local.join(format!(".{name}")), iscsi.join(name)]
+                    .iter()
+                    .find_map(|link| fs_usage(link))
+            }
         }
     };
     let one = |volume: &Volume| {

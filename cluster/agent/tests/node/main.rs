@@ -2,6 +2,7 @@
 
 mod cgroups;
 mod contact;
+mod cri;
 mod devices;
 mod handlers;
 mod images;

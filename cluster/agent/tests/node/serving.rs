@@ -100,6 +100,7 @@ async fn logs_exec_attach_and_port_forward() {
     websocket(&node).await;
     spdy(&node).await;
     port(&node).await;
+    port_over_websocket(&node).await;
     dial(&node).await;
     assert_eq!(get(&node, "/healthz", true).await, (200, "ok".into()));
     assert_eq!(ask(&node, "HEAD", "/healthz", true).await, (200, String::new()));
@@ -316,6 +317,26 @@ async fn port(node: &Node) {
     }
     let refused = text(&client.until_fin(5).await, 5);
     assert!(refused.contains("onnection refused"), "{refused}");
+}
+
+async fn port_over_websocket(node: &Node) {
+    let base64 = ["0kB8=", "1kB8=", "0cG9uZwo="].map(Message::text);
+    let raw = [binary(0, &8080_u16.to_le_bytes()), binary(1, &8080_u16.to_le_bytes()), binary(0, b"pong\n")];
+    for (protocol, expected) in
+        [("", &raw), ("v4.channel.k8s.io", &raw), ("v4.base64.channel.k8s.io", &base64)]
+    {
+        // The pod listens again after each connection.
+        test_support::wait::until_async(protocol, async || {
+            let path = "/portForward/ns/p?ports=8080";
+            let socket = match protocol {
+                "" => client_async(format!("wss://n1{path}"), connect(node, true).await).await.unwrap().0,
+                _ => socket(node, path, protocol).await,
+            };
+            let received: Vec<_> = socket.take(3).map(Result::unwrap).collect().await;
+            test_support::wait::check(received, |received| received == expected)
+        })
+        .await;
+    }
 }
 
 /// An API server can connect to the pod's addresses through the agent, and to no others.

@@ -19,9 +19,7 @@ use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::client::legacy::{Client, Error};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use rustls::ClientConfig;
 use rustls::client::ResolvesClientCert;
-use rustls::crypto::ring;
 use rustls_pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -29,10 +27,10 @@ use tokio_rustls::client::TlsStream;
 use super::backend_documents::BackendDocuments;
 use super::service::{Address, ApiService, ServiceRef};
 use crate::body::BoxError;
-use crate::nodes::{Agents, insecure_tls};
-use https::{Stream, authority, parse_roots};
-use registry::storage::View;
-use registry::webhook::service_host;
+use crate::nodes::Agents;
+use https::{Roots, Stream, authority};
+use registry::storage::{Store, View};
+use registry::webhook::{node_of_endpoint, service_host};
 
 /// Timeout of the TCP connection and of the TLS handshake, each.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -61,8 +59,9 @@ impl Backend {
         address: &Address,
         identity: &Arc<dyn ResolvesClientCert>,
         agents: &Arc<Agents>,
+        store: &Arc<Store>,
     ) -> Self {
-        let client = connector(address, identity.clone(), agents.clone()).map(|connector| {
+        let client = connector(address, identity.clone(), agents.clone(), store.clone()).map(|connector| {
             Client::builder(TokioExecutor::new())
                 .pool_timer(TokioTimer::new())
                 .pool_idle_timeout(IDLE_TIMEOUT)
@@ -140,21 +139,25 @@ fn connector(
     address: &Address,
     identity: Arc<dyn ResolvesClientCert>,
     agents: Arc<Agents>,
+    store: Arc<Store>,
 ) -> Result<Connector, String> {
-    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
-    let builder = builder.with_safe_default_protocol_versions().map_err(|e| e.to_string())?;
     let builder = match address.insecure {
-        true => builder.dangerous().with_custom_certificate_verifier(insecure_tls::verifier()),
-        false => {
-            let roots = parse_roots(&address.ca_bundle).map_err(|why| format!("caBundle: {why}"))?;
-            builder.with_root_certificates(roots)
-        }
+        true => https::config_without_verification(),
+        false => https::config_with_roots(
+            Roots::from_pem_or_machine(&address.ca_bundle).map_err(|why| format!("caBundle: {why}"))?,
+        ),
     };
     let mut config = builder.with_client_cert_resolver(identity);
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     let name = format!("{}.{}.svc", address.service.name, address.service.namespace);
     let name = ServerName::try_from(name).map_err(|e| e.to_string())?;
-    Ok(Connector { tls: TlsConnector::from(Arc::new(config)), name, agents })
+    Ok(Connector {
+        tls: TlsConnector::from(Arc::new(config)),
+        name,
+        agents,
+        store,
+        service: address.service.clone(),
+    })
 }
 
 /// Connects to the endpoint in a URI and verifies that its certificate is for the Service.
@@ -163,6 +166,8 @@ pub(super) struct Connector {
     tls: TlsConnector,
     name: ServerName<'static>,
     agents: Arc<Agents>,
+    store: Arc<Store>,
+    service: ServiceRef,
 }
 
 impl tower::Service<Uri> for Connector {
@@ -175,11 +180,14 @@ impl tower::Service<Uri> for Connector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        let (tls, name, agents) = (self.tls.clone(), self.name.clone(), self.agents.clone());
+        let Connector { tls, name, agents, store, service } = self.clone();
         Box::pin(async move {
             let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
             let port = uri.port_u16().unwrap_or(443);
-            let stream = with_timeout(agents.dial(host, port), "connect").await?;
+            let view = store.local_view().await.map_err(|status| io::Error::other(status.message))?;
+            let node = node_of_endpoint(&view, &service.namespace, &service.name, host);
+            drop(view);
+            let stream = with_timeout(agents.dial(host, port, node.as_deref()), "connect").await?;
             Ok(TlsConnection(TokioIo::new(with_timeout(tls.connect(name, stream), "TLS handshake").await?)))
         })
     }

@@ -101,7 +101,13 @@ impl Aggregator {
         if let Some(address) = service.remote.as_ref().filter(|_| !ours) {
             let backend = match known.filter(|backend| backend.address == *address) {
                 Some(backend) => backend,
-                None => Arc::new(Backend::new(&service, address, &self.identity, &self.services.agents)),
+                None => Arc::new(Backend::new(
+                    &service,
+                    address,
+                    &self.identity,
+                    &self.services.agents,
+                    &self.services.store,
+                )),
             };
             backend.set_available(service.available);
             let versions = table.backends.entry(service.group.clone()).or_default();

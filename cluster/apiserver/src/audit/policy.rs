@@ -344,8 +344,11 @@ mod tests {
         let table = [
             ("apiVersion: v1\nkind: Policy\nrules: [{level: None}]".to_owned(), "audit.k8s.io/v1"),
             (format!("{head}rules: []"), "at least one rule"),
-            (format!("{head}rules: [{{level: Everything}}]"), "Everything"),
-            (format!("{head}rules: [{{level: None, omitStages: [Later]}}]"), "Later"),
+            (format!("{head}rules: [{{level: Everything}}]"), "rules[0].level: must be one of None"),
+            (
+                format!("{head}rules: [{{level: None, omitStages: [Later]}}]"),
+                "rules[0].omitStages[0]: must be one of",
+            ),
             (
                 format!("{head}rules: [{{level: None, namespaces: [a], nonResourceURLs: [/a]}}]"),
                 "rules[0]: rules cannot",

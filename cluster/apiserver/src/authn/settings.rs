@@ -99,32 +99,7 @@ impl Authn {
         settings: Settings,
         registry: &prometheus::Registry,
     ) -> Result<Self, AuthenticationError> {
-        let (text, config, issuers) = match (&settings.path, &settings.text) {
-            (None, None) => (String::new(), Configuration::default(), Issuers::default()),
-            (None, Some(text)) => {
-                let wrong = |why: String| AuthenticationError::Content { path: "--oidc-*".to_owned(), why };
-                let (config, issuers) = load_configuration(text, &settings).map_err(wrong)?;
-                (text.clone(), config, issuers)
-            }
-            (Some(path), _) => {
-                let text = read(path)?;
-                let wrong =
-                    |why: String| AuthenticationError::Content { path: path.display().to_string(), why };
-                let (config, issuers) = load_configuration(&text, &settings).map_err(wrong)?;
-                (text, config, issuers)
-            }
-        };
-        let anonymous = match (&config.anonymous, settings.anonymous) {
-            (Some(_), Some(_)) => {
-                let path = settings.path.as_deref().map(|p| p.display().to_string());
-                let why = "--anonymous-auth flag cannot be set when anonymous field is configured in authentication configuration file";
-                let why = FieldError::forbidden("anonymous", why).to_string();
-                return Err(AuthenticationError::Content { path: path.unwrap_or_default(), why });
-            }
-            (Some(in_file), None) => in_file.clone(),
-            (None, flag) => Anonymous { enabled: flag.unwrap_or(true), conditions: Vec::new() },
-        };
-        let webhook = settings.webhook.as_ref().map(TokenWebhook::new).transpose()?;
+        let Loaded { text, config, issuers, anonymous, webhook } = load(&settings)?;
         Ok(Self {
             writer,
             pki,
@@ -150,9 +125,54 @@ impl Authn {
     }
 }
 
+impl Settings {
+    /// Validates the settings, and the files that they name.
+    pub(crate) fn check(&self) -> Result<(), AuthenticationError> {
+        load(self).map(drop)
+    }
+}
+
+/// The settings with the contents of their files.
+struct Loaded {
+    text: String,
+    config: Configuration,
+    issuers: Issuers,
+    anonymous: Anonymous,
+    webhook: Option<TokenWebhook>,
+}
+
+fn load(settings: &Settings) -> Result<Loaded, AuthenticationError> {
+    let (text, config, issuers) = match (&settings.path, &settings.text) {
+        (None, None) => (String::new(), Configuration::default(), Issuers::default()),
+        (None, Some(text)) => {
+            let wrong = |why: String| AuthenticationError::Content { path: "--oidc-*".to_owned(), why };
+            let (config, issuers) = load_configuration(text, settings).map_err(wrong)?;
+            (text.clone(), config, issuers)
+        }
+        (Some(path), _) => {
+            let text = read(path)?;
+            let wrong = |why: String| AuthenticationError::Content { path: path.display().to_string(), why };
+            let (config, issuers) = load_configuration(&text, settings).map_err(wrong)?;
+            (text, config, issuers)
+        }
+    };
+    let anonymous = match (&config.anonymous, settings.anonymous) {
+        (Some(_), Some(_)) => {
+            let path = settings.path.as_deref().map(|p| p.display().to_string());
+            let why = "--anonymous-auth flag cannot be set when anonymous field is configured in authentication configuration file";
+            let why = FieldError::forbidden("anonymous", why).to_string();
+            return Err(AuthenticationError::Content { path: path.unwrap_or_default(), why });
+        }
+        (Some(in_file), None) => in_file.clone(),
+        (None, flag) => Anonymous { enabled: flag.unwrap_or(true), conditions: Vec::new() },
+    };
+    let webhook = settings.webhook.as_ref().map(TokenWebhook::new).transpose()?;
+    Ok(Loaded { text, config, issuers, anonymous, webhook })
+}
+
 fn read(path: &Path) -> Result<String, AuthenticationError> {
     let wrong = |source| AuthenticationError::File { path: path.display().to_string(), source };
-    std::fs::read_to_string(path).map_err(wrong)
+    std::fs::read(path).and_then(api::config_file::decode).map_err(wrong)
 }
 
 fn load_configuration(text: &str, settings: &Settings) -> Result<(Configuration, Issuers), String> {

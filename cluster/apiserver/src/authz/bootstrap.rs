@@ -1038,7 +1038,22 @@ pub(super) const ROLES: &[Role] = &[
         name: "trireme:corefile-reader",
         aggregate_to: "",
         aggregates: "",
-        rules: &[Rule::named("get list watch", "core", "configmaps", "coredns")],
+        rules: &[Rule::named("get list watch", "core", "configmaps", "coredns coredns-custom")],
+    },
+    // `kubeadm join` reads its settings, and checks that the name of its node is free.
+    Role {
+        namespace: "kube-system",
+        name: "trireme:kubeadm-join",
+        aggregate_to: "",
+        aggregates: "",
+        rules: &[Rule::named("get", "core", "configmaps", "kube-proxy kubeadm-config kubelet-config")],
+    },
+    Role {
+        namespace: "",
+        name: "trireme:kubeadm-join",
+        aggregate_to: "",
+        aggregates: "",
+        rules: &[Rule::of("get", "core", "nodes")],
     },
     // Nodes enforce NetworkPolicies.
     Role {
@@ -1514,20 +1529,35 @@ pub(super) const BINDINGS: &[Binding] = &[
         role: "system:certificates.k8s.io:kubelet-serving-approver",
         subjects: "user:system:kube-controller-manager",
     },
-    // Nodes request their first certificate with a join token and renew it themselves. Same bindings as kubeadm.
+    // Nodes request their first certificate with a join token and renew it themselves. kubeadm replaces the subjects of the
+    // bindings that have its names, so these have their own.
     Binding {
         namespace: "",
-        name: "kubeadm:kubelet-bootstrap",
+        name: "trireme:node-bootstrap",
         role_kind: "ClusterRole",
         role: "system:node-bootstrapper",
         subjects: "group:system:bootstrappers:trireme:nodes",
     },
     Binding {
         namespace: "",
-        name: "kubeadm:node-autoapprove-bootstrap",
+        name: "trireme:node-autoapprove-bootstrap",
         role_kind: "ClusterRole",
         role: "system:certificates.k8s.io:certificatesigningrequests:nodeclient",
         subjects: "group:system:bootstrappers:trireme:nodes",
+    },
+    Binding {
+        namespace: "",
+        name: "trireme:kubeadm-join",
+        role_kind: "ClusterRole",
+        role: "trireme:kubeadm-join",
+        subjects: "group:system:bootstrappers:trireme:nodes",
+    },
+    Binding {
+        namespace: "kube-system",
+        name: "trireme:kubeadm-join",
+        role_kind: "Role",
+        role: "trireme:kubeadm-join",
+        subjects: "group:system:bootstrappers:trireme:nodes group:system:nodes",
     },
     Binding {
         namespace: "",
@@ -1564,6 +1594,14 @@ pub(super) const BINDINGS: &[Binding] = &[
         role_kind: "ClusterRole",
         role: "cluster-admin",
         subjects: "group:kubeadm:cluster-admins",
+    },
+    // Their identity when they connect to kubelets without verifying them.
+    Binding {
+        namespace: "",
+        name: "trireme:kubelet-clients",
+        role_kind: "ClusterRole",
+        role: "system:kubelet-api-admin",
+        subjects: "group:trireme:kubelet-clients",
     },
     Binding {
         namespace: "kube-public",

@@ -141,7 +141,8 @@ fn default_authorizers() -> Vec<AuthorizerConfig> {
 
 fn read_file(path: &Path) -> Result<(String, Vec<AuthorizerConfig>), AuthorizationError> {
     let shown_path = || path.display().to_string();
-    let text = std::fs::read_to_string(path)
+    let text = std::fs::read(path)
+        .and_then(api::config_file::decode)
         .map_err(|source| AuthorizationError::File { path: shown_path(), source })?;
     match config::read(&text, &BTreeSet::new()) {
         Ok(configs) => Ok((text, configs)),
@@ -171,6 +172,16 @@ fn build(configs: Vec<AuthorizerConfig>, metrics: &Metrics) -> Result<Vec<ChainE
 }
 
 impl Authorizers {
+    /// Validates a configuration file, with the kubeconfigs of its webhooks.
+    pub(crate) fn check_file(
+        path: Option<&Path>,
+        registry: &prometheus::Registry,
+    ) -> Result<(), AuthorizationError> {
+        let Some(path) = path else { return Ok(()) };
+        let built = build(read_file(path)?.1, &Metrics::new(registry)?);
+        built.map(drop).map_err(|why| AuthorizationError::Content { path: path.display().to_string(), why })
+    }
+
     /// Returns 403 unless the user is authorized.
     pub(crate) async fn require(&self, user: &User, attributes: &Attributes<'_>) -> Result<(), Status> {
         self.authorize(user, attributes).await?.required(user, attributes)

@@ -491,7 +491,7 @@ mod tests {
             ),
             (hook("request.user", "object.user"), "undeclared reference to 'object'"),
             (hook("request.user != 'root'", "request.user"), "must evaluate to bool but got string"),
-            (hook("timeout:", "timeOut:"), "unknown field"),
+            (hook("timeout:", "timeLimit:"), "unknown field"),
             (
                 file(node).replace("/v1", "/v9"),
                 "no kind \"AuthorizationConfiguration\" is registered for version",

@@ -2,6 +2,7 @@
 //! users are kept, except that missing rules are added to default roles, and that the objects which the cluster cannot
 //! work without are created again when they are deleted.
 
+mod kubeadm;
 mod objects;
 mod reconcile;
 
@@ -60,7 +61,7 @@ pub(crate) fn host_of(address: &str) -> &str {
 pub(crate) async fn run(services: &Arc<Services>) -> Result<(), Status> {
     // `kube-system` is created after these objects and can never be deleted, so its absence shows a new cluster.
     if services.store.fresh_view().await?.get("/core/namespaces/kube-system").is_none() {
-        ensure_all(services, &objects::only_in_new_cluster()).await?;
+        ensure_all(services, &objects::only_in_new_cluster(&services.cfg)).await?;
     }
     // Namespaces must exist before the objects in them.
     // Suggested objects before mandatory ones, as in Kubernetes: a priority level must exist before the flow schemas that
@@ -76,14 +77,18 @@ pub(crate) async fn run(services: &Arc<Services>) -> Result<(), Status> {
     ] {
         ensure_all(services, &batch).await?;
     }
+    // ConfigMaps may need a data key, which exists only later. `repair` then creates them.
+    if cfg.encryption_config.is_none() {
+        ensure_all(services, &kubeadm::config_maps(cfg)).await?;
+    }
     Ok(())
 }
 
 /// Creates the system namespaces and the required objects again when they are missing. A controller does that for
 /// priority and fairness. Never returns.
 pub(crate) async fn repair(services: &Arc<Services>) {
-    let (timer, all) =
-        (AlignedTimer::from_host_clock(), [objects::namespaces(), objects::required(&services.cfg)].concat());
+    let (timer, cfg) = (AlignedTimer::from_host_clock(), &services.cfg);
+    let all = [objects::namespaces(), objects::required(cfg), kubeadm::config_maps(cfg).into()].concat();
     loop {
         timer.tick(REPAIR_INTERVAL).await;
         for (plural, object) in &all {

@@ -36,7 +36,7 @@ pub(crate) async fn proxy(call: &Call) -> Result<Reply, Status> {
     let target = match info.resource.as_str() {
         "pods" => pod_target(&view, call.namespace(), &name)?,
         "services" => service_target(&view, call.namespace(), &name)?,
-        _ => node_target(&view, &name).await?,
+        _ => node_target(&view, &name, &info.rest).await?,
     };
     let mut path = match (info.rest.as_str(), call.request.query.get("path")) {
         _ if changed.is_some() => format!("/{}", changed.unwrap_or_default().trim_start_matches('/')),

@@ -19,11 +19,12 @@ use hyper_util::rt::TokioIo;
 use rustls_pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
 use super::endpoint::Endpoint;
 use super::routes::Routes;
 use https::{Stream, authority};
-use pki::user_of_certificate;
+use pki::{Pki, PkiError, user_of_certificate};
 use registry::storage::Store;
 use registry::webhook::Dialer;
 
@@ -39,15 +40,24 @@ const ERRNO: &str = "trireme-errno";
 /// Connects to agents and pods.
 pub(crate) struct Agents {
     tls: TlsConnector,
+    /// For kubelets, if they may sign their own certificates.
+    tls_of_kubelets: Option<TlsConnector>,
+    pki: Pki,
     /// For HTTPS servers in pods, whose certificates cannot be verified.
     tls_unverified: TlsConnector,
     routes: Routes,
 }
 
 impl Agents {
-    pub(crate) fn new(tls: rustls::ClientConfig) -> Self {
-        let tls_unverified = TlsConnector::from(Arc::new(insecure_tls::client()));
-        Self { tls: TlsConnector::from(Arc::new(tls)), tls_unverified, routes: Routes::default() }
+    pub(crate) fn new(pki: &Pki, verifies_kubelets: bool) -> Result<Self, PkiError> {
+        let connector = |config| TlsConnector::from(Arc::new(config));
+        Ok(Self {
+            tls: connector(pki.agent_tls()?),
+            tls_of_kubelets: (!verifies_kubelets).then(|| pki.kubelet_tls()).transpose()?.map(connector),
+            pki: pki.clone(),
+            tls_unverified: connector(https::config_without_verification().with_no_client_auth()),
+            routes: Routes::default(),
+        })
     }
 
     /// Watches the nodes and updates the routes to their pods.
@@ -57,20 +67,46 @@ impl Agents {
 
     /// Connects to an agent, which must present the certificate of its node: the address comes from the Node's own
     /// status, and could point to another server of the cluster, which would then accept requests meant for agents.
+    /// A kubelet may have a certificate of another CA, as in Kubernetes, but not another one of the cluster's.
     pub(crate) async fn connect_agent(&self, target: &Endpoint) -> Result<Box<dyn Stream>, Status> {
-        let tcp = with_timeout(target, CONNECT_TIMEOUT, connect_tcp(&target.host, target.port)).await?;
-        connect_tls(target, &self.tls, Box::new(tcp)).await
+        let lenient = self.tls_of_kubelets.as_ref().filter(|_| target.is_kubelet);
+        let host = match lenient {
+            // No certificate shows that the address is a node's.
+            Some(_) => super::address::resolve(&target.host, target.port).await?.to_string(),
+            None => target.host.clone(),
+        };
+        let tcp = with_timeout(target, CONNECT_TIMEOUT, connect_tcp(&host, target.port)).await?;
+        let stream = connect_tls(target, lenient.unwrap_or(&self.tls), Box::new(tcp)).await?;
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        if lenient.is_none() || self.pki.names_cluster_ca(chain) {
+            let user = chain.first().and_then(user_of_certificate).map(|user| user.name).unwrap_or_default();
+            if user.strip_prefix("system:node:").is_none_or(|node| Some(node) != target.agent_node.as_deref())
+            {
+                return Err(unreachable(target, &format!("its certificate is that of {user:?}")));
+            }
+        }
+        Ok(Box::new(stream))
     }
 
     /// Connects to a server in a pod.
     pub(crate) async fn connect_pod(&self, target: &Endpoint) -> Result<Box<dyn Stream>, Status> {
-        let stream = with_timeout(target, CONNECT_TIMEOUT, self.dial(&target.host, target.port)).await?;
-        connect_tls(target, &self.tls_unverified, stream).await
+        let dialed = self.dial(&target.host, target.port, target.pod_node.as_deref());
+        let stream = with_timeout(target, CONNECT_TIMEOUT, dialed).await?;
+        if target.tls {
+            Ok(Box::new(connect_tls(target, &self.tls_unverified, stream).await?))
+        } else {
+            Ok(stream)
+        }
     }
 
-    /// Opens a plain connection to any address, including pod addresses.
-    pub(crate) async fn dial(&self, host: &str, port: u16) -> io::Result<Box<dyn Stream>> {
-        match host.parse::<IpAddr>().ok().and_then(|address| self.routes.agent_for(address)) {
+    /// Opens a plain connection to any address, including pod addresses. `node`: that of the pod, if it is known.
+    pub(crate) async fn dial(
+        &self,
+        host: &str,
+        port: u16,
+        node: Option<&str>,
+    ) -> io::Result<Box<dyn Stream>> {
+        match host.parse::<IpAddr>().ok().and_then(|address| self.routes.agent_for(address, node)) {
             Some(agent) => self.dial_through_agent(&agent, host, port).await,
             None => Ok(Box::new(connect_tcp(host, port).await?)),
         }
@@ -106,8 +142,13 @@ impl Agents {
 }
 
 impl Dialer for Agents {
-    fn dial<'a>(&'a self, host: &'a str, port: u16) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
-        Box::pin(Agents::dial(self, host, port))
+    fn dial<'a>(
+        &'a self,
+        host: &'a str,
+        port: u16,
+        node: Option<&'a str>,
+    ) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
+        Box::pin(Agents::dial(self, host, port, node))
     }
 }
 
@@ -135,20 +176,9 @@ async fn connect_tls(
     target: &Endpoint,
     tls: &TlsConnector,
     stream: Box<dyn Stream>,
-) -> Result<Box<dyn Stream>, Status> {
-    if !target.tls {
-        return Ok(stream);
-    }
+) -> Result<TlsStream<Box<dyn Stream>>, Status> {
     let name = ServerName::try_from(target.host.clone()).map_err(|e| unreachable(target, &e))?;
-    let stream = with_timeout(target, HANDSHAKE_TIMEOUT, tls.connect(name, stream)).await?;
-    if let Some(node) = &target.agent_node {
-        let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let user = shown.and_then(user_of_certificate).map(|user| user.name).unwrap_or_default();
-        if user.strip_prefix("system:node:") != Some(node) {
-            return Err(unreachable(target, &format!("its certificate is that of {user:?}")));
-        }
-    }
-    Ok(Box::new(stream))
+    with_timeout(target, HANDSHAKE_TIMEOUT, tls.connect(name, stream)).await
 }
 
 async fn with_timeout<T>(
@@ -174,67 +204,6 @@ fn unreachable(target: &Endpoint, error: &dyn std::fmt::Display) -> Status {
     Status::failure(502, "", message)
 }
 
-pub(crate) mod insecure_tls {
-    //! TLS without verification of the server, as in Kubernetes' pod proxy.
-
-    use std::sync::Arc;
-
-    use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-    use rustls::crypto::{CryptoProvider, ring};
-    use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
-    use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
-
-    #[derive(Debug)]
-    struct AcceptAnyCertificate(Arc<CryptoProvider>);
-
-    /// Returns a verifier that accepts every certificate.
-    pub(crate) fn verifier() -> Arc<dyn ServerCertVerifier> {
-        Arc::new(AcceptAnyCertificate(Arc::new(ring::default_provider())))
-    }
-
-    pub(super) fn client() -> ClientConfig {
-        let provider = Arc::new(ring::default_provider());
-        let builder = ClientConfig::builder_with_provider(provider);
-        let builder = builder.with_safe_default_protocol_versions().expect("ring knows TLS 1.2 and 1.3");
-        builder.dangerous().with_custom_certificate_verifier(verifier()).with_no_client_auth()
-    }
-
-    impl ServerCertVerifier for AcceptAnyCertificate {
-        fn verify_server_cert(
-            &self,
-            _end_entity: &CertificateDer<'_>,
-            _intermediates: &[CertificateDer<'_>],
-            _server_name: &ServerName<'_>,
-            _ocsp_response: &[u8],
-            _now: UnixTime,
-        ) -> Result<ServerCertVerified, Error> {
-            Ok(ServerCertVerified::assertion())
-        }
-
-        fn verify_tls12_signature(
-            &self,
-            _message: &[u8],
-            _cert: &CertificateDer<'_>,
-            _dss: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, Error> {
-            Ok(HandshakeSignatureValid::assertion())
-        }
-
-        fn verify_tls13_signature(
-            &self,
-            _message: &[u8],
-            _cert: &CertificateDer<'_>,
-            _dss: &DigitallySignedStruct,
-        ) -> Result<HandshakeSignatureValid, Error> {
-            Ok(HandshakeSignatureValid::assertion())
-        }
-
-        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-            self.0.signature_verification_algorithms.supported_schemes()
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -242,7 +211,6 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use pki::Pki;
 
     async fn read_head(stream: &mut (impl AsyncRead + Unpin)) -> String {
         let mut head = Vec::new();
@@ -275,7 +243,7 @@ mod tests {
     async fn pods_are_dialed_through_the_agent_of_their_node() {
         let dir = tempfile::tempdir().unwrap();
         let pki = Pki::create(dir.path()).unwrap();
-        let agents = Agents::new(pki.agent_tls().unwrap());
+        let agents = Agents::new(&pki, false).unwrap();
         let switched = "HTTP/1.1 101 Switching Protocols\r\nconnection: Upgrade\r\nupgrade: tcp\r\n\r\n";
         let (port, served) = agent(&pki, "system:node:n1", switched).await;
         let node = |port: u16| {
@@ -284,7 +252,7 @@ mod tests {
                 "daemonEndpoints": {"kubeletEndpoint": {"Port": port}}}})
         };
         agents.routes.set("n1", Some(&node(port)));
-        let mut stream = agents.dial("192.0.2.7", 8080).await.unwrap();
+        let mut stream = agents.dial("192.0.2.7", 8080, None).await.unwrap();
         stream.write_all(b"ping").await.unwrap();
         let mut echo = [0; 4];
         stream.read_exact(&mut echo).await.unwrap();
@@ -295,14 +263,14 @@ mod tests {
         let refused = "HTTP/1.1 502 Bad Gateway\r\ntrireme-errno: 111\r\ncontent-length: 0\r\n\r\n";
         let (port, _served) = agent(&pki, "system:node:n1", refused).await;
         agents.routes.set("n1", Some(&node(port)));
-        let error = agents.dial("192.0.2.7", 8080).await.err().unwrap();
+        let error = agents.dial("192.0.2.7", 8080, None).await.err().unwrap();
         assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
 
         // A Node whose address points to an API server or to another node's agent.
         for other in ["kube-apiserver", "system:node:n2"] {
             let (port, served) = agent(&pki, other, switched).await;
             agents.routes.set("n1", Some(&node(port)));
-            let error = agents.dial("192.0.2.7", 8080).await.err().unwrap().to_string();
+            let error = agents.dial("192.0.2.7", 8080, None).await.err().unwrap().to_string();
             assert!(error.contains("its certificate is that of") && error.contains(other), "{error}");
             assert!(served.await.is_err(), "no request was sent");
         }

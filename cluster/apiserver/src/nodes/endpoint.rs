@@ -1,7 +1,7 @@
 //! Address of an agent or of a server in a pod.
 
 /// Endpoint to connect to.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Endpoint {
     pub host: String,
     pub port: u16,
@@ -10,4 +10,8 @@ pub(crate) struct Endpoint {
     pub what: String,
     /// Node whose certificate the agent must present; none if the target is not an agent.
     pub agent_node: Option<String>,
+    /// The node's agent is a kubelet.
+    pub is_kubelet: bool,
+    /// Node of the pod, if the target is one.
+    pub pod_node: Option<String>,
 }

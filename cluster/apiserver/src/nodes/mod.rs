@@ -11,7 +11,7 @@ mod get;
 mod routes;
 mod target;
 
-pub(crate) use dial::{Agents, insecure_tls};
+pub(crate) use dial::Agents;
 pub(crate) use endpoint::Endpoint;
 pub(crate) use target::{
     ProxyName, agent_of_node, agent_of_pod, node_target, pod_target, reachable_agent, service_target,

@@ -1,4 +1,4 @@
-//! Routes into the pod network: the agents of nodes by pod CIDR. Updated from the Node objects.
+//! Routes into the pod network: the agents of nodes, by the node of a pod or by pod CIDR. Updated from the Node objects.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -12,14 +12,15 @@ use store::EventKind;
 use registry::storage::{Object, Store};
 
 use super::endpoint::Endpoint;
-use super::target::agent_endpoint;
+use super::target::own_agent;
 
 const NODE_PREFIX: &str = "/core/nodes/";
 
-/// Pod CIDRs of a node, and its agent.
+/// Pod CIDRs and addresses of a node, and its agent.
 #[derive(Clone, Debug, PartialEq)]
 struct Route {
     networks: Vec<IpNet>,
+    addresses: Vec<IpAddr>,
     agent: Endpoint,
 }
 
@@ -28,12 +29,16 @@ struct Route {
 pub(super) struct Routes(ArcSwap<BTreeMap<String, Route>>);
 
 impl Routes {
-    /// Returns the agent of the node whose pod CIDRs contain `address`; none for addresses outside of the pod
-    /// network, such as those of nodes.
-    pub(super) fn agent_for(&self, address: IpAddr) -> Option<Endpoint> {
+    /// Returns the agent through which `address` is reached; none for those outside of the pod network, such as those of nodes.
+    /// `node`: that of its pod, if it is known. CNI plugins may assign addresses regardless of pod CIDRs.
+    pub(super) fn agent_for(&self, address: IpAddr, node: Option<&str>) -> Option<Endpoint> {
         let routes = self.0.load();
-        let found =
-            routes.values().find(|route| route.networks.iter().any(|network| network.contains(&address)));
+        let found = match node {
+            Some(node) => routes.get(node).filter(|route| !route.addresses.contains(&address)),
+            None => {
+                routes.values().find(|route| route.networks.iter().any(|network| network.contains(&address)))
+            }
+        };
         found.map(|route| route.agent.clone())
     }
 
@@ -55,11 +60,10 @@ impl Routes {
 fn route(name: &str, node: &Value) -> Option<Route> {
     let list = node["spec"]["podCIDRs"].as_array().into_iter().flatten().chain([&node["spec"]["podCIDR"]]);
     let networks: Vec<IpNet> = list.filter_map(|cidr| cidr.as_str()?.parse().ok()).collect();
-    // A node without an address is added by the event that sets its address.
-    (!networks.is_empty())
-        .then(|| agent_endpoint(name, node).ok())
-        .flatten()
-        .map(|agent| Route { networks, agent })
+    let addresses = node["status"]["addresses"].as_array().into_iter().flatten();
+    let addresses = addresses.filter_map(|entry| entry["address"].as_str()?.parse().ok()).collect();
+    // A node without an address or an agent is added by the event that sets them.
+    Some(Route { networks, addresses, agent: own_agent(name, node).ok()? })
 }
 
 impl Routes {
@@ -96,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn routes_are_selected_by_pod_cidr() {
+    fn routes_are_selected_by_node_or_by_pod_cidr() {
         let routes = Routes::default();
         let node = |cidr: &str, address: &str| {
             json!({"spec": {"podCIDR": cidr, "podCIDRs": [cidr]},
@@ -105,11 +109,31 @@ mod tests {
         routes.set("a", Some(&node("10.244.0.0/24", "192.0.2.1")));
         routes.set("b", Some(&node("10.244.1.0/24", "192.0.2.2")));
         routes.set("c", Some(&json!({"spec": {"podCIDR": "10.244.2.0/24"}})));
-        let to = |address: &str| routes.agent_for(address.parse().unwrap()).map(|agent| agent.host);
+        let to = |address: &str| routes.agent_for(address.parse().unwrap(), None).map(|agent| agent.host);
         assert_eq!(to("10.244.0.9").as_deref(), Some("192.0.2.1"));
         assert_eq!(to("10.244.1.9").as_deref(), Some("192.0.2.2"));
         assert_eq!(to("10.244.2.9"), None, "a node that has no address yet");
         assert_eq!(to("192.0.2.1"), None, "a node's own address");
+        let of = |node, address: &str| {
+            routes.agent_for(address.parse().unwrap(), Some(node)).map(|agent| (agent.host, agent.port))
+        };
+        assert_eq!(
+            of("b", "10.244.0.9"),
+            Some(("192.0.2.2".to_owned(), 10250)),
+            "the node of the pod decides"
+        );
+        assert_eq!(of("b", "192.0.2.2"), None, "a pod in the node's network");
+        let mut kubelet = node("10.244.3.0/24", "192.0.2.3");
+        kubelet["status"]["nodeInfo"] = json!({"containerRuntimeVersion": "containerd://2.0"});
+        routes.set("d", Some(&kubelet));
+        assert_eq!(
+            (of("d", "10.244.3.9"), to("10.244.3.9")),
+            (None, None),
+            "a kubelet cannot connect to pods for us"
+        );
+        kubelet["metadata"] = json!({"annotations": {api::NETWORK_AGENT_PORT: "10251"}});
+        routes.set("d", Some(&kubelet));
+        assert_eq!(of("d", "10.244.3.9"), Some(("192.0.2.3".to_owned(), 10251)));
         routes.set("b", None);
         assert_eq!(to("10.244.1.9"), None);
     }

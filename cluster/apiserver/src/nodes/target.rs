@@ -2,13 +2,13 @@
 
 use std::net::IpAddr;
 
-use api::Status;
+use api::{NETWORK_AGENT_PORT, Status};
 use serde_json::Value;
 
 use super::address;
 use super::endpoint::Endpoint;
 use registry::storage::View;
-use registry::webhook::service_endpoint;
+use registry::webhook::{node_of_endpoint, service_endpoint};
 
 /// Default port of an agent's API, if the node's status has none.
 const DEFAULT_AGENT_PORT: u16 = 10250;
@@ -24,9 +24,14 @@ pub(crate) fn agent_of_pod(view: &View, pod: &Value) -> Result<Endpoint, Status>
 }
 
 pub(crate) fn agent_of_node(view: &View, name: &str) -> Result<Endpoint, Status> {
-    let node =
-        view.get(&format!("/core/nodes/{name}")).ok_or_else(|| Status::not_found("", "nodes", name))?;
-    agent_endpoint(name, &node.parse()?)
+    agent_endpoint(name, &read_node(view, name)?)
+}
+
+fn read_node(view: &View, name: &str) -> Result<Value, Status> {
+    Ok(view
+        .get(&format!("/core/nodes/{name}"))
+        .ok_or_else(|| Status::not_found("", "nodes", name))?
+        .parse()?)
 }
 
 /// Returns the agent of a node, or the reason why a request to it would fail.
@@ -52,12 +57,43 @@ pub(crate) fn agent_endpoint(name: &str, node: &Value) -> Result<Endpoint, Statu
         .ok_or_else(|| Status::failure(502, "", format!("node {name} has no address yet")))?;
     let port = node["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_u64();
     let port = port.and_then(|p| u16::try_from(p).ok()).filter(|p| *p != 0).unwrap_or(DEFAULT_AGENT_PORT);
-    let what = format!("the agent of node {name}");
-    Ok(Endpoint { host, port, tls: true, what, agent_node: Some(name.to_owned()) })
+    let runtime = node["status"]["nodeInfo"]["containerRuntimeVersion"].as_str().unwrap_or_default();
+    let is_kubelet = !runtime.is_empty() && !runtime.starts_with("trireme://");
+    let what = format!("the {} of node {name}", if is_kubelet { "kubelet" } else { "agent" });
+    Ok(Endpoint {
+        host,
+        port,
+        tls: true,
+        what,
+        agent_node: Some(name.to_owned()),
+        is_kubelet,
+        pod_node: None,
+    })
 }
 
-/// Returns the agent of a node, or another port of the node if one is given.
-pub(crate) async fn node_target(view: &View, name: &ProxyName<'_>) -> Result<Endpoint, Status> {
+/// Returns Trireme's agent on a node: its only one, or that beside its kubelet.
+pub(crate) fn own_agent(name: &str, node: &Value) -> Result<Endpoint, Status> {
+    let agent = agent_endpoint(name, node)?;
+    let port =
+        node["metadata"]["annotations"][NETWORK_AGENT_PORT].as_str().and_then(|port| port.parse().ok());
+    match port {
+        _ if !agent.is_kubelet => Ok(agent),
+        Some(port) => {
+            Ok(Endpoint { port, what: format!("the agent of node {name}"), is_kubelet: false, ..agent })
+        }
+        None => Err(Status::failure(
+            502,
+            "",
+            format!("node {name} has a kubelet without `trireme agent --network-only`"),
+        )),
+    }
+}
+
+/// Returns the agent of a node, or another port of the node if one is given. `path`: that of the request.
+pub(crate) async fn node_target(view: &View, name: &ProxyName<'_>, path: &str) -> Result<Endpoint, Status> {
+    if name.port.is_empty() && path.starts_with("/localVolumes/") {
+        return own_agent(name.name, &read_node(view, name.name)?);
+    }
     let agent = agent_of_node(view, name.name)?;
     if name.port.is_empty() || name.port == agent.port.to_string() {
         return Ok(agent);
@@ -110,16 +146,19 @@ pub(crate) fn pod_target(view: &View, namespace: &str, name: &ProxyName<'_>) -> 
                 .ok_or_else(|| Status::bad_request(format!("pod {} has no port {text:?}", name.name)))?,
         },
     };
-    target(host, port, name.https, format!("pod {}", name.name))
+    let pod_node =
+        pod["spec"]["nodeName"].as_str().filter(|_| pod["spec"]["hostNetwork"] != true).map(str::to_owned);
+    Ok(Endpoint { pod_node, ..target(host, port, name.https, format!("pod {}", name.name))? })
 }
 
 pub(crate) fn service_target(view: &View, namespace: &str, name: &ProxyName<'_>) -> Result<Endpoint, Status> {
     let (host, port) = service_endpoint(view, namespace, name.name, name.port)?;
-    target(host, port.into(), name.https, format!("service {}", name.name))
+    let pod_node = node_of_endpoint(view, namespace, name.name, &host.to_string());
+    Ok(Endpoint { pod_node, ..target(host, port.into(), name.https, format!("service {}", name.name))? })
 }
 
 fn target(host: IpAddr, port: u64, tls: bool, what: String) -> Result<Endpoint, Status> {
     address::check_allowed(host)?;
     let port = u16::try_from(port).map_err(|_| Status::bad_request(format!("invalid port {port}")))?;
-    Ok(Endpoint { host: host.to_string(), port, tls, what, agent_node: None })
+    Ok(Endpoint { host: host.to_string(), port, tls, what, ..Endpoint::default() })
 }

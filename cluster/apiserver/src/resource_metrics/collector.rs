@@ -136,6 +136,14 @@ impl Collector {
 
     /// Returns the usage since the `previous` reading, and replaces that. Without a usable one, reads twice.
     async fn measure(&self, agent: &Endpoint, previous: &mut Option<Reading>) -> Measured {
+        if agent.is_kubelet {
+            // Its counters change only every 10 to 15 s, but it has the rates.
+            let summary = self.fetch(agent, "/stats/summary?only_cpu_and_memory=true").await?;
+            let usage = NodeUsage::from_summary(&serde_json::from_slice(&summary).unwrap_or_default());
+            return usage
+                .map(Arc::new)
+                .ok_or_else(|| "its /stats/summary has no usage of the node yet".to_owned());
+        }
         let earlier = previous.take();
         let mut reading = self.read(agent).await?;
         let mut usage = earlier.and_then(|earlier| reading.usage_since(&earlier));
@@ -151,9 +159,12 @@ impl Collector {
     }
 
     async fn read(&self, agent: &Endpoint) -> Result<Reading, String> {
+        Ok(Reading::parse(&String::from_utf8_lossy(&self.fetch(agent, "/metrics/resource").await?)))
+    }
+
+    async fn fetch(&self, agent: &Endpoint, path: &str) -> Result<bytes::Bytes, String> {
         // The semaphore is never closed.
         let _permit = self.reads.acquire().await;
-        let body = self.agents.read(agent, "/metrics/resource", MAX_RESPONSE_BYTES, READ_TIMEOUT).await?;
-        Ok(Reading::parse(&String::from_utf8_lossy(&body)))
+        self.agents.read(agent, path, MAX_RESPONSE_BYTES, READ_TIMEOUT).await
     }
 }

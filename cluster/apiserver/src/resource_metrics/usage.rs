@@ -1,9 +1,15 @@
-//! Usage of a node and its containers, from two readings of its `/metrics/resource`. All times are the node's.
+//! Usage of a node and its containers, from two readings of its `/metrics/resource`, or from the `/stats/summary` of a kubelet.
+//! All times are the node's.
 
 use std::collections::BTreeMap;
 
+use serde_json::Value;
+
 /// Shortest time over which a rate is computed, in milliseconds.
 const MIN_WINDOW_MS: i64 = 500;
+
+/// Interval at which a kubelet measures, in milliseconds.
+const KUBELET_WINDOW_MS: i64 = 10_000;
 
 /// Namespace and name.
 pub(super) type PodName = (String, String);
@@ -43,6 +49,29 @@ pub(super) struct NodeUsage {
     pub node: Usage,
     /// Containers by pod. Only pods in which the usage of every running container is known.
     pub pods: BTreeMap<PodName, Vec<(String, Usage)>>,
+}
+
+impl NodeUsage {
+    /// Reads a kubelet's summary; `None` if it has no usage of the node.
+    pub(super) fn from_summary(summary: &Value) -> Option<NodeUsage> {
+        let usage = |stats: &Value| {
+            Some(Usage {
+                nano_cores: stats["cpu"]["usageNanoCores"].as_u64()?,
+                memory_bytes: stats["memory"]["workingSetBytes"].as_u64()?,
+                at_ms: stats["cpu"]["time"].as_str()?.parse::<jiff::Timestamp>().ok()?.as_millisecond(),
+                window_ms: KUBELET_WINDOW_MS,
+            })
+        };
+        let text = |value: &Value| value.as_str().map(str::to_owned);
+        let pod = |pod: &Value| {
+            let containers =
+                pod["containers"].as_array()?.iter().map(|own| text(&own["name"]).zip(usage(own)));
+            let name = text(&pod["podRef"]["namespace"]).zip(text(&pod["podRef"]["name"]));
+            name.zip(containers.collect::<Option<Vec<_>>>().filter(|all| !all.is_empty()))
+        };
+        let pods = summary["pods"].as_array().into_iter().flatten().filter_map(pod).collect();
+        Some(NodeUsage { node: usage(&summary["node"])?, pods })
+    }
 }
 
 impl Reading {

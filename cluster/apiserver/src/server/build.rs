@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Server;
 use crate::aggregate::Aggregation;
-use crate::audit::Audit;
+use crate::audit::{Audit, AuditConfig};
 use crate::authn::{Authn, Settings};
 use crate::authz::Authorizers;
 use crate::config::Config;
@@ -54,7 +54,7 @@ fn services(cfg: Config, store: store::Store, stages: &Stages) -> Result<Service
     })?;
     let store = Arc::new(Store::new(store, vault, stages.clone()));
     let served = Arc::new(ServedCell::new());
-    let agents = Arc::new(Agents::new(cfg.pki.agent_tls()?));
+    let agents = Arc::new(Agents::new(&cfg.pki, cfg.verifies_kubelets)?);
     let webhooks = Arc::new(Webhooks::new(store.clone(), agents.clone()));
     let authorizers =
         Arc::new(Authorizers::new(store.clone(), cfg.authorization_config.as_deref(), &cfg.registry)?);
@@ -99,6 +99,21 @@ fn services(cfg: Config, store: store::Store, stages: &Stages) -> Result<Service
         bootstrapped: watch::Sender::new(false),
         cfg,
     })
+}
+
+/// Reads and validates the files that a configuration names, as a start does. Must be called within a tokio runtime.
+///
+/// # Errors
+/// A server would not start with one of them.
+pub fn check_files(cfg: &Config) -> Result<(), StartError> {
+    let registry = prometheus::Registry::new();
+    if let Some(audit) = &cfg.audit {
+        // Opening the log would create it.
+        Audit::open(&AuditConfig { log: None, ..audit.clone() }, &registry)?;
+    }
+    cfg.encryption_config.iter().try_for_each(|path| Vault::check_configuration(path, &registry))?;
+    Authorizers::check_file(cfg.authorization_config.as_deref(), &registry)?;
+    Ok(authentication_settings(cfg).check()?)
 }
 
 fn authentication_settings(cfg: &Config) -> Settings {

@@ -158,7 +158,7 @@ impl KeyFollower {
                 // Tokens that were verified with a removed key must be verified again.
                 self.services.authn.tokens.clear();
                 // Peers whose CA was removed have to reconnect with a certificate of the new one.
-                self.services.store.close_untrusted_peers(&pki.peer_trust()?);
+                self.services.store.close_untrusted_peers(&pki.peer_trust());
                 tracing::info!(phase = ?state.phase, "changed the keys of this server");
             }
             KeyUpdate::Missing if self.asking.is_none() => match pki.shared_secret(&state.fingerprints) {

@@ -9,6 +9,8 @@ mod key_rotation;
 
 pub(crate) use handle::{handle, service_for};
 
+pub use build::check_files;
+
 use std::sync::Arc;
 
 use registry::stages::Stages;
@@ -45,7 +47,7 @@ impl Running {
     pub(crate) async fn start(cfg: Config, store: store::Store) -> Result<Running, StartError> {
         let listen = cfg.listen;
         let tls = cfg.pki.api_tls(&format!("kube-apiserver:{}", cfg.name), bootstrap::serving_names(&cfg))?;
-        let trust = cfg.pki.client_trust()?;
+        let trust = cfg.pki.client_trust();
         let server = Arc::new(build::server(cfg, store)?);
         let listener =
             accept::listen(listen).map_err(|source| StartError::Listen { addr: listen, source })?;

@@ -82,7 +82,11 @@ fn restrict_to_namespace(query: &mut Query, namespace: &str, view: &View) -> Res
 fn nodes(view: &View, name: &str) -> Vec<Node> {
     let names = view.range("/core/nodes/", None).map(|node| node.key["/core/nodes/".len()..].to_owned());
     let names = if name.is_empty() { names.collect() } else { vec![name.to_owned()] };
-    names.into_iter().map(|name| (name.clone(), reachable_agent(view, &name))).collect()
+    let searchable = |agent: Endpoint| match agent.is_kubelet {
+        true => Err("its kubelet has no search: use `kubectl logs`".to_owned()),
+        false => Ok(agent),
+    };
+    names.into_iter().map(|name| (name.clone(), reachable_agent(view, &name).and_then(searchable))).collect()
 }
 
 async fn search_all(services: &Arc<Services>, nodes: &[Node], query: &Query) -> Newest {

@@ -1,11 +1,11 @@
-//! Follows the Corefile in the ConfigMap `kube-system/coredns`. The last valid one is kept on disk, and stays in force while
-//! the ConfigMap is invalid or no server answers.
+//! Follows the Corefile in the ConfigMaps `coredns` and `coredns-custom`. The last valid one is kept on disk, and stays in force
+//! while they are invalid or no server answers.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use client::Cache;
-use corefile::{CONFIG_MAP, Corefile};
+use corefile::{CONFIG_MAPS, Corefile, NAMESPACE};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
@@ -33,16 +33,17 @@ pub fn follow_corefile(
         Default::default()
     });
     let (valid, receiver) = watch::channel(seen.clone());
-    let (namespace, name) = CONFIG_MAP;
-    let builder = Cache::builder(Api::namespaced(client.clone(), namespace));
-    let cache = builder.fields(&format!("metadata.name={name}")).consistent().start();
-    let reloader = Reloader { cache, path, failures, seen, valid };
+    let caches = CONFIG_MAPS.map(|(name, _)| {
+        let builder = Cache::builder(Api::namespaced(client.clone(), NAMESPACE));
+        builder.fields(&format!("metadata.name={name}")).consistent().start()
+    });
+    let reloader = Reloader { caches, path, failures, seen, valid };
     tokio::spawn(shutdown.clone().run_until_cancelled_owned(reloader.run()));
     receiver
 }
 
 struct Reloader {
-    cache: Cache<ConfigMap>,
+    caches: [Cache<ConfigMap>; 2],
     path: PathBuf,
     failures: IntCounter,
     /// Data that was last applied or rejected.
@@ -52,14 +53,16 @@ struct Reloader {
 
 impl Reloader {
     async fn run(mut self) {
-        let mut changes = self.cache.changes();
-        self.cache.current().await;
+        let mut changes = futures::stream::select_all(self.caches.iter().map(Cache::changes));
+        for cache in &self.caches {
+            cache.current().await;
+        }
         loop {
-            let data = self
-                .cache
-                .get(CONFIG_MAP.0, CONFIG_MAP.1)
-                .and_then(|map| map.data.clone())
-                .unwrap_or_default();
+            let maps = self.caches.iter().zip(CONFIG_MAPS);
+            let data: Data = maps
+                .filter_map(|(cache, (name, dir))| Some(files(dir, &*cache.get(NAMESPACE, name)?)))
+                .flatten()
+                .collect();
             if data != self.seen {
                 self.seen = data;
                 self.apply().await;
@@ -86,6 +89,14 @@ impl Reloader {
         tracing::info!(server_blocks = corefile.servers.len(), "cluster DNS: configuration applied");
         self.valid.send_replace(self.seen.clone());
     }
+}
+
+fn files(directory: &str, map: &ConfigMap) -> Data {
+    let texts = map.data.iter().flatten().map(|(key, text)| (key, text.clone().into_bytes()));
+    corefile::files_of(
+        directory,
+        texts.chain(map.binary_data.iter().flatten().map(|(key, bytes)| (key, bytes.0.clone()))),
+    )
 }
 
 fn read(path: &Path) -> io::Result<Data> {

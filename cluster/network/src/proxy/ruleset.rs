@@ -260,12 +260,14 @@ fn raw_rules(batch: &mut Batch, config: &RulesetConfig) {
         let Some(dns) = config.dns.filter(|dns| dns.port() == DNS_PORT) else { continue };
         let sides =
             [(Field::DestinationAddress, Field::DestinationPort), (Field::SourceAddress, Field::SourcePort)];
-        for (address, port) in sides {
+        // kube-proxy rejects new connections to the Service of the cluster DNS, which has no endpoints, but not untracked ones.
+        let protocols = [Protocol::Udp].into_iter().chain((!config.has_services).then_some(Protocol::Tcp));
+        for (protocol, (address, port)) in protocols.flat_map(|protocol| sides.map(|side| (protocol, side))) {
             let expressions = [
                 E::Payload { field: address, into: r },
                 E::equal(r, dns.ip().bytes()),
                 E::L4Protocol { into: r },
-                E::equal(r, [libc::IPPROTO_UDP as u8]),
+                E::equal(r, [protocol.number()]),
                 E::Payload { field: port, into: r },
                 E::equal(r, DNS_PORT.to_be_bytes()),
                 E::Untracked,

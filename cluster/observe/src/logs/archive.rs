@@ -2,7 +2,9 @@
 //!
 //! A segment is `HOUR/UNTIL_PART_NODE.zst`, such as `2026-01-02T15/1767366250000_0_node-1.zst`. It has lines of that hour up to
 //! `UNTIL`, in milliseconds since 1970. Its text consists of sections: a line of JSON that names a container, then CRI records.
+//! Agents merge their small segments (`merge`): `PART` then begins with `m`, or with `f` if the segment is full.
 
+use std::collections::HashSet;
 use std::io::{self, Read, Write};
 use std::ops::ControlFlow;
 use std::path::PathBuf;
@@ -10,6 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use futures::{StreamExt, stream};
 use jiff::Timestamp;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::spawn_blocking;
@@ -20,15 +23,21 @@ use super::results::{Newest, Source, time_text};
 use super::retention::entries;
 use super::scan::{Scanner, time_of};
 
-const HOUR_MS: i64 = 3_600_000;
+pub(super) const HOUR_MS: i64 = 3_600_000;
 /// Size of the text at which a segment ends, in bytes.
-const SEGMENT_BYTES: usize = 4 << 20;
+pub(super) const SEGMENT_BYTES: usize = 4 << 20;
 /// Size that is read of a segment, and of its text, in bytes.
 pub const MAX_SEGMENT_BYTES: u64 = 32 << 20;
 /// Time that a search without `since` looks back.
 const DEFAULT_RANGE_MS: i64 = 24 * HOUR_MS;
 /// Time after which a search returns what it has found.
 const TIME_LIMIT: Duration = Duration::from_secs(20);
+
+/// Number of times that a search lists an hour in which a segment cannot be read.
+const MAX_ATTEMPTS: usize = 5;
+/// Number of segments that one search reads at a time, and that all searches have in memory.
+const CONCURRENT_READS: usize = 32;
+static SEGMENTS: Semaphore = Semaphore::const_new(2 * CONCURRENT_READS);
 
 /// Threads for searches. A file system that hangs keeps them, and must not take those of the store.
 static THREADS: Semaphore = Semaphore::const_new(4);
@@ -48,6 +57,8 @@ pub trait Archive: std::fmt::Debug + Send + Sync {
     async fn list(&self, dir: &str) -> io::Result<Vec<String>>;
 
     async fn read(&self, dir: &str, name: &str) -> io::Result<Vec<u8>>;
+
+    async fn delete(&self, dir: &str, name: &str) -> io::Result<()>;
 }
 
 /// An archive in a file system that all agents and servers share.
@@ -82,6 +93,11 @@ impl Archive for Directory {
             std::fs::File::open(path)?.take(MAX_SEGMENT_BYTES).read_to_end(&mut bytes).map(|_| bytes)
         })
         .await?
+    }
+
+    async fn delete(&self, dir: &str, name: &str) -> io::Result<()> {
+        let path = self.0.join(dir).join(name);
+        blocking(move || std::fs::remove_file(path)).await?
     }
 }
 
@@ -147,38 +163,65 @@ pub async fn search(archive: &dyn Archive, query: &Query, mut results: Newest) -
     let until_ms =
         query.until.map_or(i64::MAX, Timestamp::as_millisecond).min(Timestamp::now().as_millisecond());
     let since_ms = query.since.map_or(until_ms - DEFAULT_RANGE_MS, Timestamp::as_millisecond);
-    let is_too_old = |time_ms: i64, results: &Newest| {
-        time_ms < since_ms
-            || Timestamp::from_millisecond(time_ms)
-                .is_ok_and(|time| time_text(time).as_str() < results.cutoff())
-    };
+    let search = Search { archive, query, began, since_ms };
     for hour in (since_ms.div_euclid(HOUR_MS)..=until_ms.div_euclid(HOUR_MS)).rev() {
-        let dir = hour_name(hour);
-        if is_too_old((hour + 1) * HOUR_MS, &results) {
+        if search.is_too_old((hour + 1) * HOUR_MS, &results) {
             break;
         }
-        let names = match within(began, archive.list(&dir)).await {
-            Ok(names) => names,
-            Err(error) => return with_warning(results, &dir, &error),
-        };
-        for (end_ms, name) in newest_first(names, &query.node) {
-            if is_too_old(end_ms, &results) {
-                break;
-            }
-            let bytes = match within(began, archive.read(&dir, &name)).await {
-                Ok(bytes) => bytes,
+        let (dir, mut done) = (hour_name(hour), HashSet::new());
+        for attempt in 1.. {
+            match search.directory(&dir, &mut done, &mut results).await {
+                Ok(()) => break,
+                // An agent may have merged the segment since it was listed.
+                Err(_) if attempt < MAX_ATTEMPTS => {}
                 Err(error) => return with_warning(results, &dir, &error),
-            };
-            let (query, path) = (query.clone(), format!("{dir}/{name}"));
-            let scan = move || match scan_segment(&bytes, &query, began + TIME_LIMIT, &mut results) {
-                Ok(()) => results,
-                Err(error) => with_warning(results, &path, &error),
-            };
-            // The task is cancelled only when the process ends.
-            results = spawn_blocking(scan).await.unwrap_or_else(|_| Newest::new(0));
+            }
         }
     }
     results
+}
+
+struct Search<'a> {
+    archive: &'a dyn Archive,
+    query: Arc<Query>,
+    began: Instant,
+    since_ms: i64,
+}
+
+impl Search<'_> {
+    fn is_too_old(&self, time_ms: i64, results: &Newest) -> bool {
+        time_ms < self.since_ms
+            || Timestamp::from_millisecond(time_ms)
+                .is_ok_and(|time| time_text(time).as_str() < results.cutoff())
+    }
+
+    /// Searches the segments of one hour, except those in `done`, to which it adds them.
+    async fn directory(&self, dir: &str, done: &mut HashSet<String>, results: &mut Newest) -> io::Result<()> {
+        let mut segments = newest_first(within(self.began, self.archive.list(dir)).await?, &self.query.node);
+        segments.retain(|(end_ms, name)| !done.contains(name) && !self.is_too_old(*end_ms, results));
+        let read = |(end_ms, name): (i64, String)| async move {
+            let permit = SEGMENTS.acquire().await;
+            (end_ms, self.archive.read(dir, &name).await, name, permit)
+        };
+        let mut reads = stream::iter(segments).map(read).buffered(CONCURRENT_READS);
+        while let Some((end_ms, bytes, name, _permit)) =
+            within(self.began, async { Ok(reads.next().await) }).await?
+        {
+            if self.is_too_old(end_ms, results) {
+                break;
+            }
+            let (bytes, query, deadline, path) =
+                (bytes?, self.query.clone(), self.began + TIME_LIMIT, format!("{dir}/{name}"));
+            let mut found = std::mem::replace(results, Newest::new(0));
+            let scan = move || match scan_segment(&bytes, &query, deadline, &mut found) {
+                Ok(()) => found,
+                Err(error) => with_warning(found, &path, &error),
+            };
+            *results = spawn_blocking(scan).await?;
+            done.insert(name);
+        }
+        Ok(())
+    }
 }
 
 fn late() -> io::Error {
@@ -196,7 +239,7 @@ fn with_warning(mut results: Newest, path: &str, error: &io::Error) -> Newest {
 }
 
 /// Returns the segments of a node, or of all, each with the end of its time range.
-fn newest_first(names: Vec<String>, node: &str) -> Vec<(i64, String)> {
+pub(super) fn newest_first(names: Vec<String>, node: &str) -> Vec<(i64, String)> {
     let end = |name: &str| {
         let mut parts = name.strip_suffix(".zst")?.splitn(3, '_');
         let end = parts.next()?.parse().ok()?;
@@ -209,8 +252,7 @@ fn newest_first(names: Vec<String>, node: &str) -> Vec<(i64, String)> {
 }
 
 fn scan_segment(compressed: &[u8], query: &Query, deadline: Instant, results: &mut Newest) -> io::Result<()> {
-    let (scanner, mut text) = (Scanner::new(query, deadline), Vec::new());
-    zstd::Decoder::new(compressed)?.take(MAX_SEGMENT_BYTES).read_to_end(&mut text)?;
+    let (scanner, text) = (Scanner::new(query, deadline), decompress(compressed)?);
     let mut rest = &text[..];
     while let Some(header_end) = memchr::memchr(b'\n', rest) {
         let source: Source = serde_json::from_slice(&rest[..header_end])?;
@@ -223,6 +265,16 @@ fn scan_segment(compressed: &[u8], query: &Query, deadline: Instant, results: &m
     if Instant::now() < deadline { Ok(()) } else { Err(late()) }
 }
 
-fn hour_name(hour: i64) -> String {
+pub(super) fn decompress(segment: &[u8]) -> io::Result<Vec<u8>> {
+    let mut text = Vec::new();
+    zstd::Decoder::new(segment)?.take(MAX_SEGMENT_BYTES + 1).read_to_end(&mut text)?;
+    if text.len() as u64 > MAX_SEGMENT_BYTES {
+        Err(io::Error::other("the segment is too large"))
+    } else {
+        Ok(text)
+    }
+}
+
+pub(super) fn hour_name(hour: i64) -> String {
     Timestamp::from_millisecond(hour * HOUR_MS).unwrap_or_default().strftime("%Y-%m-%dT%H").to_string()
 }

@@ -3,10 +3,11 @@
 //! - `query.rs` the parameters of a search; `results.rs` its newest lines
 //! - `scan.rs` finds lines in a block of text; `files.rs` reads the log directories of a node
 //! - `retention.rs` keeps the logs of removed pods and containers
-//! - `archive.rs` copies new lines to a directory or bucket, and searches there
+//! - `archive.rs` copies new lines to a directory or bucket, and searches there; `merge.rs` merges its small files
 
 pub mod archive;
 mod files;
+pub mod merge;
 mod query;
 mod results;
 pub mod retention;

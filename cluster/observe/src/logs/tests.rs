@@ -172,7 +172,16 @@ async fn the_archive_has_each_line_once() {
         assert_eq!(search(parameters, Newest::new(query(parameters).limit)).await, expected, "{parameters}");
         assert_eq!(search(parameters, node.logs.search(&query(parameters))).await, expected, "{parameters}");
     }
+    // A second merge finds nothing to do.
+    for _ in 0..2 {
+        merge::merge(&archive, "n", time(3700)).await.unwrap();
+        assert_eq!(fs::read_dir(dir.path().join("2023-11-14T23")).unwrap().count(), 1);
+    }
+    for (parameters, expected) in SEARCHES {
+        assert_eq!(search(parameters, Newest::new(query(parameters).limit)).await, expected, "{parameters}");
+    }
     fs::write(dir.path().join("2023-11-14T23/1700002803000_0_n.zst"), "damaged").unwrap();
+    merge::merge(&archive, "n", time(3800)).await.unwrap();
     let found = search("pod=db", Newest::new(9)).await;
     assert!(
         found.contains("incomplete at 2023-11-14T23/1700002803000_0_n.zst") && found.ends_with("|no error"),

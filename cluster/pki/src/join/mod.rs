@@ -61,7 +61,7 @@ impl JoinError {
 /// # Errors
 /// See [`JoinError`].
 pub async fn join_server(urls: &[String], token: &JoinToken, dir: &Path) -> Result<Pki, JoinError> {
-    let tls = Arc::new(pin::pinned_client(token.ca_hash)?);
+    let tls = Arc::new(pin::pinned_client(token.ca_hash));
     let response =
         post_to_any(urls, &tls, Some(&token.bearer()), "/trireme/v1/join/server", &json!({})).await?;
     let files: KeyFiles = serde_json::from_slice(response.body())?;
@@ -114,7 +114,7 @@ pub async fn post_to_servers(
 /// # Errors
 /// See [`JoinError`].
 pub async fn pinned_ca(urls: &[String], token: &JoinToken) -> Result<String, JoinError> {
-    let tls = Arc::new(pin::pinned_client(token.ca_hash)?);
+    let tls = Arc::new(pin::pinned_client(token.ca_hash));
     let deadline = Instant::now() + JOIN_TIMEOUT;
     let mut backoff = INITIAL_BACKOFF;
     loop {

@@ -216,7 +216,9 @@ fn unsupported(cluster: &Cluster, user: &AuthInfo) -> Vec<&'static str> {
 }
 
 fn read(path: &Path) -> Result<String, KubeconfigError> {
-    std::fs::read_to_string(path).map_err(|source| KubeconfigError::File { path: path.to_owned(), source })
+    std::fs::read(path)
+        .and_then(api::config_file::decode)
+        .map_err(|source| KubeconfigError::File { path: path.to_owned(), source })
 }
 
 #[cfg(test)]

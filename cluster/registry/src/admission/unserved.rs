@@ -2,6 +2,7 @@
 //!
 //! When a controller for one of these kinds is added, remove its row.
 
+use api::other_products::{foreign_keys, foreign_kinds};
 use serde_json::Value;
 
 use super::Attributes;
@@ -36,6 +37,9 @@ const UNSERVED: &[Unserved] = &[
     },
 ];
 
+/// Maximum number of warnings about the annotations and labels of one object.
+const MAX_KEYS: usize = 5;
+const DEPLOYMENTS: &str = "/apps/deployments/";
 const SERVICES: &str = "/core/services/";
 const INGRESS_CLASSES: &str = "/networking.k8s.io/ingressclasses/";
 const BUILT_IN_CONTROLLER: &str = "trireme.io/gateway";
@@ -50,6 +54,23 @@ pub(super) fn warn(attributes: &Attributes<'_>, object: &Value) {
         let needed_it = attributes.old.is_some_and(row.needs_it);
         if (row.needs_it)(object) && !needed_it && !(row.is_served)(attributes, object) {
             notes.warn(row.warning);
+        }
+    }
+    let has_deployment =
+        |name: &str| attributes.view.range(DEPLOYMENTS, None).any(|found| found.key.contains(name));
+    if let Some(kinds) = foreign_kinds(object)
+        .filter(|kinds| attributes.target().2.is_empty() && !has_deployment(kinds.controller))
+    {
+        notes.warn(kinds.advice);
+    }
+    if matches!(attributes.target(), ("", "services" | "nodes", "")) {
+        let is_new =
+            |key: &str| attributes.old.is_none_or(|old| foreign_keys(old).all(|(known, _)| known != key));
+        let is_read = |key: &str| key.starts_with("metallb") && has_deployment("metallb");
+        for (key, advice) in
+            foreign_keys(object).filter(|(key, _)| is_new(key) && !is_read(key)).take(MAX_KEYS)
+        {
+            notes.warn(format!("{key} has no effect: {advice}"));
         }
     }
 }

@@ -146,6 +146,15 @@ impl Vault {
         Ok(Arc::new(vault))
     }
 
+    /// Validates a configuration file.
+    ///
+    /// # Errors
+    /// It cannot be read, or is invalid.
+    pub fn check_configuration(path: &Path, registry: &prometheus::Registry) -> Result<(), VaultError> {
+        config::parse(path, &config::read(path)?, &Rules::new(Vec::new()), &Metrics::new(registry)?)?;
+        Ok(())
+    }
+
     /// Reads the configuration file. Returns true if it has changed.
     fn reload(&self) -> Result<bool, ConfigError> {
         let mut configuration = self.configuration.lock();

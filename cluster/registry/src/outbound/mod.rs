@@ -12,13 +12,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderValue, USER_AGENT};
 use http::{HeaderMap, Method, Request, Response};
-use rustls::client::WantsClientCert;
-use rustls::{ClientConfig, ConfigBuilder};
-use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::ClientConfig;
+use rustls_pki_types::ServerName;
 use serde_json::Value;
 
-use https::{CONNECT_TIMEOUT, Client, HttpsError, config_with_roots, parse_roots, redact_password};
+use https::{CONNECT_TIMEOUT, Client, HttpsError, Roots, config_with_roots, redact_password};
 
 /// Maximum size of a response in bytes.
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
@@ -202,25 +200,20 @@ fn parsed(method: Method, url: &str, response: &Bytes) -> Result<Value, Outbound
 }
 
 fn client_config(trust: &Trust) -> Result<ClientConfig, TrustError> {
-    let wrong = |why: String| TrustError::Client(why);
     let roots = match &trust.roots {
         // An empty file must not select the machine's CAs.
         Some(pem) if pem.is_empty() => Err("it is empty".to_owned()),
-        pem => parse_roots(pem.as_deref().unwrap_or_default().as_bytes()),
+        pem => Roots::from_pem_or_machine(pem.as_deref().unwrap_or_default().as_bytes()),
     };
-    let builder = config_with_roots(roots.map_err(TrustError::Roots)?).map_err(|e| wrong(e.to_string()))?;
+    let builder = config_with_roots(roots.map_err(TrustError::Roots)?);
     with_client_certificate(builder, trust.client.as_ref())
 }
 
 /// Completes a TLS configuration with a client certificate and its key, as PEM.
 pub(crate) fn with_client_certificate(
-    builder: ConfigBuilder<ClientConfig, WantsClientCert>,
+    builder: https::ClientBuilder,
     client: Option<&(String, String)>,
 ) -> Result<ClientConfig, TrustError> {
-    let wrong = |why: String| TrustError::Client(why);
-    let Some((chain, key)) = client else { return Ok(builder.with_no_client_auth()) };
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain.as_bytes()).collect();
-    let chain = chain.map_err(|e| wrong(e.to_string()))?;
-    let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).map_err(|e| wrong(e.to_string()))?;
-    builder.with_client_auth_cert(chain, key).map_err(|e| wrong(e.to_string()))
+    https::with_identity(builder, client.map(|(chain, key)| (chain.as_bytes(), key.as_bytes())))
+        .map_err(TrustError::Client)
 }

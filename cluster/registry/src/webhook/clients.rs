@@ -7,8 +7,7 @@ use std::sync::Arc;
 use api::byte_string;
 use futures::future::BoxFuture;
 use https::{
-    CONNECT_TIMEOUT, Client, Connection, HttpsError, Proxies, Stream, authority, config_with_roots,
-    parse_roots,
+    CONNECT_TIMEOUT, Client, Connection, HttpsError, Proxies, Roots, Stream, authority, config_with_roots,
 };
 use lru::LruCache;
 use parking_lot::Mutex;
@@ -16,7 +15,7 @@ use pki::Credentials;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-use super::service::service_host;
+use super::service::{node_of_endpoint, service_host};
 use super::target::Target;
 use crate::outbound::with_client_certificate;
 use crate::storage::Store;
@@ -26,7 +25,13 @@ const MAX_CLIENTS: NonZeroUsize = NonZeroUsize::new(128).expect("not zero");
 
 /// Opens connections to hosts, pods included.
 pub trait Dialer: Send + Sync {
-    fn dial<'a>(&'a self, host: &'a str, port: u16) -> BoxFuture<'a, io::Result<Box<dyn Stream>>>;
+    /// `node`: that of the pod at `host`, if it is known.
+    fn dial<'a>(
+        &'a self,
+        host: &'a str,
+        port: u16,
+        node: Option<&'a str>,
+    ) -> BoxFuture<'a, io::Result<Box<dyn Stream>>>;
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -73,9 +78,10 @@ impl Clients {
         if let Some(known) = self.cache.lock().get(&cache_key) {
             return Ok(known.clone());
         }
-        let roots = byte_string::decode(bundle).map_err(|e| e.to_string()).and_then(|pem| parse_roots(&pem));
-        let tls =
-            config_with_roots(roots.map_err(|why| format!("caBundle: {why}"))?).map_err(|e| e.to_string())?;
+        let roots = byte_string::decode(bundle)
+            .map_err(|e| e.to_string())
+            .and_then(|pem| Roots::from_pem_or_machine(&pem));
+        let tls = config_with_roots(roots.map_err(|why| format!("caBundle: {why}"))?);
         let tls = with_client_certificate(tls, identity).map_err(|e| e.to_string())?;
         let (store, dialer) = ((route == Route::Service).then(|| self.store.clone()), self.dialer.clone());
         let client = match route {
@@ -105,24 +111,26 @@ async fn dial(
     name: String,
     port: u16,
 ) -> Result<Connection, HttpsError> {
-    let (host, port) = match services {
+    let (host, port, node) = match services {
         Some(store) => endpoint(&store, &name, port).await.map_err(HttpsError::Invalid)?,
-        None => (name.clone(), port),
+        None => (name.clone(), port, None),
     };
     let stream = dialer
-        .dial(&host, port)
+        .dial(&host, port, node.as_deref())
         .await
         .map_err(|error| HttpsError::connect(authority(&host, port), &error))?;
     Ok(Connection { stream, name })
 }
 
-/// Errors have the wording of Kubernetes' resolver.
-async fn endpoint(store: &Store, name: &str, port: u16) -> Result<(String, u16), String> {
+/// Returns host and port, and the node if it is a pod. Errors have the wording of Kubernetes' resolver.
+async fn endpoint(store: &Store, name: &str, port: u16) -> Result<(String, u16, Option<String>), String> {
     let (service, namespace) =
         name.strip_suffix(".svc").and_then(|name| name.rsplit_once('.')).unwrap_or((name, ""));
     let view = store.local_view().await.map_err(|status| status.message)?;
-    service_host(&view, namespace, service, port).map_err(|status| match status.code {
+    let (host, port) = service_host(&view, namespace, service, port).map_err(|status| match status.code {
         404 => format!("service {service:?} not found"),
         _ => status.message,
-    })
+    })?;
+    let node = node_of_endpoint(&view, namespace, service, &host);
+    Ok((host, port, node))
 }

@@ -10,7 +10,7 @@ mod target;
 pub use breaker::Caller;
 pub use clients::Dialer;
 pub use credentials::WebhookCredentials;
-pub use service::{service_endpoint, service_host};
+pub use service::{node_of_endpoint, service_endpoint, service_host};
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -38,13 +38,8 @@ pub fn service_endpoint(
     let port_name = chosen.map(|p| p["name"].as_str().unwrap_or_default().to_owned()).ok_or_else(|| {
         Status::service_unavailable(format!("no service port {port:?} found for service {name:?}"))
     })?;
-    let prefix = format!("/discovery.k8s.io/endpointslices/{namespace}/");
     let mut found: Vec<(IpAddr, u64)> = Vec::new();
-    for slice in view.range(&prefix, None) {
-        if slice.selectable()?.label("kubernetes.io/service-name") != Some(name) {
-            continue;
-        }
-        let slice: Value = slice.parse()?;
+    for slice in slices(view, namespace, name)? {
         let ports = slice["ports"].as_array().into_iter().flatten();
         let port = ports
             .filter(|p| p["name"].as_str().unwrap_or_default() == port_name)
@@ -63,4 +58,24 @@ pub fn service_endpoint(
         .ok_or_else(|| Status::service_unavailable(format!("no endpoints available for service {name:?}")))?;
     let port = u16::try_from(*port).map_err(|_| Status::bad_request(format!("invalid port {port}")))?;
     Ok((*host, port))
+}
+
+/// Returns the node of the pod that is the endpoint of a Service at `address`.
+pub fn node_of_endpoint(view: &View, namespace: &str, name: &str, address: &str) -> Option<String> {
+    let (slices, address) = (slices(view, namespace, name).ok()?, address.parse::<IpAddr>().ok()?);
+    let is_same = |own: &Value| own.as_str().and_then(|own| own.parse().ok()) == Some(address);
+    let mut endpoints = slices.iter().filter_map(|slice| slice["endpoints"].as_array()).flatten();
+    let endpoint =
+        endpoints.find(|endpoint| endpoint["addresses"].as_array().into_iter().flatten().any(is_same))?;
+    endpoint["nodeName"].as_str().filter(|_| endpoint["targetRef"]["kind"] == "Pod").map(str::to_owned)
+}
+
+fn slices(view: &View, namespace: &str, name: &str) -> Result<Vec<Value>, Status> {
+    let mut found = Vec::new();
+    for slice in view.range(&format!("/discovery.k8s.io/endpointslices/{namespace}/"), None) {
+        if slice.selectable()?.label("kubernetes.io/service-name") == Some(name) {
+            found.push(slice.parse()?);
+        }
+    }
+    Ok(found)
 }

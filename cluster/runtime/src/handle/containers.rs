@@ -235,6 +235,19 @@ impl Runtime {
         Ok(Group::of_container(&self.layout, entry.cgroup().join(id)).counters())
     }
 
+    /// Returns the number of open files of a container's processes.
+    pub fn open_files(&self, id: &str) -> Result<u64, RuntimeError> {
+        let (entry, _) = self.sandboxes.container(id)?;
+        let processes = Group::of_container(&self.layout, entry.cgroup().join(id)).processes();
+        let count = |pid: &i32| {
+            let dir = format!("/proc/{pid}/fd");
+            // From Linux 6.2, the size of the directory is that number.
+            let size = std::fs::metadata(&dir).map_or(0, |found| found.len());
+            if size > 0 { size } else { std::fs::read_dir(dir).map_or(0, |files| files.count() as u64) }
+        };
+        Ok(processes.iter().map(count).sum())
+    }
+
     /// Returns the size of the files that a container has written to its root file system and to the volumes of its
     /// image.
     pub async fn container_fs_usage(&self, id: &str) -> Result<FsUsage, RuntimeError> {

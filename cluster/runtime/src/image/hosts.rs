@@ -6,7 +6,7 @@ use super::address::is_never_a_registry;
 use super::name::{ImageName, redact_credentials};
 use crate::spec::{HostConfig, Mirror, RegistryConfig};
 
-/// Key of the mirrors for all registries without mirrors of their own.
+/// Key of the mirrors, or the certificates, of all registries without their own.
 const ALL: &str = "*";
 
 /// A repository on a host.
@@ -82,13 +82,17 @@ fn mirror_endpoint(cfg: &RegistryConfig, mirror: &Mirror, name: &ImageName) -> R
 
 /// Returns the mirror's name of the repository, according to the first matching rewrite rule.
 fn rewrite(mirror: &Mirror, repository: &str) -> Result<String, String> {
-    for (pattern, replacement) in &mirror.rewrites {
-        let pattern = Regex::new(pattern).map_err(|e| format!("rewrite {pattern:?}: {e}"))?;
+    for (text, replacement) in &mirror.rewrites {
+        let pattern = pattern(text)?;
         if pattern.is_match(repository) {
             return Ok(pattern.replace_all(repository, replacement).into_owned());
         }
     }
     Ok(repository.to_owned())
+}
+
+fn pattern(text: &str) -> Result<Regex, String> {
+    Regex::new(text).map_err(|e| format!("rewrite {text:?}: {e}"))
 }
 
 fn scheme(cfg: &RegistryConfig, host: &str) -> &'static str {
@@ -107,6 +111,27 @@ pub fn settings<'a>(cfg: &'a RegistryConfig, host: &str) -> Option<&'a HostConfi
     let configured = |name: &str| cfg.hosts.get(name);
     let hub = if host == "registry-1.docker.io" { configured("docker.io") } else { None };
     configured(host).or(hub).or_else(|| configured(host.split(':').next()?))
+}
+
+/// Returns the settings with the certificates of a host.
+pub fn tls_settings<'a>(cfg: &'a RegistryConfig, host: &str) -> Option<&'a HostConfig> {
+    settings(cfg, host).or_else(|| cfg.hosts.get(ALL))
+}
+
+/// Checks the mirrors and the credentials.
+pub fn check(cfg: &RegistryConfig) -> Result<(), String> {
+    for (registry, mirrors) in &cfg.mirrors {
+        let name =
+            ImageName { registry: registry.clone(), repository: String::new(), tag: None, digest: None };
+        for mirror in mirrors {
+            mirror_endpoint(cfg, mirror, &name)?;
+            mirror.rewrites.iter().try_for_each(|(text, _)| pattern(text).map(drop))?;
+        }
+    }
+    if cfg.hosts.get(ALL).is_some_and(|all| all.auth.is_some()) {
+        return Err(format!("configs: {ALL:?}: its `auth` would be sent to every registry: name each host"));
+    }
+    Ok(())
 }
 
 #[cfg(test)]

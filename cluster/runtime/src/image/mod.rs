@@ -39,6 +39,7 @@ pub(crate) use program::install as install_program;
 pub(crate) use pull::Puller;
 pub use pull::{PullProgress, Pulled, Pulling};
 pub(crate) use store::{Claim, Record, Store, UnfinishedPulls};
+pub use tls::check_registries;
 
 use std::collections::BTreeMap;
 

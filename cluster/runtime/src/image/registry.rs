@@ -4,7 +4,7 @@
 //! refused, and reads manifests of any size.
 
 use std::collections::HashMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use reqwest::header::{
@@ -25,6 +25,9 @@ const MAX_DOCUMENT: usize = 1 << 20;
 const MAX_MESSAGE: usize = 300;
 /// Maximum number of cached tokens. When it is reached, all are removed; new ones can be requested.
 const MAX_TOKENS: usize = 1000;
+/// Lifetime of a token without `expires_in`, as the distribution specification defines it, and the longest one.
+const DEFAULT_LIFETIME: Duration = Duration::from_secs(60);
+const MAX_LIFETIME: Duration = Duration::from_secs(24 * 3600);
 /// Maximum number of times that a request is repeated after the wait that the registry requires, and the longest such
 /// wait. After a longer one, the pod's next attempt comes anyway.
 const MAX_WAITS: usize = 3;
@@ -81,8 +84,8 @@ pub struct Registries {
     pub cfg: RegistryConfig,
     /// Clients by host; the one with an empty host is for all hosts without certificates of their own.
     clients: Mutex<HashMap<String, reqwest::Client>>,
-    /// Values of the `Authorization` header, by repository and credential.
-    tokens: Mutex<HashMap<String, String>>,
+    /// Values of the `Authorization` header with their expiry, by repository and credential.
+    tokens: Mutex<HashMap<String, (String, Instant)>>,
 }
 
 /// Request for a document of a repository.
@@ -99,6 +102,9 @@ struct DocumentRequest<'a> {
 struct Token {
     token: Option<String>,
     access_token: Option<String>,
+    /// Seconds. Registries also send other types.
+    #[serde(default)]
+    expires_in: serde_json::Value,
 }
 
 /// Formats an error with its causes, because the outermost one only says that something failed.
@@ -119,7 +125,7 @@ impl Registries {
     }
 
     fn client(&self, host: &str) -> Result<reqwest::Client, RegistryError> {
-        let settings = hosts::settings(&self.cfg, host).filter(|s| tls::needs_own_client(s));
+        let settings = hosts::tls_settings(&self.cfg, host).filter(|s| tls::needs_own_client(s));
         let key = if settings.is_some() { host } else { "" };
         let mut clients = self.clients.lock();
         if let Some(client) = clients.get(key) {
@@ -223,30 +229,38 @@ impl Registries {
         let url = Url::parse(&endpoint.url(&document.path))
             .map_err(|e| RegistryError::Other(format!("invalid address: {e}")))?;
         let key = token_key(endpoint, auth);
-        let mut authorization = self.tokens.lock().get(&key).cloned();
+        let cached = self.tokens.lock().get(&key).filter(|(_, expiry)| Instant::now() < *expiry).cloned();
+        let mut authorization = cached.map(|(value, _)| value);
         let mut is_fresh = false;
         loop {
             secrets.extend(authorization.as_deref().map(without_scheme));
-            let response = send(url.clone(), authorization).await?;
+            let is_cached = authorization.is_some() && !is_fresh;
+            let response = send(url.clone(), authorization.take()).await?;
             let at = response.url().clone();
+            // Some registries refuse an expired token without a challenge.
+            if is_cached && matches!(response.status(), StatusCode::BAD_REQUEST | StatusCode::FORBIDDEN) {
+                self.tokens.lock().remove(&key);
+                continue;
+            }
             if response.status() != StatusCode::UNAUTHORIZED {
                 return check_status(response).await;
             }
             if at.origin() != url.origin() {
                 // After a redirect to another origin, the credentials must not be sent (CVE-2020-15157).
-                let anonymous = self.authorize(endpoint, &at, None, response.headers()).await?;
+                let (anonymous, _) = self.authorize(endpoint, &at, None, response.headers()).await?;
                 return check_status(send(at, Some(anonymous)).await?).await;
             }
             if is_fresh {
                 return check_status(response).await;
             }
-            let value = self.authorize(endpoint, &at, auth, response.headers()).await?;
-            self.cache_token(key.clone(), value.clone());
+            let requested = Instant::now();
+            let (value, lifetime) = self.authorize(endpoint, &at, auth, response.headers()).await?;
+            self.cache_token(key.clone(), (value.clone(), requested + lifetime));
             (authorization, is_fresh) = (Some(value), true);
         }
     }
 
-    fn cache_token(&self, key: String, authorization: String) {
+    fn cache_token(&self, key: String, authorization: (String, Instant)) {
         let mut tokens = self.tokens.lock();
         if tokens.len() >= MAX_TOKENS {
             tokens.clear();
@@ -255,25 +269,25 @@ impl Registries {
     }
 
     /// Answers the authentication challenge of the server `at` that URL; returns the value of the
-    /// `Authorization` header.
+    /// `Authorization` header, and its lifetime.
     async fn authorize(
         &self,
         endpoint: &Endpoint,
         at: &Url,
         auth: Option<&RegistryAuth>,
         headers: &HeaderMap,
-    ) -> Result<String, RegistryError> {
+    ) -> Result<(String, Duration), RegistryError> {
         let challenges = headers.get_all(WWW_AUTHENTICATE).iter().filter_map(|v| v.to_str().ok());
         let challenges: Vec<Challenge> = challenges.filter_map(Challenge::parse).collect();
         if let Some(token) = auth.and_then(|a| a.token.as_ref()) {
-            return Ok(format!("Bearer {token}"));
+            return Ok((format!("Bearer {token}"), MAX_LIFETIME));
         }
         if let Some(bearer) = challenges.iter().find(|c| c.scheme == "bearer") {
             return self.fetch_token(endpoint, at, bearer, auth).await;
         }
         let basic = auth.filter(|a| !a.username.is_empty()).map(basic);
         match (challenges.iter().any(|c| c.scheme == "basic"), basic) {
-            (true, Some(basic)) => Ok(basic),
+            (true, Some(basic)) => Ok((basic, MAX_LIFETIME)),
             (true, None) => Err(RegistryError::Unauthorized("no basic auth credentials".into())),
             (false, _) => Err(RegistryError::Unauthorized("401 Unauthorized".into())),
         }
@@ -285,7 +299,7 @@ impl Registries {
         at: &Url,
         challenge: &Challenge,
         auth: Option<&RegistryAuth>,
-    ) -> Result<String, RegistryError> {
+    ) -> Result<(String, Duration), RegistryError> {
         let realm = challenge
             .get("realm")
             .ok_or_else(|| RegistryError::Unauthorized("challenge without realm".into()))?;
@@ -334,9 +348,11 @@ impl Registries {
         }
         let token: Token =
             serde_json::from_slice(&body).map_err(|e| RegistryError::Other(format!("token service: {e}")))?;
+        let seconds = token.expires_in.as_u64().filter(|seconds| *seconds > 0);
+        let lifetime = seconds.map_or(DEFAULT_LIFETIME, Duration::from_secs).min(MAX_LIFETIME);
         let token = token.token.or(token.access_token);
         token
-            .map(|t| format!("Bearer {t}"))
+            .map(|t| (format!("Bearer {t}"), lifetime))
             .ok_or_else(|| RegistryError::Other("token service returned no token".into()))
     }
 }
@@ -484,7 +500,7 @@ mod tests {
     fn the_number_of_cached_tokens_is_limited() {
         let registries = Registries::new(RegistryConfig::default());
         for n in 0..3 * MAX_TOKENS {
-            registries.cache_token(n.to_string(), "Bearer x".to_owned());
+            registries.cache_token(n.to_string(), ("Bearer x".to_owned(), Instant::now()));
             let tokens = registries.tokens.lock();
             assert!(tokens.len() <= MAX_TOKENS && tokens.contains_key(&n.to_string()));
         }

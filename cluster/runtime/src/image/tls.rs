@@ -1,16 +1,11 @@
 //! HTTP clients for registries, with the configured certificates.
 
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::ClientConfig;
 
-use super::redirects;
+use super::{hosts, redirects};
 use crate::spec::{HostConfig, RegistryConfig};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -20,6 +15,15 @@ const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// Returns whether a host needs its own client.
 pub fn needs_own_client(host: &HostConfig) -> bool {
     host.ca_file.is_some() || host.identity.is_some() || host.skip_verify
+}
+
+/// Checks the mirrors, and reads the certificates, as a pull would.
+pub fn check_registries(cfg: &RegistryConfig) -> Result<(), String> {
+    hosts::check(cfg)?;
+    let mut hosts = cfg.hosts.iter().filter(|(_, host)| needs_own_client(host));
+    hosts.try_for_each(|(name, host)| {
+        tls(Some(host)).map(drop).map_err(|why| format!("configs: {name:?}: {why}"))
+    })
 }
 
 /// Creates a client; the error contains the path of an unusable file.
@@ -36,78 +40,27 @@ pub fn client(cfg: &RegistryConfig, host: Option<&HostConfig>) -> Result<reqwest
     builder.build().map_err(|e| format!("HTTP client: {e}"))
 }
 
-fn tls(host: Option<&HostConfig>) -> Result<ClientConfig, String> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ClientConfig::builder_with_provider(provider.clone());
-    let builder = builder.with_safe_default_protocol_versions().map_err(|e| e.to_string())?;
-    let verified = if host.is_some_and(|h| h.skip_verify) {
-        builder.dangerous().with_custom_certificate_verifier(Arc::new(AcceptAnyCertificate(provider)))
-    } else {
-        builder.with_root_certificates(roots(host.and_then(|h| h.ca_file.as_deref()))?)
+/// Returns the TLS settings for a host, with the contents of its files.
+pub fn tls(host: Option<&HostConfig>) -> Result<ClientConfig, String> {
+    let mut roots = https::Roots::machine();
+    if let Some(path) = host.and_then(|host| host.ca_file.as_deref()) {
+        let more = https::parse_certificates(&read(path)?);
+        roots = roots.with(more.map_err(|error| format!("{}: {error}", path.display()))?);
+    }
+    let builder = match host.is_some_and(|host| host.skip_verify) {
+        true => https::config_without_verification(),
+        false => https::config_with_roots(roots),
     };
-    let Some((certificate, key)) = host.and_then(|h| h.identity.as_ref()) else {
-        return Ok(verified.with_no_client_auth());
+    let Some((chain, key)) = host.and_then(|host| host.identity.as_ref()) else {
+        return Ok(builder.with_no_client_auth());
     };
-    let chain = certificates(certificate)?;
-    let invalid = |e: &dyn std::fmt::Display| format!("{}: {e}", key.display());
-    let key = PrivateKeyDer::from_pem_file(key).map_err(|e| invalid(&e))?;
-    verified.with_client_auth_cert(chain, key).map_err(|e| e.to_string())
+    https::with_identity(builder, Some((&read(chain)?, &read(key)?)))
+        .map_err(|error| format!("{} and {}: {error}", chain.display(), key.display()))
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let invalid = |e: &dyn std::fmt::Display| format!("{}: {e}", path.display());
-    let found = CertificateDer::pem_file_iter(path).map_err(|e| invalid(&e))?;
-    let found = found.collect::<Result<Vec<_>, _>>().map_err(|e| invalid(&e))?;
-    if found.is_empty() { Err(invalid(&"it contains no certificate")) } else { Ok(found) }
-}
-
-/// Returns the machine's CA certificates, and those in the file `more`.
-fn roots(more: Option<&Path>) -> Result<RootCertStore, String> {
-    let mut roots = https::machine_roots();
-    for certificate in more.map(certificates).transpose()?.into_iter().flatten() {
-        roots.add(certificate).map_err(|e| format!("{}: {e}", more.unwrap_or(Path::new("")).display()))?;
-    }
-    Ok(roots)
-}
-
-/// Accepts every certificate, for `insecure_skip_verify`. Signatures would only prove that the server has the key of a
-/// certificate that anyone can issue; rustls cannot check those of X.509 version 1.
-#[derive(Debug)]
-struct AcceptAnyCertificate(Arc<CryptoProvider>);
-
-impl ServerCertVerifier for AcceptAnyCertificate {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Ok(HandshakeSignatureValid::assertion())
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
-    }
+fn read(path: &Path) -> Result<Vec<u8>, String> {
+    let bytes = std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()))?;
+    Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes).to_vec())
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ mod template;
 
 use std::ffi::OsString;
 
-pub use template::leave_agent;
+pub use template::{create_cgroup, leave_agent};
 
 /// Runs the template of an agent's shims, and in its forks the shims. `args` are the arguments after the
 /// `shim` subcommand: the runtime's root and the cgroup of all its pods. Must be called before any thread is

@@ -59,6 +59,11 @@ pub fn leave_agent(name: &CStr, cgroup_parent: &Path) -> io::Result<Layout> {
     Ok(layout)
 }
 
+/// Creates the cgroup that [`leave_agent`] enters, for an agent without a runtime.
+pub fn create_cgroup(cgroup_parent: &Path) -> io::Result<()> {
+    Group::new(&Layout::detect()?, cgroup_parent.join(wire::SHIMS)).create()
+}
+
 /// Receives the next request; `None` when the agent has closed the socket.
 fn next_request(requests: &OwnedFd) -> io::Result<Option<(PathBuf, UnixStream)>> {
     let (mut name, mut fds) = ([0; 256], Vec::new());

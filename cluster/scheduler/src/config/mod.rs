@@ -63,7 +63,7 @@ impl Default for Config {
 impl Config {
     /// Reads a file. A running scheduler reads it again when it changes.
     pub fn read(path: &Path) -> Result<Config, ConfigError> {
-        let text = std::fs::read_to_string(path)?;
+        let text = std::fs::read(path).and_then(api::config_file::decode)?;
         Ok(Config { source: Some((path.to_owned(), text.clone())), ..Config::parse(&text)? })
     }
 

@@ -150,7 +150,7 @@ async fn output(command: &[String]) -> Result<String> {
 
 /// Returns the values of a configuration file. Its comments may contain old credentials.
 fn configuration(path: &Path) -> Result<String> {
-    let mut values: Value = api::config_file::read(&std::fs::read_to_string(path)?)?;
+    let mut values: Value = api::config_file::read(&std::fs::read(path).and_then(api::config_file::decode)?)?;
     redact::configuration(&mut values);
     Ok(format!("{values:#}\n"))
 }

@@ -8,7 +8,6 @@ use runtime::{Counters, DeviceIo, FsUsage, Stall, Stats};
 use super::machine::{Interface, MachineStats, interfaces};
 use super::text::Text;
 use super::{StatsProvider, samples};
-use crate::disk_usage::ContainerDisk;
 use crate::pod::spec;
 use crate::pod::workers::PodView;
 
@@ -24,7 +23,8 @@ struct Entry {
     pod: String,
     counters: Counters,
     started_s: f64,
-    disk: Option<ContainerDisk>,
+    disk: Option<FsUsage>,
+    open_files: Option<u64>,
 }
 
 impl Entry {
@@ -52,7 +52,7 @@ fn has_quota(c: &Counters) -> bool {
 type Value = fn(&Entry) -> Option<f64>;
 type Traffic = fn(&DeviceIo) -> u64;
 
-const FAMILIES: [(&str, &str, &str, Value); 32] = [
+const FAMILIES: [(&str, &str, &str, Value); 33] = [
     ("container_cpu_user_seconds_total", "counter", "Cumulative user cpu time consumed in seconds.", |e| {
         Some(seconds(e.counters.cpu_user_ns))
     }),
@@ -117,6 +117,9 @@ const FAMILIES: [(&str, &str, &str, Value); 32] = [
     ("container_processes", "gauge", "Number of processes running inside the container.", |e| {
         Some(e.counters.processes as f64)
     }),
+    ("container_file_descriptors", "gauge", "Number of open file descriptors for the container.", |e| {
+        e.open_files.map(|count| count as f64)
+    }),
     ("container_threads", "gauge", "Number of threads running inside the container", |e| {
         Some(e.counters.stats.pids as f64)
     }),
@@ -173,8 +176,13 @@ fn some(stall: Option<Stall>) -> Option<f64> {
 pub async fn cadvisor(provider: &StatsProvider) -> Vec<u8> {
     let views = provider.workers.views();
     let machine = MachineStats::read();
-    let mut entries = vec![root_entry(&machine)];
-    let mut networks = Vec::new();
+    let capacity = provider.runtime.capacity();
+    let used =
+        FsUsage { used_bytes: capacity.disk_bytes.saturating_sub(capacity.disk_available_bytes), inodes: 0 };
+    let mut entries = vec![Entry { disk: Some(used), ..root_entry(&machine) }];
+    // The links of pods have the series of their pods.
+    let own = interfaces("self").into_iter().filter(|link| !link.name.starts_with(network::POD_LINK_PREFIX));
+    let mut networks = vec![(root_entry(&machine), own.collect())];
     for view in views.iter().filter(|v| v.is_running()) {
         add_pod(provider, view, &mut entries, &mut networks).await;
     }
@@ -198,7 +206,7 @@ pub async fn cadvisor(provider: &StatsProvider) -> Vec<u8> {
             }
         }
     }
-    write_disks(&entries, &mut text, provider.runtime.capacity().disk_bytes);
+    write_disks(&entries, &mut text, capacity.disk_bytes);
     write_networks(&networks, &mut text);
     write_machine(&machine, provider, &mut text);
     text.finish()
@@ -254,7 +262,8 @@ async fn add_pod(
             name: sample.id.to_owned(),
             counters,
             started_s: sample.started_at.as_second() as f64,
-            disk: disk.containers.get(sample.container).copied(),
+            disk: disk.containers.get(sample.container).map(|disk| disk.rootfs),
+            open_files: provider.runtime.open_files(sample.id).ok(),
             ..entry()
         });
     }
@@ -294,7 +303,7 @@ fn write_disks(entries: &[Entry], text: &mut Text, capacity: u64) {
     for (name, help, value) in sizes {
         text.family(name, "gauge", help);
         for (entry, disk) in entries.iter().filter_map(|e| Some((e, e.disk?))) {
-            with_device(entry, "", value(&disk.rootfs, capacity), name, text);
+            with_device(entry, "", value(&disk, capacity), name, text);
         }
     }
     let traffic: [(&str, &str, Traffic); 4] = [

@@ -30,7 +30,7 @@ pub use history::UsageHistory;
 pub use process::process;
 pub use rates::CpuRates;
 pub use resource::resource;
-pub use summary::summary;
+pub use summary::{DISK_AGE, summary};
 pub use text::Text;
 pub use volumes::volumes;
 

@@ -168,6 +168,7 @@ impl Node {
     fn begin(&mut self) {
         let stop = CancellationToken::new();
         let mut cfg = AgentConfig {
+            warnings: Vec::new(),
             release: env!("CARGO_PKG_VERSION").into(),
             node_name: "n1".into(),
             node_ip: IpAddr::from([127, 0, 0, 1]),
@@ -409,7 +410,7 @@ pub fn neighbour(port: u16) -> Value {
 pub fn endpoints(urls: &[String]) -> watch::Receiver<client::Endpoints> {
     let identity = Some(AUTHORITY.issue("system:node:n1", "system:nodes", &[]));
     let (urls, ca_pem) = (urls.to_vec(), AUTHORITY.pem.clone());
-    watch::channel(client::Endpoints { urls, ca_pem, identity, token: None }).1
+    watch::channel(client::Endpoints { urls, ca_pem, identity, token: None, ..Default::default() }).1
 }
 
 /// Returns certificate and key of an API server as PEM.

@@ -7,7 +7,7 @@ use api::FieldError;
 use http::Uri;
 use serde::Deserialize;
 
-use https::{parse_roots, redact_password};
+use https::{Roots, redact_password};
 
 /// Contents of the configuration file.
 #[derive(Debug, Default, Deserialize)]
@@ -148,7 +148,7 @@ impl Issuer {
         }
         self.check_audiences(path, errors);
         if !self.certificate_authority.is_empty()
-            && let Err(problem) = parse_roots(self.certificate_authority.as_bytes())
+            && let Err(problem) = Roots::from_pem_or_machine(self.certificate_authority.as_bytes())
         {
             let path = format!("{path}.certificateAuthority");
             errors.push(FieldError::invalid(path, "<omitted>", problem));

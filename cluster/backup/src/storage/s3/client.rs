@@ -31,16 +31,19 @@ pub(super) fn connect(bucket: &str, settings: Settings) -> Result<AmazonS3, Stor
     let invalid =
         |setting: &str, problem: String| StorageError::Setting { setting: setting.to_owned(), problem };
     let read = |path: &std::path::PathBuf| {
-        std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()))
+        std::fs::read(path)
+            .and_then(api::config_file::decode)
+            .map(String::into_bytes)
+            .map_err(|error| format!("{}: {error}", path.display()))
     };
     let roots = settings
         .ca_file
         .as_ref()
         .map(read)
         .transpose()
-        .and_then(|pem| https::parse_roots(&pem.unwrap_or_default()));
-    let tls = https::config_with_roots(roots.map_err(|problem| invalid("AWS_CA_BUNDLE", problem))?);
-    let tls = tls.map_err(|error| invalid("TLS", error.to_string()))?.with_no_client_auth();
+        .and_then(|pem| https::Roots::from_pem_or_machine(&pem.unwrap_or_default()));
+    let tls = https::config_with_roots(roots.map_err(|problem| invalid("AWS_CA_BUNDLE", problem))?)
+        .with_no_client_auth();
     let signer = Arc::<OnceLock<_>>::default();
     let mut builder = AmazonS3Builder::new()
         .with_bucket_name(bucket)

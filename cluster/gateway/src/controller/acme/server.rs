@@ -24,9 +24,9 @@ pub struct Server {
 
 impl Server {
     pub fn new(order: &Order) -> Result<Self, Failure> {
-        let roots = https::parse_roots(order.ca.as_deref().unwrap_or_default().as_bytes())?;
+        let roots = https::Roots::from_pem_or_machine(order.ca.as_deref().unwrap_or_default().as_bytes())?;
         Ok(Self {
-            client: https::Client::new(https::config_with_roots(roots)?.with_no_client_auth())?,
+            client: https::Client::new(https::config_with_roots(roots).with_no_client_auth())?,
             retry_after: Arc::default(),
         })
     }

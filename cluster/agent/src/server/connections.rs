@@ -1,0 +1,210 @@
+//! Accepts connections, and authorizes their requests before they reach a router.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use http::{Method, Request, Response, Uri};
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto::Builder;
+use prometheus::IntCounterVec;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tower::ServiceExt;
+
+use super::auth::{self, Auth, Caller};
+use super::limits::{self, ConnectionSlot, Limits};
+use super::response::{self, Body};
+use super::tls::{ClientCertificate, Tls};
+use crate::config::AgentError;
+use crate::credentials::ServingIdentity;
+
+/// First segments of the paths, as labels of metrics.
+const PATHS: [&str; 16] = [
+    "attach",
+    "configz",
+    "contact",
+    "containerLogs",
+    "dial",
+    "exec",
+    "healthz",
+    "localVolumes",
+    "logSearch",
+    "machineProbes",
+    "metrics",
+    "pods",
+    "portForward",
+    "relay",
+    "runningpods",
+    "stats",
+];
+/// Time limit for a client's TLS handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time limit for receiving a complete request.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
+/// Time for which connections beyond the limit get an error response.
+const REJECTION_TIMEOUT: Duration = Duration::from_secs(5);
+/// Concurrent requests on one connection.
+const MAX_STREAMS: u32 = 100;
+
+/// Checks that every connection and request passes.
+pub struct Gate {
+    pub auth: Auth,
+    pub limits: Arc<Limits>,
+    pub requests: IntCounterVec,
+}
+
+/// Binds the port. The returned future serves requests until `shutdown`. `identity`: the serving certificate, updated
+/// on renewal.
+pub async fn start(
+    gate: Gate,
+    router: Router,
+    addr: SocketAddr,
+    mut identity: watch::Receiver<Option<ServingIdentity>>,
+    shutdown: CancellationToken,
+) -> Result<impl Future<Output = ()>, AgentError> {
+    let server = Arc::new(gate);
+    let tls = watch::Sender::new(read_identity(&mut identity)?);
+    let listener = TcpListener::bind(addr).await.map_err(|source| AgentError::Listen { addr, source })?;
+    Ok(async move {
+        loop {
+            let accepted = tokio::select! {
+                biased;
+                () = shutdown.cancelled() => return,
+                // If the sender is gone, the current certificate remains in use.
+                Ok(()) = identity.changed() => {
+                    match read_identity(&mut identity) {
+                        Ok(new) => drop(tls.send_replace(new)),
+                        Err(error) => tracing::error!(%error, "new serving certificate not usable"),
+                    }
+                    continue;
+                }
+                accepted = listener.accept() => accepted,
+            };
+            match accepted {
+                Ok((tcp, from)) => match server.limits.connection(from.ip().to_canonical()) {
+                    Some(slot) => {
+                        let connection = server.clone().serve_connection(
+                            router.clone(),
+                            tls.subscribe(),
+                            tcp,
+                            slot,
+                            shutdown.clone(),
+                        );
+                        drop(tokio::spawn(connection));
+                    }
+                    None => tracing::debug!(%from, "connection closed: too many connections"),
+                },
+                Err(error) => {
+                    tracing::warn!(%error, "connection not accepted");
+                    tokio::time::sleep(Duration::from_millis(50)).await;
+                }
+            }
+        }
+    })
+}
+
+fn read_identity(identity: &mut watch::Receiver<Option<ServingIdentity>>) -> Result<Option<Tls>, AgentError> {
+    identity.borrow_and_update().as_ref().map(Tls::new).transpose()
+}
+
+impl Gate {
+    async fn serve_connection(
+        self: Arc<Self>,
+        router: Router,
+        tls: watch::Receiver<Option<Tls>>,
+        tcp: TcpStream,
+        mut slot: ConnectionSlot,
+        shutdown: CancellationToken,
+    ) {
+        let Some(acceptor) = tls.borrow().as_ref().map(|tls| tls.acceptor.clone()) else {
+            return tracing::debug!("connection closed: no serving certificate yet");
+        };
+        // Avoids delays of small terminal frames. A connection without the option still works.
+        let _ = tcp.set_nodelay(true);
+        let replaced = slot.replaced.clone();
+        let handshake =
+            replaced.run_until_cancelled(tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(tcp)));
+        let Some(Ok(Ok(stream))) = handshake.await else { return };
+        let session = stream.get_ref().1;
+        let certificate = ClientCertificate::new(tls, session.peer_certificates().unwrap_or_default());
+        let caller = certificate.der().map_or(Caller::Unknown, |der| auth::of_certificate(der));
+        if caller != Caller::Unknown {
+            slot.set_authenticated();
+        }
+        let builder = builder(session.alpn_protocol() == Some(b"h2"));
+        let (is_rejected, invalid) = (slot.is_rejected, certificate.clone().invalid());
+        let service = service_fn(move |request: Request<Incoming>| {
+            let (server, router, caller) = (self.clone(), router.clone(), caller.clone());
+            let mut request = request.map(Body::new);
+            request.extensions_mut().insert(certificate.clone());
+            async move {
+                Ok::<_, std::convert::Infallible>(match is_rejected {
+                    true => response::for_method(request.method(), limits::too_many_connections()),
+                    false => server.respond(router, request, caller).await,
+                })
+            }
+        });
+        let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
+        tokio::select! {
+            result = connection => if let Err(error) = result {
+                tracing::debug!(%error, "connection ended");
+            },
+            () = invalid => tracing::info!("connection closed: the client's certificate is no longer valid"),
+            () = tokio::time::sleep(REJECTION_TIMEOUT), if is_rejected => {}
+            () = replaced.cancelled() => {
+                tracing::debug!("connection without a client certificate closed in favour of a new one");
+            }
+            () = shutdown.cancelled() => {}
+        }
+        drop(slot);
+    }
+
+    /// Authorizes a request, and only then routes it.
+    async fn respond(&self, router: Router, request: Request<Body>, caller: Caller) -> Response<Body> {
+        let (mut head, body) = request.into_parts();
+        self.count(&head.method, auth::first(head.uri.path()));
+        if let Err(response) = self.auth.check(&head, caller).await {
+            return response::for_method(&head.method, response);
+        }
+        trim_slashes(&mut head.uri);
+        let Ok(response) = router.oneshot(Request::from_parts(head, body)).await;
+        response
+    }
+
+    /// Counts only known methods and paths by name, because clients can send any.
+    fn count(&self, method: &Method, route: &str) {
+        let methods = ["GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS", "PATCH"];
+        let method = methods.into_iter().find(|m| *m == method.as_str()).unwrap_or("other");
+        let path = PATHS.into_iter().find(|p| *p == route).unwrap_or("other");
+        let long_running = matches!(path, "exec" | "attach" | "portForward");
+        let labels = [method, path, "readwrite", if long_running { "true" } else { "false" }];
+        self.requests.with_label_values(&labels).inc();
+    }
+}
+
+/// The handshake has determined the protocol.
+fn builder(is_h2: bool) -> Builder<TokioExecutor> {
+    let builder = Builder::new(TokioExecutor::new());
+    let mut builder = if is_h2 { builder.http2_only() } else { builder.http1_only() };
+    builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT);
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .max_concurrent_streams(MAX_STREAMS)
+        .keep_alive_interval(IDLE_TIMEOUT)
+        .keep_alive_timeout(HANDSHAKE_TIMEOUT);
+    builder
+}
+
+/// Removes further slashes at the ends of the path: clients of the kubelet write `/pods/`.
+fn trim_slashes(uri: &mut Uri) {
+    let query = uri.query().map_or(String::new(), |query| format!("?{query}"));
+    if let Ok(trimmed) = format!("/{}{query}", uri.path().trim_matches('/')).parse() {
+        *uri = trimmed;
+    }
+}

@@ -1,0 +1,94 @@
+//! Encodings, line endings and documents.
+
+use std::io;
+
+/// Returns the text of a file, as [`normalize`] does. Use it as `fs::read(path).and_then(decode)`.
+///
+/// # Errors
+/// The file is neither UTF-8 nor UTF-16. The message has the line.
+pub fn decode(bytes: Vec<u8>) -> io::Result<String> {
+    let invalid = |valid: &str, encoding: &str| {
+        let line = normalize(valid).matches('\n').count() + 1;
+        io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("line {line}: invalid {encoding}: save the file as UTF-8"),
+        )
+    };
+    // Without a byte order mark, the first character shows the order: it is ASCII in all our formats.
+    let unit: fn([u8; 2]) -> u16 = match bytes[..] {
+        [0xff, 0xfe, 0, 0, ..] | [0, 0, ..] => return Err(invalid("", "UTF-16")),
+        [0xff, 0xfe, ..] | [1..0x80, 0, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] | [0, 1..0x80, ..] => u16::from_be_bytes,
+        _ => {
+            return match bytes.utf8_chunks().next() {
+                Some(chunk) if !chunk.invalid().is_empty() => Err(invalid(chunk.valid(), "UTF-8")),
+                chunk => Ok(normalize(chunk.map_or("", |chunk| chunk.valid()))),
+            };
+        }
+    };
+    let (units, rest) = bytes.as_chunks();
+    let mut text = String::new();
+    for character in char::decode_utf16(units.iter().copied().map(unit)) {
+        text.push(character.map_err(|_| invalid(&text, "UTF-16"))?);
+    }
+    if rest.is_empty() { Ok(normalize(&text)) } else { Err(invalid(&text, "UTF-16")) }
+}
+
+/// Ends all lines with LF, and removes byte order marks at their beginnings: joined files have several.
+pub fn normalize(text: &str) -> String {
+    let text = text.replace("\r\n", "\n").replace('\r', "\n").replace("\n\u{feff}", "\n");
+    text.trim_start_matches('\u{feff}').to_owned()
+}
+
+/// Returns whether a file name ends with `.yaml`, `.yml` or `.json`, in upper or lower case.
+pub fn has_manifest_ending(name: &str) -> bool {
+    let is_known =
+        |ending: &str| ["yaml", "yml", "json"].iter().any(|known| ending.eq_ignore_ascii_case(known));
+    name.rsplit_once('.').is_some_and(|(_, ending)| is_known(ending))
+}
+
+/// Splits manifests as kubectl does: between JSON objects, or at lines that begin with `---`. Returns the documents that have
+/// more than comments, with the numbers of their first lines.
+pub fn documents(text: &str) -> Vec<(usize, &str)> {
+    let starts = json_starts(text).unwrap_or_else(|| yaml_starts(text));
+    let ends = starts.iter().skip(1).copied().chain([text.len()]);
+    let is_blank = |line: &str| {
+        matches!(line.trim_start_matches("---").trim_start().chars().next(), None | Some('#'))
+            || line.trim_end() == "..."
+    };
+    let mut line = 1;
+    let all = starts.iter().zip(ends).map(|(start, end)| {
+        let document = &text[*start..end];
+        let next = line + document.matches('\n').count();
+        (std::mem::replace(&mut line, next), document)
+    });
+    all.filter(|(_, document)| !document.lines().all(is_blank)).collect()
+}
+
+/// Returns the offsets of the objects, if the text is a sequence of them.
+fn json_starts(text: &str) -> Option<Vec<usize>> {
+    let mut values = serde_json::Deserializer::from_str(text).into_iter::<serde::de::IgnoredAny>();
+    let mut starts = vec![0];
+    loop {
+        let rest = text[values.byte_offset()..].trim_start();
+        if rest.is_empty() {
+            return Some(starts);
+        }
+        starts.push(text.len() - rest.len());
+        values.next()?.ok().filter(|_| rest.starts_with('{'))?;
+    }
+}
+
+fn yaml_starts(text: &str) -> Vec<usize> {
+    let (mut starts, mut offset) = (vec![0], 0);
+    for line in text.split_inclusive('\n') {
+        if line
+            .strip_prefix("---")
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with(char::is_whitespace))
+        {
+            starts.push(offset);
+        }
+        offset += line.len();
+    }
+    starts
+}

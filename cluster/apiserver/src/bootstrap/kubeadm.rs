@@ -1,0 +1,33 @@
+//! The ConfigMaps that `kubeadm join` reads. Users may change them, and an imported cluster keeps its own.
+
+use ipnet::IpNet;
+use serde_json::{Value, json};
+
+use crate::config::Config;
+
+pub(super) fn config_maps(cfg: &Config) -> [(&'static str, Value); 2] {
+    let list = |ranges: &[IpNet]| ranges.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+    let version = api::kubernetes_version(&cfg.release);
+    let cluster = json!({
+        "apiVersion": "kubeadm.k8s.io/v1beta4", "kind": "ClusterConfiguration",
+        "kubernetesVersion": version.split('+').next(),
+        "networking": {
+            "dnsDomain": cfg.cluster_domain, "serviceSubnet": list(&cfg.service_cidrs), "podSubnet": list(&cfg.pod_cidrs),
+        },
+    });
+    let kubelet = json!({
+        "apiVersion": "kubelet.config.k8s.io/v1beta1", "kind": "KubeletConfiguration",
+        "clusterDNS": [cfg.dns_ip], "clusterDomain": cfg.cluster_domain,
+        "cgroupDriver": "systemd", "serverTLSBootstrap": cfg.verifies_kubelets,
+    });
+    [("kubeadm-config", "ClusterConfiguration", cluster), ("kubelet-config", "kubelet", kubelet)].map(
+        |(name, key, content)| {
+            let text = serde_saphyr::to_string(&content).expect("strings and booleans can be encoded");
+            let metadata = json!({"name": name, "namespace": "kube-system"});
+            (
+                "configmaps",
+                json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {key: text}}),
+            )
+        },
+    )
+}

@@ -1,0 +1,108 @@
+//! Own certificates with their private keys. Unlike rustls' loaders, these accept X.509 version 1 and keys on P-521.
+
+use std::sync::Arc;
+
+use p521::ecdsa::signature::Signer as _;
+use rustls::sign::{CertifiedKey, Signer, SigningKey, SingleCertAndKey};
+use rustls::{ClientConfig, SignatureAlgorithm, SignatureScheme};
+use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use x509_parser::der_parser::der::parse_der;
+
+use crate::handshake::{ClientBuilder, provider};
+use crate::x509;
+
+const MISMATCH: &str = "the key does not belong to the certificate";
+
+/// Returns the certificates in a PEM text.
+///
+/// # Errors
+/// There is none, or the text is damaged.
+pub fn parse_certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+    all.ok().filter(|all| !all.is_empty()).ok_or_else(|| "it contains no certificate in PEM".to_owned())
+}
+
+/// Loads a certificate chain and its key from PEM.
+pub fn parse_identity(chain: &[u8], key: &[u8]) -> Result<CertifiedKey, String> {
+    let chain = parse_certificates(chain)?;
+    certified_key(chain, PrivateKeyDer::from_pem_slice(key).map_err(|_| "it contains no private key in PEM")?)
+}
+
+/// Completes a client's configuration with a certificate chain and its key in PEM, if there are any.
+pub fn with_identity(
+    builder: ClientBuilder,
+    identity: Option<(&[u8], &[u8])>,
+) -> Result<ClientConfig, String> {
+    let Some((chain, key)) = identity else { return Ok(builder.with_no_client_auth()) };
+    Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(parse_identity(chain, key)?))))
+}
+
+/// Loads a key, and checks that the first certificate has its public key.
+pub fn certified_key(
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+) -> Result<CertifiedKey, String> {
+    let leaf = chain.first().and_then(|der| x509::parse(der).ok()).ok_or("the certificate is malformed")?;
+    let public = leaf.public_key();
+    let curve = public.algorithm.parameters.as_ref().and_then(|parameters| parameters.as_oid().ok());
+    let key: Arc<dyn SigningKey> = if curve == Some(x509::P521) {
+        let key = p521_key(&key).ok_or(MISMATCH)?;
+        let own = p521::ecdsa::VerifyingKey::from_sec1_bytes(&public.subject_public_key.data);
+        own.ok().filter(|own| own == key.verifying_key()).ok_or(MISMATCH)?;
+        Arc::new(P521Key(Arc::new(key)))
+    } else {
+        let key = provider().key_provider.load_private_key(key).map_err(
+            |_| "the key is not supported: use RSA with 2,048 to 4,096 bits, ECDSA on P-256, P-384 or P-521, or Ed25519",
+        )?;
+        if key.public_key().is_some_and(|own| *own != *public.raw) {
+            return Err(MISMATCH.to_owned());
+        }
+        key
+    };
+    Ok(CertifiedKey::new(chain, key))
+}
+
+/// Reads the secret of an `ECPrivateKey` (RFC 5915), which PKCS #8 has as its third field.
+fn p521_key(key: &PrivateKeyDer<'_>) -> Option<p521::ecdsa::SigningKey> {
+    let field = |der: &[u8], index: usize| {
+        let (_, sequence) = parse_der(der).ok()?;
+        sequence.as_sequence().ok()?.get(index)?.as_slice().ok().map(<[u8]>::to_vec)
+    };
+    let secret = match key {
+        PrivateKeyDer::Pkcs8(_) => field(&field(key.secret_der(), 2)?, 1)?,
+        _ => field(key.secret_der(), 1)?,
+    };
+    p521::ecdsa::SigningKey::from_slice(&secret).ok()
+}
+
+#[derive(Clone)]
+struct P521Key(Arc<p521::ecdsa::SigningKey>);
+
+impl std::fmt::Debug for P521Key {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("P521Key")
+    }
+}
+
+impl SigningKey for P521Key {
+    fn choose_scheme(&self, offered: &[SignatureScheme]) -> Option<Box<dyn Signer>> {
+        offered.contains(&self.scheme()).then(|| Box::new(self.clone()) as Box<dyn Signer>)
+    }
+
+    fn algorithm(&self) -> SignatureAlgorithm {
+        SignatureAlgorithm::ECDSA
+    }
+}
+
+impl Signer for P521Key {
+    fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rustls::Error> {
+        let signed: Result<p521::ecdsa::Signature, _> = self.0.try_sign(message);
+        let signature = signed.map_err(|error| rustls::Error::General(error.to_string()))?;
+        Ok(signature.to_der().as_bytes().to_vec())
+    }
+
+    fn scheme(&self) -> SignatureScheme {
+        SignatureScheme::ECDSA_NISTP521_SHA512
+    }
+}

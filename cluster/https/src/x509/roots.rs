@@ -1,0 +1,117 @@
+//! Trusted CAs.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::{Arc, LazyLock};
+
+use rustls::DistinguishedName;
+use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+
+use super::chain::{self, Trusted, Usage};
+use super::{names, parse};
+
+/// Trusted certificates. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct Roots {
+    by_subject: Arc<BTreeMap<Vec<u8>, Vec<CertificateDer<'static>>>>,
+    /// They are trusted before their validity begins.
+    are_valid_early: bool,
+}
+
+impl Roots {
+    /// Returns the machine's CAs, or those of `SSL_CERT_FILE` and `SSL_CERT_DIR`; without any, as in a container, Mozilla's list.
+    /// They are read once.
+    pub fn machine() -> Roots {
+        static ROOTS: LazyLock<Roots> = LazyLock::new(|| {
+            let found = rustls_native_certs::load_native_certs();
+            for error in &found.errors {
+                tracing::warn!(%error, "cannot read CA certificates of this machine");
+            }
+            match Roots::default().with(found.certs) {
+                roots if roots.by_subject.is_empty() => {
+                    roots.with(webpki_root_certs::TLS_SERVER_ROOT_CERTS.iter().cloned())
+                }
+                roots => roots,
+            }
+        });
+        ROOTS.clone()
+    }
+
+    /// Returns the CAs of a PEM bundle. As in Go, it skips entries that are not certificates.
+    ///
+    /// # Errors
+    /// The bundle has no valid certificate.
+    pub fn from_pem(pem: &[u8]) -> Result<Roots, String> {
+        match Roots::default().with(CertificateDer::pem_slice_iter(pem).flatten()) {
+            roots if roots.by_subject.is_empty() => {
+                Err("data does not contain any valid RSA or ECDSA certificates".to_owned())
+            }
+            roots => Ok(roots),
+        }
+    }
+
+    /// Like [`Roots::from_pem`], but an empty bundle selects the machine's CAs.
+    pub fn from_pem_or_machine(pem: &[u8]) -> Result<Roots, String> {
+        if pem.is_empty() { Ok(Roots::machine()) } else { Roots::from_pem(pem) }
+    }
+
+    /// Adds the certificates that can be parsed.
+    #[must_use]
+    pub fn with(mut self, certificates: impl IntoIterator<Item = CertificateDer<'static>>) -> Roots {
+        for der in certificates {
+            match parse(&der).map(|parsed| parsed.subject().as_raw().to_vec()) {
+                Ok(subject) => Arc::make_mut(&mut self.by_subject).entry(subject).or_default().push(der),
+                Err(_) => tracing::warn!("malformed CA certificate skipped"),
+            }
+        }
+        self
+    }
+
+    /// Trusts the CAs also before their validity begins. The members of a cluster then still connect to each other when their clocks
+    /// are set back, as on machines without a real-time clock.
+    #[must_use]
+    pub fn valid_early(self) -> Roots {
+        Roots { are_valid_early: true, ..self }
+    }
+
+    /// Returns the subjects, by which clients choose their certificate.
+    pub fn subjects(&self) -> Vec<DistinguishedName> {
+        self.by_subject.keys().cloned().map(DistinguishedName::from).collect()
+    }
+
+    /// Returns whether a certificate of a chain names one of these CAs as its issuer. Verifies nothing.
+    pub fn is_named_in<'c>(&self, mut chain: impl Iterator<Item = &'c CertificateDer<'c>>) -> bool {
+        chain.any(|der| parse(der).is_ok_and(|parsed| self.by_subject.contains_key(parsed.issuer().as_raw())))
+    }
+
+    /// Verifies that `leaf` is one of these certificates or has a valid chain to one. Checks no name.
+    pub fn verify(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        usage: Usage,
+        now: UnixTime,
+    ) -> Result<(), rustls::Error> {
+        let trusted = Trusted { by_subject: &self.by_subject, are_valid_early: self.are_valid_early };
+        Ok(chain::verify(leaf, intermediates, trusted, usage, now)?)
+    }
+
+    /// Verifies the chain and the name of a server.
+    pub fn verify_server(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        now: UnixTime,
+    ) -> Result<(), rustls::Error> {
+        self.verify(leaf, intermediates, Usage::Server, now)?;
+        names::verify_name(leaf, name)
+    }
+}
+
+impl fmt::Debug for Roots {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Roots({} subjects)", self.by_subject.len())
+    }
+}

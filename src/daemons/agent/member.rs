@@ -1,0 +1,76 @@
+//! The connection of a node to its cluster: its client, which follows the servers and the node's certificates.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use agent::credentials::{self, CertificateManager};
+use anyhow::Result;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::join;
+use super::options::Settings;
+use crate::host::process_record::ProcessRecord;
+
+/// Name that only API servers' certificates contain. It is verified instead of the address, so a server can have any
+/// address.
+const SERVER_NAME: &str = "kubernetes.default.svc";
+
+/// A node that has joined.
+pub struct Member {
+    pub client: kube::Client,
+    pub servers: client::Servers,
+    pub neighbours: Arc<agent::Neighbours>,
+    pub caches: network::Caches,
+    pub tls: watch::Receiver<Option<agent::ServingIdentity>>,
+    pub registry: prometheus::Registry,
+    /// Not running yet.
+    pub renewer: CertificateManager,
+}
+
+impl Member {
+    /// Joins the cluster if the node has no credentials. Otherwise it waits for no server.
+    pub async fn connect(settings: &Settings, stop: &CancellationToken) -> Result<Member> {
+        let credentials = join::load_or_join(settings).await?;
+        let (endpoints, follow) = watch::channel(client::Endpoints {
+            urls: settings.join.clone(),
+            ca_pem: credentials.ca_pem.clone(),
+            identity: Some((credentials.client.cert_pem.clone(), credentials.client.key_pem.clone())),
+            ..Default::default()
+        });
+        tokio::spawn(keep_record(settings.data_dir.clone(), settings.name.clone(), endpoints.subscribe()));
+        let neighbours = Arc::new(agent::Neighbours::new(endpoints.subscribe()));
+        let route = client::Route { server_name: Some(SERVER_NAME), detour: Some(neighbours.clone()) };
+        let (client, servers) = client::connect_live(follow, route)?;
+        let caches = network::Caches::start(&client, &settings.data_dir.join("cluster"));
+        let others = neighbours.clone().follow(settings.name.clone(), caches.nodes.clone());
+        tokio::spawn(stop.clone().run_until_cancelled_owned(others));
+        let (slices, join) = (caches.slices.clone(), settings.join.clone());
+        let published = agent::follow_servers(settings.name.clone(), slices, join, endpoints.clone());
+        tokio::spawn(stop.clone().run_until_cancelled_owned(published));
+        let (serving, tls) = watch::channel(credentials::serving_identity(&credentials));
+        let registry = prometheus::Registry::new();
+        let renewer = CertificateManager {
+            node_name: settings.name.clone(),
+            addresses: vec![settings.stacks[0].node_ip],
+            dir: join::credentials_dir(&settings.data_dir),
+            client: client.clone(),
+            endpoints,
+            serving,
+            credentials,
+            metrics: credentials::CertificateMetrics::register(&registry)?,
+        };
+        Ok(Member { client, servers, neighbours, caches, tls, registry, renewer })
+    }
+}
+
+/// Keeps the current servers in the process record, for commands on this machine.
+async fn keep_record(data_dir: PathBuf, name: String, mut endpoints: watch::Receiver<client::Endpoints>) {
+    loop {
+        let urls = endpoints.borrow_and_update().urls.clone();
+        tokio::task::block_in_place(|| ProcessRecord::write(&data_dir, &name, urls));
+        if endpoints.changed().await.is_err() {
+            return;
+        }
+    }
+}

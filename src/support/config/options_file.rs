@@ -1,0 +1,123 @@
+//! Reads the configuration file of a server or an agent. A key may stand at the top level or in its section, and be spelt as
+//! its flag; a value may be written as on the command line.
+
+use anyhow::{Result, bail};
+use api::config_file::{self, Content, Entry, Node, Unusable, closest, is_same_key};
+use clap::{ArgAction, Args};
+use serde::de::DeserializeOwned;
+
+use super::k3s_keys;
+use super::keys::{self, Key};
+
+/// Parses a file. The error lists all invalid keys.
+pub fn parse<T: Args + DeserializeOwned>(text: &str) -> Result<T> {
+    let file = config_file::parse(text)?;
+    let Content::Map(entries) = file.content else { return Ok(file.read()?) };
+    let keys = keys::all::<T>();
+    let (mut valid, mut errors): (Vec<(&Key, Entry)>, Vec<String>) = (Vec::new(), Vec::new());
+    for entry in without_sections(entries, &keys) {
+        let Some(key) = keys.iter().find(|key| key.is_named(&entry.key)) else {
+            errors.push(Unusable::at(entry.line, unknown(&entry.key, &keys)).to_string());
+            continue;
+        };
+        match (checked::<T>(key, &entry), valid.iter().find(|(other, _)| other.name == key.name)) {
+            (Ok(None), _) => {}
+            (Ok(Some(entry)), None) => valid.push((key, entry)),
+            (Ok(Some(_)), Some((_, first))) => errors.push(format!(
+                "line {}: {} conflicts with {} in line {}: set only one of them",
+                entry.line,
+                entry.key,
+                key.path(),
+                first.line
+            )),
+            (Err(error), _) => {
+                errors.push(Unusable { line: Some(entry.line), path: entry.key, ..error }.to_string())
+            }
+        }
+    }
+    if !errors.is_empty() {
+        bail!("{}", errors.join("\n"));
+    }
+    Ok(document(&valid).read()?)
+}
+
+/// Moves the keys of all sections to the top level.
+fn without_sections(entries: Vec<Entry>, keys: &[Key]) -> Vec<Entry> {
+    let is_section =
+        |name: &str| keys.iter().any(|key| !key.section.is_empty() && is_same_key(key.section, name));
+    let flatten = |entry: Entry| match entry.value.content {
+        Content::Map(children) if is_section(&entry.key) => children,
+        _ if is_section(&entry.key) && entry.value.is_null() => Vec::new(),
+        _ => vec![entry],
+    };
+    entries.into_iter().flat_map(flatten).collect()
+}
+
+/// Returns the document with each key in its section.
+fn document(valid: &[(&Key, Entry)]) -> Node {
+    let map = |entries: Vec<Entry>| Node { line: 1, content: Content::Map(entries) };
+    let of_section = |section: &str| -> Vec<Entry> {
+        valid.iter().filter(|(key, _)| key.section == section).map(|(_, entry)| entry.clone()).collect()
+    };
+    let sections = keys::SECTIONS[1..].iter().map(|section| (section, of_section(section)));
+    let sections = sections.filter(|(_, entries)| !entries.is_empty());
+    let sections =
+        sections.map(|(section, entries)| Entry { key: (*section).to_owned(), line: 1, value: map(entries) });
+    map(of_section("").into_iter().chain(sections).collect())
+}
+
+/// Returns the entry in the form in which `T` accepts it; none if it has no value.
+fn checked<T: DeserializeOwned>(key: &Key, entry: &Entry) -> Result<Option<Entry>, Unusable> {
+    if entry.value.is_null() {
+        return Ok(None);
+    }
+    let check = |content: Content| {
+        let entry =
+            Entry { key: key.name.clone(), line: entry.line, value: Node { line: entry.line, content } };
+        document(&[(key, entry.clone())]).read::<T>().map(|_| Some(entry))
+    };
+    let content = as_flag_takes_it(key, &entry.value);
+    // serde reads the keys of flattened options before it knows their types.
+    check(content.clone()).or_else(|error| match content {
+        Content::Plain(text) => check(Content::Quoted(text)).or(Err(error)),
+        Content::Quoted(text) => check(Content::Plain(text)).or(Err(error)),
+        _ => Err(error),
+    })
+}
+
+/// Splits values at commas, or joins them, as the flag does.
+fn as_flag_takes_it(key: &Key, value: &Node) -> Content {
+    let form = key.flag.get_value_names().and_then(|names| names.first()).map_or("", |name| name.as_str());
+    let texts: Option<Vec<String>> = match &value.content {
+        Content::List(items) => items.iter().map(|item| item.text().map(str::to_owned)).collect(),
+        // `disk: ssd` for `disk=ssd`.
+        Content::Map(pairs) if form.contains('=') => pairs
+            .iter()
+            .map(|pair| {
+                Some(format!("{}={}", pair.key, pair.value.text().or(pair.value.is_null().then_some(""))?))
+            })
+            .collect(),
+        _ => value.text().map(|text| vec![text.to_owned()]),
+    };
+    let Some(texts) = texts else { return value.content.clone() };
+    if !matches!(key.flag.get_action(), ArgAction::Append) {
+        return if form.contains("[,") { Content::Quoted(texts.join(",")) } else { value.content.clone() };
+    }
+    let splits = key.flag.get_value_delimiter().is_some() || (value.text().is_some() && !form.contains('='));
+    let parts =
+        texts.iter().flat_map(|text| text.split(move |letter| splits && letter == ',')).map(str::trim);
+    let item = |text: &str| Node { line: value.line, content: Content::Quoted(text.to_owned()) };
+    Content::List(parts.filter(|part| !part.is_empty()).map(item).collect())
+}
+
+fn unknown(written: &str, keys: &[Key]) -> String {
+    let similar = || {
+        closest(written, keys.iter().map(|key| key.name.as_str()))
+            .map(|name| format!("did you mean `{name}`?"))
+    };
+    let advice = k3s_keys::advice(written).map(str::to_owned).or_else(similar);
+    let advice = advice.unwrap_or_else(|| {
+        "`trireme config example` lists the keys of server.yaml and of agent.yaml".to_owned()
+    });
+    format!("unknown field `{written}`: {advice}")
+}

@@ -1,4 +1,4 @@
-//! What the tests of several crates need: waiting, ports, Debian packages, certificates, the previous release,
+//! Helpers for the tests of several crates: waiting, ports, Debian packages, certificates, the previous release,
 //! records of slow suites.
 
 pub mod debian;

@@ -3,7 +3,7 @@
 use anyhow::Result;
 use clap::{CommandFactory, Parser, Subcommand};
 
-use crate::commands::{admin, check, config, image, logs, node, reset, status, upgrade, why};
+use crate::commands::{admin, check, config, envtest, image, logs, node, reset, status, upgrade, why};
 use crate::daemons::{agent, balancer, gateway, server, with_agent};
 use crate::local::{chaos, down, shell, up};
 use crate::support::logging::LogOptions;
@@ -55,6 +55,8 @@ enum Command {
     /// Run a cluster for tests and development: several servers and nodes on this machine.
     #[command(subcommand)]
     Local(Local),
+    /// Print a directory for KUBEBUILDER_ASSETS, with which tests of operators (envtest) run on Trireme.
+    Envtest(envtest::Options),
     /// Alias of `trireme local up`.
     #[command(hide = true)]
     Up(up::Options),
@@ -108,6 +110,7 @@ impl Arguments {
             Command::Local(Local::Chaos(options)) => chaos::run(&options),
             Command::Check(options) => check::run(&options),
             Command::Config(action) => config::run(&action),
+            Command::Envtest(options) => envtest::run(&options),
             Command::Upgrade(options) => upgrade::run(&options),
             Command::Reset(options) => reset::run(&options),
             Command::Status(options) => status::run(&options),

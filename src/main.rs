@@ -32,20 +32,28 @@ fn main() -> ExitCode {
         return daemons::agent::cni_plugin::run();
     }
     abort_on_panic();
-    let arguments = Arguments::parse();
-    if arguments.is_daemon() {
-        disable_huge_pages();
-    }
     #[cfg(target_feature = "crt-static")]
     use_built_in_resolver();
-    arguments.log.start();
-    match install_tls_provider().and_then(|()| arguments.run()) {
+    match install_tls_provider().and_then(|()| run()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("trireme: {}", errors::with_causes(&error));
             ExitCode::FAILURE
         }
     }
+}
+
+fn run() -> Result<()> {
+    if let Some(program) = daemons::envtest::called_program() {
+        disable_huge_pages();
+        return program();
+    }
+    let arguments = Arguments::parse();
+    if arguments.is_daemon() {
+        disable_huge_pages();
+    }
+    arguments.log.start();
+    arguments.run()
 }
 
 fn install_tls_provider() -> Result<()> {

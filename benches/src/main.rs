@@ -9,6 +9,7 @@
 //! | `store_bench/` | benchmarks of the store |
 //! | `api/` | load generator for any Kubernetes API server |
 //! | `pairs.rs`, `soak.rs`, `control_plane/` | the same requests for Trireme and for Kubernetes; their processes |
+//! | `envtest.rs` | start of the programs of envtest, and of a custom resource |
 //! | `scale/` | Trireme's servers with many objects or many watches |
 //! | `scheduling/` | benchmarks of the scheduler, and its comparison with kube-scheduler |
 //! | `node/` | benchmarks of a node: pods, containers, memory, CPU |
@@ -23,6 +24,7 @@ mod allocator;
 mod api;
 mod cluster;
 mod control_plane;
+mod envtest;
 mod frames;
 mod gateway;
 mod grpc;
@@ -63,6 +65,8 @@ enum Command {
     Pairs(pairs::Args),
     /// Compares the memory of Trireme and Kubernetes during hours of the same requests.
     Soak(soak::Args),
+    /// Compares the start of etcd and kube-apiserver, as envtest runs them, and the time until a new CRD is usable.
+    Envtest(envtest::Args),
     /// Measures servers with millions of objects, or tens of thousands of watches.
     #[command(subcommand)]
     Scale(scale::Benchmark),
@@ -109,6 +113,7 @@ fn main() -> Result<()> {
         Command::Api(args) => runtime(Builder::new_multi_thread())?.block_on(api::run(args)),
         Command::Pairs(args) => runtime(Builder::new_multi_thread())?.block_on(pairs::run(args)),
         Command::Soak(args) => runtime(Builder::new_multi_thread())?.block_on(soak::run(args)),
+        Command::Envtest(args) => runtime(Builder::new_current_thread())?.block_on(envtest::run(args)),
         Command::Scale(benchmark) => runtime(Builder::new_multi_thread())?.block_on(scale::run(benchmark)),
         Command::Scheduler(benchmark) => {
             runtime(Builder::new_multi_thread())?.block_on(scheduling::run(benchmark))

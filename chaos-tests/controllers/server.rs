@@ -44,6 +44,7 @@ pub fn start(store: &Arc<Store>, connection: Arc<dyn Connection>, config: Server
             node_monitoring: NodeMonitoring::default(),
             terminated_pod_gc_threshold: TERMINATED_PODS,
             external: Vec::new(),
+            selection: controllers::Selection::default(),
         };
         tokio::spawn(controllers::run_in(config.environment, client, options, CancellationToken::new()));
     });

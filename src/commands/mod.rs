@@ -3,6 +3,7 @@
 pub mod admin;
 pub mod check;
 pub mod config;
+pub mod envtest;
 pub mod image;
 pub mod logs;
 pub mod node;

@@ -6,14 +6,17 @@ use anyhow::{Context, Result};
 use pki::Pki;
 
 use crate::host::process_record::ProcessRecord;
+use crate::support::data_dir::KUBECONFIG_FILE;
 
 /// Returns the URLs of the server with this data directory, and administrator credentials issued with its keys.
 pub fn admin_endpoints(data_dir: &Path) -> Result<client::Endpoints> {
     let pki = load_pki(data_dir)?;
     let admin = pki.issue_client("kubernetes-admin", &["system:masters"])?;
+    // The kubeconfig adds the certificate of `--tls-cert-file`.
+    let written = pki::Access::read(&data_dir.join(KUBECONFIG_FILE)).ok().and_then(|access| access.ca_pem);
     Ok(client::Endpoints {
         urls: recorded_urls(data_dir),
-        ca_pem: pki.ca_pem(),
+        ca_pem: written.filter(|pem| pem.starts_with(&pki.ca_pem())).unwrap_or_else(|| pki.ca_pem()),
         identity: Some((admin.cert_pem, admin.key_pem)),
         token: None,
         ..Default::default()

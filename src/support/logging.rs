@@ -24,6 +24,14 @@ enum Format {
 }
 
 impl LogOptions {
+    /// Returns the options for a program with Kubernetes' flags `-v` and `--logging-format`. `TRIREME_LOG` overrides the level.
+    pub fn from_verbosity(verbosity: u32, is_json: bool) -> Self {
+        let log_level = std::env::var("TRIREME_LOG")
+            .ok()
+            .or((verbosity >= 4).then(|| "debug,h2=info,rustls=info".to_owned()));
+        Self { log_level, log_format: is_json.then_some(Format::Json) }
+    }
+
     /// Starts the log.
     pub fn start(&self) {
         let filter = filter(self.log_level.as_deref().unwrap_or_default());

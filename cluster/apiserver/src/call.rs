@@ -47,6 +47,9 @@ impl Call {
         let find = || {
             let serving = services.served.get();
             let resource = serving.registry.get(&info.group, &info.version, &info.resource)?.clone();
+            if request.peer.address.is_some() && !serving.runtime_config.allows(&resource) {
+                return None;
+            }
             let storage = serving.registry.storage_of(&resource).unwrap_or(&resource).clone();
             Some((resource, storage))
         };

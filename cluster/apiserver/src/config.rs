@@ -16,6 +16,7 @@ use crate::audit::AuditConfig;
 use crate::in_process::ApiService;
 use pki::Pki;
 use registry::admission::AdmissionConfig;
+use registry::runtime_config::RuntimeConfig;
 
 /// Configuration of one API server replica.
 #[derive(Clone)]
@@ -105,6 +106,18 @@ pub struct Config {
     pub verifies_kubelets: bool,
     /// Creates the IngressClass of the built-in controller.
     pub has_gateway_controller: bool,
+    /// Creates the default StorageClass in a new cluster.
+    pub has_default_storage_class: bool,
+    /// Files of a serving certificate and its key, for clients outside the cluster.
+    pub serving_certificate: Option<(PathBuf, PathBuf)>,
+    /// File with further CAs of client certificates.
+    pub client_ca_file: Option<PathBuf>,
+    /// CSV file with static bearer tokens.
+    pub token_auth_file: Option<PathBuf>,
+    /// Disabled parts of the built-in API.
+    pub runtime_config: RuntimeConfig,
+    /// Replaces kube-apiserver in tests: there are no nodes and no other servers, and only kube-apiserver's objects.
+    pub is_standalone: bool,
 }
 
 /// Gets the API with the user's permissions, and resource, namespace and name of an object. Returns the response.
@@ -186,6 +199,12 @@ impl Config {
             explain: None,
             verifies_kubelets: false,
             has_gateway_controller: true,
+            has_default_storage_class: true,
+            serving_certificate: None,
+            client_ca_file: None,
+            token_auth_file: None,
+            runtime_config: RuntimeConfig::default(),
+            is_standalone: false,
             pki,
         }
     }

@@ -82,6 +82,7 @@ pub use config::{Config, TokenReviewVersion, TokenWebhookConfig};
 pub use in_process::ApiService;
 pub use non_resource::non_resource_routes;
 pub use registry::admission::{AdmissionConfig, DefaultTolerations, EventLimits, ImagePolicy};
+pub use registry::runtime_config::RuntimeConfig;
 pub use registry::webhook::WebhookCredentials;
 pub use server::check_files;
 pub use service::{Apiserver, start};

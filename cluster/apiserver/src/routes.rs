@@ -68,7 +68,7 @@ pub(crate) async fn dispatch(
         return Ok(aggregation.proxy(&backend, &permitted.request, &permitted.user).await);
     }
     let (request, info) = (&permitted.request, &permitted.request.info);
-    if resource_metrics::is_built_in(&services.served.get().registry, &info.group, &info.version) {
+    if resource_metrics::is_built_in(&services.served.get(), &info.group, &info.version) {
         let (view, served) = (services.store.fresh_view().await?, services.served.get());
         return Box::pin(resource_metrics::serve(&services.resource_metrics, &served, view, request)).await;
     }

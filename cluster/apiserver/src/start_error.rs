@@ -24,6 +24,9 @@ pub enum StartError {
     /// A key or certificate is missing or damaged.
     #[error(transparent)]
     Pki(#[from] PkiError),
+    /// The file of an option cannot be used.
+    #[error("{0}: {1}")]
+    TlsFile(&'static str, PkiError),
     /// The keys or the configuration of encryption at rest cannot be used.
     #[error(transparent)]
     Encryption(#[from] VaultError),

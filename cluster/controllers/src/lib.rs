@@ -17,6 +17,7 @@
 //! resources; `backends.rs` resolves the pods of a Service; `history.rs` keeps the revisions of templates;
 //! `servers.rs` finds the API servers, `key_changes.rs` follows the cluster's keys, `bootstrap_tokens.rs` and
 //! `definitions.rs` read bootstrap tokens and custom resource definitions; `external.rs` serves controllers of other crates;
+//! `selection.rs` has the names for `--controllers`;
 //! `slow_resources.rs` limits the workers that wait for an extension of the API; `sabotage.rs` has deliberate bugs for the
 //! simulator.
 //!
@@ -72,6 +73,7 @@ mod replicas;
 mod resource_claims;
 mod resource_quota;
 pub mod sabotage;
+mod selection;
 mod servers;
 mod service_account;
 mod service_account_tokens;
@@ -100,6 +102,7 @@ pub use node::machine::MachineProbe;
 pub use node::options::NodeMonitoring;
 use pki::Pki;
 use sabotage::Sabotage;
+pub use selection::Selection;
 pub use servers::ServerNames;
 use std::sync::Arc;
 use tokio::{sync::watch, task::JoinSet};
@@ -131,6 +134,8 @@ pub struct Options {
     pub terminated_pod_gc_threshold: usize,
     /// Controllers of other crates.
     pub external: Vec<ExternalController>,
+    /// Enabled controllers.
+    pub selection: Selection,
 }
 
 /// Parts of the controllers that a simulation replaces.
@@ -154,7 +159,7 @@ struct Inputs {
 /// Starts a controller. Boxed: the code that runs a task is compiled once and not for each controller.
 type Start = fn(ControllerContext, &Inputs) -> BoxFuture<'static, ()>;
 
-/// All controllers by name. Each needs a scenario in `chaos-tests/controllers/scenarios`.
+/// All controllers by name. Each needs a scenario in `chaos-tests/controllers/scenarios`, and a row in `selection.rs`.
 const CONTROLLERS: &[(&str, Start)] = &[
     ("deployment", |context, _| Box::pin(deployment::run(context))),
     ("replicaset", |context, _| Box::pin(replicas::run_replica_sets(context))),
@@ -191,10 +196,13 @@ const CONTROLLERS: &[(&str, Start)] = &[
     ("disruption", |context, _| Box::pin(disruption::run(context))),
     ("stale-pod-disruption", |context, _| Box::pin(disruption::stale_condition::run(context))),
     ("resource-quota", |context, _| Box::pin(resource_quota::run(context))),
-    ("resource-claims", |context, _| Box::pin(resource_claims::run(context))),
+    ("resource-claims", |context, inputs| {
+        Box::pin(resource_claims::run(context, inputs.options.selection.clone()))
+    }),
     ("cluster-role", |context, _| Box::pin(cluster_role::run(context))),
     ("certificates", |context, inputs| {
-        Box::pin(certificates::run(context, inputs.options.pki.clone(), inputs.options.server_names.clone()))
+        let Options { pki, server_names, selection, .. } = &*inputs.options;
+        Box::pin(certificates::run(context, pki.clone(), server_names.clone(), selection.clone()))
     }),
     ("certificate-authorities", |context, inputs| {
         Box::pin(certificate_authorities::run(context, inputs.options.pki.clone()))
@@ -219,7 +227,9 @@ const CONTROLLERS: &[(&str, Start)] = &[
     ("volume-binder", |context, _| Box::pin(volumes::binder::run(context))),
     ("local-volumes", |context, _| Box::pin(volumes::local::run(context))),
     ("ephemeral-volumes", |context, _| Box::pin(volumes::ephemeral::run(context))),
-    ("volume-protection", |context, _| Box::pin(volumes::protection::run(context))),
+    ("volume-protection", |context, inputs| {
+        Box::pin(volumes::protection::run(context, inputs.options.selection.clone()))
+    }),
     ("class-protection", |context, _| Box::pin(volumes::class_protection::run(context))),
 ];
 
@@ -234,6 +244,24 @@ pub fn names() -> impl Iterator<Item = &'static str> {
 pub fn run(client: kube::Client, options: Options, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
     let machine_answers: MachineProbe = Arc::new(|address| Box::pin(client::nodes::machine_answers(address)));
     run_in(Environment { only: None, machine_answers }, client, options, shutdown)
+}
+
+/// Runs only the controllers whose work kube-apiserver does itself, without a Lease: for a server that has no peers.
+pub fn run_for_api(
+    client: kube::Client,
+    registry: &prometheus::Registry,
+    stop: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    let metrics = QueueMetrics::new(registry);
+    Box::pin(async move {
+        let caches = Arc::new(Caches::start(&client, SharedCaches::start(&client)));
+        let synced = futures::future::join(caches.flow_schemas.synced(), caches.priority_levels.synced());
+        if stop.run_until_cancelled(synced).await.is_some() {
+            let context = ControllerContext { client, caches, metrics, stop };
+            let definitions = custom_resources::run(context.clone());
+            tokio::join!(definitions, flow_control::run(context.clone()), storage_migration::run(context));
+        }
+    })
 }
 
 /// Like [`run`], in another environment.
@@ -289,6 +317,7 @@ async fn run_term(context: ControllerContext, held: Leadership, inputs: &Inputs)
     let only = inputs.environment.only.as_ref();
     let chosen =
         CONTROLLERS.iter().filter(|(name, _)| only.is_none_or(|only| only.iter().any(|one| one == name)));
+    let chosen = chosen.filter(|(name, _)| inputs.options.selection.runs(name));
     let mut tasks: JoinSet<()> = chosen.map(|(_, start)| start(context.clone(), inputs)).collect();
     tasks.extend(inputs.options.external.iter().map(|run| run(Term::new(&context))));
     while let Some(ended) = tasks.join_next().await {

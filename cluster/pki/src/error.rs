@@ -43,6 +43,14 @@ pub enum PkiError {
     /// A CA cannot be used.
     #[error("certificate authority: {0}")]
     Authority(String),
+    /// A file of the user cannot be used.
+    #[error("cannot use {what}: {why}")]
+    Unusable {
+        /// Paths of the files.
+        what: String,
+        /// Cause.
+        why: String,
+    },
     /// A name of a serving certificate is neither a DNS name nor an IP address.
     #[error("{0:?} is not a DNS name")]
     Name(String),

@@ -57,14 +57,23 @@ impl Pki {
         roots(&keys.front_proxies).verify(leaf, between, Usage::Client, UnixTime::now()).is_ok()
     }
 
-    /// Verifier for optional client certificates, issued by the cluster CA or the front-proxy CA.
+    /// Verifier for optional client certificates, issued by the cluster CA, the front-proxy CA or an external CA.
     pub(super) fn clients_and_front_proxies(&self) -> Arc<dyn ClientCertVerifier> {
         let [clients, proxies] =
             [CaPurpose::Cluster, CaPurpose::FrontProxies].map(|purpose| CurrentRoots::new(self, purpose));
+        let shared = self.shared.clone();
         let verifier = ClientVerifier::new(move |leaf, between, now| {
             let verify = |roots: &CurrentRoots| roots.get().verify(leaf, between, Usage::Client, now);
+            let is_external = || {
+                let external = shared.external_clients.load();
+                external
+                    .as_ref()
+                    .is_some_and(|found| found.roots.verify(leaf, between, Usage::Client, now).is_ok())
+            };
             // Reports the error of the cluster CA.
-            verify(&clients).or_else(|refusal| verify(&proxies).map_err(|_| refusal))
+            verify(&clients).or_else(|refusal| {
+                if verify(&proxies).is_ok() || is_external() { Ok(()) } else { Err(refusal) }
+            })
         });
         Arc::new(verifier.optional())
     }

@@ -132,6 +132,35 @@ impl crate::keys::Pki {
     }
 }
 
+/// Checks that all keys and certificates in the PEM file `public` belong to the private keys in the file `private`.
+///
+/// # Errors
+/// A file cannot be read, or `public` has another key, or none.
+pub fn check_public_keys(public: &Path, private: &Path) -> Result<(), PkiError> {
+    use rcgen::PublicKeyData;
+    use x509_parser::prelude::{FromDer, X509Certificate};
+    let known: Vec<_> = private_keys(private)?.iter().map(KeyPair::subject_public_key_info).collect();
+    let pem = read(public)?;
+    let of_certificate = |der: rustls_pki_types::CertificateDer<'_>| {
+        X509Certificate::from_der(&der)
+            .map(|(_, parsed)| parsed.public_key().raw.to_vec())
+            .unwrap_or_default()
+    };
+    let mut found: Vec<_> = PemObject::pem_slice_iter(&pem).flatten().map(of_certificate).collect();
+    found.extend(
+        rustls_pki_types::SubjectPublicKeyInfoDer::pem_slice_iter(&pem).flatten().map(|key| key.to_vec()),
+    );
+    if PrivateKeyDer::from_pem_slice(&pem).is_ok() {
+        found.extend(private_keys(public)?.iter().map(KeyPair::subject_public_key_info));
+    }
+    let why = match found.iter().all(|key| known.contains(key)) {
+        true if !found.is_empty() => return Ok(()),
+        true => "it contains no key or certificate in PEM".to_owned(),
+        false => format!("it has a key that is not in {}: add its private key there", private.display()),
+    };
+    Err(PkiError::Unusable { what: public.display().to_string(), why })
+}
+
 /// Reads all signing keys, each once.
 fn read_signers(dir: &Path, names: &[&str]) -> Result<String, PkiError> {
     let existing = |path: &PathBuf| path.exists();
@@ -149,7 +178,7 @@ fn read_signers(dir: &Path, names: &[&str]) -> Result<String, PkiError> {
     Ok(keys.concat())
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, PkiError> {
+pub(super) fn read(path: &Path) -> Result<Vec<u8>, PkiError> {
     std::fs::read(path)
         .and_then(api::config_file::decode)
         .map(String::into_bytes)

@@ -58,10 +58,18 @@ impl Keys {
     }
 }
 
+/// CAs of `--client-ca-file`.
+pub(super) struct ClientAuthorities {
+    pub roots: https::Roots,
+    pub pem: String,
+}
+
 pub(super) struct Shared {
     pub(super) keys: ArcSwap<Keys>,
     /// Signing keys of service accounts from the administrator. They are not rotated, stored or sent to other servers.
     pub(super) external_signers: ArcSwapOption<Signers>,
+    pub(super) external_certificate: ArcSwapOption<rustls::sign::CertifiedKey>,
+    pub(super) external_clients: ArcSwapOption<ClientAuthorities>,
     pub(super) dir: PathBuf,
     presented: PresentedCertificates,
     /// Incremented when the keys change.
@@ -125,6 +133,8 @@ impl Pki {
         let shared = Shared {
             keys: ArcSwap::from_pointee(keys),
             external_signers: ArcSwapOption::empty(),
+            external_certificate: ArcSwapOption::empty(),
+            external_clients: ArcSwapOption::empty(),
             dir: dir.to_owned(),
             presented: PresentedCertificates::default(),
             changes: watch::Sender::new(0),

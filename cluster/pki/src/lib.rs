@@ -16,7 +16,7 @@
 //! - `renew`, `presented`, `verify`, `client_certificate`, `tls`, `front_proxy`: identities and verifiers that
 //!   follow key changes
 //! - `rotation`, `change`, `seal`: rotation of keys without downtime
-//! - `imported`: keys of a cluster of kubeadm or k3s
+//! - `imported`: keys of a cluster of kubeadm or k3s; `external`: a serving certificate and client CAs of the user
 //! - `token`, `join`, `kubeconfig`: credentials of new servers, nodes and clients
 //! - `error`: errors
 
@@ -28,6 +28,7 @@ mod change;
 mod client_certificate;
 mod der;
 mod error;
+mod external;
 mod files;
 mod front_proxy;
 mod identity;
@@ -59,7 +60,7 @@ pub use error::PkiError;
 pub use files::KeyFiles;
 pub use front_proxy::ALLOWED_NAME as FRONT_PROXY;
 pub use identity::IssuedCertificate;
-pub use imported::ImportedKeys;
+pub use imported::{ImportedKeys, check_public_keys};
 pub use inspect::{CertificateInfo, describe, not_after};
 pub use join::{JoinError, join_member, join_server, pinned_ca, post_to_servers};
 pub use keys::{Keys, Pki, SignersSnapshot};

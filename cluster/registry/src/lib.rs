@@ -10,7 +10,7 @@
 //! Map, from the store up:
 //! - `encryption`: encryption at rest; `storage`: the only access to the store; `keys`: keys of the cluster for
 //!   encryption at rest, and reencryption
-//! - `served`: served resources, with discovery and OpenAPI documents
+//! - `served`: served resources, with discovery and OpenAPI documents; `runtime_config`: disabled ones
 //! - `webhook`: webhook requests; `outbound`: services that configuration files name; `reload`: changed configuration
 //!   files
 //! - `convert`: conversion between the stored and the requested version
@@ -37,6 +37,7 @@ pub mod outbound;
 pub mod pipeline;
 pub mod reload;
 pub mod request_context;
+pub mod runtime_config;
 pub mod served;
 mod service_ranges;
 pub mod stages;

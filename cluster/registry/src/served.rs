@@ -1,5 +1,5 @@
 //! Served resources: the registry, with the discovery and OpenAPI documents generated from it. Built-in kinds are
-//! always served, custom resources according to their definitions in the store.
+//! served unless `--runtime-config` disables them, custom resources according to their definitions in the store.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::sync::watch;
 
+use crate::runtime_config::RuntimeConfig;
 use crate::storage::{Backoff, Revision, Store, View, WatchItem, WatchRequest};
 
 /// Key prefix of custom resource definitions.
@@ -21,7 +22,9 @@ pub const DEFINITIONS: &str = "/apiextensions.k8s.io/customresourcedefinitions/"
 
 /// Snapshot of the served resources. Documents are generated on the first request for them.
 pub struct ServedResources {
+    /// Includes the resources that `runtime_config` disables.
     pub registry: Registry,
+    pub runtime_config: Arc<RuntimeConfig>,
     aggregated_core: OnceLock<Bytes>,
     v2_json: OnceLock<Bytes>,
     v2_protobuf: OnceLock<Bytes>,
@@ -29,9 +32,10 @@ pub struct ServedResources {
 }
 
 impl ServedResources {
-    fn new(registry: Registry) -> Self {
+    fn new(registry: Registry, runtime_config: Arc<RuntimeConfig>) -> Self {
         Self {
             registry,
+            runtime_config,
             aggregated_core: OnceLock::new(),
             v2_json: OnceLock::new(),
             v2_protobuf: OnceLock::new(),
@@ -39,10 +43,15 @@ impl ServedResources {
         }
     }
 
+    /// Returns the resources that clients can use, in discovery order.
+    pub fn enabled(&self) -> impl Iterator<Item = &Arc<Resource>> {
+        self.registry.iter().filter(|resource| self.runtime_config.allows(resource))
+    }
+
     /// Returns the aggregated discovery document of `/api`.
     pub fn aggregated_core(&self) -> Bytes {
-        let make = || Bytes::from(discovery::aggregated_core(&self.registry).to_string());
-        self.aggregated_core.get_or_init(make).clone()
+        let make = || self.runtime_config.filter_aggregated(discovery::aggregated_core(&self.registry));
+        self.aggregated_core.get_or_init(|| make().to_string().into()).clone()
     }
 
     pub fn openapi_v2_json(&self) -> Bytes {
@@ -72,7 +81,7 @@ impl ServedResources {
 
     /// Paths of all v3 documents.
     fn v3_paths(&self) -> Vec<String> {
-        let mut paths: Vec<String> = self.registry.iter().map(|r| v3_path(r)).collect();
+        let mut paths: Vec<String> = self.enabled().map(|r| v3_path(r)).collect();
         paths.dedup();
         paths
     }
@@ -87,7 +96,7 @@ impl ServedResources {
         use sha2::{Digest, Sha256};
         let mut hash = Sha256::new();
         hash.update(env!("CARGO_PKG_VERSION"));
-        for resource in self.registry.iter().filter(|r| v3_path(r) == path) {
+        for resource in self.enabled().filter(|r| v3_path(r) == path) {
             hash.update(&resource.plural);
             hash.update(&resource.kind);
             if let Some(custom) = &resource.custom {
@@ -98,7 +107,7 @@ impl ServedResources {
     }
 
     pub fn served(&self) -> Vec<Served> {
-        self.registry.iter().map(|r| served(r)).collect()
+        self.enabled().map(|r| served(r)).collect()
     }
 }
 
@@ -154,16 +163,13 @@ pub struct ServedCell {
     changes: watch::Sender<u64>,
 }
 
-impl Default for ServedCell {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
 impl ServedCell {
-    pub fn new() -> Self {
+    pub fn new(runtime_config: RuntimeConfig) -> Self {
         Self {
-            current: ArcSwap::from_pointee(ServedResources::new(Registry::builtin())),
+            current: ArcSwap::from_pointee(ServedResources::new(
+                Registry::builtin(),
+                Arc::new(runtime_config),
+            )),
             taken: Mutex::default(),
             changes: watch::Sender::new(0),
         }
@@ -218,7 +224,7 @@ impl ServedCell {
         }
         *taken = found.into_iter().map(|(key, object)| (key, object.revision)).collect();
         if let Some(registry) = registry {
-            self.current.store(Arc::new(ServedResources::new(registry)));
+            self.current.store(Arc::new(ServedResources::new(registry, base.runtime_config.clone())));
             self.changes.send_modify(|count| *count += 1);
         }
     }

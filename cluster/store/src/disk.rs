@@ -6,6 +6,7 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// File system for the data directory. Blocking: called from threads that may block.
 pub trait Disk: Send + Sync + 'static {
@@ -163,6 +164,14 @@ pub(crate) fn replace(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<
     disk.sync_dir(path.parent().unwrap_or(path))
 }
 
+static USES_FSYNC: AtomicBool = AtomicBool::new(true);
+
+/// Disables fsync for all stores of this process, like etcd's `--unsafe-no-fsync`. Only for tests: a power failure then loses
+/// acknowledged writes.
+pub fn disable_fsync() {
+    USES_FSYNC.store(false, Ordering::Relaxed);
+}
+
 /// File system of the host.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct HostDisk;
@@ -210,7 +219,7 @@ impl Disk for HostDisk {
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        File::open(path)?.sync_all()
+        if USES_FSYNC.load(Ordering::Relaxed) { File::open(path)?.sync_all() } else { Ok(()) }
     }
 
     fn space(&self, path: &Path) -> io::Result<Option<DiskSpace>> {
@@ -296,7 +305,7 @@ impl DiskFile for File {
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.sync_data()
+        if USES_FSYNC.load(Ordering::Relaxed) { self.sync_data() } else { Ok(()) }
     }
 
     fn truncate(&self, len: u64) -> io::Result<()> {

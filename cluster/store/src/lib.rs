@@ -161,7 +161,7 @@ pub use aligned_timer::AlignedTimer;
 pub use blocking::{BlockingExecutor, SimulatedDelay, block_in_place, on_thread_idle};
 pub use clock::Clock;
 pub use config::{DEFAULT_HISTORY, Limits, StoreConfig, Timings};
-pub use disk::{Disk, DiskFile, DiskSpace, HostDisk};
+pub use disk::{Disk, DiskFile, DiskSpace, HostDisk, disable_fsync};
 pub use error::{
     Compacted, MembershipError, OpenError, ReadError, Rejection, UnknownReason, WatchError, WriteError,
 };

@@ -45,13 +45,13 @@ pub(super) fn keep(
 fn refresh(path: &Path, url: &str, pki: &Pki) -> Result<Duration> {
     let now = SystemTime::now();
     let current = std::fs::read_to_string(path).ok();
-    if let Some(time) = current.and_then(|text| time_to_renewal(&text, url, &pki.ca_pem(), now)) {
+    if let Some(time) = current.and_then(|text| time_to_renewal(&text, url, &pki.server_trust_pem(), now)) {
         return Ok(time);
     }
     let text = pki.admin_kubeconfig(url)?;
     crate::support::private_files::write(path, text.as_bytes())?;
     tracing::info!(path = %path.display(), "administrator's kubeconfig written");
-    time_to_renewal(&text, url, &pki.ca_pem(), now).context("the new certificate is not valid")
+    time_to_renewal(&text, url, &pki.server_trust_pem(), now).context("the new certificate is not valid")
 }
 
 /// Returns the time until the certificate has to be renewed; `None` if the file must be written now.

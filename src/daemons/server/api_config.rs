@@ -29,7 +29,6 @@ pub(super) fn build(settings: &Settings, service_cidrs: &[IpNet], pki: &Pki) -> 
     config.load_balancer_pool =
         settings.load_balancer_addresses.iter().flat_map(|range| range.networks()).collect();
     config.virtual_address = settings.virtual_ip.map(|ip| SocketAddr::new(ip, settings.listen.port()));
-    config.dns_ip = crate::support::families::dns_address(service_cidrs[0])?;
     config.cluster_domain = settings.cluster_domain.clone();
     config.extra_names = settings.tls_san.clone();
     config.encryption_config = settings.encryption_provider_config.clone();
@@ -38,8 +37,17 @@ pub(super) fn build(settings: &Settings, service_cidrs: &[IpNet], pki: &Pki) -> 
     settings.identity.apply(&mut config);
     config.audit = settings.audit.clone();
     config.concurrency = settings.max_requests.unwrap_or(config.concurrency);
-    config.has_gateway_controller = settings.has_gateway_controller;
+    settings.switches.apply(&mut config);
     config.verifies_kubelets = settings.verify_kubelet_certificates;
+    if let Some(standalone) = &settings.standalone {
+        config.is_standalone = true;
+        // kube-apiserver has no pod network, and so reserves no addresses for one.
+        config.pod_cidrs.clear();
+        config.node_ports = standalone.node_ports.clone().unwrap_or(config.node_ports);
+        config.request_timeout = standalone.request_timeout.unwrap_or(config.request_timeout);
+    } else {
+        config.dns_ip = families::dns_address(service_cidrs[0])?;
+    }
     Ok(config)
 }
 

@@ -28,21 +28,28 @@ pub(super) struct Identity {
     pub signing_key_file: Option<PathBuf>,
     max_token_expiration: Option<Duration>,
     extend_tokens: bool,
+    serving_certificate: Option<(PathBuf, PathBuf)>,
+    client_ca_file: Option<PathBuf>,
+    token_auth_file: Option<PathBuf>,
 }
 
 impl Identity {
     /// Returns the files that a server reads at its start.
     pub(super) fn files(&self) -> impl Iterator<Item = &PathBuf> {
-        [&self.authentication_config, &self.authorization_config, &self.signing_key_file]
-            .into_iter()
-            .flatten()
+        [
+            &self.authentication_config,
+            &self.authorization_config,
+            &self.signing_key_file,
+            &self.client_ca_file,
+            &self.token_auth_file,
+        ]
+        .into_iter()
+        .flatten()
+        .chain(self.serving_certificate.iter().flat_map(|(chain, key)| [chain, key]))
     }
 
     /// Merges and validates the options. Flags override the file.
     pub(super) fn resolve(flags: &Options, file: &Options) -> Result<Self> {
-        fn either<T: Clone>(a: &Option<T>, b: &Option<T>) -> Option<T> {
-            a.clone().or_else(|| b.clone())
-        }
         let parse = |text: Option<String>, option: &str| match text {
             Some(text) => duration::parse(&text).map(Some).with_context(|| option.to_owned()),
             None => Ok(None),
@@ -51,13 +58,7 @@ impl Identity {
             &flags.authentication_token_webhook_config_file,
             &file.authentication_token_webhook_config_file,
         );
-        let version =
-            either(&flags.authentication_token_webhook_version, &file.authentication_token_webhook_version);
-        let version = match version.as_deref() {
-            None | Some("v1") => TokenReviewVersion::V1,
-            Some("v1beta1") => TokenReviewVersion::V1beta1,
-            Some(other) => bail!("--authentication-token-webhook-version is v1 or v1beta1, not {other:?}"),
-        };
+        let version = token_review_version(flags, file)?;
         let cache_ttl = either(
             &flags.authentication_token_webhook_cache_ttl,
             &file.authentication_token_webhook_cache_ttl,
@@ -69,8 +70,8 @@ impl Identity {
         if max_expiration.is_some_and(|limit| limit < MIN_TOKEN_LIMIT) {
             bail!("--service-account-max-token-expiration must be at least 1h");
         }
-        let extend = flags.service_account_extend_token_expiration;
-        let extend = extend.or(file.service_account_extend_token_expiration);
+        let extend =
+            flags.service_account_extend_token_expiration.or(file.service_account_extend_token_expiration);
         let issuers = match flags.service_account_issuer.is_empty() {
             true => file.service_account_issuer.clone(),
             false => flags.service_account_issuer.clone(),
@@ -106,6 +107,9 @@ impl Identity {
             ),
             max_token_expiration: max_expiration,
             extend_tokens: extend.unwrap_or(true),
+            serving_certificate: serving_certificate(flags, file)?,
+            client_ca_file: either(&flags.client_ca_file, &file.client_ca_file),
+            token_auth_file: either(&flags.token_auth_file, &file.token_auth_file),
         })
     }
 
@@ -121,7 +125,33 @@ impl Identity {
         config.service_account_jwks_uri = self.jwks_uri.clone();
         config.max_token_expiration = self.max_token_expiration;
         config.extend_tokens = self.extend_tokens;
+        config.serving_certificate = self.serving_certificate.clone();
+        config.client_ca_file = self.client_ca_file.clone();
+        config.token_auth_file = self.token_auth_file.clone();
     }
+}
+
+fn either<T: Clone>(a: &Option<T>, b: &Option<T>) -> Option<T> {
+    a.clone().or_else(|| b.clone())
+}
+
+fn token_review_version(flags: &Options, file: &Options) -> Result<TokenReviewVersion> {
+    let version =
+        either(&flags.authentication_token_webhook_version, &file.authentication_token_webhook_version);
+    match version.as_deref() {
+        None | Some("v1") => Ok(TokenReviewVersion::V1),
+        Some("v1beta1") => Ok(TokenReviewVersion::V1beta1),
+        Some(other) => bail!("--authentication-token-webhook-version is v1 or v1beta1, not {other:?}"),
+    }
+}
+
+fn serving_certificate(flags: &Options, file: &Options) -> Result<Option<(PathBuf, PathBuf)>> {
+    let chain = either(&flags.tls_cert_file, &file.tls_cert_file);
+    let key = either(&flags.tls_private_key_file, &file.tls_private_key_file);
+    if chain.is_some() != key.is_some() {
+        bail!("--tls-cert-file and --tls-private-key-file require each other");
+    }
+    Ok(chain.zip(key))
 }
 
 fn check_issuers(issuers: &[String]) -> Result<()> {

@@ -1,11 +1,12 @@
 //! `trireme server`: runs an API server with its Raft member, controllers and scheduler.
 //!
 //! - `options`, with `backup_options` and `eviction`: flags and configuration file; `settings` resolves them, with `admission`, `audit`,
-//!   `identity` and `oidc`; `api_config` passes them to the API server, and validates them
+//!   `identity`, `oidc` and `switches`; `api_config` passes them to the API server, and validates them
 //! - `member`: identity of this server as a member of the store; `member_record`: protection against a second cluster
 //! - `admin_kubeconfig`: kubeconfig of the administrator; `leaders`: previous leaders;
 //!   `service_range`: addresses of Services; `load_balancer`: those of load balancers; `disk`: detection of disk errors
 //! - `gateways`: the controller of Ingresses and Gateways; `virtual_ip`: the common address of the API; `restart`: drills
+//! - `scheduler_caches`: the caches that scheduler and controllers share
 
 mod admin_kubeconfig;
 mod admission;
@@ -24,20 +25,22 @@ mod observability;
 mod oidc;
 mod options;
 pub mod restart;
+mod scheduler_caches;
 mod service_range;
 mod set_options;
 mod settings;
+mod switches;
 mod virtual_ip;
 
 pub use api_config::validate;
 pub use member::{has_keys, has_state, new_member_id, record_member};
 pub use options::{Directories, Options};
-pub use settings::Settings;
+pub use settings::{Settings, Standalone};
 
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use futures::future::{BoxFuture, OptionFuture};
+use futures::future::{BoxFuture, FutureExt, OptionFuture};
 use ipnet::IpNet;
 use pki::{self, Pki};
 use tokio::runtime::{Handle, Runtime};
@@ -112,7 +115,7 @@ async fn serve(
         OptionFuture::from(settings.virtual_ip.map(virtual_ip::Holder::open)).await.transpose()?;
     crate::support::private_files::create_dir(&settings.data_dir)?;
     let mut member = member::load(&settings.data_dir)?;
-    if settings.join.is_empty() && !member.joined {
+    if settings.join.is_empty() && !member.joined && settings.standalone.is_none() {
         member_record::refuse_second_cluster(&settings.member_record_dir, &settings.data_dir)?;
     }
     let pki = load_pki(settings, &member).await?;
@@ -132,8 +135,10 @@ async fn serve(
         member.joined = true;
         member::write(&settings.data_dir, &member)?;
     }
-    member_record::update(&settings.member_record_dir, &settings.data_dir, member.id);
-    ProcessRecord::write(&settings.data_dir, &settings.name, settings.urls());
+    if settings.standalone.is_none() {
+        member_record::update(&settings.member_record_dir, &settings.data_dir, member.id);
+        ProcessRecord::write(&settings.data_dir, &settings.name, settings.urls());
+    }
     let range = stop.run_until_cancelled(service_range::of_cluster(settings, &store)).await;
     let Some(service_cidrs) = range.transpose()? else {
         store.shutdown().await;
@@ -303,6 +308,9 @@ fn store_config(settings: &Settings, pki: &Pki, id: store::MemberId) -> Result<s
     if let Some(bytes) = settings.quota_backend_bytes.filter(|bytes| *bytes > 0) {
         limits.total_bytes = bytes;
     }
+    if settings.standalone.is_some() {
+        limits.ballast_bytes = 0;
+    }
     let mut timings = store::Timings::default();
     // All clients of a virtual IP talk to the leader, so no request would show the others that it has failed.
     if settings.virtual_ip.is_some() {
@@ -349,41 +357,55 @@ async fn start_api(
 }
 
 fn start_components(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<tokio::task::JoinHandle<()>> {
-    let Serving { settings, service_cidrs, id, pki, registry, store, api, .. } = serving;
+    let Serving { settings, pki, api, .. } = serving;
     let _runtime = serving.controllers.enter();
-    let controller_client =
-        client::in_process(api.in_process("system:kube-controller-manager", &["system:authenticated"]));
-    let scheduler_client =
-        client::in_process(api.in_process("system:kube-scheduler", &["system:authenticated"]));
+    let mut tasks = run_controllers(serving, stop);
+    match &settings.standalone {
+        None => {
+            let path = settings.data_dir.join(KUBECONFIG_FILE);
+            let kubeconfig =
+                admin_kubeconfig::keep(path, settings.public_url(), (*pki).clone(), stop.clone());
+            tasks.extend([
+                kubeconfig.boxed(),
+                run_backups(serving, stop),
+                apply_manifests(serving, stop.clone()).boxed(),
+            ]);
+        }
+        Some(standalone) => tasks.extend(standalone.simulated_nodes.map(|count| {
+            let client =
+                client::in_process(api.in_process("system:trireme:simulated-nodes", &["system:masters"]));
+            crate::daemons::simulated_nodes::run(client, count, stop.clone()).boxed()
+        })),
+    }
+    tasks.into_iter().map(tokio::spawn).collect()
+}
+
+/// Returns the tasks of the enabled controllers and of the scheduler.
+fn run_controllers(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<BoxFuture<'static, ()>> {
+    let Serving { settings, service_cidrs, id, pki, registry, store, api, .. } = serving;
+    let (selection, is_standalone) = (&settings.switches.controllers, settings.standalone.is_some());
+    // A standalone server has no roles for the additions of Trireme's controllers.
+    let group = if is_standalone { "system:masters" } else { "system:authenticated" };
+    let connect = |user| client::in_process(api.in_process(user, &[group]));
+    let controller_client = connect("system:kube-controller-manager");
+    if is_standalone && selection.is_empty() {
+        return vec![controllers::run_for_api(controller_client, registry, stop.clone())];
+    }
     let identity = format!("{}_{id}", settings.name);
     let lost = lost_leaders(store, stop.clone());
     let shared = controllers::SharedCaches::start(&controller_client);
-    // The scheduler shares the controllers' caches: there can be a hundred thousand of these objects.
-    let scheduler_caches = scheduler::Caches {
-        pods: shared.pods.clone(),
-        nodes: shared.nodes.clone(),
-        namespaces: shared.namespaces.clone(),
-        claims: shared.claims.clone(),
-        volumes: shared.volumes.clone(),
-        classes: shared.classes.clone(),
-        csi_nodes: shared.csi_nodes.clone(),
-        attachments: shared.attachments.clone(),
-        drivers: shared.drivers.clone(),
-        budgets: shared.budgets.clone(),
-        resource_claims: shared.resource_claims.clone(),
-        resource_slices: shared.resource_slices.clone(),
-        services: shared.services.clone(),
-        replica_sets: shared.replica_sets.clone(),
-        stateful_sets: shared.stateful_sets.clone(),
-        replication_controllers: shared.replication_controllers.clone(),
-        groups: client::Cache::start(kube::Api::all(scheduler_client.clone())),
-        device_classes: client::Cache::start(kube::Api::all(scheduler_client.clone())),
-        capacities: client::Cache::start(kube::Api::all(scheduler_client.clone())),
-    };
-    let gateway =
-        settings.has_gateway_controller.then(|| gateways::controller(&shared, settings, service_cidrs));
+    let scheduler = selection.has("scheduler").then(|| {
+        let client = connect("system:kube-scheduler");
+        let mut options = scheduler::Options::new(&identity, (*registry).clone());
+        options.config = settings.scheduler.clone();
+        options.failed_holder = Some(lost.clone());
+        options.quiescent = Some(store.quiescent());
+        options.caches = Some(scheduler_caches::start(&shared, &client));
+        scheduler::run(client, options, stop.clone()).boxed()
+    });
+    let gateway = selection.has("gateway").then(|| gateways::controller(&shared, settings, service_cidrs));
     let options = controllers::Options {
-        identity: identity.clone(),
+        identity,
         cluster_cidrs: settings.cluster_cidrs.clone(),
         load_balancer_addresses: settings.load_balancer_addresses.clone(),
         pki: (*pki).clone(),
@@ -393,30 +415,15 @@ fn start_components(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<toki
             service_cidrs: service_cidrs.clone(),
         },
         registry: (*registry).clone(),
-        failed_holder: Some(lost.clone()),
+        failed_holder: Some(lost),
         quiescent: Some(store.quiescent()),
         external: Vec::from_iter(gateway),
+        selection: selection.clone(),
         shared,
         node_monitoring: settings.eviction.node_monitoring.clone(),
         terminated_pod_gc_threshold: settings.eviction.terminated_pod_gc_threshold,
     };
-    let mut scheduler_options = scheduler::Options::new(&identity, (*registry).clone());
-    scheduler_options.config = settings.scheduler.clone();
-    scheduler_options.failed_holder = Some(lost);
-    scheduler_options.quiescent = Some(store.quiescent());
-    scheduler_options.caches = Some(scheduler_caches);
-    vec![
-        tokio::spawn(controllers::run(controller_client, options, stop.clone())),
-        tokio::spawn(scheduler::run(scheduler_client, scheduler_options, stop.clone())),
-        tokio::spawn(admin_kubeconfig::keep(
-            settings.data_dir.join(KUBECONFIG_FILE),
-            settings.public_url(),
-            (*pki).clone(),
-            stop.clone(),
-        )),
-        tokio::spawn(run_backups(serving, stop)),
-        tokio::spawn(apply_manifests(serving, stop.clone())),
-    ]
+    [controllers::run(controller_client, options, stop.clone())].into_iter().chain(scheduler).collect()
 }
 
 fn apply_manifests(serving: &Serving<'_>, stop: CancellationToken) -> impl Future<Output = ()> + use<> {

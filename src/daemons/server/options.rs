@@ -71,6 +71,27 @@ pub struct Options {
     #[arg(long)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) disable_gateway_controller: bool,
+    /// Controllers to run: `*` for all, NAME, or -NAME to disable one. The names are those of kube-controller-manager, and
+    /// scheduler, gateway and default-storage-class. Set it on all servers [default: *].
+    #[arg(long, value_name = "NAME", value_delimiter = ',', allow_hyphen_values = true)]
+    pub(super) controllers: Option<Vec<String>>,
+    /// Built-in APIs to enable or disable: GROUP/VERSION, GROUP/VERSION/RESOURCE, api/all, api/ga, api/beta or api/alpha
+    /// (comma-separated, repeatable). Set it on all servers [default: all are enabled].
+    #[arg(long, value_name = "API=BOOL", value_delimiter = ',')]
+    pub(super) runtime_config: Vec<String>,
+    /// Serving certificate with its chain, for clients that connect by a name in it. Pods and nodes keep the cluster's own.
+    /// Reloaded when it changes.
+    #[arg(long, help_heading = ACCESS, value_name = "FILE")]
+    pub(super) tls_cert_file: Option<PathBuf>,
+    /// Private key of --tls-cert-file.
+    #[arg(long, help_heading = ACCESS, value_name = "FILE")]
+    pub(super) tls_private_key_file: Option<PathBuf>,
+    /// CAs whose client certificates are accepted, besides those of the cluster's CA. Reloaded when it changes.
+    #[arg(long, help_heading = ACCESS, value_name = "FILE")]
+    pub(super) client_ca_file: Option<PathBuf>,
+    /// CSV file of static bearer tokens, read at start: TOKEN,USER,UID,"GROUP,GROUP".
+    #[arg(long, help_heading = ACCESS, value_name = "FILE")]
+    pub(super) token_auth_file: Option<PathBuf>,
     /// Require that kubelets have a serving certificate of the cluster's CA, as agents always do.
     #[arg(long, help_heading = ACCESS)]
     #[serde(skip_serializing_if = "std::ops::Not::not")]

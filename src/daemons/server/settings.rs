@@ -13,6 +13,7 @@ use super::identity::Identity;
 use super::observability::ObservabilityOptions;
 use super::options::Options;
 use super::set_options::set_options;
+use super::switches::Switches;
 use super::{admission, audit, load_balancer, member_record};
 use crate::support::config;
 use crate::support::data_dir::Defaults;
@@ -31,7 +32,9 @@ pub struct Settings {
     pub learner: bool,
     pub token: Option<String>,
     pub with_agent: bool,
-    pub has_gateway_controller: bool,
+    pub(super) switches: Switches,
+    /// Set if the server replaces kube-apiserver in a test.
+    pub standalone: Option<Standalone>,
     pub verify_kubelet_certificates: bool,
     pub agent_config: Option<PathBuf>,
     pub virtual_ip: Option<IpAddr>,
@@ -57,12 +60,21 @@ pub struct Settings {
     pub(super) observability: ObservabilityOptions,
 }
 
+/// Settings of a server without peers and real nodes. It makes no backups, and leaves no files outside its data directory.
+#[derive(Clone, Debug, Default)]
+pub struct Standalone {
+    /// Number of simulated nodes; `None` disables the simulation.
+    pub simulated_nodes: Option<u8>,
+    pub node_ports: Option<std::ops::RangeInclusive<u16>>,
+    pub request_timeout: Option<std::time::Duration>,
+}
+
 impl Settings {
     /// Reads the configuration file, merges it with the flags, which override it, and fills in the defaults.
     pub fn resolve(flags: &Options) -> Result<Settings> {
         let file: Options = config::read(flags.config.as_deref())?;
         let options = set_options(flags, &file)?;
-        let identity = Identity::resolve(flags, &file)?;
+        let (identity, switches) = (Identity::resolve(flags, &file)?, Switches::resolve(flags, &file)?);
         let (audit, max_requests) = (audit::config(flags, &file)?, max_requests(flags, &file));
         let cluster_cidrs = cluster_cidrs(flags, &file)?;
         let pods: Vec<IpNet> = cluster_cidrs.iter().map(|(cidr, _)| *cidr).collect();
@@ -77,6 +89,7 @@ impl Settings {
         let token_file = flags.token_file.clone().or(file.token_file);
         let member_record_dir = flags.member_record_dir.clone().or(file.member_record_dir);
         let token = flags.token.clone().or(file.token);
+        let domain = flags.cluster_domain.clone().or(file.cluster_domain);
         let data_dir =
             flags.data_dir.clone().or(file.data_dir).unwrap_or_else(|| Defaults::default().server());
         Ok(Settings {
@@ -97,7 +110,8 @@ impl Settings {
                 .clone()
                 .or(file.manifests_dir)
                 .unwrap_or(data_dir.join("manifests")),
-            has_gateway_controller: !(flags.disable_gateway_controller || file.disable_gateway_controller),
+            switches,
+            standalone: None,
             verify_kubelet_certificates: flags.verify_kubelet_certificates
                 || file.verify_kubelet_certificates,
             with_agent: flags.with_agent || file.with_agent,
@@ -117,11 +131,7 @@ impl Settings {
             member_record_dir: member_record_dir.unwrap_or(member_record::DEFAULT_DIR.into()),
             service_cidrs: services.map(|given| families::service_cidrs(&pods, &given.0)).transpose()?,
             cluster_cidrs,
-            cluster_domain: flags
-                .cluster_domain
-                .clone()
-                .or(file.cluster_domain)
-                .unwrap_or("cluster.local".into()),
+            cluster_domain: domain.unwrap_or("cluster.local".into()),
             encryption_provider_config: flags
                 .encryption_provider_config
                 .clone()

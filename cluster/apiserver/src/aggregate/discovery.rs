@@ -49,7 +49,7 @@ pub(super) fn aggregated(served: Arc<ServedResources>, aggregator: &Aggregator, 
     let backends: BTreeMap<_, _> = backends.collect();
     let version = |group: &str, version: &str| {
         let Some(backend) = backends.get(&(group, version)) else {
-            let is_metrics = resource_metrics::is_built_in(&served.registry, group, version);
+            let is_metrics = resource_metrics::is_built_in(&served, group, version);
             return is_metrics.then(resource_metrics::aggregated_discovery);
         };
         let documents = backend.documents();
@@ -61,7 +61,8 @@ pub(super) fn aggregated(served: Arc<ServedResources>, aggregator: &Aggregator, 
         Some(shown)
     };
     let groups = all(&served, &table);
-    let document = Bytes::from(discovery::aggregated(&served.registry, &groups, version).to_string());
+    let document = discovery::aggregated(&served.registry, &groups, version);
+    let document = Bytes::from(served.runtime_config.filter_aggregated(document).to_string());
     *cache = Some(CachedDocument { served, generation, document: document.clone() });
     document
 }
@@ -69,7 +70,7 @@ pub(super) fn aggregated(served: Arc<ServedResources>, aggregator: &Aggregator, 
 /// All groups except the core group.
 fn all(served: &ServedResources, table: &Table) -> Vec<Group> {
     let mut places: BTreeMap<(&str, &str), (i64, i64)> = BTreeMap::new();
-    for resource in served.registry.iter().filter(|r| !r.group.is_empty()) {
+    for resource in served.enabled().filter(|r| !r.group.is_empty()) {
         let (group, version) = (resource.group.as_str(), resource.version.as_str());
         places.entry((group, version)).or_insert_with(|| match group {
             OWN_GROUP => OWN_PRIORITIES,
@@ -79,9 +80,11 @@ fn all(served: &ServedResources, table: &Table) -> Vec<Group> {
             },
         });
     }
-    places
-        .entry((resource_metrics::GROUP, resource_metrics::VERSION))
-        .or_insert(resource_metrics::PRIORITIES);
+    if served.runtime_config.allows_resource_metrics() {
+        places
+            .entry((resource_metrics::GROUP, resource_metrics::VERSION))
+            .or_insert(resource_metrics::PRIORITIES);
+    }
     for backend in table.backends() {
         if let Some(service) = table.service(&backend.group, &backend.version) {
             let place = (service.group_priority, service.version_priority);

@@ -8,8 +8,8 @@ use registry::write::Stored;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use api::Status;
 use api::delete::DeleteOptions;
-use api::{Registry, Status};
 use serde_json::{Value, json};
 
 use super::availability::write_condition;
@@ -95,7 +95,7 @@ async fn sync(aggregator: &Arc<Aggregator>, term: &mut Term) -> Result<(), Statu
     let view = aggregator.services.store.fresh_view().await?;
     // With outdated definitions, the APIServices of existing definitions would be deleted.
     aggregator.services.served.refresh(&view);
-    let wanted = desired_api_services(&aggregator.services.served.get().registry);
+    let wanted = desired_api_services(aggregator.services.served.get().enabled());
     let mut found = BTreeMap::new();
     for object in view.range(PREFIX, None) {
         let value = Stored::parse(object)?.value;
@@ -110,9 +110,11 @@ async fn sync(aggregator: &Arc<Aggregator>, term: &mut Term) -> Result<(), Statu
 }
 
 /// Returns the APIServices of all group-versions that this server serves itself.
-fn desired_api_services(registry: &Registry) -> BTreeMap<String, DesiredApiService> {
+fn desired_api_services<'r>(
+    resources: impl Iterator<Item = &'r Arc<api::Resource>>,
+) -> BTreeMap<String, DesiredApiService> {
     let mut wanted = BTreeMap::new();
-    for resource in registry.iter().filter(|r| r.group != OWN_GROUP) {
+    for resource in resources.filter(|r| r.group != OWN_GROUP) {
         let (group, version) = (&resource.group, &resource.version);
         let (managed, place) = match (&resource.custom, builtin(group, version)) {
             (_, Some(place)) => (ON_START, place),
@@ -297,7 +299,7 @@ mod tests {
 
     #[test]
     fn every_builtin_group_version_gets_an_api_service() {
-        let wanted = desired_api_services(&Registry::builtin());
+        let wanted = desired_api_services(api::Registry::builtin().iter());
         assert_eq!(
             wanted["v1."].spec,
             json!({"version": "v1", "groupPriorityMinimum": 18000, "versionPriority": 1})

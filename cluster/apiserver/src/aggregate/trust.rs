@@ -31,6 +31,8 @@ const NAME: &str = "extension-apiserver-authentication";
 const KEY: &str = "/core/configmaps/kube-system/extension-apiserver-authentication";
 /// Prefix watched: the ConfigMaps with the servers' key reports are stored there too.
 const WATCH_PREFIX: &str = "/core/configmaps/kube-system/";
+/// Key of the part of `client-ca-file` that comes from the option of that name.
+const EXTERNAL_CAS: &str = "external-client-ca-file";
 /// Allowed clock skew: certificates are kept this long after they expire, as in Kubernetes.
 const CLOCK_SKEW_SECONDS: i64 = 300;
 
@@ -130,9 +132,16 @@ async fn write(aggregator: &Arc<Aggregator>) -> Result<(), Status> {
 fn merge_data(data: &Map<String, Value>, pki: &Pki, all_servers_agree: bool) -> Map<String, Value> {
     let mut all = Map::new();
     let now = jiff::Timestamp::now().as_second();
-    for (key, ours) in
-        [("client-ca-file", pki.ca_pem()), ("requestheader-client-ca-file", pki.front_proxy_ca_pem())]
-    {
+    // Servers may differ in `--client-ca-file`, so these CAs stay until they expire, as in Kubernetes.
+    let stored = data.get(EXTERNAL_CAS).and_then(Value::as_str).unwrap_or_default();
+    let external = certificates(&[stored, &pki.external_client_ca_pem()], now);
+    if !external.is_empty() {
+        all.insert(EXTERNAL_CAS.to_owned(), external.as_str().into());
+    }
+    for (key, ours) in [
+        ("client-ca-file", pki.ca_pem() + &external),
+        ("requestheader-client-ca-file", pki.front_proxy_ca_pem()),
+    ] {
         let ours = ours.as_str();
         let stored = data.get(key).and_then(Value::as_str).filter(|_| !all_servers_agree).unwrap_or_default();
         all.insert(key.to_owned(), certificates(&[stored, ours], now).into());

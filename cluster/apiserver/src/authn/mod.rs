@@ -1,9 +1,9 @@
-//! Authentication: front proxy, client certificate, bearer token (service account, bootstrap, JWT of a configured
+//! Authentication: front proxy, client certificate, bearer token (static, service account, bootstrap, JWT of a configured
 //! issuer, webhook), otherwise anonymous if allowed; then impersonation.
 //!
 //! - `request_header`: users sent by a front proxy; `token`: bearer tokens; `websocket`:
 //!   bearer tokens of clients that cannot set headers
-//! - `service_account`, `bootstrap`, `jwt`, `webhook`: token authenticators
+//! - `static_tokens`, `service_account`, `bootstrap`, `jwt`, `webhook`: token authenticators
 //! - `settings`: configuration and its reload; `impersonate`, `impersonated`, `constrained`: user impersonation; `last_used`: dates of
 //!   use of legacy tokens; `metrics`
 
@@ -18,6 +18,7 @@ mod metrics;
 pub(crate) mod request_header;
 mod service_account;
 mod settings;
+mod static_tokens;
 mod token;
 mod token_cache;
 mod webhook;

@@ -12,6 +12,7 @@ use tokio::sync::Semaphore;
 
 use super::jwt::{Anonymous, ConfigError, Configuration, Issuers, algorithms};
 use super::metrics::Metrics;
+use super::static_tokens::StaticTokens;
 use super::token_cache::TokenCache;
 use super::webhook::TokenWebhook;
 use crate::config::TokenWebhookConfig;
@@ -40,6 +41,9 @@ pub enum AuthenticationError {
         /// Validation errors with field paths, in Kubernetes' wording.
         why: String,
     },
+    /// The file of static tokens is invalid.
+    #[error("--token-auth-file {0}")]
+    TokenFile(String),
     /// The webhook's kubeconfig is invalid.
     #[error("authentication token webhook: {0}")]
     Webhook(String),
@@ -66,6 +70,8 @@ pub(crate) struct Settings {
     /// Accepts requests without credentials as `system:anonymous`; `None`: as the file says, otherwise yes.
     pub anonymous: Option<bool>,
     pub webhook: Option<TokenWebhookConfig>,
+    /// Path of a CSV file with static tokens.
+    pub token_file: Option<PathBuf>,
     /// Accepted issuers of service-account tokens: the first one signs new tokens. They are also the audiences of this
     /// API.
     pub issuers: Vec<String>,
@@ -78,6 +84,7 @@ pub(crate) struct Authn {
     pub(super) writer: Arc<Writer>,
     pub(super) pki: Pki,
     pub(super) settings: Settings,
+    pub(super) static_tokens: StaticTokens,
     pub tokens: TokenCache,
     pub webhook: Option<TokenWebhook>,
     pub metrics: Metrics,
@@ -99,11 +106,12 @@ impl Authn {
         settings: Settings,
         registry: &prometheus::Registry,
     ) -> Result<Self, AuthenticationError> {
-        let Loaded { text, config, issuers, anonymous, webhook } = load(&settings)?;
+        let Loaded { text, config, issuers, anonymous, webhook, static_tokens } = load(&settings)?;
         Ok(Self {
             writer,
             pki,
             settings,
+            static_tokens,
             tokens: TokenCache::default(),
             webhook,
             metrics: Metrics::new(registry)?,
@@ -139,6 +147,7 @@ struct Loaded {
     issuers: Issuers,
     anonymous: Anonymous,
     webhook: Option<TokenWebhook>,
+    static_tokens: StaticTokens,
 }
 
 fn load(settings: &Settings) -> Result<Loaded, AuthenticationError> {
@@ -167,7 +176,14 @@ fn load(settings: &Settings) -> Result<Loaded, AuthenticationError> {
         (None, flag) => Anonymous { enabled: flag.unwrap_or(true), conditions: Vec::new() },
     };
     let webhook = settings.webhook.as_ref().map(TokenWebhook::new).transpose()?;
-    Ok(Loaded { text, config, issuers, anonymous, webhook })
+    let static_tokens = settings.token_file.as_deref().map(read_tokens).transpose()?.unwrap_or_default();
+    Ok(Loaded { text, config, issuers, anonymous, webhook, static_tokens })
+}
+
+fn read_tokens(path: &Path) -> Result<StaticTokens, AuthenticationError> {
+    let text = read(path).map_err(|error| AuthenticationError::TokenFile(error.to_string()))?;
+    StaticTokens::parse(&text)
+        .map_err(|why| AuthenticationError::TokenFile(format!("{}: {why}", path.display())))
 }
 
 fn read(path: &Path) -> Result<String, AuthenticationError> {

@@ -1,4 +1,4 @@
-//! Bearer token authentication: tokens of this cluster first, then of configured issuers, then the webhook.
+//! Bearer token authentication: static tokens first, then those of this cluster, of configured issuers, then the webhook.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -51,6 +51,11 @@ pub(crate) async fn authenticate_token(
 ) -> Result<Authenticated, TokenError> {
     if token.len() > MAX_TOKEN_BYTES {
         return Err(TokenError::Rejected(vec![format!("the token is longer than {MAX_TOKEN_BYTES} bytes")]));
+    }
+    if let Some(user) = authn.static_tokens.user(token)
+        && let Some(audiences) = api_audiences(authn, audiences)
+    {
+        return Ok(Authenticated { user: user.clone(), audiences, stale: None });
     }
     let mut reasons = Vec::new();
     if let Some(found) = authenticate_cluster_token(authn, token, audiences, &mut reasons).await? {

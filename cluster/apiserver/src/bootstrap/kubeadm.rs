@@ -5,7 +5,10 @@ use serde_json::{Value, json};
 
 use crate::config::Config;
 
-pub(super) fn config_maps(cfg: &Config) -> [(&'static str, Value); 2] {
+pub(super) fn config_maps(cfg: &Config) -> Vec<(&'static str, Value)> {
+    if cfg.is_standalone {
+        return Vec::new();
+    }
     let list = |ranges: &[IpNet]| ranges.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
     let version = api::kubernetes_version(&cfg.release);
     let cluster = json!({
@@ -20,14 +23,14 @@ pub(super) fn config_maps(cfg: &Config) -> [(&'static str, Value); 2] {
         "clusterDNS": [cfg.dns_ip], "clusterDomain": cfg.cluster_domain,
         "cgroupDriver": "systemd", "serverTLSBootstrap": cfg.verifies_kubelets,
     });
-    [("kubeadm-config", "ClusterConfiguration", cluster), ("kubelet-config", "kubelet", kubelet)].map(
-        |(name, key, content)| {
+    [("kubeadm-config", "ClusterConfiguration", cluster), ("kubelet-config", "kubelet", kubelet)]
+        .map(|(name, key, content)| {
             let text = serde_saphyr::to_string(&content).expect("strings and booleans can be encoded");
             let metadata = json!({"name": name, "namespace": "kube-system"});
             (
                 "configmaps",
                 json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {key: text}}),
             )
-        },
-    )
+        })
+        .into()
 }

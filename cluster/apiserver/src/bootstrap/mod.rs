@@ -71,7 +71,7 @@ pub(crate) async fn run(services: &Arc<Services>) -> Result<(), Status> {
         objects::namespaces(),
         objects::required(cfg),
         objects::optional(cfg),
-        bootstrap_objects(),
+        roles_and_bindings(cfg),
         suggested(),
         mandatory(),
     ] {
@@ -84,11 +84,23 @@ pub(crate) async fn run(services: &Arc<Services>) -> Result<(), Status> {
     Ok(())
 }
 
+/// Returns the RBAC objects. A standalone server has only those of kube-apiserver.
+fn roles_and_bindings(cfg: &Config) -> Vec<(&'static str, Value)> {
+    let is_added = |name: &str| {
+        ["trireme:", "kubeadm:", "system:controller:local-path"].iter().any(|start| name.starts_with(start))
+    };
+    let mut all = bootstrap_objects();
+    all.retain(|(_, object)| {
+        !(cfg.is_standalone && object["metadata"]["name"].as_str().is_some_and(is_added))
+    });
+    all
+}
+
 /// Creates the system namespaces and the required objects again when they are missing. A controller does that for
 /// priority and fairness. Never returns.
 pub(crate) async fn repair(services: &Arc<Services>) {
     let (timer, cfg) = (AlignedTimer::from_host_clock(), &services.cfg);
-    let all = [objects::namespaces(), objects::required(cfg), kubeadm::config_maps(cfg).into()].concat();
+    let all = [objects::namespaces(), objects::required(cfg), kubeadm::config_maps(cfg)].concat();
     loop {
         timer.tick(REPAIR_INTERVAL).await;
         for (plural, object) in &all {

@@ -33,13 +33,17 @@ pub(super) fn required(cfg: &Config) -> Batch {
 /// Objects that are created again only when a server starts, so that users can replace them.
 pub(super) fn optional(cfg: &Config) -> Batch {
     let class = cfg.has_gateway_controller.then(|| ("ingressclasses", ingress_class(false)));
-    [("services", dns_service(cfg))].into_iter().chain(class).collect()
+    (!cfg.is_standalone).then(|| ("services", dns_service(cfg))).into_iter().chain(class).collect()
 }
 
 /// Objects created only in a new cluster, so that users can delete them.
 pub(super) fn only_in_new_cluster(cfg: &Config) -> Batch {
     let class = cfg.has_gateway_controller.then(|| ("ingressclasses", ingress_class(true)));
-    [("storageclasses", storage_class())].into_iter().chain(class).collect()
+    cfg.has_default_storage_class
+        .then(|| ("storageclasses", storage_class()))
+        .into_iter()
+        .chain(class)
+        .collect()
 }
 
 /// The class of the built-in Ingress controller. It is the default only in a new cluster: in an upgraded or imported

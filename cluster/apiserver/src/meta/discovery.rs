@@ -67,10 +67,11 @@ pub(crate) async fn resources(services: &Arc<Services>, request: &Request) -> Re
         _ => (segment(request, 1), segment(request, 2)),
     };
     let find = || {
-        let registry = &services.served.get().registry;
-        match resource_metrics::is_built_in(registry, group, version) {
+        let served = services.served.get();
+        match resource_metrics::is_built_in(&served, group, version) {
             true => Some(resource_metrics::resource_list()),
-            false => discovery::resources(registry, group, version),
+            false => discovery::resources(&served.registry, group, version)
+                .and_then(|list| served.runtime_config.filter_resource_list(group, version, list)),
         }
     };
     let found = find_or_refresh(services, find).await?;

@@ -90,6 +90,11 @@ pub(crate) async fn health(services: &Arc<Services>, request: &Request) -> Resul
     let path = request.info.path.trim_matches('/');
     let (path, single) = path.split_once('/').unwrap_or((path, ""));
     let checks = checks(path);
+    if services.cfg.is_standalone {
+        // After a failure, envtest would pause for 100 ms. A timeout shows in the checks.
+        let mut bootstrapped = services.bootstrapped.subscribe();
+        _ = tokio::time::timeout(STORE_TIMEOUT, bootstrapped.wait_for(|done| *done)).await;
+    }
     if !single.is_empty() {
         let check = checks.into_iter().find(|check| *check == single).ok_or_else(Status::no_such_path)?;
         return Ok(match run(services, path, check).await {

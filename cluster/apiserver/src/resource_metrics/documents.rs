@@ -1,9 +1,9 @@
 //! Documents of `metrics.k8s.io`: discovery, objects and tables.
 
-use api::Registry;
 use api::quantity::{Format, Quantity};
 use api::table::{IncludeObject, partial_metadata};
 use jiff::Timestamp;
+use registry::served::ServedResources;
 use serde_json::{Value, json};
 
 use super::usage::Usage;
@@ -18,9 +18,11 @@ const API_VERSION: &str = "metrics.k8s.io/v1beta1";
 const RESOURCES: [(&str, &str, bool); 2] = [("nodes", "NodeMetrics", false), ("pods", "PodMetrics", true)];
 const VERBS: [&str; 2] = ["get", "list"];
 
-/// Returns whether this is the group-version of resource metrics, and no custom resource has taken it.
-pub(crate) fn is_built_in(registry: &Registry, group: &str, version: &str) -> bool {
-    (group, version) == (GROUP, VERSION) && !registry.iter().any(|r| r.group == group && r.version == version)
+/// Returns whether this is the group-version of resource metrics, which is enabled and not taken by a custom resource.
+pub(crate) fn is_built_in(served: &ServedResources, group: &str, version: &str) -> bool {
+    (group, version) == (GROUP, VERSION)
+        && served.runtime_config.allows_resource_metrics()
+        && !served.registry.iter().any(|r| r.group == group && r.version == version)
 }
 
 /// Returns the APIResourceList.

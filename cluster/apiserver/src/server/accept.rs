@@ -19,7 +19,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::task::TaskTracker;
 
 use super::handle::boxed;
-use super::{Server, handle};
+use super::{Server, handle, tls_files};
 use crate::reply;
 use crate::request::{Peer, RequestBody};
 use pki::ClientTrust;
@@ -58,7 +58,8 @@ pub(super) async fn accept_loop(
     trust: ClientTrust,
     tasks: TaskTracker,
 ) {
-    let acceptor = TlsAcceptor::from(tls);
+    let cfg = &server.services.cfg;
+    let reserved = tls_files::reserved_names(cfg);
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -67,7 +68,10 @@ pub(super) async fn accept_loop(
         match accepted {
             Ok((stream, address)) => {
                 let trust = trust.snapshot();
-                let serving = serve_connection(server.clone(), acceptor.clone(), trust, stream, address);
+                let local = stream.local_addr().unwrap_or(cfg.listen).ip();
+                let acceptor =
+                    TlsAcceptor::from(cfg.pki.with_external_certificate(&tls, local, reserved.clone()));
+                let serving = serve_connection(server.clone(), acceptor, trust, stream, address);
                 tasks.spawn(api::panics::catch_future(serving));
             }
             Err(error) => {

@@ -16,7 +16,7 @@ use registry::webhook::Webhooks;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::Server;
+use super::{Server, tls_files};
 use crate::aggregate::Aggregation;
 use crate::audit::{Audit, AuditConfig};
 use crate::authn::{Authn, Settings};
@@ -53,7 +53,7 @@ fn services(cfg: Config, store: store::Store, stages: &Stages) -> Result<Service
         registry: &cfg.registry,
     })?;
     let store = Arc::new(Store::new(store, vault, stages.clone()));
-    let served = Arc::new(ServedCell::new());
+    let served = Arc::new(ServedCell::new(cfg.runtime_config.clone()));
     let agents = Arc::new(Agents::new(&cfg.pki, cfg.verifies_kubelets)?);
     let webhooks = Arc::new(Webhooks::new(store.clone(), agents.clone()));
     let authorizers =
@@ -113,6 +113,7 @@ pub fn check_files(cfg: &Config) -> Result<(), StartError> {
     }
     cfg.encryption_config.iter().try_for_each(|path| Vault::check_configuration(path, &registry))?;
     Authorizers::check_file(cfg.authorization_config.as_deref(), &registry)?;
+    tls_files::load(cfg)?;
     Ok(authentication_settings(cfg).check()?)
 }
 
@@ -123,6 +124,7 @@ fn authentication_settings(cfg: &Config) -> Settings {
         algorithms: cfg.token_algorithms.clone(),
         anonymous: cfg.anonymous_auth,
         webhook: cfg.token_webhook.clone(),
+        token_file: cfg.token_auth_file.clone(),
         issuers: cfg.issuers(),
         accepts_certificate_tokens: !cfg.console.is_empty(),
     }

@@ -6,6 +6,7 @@ mod endpoints;
 mod handle;
 mod identity_lease;
 mod key_rotation;
+mod tls_files;
 
 pub(crate) use handle::{handle, service_for};
 
@@ -47,6 +48,7 @@ impl Running {
     pub(crate) async fn start(cfg: Config, store: store::Store) -> Result<Running, StartError> {
         let listen = cfg.listen;
         let tls = cfg.pki.api_tls(&format!("kube-apiserver:{}", cfg.name), bootstrap::serving_names(&cfg))?;
+        tls_files::load(&cfg)?;
         let trust = cfg.pki.client_trust();
         let server = Arc::new(build::server(cfg, store)?);
         let listener =
@@ -108,7 +110,11 @@ fn spawn_tasks(server: &Arc<Server>, tasks: &TaskTracker) {
     let follower = services.clone();
     spawn(Box::pin(async move { follower.agents.follow_nodes(&follower.store).await }));
     spawn(Box::pin(create_bootstrap_objects(services.clone())));
-    spawn(Box::pin(key_rotation::follow(services.clone())));
+    let follower = services.clone();
+    spawn(Box::pin(async move { tls_files::reload(&follower.cfg).await }));
+    if !services.cfg.is_standalone {
+        spawn(Box::pin(key_rotation::follow(services.clone())));
+    }
     spawn(Box::pin(identity_lease::run(services.clone())));
     server.aggregation.tasks().into_iter().for_each(spawn);
     // Removes its registration when the server stops.

@@ -12,6 +12,7 @@ use crate::{
     context::ControllerContext,
     controller::{Controller, changed_keys, mapped_keys, run_controller},
     objects::{name, uid_precondition, update_status},
+    selection::Selection,
     servers::ServerNames,
 };
 use async_trait::async_trait;
@@ -31,7 +32,12 @@ use std::time::Duration;
 /// store's members, whose addresses nodes cannot have, causes no event.
 const CHECK_AGAIN: Duration = Duration::from_secs(60);
 
-pub(crate) async fn run(context: ControllerContext, pki: Pki, server_names: ServerNames) {
+pub(crate) async fn run(
+    context: ControllerContext,
+    pki: Pki,
+    server_names: ServerNames,
+    selection: Selection,
+) {
     let caches = &context.caches;
     let requests = caches.certificate_requests.clone();
     let nodes = mapped_keys(&caches.nodes, move |change| {
@@ -44,7 +50,8 @@ pub(crate) async fn run(context: ControllerContext, pki: Pki, server_names: Serv
         if is_of_servers { waiting_for_approval(&requests) } else { Vec::new() }
     });
     let sources = vec![changed_keys(&caches.certificate_requests), nodes, servers];
-    run_controller(context.clone(), CertificateController { context, pki, server_names }, sources).await;
+    run_controller(context.clone(), CertificateController { context, pki, server_names, selection }, sources)
+        .await;
 }
 
 /// Returns whether a node was created or deleted, or has reported other addresses.
@@ -66,6 +73,7 @@ struct CertificateController {
     context: ControllerContext,
     pki: Pki,
     server_names: ServerNames,
+    selection: Selection,
 }
 
 #[async_trait]
@@ -79,16 +87,18 @@ impl Controller for CertificateController {
         let Some(request) = cache.get("", &key.name) else { return Ok(None) };
         let api: Api<CertificateSigningRequest> = Api::all(self.context.client.clone());
         let left = expiration::of(&request).map(|at| time_until(at, Timestamp::now()));
+        let left = left.filter(|_| self.selection.has("certificatesigningrequest-cleaner"));
         if left.is_some_and(|left| left.is_zero()) {
             ignore_not_found(api.delete(&key.name, &uid_precondition(&request.metadata)).await)?;
             tracing::info!(request = %key.name, "deleted an old certificate signing request");
             return Ok(None);
         }
-        if sign::is_waiting(&request) {
+        if sign::is_waiting(&request) && self.selection.has("certificatesigningrequest-signing") {
             let signed =
                 sign::signed(&self.pki, &request).map_err(|error| kube::Error::Service(error.into()))?;
             update_status(&api, cache, &signed).await?;
-        } else if approve::is_undecided(&request) {
+        } else if approve::is_undecided(&request) && self.selection.has("certificatesigningrequest-approving")
+        {
             let Some(message) = self.approval(&request).await? else {
                 let checked_again =
                     Some(CHECK_AGAIN).filter(|_| signer(&request) == Some(Signer::NodeServing));

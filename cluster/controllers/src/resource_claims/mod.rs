@@ -7,11 +7,21 @@ mod creation;
 mod release;
 mod taint_eviction;
 
-use crate::context::ControllerContext;
+use crate::{context::ControllerContext, selection::Selection};
 
 /// Annotation of a claim from a template: its name in the pod's `spec.resourceClaims`.
 const POD_CLAIM_NAME: &str = "resource.kubernetes.io/pod-claim-name";
 
-pub(crate) async fn run(context: ControllerContext) {
-    tokio::join!(creation::run(context.clone()), release::run(context.clone()), taint_eviction::run(context));
+pub(crate) async fn run(context: ControllerContext, selection: Selection) {
+    let claims = async {
+        if selection.has("resourceclaim") {
+            tokio::join!(creation::run(context.clone()), release::run(context.clone()));
+        }
+    };
+    let taints = async {
+        if selection.has("device-taint-eviction") {
+            taint_eviction::run(context.clone()).await;
+        }
+    };
+    tokio::join!(claims, taints);
 }

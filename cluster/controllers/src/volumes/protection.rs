@@ -8,6 +8,7 @@ use crate::{
     controller::{Controller, changed_keys, pod_keys, run_controller},
     objects::{api_in, name, namespace},
     pods::node_name,
+    selection::Selection,
 };
 use async_trait::async_trait;
 use client::{
@@ -28,14 +29,19 @@ const VOLUME_FINALIZER: &str = "kubernetes.io/pv-protection";
 const USER_RECHECK: Duration = Duration::from_secs(5);
 
 /// Keys with a namespace are claims, those without are volumes.
-pub(crate) async fn run(context: ControllerContext) {
+pub(crate) async fn run(context: ControllerContext, selection: Selection) {
     let pods = pod_keys(&context.caches.pods, |change| {
         let ends = change.new.as_ref().is_none_or(|pod| crate::pods::is_deleting(pod));
         let pod = change.latest();
         let claims = claims_of(pod).filter(|_| ends);
         claims.map(|claim| ObjectKey::new(namespace(&pod.metadata), claim)).collect::<Vec<_>>()
     });
-    let sources = vec![changed_keys(&context.caches.claims), changed_keys(&context.caches.volumes), pods];
+    let mut sources = Vec::from_iter(selection.has("persistentvolumeclaim-protection").then_some(pods));
+    sources.extend(
+        selection.has("persistentvolumeclaim-protection").then(|| changed_keys(&context.caches.claims)),
+    );
+    sources
+        .extend(selection.has("persistentvolume-protection").then(|| changed_keys(&context.caches.volumes)));
     run_controller(context.clone(), VolumeProtectionController { context }, sources).await;
 }
 

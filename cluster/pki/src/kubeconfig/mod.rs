@@ -56,6 +56,6 @@ impl Pki {
     /// The certificate cannot be issued.
     pub fn admin_kubeconfig(&self, server_url: &str) -> Result<String, PkiError> {
         let admin = self.issue_client("kubernetes-admin", &["system:masters"])?;
-        Ok(kubeconfig("trireme", server_url, &self.ca_pem(), "kubernetes-admin", &admin))
+        Ok(kubeconfig("trireme", server_url, &self.server_trust_pem(), "kubernetes-admin", &admin))
     }
 }

@@ -31,6 +31,8 @@ pub struct AdmissionConfig {
     pub cluster_tolerations: ClusterTolerations,
     /// Tolerations that the plugin DefaultTolerationSeconds adds to pods.
     pub default_tolerations: DefaultTolerations,
+    /// Creates namespaces without the ServiceAccount `default`, because its controller is disabled.
+    pub omits_default_account: bool,
 }
 
 impl AdmissionConfig {

@@ -23,12 +23,13 @@ pub enum Plugin {
     PodSecurity,
     PodTolerationRestriction,
     PodTopologyLabels,
+    ServiceAccount,
     StorageObjectInUseProtection,
     TaintNodesByCondition,
 }
 
 /// Name, plugin, enabled by default. NodeRestriction is enabled, as in kubeadm's configuration.
-const TABLE: [(&str, Plugin, bool); 20] = [
+const TABLE: [(&str, Plugin, bool); 21] = [
     ("AlwaysPullImages", Plugin::AlwaysPullImages, false),
     ("CertificateApproval", Plugin::CertificateApproval, true),
     ("CertificateSigning", Plugin::CertificateSigning, true),
@@ -47,19 +48,19 @@ const TABLE: [(&str, Plugin, bool); 20] = [
     ("PodSecurity", Plugin::PodSecurity, true),
     ("PodTolerationRestriction", Plugin::PodTolerationRestriction, false),
     ("PodTopologyLabels", Plugin::PodTopologyLabels, true),
+    ("ServiceAccount", Plugin::ServiceAccount, true),
     ("StorageObjectInUseProtection", Plugin::StorageObjectInUseProtection, true),
     ("TaintNodesByCondition", Plugin::TaintNodesByCondition, true),
 ];
 
 /// Plugins that are always enabled, because the server's own guarantees depend on them.
-const ALWAYS: [&str; 9] = [
+const ALWAYS: [&str; 8] = [
     "MutatingAdmissionPolicy",
     "MutatingAdmissionWebhook",
     "NamespaceLifecycle",
     "Priority",
     "ResourceQuota",
     "RuntimeClass",
-    "ServiceAccount",
     "ValidatingAdmissionPolicy",
     "ValidatingAdmissionWebhook",
 ];

@@ -93,6 +93,7 @@ impl Admission {
             limited_resources: config.limited_resources.clone(),
             node_selectors: config.node_selectors.clone(),
             cluster_tolerations: config.cluster_tolerations.clone(),
+            omits_default_account: config.omits_default_account,
         };
         Ok(Self { handles, plugins, configured: ConfiguredCell::default() })
     }

@@ -70,9 +70,6 @@ pub(super) fn check_create(
     additions: &mut TxnAdditions,
 ) -> Result<(), Status> {
     let write = attributes.write;
-    if write.storage.kind == "Namespace" && write.storage.group.is_empty() {
-        return with_default_account(attributes, object, additions);
-    }
     if !write.storage.namespaced {
         return Ok(());
     }
@@ -82,7 +79,7 @@ pub(super) fn check_create(
     Ok(())
 }
 
-fn with_default_account(
+pub(super) fn with_default_account(
     attributes: &Attributes<'_>,
     object: &Value,
     additions: &mut TxnAdditions,

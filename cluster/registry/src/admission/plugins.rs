@@ -29,6 +29,7 @@ pub(super) struct PluginState {
     pub limited_resources: Vec<LimitedResource>,
     pub node_selectors: BTreeMap<String, String>,
     pub cluster_tolerations: ClusterTolerations,
+    pub omits_default_account: bool,
 }
 
 type Mutate = fn(&PluginState, &Attributes<'_>, &mut Value) -> Result<(), Status>;
@@ -96,15 +97,25 @@ const PLUGINS: &[Plugin] = &[
     // NamespaceLifecycle. For pods it runs before the other plugins, too, so that its error comes first.
     always(new_pods, Step::Mutate(|_, a, pod| namespace::require_active(a.write, a.view, pod).map(drop))),
     always(creates, Step::Validate(|_, a, object, additions| namespace::check_create(a, object, additions))),
+    always(
+        |a| a.target() == ("", "namespaces", "") && creates(a),
+        Step::Validate(|state, a, object, additions| match state.omits_default_account {
+            true => Ok(()),
+            false => namespace::with_default_account(a, object, additions),
+        }),
+    ),
     plugin(Name::LimitRanger, new_pods, Step::Mutate(|_, a, pod| limit_range::mutate(a.write, a.view, pod))),
     plugin(
         Name::LimitRanger,
         everything,
         Step::Validate(|_, a, object, _| limit_range::check(a.write, a.view, object, a.old)),
     ),
-    // ServiceAccount.
-    always(new_pods, Step::Mutate(|_, a, pod| service_account::mutate(a.write, a.view, pod))),
-    always(containers, Step::Validate(|_, a, pod, _| service_account::check(a, pod))),
+    plugin(
+        Name::ServiceAccount,
+        new_pods,
+        Step::Mutate(|_, a, pod| service_account::mutate(a.write, a.view, pod)),
+    ),
+    plugin(Name::ServiceAccount, containers, Step::Validate(|_, a, pod, _| service_account::check(a, pod))),
     plugin(
         Name::NodeRestriction,
         |a| a.write.user.node().is_some(),

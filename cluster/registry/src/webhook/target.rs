@@ -45,7 +45,7 @@ fn from_url(url: &str) -> Result<Parts, String> {
     let (host, port) = host_and_port(&uri).map_err(bad)?;
     let host = host.to_owned();
     let authority = uri.authority().map_or_else(|| authority(&host, port), ToString::to_string);
-    Ok((authority, host, uri.path().to_owned(), port))
+    Ok((authority, host, clean(uri.path()), port))
 }
 
 fn from_service(service: &Value) -> Result<Parts, String> {
@@ -57,8 +57,14 @@ fn from_service(service: &Value) -> Result<Parts, String> {
     let port = service["port"].as_u64().unwrap_or(443);
     let port = u16::try_from(port).map_err(|_| format!("invalid port {port}"))?;
     let dns = format!("{name}.{namespace}.svc");
-    let path = format!("/{}", text("path").trim_start_matches('/'));
-    Ok((authority(&dns, port), dns, path, port))
+    Ok((authority(&dns, port), dns, clean(&text("path")), port))
+}
+
+/// Returns an absolute path without repeated slashes, as Kubernetes sends it. envtest writes URLs like `https://HOST//PATH`.
+fn clean(path: &str) -> String {
+    let mut letters: Vec<char> = format!("/{path}").chars().collect();
+    letters.dedup_by(|next, last| (*last, *next) == ('/', '/'));
+    letters.into_iter().collect()
 }
 
 #[cfg(test)]
@@ -71,6 +77,7 @@ mod tests {
     fn target_urls_and_hosts_include_ports_and_brackets() {
         let table = [
             (json!({"url": "https://a.b/c"}), "https://a.b/c?timeout=3s", "a.b", "a.b"),
+            (json!({"url": "https://a.b//c//d"}), "https://a.b/c/d?timeout=3s", "a.b", "a.b"),
             (json!({"url": "https://a.b:8443"}), "https://a.b:8443/?timeout=3s", "a.b:8443", "a.b"),
             (json!({"url": "https://[::1]:1/x"}), "https://[::1]:1/x?timeout=3s", "[::1]:1", "::1"),
             (

@@ -27,6 +27,7 @@ pub fn start_with(api: &Apiserver, pki: &Pki, node_monitoring: NodeMonitoring) -
         failed_holder: None,
         quiescent: None,
         external: Vec::new(),
+        selection: Default::default(),
         shared: SharedCaches::start(&client),
         node_monitoring,
         terminated_pod_gc_threshold: 0,

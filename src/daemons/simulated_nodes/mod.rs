@@ -1,0 +1,144 @@
+//! Simulated nodes for tests: they are Ready, and their pods become Running, but no container runs.
+//!
+//! Every Node with the annotation `trireme.io/simulated` is simulated, so tests can add their own. `status` decides what is reported.
+
+mod status;
+
+use std::time::Duration;
+
+use client::{Cache, ObjectKey, Queue};
+use futures::StreamExt;
+use jiff::Timestamp;
+use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
+use kube::{Api, ResourceExt};
+use serde_json::json;
+use tokio_util::sync::CancellationToken;
+
+const ANNOTATION: &str = "trireme.io/simulated";
+/// Interval of heartbeats, as of a kubelet.
+const HEARTBEAT: Duration = Duration::from_secs(10);
+const BY_NODE: &str = "node";
+
+/// Creates the nodes `node-1` to `node-COUNT`, and simulates all nodes with the annotation until `stop`.
+pub async fn run(client: kube::Client, count: u8, stop: CancellationToken) {
+    let on_node = |pod: &Pod| Vec::from_iter(node_name(pod).map(str::to_owned));
+    let simulation = Simulation {
+        nodes: Cache::start(Api::all(client.clone())),
+        pods: Cache::builder(Api::all(client.clone())).index(BY_NODE, on_node).start(),
+        queue: Queue::new(),
+        client,
+    };
+    stop.run_until_cancelled(async {
+        for number in 1..=count {
+            let (nodes, node) =
+                (Api::<Node>::all(simulation.client.clone()), status::new_node(number, ANNOTATION));
+            let name = node["metadata"]["name"].as_str().unwrap_or_default();
+            if let Err(error) = nodes.patch(name, &PatchParams::apply(ANNOTATION), &Patch::Apply(&node)).await
+            {
+                tracing::error!(name, %error, "cannot create a simulated node");
+            }
+        }
+        tokio::join!(simulation.nodes.synced(), simulation.pods.synced());
+        tokio::join!(simulation.queue_changes(), simulation.work());
+    })
+    .await;
+}
+
+fn node_name(pod: &Pod) -> Option<&str> {
+    pod.spec.as_ref()?.node_name.as_deref()
+}
+
+struct Simulation {
+    client: kube::Client,
+    nodes: Cache<Node>,
+    pods: Cache<Pod>,
+    /// Keys with a namespace are pods, those without are nodes.
+    queue: Queue<ObjectKey>,
+}
+
+impl Simulation {
+    async fn queue_changes(&self) {
+        let (mut nodes, mut pods) = (self.nodes.changes(), self.pods.changes());
+        loop {
+            tokio::select! {
+                Some(change) = nodes.next() => {
+                    let waiting = self.pods.by_index(BY_NODE, &change.key.name);
+                    waiting.iter().for_each(|pod| self.queue.add(ObjectKey::from_object(&**pod)));
+                    self.queue.add(change.key);
+                }
+                Some(change) = pods.next() => self.queue.add(change.key),
+                else => return,
+            }
+        }
+    }
+
+    /// Reconciles one key at a time, so that no two pods get the same address.
+    async fn work(&self) {
+        while let Some(key) = self.queue.next().await {
+            let result = if key.namespace.is_empty() {
+                self.reconcile_node(&key).await
+            } else {
+                self.reconcile_pod(&key).await
+            };
+            match result {
+                Ok(()) => self.queue.forget(&key),
+                Err(error) => {
+                    if !matches!(&error, kube::Error::Api(status) if [404, 409].contains(&status.code)) {
+                        tracing::warn!(%key, %error, "simulation failed, retrying");
+                    }
+                    self.queue.retry(key.clone());
+                }
+            }
+            self.queue.done(&key);
+        }
+    }
+
+    fn simulated_node(&self, name: &str) -> Option<std::sync::Arc<Node>> {
+        self.nodes.get("", name).filter(|node| node.annotations().contains_key(ANNOTATION))
+    }
+
+    async fn reconcile_node(&self, key: &ObjectKey) -> kube::Result<()> {
+        let Some(node) = self.simulated_node(&key.name) else { return Ok(()) };
+        let now = Timestamp::now();
+        let owner = json!({"apiVersion": "v1", "kind": "Node", "name": &*key.name, "uid": node.uid()});
+        let lease = json!({
+            "apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"ownerReferences": [owner]},
+            "spec": {"holderIdentity": &*key.name, "leaseDurationSeconds": 40, "renewTime": format!("{now:.6}")},
+        });
+        let leases = Api::<Lease>::namespaced(self.client.clone(), "kube-node-lease");
+        leases.patch(&key.name, &PatchParams::apply(ANNOTATION).force(), &Patch::Apply(lease)).await?;
+        if let Some(status) = status::of_node(&node, now) {
+            let patch = Patch::Strategic(
+                json!({"metadata": {"resourceVersion": node.resource_version()}, "status": status}),
+            );
+            self.nodes.record_write(
+                Api::all(self.client.clone())
+                    .patch_status(&key.name, &PatchParams::default(), &patch)
+                    .await?,
+            );
+        }
+        self.queue.add_after(key.clone(), HEARTBEAT);
+        Ok(())
+    }
+
+    async fn reconcile_pod(&self, key: &ObjectKey) -> kube::Result<()> {
+        let Some(pod) = self.pods.get(&key.namespace, &key.name) else { return Ok(()) };
+        let Some(node) = node_name(&pod).and_then(|name| self.simulated_node(name)) else { return Ok(()) };
+        let api = Api::<Pod>::namespaced(self.client.clone(), &key.namespace);
+        let neighbours = self.pods.by_index(BY_NODE, &node.name_any());
+        if let Some(status) = status::of_pod(&pod, &node, &neighbours, Timestamp::now()) {
+            let patch = Patch::Strategic(
+                json!({"metadata": {"resourceVersion": pod.resource_version()}, "status": status}),
+            );
+            self.pods.record_write(api.patch_status(&key.name, &PatchParams::default(), &patch).await?);
+        }
+        if pod.metadata.deletion_grace_period_seconds.is_some_and(|seconds| seconds > 0) {
+            let preconditions = Preconditions { uid: pod.uid(), resource_version: None };
+            api.delete(&key.name, &DeleteParams::default().grace_period(0).preconditions(preconditions))
+                .await?;
+        }
+        Ok(())
+    }
+}

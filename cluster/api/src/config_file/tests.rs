@@ -96,6 +96,7 @@ fn errors_name_line_and_key_but_no_value() {
         ("schedule:hunter2", "line 1: must have keys"),
         ("passwords: [hunter2\nlistenPort: 1", "line "),
         ("schedule: *hunter2", "line 1"),
+        ("schedule:\u{a0}hunter2\nisOpen: true", "line 1: it has a no-break space"),
     ] {
         let why = read::<Sample>(text).unwrap_err().to_string();
         assert!(why.starts_with(expected) && !why.contains("hunter2"), "{text}: {why}");

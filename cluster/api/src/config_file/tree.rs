@@ -55,8 +55,20 @@ impl Node {
 /// The text is invalid YAML, has two documents, or has a key twice.
 pub fn parse(text: &str) -> Result<Node, Unusable> {
     let text = super::normalize(text);
+    // Text from web pages has such spaces. The parser fails at a later line.
+    let no_break =
+        text.lines().position(|line| line.split('#').next().is_some_and(|code| code.contains('\u{a0}')));
+    parse_normalized(&text).map_err(|error| match no_break.filter(|index| Some(*index) < error.line) {
+        Some(index) => {
+            Unusable::at(index + 1, "it has a no-break space (U+00A0): replace that with a plain space")
+        }
+        None => error,
+    })
+}
+
+fn parse_normalized(text: &str) -> Result<Node, Unusable> {
     let mut builder =
-        Builder { events: Parser::new_from_str(&text), anchors: HashMap::new(), size: Size::default() };
+        Builder { events: Parser::new_from_str(text), anchors: HashMap::new(), size: Size::default() };
     let mut found = None;
     while let Some(node) = builder.next_node(0)? {
         match found {

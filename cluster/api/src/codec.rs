@@ -193,9 +193,9 @@ pub fn decode_patched(
     let patched = object.clone();
     let refuse = |why: String| {
         // For a strategic merge patch the error quotes the patch itself, printed like a Go map.
-        let shown = match (patch.0, serde_json::from_slice(patch.1)) {
-            (PatchKind::Strategic, Ok(patch)) => go_text(&patch),
-            _ => patched.to_string(),
+        let (shown, why) = match (patch.0, serde_json::from_slice(patch.1)) {
+            (PatchKind::Strategic, Ok(patch)) => (go_text(&patch), not_restored(&why).unwrap_or(why)),
+            _ => (patched.to_string(), why),
         };
         Status::invalid("", "", "", vec![FieldError::invalid("patch", shown, why)])
     };
@@ -209,6 +209,14 @@ pub fn decode_patched(
         FieldValidation::Ignore => Ok(Decoded { object, warnings: Vec::new() }),
         _ => Ok(Decoded { object, warnings: problems.warnings() }),
     }
+}
+
+/// Returns a type error for a map or list with the words that Kubernetes has for it in a strategic merge patch.
+fn not_restored(type_error: &str) -> Option<String> {
+    let (found, rest) = type_error.strip_prefix("json: cannot unmarshal ")?.split_once(" into ")?;
+    let mut shapes = [(" of type map[", "map"), (" of type []", "slice")].into_iter();
+    let (_, shape) = shapes.find(|(mark, _)| rest.contains(mark))?;
+    Some(format!("cannot restore {shape} from {found} ({type_error})"))
 }
 
 /// Decodes the object of a server-side apply. The merge validates its fields; only duplicate fields are reported

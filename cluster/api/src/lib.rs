@@ -95,6 +95,7 @@ pub mod policy;
 pub mod protobuf;
 pub mod quantity;
 pub mod quota;
+mod ratchet;
 pub mod registry;
 mod release;
 pub mod reserved_addresses;

@@ -80,7 +80,9 @@ pub fn keep_on_update(r: &Resource, new: &mut Value, old: &Value) -> Result<(), 
     let (new, old, is_deleting) = (&mut new["metadata"], get(old, "metadata"), is_deleting(old));
     let (name, given) = (text(old, "name"), text(new, "name"));
     if given.is_empty() {
-        set(new, "name", name);
+        let message =
+            format!("the name of the object ({name} based on URL) was undeterminable: name must be provided");
+        return Err(Status::bad_request(message));
     } else if given != name {
         return Err(Status::bad_request(format!(
             "the name of the object ({given}) does not match the name on the URL ({name})"
@@ -163,7 +165,7 @@ fn validate_common(r: &Resource, object: &Value, errors: &mut Vec<FieldError>) {
     validate_annotations(get(metadata, "annotations"), "metadata.annotations", errors);
     validate_owners(items(metadata, "ownerReferences"), errors);
     if has(metadata, "finalizers") {
-        validate_finalizers(object, errors);
+        validate_finalizers(r, object, errors);
     }
 }
 
@@ -208,13 +210,36 @@ fn validate_owners(owners: &[Value], errors: &mut Vec<FieldError>) {
     }
 }
 
-fn validate_finalizers(object: &Value, errors: &mut Vec<FieldError>) {
+/// Returns the error of a finalizer that has no domain and is not one of Kubernetes.
+pub(crate) fn unqualified_finalizer(finalizer: &str, path: String) -> Option<FieldError> {
+    let is_valid = finalizer.contains('/') || ["kubernetes", ORPHAN, FOREGROUND].contains(&finalizer);
+    let detail = "name is neither a standard finalizer name nor is it fully qualified";
+    (!is_valid).then(|| FieldError::invalid(path, finalizer, detail))
+}
+
+/// Returns whether Kubernetes accepts finalizers without a domain for a kind.
+fn has_free_finalizers(r: &Resource) -> bool {
+    const GROUPS: [&str; 6] = [
+        "admissionregistration.k8s.io",
+        "apiextensions.k8s.io",
+        "apiregistration.k8s.io",
+        "coordination.k8s.io",
+        "node.k8s.io",
+        "policy",
+    ];
+    r.custom.is_some() || GROUPS.contains(&r.group.as_str()) || r.kind == "Event"
+}
+
+fn validate_finalizers(r: &Resource, object: &Value, errors: &mut Vec<FieldError>) {
     const PATH: &str = "metadata.finalizers";
     for finalizer in texts(object, PATH) {
         deadline::check();
         for reason in names::qualified(finalizer) {
             field::add(errors, FieldError::invalid(PATH, finalizer, reason));
         }
+    }
+    for (i, finalizer) in texts(object, PATH).enumerate().filter(|_| !has_free_finalizers(r)) {
+        field::extend(errors, unqualified_finalizer(finalizer, format!("{PATH}[{i}]")));
     }
     let has = |wanted| texts(object, PATH).any(|f| f == wanted);
     if has(ORPHAN) && has(FOREGROUND) {

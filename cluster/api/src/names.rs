@@ -211,6 +211,35 @@ pub fn path_segment(value: &str) -> Reasons {
     reasons
 }
 
+/// `DOMAIN/PATH`, the name of a controller. Returns the invalid parts with their reasons.
+pub fn domain_prefixed_path(value: &str) -> Vec<(&str, String)> {
+    const PATH: &str = r"[A-Za-z0-9/\-._~%!$&'()*+,;=:]+";
+    pattern!(PATH_RE, r"[A-Za-z0-9/\-._~%!$&'()*+,;=:]+");
+    match value.split_once('/') {
+        Some((domain, path)) if !domain.is_empty() && !path.is_empty() => {
+            let mut reasons: Vec<_> = subdomain(domain).into_iter().map(|reason| (domain, reason)).collect();
+            if !PATH_RE.is_match(path) {
+                reasons.push((path, pattern_reason("Invalid path", PATH, &[])));
+            }
+            reasons
+        }
+        _ => vec![(value, "must be a domain-prefixed path (such as \"acme.io/foo\")".to_owned())],
+    }
+}
+
+/// The reason of a status condition.
+pub fn condition_reason(value: &str) -> Reasons {
+    pattern!(REASON_RE, "[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?");
+    match REASON_RE.is_match(value) {
+        true => Vec::new(),
+        false => vec![pattern_reason(
+            "a condition reason must start with alphabetic character, optionally followed by a string of alphanumeric characters or '_,:', and must end with an alphanumeric character or '_'",
+            "[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?",
+            &["my_name", "MY_NAME", "MyName", "ReasonA,ReasonB", "ReasonA:ReasonB"],
+        )],
+    }
+}
+
 /// A port's name (IANA service name).
 pub fn port_name(value: &str) -> Reasons {
     let mut reasons = Vec::new();

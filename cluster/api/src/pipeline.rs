@@ -3,6 +3,7 @@
 //! The stages after `decode` work on the stored version: if `resource.converts()`, the server first converts the
 //! object ([`Resource::convert_to_stored`]) and passes the storage resource ([`crate::Registry::storage_of`]).
 
+use std::borrow::Cow;
 use std::collections::HashSet;
 
 use serde_json::Value;
@@ -18,7 +19,7 @@ use crate::resource::Resource;
 use crate::schema;
 use crate::status::{Cause, Status};
 use crate::value::{copy, get, has, remove, same, set_default};
-use crate::{pattern, size_limits};
+use crate::{FieldError, ratchet, size_limits};
 
 /// Text of a `Warning: 299` header.
 pub type Warning = String;
@@ -76,6 +77,11 @@ pub fn prepare_create(resource: &Resource, object: &mut Value, ctx: &Ctx) -> Res
         meta::set_generation(object, 1);
     }
     resource.strategy.prepare_create(resource, object, ctx);
+    if let (None, Some(status)) = (&resource.custom, object.get_mut("status"))
+        && let Some(schema) = resource.schema().child("status")
+    {
+        schema::default(schema, status);
+    }
     Ok(())
 }
 
@@ -90,6 +96,11 @@ pub fn prepare_update(
 ) -> Result<(), Status> {
     metadata_rules::match_namespace(resource, new, ctx)?;
     metadata_rules::keep_on_update(resource, new, old)?;
+    let counts_changes = resource.generation && subresource != Some("status");
+    let old = &*match counts_changes && spec_changed(resource, new, old) {
+        true => with_defaults(resource, old),
+        false => Cow::Borrowed(old),
+    };
     match subresource {
         None | Some("scale") => {
             if resource.has_status {
@@ -103,10 +114,20 @@ pub fn prepare_update(
         }
         Some(other) => resource.strategy.prepare_subresource(resource, other, new, old, ctx),
     }
-    if resource.generation && subresource != Some("status") && spec_changed(resource, new, old) {
+    if counts_changes && spec_changed(resource, new, old) {
         meta::raise_generation(new, old);
     }
     Ok(())
+}
+
+/// Returns a stored object with today's defaults, which an earlier release may not have set. Custom resources get theirs
+/// when they are read.
+fn with_defaults<'o>(resource: &Resource, stored: &'o Value) -> Cow<'o, Value> {
+    let mut object = Cow::Borrowed(stored);
+    if resource.custom.is_none() {
+        default(resource, object.to_mut());
+    }
+    object
 }
 
 /// Keeps all fields but the status in a status update; metadata according to the kind's
@@ -146,7 +167,10 @@ fn spec_changed(resource: &Resource, new: &Value, old: &Value) -> bool {
         let keys = object.as_object().into_iter().flat_map(|m| m.keys());
         keys.filter(counted).cloned().collect()
     };
-    let differs = |key: &String| !same(&new[key.as_str()], &old[key.as_str()]);
+    let differs = |key: &String| match resource.custom {
+        Some(_) => new.get(key) != old.get(key),
+        None => !same(&new[key.as_str()], &old[key.as_str()]),
+    };
     keys(new).iter().any(differs) || keys(old).iter().any(differs)
 }
 
@@ -166,39 +190,55 @@ pub fn validate_create(resource: &Resource, object: &Value) -> Result<Vec<Warnin
     Ok(resource.strategy.warnings(resource, object, None))
 }
 
-/// Validates an update.
+/// Validates an update. Violations that the stored object has too only cause warnings.
 pub fn validate_update(
     resource: &Resource,
     subresource: Option<&str>,
     new: &Value,
     old: &Value,
 ) -> Result<Vec<Warning>, Status> {
-    let strategy = resource.strategy;
     check_sizes(resource, subresource, new, Some(old))?;
-    let mut errors = metadata_rules::validate_update(resource, new, old);
+    let mut errors = update_errors(resource, subresource, new, old);
+    let mut existing = Vec::new();
+    if !errors.is_empty() {
+        let (new, old) = (with_defaults(resource, new), with_defaults(resource, old));
+        errors = update_errors(resource, subresource, &new, &old);
+        existing = ratchet::take_existing(&mut errors, &update_errors(resource, subresource, &old, &old));
+        // Some kinds skip unchanged parts in an update, and validate a whole part again when some of it changes.
+        if !errors.is_empty() && subresource.is_none() {
+            let mut stored = resource.strategy.validate_create(resource, &old);
+            ratchet::take_existing(&mut stored, &existing);
+            existing.extend(ratchet::take_existing(&mut errors, &stored));
+        }
+    }
     if resource.custom.is_some() {
         field::extend(&mut errors, schema::validate(&resource.schema(), new, Some(old)));
     }
+    reject(resource, new, errors)?;
+    if subresource.is_some() {
+        return Ok(Vec::new());
+    }
+    let mut warnings = resource.strategy.warnings(resource, new, Some(old));
+    warnings.extend(existing.iter().map(|error| format!("{error} (kept, but refused in new objects)")));
+    Ok(warnings)
+}
+
+fn update_errors(
+    resource: &Resource,
+    subresource: Option<&str>,
+    new: &Value,
+    old: &Value,
+) -> Vec<FieldError> {
+    let strategy = resource.strategy;
+    let mut errors = metadata_rules::validate_update(resource, new, old);
     match subresource {
         None | Some("scale") => {
-            field::extend(&mut errors, ratchet(resource, strategy.validate(resource, new), old));
-            field::extend(
-                &mut errors,
-                ratchet_patterns(resource, strategy.validate_update(resource, new, old), old),
-            );
+            field::extend(&mut errors, strategy.validate(resource, new));
+            field::extend(&mut errors, strategy.validate_update(resource, new, old));
         }
-        Some(name) => {
-            field::extend(
-                &mut errors,
-                ratchet(resource, strategy.validate_subresource(resource, name, new, old), old),
-            );
-        }
+        Some(name) => field::extend(&mut errors, strategy.validate_subresource(resource, name, new, old)),
     }
-    reject(resource, new, errors)?;
-    match subresource {
-        None => Ok(strategy.warnings(resource, new, Some(old))),
-        Some(_) => Ok(Vec::new()),
-    }
+    errors
 }
 
 /// Runs validation that only the requested version has, for a built-in kind stored in another version. The objects
@@ -209,41 +249,18 @@ pub fn validate_requested(requested: &Resource, object: &Value, old: Option<&Val
     }
     let errors = match old {
         None => requested.strategy.validate_create(requested, object),
-        Some(old) => requested.strategy.validate_update(requested, object, old),
+        Some(old) => {
+            let (mut old, storage) = (old.clone(), &requested.storage);
+            if let Some(schema) = schema::builtin(&storage.group, &storage.version, &storage.kind) {
+                schema::default(&schema, &mut old);
+            }
+            requested.strategy.validate_update(requested, object, &old)
+        }
     };
     reject(requested, object, errors)
 }
 
-/// Filters the errors of an update. Stored objects may have invalid values in a few fields; errors that the old object has
-/// there too are ignored, so that it can still be scaled and its finalizers can be removed.
-fn ratchet(resource: &Resource, mut errors: Vec<crate::FieldError>, old: &Value) -> Vec<crate::FieldError> {
-    const FIELDS: [&str; 2] = [".hostnameOverride", ".cel.expression"];
-    let is_ratcheted = |error: &String| {
-        error.split_once(": ").is_some_and(|(path, _)| FIELDS.iter().any(|field| path.ends_with(field)))
-    };
-    if errors.iter().any(|error| is_ratcheted(&error.to_string())) {
-        let stored = resource.strategy.validate(resource, old);
-        let stored: HashSet<String> = stored.iter().map(ToString::to_string).filter(is_ratcheted).collect();
-        errors.retain(|error| !stored.contains(&error.to_string()));
-    }
-    errors
-}
-
-/// Ignores the errors about patterns above the limits that the stored object has, too.
-fn ratchet_patterns(
-    resource: &Resource,
-    mut errors: Vec<crate::FieldError>,
-    old: &Value,
-) -> Vec<crate::FieldError> {
-    let is_limit = |error: &crate::FieldError| error.detail.contains(pattern::EXCEEDS);
-    if errors.iter().any(is_limit) {
-        let stored = resource.strategy.validate_create(resource, old);
-        errors.retain(|error| !(is_limit(error) && stored.contains(error)));
-    }
-    errors
-}
-
-fn reject(resource: &Resource, object: &Value, mut errors: Vec<crate::FieldError>) -> Result<(), Status> {
+fn reject(resource: &Resource, object: &Value, mut errors: Vec<FieldError>) -> Result<(), Status> {
     // Duplicates have the same type and message; the message contains the value.
     let mut seen = HashSet::new();
     errors.retain(|error| seen.insert((error.kind, error.to_string())));

@@ -132,6 +132,11 @@ impl PodResources {
         self.containers_total(REQUESTS)
     }
 
+    /// Like [`Self::container_requests`], for limits.
+    pub fn container_limits(&self) -> Amounts {
+        self.containers_total(LIMITS)
+    }
+
     /// Returns whether the pod has a request of its own for any resource.
     pub fn has_pod_level_requests(&self) -> bool {
         self.pod_level.spec.requests.keys().any(|name| is_pod_level(name))

@@ -152,8 +152,8 @@ pub fn go_text(value: &Value) -> String {
     }
 }
 
-/// Returns whether two values are semantically equal, as in Kubernetes: null, absent, empty strings of optional
-/// fields, empty lists and empty objects are equal; numbers are compared by value.
+/// Returns whether two values of a built-in kind are equal for Kubernetes: null, absent and an empty list are the same.
+/// Both must be pruned and have their defaults.
 pub fn same(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Object(x), Value::Object(y)) => {
@@ -166,12 +166,13 @@ pub fn same(a: &Value, b: &Value) -> bool {
 }
 
 fn is_empty(value: &Value) -> bool {
-    match value {
-        Value::Null => true,
-        Value::Object(map) => map.values().all(is_empty),
-        Value::Array(list) => list.is_empty(),
-        Value::String(text) => text.is_empty(),
-        _ => false,
+    value.is_null() || value.as_array().is_some_and(Vec::is_empty)
+}
+
+/// Removes the object at `path` if it has no members.
+pub fn remove_empty(object: &mut Value, path: &str) {
+    if get(object, path).as_object().is_some_and(Map::is_empty) {
+        remove(object, path);
     }
 }
 
@@ -241,8 +242,10 @@ mod tests {
     }
 
     #[test]
-    fn empty_and_absent_values_are_equal() {
-        assert!(same(&json!({"a": {}, "b": null}), &json!({"c": []})));
+    fn only_null_and_empty_lists_equal_absent_values() {
+        assert!(same(&json!({"b": null}), &json!({"c": []})));
+        assert!(!same(&json!({"a": {}}), &json!({})));
+        assert!(!same(&json!({"a": ""}), &json!({})));
         assert!(!same(&json!({"a": false}), &json!({})));
         assert!(!same(&json!([1]), &json!([])));
     }

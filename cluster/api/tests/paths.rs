@@ -23,13 +23,18 @@ const INDEXES: &str = r#"(?:^|[^\]])((?:\["(?:spec|status|metadata)"\])(?:\["\w+
 const EXCEPTIONS: &[(&str, &[&str])] = &[
     // Kubernetes' errors name these fields.
     ("kinds/csi.rs", &["spec.attachedRequired"]),
-    ("kinds/custom_resource_definition.rs", &["spec.conversion.conversionReviewVersions"]),
-    ("kinds/lease.rs", &["spec.strategy.strategy"]),
+    (
+        "custom_resource_definition/mod.rs",
+        &["spec.conversion.conversionReviewVersions", "spec.conversion.webhookClientConfig"],
+    ),
+    ("custom_resource_definition/versions.rs", &["spec.version"]),
     ("kinds/namespace.rs", &["status.Phase"]),
-    ("kinds/node.rs", &["metadata.taints"]),
+    ("kinds/node.rs", &["metadata.taints", "metadata.nodeSwapStatus.capacity"]),
+    ("service/validate.rs", &["spec.LoadBalancerSourceRanges"]),
     ("kinds/volume_spec.rs", &["spec.persistentvolumesource"]),
     // An old name in field selectors.
     ("api/src/resource/mod.rs", &["spec.host"]),
+    ("pod_spec/references.rs", &["spec.host"]),
     // ConversionReview, and the Gateway API.
     (
         "api/src/conversion.rs",

@@ -106,6 +106,8 @@ pub(crate) fn construct_history<K: Resource<DynamicType = ()>>(
             name: Some(format!("{}-{hash}", name(owner.meta()))),
             namespace: owner.meta().namespace.clone(),
             labels: Some(labels),
+            // `kubectl rollout history` reads the change cause from them.
+            annotations: owner.meta().annotations.clone(),
             owner_references: Some(vec![owner_reference(owner)]),
             ..ObjectMeta::default()
         },

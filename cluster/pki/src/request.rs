@@ -122,6 +122,17 @@ fn parse_der(der: &[u8]) -> Result<X509CertificationRequest<'_>, CsrError> {
     }
 }
 
+/// Checks that all blocks of a base64 PEM value can be parsed as certificates or requests. Signatures are not verified.
+pub fn check_encoded(value: &str) -> Result<(), String> {
+    let blocks = api::pem::encoded(value).map_err(|why| why.to_string())?;
+    blocks.iter().try_for_each(|block| match block.label.as_str() {
+        "CERTIFICATE" => x509_parser::parse_x509_certificate(&block.der)
+            .map(drop)
+            .map_err(|_| "x509: malformed certificate".into()),
+        _ => parse_der(&block.der).map(drop).map_err(|why| why.to_string()),
+    })
+}
+
 /// Returns the subject in a CertificateSigningRequest's `spec.request`, without verifying its signature.
 pub fn subject_of_request(spec_request: &str) -> Result<Subject, String> {
     let der = api::pem::signing_request(spec_request).map_err(|why| why.to_string())?;

@@ -58,7 +58,7 @@ impl Strategy for ApiService {
         let spec = get(object, "spec");
         let (group, version) = (text(spec, "group"), text(spec, "version"));
         let (name, wanted) = (crate::meta::name(object), format!("{version}.{group}"));
-        if name != wanted {
+        if !name.is_empty() && name != wanted {
             let detail = format!("must be `spec.version+\".\"+spec.group`: {wanted:?}");
             errors.invalid("metadata.name", name, detail);
         }

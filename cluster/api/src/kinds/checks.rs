@@ -10,9 +10,17 @@ use crate::field::{self, FieldError};
 use crate::meta::{self, IMMUTABLE};
 use crate::names;
 use crate::quantity::Quantity;
-use crate::value::{get, has, int, items, members, same, text, texts};
+use crate::value::{get, has, int, items, same, text, texts};
 
 const NEGATIVE: &str = "must be greater than or equal to 0";
+
+/// A function of [`names`].
+pub type NameCheck = fn(&str) -> Vec<String>;
+
+/// Returns the path of a field; `path` is empty for the object itself.
+fn join(path: &str, field: &str) -> String {
+    if path.is_empty() { field.to_owned() } else { format!("{path}.{field}") }
+}
 
 /// Validation errors, in the order in which they were found.
 #[derive(Default)]
@@ -58,7 +66,7 @@ impl Errors {
     pub fn present(&mut self, object: &Value, path: &str, field: &str) -> bool {
         let there = !text(object, field).is_empty();
         if !there {
-            self.required(format!("{path}.{field}"), "");
+            self.required(join(path, field), "");
         }
         there
     }
@@ -68,6 +76,69 @@ impl Errors {
         match value {
             "" => self.required(path, ""),
             value => self.one_of_or_empty(path, value, allowed),
+        }
+    }
+
+    /// Requires one of the allowed values; an empty string is not one of them.
+    pub fn supported(&mut self, path: &str, value: &str, allowed: &[&str]) {
+        if !allowed.contains(&value) {
+            self.push(FieldError::not_supported(path, value, allowed));
+        }
+    }
+
+    /// Like [`Self::supported`], for a field that may be absent.
+    pub fn supported_if_set(&mut self, object: &Value, path: &str, field: &str, allowed: &[&str]) {
+        if let Some(value) = get(object, field).as_str() {
+            self.supported(&join(path, field), value, allowed);
+        }
+    }
+
+    /// Checks the syntax of a string, if present.
+    pub fn name_if_set(&mut self, object: &Value, path: &str, field: &str, rule: NameCheck) {
+        if let Some(value) = get(object, field).as_str() {
+            self.reasons(&join(path, field), value, rule(value));
+        }
+    }
+
+    /// Requires a non-empty string with this syntax.
+    pub fn required_name(&mut self, object: &Value, path: &str, field: &str, rule: NameCheck) {
+        if self.present(object, path, field) {
+            self.name_if_set(object, path, field, rule);
+        }
+    }
+
+    /// Checks the number of items of a list.
+    pub fn at_most(&mut self, object: &Value, path: &str, field: &str, max: usize) {
+        let count = items(object, field).len();
+        if count > max {
+            self.push(FieldError::too_many(join(path, field), count, max));
+        }
+    }
+
+    /// Requires `DOMAIN/PATH` of at most `max` bytes.
+    pub fn controller_name(&mut self, path: &str, value: &str, max: usize) {
+        if value.is_empty() {
+            return self.required(path, "");
+        }
+        if value.len() > max {
+            self.push(FieldError::too_long(path, max));
+        }
+        for (part, reason) in names::domain_prefixed_path(value) {
+            self.invalid(path, part, reason);
+        }
+    }
+
+    /// Validates the metadata in a template for claims: it may only have labels and annotations.
+    pub fn template_metadata(&mut self, metadata: &Value, path: &str) {
+        meta::validate_annotations(get(metadata, "annotations"), &join(path, "annotations"), &mut self.0);
+        self.labels(get(metadata, "labels"), &join(path, "labels"));
+        for (field, _) in metadata.as_object().into_iter().flatten() {
+            match field.as_str() {
+                "labels" | "annotations" => {}
+                // Kubernetes' message has this name.
+                "uid" => self.forbidden(join(path, "uID"), "cannot be set"),
+                field => self.forbidden(join(path, field), "cannot be set"),
+            }
         }
     }
 
@@ -83,7 +154,7 @@ impl Errors {
         if let Some(number) = int(object, field)
             && number < 0
         {
-            self.invalid(format!("{path}.{field}"), number, NEGATIVE);
+            self.invalid(join(path, field), number, NEGATIVE);
         }
     }
 
@@ -167,6 +238,29 @@ impl Errors {
         }
     }
 
+    /// Validates a list of `metav1.Condition`.
+    pub fn standard_conditions(&mut self, conditions: &[Value], path: &str) {
+        let mut seen: HashSet<&str> = HashSet::new();
+        for (i, condition) in conditions.iter().enumerate() {
+            let (at, kind) = (format!("{path}[{i}]"), text(condition, "type"));
+            if !seen.insert(kind) {
+                self.duplicate(format!("{at}.type"), kind);
+            }
+            self.reasons(&format!("{at}.type"), kind, names::qualified(kind));
+            self.supported(&format!("{at}.status"), text(condition, "status"), &["False", "True", "Unknown"]);
+            self.non_negative(condition, &at, "observedGeneration");
+            if !has(condition, "lastTransitionTime") {
+                self.required(format!("{at}.lastTransitionTime"), "");
+            }
+            self.required_name(condition, &at, "reason", names::condition_reason);
+            for (field, max) in [("reason", 1024), ("message", 32 * 1024)] {
+                if text(condition, field).len() > max {
+                    self.push(FieldError::too_long(join(&at, field), max));
+                }
+            }
+        }
+    }
+
     /// Parses a quantity and checks that it is not negative.
     pub fn quantity(&mut self, value: &Value, path: &str) -> Option<Quantity> {
         let text = match value {
@@ -187,23 +281,62 @@ impl Errors {
         }
     }
 
-    /// Parses an IP address; adds an error if it is invalid.
+    /// Parses an IP address; adds an error if it is invalid or ambiguous.
     pub fn ip(&mut self, path: &str, value: &str) -> Option<IpAddr> {
-        let parsed = value.parse().ok();
-        if parsed.is_none() {
-            self.invalid(path, value, "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)");
-        }
-        parsed
+        let detail = match value.parse::<IpAddr>() {
+            Ok(address) if address == address.to_canonical() => return Some(address),
+            Ok(_) => "must not be an IPv4-mapped IPv6 address",
+            Err(_) if has_leading_zeros(value) => "must not have leading 0s",
+            Err(_) => "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)",
+        };
+        self.invalid(path, value, detail);
+        None
     }
 
-    /// Parses a network such as `10.0.0.0/8`; adds an error if it is invalid.
-    pub fn cidr(&mut self, path: &str, value: &str) -> Option<ipnet::IpNet> {
-        let parsed = value.parse().ok();
-        if parsed.is_none() {
-            let detail = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
-            self.invalid(path, value, detail);
+    /// Checks that an address or network is written as `parsed` prints it, as newer APIs require.
+    pub fn canonical(&mut self, path: &str, value: &str, parsed: impl ToString) -> bool {
+        let canonical = parsed.to_string();
+        if value != canonical {
+            self.invalid(path, value, format!("must be in canonical form ({canonical:?})"));
         }
-        parsed
+        value == canonical
+    }
+
+    /// Validates a domain name of at least two or three segments.
+    pub fn domain(&mut self, path: &str, name: &str, segments: usize) -> bool {
+        let reasons = names::subdomain(name).join(",");
+        let count = if segments == 2 { "two" } else { "three" };
+        if name.is_empty() {
+            self.required(path, "");
+        } else if !reasons.is_empty() {
+            self.invalid(path, name, reasons);
+        } else if name.split('.').count() < segments {
+            self.invalid(
+                path,
+                name,
+                format!("should be a domain with at least {count} segments separated by dots"),
+            );
+        } else {
+            return true;
+        }
+        false
+    }
+
+    /// Parses a network such as `10.0.0.0/8`; adds an error if it is invalid or ambiguous.
+    pub fn cidr(&mut self, path: &str, value: &str) -> Option<ipnet::IpNet> {
+        let (address, length) = value.split_once('/').unwrap_or_default();
+        let is_padded = has_leading_zeros(address) || length.len() > 1 && length.starts_with('0');
+        let detail = match value.parse::<ipnet::IpNet>() {
+            _ if is_padded => "must not have leading 0s in IP or prefix length",
+            Err(_) => "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)",
+            Ok(network) if network.addr() != network.addr().to_canonical() => {
+                "must not have an IPv4-mapped IPv6 address"
+            }
+            Ok(network) if network != network.trunc() => "must not have bits set beyond the prefix length",
+            Ok(network) => return Some(network),
+        };
+        self.invalid(path, value, detail);
+        None
     }
 
     /// Validates a count or percentage (`IntOrString`): not negative, and at most 100 %.
@@ -263,6 +396,14 @@ impl Errors {
     }
 }
 
+/// Returns whether the text is an IPv4 address with leading zeros, which some programs read as octal.
+fn has_leading_zeros(text: &str) -> bool {
+    let parts: Vec<&str> = text.split('.').collect();
+    parts.len() == 4
+        && parts.iter().all(|part| part.parse::<u8>().is_ok())
+        && parts.iter().any(|part| part.len() > 1 && part.starts_with('0'))
+}
+
 /// Returns the number of a percentage, or `None` if the text is not one.
 pub fn percent(text: &str) -> Option<i64> {
     let digits = text.strip_suffix('%')?;
@@ -270,37 +411,17 @@ pub fn percent(text: &str) -> Option<i64> {
     all_digits.then(|| digits.parse().ok())?
 }
 
-/// Returns whether an `IntOrString` is 0 or 0 %.
+/// Returns whether an `IntOrString` is 0 or 0 %. Text that is no number counts as 0.
 pub fn is_zero(value: &Value) -> bool {
     match value {
-        Value::String(text) => percent(text) == Some(0),
+        Value::String(text) => percent(text).or_else(|| text.parse().ok()).unwrap_or_default() == 0,
         number => number.as_i64() == Some(0),
     }
 }
 
-/// Returns whether a `metav1.LabelSelector` has no requirements.
-pub fn is_empty_selector(selector: &Value) -> bool {
-    members(selector, "matchLabels").next().is_none() && items(selector, "matchExpressions").is_empty()
-}
-
-/// Checks that a workload's selector is present, not empty, and matches the labels of its template.
-pub fn workload_selector(errors: &mut Errors, object: &Value, empty: &str) {
-    const PATH: &str = "spec.selector";
-    if !has(object, PATH) {
-        errors.required(PATH, "");
-        return;
-    }
-    let selector = get(object, PATH);
-    errors.label_selector(selector, PATH);
-    if is_empty_selector(selector) {
-        errors.invalid(PATH, selector.clone(), empty);
-        return;
-    }
-    let labels = get(object, "spec.template.metadata.labels");
-    if let Ok(Some(parsed)) = crate::selector::LabelSelector::from_value(selector)
-        && !parsed.matches_map(labels)
-    {
-        let shown = if labels.is_null() { Value::Object(serde_json::Map::new()) } else { labels.clone() };
-        errors.invalid("spec.template.metadata.labels", shown, "`selector` does not match template `labels`");
-    }
+/// Returns whether a label selector has errors.
+pub fn is_invalid_selector(selector: &Value) -> bool {
+    let mut errors = Errors::default();
+    errors.label_selector(selector, "");
+    !errors.0.is_empty()
 }

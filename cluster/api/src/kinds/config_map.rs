@@ -40,10 +40,11 @@ impl Strategy for ConfigMap {
         }
         for (key, value) in members(object, "binaryData") {
             errors.reasons(&format!("binaryData[{key}]"), key, names::config_key(key));
-            size += value.as_str().map_or(0, str::len) / 4 * 3;
+            size += decoded_size(value);
         }
         if size > MAX_SIZE {
-            errors.push(FieldError::too_long("", MAX_SIZE));
+            // Kubernetes' message has this path.
+            errors.push(FieldError::too_long("[]", MAX_SIZE));
         }
         errors.0
     }
@@ -58,6 +59,11 @@ impl Strategy for ConfigMap {
         let count = members(object, "data").count() + members(object, "binaryData").count();
         vec![name_cell(object), count.into(), age_cell(object, now)]
     }
+}
+
+/// Returns the number of bytes in a base64 value.
+pub fn decoded_size(value: &Value) -> usize {
+    value.as_str().unwrap_or_default().trim_end_matches('=').len() * 3 / 4
 }
 
 /// Checks that an object marked as immutable keeps its data and the mark.

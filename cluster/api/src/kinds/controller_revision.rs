@@ -34,9 +34,6 @@ impl Strategy for ControllerRevision {
         if get(object, "data").is_null() {
             errors.required("data", "data is mandatory");
         }
-        for error in &mut errors.0 {
-            error.path = error.path.trim_start_matches('.').to_owned();
-        }
         errors.0
     }
 

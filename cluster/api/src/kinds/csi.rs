@@ -12,6 +12,7 @@ use crate::resource::{Resource, Strategy};
 use super::builtin::{Builtin, Col};
 use super::warn;
 use crate::columns::{age_cell, default_row, name_cell};
+use crate::context::Ctx;
 use crate::meta::IMMUTABLE;
 use crate::value::{flag, get, has, int, items, remove, same, set, set_default, text, texts};
 
@@ -63,15 +64,20 @@ impl Strategy for Driver {
         }
     }
 
+    /// The first change of the spec starts the generation.
+    fn prepare_create(&self, _r: &Resource, object: &mut Value, _ctx: &Ctx) {
+        remove(object, "metadata.generation");
+    }
+
     fn validate(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
         let policy = text(object, "spec.fsGroupPolicy");
         let policies = ["File", "None", "ReadWriteOnceWithFSType"];
-        errors.one_of_or_empty("spec.fsGroupPolicy", policy, &policies);
+        errors.supported("spec.fsGroupPolicy", policy, &policies);
         let tokens = items(object, "spec.tokenRequests");
         token_requests(tokens, &mut errors);
         for mode in texts(object, "spec.volumeLifecycleModes") {
-            errors.one_of("spec.volumeLifecycleModes", mode, &["Persistent", "Ephemeral"]);
+            errors.supported("spec.volumeLifecycleModes", mode, &["Persistent", "Ephemeral"]);
         }
         const PERIOD: &str = "spec.nodeAllocatableUpdatePeriodSeconds";
         if let Some(seconds) = int(object, PERIOD).filter(|s| *s < 10) {

@@ -10,10 +10,11 @@ use crate::field::FieldError;
 use crate::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use super::checks::{is_zero, workload_selector};
+use super::checks::is_zero;
+use super::workload;
 use crate::columns::{age_cell, int_cell, name_cell, template_cells};
 use crate::selector;
-use crate::value::{get, has, set, set_default, set_text, text};
+use crate::value::{ensure, get, has, same, set, set_default, set_text, text};
 
 pub const DAEMON_SET: Builtin = Builtin::new("apps", "v1", "DaemonSet", "daemonsets", "dd7pWHUlMKQ=")
     .namespaced()
@@ -59,14 +60,23 @@ impl Strategy for DaemonSet {
             "numberReady": 0,
         });
         set(object, "status", status);
+        set_template_generation(object, template_generation(object));
+    }
+
+    fn prepare_update(&self, _r: &Resource, new: &mut Value, old: &Value, _ctx: &Ctx) {
+        let changed = !same(get(new, "spec.template"), get(old, "spec.template"));
+        set_template_generation(new, template_generation(old).saturating_add(changed.into()));
+    }
+
+    fn prepare_subresource(&self, _r: &Resource, _s: &str, new: &mut Value, old: &Value, _ctx: &Ctx) {
+        set_template_generation(new, template_generation(old));
     }
 
     fn validate(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
         let spec = get(object, "spec");
-        workload_selector(&mut errors, object, "empty selector is invalid for daemonset");
-        pod_spec::validate_template(object, "spec.template", &mut errors);
-        super::replication::validate_template_policy(object, &mut errors);
+        workload::selector(object, "daemonset", &mut errors);
+        workload::template(object, &mut errors);
         errors.non_negative(spec, "spec", "minReadySeconds");
         errors.non_negative(spec, "spec", "revisionHistoryLimit");
         validate_strategy(get(spec, "updateStrategy"), &mut errors);
@@ -79,11 +89,9 @@ impl Strategy for DaemonSet {
         errors.0
     }
 
-    fn validate_subresource(&self, _r: &Resource, _s: &str, new: &Value, _old: &Value) -> Vec<FieldError> {
+    fn validate_subresource(&self, _r: &Resource, _s: &str, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
-        for field in COUNTS {
-            errors.non_negative(get(new, "status"), "status", field);
-        }
+        workload::status(new, old, &[], &mut errors);
         errors.0
     }
 
@@ -109,16 +117,17 @@ impl Strategy for DaemonSet {
     }
 }
 
-const COUNTS: [&str; 8] = [
-    "currentNumberScheduled",
-    "numberMisscheduled",
-    "desiredNumberScheduled",
-    "numberReady",
-    "observedGeneration",
-    "updatedNumberScheduled",
-    "numberAvailable",
-    "numberUnavailable",
-];
+/// Annotation that counts the changes of the template.
+const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
+
+fn template_generation(object: &Value) -> i64 {
+    let text = get(object, "metadata.annotations")[TEMPLATE_GENERATION].as_str();
+    text.and_then(|text| text.parse().ok()).unwrap_or(1).max(1)
+}
+
+fn set_template_generation(object: &mut Value, generation: i64) {
+    ensure(object, "metadata.annotations").insert(TEMPLATE_GENERATION.into(), generation.to_string().into());
+}
 
 fn validate_strategy(strategy: &Value, errors: &mut Errors) {
     const PATH: &str = "spec.updateStrategy.rollingUpdate";
@@ -132,8 +141,7 @@ fn validate_strategy(strategy: &Value, errors: &mut Errors) {
             errors.count_or_percent(surge, &format!("{PATH}.maxSurge"));
             match (is_zero(unavailable), is_zero(surge)) {
                 (true, true) => {
-                    let detail = "cannot be 0 when maxSurge is 0";
-                    errors.invalid(format!("{PATH}.maxUnavailable"), unavailable.clone(), detail);
+                    errors.required(format!("{PATH}.maxUnavailable"), "cannot be 0 when maxSurge is 0")
                 }
                 (false, false) => {
                     let detail = "may not be set when maxUnavailable is non-zero";
@@ -142,6 +150,6 @@ fn validate_strategy(strategy: &Value, errors: &mut Errors) {
                 _ => {}
             }
         }
-        other => errors.one_of("spec.updateStrategy.type", other, &["RollingUpdate", "OnDelete"]),
+        other => errors.supported("spec.updateStrategy", other, &["RollingUpdate", "OnDelete"]),
     }
 }

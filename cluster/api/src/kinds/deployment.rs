@@ -10,7 +10,8 @@ use crate::field::FieldError;
 use crate::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use super::checks::{is_zero, workload_selector};
+use super::checks::is_zero;
+use super::workload;
 use crate::columns::{age_cell, int_cell, name_cell, template_cells};
 use crate::meta;
 use crate::selector;
@@ -70,9 +71,7 @@ impl Strategy for Deployment {
         let mut errors = Errors::default();
         let spec = get(object, "spec");
         errors.non_negative(spec, "spec", "replicas");
-        workload_selector(&mut errors, object, "empty selector is invalid for deployment");
-        pod_spec::validate_template(object, "spec.template", &mut errors);
-        super::replication::validate_template_policy(object, &mut errors);
+        workload::selector_and_template(object, "deployment", &mut errors);
         validate_strategy(get(object, "spec.strategy"), &mut errors);
         errors.non_negative(spec, "spec", "minReadySeconds");
         errors.non_negative(spec, "spec", "revisionHistoryLimit");
@@ -94,12 +93,7 @@ impl Strategy for Deployment {
 
     fn validate_subresource(&self, _r: &Resource, _s: &str, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
-        validate_status(get(new, "status"), &mut errors);
-        let collisions = |o: &Value| int(o, "status.collisionCount");
-        if collisions(new).unwrap_or_default() < collisions(old).unwrap_or_default() {
-            let value = get(new, "status.collisionCount").clone();
-            errors.invalid("status.collisionCount", value, "cannot be decremented");
-        }
+        workload::status(new, old, &["updatedReplicas", "readyReplicas", "availableReplicas"], &mut errors);
         errors.0
     }
 
@@ -152,32 +146,6 @@ fn validate_strategy(strategy: &Value, errors: &mut Errors) {
                 errors.invalid(format!("{PATH}.maxUnavailable"), unavailable.clone(), detail);
             }
         }
-        other => errors.one_of("spec.strategy", other, &["Recreate", "RollingUpdate"]),
-    }
-}
-
-fn validate_status(status: &Value, errors: &mut Errors) {
-    const COUNTS: [&str; 6] = [
-        "observedGeneration",
-        "replicas",
-        "updatedReplicas",
-        "readyReplicas",
-        "availableReplicas",
-        "unavailableReplicas",
-    ];
-    for field in COUNTS {
-        errors.non_negative(status, "status", field);
-    }
-    let count = |field| int(status, field).unwrap_or_default();
-    let total = count("replicas");
-    for field in ["updatedReplicas", "readyReplicas", "availableReplicas"] {
-        if count(field) > total {
-            let detail = "cannot be greater than status.replicas";
-            errors.invalid(format!("status.{field}"), count(field), detail);
-        }
-    }
-    if count("availableReplicas") > count("readyReplicas") {
-        let detail = "cannot be greater than readyReplicas";
-        errors.invalid("status.availableReplicas", count("availableReplicas"), detail);
+        other => errors.supported("spec.strategy", other, &["Recreate", "RollingUpdate"]),
     }
 }

@@ -10,7 +10,8 @@ use crate::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col, GET_PATCH_UPDATE};
 use crate::columns::{age_cell, int_cell, name_cell};
-use crate::value::{get, set};
+use crate::meta::NameRule;
+use crate::value::{get, items, set};
 
 pub const POD_DISRUPTION_BUDGET: Builtin =
     Builtin::new("policy", "v1", "PodDisruptionBudget", "poddisruptionbudgets", "EVWiDmWqyJw=")
@@ -18,6 +19,7 @@ pub const POD_DISRUPTION_BUDGET: Builtin =
         .short(&["pdb"])
         .subresources(&[("status", "PodDisruptionBudget", GET_PATCH_UPDATE)])
         .columns(POD_DISRUPTION_BUDGET_COLUMNS)
+        .names(NameRule::PathSegment)
         .conditional_update()
         .generation()
         .strategy(&Budget);
@@ -53,14 +55,14 @@ impl Strategy for Budget {
         errors.count_or_percent(least, "spec.minAvailable");
         errors.count_or_percent(most, "spec.maxUnavailable");
         errors.label_selector(get(object, "spec.selector"), "spec.selector");
-        let policy = crate::value::text(object, "spec.unhealthyPodEvictionPolicy");
         let policies = ["AlwaysAllow", "IfHealthyBudget"];
-        errors.one_of_or_empty("spec.unhealthyPodEvictionPolicy", policy, &policies);
+        errors.supported_if_set(get(object, "spec"), "spec", "unhealthyPodEvictionPolicy", &policies);
         errors.0
     }
 
     fn validate_subresource(&self, _r: &Resource, _s: &str, new: &Value, _old: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
+        errors.standard_conditions(items(new, "status.conditions"), "status.conditions");
         for field in ["disruptionsAllowed", "currentHealthy", "desiredHealthy", "expectedPods"] {
             errors.non_negative(get(new, "status"), "status", field);
         }

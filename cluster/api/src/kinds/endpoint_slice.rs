@@ -15,7 +15,7 @@ use super::endpoints::{endpoint_ip, listed};
 use super::warn;
 use crate::columns::{age_cell, name_cell, text_cell};
 use crate::names;
-use crate::value::{get, has, int, items, items_mut, set_default, set_text, text, texts};
+use crate::value::{get, int, items, items_mut, remove, same, set_default, text, texts};
 
 pub const ENDPOINT_SLICE: Builtin =
     Builtin::new("discovery.k8s.io", "v1", "EndpointSlice", "endpointslices", "qgS0xkrxYAI=")
@@ -35,7 +35,6 @@ const ENDPOINT_SLICE_COLUMNS: &[Col] = &[
 const MAX_ENDPOINTS: usize = 1000;
 const MAX_PORTS: usize = 20000;
 const MAX_ADDRESSES: usize = 100;
-const MAX_TOPOLOGY: usize = 16;
 const MAX_HINTS: usize = 8;
 
 struct EndpointSlice;
@@ -44,23 +43,38 @@ impl Strategy for EndpointSlice {
     fn default(&self, _r: &Resource, object: &mut Value) {
         for port in items_mut(object, "ports") {
             set_default(port, "name", "");
-            set_text(port, "protocol", "TCP");
+            set_default(port, "protocol", "TCP");
         }
     }
 
-    fn prepare_update(&self, _r: &Resource, new: &mut Value, old: &Value, _ctx: &Ctx) {
+    fn prepare_create(&self, _r: &Resource, object: &mut Value, _ctx: &Ctx) {
+        for endpoint in items_mut(object, "endpoints") {
+            remove(endpoint, "deprecatedTopology");
+        }
+    }
+
+    fn prepare_update(&self, r: &Resource, new: &mut Value, old: &Value, ctx: &Ctx) {
+        let [labels, endpoints] =
+            ["metadata.labels", "endpoints"].map(|path| !same(get(new, path), get(old, path)));
         // Labels determine the slice's Service, so that changing them increments the generation.
-        let labels = |o: &Value| get(o, "metadata.labels").clone();
-        if !crate::value::same(&labels(new), &labels(old)) {
+        if labels || endpoints {
             crate::meta::raise_generation(new, old);
+        }
+        if endpoints {
+            self.prepare_create(r, new, ctx);
         }
     }
 
     fn validate(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
-        let kind = text(object, "addressType");
-        errors.one_of("addressType", kind, &["FQDN", "IPv4", "IPv6"]);
-        let endpoints = items(object, "endpoints");
+        errors.one_of("addressType", text(object, "addressType"), &["FQDN", "IPv4", "IPv6"]);
+        validate_ports(items(object, "ports"), &mut errors);
+        errors.0
+    }
+
+    fn validate_create(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {
+        let mut errors = Errors::default();
+        let (kind, endpoints) = (text(object, "addressType"), items(object, "endpoints"));
         if endpoints.len() > MAX_ENDPOINTS {
             errors.push(FieldError::too_many("endpoints", endpoints.len(), MAX_ENDPOINTS));
             return errors.0;
@@ -68,12 +82,14 @@ impl Strategy for EndpointSlice {
         for (i, endpoint) in endpoints.iter().enumerate() {
             validate_endpoint(endpoint, kind, &format!("endpoints[{i}]"), &mut errors);
         }
-        validate_ports(items(object, "ports"), &mut errors);
         errors.0
     }
 
-    fn validate_update(&self, _r: &Resource, new: &Value, old: &Value) -> Vec<FieldError> {
+    fn validate_update(&self, r: &Resource, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
+        if items(new, "endpoints") != items(old, "endpoints") {
+            errors.extend(self.validate_create(r, new));
+        }
         errors.immutable(new, old, "addressType");
         errors.0
     }
@@ -123,37 +139,38 @@ fn validate_endpoint(endpoint: &Value, kind: &str, path: &str, errors: &mut Erro
         errors.push(FieldError::too_many(path, addresses.len(), MAX_ADDRESSES));
     }
     for (i, address) in addresses.iter().enumerate() {
-        let path = format!("{path}.addresses[{i}]");
+        let at = format!("{path}.addresses[{i}]");
         match kind {
-            "FQDN" => errors.reasons(&path, address, names::subdomain(address)),
+            "FQDN" => domain_name(address, &at, errors),
             "IPv4" | "IPv6" => {
-                let v6 = address.parse().map(|ip: std::net::IpAddr| ip.is_ipv6());
-                if v6.is_ok_and(|v6| v6 != (kind == "IPv6")) {
-                    let detail = format!("must be an {kind} address");
-                    errors.invalid(path.as_str(), *address, detail);
+                let Some(ip) = errors.ip(&at, address) else { continue };
+                if kind == "IPv6" && !errors.canonical(&at, address, ip) {
+                    continue;
                 }
-                endpoint_ip(address, &path, errors);
+                if ip.is_ipv6() != (kind == "IPv6") {
+                    errors.invalid(
+                        format!("{path}.addresses"),
+                        *address,
+                        format!("must be an {kind} address"),
+                    );
+                }
+                endpoint_ip(address, &at, errors);
             }
             _ => {}
         }
     }
-    let node = text(endpoint, "nodeName");
-    if !node.is_empty() {
-        errors.reasons(&format!("{path}.nodeName"), node, names::subdomain(node));
-    }
-    let host = text(endpoint, "hostname");
-    if has(endpoint, "hostname") {
-        errors.reasons(&format!("{path}.hostname"), host, names::label(host));
-    }
-    let topology = get(endpoint, "deprecatedTopology");
-    if topology.as_object().is_some_and(|labels| labels.len() > MAX_TOPOLOGY) {
-        let count = topology.as_object().map_or(0, serde_json::Map::len);
-        errors.push(FieldError::too_many(format!("{path}.deprecatedTopology"), count, MAX_TOPOLOGY));
-    }
-    errors.labels(topology, &format!("{path}.deprecatedTopology"));
-    let nodes = |name: &str| names::subdomain(name);
+    errors.name_if_set(endpoint, path, "nodeName", names::subdomain);
+    errors.name_if_set(endpoint, path, "hostname", names::label);
     hints(endpoint, "forZones", names::label_value, &format!("{path}.hints"), errors);
-    hints(endpoint, "forNodes", nodes, &format!("{path}.hints"), errors);
+    hints(endpoint, "forNodes", names::subdomain, &format!("{path}.hints"), errors);
+}
+
+/// Validates a fully qualified domain name, which may end with a dot.
+fn domain_name(name: &str, path: &str, errors: &mut Errors) {
+    let name = name.strip_suffix('.').filter(|name| !name.is_empty()).unwrap_or(name);
+    if errors.domain(path, name, 2) {
+        name.split('.').for_each(|label| errors.reasons(path, label, names::label(label)));
+    }
 }
 
 /// Validates topology hints: the zones or nodes that should use the endpoint.
@@ -193,10 +210,7 @@ fn validate_ports(ports: &[Value], errors: &mut Errors) {
         if !seen.insert(name) {
             errors.duplicate(format!("{path}.name"), name);
         }
-        errors.one_of(&format!("{path}.protocol"), text(port, "protocol"), &["SCTP", "TCP", "UDP"]);
-        let protocol = text(port, "appProtocol");
-        if has(port, "appProtocol") {
-            errors.reasons(&format!("{path}.appProtocol"), protocol, names::qualified(protocol));
-        }
+        errors.supported_if_set(port, &path, "protocol", &["SCTP", "TCP", "UDP"]);
+        errors.name_if_set(port, &path, "appProtocol", names::qualified);
     }
 }

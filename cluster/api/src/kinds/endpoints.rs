@@ -98,10 +98,7 @@ fn validate_subset(subset: &Value, path: &str, errors: &mut Errors) {
 
 /// Validates the IP address of an endpoint.
 pub fn endpoint_ip(value: &str, path: &str, errors: &mut Errors) {
-    // An IPv4-mapped address such as `::ffff:127.0.0.1` is treated as IPv4.
-    let Some(ip) = errors.ip(path, value).map(|ip| ip.to_canonical()) else {
-        return;
-    };
+    let Some(ip) = errors.ip(path, value) else { return };
     let detail = match ip {
         ip if ip.is_unspecified() => format!("may not be unspecified ({ip})"),
         ip if ip.is_loopback() => "may not be in the loopback range (127.0.0.0/8, ::1/128)".into(),

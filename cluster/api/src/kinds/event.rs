@@ -1,5 +1,7 @@
 //! Event in `v1` and `events.k8s.io/v1`, which share their storage.
 
+use std::collections::HashSet;
+
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -9,14 +11,16 @@ use crate::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col};
 use crate::columns::{since, text_cell};
-use crate::meta;
+use crate::meta::{self, NameRule};
+use crate::metadata_rules::unqualified_finalizer;
 use crate::names;
-use crate::value::{get, has, int, remove, same, set_default, text};
+use crate::value::{get, has, int, remove, same, set_default, text, texts};
 
 pub const EVENT: Builtin = Builtin::new("", "v1", "Event", "events", "r2yiGXH7wu8=")
     .namespaced()
     .short(&["ev"])
     .columns(EVENT_COLUMNS)
+    .names(NameRule::PathSegment)
     .selectable(&[
         ("involvedObject.kind", ""),
         ("involvedObject.namespace", ""),
@@ -91,19 +95,7 @@ impl Strategy for CoreEvent {
 
     fn validate(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
-        let (own, about) = (meta::namespace(object), text(object, "involvedObject.namespace"));
-        let is_new = has(object, "eventTime");
-        let agrees = match (is_new, about) {
-            (false, "") => own == "default",
-            (true, "") => matches!(own, "default" | "kube-system"),
-            (_, about) => about == own,
-        };
-        if !agrees && (!is_new || about.is_empty()) {
-            errors.invalid("involvedObject.namespace", about, "does not match event.namespace");
-        }
-        if is_new {
-            validate_new(object, &mut errors);
-        }
+        validate(object, "reportingComponent", &mut errors);
         errors.0
     }
 
@@ -112,13 +104,25 @@ impl Strategy for CoreEvent {
     }
 }
 
-/// Validates events with an `eventTime`.
-fn validate_new(object: &Value, errors: &mut Errors) {
+/// Validates the rules of both versions. `reporter_path` is the version's name for `reportingComponent`.
+fn validate(object: &Value, reporter_path: &str, errors: &mut Errors) {
+    let (own, about) = (meta::namespace(object), text(object, "involvedObject.namespace"));
+    let is_new = has(object, "eventTime");
+    let agrees = match about {
+        "" => own == "default" || is_new && own == "kube-system",
+        about => is_new || about == own,
+    };
+    if !agrees {
+        errors.invalid("involvedObject.namespace", about, "does not match event.namespace");
+    }
+    if !is_new {
+        return;
+    }
     let reporter = text(object, "reportingComponent");
     if reporter.is_empty() {
-        errors.required("reportingController", "");
+        errors.required(reporter_path, "");
     }
-    errors.reasons("reportingController", reporter, names::qualified(reporter));
+    errors.reasons(reporter_path, reporter, names::qualified(reporter));
     for (field, max) in [("reportingInstance", 128), ("action", 128), ("reason", 128)] {
         let value = text(object, field);
         if value.is_empty() {
@@ -130,6 +134,12 @@ fn validate_new(object: &Value, errors: &mut Errors) {
     }
     if text(object, "message").len() > 1024 {
         errors.invalid("message", "", "can have at most 1024 characters");
+    }
+}
+
+fn validate_finalizers(object: &Value, errors: &mut Errors) {
+    for (i, finalizer) in texts(object, "metadata.finalizers").enumerate() {
+        errors.extend(unqualified_finalizer(finalizer, format!("metadata.finalizers[{i}]")));
     }
 }
 
@@ -220,8 +230,10 @@ const FIXED: [&str; 13] = [
 
 impl Strategy for NewEvent {
     /// Stricter than `v1`, whose deprecated fields must not be set.
-    fn validate_create(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::default();
+    fn validate_create(&self, r: &Resource, object: &Value) -> Vec<FieldError> {
+        let mut errors = Errors(crate::metadata_rules::validate(r, object));
+        validate(object, "reportingController", &mut errors);
+        validate_finalizers(object, &mut errors);
         validate_series(object, &mut errors);
         if !has(object, "eventTime") {
             errors.required("eventTime", "");
@@ -244,8 +256,12 @@ impl Strategy for NewEvent {
         errors.0
     }
 
-    fn validate_update(&self, _r: &Resource, new: &Value, old: &Value) -> Vec<FieldError> {
+    fn validate_update(&self, r: &Resource, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
+        let known: HashSet<&str> = texts(old, "metadata.finalizers").collect();
+        if texts(new, "metadata.finalizers").any(|finalizer| !known.contains(finalizer)) {
+            validate_finalizers(new, &mut errors);
+        }
         if !same(get(new, "series"), get(old, "series")) {
             validate_series(new, &mut errors);
         }
@@ -255,6 +271,11 @@ impl Strategy for NewEvent {
         for field in FIXED.iter().filter(|field| !same(&new[**field], &old[**field]) && !moment(field)) {
             let name = if *field == "reportingComponent" { "reportingController" } else { field };
             errors.invalid(name, new[*field].clone(), meta::IMMUTABLE);
+        }
+        // A refusal ends the request before the stored version is validated.
+        if !errors.0.is_empty() {
+            errors.extend(crate::metadata_rules::validate_update(r, new, old));
+            validate(new, "reportingController", &mut errors);
         }
         errors.0
     }

@@ -37,7 +37,12 @@ struct Address;
 impl Strategy for Address {
     fn validate(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
-        errors.ip("metadata.name", crate::meta::name(object));
+        let name = crate::meta::name(object);
+        if !name.is_empty()
+            && let Some(ip) = errors.ip("metadata.name", name)
+        {
+            errors.canonical("metadata.name", name, ip);
+        }
         let parent = get(object, "spec.parentRef");
         if parent.is_null() {
             errors.required("spec.parentRef", "");
@@ -80,7 +85,7 @@ impl Strategy for Address {
 struct Cidr;
 
 impl Strategy for Cidr {
-    fn validate(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {
+    fn validate_create(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
         cidrs(object, &mut errors);
         errors.0
@@ -93,6 +98,9 @@ impl Strategy for Cidr {
         if is.len() != was.len() && (was.len(), is.len()) != (1, 2) {
             errors.invalid("spec.cidrs", is.to_vec(), IMMUTABLE);
             return errors.0;
+        }
+        if is.len() > was.len() {
+            cidrs(new, &mut errors);
         }
         let changed = is.iter().zip(was).enumerate().filter(|(_, (is, was))| is != was);
         for (i, (is, _)) in changed {
@@ -117,8 +125,13 @@ fn cidrs(object: &Value, errors: &mut Errors) {
     if cidrs.len() > 2 {
         return errors.invalid(PATH, get(object, "spec").clone(), "may only hold up to 2 values");
     }
-    let parsed = cidrs.iter().enumerate().map(|(i, cidr)| errors.cidr(&format!("{PATH}[{i}]"), cidr));
-    let parsed: Vec<Option<ipnet::IpNet>> = parsed.collect();
+    for (i, cidr) in cidrs.iter().enumerate() {
+        let at = format!("{PATH}[{i}]");
+        if let Some(network) = errors.cidr(&at, cidr) {
+            errors.canonical(&at, cidr, network);
+        }
+    }
+    let parsed: Vec<Option<ipnet::IpNet>> = cidrs.iter().map(|cidr| cidr.parse().ok()).collect();
     if let [Some(first), Some(second)] = parsed.as_slice()
         && matches!(first, ipnet::IpNet::V4(_)) == matches!(second, ipnet::IpNet::V4(_))
     {

@@ -9,8 +9,8 @@ use crate::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col};
 use crate::columns::{age_cell, name_cell, text_cell};
-use crate::names;
-use crate::value::{get, has, int, text};
+use crate::context::Ctx;
+use crate::value::{get, has, int, remove, text};
 
 pub const LEASE: Builtin = Builtin::new("coordination.k8s.io", "v1", "Lease", "leases", "gqkMMb/YqFM=")
     .namespaced()
@@ -22,9 +22,6 @@ pub const LEASE: Builtin = Builtin::new("coordination.k8s.io", "v1", "Lease", "l
 const LEASE_COLUMNS: &[Col] =
     &[("Name", "string", "name", 0), ("Holder", "string", "", 0), ("Age", "string", "", 0)];
 
-/// The only supported strategy of coordinated leader election.
-const OLDEST: &str = "OldestEmulationVersion";
-
 struct Lease;
 
 impl Strategy for Lease {
@@ -35,24 +32,22 @@ impl Strategy for Lease {
         fields.push(("epoch".into(), format!("{holder}/{transitions}")));
     }
 
+    fn prepare_create(&self, r: &Resource, object: &mut Value, ctx: &Ctx) {
+        self.prepare_update(r, object, &Value::Null, ctx);
+    }
+
+    /// Drops the fields of coordinated leader election, which is off by default in Kubernetes, unless the lease has them.
+    fn prepare_update(&self, _r: &Resource, new: &mut Value, old: &Value, _ctx: &Ctx) {
+        for path in ["spec.strategy", "spec.preferredHolder"].into_iter().filter(|path| !has(old, path)) {
+            remove(new, path);
+        }
+    }
+
     fn validate(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
         let spec = get(object, "spec");
         errors.positive(spec, "spec", "leaseDurationSeconds");
         errors.non_negative(spec, "spec", "leaseTransitions");
-        let strategy = text(spec, "strategy");
-        let at = "spec.strategy.strategy";
-        match has(spec, "strategy") {
-            // Kubernetes' message has this path.
-            true if strategy.contains('/') => errors.reasons(at, strategy, names::qualified(strategy)),
-            true if strategy != OLDEST => {
-                errors.push(FieldError::not_supported(at, strategy, [OLDEST]));
-            }
-            _ => {}
-        }
-        if !text(spec, "preferredHolder").is_empty() && strategy.is_empty() {
-            errors.forbidden("spec.preferredHolder", "may only be specified if `strategy` is defined");
-        }
         errors.0
     }
 

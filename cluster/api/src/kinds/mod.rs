@@ -36,6 +36,7 @@ mod pod_template;
 mod priority_class;
 mod rbac;
 mod replication;
+mod resources;
 mod review;
 mod runtime_class;
 mod secret;
@@ -45,14 +46,17 @@ mod stateful_set;
 mod storage_class;
 mod volume_attachment;
 mod volume_claim;
+mod volume_source;
 mod volume_spec;
 mod warn;
 mod webhook;
+mod workload;
 
 pub use cron_job::{CronSchedule, CronTimes};
 pub(crate) use custom_resource::{custom_resources, has_same_resources};
 pub use pod_spec::qos_class;
 pub use pod_template::default_pod_template;
+pub use service::validate_service_addresses;
 
 use builtin::Builtin;
 

@@ -12,7 +12,7 @@ use super::builtin::{Builtin, Col, GET_PATCH_UPDATE};
 use crate::columns::{age_cell, name_cell, text_cell};
 use crate::meta;
 use crate::meta::NameRule;
-use crate::value::{copy, items, set, text, texts};
+use crate::value::{copy, items, set, set_text, text, texts};
 
 pub const NAMESPACE: Builtin = Builtin::new("", "v1", "Namespace", "namespaces", "Q3oi5N2YM8M=")
     .short(&["ns"])
@@ -65,17 +65,18 @@ impl Strategy for Namespace {
         if subresource == "finalize" {
             copy(old, new, "status");
         }
+        set_text(new, "status.phase", "Active");
+    }
+
+    fn validate(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {
+        finalizers(object, |_| "spec.finalizers".into())
     }
 
     fn validate_subresource(&self, _r: &Resource, s: &str, new: &Value, _old: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::default();
         if s == "finalize" {
-            for (i, finalizer) in texts(new, "spec.finalizers").enumerate() {
-                let path = format!("spec.finalizers[{i}]");
-                errors.reasons(&path, finalizer, crate::names::qualified(finalizer));
-            }
-            return errors.0;
+            return finalizers(new, |i| format!("spec.finalizers[{i}]"));
         }
+        let mut errors = Errors::default();
         let phase = text(new, "status.phase");
         match meta::is_deleting(new) {
             true if phase != "Terminating" => {
@@ -103,4 +104,14 @@ impl Strategy for Namespace {
     fn row(&self, _r: &Resource, object: &Value, now: Timestamp) -> Vec<Value> {
         vec![name_cell(object), text_cell(object, "status.phase"), age_cell(object, now)]
     }
+}
+
+/// Validates `spec.finalizers`; `path` returns the path of an item in errors.
+fn finalizers(object: &Value, path: impl Fn(usize) -> String) -> Vec<FieldError> {
+    let mut errors = Errors::default();
+    for (i, finalizer) in texts(object, "spec.finalizers").enumerate() {
+        errors.reasons(&path(i), finalizer, crate::names::qualified(finalizer));
+        errors.extend(crate::metadata_rules::unqualified_finalizer(finalizer, path(i)));
+    }
+    errors.0
 }

@@ -11,7 +11,7 @@ use super::builtin::{Builtin, Col};
 use super::warn;
 use crate::columns::{age_cell, name_cell};
 use crate::selector;
-use crate::value::{get, has, int, items, items_mut, set, set_text, text, texts};
+use crate::value::{get, has, int, items, items_mut, set, set_default, text, texts};
 
 pub const NETWORK_POLICY: Builtin =
     Builtin::new("networking.k8s.io", "v1", "NetworkPolicy", "networkpolicies", "YpfwF18m1G8=")
@@ -31,7 +31,7 @@ impl Strategy for NetworkPolicy {
         for list in ["spec.ingress", "spec.egress"] {
             for rule in items_mut(object, list) {
                 for port in items_mut(rule, "ports") {
-                    set_text(port, "protocol", "TCP");
+                    set_default(port, "protocol", "TCP");
                 }
             }
         }
@@ -99,7 +99,7 @@ impl Strategy for NetworkPolicy {
 }
 
 fn validate_port(port: &Value, path: &str, errors: &mut Errors) {
-    errors.one_of_or_empty(&format!("{path}.protocol"), text(port, "protocol"), &["TCP", "UDP", "SCTP"]);
+    errors.supported_if_set(port, path, "protocol", &["TCP", "UDP", "SCTP"]);
     let number = get(port, "port");
     if !number.is_null() {
         errors.port_or_name(&format!("{path}.port"), number);
@@ -146,10 +146,11 @@ fn validate_peer(peer: &Value, path: &str, errors: &mut Errors) {
     match text(block, "cidr") {
         "" => errors.required(format!("{path}.ipBlock.cidr"), ""),
         cidr => {
-            let whole = errors.cidr(&format!("{path}.ipBlock.cidr"), cidr);
+            errors.cidr(&format!("{path}.ipBlock.cidr"), cidr);
+            let Ok(whole) = cidr.parse::<ipnet::IpNet>() else { return };
             for (i, except) in texts(block, "except").enumerate() {
                 let at = format!("{path}.ipBlock.except[{i}]");
-                if let (Some(whole), Some(part)) = (whole, errors.cidr(&at, except))
+                if let Some(part) = errors.cidr(&at, except)
                     && (!whole.contains(&part) || whole.prefix_len() >= part.prefix_len())
                 {
                     errors.invalid(at, except, "must be a strict subset of `cidr`");

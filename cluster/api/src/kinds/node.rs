@@ -11,11 +11,11 @@ use crate::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col, GET_PATCH_UPDATE};
 use super::pod_spec::EFFECTS;
-use super::warn;
+use super::{resources, warn};
 use crate::columns::{age_cell, name_cell, text_cell};
+use crate::context::Ctx;
 use crate::names;
-use crate::quantity::Quantity;
-use crate::value::{flag, get, has, items, members, set, text, texts};
+use crate::value::{flag, get, has, int, items, members, remove, set, text, texts};
 
 pub const NODE: Builtin = Builtin::new("", "v1", "Node", "nodes", "XwShjMxG9Fs=")
     .short(&["no"])
@@ -60,15 +60,40 @@ impl Strategy for Node {
         }
     }
 
+    fn prepare_create(&self, r: &Resource, object: &mut Value, ctx: &Ctx) {
+        self.prepare_update(r, object, &Value::Null, ctx);
+    }
+
+    /// Drops the fields of dynamic kubelet configuration, which Kubernetes has removed, unless the node has them.
+    fn prepare_update(&self, _r: &Resource, new: &mut Value, old: &Value, _ctx: &Ctx) {
+        for path in ["spec.configSource", "status.config"].into_iter().filter(|path| !has(old, path)) {
+            remove(new, path);
+        }
+    }
+
+    fn prepare_subresource(&self, r: &Resource, _s: &str, new: &mut Value, old: &Value, ctx: &Ctx) {
+        self.prepare_update(r, new, old, ctx);
+    }
+
     fn validate(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
+        validate_annotations(get(object, "metadata.annotations"), &mut errors);
         validate_taints(items(object, "spec.taints"), "metadata.taints", &mut errors);
-        validate_resources(object, &mut errors);
+        validate_status(object, &mut errors);
+        if let Some(bytes) = int(object, "status.nodeInfo.swap.capacity").filter(|bytes| *bytes <= 0) {
+            errors.invalid("metadata.nodeSwapStatus.capacity", bytes, "must be greater than zero");
+        }
         let mut families = Vec::new();
         for (i, cidr) in texts(object, "spec.podCIDRs").enumerate() {
-            families.push(errors.cidr(&format!("spec.podCIDRs[{i}]"), cidr).map(|c| c.addr().is_ipv4()));
+            errors.cidr(&format!("spec.podCIDRs[{i}]"), cidr);
+            families.push(cidr.parse::<ipnet::IpNet>().ok().map(|c| c.addr().is_ipv4()));
         }
-        if families.len() > 2 || families.len() == 2 && families[0] == families[1] {
+        let has_invalid = families.len() > 1 && families.contains(&None);
+        if has_invalid {
+            let detail = "invalid PodCIDRs. failed to check with dual stack";
+            errors.push(FieldError::new(FieldErrorKind::Internal, "spec.podCIDRs", Value::Null, detail));
+        }
+        if has_invalid || families.len() > 2 || families.len() == 2 && families[0] == families[1] {
             let detail = "may specify no more than one CIDR for each IP family";
             errors.invalid("spec.podCIDRs", get(object, "spec.podCIDRs").clone(), detail);
         }
@@ -96,7 +121,8 @@ impl Strategy for Node {
 
     fn validate_subresource(&self, _r: &Resource, _s: &str, new: &Value, _old: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
-        validate_resources(new, &mut errors);
+        validate_annotations(get(new, "metadata.annotations"), &mut errors);
+        validate_status(new, &mut errors);
         let mut seen = HashSet::new();
         for (i, address) in items(new, "status.addresses").iter().enumerate() {
             if !seen.insert(address) {
@@ -178,14 +204,62 @@ fn address(object: &Value, kind: &str) -> String {
     crate::columns::or_none(found.map_or("", |a| text(a, "address")))
 }
 
-fn validate_resources(object: &Value, errors: &mut Errors) {
-    for list in ["capacity", "allocatable"] {
-        for (name, value) in members(object, &format!("status.{list}")) {
-            let path = format!("status.{list}.{name}");
-            let quantity: Option<Quantity> = errors.quantity(value, &path);
-            let whole = quantity.is_none_or(|q| q.is_whole());
-            if name.contains('/') && !name.starts_with("kubernetes.io/") && !whole {
-                errors.invalid(path, value.clone(), "must be an integer");
+fn validate_status(object: &Value, errors: &mut Errors) {
+    for list in ["status.capacity", "status.allocatable"] {
+        for (name, value) in members(object, list) {
+            resources::amount(name, value, &format!("{list}.{name}"), errors);
+        }
+    }
+    let mut previous = None;
+    for (i, feature) in texts(object, "status.declaredFeatures").enumerate() {
+        let at = format!("status.declaredFeatures[{i}]");
+        if let Some(problem) = feature_problem(feature) {
+            errors.invalid(&at, feature, format!("invalid feature name {feature:?}: {problem}"));
+        }
+        match previous.replace(feature) {
+            Some(previous) if previous == feature => errors.duplicate(at, feature),
+            Some(previous) if previous > feature => {
+                errors.invalid(at, feature, "list must be sorted alphabetically")
+            }
+            _ => {}
+        }
+    }
+}
+
+fn feature_problem(name: &str) -> Option<&'static str> {
+    let is_word =
+        |part: &str| part.starts_with(char::is_alphabetic) && part.bytes().all(|b| b.is_ascii_alphanumeric());
+    if name.len() > 253 {
+        return Some("must be no more than 253 characters");
+    }
+    (!name.starts_with(char::is_uppercase) || !name.split('/').all(is_word)).then_some(
+        "must start with an UpperCamelCase segment, with subsequent segments separated by '/' (e.g., MyFeature or MyFeature/mySubFeature), and contain only alphanumeric characters and slashes",
+    )
+}
+
+/// Validates the JSON in the annotations that preceded taints.
+fn validate_annotations(annotations: &Value, errors: &mut Errors) {
+    const PATH: &str = "metadata.annotations";
+    const TAINTS: &str = "scheduler.alpha.kubernetes.io/taints";
+    const AVOID: &str = "scheduler.alpha.kubernetes.io/preferAvoidPods";
+    let given = |key: &str| annotations[key].as_str().filter(|text| !text.is_empty());
+    match given(TAINTS).map(serde_json::from_str::<Option<Vec<Value>>>) {
+        Some(Ok(Some(taints))) => validate_taints(&taints, &format!("{PATH}.{TAINTS}"), errors),
+        Some(Err(error)) => errors.invalid(PATH, TAINTS, error.to_string()),
+        _ => {}
+    }
+    let avoided = match given(AVOID).map(serde_json::from_str::<Option<serde_json::Map<String, Value>>>) {
+        Some(Ok(Some(avoided))) => Value::Object(avoided),
+        Some(Err(error)) => return errors.invalid(format!("{PATH}.AvoidPods"), AVOID, error.to_string()),
+        _ => return,
+    };
+    for (i, entry) in avoided["preferAvoidPods"].as_array().into_iter().flatten().enumerate() {
+        let at = format!("{PATH}.{AVOID}[{i}].PodSignature");
+        match &entry["podSignature"]["podController"] {
+            Value::Null => errors.required(at, ""),
+            owner if flag(owner, "controller") => {}
+            _ => {
+                errors.invalid(format!("{at}.PodController.Controller"), false, "must point to a controller")
             }
         }
     }

@@ -9,6 +9,7 @@ use crate::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col};
 use crate::columns::{age_cell, int_cell, name_cell, text_cell};
+use crate::context::Ctx;
 use crate::meta;
 use crate::value::{flag, int, set_default};
 
@@ -16,7 +17,6 @@ pub const PRIORITY_CLASS: Builtin =
     Builtin::new("scheduling.k8s.io", "v1", "PriorityClass", "priorityclasses", "1QwjyaZjj3Y=")
         .short(&["pc"])
         .columns(PRIORITY_CLASS_COLUMNS)
-        .generation()
         .strategy(&PriorityClass);
 
 const PRIORITY_CLASS_COLUMNS: &[Col] = &[
@@ -41,14 +41,27 @@ impl Strategy for PriorityClass {
         set_default(object, "value", 0);
     }
 
-    fn validate(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {
+    /// The generation never changes.
+    fn prepare_create(&self, _r: &Resource, object: &mut Value, _ctx: &Ctx) {
+        meta::set_generation(object, 1);
+    }
+
+    fn validate_create(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
         let (name, value) = (meta::name(object), int(object, "value").unwrap_or_default());
         if name.starts_with(SYSTEM_PREFIX) {
             let known = [("system-node-critical", 2_000_001_000), ("system-cluster-critical", 2_000_000_000)];
-            if !known.contains(&(name, value)) {
+            let problem = match known.iter().find(|(known, _)| *known == name) {
+                None => Some(format!("{name} is not a known system priority class")),
+                Some((_, fixed)) if *fixed != value => {
+                    Some(format!("value of {name} PriorityClass must be {fixed}"))
+                }
+                _ => flag(object, "globalDefault")
+                    .then(|| format!("globalDefault of {name} PriorityClass must be false")),
+            };
+            if let Some(problem) = problem {
                 let detail = format!(
-                    "priority class names with '{SYSTEM_PREFIX}' prefix are reserved for system use only. error: {name} is not a known system priority class"
+                    "priority class names with '{SYSTEM_PREFIX}' prefix are reserved for system use only. error: {problem}"
                 );
                 errors.forbidden("metadata.name", detail);
             }
@@ -57,7 +70,7 @@ impl Strategy for PriorityClass {
             errors.forbidden("value", detail);
         }
         let policy = crate::value::text(object, "preemptionPolicy");
-        errors.one_of_or_empty("preemptionPolicy", policy, &["Never", "PreemptLowerPriority"]);
+        errors.one_of("preemptionPolicy", policy, &["PreemptLowerPriority", "Never"]);
         errors.0
     }
 

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use serde_json::Value;
 
-use super::checks::Errors;
+use super::checks::{Errors, is_invalid_selector};
 use crate::field::FieldError;
 use crate::resource::{Resource, Strategy};
 
@@ -11,7 +11,7 @@ use super::builtin::{Builtin, Col};
 use crate::columns::{age_cell, default_row, name_cell};
 use crate::meta::NameRule;
 use crate::names;
-use crate::value::{get, get_mut, items, items_mut, set_text, text};
+use crate::value::{get, items, items_mut, set_text, text};
 
 pub const CLUSTER_ROLE_BINDING: Builtin = Builtin::new(
     "rbac.authorization.k8s.io",
@@ -79,7 +79,11 @@ impl Strategy for Role {
             errors.required(path, "at least one clusterRoleSelector required if aggregationRule is non-nil");
         }
         for (i, selector) in selectors.iter().enumerate() {
-            errors.label_selector(selector, &format!("aggregationRule.clusterRoleSelectors[{i}]"));
+            let at = format!("aggregationRule.clusterRoleSelectors[{i}]");
+            errors.label_selector(selector, &at);
+            if is_invalid_selector(selector) {
+                errors.invalid(at, Value::Null, "invalid label selector.");
+            }
         }
         errors.0
     }
@@ -121,9 +125,7 @@ struct Binding;
 
 impl Strategy for Binding {
     fn default(&self, _r: &Resource, object: &mut Value) {
-        if let Some(reference) = get_mut(object, "roleRef") {
-            set_text(reference, "apiGroup", GROUP);
-        }
+        set_text(object, "roleRef.apiGroup", GROUP);
         for subject in items_mut(object, "subjects") {
             if matches!(text(subject, "kind"), "User" | "Group") {
                 set_text(subject, "apiGroup", GROUP);

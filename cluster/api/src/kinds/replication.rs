@@ -10,10 +10,10 @@ use crate::field::FieldError;
 use crate::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use super::checks::workload_selector;
+use super::workload;
 use crate::columns::{age_cell, int_cell, name_cell, template_cells};
-use crate::selector::{self, LabelSelector};
-use crate::value::{get, has, int, set, set_default, text};
+use crate::selector;
+use crate::value::{get, has, members, set, set_default};
 
 pub const REPLICATION_CONTROLLER: Builtin =
     Builtin::new("", "v1", "ReplicationController", "replicationcontrollers", "Jond2If31h0=")
@@ -24,7 +24,7 @@ pub const REPLICATION_CONTROLLER: Builtin =
             ("scale", "autoscaling/v1.Scale", GET_PATCH_UPDATE),
             ("status", "ReplicationController", GET_PATCH_UPDATE),
         ])
-        .columns(REPLICATION_CONTROLLER_COLUMNS)
+        .columns(COLUMNS)
         .selectable(&[("status.replicas", "0")])
         .generation()
         .strategy(&ReplicationController);
@@ -37,22 +37,11 @@ pub const REPLICA_SET: Builtin = Builtin::new("apps", "v1", "ReplicaSet", "repli
         ("scale", "autoscaling/v1.Scale", GET_PATCH_UPDATE),
         ("status", "ReplicaSet", GET_PATCH_UPDATE),
     ])
-    .columns(REPLICA_SET_COLUMNS)
+    .columns(COLUMNS)
     .generation()
     .strategy(&ReplicaSet);
 
-const REPLICATION_CONTROLLER_COLUMNS: &[Col] = &[
-    ("Name", "string", "name", 0),
-    ("Desired", "integer", "", 0),
-    ("Current", "integer", "", 0),
-    ("Ready", "integer", "", 0),
-    ("Age", "string", "", 0),
-    ("Containers", "string", "", 1),
-    ("Images", "string", "", 1),
-    ("Selector", "string", "", 1),
-];
-
-const REPLICA_SET_COLUMNS: &[Col] = &[
+const COLUMNS: &[Col] = &[
     ("Name", "string", "name", 0),
     ("Desired", "integer", "", 0),
     ("Current", "integer", "", 0),
@@ -80,9 +69,7 @@ impl Strategy for ReplicaSet {
         let spec = get(object, "spec");
         errors.non_negative(spec, "spec", "replicas");
         errors.non_negative(spec, "spec", "minReadySeconds");
-        workload_selector(&mut errors, object, "empty selector is invalid for deployment");
-        pod_spec::validate_template(object, "spec.template", &mut errors);
-        validate_template_policy(object, &mut errors);
+        workload::selector_and_template(object, "deployment", &mut errors);
         errors.0
     }
 
@@ -92,8 +79,8 @@ impl Strategy for ReplicaSet {
         errors.0
     }
 
-    fn validate_subresource(&self, _r: &Resource, _s: &str, new: &Value, _old: &Value) -> Vec<FieldError> {
-        validate_status(get(new, "status"))
+    fn validate_subresource(&self, _r: &Resource, _s: &str, new: &Value, old: &Value) -> Vec<FieldError> {
+        validate_status(new, old)
     }
 
     fn warnings(&self, _r: &Resource, object: &Value, old: Option<&Value>) -> Vec<String> {
@@ -109,7 +96,9 @@ struct ReplicationController;
 
 impl Strategy for ReplicationController {
     fn default(&self, _r: &Resource, object: &mut Value) {
-        pod_spec::default_template(object, "spec.template");
+        if has(object, "spec.template") {
+            pod_spec::default_template(object, "spec.template");
+        }
         set_default(object, "spec.replicas", 1);
         let labels = get(object, "spec.template.metadata.labels").clone();
         if labels.as_object().is_some_and(|l| !l.is_empty()) {
@@ -130,9 +119,7 @@ impl Strategy for ReplicationController {
         let spec = get(object, "spec");
         errors.non_negative(spec, "spec", "minReadySeconds");
         const SELECTOR: &str = "spec.selector";
-        let selector = LabelSelector::from_map(get(object, SELECTOR)).unwrap_or_default();
-        errors.labels(get(object, SELECTOR), SELECTOR);
-        if selector.is_empty() {
+        if members(object, SELECTOR).next().is_none() {
             errors.required(SELECTOR, "");
         }
         errors.non_negative(spec, "spec", "replicas");
@@ -141,17 +128,16 @@ impl Strategy for ReplicationController {
             return errors.0;
         }
         let labels = get(object, "spec.template.metadata.labels");
-        if !selector.is_empty() && !selector.matches_map(labels) {
+        if members(object, SELECTOR).any(|(key, value)| labels.get(key) != Some(value)) {
             let detail = "`selector` does not match template `labels`";
             errors.invalid("spec.template.metadata.labels", labels.clone(), detail);
         }
-        pod_spec::validate_template(object, "spec.template", &mut errors);
-        validate_template_policy(object, &mut errors);
+        workload::template(object, &mut errors);
         errors.0
     }
 
-    fn validate_subresource(&self, _r: &Resource, _s: &str, new: &Value, _old: &Value) -> Vec<FieldError> {
-        validate_status(get(new, "status"))
+    fn validate_subresource(&self, _r: &Resource, _s: &str, new: &Value, old: &Value) -> Vec<FieldError> {
+        validate_status(new, old)
     }
 
     /// `v1` has always orphaned the pods by default.
@@ -182,36 +168,8 @@ fn row(object: &Value, selector: String, now: Timestamp) -> Vec<Value> {
     ]
 }
 
-/// Checks that pods of a controller always restart and have no deadline.
-pub fn validate_template_policy(object: &Value, errors: &mut Errors) {
-    let spec = get(object, "spec.template.spec");
-    let policy = text(spec, "restartPolicy");
-    if policy != "Always" && !policy.is_empty() {
-        errors.one_of("spec.template.spec.restartPolicy", policy, &["Always"]);
-    }
-    if has(spec, "activeDeadlineSeconds") {
-        let path = "spec.template.spec.activeDeadlineSeconds";
-        errors.forbidden(path, format!("activeDeadlineSeconds in {} is not Supported", text(object, "kind")));
-    }
-}
-
-fn validate_status(status: &Value) -> Vec<FieldError> {
+fn validate_status(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let counts =
-        ["replicas", "fullyLabeledReplicas", "readyReplicas", "availableReplicas", "observedGeneration"];
-    for field in counts {
-        errors.non_negative(status, "status", field);
-    }
-    let count = |field| int(status, field).unwrap_or_default();
-    for field in ["fullyLabeledReplicas", "readyReplicas", "availableReplicas"] {
-        if count(field) > count("replicas") {
-            let detail = "cannot be greater than status.replicas";
-            errors.invalid(format!("status.{field}"), count(field), detail);
-        }
-    }
-    if count("availableReplicas") > count("readyReplicas") {
-        let detail = "cannot be greater than readyReplicas";
-        errors.invalid("status.availableReplicas", count("availableReplicas"), detail);
-    }
+    workload::status(new, old, &["fullyLabeledReplicas", "readyReplicas", "availableReplicas"], &mut errors);
     errors.0
 }

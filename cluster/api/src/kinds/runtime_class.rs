@@ -10,7 +10,7 @@ use crate::field::FieldError;
 use crate::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col};
-use super::{pod_spec, warn};
+use super::{pod_spec, resources, warn};
 use crate::columns::{age_cell, name_cell, text_cell};
 use crate::names;
 use crate::value::{get, items, text};
@@ -34,7 +34,7 @@ impl Strategy for RuntimeClass {
             "" => errors.required("handler", ""),
             handler => errors.reasons("handler", handler, names::label(handler)),
         }
-        pod_spec::overhead(get(object, "overhead.podFixed"), "overhead", &mut errors);
+        resources::overhead(get(object, "overhead.podFixed"), "overhead", &mut errors);
         errors.labels(get(object, "scheduling.nodeSelector"), "scheduling.nodeSelector");
         let tolerations = items(object, "scheduling.tolerations");
         let key = |t: &Value| ["key", "operator", "value", "effect"].map(|field| text(t, field).to_owned());

@@ -4,7 +4,6 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::checks::Errors;
-use crate::context::Ctx;
 use crate::field::FieldError;
 use crate::resource::{Resource, Strategy};
 
@@ -12,7 +11,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::builtin::{Builtin, Col};
-use super::config_map::{MAX_SIZE, immutable_data};
+use super::config_map::{MAX_SIZE, decoded_size, immutable_data};
 use crate::columns::{age_cell, name_cell, text_cell};
 use crate::value::{ensure, get, members, remove, set_text, text};
 use crate::{byte_string, names};
@@ -45,19 +44,12 @@ impl Strategy for Secret {
         }
     }
 
-    fn prepare_update(&self, _r: &Resource, new: &mut Value, old: &Value, _ctx: &Ctx) {
-        let kind = text(old, "type").to_owned();
-        if text(new, "type").is_empty() {
-            set_text(new, "type", kind);
-        }
-    }
-
     fn validate(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
         let mut size = 0;
         for (key, value) in members(object, "data") {
             errors.reasons(&format!("data[{key}]"), key, names::config_key(key));
-            size += value.as_str().map_or(0, str::len) / 4 * 3;
+            size += decoded_size(value);
         }
         if size > MAX_SIZE {
             errors.push(FieldError::too_long("data", MAX_SIZE));
@@ -104,7 +96,9 @@ fn validate_type(object: &Value, errors: &mut Errors) {
         "kubernetes.io/basic-auth" if holds("username").is_none() && holds("password").is_none() => {
             needs(&["username", "password"]);
         }
-        "kubernetes.io/ssh-auth" => needs(&["ssh-privatekey"]),
+        "kubernetes.io/ssh-auth" if holds("ssh-privatekey").is_none_or(|key| key == "") => {
+            errors.required("data[ssh-privatekey]", "");
+        }
         "kubernetes.io/tls" => needs(&["tls.crt", "tls.key"]),
         _ => {}
     }
@@ -118,7 +112,10 @@ fn json_key(object: &Value, key: &str, errors: &mut Errors) {
     };
     let parsed = byte_string::decode(encoded).map_err(|e| e.to_string());
     let parsed = parsed.and_then(|bytes| serde_json::from_slice::<Value>(&bytes).map_err(|e| e.to_string()));
-    if let Err(error) = parsed {
-        errors.invalid(path, "<secret contents redacted>", error);
-    }
+    let detail = match parsed {
+        Ok(Value::Object(_) | Value::Null) => return,
+        Ok(_) => "must be a JSON object".to_owned(),
+        Err(error) => error,
+    };
+    errors.invalid(path, "<secret contents redacted>", detail);
 }

@@ -6,8 +6,9 @@ use serde_json::Value;
 use super::builtin::{Builtin, Col};
 use super::warn;
 use crate::columns::{age_cell, name_cell};
+use crate::context::Ctx;
 use crate::resource::{Resource, Strategy};
-use crate::value::get;
+use crate::value::{get, items_mut};
 
 pub const SERVICE_ACCOUNT: Builtin =
     Builtin::new("", "v1", "ServiceAccount", "serviceaccounts", "pbx9ZvyFpBE=")
@@ -22,6 +23,17 @@ const SERVICE_ACCOUNT_COLUMNS: &[Col] = &[("Name", "string", "name", 0), ("Age",
 struct ServiceAccount;
 
 impl Strategy for ServiceAccount {
+    /// Keeps only the names of the references to Secrets.
+    fn prepare_create(&self, _r: &Resource, object: &mut Value, _ctx: &Ctx) {
+        for reference in items_mut(object, "secrets").filter_map(Value::as_object_mut) {
+            reference.retain(|field, _| field == "name");
+        }
+    }
+
+    fn prepare_update(&self, r: &Resource, new: &mut Value, _old: &Value, ctx: &Ctx) {
+        self.prepare_create(r, new, ctx);
+    }
+
     fn warnings(&self, _r: &Resource, object: &Value, old: Option<&Value>) -> Vec<String> {
         const ENFORCED: &str = "kubernetes.io/enforce-mountable-secrets";
         const WORDS: &str =

@@ -12,10 +12,14 @@ use crate::field::FieldError;
 use crate::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use super::checks::workload_selector;
-use super::warn;
+use super::checks::is_zero;
+use super::{warn, workload};
 use crate::columns::{age_cell, name_cell, template_cells};
-use crate::value::{copy, get, get_mut, int, items, items_mut, same, set, set_default, set_text, text};
+use crate::meta::NameRule;
+use crate::names;
+use crate::value::{
+    copy, get, get_mut, int, items, items_mut, remove, same, set, set_default, set_text, text,
+};
 
 pub const STATEFUL_SET: Builtin = Builtin::new("apps", "v1", "StatefulSet", "statefulsets", "H+vl74LkKdo=")
     .namespaced()
@@ -26,6 +30,7 @@ pub const STATEFUL_SET: Builtin = Builtin::new("apps", "v1", "StatefulSet", "sta
         ("status", "StatefulSet", GET_PATCH_UPDATE),
     ])
     .columns(STATEFUL_SET_COLUMNS)
+    .names(NameRule::Label)
     .generation()
     .strategy(&StatefulSet);
 
@@ -59,9 +64,9 @@ impl Strategy for StatefulSet {
         set_default(object, "spec.replicas", 1);
         set_default(object, "spec.revisionHistoryLimit", 10);
         for claim in items_mut(object, "spec.volumeClaimTemplates") {
-            set_text(claim, "apiVersion", "v1");
-            set_text(claim, "kind", "PersistentVolumeClaim");
-            set_text(claim, "spec.volumeMode", "Filesystem");
+            set(claim, "apiVersion", "v1");
+            set(claim, "kind", "PersistentVolumeClaim");
+            set_default(claim, "spec.volumeMode", "Filesystem");
             set_text(claim, "status.phase", "Pending");
         }
     }
@@ -74,7 +79,9 @@ impl Strategy for StatefulSet {
         let mut errors = Errors::default();
         let spec = get(object, "spec");
         let policy = text(spec, "podManagementPolicy");
-        errors.one_of("spec.podManagementPolicy", policy, &["OrderedReady", "Parallel"]);
+        if !matches!(policy, "OrderedReady" | "Parallel") {
+            errors.invalid("spec.podManagementPolicy", policy, "must be 'OrderedReady' or 'Parallel'");
+        }
         validate_strategy(get(spec, "updateStrategy"), &mut errors);
         for field in ["whenDeleted", "whenScaled"] {
             let path = format!("persistentVolumeClaimRetentionPolicy.{field}");
@@ -83,9 +90,19 @@ impl Strategy for StatefulSet {
         errors.non_negative(spec, "spec", "replicas");
         errors.non_negative(spec, "spec", "minReadySeconds");
         errors.non_negative(get(spec, "ordinals"), "spec.ordinals", "start");
-        workload_selector(&mut errors, object, "empty selector is invalid for statefulset");
-        validate_template(object, &mut errors);
-        super::replication::validate_template_policy(object, &mut errors);
+        workload::selector_and_template(&as_for_pods(object), "statefulset", &mut errors);
+        errors.0
+    }
+
+    fn validate_create(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {
+        let mut errors = Errors::default();
+        for (i, claim) in items(object, "spec.volumeClaimTemplates").iter().enumerate() {
+            let path = format!("spec.volumeClaimTemplates[{i}].spec");
+            pod_spec::validate_claim_spec(get(claim, "spec"), &path, &mut errors);
+        }
+        if !text(object, "spec.serviceName").is_empty() {
+            errors.name_if_set(object, "", "spec.serviceName", names::label);
+        }
         errors.0
     }
 
@@ -102,32 +119,10 @@ impl Strategy for StatefulSet {
         errors.0
     }
 
-    fn validate_subresource(&self, _r: &Resource, _s: &str, new: &Value, _old: &Value) -> Vec<FieldError> {
+    fn validate_subresource(&self, _r: &Resource, _s: &str, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
-        let status = get(new, "status");
-        let counts = [
-            "replicas",
-            "readyReplicas",
-            "currentReplicas",
-            "updatedReplicas",
-            "availableReplicas",
-            "observedGeneration",
-            "collisionCount",
-        ];
-        for field in counts {
-            errors.non_negative(status, "status", field);
-        }
-        let count = |field| int(status, field).unwrap_or_default();
-        for field in ["readyReplicas", "currentReplicas", "updatedReplicas", "availableReplicas"] {
-            if count(field) > count("replicas") {
-                let detail = "cannot be greater than status.replicas";
-                errors.invalid(format!("status.{field}"), count(field), detail);
-            }
-        }
-        if count("availableReplicas") > count("readyReplicas") {
-            let detail = "cannot be greater than status.readyReplicas";
-            errors.invalid("status.availableReplicas", count("availableReplicas"), detail);
-        }
+        let parts = ["readyReplicas", "currentReplicas", "updatedReplicas", "availableReplicas"];
+        workload::status(new, old, &parts, &mut errors);
         errors.0
     }
 
@@ -163,20 +158,21 @@ const UPDATABLE: [&str; 7] = [
     "minReadySeconds",
 ];
 
-/// Pods can mount the set's claims like volumes.
-fn validate_template(object: &Value, errors: &mut Errors) {
-    let mut with_claims = object.clone();
-    let claims: Vec<Value> = items(object, "spec.volumeClaimTemplates")
-        .iter()
-        .map(|c| text(c, "metadata.name"))
+/// Returns the set with the template as the controller uses it: claims are volumes, and the host name is replaced.
+fn as_for_pods(object: &Value) -> Value {
+    let mut claimed = HashSet::new();
+    let names = items(object, "spec.volumeClaimTemplates").iter().map(|claim| text(claim, "metadata.name"));
+    let mut volumes: Vec<Value> = names
+        .filter(|name| claimed.insert(*name))
         .map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}))
         .collect();
-    let mut volumes = items(object, "spec.template.spec.volumes").to_vec();
-    let claimed: HashSet<&str> = claims.iter().map(|c| text(c, "name")).collect();
-    volumes.retain(|v| !claimed.contains(text(v, "name")));
-    volumes.extend(claims);
-    set(&mut with_claims, "spec.template.spec.volumes", volumes);
-    pod_spec::validate_template(&with_claims, "spec.template", errors);
+    let own = items(object, "spec.template.spec.volumes").iter();
+    volumes.extend(own.filter(|volume| !claimed.contains(text(volume, "name"))).cloned());
+    let mut object = object.clone();
+    set(&mut object, "spec.template.spec.volumes", volumes);
+    remove(&mut object, "spec.template.spec.hostname");
+    remove(&mut object, "spec.template.spec.subdomain");
+    object
 }
 
 fn validate_strategy(strategy: &Value, errors: &mut Errors) {
@@ -192,7 +188,11 @@ fn validate_strategy(strategy: &Value, errors: &mut Errors) {
         "RollingUpdate" => {
             let at = format!("{PATH}.rollingUpdate");
             errors.non_negative(rolling, &at, "partition");
-            errors.count_or_percent(get(rolling, "maxUnavailable"), &format!("{at}.maxUnavailable"));
+            let (unavailable, at) = (get(rolling, "maxUnavailable"), format!("{at}.maxUnavailable"));
+            errors.count_or_percent(unavailable, &at);
+            if is_zero(unavailable) {
+                errors.invalid(at, unavailable.clone(), "cannot be 0");
+            }
         }
         other => {
             errors.invalid(PATH, other, "must be 'RollingUpdate' or 'OnDelete'");

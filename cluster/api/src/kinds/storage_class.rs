@@ -53,7 +53,7 @@ impl Strategy for StorageClass {
         parameters(object, &mut errors);
         errors.one_of_or_empty("reclaimPolicy", text(object, "reclaimPolicy"), &["Delete", "Retain"]);
         let mode = text(object, "volumeBindingMode");
-        errors.one_of("volumeBindingMode", mode, &["Immediate", "WaitForFirstConsumer"]);
+        errors.supported("volumeBindingMode", mode, &["Immediate", "WaitForFirstConsumer"]);
         topologies(items(object, "allowedTopologies"), &mut errors);
         errors.0
     }
@@ -124,7 +124,8 @@ fn parameters(object: &Value, errors: &mut Errors) {
 
 /// Validates topology terms. Terms, and keys within a term, must be unique.
 fn topologies(terms: &[Value], errors: &mut Errors) {
-    let mut known: BTreeSet<BTreeMap<&str, BTreeSet<&str>>> = BTreeSet::new();
+    // Kubernetes reports an empty term as a duplicate.
+    let mut known = BTreeSet::from([BTreeMap::new()]);
     for (i, term) in terms.iter().enumerate() {
         let path = format!("allowedTopologies[{i}].matchLabelExpressions");
         let mut keys = BTreeMap::new();

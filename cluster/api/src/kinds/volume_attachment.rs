@@ -45,30 +45,24 @@ impl Strategy for VolumeAttachment {
         let mut errors = Errors::default();
         let spec = get(object, "spec");
         errors.driver_name(text(spec, "attacher"), "spec.attacher");
-        let (name, inline) =
-            (text(spec, "source.persistentVolumeName"), has(spec, "source.inlineVolumeSpec"));
-        match (name.is_empty(), inline) {
-            (true, false) => {
+        const ONE: &str = "must specify exactly one of inlineVolumeSpec and persistentVolumeName";
+        let source = get(spec, "source");
+        match (get(source, "persistentVolumeName").as_str(), has(source, "inlineVolumeSpec")) {
+            (None, false) => errors.required("spec.source", ONE),
+            (Some(_), true) => errors.forbidden("spec.source", ONE),
+            (Some(""), false) => {
                 errors.required(
-                    "spec.source",
-                    "must specify exactly one of inlineVolumeSpec and persistentVolumeName",
+                    "spec.source.persistentVolumeName",
+                    "must specify non empty persistentVolumeName",
                 );
             }
-            (false, true) => {
-                errors.forbidden(
-                    "spec.source",
-                    "must specify exactly one of inlineVolumeSpec and persistentVolumeName",
-                );
-            }
-            (false, false) => {
-                let reasons = crate::names::subdomain(name);
-                errors.reasons("spec.source.persistentVolumeName", name, reasons);
-            }
-            (true, true) => {
-                let volume = get(spec, "source.inlineVolumeSpec");
+            (Some(_), false) => {}
+            (None, true) => {
+                let volume = get(source, "inlineVolumeSpec");
                 volume_spec::validate_inline(volume, "spec.source.inlineVolumeSpec", &mut errors);
             }
         }
+        errors.name_if_set(source, "spec.source", "persistentVolumeName", crate::names::subdomain);
         let node = text(spec, "nodeName");
         errors.reasons("spec.nodeName", node, crate::names::subdomain(node));
         errors.0

@@ -71,7 +71,7 @@ struct Claim;
 
 impl Strategy for Claim {
     fn default(&self, _r: &Resource, object: &mut Value) {
-        set_text(object, "spec.volumeMode", "Filesystem");
+        set_default(object, "spec.volumeMode", "Filesystem");
         set_text(object, "status.phase", "Pending");
     }
 
@@ -265,7 +265,7 @@ impl Strategy for Volume {
     fn default(&self, _r: &Resource, object: &mut Value) {
         set_text(object, "status.phase", "Pending");
         set_text(object, "spec.persistentVolumeReclaimPolicy", "Retain");
-        set_text(object, "spec.volumeMode", "Filesystem");
+        set_default(object, "spec.volumeMode", "Filesystem");
         for (source, field, value) in pod_spec::volume_source_defaults() {
             let path = format!("spec.{source}");
             if has(object, &path) {

@@ -4,35 +4,36 @@ use serde_json::Value;
 
 use super::checks::Errors;
 use super::pod_spec;
+use super::volume_source::{self, Owner};
 use crate::field::FieldError;
 use crate::meta::IMMUTABLE;
 use crate::names;
-use crate::value::{flag, get, has, int, items, members, remove, same, text};
+use crate::value::{get, has, items, members, remove, same, text};
 
-/// Sources of a PersistentVolume with their required fields. If several are set, the first one applies.
-const SOURCES: [(&str, &[&str]); 22] = [
-    ("hostPath", &["path"]),
-    ("gcePersistentDisk", &["pdName"]),
-    ("awsElasticBlockStore", &["volumeID"]),
-    ("glusterfs", &["endpoints", "path"]),
-    ("flocker", &[]),
-    ("nfs", &["server", "path"]),
-    ("rbd", &["image"]),
-    ("quobyte", &["registry", "volume"]),
-    ("cephfs", &[]),
-    ("iscsi", &["targetPortal", "iqn"]),
-    ("cinder", &["volumeID"]),
-    ("fc", &[]),
-    ("flexVolume", &["driver"]),
-    ("azureFile", &["secretName", "shareName"]),
-    ("vsphereVolume", &["volumePath"]),
-    ("photonPersistentDisk", &["pdID"]),
-    ("portworxVolume", &["volumeID"]),
-    ("azureDisk", &["diskName", "diskURI"]),
-    ("scaleIO", &["gateway", "system", "volumeName"]),
-    ("local", &["path"]),
-    ("storageos", &[]),
-    ("csi", &[]),
+/// Sources of a PersistentVolume. If several are set, the first one applies.
+const SOURCES: [&str; 22] = [
+    "hostPath",
+    "gcePersistentDisk",
+    "awsElasticBlockStore",
+    "glusterfs",
+    "flocker",
+    "nfs",
+    "rbd",
+    "quobyte",
+    "cephfs",
+    "iscsi",
+    "cinder",
+    "fc",
+    "flexVolume",
+    "azureFile",
+    "vsphereVolume",
+    "photonPersistentDisk",
+    "portworxVolume",
+    "azureDisk",
+    "scaleIO",
+    "local",
+    "storageos",
+    "csi",
 ];
 
 /// Validates the spec of a PersistentVolume.
@@ -56,8 +57,7 @@ pub fn validate(spec: &Value, name: &str, path: &str, errors: &mut Errors) {
     if !class.is_empty() {
         errors.reasons(&format!("{path}.storageClassName"), class, names::subdomain(class));
     }
-    let mode = text(spec, "volumeMode");
-    errors.one_of_or_empty(&format!("{path}.volumeMode"), mode, &["Block", "Filesystem"]);
+    errors.supported_if_set(spec, path, "volumeMode", &["Block", "Filesystem"]);
     attributes_class(spec, path, errors);
 }
 
@@ -78,7 +78,7 @@ pub fn validate_inline(spec: &Value, path: &str, errors: &mut Errors) {
     }
     access_modes(spec, path, errors);
     for (field, only) in [("persistentVolumeReclaimPolicy", "Retain"), ("volumeMode", "Filesystem")] {
-        if !text(spec, field).is_empty() && text(spec, field) != only {
+        if has(spec, field) && text(spec, field) != only {
             let words = match field {
                 "volumeMode" => format!("may not specify volumeMode other than {only} {INLINE}"),
                 _ => format!("may only be {only} {INLINE}"),
@@ -93,7 +93,6 @@ pub fn validate_inline(spec: &Value, path: &str, errors: &mut Errors) {
     if !text(spec, "storageClassName").is_empty() {
         absent(errors, "storageClassName");
     }
-    attributes_class(spec, path, errors);
 }
 
 /// Checks immutable fields. The expansion secret of a CSI volume may be added later.
@@ -103,7 +102,7 @@ pub fn validate_update(new: &Value, old: &Value, errors: &mut Errors) {
     if has(old, "csi") && !has(old, EXPAND) {
         remove(&mut compared, EXPAND);
     }
-    if SOURCES.iter().any(|(source, _)| !same(get(&compared, source), get(old, source))) {
+    if SOURCES.iter().any(|source| !same(get(&compared, source), get(old, source))) {
         let detail = "spec.persistentvolumesource is immutable after creation\n";
         errors.forbidden("spec.persistentvolumesource", detail);
     }
@@ -152,131 +151,28 @@ fn capacity(capacity: &Value, path: &str, errors: &mut Errors) {
     }
     for (name, amount) in capacity.as_object().into_iter().flatten() {
         let at = format!("{path}[{name}]");
-        if errors.quantity(amount, &at).is_some_and(|q| q.is_zero()) {
+        if errors.quantity(amount, &at).is_some_and(|q| q.is_zero() || q.is_negative()) {
             errors.invalid(at, amount.clone(), "must be greater than zero");
         }
     }
 }
 
 fn source(spec: &Value, name: &str, path: &str, errors: &mut Errors) {
-    let mut given = SOURCES.iter().filter(|(field, _)| has(spec, field));
-    match given.next() {
-        None => errors.required(path, "must specify a volume type"),
-        Some((field, needed)) => {
-            let (source, at) = (get(spec, field), format!("{path}.{field}"));
-            for needed in *needed {
-                errors.present(source, &at, needed);
-            }
-            details(field, source, name, &at, errors);
+    if let Some(field) = volume_source::only_one(spec, path, &SOURCES, errors) {
+        volume_source::validate(spec, path, field, Owner::PersistentVolume, errors);
+        if field == "local" && !has(spec, "nodeAffinity") {
+            errors.required(format!("{path}.nodeAffinity"), "Local volume requires node affinity");
+        }
+        if field == "iscsi" && volume_source::is_iscsi_name_too_long(spec, name) {
+            let portal = text(spec, "iscsi.targetPortal");
+            errors.invalid(format!("{path}.iscsi.targetportal"), portal, volume_source::ISCSI_NAME_TOO_LONG);
         }
     }
-    for (field, _) in given {
-        errors.forbidden(format!("{path}.{field}"), "may not specify more than 1 volume type");
-    }
-    if has(spec, "local") && !has(spec, "nodeAffinity") {
-        errors.required(format!("{path}.nodeAffinity"), "Local volume requires node affinity");
-    }
-    let whole_host = text(spec, "hostPath.path").split('/').all(|part| matches!(part, "" | "."));
-    if has(spec, "hostPath") && whole_host && text(spec, "persistentVolumeReclaimPolicy") == "Recycle" {
+    let host_path = text(spec, "hostPath.path");
+    let whole_host = host_path.split('/').all(|part| matches!(part, "" | "."));
+    if host_path.starts_with('/') && whole_host && text(spec, "persistentVolumeReclaimPolicy") == "Recycle" {
         let detail = "may not be 'recycle' for a hostPath mount of '/'";
         errors.forbidden(format!("{path}.persistentVolumeReclaimPolicy"), detail);
-    }
-}
-
-fn details(field: &str, source: &Value, name: &str, path: &str, errors: &mut Errors) {
-    match field {
-        "hostPath" | "local" => pod_spec::no_backsteps(text(source, "path"), &format!("{path}.path"), errors),
-        "nfs" if !text(source, "path").starts_with('/') => {
-            errors.invalid(format!("{path}.path"), text(source, "path"), "must be an absolute path");
-        }
-        "csi" => csi(source, path, errors),
-        "rbd" | "cephfs" if items(source, "monitors").is_empty() => {
-            errors.required(format!("{path}.monitors"), "");
-        }
-        "iscsi" => iscsi(source, name, path, errors),
-        "fc" => fibre_channel(source, path, errors),
-        "cinder" if has(source, "secretRef") => {
-            for field in ["name", "namespace"] {
-                errors.present(get(source, "secretRef"), &format!("{path}.secretRef"), field);
-            }
-        }
-        "azureFile" if get(source, "secretNamespace") == "" => {
-            errors.required(format!("{path}.secretNamespace"), "");
-        }
-        "flexVolume" => {
-            for (option, _) in members(source, "options") {
-                let space = format!(".{}", option.split('/').next().unwrap_or_default().to_lowercase());
-                if space.ends_with(".kubernetes.io") || space.ends_with(".k8s.io") {
-                    let detail = "kubernetes.io and k8s.io namespaces are reserved";
-                    errors.invalid(format!("{path}.options[{option}]"), option.as_str(), detail);
-                }
-            }
-        }
-        _ => {}
-    }
-}
-
-fn csi(source: &Value, path: &str, errors: &mut Errors) {
-    errors.driver_name(text(source, "driver"), &format!("{path}.driver"));
-    errors.present(source, path, "volumeHandle");
-    let references = [
-        "controllerPublishSecretRef",
-        "controllerExpandSecretRef",
-        "nodePublishSecretRef",
-        "nodeExpandSecretRef",
-    ];
-    for field in references.iter().filter(|field| has(source, field)) {
-        let (reference, at) = (get(source, field), format!("{path}.{field}"));
-        let (name, namespace) = (text(reference, "name"), text(reference, "namespace"));
-        if errors.present(reference, &at, "name") {
-            errors.reasons(&format!("{at}.name"), name, names::subdomain(name));
-        }
-        if errors.present(reference, &at, "namespace") {
-            errors.reasons(&format!("{at}.namespace"), namespace, names::label(namespace));
-        }
-    }
-}
-
-fn iscsi(source: &Value, name: &str, path: &str, errors: &mut Errors) {
-    let (portal, iqn) = (text(source, "targetPortal"), text(source, "iqn"));
-    if has(source, "initiatorName") && name.len() + 1 + portal.len() > 64 {
-        let detail = "Total length of <volume name>:<iscsi.targetPortal> must be under 64 characters if iscsi.initiatorName is specified.";
-        errors.invalid(format!("{path}.targetportal"), portal, detail);
-    }
-    let known = |text: &str| ["iqn", "eui", "naa"].iter().any(|scheme| text.starts_with(scheme));
-    if !iqn.is_empty() && !known(iqn) {
-        errors.invalid(format!("{path}.iqn"), iqn, "must be valid format");
-    }
-    errors.in_range(source, path, "lun", 0, 255);
-    let authenticates = flag(source, "chapAuthDiscovery") || flag(source, "chapAuthSession");
-    if authenticates && !has(source, "secretRef") {
-        errors.required(format!("{path}.secretRef"), "");
-    }
-    if has(source, "secretRef") {
-        errors.present(get(source, "secretRef"), &format!("{path}.secretRef"), "name");
-    }
-    let initiator = text(source, "initiatorName");
-    if has(source, "initiatorName") && !known(initiator) {
-        errors.invalid(format!("{path}.initiatorname"), initiator, "must be valid format");
-    }
-}
-
-fn fibre_channel(source: &Value, path: &str, errors: &mut Errors) {
-    let at = format!("{path}.targetWWNs");
-    let (targets, ids) = (items(source, "targetWWNs"), items(source, "wwids"));
-    match (targets.is_empty(), ids.is_empty()) {
-        (true, true) => errors.required(at, "must specify either targetWWNs or wwids, but not both"),
-        (false, false) => {
-            let detail = "targetWWNs and wwids can not be specified simultaneously";
-            errors.invalid(at, targets.to_vec(), detail);
-        }
-        _ => {}
-    }
-    if !targets.is_empty() {
-        match int(source, "lun") {
-            None => errors.required(format!("{path}.lun"), "lun is required if targetWWNs is specified"),
-            Some(_) => errors.in_range(source, path, "lun", 0, 255),
-        }
     }
 }
 

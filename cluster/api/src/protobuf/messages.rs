@@ -187,7 +187,6 @@ fn table() -> &'static Table {
 }
 
 /// Returns all messages.
-#[cfg(test)]
 pub(super) fn all() -> &'static [Message] {
     &table().all
 }

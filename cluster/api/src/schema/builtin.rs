@@ -75,6 +75,11 @@ fn convert_definition(known: &Definitions, name: &'static str, description: &Val
         Some(schema) => schema,
         None => convert(known, description, None, &markers.fields),
     };
+    for (member, zero) in crate::protobuf::always_written(name) {
+        if let Some(field) = schema.properties.iter_mut().find(|field| &*field.name == member) {
+            field.unset = Some(zero);
+        }
+    }
     schema.name = name;
     schema.builtin = true;
     if markers.atomic {
@@ -147,6 +152,7 @@ fn convert_properties(
         fields.push(Field {
             name: Arc::from(name.as_str()),
             default: marker.and_then(|f| default_of(f, owned)),
+            unset: None,
             map: marker.and_then(|f| f.map),
             patch: marker.map(|f| f.patch).unwrap_or_default(),
             replace: marker.is_some_and(|f| f.strategy == "replace"),

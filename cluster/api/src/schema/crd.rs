@@ -52,6 +52,7 @@ fn complete_object(schema: &mut Schema, json: &Value) {
 
 fn field(name: &str, link: Link, default: Option<Value>) -> Field {
     Field {
+        unset: None,
         name: Arc::from(name),
         link,
         default: default.map(Default::Value),

@@ -115,6 +115,7 @@ api.autoscaling.v2.CrossVersionObjectReference apiVersion- kind= name=
 api.autoscaling.v2.ExternalMetricSource metric= target=
 api.autoscaling.v2.ExternalMetricStatus current= metric=
 api.autoscaling.v2.HPAScalingPolicy periodSeconds= type= value=
+api.autoscaling.v2.HPAScalingRules policies+
 api.autoscaling.v2.HorizontalPodAutoscaler metadata= spec= status=
 api.autoscaling.v2.HorizontalPodAutoscalerCondition message- reason- status= type=
 api.autoscaling.v2.HorizontalPodAutoscalerSpec maxReplicas= scaleTargetRef=
@@ -145,7 +146,7 @@ api.batch.v1.SuccessPolicy rules+
 api.batch.v1.UncountedTerminatedPods failed:set succeeded:set
 api.certificates.v1.CertificateSigningRequest metadata= spec= status=
 api.certificates.v1.CertificateSigningRequestCondition message- reason- status= type=
-api.certificates.v1.CertificateSigningRequestSpec signerName= uid- username-
+api.certificates.v1.CertificateSigningRequestSpec signerName= uid- usages+ username-
 api.certificates.v1.CertificateSigningRequestStatus certificate- conditions:map(type)
 api.coordination.v1.Lease metadata= spec=
 api.core.v1.AWSElasticBlockStoreVolumeSource fsType- partition- readOnly- volumeID=
@@ -202,7 +203,7 @@ api.core.v1.Event action- count- involvedObject= message- metadata= reason- repo
 api.core.v1.EventSeries count-
 api.core.v1.EventSource component- host-
 api.core.v1.FCVolumeSource fsType- readOnly-
-api.core.v1.FileKeySelector@atomic key= optional= path= volumeName=
+api.core.v1.FileKeySelector@atomic key= optional=false path= volumeName=
 api.core.v1.FlexPersistentVolumeSource driver= fsType- readOnly-
 api.core.v1.FlexVolumeSource driver= fsType- readOnly-
 api.core.v1.FlockerVolumeSource datasetName- datasetUUID-

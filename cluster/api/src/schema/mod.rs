@@ -92,7 +92,7 @@ pub fn rewrite_bytes(schema: &Schema, value: &mut Value) -> bool {
     walk::rewrite_bytes(schema, value)
 }
 
-/// Sets the schema's defaults; for built-in kinds also the objects that Go always writes (`status: {}`).
+/// Sets the schema's defaults; for built-in kinds also the members that Go always writes (`status: {}`, `rules: null`).
 pub fn default(schema: &Schema, value: &mut Value) {
     walk::default(schema, value);
 }

@@ -65,6 +65,20 @@ pub(super) fn normalise(kind: Type, value: &mut Value) {
     }
 }
 
+/// Rounds a map of quantities away from zero, to thousandths.
+pub(super) fn round_to_milli(amounts: &mut Value) {
+    for value in amounts.as_object_mut().into_iter().flat_map(Map::values_mut) {
+        let may_be_finer =
+            value.as_str().is_some_and(|text| text.ends_with(['n', 'u']) || text.contains("e-"));
+        if may_be_finer
+            && let Ok(quantity) = Quantity::from_json(value)
+            && !quantity.is_whole_milli()
+        {
+            *value = Quantity::from_milli(quantity.milli_value()).to_string().into();
+        }
+    }
+}
+
 fn normalise_time(value: &mut Value, digits: usize) {
     let Value::String(text) = value else {
         return;

@@ -111,7 +111,7 @@ impl Checker {
         for (name, property) in properties(node) {
             self.invariants(property, Level::Field, &key(path, "properties", name), depth + 1);
         }
-        if let Some(values) = node.get("additionalProperties").filter(|v| **v != Value::Bool(false)) {
+        if let Some(values) = node.get("additionalProperties").filter(|values| !values.is_null()) {
             let at = child(path, "additionalProperties");
             if level == Level::Root {
                 self.forbidden(at.clone(), "must not be used at the root");

@@ -93,6 +93,8 @@ pub struct Field {
     pub name: Arc<str>,
     pub link: Link,
     pub default: Option<Default>,
+    /// The value that Kubernetes writes for this field of a built-in kind if it is not set.
+    pub unset: Option<Value>,
     /// Overrides the map type of the linked schema.
     pub map: Option<MapType>,
     /// Patch strategy of the property, which is separate from that of its type.

@@ -49,7 +49,10 @@ impl<'a> Checker<'a> {
                 Ok(_) => Ok(()),
                 Err(error) => Err(error.to_string()),
             },
-            (Type::Time | Type::MicroTime, Value::String(text)) => check_time(text),
+            (Type::Time, Value::String(text)) => check_time(text),
+            (Type::MicroTime, Value::String(text)) => {
+                check_time(text).and_then(|()| check_microseconds(text))
+            }
             (_, value) => Err(self.mismatch(json_word(value), schema)),
         }
     }
@@ -126,6 +129,17 @@ fn go_type(schema: &Schema) -> String {
             Some(values) => format!("map[string]{}", go_type(values.get())),
             None => "map[string]interface {}".into(),
         },
+    }
+}
+
+/// Checks that a valid time has six digits after the seconds.
+fn check_microseconds(text: &str) -> Result<(), String> {
+    let rest = text.get("2006-01-02T15:04:05".len()..).unwrap_or_default();
+    match rest.strip_prefix('.').map(|digits| digits.bytes().take_while(u8::is_ascii_digit).count()) {
+        Some(6) => Ok(()),
+        _ => Err(format!(
+            "parsing time {text:?} as \"2006-01-02T15:04:05.000000Z07:00\": cannot parse {rest:?} as \".000000\""
+        )),
     }
 }
 

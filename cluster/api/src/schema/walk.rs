@@ -162,6 +162,12 @@ fn default_member(schema: &Schema, value: &mut Value) {
     default(schema, value);
 }
 
+/// Returns whether a field of `parent` has quantities by resource name. Those of devices and of RuntimeClasses are exact.
+fn is_resource_list(parent: &Schema, field: &Schema) -> bool {
+    field.additional.as_ref().is_some_and(|values| values.get().kind == Type::Quantity)
+        && !["io.k8s.api.resource.", "io.k8s.api.node."].iter().any(|group| parent.name.starts_with(group))
+}
+
 /// Sets the defaults within an object's members, and adds absent properties. Null counts as absent unless the schema allows it.
 fn default_object(schema: &Schema, map: &mut Map<String, Value>) {
     if !schema.builtin {
@@ -171,17 +177,23 @@ fn default_object(schema: &Schema, map: &mut Map<String, Value>) {
     // Scalars other than null need no defaulting.
     for (name, value) in map.iter_mut().filter(|(_, v)| v.is_object() || v.is_array() || v.is_null()) {
         match (schema.field(name), &schema.additional) {
+            // Kubernetes stores an empty list or map as an absent one.
+            (Some(field), _)
+                if field.unset == Some(Value::Null)
+                    && field.link.get().name.is_empty()
+                    && scalar::is_empty(value) =>
+            {
+                *value = Value::Null;
+            }
+            (Some(field), _) if is_resource_list(schema, field.link.get()) => scalar::round_to_milli(value),
             (Some(field), _) => default(field.link.get(), value),
             (None, Some(values)) => default_member(values.get(), value),
             (None, None) => {}
         }
     }
     for field in &schema.properties {
-        let value = match &field.default {
-            Some(Default::Value(value)) => value,
-            // An absent scalar stays absent, so that validation can distinguish it from an explicit zero.
-            Some(Default::Zero(value)) if value.is_object() => value,
-            _ => continue,
+        let ((Some(Default::Value(value)), _) | (_, Some(value))) = (&field.default, &field.unset) else {
+            continue;
         };
         if !map.contains_key(&*field.name) {
             let mut filled = value.clone();

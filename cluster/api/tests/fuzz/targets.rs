@@ -115,7 +115,9 @@ fn object(input: &[u8]) -> String {
         let mut object = decoded.object;
         default(pods(), &mut object);
         let again = told(decode(object.to_string().as_bytes(), "", pods(), FieldValidation::Strict));
-        assert_eq!(again.as_ref().map(|d| &d.object), Ok(&object));
+        let mut again = again.unwrap().object;
+        default(pods(), &mut again);
+        assert_eq!(again, object);
         let encoded = told(protobuf::encode("v1", "Pod", object.to_string().as_bytes()));
         assert!(encoded.is_ok(), "{encoded:?}");
         told(validate_create(pods(), &object)).map(|warnings| format!("{warnings:?}"))

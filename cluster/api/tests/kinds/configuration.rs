@@ -135,9 +135,13 @@ fn certificate_requests_contain_the_requesting_user() {
     })
     .unwrap();
     assert_eq!(approved["status"]["conditions"][0]["lastUpdateTime"], super::NOW);
-    let kept = update(path, Some("status"), &approved, |r| r["status"] = json!({"certificate": CERTIFICATE}))
-        .unwrap();
-    assert_eq!(kept["status"]["conditions"][0]["type"], "Approved");
+    let issued = update(path, Some("status"), &approved, |r| {
+        r["status"]["certificate"] = CERTIFICATE.into();
+        r["status"]["conditions"][0]["reason"] = "Changed".into();
+    });
+    assert_eq!(issued.unwrap()["status"]["conditions"], approved["status"]["conditions"]);
+    let forged = update(path, Some("status"), &request, |r| r["status"] = approved["status"].clone());
+    assert!(refusal(forged).contains("updates may not add a condition of type \"Approved\""));
 }
 
 /// Resources, each with its minimal valid object.

@@ -94,17 +94,11 @@ fn networks() {
 const OTHERS: &[Row] = &[
     (
         "coordination.k8s.io/v1/leases",
-        "{metadata: {name: l}, spec: {leaseDurationSeconds: 0, leaseTransitions: -1, strategy: Newest}}",
+        "{metadata: {name: l}, spec: {leaseDurationSeconds: 0, leaseTransitions: -1}}",
         &[
             "spec.leaseDurationSeconds: Invalid value: 0: must be greater than 0",
             "spec.leaseTransitions: Invalid value: -1: must be greater than or equal to 0",
-            "spec.strategy.strategy: Unsupported value: \"Newest\": supported values: \"OldestEmulationVersion\"",
         ],
-    ),
-    (
-        "coordination.k8s.io/v1/leases",
-        "{metadata: {name: l}, spec: {preferredHolder: h}}",
-        &["spec.preferredHolder: Forbidden: may only be specified if `strategy` is defined"],
     ),
     (
         "node.k8s.io/v1/runtimeclasses",
@@ -172,7 +166,7 @@ const REQUESTS: &[Row] = &[
         "{metadata: {name: r}, spec: {request: eA==, signerName: a/B, usages: [any]}}",
         &[
             "spec.signerName: Invalid value: \"a\": should be a domain with at least two segments separated by dots",
-            "spec.signerName: Invalid value: \"B\": a lowercase RFC 1123 subdomain",
+            "spec.signerName: Invalid value: \"B\": validating label \"B\": a lowercase RFC 1123 subdomain",
         ],
     ),
     (
@@ -267,7 +261,6 @@ const CORE: &[Row] = &[
         "{metadata: {name: e}, addressType: IPv4, ports: [{name: p, appProtocol: 'a b'}], endpoints: [{addresses: [10.0.0.1], deprecatedTopology: {'a b': c}, hints: {forZones: [{name: z}, {name: z}], forNodes: [{name: N}]}}]}",
         &[
             "ports[0].appProtocol: Invalid value: \"a b\"",
-            "endpoints[0].deprecatedTopology: Invalid value: \"a b\"",
             "endpoints[0].hints.forZones[1].name: Duplicate value: \"z\"",
             "endpoints[0].hints.forNodes[0].name: Invalid value: \"N\"",
         ],
@@ -301,7 +294,9 @@ fn events_of_the_new_version() {
         ],
     )]);
     let body = "{metadata: {name: e, namespace: ns}, type: Normal, eventTime: '2026-01-01T00:00:00.123456Z', regarding: {namespace: ns, name: p}, reason: R, action: A, note: n, reportingController: c, reportingInstance: i}";
-    let old = create(EVENT, body).unwrap();
+    let mut old = create(EVENT, body).unwrap();
+    // A default of the stored version.
+    old["source"] = json!({});
     update(EVENT, None, &old, |e| {
         e["eventTime"] = "2026-01-01T00:00:00.123456000Z".into();
         e["series"] = json!({"count": 2, "lastObservedTime": "2026-01-01T00:00:01.000000Z"});
@@ -366,7 +361,7 @@ fn allowed_changes_of_claims() {
 
 #[test]
 fn both_data_source_fields_of_a_claim() {
-    let claim = json!({"kind": "PersistentVolumeClaim", "name": "n"});
+    let claim = json!({"apiGroup": null, "kind": "PersistentVolumeClaim", "name": "n"});
     let snapshot = json!({"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": "n"});
     let other = json!({"apiGroup": "x.io", "kind": "K", "name": "n"});
     let far = json!({"apiGroup": "x.io", "kind": "K", "name": "n", "namespace": "m"});

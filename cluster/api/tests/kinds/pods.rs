@@ -81,7 +81,7 @@ fn invalid_objects_are_rejected() {
         ),
         (
             "spec: {containers: [{name: c, image: i, resources: {requests: {gpu: 2}}}]}",
-            "spec.containers[0].resources.requests[gpu]: Invalid value: \"gpu\": must be a standard resource for containers",
+            "[spec.containers[0].resources.requests[gpu]: Invalid value: \"gpu\": must be a standard resource type or fully qualified, spec.containers[0].resources.requests[gpu]: Invalid value: \"gpu\": must be a standard resource for containers]",
         ),
         (
             "spec: {containers: [{name: c, image: i, readinessProbe: {}}]}",

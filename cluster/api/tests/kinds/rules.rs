@@ -527,9 +527,9 @@ fn webhook_updates_tolerate_existing_violations() {
     old["webhooks"][0]["matchConditions"] = json!([{"name": "", "expression": ""}]);
     update(HOOKS, None, &old, |new| new["webhooks"][0]["timeoutSeconds"] = 5.into()).unwrap();
     let message = refusal(update(HOOKS, None, &old, |new| {
-        new["webhooks"][0]["matchConditions"][0]["name"] = "n".into();
+        new["webhooks"][0]["sideEffects"] = "Unknown".into();
     }));
-    assert!(message.ends_with("webhooks[0].matchConditions[0].expression: Required value"), "{message}");
+    assert!(message.contains("webhooks[0].sideEffects: Unsupported value: \"Unknown\""), "{message}");
 }
 
 const LIMITS: &str = "/v1/limitranges";

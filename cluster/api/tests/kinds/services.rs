@@ -115,7 +115,7 @@ fn endpoint_slices() {
     let mapped =
         "{metadata: {name: s}, addressType: IPv6, endpoints: [{addresses: ['::ffff:169.254.169.254']}]}";
     let message = refusal(create(path, mapped));
-    assert!(message.contains("may not be in the link-local range"), "{message}");
+    assert!(message.contains("must not be an IPv4-mapped IPv6 address"), "{message}");
     let message = refusal(update(path, None, &slice, |s| s["addressType"] = "FQDN".into()));
     assert!(message.contains("addressType: Invalid value: \"FQDN\": field is immutable"), "{message}");
 }

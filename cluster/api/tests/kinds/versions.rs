@@ -41,6 +41,10 @@ spec:
     let served = v1.convert_stored(stored.clone());
     assert_eq!(served["spec"].get("metrics"), None);
     assert_eq!(served["metadata"]["annotations"].as_object().unwrap().len(), 2);
+    assert_eq!(
+        served["metadata"]["annotations"]["autoscaling.alpha.kubernetes.io/metrics"],
+        r#"[{"type":"Resource","resource":{"name":"memory","targetAverageUtilization":50}}]"#
+    );
     let back = v1.convert_to_stored(served);
     assert_eq!(back["spec"], stored["spec"]);
     assert_eq!(back["metadata"].get("annotations"), None);

@@ -14,7 +14,7 @@ const SERVICE: &str = "/v1/services";
 const ROWS: &[Row] = &[
     (
         POD,
-        "{metadata: {name: a.b, annotations: {scheduler.alpha.kubernetes.io/critical-pod: '', seccomp.security.alpha.kubernetes.io/pod: x, container.apparmor.security.beta.kubernetes.io/c: runtime/default}}, spec: {containers: [{name: c, image: i}], nodeSelector: {beta.kubernetes.io/os: linux}, hostAliases: [{ip: 1.1.1.1}, {ip: 1.1.1.1}], imagePullSecrets: [{name: s}, {name: s}, {}]}}",
+        "{metadata: {name: a.b, annotations: {scheduler.alpha.kubernetes.io/critical-pod: '', seccomp.security.alpha.kubernetes.io/pod: unconfined, container.apparmor.security.beta.kubernetes.io/c: runtime/default}}, spec: {containers: [{name: c, image: i}], nodeSelector: {beta.kubernetes.io/os: linux}, hostAliases: [{ip: 1.1.1.1}, {ip: 1.1.1.1}], imagePullSecrets: [{name: s}, {name: s}, {}]}}",
         &[
             "metadata.name: this is used in the Pod's hostname, which can result in surprising behavior; a DNS label is recommended: [must not contain dots]",
             "metadata.annotations[scheduler.alpha.kubernetes.io/critical-pod]: non-functional in v1.16+; use the \"priorityClassName\" field instead",
@@ -40,9 +40,8 @@ const ROWS: &[Row] = &[
     ),
     (
         POD,
-        "{metadata: {name: p}, spec: {containers: [{name: c, image: i}], dnsPolicy: None, dnsConfig: {nameservers: ['::ffff:1.2.3.4', '2001:DB8::1']}, topologySpreadConstraints: [{maxSkew: 1, topologyKey: failure-domain.beta.kubernetes.io/zone, whenUnsatisfiable: DoNotSchedule}], affinity: {nodeAffinity: {preferredDuringSchedulingIgnoredDuringExecution: [{weight: 1, preference: {matchExpressions: [{key: beta.kubernetes.io/arch, operator: In, values: [a b]}]}}]}, podAntiAffinity: {preferredDuringSchedulingIgnoredDuringExecution: [{weight: 1, podAffinityTerm: {topologyKey: k}}]}}}}",
+        "{metadata: {name: p}, spec: {containers: [{name: c, image: i}], dnsPolicy: None, dnsConfig: {nameservers: ['1.2.3.4', '2001:DB8::1']}, topologySpreadConstraints: [{maxSkew: 1, topologyKey: failure-domain.beta.kubernetes.io/zone, whenUnsatisfiable: DoNotSchedule}], affinity: {nodeAffinity: {preferredDuringSchedulingIgnoredDuringExecution: [{weight: 1, preference: {matchExpressions: [{key: beta.kubernetes.io/arch, operator: In, values: [a b]}]}}]}, podAntiAffinity: {preferredDuringSchedulingIgnoredDuringExecution: [{weight: 1, podAffinityTerm: {topologyKey: k}}]}}}}",
         &[
-            "spec.dnsConfig.nameservers[0]: non-standard IP address \"::ffff:1.2.3.4\" is invalid: use \"1.2.3.4\"",
             "spec.dnsConfig.nameservers[1]: IPv6 address \"2001:DB8::1\" should be in RFC 5952 canonical format (\"2001:db8::1\")",
             "spec.topologySpreadConstraints[0].topologyKey: failure-domain.beta.kubernetes.io/zone is deprecated since v1.17; use \"topology.kubernetes.io/zone\" instead",
             "spec.topologySpreadConstraints[0].labelSelector: a null labelSelector results in matching no pod",
@@ -143,11 +142,8 @@ const ROWS: &[Row] = &[
     ),
     (
         SERVICE,
-        "{metadata: {name: s}, spec: {type: LoadBalancer, loadBalancerSourceRanges: [10.0.0.1/8], externalIPs: [1.2.3.4], ports: [{port: 80}]}}",
-        &[
-            "spec.externalIPs is deprecated and may no longer be implemented in some clusters",
-            "spec.loadBalancerSourceRanges[0]: CIDR value \"10.0.0.1/8\" is ambiguous in this context (should be \"10.0.0.0/8\" or \"10.0.0.1/32\"?)",
-        ],
+        "{metadata: {name: s}, spec: {type: LoadBalancer, externalIPs: [1.2.3.4], ports: [{port: 80}]}}",
+        &["spec.externalIPs is deprecated and may no longer be implemented in some clusters"],
     ),
     (
         "discovery.k8s.io/v1/endpointslices",

@@ -52,8 +52,9 @@ fn default_writes_what_go_always_writes() {
     let service = schema::builtin("", "v1", "Service").unwrap();
     let mut value = yaml("{metadata: {name: a}, spec: {ports: [{port: 80}]}}");
     schema::default(&service, &mut value);
-    let expected =
-        yaml("{metadata: {name: a}, spec: {ports: [{port: 80, protocol: TCP}]}, status: {loadBalancer: {}}}");
+    let expected = yaml(
+        "{metadata: {name: a}, spec: {ports: [{port: 80, protocol: TCP, targetPort: 0}]}, status: {loadBalancer: {}}}",
+    );
     assert_eq!(value, expected);
 }
 

@@ -39,7 +39,7 @@ async fn services_get_and_release_an_address_for_each_family() {
         ("c", json!({"ipFamilyPolicy": "PreferDualStack"}), Ok("64")),
         ("d", both(json!(["10.96.0.20", "fd00:96:0::20"])), Ok("46")),
         ("e", both(json!(["10.96.0.21", "fd00:96::20"])), Err("already allocated")),
-        ("f", both(json!(["10.96.0.21", "10.96.0.22"])), Err("expected an IPv6 value")),
+        ("f", both(json!(["10.96.0.21", "10.96.0.22"])), Err("no more than one IP for each IP family")),
         ("g", json!({"ipFamilies": ["IPv4", "IPv6"]}), Err("spec.ipFamilyPolicy")),
     ] {
         let answer = admin.post(SERVICES, &service(name, spec)).await;

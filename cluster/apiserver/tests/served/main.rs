@@ -26,6 +26,7 @@ mod pod_identities;
 mod policies;
 mod privilege_escalation;
 mod quotas;
+mod reference;
 mod replicas;
 mod representations;
 mod resource_metrics;

@@ -414,3 +414,15 @@ async fn image_policy_webhook_and_event_rate_limit() {
     admin.post("/api/v1/namespaces/kube-system/events", &event("kube-system", 0)).await.expect(201);
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pod_can_be_replaced_with_its_manifest() {
+    const PODS: &str = "/api/v1/namespaces/default/pods";
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    let spec = json!({"automountServiceAccountToken": false, "serviceAccountName": "default",
+        "containers": [{"name": "c", "image": "i"}]});
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": spec});
+    let created = admin.post(PODS, &pod).await.expect(201);
+    assert_eq!(admin.put(&format!("{PODS}/p"), &pod).await.expect(200)["spec"], created["spec"]);
+}

@@ -326,9 +326,13 @@ async fn proxy_rejects_the_addresses_of_servers() {
     let (port, mut heads) = agent(&cluster).await;
     place_pod(&cluster, port).await;
     let admin = cluster.admin();
-    for address in ["127.0.0.1", "::ffff:127.0.0.1", "0.0.0.0", "fe80::1"] {
+    let report = async |address: &str| {
         let status = json!({"status": {"podIP": address, "podIPs": [{"ip": address}]}});
-        admin.merge("/api/v1/namespaces/default/pods/p/status", &status).await.expect(200);
+        admin.merge("/api/v1/namespaces/default/pods/p/status", &status).await
+    };
+    report("::ffff:127.0.0.1").await.expect(422);
+    for address in ["127.0.0.1", "0.0.0.0", "fe80::1"] {
+        report(address).await.expect(200);
         let refused = admin.get(&format!("/api/v1/namespaces/default/pods/p:{port}/proxy/latest")).await;
         assert_eq!(refused.code.as_u16(), 403, "{address}: {}", refused.text);
         assert!(refused.text.contains("not allowed"), "{}", refused.text);

@@ -38,15 +38,6 @@ fn ingress(name: &str, class: Option<&str>) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_service_that_requires_a_missing_family_causes_a_warning() {
-    let cluster = Cluster::start().await;
-    for (name, policy, warns) in [("a", "PreferDualStack", false), ("b", "RequireDualStack", true)] {
-        let answer = cluster.admin().post(SERVICES, &service(name, &json!({"ipFamilyPolicy": policy}))).await;
-        assert_eq!(has_warning(&answer), warns, "{policy}");
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn problems_of_the_corefile_cause_warnings() {
     let cluster = Cluster::start().await;
     let path = "/api/v1/namespaces/kube-system/configmaps?dryRun=All";

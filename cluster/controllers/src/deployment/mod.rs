@@ -20,11 +20,7 @@ use async_trait::async_trait;
 use client::{EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentStatus, ReplicaSet};
-use kube::{
-    Api,
-    api::{Patch, PatchParams, PostParams},
-    core::SelectorExt,
-};
+use kube::{Api, api::PostParams, core::SelectorExt};
 use plan::{Plan, Snapshot, plan};
 use std::time::Duration;
 
@@ -117,14 +113,15 @@ impl DeploymentController {
         }
         let mut current = deployment.clone();
         if let Some(revision) = &plan.revision {
-            let patch =
-                serde_json::json!({ "metadata": { "annotations": { revision::REVISION: revision } } });
-            current =
-                api.patch(name(&deployment.metadata), &PatchParams::default(), &Patch::Merge(patch)).await?;
-            caches.deployments.record_write(current.clone());
+            // Through the status, annotations change without a new generation.
+            current
+                .metadata
+                .annotations
+                .get_or_insert_default()
+                .insert(revision::REVISION.into(), revision.clone());
         }
-        if let Some(status) = &plan.status {
-            current.status = Some(status.clone());
+        current.status = plan.status.clone().or(current.status);
+        if plan.revision.is_some() || plan.status.is_some() {
             update_status(&api, &caches.deployments, &current).await?;
         }
         Ok(())

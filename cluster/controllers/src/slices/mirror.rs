@@ -126,7 +126,10 @@ fn by_family(subset: &EndpointSubset) -> BTreeMap<&'static str, Vec<Endpoint>> {
 
 fn endpoint(address: &EndpointAddress, ready: bool) -> Endpoint {
     Endpoint {
-        addresses: vec![address.ip.clone()],
+        // Unlike Endpoints, slices require the canonical form.
+        addresses: vec![
+            address.ip.parse().map_or_else(|_| address.ip.clone(), |ip: std::net::IpAddr| ip.to_string()),
+        ],
         conditions: Some(EndpointConditions { ready: Some(ready), ..EndpointConditions::default() }),
         hostname: address.hostname.clone().filter(|h| !h.is_empty()),
         node_name: address.node_name.clone(),

@@ -16,7 +16,8 @@ pub(super) fn check(attributes: &Attributes<'_>, object: &Value) -> Result<(), S
                 let mut items = object.pointer(&format!("/{path}"))?.as_array()?.iter();
                 let index = items
                     .position(|item| item["adminAccess"] == true || item["exactly"]["adminAccess"] == true)?;
-                Some(format!("{}[{index}].adminAccess", path.replace('/', ".")))
+                // Kubernetes' message has the path of a claim for a template too.
+                Some(format!("{}[{index}].adminAccess", path.replace("spec/spec", "spec").replace('/', ".")))
             })
     };
     let is_allocated = |object: &Value| object["status"]["allocation"].is_object();

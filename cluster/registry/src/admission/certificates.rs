@@ -1,13 +1,13 @@
 //! CertificateApproval, CertificateSigning and CertificateSubjectRestriction: authorize approval and signing per
 //! signer, and reject client certificates for `system:masters`.
 
-use api::Status;
+use api::{FieldError, Status};
 use serde_json::Value;
 
 use super::Attributes;
 use super::enabled::Plugin;
 use crate::authorization::{self, Target};
-use pki::{Subject, subject_of_request};
+use pki::{Subject, check_encoded, subject_of_request};
 
 const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
 
@@ -26,7 +26,23 @@ pub(super) async fn check(attributes: &Attributes<'_>, object: &Value) -> Result
             }
         }
         _ => Ok(()),
+    }?;
+    check_contents(attributes, object)
+}
+
+/// Returns 422 if a new request or certificate cannot be parsed. Validation has only checked its PEM blocks.
+fn check_contents(attributes: &Attributes<'_>, object: &Value) -> Result<(), Status> {
+    for (part, field) in [("spec", "request"), ("status", "certificate")] {
+        let value = &object[part][field];
+        if attributes.old.is_none_or(|old| old[part][field] != *value)
+            && let Some(Err(why)) = value.as_str().map(check_encoded)
+        {
+            let (resource, error) =
+                (attributes.resource(), FieldError::invalid(format!("{part}.{field}"), Value::Null, why));
+            return Err(Status::invalid(&resource.group, &resource.kind, attributes.name, vec![error]));
+        }
     }
+    Ok(())
 }
 
 /// Returns 403 unless the user has this permission for the request's signer or for all signers of its domain.

@@ -220,10 +220,10 @@ fn approve(definition: &Value, conditions: &mut Conditions) {
 /// Returns all versions in which objects may be stored.
 fn stored_versions(versions: &Value, known: &Value) -> Value {
     let mut stored: Vec<Value> = known.as_array().cloned().unwrap_or_default();
-    for version in versions.as_array().into_iter().flatten().filter(|v| v["storage"] == true) {
-        if !stored.contains(&version["name"]) {
-            stored.push(version["name"].clone());
-        }
+    if let Some(version) = versions.as_array().into_iter().flatten().find(|v| v["storage"] == true)
+        && !stored.contains(&version["name"])
+    {
+        stored.push(version["name"].clone());
     }
     stored.into()
 }

@@ -162,7 +162,7 @@ const PLUGINS: &[Plugin] = &[
         Step::Validate(|state, a, pod, _| optional::check_node_selector(&state.node_selectors, a, pod)),
     ),
     // Priority.
-    always(new_pods, Step::Mutate(|_, a, pod| priority::mutate(a.view, pod))),
+    always(pods, Step::Mutate(|_, a, pod| priority::mutate(a, pod))),
     always(
         |a| a.target() == ("scheduling.k8s.io", "priorityclasses", ""),
         Step::Validate(|_, a, class, _| priority::check_class(a, class)),
@@ -212,6 +212,14 @@ const PLUGINS: &[Plugin] = &[
         |a| a.target() == ("", "persistentvolumes", "") && creates(a),
         Step::Mutate(|_, _, volume| {
             classes::protect(volume, "kubernetes.io/pv-protection");
+            Ok(())
+        }),
+    ),
+    plugin(
+        Name::StorageObjectInUseProtection,
+        |a| a.target() == ("storage.k8s.io", "volumeattributesclasses", "") && creates(a),
+        Step::Mutate(|_, _, class| {
+            classes::protect(class, "kubernetes.io/vac-protection");
             Ok(())
         }),
     ),

@@ -9,7 +9,18 @@ use super::Attributes;
 
 const CLASSES: &str = "/scheduling.k8s.io/priorityclasses/";
 
-pub(super) fn mutate(view: &View, pod: &mut Value) -> Result<(), Status> {
+pub(super) fn mutate(attributes: &Attributes<'_>, pod: &mut Value) -> Result<(), Status> {
+    let Some(old) = attributes.old else { return resolve(attributes.view, pod) };
+    // `kubectl replace` sends the manifest again, which has neither field.
+    for path in ["spec.priority", "spec.preemptionPolicy"] {
+        if !api::value::has(pod, path) {
+            api::value::copy(old, pod, path);
+        }
+    }
+    Ok(())
+}
+
+fn resolve(view: &View, pod: &mut Value) -> Result<(), Status> {
     let name = pod["metadata"]["name"].as_str().unwrap_or_default().to_owned();
     let forbidden = |why: String| Status::forbidden("", "pods", &name, why);
     let wanted = pod["spec"]["priorityClassName"].as_str().unwrap_or_default().to_owned();

@@ -3,7 +3,6 @@
 use serde_json::{Value, json};
 
 use super::Attributes;
-use crate::service_ranges::family;
 
 /// Keeps the families that an update omits, and gives a new Service the first family of the cluster.
 pub(super) fn mutate(attributes: &Attributes<'_>, service: &mut Value) {
@@ -20,11 +19,6 @@ pub(super) fn mutate(attributes: &Attributes<'_>, service: &mut Value) {
     // Such a Service may have endpoints of both families in any cluster.
     let is_manual =
         address.as_deref() == Some("None") && spec["selector"].as_object().is_none_or(|s| s.is_empty());
-    let wants_both = spec["ipFamilyPolicy"] == "RequireDualStack" || spec["ipFamilies"][1].is_string();
-    if let ([only], Some(notes), true) = (&ranges[..], attributes.notes(), wants_both && !is_manual) {
-        let family = family(only.addr());
-        notes.warn(format!("this cluster is not dual-stack: the Service gets only an {family} address"));
-    }
     // The defaults of the kind are right for a cluster with only IPv4.
     if ranges.iter().all(|range| range.addr().is_ipv4()) {
         return;

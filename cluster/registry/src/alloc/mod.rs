@@ -10,7 +10,7 @@ mod port;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use api::{Ctx, Registry, Resource, Status};
+use api::{Ctx, FieldError, Registry, Resource, Status};
 use ipnet::IpNet;
 use serde_json::{Value, json};
 use store::Put;
@@ -71,6 +71,18 @@ pub fn allocate(
     if !is_service(write.storage) || write.subresource.is_some() {
         return Ok(());
     }
+    let errors_of = |service| match api::kinds::validate_service_addresses(service) {
+        errors if errors.is_empty() => missing_families(ranges, service),
+        errors => errors,
+    };
+    let mut errors = errors_of(&*service);
+    // An update may keep what an earlier release accepted.
+    let existing = old.map(errors_of).unwrap_or_default();
+    errors.retain(|error| !existing.contains(error));
+    if !errors.is_empty() {
+        let name = service["metadata"]["name"].as_str().unwrap_or_default();
+        return Err(Status::invalid(&write.resource.group, &write.resource.kind, name, errors));
+    }
     families(ranges, write, service, old)?;
     ip::allocate(ranges, write, view, service, old, additions)?;
     port::allocate(ranges, write, view, service, old, additions)
@@ -82,6 +94,31 @@ pub fn release(resource: &Resource, view: &View, service: &Value, additions: &mu
         ip::release(view, service, additions);
         port::release(view, service, additions);
     }
+}
+
+/// Returns errors if a Service requires an IP family that the cluster lacks.
+fn missing_families(ranges: &Ranges, service: &Value) -> Vec<FieldError> {
+    let spec = &service["spec"];
+    // Such a Service may have endpoints of both families in any cluster.
+    let is_manual = spec["clusterIP"] == "None" && spec["selector"].as_object().is_none_or(|s| s.is_empty());
+    let ([only], false) = (&ranges.service_cidrs[..], is_manual || spec["type"] == "ExternalName") else {
+        return Vec::new();
+    };
+    let mut errors = Vec::new();
+    if spec["ipFamilyPolicy"] == "RequireDualStack" {
+        let why = "this cluster is not configured for dual-stack services";
+        errors.push(FieldError::invalid("spec.ipFamilyPolicy", "RequireDualStack", why));
+    }
+    let missing = if only.addr().is_ipv4() { "IPv6" } else { "IPv4" };
+    if let Some(i) = spec["ipFamilies"].as_array().into_iter().flatten().position(|family| family == missing)
+    {
+        errors.push(FieldError::invalid(
+            format!("spec.ipFamilies[{i}]"),
+            missing,
+            "not configured on this cluster",
+        ));
+    }
+    errors
 }
 
 /// Makes the IP families of a Service match its policy, in a cluster with both.
@@ -128,6 +165,6 @@ fn families(
 
 fn invalid(write: &Write<'_>, service: &Value, path: &str, value: Value, why: String) -> Status {
     let name = service["metadata"]["name"].as_str().unwrap_or_default();
-    let error = api::FieldError::invalid(path, value, why);
+    let error = FieldError::invalid(path, value, why);
     Status::invalid(&write.resource.group, &write.resource.kind, name, vec![error])
 }

@@ -54,6 +54,7 @@ pub(super) fn allocate(
     old: Option<&Value>,
     additions: &mut TxnAdditions,
 ) -> Result<(), Status> {
+    check_numbers(write, service)?;
     let before = old.map(node_ports_of).unwrap_or_default();
     remove_unused_node_ports(service, &before);
     keep_previous_node_ports(service, old);
@@ -71,6 +72,19 @@ pub(super) fn allocate(
         release_port(view, *port, additions);
     }
     Ok(())
+}
+
+/// Refuses requested node ports that are no port numbers.
+fn check_numbers(write: &Write<'_>, service: &Value) -> Result<(), Status> {
+    let spec = &service["spec"];
+    let ports = spec["ports"].as_array().into_iter().flatten().enumerate().filter(|_| needs_ports(spec));
+    let ports = ports.map(|(i, port)| (format!("spec.ports[{i}].nodePort"), &port["nodePort"]));
+    let health = needs_health_port(spec)
+        .then(|| ("spec.healthCheckNodePort".to_owned(), &spec["healthCheckNodePort"]));
+    match ports.chain(health).find(|(_, port)| !port.is_null() && **port != 0 && number(port).is_none()) {
+        Some((path, port)) => Err(invalid(write, service, &path, port.clone(), api::names::range(1, 65535))),
+        None => Ok(()),
+    }
 }
 
 /// Returns the internal object that reserves a node port for a Service.

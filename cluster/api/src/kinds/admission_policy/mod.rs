@@ -118,6 +118,10 @@ impl Strategy for Policy {
         validate::policy(new, Some(old), self.list == MUTATING.list)
     }
 
+    fn validate_subresource(&self, _r: &Resource, _s: &str, new: &Value, _old: &Value) -> Vec<FieldError> {
+        validate::status(new)
+    }
+
     fn row(&self, _r: &Resource, object: &Value, now: Timestamp) -> Vec<Value> {
         let kind = match get(object, "spec.paramKind") {
             Value::Null => "<unset>".into(),

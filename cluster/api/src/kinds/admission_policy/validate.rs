@@ -19,7 +19,7 @@ const MAX_ANNOTATION_EXPRESSION: usize = 5 << 10;
 pub fn policy(object: &Value, old: Option<&Value>, mutating: bool) -> Vec<FieldError> {
     let mut errors = Errors::default();
     let spec = get(object, "spec");
-    errors.one_of("spec.failurePolicy", text(spec, "failurePolicy"), &["Fail", "Ignore"]);
+    errors.supported("spec.failurePolicy", text(spec, "failurePolicy"), &["Fail", "Ignore"]);
     if has(spec, "paramKind") {
         param_kind(get(spec, "paramKind"), &mut errors);
     }
@@ -114,9 +114,7 @@ fn validations(object: &Value, spec: &Value, environment: &Environment, errors: 
         if message.trim().contains(['\n', '\r']) {
             errors.invalid(format!("{path}.message"), message, "must not contain line breaks");
         }
-        let reason = text(rule, "reason");
-        let reasons = ["Forbidden", "Invalid", "RequestEntityTooLarge"];
-        errors.one_of_or_empty(&format!("{path}.reason"), reason, &reasons);
+        errors.supported_if_set(rule, &path, "reason", &["Forbidden", "Invalid", "RequestEntityTooLarge"]);
     }
     audit_annotations(annotations, meta::name(object), environment, errors);
 }
@@ -131,7 +129,10 @@ fn audit_annotations(annotations: &[Value], name: &str, environment: &Environmen
     for (i, annotation) in annotations.iter().enumerate() {
         let (path, key) = (format!("{PATH}[{i}]"), text(annotation, "key"));
         let (at, whole) = (format!("{path}.key"), format!("{name}/{key}"));
-        errors.reasons(&at, &whole, names::qualified(&whole));
+        match name {
+            "" => errors.invalid(&at, key, "requires metadata.name be non-empty"),
+            _ => errors.reasons(&at, &whole, names::qualified(&whole)),
+        }
         if text(annotation, "valueExpression").trim().len() > MAX_ANNOTATION_EXPRESSION {
             let detail = format!("must not exceed {MAX_ANNOTATION_EXPRESSION} bytes in length");
             errors.required(format!("{path}.valueExpression"), detail);
@@ -214,7 +215,7 @@ fn reasons_in_one(value: &str, reasons: Vec<String>, mut refuse: impl FnMut(&str
 
 fn match_resources(resources: &Value, path: &str, errors: &mut Errors) {
     let policy = text(resources, "matchPolicy");
-    errors.one_of(&format!("{path}.matchPolicy"), policy, &["Equivalent", "Exact"]);
+    errors.supported(&format!("{path}.matchPolicy"), policy, &["Equivalent", "Exact"]);
     for field in ["namespaceSelector", "objectSelector"] {
         errors.label_selector(get(resources, field), &format!("{path}.{field}"));
     }
@@ -241,6 +242,36 @@ fn forbid_delete(resources: &Value, path: &str, errors: &mut Errors) {
     for operation in rules.flat_map(|rule| texts(rule, "operations")).filter(|o| !known.contains(o)) {
         let at = format!("{path}.resourceRules.operations");
         errors.push(FieldError::not_supported(at, operation, known));
+    }
+}
+
+/// Validates the status of a ValidatingAdmissionPolicy.
+pub fn status(object: &Value) -> Vec<FieldError> {
+    const WARNINGS: &str = "status.typeChecking.expressionWarnings";
+    let mut errors = Errors::default();
+    for (i, warning) in items(object, WARNINGS).iter().enumerate() {
+        errors.present(warning, &format!("{WARNINGS}[{i}]"), "warning");
+        let (at, reference) = (format!("{WARNINGS}[{i}].fieldRef"), text(warning, "fieldRef").trim());
+        if reference.is_empty() {
+            errors.required(at, "");
+        } else if let Some(problem) = json_path_problem(reference) {
+            errors.invalid(at, reference, format!("invalid JSONPath: {problem}"));
+        }
+    }
+    errors.standard_conditions(items(object, "status.conditions"), "status.conditions");
+    errors.0
+}
+
+/// Checks the first step and the brackets of a JSONPath.
+fn json_path_problem(path: &str) -> Option<String> {
+    let start = path.strip_prefix("..").unwrap_or(path);
+    let number = start.split(|c: char| c != '.' && !c.is_ascii_digit()).next().unwrap_or_default();
+    match start.chars().next()? {
+        first if !first.is_alphanumeric() && !"_.$@['\"+-".contains(first) => {
+            Some(format!("unrecognized character in action: U+{:04X} {first:?}", u32::from(first)))
+        }
+        '0'..='9' if number.parse::<f64>().is_err() => Some(format!("cannot parse number {number}")),
+        _ => (path.rfind('[') > path.rfind(']')).then(|| "unterminated array".into()),
     }
 }
 

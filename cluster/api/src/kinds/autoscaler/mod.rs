@@ -1,5 +1,6 @@
 //! HorizontalPodAutoscaler: stored as `autoscaling/v2`, also served as `v1`.
 
+mod v1;
 mod validate;
 
 use jiff::Timestamp;
@@ -12,7 +13,7 @@ use crate::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col, GET_PATCH_UPDATE};
 use crate::columns::{age_cell, int_cell, name_cell};
-use crate::value::{ensure, get, get_mut, has, int, items, members, remove, set, set_default, text};
+use crate::value::{get, get_mut, int, items, set, set_default, text};
 
 pub const HORIZONTAL_POD_AUTOSCALER_V1: Builtin =
     Builtin::new("autoscaling", "v1", "HorizontalPodAutoscaler", "horizontalpodautoscalers", "qwQve8ut294=")
@@ -22,7 +23,7 @@ pub const HORIZONTAL_POD_AUTOSCALER_V1: Builtin =
         .subresources(&[("status", "HorizontalPodAutoscaler", GET_PATCH_UPDATE)])
         .stored_as("autoscaling", "v2")
         .columns(HORIZONTAL_POD_AUTOSCALER_COLUMNS)
-        .strategy(&OldAutoscaler);
+        .strategy(&v1::OldAutoscaler);
 
 pub const HORIZONTAL_POD_AUTOSCALER_V2: Builtin =
     Builtin::new("autoscaling", "v2", "HorizontalPodAutoscaler", "horizontalpodautoscalers", "qwQve8ut294=")
@@ -47,6 +48,7 @@ struct Autoscaler;
 
 impl Strategy for Autoscaler {
     fn default(&self, _r: &Resource, object: &mut Value) {
+        v1::drop_annotations(object);
         set_default(object, "spec.minReplicas", 1);
         if items(object, "spec.metrics").is_empty() {
             set(object, "spec.metrics", json!([cpu_metric(DEFAULT_UTILIZATION)]));
@@ -167,100 +169,4 @@ fn metric(spec: &Value, status: Option<&Value>) -> String {
         true => format!("{}: {shown}", text(source, "name")),
         false => shown,
     }
-}
-
-/// Annotations for the fields that `v1` does not have.
-const METRICS: &str = "autoscaling.alpha.kubernetes.io/metrics";
-const CURRENT: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
-const CONDITIONS: &str = "autoscaling.alpha.kubernetes.io/conditions";
-const BEHAVIOR: &str = "autoscaling.alpha.kubernetes.io/behavior";
-
-struct OldAutoscaler;
-
-impl Strategy for OldAutoscaler {
-    fn convert_stored(&self, r: &Resource, mut object: Value) -> Value {
-        object["apiVersion"] = r.api_version().into();
-        let is_cpu =
-            |m: &Value| text(m, "resource.name") == "cpu" && has(m, "resource.target.averageUtilization");
-        let metrics = remove(&mut object, "spec.metrics").unwrap_or_default();
-        let metrics = metrics.as_array().cloned().unwrap_or_default();
-        let (cpu, others): (Vec<Value>, Vec<Value>) = metrics.into_iter().partition(is_cpu);
-        if let Some(cpu) = cpu.first() {
-            let percent = get(cpu, "resource.target.averageUtilization").clone();
-            set(&mut object, "spec.targetCPUUtilizationPercentage", percent);
-        }
-        if !others.is_empty() {
-            annotate(&mut object, METRICS, others.into());
-        }
-        for (path, annotation) in [
-            ("spec.behavior", BEHAVIOR),
-            ("status.conditions", CONDITIONS),
-            ("status.currentMetrics", CURRENT),
-        ] {
-            let value = remove(&mut object, path).unwrap_or_default();
-            if path == "status.currentMetrics" {
-                let cpu = value.as_array().into_iter().flatten().find(|m| text(m, "resource.name") == "cpu");
-                let percent = cpu.and_then(|m| int(m, "resource.current.averageUtilization"));
-                if let Some(percent) = percent {
-                    set(&mut object, "status.currentCPUUtilizationPercentage", percent);
-                }
-            }
-            let empty = value.is_null() || value.as_array().is_some_and(Vec::is_empty);
-            if !empty {
-                annotate(&mut object, annotation, value);
-            }
-        }
-        set_default(&mut object, "status.currentReplicas", 0);
-        set_default(&mut object, "status.desiredReplicas", 0);
-        object
-    }
-
-    fn convert_to_stored(&self, _r: &Resource, mut object: Value) -> Value {
-        object["apiVersion"] = "autoscaling/v2".into();
-        let mut metrics = match take_annotation(&mut object, METRICS) {
-            Some(Value::Array(list)) => list,
-            _ => Vec::new(),
-        };
-        let percent = remove(&mut object, "spec.targetCPUUtilizationPercentage");
-        metrics.extend(percent.and_then(|p| p.as_i64()).map(cpu_metric));
-        if !metrics.is_empty() {
-            set(&mut object, "spec.metrics", metrics);
-        }
-        for (path, annotation) in [
-            ("spec.behavior", BEHAVIOR),
-            ("status.conditions", CONDITIONS),
-            ("status.currentMetrics", CURRENT),
-        ] {
-            if let Some(value) = take_annotation(&mut object, annotation) {
-                set(&mut object, path, value);
-            }
-        }
-        let percent = remove(&mut object, "status.currentCPUUtilizationPercentage");
-        if let Some(percent) = percent.filter(|_| !has(&object, "status.currentMetrics")) {
-            let current = json!([{
-                "type": "Resource",
-                "resource": {"name": "cpu", "current": {"averageUtilization": percent}},
-            }]);
-            set(&mut object, "status.currentMetrics", current);
-        }
-        object
-    }
-
-    fn row(&self, r: &Resource, object: &Value, now: Timestamp) -> Vec<Value> {
-        Autoscaler.row(r, &self.convert_to_stored(r, object.clone()), now)
-    }
-}
-
-fn annotate(object: &mut Value, key: &str, value: Value) {
-    ensure(object, "metadata.annotations").insert(key.to_owned(), value.to_string().into());
-}
-
-fn take_annotation(object: &mut Value, key: &str) -> Option<Value> {
-    let annotations = get_mut(object, "metadata.annotations")?.as_object_mut()?;
-    let text = annotations.remove(key)?;
-    let empty = members(object, "metadata.annotations").next().is_none();
-    if empty {
-        remove(object, "metadata.annotations");
-    }
-    serde_json::from_str(text.as_str()?).ok()
 }

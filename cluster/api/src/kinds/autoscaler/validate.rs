@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use crate::field::FieldError;
 use crate::kinds::checks::Errors;
+use crate::kinds::resources;
 use crate::names;
 use crate::value::{get, has, int, items, text};
 
@@ -149,6 +150,9 @@ fn source(field: &str, source: &Value, path: &str, group: Group, errors: &mut Er
     match text(source, if of_resource { "name" } else { "metric.name" }) {
         "" if of_resource => errors.required(format!("{path}.name"), "must specify a resource name"),
         "" => errors.required(format!("{path}.metric.name"), "must specify a metric name"),
+        name if field == "containerResource" => {
+            resources::container_name(name, &format!("{path}.name"), errors)
+        }
         _ if of_resource => {}
         name => errors.reasons(&format!("{path}.metric.name"), name, names::path_segment(name)),
     }
@@ -212,8 +216,7 @@ fn scaling_rules(rules: &Value, path: &str, errors: &mut Errors) {
         }
         _ => {}
     }
-    let select = text(rules, "selectPolicy");
-    errors.one_of_or_empty(&format!("{path}.selectPolicy"), select, &["Disabled", "Max", "Min"]);
+    errors.supported_if_set(rules, path, "selectPolicy", &["Disabled", "Max", "Min"]);
     let policies = items(rules, "policies");
     if policies.is_empty() {
         errors.required(format!("{path}.policies"), "must specify at least one Policy");

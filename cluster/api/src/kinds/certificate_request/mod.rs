@@ -27,6 +27,7 @@ pub const CERTIFICATE_SIGNING_REQUEST: Builtin = Builtin::new(
     ("status", "CertificateSigningRequest", GET_PATCH_UPDATE),
 ])
 .columns(CERTIFICATE_SIGNING_REQUEST_COLUMNS)
+.names(meta::NameRule::PathSegment)
 .selectable(&[("spec.signerName", "")])
 .strategy(&Request);
 
@@ -42,15 +43,6 @@ const CERTIFICATE_SIGNING_REQUEST_COLUMNS: &[Col] = &[
 struct Request;
 
 impl Strategy for Request {
-    fn default(&self, _r: &Resource, object: &mut Value) {
-        if items(object, "spec.usages").is_empty() {
-            set(object, "spec.usages", serde_json::json!(["digital signature", "key encipherment"]));
-        }
-        for condition in crate::value::items_mut(object, "status.conditions") {
-            set_default(condition, "status", "True");
-        }
-    }
-
     /// Sets the requester to the authenticated user; the client's values are ignored.
     fn prepare_create(&self, _r: &Resource, object: &mut Value, ctx: &Ctx) {
         let user = &ctx.user;
@@ -78,22 +70,23 @@ impl Strategy for Request {
         if subresource == "approval" {
             copy(old, new, "spec");
             copy(old, new, "status.certificate");
-        } else {
-            // Approval and denial are only accepted through the subresource `approval`.
-            let decided = |c: &Value| matches!(text(c, "type"), "Approved" | "Denied");
-            let mut conditions: Vec<Value> = items(new, "status.conditions").to_vec();
-            conditions.retain(|c| !decided(c));
-            let kept = items(old, "status.conditions").iter().filter(|c| decided(c)).cloned();
-            let all: Vec<Value> = kept.chain(conditions).collect();
-            if !all.is_empty() {
-                set(new, "status.conditions", all);
-            }
         }
-        let at = meta::time(ctx.now);
+        let (now, stored) = (Value::from(meta::time(ctx.now)), items(old, "status.conditions"));
         for condition in crate::value::items_mut(new, "status.conditions") {
-            set_default(condition, "status", "True");
-            set_default(condition, "lastUpdateTime", at.as_str());
-            set_default(condition, "lastTransitionTime", at.as_str());
+            let before = stored.iter().find(|before| before["type"] == condition["type"]);
+            // Only the subresource `approval` changes an approval or denial.
+            if let Some(before) =
+                before.filter(|c| subresource == "status" && validate::DECISIONS.contains(&text(c, "type")))
+            {
+                *condition = before.clone();
+            }
+            let since = before.filter(|c| c["status"] == condition["status"] && has(c, "lastTransitionTime"));
+            set_default(condition, "lastUpdateTime", now.clone());
+            set_default(
+                condition,
+                "lastTransitionTime",
+                since.map_or(&now, |c| &c["lastTransitionTime"]).clone(),
+            );
         }
     }
 
@@ -102,15 +95,9 @@ impl Strategy for Request {
         validate::request(object)
     }
 
-    fn validate_update(&self, _r: &Resource, new: &Value, old: &Value) -> Vec<FieldError> {
-        validate::conditions(new, Some(old))
-    }
-
     fn validate_subresource(&self, _r: &Resource, s: &str, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = validate::conditions(new, Some(old));
-        if s == "status" {
-            errors.extend(validate::certificate(new, old));
-        }
+        let mut errors = validate::conditions(new, old, s == "approval");
+        errors.extend(validate::certificate(new, old));
         errors
     }
 

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use serde_json::Value;
 
 use crate::field::FieldError;
-use crate::kinds::checks::Errors;
+use crate::kinds::checks::{Errors, NameCheck};
 use crate::value::{get, int, items, same, text, texts};
 use crate::{names, pem};
 
@@ -37,6 +37,9 @@ const USAGES: [&str; 23] = [
 
 const SHORTEST_SECONDS: i64 = 600;
 const CONDITIONS: &str = "status.conditions";
+const LONGEST_SIGNER: usize = 571;
+/// Condition types that only the subresource `approval` sets.
+pub const DECISIONS: [&str; 2] = ["Approved", "Denied"];
 
 pub fn request(object: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
@@ -70,18 +73,29 @@ pub fn request(object: &Value) -> Vec<FieldError> {
 fn signer_name(name: &str, errors: &mut Errors) {
     const AT: &str = "spec.signerName";
     const LEGACY: &str = "kubernetes.io/legacy-unknown";
+    let labels = |part: &str, rule: NameCheck, errors: &mut Errors| {
+        if let Some(label) = part.split('.').find(|label| !rule(label).is_empty()) {
+            errors.invalid(AT, part, format!("validating label {label:?}: {}", rule(label).join(", ")));
+        }
+    };
     match name.split('/').collect::<Vec<_>>().as_slice() {
         _ if name == LEGACY => {
             errors.invalid(AT, name, "the legacy signerName is not allowed via this API version");
         }
         [""] => errors.required(AT, ""),
         [domain, path] => {
-            errors.reasons(AT, domain, names::subdomain(domain));
+            if domain.len() > 253 {
+                errors.push(FieldError::too_long(AT, 253));
+            }
+            labels(domain, names::label, errors);
             if !domain.contains('.') {
                 let detail = "should be a domain with at least two segments separated by dots";
                 errors.invalid(AT, *domain, detail);
             }
-            errors.reasons(AT, path, names::subdomain(path));
+            labels(path, names::subdomain, errors);
+            if name.len() > LONGEST_SIGNER {
+                errors.push(FieldError::too_long(AT, LONGEST_SIGNER));
+            }
         }
         _ => {
             let detail = "must be a fully qualified domain and path of the form 'example.com/signer-name'";
@@ -91,7 +105,7 @@ fn signer_name(name: &str, errors: &mut Errors) {
 }
 
 /// Validates conditions. Approval, denial and failure are final.
-pub fn conditions(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
+pub fn conditions(new: &Value, old: &Value, may_decide: bool) -> Vec<FieldError> {
     let mut errors = Errors::default();
     let conditions = items(new, CONDITIONS);
     let of =
@@ -118,9 +132,12 @@ pub fn conditions(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         }
         decided.push(kind);
     }
-    let removed = |kind: &&str| old.is_some_and(|old| of(new, kind) < of(old, kind));
-    for kind in ["Approved", "Denied", "Failed"].iter().filter(|kind| removed(kind)) {
-        errors.forbidden(CONDITIONS, format!("updates may not remove a condition of type {kind:?}"));
+    for kind in ["Approved", "Denied", "Failed"] {
+        if of(new, kind) < of(old, kind) {
+            errors.forbidden(CONDITIONS, format!("updates may not remove a condition of type {kind:?}"));
+        } else if of(new, kind) > of(old, kind) && DECISIONS.contains(&kind) && !may_decide {
+            errors.forbidden(CONDITIONS, format!("updates may not add a condition of type {kind:?}"));
+        }
     }
     errors.0
 }

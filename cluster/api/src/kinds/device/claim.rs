@@ -1,4 +1,4 @@
-//! Validation of ResourceClaims and DeviceClasses. CEL selectors are not compiled.
+//! Validation of ResourceClaims and DeviceClasses.
 
 use std::collections::HashSet;
 
@@ -6,19 +6,15 @@ use serde_json::Value;
 
 use crate::field::FieldError;
 use crate::kinds::checks::Errors;
-use crate::kinds::pod_spec::node_selector;
-use crate::meta::IMMUTABLE;
+use crate::kinds::resources;
 use crate::names;
-use crate::value::{get, has, int, items, same, text, texts};
+use crate::value::{get, has, int, items, text};
 
 const MAX_REQUESTS: usize = 32;
 const MAX_CONSTRAINTS: usize = 32;
-const MAX_CONFIGS: usize = 32;
+pub(super) const MAX_CONFIGS: usize = 32;
 const MAX_SELECTORS: usize = 32;
 const MAX_ALTERNATIVES: usize = 8;
-const MAX_RESULTS: usize = 32;
-const MAX_CONSUMERS: usize = 256;
-const MAX_CONDITIONS: usize = 8;
 const MAX_EXPRESSION: usize = 10 << 10;
 const MAX_PARAMETERS: usize = 10 << 10;
 const MAX_IDENTIFIER: usize = 32;
@@ -40,7 +36,12 @@ pub(super) fn bounded<'v>(
 }
 
 /// Rejects items with the same key.
-fn distinct<'v>(list: &'v [Value], key: impl Fn(&'v Value) -> &'v str, path: &str, errors: &mut Errors) {
+pub(super) fn distinct<'v>(
+    list: &'v [Value],
+    key: impl Fn(&'v Value) -> &'v str,
+    path: &str,
+    errors: &mut Errors,
+) {
     let mut seen = HashSet::new();
     for (i, item) in list.iter().enumerate() {
         if !seen.insert(key(item)) {
@@ -161,7 +162,7 @@ pub(super) fn effect(effect: &str, path: &str, errors: &mut Errors) {
 }
 
 /// Validates references to requests: `NAME`, or `NAME/SUBREQUEST`.
-fn references(of: &Value, requests: &[Value], path: &str, errors: &mut Errors) {
+pub(super) fn references(of: &Value, requests: &[Value], path: &str, errors: &mut Errors) {
     let list = bounded(of, path, "requests", MAX_REQUESTS, errors);
     let path = format!("{path}.requests");
     for (i, name) in list.iter().enumerate() {
@@ -170,7 +171,7 @@ fn references(of: &Value, requests: &[Value], path: &str, errors: &mut Errors) {
     distinct(list, |name| name.as_str().unwrap_or_default(), &path, errors);
 }
 
-fn reference(name: &str, requests: &[Value], path: &str, errors: &mut Errors) {
+pub(super) fn reference(name: &str, requests: &[Value], path: &str, errors: &mut Errors) {
     const DETAIL: &str = "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'";
     let parts: Vec<&str> = name.split('/').collect();
     if parts.len() > 2 {
@@ -189,7 +190,7 @@ fn reference(name: &str, requests: &[Value], path: &str, errors: &mut Errors) {
 }
 
 /// Validates the configuration for a driver.
-fn configuration(config: &Value, path: &str, errors: &mut Errors) {
+pub(super) fn configuration(config: &Value, path: &str, errors: &mut Errors) {
     let path = format!("{path}.opaque");
     let opaque = get(config, "opaque");
     if opaque.is_null() {
@@ -199,7 +200,7 @@ fn configuration(config: &Value, path: &str, errors: &mut Errors) {
     any_object(get(opaque, "parameters"), &format!("{path}.parameters"), errors);
 }
 
-fn any_object(value: &Value, path: &str, errors: &mut Errors) {
+pub(super) fn any_object(value: &Value, path: &str, errors: &mut Errors) {
     if value.is_null() {
         errors.required(path, "");
     } else if value.to_string().len() > MAX_PARAMETERS {
@@ -263,105 +264,10 @@ pub fn class(object: &Value) -> Vec<FieldError> {
     for (i, config) in bounded(spec, "spec", "config", MAX_CONFIGS, &mut errors).iter().enumerate() {
         configuration(config, &format!("spec.config[{i}]"), &mut errors);
     }
-    if let Some(name) = get(spec, "extendedResourceName").as_str() {
-        let native = !name.contains('/') || name.contains("kubernetes.io/");
-        let counted = names::qualified(&format!("requests.{name}"));
-        if native || name.starts_with("requests.") || !counted.is_empty() {
-            errors.invalid("spec.extendedResourceName", name, "must be a valid extended resource name");
-        }
+    if let Some(name) =
+        get(spec, "extendedResourceName").as_str().filter(|name| !resources::is_extended(name))
+    {
+        errors.invalid("spec.extendedResourceName", name, "must be a valid extended resource name");
     }
     errors.0
-}
-
-/// Validates the status. The allocation is immutable, and must exist before the claim is reserved.
-pub fn status(new: &Value, old: &Value) -> Vec<FieldError> {
-    let mut errors = Errors::default();
-    let requests = items(new, "spec.devices.requests");
-    let (is, was) = (get(new, "status"), get(old, "status"));
-    let consumers = bounded(is, "status", "reservedFor", MAX_CONSUMERS, &mut errors);
-    for (i, consumer) in consumers.iter().enumerate() {
-        for field in ["resource", "name", "uid"] {
-            errors.present(consumer, &format!("status.reservedFor[{i}]"), field);
-        }
-    }
-    distinct(consumers, |c| text(c, "uid"), "status.reservedFor", &mut errors);
-    let allocation = get(is, "allocation");
-    let allocated_devices: HashSet<_> = items(allocation, "devices.results").iter().map(device_key).collect();
-    for (i, device) in items(is, "devices").iter().enumerate() {
-        device_status(device, &allocated_devices, &format!("status.devices[{i}]"), &mut errors);
-    }
-    let added = || consumers.iter().any(|c| !items(was, "reservedFor").contains(c));
-    if !items(is, "reservedFor").is_empty() && allocation.is_null() {
-        let detail = "may not be specified when `allocated` is not set";
-        errors.forbidden("status.reservedFor", detail);
-    } else if crate::meta::is_deleting(new) && added() {
-        let detail =
-            "new entries may not be added while `deallocationRequested` or `deletionTimestamp` are set";
-        errors.forbidden("status.reservedFor", detail);
-    }
-    match (has(was, "allocation"), allocation.is_null()) {
-        (true, false) if !same(allocation, get(was, "allocation")) => {
-            errors.invalid("status.allocation", allocation.clone(), IMMUTABLE);
-        }
-        (false, false) => allocated(allocation, requests, &mut errors),
-        _ => {}
-    }
-    errors.0
-}
-
-fn allocated(allocation: &Value, requests: &[Value], errors: &mut Errors) {
-    const PATH: &str = "status.allocation.devices";
-    let devices = get(allocation, "devices");
-    for (i, result) in bounded(devices, PATH, "results", MAX_RESULTS, errors).iter().enumerate() {
-        let at = format!("{PATH}.results[{i}]");
-        reference(text(result, "request"), requests, &format!("{at}.request"), errors);
-        device_id(result, &at, errors);
-    }
-    for (i, config) in bounded(devices, PATH, "config", 2 * MAX_CONFIGS, errors).iter().enumerate() {
-        let at = format!("{PATH}.config[{i}]");
-        let source = text(config, "source");
-        errors.one_of(&format!("{at}.source"), source, &["FromClaim", "FromClass"]);
-        references(config, requests, &at, errors);
-        configuration(config, &at, errors);
-    }
-    let selector = get(allocation, "nodeSelector");
-    if !selector.is_null() {
-        node_selector(selector, "status.allocation.nodeSelector", errors);
-    }
-}
-
-fn device_id(of: &Value, path: &str, errors: &mut Errors) {
-    errors.driver_name(text(of, "driver"), &format!("{path}.driver"));
-    pool_name(text(of, "pool"), &format!("{path}.pool"), errors);
-    let device = text(of, "device");
-    errors.reasons(&format!("{path}.device"), device, names::label(device));
-}
-
-/// Driver, pool, device and share, which identify an allocated device.
-fn device_key(of: &Value) -> [&str; 4] {
-    ["driver", "pool", "device", "shareID"].map(|field| text(of, field))
-}
-
-fn device_status(device: &Value, allocated: &HashSet<[&str; 4]>, path: &str, errors: &mut Errors) {
-    device_id(device, path, errors);
-    let key = device_key(device);
-    if !allocated.contains(&key) {
-        let [driver, pool, name, _] = key;
-        let detail = "must be an allocated device in the claim";
-        errors.invalid(path, format!("{driver}/{pool}/{name}"), detail);
-    }
-    let conditions = bounded(device, path, "conditions", MAX_CONDITIONS, errors);
-    errors.conditions(conditions, &format!("{path}.conditions"));
-    if has(device, "data") {
-        any_object(get(device, "data"), &format!("{path}.data"), errors);
-    }
-    let (network, at) = (get(device, "networkData"), format!("{path}.networkData"));
-    for (field, longest) in [("interfaceName", 256), ("hardwareAddress", 128)] {
-        if text(network, field).len() > longest {
-            errors.push(FieldError::too_long(format!("{at}.{field}"), longest));
-        }
-    }
-    for (i, address) in texts(network, "ips").enumerate() {
-        errors.cidr(&format!("{at}.ips[{i}]"), address);
-    }
 }

@@ -1,6 +1,8 @@
 //! Devices: DeviceClass, ResourceClaim, ResourceClaimTemplate, ResourceSlice.
 
 mod claim;
+mod claim_status;
+mod request_policy;
 mod slice;
 
 use jiff::Timestamp;
@@ -12,8 +14,9 @@ use crate::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col, GET_PATCH_UPDATE};
 use crate::columns::{age_cell, name_cell, or_none, text_cell};
+use crate::context::Ctx;
 use crate::meta;
-use crate::value::{get_mut, has, int, items, items_mut, set, set_text, text};
+use crate::value::{get, get_mut, has, int, items, items_mut, set, set_default, set_text, text};
 
 pub const DEVICE_CLASS: Builtin =
     Builtin::new("resource.k8s.io", "v1", "DeviceClass", "deviceclasses", "Yk2PTc1Ybxk=")
@@ -88,18 +91,28 @@ impl Strategy for Claim {
         }
     }
 
-    fn validate_create(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {
-        claim::spec(object, self.spec)
+    fn prepare_subresource(&self, _r: &Resource, _s: &str, new: &mut Value, old: &Value, _ctx: &Ctx) {
+        claim_status::drop_deallocated(new, old);
     }
 
-    fn validate_update(&self, _r: &Resource, new: &Value, old: &Value) -> Vec<FieldError> {
+    fn validate_create(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {
+        let mut errors = Errors::default();
+        errors.template_metadata(get(object, "spec.metadata"), "spec.metadata");
+        errors.extend(claim::spec(object, self.spec));
+        errors.0
+    }
+
+    fn validate_update(&self, r: &Resource, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
         errors.immutable(new, old, "spec");
+        if self.spec == TEMPLATE.spec && !errors.0.is_empty() {
+            errors.extend(self.validate_create(r, new));
+        }
         errors.0
     }
 
     fn validate_subresource(&self, _r: &Resource, _s: &str, new: &Value, old: &Value) -> Vec<FieldError> {
-        claim::status(new, old)
+        claim_status::validate(new, old)
     }
 
     fn row(&self, r: &Resource, object: &Value, now: Timestamp) -> Vec<Value> {
@@ -139,6 +152,25 @@ fn state(object: &Value) -> String {
 struct Slice;
 
 impl Strategy for Slice {
+    /// Sets the time of new taints, from which tolerations count their seconds.
+    fn prepare_create(&self, _r: &Resource, object: &mut Value, ctx: &Ctx) {
+        for taint in items_mut(object, "spec.devices").flat_map(|device| items_mut(device, "taints")) {
+            set_default(taint, "timeAdded", meta::time(ctx.now));
+        }
+    }
+
+    fn prepare_update(&self, r: &Resource, new: &mut Value, _old: &Value, ctx: &Ctx) {
+        self.prepare_create(r, new, ctx);
+    }
+
+    fn warnings(&self, _r: &Resource, object: &Value, _old: Option<&Value>) -> Vec<String> {
+        let driver = text(object, "spec.driver");
+        let warning = || {
+            format!("spec.driver: driver names should be lowercase; {driver:?} contains uppercase characters")
+        };
+        driver.contains(char::is_uppercase).then(warning).into_iter().collect()
+    }
+
     fn validate(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {
         slice::validate(object)
     }

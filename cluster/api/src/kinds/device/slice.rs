@@ -189,9 +189,11 @@ fn attributes_and_capacities(device: &Value, path: &str, errors: &mut Errors) {
     for (name, value) in members(device, "capacity") {
         let at = format!("{path}.capacity");
         qualified(name, &at, errors);
-        if has(value, "requestPolicy") && !flag(device, "allowMultipleAllocations") {
-            let detail = "allowMultipleAllocations must be true";
-            errors.forbidden(format!("{at}[{name}].requestPolicy"), detail);
+        let at = format!("{at}[{name}].requestPolicy");
+        if flag(device, "allowMultipleAllocations") {
+            super::request_policy::validate(value, &at, errors);
+        } else if has(value, "requestPolicy") {
+            errors.forbidden(at, "allowMultipleAllocations must be true");
         }
     }
 }
@@ -244,7 +246,7 @@ fn counters(set: &Value, field: &str, path: &str, errors: &mut Errors) {
 }
 
 /// Validates the conditions that must be met before a pod is bound, and those that abort the binding.
-fn binding(device: &Value, path: &str, errors: &mut Errors) {
+pub(super) fn binding(device: &Value, path: &str, errors: &mut Errors) {
     const FIELDS: [&str; 2] = ["bindingConditions", "bindingFailureConditions"];
     let [ready, failed] = FIELDS.map(|field| texts(device, field).collect::<Vec<_>>());
     let known: HashSet<&str> = ready.iter().copied().collect();

@@ -36,7 +36,7 @@ fn same_spec(name: &str, held: &Value, wanted: &Value) -> bool {
     if name == "exempt" && held["exempt"].is_object() && wanted["exempt"].is_object() {
         wanted["exempt"] = held["exempt"].clone();
     }
-    *held == wanted
+    crate::value::same(held, &wanted)
 }
 
 /// Parses like Go's ParseBool.

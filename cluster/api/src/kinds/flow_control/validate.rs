@@ -7,7 +7,7 @@ use crate::field::FieldError;
 use crate::kinds::checks::Errors;
 use crate::meta;
 use crate::names;
-use crate::value::{flag, get, has, int, items, text, texts};
+use crate::value::{flag, get, has, int, items, same, text, texts};
 
 const MAX_PRECEDENCE: i64 = 10_000;
 const MAX_QUEUES: i64 = 10_000_000;
@@ -40,7 +40,7 @@ pub fn flow_schema(object: &Value) -> Vec<FieldError> {
         rule_with_subjects(rule, &format!("spec.rules[{i}]"), &mut errors);
     }
     let name = meta::name(object);
-    if fixed_spec("flowschemas", name).is_some_and(|fixed| &fixed != spec) {
+    if fixed_spec("flowschemas", name).is_some_and(|fixed| !same(&fixed, spec)) {
         errors.invalid("spec", spec.clone(), format!("spec of '{name}' must equal the fixed value"));
     }
     errors.0
@@ -177,6 +177,10 @@ fn url_path(url: &str, path: &str, errors: &mut Errors) {
 pub fn priority_level(object: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
     let spec = get(object, "spec");
+    const ZERO_SHARES: &str = "flowcontrol.k8s.io/v1beta3-preserve-zero-concurrency-shares";
+    if get(object, "metadata.annotations").get(ZERO_SHARES).is_some() {
+        errors.forbidden("metadata.annotations", format!("annotation '{ZERO_SHARES}' is forbidden"));
+    }
     let kind = text(spec, "type");
     if (meta::name(object) == "exempt") != (kind == "Exempt") {
         errors.invalid("spec.type", kind, "must be 'Exempt' if and only if `name` is 'exempt'");
@@ -215,7 +219,7 @@ fn fixed_level(name: &str, spec: &Value, errors: &mut Errors) {
     } else {
         ""
     };
-    if &fixed != spec {
+    if !same(&fixed, spec) {
         let detail = format!("spec of '{name}'{except} must equal the fixed value");
         errors.invalid("spec", spec.clone(), detail);
     }

@@ -1,8 +1,5 @@
 //! Validation of Ingress and IngressClass.
 
-use std::sync::LazyLock;
-
-use regex::Regex;
 use serde_json::Value;
 
 use crate::field::FieldError;
@@ -11,10 +8,6 @@ use crate::names;
 use crate::value::{get, has, int, items, text, texts};
 
 const LONGEST_CONTROLLER: usize = 250;
-const PATH: &str = r"[A-Za-z0-9/\-._~%!$&'()*+,;=:]+";
-
-static PATH_RE: LazyLock<Regex> =
-    LazyLock::new(|| Regex::new(&format!("^{PATH}$")).expect("a valid pattern"));
 
 /// Forbidden parts and endings of a path.
 const BAD_PARTS: [&str; 5] = ["//", "/./", "/../", "%2f", "%2F"];
@@ -60,7 +53,9 @@ fn host(host: &str, path: &str, errors: &mut Errors) {
 const NO_NAME: &str = "must be a DNS name, not an IP address";
 
 fn is_address(host: &str) -> bool {
-    host.parse::<std::net::IpAddr>().is_ok()
+    // IPv4 addresses count with leading zeros too.
+    let is_octets = host.split('.').count() == 4 && host.split('.').all(|part| part.parse::<u8>().is_ok());
+    is_octets || host.parse::<std::net::IpAddr>().is_ok()
 }
 
 fn rule(rule: &Value, path: &str, errors: &mut Errors) {
@@ -174,7 +169,7 @@ pub fn status(object: &Value) -> Vec<FieldError> {
 /// Validates the spec of an IngressClass.
 pub fn class(spec: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    controller(text(spec, "controller"), &mut errors);
+    errors.controller_name("spec.controller", text(spec, "controller"), LONGEST_CONTROLLER);
     const PARAMETERS: &str = "spec.parameters";
     let parameters = get(spec, "parameters");
     if parameters.is_null() {
@@ -194,25 +189,4 @@ pub fn class(spec: &Value) -> Vec<FieldError> {
         }
     }
     errors.0
-}
-
-/// Validates `DOMAIN/PATH`.
-fn controller(controller: &str, errors: &mut Errors) {
-    const AT: &str = "spec.controller";
-    if controller.len() > LONGEST_CONTROLLER {
-        errors.push(FieldError::too_long(AT, LONGEST_CONTROLLER));
-    }
-    match controller.split_once('/') {
-        _ if controller.is_empty() => errors.required(AT, ""),
-        Some((domain, path)) if !domain.is_empty() && !path.is_empty() => {
-            errors.reasons(AT, domain, names::subdomain(domain));
-            if !PATH_RE.is_match(path) {
-                errors.invalid(AT, path, format!("Invalid path (regex used for validation is '{PATH}')"));
-            }
-        }
-        _ => {
-            let detail = "must be a domain-prefixed path (such as \"acme.io/foo\")";
-            errors.invalid(AT, controller, detail);
-        }
-    }
 }

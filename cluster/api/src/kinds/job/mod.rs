@@ -1,5 +1,11 @@
 //! Job.
 
+mod indexes;
+mod spec;
+mod status;
+
+pub use spec::validate_spec;
+
 use jiff::Timestamp;
 use serde_json::Value;
 
@@ -9,11 +15,13 @@ use crate::field::FieldError;
 use crate::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col, GET_PATCH_UPDATE};
-use super::pod_spec;
+use super::{pod_spec, workload};
 use crate::columns::{age_cell, human_duration, name_cell, template_cells};
-use crate::meta;
 use crate::selector::{self, LabelSelector};
-use crate::value::{copy, ensure, flag, get, has, int, items, items_mut, set, set_default, set_text, text};
+use crate::value::{
+    copy, ensure, flag, get, has, int, items, items_mut, remove_empty, set, set_default, set_text, text,
+};
+use crate::{meta, names};
 
 pub const JOB: Builtin = Builtin::new("batch", "v1", "Job", "jobs", "mudhfqk/qZY=")
     .namespaced()
@@ -40,10 +48,9 @@ struct Job;
 impl Strategy for Job {
     fn default(&self, _r: &Resource, object: &mut Value) {
         default_spec(object, "spec");
-        let labels = get(object, "spec.template.metadata.labels").clone();
-        let own = get(object, "metadata.labels").as_object();
-        if !labels.is_null() && own.is_none_or(|l| l.is_empty()) {
-            set(object, "metadata.labels", labels);
+        // A new job gets them later, with the generated labels.
+        if has(object, "metadata.uid") {
+            default_labels(object);
         }
         set_default(object, "spec.completionMode", "NonIndexed");
         set_default(object, "spec.suspend", false);
@@ -67,6 +74,7 @@ impl Strategy for Job {
         if !flag(object, "spec.manualSelector") {
             generate_selector(object);
         }
+        default_labels(object);
     }
 
     fn validate(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {
@@ -78,13 +86,8 @@ impl Strategy for Job {
             true => errors.required("spec.selector", ""),
             false => errors.label_selector(selector, "spec.selector"),
         }
-        let labels = get(object, "spec.template.metadata.labels");
-        if let Ok(Some(parsed)) = LabelSelector::from_value(selector)
-            && !parsed.matches_map(labels)
-        {
-            let path = "spec.template.metadata.labels";
-            errors.invalid(path, labels.clone(), "`selector` does not match template `labels`");
-        }
+        workload::selects_template(object, &mut errors);
+        validate_host_names(object, &mut errors);
         errors.0
     }
 
@@ -101,12 +104,8 @@ impl Strategy for Job {
         errors.0
     }
 
-    fn validate_subresource(&self, _r: &Resource, _s: &str, new: &Value, _old: &Value) -> Vec<FieldError> {
-        let mut errors = Errors::default();
-        for field in ["active", "succeeded", "failed", "ready", "terminating"] {
-            errors.non_negative(get(new, "status"), "status", field);
-        }
-        errors.0
+    fn validate_subresource(&self, _r: &Resource, _s: &str, new: &Value, old: &Value) -> Vec<FieldError> {
+        status::validate(new, old)
     }
 
     /// `batch/v1` has always orphaned the pods by default.
@@ -134,7 +133,7 @@ impl Strategy for Job {
         let [names, images] = template_cells(object, "spec.template.spec");
         vec![
             name_cell(object),
-            status(object).into(),
+            status_cell(object).into(),
             completions.into(),
             duration.unwrap_or_default().into(),
             age_cell(object, now),
@@ -157,23 +156,24 @@ const SCHEDULING: [&str; 6] = [
 
 /// The template is immutable, except for scheduling fields while no pods run.
 fn validate_template_change(new: &Value, old: &Value, errors: &mut Errors) {
-    // The old job may have been stored before a field got its default.
-    let mut before = old.clone();
-    default_spec(&mut before, "spec");
     if !is_stopped(old) {
-        return errors.immutable(new, &before, "spec.template");
+        return errors.immutable(new, old, "spec.template");
     }
+    let (mut new, mut before) = (new.clone(), old.clone());
     for path in SCHEDULING {
-        copy(new, &mut before, &format!("spec.template.{path}"));
+        copy(&new, &mut before, &format!("spec.template.{path}"));
+    }
+    for job in [&mut new, &mut before] {
+        remove_empty(job, "spec.template.spec.affinity");
     }
     for list in ["spec.template.spec.containers", "spec.template.spec.initContainers"] {
-        for (container, wanted) in items_mut(&mut before, list).zip(items(new, list)) {
+        for (container, wanted) in items_mut(&mut before, list).zip(items(&new, list)) {
             if text(container, "name") == text(wanted, "name") {
                 copy(wanted, container, "resources");
             }
         }
     }
-    errors.immutable(new, &before, "spec.template.spec");
+    errors.immutable(&new, &before, "spec.template.spec");
 }
 
 /// Returns whether the job is suspended and the controller has stopped its pods.
@@ -191,6 +191,14 @@ pub fn default_spec(object: &mut Value, path: &str) {
                 set_text(pattern, "status", "True");
             }
         }
+    }
+}
+
+/// Gives a job without labels those of its template.
+fn default_labels(job: &mut Value) {
+    let labels = get(job, "spec.template.metadata.labels").clone();
+    if !labels.is_null() && get(job, "metadata.labels").as_object().is_none_or(|own| own.is_empty()) {
+        set(job, "metadata.labels", labels);
     }
 }
 
@@ -224,7 +232,7 @@ fn validate_generated(object: &Value, errors: &mut Errors) {
         if given != Some(value) {
             let path = format!("spec.template.metadata.labels[{key}]");
             match given {
-                None => errors.required("spec.template.metadata.labels", format!("must be '{value}'")),
+                None => errors.required(path, format!("must be '{value}'")),
                 Some(given) => errors.invalid(path, given, format!("must be '{value}'")),
             }
         }
@@ -241,77 +249,36 @@ fn validate_completions(new: &Value, old: &Value, errors: &mut Errors) {
     const PATH: &str = "spec.completions";
     if text(new, "spec.completionMode") != "Indexed" {
         errors.immutable(new, old, PATH);
-    } else if int(new, PATH) != int(old, PATH) && int(new, PATH) != int(new, "spec.parallelism") {
+    } else if has(new, PATH)
+        && int(new, PATH) != int(old, PATH)
+        && int(new, PATH) != int(new, "spec.parallelism")
+    {
         let detail = "can only be modified in tandem with spec.parallelism";
         errors.invalid(PATH, get(new, PATH).clone(), detail);
     }
 }
 
-const MAX_INDEXED_PARALLELISM: i64 = 100_000;
-
-/// Validates the job spec at `path`, without its selector.
-pub fn validate_spec(spec: &Value, path: &str, errors: &mut Errors) {
-    let counts = [
-        "parallelism",
-        "completions",
-        "activeDeadlineSeconds",
-        "backoffLimit",
-        "ttlSecondsAfterFinished",
-        "backoffLimitPerIndex",
-        "maxFailedIndexes",
-    ];
-    for field in counts {
-        errors.non_negative(spec, path, field);
-    }
-    let mode = text(spec, "completionMode");
-    errors.one_of_or_empty(&format!("{path}.completionMode"), mode, &["NonIndexed", "Indexed"]);
-    if mode == "Indexed" {
-        if !has(spec, "completions") {
-            errors.required(format!("{path}.completions"), "when completion mode is Indexed");
+/// Pods of an indexed job have their index in the host name.
+fn validate_host_names(job: &Value, errors: &mut Errors) {
+    let completions = int(job, "spec.completions").unwrap_or_default();
+    if text(job, "spec.completionMode") == "Indexed" && completions > 0 {
+        let last = format!("{}-{}", meta::name(job), completions - 1);
+        if !names::label(&last).is_empty() {
+            let detail = format!("will not able to create pod with invalid DNS label: {last}");
+            errors.invalid("metadata.name", meta::name(job), detail);
         }
-        let parallel = int(spec, "parallelism").unwrap_or_default();
-        if parallel > MAX_INDEXED_PARALLELISM {
-            let detail = format!(
-                "must be less than or equal to {MAX_INDEXED_PARALLELISM} when completion mode is Indexed"
-            );
-            errors.invalid(format!("{path}.parallelism"), parallel, detail);
-        }
-    } else {
-        for field in ["backoffLimitPerIndex", "maxFailedIndexes", "successPolicy"] {
-            if has(spec, field) {
-                let value = get(spec, field).clone();
-                errors.invalid(format!("{path}.{field}"), value, "requires indexed completion mode");
-            }
-        }
-    }
-    for (i, rule) in items(spec, "podFailurePolicy.rules").iter().enumerate() {
-        let at = format!("{path}.podFailurePolicy.rules[{i}].action");
-        errors.one_of(&at, text(rule, "action"), &["Count", "FailIndex", "FailJob", "Ignore"]);
-    }
-    pod_spec::validate_template_value(get(spec, "template"), &format!("{path}.template"), errors);
-    restart_policy(spec, path, errors);
-}
-
-fn restart_policy(spec: &Value, path: &str, errors: &mut Errors) {
-    let at = format!("{path}.template.spec.restartPolicy");
-    match text(spec, "template.spec.restartPolicy") {
-        "" | "Always" => errors.required(at, "valid values: \"OnFailure\", \"Never\""),
-        policy @ ("OnFailure" | "Never") => {
-            if has(spec, "podFailurePolicy") && policy != "Never" {
-                let detail = "only \"Never\" is supported when podFailurePolicy is specified";
-                errors.invalid(at, policy, detail);
-            }
-        }
-        other => errors.one_of(&at, other, &["OnFailure", "Never"]),
     }
 }
 
 fn has_condition(object: &Value, kind: &str) -> bool {
-    let found = items(object, "status.conditions").iter().find(|c| text(c, "type") == kind);
-    found.is_some_and(|c| text(c, "status") == "True")
+    condition_is(object, kind, "True")
 }
 
-fn status(object: &Value) -> &'static str {
+fn condition_is(object: &Value, kind: &str, status: &str) -> bool {
+    items(object, "status.conditions").iter().any(|c| text(c, "type") == kind && text(c, "status") == status)
+}
+
+fn status_cell(object: &Value) -> &'static str {
     let is = |kind: &str| has_condition(object, kind);
     match () {
         () if is("Complete") => "Complete",

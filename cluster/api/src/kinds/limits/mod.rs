@@ -16,7 +16,7 @@ use super::builtin::{Builtin, Col, GET_PATCH_UPDATE};
 use crate::columns::{age_cell, name_cell};
 use crate::meta::IMMUTABLE;
 use crate::quantity::Quantity;
-use crate::value::{ensure, get, items_mut, members, set, text, texts};
+use crate::value::{ensure, get, items_mut, members, set, set_text, text, texts};
 
 pub const LIMIT_RANGE: Builtin = Builtin::new("", "v1", "LimitRange", "limitranges", "EBKMFVe6cwo=")
     .namespaced()
@@ -50,6 +50,10 @@ impl Strategy for LimitRange {
             fill(limit, "default", "defaultRequest");
             fill(limit, "min", "defaultRequest");
         }
+    }
+
+    fn prepare_create(&self, _r: &Resource, object: &mut Value, ctx: &Ctx) {
+        set_text(object, "metadata.name", ctx.uid.as_str());
     }
 
     fn validate(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {

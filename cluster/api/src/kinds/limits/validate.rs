@@ -6,48 +6,10 @@ use serde_json::Value;
 
 use crate::field::FieldError;
 use crate::kinds::checks::Errors;
+use crate::kinds::resources::{self, is_for_quota};
 use crate::names;
 use crate::quantity::Quantity;
 use crate::value::{get, has, items, members, text, texts};
-
-/// Compute resources of containers and quotas; a quota may also have them with the prefix `requests.` or `limits.`.
-const COMPUTED: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
-/// Objects whose number a quota can limit.
-const COUNTED: [&str; 9] = [
-    "pods",
-    "resourcequotas",
-    "services",
-    "replicationcontrollers",
-    "secrets",
-    "configmaps",
-    "persistentvolumeclaims",
-    "services.nodeports",
-    "services.loadbalancers",
-];
-
-fn is_computed(name: &str) -> bool {
-    COMPUTED.contains(&name) || name.starts_with("hugepages-")
-}
-
-fn is_for_quota(name: &str) -> bool {
-    let plain = name.strip_prefix("requests.").or_else(|| name.strip_prefix("limits.")).unwrap_or(name);
-    let storage = name == "requests.storage";
-    let pages = name.starts_with("limits.hugepages-");
-    COUNTED.contains(&name) || storage || is_computed(plain) && !pages
-}
-
-fn is_standard(name: &str) -> bool {
-    is_for_quota(name) || name == "storage"
-}
-
-/// Validates a resource name: without a domain it must be a standard one.
-fn resource_name(name: &str, path: &str, errors: &mut Errors) {
-    let reasons = names::qualified(name);
-    if reasons.is_empty() && !name.contains('/') && !is_standard(name) {
-        errors.invalid(path, name, "must be a standard resource type or fully qualified");
-    }
-    errors.reasons(path, name, reasons);
-}
 
 const LISTS: [&str; 5] = ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"];
 
@@ -97,9 +59,9 @@ fn limit_type(kind: &str, path: &str, errors: &mut Errors) {
 }
 
 fn limit_name(kind: &str, name: &str, path: &str, errors: &mut Errors) {
-    resource_name(name, path, errors);
-    if matches!(kind, "Pod" | "Container") && !name.contains('/') && !is_computed(name) {
-        errors.invalid(path, name, "must be a standard resource for containers");
+    match kind {
+        "Pod" | "Container" => resources::container_name(name, path, errors),
+        _ => _ = resources::validate_name(name, path, errors),
     }
 }
 
@@ -130,10 +92,8 @@ fn limits_of(limit: &Value, kind: &str, name: &str, path: &str, errors: &mut Err
     if let Some(ratio) = &ratio {
         ratio_of(ratio, min.as_ref(), max.as_ref(), &format!("{path}.maxLimitRequestRatio[{name}]"), errors);
     }
-    let overcommit =
-        !name.contains('/') && !name.starts_with("hugepages-") || name.contains("kubernetes.io/");
     if let (Some(default), Some(request)) = (&default, &request)
-        && !overcommit
+        && !resources::allows_overcommit(name)
         && default != request
     {
         let detail =
@@ -191,20 +151,12 @@ pub fn amounts(object: &Value, path: &str, errors: &mut Errors) {
 fn of_resources(amounts: &Value, path: &str, errors: &mut Errors) {
     for (name, value) in amounts.as_object().into_iter().flatten() {
         let at = format!("{path}[{name}]");
-        resource_name(name, &at, errors);
+        resources::validate_name(name, &at, errors);
         if !name.contains('/') && !is_for_quota(name) {
             errors.invalid(at.as_str(), name.as_str(), "must be a standard resource for quota");
         }
-        let counted = COUNTED.contains(&name.as_str()) || is_extended(name);
-        if errors.quantity(value, &at).is_some_and(|q| counted && !q.is_whole()) {
-            errors.invalid(at, value.clone(), "must be an integer");
-        }
+        resources::amount(name, value, &at, errors);
     }
-}
-
-/// Returns whether this is an extended resource.
-fn is_extended(name: &str) -> bool {
-    name.contains('/') && !name.contains("kubernetes.io/") && !name.starts_with("requests.")
 }
 
 const SCOPES: [&str; 7] = [
@@ -254,7 +206,7 @@ fn scope_selector(selector: &Value, spec: &Value, errors: &mut Errors) {
             errors.invalid(format!("{PATH}.scopeName"), expression["scopeName"].clone(), UNSUPPORTED);
         }
         let with_values = matches!(scope, "PriorityClass" | "VolumeAttributesClass");
-        if !with_values && operator != "Exists" {
+        if !with_values && SCOPES.contains(&scope) && operator != "Exists" {
             let detail = "must be 'Exists' when scope is any of ResourceQuotaScopeTerminating, ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, ResourceQuotaScopeNotBestEffort or ResourceQuotaScopeCrossNamespacePodAffinity";
             errors.invalid(format!("{PATH}.operator"), operator, detail);
         }

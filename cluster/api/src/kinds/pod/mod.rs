@@ -5,13 +5,12 @@ use serde_json::{Value, json};
 
 use super::builtin::{Builtin, Col, GET_PATCH_UPDATE};
 use super::checks::Errors;
-use super::pod_spec::{self, Holder};
-use super::warn;
+use super::{pod_spec, warn};
 use crate::context::Ctx;
 use crate::field::FieldError;
 use crate::meta;
 use crate::resource::{Resource, Strategy};
-use crate::value::{copy, get, has, int, items, remove, set, set_default, set_text, text};
+use crate::value::{get, int, items, remove, set, text};
 
 pub const BINDING: Builtin =
     Builtin::new("", "v1", "Binding", "bindings", "").namespaced().verbs(&["create"]);
@@ -58,7 +57,9 @@ const POD_COLUMNS: &[Col] = &[
     ("Readiness Gates", "string", "", 1),
 ];
 
+mod resize;
 mod status;
+mod status_update;
 mod update;
 
 struct Pod;
@@ -69,6 +70,7 @@ impl Strategy for Pod {
         if let Some(spec) = crate::value::get_mut(pod, "spec") {
             pod_spec::default_pod(spec);
         }
+        status_update::default_pod_ips(pod);
     }
 
     fn prepare_create(&self, _r: &Resource, pod: &mut Value, ctx: &Ctx) {
@@ -76,6 +78,7 @@ impl Strategy for Pod {
             pod_spec::mirror_service_account(spec);
         }
         pod_spec::merge_label_keys(pod);
+        pod_spec::app_armor_from_annotations(pod);
         let class = pod_spec::qos_class(get(pod, "spec"));
         let mut status = json!({"phase": "Pending", "qosClass": class});
         if !items(pod, "spec.schedulingGates").is_empty() {
@@ -106,31 +109,39 @@ impl Strategy for Pod {
         _ctx: &Ctx,
     ) {
         match subresource {
-            "status" => {
-                copy(old, new, "metadata.ownerReferences");
-                let class = text(old, "status.qosClass").to_owned();
-                set_text(new, "status.qosClass", class);
-                if has(old, "status.observedGeneration") {
-                    let generation = get(old, "status.observedGeneration").clone();
-                    set_default(new, "status.observedGeneration", generation);
-                }
-            }
+            "status" => status_update::prepare(new, old),
             "ephemeralcontainers" => {
                 let added = get(new, "spec.ephemeralContainers").clone();
                 keep_all_but_managed(new, old);
+                remove(new, "spec.ephemeralContainers");
                 if !added.is_null() {
                     set(new, "spec.ephemeralContainers", added);
                 }
             }
-            "resize" => update::keep_for_resize(new, old),
+            "resize" => {
+                let given = get(new, "spec").clone();
+                keep_all_but_managed(new, old);
+                resize::take_resources(&mut new["spec"], &given);
+            }
             _ => {}
         }
     }
 
     fn validate(&self, _r: &Resource, pod: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
-        let holder = Holder { name: meta::name(pod), is_pod: true };
-        pod_spec::validate_spec(get(pod, "spec"), "spec", holder, &mut errors);
+        pod_spec::validate_pod(pod, &mut errors);
+        errors.0
+    }
+
+    fn validate_create(&self, _r: &Resource, pod: &Value) -> Vec<FieldError> {
+        let mut errors = Errors::default();
+        if !items(pod, "spec.ephemeralContainers").is_empty() {
+            errors.forbidden("spec.ephemeralContainers", "cannot be set on create");
+        }
+        if !text(pod, "spec.nodeName").is_empty() && !items(pod, "spec.schedulingGates").is_empty() {
+            errors.forbidden("spec.nodeName", "cannot be set until all schedulingGates have been cleared");
+        }
+        pod_spec::validate_agreement(pod, "spec", &mut errors);
         errors.0
     }
 
@@ -149,14 +160,17 @@ impl Strategy for Pod {
     ) -> Vec<FieldError> {
         let mut errors = Errors::default();
         match subresource {
-            "status" => update::validate_status(new, old, &mut errors),
+            "status" => {
+                update::validate_annotations(new, old, &mut errors);
+                status_update::validate(new, old, &mut errors);
+            }
             "ephemeralcontainers" => {
                 errors.0 = self.validate(r, new);
                 update::validate_ephemeral(new, old, &mut errors);
             }
             "resize" => {
                 errors.0 = self.validate(r, new);
-                update::validate_resize(new, old, &mut errors);
+                resize::validate(new, old, &mut errors);
             }
             _ => {}
         }

@@ -1,24 +1,24 @@
 //! Defaults of a pod spec.
 
+use std::sync::LazyLock;
+
+use regex::Regex;
 use serde_json::{Value, json};
 
+use super::container_list::CONTAINER_LISTS;
 use crate::pod_resources::PodResources;
 use crate::value::{
     ensure, flag, get, get_mut, has, int, items_mut, members, set, set_default, set_text, text,
 };
 
-/// Fields of a pod spec with containers.
-pub const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
-
 /// Sets defaults of the pod template at `path` (`spec.template`) in `object`.
 pub fn default_template(object: &mut Value, path: &str) {
-    if let Some(template) = get_mut(object, path) {
-        default_spec(template, "spec");
-    }
+    default_spec(object, &format!("{path}.spec"));
 }
 
 /// Sets defaults of the pod spec at `path`, for pods and templates.
 pub fn default_spec(object: &mut Value, path: &str) {
+    ensure(object, path);
     let Some(spec) = get_mut(object, path) else {
         return;
     };
@@ -82,9 +82,18 @@ fn request_the_limits(container: &mut Value) {
     }
 }
 
-/// Sets missing pod-level requests: the total of the containers, or the pod-level limit if they have no requests.
+/// Completes pod-level resources. Huge pages are limited to the total of the containers. If the pod has limits, its requests
+/// are the total of the containers, or the limit if they have no requests.
 fn default_pod_level_requests(spec: &mut Value) {
-    if !has(spec, "resources") {
+    if !has(spec, "resources.limits") && !has(spec, "resources.requests") {
+        return;
+    }
+    for (name, total) in PodResources::from_spec(spec).container_limits() {
+        if name.starts_with("hugepages-") && get(spec, "resources.requests").get(&name).is_none() {
+            ensure(spec, "resources.limits").entry(name).or_insert_with(|| total.to_string().into());
+        }
+    }
+    if !has(spec, "resources.limits") {
         return;
     }
     let mut totals = PodResources::from_spec(spec).container_requests();
@@ -92,6 +101,7 @@ fn default_pod_level_requests(spec: &mut Value) {
     let mut defaults: Vec<(String, Value)> =
         totals.into_iter().map(|(name, total)| (name, total.to_string().into())).collect();
     defaults.extend(members(spec, "resources.limits").map(|(name, limit)| (name.clone(), limit.clone())));
+    defaults.retain(|(name, _)| matches!(name.as_str(), "cpu" | "memory") || name.starts_with("hugepages-"));
     for (name, amount) in defaults {
         ensure(spec, "resources.requests").entry(name).or_insert(amount);
     }
@@ -123,15 +133,16 @@ fn default_container(container: &mut Value) {
     }
 }
 
-/// Returns `Always` for the tag `:latest`, explicit or implied, otherwise `IfNotPresent`.
+/// Returns `Always` for a valid reference with the tag `:latest`, explicit or implied, otherwise `IfNotPresent`.
 fn pull_policy(image: &str) -> &'static str {
-    let (name, digest) = image.split_once('@').map_or((image, ""), |(n, d)| (n, d));
-    let last = name.rsplit('/').next().unwrap_or_default();
-    match last.split_once(':') {
-        Some((_, "latest")) => "Always",
-        None if digest.is_empty() => "Always",
-        _ => "IfNotPresent",
-    }
+    static LATEST: LazyLock<Regex> = LazyLock::new(|| {
+        const LABEL: &str = "[a-zA-Z0-9]([-a-zA-Z0-9]*[a-zA-Z0-9])?";
+        const PART: &str = "[a-z0-9]+(([._]|__|-+)[a-z0-9]+)*";
+        let host = format!(r"({LABEL}(\.{LABEL})*|\[[a-fA-F0-9:]+\])(:[0-9]+)?");
+        Regex::new(&format!("^({host}/)?{PART}(/{PART})*(:latest(@[a-z0-9]+:[a-f0-9]{{32,}})?)?$"))
+            .expect("a valid pattern")
+    });
+    if LATEST.is_match(image) { "Always" } else { "IfNotPresent" }
 }
 
 fn default_probe(probe: &mut Value) {
@@ -179,7 +190,7 @@ fn default_volume(volume: &mut Value) {
             set_default(source, "serviceAccountToken.expirationSeconds", 3600);
         }
     }
-    if has(volume, "ephemeral.volumeClaimTemplate.spec") {
+    if has(volume, "ephemeral.volumeClaimTemplate") {
         set_default(volume, "ephemeral.volumeClaimTemplate.spec.volumeMode", "Filesystem");
     }
     for (source, field, value) in volume_source_defaults() {
@@ -221,6 +232,7 @@ mod tests {
         let cases = [
             ("nginx", "Always"),
             ("nginx:latest", "Always"),
+            ("not valid", "IfNotPresent"),
             ("nginx:1.2", "IfNotPresent"),
             ("host:5000/nginx", "Always"),
             ("host:5000/nginx:1", "IfNotPresent"),

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use serde_json::Value;
 
 use super::{PREFERRED, REQUIRED, label_keys};
+use crate::field::FieldError;
 use crate::kinds::checks::Errors;
 use crate::names;
 use crate::value::{get, has, int, items, text, texts};
@@ -46,6 +47,7 @@ pub fn toleration(toleration: &Value, path: &str, errors: &mut Errors) {
         "Exists" if !value.is_empty() => {
             errors.invalid(at, value, "value must be empty when `operator` is 'Exists'");
         }
+        "Lt" | "Gt" => errors.push(FieldError::not_supported(at, operator, ["Equal", "Exists", "Lt", "Gt"])),
         operator => errors.one_of_or_empty(&at, operator, &["Equal", "Exists"]),
     }
     errors.one_of_or_empty(&format!("{path}.effect"), effect, &EFFECTS);
@@ -96,6 +98,16 @@ pub fn node_selector(selector: &Value, path: &str, errors: &mut Errors) {
     }
     for (i, term) in terms.iter().enumerate() {
         node_selector_term(term, &format!("{at}[{i}]"), errors);
+        // Preferred terms may have any values.
+        for (j, requirement) in items(term, "matchExpressions").iter().enumerate() {
+            for (k, value) in texts(requirement, "values").enumerate() {
+                errors.reasons(
+                    &format!("{at}[{i}].matchExpressions[{j}].values[{k}]"),
+                    value,
+                    names::label_value(value),
+                );
+            }
+        }
     }
 }
 
@@ -124,6 +136,10 @@ fn node_selector_term(term: &Value, path: &str, errors: &mut Errors) {
         let key = text(requirement, "key");
         if key != "metadata.name" {
             errors.invalid(format!("{at}.key"), key, "not a valid field selector key");
+            continue;
+        }
+        for (j, name) in texts(requirement, "values").enumerate() {
+            errors.reasons(&format!("{at}.values[{j}]"), name, names::subdomain(name));
         }
     }
 }
@@ -152,14 +168,14 @@ fn pod_affinity_term(term: &Value, path: &str, errors: &mut Errors) {
     errors.label_selector(get(term, "labelSelector"), &format!("{path}.labelSelector"));
     errors.label_selector(get(term, "namespaceSelector"), &format!("{path}.namespaceSelector"));
     label_keys::validate(term, path, errors);
-    for (i, namespace) in texts(term, "namespaces").enumerate() {
-        let reasons = names::label(namespace);
-        errors.reasons(&format!("{path}.namespaces[{i}]"), namespace, reasons);
+    for namespace in texts(term, "namespaces") {
+        errors.reasons(&format!("{path}.namespace"), namespace, names::label(namespace));
     }
-    match text(term, "topologyKey") {
-        "" => errors.required(format!("{path}.topologyKey"), "can not be empty"),
-        key => errors.reasons(&format!("{path}.topologyKey"), key, names::qualified(key)),
+    let (key, at) = (text(term, "topologyKey"), format!("{path}.topologyKey"));
+    if key.is_empty() {
+        errors.required(&at, "can not be empty");
     }
+    errors.reasons(&at, key, names::qualified(key));
 }
 
 fn spread(constraints: &[Value], path: &str, errors: &mut Errors) {
@@ -173,13 +189,12 @@ fn spread(constraints: &[Value], path: &str, errors: &mut Errors) {
             errors.invalid(format!("{at}.maxSkew"), skew, "must be greater than zero");
         }
         let key = text(constraint, "topologyKey");
-        match key {
-            "" => errors.required(format!("{at}.topologyKey"), "can not be empty"),
-            key => errors.reasons(&format!("{at}.topologyKey"), key, names::qualified(key)),
+        if key.is_empty() {
+            errors.required(format!("{at}.topologyKey"), "can not be empty");
         }
         let action = text(constraint, "whenUnsatisfiable");
         let actions = ["DoNotSchedule", "ScheduleAnyway"];
-        errors.one_of(&format!("{at}.whenUnsatisfiable"), action, &actions);
+        errors.supported(&format!("{at}.whenUnsatisfiable"), action, &actions);
         if last.get(&(key, action)).is_some_and(|last| *last > i) {
             let path = format!("{at}.{{topologyKey, whenUnsatisfiable}}");
             errors.duplicate(path, format!("{{{key}, {action}}}"));
@@ -195,8 +210,7 @@ fn spread(constraints: &[Value], path: &str, errors: &mut Errors) {
             }
         }
         for field in ["nodeAffinityPolicy", "nodeTaintsPolicy"] {
-            let policy = text(constraint, field);
-            errors.one_of_or_empty(&format!("{at}.{field}"), policy, &["Honor", "Ignore"]);
+            errors.supported_if_set(constraint, &at, field, &["Honor", "Ignore"]);
         }
         errors.label_selector(get(constraint, "labelSelector"), &format!("{at}.labelSelector"));
         label_keys::validate(constraint, &at, errors);

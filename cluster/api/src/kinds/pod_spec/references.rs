@@ -26,30 +26,29 @@ pub fn field_reference(reference: &Value, path: &str, fields: &[&str], errors: &
     }
     let field = text(reference, "fieldPath");
     let at = format!("{path}.fieldPath");
-    if let Some((name, rest)) = field.split_once("['") {
-        let key = rest.strip_suffix("']").unwrap_or(rest);
-        match name {
-            "metadata.annotations" => {
-                errors.reasons(path, &key.to_lowercase(), names::qualified(&key.to_lowercase()));
-            }
-            "metadata.labels" => errors.reasons(path, key, names::qualified(key)),
-            _ => {
-                let detail =
-                    format!("error converting fieldPath: field label does not support subscript: {field}");
-                errors.invalid(at, field, detail);
-            }
+    const OTHERS: [&str; 5] = [
+        "metadata.annotations",
+        "metadata.labels",
+        "spec.restartPolicy",
+        "spec.schedulerName",
+        "status.phase",
+    ];
+    let version = text(reference, "apiVersion");
+    // `spec.host` is the former name of `spec.nodeName`.
+    let name = if field == "spec.host" { "spec.nodeName" } else { field };
+    let why = match name.strip_suffix("']").and_then(|start| start.split_once("['")) {
+        _ if version != "v1" => format!("unsupported pod version: {version}"),
+        Some(("metadata.annotations", key)) => {
+            return errors.reasons(path, &key.to_lowercase(), names::qualified(&key.to_lowercase()));
         }
-    } else if !fields.contains(&field) {
-        let known =
-            ENV_FIELDS.contains(&field) || ["metadata.annotations", "metadata.labels"].contains(&field);
-        match known {
-            true => errors.one_of_or_empty(&at, field, fields),
-            false => {
-                let detail = format!("error converting fieldPath: field label not supported: {field}");
-                errors.invalid(at, field, detail);
-            }
+        Some(("metadata.labels", key)) => return errors.reasons(path, key, names::qualified(key)),
+        Some((start, _)) if !start.is_empty() => format!("field label does not support subscript: {field}"),
+        _ if ENV_FIELDS.contains(&name) || OTHERS.contains(&name) => {
+            return errors.supported(&at, name, fields);
         }
-    }
+        _ => format!("field label not supported: {field}"),
+    };
+    errors.invalid(at, field, format!("error converting fieldPath: {why}"));
 }
 
 const RESOURCE_FIELDS: [&str; 6] = [
@@ -71,5 +70,20 @@ pub fn resource_reference(reference: &Value, path: &str, volume: bool, errors: &
         errors.required(format!("{path}.resource"), "");
     } else if !huge_pages {
         errors.one_of_or_empty(&format!("{path}.resource"), resource, &RESOURCE_FIELDS);
+    }
+    const SIZES: [&str; 13] =
+        ["1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei"];
+    let (allowed, name): (&[&str], _) = match resource {
+        "limits.cpu" | "requests.cpu" => (&["1m", "1"], "cpu"),
+        "limits.memory" | "requests.memory" => (&SIZES, "memory"),
+        "limits.ephemeral-storage" | "requests.ephemeral-storage" => (&SIZES, "local ephemeral storage"),
+        _ if huge_pages => (&SIZES, "hugepages"),
+        _ => return,
+    };
+    let divisor = text(reference, "divisor");
+    if !matches!(divisor, "" | "0") && !allowed.contains(&divisor) {
+        let list = allowed.join(if name == "cpu" { " and " } else { ", " });
+        let detail = format!("only divisor's values {list} are supported with the {name} resource");
+        errors.invalid(format!("{path}.divisor"), resource, detail);
     }
 }

@@ -4,10 +4,10 @@ use std::collections::HashSet;
 
 use serde_json::Value;
 
-use super::paths::descending_path;
+use super::{container_list, profiles, windows};
 use crate::kinds::checks::Errors;
 use crate::names;
-use crate::value::{flag, get, has, items, text, texts};
+use crate::value::{flag, get, items, text, texts};
 
 /// Maximum user and group ID.
 const MAX_ID: i64 = i32::MAX as i64;
@@ -30,11 +30,11 @@ pub fn pod_security_context(spec: &Value, path: &str, errors: &mut Errors) {
         let detail = "ShareProcessNamespace and HostPID cannot both be enabled";
         errors.invalid(format!("{at}.shareProcessNamespace"), true, detail);
     }
-    let policy = text(context, "fsGroupChangePolicy");
-    errors.one_of_or_empty(&format!("{at}.fsGroupChangePolicy"), policy, &["OnRootMismatch", "Always"]);
-    let policy = text(context, "supplementalGroupsPolicy");
-    errors.one_of_or_empty(&format!("{at}.supplementalGroupsPolicy"), policy, &["Merge", "Strict"]);
-    seccomp(get(context, "seccompProfile"), &format!("{at}.seccompProfile"), errors);
+    errors.supported_if_set(context, &at, "fsGroupChangePolicy", &["Always", "OnRootMismatch"]);
+    errors.supported_if_set(context, &at, "supplementalGroupsPolicy", &["Merge", "Strict"]);
+    errors.supported_if_set(context, &at, "seLinuxChangePolicy", &["MountOption", "Recursive"]);
+    profiles::validate_fields(context, &at, errors);
+    windows::validate_options(context, &at, errors);
     sysctls(spec, context, &at, errors);
     host_users(spec, path, errors);
 }
@@ -77,37 +77,17 @@ fn host_users(spec: &Value, path: &str, errors: &mut Errors) {
     if get(spec, "hostUsers") != &Value::Bool(false) {
         return;
     }
-    for field in ["hostNetwork", "hostPID", "hostIPC"] {
+    const DETAIL: &str = "when `hostUsers` is false";
+    // Kubernetes' messages have these names.
+    for (field, shown) in [("hostNetwork", "hostNetwork"), ("hostPID", "HostPID"), ("hostIPC", "HostIPC")] {
         if flag(spec, field) {
-            let detail = "when `hostUsers` is false";
-            errors.forbidden(format!("{path}.{field}"), detail);
+            errors.forbidden(format!("{path}.{shown}"), DETAIL);
         }
     }
-}
-
-fn seccomp(profile: &Value, path: &str, errors: &mut Errors) {
-    if profile.is_null() {
-        return;
-    }
-    let kind = text(profile, "type");
-    let local = text(profile, "localhostProfile");
-    match kind {
-        "Localhost" if !has(profile, "localhostProfile") => {
-            let detail = "must be set when seccomp type is Localhost ";
-            errors.required(format!("{path}.localhostProfile"), detail);
+    for (container, at) in container_list::with_paths(spec, path) {
+        if !items(container, "volumeDevices").is_empty() {
+            errors.forbidden(format!("{at}.volumeDevices"), DETAIL);
         }
-        "Localhost" => descending_path(local, &format!("{path}.localhostProfile"), errors),
-        _ if has(profile, "localhostProfile") => {
-            let detail = "can only be set when seccomp type is Localhost";
-            errors.invalid(format!("{path}.localhostProfile"), local, detail);
-        }
-        _ => {}
-    }
-    if kind.is_empty() {
-        errors.required(format!("{path}.type"), "type is required when seccompProfile is set");
-    } else {
-        let kinds = ["Localhost", "RuntimeDefault", "Unconfined"];
-        errors.one_of_or_empty(&format!("{path}.type"), kind, &kinds);
     }
 }
 
@@ -120,12 +100,13 @@ pub fn container_security_context(context: &Value, path: &str, host_users: bool,
         errors.in_range(context, path, field, 0, MAX_ID);
     }
     let mount = text(context, "procMount");
-    errors.one_of_or_empty(&format!("{path}.procMount"), mount, &["Default", "Unmasked"]);
+    errors.supported_if_set(context, path, "procMount", &["Default", "Unmasked"]);
     if mount == "Unmasked" && host_users {
         let detail = "`hostUsers` must be false to use `Unmasked`";
         errors.invalid(format!("{path}.procMount"), mount, detail);
     }
-    seccomp(get(context, "seccompProfile"), &format!("{path}.seccompProfile"), errors);
+    profiles::validate_fields(context, path, errors);
+    windows::validate_options(context, path, errors);
     if get(context, "allowPrivilegeEscalation") == &Value::Bool(false) {
         if flag(context, "privileged") {
             let detail = "cannot set `allowPrivilegeEscalation` to false and `privileged` to true";

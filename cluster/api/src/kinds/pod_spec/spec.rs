@@ -4,21 +4,15 @@ use std::collections::HashSet;
 
 use serde_json::Value;
 
+use super::container_list::with_paths;
+use super::containers::{self, PodFacts};
 use super::security::pod_security_context;
-use super::{containers, placement, volumes};
+use super::{Holder, placement, profiles, volumes, windows};
 use crate::field::FieldError;
-use crate::kinds::checks::Errors;
+use crate::kinds::checks::{Errors, NameCheck};
+use crate::kinds::resources::{self, Claims};
 use crate::names;
-use crate::value::{flag, get, int, items, members, text, texts};
-
-/// The object that contains the pod spec.
-#[derive(Clone, Copy)]
-pub struct Holder<'a> {
-    /// Name of the pod; "" in a template.
-    pub name: &'a str,
-    /// Pod if true, pod template if false.
-    pub is_pod: bool,
-}
+use crate::value::{flag, get, has, int, items, text, texts};
 
 /// Validates the pod template at `path` (`spec.template`).
 pub fn validate_template(object: &Value, path: &str, errors: &mut Errors) {
@@ -27,22 +21,110 @@ pub fn validate_template(object: &Value, path: &str, errors: &mut Errors) {
 
 /// Like [`validate_template`], for the template itself.
 pub fn validate_template_value(template: &Value, path: &str, errors: &mut Errors) {
-    errors.labels(get(template, "metadata.labels"), &format!("{path}.metadata.labels"));
-    let annotations = get(template, "metadata.annotations");
-    let at = format!("{path}.metadata.annotations");
-    crate::meta::validate_annotations(annotations, &at, &mut errors.0);
-    let holder = Holder { name: "", is_pod: false };
-    validate_spec(get(template, "spec"), &format!("{path}.spec"), holder, errors);
+    // Kubernetes' messages have these paths, without `metadata`.
+    errors.labels(get(template, "metadata.labels"), &format!("{path}.labels"));
+    let at = format!("{path}.annotations");
+    crate::meta::validate_annotations(get(template, "metadata.annotations"), &at, &mut errors.0);
+    annotations(template, &at, errors);
+    let at = format!("{path}.spec");
+    validate_spec(get(template, "spec"), &at, Holder { name: "", is_pod: false }, errors);
+    profiles::validate_agreement(template, &at, errors);
     if !items(template, "spec.ephemeralContainers").is_empty() {
         let detail = "ephemeral containers not allowed in pod template";
         errors.forbidden(format!("{path}.spec.ephemeralContainers"), detail);
     }
 }
 
-/// Validates the pod spec at `path`.
-pub fn validate_spec(spec: &Value, path: &str, holder: Holder<'_>, errors: &mut Errors) {
-    let volumes = volumes::validate(items(spec, "volumes"), &format!("{path}.volumes"), holder.name, errors);
-    containers::validate(spec, path, &volumes, errors);
+/// Annotation of the API object of a static pod.
+pub const MIRROR: &str = "kubernetes.io/config.mirror";
+
+/// Validates a pod. Some rules do not apply to templates, because admission may still change their pods.
+pub fn validate_pod(pod: &Value, errors: &mut Errors) {
+    let spec = get(pod, "spec");
+    annotations(pod, "metadata.annotations", errors);
+    validate_spec(spec, "spec", Holder { name: crate::meta::name(pod), is_pod: true }, errors);
+    if get(pod, "metadata.annotations").get(MIRROR).is_some() && !items(spec, "resourceClaims").is_empty() {
+        errors.forbidden("[]", "static pods do not support resource claims");
+    }
+    for (i, volume) in items(spec, "volumes").iter().enumerate().filter(|_| !has(spec, "serviceAccountName"))
+    {
+        for (j, source) in items(volume, "projected.sources").iter().enumerate() {
+            if has(source, "serviceAccountToken") {
+                let at = format!("spec.volumes[{i}].projected.sources[{j}].serviceAccountToken");
+                errors.forbidden(at, "must not be specified when serviceAccountName is not set");
+            }
+        }
+    }
+    for (container, at) in with_paths(spec, "spec") {
+        let image = text(container, "image");
+        if image.trim() != image {
+            errors.invalid(format!("{at}.image"), image, "must not have leading or trailing whitespace");
+        }
+    }
+}
+
+/// Validates the annotations that have a meaning for pods. They are at `path`.
+fn annotations(pod: &Value, path: &str, errors: &mut Errors) {
+    const COST: &str = "controller.kubernetes.io/pod-deletion-cost";
+    const TOLERATIONS: &str = "scheduler.alpha.kubernetes.io/tolerations";
+    let value = |key: &str| get(pod, "metadata.annotations").get(key).and_then(Value::as_str);
+    if let Some(hash) = value(MIRROR).filter(|_| text(pod, "spec.nodeName").is_empty()) {
+        errors.invalid(
+            format!("{path}[{MIRROR}]"),
+            hash,
+            "must set spec.nodeName if mirror pod annotation is set",
+        );
+    }
+    match value(TOLERATIONS).filter(|list| !list.is_empty()).map(serde_json::from_str::<Option<Vec<Value>>>) {
+        Some(Err(error)) => errors.invalid(path, TOLERATIONS, error.to_string()),
+        Some(Ok(list)) => {
+            for (i, toleration) in list.iter().flatten().enumerate() {
+                placement::toleration(toleration, &format!("{path}.{TOLERATIONS}[{i}]"), errors);
+            }
+        }
+        None => {}
+    }
+    let is_padded = |cost: &str| cost.starts_with('+') || cost.starts_with('0') && cost != "0";
+    if let Some(cost) = value(COST).filter(|cost| cost.parse::<i32>().is_err() || is_padded(cost)) {
+        errors.invalid(format!("{path}[{COST}]"), cost, "must be a 32bit integer");
+    }
+    profiles::validate_annotations(pod, path, errors);
+}
+
+/// Validates `resourceClaims`, and returns their names.
+fn resource_claims<'a>(spec: &'a Value, path: &str, errors: &mut Errors) -> Claims<'a> {
+    const FIELDS: [&str; 2] = ["resourceClaimName", "resourceClaimTemplateName"];
+    let mut known = Claims::new();
+    for (i, claim) in items(spec, "resourceClaims").iter().enumerate() {
+        let (at, name) = (format!("{path}.resourceClaims[{i}]"), text(claim, "name"));
+        match name.is_empty() || known.insert(name) {
+            true => errors.required_name(claim, &at, "name", names::label),
+            false => errors.duplicate(format!("{at}.name"), name),
+        }
+        match FIELDS.map(|field| has(claim, field)) {
+            [true, true] => {
+                let detail =
+                    "at most one of `resourceClaimName` or `resourceClaimTemplateName` may be specified";
+                errors.invalid(&at, claim.clone(), detail);
+            }
+            [false, false] => {
+                let detail = "must specify one of: `resourceClaimName`, `resourceClaimTemplateName`";
+                errors.invalid(&at, claim.clone(), detail);
+            }
+            _ => {}
+        }
+        for field in FIELDS {
+            errors.name_if_set(claim, &at, field, names::subdomain);
+        }
+    }
+    known
+}
+
+fn validate_spec(spec: &Value, path: &str, holder: Holder<'_>, errors: &mut Errors) {
+    let volumes = volumes::validate(items(spec, "volumes"), &format!("{path}.volumes"), holder, errors);
+    let pod = PodFacts { spec, volumes, claims: resource_claims(spec, path, errors) };
+    containers::validate(&pod, path, errors);
+    resources::of_pod(spec, path, &pod.claims, errors);
     host_network(spec, path, holder, errors);
     let restart = text(spec, "restartPolicy");
     errors.one_of(&format!("{path}.restartPolicy"), restart, &["Always", "OnFailure", "Never"]);
@@ -55,7 +137,8 @@ pub fn validate_spec(spec: &Value, path: &str, holder: Holder<'_>, errors: &mut 
     gates(spec, path, errors);
     identity(spec, path, errors);
     host_aliases(spec, path, errors);
-    overhead_and_os(spec, path, errors);
+    resources::overhead(get(spec, "overhead"), &format!("{path}.overhead"), errors);
+    windows::validate_os(spec, path, errors);
 }
 
 fn host_network(spec: &Value, path: &str, holder: Holder<'_>, errors: &mut Errors) {
@@ -111,7 +194,7 @@ fn dns_config(spec: &Value, path: &str, errors: &mut Errors) {
         errors.invalid(format!("{path}.searches"), get(config, "searches").clone(), detail);
     }
     for (i, search) in searches.iter().enumerate().filter(|(_, s)| **s != ".") {
-        let search = search.trim_end_matches('.');
+        let search = search.strip_suffix('.').unwrap_or(search);
         let reasons = names::subdomain_with_underscore(search);
         errors.reasons(&format!("{path}.searches[{i}]"), search, reasons);
     }
@@ -141,8 +224,7 @@ fn gates(spec: &Value, path: &str, errors: &mut Errors) {
 
 /// Validates the names in the spec: service account, node, host, priority class and others.
 fn identity(spec: &Value, path: &str, errors: &mut Errors) {
-    type Check = fn(&str) -> Vec<String>;
-    let checks: [(&str, Check); 6] = [
+    let checks: [(&str, NameCheck); 6] = [
         ("serviceAccountName", names::subdomain),
         ("nodeName", names::subdomain),
         ("hostname", names::label),
@@ -151,16 +233,13 @@ fn identity(spec: &Value, path: &str, errors: &mut Errors) {
         ("runtimeClassName", names::subdomain),
     ];
     for (field, check) in checks {
-        let value = text(spec, field);
-        if !value.is_empty() {
-            errors.reasons(&format!("{path}.{field}"), value, check(value));
-        }
+        errors.name_if_set(spec, path, field, check);
     }
     hostname_override(spec, path, errors);
     errors.in_range(spec, path, "activeDeadlineSeconds", 1, i64::from(i32::MAX));
-    let policy = text(spec, "preemptionPolicy");
-    let policies = ["PreemptLowerPriority", "Never"];
-    errors.one_of_or_empty(&format!("{path}.preemptionPolicy"), policy, &policies);
+    if let Some(policy) = get(spec, "preemptionPolicy").as_str() {
+        errors.one_of(&format!("{path}.preemptionPolicy"), policy, &["PreemptLowerPriority", "Never"]);
+    }
 }
 
 fn hostname_override(spec: &Value, path: &str, errors: &mut Errors) {
@@ -184,15 +263,5 @@ fn host_aliases(spec: &Value, path: &str, errors: &mut Errors) {
         for (j, name) in texts(alias, "hostnames").enumerate() {
             errors.reasons(&format!("{at}.hostnames[{j}]"), name, names::subdomain(name));
         }
-    }
-}
-
-fn overhead_and_os(spec: &Value, path: &str, errors: &mut Errors) {
-    for (name, value) in members(spec, "overhead") {
-        errors.quantity(value, &format!("{path}.overhead[{name}]"));
-    }
-    let os = get(spec, "os");
-    if !os.is_null() {
-        errors.one_of(&format!("{path}.os.name"), text(os, "name"), &["linux", "windows"]);
     }
 }

@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, HashSet};
 
 use serde_json::Value;
 
-use super::paths::{descending_path, no_backsteps};
+use super::Holder;
+use super::paths::descending_path;
 use super::references::{field_reference, resource_reference};
 use crate::field::{FieldError, count};
 use crate::kinds::checks::Errors;
+use crate::kinds::volume_source::{self, Owner};
 use crate::names;
 use crate::quantity::Quantity;
 use crate::value::{get, has, int, items, text, texts};
@@ -17,140 +19,129 @@ pub type Volumes<'a> = BTreeMap<&'a str, &'a Value>;
 
 const MODE: &str = "must be a number between 0 and 0777 (octal), both inclusive";
 
-/// Validates the volumes of a pod, or of a template if `pod_name` is empty.
-pub fn validate<'a>(volumes: &'a [Value], path: &str, pod_name: &str, errors: &mut Errors) -> Volumes<'a> {
+/// Validates the volumes of a pod or template. Returns the valid ones.
+pub(super) fn validate<'a>(
+    volumes: &'a [Value],
+    path: &str,
+    holder: Holder<'_>,
+    errors: &mut Errors,
+) -> Volumes<'a> {
     let mut known = Volumes::new();
+    let ephemeral = volumes.iter().filter(|volume| has(volume, "ephemeral") && !holder.name.is_empty());
+    let generated: HashSet<String> =
+        ephemeral.map(|volume| format!("{}-{}", holder.name, text(volume, "name"))).collect();
     for (i, volume) in volumes.iter().enumerate() {
         let at = format!("{path}[{i}]");
         let before = count(&errors.0);
         let name = text(volume, "name");
-        source(volume, &at, pod_name, errors);
-        match name {
-            "" => errors.required(format!("{at}.name"), ""),
-            name => errors.reasons(&format!("{at}.name"), name, names::label(name)),
+        if let Some(field) = volume_source::only_one(volume, &at, &SOURCES, errors) {
+            source(volume, &at, field, holder, errors);
         }
+        if volume_source::is_iscsi_name_too_long(volume, name) {
+            errors.invalid(format!("{at}.name"), name, volume_source::ISCSI_NAME_TOO_LONG);
+        }
+        errors.required_name(volume, &at, "name", names::label);
         if known.contains_key(name) {
             errors.duplicate(format!("{at}.name"), name);
         }
         if count(&errors.0) == before {
             known.insert(name, volume);
         }
+        let claim = text(volume, "persistentVolumeClaim.claimName");
+        if generated.contains(claim) {
+            let detail = "must not reference a PVC that gets created for an ephemeral volume";
+            errors.invalid(format!("{at}.persistentVolumeClaim.claimName"), claim, detail);
+        }
     }
     known
 }
 
-/// Volume sources with their required fields.
-const SOURCES: [(&str, &[&str]); 29] = [
-    ("emptyDir", &[]),
-    ("hostPath", &["path"]),
-    ("gitRepo", &["repository"]),
-    ("gcePersistentDisk", &["pdName"]),
-    ("awsElasticBlockStore", &["volumeID"]),
-    ("secret", &["secretName"]),
-    ("nfs", &["server", "path"]),
-    ("iscsi", &["targetPortal", "iqn"]),
-    ("glusterfs", &["endpoints", "path"]),
-    ("flocker", &[]),
-    ("persistentVolumeClaim", &["claimName"]),
-    ("rbd", &["image"]),
-    ("cinder", &["volumeID"]),
-    ("cephfs", &[]),
-    ("quobyte", &["registry", "volume"]),
-    ("downwardAPI", &[]),
-    ("fc", &[]),
-    ("flexVolume", &["driver"]),
-    ("configMap", &["name"]),
-    ("azureFile", &["secretName", "shareName"]),
-    ("vsphereVolume", &["volumePath"]),
-    ("photonPersistentDisk", &["pdID"]),
-    ("portworxVolume", &["volumeID"]),
-    ("azureDisk", &["diskName", "diskURI"]),
-    ("storageos", &[]),
-    ("projected", &[]),
-    ("scaleIO", &["gateway", "system", "volumeName"]),
-    ("csi", &["driver"]),
-    ("ephemeral", &[]),
+/// Sources of a volume. If several are set, the first one applies.
+const SOURCES: [&str; 30] = [
+    "emptyDir",
+    "hostPath",
+    "gitRepo",
+    "gcePersistentDisk",
+    "awsElasticBlockStore",
+    "secret",
+    "nfs",
+    "iscsi",
+    "glusterfs",
+    "flocker",
+    "persistentVolumeClaim",
+    "rbd",
+    "cinder",
+    "cephfs",
+    "quobyte",
+    "downwardAPI",
+    "fc",
+    "flexVolume",
+    "configMap",
+    "azureFile",
+    "vsphereVolume",
+    "photonPersistentDisk",
+    "portworxVolume",
+    "azureDisk",
+    "storageos",
+    "projected",
+    "scaleIO",
+    "csi",
+    "ephemeral",
+    "image",
 ];
 
-fn source(volume: &Value, path: &str, pod_name: &str, errors: &mut Errors) {
-    let mut found = 0;
-    for (field, needed) in SOURCES {
-        let source = get(volume, field);
-        if source.is_null() {
-            continue;
-        }
-        let at = format!("{path}.{field}");
-        found += 1;
-        if found > 1 {
-            errors.forbidden(at, "may not specify more than 1 volume type");
-            continue;
-        }
-        for needed in needed {
-            errors.present(source, &at, needed);
-        }
-        details(field, source, &at, errors);
-    }
-    if has(volume, "image") {
-        found += 1;
-        let policy = text(volume, "image.pullPolicy");
-        let policies = ["Always", "IfNotPresent", "Never"];
-        errors.one_of_or_empty(&format!("{path}.image.pullPolicy"), policy, &policies);
-    }
-    if found == 0 {
-        errors.required(path, "must specify a volume type");
-    }
-    if has(volume, "ephemeral") && !pod_name.is_empty() {
-        let name = text(volume, "name");
-        let claim = format!("{pod_name}-{name}");
-        for reason in names::subdomain(&claim) {
-            errors.invalid(format!("{path}.name"), name, format!("PVC name {claim:?}: {reason}"));
-        }
-    }
-}
-
-fn details(field: &str, source: &Value, path: &str, errors: &mut Errors) {
+fn source(volume: &Value, volume_path: &str, field: &str, holder: Holder<'_>, errors: &mut Errors) {
+    let (source, path) = (get(volume, field), &format!("{volume_path}.{field}"));
+    mode(source, path, "defaultMode", errors);
     match field {
         "emptyDir" => {
-            let limit = get(source, "sizeLimit");
-            if Quantity::from_json(limit).is_ok_and(|limit| limit.is_negative()) {
+            if Quantity::from_json(get(source, "sizeLimit")).is_ok_and(|limit| limit.is_negative()) {
                 let detail = "SizeLimit field must be a valid resource quantity";
                 errors.forbidden(format!("{path}.sizeLimit"), detail);
             }
         }
-        "hostPath" => host_path(source, path, errors),
+        "gitRepo" => {
+            errors.present(source, path, "repository");
+            descending_path(text(source, "directory"), &format!("{path}.directory"), errors);
+        }
         "secret" | "configMap" => {
-            mode(source, path, "defaultMode", errors);
+            errors.present(source, path, if field == "secret" { "secretName" } else { "name" });
             keys(items(source, "items"), path, errors);
         }
-        "downwardAPI" => {
-            mode(source, path, "defaultMode", errors);
-            for item in items(source, "items") {
-                downward_file(item, path, errors);
-            }
-        }
-        "projected" => {
-            mode(source, path, "defaultMode", errors);
-            projected(source, path, errors);
-        }
+        "persistentVolumeClaim" => _ = errors.present(source, path, "claimName"),
+        "downwardAPI" => items(source, "items").iter().for_each(|item| downward_file(item, path, errors)),
+        "projected" => projected(source, path, errors),
         "ephemeral" => {
-            let template = get(source, "volumeClaimTemplate");
-            match template.is_null() {
-                true => errors.required(format!("{path}.volumeClaimTemplate"), ""),
-                false => {
-                    let at = format!("{path}.volumeClaimTemplate.spec");
-                    validate_claim_spec(get(template, "spec"), &at, errors);
-                }
+            claim_template(
+                get(source, "volumeClaimTemplate"),
+                &format!("{path}.volumeClaimTemplate"),
+                errors,
+            );
+            let name = text(volume, "name");
+            let claim = format!("{}-{name}", holder.name);
+            for reason in
+                names::subdomain(&claim).iter().filter(|_| !holder.name.is_empty() && !name.is_empty())
+            {
+                errors.invalid(format!("{volume_path}.name"), name, format!("PVC name {claim:?}: {reason}"));
             }
         }
-        _ => {}
+        "image" => {
+            if holder.is_pod {
+                errors.present(source, path, "reference");
+            }
+            let policy = text(source, "pullPolicy");
+            errors.one_of(&format!("{path}.pullPolicy"), policy, &["Always", "IfNotPresent", "Never"]);
+        }
+        _ => volume_source::validate(volume, volume_path, field, Owner::Pod, errors),
     }
 }
 
-fn host_path(source: &Value, path: &str, errors: &mut Errors) {
-    no_backsteps(text(source, "path"), &format!("{path}.path"), errors);
-    let kinds =
-        ["BlockDevice", "CharDevice", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket"];
-    errors.one_of_or_empty(&format!("{path}.type"), text(source, "type"), &kinds);
+fn claim_template(template: &Value, path: &str, errors: &mut Errors) {
+    if template.is_null() {
+        return errors.required(path, "");
+    }
+    errors.template_metadata(get(template, "metadata"), &format!("{path}.metadata"));
+    validate_claim_spec(get(template, "spec"), &format!("{path}.spec"), errors);
 }
 
 fn mode(source: &Value, path: &str, field: &str, errors: &mut Errors) {
@@ -208,8 +199,6 @@ fn projected(source: &Value, path: &str, errors: &mut Errors) {
         let kinds = part.as_object().map_or(0, |p| p.values().filter(|v| !v.is_null()).count());
         if kinds > 1 {
             errors.forbidden(at.as_str(), "may not specify more than 1 volume type per source");
-        } else if kinds == 0 {
-            errors.required(at.as_str(), "must specify exactly 1 volume type per source");
         }
         for field in ["secret", "configMap"] {
             let inner = get(part, field);
@@ -224,12 +213,14 @@ fn projected(source: &Value, path: &str, errors: &mut Errors) {
         }
         for file in items(part, "downwardAPI.items") {
             downward_file(file, &format!("{at}.downwardAPI"), errors);
-            claim_paths(&mut paths, &[text(file, "path")], path, "downwardAPI", errors);
+            claim_paths(&mut paths, &[text(file, "path")], path, text(file, "path"), errors);
         }
         let token = get(part, "serviceAccountToken");
         if !token.is_null() {
             service_account_token(token, &format!("{at}.serviceAccountToken"), errors);
-            claim_paths(&mut paths, &[text(token, "path")], path, "serviceAccountToken", errors);
+            if errors.present(token, path, "path") {
+                own_path(text(token, "path"), &format!("{path}.path"), errors);
+            }
         }
     }
 }
@@ -256,9 +247,6 @@ fn service_account_token(token: &Value, path: &str, errors: &mut Errors) {
         } else if seconds > 1 << 32 {
             errors.invalid(at, seconds, "may not specify a duration larger than 2^32 seconds");
         }
-    }
-    if errors.present(token, path, "path") {
-        own_path(text(token, "path"), &format!("{path}.path"), errors);
     }
 }
 
@@ -295,8 +283,7 @@ pub fn validate_claim_spec(spec: &Value, path: &str, errors: &mut Errors) {
             errors.reasons(&format!("{path}.{field}"), class, names::subdomain(class));
         }
     }
-    let mode = text(spec, "volumeMode");
-    errors.one_of_or_empty(&format!("{path}.volumeMode"), mode, &["Block", "Filesystem"]);
+    errors.supported_if_set(spec, path, "volumeMode", &["Block", "Filesystem"]);
     data_sources(spec, path, errors);
 }
 

@@ -5,6 +5,8 @@ use std::collections::{HashMap, HashSet};
 use serde_json::Value;
 
 use super::super::warn;
+use super::container_list::with_paths;
+use super::profiles::{APP_ARMOR_OF_CONTAINER, SECCOMP_OF_CONTAINER, SECCOMP_OF_POD};
 use super::{PREFERRED, REQUIRED};
 use crate::value::{get, has, int, items, text};
 
@@ -20,10 +22,6 @@ const ANNOTATIONS: [(&str, &str); 3] = [
         "non-functional in v1.11+; use the \"sysctls\" field instead",
     ),
 ];
-
-const SECCOMP_OF_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
-const SECCOMP_OF_CONTAINER: &str = "container.seccomp.security.alpha.kubernetes.io/";
-const APP_ARMOR_OF_CONTAINER: &str = "container.apparmor.security.beta.kubernetes.io/";
 
 /// Deprecated volume types: field, name in the warning, and since when.
 pub const VOLUMES: [(&str, &str, &str); 9] = [
@@ -88,7 +86,7 @@ pub fn warnings(pod: &Value, path: &str) -> Vec<String> {
         warn::fraction(get(spec, "overhead"), name, &format!("{at}.overhead"), &mut found);
     }
     profiles(pod, path, &mut found);
-    let containers = containers(spec, &at);
+    let containers: Vec<_> = with_paths(spec, &at).collect();
     for (container, at) in &containers {
         for name in ["memory", "ephemeral-storage"] {
             for list in ["limits", "requests"] {
@@ -185,7 +183,7 @@ fn profiles(pod: &Value, path: &str, found: &mut Vec<String>) {
     if !has(spec, "securityContext.seccompProfile") {
         say(SECCOMP_OF_POD, SECCOMP);
     }
-    for (container, _) in containers(spec, "") {
+    for (container, _) in with_paths(spec, "") {
         let name = text(container, "name");
         if !has(container, "securityContext.seccompProfile") {
             say(&format!("{SECCOMP_OF_CONTAINER}{name}"), SECCOMP);
@@ -199,15 +197,6 @@ fn profiles(pod: &Value, path: &str, found: &mut Vec<String>) {
             say(&format!("{APP_ARMOR_OF_CONTAINER}{name}"), words);
         }
     }
-}
-
-/// Returns all containers with their paths, in Kubernetes' order.
-fn containers<'s>(spec: &'s Value, path: &str) -> Vec<(&'s Value, String)> {
-    let of = |list: &'static str| {
-        let path = path.to_owned();
-        items(spec, list).iter().enumerate().map(move |(i, c)| (c, format!("{path}.{list}[{i}]")))
-    };
-    of("initContainers").chain(of("containers")).chain(of("ephemeralContainers")).collect()
 }
 
 fn environment(container: &Value, path: &str, found: &mut Vec<String>) {

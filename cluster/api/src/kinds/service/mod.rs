@@ -41,7 +41,10 @@ const SERVICE_COLUMNS: &[Col] = &[
     ("Selector", "string", "", 1),
 ];
 
+mod addresses;
 mod validate;
+
+pub use addresses::validate_service_addresses;
 
 /// Default timeout of `ClientIP` session affinity, in seconds.
 const AFFINITY_SECONDS: i64 = 10_800;
@@ -78,6 +81,11 @@ impl Strategy for Service {
         }
         if text(object, "spec.type") == "LoadBalancer" {
             set_default(object, "spec.allocateLoadBalancerNodePorts", true);
+            for point in items_mut(object, "status.loadBalancer.ingress") {
+                if !text(point, "ip").is_empty() {
+                    set_default(point, "ipMode", "VIP");
+                }
+            }
         }
     }
 
@@ -88,6 +96,7 @@ impl Strategy for Service {
             set(object, "spec.clusterIPs", json!([ip]));
         }
         default_families(object);
+        drop_unused_policy(object);
     }
 
     fn prepare_update(&self, _r: &Resource, new: &mut Value, old: &Value, _ctx: &Ctx) {
@@ -95,6 +104,7 @@ impl Strategy for Service {
         keep_allocated(new, old);
         drop_type_dependent(new, old);
         default_families(new);
+        drop_unused_policy(new);
     }
 
     fn validate(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {
@@ -103,6 +113,10 @@ impl Strategy for Service {
 
     fn validate_update(&self, _r: &Resource, new: &Value, old: &Value) -> Vec<FieldError> {
         validate::update(new, old)
+    }
+
+    fn validate_subresource(&self, _r: &Resource, _s: &str, new: &Value, _old: &Value) -> Vec<FieldError> {
+        validate::status(new)
     }
 
     fn warnings(&self, _r: &Resource, object: &Value, _old: Option<&Value>) -> Vec<String> {
@@ -125,7 +139,7 @@ impl Strategy for Service {
 
 /// Returns whether the service type has a cluster IP (`None` counts).
 pub fn needs_cluster_ip(object: &Value) -> bool {
-    matches!(text(object, "spec.type"), "ClusterIP" | "NodePort" | "LoadBalancer")
+    text(object, "spec.type") != "ExternalName"
 }
 
 /// Returns whether the service's ports need node ports.
@@ -170,6 +184,14 @@ fn default_families(object: &mut Value) {
         let single = !both || text(object, "spec.ipFamilyPolicy") == "SingleStack";
         let families = if single { json!([own]) } else { json!([own, other]) };
         set(object, "spec.ipFamilies", families);
+    }
+}
+
+/// Removes a valid internal traffic policy from a service that is only a name.
+fn drop_unused_policy(object: &mut Value) {
+    const PATH: &str = "spec.internalTrafficPolicy";
+    if text(object, "spec.type") == "ExternalName" && matches!(text(object, PATH), "Cluster" | "Local") {
+        remove(object, PATH);
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use serde_json::{Value, json};
 
-use super::{is_external, is_headless, needs_health_check_port};
+use super::{addresses, is_external, is_headless, needs_health_check_port};
 use crate::field::FieldError;
 use crate::kinds::checks::Errors;
 use crate::kinds::endpoints::endpoint_ip;
@@ -12,14 +12,22 @@ use crate::kinds::warn;
 use crate::names;
 use crate::value::{get, has, int, items, text, texts};
 
-/// Port of the kubelet.
-const AGENT_PORT: i64 = 10_250;
+const TOPOLOGY_MODE: &str = "service.kubernetes.io/topology-mode";
+const HINTS: &str = "service.kubernetes.io/topology-aware-hints";
+const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 
 /// Maximum timeout of `ClientIP` session affinity: one day.
 const MAX_AFFINITY_SECONDS: i64 = 86_400;
 
 pub fn service(object: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
+    let annotations = get(object, "metadata.annotations");
+    if let (Some(mode), Some(hints)) = (annotations.get(TOPOLOGY_MODE), annotations.get(HINTS))
+        && mode != hints
+    {
+        let detail = format!("must match annotations[{HINTS}] when both are specified");
+        errors.invalid(format!("metadata.annotations[{TOPOLOGY_MODE}]"), mode.clone(), detail);
+    }
     let kind = text(object, "spec.type");
     if items(object, "spec.ports").is_empty() && !is_headless(object) && kind != "ExternalName" {
         errors.required("spec.ports", "");
@@ -28,36 +36,25 @@ pub fn service(object: &Value) -> Vec<FieldError> {
     ports(object, kind, &mut errors);
     errors.labels(get(object, "spec.selector"), "spec.selector");
     affinity(object, &mut errors);
-    if kind != "ExternalName" {
-        cluster_ips(object, &mut errors);
-    }
+    errors.extend(addresses::validate_service_addresses(object));
     for (i, ip) in texts(object, "spec.externalIPs").enumerate() {
         endpoint_ip(ip, &format!("spec.externalIPs[{i}]"), &mut errors);
     }
     let kinds = ["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"];
     errors.one_of("spec.type", kind, &kinds);
     load_balancer(object, kind, &mut errors);
-    traffic(object, kind, &mut errors);
+    traffic(object, &mut errors);
     errors.0
 }
 
 fn of_type(object: &Value, kind: &str, errors: &mut Errors) {
     match kind {
-        "LoadBalancer" | "NodePort" => {
-            if kind == "LoadBalancer" {
-                for (i, port) in items(object, "spec.ports").iter().enumerate() {
-                    if int(port, "port") == Some(AGENT_PORT) {
-                        let detail = format!(
-                            "may not expose port {AGENT_PORT} externally since it is used by kubelet"
-                        );
-                        errors.invalid(format!("spec.ports[{i}]"), AGENT_PORT, detail);
-                    }
-                }
-            }
-            if is_headless(object) {
-                let detail = format!("may not be set to 'None' for {kind} services");
-                errors.invalid("spec.clusterIPs[0]", "None", detail);
-            }
+        "LoadBalancer" | "NodePort" if is_headless(object) => {
+            errors.invalid(
+                "spec.clusterIPs[0]",
+                "None",
+                format!("may not be set to 'None' for {kind} services"),
+            );
         }
         "ExternalName" => {
             for field in ["clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
@@ -66,7 +63,8 @@ fn of_type(object: &Value, kind: &str, errors: &mut Errors) {
                     errors.forbidden(path, "may not be set for ExternalName services");
                 }
             }
-            match text(object, "spec.externalName").trim_end_matches('.') {
+            let name = text(object, "spec.externalName");
+            match name.strip_suffix('.').unwrap_or(name) {
                 "" => errors.required("spec.externalName", ""),
                 name => errors.reasons("spec.externalName", name, names::subdomain(name)),
             }
@@ -93,14 +91,10 @@ fn ports(object: &Value, kind: &str, errors: &mut Errors) {
         errors.port(&format!("{path}.port"), int(port, "port").unwrap_or_default());
         errors.one_of(&format!("{path}.protocol"), text(port, "protocol"), &["SCTP", "TCP", "UDP"]);
         errors.port_or_name(&format!("{path}.targetPort"), get(port, "targetPort"));
-        let app = text(port, "appProtocol");
-        if !app.is_empty() {
-            errors.reasons(&format!("{path}.appProtocol"), app, names::qualified(app));
-        }
+        errors.name_if_set(port, &path, "appProtocol", names::qualified);
         let node = int(port, "nodePort").unwrap_or_default();
-        if node != 0 && matches!(kind, "ClusterIP" | "ExternalName") {
-            let detail = format!("may not be used when `type` is '{kind}'");
-            errors.forbidden(format!("{path}.nodePort"), detail);
+        if node != 0 && kind == "ClusterIP" {
+            errors.forbidden(format!("{path}.nodePort"), "may not be used when `type` is 'ClusterIP'");
         }
         let protocol = text(port, "protocol");
         if node != 0 && !node_ports.insert((protocol, node)) {
@@ -138,75 +132,33 @@ fn affinity(object: &Value, errors: &mut Errors) {
     }
 }
 
-fn cluster_ips(object: &Value, errors: &mut Errors) {
-    const PATH: &str = "spec.clusterIPs";
-    let list: Vec<&str> = texts(object, PATH).collect();
-    let one = text(object, "spec.clusterIP");
-    match (one, list.first()) {
-        ("", Some(_)) => {
-            let detail = "must be empty when `clusterIP` is not specified";
-            errors.invalid(PATH, json!(list), detail);
-        }
-        ("", None) => {}
-        (_, None) => errors.required(PATH, ""),
-        (one, Some(first)) if one != *first => {
-            errors.invalid(PATH, json!(list), "first value must match `clusterIP`");
-        }
-        _ => {}
-    }
-    let families: Vec<&str> = texts(object, "spec.ipFamilies").collect();
-    let mut seen = HashSet::new();
-    for (i, family) in families.iter().enumerate() {
-        let path = format!("spec.ipFamilies[{i}]");
-        errors.one_of(&path, family, &["IPv4", "IPv6"]);
-        if !seen.insert(family) {
-            errors.duplicate(path, *family);
-        }
-    }
-    let policies = ["PreferDualStack", "RequireDualStack", "SingleStack"];
-    let policy = text(object, "spec.ipFamilyPolicy");
-    errors.one_of_or_empty("spec.ipFamilyPolicy", policy, &policies);
-    if list.len() > 2 {
-        errors.invalid(PATH, json!(list), "may only hold up to 2 values");
-    }
-    for (i, ip) in list.iter().enumerate() {
-        if *ip == "None" && i == 0 {
-            if list.len() > 1 {
-                errors.invalid(PATH, json!(list), "'None' must be the first and only value");
-            }
-            continue;
-        }
-        let path = format!("{PATH}[{i}]");
-        let parsed = errors.ip(&path, ip);
-        if let (Some(parsed), Some(family)) = (parsed, families.get(i))
-            && parsed.is_ipv6() != (*family == "IPv6")
-        {
-            let detail = format!("expected an {family} value as indicated by `ipFamilies[{i}]`");
-            errors.invalid(path, *ip, detail);
-        }
-    }
-}
-
 fn load_balancer(object: &Value, kind: &str, errors: &mut Errors) {
-    for (i, range) in texts(object, "spec.loadBalancerSourceRanges").enumerate() {
-        errors.cidr(&format!("spec.loadBalancerSourceRanges[{i}]"), range.trim());
+    // Kubernetes' messages spell the field with a capital letter.
+    const RANGES: &str = "spec.LoadBalancerSourceRanges";
+    let mut used = Vec::new();
+    if !items(object, "spec.loadBalancerSourceRanges").is_empty() {
+        used.push(RANGES.to_owned());
+        for (i, range) in texts(object, "spec.loadBalancerSourceRanges").enumerate() {
+            errors.cidr(&format!("{RANGES}[{i}]"), range.trim());
+        }
+    } else if let Some(ranges) = get(object, "metadata.annotations")[SOURCE_RANGES].as_str() {
+        let path = format!("metadata.annotations[{SOURCE_RANGES}]");
+        for range in ranges.split(',').filter(|_| !ranges.trim().is_empty()) {
+            errors.cidr(&path, range.trim());
+        }
+        used.push(path);
     }
     if kind == "LoadBalancer" {
-        let class = text(object, "spec.loadBalancerClass");
-        if !class.is_empty() {
-            errors.reasons("spec.loadBalancerClass", class, names::qualified(class));
-        }
-        return;
+        return errors.name_if_set(object, "", "spec.loadBalancerClass", names::qualified);
     }
-    let fields = ["loadBalancerSourceRanges", "allocateLoadBalancerNodePorts", "loadBalancerClass"];
-    for path in fields.map(|field| format!("spec.{field}")) {
-        if has(object, &path) {
-            errors.forbidden(path, "may only be used when `type` is 'LoadBalancer'");
-        }
+    let fields = ["spec.allocateLoadBalancerNodePorts", "spec.loadBalancerClass"];
+    used.extend(fields.into_iter().filter(|path| has(object, path)).map(String::from));
+    for path in used {
+        errors.forbidden(path, "may only be used when `type` is 'LoadBalancer'");
     }
 }
 
-fn traffic(object: &Value, kind: &str, errors: &mut Errors) {
+fn traffic(object: &Value, errors: &mut Errors) {
     const EXTERNAL: &str = "spec.externalTrafficPolicy";
     let policy = text(object, EXTERNAL);
     match is_external(object) {
@@ -221,34 +173,55 @@ fn traffic(object: &Value, kind: &str, errors: &mut Errors) {
     if port != 0 && !needs_health_check_port(object) {
         let detail = "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'";
         errors.invalid(HEALTH, port, detail);
+    } else if port != 0 {
+        errors.port(HEALTH, port);
     }
-    const INTERNAL: &str = "spec.internalTrafficPolicy";
-    let policy = text(object, INTERNAL);
-    match kind {
-        "ExternalName" => errors.one_of_or_empty(INTERNAL, policy, &["Cluster", "Local"]),
-        _ => errors.one_of(INTERNAL, policy, &["Cluster", "Local"]),
-    }
-    let distribution = text(object, "spec.trafficDistribution");
-    let words = ["PreferClose", "PreferSameZone", "PreferSameNode"];
-    errors.one_of_or_empty("spec.trafficDistribution", distribution, &words);
+    errors.supported_if_set(object, "", "spec.internalTrafficPolicy", &["Cluster", "Local"]);
+    let distributions = ["PreferClose", "PreferSameZone", "PreferSameNode"];
+    errors.supported_if_set(object, "", "spec.trafficDistribution", &distributions);
 }
 
-/// Checks that a service keeps its cluster IPs as long as its type needs them.
+/// Checks that a service keeps what was allocated for it, as long as its type needs it.
 pub fn update(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    if !super::needs_cluster_ip(new) || !super::needs_cluster_ip(old) {
-        return errors.0;
-    }
-    let (before, now) = (texts(old, "spec.clusterIPs").next(), texts(new, "spec.clusterIPs").next());
-    if before.is_some() && before != now {
-        let path = "spec.clusterIPs[0]";
-        let detail = "may not change once set";
-        errors.invalid(path, get(new, "spec.clusterIPs").clone(), detail);
-    }
+    addresses::update(new, old, &mut errors);
     let class = "spec.loadBalancerClass";
     let both = text(new, "spec.type") == "LoadBalancer" && text(old, "spec.type") == "LoadBalancer";
     if both && get(new, class) != get(old, class) {
         errors.invalid(class, get(new, class).clone(), "may not change once set");
+    }
+    let port = "spec.healthCheckNodePort";
+    if needs_health_check_port(new)
+        && needs_health_check_port(old)
+        && has(old, port)
+        && get(new, port) != get(old, port)
+    {
+        errors.forbidden(port, crate::meta::IMMUTABLE);
+    }
+    errors.0
+}
+
+pub fn status(object: &Value) -> Vec<FieldError> {
+    const PATH: &str = "status.loadBalancer.ingress";
+    let mut errors = Errors::default();
+    if text(object, "spec.type") != "LoadBalancer" && !items(object, PATH).is_empty() {
+        errors.forbidden(PATH, "may only be used when `spec.type` is 'LoadBalancer'");
+        return errors.0;
+    }
+    for (i, point) in items(object, PATH).iter().enumerate() {
+        let (ip, host, at) = (text(point, "ip"), text(point, "hostname"), format!("{PATH}[{i}]"));
+        if !ip.is_empty() {
+            errors.ip(&format!("{at}.ip"), ip);
+            errors.supported_if_set(point, &at, "ipMode", &["Proxy", "VIP"]);
+        } else if has(point, "ipMode") {
+            errors.forbidden(format!("{at}.ipMode"), "may not be specified when `ip` is not set");
+        }
+        if !host.is_empty() {
+            errors.name_if_set(point, &at, "hostname", names::subdomain);
+        }
+        if host.parse::<std::net::IpAddr>().is_ok() {
+            errors.invalid(format!("{at}.hostname"), host, "must be a DNS name, not an IP address");
+        }
     }
     errors.0
 }
@@ -257,11 +230,8 @@ pub fn update(new: &Value, old: &Value) -> Vec<FieldError> {
 pub fn warnings(object: &Value) -> Vec<String> {
     let mut found = Vec::new();
     let spec = get(object, "spec");
-    const HINTS: &str = "service.kubernetes.io/topology-aware-hints";
     if get(object, "metadata.annotations").get(HINTS).is_some() {
-        found.push(format!(
-            "annotation {HINTS} is deprecated, please use service.kubernetes.io/topology-mode instead"
-        ));
+        found.push(format!("annotation {HINTS} is deprecated, please use {TOPOLOGY_MODE} instead"));
     }
     let (kind, external) = (text(spec, "type"), items(spec, "externalIPs"));
     let headless = kind == "ClusterIP" && text(spec, "clusterIP") == "None";

@@ -12,7 +12,7 @@ use super::builtin::{Builtin, Col};
 use crate::columns::{age_cell, name_cell};
 use crate::value::{has, items, items_mut, set_default};
 
-pub use validate::{client_config, match_conditions, rule_with_operations};
+pub use validate::{client_config, match_conditions, review_versions, rule_with_operations};
 
 pub const MUTATING_WEBHOOK_CONFIGURATION: Builtin = Builtin::new(
     "admissionregistration.k8s.io",

@@ -12,28 +12,12 @@ use crate::value::{get, has, int, items, text, texts};
 
 const ACCEPTED: [&str; 2] = ["v1", "v1beta1"];
 const NO_SIDE_EFFECTS: [&str; 2] = ["None", "NoneOnDryRun"];
-const SIDE_EFFECTS: [&str; 4] = ["None", "NoneOnDryRun", "Some", "Unknown"];
 const MAX_CONDITIONS: usize = 64;
-
-/// Rules that an update may violate because the old object did.
-struct Lenient {
-    side_effects: bool,
-    versions: bool,
-    names: bool,
-}
 
 /// Validates the webhooks of a configuration; `old` is the previous version on an update.
 pub fn hooks(object: &Value, old: Option<&Value>, mutating: bool) -> Vec<FieldError> {
     let mut errors = Errors::default();
     let before = old.map_or(&[][..], |old| items(old, "webhooks"));
-    let lenient = Lenient {
-        side_effects: !before.iter().all(|h| NO_SIDE_EFFECTS.contains(&text(h, "sideEffects"))),
-        versions: !before.iter().all(|h| {
-            let mut versions = texts(h, "admissionReviewVersions").peekable();
-            versions.peek().is_none() || versions.any(|v| ACCEPTED.contains(&v))
-        }),
-        names: before.iter().map(|h| text(h, "name")).collect::<HashSet<_>>().len() < before.len(),
-    };
     let mut seen: HashSet<&str> = HashSet::new();
     let hooks = items(object, "webhooks");
     let same_conditions = old.is_some()
@@ -42,39 +26,40 @@ pub fn hooks(object: &Value, old: Option<&Value>, mutating: bool) -> Vec<FieldEr
     for (i, hook) in hooks.iter().enumerate() {
         let path = format!("webhooks[{i}]");
         let name = text(hook, "name");
-        fully_qualified(name, &format!("{path}.name"), &mut errors);
-        hook_policies(hook, &path, &lenient, mutating, &mut errors);
+        errors.domain(&format!("{path}.name"), name, 3);
+        hook_policies(hook, &path, mutating, &mut errors);
         if !same_conditions {
             let conditions = items(hook, "matchConditions");
             match_conditions(conditions, &format!("{path}.matchConditions"), false, &mut errors);
         }
-        review_versions(hook, &format!("{path}.admissionReviewVersions"), &lenient, &mut errors);
-        if !lenient.names && !name.is_empty() && seen.contains(name) {
+        let at = format!("{path}.admissionReviewVersions");
+        match items(hook, "admissionReviewVersions") {
+            [] => errors.required(at, format!("must specify one of {}", ACCEPTED.join(", "))),
+            versions => review_versions(versions, &at, &mut errors),
+        }
+        if !name.is_empty() && !seen.insert(name) {
             errors.duplicate(format!("{path}.name"), name);
         }
-        seen.insert(name);
     }
     errors.0
 }
 
-fn hook_policies(hook: &Value, path: &str, lenient: &Lenient, mutating: bool, errors: &mut Errors) {
+fn hook_policies(hook: &Value, path: &str, mutating: bool, errors: &mut Errors) {
     for (i, rule) in items(hook, "rules").iter().enumerate() {
         rule_with_operations(rule, &format!("{path}.rules[{i}]"), errors);
     }
-    let policies: [(&str, &[&str]); 3] = [
-        ("failurePolicy", &["Fail", "Ignore"]),
-        ("matchPolicy", &["Equivalent", "Exact"]),
-        ("reinvocationPolicy", &["IfNeeded", "Never"]),
-    ];
-    for (field, words) in policies.into_iter().take(if mutating { 3 } else { 2 }) {
-        errors.one_of_or_empty(&format!("{path}.{field}"), text(hook, field), words);
+    errors.supported_if_set(hook, path, "failurePolicy", &["Fail", "Ignore"]);
+    errors.supported_if_set(hook, path, "matchPolicy", &["Equivalent", "Exact"]);
+    if mutating {
+        errors.supported_if_set(hook, path, "reinvocationPolicy", &["IfNeeded", "Never"]);
     }
-    let allowed = if lenient.side_effects { &SIDE_EFFECTS[..] } else { &NO_SIDE_EFFECTS[..] };
-    let at = format!("{path}.sideEffects");
-    match text(hook, "sideEffects") {
-        "" => errors.required(at, format!("must specify one of {}", allowed.join(", "))),
-        effects => errors.one_of(&at, effects, allowed),
+    if !has(hook, "sideEffects") {
+        errors.required(
+            format!("{path}.sideEffects"),
+            format!("must specify one of {}", NO_SIDE_EFFECTS.join(", ")),
+        );
     }
+    errors.supported_if_set(hook, path, "sideEffects", &NO_SIDE_EFFECTS);
     if let Some(seconds) = int(hook, "timeoutSeconds").filter(|s| !(1..=30).contains(s)) {
         let detail = "the timeout value must be between 1 and 30 seconds";
         errors.invalid(format!("{path}.timeoutSeconds"), seconds, detail);
@@ -84,37 +69,18 @@ fn hook_policies(hook: &Value, path: &str, lenient: &Lenient, mutating: bool, er
     client_config(get(hook, "clientConfig"), &format!("{path}.clientConfig"), errors);
 }
 
-/// Validates a domain name with at least three parts: `hook.example.com`.
-fn fully_qualified(name: &str, path: &str, errors: &mut Errors) {
-    match name {
-        "" => errors.required(path, ""),
-        name if !names::subdomain(name).is_empty() => {
-            errors.invalid(path, name, names::subdomain(name).join(","));
-        }
-        name if name.split('.').count() < 3 => {
-            let detail = "should be a domain with at least three segments separated by dots";
-            errors.invalid(path, name, detail);
-        }
-        _ => {}
-    }
-}
-
-fn review_versions(hook: &Value, path: &str, lenient: &Lenient, errors: &mut Errors) {
-    let versions: Vec<&str> = texts(hook, "admissionReviewVersions").collect();
-    if versions.is_empty() {
-        return errors.required(path, format!("must specify one of {}", ACCEPTED.join(", ")));
-    }
+/// Validates the versions of AdmissionReview or ConversionReview that a webhook accepts.
+pub fn review_versions(versions: &[Value], path: &str, errors: &mut Errors) {
     let mut seen = HashSet::new();
-    for (i, version) in versions.iter().enumerate() {
+    for (i, version) in versions.iter().filter_map(Value::as_str).enumerate() {
         let at = format!("{path}[{i}]");
         match seen.insert(version) {
-            false => errors.invalid(at, *version, "duplicate version"),
+            false => errors.invalid(at, version, "duplicate version"),
             true => errors.reasons(&at, version, names::label_1035(version)),
         }
     }
-    if !lenient.versions && !versions.iter().any(|version| ACCEPTED.contains(version)) {
-        let detail = format!("must include at least one of {}", ACCEPTED.join(", "));
-        errors.invalid(path, get(hook, "admissionReviewVersions").clone(), detail);
+    if !ACCEPTED.iter().any(|version| seen.contains(version)) {
+        errors.invalid(path, versions, format!("must include at least one of {}", ACCEPTED.join(", ")));
     }
 }
 
@@ -139,7 +105,10 @@ fn url(url: &str, path: &str, errors: &mut Errors) {
         _ => rest.split('/').next().unwrap_or_default(),
     };
     let (user, host) = host.rsplit_once('@').map_or((None, host), |(user, host)| (Some(user), host));
-    if scheme != "https" {
+    if let Some(problem) = syntax_problem(url, rest, host) {
+        return errors.required(path, format!("url must be a valid URL: parse {url:?}: {problem}{FORM}"));
+    }
+    if !scheme.eq_ignore_ascii_case("https") {
         errors.invalid(path, scheme, format!("'https' is the only allowed URL scheme{FORM}"));
     }
     if host.is_empty() {
@@ -156,9 +125,29 @@ fn url(url: &str, path: &str, errors: &mut Errors) {
     }
 }
 
+/// Returns the reason why a URL cannot be parsed. `rest` is the URL without scheme, query and fragment.
+fn syntax_problem(url: &str, rest: &str, host: &str) -> Option<&'static str> {
+    let is_escape =
+        |text: &str| text.get(..2).is_some_and(|digits| digits.bytes().all(|b| b.is_ascii_hexdigit()));
+    let port = host.rsplit(']').next().and_then(|end| end.split_once(':')).map_or("", |(_, port)| port);
+    let problems = [
+        (url.bytes().any(|b| b.is_ascii_control()), "net/url: invalid control character in URL"),
+        (url.starts_with(':'), "missing protocol scheme"),
+        (host.starts_with('[') && !host.contains(']'), "missing ']' in host"),
+        (!port.bytes().all(|b| b.is_ascii_digit()), "invalid port after host"),
+        (host.contains([' ', '\\', '^', '`', '{', '|', '}']), "invalid character in host name"),
+        (!rest.split('%').skip(1).all(is_escape), "invalid URL escape"),
+    ];
+    problems.into_iter().find_map(|(is_found, problem)| is_found.then_some(problem))
+}
+
 fn service(service: &Value, path: &str, errors: &mut Errors) {
-    errors.present(service, path, "name");
-    errors.present(service, path, "namespace");
+    // Kubernetes reports each of these fields with the path of the other.
+    for (field, reported) in [("namespace", "name"), ("name", "namespace")] {
+        if text(service, field).is_empty() {
+            errors.required(format!("{path}.{reported}"), format!("the {field} of the service is empty"));
+        }
+    }
     let port = int(service, "port").unwrap_or_default();
     let reasons = names::port(port);
     if !reasons.is_empty() {
@@ -208,8 +197,7 @@ pub fn rule_with_operations(rule: &Value, path: &str, errors: &mut Errors) {
         errors.required(format!("{path}.apiVersions[{i}]"), "");
     }
     resources(items(rule, "resources"), &format!("{path}.resources"), errors);
-    let scope = text(rule, "scope");
-    errors.one_of_or_empty(&format!("{path}.scope"), scope, &["*", "Cluster", "Namespaced"]);
+    errors.supported_if_set(rule, path, "scope", &["*", "Cluster", "Namespaced"]);
 }
 
 /// Validates resources: `pods`, `pods/status`, `pods/*`, `*/scale`, `*/*`. None may include another one.

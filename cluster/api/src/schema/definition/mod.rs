@@ -17,22 +17,21 @@ const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "st
 
 /// Returns all errors in the schema at `path`.
 pub(super) fn check(schema: &Value, path: &str) -> Vec<FieldError> {
-    let mut errors = structural::check(schema, path);
-    let Some(root) = schema.as_object() else { return errors };
-    if truth(root, "nullable") {
-        field::add(
-            &mut errors,
-            FieldError::forbidden(child(path, "nullable"), "nullable cannot be true at the root"),
-        );
-    }
-    let mut checker = Checker { errors: Vec::new(), rules: Vec::new(), costs: Vec::new() };
-    if errors.is_empty() {
-        let mut defaults = Vec::new();
-        check_defaults(root, path, true, false, &mut defaults);
-        field::extend(&mut errors, defaults);
-    }
+    let Some(root) = schema.as_object() else { return structural::check(schema, path) };
+    let mut checker = Checker::default();
     let place = Place { root: true, cardinality: Some(1), ..Place::default() };
     checker.node(root, path, &place, 0);
+    let mut errors = if checker.has_unsupported { Vec::new() } else { structural::check(schema, path) };
+    if errors.is_empty() && !checker.has_unsupported {
+        check_defaults(root, path, true, false, &mut errors);
+    }
+    if truth(root, "nullable") {
+        checker.forbidden(child(path, "nullable"), "nullable cannot be true at the root");
+    }
+    // `$schema` is the only unsupported keyword without an error of its own.
+    if checker.has_unsupported && checker.errors.is_empty() {
+        errors.push(FieldError::invalid(path, "", "OpenAPIV3Schema 'schema' is not supported"));
+    }
     // Rules can only be checked if the schema is valid.
     let sound = errors.is_empty() && checker.errors.is_empty();
     field::extend(&mut errors, checker.errors);
@@ -58,7 +57,10 @@ struct Place {
     cardinality: Option<u64>,
 }
 
+#[derive(Default)]
 struct Checker {
+    /// The schema has keywords that no structural schema has, so that its structure is not checked.
+    has_unsupported: bool,
     errors: Vec<FieldError>,
     rules: Vec<FieldError>,
     /// Estimated cost of each rule, by path.
@@ -83,6 +85,7 @@ impl Checker {
         if node.get("x-kubernetes-preserve-unknown-fields") == Some(&Value::Bool(false)) {
             let at = child(path, "x-kubernetes-preserve-unknown-fields");
             field::add(&mut self.errors, FieldError::invalid(at, false, "must be true or undefined"));
+            self.has_unsupported = true;
         }
         self.map_type(node, path);
         self.list_type(node, path);
@@ -101,22 +104,24 @@ impl Checker {
             self.forbidden(child(path, "default"), format!("must not be set {reason}"));
         }
         for name in ["id", "additionalItems", "patternProperties", "definitions", "dependencies", "$ref"] {
-            // Empty values count as absent.
-            let is_empty = |value: &Value| match value {
-                Value::Null => true,
-                Value::String(text) => text.is_empty(),
-                Value::Object(fields) => fields.is_empty(),
-                _ => false,
+            let is_set = match node.get(name) {
+                None | Some(Value::Null) => false,
+                Some(Value::String(text)) => name == "$ref" || !text.is_empty(),
+                Some(Value::Object(fields)) => name == "additionalItems" || !fields.is_empty(),
+                Some(_) => true,
             };
-            if node.get(name).is_some_and(|value| !is_empty(value)) {
+            if is_set {
                 self.forbidden(child(path, name), format!("{name} is not supported"));
+                self.has_unsupported = true;
             }
         }
+        self.has_unsupported |= !word(node, "$schema").is_empty();
         if kind == "null" {
             self.forbidden(child(path, "type"), "type cannot be set to null, use nullable as an alternative");
         }
         if node.get("items").is_some_and(Value::is_array) {
             self.forbidden(child(path, "items"), "items must be a schema object and not an array");
+            self.has_unsupported = true;
         }
         if place.in_metadata && truth(node, "x-kubernetes-embedded-resource") {
             let at = child(path, "x-kubernetes-embedded-resource");
@@ -127,16 +132,9 @@ impl Checker {
             self.forbidden(child(path, "uniqueItems"), detail);
         }
         let named = object(node, "properties").is_some_and(|p| !p.is_empty());
-        match node.get("additionalProperties") {
-            Some(Value::Bool(false)) if !named => {
-                let detail = "additionalProperties cannot be set to false";
-                self.forbidden(child(path, "additionalProperties"), detail);
-            }
-            Some(Value::Bool(false) | Value::Object(_)) if named => {
-                let detail = "additionalProperties and properties are mutual exclusive";
-                self.forbidden(child(path, "additionalProperties"), detail);
-            }
-            _ => {}
+        if named && matches!(node.get("additionalProperties"), Some(Value::Bool(false) | Value::Object(_))) {
+            let detail = "additionalProperties and properties are mutual exclusive";
+            self.forbidden(child(path, "additionalProperties"), detail);
         }
     }
 

@@ -64,26 +64,34 @@ impl Checker {
             if field::count(&self.errors) > before {
                 continue;
             }
-            match ValidationRule::compile(rule) {
-                Err(mut error) => {
-                    error.path = child(&at, &error.path);
-                    field::add(&mut self.rules, error);
-                }
-                Ok(compiled) => {
-                    self.expressions(node, &compiled, &at, place);
-                    self.old_self(rule, &compiled, &at, place);
-                }
-            }
+            self.rule(node, rule, &at, place);
         }
     }
 
-    /// Checks types and costs of a rule's expressions.
-    fn expressions(&mut self, node: &Node, rule: &ValidationRule, at: &str, place: &Place) {
+    /// Compiles a rule. Errors of its `messageExpression` are only reported if its condition is valid.
+    fn rule(&mut self, node: &Node, rule: &Value, at: &str, place: &Place) {
+        let below = |error: FieldError| FieldError { path: child(at, &error.path), ..error };
+        let (compiled, message_error) = match ValidationRule::compile(rule) {
+            Err(error) if error.path == "messageExpression" => {
+                let mut condition = rule.clone();
+                crate::value::remove(&mut condition, "messageExpression");
+                (ValidationRule::compile(&condition), Some(below(error)))
+            }
+            compiled => (compiled, None),
+        };
+        let compiled = compiled.map_err(|error| field::add(&mut self.rules, below(error))).ok();
+        let valid = compiled.filter(|compiled| self.expressions(node, compiled, at, place));
+        field::extend(&mut self.rules, message_error.filter(|_| valid.is_some()));
+        self.old_self(rule, valid.as_ref(), at, place);
+    }
+
+    /// Checks types and costs of a rule's expressions. Returns whether its condition has valid types.
+    fn expressions(&mut self, node: &Node, rule: &ValidationRule, at: &str, place: &Place) -> bool {
         if place.nested {
-            return;
+            return true;
         }
         let is_root = place.root || truth(node, "x-kubernetes-embedded-resource");
-        let Some(subject) = Declaration::of_node(node, is_root) else { return };
+        let Some(subject) = Declaration::of_node(node, is_root) else { return true };
         let times = place.cardinality.unwrap_or_else(|| subject.max_occurrences());
         let old = if rule.old_is_optional { subject.optional() } else { subject.clone() };
         let variables = [("self", subject), ("oldSelf", old)];
@@ -103,12 +111,19 @@ impl Checker {
             times: 1,
             cost: "estimated messageExpression cost",
         });
-        for expression in std::iter::once(condition).chain(message) {
-            self.expression(expression, rule, &variables);
+        let is_valid = self.expression(condition, rule, &variables);
+        if let Some(message) = message.filter(|_| is_valid) {
+            self.expression(message, rule, &variables);
         }
+        is_valid
     }
 
-    fn expression(&mut self, e: Expression<'_>, rule: &ValidationRule, variables: &[(&str, Declaration)]) {
+    fn expression(
+        &mut self,
+        e: Expression<'_>,
+        rule: &ValidationRule,
+        variables: &[(&str, Declaration)],
+    ) -> bool {
         let types = variables.iter().map(|(name, of)| ((*name).to_owned(), of.kind.clone())).collect();
         let sizes = variables.iter().map(|(name, of)| ((*name).to_owned(), of.size.clone())).collect();
         let types = cel::check_nodes(e.program, &Scope { variables: types, constructs: false });
@@ -117,6 +132,7 @@ impl Checker {
             Ok((types.result(e.program).is(&e.kind), cost.saturating_mul(e.times)))
         });
         let invalid = |detail: String| FieldError::invalid(e.path.as_str(), rule.source.as_str(), detail);
+        let is_valid = matches!(checked, Ok((true, _)));
         match checked {
             Err(problem) => field::add(&mut self.rules, invalid(format!("compilation failed: {problem}"))),
             Ok((false, _)) => field::add(&mut self.rules, invalid(e.wrong_kind.to_owned())),
@@ -128,6 +144,7 @@ impl Checker {
                 self.costs.push((e.path, cost));
             }
         }
+        is_valid
     }
 
     fn rule_texts(&mut self, node: &Node, rule: &Value, at: &str) {
@@ -177,8 +194,8 @@ impl Checker {
         }
     }
 
-    fn old_self(&mut self, rule: &Value, compiled: &ValidationRule, at: &str, place: &Place) {
-        if compiled.is_transition {
+    fn old_self(&mut self, rule: &Value, compiled: Option<&ValidationRule>, at: &str, place: &Place) {
+        if let Some(compiled) = compiled.filter(|compiled| compiled.is_transition) {
             if let Some(above) = &place.uncorrelatable {
                 let detail = format!(
                     "oldSelf cannot be used on the uncorrelatable portion of the schema within {above}"

@@ -149,9 +149,12 @@ impl Step<'_> {
             return;
         }
         self.set(statement, "True", reason, message);
+        // The API requires a start that is not after the end, also if the Job was suspended or a clock went back.
+        let start = self.status.start_time.as_ref().map_or(self.now, |start| start.0);
+        self.status.start_time = time(start);
         match outcome {
             Outcome::Success => {
-                self.status.completion_time = time(self.now);
+                self.status.completion_time = time(self.now.max(start));
                 self.add_event(EventType::Normal, "Completed", "Job completed");
             }
             Outcome::Failure => self.add_event(EventType::Warning, reason, message),
@@ -162,6 +165,8 @@ impl Step<'_> {
     /// Completes the counts after the end of a Job, and releases all pods.
     pub(super) fn finish_counting(&mut self) {
         self.flush_uncounted(&[]);
+        // A finished Job reports no pods, even if it has adopted one.
+        (self.status.active, self.status.ready, self.status.terminating) = (None, Some(0), Some(0));
         self.release = self.tracked();
         self.delete = self.active.clone();
     }

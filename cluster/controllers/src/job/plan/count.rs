@@ -126,6 +126,8 @@ impl Step<'_> {
         failed.extend(
             failed_pods.iter().filter(|(_, pod)| self.fails_index(pod, limit)).map(|(index, _)| *index),
         );
+        // Another pod of the index may have succeeded.
+        failed.retain(|index| !self.indexes.completed.contains(index));
         self.status.failed_indexes = Some(format_indexes(&failed));
         self.indexes.failed = failed;
 

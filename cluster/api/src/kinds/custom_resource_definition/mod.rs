@@ -1,20 +1,23 @@
 //! CustomResourceDefinition.
 
-use std::collections::{HashMap, HashSet};
+mod nested;
+mod versions;
+
+use std::collections::HashSet;
 
 use serde_json::{Value, json};
 
 use super::builtin::{Builtin, GET_PATCH_UPDATE};
 use super::checks::Errors;
-use super::webhook::client_config;
+use super::webhook::{client_config, review_versions};
 use crate::context::Ctx;
 use crate::field::FieldError;
-use crate::meta;
 use crate::names;
 use crate::resource::Resource;
 use crate::resource::Strategy;
-use crate::schema;
-use crate::value::{flag, get, has, items, set, set_default, set_text, text, texts};
+use crate::value::{
+    flag, get, get_mut, has, items, items_mut, remove, set, set_default, set_text, text, texts,
+};
 
 /// Finalizer that keeps a definition until its custom resources are deleted.
 pub const FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
@@ -37,7 +40,6 @@ pub const CUSTOM_RESOURCE_DEFINITION: Builtin = Builtin::new(
 .subresources(&[("status", "CustomResourceDefinition", GET_PATCH_UPDATE)])
 .conditional_update()
 .generation()
-.status_keeps_metadata()
 .strategy(&Definition);
 
 struct Definition;
@@ -45,9 +47,21 @@ struct Definition;
 impl Strategy for Definition {
     fn default(&self, _r: &Resource, object: &mut Value) {
         let kind = text(object, "spec.names.kind").to_owned();
-        set_text(object, "spec.names.singular", kind.to_lowercase());
-        set_text(object, "spec.names.listKind", format!("{kind}List"));
-        set_text(object, "spec.conversion.strategy", "None");
+        if !kind.is_empty() {
+            set_text(object, "spec.names.singular", kind.to_lowercase());
+            set_text(object, "spec.names.listKind", format!("{kind}List"));
+        }
+        set_default(object, "spec.conversion", json!({"strategy": "None"}));
+        let webhook = get(object, "spec.conversion.webhook");
+        if !has(webhook, "clientConfig") && items(webhook, "conversionReviewVersions").is_empty() {
+            remove(object, "spec.conversion.webhook");
+        }
+        for root in
+            items_mut(object, "spec.versions").filter_map(|version| get_mut(version, versions::SCHEMA))
+        {
+            // Validation reports the error.
+            let _ = nested::fit(root);
+        }
         const SERVICE: &str = "spec.conversion.webhook.clientConfig.service";
         if has(object, SERVICE) {
             set_default(object, &format!("{SERVICE}.port"), 443);
@@ -68,12 +82,15 @@ impl Strategy for Definition {
         add_stored_version(new);
     }
 
+    fn prepare_subresource(&self, _r: &Resource, _s: &str, new: &mut Value, _old: &Value, _ctx: &Ctx) {
+        if items(new, "status.storedVersions").is_empty() {
+            add_stored_version(new);
+        }
+    }
+
     fn warnings(&self, _r: &Resource, object: &Value, _old: Option<&Value>) -> Vec<String> {
-        let config = get(object, "spec.conversion.webhook.clientConfig");
-        match webhook_has_bad_bundle(config) {
-            true => vec![
-                "spec.conversion.webhook.clientConfig.caBundle: unable to load root certificates: unable to parse bytes as PEM block".into(),
-            ],
+        match bad_bundle(object).is_some_and(|bytes| !bytes.trim_ascii().is_empty()) {
+            true => vec![format!("{BUNDLE}: {BAD_BUNDLE}")],
             false => Vec::new(),
         }
     }
@@ -99,6 +116,10 @@ impl Strategy for Definition {
         if items(old, "status.conditions").iter().any(established) {
             errors.immutable(new, old, "spec.scope");
             errors.immutable(new, old, "spec.names.kind");
+            let has_webhook = text(new, "spec.conversion.strategy") == "Webhook";
+            if has_webhook && bad_bundle(new).is_some() && bad_bundle(old).is_none() {
+                errors.invalid(format!("{CLIENT_CONFIG}.caBundle"), text(new, BUNDLE), BAD_BUNDLE);
+            }
         }
         // An unchanged spec is not validated again: an accepted definition can always be written again.
         if get(new, "spec") != get(old, "spec") {
@@ -114,7 +135,15 @@ impl Strategy for Definition {
 
     fn validate_create(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
+        let wanted = format!("{}.{}", text(object, "spec.names.plural"), text(object, "spec.group"));
+        for path in ["metadata.generateName", "metadata.name"] {
+            let name = text(object, path);
+            if !name.is_empty() && name != wanted {
+                errors.invalid(path, name, "must be spec.names.plural+\".\"+spec.group");
+            }
+        }
         validate_spec(object, None, &mut errors);
+        stored_versions(object, &mut errors);
         validate_approval(object, None, &mut errors);
         if flag(object, "spec.preserveUnknownFields") {
             preserved(&mut errors);
@@ -124,7 +153,6 @@ impl Strategy for Definition {
 
     fn validate_subresource(&self, _r: &Resource, _s: &str, new: &Value, _old: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
-        stored_versions(new, &mut errors);
         check_names(get(new, "status.acceptedNames"), "status.acceptedNames", &mut errors);
         errors.0
     }
@@ -132,13 +160,10 @@ impl Strategy for Definition {
 
 fn validate_spec(object: &Value, old: Option<&Value>, errors: &mut Errors) {
     validate_group(object, errors);
-    match text(object, "spec.scope") {
-        "" => errors.required("spec.scope", ""),
-        scope => errors.one_of("spec.scope", scope, &["Cluster", "Namespaced"]),
-    }
-    validate_versions(object, old, errors);
+    errors.one_of("spec.scope", text(object, "spec.scope"), &["Cluster", "Namespaced"]);
+    versions::validate(object, old, errors);
     validate_names(get(object, "spec.names"), errors);
-    validate_conversion(get(object, "spec.conversion"), errors);
+    validate_conversion(get(object, "spec"), errors);
 }
 
 fn preserved(errors: &mut Errors) {
@@ -146,11 +171,17 @@ fn preserved(errors: &mut Errors) {
     errors.invalid("spec.preserveUnknownFields", true, detail);
 }
 
-fn webhook_has_bad_bundle(config: &Value) -> bool {
-    crate::byte_string::decode(text(config, "caBundle")).is_ok_and(|bytes| {
-        !bytes.trim_ascii().is_empty()
-            && !String::from_utf8_lossy(&bytes).contains("-----BEGIN CERTIFICATE-----")
-    })
+const BUNDLE: &str = "spec.conversion.webhook.clientConfig.caBundle";
+const BAD_BUNDLE: &str = "unable to load root certificates: unable to parse bytes as PEM block";
+/// Paths of the conversion webhook in Kubernetes' errors.
+const CLIENT_CONFIG: &str = "spec.conversion.webhookClientConfig";
+const REVIEW_VERSIONS: &str = "spec.conversion.conversionReviewVersions";
+
+/// Returns the CA bundle of the conversion webhook if it is set but has no certificate.
+fn bad_bundle(object: &Value) -> Option<Vec<u8>> {
+    let bytes = crate::byte_string::decode(text(object, BUNDLE)).ok()?;
+    (!bytes.is_empty() && !String::from_utf8_lossy(&bytes).contains("-----BEGIN CERTIFICATE-----"))
+        .then_some(bytes)
 }
 
 fn storage_version(object: &Value) -> &str {
@@ -193,12 +224,7 @@ fn stored_versions(object: &Value, errors: &mut Errors) {
 const APPROVED: &str = "api-approved.kubernetes.io";
 
 fn validate_group(object: &Value, errors: &mut Errors) {
-    let (name, group) = (meta::name(object), text(object, "spec.group"));
-    let wanted = format!("{}.{group}", text(object, "spec.names.plural"));
-    if name != wanted {
-        errors.invalid("metadata.name", name, "must be spec.names.plural+\".\"+spec.group");
-    }
-    match group {
+    match text(object, "spec.group") {
         "" => errors.required("spec.group", ""),
         group if !names::subdomain(group).is_empty() => {
             errors.invalid("spec.group", group, names::subdomain(group).join(","));
@@ -257,13 +283,15 @@ fn check_names(given: &Value, path: &str, errors: &mut Errors) {
     let mut check = |field: String, value: &str, prefix: &str| {
         let reasons =
             names::label_1035(&if prefix.is_empty() { value.to_owned() } else { value.to_lowercase() });
-        if !value.is_empty() && !reasons.is_empty() {
+        if !reasons.is_empty() {
             errors.invalid(format!("{path}.{field}"), value, format!("{prefix}{}", reasons.join(",")));
         }
     };
     const MIXED: &str = "may have mixed case, but should otherwise match: ";
     for (field, prefix) in [("plural", ""), ("singular", ""), ("kind", MIXED), ("listKind", MIXED)] {
-        check(field.to_owned(), text(given, field), prefix);
+        if !text(given, field).is_empty() {
+            check(field.to_owned(), text(given, field), prefix);
+        }
     }
     for list in ["shortNames", "categories"] {
         for (i, name) in texts(given, list).enumerate() {
@@ -276,182 +304,28 @@ fn check_names(given: &Value, path: &str, errors: &mut Errors) {
     }
 }
 
-fn validate_versions(object: &Value, old: Option<&Value>, errors: &mut Errors) {
-    const PATH: &str = "spec.versions";
-    let versions = items(object, PATH);
-    let shown = || get(object, PATH).clone();
-    if versions.is_empty() {
-        errors.required(PATH, "must have at least one version");
-        return;
+fn validate_conversion(spec: &Value, errors: &mut Errors) {
+    const STRATEGY: &str = "spec.conversion.strategy";
+    let (strategy, webhook) = (text(spec, "conversion.strategy"), get(spec, "conversion.webhook"));
+    if strategy != "None" && flag(spec, "preserveUnknownFields") {
+        errors.invalid(STRATEGY, strategy, "must be None if spec.preserveUnknownFields is true");
     }
-    let former = old.map_or(&[][..], |old| items(old, PATH)).iter().map(|v| (text(v, "name"), v));
-    let former: HashMap<&str, &Value> = former.collect();
-    let mut seen: HashSet<&str> = HashSet::new();
-    for (i, version) in versions.iter().enumerate() {
-        let at = format!("{PATH}[{i}]");
-        let name = text(version, "name");
-        let reasons = names::label_1035(name);
-        if !reasons.is_empty() {
-            errors.invalid(format!("{at}.name"), name, reasons.join(","));
-        }
-        if seen.contains(name) {
-            errors.invalid(PATH, name, "must contain unique version names");
-        }
-        seen.insert(name);
-        let known = former.get(name).copied();
-        validate_version(version, known, &at, errors);
-    }
-    if versions.iter().filter(|v| flag(v, "storage")).count() != 1 {
-        errors.invalid(PATH, shown(), "must have exactly one version marked as storage version");
-    }
-}
-
-const COLUMN_TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string"];
-const COLUMN_FORMATS: [&str; 8] =
-    ["byte", "date", "date-time", "double", "float", "int32", "int64", "password"];
-/// Maximum selectable fields of a version.
-const MOST_SELECTABLE: usize = 8;
-
-/// Validates a version. `old` is its previous form, whose schema is not validated again.
-fn validate_version(version: &Value, old: Option<&Value>, path: &str, errors: &mut Errors) {
-    validate_deprecation(version, path, errors);
-    let at = format!("{path}.schema.openAPIV3Schema");
-    let given = get(version, "schema.openAPIV3Schema");
-    match given {
-        Value::Null => errors.required(at, ""),
-        given if old.is_some_and(|old| get(old, "schema.openAPIV3Schema") == given) => {}
-        given => errors.extend(schema::check_definition(given, &at)),
-    }
-    validate_scale(get(version, "subresources.scale"), &format!("{path}.subresources"), errors);
-    for (i, column) in items(version, "additionalPrinterColumns").iter().enumerate() {
-        validate_column(column, &format!("{path}.additionalPrinterColumns[{i}]"), errors);
-    }
-    let at = format!("{path}.selectableFields");
-    let mut seen: HashSet<&str> = HashSet::new();
-    for (i, field) in items(version, "selectableFields").iter().enumerate() {
-        let at = format!("{at}[{i}].jsonPath");
-        let json_path = text(field, "jsonPath");
-        if json_path.is_empty() {
-            errors.required(at, "");
-            continue;
-        }
-        if let Err(detail) = schema::check_selectable(given, json_path) {
-            errors.invalid(at, json_path, detail);
-        } else if seen.contains(json_path) {
-            errors.duplicate(at, json_path);
-        } else {
-            seen.insert(json_path);
-        }
-    }
-    if seen.len() > MOST_SELECTABLE {
-        errors.push(FieldError::too_many(at, seen.len(), MOST_SELECTABLE));
-    }
-}
-
-fn validate_deprecation(version: &Value, path: &str, errors: &mut Errors) {
-    let Value::String(warning) = get(version, "deprecationWarning") else { return };
-    let at = format!("{path}.deprecationWarning");
-    let mut refuse = |detail: String| errors.invalid(at.as_str(), warning.as_str(), detail);
-    if !flag(version, "deprecated") {
-        return refuse("can only be set for deprecated versions".into());
-    }
-    if warning.len() > 256 {
-        refuse("must be <= 256 characters long".into());
-    }
-    if warning.is_empty() {
-        refuse("must not be an empty string".into());
-    }
-    if let Some((at, _)) = warning.char_indices().find(|(_, c)| c.is_control()) {
-        refuse(format!(
-            "must only contain printable UTF-8 characters; non-printable character found at index {at}"
-        ));
-    }
-}
-
-fn validate_scale(scale: &Value, path: &str, errors: &mut Errors) {
-    if scale.is_null() {
-        return;
-    }
-    let fields = [
-        ("specReplicasPath", &[".spec."][..], ".spec", true),
-        ("statusReplicasPath", &[".status."], ".status", true),
-        ("labelSelectorPath", &[".spec.", ".status."], "either .spec or .status", false),
-    ];
-    for (field, prefixes, below, required) in fields {
-        let (value, at) = (text(scale, field), format!("{path}.scale.{field}"));
-        if value.is_empty() {
-            if required {
-                errors.required(at, "");
+    errors.one_of(STRATEGY, strategy, &["None", "Webhook"]);
+    let (config, versions) = (get(webhook, "clientConfig"), items(webhook, "conversionReviewVersions"));
+    if strategy != "Webhook" {
+        for (path, is_set) in [(CLIENT_CONFIG, !config.is_null()), (REVIEW_VERSIONS, !versions.is_empty())] {
+            if is_set {
+                errors.forbidden(path, "should not be set when strategy is not set to Webhook");
             }
-        } else if !value.starts_with('.') {
-            errors.invalid(at, value, "must be a simple json path starting with .");
-        } else if !prefixes.iter().any(|prefix| value.starts_with(prefix)) {
-            errors.invalid(at, value, format!("should be a json path under {below}"));
         }
-    }
-}
-
-fn validate_column(column: &Value, path: &str, errors: &mut Errors) {
-    errors.present(column, path, "name");
-    let one_of = |words: &[&str]| format!("must be one of {}", words.join(","));
-    match text(column, "type") {
-        "" => errors.required(format!("{path}.type"), one_of(&COLUMN_TYPES)),
-        kind if !COLUMN_TYPES.contains(&kind) => {
-            errors.invalid(format!("{path}.type"), kind, one_of(&COLUMN_TYPES));
-        }
-        _ => {}
-    }
-    let format = text(column, "format");
-    if !format.is_empty() && !COLUMN_FORMATS.contains(&format) {
-        errors.invalid(format!("{path}.format"), format, one_of(&COLUMN_FORMATS));
-    }
-    let (json_path, at) = (text(column, "jsonPath"), format!("{path}.JSONPath"));
-    if json_path.is_empty() {
-        errors.required(at, "");
-    } else if !json_path.starts_with('.') {
-        errors.invalid(at, json_path, "must be a simple json path starting with .");
-    }
-}
-
-fn validate_conversion(conversion: &Value, errors: &mut Errors) {
-    const PATH: &str = "spec.conversion";
-    let strategy = text(conversion, "strategy");
-    errors.one_of(&format!("{PATH}.strategy"), strategy, &["None", "Webhook"]);
-    let webhook = get(conversion, "webhook");
-    let config = format!("{PATH}.webhookClientConfig");
-    match (strategy, webhook.is_null()) {
-        ("Webhook", _) => {
-            match get(webhook, "clientConfig") {
-                Value::Null => errors.required(config, "required when strategy is set to Webhook"),
-                given => client_config(given, &config, errors),
-            }
-            review_versions(webhook, errors);
-        }
-        (_, false) => errors.forbidden(config, "should not be set when strategy is not set to Webhook"),
-        _ => {}
-    }
-}
-
-fn review_versions(webhook: &Value, errors: &mut Errors) {
-    const PATH: &str = "spec.conversion.conversionReviewVersions";
-    let versions: Vec<&str> = texts(webhook, "conversionReviewVersions").collect();
-    if versions.is_empty() {
-        errors.required(PATH, "");
         return;
     }
-    let mut seen = HashSet::new();
-    for (i, version) in versions.iter().enumerate() {
-        let at = format!("{PATH}[{i}]");
-        if !seen.insert(version) {
-            errors.invalid(at, *version, "duplicate version");
-            continue;
-        }
-        for reason in names::label_1035(version) {
-            errors.invalid(at.as_str(), *version, reason);
-        }
+    match config {
+        Value::Null => errors.required(CLIENT_CONFIG, "required when strategy is set to Webhook"),
+        config => client_config(config, CLIENT_CONFIG, errors),
     }
-    if !versions.iter().any(|v| matches!(*v, "v1" | "v1beta1")) {
-        let value = get(webhook, "conversionReviewVersions").clone();
-        errors.invalid(PATH, value, "must include at least one of v1, v1beta1");
+    match versions {
+        [] => errors.required(REVIEW_VERSIONS, ""),
+        versions => review_versions(versions, REVIEW_VERSIONS, errors),
     }
 }

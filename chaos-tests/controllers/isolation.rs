@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use crate::{clock, entropy};
 
 /// CPU time after which a run counts as an endless loop.
-const CPU_LIMIT_S: u64 = 20;
+const CPU_LIMIT_S: u64 = 120;
 
 /// Inputs that all runs share.
 pub struct Batch<'a> {

@@ -76,7 +76,8 @@ fn drop_volatile_fields(value: &mut Value) {
         ["resourceVersion", "generation", "observedGeneration", "timeAdded", "creationTimestamp"];
     match value {
         Value::Object(members) => {
-            members.retain(|name, _| !VOLATILE.contains(&name.as_str()));
+            // Null means absent, and only writes through the API add it.
+            members.retain(|name, member| !member.is_null() && !VOLATILE.contains(&name.as_str()));
             for (name, member) in members {
                 if name.ends_with("Time") || name.ends_with("Timestamp") {
                     *member = "(time)".into();

@@ -30,18 +30,6 @@ fn served(object: &ImportedObject) -> Option<Value> {
     serde_json::from_slice(&[head, object.revision.to_string().as_bytes(), tail].concat()).unwrap()
 }
 
-/// Go programs send empty lists without `omitempty` as null.
-fn remove_nulls(value: &mut Value) {
-    match value {
-        Value::Object(map) => {
-            map.retain(|_, value| !value.is_null());
-            map.values_mut().for_each(remove_nulls);
-        }
-        Value::Array(list) => list.iter_mut().for_each(remove_nulls),
-        _ => {}
-    }
-}
-
 fn identity(object: &Value) -> String {
     let text = |path: &str| object.pointer(path).and_then(Value::as_str).unwrap_or("-");
     format!("{} {}/{}", text("/kind"), text("/metadata/namespace"), text("/metadata/name"))
@@ -51,8 +39,7 @@ fn identity(object: &Value) -> String {
 fn objects_are_those_that_the_old_api_server_returned() {
     let dir = fixtures();
     let expected = std::fs::read(dir.path().join("objects.json")).unwrap();
-    let mut expected: Vec<Value> = serde_json::from_slice(&expected).unwrap();
-    expected.iter_mut().for_each(remove_nulls);
+    let expected: Vec<Value> = serde_json::from_slice(&expected).unwrap();
     for file in ["snapshot.db", "state.db"] {
         let imported = convert(dir.path(), file);
         let objects: BTreeMap<String, Value> =

@@ -42,7 +42,7 @@ fn matches_subject(subject: &Subject, user: &User) -> bool {
 fn matches_resource(rule: &ResourceRule, info: &RequestInfo) -> bool {
     let in_namespace = || match info.namespace.as_str() {
         "" => rule.cluster_scope,
-        namespace => has(&rule.namespaces, namespace),
+        namespace => rule.namespaces.as_ref().is_some_and(|list| has(list, namespace)),
     };
     has(&rule.verbs, info.verb)
         && has(&rule.api_groups, &info.group)
@@ -186,7 +186,7 @@ mod tests {
             (user.clone(), pods(json!(["*"]), false), &in_default, true),
             (user.clone(), pods(json!(["other"]), true), &in_default, false),
             (user.clone(), pods(json!(["*"]), false), &node, false),
-            (user.clone(), pods(json!([]), true), &node, true),
+            (user.clone(), pods(Value::Null, true), &node, true),
             (user, pods(json!(["*"]), true), &status, false),
             (json!({"kind": "User", "user": {"name": "*"}}), pods(json!(["*"]), false), &in_default, true),
             (

@@ -88,7 +88,8 @@ pub(super) struct ResourceRule {
     pub api_groups: Vec<String>,
     pub resources: Vec<String>,
     pub cluster_scope: bool,
-    pub namespaces: Vec<String>,
+    /// Stored as null if empty.
+    pub namespaces: Option<Vec<String>>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]

@@ -8,6 +8,7 @@ use kube_cel::cel::common::ast::{
 };
 use kube_cel::cel::objects::Key;
 
+use super::names::unescape_keyword;
 use super::parse::Program;
 use super::stack::on_large_stack;
 use super::values::{Constructed, TypeValue, Val, as_optional, map_of, opaque, text, weight};
@@ -357,7 +358,10 @@ pub(super) fn key_of(value: Val) -> Result<Key, EvalError> {
 /// Returns the field of a map or constructed object; `None` if absent.
 pub(super) fn field_of(value: &Val, field: &str) -> Result<Option<Val>, EvalError> {
     match value {
-        Val::Map(map) => Ok(map.get(&Key::from(field)).cloned()),
+        Val::Map(map) => {
+            let get = |name: &str| map.get(&Key::from(name)).cloned();
+            Ok(get(field).or_else(|| get(unescape_keyword(field)?)))
+        }
         Val::Opaque(opaque) => match opaque.downcast_ref::<Constructed>() {
             Some(object) => Ok(object.fields.get(field).cloned()),
             None => Err(no_overload()),

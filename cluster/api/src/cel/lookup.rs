@@ -101,7 +101,11 @@ impl<'a> Eval<'a> {
             Some(Some(inner)) => (inner, true),
             None => (&of, name != operators::INDEX),
         };
-        let found = at_key(inner, &key)?.or_else(|| self.env.missing_key(inner));
+        let found = match &key {
+            Val::String(field) if name == operators::OPT_SELECT => super::eval::field_of(inner, field)?,
+            key => at_key(inner, key)?,
+        };
+        let found = found.or_else(|| self.env.missing_key(inner));
         match (wants_optional, found) {
             (true, found) => Ok(optional(found)),
             (false, Some(value)) => Ok(value),

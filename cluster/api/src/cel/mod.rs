@@ -40,7 +40,7 @@ pub use check::{Scope, check};
 pub use device_selector::{DeviceSelector, DeviceVariable};
 pub use eval::{Outcome, evaluate, evaluate_here};
 pub use expression::Expression;
-pub(crate) use names::{escape, is_reserved};
+pub(crate) use names::{escape, field_key, is_reserved};
 pub use parse::{Depth, Program};
 pub use types::{Fields, ObjectType, Type};
 pub use unordered::{ItemKey, UnorderedLists};

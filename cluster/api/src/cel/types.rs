@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::Arc;
 
+use super::names::{escape, is_reserved};
+
 /// A type of CEL.
 #[derive(Clone, Debug)]
 pub enum Type {
@@ -144,7 +146,10 @@ impl Type {
             Self::Dyn | Self::Free => Ok(Self::Dyn),
             Self::Map(_, value) => Ok(value.as_ref().clone()),
             Self::Optional(inner) => Ok(Self::Optional(Arc::new(inner.field(name)?))),
-            Self::Object(object) => object.field(name).ok_or_else(undefined),
+            Self::Object(object) => match object.field(name) {
+                None if is_reserved(name) => object.field(&escape(name)).ok_or_else(undefined),
+                found => found.ok_or_else(undefined),
+            },
             Self::Named(name) if is_constructed(name) => Ok(Self::Dyn),
             other => Err(format!("type '{}' does not support field selection", other.name())),
         }

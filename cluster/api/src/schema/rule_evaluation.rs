@@ -16,7 +16,7 @@ use super::validation_rule::ValidationRule;
 use crate::byte_string;
 use crate::cel::{
     Activation, Check, Decision, EvalError, ItemKey, Outcome, Program, UnorderedLists, Val, call_with_text,
-    escape, evaluate,
+    evaluate, field_key,
 };
 use crate::field::{FieldError, FieldErrorKind};
 use crate::panics;
@@ -181,7 +181,7 @@ fn to_cel(schema: &Schema, value: &Value, unordered: &mut UnorderedLists) -> Val
                 ListType::Atomic => None,
                 ListType::Set => Some(ItemKey::Value),
                 ListType::Map => {
-                    Some(ItemKey::Fields(schema.list_keys.iter().map(|name| escape(name)).collect()))
+                    Some(ItemKey::Fields(schema.list_keys.iter().map(|name| field_key(name)).collect()))
                 }
             };
             if let Some(key) = key {
@@ -192,9 +192,10 @@ fn to_cel(schema: &Schema, value: &Value, unordered: &mut UnorderedLists) -> Val
         Value::Object(map) => {
             let untyped = Arc::new(Schema::default());
             let is_map = schema.additional.is_some();
-            let entries = map.iter().map(|(name, value)| {
+            // A null field of an object counts as absent; a null value of a map does not.
+            let entries = map.iter().filter(|(_, value)| is_map || !value.is_null()).map(|(name, value)| {
                 let child = schema.child(name).unwrap_or(&untyped);
-                let name = if is_map { name.clone() } else { escape(name) };
+                let name = if is_map { name.clone() } else { field_key(name) };
                 (Key::from(name), to_cel(child, value, unordered))
             });
             let entries: HashMap<Key, Val> = entries.collect();

@@ -201,6 +201,9 @@ type Rule = (&'static str, &'static str, Option<&'static str>, &'static [&'stati
 
 const PORTION: &str = "{p: {x-kubernetes-int-or-string: true, x-kubernetes-validations: [{rule: 'type(self) == int ? self > 0 : self.endsWith(\"%\")', message: odd}]}}";
 
+/// A property with the name of a keyword, selected in both spellings.
+const KEYWORD: &str = "{o: {type: object, properties: {namespace: {type: string}}, x-kubernetes-validations: [{rule: 'has(self.namespace) && self.namespace == \"a\" && self.?namespace.hasValue()', message: plain}, {rule: 'has(self.__namespace__) && self.__namespace__ == \"a\" && self.?__namespace__.hasValue()', message: escaped}]}}";
+
 const RULES: &[Rule] = &[
     (
         "{n: {type: integer, x-kubernetes-validations: [{rule: 'self > 2', message: too small}]}}",
@@ -238,6 +241,26 @@ const RULES: &[Rule] = &[
         "{o: {my-key: a, namespace: a, a_b: z}}",
         None,
         &[],
+    ),
+    (
+        "{o: {type: object, properties: {a: {type: string, nullable: true}}, x-kubernetes-validations: [{rule: '!has(self.a) && !self.?a.hasValue()'}]}}",
+        "{o: {a: null}}",
+        None,
+        &[],
+    ),
+    (KEYWORD, "{o: {namespace: a}}", None, &[]),
+    (
+        KEYWORD,
+        "{o: {namespace: b}}",
+        None,
+        &["spec.o: Invalid value: plain", "spec.o: Invalid value: escaped"],
+    ),
+    (KEYWORD, "{o: {}}", None, &["spec.o: Invalid value: plain", "spec.o: Invalid value: escaped"]),
+    (
+        "{m: {type: object, additionalProperties: {type: string}, x-kubernetes-validations: [{rule: 'has(self.namespace)', message: absent}]}}",
+        "{m: {__namespace__: a}}",
+        None,
+        &["spec.m: Invalid value: absent"],
     ),
     (
         "{t: {type: string, format: date-time, x-kubernetes-validations: [{rule: 'self > timestamp(\"2024-01-01T00:00:00Z\")'}]}, d: {type: string, format: duration, x-kubernetes-validations: [{rule: 'self <= duration(\"1h\")'}]}}",

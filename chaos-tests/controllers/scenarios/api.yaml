@@ -17,6 +17,15 @@ scenarios:
       - {expect: widgets, count: 0}
       - {create: widgets/new, with: *widget}
 
+  - name: storage-version-migrator
+    controllers: [storage-version-migrator]
+    ignore: ["storageversionmigrations:status.resourceVersion"]
+    steps:
+      - {create: customresourcedefinitions/widgets.example.com, with: *widgets}
+      - {create: widgets/a, with: *widget}
+      - {create: storageversionmigrations/widgets, with: {spec: {resource: {group: example.com, resource: widgets}}}}
+      - {expect: storageversionmigrations/widgets, with: {status: {conditions: [{type: Running, status: "False"}, {type: Succeeded}]}}}
+
   - name: admission-policies
     controllers: [admission-policies]
     steps:

@@ -26,6 +26,24 @@ scenarios:
             request: LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0KTUlIcU1JR1NBZ0VBTURBeEZUQVRCZ05WQkFvTURITjVjM1JsYlRwdWIyUmxjekVYTUJVR0ExVUVBd3dPYzNsegpkR1Z0T201dlpHVTZiakV3V1RBVEJnY3Foa2pPUFFJQkJnZ3Foa2pPUFFNQkJ3TkNBQVFYWForek10MjVWeXo5CkNUVStmN3hsdmlQNkwwc1VEVGtQeVc2MjdnVldvTnFILzlRNmRjUVpwT2FqODBxR3Q0em9mdkxkOFpQMDl1T2wKMVZWbGFHNGVvQUF3Q2dZSUtvWkl6ajBFQXdJRFJ3QXdSQUlnTjNNSGc3WmYvcHlzd0dIa0hCczZtNnZUQVh3cgpJUEhkdFZGNDRSb25UMUVDSUJMdzdlTk5tK3Bmak1lQkVQYVhUN0F6cnBoVkphOTd4WFpkd21qdzRObFMKLS0tLS1FTkQgQ0VSVElGSUNBVEUgUkVRVUVTVC0tLS0tCg==
       - {expect: certificatesigningrequests/n1, with: {status: {certificate: ~LS0t, conditions: [{type: Approved}]}}}
 
+  - name: pod-certificate-cleaner
+    controllers: [pod-certificate-cleaner]
+    steps:
+      - create: podcertificaterequests/old
+        with:
+          metadata: {creationTimestamp: "2020-01-01T00:00:00Z"}
+          spec: &request
+            {signerName: example.com/a, podName: a, podUID: a, serviceAccountName: a, serviceAccountUID: a, nodeName: a, nodeUID: a,
+             stubPKCS10Request: MH8wMwIBADAAMCowBQYDK2VwAyEAyFidMVKey9xvckDukQPoKxCIG+7sui73NE0UuQC3jGegADAFBgMrZXADQQCs6BjprGMzKMtSJgMvmMcf4acZJImYtIwimWG3pVpQgp7YosrVBStJ++Gw7lDrxzwz2lde0R03h6xd/Qph20AE}
+      - {create: podcertificaterequests/new, with: {spec: *request}}
+      - {expect: podcertificaterequests/old, count: 0}
+      - {expect: podcertificaterequests/new}
+
+  - name: trust-bundle
+    controllers: [trust-bundle]
+    steps:
+      - {expect: clustertrustbundles, with: {spec: {signerName: kubernetes.io/kube-apiserver-serving, trustBundle: ~BEGIN CERTIFICATE}}}
+
   - name: certificate-authorities
     controllers: [certificate-authorities]
     # The state has the fingerprints of new keys.

@@ -121,3 +121,19 @@ scenarios:
       - {patch: resourceslices/n1, with: {spec: {devices: [{name: gpu, taints: [{key: broken, effect: NoExecute}]}]}}}
       - {expect: pods, count: 0}
       - {expect: resourceclaims/gpu, with: {status: {allocation: null}}}
+
+  - name: device-taint-rules
+    controllers: [resource-claims]
+    # The count of evicted pods starts again with each leader.
+    ignore: ["devicetaintrules:status"]
+    steps:
+      - create: resourceclaims/gpu
+        with:
+          metadata: {finalizers: [resource.kubernetes.io/delete-protection]}
+          spec: *gpu
+          status: {allocation: {devices: {results: [{request: gpu, driver: gpu.example.com, pool: n1, device: gpu}]}}}
+      - {create: pods/a, with: {spec: {nodeName: n1, resourceClaims: [{name: gpu, resourceClaimName: gpu}]}}}
+      - {expect: resourceclaims/gpu, with: {status: {reservedFor: [{name: a}]}}}
+      - {create: devicetaintrules/repair, with: {spec: {deviceSelector: {pool: n1}, taint: {key: repair, effect: NoExecute}}}}
+      - {expect: pods, count: 0}
+      - {expect: devicetaintrules/repair, with: {status: {conditions: [{type: EvictionInProgress, status: "False"}]}}}

@@ -26,6 +26,7 @@ mod nodes;
 mod observability;
 mod oci;
 mod outages;
+mod pod_certificates;
 mod scheduling;
 mod secrets;
 mod storage;
@@ -73,6 +74,7 @@ const STEPS: &[(&str, Step)] = &[
     ("kill_leader", failover::leader),
     ("kill_agent", failover::agent),
     ("kill_shim", survival::shim),
+    ("pod_certificates", pod_certificates::all),
     ("remove_node", nodes::remove),
     ("kill_all", failover::up_restarts_all),
     ("members_and_snapshots", admin::members_and_snapshots),

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use api::quantity::Quantity;
+use client::newer_kinds::ClusterTrustBundle;
 use k8s_openapi::api::core::v1::{
     ConfigMap, Container, EnvVar, EnvVarSource, ObjectFieldSelector, Pod, ResourceFieldSelector, Secret,
     Service, ServiceSpec,
@@ -38,11 +39,12 @@ pub enum EnvError {
     Source(String),
 }
 
-/// Reference to a ConfigMap or Secret in the pod's namespace.
+/// Reference to a ConfigMap or Secret in the pod's namespace, or to all ClusterTrustBundles.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum SourceRef {
     ConfigMap(String),
     Secret(String),
+    TrustBundles,
 }
 
 /// ConfigMaps and Secrets to which a pod refers, as far as they exist.
@@ -50,6 +52,8 @@ pub enum SourceRef {
 pub struct ReferencedObjects {
     pub config_maps: HashMap<String, Arc<ConfigMap>>,
     pub secrets: HashMap<String, Arc<Secret>>,
+    /// All ClusterTrustBundles, if the pod refers to any.
+    pub trust_bundles: Vec<Arc<ClusterTrustBundle>>,
 }
 
 /// Input for a container's environment.
@@ -499,6 +503,7 @@ mod tests {
         let objects = ReferencedObjects {
             config_maps: HashMap::from([("c".to_owned(), Arc::new(config))]),
             secrets: HashMap::from([("s".to_owned(), Arc::new(secret))]),
+            ..ReferencedObjects::default()
         };
         let env = env_of(
             json!({"name": "a", "resources": {"limits": {"cpu": "250m"}, "requests": {"memory": "10Mi"}},

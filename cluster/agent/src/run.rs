@@ -41,7 +41,7 @@ use crate::static_pods::{self, MirrorPods, StaticPods};
 use crate::volumes::csi::Csi;
 use crate::volumes::iscsi::Iscsi;
 use crate::volumes::stats::VolumeStatsProvider;
-use crate::volumes::{Layout, VolumeManager};
+use crate::volumes::{CertificateRequests, Layout, VolumeManager};
 
 /// Runs the node's agent until `shutdown` is cancelled. Containers keep running.
 ///
@@ -408,6 +408,7 @@ impl Agent {
     }
 
     fn worker_starter(&self, cleanup: Arc<PodCleanup>) -> WorkerStarter {
+        let node = self.node.subscribe();
         WorkerStarter {
             client: self.client.clone(),
             sources: self.sources.clone(),
@@ -415,6 +416,8 @@ impl Agent {
                 layout: self.layout.clone(),
                 client: self.client.clone(),
                 signing_key: crate::volumes::SigningKey::follow(&self.client),
+                certificate_requests: CertificateRequests::new(&self.client, &self.cfg.node_name, node),
+                events: self.events.clone(),
                 node_name: self.cfg.node_name.clone(),
                 csi: self.csi.clone(),
                 iscsi: self.iscsi.clone(),

@@ -1,6 +1,7 @@
-//! ConfigMaps and Secrets referenced by this node's pods. Each is watched by name while a pod needs it, because a node
-//! may not read others. Copies are kept in a memory file system, which outlives the agent, so that the next agent can
-//! restart containers while no API server answers.
+//! ConfigMaps, Secrets and ClusterTrustBundles referenced by this node's pods, watched while a pod needs them. Each
+//! ConfigMap and Secret is watched by name, because a node may not read others; the bundles share one watch. Copies are
+//! kept in a memory file system, which outlives the agent, so that the next agent can restart containers while no API
+//! server answers.
 
 use std::collections::{BTreeSet, HashMap};
 use std::io;
@@ -8,6 +9,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use client::newer_kinds::ClusterTrustBundle;
 use client::{Cache, Cacheable};
 use futures::stream::{BoxStream, SelectAll, StreamExt};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
@@ -27,6 +29,9 @@ const KEEP_WATCHING: Duration = Duration::from_secs(30);
 /// A server allows 1,000 requests on a connection. If watches used them all, the agent's other requests would wait for ever.
 const WATCHES_PER_CONNECTION: usize = 500;
 
+/// Changes of trust bundles that cause only one update of a pod: the first list has a change for each bundle.
+const MERGED_CHANGES: usize = 1024;
+
 /// The objects were not received: no API server, or no permission.
 #[derive(Debug, thiserror::Error)]
 #[error("failed to sync {0} cache: timed out waiting for the condition")]
@@ -44,7 +49,7 @@ pub struct Sources {
     watched: Arc<Mutex<ByName>>,
 }
 
-/// By namespace and reference.
+/// By namespace and reference. The namespace of trust bundles is empty.
 type ByName = HashMap<(String, SourceRef), Weak<Watched>>;
 
 struct Watched {
@@ -56,6 +61,7 @@ struct Watched {
 enum WatchedCache {
     ConfigMap(Cache<ConfigMap>),
     Secret(Cache<Secret>),
+    TrustBundles(Cache<ClusterTrustBundle>),
 }
 
 /// Objects referenced by one pod. The watches last as long as this value, those of ConfigMaps a little longer.
@@ -69,6 +75,7 @@ fn file_name(namespace: &str, source: &SourceRef) -> String {
     match source {
         SourceRef::ConfigMap(name) => format!("{namespace}_configmap_{name}.json"),
         SourceRef::Secret(name) => format!("{namespace}_secret_{name}.json"),
+        SourceRef::TrustBundles => "clustertrustbundles.json".to_owned(),
     }
 }
 
@@ -148,6 +155,7 @@ impl Sources {
         let mut all = self.watched.lock();
         refs.into_iter()
             .map(|r| {
+                let namespace = if r == SourceRef::TrustBundles { "" } else { namespace };
                 let key = (namespace.to_owned(), r.clone());
                 if let Some(known) = all.get(&key).and_then(Weak::upgrade) {
                     return (r, known);
@@ -160,6 +168,10 @@ impl Sources {
                     }
                     SourceRef::Secret(name) => {
                         WatchedCache::Secret(self.watch_one(&client, namespace, name, &copy))
+                    }
+                    SourceRef::TrustBundles => {
+                        let all = Cache::builder(Api::all((*client).clone()));
+                        WatchedCache::TrustBundles(all.keep_in(self.copies.join(copy)).start())
                     }
                 };
                 let new = Arc::new(Watched { cache, _connection: client });
@@ -200,6 +212,10 @@ impl PodSources {
                         objects.secrets.insert(name.clone(), object);
                     }
                 }
+                (WatchedCache::TrustBundles(cache), _) => {
+                    synced(cache, "clustertrustbundle").await?;
+                    objects.trust_bundles = cache.list();
+                }
                 (WatchedCache::ConfigMap(_) | WatchedCache::Secret(_), _) => {}
             }
         }
@@ -211,6 +227,9 @@ impl PodSources {
         let one = |watched: &Watched| match &watched.cache {
             WatchedCache::ConfigMap(cache) => cache.changes().map(|_| ()).boxed(),
             WatchedCache::Secret(cache) => cache.changes().map(|_| ()).boxed(),
+            WatchedCache::TrustBundles(cache) => {
+                cache.changes().ready_chunks(MERGED_CHANGES).map(|_| ()).boxed()
+            }
         };
         futures::stream::select_all(self.watched.read().iter().map(|(_, w)| one(w)))
     }

@@ -39,6 +39,8 @@ pub enum NameRule {
     Label,
     /// Any valid path segment (RBAC).
     PathSegment,
+    /// The rule depends on other fields: the kind's validation checks it.
+    OfKind,
 }
 
 impl NameRule {
@@ -53,6 +55,7 @@ impl NameRule {
             Self::Subdomain => names::subdomain(&masked),
             Self::Label => names::label(&masked),
             Self::PathSegment => names::path_segment(name),
+            Self::OfKind => Vec::new(),
         }
     }
 }

@@ -335,6 +335,53 @@ pub fn driver_wants_audience(driver: &Value, audience: &str) -> bool {
     requests.any(|request| request["audience"].as_str().unwrap_or_default() == audience)
 }
 
+/// Checks that a PodCertificateRequest describes a pod of the node, with its present node and service account. `find`
+/// returns an object by its plural and name.
+pub fn request_pod_certificate(
+    node: &str,
+    namespace: &str,
+    spec: &Value,
+    find: impl Fn(&str, &str) -> Option<Value>,
+) -> Result<(), String> {
+    if spec["nodeName"] != node {
+        let named = &spec["nodeName"];
+        return Err(format!(
+            "PodCertificateRequest.Spec.NodeName={named}, which is not the requesting node {node:?}"
+        ));
+    }
+    let named = |subject: &str, plural: &str| {
+        let name = spec[format!("{subject}Name")].as_str().unwrap_or_default();
+        let object = find(plural, name).ok_or_else(|| {
+            format!("the PodCertificateRequest names {plural} {name:?}, which was not found")
+        })?;
+        let (given, actual) = (&spec[format!("{subject}UID")], &object["metadata"]["uid"]);
+        match given == actual {
+            true => Ok(object),
+            false => Err(format!(
+                "the PodCertificateRequest has the {subject}UID {given}, which differs from {actual}"
+            )),
+        }
+    };
+    named("node", "nodes")?;
+    let pod = named("pod", "pods")?;
+    let name = format!("{namespace}/{}", spec["podName"].as_str().unwrap_or_default());
+    if pod["spec"]["nodeName"] != node {
+        return Err(format!(
+            "pod {name:?} is not running on node {node:?} named in the PodCertificateRequest"
+        ));
+    }
+    if !pod["metadata"]["annotations"]["kubernetes.io/config.mirror"].is_null() {
+        return Err(format!("pod {name:?} is a mirror pod"));
+    }
+    let (given, actual) = (&spec["serviceAccountName"], &pod["spec"]["serviceAccountName"]);
+    if given != actual {
+        return Err(format!(
+            "PodCertificateRequest for pod {name:?} contains serviceAccountName ({given}) that differs from running pod ({actual})"
+        ));
+    }
+    named("serviceAccount", "serviceaccounts").map(drop)
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

@@ -2,6 +2,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use x509_parser::certificate::X509Certificate;
 
 use crate::byte_string;
 
@@ -14,6 +15,16 @@ pub struct Block {
     /// For example `CERTIFICATE`.
     pub label: String,
     pub der: Vec<u8>,
+}
+
+impl Block {
+    /// Parses the data as an X.509 certificate.
+    pub fn certificate(&self) -> Option<X509Certificate<'_>> {
+        x509_parser::parse_x509_certificate(&self.der)
+            .ok()
+            .filter(|(rest, _)| rest.is_empty())
+            .map(|(_, parsed)| parsed)
+    }
 }
 
 /// PEM data that is invalid, or that other parsers might read differently.

@@ -10,7 +10,7 @@ use crate::resource::{Resource, VersionOrder, version_order};
 use crate::value::text;
 
 /// Built-in groups in discovery order, by Kubernetes' group priorities. Custom groups follow, by name.
-const GROUP_ORDER: [&str; 22] = [
+const GROUP_ORDER: [&str; 23] = [
     "",
     "apiregistration.k8s.io",
     "apps",
@@ -33,6 +33,7 @@ const GROUP_ORDER: [&str; 22] = [
     "flowcontrol.apiserver.k8s.io",
     "resource.k8s.io",
     "internal.apiserver.k8s.io",
+    "storagemigration.k8s.io",
 ];
 
 /// Cheap to clone. A change (of a CRD) creates a new registry.
@@ -171,8 +172,8 @@ mod tests {
     #[test]
     fn all_builtin_kinds_are_registered() {
         let registry = Registry::builtin();
-        assert_eq!(registry.iter().count(), 70);
-        assert_eq!(registry.groups().len(), 20);
+        assert_eq!(registry.iter().count(), 74);
+        assert_eq!(registry.groups().len(), 21);
         let pods = registry.get("", "v1", "pods").unwrap();
         assert_eq!(pods.key("a", "b"), "/core/pods/a/b");
         assert!(pods.subresource("eviction").is_some());

@@ -30,6 +30,7 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
     ("custom_resource_definition/versions.rs", &["spec.version"]),
     ("kinds/namespace.rs", &["status.Phase"]),
     ("kinds/node.rs", &["metadata.taints", "metadata.nodeSwapStatus.capacity"]),
+    ("pod_certificate_request/status.rs", &["status.conditions.[{i}]"]),
     ("service/validate.rs", &["spec.LoadBalancerSourceRanges"]),
     ("kinds/volume_spec.rs", &["spec.persistentvolumesource"]),
     // An old name in field selectors.

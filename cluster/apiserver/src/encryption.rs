@@ -46,7 +46,7 @@ pub(crate) async fn migrate(
 ) -> Result<Reply, Status> {
     let fence = fence_of(&permitted.request)?;
     let pending = tokio::select! {
-        pending = services.keys.migrate(fence.as_ref()) => pending?,
+        pending = services.keys.migrate(fence.as_ref(), permitted.request.query.get("wait") != "false") => pending?,
         () = services.stop.cancelled() => return Err(Status::service_unavailable("this server is shutting down")),
     };
     let body = json!({"pending": pending});

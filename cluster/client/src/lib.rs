@@ -18,6 +18,7 @@
 //!   `reflector.rs` the watch that fills it; `changes.rs` streams of changes; `disk.rs` copies on disk, for a start
 //!   without a server; `object.rs` keys, revisions and erased type of objects
 //! - `lenient.rs` decoding of objects that lack required fields; `compiled_once.rs` code that other crates share
+//! - `newer_kinds.rs` kinds that `k8s-openapi` has only in beta versions
 //! - `queue.rs` work queues
 //! - `elector.rs` leader election over a Lease; `lease_duration.rs` longer Leases for slow holders;
 //!   `fenced_client.rs` the client of a leader
@@ -41,6 +42,7 @@ mod fenced_client;
 pub mod fencing;
 mod lease_duration;
 mod lenient;
+pub mod newer_kinds;
 pub mod nodes;
 mod object;
 pub mod placement;

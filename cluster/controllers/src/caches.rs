@@ -8,6 +8,9 @@ use crate::{
     pods,
     sabotage::{self, Sabotage},
 };
+use client::newer_kinds::{
+    ClusterTrustBundle, DeviceTaintRule, PodCertificateRequest, StorageVersionMigration,
+};
 use client::{
     Cache, CacheBuilder, Cacheable, resource_claims,
     volumes::{claim_ref, claims_of, class_of_claim, is_bound},
@@ -60,6 +63,8 @@ pub(crate) const NO_CLASS: &str = "-";
 pub(crate) const NODE_LEASES: &str = "kube-node-lease";
 /// Name of the ConfigMap with the cluster's CA certificates in every namespace.
 pub(crate) const ROOT_CA: &str = "kube-root-ca.crt";
+/// Signer of the certificates of the API servers.
+pub(crate) const SERVING_SIGNER: &str = "kubernetes.io/kube-apiserver-serving";
 
 /// Name of the ConfigMap in `kube-public` with which clients verify the cluster.
 pub(crate) const CLUSTER_INFO: &str = "cluster-info";
@@ -119,6 +124,12 @@ pub(crate) struct Caches {
     pub resource_slices: Cache<ResourceSlice>,
     pub claim_templates: Cache<ResourceClaimTemplate>,
     pub device_classes: Cache<DeviceClass>,
+    pub device_taint_rules: Cache<DeviceTaintRule>,
+    /// PodCertificateRequests, with only their metadata.
+    pub pod_certificate_requests: Cache<PodCertificateRequest>,
+    /// ClusterTrustBundles for the certificates of the API servers.
+    pub serving_bundles: Cache<ClusterTrustBundle>,
+    pub migrations: Cache<StorageVersionMigration>,
 }
 
 /// Caches that other components of this process can share: those of the most numerous objects.
@@ -222,6 +233,16 @@ impl Caches {
             resource_slices: shared.resource_slices,
             claim_templates: all(client),
             device_classes: all(client),
+            device_taint_rules: all(client),
+            pod_certificate_requests: Cache::builder(Api::all(client.clone()))
+                .trim(|request: &mut PodCertificateRequest| {
+                    (request.spec, request.status) = Default::default()
+                })
+                .start(),
+            serving_bundles: Cache::builder(Api::all(client.clone()))
+                .fields(&format!("spec.signerName={SERVING_SIGNER}"))
+                .start(),
+            migrations: all(client),
             autoscalers: all(client),
             quotas: all(client),
             service_accounts: all(client),
@@ -311,6 +332,10 @@ impl Caches {
             self.resource_slices.catch_up(revision),
             self.claim_templates.catch_up(revision),
             self.device_classes.catch_up(revision),
+            self.device_taint_rules.catch_up(revision),
+            self.pod_certificate_requests.catch_up(revision),
+            self.serving_bundles.catch_up(revision),
+            self.migrations.catch_up(revision),
         );
     }
 }

@@ -26,11 +26,12 @@
 //!   `cron_job`; `ttl` deletes finished Jobs; `autoscaler` (HorizontalPodAutoscalers)
 //! - Services: `slices` (EndpointSlices), `endpoints`, `service_cidr`, `load_balancer`; `used_addresses` for both
 //! - nodes and pods: `node` (health, evictions, pod CIDRs), `pod_gc`, `disruption` (PodDisruptionBudgets)
-//! - storage: `volumes`; `storage_migration` re-encrypts stored objects
+//! - storage: `volumes`; `storage_migration` re-encrypts stored objects; `storage_version_migrator` (StorageVersionMigrations)
 //! - devices: `resource_claims`
 //! - namespaces: `namespace` (deletion), `service_account` (initial contents), `resource_quota`; `gc`: owner references
 //! - identities: `certificates` (signing requests), `certificate_authorities` (rotation), `service_account_tokens`,
-//!   `bootstrap_signer`, `token_cleaner`, `legacy_token_cleaner`, `cluster_role` (aggregation)
+//!   `bootstrap_signer`, `token_cleaner`, `legacy_token_cleaner`, `cluster_role` (aggregation), `trust_bundle`,
+//!   `pod_certificate_cleaner`
 //! - API: `custom_resources`, `admission_policies` (type checks), `flow_control`
 
 mod admission_policies;
@@ -67,6 +68,7 @@ mod load_balancer;
 mod namespace;
 mod node;
 mod objects;
+mod pod_certificate_cleaner;
 mod pod_gc;
 mod pods;
 mod replicas;
@@ -82,10 +84,12 @@ mod slices;
 mod slow_resources;
 mod stateful_set;
 mod storage_migration;
+mod storage_version_migrator;
 mod templates;
 #[cfg(test)]
 mod testing;
 mod token_cleaner;
+mod trust_bundle;
 mod ttl;
 mod used_addresses;
 mod volumes;
@@ -204,6 +208,8 @@ const CONTROLLERS: &[(&str, Start)] = &[
         let Options { pki, server_names, selection, .. } = &*inputs.options;
         Box::pin(certificates::run(context, pki.clone(), server_names.clone(), selection.clone()))
     }),
+    ("pod-certificate-cleaner", |context, _| Box::pin(pod_certificate_cleaner::run(context))),
+    ("trust-bundle", |context, inputs| Box::pin(trust_bundle::run(context, inputs.options.pki.clone()))),
     ("certificate-authorities", |context, inputs| {
         Box::pin(certificate_authorities::run(context, inputs.options.pki.clone()))
     }),
@@ -223,6 +229,7 @@ const CONTROLLERS: &[(&str, Start)] = &[
     ("admission-policies", |context, _| Box::pin(admission_policies::run(context))),
     ("flow-control", |context, _| Box::pin(flow_control::run(context))),
     ("storage-migration", |context, _| Box::pin(storage_migration::run(context))),
+    ("storage-version-migrator", |context, _| Box::pin(storage_version_migrator::run(context))),
     ("attach-detach", |context, _| Box::pin(volumes::attach::run(context))),
     ("volume-binder", |context, _| Box::pin(volumes::binder::run(context))),
     ("local-volumes", |context, _| Box::pin(volumes::local::run(context))),

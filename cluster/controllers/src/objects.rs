@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use k8s_openapi::{
     api::core::v1::PodTemplateSpec,
     apimachinery::pkg::{
-        apis::meta::v1::{LabelSelector, OwnerReference, Time},
+        apis::meta::v1::{Condition, LabelSelector, OwnerReference, Time},
         util::intstr::IntOrString,
     },
 };
@@ -190,6 +190,17 @@ where
     let written = api.replace_status(name(object.meta()), &PostParams::default(), object).await?;
     cache.record_write(written);
     Ok(())
+}
+
+/// Adds a condition, or replaces that of its type. The time of the transition changes only with the status.
+pub(crate) fn set_condition(conditions: &mut Vec<Condition>, mut new: Condition) {
+    let Some(old) = conditions.iter_mut().find(|old| old.type_ == new.type_) else {
+        return conditions.push(new);
+    };
+    if old.status == new.status {
+        new.last_transition_time = old.last_transition_time.clone();
+    }
+    *old = new;
 }
 
 /// Returns parameters that delete exactly this object, not a later one of the same name.

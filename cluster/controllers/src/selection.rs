@@ -22,6 +22,7 @@ const NAMES: &[(&str, &str, &str)] = &[
     ("garbage-collector", "garbagecollector", "garbage-collector"),
     ("horizontal-pod-autoscaler", "horizontalpodautoscaling", "autoscaler"),
     ("job", "", "job"),
+    ("kube-apiserver-serving-clustertrustbundle-publisher", "", "trust-bundle"),
     ("legacy-serviceaccount-token-cleaner", "legacy-service-account-token-cleaner", "legacy-token-cleaner"),
     ("namespace", "", "namespace"),
     ("node-ipam", "nodeipam", "node-ipam"),
@@ -31,6 +32,7 @@ const NAMES: &[(&str, &str, &str)] = &[
     ("persistentvolume-protection", "pv-protection", "volume-protection"),
     ("persistentvolumeclaim-protection", "pvc-protection", "volume-protection"),
     ("pod-garbage-collector", "podgc", "pod-gc"),
+    ("podcertificaterequest-cleaner", "", "pod-certificate-cleaner"),
     ("replicaset", "", "replicaset"),
     ("replicationcontroller", "", "replicationcontroller"),
     ("resourceclaim", "resource-claim-controller", "resource-claims"),
@@ -41,6 +43,7 @@ const NAMES: &[(&str, &str, &str)] = &[
     ("serviceaccount", "", "service-account"),
     ("serviceaccount-token", "", "service-account-tokens"),
     ("statefulset", "", "statefulset"),
+    ("storage-version-migrator", "", "storage-version-migrator"),
     ("taint-eviction", "", "taint-eviction"),
     ("token-cleaner", "tokencleaner", "token-cleaner"),
     ("ttl", "", "node-secret-ttl"),
@@ -57,16 +60,13 @@ const NAMES: &[(&str, &str, &str)] = &[
 /// Controllers of Kubernetes that Trireme does not have. They can only be disabled.
 const ABSENT: &[&str] = &[
     "cloud-node-lifecycle",
-    "kube-apiserver-serving-clustertrustbundle-publisher",
     "node-route",
     "persistentvolume-expander",
-    "podcertificaterequest-cleaner",
     "podgroup-protection",
     "resourcepoolstatusrequest",
     "route",
     "selinux-warning",
     "storage-version-gc",
-    "storage-version-migrator",
     "storageversion-garbage-collector",
 ];
 

@@ -22,7 +22,7 @@ pub(crate) async fn run(context: ControllerContext) {
 async fn migrate_forever(client: &Client) {
     let mut pause = FIRST_PAUSE;
     loop {
-        match migrate(client).await {
+        match migrate(client, "").await {
             // The server answers the next request when there may be new work.
             Ok(Progress { pending: false }) => {
                 pause = FIRST_PAUSE;
@@ -36,7 +36,12 @@ async fn migrate_forever(client: &Client) {
     }
 }
 
-async fn migrate(client: &Client) -> Result<Progress, kube::Error> {
-    let request = http::Request::post("/trireme/v1/storage/migrate").body(Vec::new());
+/// Runs one pass. Returns whether all objects are encrypted with the current keys.
+pub(crate) async fn is_complete(client: &Client) -> Result<bool, kube::Error> {
+    Ok(!migrate(client, "?wait=false").await?.pending)
+}
+
+async fn migrate(client: &Client, query: &str) -> Result<Progress, kube::Error> {
+    let request = http::Request::post(format!("/trireme/v1/storage/migrate{query}")).body(Vec::new());
     client.request(request.map_err(|error| kube::Error::Service(error.into()))?).await
 }

@@ -66,7 +66,9 @@ pub use join::{JoinError, join_member, join_server, pinned_ca, post_to_servers};
 pub use keys::{Keys, Pki, SignersSnapshot};
 pub use kubeconfig::{Access, Credentials, KubeconfigError, kubeconfig, read_users};
 pub use private_file::write_private;
-pub use request::{CertificateRequest, CsrError, Signer, check_encoded, subject_of_request};
+pub use request::{
+    CertificateRequest, CsrError, Signer, check_encoded, has_valid_signature, subject_of_request,
+};
 pub use seal::{PendingKeyRequest, SealError, seal};
 pub use subject::{Subject, user_of_certificate};
 pub use tls::PeerTls;

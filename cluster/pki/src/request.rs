@@ -140,6 +140,18 @@ pub fn subject_of_request(spec_request: &str) -> Result<Subject, String> {
     Subject::of(&request.certification_request_info.subject).map_err(|why| why.to_string())
 }
 
+/// Returns whether a PKCS #10 request, as DER in base64, is signed with its own key.
+pub fn has_valid_signature(encoded: &str) -> bool {
+    let der = api::byte_string::decode(encoded).unwrap_or_default();
+    parse_der(&der).is_ok_and(|request| verify(&request).is_ok())
+}
+
+fn verify(request: &X509CertificationRequest<'_>) -> Result<(), CsrError> {
+    let (info, signature) = (&request.certification_request_info, &request.signature_value.data);
+    https::verify_signature(&request.signature_algorithm, &info.subject_pki, info.raw, signature)
+        .map_err(|why| CsrError::Unusable(https::certificate_problem(&why)))
+}
+
 /// A parsed request whose signature was verified.
 pub struct CertificateRequest {
     /// DER of the Name.
@@ -161,9 +173,7 @@ impl CertificateRequest {
             api::pem::signing_request(spec_request).map_err(|why| CsrError::Unusable(why.to_string()))?;
         let request = parse_der(&der)?;
         let info = &request.certification_request_info;
-        let signature = &request.signature_value.data;
-        https::verify_signature(&request.signature_algorithm, &info.subject_pki, info.raw, signature)
-            .map_err(|why| CsrError::Unusable(https::certificate_problem(&why)))?;
+        verify(&request)?;
         let Subject { common_name, organizations } =
             Subject::of(&info.subject).map_err(|why| CsrError::NotAllowed(why.to_string()))?;
         let mut csr = CertificateRequest {

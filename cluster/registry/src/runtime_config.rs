@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use api::{Registry, Resource};
 use serde_json::Value;
 
-/// Key of the built-in resource metrics. Only this key affects them: in Kubernetes another server provides them.
-const RESOURCE_METRICS: &str = "metrics.k8s.io/v1beta1";
+/// Keys of the built-in resource metrics. Only these keys affect them: in Kubernetes another server provides them.
+const RESOURCE_METRICS: [&str; 2] = ["metrics.k8s.io/v1", "metrics.k8s.io/v1beta1"];
 const SETS: [&str; 4] = ["api/all", "api/ga", "api/beta", "api/alpha"];
 
 /// Disabled parts of the built-in API. The default disables nothing.
@@ -16,7 +16,7 @@ const SETS: [&str; 4] = ["api/all", "api/ga", "api/beta", "api/alpha"];
 pub struct RuntimeConfig {
     /// Group, version and plural.
     disabled: Vec<[String; 3]>,
-    disables_resource_metrics: bool,
+    disabled_metrics: Vec<&'static str>,
 }
 
 impl RuntimeConfig {
@@ -40,7 +40,10 @@ impl RuntimeConfig {
         let name = |r: &std::sync::Arc<Resource>| [r.group.clone(), r.version.clone(), r.plural.clone()];
         let config = Self {
             disabled: builtin.iter().filter(is_disabled).map(name).collect(),
-            disables_resource_metrics: switches.get(RESOURCE_METRICS) == Some(&false),
+            disabled_metrics: RESOURCE_METRICS
+                .into_iter()
+                .filter(|key| switches.get(*key) == Some(&false))
+                .collect(),
         };
         match config.disables("", "v1", "namespaces") {
             true => Err("the core API cannot be disabled: add v1=true".to_owned()),
@@ -53,9 +56,9 @@ impl RuntimeConfig {
         !self.disables(&resource.group, &resource.version, &resource.plural)
     }
 
-    /// Returns whether `metrics.k8s.io` is built in.
-    pub fn allows_resource_metrics(&self) -> bool {
-        !self.disables_resource_metrics
+    /// Returns whether a version of `metrics.k8s.io` is built in.
+    pub fn allows_resource_metrics(&self, version: &str) -> bool {
+        !self.disabled_metrics.iter().any(|key| key.rsplit('/').next() == Some(version))
     }
 
     /// Removes the disabled resources from an APIResourceList. Returns `None` if none is left.
@@ -114,7 +117,7 @@ fn parse_entry(builtin: &Registry, entry: &str) -> Result<(String, bool), String
     let core = key.strip_prefix("api/").unwrap_or(key);
     let key = if core == "v1" || core.starts_with("v1/") { format!("/{core}") } else { key.to_owned() };
     let exists = |key: &str| builtin.iter().any(|resource| keys_of(resource).iter().any(|own| own == key));
-    if SETS.contains(&key.as_str()) || key == RESOURCE_METRICS || exists(&key) {
+    if SETS.contains(&key.as_str()) || RESOURCE_METRICS.contains(&key.as_str()) || exists(&key) {
         return Ok((key, is_enabled));
     }
     let mut parts = key.split('/');
@@ -152,7 +155,7 @@ mod tests {
             parse("batch/v1/jobs,batch/v1=false,api/all=false,api/ga=true,v1/podtemplates=false").unwrap();
         let disabled: Vec<_> = config.disabled.iter().map(|[.., plural]| plural.as_str()).collect();
         assert_eq!(disabled, ["podtemplates", "cronjobs", "podgroups", "workloads"]);
-        assert!(config.allows_resource_metrics());
+        assert!(config.allows_resource_metrics("v1beta1"));
         assert!(parse("api/all=true,batch/v1beta1=false").unwrap().disabled.is_empty());
     }
 

@@ -1,6 +1,6 @@
 //! Caches of the API objects that decisions depend on.
 
-use client::Cache;
+use client::{Cache, newer_kinds::DeviceTaintRule};
 use k8s_openapi::api::{
     apps::v1::{ReplicaSet, StatefulSet},
     core::v1::{
@@ -30,6 +30,7 @@ pub struct Caches {
     pub device_classes: Cache<DeviceClass>,
     pub resource_claims: Cache<ResourceClaim>,
     pub resource_slices: Cache<ResourceSlice>,
+    pub device_taint_rules: Cache<DeviceTaintRule>,
     pub services: Cache<Service>,
     pub replica_sets: Cache<ReplicaSet>,
     pub stateful_sets: Cache<StatefulSet>,
@@ -53,6 +54,7 @@ impl Caches {
             device_classes: Cache::start(Api::all(client.clone())),
             resource_claims: Cache::start(Api::all(client.clone())),
             resource_slices: Cache::start(Api::all(client.clone())),
+            device_taint_rules: Cache::start(Api::all(client.clone())),
             capacities: Cache::start(Api::all(client.clone())),
             services: Cache::start(Api::all(client.clone())),
             replica_sets: Cache::start(Api::all(client.clone())),

@@ -145,6 +145,7 @@ async fn catch_up(caches: &Caches, held: &Leadership) {
     tokio::join!(caches.drivers.synced(), caches.capacities.synced(), caches.budgets.synced());
     tokio::join!(
         caches.device_classes.synced(),
+        caches.device_taint_rules.synced(),
         caches.resource_claims.synced(),
         caches.resource_slices.synced()
     );

@@ -5,7 +5,15 @@ use anyhow::{Result, bail};
 /// The gates that Kubernetes 1.36 enables by default, an empty line, and those that it disables.
 const DEFAULTS: &str = include_str!("feature_gates.txt");
 /// Gates that Kubernetes disables and Trireme implements. `--runtime-config` enables their API.
-const IMPLEMENTED: [&str; 2] = ["GangScheduling", "GenericWorkload"];
+const IMPLEMENTED: [&str; 7] = [
+    "ClusterTrustBundle",
+    "ClusterTrustBundleProjection",
+    "DRADeviceTaintRules",
+    "GangScheduling",
+    "GenericWorkload",
+    "PodCertificateRequest",
+    "StorageVersionMigrator",
+];
 
 /// Checks one entry such as `WatchList=true`.
 pub(super) fn check(entry: &str) -> Result<()> {

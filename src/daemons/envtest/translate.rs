@@ -156,7 +156,7 @@ fn runtime_config(flags: &mut Flags) -> String {
     if !entries.iter().any(|entry| entry.starts_with("api/all")) {
         entries.insert(0, "api/alpha=false".to_owned());
     }
-    entries.insert(0, "metrics.k8s.io/v1beta1=false".to_owned());
+    entries.insert(0, "metrics.k8s.io/v1=false,metrics.k8s.io/v1beta1=false".to_owned());
     format!("--runtime-config={}", entries.join(","))
 }
 

@@ -94,7 +94,7 @@ impl EffectExecutor {
 
     async fn prepare_volumes(&self, context: &PodContext, state: &PodState) -> Result<(), String> {
         let (pod, volumes) = (&state.pod, &context.volumes);
-        let (objects, ()) = tokio::join!(context.sources.objects(), volumes.fetch_tokens(pod));
+        let (objects, ()) = tokio::join!(context.sources.objects(), volumes.request_credentials(pod));
         let result = match objects {
             Ok(objects) => volumes.prepare(pod, &objects, &self.node).await,
             Err(error) => Err(error.to_string()),

@@ -91,7 +91,7 @@ impl WorkerStarter {
     }
 }
 
-/// ConfigMaps and Secrets referenced by the pod.
+/// ConfigMaps, Secrets and trust bundles referenced by the pod.
 fn references(pod: &Pod) -> BTreeSet<SourceRef> {
     let s = spec::spec(pod);
     let mut refs: BTreeSet<SourceRef> = s.volumes.iter().flatten().flat_map(content::references).collect();
@@ -126,6 +126,7 @@ impl Worker {
         }
         let mut changes = self.context.sources.changes();
         let mut signing_key = self.shared.volumes.signing_key.clone();
+        let mut certificates = self.context.volumes.certificates.changes();
         let mut refresh = std::pin::pin!(tokio::time::sleep(NEVER));
         let (refreshed_tx, mut refreshed) = mpsc::unbounded_channel::<Option<Timestamp>>();
         self.step(Input::Wake);
@@ -158,6 +159,11 @@ impl Worker {
                 },
                 Some(()) = gone.recv() => self.step(Input::Removed),
                 Some(()) = changes.next(), if !changes.is_empty() => {
+                    self.step(Input::SourcesChanged);
+                    self.refresh_volumes(refreshed_tx.clone());
+                }
+                // Deferred during a set-up: if that has missed the certificate, its retry must not wait for the back-off.
+                Ok(()) = certificates.changed(), if !matches!(self.state.volumes, SetupStep::Busy { .. }) => {
                     self.step(Input::SourcesChanged);
                     self.refresh_volumes(refreshed_tx.clone());
                 }

@@ -6,6 +6,8 @@ use k8s_openapi::api::core::v1::{
     DownwardAPIVolumeFile, KeyToPath, Pod, ServiceAccountTokenProjection, Volume, VolumeProjection,
 };
 
+use super::certificates::{CertificateError, Credential, Credentials};
+use super::trust_bundle::{TrustBundleError, trust_anchors};
 use crate::env::{self, EnvError, NodeValues, ReferencedObjects, SourceRef};
 
 /// Files by relative path.
@@ -32,8 +34,10 @@ pub enum ContentError {
     Field(#[from] EnvError),
     #[error("service account token for path {0} not available yet")]
     NoToken(String),
-    #[error("{0} volumes are not supported by this node")]
-    Unsupported(&'static str),
+    #[error(transparent)]
+    TrustBundle(#[from] TrustBundleError),
+    #[error(transparent)]
+    Certificate(#[from] CertificateError),
     #[error("the pod's files from ConfigMaps, Secrets and the downward API exceed {} MiB", MAX_POD_BYTES >> 20)]
     TooLarge,
 }
@@ -45,6 +49,7 @@ pub struct ContentInput<'a> {
     pub objects: &'a ReferencedObjects,
     /// Service account tokens, by volume name and path of the projection.
     pub tokens: &'a BTreeMap<(String, String), String>,
+    pub certificates: &'a Credentials,
 }
 
 const DEFAULT_MODE: i32 = 0o644;
@@ -53,7 +58,7 @@ const MAX_POD_BYTES: usize = 128 << 20;
 /// Size that a smaller file counts as: a page.
 const MIN_FILE_BYTES: usize = 4096;
 
-/// ConfigMaps and Secrets referenced by a volume.
+/// ConfigMaps, Secrets and trust bundles referenced by a volume.
 pub fn references(volume: &Volume) -> Vec<SourceRef> {
     let mut refs = Vec::new();
     refs.extend(volume.config_map.iter().map(|c| SourceRef::ConfigMap(c.name.clone())));
@@ -61,6 +66,7 @@ pub fn references(volume: &Volume) -> Vec<SourceRef> {
     for source in projections(volume) {
         refs.extend(source.config_map.iter().map(|c| SourceRef::ConfigMap(c.name.clone())));
         refs.extend(source.secret.iter().map(|s| SourceRef::Secret(s.name.clone())));
+        refs.extend(source.cluster_trust_bundle.iter().map(|_| SourceRef::TrustBundles));
     }
     refs
 }
@@ -99,7 +105,7 @@ pub fn payload(
         downward(input, source.items.iter().flatten(), mode(source.default_mode), &mut out)?;
     } else if let Some(source) = &volume.projected {
         let mode = mode(source.default_mode);
-        for projection in source.sources.iter().flatten() {
+        for projection in source.sources.iter().flatten().enumerate() {
             project(input, volume, projection, mode, &mut out)?;
         }
     } else {
@@ -131,7 +137,7 @@ fn mode(given: Option<i32>) -> u32 {
 fn project(
     input: &ContentInput<'_>,
     volume: &Volume,
-    p: &VolumeProjection,
+    (index, p): (usize, &VolumeProjection),
     mode: u32,
     out: &mut Output,
 ) -> Result<(), ContentError> {
@@ -144,25 +150,37 @@ fn project(
     if let Some(s) = &p.downward_api {
         downward(input, s.items.iter().flatten(), mode, out)?;
     }
+    let mut add_private = |path: &str, text: &str| {
+        let owner = common_user(input.pod);
+        let group =
+            input.pod.spec.as_ref().and_then(|s| s.security_context.as_ref()).and_then(|c| c.fs_group);
+        let mode = if owner.is_some() || group.is_some() { 0o600 } else { mode };
+        out.add(path, text.as_bytes(), mode, owner)
+    };
     if let Some(s) = &p.service_account_token {
         let token = input.tokens.get(&(volume.name.clone(), s.path.clone()));
         let token = token.ok_or_else(|| ContentError::NoToken(s.path.clone()))?;
-        let owner = common_user(input.pod);
-        let has_group =
-            input.pod.spec.as_ref().and_then(|s| s.security_context.as_ref()).and_then(|c| c.fs_group);
-        let mode = if owner.is_some() || has_group.is_some() { 0o600 } else { mode };
-        out.add(&s.path, token.as_bytes(), mode, owner)?;
+        add_private(&s.path, token)?;
     }
-    if p.cluster_trust_bundle.is_some() {
-        return Err(ContentError::Unsupported("clusterTrustBundle"));
+    if let Some(s) = &p.cluster_trust_bundle {
+        add_private(&s.path, &trust_anchors(s, &input.objects.trust_bundles)?)?;
     }
-    if p.pod_certificate.is_some() {
-        return Err(ContentError::Unsupported("podCertificate"));
+    if let Some(s) = &p.pod_certificate {
+        let found = input.certificates.get(&(volume.name.clone(), index)).cloned();
+        let Credential { key, chain } = found.unwrap_or(Err(CertificateError::NotIssued))?;
+        let bundle = format!("{key}{chain}");
+        for (path, text) in
+            [(&s.credential_bundle_path, bundle), (&s.key_path, key), (&s.certificate_chain_path, chain)]
+        {
+            if let Some(path) = path.as_deref().filter(|path| !path.is_empty()) {
+                add_private(path, &text)?;
+            }
+        }
     }
     Ok(())
 }
 
-/// The common user of all containers, if there is one. Tokens are owned by it.
+/// The common user of all containers, if there is one. It owns tokens, certificates and trust bundles.
 fn common_user(pod: &Pod) -> Option<u32> {
     let spec = pod.spec.as_ref()?;
     let of_pod = spec.security_context.as_ref().and_then(|s| s.run_as_user);
@@ -279,13 +297,21 @@ mod tests {
         let objects = ReferencedObjects {
             config_maps: HashMap::from([("c".to_owned(), Arc::new(config))]),
             secrets: HashMap::from([("s".to_owned(), Arc::new(secret))]),
+            ..ReferencedObjects::default()
         };
+        let credential = Credential { key: "K".to_owned(), chain: "C".to_owned() };
+        let certificates = Credentials::from([(("v".to_owned(), 1), Ok(credential))]);
         let tokens = BTreeMap::from([(("v".to_owned(), "token".to_owned()), "T".to_owned())]);
         let mut volume = volume;
         volume["name"] = json!("v");
         let volume: Volume = serde_json::from_value(volume).unwrap();
-        let input =
-            ContentInput { pod: &pod, node: &NodeValues::default(), objects: &objects, tokens: &tokens };
+        let input = ContentInput {
+            pod: &pod,
+            node: &NodeValues::default(),
+            objects: &objects,
+            tokens: &tokens,
+            certificates: &certificates,
+        };
         let payload = payload(&input, &volume, &mut 0)?.unwrap();
         Ok(payload
             .iter()
@@ -317,6 +343,13 @@ mod tests {
                     {"downwardAPI": {"items": [{"path": "ns", "fieldRef": {"fieldPath": "metadata.namespace"}}]}}]}}),
                 vec!["ca:600:v", "ns:600:ns", "token:600:T"],
             ),
+            (
+                json!({"projected": {"sources": [
+                    {"clusterTrustBundle": {"name": "no", "optional": true, "path": "ca"}},
+                    {"podCertificate": {"signerName": "x/a", "keyType": "ED25519",
+                        "credentialBundlePath": "both", "keyPath": "key", "certificateChainPath": "chain"}}]}}),
+                vec!["both:644:KC", "ca:644:", "chain:644:C", "key:644:K"],
+            ),
         ];
         for (volume, expected) in cases {
             assert_eq!(files(volume.clone()).unwrap(), expected, "{volume}");
@@ -335,6 +368,10 @@ mod tests {
             (
                 json!({"secret": {"secretName": "s", "items": [{"key": "z", "path": "z"}]}}),
                 "references non-existent secret key: z",
+            ),
+            (
+                json!({"projected": {"sources": [{"podCertificate": {"signerName": "x/a", "keyType": "ED25519"}}]}}),
+                "credential bundle is not issued yet",
             ),
         ];
         for (volume, expected) in cases {
@@ -355,6 +392,7 @@ mod tests {
             node: &NodeValues::default(),
             objects: &objects,
             tokens: &BTreeMap::new(),
+            certificates: &Credentials::new(),
         };
         let items: Vec<Value> = (0..10).map(|n| json!({"key": "k", "path": n.to_string()})).collect();
         let volume =

@@ -18,6 +18,7 @@ fn versions(objects: &ReferencedObjects, volume: &Volume) -> Vec<Option<String>>
     let metadata = |source| match source {
         SourceRef::ConfigMap(name) => Some(&objects.config_maps.get(&name)?.metadata),
         SourceRef::Secret(name) => Some(&objects.secrets.get(&name)?.metadata),
+        SourceRef::TrustBundles => None,
     };
     references(volume).into_iter().map(|source| metadata(source)?.resource_version.clone()).collect()
 }

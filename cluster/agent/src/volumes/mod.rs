@@ -1,10 +1,11 @@
 //! Pod volumes: set up before the first container starts, updated while the pod lives, and removed with it.
 //!
-//! - `set_up`: set-up of one volume, by its type
+//! - `set_up`: set-up of one volume, by its type; `external`: sources that are resolved first
 //! - [`layout`]: directories and mounts; `removal`: their removal; `walk`: traversal of files that others may change at
 //!   the same time
 //! - [`content`]: files from ConfigMaps, Secrets and the downward API (pure); `atomic`: their atomic update; `token`:
 //!   service account tokens; `large`: skips unchanged large ones
+//! - `certificates`: pod certificates; `trust_bundle`: files from ClusterTrustBundles (pure); `pem`: their encoding
 //! - [`empty_dir`], `host_path`, `nfs`, [`iscsi`]; `claims`: persistent volumes; `expand`: their expansion; `in_use`:
 //!   volumes in use, as reported to the cluster
 //! - `local_volume`: PersistentVolumes of type `local`; `local_device`: those on block devices; [`local`]: those of the
@@ -18,11 +19,13 @@
 
 mod atomic;
 mod by_claim;
+mod certificates;
 mod claims;
 pub mod content;
 pub mod csi;
 mod empty_dir;
 mod expand;
+mod external;
 mod file_system;
 mod host_path;
 mod in_use;
@@ -35,6 +38,7 @@ mod local_volume;
 mod nfs;
 mod ownership;
 mod path;
+mod pem;
 mod programs;
 mod record;
 mod removal;
@@ -42,6 +46,7 @@ mod set_up;
 mod signing_key;
 pub mod stats;
 mod token;
+mod trust_bundle;
 mod walk;
 
 use std::collections::BTreeMap;
@@ -56,12 +61,16 @@ use parking_lot::Mutex;
 
 use crate::blocking;
 use crate::env::{NodeValues, ReferencedObjects};
+use crate::events::EventRecorder;
 use crate::pod::spec;
 use crate::service_account_token::TokenError;
+pub use certificates::CertificateRequests;
+use certificates::PodCertificates;
 use claims::{Backing, ClaimError, ClaimedVolume};
 use content::{ContentError, ContentInput, is_api_data};
 use csi::{Csi, CsiError, CsiMount};
 use empty_dir::EmptyDirError;
+use external::{ExternalSource, ResolvedVolume};
 use host_path::HostPathError;
 pub use in_use::VolumesInUse;
 use iscsi::{Iscsi, IscsiError, IscsiVolume};
@@ -118,40 +127,14 @@ fn at(path: &Path) -> impl FnOnce(io::Error) -> VolumeError + '_ {
     move |source| VolumeError::Io { path: path.to_owned(), source }
 }
 
-/// Source of a volume that is not fully described by the pod, or is on another machine.
-enum ExternalSource {
-    Claim(ClaimedVolume),
-    Csi { mount: Box<CsiMount>, is_exclusive: bool },
-    Iscsi { source: Box<IscsiVolume>, read_only: bool, is_exclusive: bool },
-    Nfs { source: NfsVolume, read_only: bool, is_exclusive: bool },
-}
-
-/// Volume from an [`ExternalSource`], ready to be set up.
-enum ResolvedVolume {
-    Claimed(ClaimedVolume),
-    /// Mounted by a CSI driver, or from a server. `is_exclusive`: usable on one node at a time.
-    Mounted {
-        path: PathBuf,
-        read_only: bool,
-        is_exclusive: bool,
-    },
-}
-
-impl ResolvedVolume {
-    fn is_exclusive(&self) -> bool {
-        match self {
-            ResolvedVolume::Claimed(claimed) => claimed.is_exclusive,
-            ResolvedVolume::Mounted { is_exclusive, .. } => *is_exclusive,
-        }
-    }
-}
-
 /// Sets up volumes for the pods of a node.
 #[derive(Clone)]
 pub struct VolumeManager {
     pub layout: Layout,
     pub client: kube::Client,
     pub signing_key: tokio::sync::watch::Receiver<Option<SigningKey>>,
+    pub certificate_requests: Arc<CertificateRequests>,
+    pub events: EventRecorder,
     pub node_name: String,
     pub csi: Arc<Csi>,
     pub iscsi: Arc<Iscsi>,
@@ -173,6 +156,7 @@ struct Work {
 /// Volumes of one pod: set up by [`PodVolumes::prepare`], updated by [`PodVolumes::refresh`].
 pub struct PodVolumes {
     manager: VolumeManager,
+    pub certificates: PodCertificates,
     /// Held while files are written.
     files: tokio::sync::Mutex<Work>,
     /// Held during calls to CSI drivers and storage servers, which may take long.
@@ -189,6 +173,7 @@ impl PodVolumes {
         let work = || Work { tokens: Tokens::new(manager.signing_key.clone()), ..Work::default() }.into();
         let (files, drivers) = (work(), work());
         PodVolumes {
+            certificates: PodCertificates::new(manager.certificate_requests.clone(), manager.events.clone()),
             manager,
             files,
             drivers,
@@ -198,9 +183,10 @@ impl PodVolumes {
         }
     }
 
-    /// Requests the tokens that [`Self::prepare`] needs, in parallel with other preparations. On failure, `prepare`
-    /// requests them again.
-    pub async fn fetch_tokens(&self, pod: &Pod) {
+    /// Requests the certificates and tokens that [`Self::prepare`] needs, in parallel with other preparations. On
+    /// failure, `prepare` requests the tokens again.
+    pub async fn request_credentials(&self, pod: &Arc<Pod>) {
+        self.certificates.start(&self.manager.layout, pod).await;
         let mut work = self.files.lock().await;
         if work.closed {
             return;
@@ -410,6 +396,7 @@ impl PodVolumes {
 
     /// Stops all work on the volumes, before they are removed.
     pub async fn close(&self) {
+        self.certificates.stop().await;
         self.drivers.lock().await.closed = true;
         self.files.lock().await.closed = true;
     }
@@ -436,14 +423,20 @@ impl PodVolumes {
             let volume = volumes().find(|v| content::token_projections(v).next().is_some());
             return Err(set_up_failed(volume.map_or("", |v| &v.name), &e.into()));
         }
-        let tokens = work.tokens.values();
+        let (tokens, certificates) = (work.tokens.values(), self.certificates.current());
         let layout = self.manager.layout.clone();
         let has_local_volume = self.has_local_volume.load(Ordering::Relaxed);
         let may_hang = resolved.is_some() && may_hang(pod);
         let (pod, objects, node) = (pod.clone(), objects.clone(), node.clone());
         let mut large = std::mem::take(&mut work.large);
         let write = move || {
-            let input = ContentInput { pod: &pod, node: &node, objects: &objects, tokens: &tokens };
+            let input = ContentInput {
+                pod: &pod,
+                node: &node,
+                objects: &objects,
+                tokens: &tokens,
+                certificates: &certificates,
+            };
             let (mut paths, mut used_bytes) = (VolumePaths::new(), 0);
             for volume in spec::spec(&pod).volumes.iter().flatten() {
                 let path = match &resolved {

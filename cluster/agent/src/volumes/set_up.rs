@@ -9,10 +9,11 @@ use k8s_openapi::api::core::v1::Volume;
 
 use super::claims::{Backing, ClaimedVolume};
 use super::content::{self, ContentInput};
+use super::external::ResolvedVolume;
 use super::layout::Layout;
 use super::ownership::fs_group;
 use super::path::VolumePath;
-use super::{ResolvedVolume, VolumeError, at, atomic, empty_dir, host_path};
+use super::{VolumeError, at, atomic, empty_dir, host_path};
 use crate::pod::spec;
 
 /// Writes the files of a volume that come from the API.

@@ -30,6 +30,7 @@ mod namespace;
 mod network_policy;
 mod node;
 mod pod;
+mod pod_certificate_request;
 mod pod_group;
 mod pod_spec;
 mod pod_template;
@@ -42,8 +43,11 @@ mod runtime_class;
 mod secret;
 mod service;
 mod service_account;
+mod signer;
 mod stateful_set;
 mod storage_class;
+mod storage_version_migration;
+mod trust_bundle;
 mod volume_attachment;
 mod volume_claim;
 mod volume_source;
@@ -103,6 +107,8 @@ pub(crate) const TABLE: &[&Builtin] = &[
     &cron_job::CRON_JOB,
     &job::JOB,
     &certificate_request::CERTIFICATE_SIGNING_REQUEST,
+    &trust_bundle::CLUSTER_TRUST_BUNDLE,
+    &pod_certificate_request::POD_CERTIFICATE_REQUEST,
     &lease::LEASE,
     &endpoint_slice::ENDPOINT_SLICE,
     &event::EVENTS_K8S_EVENT,
@@ -120,6 +126,7 @@ pub(crate) const TABLE: &[&Builtin] = &[
     &rbac::ROLE_BINDING,
     &rbac::ROLE,
     &device::DEVICE_CLASS,
+    &device::DEVICE_TAINT_RULE,
     &device::RESOURCE_CLAIM,
     &device::RESOURCE_CLAIM_TEMPLATE,
     &device::RESOURCE_SLICE,
@@ -132,4 +139,5 @@ pub(crate) const TABLE: &[&Builtin] = &[
     &storage_class::STORAGE_CLASS,
     &volume_attachment::VOLUME_ATTACHMENT,
     &storage_class::VOLUME_ATTRIBUTES_CLASS,
+    &storage_version_migration::STORAGE_VERSION_MIGRATION,
 ];

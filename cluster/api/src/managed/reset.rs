@@ -43,12 +43,13 @@ fn of_object(group: &str, kind: &str) -> Paths {
         ("apiregistration.k8s.io", "APIService") => STATUS,
         ("autoscaling", "HorizontalPodAutoscaler") => STATUS,
         ("batch", "CronJob" | "Job") => STATUS,
+        ("certificates.k8s.io", "PodCertificateRequest") => STATUS,
         ("flowcontrol.apiserver.k8s.io", _) => STATUS,
         ("networking.k8s.io", "Ingress" | "ServiceCIDR") => STATUS,
         ("policy", "PodDisruptionBudget") => STATUS,
-        ("resource.k8s.io", "ResourceClaim") => STATUS,
+        ("resource.k8s.io", "DeviceTaintRule" | "ResourceClaim") => STATUS,
         ("scheduling.k8s.io", "PodGroup") => STATUS,
-        ("storage.k8s.io", "VolumeAttachment") => STATUS,
+        ("storage.k8s.io", "VolumeAttachment") | ("storagemigration.k8s.io", _) => STATUS,
         _ => NONE,
     }
 }
@@ -57,12 +58,12 @@ fn of_status(group: &str, kind: &str) -> Paths {
     match (group, kind) {
         ("", "Pod") => &[&["metadata", "deletionTimestamp"], &["metadata", "ownerReferences"], &["spec"]],
         ("apps", "Deployment") => &[&["metadata", "labels"], &["spec"]],
-        ("certificates.k8s.io", _) => &[&["spec"], &["status", "conditions"]],
+        ("certificates.k8s.io", "CertificateSigningRequest") => &[&["spec"], &["status", "conditions"]],
         ("admissionregistration.k8s.io" | "apiregistration.k8s.io", _) => SPEC_AND_METADATA,
         ("flowcontrol.apiserver.k8s.io", _) => SPEC_AND_METADATA,
         ("networking.k8s.io", "ServiceCIDR") => SPEC_AND_METADATA,
-        ("resource.k8s.io", "ResourceClaim") => SPEC_AND_METADATA,
-        ("storage.k8s.io", "VolumeAttachment") => SPEC_AND_METADATA,
+        ("resource.k8s.io", "DeviceTaintRule" | "ResourceClaim") => SPEC_AND_METADATA,
+        ("storage.k8s.io", "VolumeAttachment") | ("storagemigration.k8s.io", _) => SPEC_AND_METADATA,
         _ => SPEC,
     }
 }

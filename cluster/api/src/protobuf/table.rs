@@ -196,7 +196,14 @@ certificates.k8s.io/v1.CertificateSigningRequestCondition 1:type:s 6:status:s 2:
 certificates.k8s.io/v1.CertificateSigningRequestList 1:metadata:Mmeta.ListMeta~ 2:items:*Mcertificates.k8s.io/v1.CertificateSigningRequest
 certificates.k8s.io/v1.CertificateSigningRequestSpec 1:request:y 7:signerName:s 8:expirationSeconds:i?~ 5:usages:*s~ 2:username:s~ 3:uid:s~ 4:groups:*s~ 6:extra:%Mcertificates.k8s.io/v1.ExtraValue~
 certificates.k8s.io/v1.CertificateSigningRequestStatus 1:conditions:*Mcertificates.k8s.io/v1.CertificateSigningRequestCondition~ 2:certificate:y~
+certificates.k8s.io/v1.ClusterTrustBundle 1:metadata:Mmeta.ObjectMeta~ 2:spec:Mcertificates.k8s.io/v1.ClusterTrustBundleSpec
+certificates.k8s.io/v1.ClusterTrustBundleList 1:metadata:Mmeta.ListMeta~ 2:items:*Mcertificates.k8s.io/v1.ClusterTrustBundle
+certificates.k8s.io/v1.ClusterTrustBundleSpec 1:signerName:s~ 2:trustBundle:s
 certificates.k8s.io/v1.ExtraValue 1:[]:*s
+certificates.k8s.io/v1.PodCertificateRequest 1:metadata:Mmeta.ObjectMeta~ 2:spec:Mcertificates.k8s.io/v1.PodCertificateRequestSpec 3:status:Mcertificates.k8s.io/v1.PodCertificateRequestStatus~
+certificates.k8s.io/v1.PodCertificateRequestList 1:metadata:Mmeta.ListMeta~ 2:items:*Mcertificates.k8s.io/v1.PodCertificateRequest
+certificates.k8s.io/v1.PodCertificateRequestSpec 1:signerName:s 2:podName:s 3:podUID:s 4:serviceAccountName:s 5:serviceAccountUID:s 6:nodeName:s 7:nodeUID:s 8:maxExpirationSeconds:i?~ 12:stubPKCS10Request:y 11:unverifiedUserAnnotations:%s~
+certificates.k8s.io/v1.PodCertificateRequestStatus 1:conditions:*Mmeta.Condition~ 2:certificateChain:s~ 4:notBefore:T?~ 5:beginRefreshAt:T?~ 6:notAfter:T?~
 coordination.k8s.io/v1.Lease 1:metadata:Mmeta.ObjectMeta~ 2:spec:Mcoordination.k8s.io/v1.LeaseSpec~
 coordination.k8s.io/v1.LeaseList 1:metadata:Mmeta.ListMeta~ 2:items:*Mcoordination.k8s.io/v1.Lease
 coordination.k8s.io/v1.LeaseSpec 1:holderIdentity:s?~ 2:leaseDurationSeconds:i?~ 3:acquireTime:U?~ 4:renewTime:U?~ 5:leaseTransitions:i?~ 6:strategy:s?~ 7:preferredHolder:s?~
@@ -245,6 +252,7 @@ meta.CreateOptions 1:dryRun:*s~ 3:fieldManager:s~ 4:fieldValidation:s~
 meta.DeleteOptions 1:gracePeriodSeconds:i?~ 2:preconditions:Mmeta.Preconditions?~ 3:orphanDependents:b?~ 4:propagationPolicy:s?~ 5:dryRun:*s~ 6:ignoreStoreReadErrorWithClusterBreakingPotential:b?~
 meta.FieldSelectorRequirement 1:key:s 2:operator:s 3:values:*s~
 meta.GetOptions 1:resourceVersion:s~
+meta.GroupResource 1:group:s 2:resource:s
 meta.GroupVersionForDiscovery 1:groupVersion:s 2:version:s
 meta.LabelSelector 1:matchLabels:%s~ 2:matchExpressions:*Mmeta.LabelSelectorRequirement~
 meta.LabelSelectorRequirement 1:key:s 2:operator:s 3:values:*s~
@@ -350,6 +358,11 @@ resource.k8s.io/v1.DeviceRequestAllocationResult 1:request:s 2:driver:s 3:pool:s
 resource.k8s.io/v1.DeviceSelector 1:cel:Mresource.k8s.io/v1.CELDeviceSelector?~
 resource.k8s.io/v1.DeviceSubRequest 1:name:s 2:deviceClassName:s 3:selectors:*Mresource.k8s.io/v1.DeviceSelector~ 4:allocationMode:s~ 5:count:i~ 6:tolerations:*Mresource.k8s.io/v1.DeviceToleration~ 7:capacity:Mresource.k8s.io/v1.CapacityRequirements?~
 resource.k8s.io/v1.DeviceTaint 1:key:s 2:value:s~ 3:effect:s 4:timeAdded:T?~
+resource.k8s.io/v1.DeviceTaintRule 1:metadata:Mmeta.ObjectMeta~ 2:spec:Mresource.k8s.io/v1.DeviceTaintRuleSpec 3:status:Mresource.k8s.io/v1.DeviceTaintRuleStatus~
+resource.k8s.io/v1.DeviceTaintRuleList 1:metadata:Mmeta.ListMeta~ 2:items:*Mresource.k8s.io/v1.DeviceTaintRule
+resource.k8s.io/v1.DeviceTaintRuleSpec 1:deviceSelector:Mresource.k8s.io/v1.DeviceTaintSelector?~ 2:taint:Mresource.k8s.io/v1.DeviceTaint~
+resource.k8s.io/v1.DeviceTaintRuleStatus 1:conditions:*Mmeta.Condition~
+resource.k8s.io/v1.DeviceTaintSelector 2:driver:s?~ 3:pool:s?~ 4:device:s?~
 resource.k8s.io/v1.DeviceToleration 1:key:s~ 2:operator:s~ 3:value:s~ 4:effect:s~ 5:tolerationSeconds:i?~
 resource.k8s.io/v1.ExactDeviceRequest 1:deviceClassName:s 2:selectors:*Mresource.k8s.io/v1.DeviceSelector~ 3:allocationMode:s~ 4:count:i~ 5:adminAccess:b?~ 6:tolerations:*Mresource.k8s.io/v1.DeviceToleration~ 7:capacity:Mresource.k8s.io/v1.CapacityRequirements?~
 resource.k8s.io/v1.NetworkDeviceData 1:interfaceName:s~ 2:ips:*s~ 3:hardwareAddress:s~
@@ -408,6 +421,10 @@ storage.k8s.io/v1.VolumeAttributesClass 1:metadata:Mmeta.ObjectMeta~ 2:driverNam
 storage.k8s.io/v1.VolumeAttributesClassList 1:metadata:Mmeta.ListMeta~ 2:items:*Mstorage.k8s.io/v1.VolumeAttributesClass
 storage.k8s.io/v1.VolumeError 1:time:T~ 2:message:s~ 3:errorCode:i?~
 storage.k8s.io/v1.VolumeNodeResources 1:count:i?~
+storagemigration.k8s.io/v1.StorageVersionMigration 1:metadata:Mmeta.ObjectMeta~ 2:spec:Mstoragemigration.k8s.io/v1.StorageVersionMigrationSpec~ 3:status:Mstoragemigration.k8s.io/v1.StorageVersionMigrationStatus~
+storagemigration.k8s.io/v1.StorageVersionMigrationList 1:metadata:Mmeta.ListMeta~ 2:items:*Mstoragemigration.k8s.io/v1.StorageVersionMigration
+storagemigration.k8s.io/v1.StorageVersionMigrationSpec 1:resource:Mmeta.GroupResource
+storagemigration.k8s.io/v1.StorageVersionMigrationStatus 1:conditions:*Mmeta.Condition~ 2:resourceVersion:s~
 v1.AWSElasticBlockStoreVolumeSource 1:volumeID:s 2:fsType:s~ 3:partition:i~ 4:readOnly:b~
 v1.Affinity 1:nodeAffinity:Mv1.NodeAffinity?~ 2:podAffinity:Mv1.PodAffinity?~ 3:podAntiAffinity:Mv1.PodAntiAffinity?~
 v1.AppArmorProfile 1:type:s 2:localhostProfile:s?~

@@ -16,13 +16,15 @@ pub(crate) struct Kind {
 }
 
 macro_rules! kinds {
-    ($($group:literal $version:literal $kind:literal $name:literal $type:ty;)*) => {
+    (@describe $type:ty) => { |generator| generator.subschema_for::<$type>() };
+    (@describe $type:ty, $module:ident) => { super::$module::describe::<$type> };
+    ($($group:literal $version:literal $kind:literal $name:literal $type:ty $(=> $module:ident)?;)*) => {
         &[$(Kind {
             group: $group,
             version: $version,
             kind: $kind,
             definition: $name,
-            describe: |generator| generator.subschema_for::<$type>(),
+            describe: kinds!(@describe $type $(, $module)?),
         }),*]
     };
 }
@@ -74,6 +76,8 @@ pub(crate) static KINDS: &[Kind] = kinds! {
     "batch" "v1" "CronJob" "io.k8s.api.batch.v1.CronJob" k::api::batch::v1::CronJob;
     "batch" "v1" "Job" "io.k8s.api.batch.v1.Job" k::api::batch::v1::Job;
     "certificates.k8s.io" "v1" "CertificateSigningRequest" "io.k8s.api.certificates.v1.CertificateSigningRequest" k::api::certificates::v1::CertificateSigningRequest;
+    "certificates.k8s.io" "v1" "ClusterTrustBundle" "io.k8s.api.certificates.v1.ClusterTrustBundle" k::api::certificates::v1beta1::ClusterTrustBundle => promoted;
+    "certificates.k8s.io" "v1" "PodCertificateRequest" "io.k8s.api.certificates.v1.PodCertificateRequest" k::api::certificates::v1beta1::PodCertificateRequest => promoted;
     "coordination.k8s.io" "v1" "Lease" "io.k8s.api.coordination.v1.Lease" k::api::coordination::v1::Lease;
     "discovery.k8s.io" "v1" "EndpointSlice" "io.k8s.api.discovery.v1.EndpointSlice" k::api::discovery::v1::EndpointSlice;
     "events.k8s.io" "v1" "Event" "io.k8s.api.events.v1.Event" k::api::events::v1::Event;
@@ -92,6 +96,7 @@ pub(crate) static KINDS: &[Kind] = kinds! {
     "rbac.authorization.k8s.io" "v1" "Role" "io.k8s.api.rbac.v1.Role" k::api::rbac::v1::Role;
     "rbac.authorization.k8s.io" "v1" "RoleBinding" "io.k8s.api.rbac.v1.RoleBinding" k::api::rbac::v1::RoleBinding;
     "resource.k8s.io" "v1" "DeviceClass" "io.k8s.api.resource.v1.DeviceClass" k::api::resource::v1::DeviceClass;
+    "resource.k8s.io" "v1" "DeviceTaintRule" "io.k8s.api.resource.v1.DeviceTaintRule" k::api::resource::v1beta2::DeviceTaintRule => promoted;
     "resource.k8s.io" "v1" "ResourceClaim" "io.k8s.api.resource.v1.ResourceClaim" k::api::resource::v1::ResourceClaim;
     "resource.k8s.io" "v1" "ResourceClaimTemplate" "io.k8s.api.resource.v1.ResourceClaimTemplate" k::api::resource::v1::ResourceClaimTemplate;
     "resource.k8s.io" "v1" "ResourceSlice" "io.k8s.api.resource.v1.ResourceSlice" k::api::resource::v1::ResourceSlice;
@@ -104,4 +109,5 @@ pub(crate) static KINDS: &[Kind] = kinds! {
     "storage.k8s.io" "v1" "StorageClass" "io.k8s.api.storage.v1.StorageClass" k::api::storage::v1::StorageClass;
     "storage.k8s.io" "v1" "VolumeAttachment" "io.k8s.api.storage.v1.VolumeAttachment" k::api::storage::v1::VolumeAttachment;
     "storage.k8s.io" "v1" "VolumeAttributesClass" "io.k8s.api.storage.v1.VolumeAttributesClass" k::api::storage::v1::VolumeAttributesClass;
+    "storagemigration.k8s.io" "v1" "StorageVersionMigration" "io.k8s.api.storagemigration.v1.StorageVersionMigration" k::api::storagemigration::v1beta1::StorageVersionMigration => promoted;
 };

@@ -148,6 +148,12 @@ api.certificates.v1.CertificateSigningRequest metadata= spec= status=
 api.certificates.v1.CertificateSigningRequestCondition message- reason- status= type=
 api.certificates.v1.CertificateSigningRequestSpec signerName= uid- usages+ username-
 api.certificates.v1.CertificateSigningRequestStatus certificate- conditions:map(type)
+api.certificates.v1.ClusterTrustBundle metadata= spec=
+api.certificates.v1.ClusterTrustBundleSpec signerName- trustBundle=
+api.certificates.v1.PodCertificateRequest metadata= spec= status=
+api.certificates.v1.PodCertificateRequestSpec maxExpirationSeconds=86400 nodeName= nodeUID= podName= podUID=
+  serviceAccountName= serviceAccountUID= signerName=
+api.certificates.v1.PodCertificateRequestStatus certificateChain- conditions:map(type)~merge
 api.coordination.v1.Lease metadata= spec=
 api.core.v1.AWSElasticBlockStoreVolumeSource fsType- partition- readOnly- volumeID=
 api.core.v1.AppArmorProfile type=
@@ -429,6 +435,9 @@ api.resource.v1.DeviceRequest name=
 api.resource.v1.DeviceRequestAllocationResult device= driver= pool= request=
 api.resource.v1.DeviceSubRequest allocationMode- count- deviceClassName= name=
 api.resource.v1.DeviceTaint effect= key= value-
+api.resource.v1.DeviceTaintRule metadata= spec= status=
+api.resource.v1.DeviceTaintRuleSpec taint=
+api.resource.v1.DeviceTaintRuleStatus conditions:map(type)~merge
 api.resource.v1.DeviceToleration effect- key- operator-="Equal" value-
 api.resource.v1.ExactDeviceRequest allocationMode- count- deviceClassName=
 api.resource.v1.NetworkDeviceData hardwareAddress- interfaceName-
@@ -469,6 +478,9 @@ api.storage.v1.VolumeAttachmentSpec attacher= nodeName= source=
 api.storage.v1.VolumeAttachmentStatus attached=
 api.storage.v1.VolumeAttributesClass driverName= metadata=
 api.storage.v1.VolumeError message-
+api.storagemigration.v1.StorageVersionMigration metadata= spec= status=
+api.storagemigration.v1.StorageVersionMigrationSpec resource=
+api.storagemigration.v1.StorageVersionMigrationStatus conditions:map(type)~merge resourceVersion-
 apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceColumnDefinition description-
   format- jsonPath= name= priority- type=
 apiextensions-apiserver.pkg.apis.apiextensions.v1.CustomResourceConversion strategy=

@@ -13,6 +13,7 @@ mod marker_table;
 pub(crate) mod markers;
 mod parse;
 mod pattern;
+mod promoted;
 mod rule_evaluation;
 mod scalar;
 mod structural;

@@ -372,3 +372,33 @@ fn image_volumes_get_a_pull_policy() {
         update(PODS, None, &pod, |p| p["metadata"]["labels"] = json!({"a": "b"})).unwrap();
     }
 }
+
+#[test]
+fn sources_of_certificates_are_validated() {
+    let created = |source: &str| {
+        let volume = format!("{{name: v, projected: {{sources: [{source}]}}}}");
+        create(
+            PODS,
+            &format!(
+                "{{metadata: {{name: p}}, spec: {{containers: [{{name: c, image: i}}], volumes: [{volume}]}}}}"
+            ),
+        )
+    };
+    let certificate =
+        |fields: &str| format!("podCertificate: {{signerName: a.b/c, keyType: ED25519, {fields}}}");
+    created(&certificate("keyPath: k, certificateChainPath: c")).unwrap();
+    created("clusterTrustBundle: {name: 'a.b:c:d', path: ca}").unwrap();
+    for (source, expected) in [
+        ("clusterTrustBundle: {path: ca}", "either name or signerName must be specified"),
+        ("clusterTrustBundle: {name: a, signerName: a.b/c, path: ca}", "only one of name and signerName"),
+        ("clusterTrustBundle: {name: a, labelSelector: {}, path: ca}", "labelSelector must be unset"),
+        ("clusterTrustBundle: {name: a, path: ../ca}", "must not contain '..'"),
+        (&certificate("keyPath: /k"), "must be a relative path"),
+        (&certificate("keyPath: k, certificateChainPath: k"), "conflicting duplicate paths"),
+        (&certificate("maxExpirationSeconds: 3600"), "specify at least one of"),
+        (&certificate("keyPath: k, maxExpirationSeconds: 60"), "must be >= 3600"),
+    ] {
+        let message = refusal(created(source));
+        assert!(message.contains(expected), "{source}: {message}");
+    }
+}

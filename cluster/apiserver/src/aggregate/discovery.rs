@@ -50,7 +50,7 @@ pub(super) fn aggregated(served: Arc<ServedResources>, aggregator: &Aggregator, 
     let version = |group: &str, version: &str| {
         let Some(backend) = backends.get(&(group, version)) else {
             let is_metrics = resource_metrics::is_built_in(&served, group, version);
-            return is_metrics.then(resource_metrics::aggregated_discovery);
+            return is_metrics.then(|| resource_metrics::aggregated_discovery(version));
         };
         let documents = backend.documents();
         let freshness = if documents.fresh { "Current" } else { "Stale" };
@@ -80,10 +80,10 @@ fn all(served: &ServedResources, table: &Table) -> Vec<Group> {
             },
         });
     }
-    if served.runtime_config.allows_resource_metrics() {
-        places
-            .entry((resource_metrics::GROUP, resource_metrics::VERSION))
-            .or_insert(resource_metrics::PRIORITIES);
+    for (version, priorities) in resource_metrics::VERSIONS {
+        if served.runtime_config.allows_resource_metrics(version) {
+            places.entry((resource_metrics::GROUP, version)).or_insert(priorities);
+        }
     }
     for backend in table.backends() {
         if let Some(service) = table.service(&backend.group, &backend.version) {

@@ -27,7 +27,7 @@ const TABLE: &[Row] = &[
     ("resource.k8s.io", 16_200, &[("v1", 21), ("v1beta2", 15), ("v1beta1", 9), ("v1alpha3", 1)]),
     ("flowcontrol.apiserver.k8s.io", 16_100, &[("v1", 21)]),
     ("internal.apiserver.k8s.io", 16_000, &[("v1alpha1", 9)]),
-    ("storagemigration.k8s.io", 15_800, &[("v1beta1", 9)]),
+    ("storagemigration.k8s.io", 15_800, &[("v1", 15), ("v1beta1", 9)]),
 ];
 
 /// Group of the APIServices themselves: always first, and without an APIService.

@@ -301,6 +301,7 @@ pub(super) const ROLES: &[Role] = &[
             Rule::of("update", "core", "pods/finalizers"),
             Rule::of("get list watch", "resource.k8s.io", "resourceslices"),
             Rule::of("create delete", "resource.k8s.io", "resourceclaims"),
+            Rule::of("get list watch", "resource.k8s.io", "devicetaintrules"),
             Rule::of("patch update", "resource.k8s.io", "resourceclaims/binding"),
         ],
     },
@@ -359,7 +360,9 @@ pub(super) const ROLES: &[Role] = &[
             Rule::of("get list watch", "node.k8s.io", "runtimeclasses"),
             Rule::of("get", "resource.k8s.io", "resourceclaims"),
             Rule::of("deletecollection", "resource.k8s.io", "resourceslices"),
+            Rule::of("get list watch", "certificates.k8s.io", "clustertrustbundles"),
             Rule::of("get", "core", "serviceaccounts"),
+            Rule::of("create get list watch", "certificates.k8s.io", "podcertificaterequests"),
         ],
     },
     Role {
@@ -546,6 +549,8 @@ pub(super) const ROLES: &[Role] = &[
             Rule::of("get list watch", "resource.k8s.io", "resourceslices"),
             Rule::of("get list watch", "resource.k8s.io", "deviceclasses"),
             Rule::of("create patch update", "core events.k8s.io", "events"),
+            Rule::of("patch update", "resource.k8s.io", "devicetaintrules/status"),
+            Rule::of("get list watch", "resource.k8s.io", "devicetaintrules"),
         ],
     },
     Role {
@@ -956,6 +961,41 @@ pub(super) const ROLES: &[Role] = &[
             Rule::of("create patch update", "core events.k8s.io", "events"),
         ],
     },
+    Role {
+        namespace: "",
+        name: "system:controller:podcertificaterequestcleaner",
+        aggregate_to: "",
+        aggregates: "",
+        rules: &[Rule::of("delete get list watch", "certificates.k8s.io", "podcertificaterequests")],
+    },
+    Role {
+        namespace: "",
+        name: "system:controller:kube-apiserver-serving-clustertrustbundle-publisher",
+        aggregate_to: "",
+        aggregates: "",
+        rules: &[
+            Rule::named("attest", "certificates.k8s.io", "signers", "kubernetes.io/kube-apiserver-serving"),
+            Rule::of("create delete list update watch", "certificates.k8s.io", "clustertrustbundles"),
+        ],
+    },
+    Role {
+        namespace: "",
+        name: "system:controller:storage-version-migrator-controller",
+        aggregate_to: "",
+        aggregates: "",
+        rules: &[
+            Rule::of("list patch", "*", "*"),
+            Rule::of("get", "apiextensions.k8s.io", "customresourcedefinitions"),
+            Rule::of("update", "storagemigration.k8s.io", "storageversionmigrations/status"),
+        ],
+    },
+    Role {
+        namespace: "",
+        name: "system:cluster-trust-bundle-discovery",
+        aggregate_to: "",
+        aggregates: "",
+        rules: &[Rule::of("get list watch", "certificates.k8s.io", "clustertrustbundles")],
+    },
     // As the role that metrics-server installs, under another name so that the two do not conflict.
     Role {
         namespace: "",
@@ -1268,6 +1308,34 @@ pub(super) const BINDINGS: &[Binding] = &[
         role_kind: "ClusterRole",
         role: "system:controller:deployment-controller",
         subjects: "account:kube-system/deployment-controller user:system:kube-controller-manager",
+    },
+    Binding {
+        namespace: "",
+        name: "system:cluster-trust-bundle-discovery",
+        role_kind: "ClusterRole",
+        role: "system:cluster-trust-bundle-discovery",
+        subjects: "group:system:serviceaccounts",
+    },
+    Binding {
+        namespace: "",
+        name: "system:controller:podcertificaterequestcleaner",
+        role_kind: "ClusterRole",
+        role: "system:controller:podcertificaterequestcleaner",
+        subjects: "account:kube-system/podcertificaterequestcleaner user:system:kube-controller-manager",
+    },
+    Binding {
+        namespace: "",
+        name: "system:controller:kube-apiserver-serving-clustertrustbundle-publisher",
+        role_kind: "ClusterRole",
+        role: "system:controller:kube-apiserver-serving-clustertrustbundle-publisher",
+        subjects: "account:kube-system/kube-apiserver-serving-clustertrustbundle-publisher user:system:kube-controller-manager",
+    },
+    Binding {
+        namespace: "",
+        name: "system:controller:storage-version-migrator-controller",
+        role_kind: "ClusterRole",
+        role: "system:controller:storage-version-migrator-controller",
+        subjects: "account:kube-system/storage-version-migrator-controller user:system:kube-controller-manager",
     },
     Binding {
         namespace: "",

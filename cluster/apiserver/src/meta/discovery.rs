@@ -69,7 +69,7 @@ pub(crate) async fn resources(services: &Arc<Services>, request: &Request) -> Re
     let find = || {
         let served = services.served.get();
         match resource_metrics::is_built_in(&served, group, version) {
-            true => Some(resource_metrics::resource_list()),
+            true => Some(resource_metrics::resource_list(version)),
             false => discovery::resources(&served.registry, group, version)
                 .and_then(|list| served.runtime_config.filter_resource_list(group, version, list)),
         }

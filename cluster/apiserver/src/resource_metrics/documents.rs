@@ -1,6 +1,7 @@
 //! Documents of `metrics.k8s.io`: discovery, objects and tables.
 
 use api::quantity::{Format, Quantity};
+use api::resource::api_version;
 use api::table::{IncludeObject, partial_metadata};
 use jiff::Timestamp;
 use registry::served::ServedResources;
@@ -9,39 +10,52 @@ use serde_json::{Value, json};
 use super::usage::Usage;
 
 pub(crate) const GROUP: &str = "metrics.k8s.io";
-pub(crate) const VERSION: &str = "v1beta1";
-/// Priorities of group and version, as metrics-server's. They are low, so that `pods` and `nodes` mean the core group.
-pub(crate) const PRIORITIES: (i64, i64) = (100, 100);
-const API_VERSION: &str = "metrics.k8s.io/v1beta1";
+/// Versions, with the priorities of group and version. They are as low as metrics-server's, so that `pods` and `nodes` mean the
+/// core group. `v1beta1` is preferred, so that a metrics-server without `v1` is.
+pub(crate) const VERSIONS: [(&str, (i64, i64)); 2] = [("v1beta1", (100, 100)), ("v1", (100, 99))];
 
 /// Plural, kind, and whether it is namespaced.
 const RESOURCES: [(&str, &str, bool); 2] = [("nodes", "NodeMetrics", false), ("pods", "PodMetrics", true)];
 const VERBS: [&str; 2] = ["get", "list"];
 
-/// Returns whether this is the group-version of resource metrics, which is enabled and not taken by a custom resource.
+/// Returns whether this is a group-version of resource metrics, which is enabled and not taken by a custom resource.
 pub(crate) fn is_built_in(served: &ServedResources, group: &str, version: &str) -> bool {
-    (group, version) == (GROUP, VERSION)
-        && served.runtime_config.allows_resource_metrics()
+    group == GROUP
+        && VERSIONS.iter().any(|(known, _)| *known == version)
+        && served.runtime_config.allows_resource_metrics(version)
         && !served.registry.iter().any(|r| r.group == group && r.version == version)
 }
 
 /// Returns the APIResourceList.
-pub(crate) fn resource_list() -> Value {
+pub(crate) fn resource_list(version: &str) -> Value {
     let resources = RESOURCES.map(|(name, kind, namespaced)| {
         json!({"name": name, "singularName": "", "namespaced": namespaced, "kind": kind, "verbs": VERBS})
     });
-    json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": API_VERSION, "resources": resources})
+    json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": api_version(GROUP, version), "resources": resources})
 }
 
 /// Returns the APIVersionDiscovery.
-pub(crate) fn aggregated_discovery() -> Value {
+pub(crate) fn aggregated_discovery(version: &str) -> Value {
     let resources = RESOURCES.map(|(name, kind, namespaced)| {
         json!({
-            "resource": name, "responseKind": {"group": GROUP, "version": VERSION, "kind": kind},
+            "resource": name, "responseKind": {"group": GROUP, "version": version, "kind": kind},
             "scope": if namespaced { "Namespaced" } else { "Cluster" }, "singularResource": "", "verbs": VERBS,
         })
     });
-    json!({"version": VERSION, "resources": resources, "freshness": "Current"})
+    json!({"version": version, "resources": resources, "freshness": "Current"})
+}
+
+/// NodeMetrics or PodMetrics in one version.
+#[derive(Clone, Copy)]
+pub(super) struct Kind<'a> {
+    pub name: &'a str,
+    pub version: &'a str,
+}
+
+impl Kind<'_> {
+    fn api_version(self) -> String {
+        api_version(GROUP, self.version)
+    }
 }
 
 /// Usage of one node or pod.
@@ -54,14 +68,14 @@ pub(super) struct Item {
 
 impl Item {
     /// Returns the NodeMetrics or PodMetrics.
-    pub(super) fn object(&self, kind: &str) -> Value {
+    pub(super) fn object(&self, kind: Kind<'_>) -> Value {
         let total = self.total();
         let mut object = json!({
-            "kind": kind, "apiVersion": API_VERSION, "metadata": self.metadata,
+            "kind": kind.name, "apiVersion": kind.api_version(), "metadata": self.metadata,
             "timestamp": time(Timestamp::from_millisecond(total.at_ms).unwrap_or_default()), "window": window(&total),
         });
         object["metadata"]["creationTimestamp"] = time(Timestamp::now()).into();
-        match kind {
+        match kind.name {
             "NodeMetrics" => object["usage"] = amounts(&total),
             _ => {
                 let containers =
@@ -84,17 +98,17 @@ impl Item {
     }
 }
 
-pub(super) fn list(kind: &str, items: &[Item]) -> Value {
+pub(super) fn list(kind: Kind<'_>, items: &[Item]) -> Value {
     let items: Vec<Value> = items.iter().map(|item| item.object(kind)).collect();
-    json!({"kind": format!("{kind}List"), "apiVersion": API_VERSION, "metadata": {}, "items": items})
+    json!({"kind": format!("{}List", kind.name), "apiVersion": kind.api_version(), "metadata": {}, "items": items})
 }
 
-pub(super) fn metadata_list(kind: &str, items: &[Item]) -> Value {
+pub(super) fn metadata_list(kind: Kind<'_>, items: &[Item]) -> Value {
     let items: Vec<Value> = items.iter().map(|item| partial_metadata(&item.object(kind))).collect();
     json!({"kind": "PartialObjectMetadataList", "apiVersion": "meta.k8s.io/v1", "metadata": {}, "items": items})
 }
 
-pub(super) fn table(kind: &str, items: &[Item], include: IncludeObject) -> Value {
+pub(super) fn table(kind: Kind<'_>, items: &[Item], include: IncludeObject) -> Value {
     let columns = [("Name", "name"), ("cpu", "quantity"), ("memory", "quantity"), ("Window", "duration")].map(
         |(name, format)| json!({"name": name, "type": "string", "format": format, "description": "", "priority": 0}),
     );

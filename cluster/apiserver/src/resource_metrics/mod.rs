@@ -1,7 +1,7 @@
-//! `metrics.k8s.io/v1beta1`: CPU and memory usage of nodes and pods, for `kubectl top` and autoscalers.
+//! `metrics.k8s.io`: CPU and memory usage of nodes and pods, for `kubectl top` and autoscalers.
 //!
 //! - Nothing is stored, and nodes are asked only while clients ask.
-//! - The group-version has no APIService, so that a metrics-server can be installed without a conflict. An APIService
+//! - The group-versions have no APIService, so that a metrics-server can be installed without a conflict. An APIService
 //!   with a backend, or a custom resource definition, takes precedence.
 //!
 //! Map: `documents`: discovery, objects and tables; `collector`: requests to the nodes; `usage`: rates from their
@@ -13,5 +13,5 @@ mod serve;
 mod usage;
 
 pub(crate) use collector::Collector;
-pub(crate) use documents::{GROUP, PRIORITIES, VERSION, aggregated_discovery, is_built_in, resource_list};
+pub(crate) use documents::{GROUP, VERSIONS, aggregated_discovery, is_built_in, resource_list};
 pub(crate) use serve::serve;

@@ -15,7 +15,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::collector::{Collector, Measured};
-use super::documents::{self, GROUP, Item};
+use super::documents::{self, GROUP, Item, Kind};
 use super::usage::NodeUsage;
 use crate::nodes::{Endpoint, reachable_agent};
 use crate::reply::{self, Reply};
@@ -53,11 +53,12 @@ pub(crate) async fn serve(
     request: &Request,
 ) -> Result<Reply, Status> {
     let info = &request.info;
-    let kind = match (info.resource.as_str(), info.in_namespace, info.subresource.as_str()) {
+    let name = match (info.resource.as_str(), info.in_namespace, info.subresource.as_str()) {
         ("nodes", false, "") => "NodeMetrics",
         ("pods", in_namespace, "") if in_namespace || info.verb != "get" => "PodMetrics",
         _ => return Err(Status::no_such_path()),
     };
+    let kind = Kind { name, version: &info.version };
     if !matches!(info.verb, "get" | "list") {
         return Err(Status::method_not_allowed(GROUP, &info.resource, info.verb));
     }
@@ -151,7 +152,7 @@ fn item(subject: &Subject, usage: &NodeUsage) -> Result<Option<Item>, Status> {
     Ok(usage.pods.get(&(namespace, name)).map(|parts| Item { metadata, parts: parts.clone() }))
 }
 
-fn document(request: &Request, accept: Negotiated, kind: &str, items: &[Item]) -> Result<Value, Status> {
+fn document(request: &Request, accept: Negotiated, kind: Kind<'_>, items: &[Item]) -> Result<Value, Status> {
     let info = &request.info;
     let single = items.first().filter(|_| info.verb == "get");
     if info.verb == "get" && single.is_none() {

@@ -130,6 +130,33 @@ async fn a_pod_whose_binding_is_refused_leaves_its_devices_to_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_taint_rule_is_tried_out_and_then_evicts_pods_and_keeps_them_away() {
+    const RULE: &str = "/apis/resource.k8s.io/v1/devicetaintrules/repair";
+    let cluster = Cluster::start().await;
+    let _running = (cluster.start_controllers(), cluster.start_scheduler());
+    let admin = cluster.admin();
+    create_nodes(&admin, &[("n1", "4", 2)]).await;
+    admin.post(PODS, &pod("a", json!({GPU: "1"}))).await.expect(201);
+    bound(&admin, "a").await;
+    let spec = json!({"deviceSelector": {"pool": "n1"}, "taint": {"key": "repair", "effect": "None"}});
+    let rule = json!({"metadata": {"name": "repair"}, "spec": spec});
+    admin.post("/apis/resource.k8s.io/v1/devicetaintrules", &rule).await.expect(201);
+    let reports = async |text: &str| {
+        until(|| admin.get(RULE), |response| response.body["status"].to_string().contains(text)).await;
+    };
+    reports("2 published devices selected. 1 allocated device selected. 1 pod would be evicted").await;
+
+    admin.merge(RULE, &json!({"spec": {"taint": {"effect": "NoExecute"}}})).await.expect(200);
+    wait_for_pod(&admin, "a", |pod| pod["metadata"]["deletionTimestamp"].is_string()).await;
+    reports("Completed").await;
+    admin.post(PODS, &pod("b", json!({GPU: "1"}))).await.expect(201);
+    wait_for_pod(&admin, "b", |pod| pod["status"].to_string().contains("cannot allocate all claims")).await;
+    admin.delete(RULE).await.expect(200);
+    bound(&admin, "b").await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_gang_moves_its_shared_claim_to_a_node_with_room_for_all_pods() {
     let cluster = Cluster::start().await;
     let _controllers = cluster.start_controllers();

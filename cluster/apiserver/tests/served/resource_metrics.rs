@@ -150,6 +150,13 @@ async fn a_metrics_server_takes_over_until_it_is_removed() {
             && admin.get(METRICS).await.body["resources"][0]["kind"] == "NodeMetrics"
     };
     assert!(is_discovered().await);
+    let stable = admin.get("/apis/metrics.k8s.io/v1/nodes").await.expect(200);
+    assert_eq!(
+        (&stable["apiVersion"], &stable["kind"]),
+        (&json!("metrics.k8s.io/v1"), &json!("NodeMetricsList"))
+    );
+    let group = admin.get("/apis/metrics.k8s.io").await.expect(200);
+    assert_eq!([&group["preferredVersion"]["version"], &group["versions"][1]["version"]], ["v1beta1", "v1"]);
     let server = Extension::start(&cluster, "metrics-server").await;
     server.serve_as(&cluster, "metrics-server").await;
     server.respond(&nodes, json!({"items": [{"metadata": {"name": "from-the-server"}}]}));

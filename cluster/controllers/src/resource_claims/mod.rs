@@ -1,11 +1,13 @@
 //! Controllers of dynamic resource allocation (DRA). The scheduler allocates the devices.
 //!
 //! `creation` creates claims from templates and reserves claims for pods that have bypassed the scheduler; `release`
-//! frees the claims of pods that have ended; `taint_eviction` evicts pods whose devices are tainted.
+//! frees the claims of pods that have ended; `taint_eviction` evicts pods whose devices are tainted,
+//! and `taint_rules` reports that in DeviceTaintRules.
 
 mod creation;
 mod release;
 mod taint_eviction;
+mod taint_rules;
 
 use crate::{context::ControllerContext, selection::Selection};
 
@@ -20,7 +22,11 @@ pub(crate) async fn run(context: ControllerContext, selection: Selection) {
     };
     let taints = async {
         if selection.has("device-taint-eviction") {
-            taint_eviction::run(context.clone()).await;
+            let evicted = taint_eviction::EvictedPods::default();
+            tokio::join!(
+                taint_eviction::run(context.clone(), evicted.clone()),
+                taint_rules::run(context.clone(), evicted)
+            );
         }
     };
     tokio::join!(claims, taints);

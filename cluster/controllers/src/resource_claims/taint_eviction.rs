@@ -1,24 +1,55 @@
-//! Evicts the pods of a ResourceClaim if a driver gives one of its devices a `NoExecute` taint that is not tolerated.
+//! Evicts the pods of a ResourceClaim if a driver or a DeviceTaintRule gives one of its devices a `NoExecute` taint that is not tolerated.
 
 use crate::{
     api_errors::ignore_not_found,
-    caches::BY_POOL,
+    caches::{BY_POOL, Caches},
     context::ControllerContext,
     controller::{Controller, changed_keys, mapped_keys, run_controller},
     node::eviction::add_disruption_target,
-    objects::{api_in, remaining, uid, uid_precondition},
+    objects::{api_in, name, namespace, remaining, uid, uid_precondition},
     pods::is_active,
 };
 use async_trait::async_trait;
 use client::{
     EventType, ObjectKey, Recorder,
+    newer_kinds::{DeviceTaintRule, DeviceTaintRuleSpec},
     resource_claims::{allocated_devices, consumers, tolerates},
 };
 use jiff::Timestamp;
-use k8s_openapi::api::resource::v1::{DeviceRequestAllocationResult, DeviceTaint, ResourceSlice};
-use std::{sync::Arc, time::Duration};
+use k8s_openapi::api::{
+    core::v1::Pod,
+    resource::v1::{DeviceRequestAllocationResult, DeviceTaint, ResourceClaim, ResourceSlice},
+};
+use parking_lot::Mutex;
+use std::{
+    collections::{BTreeSet, HashMap},
+    sync::Arc,
+    time::Duration,
+};
 
-pub(super) async fn run(context: ControllerContext) {
+/// UIDs of the pods that were evicted during this term of leadership, by the name of the rule.
+#[derive(Clone, Default)]
+pub(super) struct EvictedPods(Arc<Mutex<HashMap<String, BTreeSet<String>>>>);
+
+impl EvictedPods {
+    pub fn count(&self, rule: &str) -> usize {
+        self.0.lock().get(rule).map_or(0, BTreeSet::len)
+    }
+
+    pub fn forget(&self, rule: &str) {
+        self.0.lock().remove(rule);
+    }
+
+    fn add(&self, rule: &DeviceTaintRule, pod: &Pod) {
+        self.0
+            .lock()
+            .entry(name(&rule.metadata).to_owned())
+            .or_default()
+            .insert(uid(&pod.metadata).to_owned());
+    }
+}
+
+pub(super) async fn run(context: ControllerContext, evicted: EvictedPods) {
     let claims = context.caches.resource_claims.clone();
     let of_slices = mapped_keys(&context.caches.resource_slices, move |change| {
         claims
@@ -26,12 +57,38 @@ pub(super) async fn run(context: ControllerContext) {
             .into_iter()
             .map(|claim| ObjectKey::from_object(&*claim))
     });
-    let sources = vec![changed_keys(&context.caches.resource_claims), of_slices];
+    let claims = context.caches.resource_claims.clone();
+    let of_rules = mapped_keys(&context.caches.device_taint_rules, move |change| {
+        let (rule, mut claims) = (&change.latest().spec, claims.list());
+        claims.retain(|claim| time_left_by_rule(claim, rule, Timestamp::now()).is_some());
+        claims.into_iter().map(|claim| ObjectKey::from_object(&*claim))
+    });
+    let sources = vec![changed_keys(&context.caches.resource_claims), of_slices, of_rules];
     let recorder = context.recorder("device-taint-eviction-controller");
-    run_controller(context.clone(), TaintEviction { context, recorder }, sources).await;
+    run_controller(context.clone(), TaintEviction { context, recorder, evicted }, sources).await;
 }
 
-/// Returns the time until the users of a device are evicted, given the slices of its pool; `None` if they stay.
+/// Returns the time until a taint evicts the users of a device; `None` if they stay.
+fn until_eviction(
+    allocated: &DeviceRequestAllocationResult,
+    taint: &DeviceTaint,
+    now: Timestamp,
+) -> Option<Duration> {
+    if taint.effect != "NoExecute" {
+        return None;
+    }
+    let tolerations =
+        allocated.tolerations.iter().flatten().filter(|toleration| tolerates(toleration, taint));
+    let seconds: Vec<i64> =
+        tolerations.map(|toleration| toleration.toleration_seconds).collect::<Option<_>>()?;
+    let tolerated =
+        Duration::from_secs(seconds.into_iter().min().unwrap_or(0).clamp(0, i32::MAX.into()) as u64);
+    Some(
+        remaining(taint.time_added.as_ref().map_or(now, |added| added.0), tolerated, now).unwrap_or_default(),
+    )
+}
+
+/// Like [`until_eviction`], for the taints in the slices of the device's pool.
 fn time_left(
     allocated: &DeviceRequestAllocationResult,
     pool: &[Arc<ResourceSlice>],
@@ -43,30 +100,36 @@ fn time_left(
         .filter(|slice| slice.pool.generation == newest)
         .flat_map(|slice| slice.devices.iter().flatten());
     let device = devices.find(|device| device.name == allocated.device)?;
-    let until_eviction = |taint: &DeviceTaint| {
-        let tolerations =
-            allocated.tolerations.iter().flatten().filter(|toleration| tolerates(toleration, taint));
-        let seconds: Vec<i64> =
-            tolerations.map(|toleration| toleration.toleration_seconds).collect::<Option<_>>()?;
-        let tolerated =
-            Duration::from_secs(seconds.into_iter().min().unwrap_or(0).clamp(0, i32::MAX.into()) as u64);
-        Some(
-            remaining(taint.time_added.as_ref().map_or(now, |added| added.0), tolerated, now)
-                .unwrap_or_default(),
-        )
-    };
-    device
-        .taints
-        .iter()
-        .flatten()
-        .filter(|taint| taint.effect == "NoExecute")
-        .filter_map(until_eviction)
-        .min()
+    device.taints.iter().flatten().filter_map(|taint| until_eviction(allocated, taint, now)).min()
+}
+
+/// Like [`until_eviction`], for a rule and all devices of a claim.
+pub(super) fn time_left_by_rule(
+    claim: &ResourceClaim,
+    rule: &DeviceTaintRuleSpec,
+    now: Timestamp,
+) -> Option<Duration> {
+    let devices = allocated_devices(claim).iter();
+    let selected = devices.filter(|device| rule.selects(&device.driver, &device.pool, &device.device));
+    selected.filter_map(|device| until_eviction(device, &rule.taint, now)).min()
+}
+
+/// Returns the active pods for which a claim is reserved.
+pub(super) fn users(caches: &Caches, claim: &ResourceClaim) -> Vec<Arc<Pod>> {
+    let namespace = namespace(&claim.metadata);
+    let pods = consumers(claim).iter().filter_map(|consumer| {
+        caches
+            .pods
+            .get(namespace, &consumer.name)
+            .filter(|pod| uid(&pod.metadata) == consumer.uid && is_active(pod))
+    });
+    pods.collect()
 }
 
 struct TaintEviction {
     context: ControllerContext,
     recorder: Recorder,
+    evicted: EvictedPods,
 }
 
 #[async_trait]
@@ -79,20 +142,23 @@ impl Controller for TaintEviction {
         let (caches, now) = (&self.context.caches, Timestamp::now());
         let Some(claim) = caches.resource_claims.get(&key.namespace, &key.name) else { return Ok(None) };
         let devices = allocated_devices(&claim).iter();
+        let rules = caches.device_taint_rules.list();
         let left = devices
             .filter_map(|device| {
                 time_left(device, &caches.resource_slices.by_index(BY_POOL, &device.pool), now)
             })
+            .chain(rules.iter().filter_map(|rule| time_left_by_rule(&claim, &rule.spec, now)))
             .min();
         if left != Some(Duration::ZERO) {
             return Ok(left);
         }
         let api = api_in(&self.context.client, &key.namespace);
-        for consumer in consumers(&claim) {
-            let pod = caches.pods.get(&key.namespace, &consumer.name);
-            let Some(pod) = pod.filter(|pod| uid(&pod.metadata) == consumer.uid && is_active(pod)) else {
-                continue;
-            };
+        for pod in users(caches, &claim) {
+            for rule in &rules {
+                if time_left_by_rule(&claim, &rule.spec, now) == Some(Duration::ZERO) {
+                    self.evicted.add(rule, &pod);
+                }
+            }
             self.recorder.event_for(
                 &*pod,
                 EventType::Normal,
@@ -101,7 +167,7 @@ impl Controller for TaintEviction {
             );
             let message = "Device Taint manager: deleting due to NoExecute taint";
             add_disruption_target(&api, &pod, "DeletionByDeviceTaintManager", message, None).await?;
-            ignore_not_found(api.delete(&consumer.name, &uid_precondition(&pod.metadata)).await)?;
+            ignore_not_found(api.delete(name(&pod.metadata), &uid_precondition(&pod.metadata)).await)?;
         }
         Ok(None)
     }

@@ -1,13 +1,14 @@
-//! CertificateApproval, CertificateSigning and CertificateSubjectRestriction: authorize approval and signing per
-//! signer, and reject client certificates for `system:masters`.
+//! CertificateApproval, CertificateSigning, ClusterTrustBundleAttest and CertificateSubjectRestriction: authorize approval,
+//! signing and trust anchors per signer, and reject client certificates for `system:masters`.
 
 use api::{FieldError, Status};
+use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
 use super::Attributes;
 use super::enabled::Plugin;
 use crate::authorization::{self, Target};
-use pki::{Subject, check_encoded, subject_of_request};
+use pki::{Subject, check_encoded, has_valid_signature, subject_of_request};
 
 const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
 
@@ -45,19 +46,71 @@ fn check_contents(attributes: &Attributes<'_>, object: &Value) -> Result<(), Sta
     Ok(())
 }
 
-/// Returns 403 unless the user has this permission for the request's signer or for all signers of its domain.
+/// Requires the permission `attest` for a ClusterTrustBundle of a signer. The garbage collector needs none.
+pub(super) async fn check_trust_bundle(attributes: &Attributes<'_>, bundle: &Value) -> Result<(), Status> {
+    let is_unchanged = attributes.old.is_some_and(|old| {
+        let same = |field: &str| old["metadata"][field] == bundle["metadata"][field];
+        old["spec"] == bundle["spec"] && same("labels") && same("annotations")
+    });
+    let name = signer_name(bundle);
+    match name.is_empty() || is_unchanged || is_permitted(attributes, name, "attest").await? {
+        true => Ok(()),
+        false => Err(attributes.forbid(format!("user not permitted to attest for signerName {name:?}"))),
+    }
+}
+
+/// Completes the validation of a PodCertificateRequest with the checks that need cryptography, the clock or the user.
+pub(super) async fn check_pod_request(attributes: &Attributes<'_>, request: &Value) -> Result<(), Status> {
+    const MAX_SKEW: SignedDuration = SignedDuration::from_mins(5);
+    let (name, start) = (signer_name(request), &request["status"]["notBefore"]);
+    let is_skewed = |start: Timestamp| start.duration_since(Timestamp::now()).abs() >= MAX_SKEW;
+    let error = match attributes.old {
+        None if !has_valid_signature(request["spec"]["stubPKCS10Request"].as_str().unwrap_or_default()) => {
+            FieldError::invalid("spec.stubPKCS10Request", Value::Null, "invalid signature")
+        }
+        None => return Ok(()),
+        Some(old) if api::value::same(&old["status"], &request["status"]) => return Ok(()),
+        Some(_) if start.as_str().and_then(|start| start.parse().ok()).is_some_and(is_skewed) => {
+            let detail = "must be set to within 5 minutes of kube-apiserver's current time";
+            FieldError::invalid("status.notBefore", start.clone(), detail)
+        }
+        Some(_) if is_permitted(attributes, name, "sign").await? => return Ok(()),
+        Some(_) => {
+            let user = &attributes.write.user.name;
+            let detail = format!("User {user:?} is not permitted to \"sign\" for signer {name:?}");
+            FieldError::forbidden("spec.signerName", detail)
+        }
+    };
+    let resource = attributes.resource();
+    Err(Status::invalid(&resource.group, &resource.kind, attributes.name, vec![error]))
+}
+
+fn signer_name(object: &Value) -> &str {
+    object["spec"]["signerName"].as_str().unwrap_or_default()
+}
+
+/// Returns 403 unless the user has this permission for the request's signer.
 async fn signer(attributes: &Attributes<'_>, request: &Value, verb: &str) -> Result<(), Status> {
-    let name = request["spec"]["signerName"].as_str().unwrap_or_default();
+    let name = signer_name(request);
+    match is_permitted(attributes, name, verb).await? {
+        true => Ok(()),
+        false => {
+            Err(attributes.forbid(format!("user not permitted to {verb} requests with signerName {name:?}")))
+        }
+    }
+}
+
+/// Returns whether the user has this permission for a signer, or for all signers of its domain.
+async fn is_permitted(attributes: &Attributes<'_>, name: &str, verb: &str) -> Result<bool, Status> {
     let domain = name.split_once('/').map(|(domain, _)| format!("{domain}/*"));
     for name in [Some(name), domain.as_deref()].into_iter().flatten() {
         let target = Target::resource("certificates.k8s.io", "signers", "", name).with("*", "");
         let access = authorization::Attributes { verb, target };
-        let write = attributes.write;
-        if attributes.handles.authorizer.authorize(write.user, &access).await?.is_allowed() {
-            return Ok(());
+        if attributes.handles.authorizer.authorize(attributes.write.user, &access).await?.is_allowed() {
+            return Ok(true);
         }
     }
-    Err(attributes.forbid(format!("user not permitted to {verb} requests with signerName {name:?}")))
+    Ok(false)
 }
 
 /// Rejects client certificates for the group `system:masters`, which may do everything.

@@ -9,6 +9,7 @@ pub enum Plugin {
     CertificateApproval,
     CertificateSigning,
     CertificateSubjectRestriction,
+    ClusterTrustBundleAttest,
     DefaultIngressClass,
     DefaultStorageClass,
     DefaultTolerationSeconds,
@@ -29,11 +30,12 @@ pub enum Plugin {
 }
 
 /// Name, plugin, enabled by default. NodeRestriction is enabled, as in kubeadm's configuration.
-const TABLE: [(&str, Plugin, bool); 21] = [
+const TABLE: [(&str, Plugin, bool); 22] = [
     ("AlwaysPullImages", Plugin::AlwaysPullImages, false),
     ("CertificateApproval", Plugin::CertificateApproval, true),
     ("CertificateSigning", Plugin::CertificateSigning, true),
     ("CertificateSubjectRestriction", Plugin::CertificateSubjectRestriction, true),
+    ("ClusterTrustBundleAttest", Plugin::ClusterTrustBundleAttest, true),
     ("DefaultIngressClass", Plugin::DefaultIngressClass, true),
     ("DefaultStorageClass", Plugin::DefaultStorageClass, true),
     ("DefaultTolerationSeconds", Plugin::DefaultTolerationSeconds, true),

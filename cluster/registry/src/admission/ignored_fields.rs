@@ -63,11 +63,6 @@ const IGNORED: &[Ignored] = &[
     },
     Ignored { parent: "PersistentVolumeSpec", fields: VOLUMES, effect: VOLUME },
     Ignored {
-        parent: "VolumeProjection",
-        fields: &["clusterTrustBundle", "podCertificate"],
-        effect: "no node can mount this volume: this source is not supported",
-    },
-    Ignored {
         parent: "CSIDriverSpec",
         fields: &["preventPodSchedulingIfMissing"],
         effect: "no effect: pods are also placed on nodes without the driver",

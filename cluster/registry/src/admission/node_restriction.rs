@@ -12,6 +12,7 @@ use crate::write::Operation;
 
 const NODE_SIGNERS: [&str; 2] =
     ["kubernetes.io/kubelet-serving", "kubernetes.io/kube-apiserver-client-kubelet"];
+const ONLY_CREATE: &str = "nodes can only create PodCertificateRequests";
 
 /// Returns the requesting node; none if the user is not a node.
 fn node_of<'a>(attributes: &Attributes<'a>) -> Result<Option<&'a str>, Status> {
@@ -56,6 +57,10 @@ pub(super) async fn admit(attributes: &Attributes<'_>, object: &Value) -> Result
             Err("can only create ResourceSlice with the same NodeName as the requesting node".to_owned())
         }
         (("certificates.k8s.io", "certificatesigningrequests", ""), None) => request(node, object),
+        (("certificates.k8s.io", "podcertificaterequests", ""), None) => {
+            return pod_certificate(attributes, node, object).await;
+        }
+        (("certificates.k8s.io", "podcertificaterequests", _), _) => Err(ONLY_CREATE.to_owned()),
         _ => Ok(()),
     };
     outcome.map_err(|why| attributes.forbid(why))
@@ -69,6 +74,7 @@ pub(super) fn check_deletion(attributes: &Attributes<'_>, old: &Value) -> Result
             Err(format!("node {node:?} can only delete pods with spec.nodeName set to itself"))
         }
         ("", "nodes", _) => decide::write_node(node, attributes.name, old, Some(old)),
+        ("certificates.k8s.io", "podcertificaterequests", _) => Err(ONLY_CREATE.to_owned()),
         ("", "persistentvolumeclaims", _) => Err("may only update PVC status".to_owned()),
         ("coordination.k8s.io", "leases", _) => lease(attributes, node),
         ("storage.k8s.io", "csinodes", _) => {
@@ -125,6 +131,16 @@ async fn evict(attributes: &Attributes<'_>, node: &str) -> Result<(), Status> {
                 .forbid(format!("node {node} can only evict pods with spec.nodeName set to itself")))
         }
     }
+}
+
+async fn pod_certificate(attributes: &Attributes<'_>, node: &str, request: &Value) -> Result<(), Status> {
+    let (view, namespace) = (attributes.handles.store.fresh_view().await?, attributes.write.namespace);
+    let find = |plural: &str, name: &str| match plural {
+        "nodes" => parsed(&view, &format!("/core/nodes/{name}")),
+        _ => parsed(&view, &format!("/core/{plural}/{namespace}/{name}")),
+    };
+    decide::request_pod_certificate(node, namespace, &request["spec"], find)
+        .map_err(|why| attributes.forbid(why))
 }
 
 async fn token(attributes: &Attributes<'_>, node: &str, request: &Value) -> Result<(), Status> {

@@ -241,6 +241,11 @@ const PLUGINS: &[Plugin] = &[
         Step::Check(|_, a, request| Box::pin(certificates::check(a, request))),
     ),
     plugin(
+        Name::ClusterTrustBundleAttest,
+        |a| a.target() == ("certificates.k8s.io", "clustertrustbundles", ""),
+        Step::Check(|_, a, bundle| Box::pin(certificates::check_trust_bundle(a, bundle))),
+    ),
+    plugin(
         Name::DefaultIngressClass,
         |a| a.target() == ("networking.k8s.io", "ingresses", "") && creates(a),
         Step::Mutate(|_, a, ingress| {
@@ -270,6 +275,10 @@ const PLUGINS: &[Plugin] = &[
         Step::Validate(|_, a, service, _| optional::check_external_ips(a, service)),
     ),
     // Kubernetes does these checks outside of its plugins.
+    always(
+        |a| matches!(a.target(), ("certificates.k8s.io", "podcertificaterequests", _)),
+        Step::Check(|_, a, request| Box::pin(certificates::check_pod_request(a, request))),
+    ),
     always(
         |a| matches!(a.target(), ("resource.k8s.io", "resourceclaims" | "resourceclaimtemplates", _)),
         Step::Validate(|_, a, claim, _| admin_access::check(a, claim)),

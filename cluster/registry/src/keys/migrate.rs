@@ -22,7 +22,7 @@ use crate::write::encoded;
 
 /// Stored resources with byte values: (group, plural). Earlier releases store base64 as clients wrote it, with line
 /// breaks that strict decoders reject.
-const BYTE_VALUES: [(&str, &str); 7] = [
+const BYTE_VALUES: [(&str, &str); 8] = [
     ("", "configmaps"),
     ("", "secrets"),
     ("admissionregistration.k8s.io", "mutatingwebhookconfigurations"),
@@ -30,6 +30,7 @@ const BYTE_VALUES: [(&str, &str); 7] = [
     ("apiextensions.k8s.io", "customresourcedefinitions"),
     ("apiregistration.k8s.io", "apiservices"),
     ("certificates.k8s.io", "certificatesigningrequests"),
+    ("certificates.k8s.io", "podcertificaterequests"),
 ];
 /// Pause between two rewritten objects, which leaves capacity for other requests.
 const REWRITE_INTERVAL: Duration = Duration::from_millis(4);
@@ -48,17 +49,18 @@ pub(super) struct Migrated {
 }
 
 impl KeyManager {
-    /// Runs one pass. Returns whether work is left. If none is, returns only after a change or [`POLL_INTERVAL`], so
-    /// that the caller can start the next pass at once.
+    /// Runs one pass. Returns whether work is left. If none is and `waits` is set, returns only after a change or
+    /// [`POLL_INTERVAL`], so that the caller can start the next pass at once.
     ///
     /// # Errors
     /// The store cannot be read, refuses writes, or `fence` does not hold any more.
-    pub async fn migrate(&self, fence: Option<&Guard>) -> Result<bool, Status> {
+    pub async fn migrate(&self, fence: Option<&Guard>, waits: bool) -> Result<bool, Status> {
         let view = self.store.fresh_view().await?;
         let mut changes = self.store.vault().changes();
         changes.mark_unchanged();
-        if self.migrate_once(&view, fence).await? {
-            return Ok(true);
+        let is_left = self.migrate_once(&view, fence).await?;
+        if is_left || !waits {
+            return Ok(is_left);
         }
         let request =
             WatchRequest { prefix: ENCRYPTION_PREFIX.to_owned(), from: view.revision(), field: None };

@@ -3,13 +3,15 @@
 use api::{cel::DeviceVariable, extended_resources::CLASS_PREFIX};
 use client::{
     ObjectKey,
+    newer_kinds::{DeviceTaintRule, DeviceTaintRuleSpec},
     placement::matches_term,
     resource_claims::{allocated_devices, tolerates},
 };
 use k8s_openapi::api::{
     core::v1::{Node, NodeSelector},
     resource::v1::{
-        Device, DeviceClass, DeviceRequestAllocationResult, ResourceClaim, ResourceSlice, ResourceSliceSpec,
+        Device, DeviceClass, DeviceRequestAllocationResult, DeviceTaint, ResourceClaim, ResourceSlice,
+        ResourceSliceSpec,
     },
 };
 use std::{
@@ -21,6 +23,7 @@ use std::{
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DeviceObjects {
     pub classes: BTreeMap<String, Arc<DeviceClass>>,
+    pub taint_rules: BTreeMap<String, Arc<DeviceTaintRule>>,
     /// Names of the nodes on which a claim must not be allocated. Only while a gang is decided.
     pub excluded_nodes: HashMap<ObjectKey, HashSet<String>>,
     slices: BTreeMap<String, Arc<Slice>>,
@@ -121,7 +124,12 @@ impl DeviceObjects {
                     .flatten()
                     .filter(|toleration| toleration.toleration_seconds.is_none())
             };
-            let mut taints = devices.flat_map(|device| device.taints.iter().flatten());
+            let rules = self.taint_rules.values().map(|rule| &rule.spec);
+            let rules =
+                rules.filter(|rule| rule.selects(&allocated.driver, &allocated.pool, &allocated.device));
+            let mut taints = devices
+                .flat_map(|device| device.taints.iter().flatten())
+                .chain(rules.map(|rule| &rule.taint));
             taints.any(|taint| {
                 taint.effect == "NoExecute" && !lasting().any(|toleration| tolerates(toleration, taint))
             })
@@ -133,7 +141,11 @@ impl DeviceObjects {
         let mut pools: BTreeMap<(&str, &str), Pool<'_>> = BTreeMap::new();
         for slice in self.slices.values() {
             let spec = &slice.object.spec;
-            let slices = &mut pools.entry((&spec.driver, &spec.pool.name)).or_default().slices;
+            let new = || Pool {
+                taint_rules: self.taint_rules.values().map(|rule| &rule.spec).collect(),
+                ..Pool::default()
+            };
+            let slices = &mut pools.entry((&spec.driver, &spec.pool.name)).or_insert_with(new).slices;
             if slices.first().is_some_and(|other| other.object.spec.pool.generation < spec.pool.generation) {
                 slices.clear();
             }
@@ -161,6 +173,7 @@ impl DeviceObjects {
 #[derive(Default)]
 pub(super) struct Pool<'a> {
     slices: Vec<&'a Slice>,
+    taint_rules: Vec<&'a DeviceTaintRuleSpec>,
     /// By the name of the device.
     pub allocations: HashMap<&'a str, Vec<&'a DeviceRequestAllocationResult>>,
 }
@@ -211,6 +224,14 @@ impl<'a> PublishedDevice<'a> {
 
     pub fn is(&self, other: &PublishedDevice<'_>) -> bool {
         std::ptr::eq(self.device, other.device)
+    }
+
+    /// Returns the taints from the driver and from rules.
+    pub fn taints(&self) -> impl Iterator<Item = &DeviceTaint> {
+        let rules = self.pool.taint_rules.iter();
+        let rules =
+            rules.filter(|rule| rule.selects(&self.slice.driver, &self.slice.pool.name, &self.device.name));
+        self.device.taints.iter().flatten().chain(rules.map(|rule| &rule.taint))
     }
 
     pub fn is_shared(&self) -> bool {

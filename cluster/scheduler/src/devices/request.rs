@@ -121,7 +121,7 @@ impl<'a> Request<'a> {
     }
 
     pub fn tolerates(&self, published: &PublishedDevice<'_>) -> bool {
-        let taints = published.device.taints.iter().flatten();
+        let taints = published.taints();
         let mut excluding =
             taints.filter(|taint| matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute"));
         excluding.all(|taint| {

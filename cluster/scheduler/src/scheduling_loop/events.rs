@@ -132,6 +132,15 @@ impl SchedulingLoop {
         self.queue.wake(Instant::now(), "DeviceClassUpdate", Plugin::NodeResourcesFit.into(), may_use_it);
     }
 
+    pub(super) fn on_device_taint_rule(&mut self, change: &Change<client::newer_kinds::DeviceTaintRule>) {
+        let (rules, name) = (&mut self.cluster.devices.taint_rules, change.key.name.to_string());
+        match &change.new {
+            Some(rule) => rules.insert(name, rule.clone()),
+            None => rules.remove(&name),
+        };
+        self.wake("DeviceTaintRuleUpdate", Plugin::DynamicResources);
+    }
+
     pub(super) fn on_resource_slice(&mut self, change: &Change<ResourceSlice>) {
         self.cluster.devices.set_slice(&change.key.name, change.new.clone());
         self.wake("ResourceSliceUpdate", Plugin::DynamicResources);

@@ -28,6 +28,7 @@ impl Sources {
             source(&caches.claims, SchedulingLoop::on_claim),
             source(&caches.budgets, SchedulingLoop::on_budget),
             source(&caches.device_classes, SchedulingLoop::on_device_class),
+            source(&caches.device_taint_rules, SchedulingLoop::on_device_taint_rule),
             source(&caches.resource_slices, SchedulingLoop::on_resource_slice),
             source(&caches.resource_claims, SchedulingLoop::on_resource_claim),
             source(&caches.services, SchedulingLoop::on_service),

@@ -5,9 +5,10 @@ use std::collections::HashSet;
 use serde_json::Value;
 
 use crate::field::FieldError;
-use crate::kinds::checks::{Errors, NameCheck};
+use crate::kinds::checks::Errors;
+use crate::kinds::signer;
+use crate::pem;
 use crate::value::{get, int, items, same, text, texts};
-use crate::{names, pem};
 
 const USAGES: [&str; 23] = [
     "any",
@@ -37,7 +38,6 @@ const USAGES: [&str; 23] = [
 
 const SHORTEST_SECONDS: i64 = 600;
 const CONDITIONS: &str = "status.conditions";
-const LONGEST_SIGNER: usize = 571;
 /// Condition types that only the subresource `approval` sets.
 pub const DECISIONS: [&str; 2] = ["Approved", "Denied"];
 
@@ -61,47 +61,21 @@ pub fn request(object: &Value) -> Vec<FieldError> {
             errors.duplicate(format!("spec.usages[{i}]"), *usage);
         }
     }
-    signer_name(text(spec, "signerName"), &mut errors);
+    match text(spec, "signerName") {
+        name @ "kubernetes.io/legacy-unknown" => {
+            errors.invalid(
+                "spec.signerName",
+                name,
+                "the legacy signerName is not allowed via this API version",
+            );
+        }
+        name => signer::validate_name(name, "spec.signerName", &mut errors),
+    }
     if let Some(seconds) = int(spec, "expirationSeconds").filter(|s| *s < SHORTEST_SECONDS) {
         let detail = "may not specify a duration less than 600 seconds (10 minutes)";
         errors.invalid("spec.expirationSeconds", seconds, detail);
     }
     errors.0
-}
-
-/// `DOMAIN/NAME`.
-fn signer_name(name: &str, errors: &mut Errors) {
-    const AT: &str = "spec.signerName";
-    const LEGACY: &str = "kubernetes.io/legacy-unknown";
-    let labels = |part: &str, rule: NameCheck, errors: &mut Errors| {
-        if let Some(label) = part.split('.').find(|label| !rule(label).is_empty()) {
-            errors.invalid(AT, part, format!("validating label {label:?}: {}", rule(label).join(", ")));
-        }
-    };
-    match name.split('/').collect::<Vec<_>>().as_slice() {
-        _ if name == LEGACY => {
-            errors.invalid(AT, name, "the legacy signerName is not allowed via this API version");
-        }
-        [""] => errors.required(AT, ""),
-        [domain, path] => {
-            if domain.len() > 253 {
-                errors.push(FieldError::too_long(AT, 253));
-            }
-            labels(domain, names::label, errors);
-            if !domain.contains('.') {
-                let detail = "should be a domain with at least two segments separated by dots";
-                errors.invalid(AT, *domain, detail);
-            }
-            labels(path, names::subdomain, errors);
-            if name.len() > LONGEST_SIGNER {
-                errors.push(FieldError::too_long(AT, LONGEST_SIGNER));
-            }
-        }
-        _ => {
-            let detail = "must be a fully qualified domain and path of the form 'example.com/signer-name'";
-            errors.invalid(AT, name, detail);
-        }
-    }
 }
 
 /// Validates conditions. Approval, denial and failure are final.

@@ -1,9 +1,12 @@
-//! Devices: DeviceClass, ResourceClaim, ResourceClaimTemplate, ResourceSlice.
+//! Devices: DeviceClass, DeviceTaintRule, ResourceClaim, ResourceClaimTemplate, ResourceSlice.
 
 mod claim;
 mod claim_status;
 mod request_policy;
 mod slice;
+mod taint_rule;
+
+pub use taint_rule::DEVICE_TAINT_RULE;
 
 use jiff::Timestamp;
 use serde_json::Value;

@@ -6,7 +6,8 @@ use std::sync::LazyLock;
 use regex::Regex;
 use serde_json::Value;
 
-use super::claim::{bounded, effect, pool_name, qualified};
+use super::claim::{bounded, pool_name, qualified};
+use super::taint_rule::validate_taint;
 use crate::field::FieldError;
 use crate::kinds::checks::Errors;
 use crate::kinds::pod_spec::node_selector;
@@ -134,12 +135,7 @@ fn device(device: &Value, per_device_nodes: bool, path: &str, errors: &mut Error
     errors.reasons(&format!("{path}.name"), name, names::label(name));
     attributes_and_capacities(device, path, errors);
     for (i, taint) in bounded(device, path, "taints", MAX_TAINTS, errors).iter().enumerate() {
-        let at = format!("{path}.taints[{i}]");
-        let (key, value) = (text(taint, "key"), text(taint, "value"));
-        errors.reasons(&format!("{at}.key"), key, names::qualified(key));
-        errors.reasons(&format!("{at}.value"), value, names::label_value(value));
-        errors.present(taint, &at, "effect");
-        effect(text(taint, "effect"), &at, errors);
+        validate_taint(taint, &format!("{path}.taints[{i}]"), errors);
     }
     let consumptions = bounded(device, path, "consumesCounters", MAX_CONSUMPTIONS, errors);
     for (i, consumption) in consumptions.iter().enumerate() {

@@ -1,5 +1,6 @@
 //! Pod specs, for all kinds that contain one: defaults, validation, QoS class.
 
+mod certificates;
 mod container_list;
 mod containers;
 mod defaults;

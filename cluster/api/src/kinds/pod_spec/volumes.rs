@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, HashSet};
 
 use serde_json::Value;
 
-use super::Holder;
 use super::paths::descending_path;
 use super::references::{field_reference, resource_reference};
+use super::{Holder, certificates};
 use crate::field::{FieldError, count};
 use crate::kinds::checks::Errors;
 use crate::kinds::volume_source::{self, Owner};
@@ -221,6 +221,10 @@ fn projected(source: &Value, path: &str, errors: &mut Errors) {
             if errors.present(token, path, "path") {
                 own_path(text(token, "path"), &format!("{path}.path"), errors);
             }
+        }
+        for (file, field) in certificates::validate(part, &at, errors) {
+            own_path(file, &field, errors);
+            claim_paths(&mut paths, &[file], path, file, errors);
         }
     }
 }

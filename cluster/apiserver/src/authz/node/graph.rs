@@ -257,7 +257,11 @@ fn names<'r>(found: &'r References<'_>, kind: Kind) -> Vec<&'r str> {
         Kind::Claim => found.claims.iter().map(String::as_str).collect(),
         Kind::ResourceClaim => found.resource_claims.iter().copied().collect(),
         Kind::ServiceAccount => [found.service_account].into_iter().filter(|name| !name.is_empty()).collect(),
-        Kind::Volume | Kind::Pod | Kind::VolumeAttachment | Kind::ResourceSlice => Vec::new(),
+        Kind::Volume
+        | Kind::Pod
+        | Kind::PodCertificateRequest
+        | Kind::VolumeAttachment
+        | Kind::ResourceSlice => Vec::new(),
     }
 }
 

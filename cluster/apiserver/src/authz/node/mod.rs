@@ -34,6 +34,7 @@ enum Kind {
     Pod,
     VolumeAttachment,
     ResourceSlice,
+    PodCertificateRequest,
 }
 
 /// Opinion on a request by its attributes alone.
@@ -88,6 +89,7 @@ fn opinion(node: &str, attributes: &Attributes<'_>) -> Opinion {
         ("coordination.k8s.io", "leases") => lease(node, attributes),
         ("storage.k8s.io", "csinodes") => csi_node(node, attributes),
         ("resource.k8s.io", "resourceslices") => resource_slice(node, attributes),
+        ("certificates.k8s.io", "podcertificaterequests") => pod_certificate_request(node, attributes),
         ("", "nodes") => node_object(node, attributes),
         ("", "pods") => pod(node, attributes),
         _ => Opinion::Rules,
@@ -203,6 +205,23 @@ fn resource_slice(node: &str, attributes: &Attributes<'_>) -> Opinion {
     }
 }
 
+fn pod_certificate_request(node: &str, attributes: &Attributes<'_>) -> Opinion {
+    let (name, _, subresource) = target_names(attributes);
+    match attributes.verb {
+        _ if !subresource.is_empty() => {
+            no_opinion("nodes may not access the status subresource of PodCertificateRequests")
+        }
+        // NodeRestriction checks that it describes a pod of the node.
+        "create" => Opinion::Allow,
+        "get" => require_name(Kind::PodCertificateRequest, name),
+        "list" | "watch" if selects(attributes, "spec.nodeName", node) => Opinion::Allow,
+        "list" | "watch" => {
+            no_opinion("can only list/watch podcertificaterequests with nodeName field selector")
+        }
+        verb => no_opinion(format!("nodes may not {verb} podcertificaterequests")),
+    }
+}
+
 fn node_object(node: &str, attributes: &Attributes<'_>) -> Opinion {
     let (name, _, subresource) = target_names(attributes);
     match (subresource, attributes.verb) {
@@ -247,7 +266,7 @@ async fn related(
 ) -> Result<Decision, Status> {
     let (name, namespace, _) = target_names(attributes);
     let known = match kind {
-        Kind::Pod | Kind::VolumeAttachment | Kind::ResourceSlice => {
+        Kind::Pod | Kind::PodCertificateRequest | Kind::VolumeAttachment | Kind::ResourceSlice => {
             is_related(graph, &store.local_view().await?, node, kind, (namespace, name))
         }
         _ => graph.write().is_related(node, kind, namespace, name),
@@ -275,6 +294,9 @@ fn is_related(
         Kind::Pod => bound_to(format!("{PODS}{namespace}/{name}")),
         Kind::VolumeAttachment => bound_to(format!("/storage.k8s.io/volumeattachments/{name}")),
         Kind::ResourceSlice => bound_to(format!("/resource.k8s.io/resourceslices/{name}")),
+        Kind::PodCertificateRequest => {
+            bound_to(format!("/certificates.k8s.io/podcertificaterequests/{namespace}/{name}"))
+        }
         Kind::Volume => self::graph::claim_of(view, name).is_some_and(|(namespace, claim)| {
             self::graph::pod_refers_to(view, node, Kind::Claim, &namespace, &claim)
         }),

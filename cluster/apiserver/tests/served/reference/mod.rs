@@ -1,5 +1,5 @@
 //! Comparison with the recorded responses of kube-apiserver 1.36.2. The table leaves out the differences that docs/limits.md
-//! lists.
+//! lists. The rows of kinds and volumes that are stable in 1.37 are from their beta versions.
 
 mod stored;
 mod table;

@@ -1,0 +1,43 @@
+//! Generation of RSA keys (FIPS 186-5, A.1.3), which ring lacks. The primes come from `crypto-primes`, and the arithmetic is that
+//! of `crypto-bigint`. ring checks the key before it signs the request.
+
+use crypto_primes::hazmat::{SetBits, SmallFactorsSieveFactory};
+use crypto_primes::{Flavor, is_prime, sieve_and_find};
+use p521::elliptic_curve::bigint::{U2048, U4096, Uint};
+
+use super::der;
+
+const EXPONENT: u32 = 65537;
+
+/// Returns an `RSAPrivateKey` (RFC 8017) from two primes of `LIMBS` words, at most 2,048 bits. Takes seconds.
+pub fn generate<const LIMBS: usize>() -> Vec<u8> {
+    let attempt = || private_key(random_prime::<LIMBS>()?.resize(), random_prime::<LIMBS>()?.resize());
+    loop {
+        if let Some(key) = attempt() {
+            return key;
+        }
+    }
+}
+
+/// Encodes the key of two primes; `None` if they are equal or do not suit the public exponent.
+fn private_key(one: U2048, other: U2048) -> Option<Vec<u8>> {
+    let (p, q) = (one.max(other), one.min(other));
+    let (p_1, q_1) = (p.wrapping_sub(&U2048::ONE), q.wrapping_sub(&U2048::ONE));
+    let (n, lambda): (U4096, U4096) = (p.concatenating_mul(&q), p_1.lcm(&q_1));
+    let e = U4096::from_u32(EXPONENT);
+    let d = e.invert_mod(&lambda.to_nz().into_option()?).into_option()?;
+    let (d_p, d_q) = (d.rem(&p_1.to_nz().into_option()?), d.rem(&q_1.to_nz().into_option()?));
+    let q_inverse = q.invert_mod(&p.to_nz().into_option()?).into_option()?;
+    let numbers =
+        [U4096::ZERO, n, e, d].into_iter().chain([p, q, d_p, d_q, q_inverse].map(|half| half.resize()));
+    let fields: Vec<u8> = numbers.flat_map(|number| der::integer(number.to_be_bytes().as_slice())).collect();
+    Some(der::sequence(&[&fields]))
+}
+
+/// Returns a prime whose two highest bits are set, so that the product of two has the full length.
+fn random_prime<const LIMBS: usize>() -> Option<Uint<LIMBS>> {
+    let candidates = SmallFactorsSieveFactory::new(Flavor::Any, Uint::<LIMBS>::BITS, SetBits::TwoMsb);
+    let candidates = candidates.expect("the type has that many bits");
+    let found = sieve_and_find(&mut rand::rng(), candidates, |_, candidate| is_prime(Flavor::Any, candidate));
+    found.expect("the type has that many bits")
+}

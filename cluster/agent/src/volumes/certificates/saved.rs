@@ -1,0 +1,43 @@
+//! Keys and certificates for the next agent, in the pod's directory of the memory file system. Blocking.
+
+use std::fs;
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::PathBuf;
+
+use super::state::Saved;
+use crate::volumes::layout::{Layout, create_private_dir};
+
+/// File with the state of one certificate.
+#[derive(Clone)]
+pub struct SavedFile {
+    layout: Layout,
+    dir: PathBuf,
+    name: String,
+}
+
+impl SavedFile {
+    pub fn new(layout: &Layout, uid: &str, volume: &str, index: usize) -> Self {
+        let (dir, name) = (layout.pod_memory(uid).join("certificates"), format!("{volume}.{index}.json"));
+        SavedFile { layout: layout.clone(), dir, name }
+    }
+
+    /// Returns the empty state if there is no file.
+    pub fn read(&self) -> io::Result<Saved> {
+        match fs::read(self.dir.join(&self.name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Saved::default()),
+            text => Ok(serde_json::from_slice(&text?)?),
+        }
+    }
+
+    pub fn write(&self, saved: &Saved) -> io::Result<()> {
+        self.layout.restore_memory()?;
+        create_private_dir(&self.dir)?;
+        let path = self.dir.join(&self.name);
+        let staged = path.with_extension("new");
+        let mut file =
+            fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&staged)?;
+        file.write_all(&serde_json::to_vec(saved)?)?;
+        fs::rename(staged, path)
+    }
+}

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
-use crate::api::Protocol;
 use crate::api::loops::{self, Measurement, PREPARED_OBJECTS, Work};
 use crate::api::objects::{config_map, config_maps, fill, make_namespace};
 use crate::api::target::Target;
+use crate::api::{Protocol, charts};
 use crate::control_plane::{AuditLevel, ControlPlane};
 use crate::measure::{anonymous, cpu_seconds, median, proportional, resident};
 
@@ -56,7 +56,12 @@ pub struct Args {
     /// Duration of each measurement in seconds.
     #[arg(long, default_value_t = 4)]
     seconds: u64,
-    /// Number of clients, except for lists.
+    /// Measures ConfigMaps of 1 KiB instead of pods, Deployments and custom resources.
+    #[arg(long)]
+    config_maps: bool,
+    #[command(flatten)]
+    size: charts::Size,
+    /// Number of clients for ConfigMaps, except for lists.
     #[arg(long, default_value_t = 64)]
     clients: usize,
     /// Audit level of both sides.
@@ -70,16 +75,62 @@ pub async fn run(args: Args) -> Result<()> {
     let planes = args.programs.start(args.audit).await?;
     println!("| request | measurement | Trireme | Kubernetes | ratio |\n|---|---|---|---|---|");
     compare_idle(&planes).await?;
+    if args.config_maps {
+        compare_config_maps(&args, &planes).await
+    } else {
+        compare_charts(&args, &planes).await
+    }
+}
+
+async fn compare_charts(args: &Args, planes: &[ControlPlane; 2]) -> Result<()> {
+    for plane in planes {
+        charts::prepare(&plane.target, args.size).await?;
+    }
+    tokio::time::sleep(SETTLE_TIME).await;
+    compare_memory(planes, "the objects for these requests")?;
+    for (name, request) in charts::STEADY.into_iter().chain(charts::GROWING) {
+        let time = Duration::from_secs(args.seconds);
+        let measure = async |plane: &ControlPlane| {
+            charts::measure(&plane.target, &plane.pids(), request, args.size, time).await
+        };
+        compare(args, planes, name, measure).await?;
+    }
+    let mut growth = [0.0; 2];
+    for (plane, growth) in planes.iter().zip(&mut growth) {
+        let before = plane.megabytes(anonymous)?;
+        charts::add_definitions(&plane.target, args.size).await?;
+        tokio::time::sleep(SETTLE_TIME).await;
+        *growth = plane.megabytes(anonymous)? - before;
+    }
+    let ([own, theirs], count) = (growth, args.size.definitions());
+    println!(
+        "| {count} large definitions | growth of memory, MB | {own:.0} | {theirs:.0} | 1/{:.1} |",
+        theirs / own
+    );
+    Ok(())
+}
+
+async fn compare_config_maps(args: &Args, planes: &[ControlPlane; 2]) -> Result<()> {
+    let compare = async |name: &str, work: Work| {
+        for plane in planes {
+            loops::prepare(&plane.target, work).await?;
+        }
+        let measure = async |plane: &ControlPlane| {
+            let (target, time) = (args.protocol.apply(&plane.target), Duration::from_secs(args.seconds));
+            loops::measure(&target, &plane.pids(), work, work.clients(args.clients), time).await
+        };
+        compare(args, planes, name, measure).await
+    };
     // Creates come last: the faster side gets more objects from them.
-    compare(&args, &planes, "get", Work::Get).await?;
-    compare(&args, &planes, "list of 5,000", Work::List).await?;
-    compare(&args, &planes, "read-modify-write", Work::Update).await?;
-    compare_memory(&planes, PREPARED_OBJECTS)?;
-    for plane in &planes {
+    compare("get", Work::Get).await?;
+    compare("list of 5,000", Work::List).await?;
+    compare("read-modify-write", Work::Update).await?;
+    compare_memory(planes, &format!("{PREPARED_OBJECTS} objects"))?;
+    for plane in planes {
         fill_for_memory(&plane.target).await?;
     }
-    compare_memory(&planes, MEMORY_OBJECTS)?;
-    compare(&args, &planes, "create", Work::Create).await
+    compare_memory(planes, &format!("{MEMORY_OBJECTS} objects"))?;
+    compare("create", Work::Create).await
 }
 
 /// Adds objects to those of [`loops::prepare`], up to [`MEMORY_OBJECTS`].
@@ -109,13 +160,10 @@ async fn compare_idle(planes: &[ControlPlane; 2]) -> Result<()> {
     Ok(())
 }
 
-fn compare_memory(planes: &[ControlPlane; 2], objects: usize) -> Result<()> {
+fn compare_memory(planes: &[ControlPlane; 2], objects: &str) -> Result<()> {
     let row = |name: &str, measure: fn(u32) -> Result<u64>| -> Result<()> {
         let (own, theirs) = (planes[0].megabytes(measure)?, planes[1].megabytes(measure)?);
-        println!(
-            "| all of the above, {objects} objects | {name}, MB | {own:.0} | {theirs:.0} | 1/{:.1} |",
-            theirs / own
-        );
+        println!("| {objects} | {name}, MB | {own:.0} | {theirs:.0} | 1/{:.1} |", theirs / own);
         Ok(())
     };
     row("resident memory", resident)?;
@@ -124,15 +172,12 @@ fn compare_memory(planes: &[ControlPlane; 2], objects: usize) -> Result<()> {
 }
 
 /// Prints the medians of both sides, and of their ratios.
-async fn compare(args: &Args, planes: &[ControlPlane; 2], name: &str, work: Work) -> Result<()> {
-    for plane in planes {
-        loops::prepare(&plane.target, work).await?;
-    }
-    let measure = async |plane: &ControlPlane| {
-        let time = Duration::from_secs(args.seconds);
-        let target = args.protocol.apply(&plane.target);
-        loops::measure(&target, &plane.pids(), work, work.clients(args.clients), time).await
-    };
+async fn compare(
+    args: &Args,
+    planes: &[ControlPlane; 2],
+    name: &str,
+    measure: impl AsyncFn(&ControlPlane) -> Result<Measurement>,
+) -> Result<()> {
     let mut pairs = Vec::new();
     for _ in 0..args.pairs {
         pairs.push([measure(&planes[0]).await?, measure(&planes[1]).await?]);

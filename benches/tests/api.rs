@@ -18,3 +18,14 @@ fn updates_and_operators_run_over_http2_with_protobuf() {
         assert!(shown.contains(line), "no {line:?}:\n{shown}");
     }
 }
+
+#[test]
+fn the_requests_of_charts_succeed() {
+    let mut command = Command::new(BENCHES);
+    command.args(["api", "--seconds=1", "--servers=1", "--listed-pods=100", "charts"]);
+    command.arg("--program").arg(test_support::program());
+    let output = command.env_remove("KUBECONFIG").output().expect("the benchmark runs");
+    let shown = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success(), "{shown}\n{}", String::from_utf8_lossy(&output.stderr));
+    assert_eq!(shown.matches("CPU of the servers each").count(), 13, "{shown}");
+}

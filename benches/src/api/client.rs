@@ -16,6 +16,8 @@ use super::target::Target;
 
 pub const JSON: &str = "application/json";
 pub const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
+pub const APPLY: &str = "application/apply-patch+yaml";
+pub const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
 
 /// Opens a TLS connection to a server of the target.
 pub async fn connect_tls(target: &Target, server: &str) -> Result<TlsStream<TcpStream>> {
@@ -47,7 +49,10 @@ impl ApiClient {
         let stream = connect_tls(target, &server).await?;
         // Errors of the connection are reported by the next request.
         let sender = if stream.get_ref().1.alpn_protocol() == Some(b"h2") {
-            let (sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
+            // The windows of Go's client.
+            let mut builder = http2::Builder::new(TokioExecutor::new());
+            builder.initial_stream_window_size(4 << 20).initial_connection_window_size(1 << 30);
+            let (sender, connection) = builder.handshake(TokioIo::new(stream)).await?;
             tokio::spawn(async move { drop(connection.await) });
             Sender::Http2(sender)
         } else {

@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::client::{ApiClient, JSON, PROTOBUF};
 use super::objects::{config_map, config_maps, fill};
 use super::target::Target;
-use super::{Bench, operator};
+use super::{Bench, charts, operator};
 use crate::measure::{Latencies, cpu_seconds};
 
 /// Number of objects for `get` and `update`.
@@ -35,6 +35,7 @@ pub enum Work {
     List,
     /// All requests of an operator for one custom resource.
     Operator,
+    Chart(charts::Request, charts::Size),
 }
 
 /// State shared by all clients of a benchmark.
@@ -66,7 +67,7 @@ impl Work {
         match self {
             Work::List => LIST_CLIENTS,
             Work::Operator => OPERATOR_CLIENTS,
-            Work::Create | Work::Get | Work::Update => usual,
+            Work::Create | Work::Get | Work::Update | Work::Chart(..) => usual,
         }
     }
 }
@@ -74,7 +75,7 @@ impl Work {
 /// Creates the objects that `work` needs.
 pub async fn prepare(target: &Target, work: Work) -> Result<()> {
     match work {
-        Work::Create | Work::Operator => Ok(()),
+        Work::Create | Work::Operator | Work::Chart(..) => Ok(()),
         Work::Get | Work::Update => fill(target, config_maps(), KEYS, key).await,
         Work::List => {
             fill(target, config_maps(), LISTED, |n| config_map(&format!("l-{n}"), "list", "0")).await
@@ -96,6 +97,7 @@ pub(super) async fn run(bench: &Bench, work: Work, clients: usize) -> Result<()>
         }
         Work::List => (format!("list of {LISTED} objects"), format!(", {:.0} MB/s", bytes_per_second / 1e6)),
         Work::Operator => ("custom resources of an operator".to_owned(), String::new()),
+        Work::Chart(..) => unreachable!("`charts` measures these"),
     };
     println!(
         "{name}, {clients} clients: {per_second:.0}/s, p50 {p50_ms:.2} ms, p99 {p99_ms:.2} ms, \
@@ -192,6 +194,7 @@ async fn run_client(
             }
             Work::Update => read_modify_write(&mut client, &shared, n).await?,
             Work::Operator => operator::manage(&mut client, &format!("app-{}-{n}", shared.run)).await?,
+            Work::Chart(request, size) => charts::send(&mut client, request, size, n).await?,
             Work::List => {
                 let path = format!("{}?labelSelector=bench%3Dlist", shared.path);
                 let answer = client.expect(Method::GET, &path, Bytes::new(), &[]).await?;

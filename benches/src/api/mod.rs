@@ -8,11 +8,13 @@
 //! | `objects.rs` | generated objects |
 //! | `loops.rs` | closed-loop clients: create, get, read-modify-write, list |
 //! | `operator.rs` | requests of an operator: custom resources, server-side apply, patches |
+//! | `charts` | pods, Deployments and custom resources as real clients send them |
 //! | `flood.rs` | latency of other clients while one floods the servers |
 //! | `watch.rs` | delivery time of watch events |
 //! | `pods.rs` | a large list of pods, and the servers' memory during it |
 
 mod account;
+pub mod charts;
 pub mod client;
 mod flood;
 pub mod loops;
@@ -52,7 +54,7 @@ pub struct Args {
     /// Process ids of the servers on this machine, to measure their memory and CPU time.
     #[arg(long, value_delimiter = ',', requires = "kubeconfig")]
     pids: Vec<u32>,
-    /// Benchmarks to run [default: all except `operator`, `pods` and `flood`].
+    /// Benchmarks to run [default: all except `charts`, `operator`, `pods` and `flood`].
     #[arg(value_enum)]
     benchmarks: Vec<ApiBenchmark>,
     /// Duration of each benchmark in seconds.
@@ -70,6 +72,8 @@ pub struct Args {
     /// Number of pods in `pods`.
     #[arg(long, default_value_t = 100_000)]
     pods: usize,
+    #[command(flatten)]
+    size: charts::Size,
     #[command(flatten)]
     protocol: Protocol,
 }
@@ -108,6 +112,8 @@ pub enum ApiBenchmark {
     List,
     /// Applies custom resources with a Deployment, a Service and a Secret each, changes and deletes them.
     Operator,
+    /// Lists, reads and writes pods, Deployments and custom resources in the shape of real ones.
+    Charts,
     /// Delivers events to many watchers.
     Watch,
     /// Reports the resident memory of the servers.
@@ -166,6 +172,7 @@ pub async fn run(mut args: Args) -> Result<()> {
                 loops::run(&own, Work::Operator, bench.args.clients).await?;
                 operator::clean_up(&bench.target).await?;
             }
+            ApiBenchmark::Charts => run_charts(&bench).await?,
             ApiBenchmark::Watch => watch::run(&bench).await?,
             ApiBenchmark::Memory => memory(&bench)?,
             ApiBenchmark::Pods => pods::run(&bench).await?,
@@ -173,6 +180,22 @@ pub async fn run(mut args: Args) -> Result<()> {
         }
     }
     objects::delete_namespace(&bench.target).await.context("removing the namespace failed")
+}
+
+async fn run_charts(bench: &Bench) -> Result<()> {
+    let (target, Args { pids, size, .. }) = (bench.target.with_accept(client::JSON), &bench.args);
+    charts::prepare(&target, *size).await?;
+    for requests in [&charts::STEADY[..], &charts::GROWING] {
+        for (name, request) in requests {
+            let measured = charts::measure(&target, pids, *request, *size, bench.time()).await?;
+            println!(
+                "{name}: {:.0}/s, {:.0} us CPU of the servers each",
+                measured.per_second, measured.cpu_us
+            );
+        }
+        memory(bench)?;
+    }
+    operator::delete_definition(&target, &charts::definition_name()).await
 }
 
 fn memory(bench: &Bench) -> Result<()> {

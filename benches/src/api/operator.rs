@@ -8,7 +8,7 @@ use http::Method;
 use serde_json::{Value, json};
 
 use super::account::account;
-use super::client::{ApiClient, JSON, PROTOBUF};
+use super::client::{APPLY, ApiClient, JSON, PROTOBUF, TABLE};
 use super::objects::NAMESPACE;
 use super::target::Target;
 use crate::control_plane::{POLL_INTERVAL, START_TIMEOUT};
@@ -16,8 +16,6 @@ use crate::values::random;
 
 const GROUP: &str = "benches.trireme.example";
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-const APPLY: &str = "application/apply-patch+yaml";
-const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
 /// Number of reconciliations of one custom resource. After the last it is deleted, and the garbage collector removes its children.
 const GENERATIONS: usize = 4;
 
@@ -47,7 +45,12 @@ pub async fn prepare(target: &Target) -> Result<Target> {
 
 /// Deletes the definition of the custom resource, which is not in the namespace.
 pub async fn clean_up(target: &Target) -> Result<()> {
-    let path = format!("{DEFINITIONS}/applications.{GROUP}");
+    delete_definition(target, &format!("applications.{GROUP}")).await
+}
+
+/// Deletes a CustomResourceDefinition, and waits until it is gone.
+pub async fn delete_definition(target: &Target, name: &str) -> Result<()> {
+    let path = format!("{DEFINITIONS}/{name}");
     let (mut admin, began) = (ApiClient::connect(target, 0).await?, Instant::now());
     admin.expect(Method::DELETE, &path, Bytes::new(), &[]).await?;
     while admin.request(Method::GET, &path, Bytes::new()).await?.0 != 404 {

@@ -1,0 +1,212 @@
+//! Requests of real clusters: pods, Deployments and custom resources as client-go, kubectl and kubelets send them.
+
+mod objects;
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
+use http::Method;
+use http_body_util::BodyExt;
+use serde_json::Value;
+use tokio::task::JoinSet;
+
+use super::client::{APPLY, ApiClient, JSON, PROTOBUF, TABLE};
+use super::loops::{self, Measurement, Work};
+use super::objects::{NAMESPACE, pods};
+use super::target::Target;
+use crate::control_plane::{POLL_INTERVAL, START_TIMEOUT};
+
+const CLIENTS: usize = 16;
+const WATCHERS: usize = 20;
+const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+const METADATA: &str = "application/vnd.kubernetes.protobuf;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";
+const STRATEGIC: &str = "application/strategic-merge-patch+json";
+const LISTED: &str = "labelSelector=set%3Dlisted";
+const END_OF_LIST: &[u8] = b"k8s.io/initial-events-end";
+
+/// Source of names and values that no earlier request has used.
+static NEXT: AtomicUsize = AtomicUsize::new(0);
+
+/// Option for the number of objects.
+#[derive(clap::Args, Clone, Copy)]
+pub struct Size {
+    /// Number of listed pods. There are twice as many pods and custom resources, 0.6 times as many Deployments, and a third as many
+    /// large definitions.
+    #[arg(long, default_value_t = 1500, value_parser = clap::value_parser!(u16).range(100..))]
+    listed_pods: u16,
+}
+
+impl Size {
+    fn pods(self) -> usize {
+        self.listed_pods.into()
+    }
+
+    fn deployments(self) -> usize {
+        self.pods() * 3 / 5
+    }
+
+    pub fn definitions(self) -> usize {
+        self.pods() / 3
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Request {
+    /// With the Accept header.
+    List(&'static str),
+    StreamedList,
+    Get,
+    PatchStatus,
+    WatchedPatchStatus,
+    ApplyUnchanged,
+    ApplyChanged,
+    ApplyNew,
+    CreatePod,
+    CreateCustom,
+    /// The following ones only prepare the others.
+    CreateListedPod,
+    CreateLargeDefinition,
+}
+
+/// Requests that leave the number of objects as it is.
+pub const STEADY: [(&str, Request); 10] = [
+    ("list pods as a table", Request::List(TABLE)),
+    ("list pods as protobuf", Request::List(PROTOBUF)),
+    ("list pods as JSON", Request::List(JSON)),
+    ("list the metadata of pods", Request::List(METADATA)),
+    ("streamed list of pods", Request::StreamedList),
+    ("get a pod as protobuf", Request::Get),
+    ("patch its status", Request::PatchStatus),
+    ("the same with 20 watchers", Request::WatchedPatchStatus),
+    ("apply an unchanged Deployment", Request::ApplyUnchanged),
+    ("apply a changed Deployment", Request::ApplyChanged),
+];
+
+/// Requests after which the faster of two control planes has more objects.
+pub const GROWING: [(&str, Request); 3] = [
+    ("create a pod", Request::CreatePod),
+    ("create a custom resource with CEL rules", Request::CreateCustom),
+    ("apply a new Deployment", Request::ApplyNew),
+];
+
+/// Returns the name of the definition that [`prepare`] creates.
+pub fn definition_name() -> String {
+    format!("routes.{}", objects::GROUP)
+}
+
+fn routes() -> String {
+    format!("/apis/{}/v1/namespaces/{NAMESPACE}/routes", objects::GROUP)
+}
+
+/// Creates the objects for all requests.
+pub async fn prepare(target: &Target, size: Size) -> Result<()> {
+    let (target, began) = (target.with_http2(), Instant::now());
+    let mut admin = ApiClient::connect(&target, 0).await?;
+    admin.expect(Method::POST, DEFINITIONS, json(&objects::route_definition()), &[]).await?;
+    for n in 0..target.servers.len() {
+        let mut client = ApiClient::connect(&target, n).await?;
+        while !client.request(Method::GET, &routes(), Bytes::new()).await?.0.is_success() {
+            ensure!(began.elapsed() < START_TIMEOUT, "{} is not served", routes());
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+    for (request, count) in [
+        (Request::CreateListedPod, size.pods()),
+        (Request::CreatePod, size.pods()),
+        (Request::ApplyUnchanged, size.deployments()),
+        (Request::CreateCustom, 2 * size.pods()),
+    ] {
+        loops::repeat(&target, Work::Chart(request, size), CLIENTS, count).await?;
+    }
+    Ok(())
+}
+
+/// Creates large definitions of custom resources.
+pub async fn add_definitions(target: &Target, size: Size) -> Result<()> {
+    loops::repeat(target, Work::Chart(Request::CreateLargeDefinition, size), 2, size.definitions()).await
+}
+
+/// Repeats a request for `time`.
+pub async fn measure(
+    target: &Target,
+    pids: &[u32],
+    request: Request,
+    size: Size,
+    time: Duration,
+) -> Result<Measurement> {
+    let (target, mut watchers) = (target.with_http2().with_accept(PROTOBUF), JoinSet::new());
+    for n in (0..WATCHERS).filter(|_| request == Request::WatchedPatchStatus) {
+        let mut client = ApiClient::connect(&target, n).await?;
+        let path = format!("{}?watch=1&sendInitialEvents=false&resourceVersionMatch=NotOlderThan", pods());
+        let response = client.open(Method::GET, &path, Bytes::new()).await?;
+        ensure!(response.status().is_success(), "{path}: {}", response.status());
+        watchers.spawn(async move {
+            let (_connection, mut events) = (client, response.into_body());
+            while events.frame().await.is_some() {}
+        });
+    }
+    let measured = loops::measure(&target, pids, Work::Chart(request, size), CLIENTS, time).await;
+    ensure!(watchers.try_join_next().is_none(), "a watch has ended");
+    measured
+}
+
+fn json(object: &Value) -> Bytes {
+    object.to_string().into()
+}
+
+/// Sends request number `n` of a measurement.
+pub async fn send(client: &mut ApiClient, request: Request, size: Size, n: usize) -> Result<()> {
+    let unused = NEXT.fetch_add(1, Ordering::Relaxed);
+    let pod = format!("{}/listed-{}", pods(), n % size.pods());
+    let create_pod = |name: &str, set: &str| {
+        let body = ::api::protobuf::from_json(&json(&objects::pod(name, set)))?;
+        anyhow::Ok((Method::POST, pods(), [PROTOBUF; 2], body))
+    };
+    let patch_status =
+        |patch: Value| (Method::PATCH, format!("{pod}/status"), [STRATEGIC, PROTOBUF], json(&patch));
+    let apply = |name: String, release: usize| {
+        let path = format!("/apis/apps/v1/namespaces/{NAMESPACE}/deployments/{name}?fieldManager=helm");
+        (Method::PATCH, path, [APPLY, JSON], json(&objects::deployment(&name, release)))
+    };
+    let (method, path, types, body) = match request {
+        Request::List(accept) => (Method::GET, format!("{}?{LISTED}", pods()), [JSON, accept], Bytes::new()),
+        Request::StreamedList => return streamed_list(client).await,
+        Request::Get => (Method::GET, pod.clone(), [JSON, PROTOBUF], Bytes::new()),
+        Request::PatchStatus | Request::WatchedPatchStatus => patch_status(objects::readiness(unused)),
+        Request::ApplyUnchanged => apply(format!("app-{}", n % size.deployments()), 0),
+        Request::ApplyChanged => apply(format!("app-{}", n % size.deployments()), unused),
+        Request::ApplyNew => apply(format!("new-{unused}"), 0),
+        Request::CreatePod => create_pod(&format!("new-{unused}"), "new")?,
+        Request::CreateCustom => {
+            (Method::POST, routes(), [JSON; 2], json(&objects::route(&format!("new-{unused}"))))
+        }
+        Request::CreateListedPod => {
+            let (method, path, types, body) = create_pod(&format!("listed-{n}"), "listed")?;
+            client.expect_as(method, &path, types, body, &[]).await?;
+            patch_status(objects::running(n))
+        }
+        Request::CreateLargeDefinition => {
+            (Method::POST, DEFINITIONS.to_owned(), [JSON; 2], json(&objects::large_definition(n)))
+        }
+    };
+    client.expect_as(method, &path, types, body, &[]).await.map(drop)
+}
+
+/// Watches until the bookmark after the initial events, as informers do.
+async fn streamed_list(client: &mut ApiClient) -> Result<()> {
+    const OPTIONS: &str =
+        "watch=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
+    // The bookmark is short, and nothing follows it.
+    const TAIL: usize = 512;
+    let response = client.open(Method::GET, &format!("{}?{LISTED}&{OPTIONS}", pods()), Bytes::new()).await?;
+    let (mut events, mut tail) = (response.into_body(), Vec::new());
+    while !tail.windows(END_OF_LIST.len()).any(|window| window == END_OF_LIST) {
+        let frame = events.frame().await.context("the watch ended before the list")??;
+        let data = frame.into_data().unwrap_or_default();
+        tail.extend_from_slice(&data[data.len().saturating_sub(TAIL)..]);
+        tail.drain(..tail.len().saturating_sub(TAIL));
+    }
+    Ok(())
+}

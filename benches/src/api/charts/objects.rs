@@ -1,0 +1,114 @@
+//! Objects in the shape of those that charts and operators create.
+
+use std::sync::LazyLock;
+
+use serde_json::{Map, Value, json};
+
+pub const GROUP: &str = "charts.trireme.example";
+const START: &str = "2026-01-01T00:00:00Z";
+
+/// Two containers, each with eleven variables, probes, resources and mounts. No scheduler takes such a pod.
+static TEMPLATE: LazyLock<Value> =
+    LazyLock::new(|| serde_json::from_str(include_str!("pod_template.json")).expect("the template is JSON"));
+
+pub fn pod(name: &str, set: &str) -> Value {
+    let mut pod = TEMPLATE.clone();
+    (pod["apiVersion"], pod["kind"]) = ("v1".into(), "Pod".into());
+    (pod["metadata"]["name"], pod["metadata"]["labels"]["set"]) = (name.into(), set.into());
+    pod
+}
+
+/// Returns a kubelet's patch for a pod that has started.
+pub fn running(n: usize) -> Value {
+    let kinds = ["PodReadyToStartContainers", "Initialized", "Ready", "ContainersReady", "PodScheduled"];
+    let conditions = kinds.map(|kind| json!({"type": kind, "status": "True", "lastTransitionTime": START}));
+    let containers = TEMPLATE["spec"]["containers"].as_array().into_iter().flatten().map(|container| {
+        json!({
+            "name": container["name"], "image": container["image"], "ready": true, "started": true, "restartCount": 0,
+            "imageID": format!("registry.example.com/shop@sha256:{:064x}", u128::MAX / 7),
+            "containerID": format!("containerd://{:064x}", u128::MAX / (n as u128 + 3)),
+            "state": {"running": {"startedAt": START}}, "resources": container["resources"],
+            "allocatedResources": container["resources"]["requests"], "volumeMounts": container["volumeMounts"],
+        })
+    });
+    let ip = format!("10.128.{}.{}", n / 250, n % 250 + 2);
+    json!({"status": {
+        "phase": "Running", "conditions": conditions, "containerStatuses": containers.collect::<Value>(), "startTime": START,
+        "hostIP": "192.0.2.1", "hostIPs": [{"ip": "192.0.2.1"}], "podIP": ip, "podIPs": [{"ip": ip}],
+    }})
+}
+
+/// Returns a kubelet's patch of one condition. Each `n` gives another.
+pub fn readiness(n: usize) -> Value {
+    json!({"status": {"conditions": [{"type": "Ready", "message": format!("probe {n}")}]}})
+}
+
+/// Returns a Deployment without replicas. `release` is only in its annotations, so that no rollout follows a change.
+pub fn deployment(name: &str, release: usize) -> Value {
+    let mut template = TEMPLATE.clone();
+    template["metadata"]["labels"]["app.kubernetes.io/instance"] = name.into();
+    let labels = &template["metadata"]["labels"];
+    json!({
+        "apiVersion": "apps/v1", "kind": "Deployment",
+        "metadata": {"name": name, "labels": labels, "annotations": {"example.com/release": release.to_string()}},
+        "spec": {"replicas": 0, "selector": {"matchLabels": {"app.kubernetes.io/instance": name}}, "template": template},
+    })
+}
+
+pub fn route(name: &str) -> Value {
+    let rule = |n: usize| {
+        json!({"path": format!("/api/v{n}"), "timeout": "30s",
+            "backends": [{"name": "shop-stable", "port": 8080, "weight": 90}, {"name": "shop-canary", "port": 8080, "weight": 10}]})
+    };
+    json!({
+        "apiVersion": format!("{GROUP}/v1"), "kind": "Route", "metadata": {"name": name, "labels": TEMPLATE["metadata"]["labels"]},
+        "spec": {"hosts": [format!("{name}.example.com")], "rules": [rule(1), rule(2), rule(3)]},
+    })
+}
+
+/// Returns the definition of [`route`], with CEL rules.
+pub fn route_definition() -> Value {
+    let text = json!({"type": "string", "maxLength": 253});
+    let list = |items: Value, rule: &str| json!({"type": "array", "maxItems": 16, "items": items, "x-kubernetes-validations": [{"rule": rule}]});
+    let backend = json!({"type": "object", "required": ["name", "port"], "properties": {
+        "name": text, "port": {"type": "integer", "minimum": 1, "maximum": 65535}, "weight": {"type": "integer", "default": 1},
+    }});
+    let rule = json!({"type": "object", "required": ["path"], "properties": {
+        "path": text, "timeout": text, "backends": list(backend, "self.map(b, b.weight).sum() == 100"),
+    }, "x-kubernetes-validations": [
+        {"rule": "self.path.startsWith('/') && !self.path.contains('//')"},
+        {"rule": "!has(self.timeout) || duration(self.timeout) >= duration('1ms')"},
+    ]});
+    let properties = json!({
+        "hosts": list(text.clone(), "self.all(h, h.matches('^[a-z0-9.-]+$'))"),
+        "rules": list(rule, "self.all(a, self.exists_one(b, a.path == b.path))"),
+    });
+    definition("Route", &json!({"type": "object", "properties": properties}))
+}
+
+/// Returns a definition of 100 KB, with 600 described fields.
+pub fn large_definition(n: usize) -> Value {
+    let object = |count: usize, field: &dyn Fn(usize) -> Value| {
+        let properties: Map<String, Value> = (0..count).map(|i| (format!("setting{i}"), field(i))).collect();
+        json!({"type": "object", "properties": properties})
+    };
+    let group = |outer: usize| {
+        object(20, &|inner| {
+            let description = format!(
+                "Setting {inner} of part {outer} of the service {n}. The operator restarts the instances one by one when it changes."
+            );
+            json!({"type": (["string", "integer", "boolean"][inner % 3]), "description": description})
+        })
+    };
+    definition(&format!("Large{n}Service"), &object(30, &group))
+}
+
+fn definition(kind: &str, spec: &Value) -> Value {
+    let plural = format!("{}s", kind.to_lowercase());
+    let schema = json!({"openAPIV3Schema": {"type": "object", "properties": {"spec": spec}}});
+    json!({
+        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": format!("{plural}.{GROUP}")},
+        "spec": {"group": GROUP, "scope": "Namespaced", "names": {"plural": plural, "kind": kind},
+            "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}]},
+    })
+}

@@ -98,6 +98,11 @@ fn parse(body: &[u8], content_type: &str) -> Result<schema::Parsed, Status> {
             schema::parse_json(body).map_err(|e| malformed(&format!("json parse error: {e}")))
         }
         "application/yaml" | "application/apply-patch+yaml" | "text/yaml" => {
+            // Most clients apply JSON, which is faster to parse as such. The parsers differ in numbers such as `1.0`.
+            if let Some(value) = json_value::parse_without_duplicates(body).filter(|value| !has_float(value))
+            {
+                return Ok(schema::Parsed { value, duplicates: Vec::new() });
+            }
             let text = std::str::from_utf8(body).map_err(|e| malformed(&e))?;
             schema::parse_yaml(text).map_err(|e| malformed(&format!("error decoding YAML: {e}")))
         }
@@ -107,6 +112,14 @@ fn parse(body: &[u8], content_type: &str) -> Result<schema::Parsed, Status> {
             schema::parse_json(body).map_err(|e| malformed(&format!("error decoding patch: {e}")))
         }
         _ => Err(Status::unsupported_media_type(&BODY_TYPES)),
+    }
+}
+
+fn has_float(value: &Value) -> bool {
+    match value {
+        Value::Array(items) => items.iter().any(has_float),
+        Value::Object(members) => members.values().any(has_float),
+        other => other.is_f64(),
     }
 }
 
@@ -183,19 +196,20 @@ pub fn decode(
 }
 
 /// Like [`decode`], for a patched object. `duplicates` are the messages about duplicate fields in the patch.
+/// `patch_again` returns the object once more, for an error message.
 pub fn decode_patched(
     mut object: Value,
     resource: &Resource,
     patch: (PatchKind, &[u8]),
+    patch_again: impl Fn() -> Value,
     duplicates: Vec<String>,
     field_validation: FieldValidation,
 ) -> Result<Decoded, Status> {
-    let patched = object.clone();
     let refuse = |why: String| {
         // For a strategic merge patch the error quotes the patch itself, printed like a Go map.
         let (shown, why) = match (patch.0, serde_json::from_slice(patch.1)) {
             (PatchKind::Strategic, Ok(patch)) => (go_text(&patch), not_restored(&why).unwrap_or(why)),
-            _ => (patched.to_string(), why),
+            _ => (patch_again().to_string(), why),
         };
         Status::invalid("", "", "", vec![FieldError::invalid("patch", shown, why)])
     };

@@ -18,7 +18,7 @@ use crate::patch::{self, PatchError};
 use crate::resource::Resource;
 use crate::schema;
 use crate::status::{Cause, Status};
-use crate::value::{copy, get, has, remove, same, set_default};
+use crate::value::{copy, has, remove, same, set_default};
 use crate::{FieldError, ratchet, size_limits};
 
 /// Text of a `Warning: 299` header.
@@ -134,25 +134,21 @@ fn with_defaults<'o>(resource: &Resource, stored: &'o Value) -> Cow<'o, Value> {
 /// [`StatusMetadata`](crate::resource::StatusMetadata).
 fn keep_for_status(resource: &Resource, new: &mut Value, old: &Value) {
     use crate::resource::StatusMetadata;
-    let managed = get(new, "metadata.managedFields").clone();
-    let status = get(new, "status").clone();
-    let metadata = get(new, "metadata").clone();
-    *new = old.clone();
-    if status.is_null() {
-        remove(new, "status");
-    } else {
-        new["status"] = status;
-    }
-    match resource.status_metadata {
-        StatusMetadata::Kept => {
-            match managed.is_null() {
-                true => remove(new, "metadata.managedFields"),
-                false => {
-                    new["metadata"].as_object_mut().and_then(|m| m.insert("managedFields".into(), managed))
-                }
-            };
+    let (Some(members), Some(stored)) = (new.as_object_mut(), old.as_object()) else { return };
+    // Most requests leave the other fields as they are, and comparing costs less than copying.
+    members.retain(|key, value| {
+        if key == "status" { !value.is_null() } else { key == "metadata" || stored.contains_key(key) }
+    });
+    for (key, value) in stored.iter().filter(|(key, _)| !matches!(key.as_str(), "metadata" | "status")) {
+        if members.get(key) != Some(value) {
+            members.insert(key.clone(), value.clone());
         }
-        StatusMetadata::Editable => new["metadata"] = metadata,
+    }
+    if resource.status_metadata == StatusMetadata::Kept {
+        let managed = remove(new, "metadata.managedFields").filter(|managed| !managed.is_null());
+        let kept = crate::value::members(old, "metadata").filter(|(key, _)| *key != "managedFields");
+        let kept = kept.map(|(key, value)| (key.clone(), value.clone()));
+        new["metadata"] = kept.chain(managed.map(|managed| ("managedFields".to_owned(), managed))).collect();
     }
 }
 

@@ -7,7 +7,7 @@ use super::entries::{self, Conflicts, Entries, Entry, Identity};
 use super::merge::{merge, remove};
 use super::schema_errors::schema_errors;
 use super::set::{Element, Set};
-use super::typed::{Place, to_set, with_named_fields};
+use super::typed::{Place, Shape, by_identity, to_set, with_named_fields};
 use super::update::{self, NEVER_OWNED, empty_like, format_time, reconciled, without_list};
 use super::{ApplyError, Conflict, Writer};
 use crate::schema::{self, Schema};
@@ -30,10 +30,9 @@ pub(super) fn apply(
 ) -> Result<Value, ApplyError> {
     check(schema, &patch, writer)?;
     let stored = live.and_then(entries::list_of);
-    let entries = match stored {
-        Some(list) => Entries::read(list)
-            .map_err(|e| ApplyError::Typed(format!("failed to decode managed fields: {e}")))?,
-        None => Entries::default(),
+    let read = || {
+        let entries = Entries::read(stored.map_or(&[], Vec::as_slice));
+        entries.map_err(|e| ApplyError::Typed(format!("failed to decode managed fields: {e}")))
     };
     let base = match live {
         Some(live) => without_list(live),
@@ -48,14 +47,13 @@ pub(super) fn apply(
         reset: Set::of_fields(writer.reset),
         id: Identity::new(writer.manager, true, "", writer.subresource),
     };
-    let entries = applier.with_history(entries);
-    let outcome = match applier.run(entries.clone(), &patch, force) {
+    let outcome = match applier.run(applier.with_history(read()?), &patch, force) {
         Err(conflicts) => {
             let open = applier.open_conflicts(conflicts);
             if !open.is_empty() {
                 return Err(conflict_error(open));
             }
-            applier.run(entries, &patch, true).map_err(conflict_error)?
+            applier.run(applier.with_history(read()?), &patch, true).map_err(conflict_error)?
         }
         Ok(outcome) => outcome,
     };
@@ -128,6 +126,9 @@ impl Applier<'_> {
         let set = to_set(self.place, patch).recursive_difference(&self.reset);
         let last = entries.remove(&self.id);
         let time = last.as_ref().and_then(|entry| entry.time.clone());
+        // Most applies set the same fields as the last one, and then remove nothing.
+        let last =
+            last.filter(|last| !(last.set.is_subset(&set) && keeps_empty_values(self.place, patch, &merged)));
         entries.0.push(Entry {
             id: self.id.clone(),
             api_version: self.writer.api_version.to_string(),
@@ -205,6 +206,26 @@ impl Applier<'_> {
     }
 }
 
+/// Returns whether each null and empty value of a configuration is the same after the merge. Another value in its place can be
+/// removed although the configuration still has the field.
+fn keeps_empty_values(place: Place<'_>, config: &Value, merged: &Value) -> bool {
+    match (place.shape(config), place.shape(merged)) {
+        (Shape::Map(config), Shape::Map(merged)) if !config.is_empty() => {
+            config.iter().all(|(name, value)| {
+                merged.get(name).is_some_and(|merged| keeps_empty_values(place.child(name), value, merged))
+            })
+        }
+        (Shape::List(list, config), Shape::List(_, merged)) if !config.is_empty() => {
+            let merged = by_identity(list, merged);
+            by_identity(list, config).iter().all(|(identity, item)| {
+                let found = merged.binary_search_by(|(other, _)| other.cmp(identity));
+                found.is_ok_and(|at| keeps_empty_values(place.item(), item, merged[at].1))
+            })
+        }
+        _ => config == merged,
+    }
+}
+
 /// Updates the last-applied annotation of client-side apply, if the object has it.
 fn refresh_last_applied(object: &mut Value, mut patch: Value) {
     let annotations =
@@ -263,4 +284,55 @@ pub(super) fn conflict_error(conflicts: Conflicts) -> ApplyError {
         _ => format!("Apply failed with {count} conflicts: {}", lines.join("\n")),
     };
     ApplyError::Conflicts { message, conflicts: list }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn pruning_is_only_skipped_where_it_removes_nothing() {
+        let schema = schema::builtin("", "v1", "Pod").unwrap();
+        let writer = Writer {
+            manager: "m",
+            api_version: "v1",
+            subresource: "",
+            now: jiff::Timestamp::MIN,
+            reset: &[],
+        };
+        let containers = [
+            json!({"name": "a"}),
+            json!({"name": "a", "resources": {}, "env": null}),
+            json!({"name": "a", "resources": null, "env": []}),
+            json!({"name": "a", "resources": {"claims": [], "limits": {"cpu": "1"}}, "env": [{"name": "e", "value": "1"}]}),
+            json!({"name": "a", "ports": [{"containerPort": 80}], "env": [{"name": "e"}, {"name": "f"}], "args": ["x"]}),
+            json!({"name": "b", "ports": [{"containerPort": 80, "protocol": "TCP", "name": "http"}], "args": []}),
+        ];
+        let pods = containers.map(|container| json!({"spec": {"containers": [container]}}));
+        let (place, id, mut skipped) = (Place::root(&schema), Identity::new("m", true, "", ""), 0);
+        for live in &pods {
+            let applier = Applier {
+                schema: &schema,
+                place,
+                live,
+                existed: true,
+                writer: &writer,
+                reset: Set::default(),
+                id: id.clone(),
+            };
+            for (last, config) in pods.iter().flat_map(|last| pods.iter().map(move |config| (last, config))) {
+                let (last, set, merged) =
+                    (to_set(place, last), to_set(place, config), merge(place, live, config));
+                if last.is_subset(&set) && keeps_empty_values(place, config, &merged) {
+                    let entries =
+                        Entries(vec![Entry { id: id.clone(), api_version: "v1".into(), time: None, set }]);
+                    assert_eq!(applier.prune(merged.clone(), &entries, &last), merged, "{live} {config}");
+                    skipped += 1;
+                }
+            }
+        }
+        assert!(skipped > 30, "{skipped}");
+    }
 }

@@ -237,6 +237,15 @@ impl Set {
         }
     }
 
+    pub fn is_subset(&self, other: &Self) -> bool {
+        self.0.iter().all(|(element, ours)| {
+            let theirs = other.0.get(element);
+            theirs.is_some_and(|theirs| {
+                (theirs.member || !ours.member) && ours.children.is_subset(&theirs.children)
+            })
+        })
+    }
+
     pub fn intersection(&self, other: &Self) -> Self {
         let mut both = Self::default();
         for (element, ours) in &self.0 {

@@ -42,15 +42,20 @@ pub(super) fn update(schema: &Schema, old: Option<&Value>, new: &mut Value, writ
     };
     let id = Identity::new(writer.manager, false, writer.api_version, writer.subresource);
     let change = Change::new(id, changes, writer);
+    // A subresource cannot change the list. If it is unchanged, it saves a copy of the stored one.
     let given = match given {
-        Some(Value::Array(list)) if writer.subresource.is_empty() => Some(list),
+        Some(Value::Array(list))
+            if writer.subresource.is_empty() || old.and_then(entries::list_of) == Some(&list) =>
+        {
+            Some(list)
+        }
         _ => None,
     };
     // The schema of a custom resource can have changed, and with it the paths of its fields.
     let stored = old.and_then(entries::list_of).filter(|stored| {
         schema.builtin
             && new["metadata"].is_object()
-            && given.as_ref().is_none_or(|given| given == *stored)
+            && given.as_ref().is_none_or(|given| !writer.subresource.is_empty() || given == *stored)
             && keeps_owners(stored, &change.id, &change.taken, &change.released)
     });
     match stored {
@@ -113,9 +118,14 @@ pub(super) fn empty_like(schema: &Schema, object: &Value) -> Value {
 }
 
 pub(super) fn without_list(object: &Value) -> Value {
-    let mut object = object.clone();
-    entries::take_list(&mut object);
-    object
+    let copy = |(key, value): (&String, &Value)| (key.clone(), value.clone());
+    let member = |(key, value): (&String, &Value)| match value.as_object().filter(|_| key == "metadata") {
+        Some(metadata) => {
+            (key.clone(), metadata.iter().filter(|(key, _)| *key != "managedFields").map(copy).collect())
+        }
+        None => copy((key, value)),
+    };
+    object.as_object().map_or_else(|| object.clone(), |members| members.iter().map(member).collect())
 }
 
 /// Effect of an update on the ownership of fields.
@@ -186,7 +196,7 @@ pub(super) fn keep_times_of_no_change(old: Option<&Value>, new: &mut Value) {
     let (Some(before), Some(after)) = (entries::list_of(old), entries::list_of(new)) else {
         return;
     };
-    if before.len() == after.len() && same_but_times(before, after) {
+    if before.len() == after.len() && same_but_times(before, after) && before != after {
         let before = before.clone();
         new["metadata"]["managedFields"] = Value::Array(before);
     }

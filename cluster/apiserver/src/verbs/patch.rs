@@ -1,5 +1,7 @@
 //! The verb `patch`: JSON, merge and strategic merge patches, and server-side apply.
 
+use std::borrow::Cow;
+
 use api::Status;
 use api::codec::{decode_applied, decode_patched, duplicates_of_patch};
 use api::pipeline::{FieldValidation, PatchKind, apply_patch, server_side_apply};
@@ -129,6 +131,13 @@ fn check_identity(call: &Call, object: &mut Value) -> Result<(), Status> {
     Ok(())
 }
 
+fn in_requested_version<'o>(write: &Write<'_>, old: &'o Stored) -> Cow<'o, Value> {
+    match write.resource.converts() {
+        true => Cow::Owned(write.resource.convert_stored(old.value.clone())),
+        false => Cow::Borrowed(&old.value),
+    }
+}
+
 async fn patch_object(
     call: &Call,
     write: &Write<'_>,
@@ -136,12 +145,9 @@ async fn patch_object(
     old: Stored,
     patch: &Diff,
 ) -> Result<Committed, Failure> {
-    let patched = apply_patch(
-        write.resource,
-        patch.kind,
-        &write.resource.convert_stored(old.value.clone()),
-        &patch.bytes,
-    )?;
+    let current = in_requested_version(write, &old);
+    let apply = || apply_patch(write.resource, patch.kind, &current, &patch.bytes);
+    let patched = apply()?;
     let name = old.value["metadata"]["name"].as_str().unwrap_or_default();
     // A resourceVersion in the patch is a precondition; the object's own one is not.
     match patched["metadata"]["resourceVersion"].as_str().unwrap_or_default() {
@@ -153,9 +159,11 @@ async fn patch_object(
         patched,
         write.resource,
         (patch.kind, &patch.bytes),
+        || apply().unwrap_or_default(),
         patch.duplicates.clone(),
         patch.validation,
     )?;
+    drop(current);
     let decoded = Decoded::new(write.resource, decoded.object, decoded.warnings);
     let mut valid = call.writer().prepare(decoded, write, view, Some(&old)).await?;
     valid.yield_across_versions(call.writer(), write, &old).await?;
@@ -189,13 +197,13 @@ async fn apply(
         }
         super::create::authorize_create(call, write, name).await?;
     }
-    let current = old.as_ref().map(|o| write.resource.convert_stored(o.value.clone()));
+    let current = old.as_ref().map(|old| in_requested_version(write, old));
     check_apply_version(write, old.as_ref(), object, name)?;
     let now = jiff::Timestamp::now();
     let merged = server_side_apply(
         write.resource,
         write.subresource,
-        current.as_ref(),
+        current.as_deref(),
         object.clone(),
         write.manager,
         force,

@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use serde_json::Value;
 
+use crate::json_value::Part;
 use crate::value::{get, int, text};
 use crate::{jsonpath, meta};
 
@@ -19,6 +20,22 @@ pub struct Column {
     /// Path of a custom resource's value; empty for columns that a strategy computes.
     pub json_path: String,
 }
+
+/// Metadata that cells may show.
+pub const PRINTED_METADATA: (&str, Part) = ("metadata", Part::Mostly(&[("managedFields", Part::Nothing)]));
+
+/// Fields that the cells of built-in kinds may show. It omits the large parts of pod templates, Nodes and definitions.
+pub const PRINTED: Part = {
+    const CONTAINERS: Part = Part::Only(&[("name", Part::All), ("image", Part::All)]);
+    const TEMPLATE: Part =
+        Part::Only(&[("spec", Part::Only(&[("containers", CONTAINERS), ("nodeSelector", Part::All)]))]);
+    const VERSIONS: Part = Part::Mostly(&[("schema", Part::Nothing)]);
+    Part::Mostly(&[
+        PRINTED_METADATA,
+        ("spec", Part::Mostly(&[("template", TEMPLATE), ("versions", VERSIONS)])),
+        ("status", Part::Mostly(&[("images", Part::Nothing)])),
+    ])
+};
 
 /// Returns the row of a kind without a printer: name and creation time; for a custom resource also the values at its
 /// columns' JSON paths.

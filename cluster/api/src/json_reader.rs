@@ -154,17 +154,7 @@ impl<'j> JsonReader<'j> {
         if !matches!(token, Token::Array | Token::Object) {
             return Ok(());
         }
-        let (bytes, mut at, mut open) = (self.json.as_bytes(), self.at, 1_usize);
-        while open > 0 {
-            let byte = *bytes.get(at).ok_or(InvalidJson(at))?;
-            at += 1;
-            match byte {
-                b'"' => at = end_of_string(bytes, at)?.0,
-                b'{' | b'[' => open += 1,
-                b'}' | b']' => open -= 1,
-                _ => {}
-            }
-        }
+        let at = end_of_container(self.json.as_bytes(), self.at)?;
         (self.at, self.depth, self.is_first) = (at, self.depth - 1, false);
         Ok(())
     }
@@ -247,6 +237,68 @@ fn unescape(quoted: &str) -> Option<String> {
     serde_json::from_str(quoted).ok()
 }
 
+/// Returns the offset after the closing bracket of the array or object whose content begins at `at`. Examines 64 bytes at a
+/// time, with one bit for each.
+fn end_of_container(json: &[u8], mut at: usize) -> Result<usize, InvalidJson> {
+    let (mut open, mut begins_in_string, mut begins_escaped) = (1_usize, false, false);
+    while at < json.len() {
+        let mut padded = [b' '; 64];
+        let block = json[at..].first_chunk().unwrap_or_else(|| {
+            padded[..json.len() - at].copy_from_slice(&json[at..]);
+            &padded
+        });
+        let [quotes, backslashes, opening, closing, controls] = classify(block);
+        let mut escaped = u64::from(std::mem::take(&mut begins_escaped));
+        let mut escaping = backslashes & !escaped;
+        while escaping != 0 {
+            let backslash = 1_u64 << escaping.trailing_zeros();
+            (escaped, begins_escaped) = (escaped | backslash << 1, backslash << 1 == 0);
+            escaping &= !(backslash | escaped);
+        }
+        // Each quote inverts all later bits.
+        let inverted =
+            [1, 2, 4, 8, 16, 32].iter().fold(quotes & !escaped, |bits, shift| bits ^ bits << shift);
+        let in_string = if begins_in_string { !inverted } else { inverted };
+        begins_in_string = in_string >> 63 == 1;
+        let mut relevant = ((opening | closing) & !in_string) | (controls & in_string & !escaped);
+        while relevant != 0 {
+            let position = relevant.trailing_zeros() as usize;
+            if controls >> position & 1 == 1 {
+                return Err(InvalidJson(at + position));
+            }
+            open = open + 2 * (opening >> position & 1) as usize - 1;
+            if open == 0 {
+                return Ok(at + position + 1);
+            }
+            relevant &= relevant - 1;
+        }
+        at += block.len();
+    }
+    Err(InvalidJson(json.len()))
+}
+
+/// Returns the positions of quotes, backslashes, opening brackets, closing brackets and control characters.
+#[inline(always)]
+fn classify(block: &[u8; 64]) -> [u64; 5] {
+    let mut all = [0; 5];
+    for (index, chunk) in block.as_chunks().0.iter().enumerate() {
+        let (bytes, splat) = (u8x16::new(*chunk), u8x16::splat);
+        // This bit makes square brackets curly.
+        let curly = bytes | splat(0x20);
+        let found = [
+            bytes.cmp_eq(splat(b'"')),
+            bytes.cmp_eq(splat(b'\\')),
+            curly.cmp_eq(splat(b'{')),
+            curly.cmp_eq(splat(b'}')),
+            bytes.min(splat(b' ' - 1)).cmp_eq(bytes),
+        ];
+        for (all, found) in all.iter_mut().zip(found) {
+            *all |= u64::from(found.move_mask() as u16) << (16 * index);
+        }
+    }
+    all
+}
+
 /// Returns the offset after the closing quote of the string whose content begins at `at`, and whether it has escapes.
 #[inline(always)]
 fn end_of_string(json: &[u8], mut at: usize) -> Result<(usize, bool), InvalidJson> {
@@ -303,6 +355,20 @@ mod tests {
                     assert_eq!(parse_without_duplicates(json.as_bytes()).as_ref(), Some(&expected));
                     let followed = format!("{json},\"]}}");
                     assert_eq!(JsonReader::new(followed.as_bytes()).unwrap().raw(), Ok(json.as_str()));
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn skipping_continues_strings_and_escapes_in_the_next_block() {
+        for special in ["\"", "\\", "\\\\", "\\\"]", "\\\\\\\"}", "]}"] {
+            for before in 50..140 {
+                let json = json!([{"a": "a".repeat(before) + special}, [special], "x"]).to_string();
+                let followed = format!("{json},\"\n]}}");
+                assert_eq!(JsonReader::new(followed.as_bytes()).unwrap().raw(), Ok(json.as_str()));
+                for invalid in [&json[..json.len() - 1], &json.replace('x', "\n")] {
+                    assert!(JsonReader::new(invalid.as_bytes()).unwrap().raw().is_err(), "{invalid}");
                 }
             }
         }

@@ -17,12 +17,39 @@ pub fn parse(json: &[u8]) -> Result<Value, serde_json::Error> {
 
 /// Parses JSON; `None` if it is invalid or has duplicate keys.
 pub(crate) fn parse_without_duplicates(json: &[u8]) -> Option<Value> {
+    parse_part(json, Part::All)
+}
+
+/// The members of an object, or of each object in an array, that are parsed.
+#[derive(Clone, Copy)]
+pub enum Part {
+    All,
+    Nothing,
+    /// These members, and no others.
+    Only(&'static [(&'static str, Part)]),
+    /// These parts of these members, and all others.
+    Mostly(&'static [(&'static str, Part)]),
+}
+
+impl Part {
+    fn of_member(self, name: &str) -> Self {
+        let (named, other) = match self {
+            Self::All | Self::Nothing => return self,
+            Self::Only(named) => (named, Self::Nothing),
+            Self::Mostly(named) => (named, Self::All),
+        };
+        named.iter().find(|(known, _)| *known == name).map_or(other, |(_, part)| *part)
+    }
+}
+
+/// Like [`parse_without_duplicates`], but skips members, which takes far less time.
+pub(crate) fn parse_part(json: &[u8], part: Part) -> Option<Value> {
     let mut reader = JsonReader::new(json).ok()?;
-    let value = read(&mut reader, 0)?;
+    let value = read(&mut reader, part, 0)?;
     reader.end().ok().map(|()| value)
 }
 
-fn read(reader: &mut JsonReader<'_>, depth: usize) -> Option<Value> {
+fn read(reader: &mut JsonReader<'_>, part: Part, depth: usize) -> Option<Value> {
     Some(match reader.token().ok()? {
         Token::Null => Value::Null,
         Token::Bool(flag) => Value::Bool(flag),
@@ -32,14 +59,17 @@ fn read(reader: &mut JsonReader<'_>, depth: usize) -> Option<Value> {
         Token::Array => {
             let mut array = Vec::new();
             while reader.has_element().ok()? {
-                array.push(read(reader, depth + 1)?);
+                array.push(read(reader, part, depth + 1)?);
             }
             Value::Array(array)
         }
         Token::Object => {
             let mut object = Map::new();
             while let Some(key) = reader.key().ok()? {
-                if object.insert(key.into_owned(), read(reader, depth + 1)?).is_some() {
+                let part = part.of_member(&key);
+                if matches!(part, Part::Nothing) {
+                    reader.raw().ok()?;
+                } else if object.insert(key.into_owned(), read(reader, part, depth + 1)?).is_some() {
                     return None;
                 }
             }

@@ -4,6 +4,8 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::columns::Column;
+use crate::json_reader;
+use crate::json_value::{self, ObjectWriter};
 use crate::resource::Resource;
 use crate::value::get;
 
@@ -63,6 +65,46 @@ pub fn row(resource: &Resource, object: &Value, include: IncludeObject, now: Tim
         IncludeObject::Object => object.clone(),
     };
     row
+}
+
+/// Like [`row`], from JSON to JSON. Only the fields of the cells are parsed. `version` is that of PartialObjectMetadata.
+/// Returns `None` if the JSON is invalid.
+pub fn write_row(
+    out: &mut Vec<u8>,
+    resource: &Resource,
+    json: &[u8],
+    (include, version): (IncludeObject, &str),
+    now: Timestamp,
+) -> Option<()> {
+    let object = json_value::parse_part(json, resource.strategy.printed(resource))?;
+    let mut row = ObjectWriter::new(out);
+    json_value::write_array(
+        row.key("cells"),
+        &resource.strategy.row(resource, &object, now),
+        json_value::write,
+    );
+    let conditions = resource.strategy.row_conditions(&object);
+    if !conditions.is_null() {
+        json_value::write(row.key("conditions"), &conditions);
+    }
+    match include {
+        IncludeObject::None => row.key("object").extend_from_slice(b"null"),
+        IncludeObject::Metadata => write_partial_metadata(row.key("object"), json, version)?,
+        IncludeObject::Object => row.key("object").extend_from_slice(json),
+    }
+    row.end();
+    Some(())
+}
+
+/// Like [`partial_metadata`], from JSON to JSON without parsing it. Returns `None` if the JSON is invalid.
+pub fn write_partial_metadata(out: &mut Vec<u8>, json: &[u8], version: &str) -> Option<()> {
+    let metadata = json_reader::find_member(std::str::from_utf8(json).ok()?, "metadata").ok()??;
+    let mut object = ObjectWriter::new(out);
+    object.string("apiVersion", version);
+    object.string("kind", "PartialObjectMetadata");
+    object.key("metadata").extend_from_slice(metadata.as_bytes());
+    object.end();
+    Some(())
 }
 
 fn row_of(resource: &Resource, object: &Value, now: Timestamp) -> Value {

@@ -26,6 +26,7 @@
 //!   logs, sessions and proxies; `nodes`: connections to agents and pods; `socket`: logs and watches over WebSockets
 //! - `stall_monitor`: ends responses whose clients accept no data
 //! - `meta`: discovery, OpenAPI, health, metrics; `aggregate`: API aggregation (APIServices)
+//! - `protobuf_cache`: encodings of recently listed objects
 //! - `resource_metrics`: `metrics.k8s.io`; `views`: search in logs, usage and causes; `open_requests`: their limits; `console`: its files
 //! - `join`: joining servers; `store_administration`: members and snapshots of the store
 //! - `encryption`: encryption at rest
@@ -55,6 +56,7 @@ mod metrics;
 mod nodes;
 mod non_resource;
 mod open_requests;
+mod protobuf_cache;
 mod reply;
 mod request;
 mod resource_metrics;

@@ -37,6 +37,7 @@ pub(crate) struct Services {
     pub agents: Arc<Agents>,
     pub resource_metrics: Arc<Collector>,
     pub open_requests: crate::open_requests::OpenRequests,
+    pub protobuf_cache: crate::protobuf_cache::ProtobufCache,
     pub metrics: Metrics,
     pub stall_monitor: Arc<StallMonitor>,
     /// Cancelled when the server stops: ends long-running responses.

@@ -136,9 +136,19 @@ impl ListWriter {
     /// Encodes an item, omitting values that do not match their fields. The result is valid until the next call.
     pub fn item(&mut self, json: &[u8]) -> Result<&[u8], NotEncodable> {
         self.out.bytes.clear();
+        self.out.bytes.reserve(json.len());
         self.out.root(self.message, json)?;
         wrap(&mut self.out.bytes, 0, 2);
         Ok(&self.out.bytes)
+    }
+
+    /// Returns the body for a single object from its [`ListWriter::item`]: both have the object as their second field.
+    pub fn body_of_item(version: &str, kind: &str, item: &[u8]) -> Vec<u8> {
+        let mut body = Vec::with_capacity(item.len() + 128);
+        put_head(&mut body, version, kind);
+        body.extend_from_slice(item);
+        body.extend_from_slice(TAIL);
+        body
     }
 
     /// Returns why a value was omitted since the last call.

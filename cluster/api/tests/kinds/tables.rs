@@ -1,15 +1,22 @@
 //! Rows of server-side tables.
 
-use api::table::{IncludeObject, table};
+use api::table::{IncludeObject, table, write_row};
 use serde_json::{Value, json};
 
 use super::{NOW, resource, yaml};
 
 fn cells(path: &str, object: &str) -> Value {
     let object = yaml(object);
-    let table =
-        table(&resource(path), &[object], json!({}), IncludeObject::Metadata, true, NOW.parse().unwrap());
-    let row = &table["rows"][0];
+    let (resource, json, now) = (resource(path), object.to_string(), NOW.parse().unwrap());
+    let table = table(&resource, &[object], json!({}), IncludeObject::Metadata, true, now);
+    let (row, mut written) = (&table["rows"][0], Vec::new());
+    write_row(&mut written, &resource, json.as_bytes(), (IncludeObject::Metadata, "meta.k8s.io/v1"), now)
+        .unwrap();
+    assert_eq!(
+        serde_json::from_slice::<Value>(&written).unwrap(),
+        *row,
+        "a cell needs a field that lists skip"
+    );
     assert_eq!(row["object"]["kind"], "PartialObjectMetadata");
     let columns = table["columnDefinitions"].as_array().unwrap().len();
     assert_eq!(row["cells"].as_array().unwrap().len(), columns, "{path}");

@@ -93,6 +93,7 @@ fn services(cfg: Config, store: store::Store, stages: &Stages) -> Result<Service
         resource_metrics: Collector::new(agents.clone()),
         agents,
         open_requests: Default::default(),
+        protobuf_cache: Default::default(),
         metrics: Metrics::new(&cfg.registry, started, &cfg.release, &cfg.advertise)?,
         stall_monitor: StallMonitor::new(&cfg.registry)?,
         stop: CancellationToken::new(),

@@ -7,7 +7,7 @@ use http::StatusCode;
 use registry::encryption::DecryptError;
 use serde_json::{Value, json};
 
-use super::list_body::{ItemConverter, ItemEncoding, ListItems, body};
+use super::list_body::{ItemConverter, ItemEncoding, ListItems, ProtobufItems, body};
 use super::page::Page;
 use super::select::Selection;
 use crate::call::Call;
@@ -96,6 +96,7 @@ fn converted_list(call: &Call, meta: &Value, objects: Vec<Object>) -> Result<Rep
         accept: call.accept,
         include: call.include_object()?,
         now: jiff::Timestamp::now(),
+        written: Vec::new(),
     };
     let head = match call.accept.representation {
         Representation::Table => {
@@ -115,7 +116,7 @@ fn converted_list(call: &Call, meta: &Value, objects: Vec<Object>) -> Result<Rep
 }
 
 /// Responds in protobuf. Its length prefixes precede the items, so these are measured first. Encoded items are kept
-/// up to a limit; the others are encoded again when they are sent.
+/// up to a limit; the others come from the server's cache when they are sent, or are encoded again.
 async fn protobuf_list(call: &Call, meta: &Value, objects: Vec<Object>) -> Result<Reply, Status> {
     let refused = |e| reply::not_encodable(&e);
     let own = call.resource.api_version();
@@ -126,7 +127,10 @@ async fn protobuf_list(call: &Call, meta: &Value, objects: Vec<Object>) -> Resul
         _ => (call.accept.metadata_version(), "PartialObjectMetadata", "PartialObjectMetadataList"),
     };
     let writer = ListWriter::new(version, kind).map_err(refused)?;
-    let mut list_items = ListItems::new(Bytes::new(), objects, ItemEncoding::Protobuf(writer));
+    let is_whole = call.accept.representation == Representation::Object;
+    let cache = is_whole.then(|| call.services.protobuf_cache.clone());
+    let mut list_items =
+        ListItems::new(Bytes::new(), objects, ItemEncoding::Protobuf(ProtobufItems { writer, cache }));
     let items = list_items.measure().await?;
     let head = ListWriter::head(version, list_kind, meta.to_string().as_bytes(), items).map_err(refused)?;
     let size = head.len() + items + ListWriter::TAIL.len();

@@ -1,5 +1,6 @@
 //! Body of a list, generated while it is sent, so that a large list is never in memory as a whole.
 
+use std::collections::VecDeque;
 use std::io::Write as _;
 use std::sync::Arc;
 
@@ -13,6 +14,7 @@ use futures::stream;
 use jiff::Timestamp;
 
 use crate::body::{ApiBody, BoxError};
+use crate::protobuf_cache::{self, ProtobufCache};
 use crate::reply::{self, GZIP_THRESHOLD_BYTES};
 use crate::request::{Negotiated, Representation};
 use registry::storage::Object;
@@ -30,9 +32,24 @@ pub(super) enum ItemEncoding {
     Json {
         omitted: Option<String>,
     },
-    Protobuf(ListWriter),
-    /// Each object is parsed and converted when it is sent.
+    Protobuf(ProtobufItems),
+    /// Each object is converted when it is sent.
     Converted(ItemConverter),
+}
+
+pub(super) struct ProtobufItems {
+    pub writer: ListWriter,
+    /// `None` for lists of metadata.
+    pub cache: Option<ProtobufCache>,
+}
+
+impl ProtobufItems {
+    fn item(&mut self, object: &Object) -> Result<Bytes, Status> {
+        match &self.cache {
+            Some(cache) => cache.item(&mut self.writer, object),
+            None => protobuf_cache::encode(&mut self.writer, object),
+        }
+    }
 }
 
 /// Converts stored objects to rows of a table or to items of another version.
@@ -41,26 +58,34 @@ pub(super) struct ItemConverter {
     pub accept: Negotiated,
     pub include: IncludeObject,
     pub now: Timestamp,
+    /// Buffer for one item.
+    pub written: Vec<u8>,
 }
 
 impl ItemConverter {
-    fn write(&self, stored: &[u8], buffer: &mut BytesMut) -> Result<(), serde_json::Error> {
-        let mut object = self.resource.convert_stored(serde_json::from_slice(stored)?);
-        let item = match self.accept.representation {
-            Representation::Table => {
-                let mut row = api::table::row(&self.resource, &object, self.include, self.now);
-                row["object"] = self.accept.with_requested_version(row["object"].take());
-                row
-            }
-            Representation::Metadata | Representation::MetadataList => {
-                self.accept.with_requested_version(api::table::partial_metadata(&object))
-            }
-            Representation::Object => {
+    fn write(&mut self, stored: &[u8], buffer: &mut BytesMut) -> Result<(), BoxError> {
+        let converted;
+        let mut json = stored;
+        if self.resource.converts() || self.accept.representation == Representation::Object {
+            let mut object = self.resource.convert_stored(api::json_value::parse(stored)?);
+            if self.accept.representation == Representation::Object {
                 reply::as_list_item(&self.resource, &mut object);
-                object
+                return Ok(serde_json::to_writer(buffer.writer(), &object)?);
             }
+            converted = serde_json::to_vec(&object)?;
+            json = &converted;
+        }
+        let (out, version) = (&mut self.written, self.accept.metadata_version());
+        out.clear();
+        let written = match self.accept.representation {
+            Representation::Table => {
+                api::table::write_row(out, &self.resource, json, (self.include, version), self.now)
+            }
+            _ => api::table::write_partial_metadata(out, json, version),
         };
-        serde_json::to_writer(buffer.writer(), &item)
+        written.ok_or("a stored object is not valid JSON")?;
+        buffer.extend_from_slice(out);
+        Ok(())
     }
 }
 
@@ -90,7 +115,7 @@ fn prefetch(objects: &[Object]) {
 pub(super) struct ListItems {
     head: Bytes,
     /// Encoded items.
-    cached: BytesMut,
+    cached: VecDeque<Bytes>,
     objects: std::vec::IntoIter<Object>,
     writer: ItemEncoding,
     has_items: bool,
@@ -100,7 +125,7 @@ pub(super) struct ListItems {
 impl ListItems {
     pub(super) fn new(head: Bytes, objects: Vec<Object>, writer: ItemEncoding) -> Self {
         let objects = objects.into_iter();
-        Self { head, cached: BytesMut::new(), objects, writer, has_items: false, ended: false }
+        Self { head, cached: VecDeque::new(), objects, writer, has_items: false, ended: false }
     }
 
     pub(super) fn with_head(self, head: Bytes) -> Self {
@@ -110,25 +135,20 @@ impl ListItems {
     /// Returns the length of all items in protobuf.
     pub(super) async fn measure(&mut self) -> Result<usize, Status> {
         let ItemEncoding::Protobuf(writer) = &mut self.writer else { return Ok(0) };
-        let (mut total, mut cached) = (0, 0);
+        let mut total = 0;
         for (index, object) in self.objects.as_slice().iter().enumerate() {
             if index % ITEMS_PER_YIELD == ITEMS_PER_YIELD - 1 {
                 tokio::task::yield_now().await;
             }
             prefetch(&self.objects.as_slice()[index..]);
-            let bytes = object.bytes()?;
-            let item = writer.item(&bytes).map_err(|e| reply::not_encodable(&e))?;
+            let item = writer.item(object)?;
             total += item.len();
             if total <= MAX_CACHED_BYTES {
-                self.cached.extend_from_slice(item);
-                cached = index + 1;
-            }
-            if let Some(why) = writer.left_out() {
-                tracing::error!(key = %object.key, why, "a list in protobuf omits a stored value");
+                self.cached.push_back(item);
             }
         }
-        if cached > 0 {
-            self.objects.nth(cached - 1);
+        if let Some(last) = self.cached.len().checked_sub(1) {
+            self.objects.nth(last);
         }
         Ok(total)
     }
@@ -136,15 +156,15 @@ impl ListItems {
     /// Appends to `buffer` until it has `enough` bytes. Returns false at the end of the list.
     fn append(&mut self, buffer: &mut BytesMut, enough: usize) -> Result<bool, BoxError> {
         buffer.extend_from_slice(&std::mem::take(&mut self.head));
-        if !self.cached.is_empty() {
-            let fits = enough.saturating_sub(buffer.len()).min(self.cached.len());
-            buffer.extend_from_slice(&self.cached.split_to(fits));
-        }
         while buffer.len() < enough {
+            if let Some(item) = self.cached.pop_front() {
+                buffer.extend_from_slice(&item);
+                continue;
+            }
             prefetch(self.objects.as_slice());
             match (self.objects.next(), &mut self.writer) {
                 (Some(object), ItemEncoding::Protobuf(writer)) => {
-                    buffer.extend_from_slice(writer.item(&object.bytes()?)?);
+                    buffer.extend_from_slice(&writer.item(&object)?);
                 }
                 (Some(object), writer) => {
                     if self.has_items {

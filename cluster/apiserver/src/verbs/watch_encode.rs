@@ -4,9 +4,9 @@
 use registry::encryption::DecryptError;
 use std::sync::Arc;
 
-use api::protobuf::{self, Lossy, NotEncodable};
+use api::protobuf::{self, ListWriter, Lossy, NotEncodable};
 use api::table::IncludeObject;
-use api::{Resource, Status, json_reader};
+use api::{Resource, Status};
 use bytes::{Bytes, BytesMut};
 use serde_json::{Value, json};
 use store::EventKind;
@@ -119,10 +119,23 @@ impl Encoder {
             Initial::Stored(object) => match self.part {
                 Part::PodIdentity => pod_identities::encode_initial(&object)?,
                 Part::Ownership => ownership::encode_initial(&object)?,
+                Part::Negotiated if let Some(frame) = self.cached_initial(&object) => frame,
                 Part::Negotiated => self.encode_stored("ADDED", &object.bytes()?),
             },
             Initial::Served(value) => self.encode_converted("ADDED", value),
         })
+    }
+
+    /// Returns the frame of a whole object in protobuf, through the cache of lists. `None` for other forms and on an error, which
+    /// [`Encoder::encode_stored`] then reports.
+    fn cached_initial(&self, object: &Object) -> Option<Bytes> {
+        if self.accept.media_type != MediaType::Protobuf || !self.sends_stored_object() {
+            return None;
+        }
+        let (version, kind) = (self.resource.api_version(), &self.resource.kind);
+        let item =
+            self.services.protobuf_cache.item(&mut ListWriter::new(&version, kind).ok()?, object).ok()?;
+        Some(protobuf::watch_frame("ADDED", &ListWriter::body_of_item(&version, kind, &item)))
     }
 
     /// Like [`Encoder::event`], for custom resources, whose objects may need conversion.
@@ -191,9 +204,7 @@ impl Encoder {
                 protobuf_frame(event_type, protobuf::encode_lossy(version, "PartialObjectMetadata", stored))
             }
             _ if whole => json_line(event_type, stored),
-            _ if let Some(metadata) = self.stored_metadata(stored) => {
-                json_line(event_type, metadata.as_bytes())
-            }
+            _ if let Some(metadata) = self.stored_metadata(stored) => json_line(event_type, &metadata),
             _ => {
                 let value: Value = serde_json::from_slice(stored).unwrap_or_default();
                 let object = self.convert_representation(self.resource.convert_stored(value));
@@ -203,14 +214,12 @@ impl Encoder {
     }
 
     /// Returns the metadata of an object in JSON without decoding it, if only that is requested and needs no conversion.
-    fn stored_metadata(&self, stored: &[u8]) -> Option<String> {
+    fn stored_metadata(&self, stored: &[u8]) -> Option<Vec<u8>> {
         if !self.accept.is_metadata() || self.resource.converts() {
             return None;
         }
-        let metadata = json_reader::find_member(std::str::from_utf8(stored).ok()?, "metadata").ok()??;
-        let version = self.accept.metadata_version();
-        let kind = r#"","kind":"PartialObjectMetadata","metadata":"#;
-        Some([r#"{"apiVersion":""#, version, kind, metadata, "}"].concat())
+        let mut json = Vec::new();
+        api::table::write_partial_metadata(&mut json, stored, self.accept.metadata_version()).map(|()| json)
     }
 
     /// Encodes a converted object.

@@ -101,6 +101,10 @@ impl Object {
         Ok(bytes.freeze())
     }
 
+    pub fn is_encrypted(&self) -> bool {
+        self.vault.is_some()
+    }
+
     /// Returns the ID of the data key, or `None` if the object is not encrypted.
     pub fn dek_id(&self) -> Option<DekId> {
         self.vault.as_ref().and_then(|_| dek_of(&self.stored.value.bytes()))

@@ -8,6 +8,7 @@ use super::checks::Errors;
 use super::{pod_spec, warn};
 use crate::context::Ctx;
 use crate::field::FieldError;
+use crate::json_value::Part;
 use crate::meta;
 use crate::resource::{Resource, Strategy};
 use crate::value::{get, int, items, remove, set, text};
@@ -204,6 +205,10 @@ impl Strategy for Pod {
 
     fn row(&self, _r: &Resource, pod: &Value, now: Timestamp) -> Vec<Value> {
         status::row(pod, now)
+    }
+
+    fn printed(&self, _r: &Resource) -> Part {
+        status::PRINTED
     }
 
     fn row_conditions(&self, pod: &Value) -> Value {

@@ -98,9 +98,7 @@ fn parse(body: &[u8], content_type: &str) -> Result<schema::Parsed, Status> {
             schema::parse_json(body).map_err(|e| malformed(&format!("json parse error: {e}")))
         }
         "application/yaml" | "application/apply-patch+yaml" | "text/yaml" => {
-            // Most clients apply JSON, which is faster to parse as such. The parsers differ in numbers such as `1.0`.
-            if let Some(value) = json_value::parse_without_duplicates(body).filter(|value| !has_float(value))
-            {
+            if let Some(value) = json_as_yaml(body) {
                 return Ok(schema::Parsed { value, duplicates: Vec::new() });
             }
             let text = std::str::from_utf8(body).map_err(|e| malformed(&e))?;
@@ -113,6 +111,15 @@ fn parse(body: &[u8], content_type: &str) -> Result<schema::Parsed, Status> {
         }
         _ => Err(Status::unsupported_media_type(&BODY_TYPES)),
     }
+}
+
+/// Parses JSON that was sent as YAML, as most clients apply it, with the faster parser. Returns `None` wherever the result for
+/// YAML could differ: near its limits of values and nesting, and for numbers such as `1.0`.
+fn json_as_yaml(body: &[u8]) -> Option<Value> {
+    const MAX_BYTES: usize = 256 << 10;
+    const MAX_DEPTH: usize = 48;
+    let value = (body.len() <= MAX_BYTES).then(|| json_value::parse_without_duplicates(body))??;
+    Some(value).filter(|value| depth_of(value) <= MAX_DEPTH && !has_float(value))
 }
 
 fn has_float(value: &Value) -> bool {

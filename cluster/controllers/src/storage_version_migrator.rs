@@ -72,6 +72,10 @@ impl Controller for Migrator {
         if !crate::storage_migration::is_complete(client).await? {
             return Ok(Some(POLL_INTERVAL));
         }
+        // The storage version of a built-in kind never changes, and admission could change running workloads.
+        if found.is_built_in() {
+            return self.report(&migration, "Succeeded", "").await;
+        }
         let of_definitions = Api::<DynamicObject>::all_with(client.clone(), &definitions());
         let definition = of_definitions.get_opt(&found.name()).await?;
         for object in list_keys(client, &found.resource).await? {

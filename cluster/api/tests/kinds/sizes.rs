@@ -192,3 +192,13 @@ fn a_stored_pattern_above_the_limits_stays_but_accepts_no_new_value() {
     assert!(api::schema::validate(&schema, &value, None)[0].detail.contains("exceeds the limit"));
     assert_eq!(api::schema::validate(&schema, &value, Some(&value)), []);
 }
+
+#[test]
+fn json_that_is_sent_as_yaml_has_the_limits_of_yaml() {
+    let parse =
+        |list: String| api::codec::parse_body(format!(r#"{{"a":{list}}}"#).as_bytes(), "application/yaml");
+    let (long, deep) =
+        (|n: usize| format!("[{}0]", "0,".repeat(n)), |n: usize| "[".repeat(n) + &"]".repeat(n));
+    assert!(parse(long(1000)).is_ok() && parse(deep(40)).is_ok());
+    assert!(parse(long(260_000)).is_err() && parse(deep(100)).is_err());
+}

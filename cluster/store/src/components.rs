@@ -11,6 +11,7 @@ use tokio_util::task::TaskTracker;
 use crate::aligned_timer::AlignedTimer;
 use crate::batcher::Batcher;
 use crate::blocking::BlockingExecutor;
+use crate::broadcast::Broadcasts;
 use crate::clock::Clock;
 use crate::config::{StoreConfig, Timings};
 use crate::consensus::Raft;
@@ -74,6 +75,7 @@ pub(crate) struct Components {
     pub membership: Arc<MembershipManager>,
     pub leader_health: Arc<LeaderHealth>,
     pub quiescence: Arc<Quiescence>,
+    pub broadcasts: Broadcasts,
     pub leadership: watch::Receiver<Leadership>,
     pub metrics: Arc<Metrics>,
     pub disk_space: Arc<DiskSpaceMonitor>,
@@ -117,6 +119,7 @@ pub(crate) fn start(
         membership: server.membership.clone(),
         leader_health: server.leader_health.clone(),
         quiescence: server.quiescence.clone(),
+        broadcasts: server.broadcasts.clone(),
         leadership,
         metrics: core.metrics,
         disk_space: core.disk_space,
@@ -167,6 +170,7 @@ fn create_peer_server(
             quiescence.clone(),
             metrics.clone(),
         ),
+        broadcasts: Broadcasts::new(peers.clone()),
         read_index,
         membership: MembershipManager::new(
             raft.clone(),

@@ -40,6 +40,8 @@
 //!   Changes that could lose the quorum are refused: a majority of the new voters must respond first. A new member
 //!   at the address of a dead one replaces it, in one change. A removed member that still runs learns of its
 //!   removal from the others: it logs what to do, and refuses reads and writes.
+//! - **Broadcast** ([`Store::broadcasts`]): a message for all running members, without order, log or disk. The sender learns
+//!   whether all have received it.
 //! - **Peers** use one version of the wire protocol, which the first frame in each direction contains: a member
 //!   with another version is refused, and both sides log the two versions.
 //! - **Releases**: the cluster version ([`Version`]) is the lowest release of all members. New formats are used only when it
@@ -95,6 +97,7 @@
 //! | `clock.rs`, `watch/` | time in log entries; watches |
 //! | `pending.rs`, `state_machine/`, `consensus.rs` | pending proposals; openraft's state machine; the Raft handle |
 //! | `peer/`, `quiescence.rs` | connections to the other members; fewer messages on them while the cluster is idle |
+//! | `broadcast.rs` | messages to all members outside of the log |
 //! | `aligned_timer.rs`, `raft_timer.rs` | shared wake-ups of periodic tasks; heartbeats and the timer of elections |
 //! | `leader_health.rs`, `failover.rs` | health checks of the leader; early elections |
 //! | `membership.rs`, `member_progress.rs` | membership changes and leadership transfers; how far each member is |
@@ -110,6 +113,7 @@ mod aligned_timer;
 mod batch_delay;
 mod batcher;
 mod blocking;
+mod broadcast;
 mod clock;
 mod codec;
 mod components;
@@ -159,6 +163,7 @@ mod watch;
 
 pub use aligned_timer::AlignedTimer;
 pub use blocking::{BlockingExecutor, SimulatedDelay, block_in_place, on_thread_idle};
+pub use broadcast::Broadcasts;
 pub use clock::Clock;
 pub use config::{DEFAULT_HISTORY, Limits, StoreConfig, Timings};
 pub use disk::{Disk, DiskFile, DiskSpace, HostDisk, disable_fsync};

@@ -71,6 +71,7 @@ pub(crate) async fn open(cfg: StoreConfig, env: Environment) -> Result<Arc<Compo
             state: None,
             reports_vote: true,
             accepts_disks: true,
+            accepts_broadcasts: true,
             allows_quiescence: cfg.timings.quiescent_heartbeat.is_some(),
             recipient_lost_log: false,
         },

@@ -10,6 +10,7 @@ use openraft::errors::{InitializeError, RaftError};
 use tokio::sync::watch;
 
 use crate::blocking::BlockingExecutor;
+use crate::broadcast::Broadcasts;
 use crate::clock::host_clock;
 use crate::codec;
 use crate::components::Components;
@@ -362,6 +363,26 @@ impl Store {
     #[must_use]
     pub fn quiescent(&self) -> watch::Receiver<bool> {
         self.inner.quiescence.subscribe()
+    }
+
+    /// Returns the channel to all members that bypasses the log.
+    #[must_use]
+    pub fn broadcasts(&self) -> &Broadcasts {
+        &self.inner.broadcasts
+    }
+
+    /// Returns the next member that becomes unavailable: its connection closes and cannot be restored.
+    pub async fn next_disconnected(&self) -> MemberId {
+        let peers = &self.inner.peers;
+        let mut changes = peers.address_book().changes();
+        let mut connected = Vec::new();
+        loop {
+            if let Some(lost) = connected.iter().find(|id| peers.is_disconnected(**id)) {
+                return *lost;
+            }
+            connected = peers.others().into_iter().filter(|id| !peers.is_disconnected(*id)).collect();
+            changes.changed().await.expect("the address book lives as long as the store");
+        }
     }
 
     /// Returns when this member has left the consensus: shut down, or failed (then the result gives the reason,

@@ -48,6 +48,8 @@ pub(crate) enum Kind {
     LastVote = 24,
     /// Ends quiescence. Only for members whose introduction has `allows_quiescence`.
     Wake = 25,
+    /// Only for members whose introduction has `accepts_broadcasts`.
+    Broadcast = 26,
     SnapshotStart = 20,
     SnapshotPart = 21,
     SnapshotEnd = 22,
@@ -56,9 +58,9 @@ pub(crate) enum Kind {
 impl Kind {
     fn from_byte(byte: u8) -> Option<Kind> {
         use Kind::{
-            Append, AppendStream, Forward, HealthCheck, Hello, LastVote, LeaderFailure, Membership, PreVote,
-            ReadIndex, Refused, Removed, Response, SnapshotEnd, SnapshotPart, SnapshotStart, Stopping,
-            TransferLeader, Vote, Wake, Welcome,
+            Append, AppendStream, Broadcast, Forward, HealthCheck, Hello, LastVote, LeaderFailure,
+            Membership, PreVote, ReadIndex, Refused, Removed, Response, SnapshotEnd, SnapshotPart,
+            SnapshotStart, Stopping, TransferLeader, Vote, Wake, Welcome,
         };
         let all = [
             Hello,
@@ -79,6 +81,7 @@ impl Kind {
             Stopping,
             LastVote,
             Wake,
+            Broadcast,
             SnapshotStart,
             SnapshotPart,
             SnapshotEnd,

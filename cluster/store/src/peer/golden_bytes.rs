@@ -113,6 +113,7 @@ fn messages_of_the_store() {
         state: None,
         reports_vote: true,
         accepts_disks: false,
+        accepts_broadcasts: false,
         allows_quiescence: true,
         recipient_lost_log: false,
     };

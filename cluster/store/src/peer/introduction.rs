@@ -26,6 +26,9 @@ pub(crate) struct Introduction {
     /// It decodes [`LeaderWithoutSpace`](crate::peer::HealthCheckResponse::LeaderWithoutSpace).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub accepts_disks: bool,
+    /// It accepts [`Kind::Broadcast`](crate::peer::Kind::Broadcast).
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub accepts_broadcasts: bool,
     /// Only in a response: the recipient has lost log entries that it had acknowledged.
     pub recipient_lost_log: bool,
 }

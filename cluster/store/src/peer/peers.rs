@@ -274,8 +274,11 @@ impl Peers {
     /// Returns whether a peer is unavailable: it announced that it stops, or its connection closed and cannot be
     /// restored.
     pub(crate) fn is_unavailable(&self, peer: MemberId) -> bool {
-        let state = *self.link(peer, Lane::Control).state().borrow();
-        self.address_book.is_stopping(peer) || matches!(state, LinkState::Down { attempts: 1.. })
+        self.address_book.is_stopping(peer) || self.is_disconnected(peer)
+    }
+
+    pub(crate) fn is_disconnected(&self, peer: MemberId) -> bool {
+        matches!(*self.link(peer, Lane::Control).state().borrow(), LinkState::Down { attempts: 1.. })
     }
 
     /// Announces to all peers that this member is about to stop; returns when each has confirmed it or cannot be
@@ -297,10 +300,14 @@ impl Peers {
             && self.address_book.introduction(peer).is_some_and(|own| own.allows_quiescence)
     }
 
+    /// Returns the other members of the applied membership, with the learners.
+    pub(crate) fn others(&self) -> Vec<MemberId> {
+        self.published.root().membership.nodes().map(|(id, _)| *id).filter(|id| *id != self.me()).collect()
+    }
+
     /// Ends quiescence on the other members. One that misses the message learns it from its next health check.
     pub(crate) async fn wake_all(&self) {
-        let members: Vec<MemberId> = self.published.root().membership.nodes().map(|(id, _)| *id).collect();
-        let others = members.into_iter().filter(|id| *id != self.me() && self.can_quiesce(*id));
+        let others = self.others().into_iter().filter(|id| self.can_quiesce(*id));
         let announcements = others.map(|id| async move {
             if let Err(error) = self.call::<_, ()>(id, Kind::Wake, &(), ANNOUNCEMENT_TIMEOUT).await {
                 tracing::debug!(%error, "cannot wake a peer");

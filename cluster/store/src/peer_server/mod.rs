@@ -19,7 +19,8 @@ use self::append_streams::AppendStreams;
 pub(crate) use self::snapshot_receiver::SnapshotReceiver;
 use self::snapshot_receiver::SnapshotTransfer;
 use crate::batcher::Batcher;
-use crate::codec;
+use crate::broadcast::Broadcasts;
+use crate::codec::{self, Raw};
 use crate::consensus::Raft;
 use crate::failover::Failover;
 use crate::leader_health::LeaderHealth;
@@ -46,6 +47,7 @@ pub(crate) struct PeerServer {
     pub wal: Wal,
     pub peers: Arc<Peers>,
     pub batcher: Batcher,
+    pub broadcasts: Broadcasts,
     pub read_index: LeaderReadIndex,
     pub membership: Arc<MembershipManager>,
     pub failover: Arc<Failover>,
@@ -334,6 +336,11 @@ impl PeerServer {
             }
             Kind::Wake => {
                 self.quiescence.wake("another member woke up");
+                response(frame, &())
+            }
+            Kind::Broadcast => {
+                let Raw(message) = codec::decode(body).map_err(text)?;
+                self.broadcasts.deliver_here(Bytes::copy_from_slice(message));
                 response(frame, &())
             }
             Kind::HealthCheck => {

@@ -31,7 +31,7 @@ impl WatchRequest {
 }
 
 /// Number of encodings that an event keeps.
-const ENCODINGS: usize = 4;
+const ENCODINGS: usize = 5;
 
 /// One change of one object.
 #[derive(Debug)]

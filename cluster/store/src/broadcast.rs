@@ -1,0 +1,63 @@
+//! Messages to all members that do not enter the log. They cost no disk write, and a member keeps none.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::try_join_all;
+use tokio::sync::broadcast;
+
+use crate::codec::Raw;
+use crate::member::MemberId;
+use crate::peer::{Kind, Peers};
+
+/// Number of messages that wait for a slow receiver. Beyond it, that receiver is told that it has missed some.
+const CAPACITY: usize = 1024;
+const TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Sends and receives the messages of one member. Clones share its receivers.
+#[derive(Clone)]
+pub struct Broadcasts {
+    peers: Arc<Peers>,
+    local: broadcast::Sender<Bytes>,
+}
+
+impl Broadcasts {
+    pub(crate) fn new(peers: Arc<Peers>) -> Self {
+        Self { peers, local: broadcast::Sender::new(CAPACITY) }
+    }
+
+    /// Returns whether all members have reported a release that receives broadcasts.
+    #[must_use]
+    pub fn are_supported(&self) -> bool {
+        self.peers.others().into_iter().all(|id| self.accepts(id))
+    }
+
+    fn accepts(&self, member: MemberId) -> bool {
+        self.peers.address_book().introduction(member).is_some_and(|own| own.accepts_broadcasts)
+    }
+
+    /// Sends a message to the receivers of all members, this one included. Returns whether each has confirmed it in time.
+    pub async fn send(&self, message: Bytes) -> bool {
+        self.deliver_here(message.clone());
+        let send = async |id| match self.accepts(id) {
+            true => {
+                self.peers.call::<_, ()>(id, Kind::Broadcast, &Raw(&message), TIMEOUT).await.map_err(drop)
+            }
+            false => Err(()),
+        };
+        try_join_all(self.peers.others().into_iter().map(send)).await.is_ok()
+    }
+
+    /// Passes a message to the receivers of this member alone.
+    pub fn deliver_here(&self, message: Bytes) {
+        // Fails if there are none.
+        drop(self.local.send(message));
+    }
+
+    /// Returns a receiver of all later messages.
+    #[must_use]
+    pub fn subscribe(&self) -> broadcast::Receiver<Bytes> {
+        self.local.subscribe()
+    }
+}

@@ -56,7 +56,7 @@ mod state;
 mod testing;
 mod trace;
 
-use client::{Elector, ElectorConfig, FailedHolder, Leadership, fenced, run_while_leading};
+use client::{Elector, ElectorConfig, FailedHolder, Leadership, fenced};
 use futures::future::BoxFuture;
 use metrics::Metrics;
 use scheduling_loop::SchedulingLoop;
@@ -120,16 +120,35 @@ async fn run_elector(client: kube::Client, options: Options, shutdown: Cancellat
     let elector = Elector::start(client.clone(), config, shutdown.clone());
     let (reloaded, config) = watch::channel(Arc::new(options.config));
     let reloading = config::reload::follow(reloaded, metrics.is_config_valid.clone());
-    let leading = run_while_leading(elector.leadership(), shutdown, |held, stop| {
-        let scheduling =
-            SchedulingLoop::new(fenced(&client, &held), config.borrow().clone(), metrics.clone());
-        let (caches, config) = (caches.clone(), config.clone());
-        async move {
-            if stop.run_until_cancelled(catch_up(&caches, &held)).await.is_some() {
-                scheduling.run(caches, config, stop).await;
-            }
+    let leading = async {
+        loop {
+            let mut scheduling =
+                SchedulingLoop::new(client.clone(), config.borrow().clone(), metrics.clone());
+            let (mut sources, mut leadership) = (None, elector.leadership());
+            let elected = async {
+                let held = leadership.wait_for(Option::is_some).await.ok()?.clone()?;
+                tokio::select! {
+                    () = catch_up(&caches, &held) => Some(Some(held)),
+                    _ = leadership.wait_for(|now| now.as_ref() != Some(&held)) => Some(None),
+                }
+            };
+            let held = tokio::select! {
+                biased;
+                () = shutdown.cancelled() => return,
+                // `None`: the elector has ended.
+                held = elected => match held { Some(Some(held)) => held, Some(None) => continue, None => return },
+                never = scheduling.stand_by(&caches, &mut sources) => match never {},
+            };
+            let end = async {
+                drop(
+                    shutdown
+                        .run_until_cancelled(leadership.wait_for(|now| now.as_ref() != Some(&held)))
+                        .await,
+                );
+            };
+            scheduling.run(fenced(&client, &held), &caches, sources, config.clone(), end).await;
         }
-    });
+    };
     tokio::select! {
         () = leading => {}
         () = reloading => {}

@@ -29,15 +29,17 @@ use crate::{
 };
 use client::Recorder;
 use execute::Outcome;
+use futures::StreamExt;
 use sources::Sources;
 use std::{
     collections::HashMap,
+    convert::Infallible,
     future::poll_fn,
     sync::Arc,
     task::{Context, Poll},
+    time::Duration,
 };
 use tokio::{sync::watch, task::JoinSet, time::Instant};
-use tokio_util::sync::CancellationToken;
 
 /// Decisions that are executed concurrently; and, separately, reports of failures.
 const MAX_TASKS: usize = 256;
@@ -45,6 +47,10 @@ const MAX_TASKS: usize = 256;
 const WAITING_EVENTS: usize = 50_000;
 /// Pods scheduled before watch events are handled again.
 const BATCH: usize = 32;
+/// In a smaller cluster, a new leader reads all pods within about a second, and the standbys save that memory and CPU time.
+const WARM_STANDBY_NODES: usize = 100;
+/// Pause of a standby, in which the changes of each object are merged.
+const STANDBY_DELAY: Duration = Duration::from_millis(100);
 
 pub(crate) struct SchedulingLoop {
     client: kube::Client,
@@ -80,20 +86,49 @@ impl SchedulingLoop {
         }
     }
 
-    /// Schedules pods until `stop`.
+    /// Keeps the state of a large cluster current while another server leads, and sends no request. `sources` are set from then on.
+    pub async fn stand_by(&mut self, caches: &Caches, sources: &mut Option<Sources>) -> Infallible {
+        let mut nodes = caches.nodes.later_changes();
+        while caches.nodes.len() < WARM_STANDBY_NODES {
+            nodes.next().await;
+        }
+        drop(nodes);
+        tokio::join!(caches.pods.synced(), caches.replica_sets.synced());
+        let sources = sources.insert(Sources::new(caches));
+        loop {
+            if poll_fn(|context| sources.poll(self, context)).await {
+                tokio::time::sleep(STANDBY_DELAY).await;
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Schedules pods with a fenced client, until `end`.
     pub async fn run(
         mut self,
-        caches: Caches,
+        client: kube::Client,
+        caches: &Caches,
+        sources: Option<Sources>,
         config: watch::Receiver<Arc<Config>>,
-        stop: CancellationToken,
+        end: impl Future<Output = ()>,
     ) {
-        stop.run_until_cancelled(self.schedule_forever(&caches, config)).await;
+        self.client = client;
+        let sources = sources.unwrap_or_else(|| Sources::new(caches));
+        tokio::select! {
+            biased;
+            () = end => {}
+            () = self.schedule_forever(caches, sources, config) => {}
+        }
         self.bindings.shutdown().await;
         self.metrics.reset();
     }
 
-    async fn schedule_forever(&mut self, caches: &Caches, mut config: watch::Receiver<Arc<Config>>) {
-        let mut sources = Sources::new(caches);
+    async fn schedule_forever(
+        &mut self,
+        caches: &Caches,
+        mut sources: Sources,
+        mut config: watch::Receiver<Arc<Config>>,
+    ) {
         config.mark_changed();
         // Scheduling before all pending events are applied, above all those of the initial lists, would overcommit nodes.
         let mut is_caught_up = false;

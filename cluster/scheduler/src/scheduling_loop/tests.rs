@@ -72,7 +72,9 @@ async fn no_pod_is_scheduled_before_the_initial_list_is_complete() {
     tokio::join!(caches.pods.synced(), caches.nodes.synced());
 
     let (_config, config) = watch::channel(Arc::default());
-    tokio::spawn(scheduling_loop(client).run(caches, config, CancellationToken::new()));
+    tokio::spawn(async move {
+        scheduling_loop(client.clone()).run(client, &caches, None, config, std::future::pending()).await
+    });
     let decision = async {
         loop {
             let write = writes.recv().await.unwrap();
@@ -83,6 +85,29 @@ async fn no_pod_is_scheduled_before_the_initial_list_is_complete() {
     };
     let decision = tokio::time::timeout(Duration::from_secs(60), decision).await.unwrap();
     assert!(decision.contains("/pods/a/status"), "the pod does not fit anywhere: {decision}");
+}
+
+#[tokio::test]
+async fn a_standby_of_a_large_cluster_knows_the_pods_and_binds_only_as_the_leader() {
+    let pods = [pod("a", json!({})), pod("b", json!({ "spec": { "nodeName": "n0" } }))];
+    let pods = pods.map(|pod| serde_json::to_value(&*pod.pod).unwrap()).to_vec();
+    let nodes = (0..WARM_STANDBY_NODES).map(|n| node(&format!("n{n}"), json!({ "pods": "1" })));
+    let nodes = nodes.map(|node| serde_json::to_value(&*node).unwrap()).collect();
+    let (client, mut writes) = serve(HashMap::from([("pods", pods), ("nodes", nodes)])).await;
+    let (caches, mut scheduling, mut sources) =
+        (Caches::start(&client), scheduling_loop(client.clone()), None);
+    tokio::join!(caches.pods.synced(), caches.nodes.synced(), caches.replica_sets.synced());
+    assert!(futures::FutureExt::now_or_never(scheduling.stand_by(&caches, &mut sources)).is_none());
+    assert_eq!(scheduling.queue.counts().iter().sum::<usize>(), 1);
+    assert!(sources.is_some() && scheduling.bindings.is_empty() && scheduling.reports.is_empty());
+
+    let (_config, config) = watch::channel(Arc::default());
+    let leading = scheduling.run(client, &caches, sources, config, std::future::pending());
+    let write = tokio::select! {
+        () = leading => unreachable!("it has no end"),
+        write = tokio::time::timeout(Duration::from_secs(60), writes.recv()) => write.unwrap().unwrap(),
+    };
+    assert!(write.contains("/pods/a/binding"), "{write}");
 }
 
 fn scheduling_loop(client: kube::Client) -> SchedulingLoop {

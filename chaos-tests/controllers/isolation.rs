@@ -37,7 +37,7 @@ pub struct Outcome {
     /// Number of occurrences of notable events.
     pub counts: BTreeMap<String, u64>,
     /// Data for later runs, or a checksum.
-    pub result: serde_json::Value,
+    pub result: api::json::Value,
 }
 
 /// Simulation to run, with the seed of all randomness outside of the simulator.

@@ -1,11 +1,11 @@
 //! Admission of new objects, as far as controllers depend on it.
 
+use api::json::{Value, json};
 use api::kinds::custom_resource_definition::FINALIZER;
 use api::status::Cause;
 use api::value::{items, set};
 use api::{Status, meta};
 use client::fencing::UNREACHABLE;
-use serde_json::{Value, json};
 
 use super::store::{Store, Target};
 

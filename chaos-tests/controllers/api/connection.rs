@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use api::Status;
+use api::json::Value;
 use async_trait::async_trait;
 use http::Method;
-use serde_json::Value;
 
 use super::store::{Author, Change};
 

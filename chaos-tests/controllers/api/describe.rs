@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use serde_json::Value;
+use api::json::Value;
 
 use super::store::{Author, Change, Store};
 

@@ -5,6 +5,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use api::delete::DeleteOptions;
+use api::json::Value;
 use api::pipeline::PatchKind;
 use api::selector::{FieldSelector, LabelSelector};
 use api::value::{int, set};
@@ -15,7 +16,6 @@ use http::request::Parts;
 use http::{Method, Request, Response};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
-use serde_json::Value;
 
 use super::connection::Connection;
 use super::store::{Object, Store, Target};

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock, OnceLock};
 use std::time::Duration;
 
+use api::json::Value;
 use api::value::{items, set, text};
 use api::{Registry, Resource, meta};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 use tokio::sync::watch;
 
 use crate::clock;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use api::delete::{DeleteOptions, Deletion, before_delete, finished_by_update};
+use api::json::Value;
 use api::pipeline::{self, FieldValidation, PatchKind};
 use api::{Ctx, Resource, Status, User, meta};
-use serde_json::Value;
 
 use super::admission::admit;
 use super::store::{Author, Object, Store, Target};

@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use api::Status;
+use api::json::{Value, json};
 use api::value::{has, set};
 use async_trait::async_trait;
 use http::Method;
-use serde_json::{Value, json};
 
 use super::fault::{Fault, Kind, LAG, LATE_EVENT, PAUSE};
 use crate::api::{Author, Change, Connection, Delivery, Store};

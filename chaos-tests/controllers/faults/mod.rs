@@ -106,7 +106,7 @@ fn run_scenario(
     let undisturbed: Run<'_> = (0, Box::new(|| run(batch, scenario, None, shows_undisturbed)));
     let mut reference = None;
     isolation::run_all(&mut std::iter::once(undisturbed), 1, &mut |_, mut outcome| {
-        let found: Option<Reference> = serde_json::from_value(outcome.result.take()).ok();
+        let found: Option<Reference> = api::json::from_value(outcome.result.take()).ok();
         if found
             .as_ref()
             .is_some_and(|found| !found.faults.iter().any(|fault| fault.kind == fault::Kind::Crash))

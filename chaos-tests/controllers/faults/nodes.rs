@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use api::delete::DeleteOptions;
+use api::json::{Value, json};
 use api::meta;
 use api::value::{get, has, int, items, set, set_default};
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 use crate::api::{Author, Object, Store};
 use crate::clock;

@@ -88,7 +88,7 @@ pub fn run(
     let timeline =
         if wants_timeline || !violations.is_empty() { timeline(&store, notes) } else { Vec::new() };
     let result =
-        if disturbed.is_none() { serde_json::to_value(found).expect("JSON") } else { Default::default() };
+        if disturbed.is_none() { api::json::to_value(found).expect("JSON") } else { Default::default() };
     Outcome { violations, timeline, result, ..Outcome::default() }
 }
 

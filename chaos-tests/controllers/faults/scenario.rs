@@ -3,12 +3,12 @@
 use std::path::Path;
 
 use api::delete::DeleteOptions;
+use api::json::{Value, json};
 use api::pipeline::PatchKind;
 use api::value::{copy, has};
 use api::{meta, patch};
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 use crate::api::{Author, Store, Target};
 
@@ -73,7 +73,7 @@ pub fn load() -> Result<Vec<Scenario>, String> {
     paths.sort();
     let (defaults, mut scenarios) = (read(&dir.join("defaults.yaml"))?, Vec::<Scenario>::new());
     for path in paths.iter().filter(|path| !path.ends_with("defaults.yaml")) {
-        let parsed: Result<Vec<Scenario>, _> = serde_json::from_value(read(path)?["scenarios"].take());
+        let parsed: Result<Vec<Scenario>, _> = api::json::from_value(read(path)?["scenarios"].take());
         scenarios.extend(parsed.map_err(|error| format!("{}: {error}", path.display()))?);
     }
     for step in scenarios.iter_mut().flat_map(|scenario| &mut scenario.steps) {

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use api::json::Value;
 use api::meta;
 use api::value::remove;
-use serde_json::Value;
 
 use crate::api::{Change, Object, Store};
 

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::Status;
+use api::json::Value;
 use async_trait::async_trait;
 use client::nodes::PROBE_TIMEOUT;
 use controllers::Environment;
 use http::Method;
 use pki::Pki;
-use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::sleep;
 

@@ -1,10 +1,10 @@
 //! Objects of a run, their placement on nodes, and the actions of users.
 
 use api::delete::DeleteOptions;
+use api::json::{Value, json};
 use api::meta;
 use api::value::{items, set};
 use client::fencing::UNREACHABLE;
-use serde_json::{Value, json};
 
 use super::plan::{Kind, Plan};
 use super::world::node_name;

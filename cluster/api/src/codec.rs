@@ -4,15 +4,14 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use serde_json::{Map, Value};
 
 use crate::field::FieldError;
+use crate::json::{Map, Value};
 use crate::json_value::{self, write_string};
 use crate::meta;
 use crate::resource::Resource;
-use crate::schema;
+use crate::schema::{self, Scope};
 use crate::status::Status;
-pub use crate::value::depth_of;
 use crate::value::{go_text, text};
 
 /// Supported media types of request bodies (protobuf is converted to JSON before).
@@ -119,7 +118,7 @@ fn json_as_yaml(body: &[u8]) -> Option<Value> {
     const MAX_BYTES: usize = 256 << 10;
     const MAX_DEPTH: usize = 48;
     let value = (body.len() <= MAX_BYTES).then(|| json_value::parse_without_duplicates(body))??;
-    Some(value).filter(|value| depth_of(value) <= MAX_DEPTH && !has_float(value))
+    Some(value).filter(|value| value.depth() <= MAX_DEPTH && !has_float(value))
 }
 
 fn has_float(value: &Value) -> bool {
@@ -350,11 +349,13 @@ pub fn duplicates_of_patch(kind: PatchKind, patch: &[u8]) -> Result<Vec<String>,
 pub(crate) fn fit(object: &mut Value, r: &Resource) -> Result<Vec<String>, String> {
     let schema = r.schema();
     let mut unknown = Vec::new();
+    // Stored text is that of another version there.
+    let scope = if r.converts() { Scope::All } else { Scope::Changed };
     match r.custom {
-        None => schema::check_types(&schema, object)?,
+        None => schema::check_types_in(scope, &schema, object)?,
         Some(_) => unknown = fit_metadata(object)?,
     }
-    unknown.extend(schema::prune(&schema, object));
+    unknown.extend(schema::prune_in(scope, &schema, object));
     Ok(unknown)
 }
 
@@ -398,8 +399,8 @@ fn fit_metadata(object: &mut Value) -> Result<Vec<String>, String> {
         return Ok(Vec::new());
     };
     let mut alone = Value::Object(Map::from_iter([("metadata".to_owned(), metadata)]));
-    schema::check_types(&schema, &alone)?;
-    let unknown = schema::prune(&schema, &mut alone);
+    schema::check_types_in(Scope::Changed, &schema, &alone)?;
+    let unknown = schema::prune_in(Scope::Changed, &schema, &mut alone);
     if let Some(metadata) = alone.get_mut("metadata") {
         map.insert("metadata".to_owned(), metadata.take());
     }

@@ -1,9 +1,8 @@
 //! Columns of server-side tables, and the cells of their rows.
 
 use jiff::Timestamp;
-use serde_json::Value;
 
-use crate::json_value::Part;
+use crate::json::Value;
 use crate::value::{get, int, text};
 use crate::{jsonpath, meta};
 
@@ -20,22 +19,6 @@ pub struct Column {
     /// Path of a custom resource's value; empty for columns that a strategy computes.
     pub json_path: String,
 }
-
-/// Metadata that cells may show.
-pub const PRINTED_METADATA: (&str, Part) = ("metadata", Part::Mostly(&[("managedFields", Part::Nothing)]));
-
-/// Fields that the cells of built-in kinds may show. It omits the large parts of pod templates, Nodes and definitions.
-pub const PRINTED: Part = {
-    const CONTAINERS: Part = Part::Only(&[("name", Part::All), ("image", Part::All)]);
-    const TEMPLATE: Part =
-        Part::Only(&[("spec", Part::Only(&[("containers", CONTAINERS), ("nodeSelector", Part::All)]))]);
-    const VERSIONS: Part = Part::Mostly(&[("schema", Part::Nothing)]);
-    Part::Mostly(&[
-        PRINTED_METADATA,
-        ("spec", Part::Mostly(&[("template", TEMPLATE), ("versions", VERSIONS)])),
-        ("status", Part::Mostly(&[("images", Part::Nothing)])),
-    ])
-};
 
 /// Returns the row of a kind without a printer: name and creation time; for a custom resource also the values at its
 /// columns' JSON paths.
@@ -152,7 +135,7 @@ pub fn containers(spec: &Value) -> (String, String) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use crate::json::json;
 
     use super::*;
 

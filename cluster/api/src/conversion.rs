@@ -4,8 +4,7 @@
 //! A stored object is first pruned and defaulted by the current schema of the version it was stored in, then
 //! converted, then pruned by the schema of its new version.
 
-use serde_json::{Map, Value, json};
-
+use crate::json::{Map, Value, json};
 use crate::resource::{Family, Resource, api_version};
 use crate::schema;
 use crate::value::{go_type, text};
@@ -162,7 +161,7 @@ fn with_metadata_of(original: &Value, mut object: Value) -> Result<Value, String
     Ok(object)
 }
 
-fn check_texts(field: &str, map: &Map<String, Value>) -> Result<(), String> {
+fn check_texts(field: &str, map: &Map) -> Result<(), String> {
     match map.iter().find(|(_, value)| !value.is_string()) {
         None => Ok(()),
         Some((key, value)) => Err(format!(

@@ -1,10 +1,10 @@
 //! Deletion of objects: immediate, graceful, or delayed by finalizers.
 
 use jiff::{SignedDuration, Timestamp};
-use serde_json::{Value, json};
 
 use crate::context::Ctx;
 use crate::field::FieldError;
+use crate::json::{Value, json};
 use crate::meta::{self, FOREGROUND, ORPHAN};
 use crate::resource::Resource;
 use crate::status::Status;

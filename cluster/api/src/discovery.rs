@@ -1,7 +1,6 @@
 //! Discovery documents.
 
-use serde_json::{Map, Value, json};
-
+use crate::json::{Map, Value, json};
 use crate::registry::{Group, Registry};
 use crate::resource::{Resource, Subresource, api_version, version_order};
 

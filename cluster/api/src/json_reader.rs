@@ -7,6 +7,7 @@
 //! `$serde_json::private::RawValue` as JSON, without a limit on recursion.
 
 use std::borrow::Cow;
+use std::ops::Range;
 
 use serde_json::Number;
 use wide::u8x16;
@@ -92,12 +93,16 @@ pub(crate) struct JsonReader<'j> {
 impl<'j> JsonReader<'j> {
     pub(crate) fn new(json: &'j [u8]) -> Result<Self, InvalidJson> {
         let json = std::str::from_utf8(json).map_err(|error| InvalidJson(error.valid_up_to()))?;
-        Ok(Self { json, at: 0, depth: 0, is_first: false })
+        Ok(Self::from_text(json))
+    }
+
+    pub(crate) fn from_text(json: &'j str) -> Self {
+        Self { json, at: 0, depth: 0, is_first: false }
     }
 
     /// Returns a reader after the opening bracket of an array or an object.
     fn after_opening_bracket(json: &'j str, opening: &Token<'_>) -> Result<Self, InvalidJson> {
-        let mut reader = Self { json, at: 0, depth: 0, is_first: false };
+        let mut reader = Self::from_text(json);
         if reader.token()? == *opening { Ok(reader) } else { Err(InvalidJson(0)) }
     }
 
@@ -154,9 +159,14 @@ impl<'j> JsonReader<'j> {
         if !matches!(token, Token::Array | Token::Object) {
             return Ok(());
         }
-        let at = end_of_container(self.json.as_bytes(), self.at)?;
-        (self.at, self.depth, self.is_first) = (at, self.depth - 1, false);
-        Ok(())
+        self.skip_container().map(drop)
+    }
+
+    /// Skips an array or an object that was just opened. Returns its place in the text, and its nesting depth.
+    pub(crate) fn skip_container(&mut self) -> Result<(Range<usize>, usize), InvalidJson> {
+        let (start, (end, depth)) = (self.at - 1, end_of_container(self.json.as_bytes(), self.at)?);
+        (self.at, self.depth, self.is_first) = (end, self.depth - 1, false);
+        Ok((start..end, depth))
     }
 
     /// Checks that only white space is left.
@@ -237,9 +247,10 @@ fn unescape(quoted: &str) -> Option<String> {
     serde_json::from_str(quoted).ok()
 }
 
-/// Returns the offset after the closing bracket of the array or object whose content begins at `at`. Examines 64 bytes at a
-/// time, with one bit for each.
-fn end_of_container(json: &[u8], mut at: usize) -> Result<usize, InvalidJson> {
+/// Returns the offset after the closing bracket of the array or object whose content begins at `at`, and its nesting depth.
+/// Examines 64 bytes at a time, with one bit for each.
+fn end_of_container(json: &[u8], mut at: usize) -> Result<(usize, usize), InvalidJson> {
+    let mut depth = 1;
     let (mut open, mut begins_in_string, mut begins_escaped) = (1_usize, false, false);
     while at < json.len() {
         let mut padded = [b' '; 64];
@@ -267,8 +278,9 @@ fn end_of_container(json: &[u8], mut at: usize) -> Result<usize, InvalidJson> {
                 return Err(InvalidJson(at + position));
             }
             open = open + 2 * (opening >> position & 1) as usize - 1;
+            depth = depth.max(open);
             if open == 0 {
-                return Ok(at + position + 1);
+                return Ok((at + position + 1, depth));
             }
             relevant &= relevant - 1;
         }
@@ -352,7 +364,7 @@ mod tests {
                 let text = format!("{}{special}{}", "a".repeat(before), "b".repeat(after));
                 for expected in [json!(text), json!({&text: [{}, text], "z": [[]]})] {
                     let json = expected.to_string();
-                    assert_eq!(parse_without_duplicates(json.as_bytes()).as_ref(), Some(&expected));
+                    assert_eq!(parse_without_duplicates(json.as_bytes()), Some(expected.clone().into()));
                     let followed = format!("{json},\"]}}");
                     assert_eq!(JsonReader::new(followed.as_bytes()).unwrap().raw(), Ok(json.as_str()));
                 }

@@ -1,10 +1,11 @@
-//! Parses and writes `serde_json` values, with the same results as `serde_json` itself.
+//! Parses and writes JSON values, with the same results as `serde_json`.
 //!
-//! Each write parses two objects and encodes one. These functions are faster because they check UTF-8 once for the
+//! These functions are faster than it because they check UTF-8 once for the
 //! whole text, and examine 16 bytes of a string at a time. Escapes, numbers and error messages are left to `serde_json`.
 
-use serde_json::{Map, Value};
+use std::fmt;
 
+use crate::json::{Map, Value};
 use crate::json_reader::{JsonReader, Token, first_special};
 
 /// Maximum nesting depth that `serde_json` parses.
@@ -17,39 +18,12 @@ pub fn parse(json: &[u8]) -> Result<Value, serde_json::Error> {
 
 /// Parses JSON; `None` if it is invalid or has duplicate keys.
 pub(crate) fn parse_without_duplicates(json: &[u8]) -> Option<Value> {
-    parse_part(json, Part::All)
-}
-
-/// The members of an object, or of each object in an array, that are parsed.
-#[derive(Clone, Copy)]
-pub enum Part {
-    All,
-    Nothing,
-    /// These members, and no others.
-    Only(&'static [(&'static str, Part)]),
-    /// These parts of these members, and all others.
-    Mostly(&'static [(&'static str, Part)]),
-}
-
-impl Part {
-    fn of_member(self, name: &str) -> Self {
-        let (named, other) = match self {
-            Self::All | Self::Nothing => return self,
-            Self::Only(named) => (named, Self::Nothing),
-            Self::Mostly(named) => (named, Self::All),
-        };
-        named.iter().find(|(known, _)| *known == name).map_or(other, |(_, part)| *part)
-    }
-}
-
-/// Like [`parse_without_duplicates`], but skips members, which takes far less time.
-pub(crate) fn parse_part(json: &[u8], part: Part) -> Option<Value> {
     let mut reader = JsonReader::new(json).ok()?;
-    let value = read(&mut reader, part, 0)?;
+    let value = read(&mut reader, 0)?;
     reader.end().ok().map(|()| value)
 }
 
-fn read(reader: &mut JsonReader<'_>, part: Part, depth: usize) -> Option<Value> {
+fn read(reader: &mut JsonReader<'_>, depth: usize) -> Option<Value> {
     Some(match reader.token().ok()? {
         Token::Null => Value::Null,
         Token::Bool(flag) => Value::Bool(flag),
@@ -59,17 +33,14 @@ fn read(reader: &mut JsonReader<'_>, part: Part, depth: usize) -> Option<Value> 
         Token::Array => {
             let mut array = Vec::new();
             while reader.has_element().ok()? {
-                array.push(read(reader, part, depth + 1)?);
+                array.push(read(reader, depth + 1)?);
             }
             Value::Array(array)
         }
         Token::Object => {
             let mut object = Map::new();
             while let Some(key) = reader.key().ok()? {
-                let part = part.of_member(&key);
-                if matches!(part, Part::Nothing) {
-                    reader.raw().ok()?;
-                } else if object.insert(key.into_owned(), read(reader, part, depth + 1)?).is_some() {
+                if object.insert(key.into_owned(), read(reader, depth + 1)?).is_some() {
                     return None;
                 }
             }
@@ -83,9 +54,27 @@ pub fn write(out: &mut Vec<u8>, value: &Value) {
     match value {
         Value::String(text) => write_string(out, text),
         Value::Array(items) => write_array(out, items, write),
+        Value::Object(members) if let Some(text) = members.text() => out.extend_from_slice(text.as_bytes()),
         Value::Object(members) => write_object(out, members, write),
         Value::Null | Value::Bool(_) | Value::Number(_) => write_with_serde(out, value),
     }
+}
+
+/// JSON without white space; `{:#}` indents it.
+impl fmt::Display for Value {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if f.alternate() {
+            return f.write_str(&serde_json::to_string_pretty(self).map_err(|_| fmt::Error)?);
+        }
+        f.write_str(str::from_utf8(&to_vec(self)).map_err(|_| fmt::Error)?)
+    }
+}
+
+/// Returns a value as JSON without white space.
+pub fn to_vec(value: &Value) -> Vec<u8> {
+    let mut out = Vec::with_capacity(128);
+    write(&mut out, value);
+    out
 }
 
 /// Appends a string with its quotes.
@@ -206,7 +195,7 @@ fn write_with_serde(out: &mut Vec<u8>, value: &(impl serde::Serialize + ?Sized))
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use crate::json::json;
 
     use super::*;
 
@@ -257,7 +246,7 @@ mod tests {
         let assert_written = |value: Value| {
             let mut out = Vec::new();
             write(&mut out, &value);
-            assert_eq!(String::from_utf8(out).unwrap(), value.to_string());
+            assert_eq!(out, serde_json::to_vec(&value).unwrap(), "{value}");
         };
         assert_written(serde_json::from_str(DOCUMENT).unwrap());
         for character in ('\0'..='\u{a2}').chain(['\u{2028}', '😀']) {

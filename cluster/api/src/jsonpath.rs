@@ -1,6 +1,6 @@
 //! The JSONPath subset of printer columns: `.a.b`, `['k']`, `[0]`, `[-1:]`, `[*]`, `[?(@.x=="y")]`.
 
-use serde_json::Value;
+use crate::json::Value;
 
 /// One step of a path.
 #[derive(Clone, Debug, PartialEq)]

@@ -9,7 +9,7 @@
 //!   Only [`deadline`] reads a clock, to cancel work that exceeds its time limit.
 //! - The running time of a stage grows with the size of its objects, not with its square: items are looked up in maps
 //!   and sets of their identities. Loops over client input call [`deadline::check`].
-//! - Objects are `serde_json::Value`s. A stage never drops fields that it does not own.
+//! - Objects are [`json::Value`]s. A stage never drops fields that it does not own.
 //! - The definition of a kind is in its own file under `kinds/`; only `scale.rs` and `resource/` have rules for single kinds.
 //!
 //! Map of the files, in the order of request processing:
@@ -38,7 +38,8 @@
 //! - [`table`], `columns`, `jsonpath`: tables, their columns and cells, JSONPath; [`discovery`], [`openapi`]: discovery
 //!   and OpenAPI documents; `release`: the version that clients see
 //! - [`status`], [`field`]: error responses, and validation errors of fields
-//! - [`user`]: identity of a request's user; [`value`]: access to fields of JSON objects
+//! - [`user`]: identity of a request's user; [`json`]: JSON values that share their unchanged parts, on
+//!   `sorted_map`; [`value`]: access to their fields
 //! - [`other_products`]: kinds and annotations of k3s and MetalLB that have no effect
 //! - [`config_file`]: files that people write; [`panics`]: caught panics; [`deadline`]: time limit of CPU
 //!   work
@@ -71,6 +72,7 @@ pub mod duration;
 pub mod extended_resources;
 pub mod field;
 pub mod go_regex;
+pub mod json;
 pub mod json_reader;
 pub mod json_value;
 mod jsonpath;
@@ -104,6 +106,7 @@ pub mod scale;
 pub mod schema;
 pub mod selector;
 mod size_limits;
+mod sorted_map;
 pub mod status;
 pub mod table;
 pub mod user;

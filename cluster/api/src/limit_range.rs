@@ -2,9 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
-
 use crate::amounts::{Amounts, amounts};
+use crate::json::Value;
 use crate::pod_resources::PodResources;
 use crate::quantity::Quantity;
 use crate::value::{ensure, items, items_mut, text};
@@ -14,7 +13,7 @@ const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 
 /// Sets missing requests and limits of the pod's containers to the defaults.
 pub fn fill(range: &Value, pod: &mut Value) {
-    let (mut requests, mut limits) = (serde_json::Map::new(), serde_json::Map::new());
+    let (mut requests, mut limits) = (crate::json::Map::new(), crate::json::Map::new());
     for limit in items(range, "spec.limits").iter().filter(|limit| text(limit, "type") == "Container") {
         requests.extend(limit["defaultRequest"].as_object().cloned().unwrap_or_default());
         limits.extend(limit["default"].as_object().cloned().unwrap_or_default());
@@ -40,11 +39,7 @@ pub fn fill(range: &Value, pod: &mut Value) {
 }
 
 /// Sets missing values and returns their names.
-fn merge<'d>(
-    container: &mut Value,
-    field: &str,
-    defaults: &'d serde_json::Map<String, Value>,
-) -> BTreeSet<&'d str> {
+fn merge<'d>(container: &mut Value, field: &str, defaults: &'d crate::json::Map) -> BTreeSet<&'d str> {
     let mut set = BTreeSet::new();
     for (name, amount) in defaults {
         let given = ensure(container, &format!("resources.{field}"));
@@ -150,7 +145,7 @@ fn exceeded_ratio(allowed: &Quantity, request: &Quantity, limit: &Quantity) -> O
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use crate::json::json;
 
     use super::*;
 

@@ -2,10 +2,9 @@
 
 use std::collections::HashMap;
 
-use serde_json::Value;
-
 use crate::deadline;
 use crate::field::{self, FieldError};
+use crate::json::Value;
 use crate::names;
 use crate::value::{has, int, members, set, text};
 
@@ -29,6 +28,11 @@ pub const FOREGROUND: &str = "foregroundDeletion";
 /// Header of a watch request by the garbage collector. Events then have only the identity, owners, finalizers and deletion
 /// time of objects, and other changes cause no event.
 pub const OWNERSHIP_ONLY_HEADER: &str = "trireme-ownership-only";
+/// Header of an agent's watch of all Nodes or EndpointSlices. Events then have only the fields that the pod network needs, and
+/// other changes cause no event.
+pub const NETWORK_ONLY_HEADER: &str = "trireme-network-only";
+/// Header of an agent's patch of its Lease. The server may then pass the heartbeat to the other servers, and not change the Lease.
+pub const HEARTBEAT_ONLY_HEADER: &str = "trireme-heartbeat-only";
 
 /// Syntax of `metadata.name` for a kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

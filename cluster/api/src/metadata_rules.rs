@@ -2,11 +2,10 @@
 
 use std::collections::HashSet;
 
-use serde_json::Value;
-
 use crate::context::Ctx;
 use crate::deadline;
 use crate::field::{self, FieldError};
+use crate::json::Value;
 use crate::meta::{
     FOREGROUND, IMMUTABLE, NAME_SUFFIX_LEN, ORPHAN, is_deleting, name, namespace, time, validate_annotations,
     validate_labels,

@@ -4,8 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Map, Value};
-
+use crate::json::{Map, Value};
 use crate::pod_references;
 
 const MIRROR: &str = "kubernetes.io/config.mirror";
@@ -384,7 +383,7 @@ pub fn request_pod_certificate(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use crate::json::json;
 
     use super::*;
 

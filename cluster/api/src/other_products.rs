@@ -1,7 +1,7 @@
 //! Kinds and annotations that users of k3s and MetalLB bring along, and that have no effect here. Each has advice that names
 //! the equivalent.
 
-use serde_json::Value;
+use crate::json::Value;
 
 /// Kinds that only a controller of another product acts on.
 pub struct ForeignKinds {

@@ -6,11 +6,10 @@
 use std::borrow::Cow;
 use std::collections::HashSet;
 
-use serde_json::Value;
-
 pub use crate::codec::{Decoded, Encoded, FieldValidation, PatchKind, decode, encode};
 use crate::context::Ctx;
 use crate::field;
+use crate::json::Value;
 use crate::managed::{self, ApplyError, Writer};
 use crate::meta;
 use crate::metadata_rules;
@@ -50,6 +49,16 @@ pub fn default(resource: &Resource, object: &mut Value) {
     }
 }
 
+/// Like [`default`], for a write of the status: that discards the spec, so its defaults are not needed.
+pub fn default_status(resource: &Resource, object: &mut Value) {
+    let Some(Value::Object(spec)) = object.get("spec").cloned() else { return default(resource, object) };
+    // The defaults of a status can depend on a field such as the type of a Service.
+    let scalars = spec.iter().filter(|(_, value)| !value.is_object() && !value.is_array());
+    object["spec"] = scalars.map(|(name, value)| (name, value.clone())).collect();
+    default(resource, object);
+    object["spec"] = spec.into();
+}
+
 /// Prepares an object for admission: sets the namespace of the request, and drops the system fields of a new object.
 pub fn identify(resource: &Resource, object: &mut Value, is_new: bool, ctx: &Ctx) -> Result<(), Status> {
     metadata_rules::match_namespace(resource, object, ctx)?;
@@ -70,7 +79,7 @@ pub fn prepare_create(resource: &Resource, object: &mut Value, ctx: &Ctx) -> Res
     if resource.has_status && !resource.status_on_create {
         remove(object, "status");
         if resource.custom.is_none() {
-            set_default(object, "status", serde_json::json!({}));
+            set_default(object, "status", crate::json::json!({}));
         }
     }
     if resource.generation {

@@ -10,9 +10,9 @@ use std::collections::{BTreeMap, HashMap};
 
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as QuantityText;
-use serde_json::Value;
 
 use crate::amounts::{Amounts, add, amounts, raise};
+use crate::json::Value;
 use crate::quantity::Quantity;
 use crate::value::{get, items, text};
 
@@ -335,13 +335,13 @@ fn typed_amounts(list: Option<&BTreeMap<String, QuantityText>>) -> Amounts {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use crate::json::json;
 
     use super::*;
 
     /// Reads a pod in both forms, and checks that the results are the same.
     fn read(pod: Value, view: impl Fn(PodResources) -> PodResources) -> PodResources {
-        let typed: Pod = serde_json::from_value(pod.clone()).unwrap();
+        let typed: Pod = crate::json::from_value(pod.clone()).unwrap();
         let (typed, json) = (view(PodResources::from(&typed)), view(PodResources::from(&pod)));
         assert_eq!(format!("{typed:?}"), format!("{json:?}"));
         json

@@ -15,8 +15,8 @@
 use std::cmp::Ordering;
 use std::fmt;
 
+use crate::json::Value;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as QuantityText;
-use serde_json::Value;
 
 /// Kind of a quantity's suffix.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -279,7 +279,7 @@ impl Ord for Quantity {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use crate::json::json;
 
     use super::*;
 

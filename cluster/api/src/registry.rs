@@ -3,8 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use serde_json::Value;
-
+use crate::json::Value;
 use crate::kinds;
 use crate::resource::{Resource, VersionOrder, version_order};
 use crate::value::text;
@@ -184,7 +183,7 @@ mod tests {
 
     #[test]
     fn definitions_do_not_replace_builtin_resources() {
-        let crd = serde_json::json!({
+        let crd = crate::json::json!({
             "metadata": {"name": "roles.rbac.authorization.k8s.io"},
             "spec": {
                 "group": "rbac.authorization.k8s.io", "scope": "Namespaced",

@@ -1,9 +1,8 @@
 //! The `scale` subresource.
 
-use serde_json::{Map, Value, json};
-
 use crate::codec::{OwnKind, check_as};
 use crate::field::FieldError;
+use crate::json::{Map, Value, json};
 use crate::meta;
 use crate::resource::Resource;
 use crate::selector;

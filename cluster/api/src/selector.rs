@@ -1,8 +1,7 @@
 //! Label and field selectors, parsed from their string form or from `LabelSelector` values.
 
-use serde_json::Value;
-
 use crate::field::FieldError;
+use crate::json::Value;
 use crate::names;
 use crate::status::Status;
 use crate::value::{has, items, members, text, texts};
@@ -463,7 +462,7 @@ fn unescape(value: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use crate::json::json;
 
     #[test]
     fn label_selectors_match() {

@@ -3,9 +3,8 @@
 //!
 //! A stored object above a limit can be updated as long as that part does not grow.
 
-use serde_json::Value;
-
 use crate::field::{FieldError, FieldErrorKind};
+use crate::json::Value;
 use crate::value::{get, items, text};
 use crate::{Resource, pod_references};
 

@@ -5,9 +5,8 @@
 use std::borrow::Cow;
 use std::collections::HashSet;
 
-use serde_json::{Map, Value, json};
-
 use crate::field::{self, FieldError, FieldErrorKind};
+use crate::json::{Map, Value, json};
 use crate::value::brief;
 
 /// An item of `details.causes`.

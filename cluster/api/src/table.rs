@@ -1,9 +1,9 @@
 //! Server-side tables (`meta.k8s.io/v1` Table).
 
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 use crate::columns::Column;
+use crate::json::{Value, json};
 use crate::json_reader;
 use crate::json_value::{self, ObjectWriter};
 use crate::resource::Resource;
@@ -76,7 +76,7 @@ pub fn write_row(
     (include, version): (IncludeObject, &str),
     now: Timestamp,
 ) -> Option<()> {
-    let object = json_value::parse_part(json, resource.strategy.printed(resource))?;
+    let object = crate::json::parse_lazily(json)?;
     let mut row = ObjectWriter::new(out);
     json_value::write_array(
         row.key("cells"),
@@ -89,7 +89,9 @@ pub fn write_row(
     }
     match include {
         IncludeObject::None => row.key("object").extend_from_slice(b"null"),
-        IncludeObject::Metadata => write_partial_metadata(row.key("object"), json, version)?,
+        IncludeObject::Metadata => {
+            write_metadata(row.key("object"), &json_value::to_vec(&object["metadata"]), version)
+        }
         IncludeObject::Object => row.key("object").extend_from_slice(json),
     }
     row.end();
@@ -99,12 +101,16 @@ pub fn write_row(
 /// Like [`partial_metadata`], from JSON to JSON without parsing it. Returns `None` if the JSON is invalid.
 pub fn write_partial_metadata(out: &mut Vec<u8>, json: &[u8], version: &str) -> Option<()> {
     let metadata = json_reader::find_member(std::str::from_utf8(json).ok()?, "metadata").ok()??;
+    write_metadata(out, metadata.as_bytes(), version);
+    Some(())
+}
+
+fn write_metadata(out: &mut Vec<u8>, metadata: &[u8], version: &str) {
     let mut object = ObjectWriter::new(out);
     object.string("apiVersion", version);
     object.string("kind", "PartialObjectMetadata");
-    object.key("metadata").extend_from_slice(metadata.as_bytes());
+    object.key("metadata").extend_from_slice(metadata);
     object.end();
-    Some(())
 }
 
 fn row_of(resource: &Resource, object: &Value, now: Timestamp) -> Value {

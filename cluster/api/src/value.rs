@@ -1,9 +1,9 @@
-//! Access to fields of `serde_json` objects. Paths are dotted (`spec.replicas`) and contain only object members, no
+//! Access to fields of JSON objects. Paths are dotted (`spec.replicas`) and contain only object members, no
 //! indexes. Reading an absent path returns an empty value, not an error.
 
 use std::borrow::Cow;
 
-use serde_json::{Map, Value};
+use crate::json::{Map, Value};
 
 static NULL: Value = Value::Null;
 
@@ -75,7 +75,7 @@ pub fn items_mut<'a>(object: &'a mut Value, path: &str) -> impl Iterator<Item = 
 
 /// Returns the object at `path`; it and its parents are created if absent. A value of another type on the path is
 /// replaced: callers check types before.
-pub fn ensure<'a>(object: &'a mut Value, path: &str) -> &'a mut Map<String, Value> {
+pub fn ensure<'a>(object: &'a mut Value, path: &str) -> &'a mut Map {
     let mut at = object;
     for part in path.split('.').filter(|part| !part.is_empty()) {
         at = map_of(at).entry(part).or_insert_with(|| Map::new().into());
@@ -83,7 +83,7 @@ pub fn ensure<'a>(object: &'a mut Value, path: &str) -> &'a mut Map<String, Valu
     map_of(at)
 }
 
-fn map_of(value: &mut Value) -> &mut Map<String, Value> {
+fn map_of(value: &mut Value) -> &mut Map {
     if !value.is_object() {
         *value = Value::Object(Map::new());
     }
@@ -156,6 +156,7 @@ pub fn go_text(value: &Value) -> String {
 /// Both must be pruned and have their defaults.
 pub fn same(a: &Value, b: &Value) -> bool {
     match (a, b) {
+        (Value::Object(x), Value::Object(y)) if x.is_shared_with(y) => true,
         (Value::Object(x), Value::Object(y)) => {
             x.iter().all(|(k, v)| same(v, y.get(k).unwrap_or(&NULL)))
                 && y.iter().all(|(k, v)| x.contains_key(k) || is_empty(v))
@@ -189,15 +190,6 @@ pub fn go_type(value: &Value) -> &'static str {
     }
 }
 
-/// Returns the nesting depth of objects and lists.
-pub fn depth_of(value: &Value) -> usize {
-    match value {
-        Value::Array(list) => 1 + list.iter().map(depth_of).max().unwrap_or(0),
-        Value::Object(map) => 1 + map.values().map(depth_of).max().unwrap_or(0),
-        _ => 0,
-    }
-}
-
 fn split(path: &str) -> (&str, &str) {
     // `rsplit_once` takes longer than a lookup.
     path.bytes().rposition(|byte| byte == b'.').map_or(("", path), |dot| (&path[..dot], &path[dot + 1..]))
@@ -218,7 +210,7 @@ pub(crate) fn brief(path: &str) -> Cow<'_, str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use crate::json::json;
 
     #[test]
     fn reads_and_writes_by_path() {

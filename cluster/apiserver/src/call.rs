@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use api::json::{Value, json};
 use api::pipeline::FieldValidation;
 use api::table::IncludeObject;
 use api::{Resource, Status};
 use bytes::Bytes;
 use http::StatusCode;
 use percent_encoding::percent_decode_str;
-use serde_json::{Value, json};
 use store::Guard;
 
 use crate::authz::AuthorizedRequest;
@@ -232,7 +232,7 @@ impl Call {
     }
 
     /// Encodes stored bytes as protobuf: the object, or only its metadata.
-    fn protobuf(&self, stored: &[u8]) -> Result<Bytes, Status> {
+    pub(crate) fn protobuf(&self, stored: &[u8]) -> Result<Bytes, Status> {
         let encoded = match self.accept.representation {
             Representation::Object => {
                 api::protobuf::encode(&self.resource.api_version(), &self.resource.kind, stored)
@@ -304,7 +304,8 @@ impl Call {
 
     /// Decodes stored bytes and converts the object to the requested version.
     pub(crate) async fn to_requested_version(&self, stored: &Bytes) -> Result<Value, Status> {
-        let value = serde_json::from_slice(stored)
+        let value = api::json::parse_lazily(stored)
+            .map_or_else(|| serde_json::from_slice(stored), Ok)
             .map_err(|e| Status::internal(format!("cannot parse a stored object: {e}")))?;
         convert::served(&self.services.webhooks, &self.resource, value).await
     }

@@ -121,7 +121,7 @@ pub struct Config {
 }
 
 /// Gets the API with the user's permissions, and resource, namespace and name of an object. Returns the response.
-type Explain = fn(ApiService, [String; 3]) -> BoxFuture<'static, Result<serde_json::Value, api::Status>>;
+type Explain = fn(ApiService, [String; 3]) -> BoxFuture<'static, Result<api::json::Value, api::Status>>;
 
 /// Configuration of the token authentication webhook.
 #[derive(Clone, Debug)]

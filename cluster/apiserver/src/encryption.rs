@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use api::Status;
+use api::json::json;
 use api::user::MASTERS;
 use http::StatusCode;
 use serde::Deserialize;
-use serde_json::json;
 
 use crate::authz::AuthorizedRequest;
 use crate::call::fence_of;

@@ -26,7 +26,8 @@
 //!   logs, sessions and proxies; `nodes`: connections to agents and pods; `socket`: logs and watches over WebSockets
 //! - `stall_monitor`: ends responses whose clients accept no data
 //! - `meta`: discovery, OpenAPI, health, metrics; `aggregate`: API aggregation (APIServices)
-//! - `protobuf_cache`: encodings of recently listed objects
+//! - `encoding_cache`: other forms of recently read objects; `unchanged_applies`: repeated applies without an effect
+//! - `heartbeats`: those of nodes, outside of the log
 //! - `resource_metrics`: `metrics.k8s.io`; `views`: search in logs, usage and causes; `open_requests`: their limits; `console`: its files
 //! - `join`: joining servers; `store_administration`: members and snapshots of the store
 //! - `encryption`: encryption at rest
@@ -46,8 +47,10 @@ mod call;
 mod config;
 mod connect;
 mod console;
+mod encoding_cache;
 mod encryption;
 mod fairness;
+mod heartbeats;
 mod in_process;
 mod join;
 mod key_reports;
@@ -56,7 +59,6 @@ mod metrics;
 mod nodes;
 mod non_resource;
 mod open_requests;
-mod protobuf_cache;
 mod reply;
 mod request;
 mod resource_metrics;
@@ -70,6 +72,7 @@ mod stall_monitor;
 mod start_error;
 mod store_administration;
 mod sub;
+mod unchanged_applies;
 mod verbs;
 mod version;
 mod views;

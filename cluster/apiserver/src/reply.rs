@@ -3,6 +3,7 @@
 use std::io::Write as _;
 
 use api::Status;
+use api::json::Value;
 use api::protobuf::NotEncodable;
 use bytes::Bytes;
 use flate2::Compression;
@@ -11,7 +12,6 @@ use http::header::{
     CACHE_CONTROL, CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER, VARY,
 };
 use http::{Response, StatusCode};
-use serde_json::Value;
 
 use crate::body::ApiBody;
 use crate::request::{MediaType, Negotiated};
@@ -82,7 +82,7 @@ fn convert_media_type(media_type: MediaType, body: &Bytes) -> Result<Bytes, Stat
 
 /// Responds with a JSON value in the accepted media type.
 pub(crate) fn value(code: StatusCode, accept: Negotiated, body: &Value, pretty: bool) -> Reply {
-    json(code, accept, Bytes::from(body.to_string()), pretty)
+    json(code, accept, api::json_value::to_vec(body).into(), pretty)
 }
 
 /// Removes `kind` and `apiVersion` from an object of a built-in kind, as Kubernetes does in lists. Go clients drop

@@ -1,9 +1,9 @@
 //! Registrations of the running API servers: one key of the store per server, with a TTL.
 
+use api::json::Value;
 use api::reserved_addresses::ReservedAddresses;
 use registry::storage::View;
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde::Serialize;
 
 /// Key prefix of the registrations.
 pub(crate) const KEY_PREFIX: &str = "/trireme/servers/";
@@ -34,13 +34,13 @@ pub(crate) struct RunningServer {
 
 pub(crate) fn running_servers(view: &View) -> impl Iterator<Item = RunningServer> {
     view.range(KEY_PREFIX, None).filter_map(|object| {
-        let value: Value = object.parse().ok()?;
+        let value: Value = object.parse_value().ok()?;
         let text = |field: &str| value[field].as_str().unwrap_or_default().to_owned();
         Some(RunningServer {
             name: name_in(&object.key)?.to_owned(),
             address: text("address"),
             machine: text("machine"),
-            reserved: ReservedAddresses::deserialize(&value["reserved"]).unwrap_or_default(),
+            reserved: api::json::from_value(value["reserved"].clone()).unwrap_or_default(),
         })
     })
 }

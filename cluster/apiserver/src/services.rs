@@ -37,7 +37,11 @@ pub(crate) struct Services {
     pub agents: Arc<Agents>,
     pub resource_metrics: Arc<Collector>,
     pub open_requests: crate::open_requests::OpenRequests,
-    pub protobuf_cache: crate::protobuf_cache::ProtobufCache,
+    pub encodings: crate::encoding_cache::EncodingCache,
+    pub unchanged_applies: crate::unchanged_applies::UnchangedApplies,
+    pub heartbeats: crate::heartbeats::HeartbeatRelay,
+    /// Has a clone for each open watch of the pod network.
+    pub network_feeds: Arc<()>,
     pub metrics: Metrics,
     pub stall_monitor: Arc<StallMonitor>,
     /// Cancelled when the server stops: ends long-running responses.

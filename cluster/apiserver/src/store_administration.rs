@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::Status;
+use api::json::{Value, json};
 use futures::StreamExt;
 use http::header::CONTENT_TYPE;
 use http::{HeaderValue, Response, StatusCode};
 use serde::Deserialize;
-use serde_json::{Value, json};
 use store::{Member, MembershipError};
 
 use crate::authz::AuthorizedRequest;

@@ -61,8 +61,9 @@ async fn served_resources(client: &Client) -> Result<Registry, kube::Error> {
     let api: Api<DynamicObject> = Api::all_with(client.clone(), &definitions());
     let mut registry = Registry::builtin();
     let definitions = api.list(&ListParams::default()).await?.items;
-    for definition in definitions.into_iter().filter(|definition| is_served(&definition.data)) {
-        let definition = serde_json::to_value(definition).map_err(kube::Error::SerdeError)?;
+    for definition in definitions.into_iter().filter(|definition| is_served(&definition.data.clone().into()))
+    {
+        let definition = api::json::to_value(definition).map_err(kube::Error::SerdeError)?;
         registry = registry.with_crd(&definition);
     }
     Ok(registry)
@@ -73,14 +74,14 @@ fn checked(
     policy: &ValidatingAdmissionPolicy,
     registry: &Registry,
 ) -> Result<ValidatingAdmissionPolicy, serde_json::Error> {
-    let warnings = expression_warnings(&serde_json::to_value(policy)?, registry);
+    let warnings = expression_warnings(&api::json::to_value(policy)?, registry);
     let mut next = policy.clone();
     let status = next.status.get_or_insert_default();
     status.observed_generation = policy.metadata.generation;
     status.type_checking = Some(TypeChecking {
         expression_warnings: match warnings.is_empty() {
             true => None,
-            false => Some(serde_json::from_value(serde_json::to_value(warnings)?)?),
+            false => Some(api::json::from_value(api::json::to_value(warnings)?)?),
         },
     });
     Ok(next)

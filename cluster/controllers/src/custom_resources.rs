@@ -168,7 +168,7 @@ fn plan(definition: &DynamicObject) -> Task {
     let (group, plural) = (text(&spec["group"]), text(&spec["names"]["plural"]));
     // The objects of this name belong to a built-in resource.
     let is_builtin = BUILTIN.preferred(&group, &plural).is_some();
-    if is_builtin || !is_served(&definition.data) {
+    if is_builtin || !is_served(&definition.data.clone().into()) {
         return Task::RemoveFinalizer;
     }
     let versions = spec["versions"].as_array().map(Vec::as_slice).unwrap_or_default();

@@ -9,6 +9,7 @@ use crate::{
     controller::{Controller, mapped_keys, run_controller},
     objects::uid_precondition,
 };
+use api::json::Value;
 use api::{
     kinds::flow_control::{
         bootstrap::{mandatory, suggested},
@@ -22,7 +23,6 @@ use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
 use kube::{Api, Resource, api::PostParams};
 use serde::Serialize;
-use serde_json::Value;
 use std::{collections::BTreeSet, time::Duration};
 
 const GROUP: &str = "flowcontrol.apiserver.k8s.io";
@@ -100,7 +100,7 @@ impl Write {
     where
         K: Cacheable + Resource<DynamicType = ()> + Serialize,
     {
-        let parse = |object| serde_json::from_value::<K>(object).map_err(kube::Error::SerdeError);
+        let parse = |object| api::json::from_value::<K>(object).map_err(kube::Error::SerdeError);
         let name_of = |object: &K| object.meta().name.clone().unwrap_or_default();
         let parameters = PostParams::default();
         let written = match self {
@@ -137,7 +137,7 @@ impl Write {
 }
 
 fn values<K: Cacheable + Serialize>(cache: &Cache<K>) -> Vec<Value> {
-    let value = |object: &K| serde_json::to_value(object).expect("an object of the API is JSON");
+    let value = |object: &K| api::json::to_value(object).expect("an object of the API is JSON");
     cache.list().iter().map(|object| value(object)).collect()
 }
 
@@ -187,7 +187,7 @@ fn plan(schemas: &[Value], levels: &[Value], now: Timestamp) -> (Vec<Write>, Vec
 mod tests {
     use super::*;
     use crate::testing::at;
-    use serde_json::json;
+    use api::json::json;
 
     /// Returns the schemas and levels after the planned writes.
     fn apply(mut schemas: Vec<Value>, mut levels: Vec<Value>) -> (Vec<Value>, Vec<Value>) {

@@ -93,7 +93,9 @@ impl LegacyTokenCleaner {
     fn secrets_of_pods(&self, namespace: &str) -> HashSet<String> {
         let mut names = HashSet::new();
         for pod in self.context.caches.pods.list_in(namespace) {
-            names.extend(api::pod_references::of(&json!(*pod)).secrets.into_iter().map(str::to_owned));
+            names.extend(
+                api::pod_references::of(&api::json::json!(*pod)).secrets.into_iter().map(str::to_owned),
+            );
         }
         names
     }

@@ -1,7 +1,7 @@
 //! Comparison of pod templates.
 
+use api::json::Value;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
-use serde_json::Value;
 
 /// Returns whether both templates create the same pods. Stored objects have the defaults of the server version
 /// that wrote them: a default missing in one of them makes no difference, so that an upgrade replaces no pods.
@@ -10,7 +10,7 @@ pub(crate) fn same_template(a: &PodTemplateSpec, b: &PodTemplateSpec) -> bool {
 }
 
 fn with_defaults(template: &PodTemplateSpec) -> Value {
-    let mut value = serde_json::to_value(template).expect("a pod template is JSON");
+    let mut value = api::json::to_value(template).expect("a pod template is JSON");
     api::kinds::default_pod_template(&mut value);
     value
 }
@@ -19,7 +19,7 @@ fn with_defaults(template: &PodTemplateSpec) -> Value {
 mod tests {
     use super::*;
     use crate::testing::object;
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     #[test]
     fn defaults_make_no_difference() {
@@ -41,7 +41,7 @@ mod tests {
         ] {
             assert_eq!(same_template(&bare, &template(more.clone())), same, "{more}");
         }
-        let mut complete: PodTemplateSpec = object(with_defaults(&bare));
+        let mut complete: PodTemplateSpec = object(with_defaults(&bare).into());
         assert!(same_template(&bare, &complete));
         complete.spec.as_mut().unwrap().termination_grace_period_seconds = Some(5);
         assert!(!same_template(&bare, &complete));

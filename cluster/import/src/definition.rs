@@ -1,6 +1,6 @@
 //! Conversion of CustomResourceDefinitions from `v1beta1`, in which all releases of Kubernetes store them, to `v1`.
 
-use serde_json::{Value, json};
+use api::json::{Value, json};
 
 /// Fields of a version that `v1beta1` has in the spec if they are the same in all versions, with their names there.
 const SHARED: [(&str, &str); 4] = [

@@ -1,7 +1,7 @@
 //! Address ranges of the old cluster, as its objects show them.
 
+use api::json::Value;
 use ipnet::IpNet;
-use serde_json::Value;
 
 use super::rules::{common_range, one_per_family};
 
@@ -63,7 +63,7 @@ impl Networks {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use api::json::json;
 
     use super::*;
 

@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use api::json::{Value, json};
 use api::pipeline::{default, prepare_create};
 use api::{Ctx, Registry, Resource, Status, User, conversion, protobuf};
 use jiff::Timestamp;
 use registry::alloc::reservations;
 use registry::write::encoded;
-use serde_json::{Value, json};
 use store::Put;
 use store::offline::ImportedObject;
 

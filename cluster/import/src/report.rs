@@ -22,7 +22,7 @@ impl Report {
     }
 
     /// Counts an object whose kind, annotations or labels Trireme does not act on.
-    pub fn note_foreign(&mut self, object: &serde_json::Value) {
+    pub fn note_foreign(&mut self, object: &api::json::Value) {
         let kind = object["kind"].as_str().unwrap_or_default();
         let keys =
             foreign_keys(object).filter(|_| matches!(kind, "Service" | "Node")).map(|(_, advice)| advice);

@@ -1,8 +1,8 @@
 //! Rules of the import: excluded objects, and old API versions that can be read as current ones.
 
+use api::json::Value;
 use ipnet::IpNet;
 use jiff::{SignedDuration, Timestamp};
-use serde_json::Value;
 
 /// Kubernetes' default of `--event-ttl`. The database has the expiry of Events in a separate place.
 const EVENT_TTL: SignedDuration = SignedDuration::from_hours(1);
@@ -143,7 +143,7 @@ pub fn common_range(nodes: impl Iterator<Item = IpNet>) -> Option<IpNet> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use api::json::json;
 
     use super::*;
 

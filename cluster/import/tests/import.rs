@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use api::json::{Value, json};
 use import::{Imported, OldKeys, Row, Rows};
 use jiff::Timestamp;
 use pki::ImportedKeys;
-use serde_json::{Value, json};
 use store::offline::{self, ImportedObject};
 
 /// Files of the old clusters, and the objects that their API server returned.

@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
+use api::json::Value;
 use api::resource::Family;
 use api::{Resource, Status, conversion};
 use bytes::Bytes;
-use serde_json::Value;
 
 use crate::storage::Object;
 use crate::webhook::{Caller, WebhookCredentials, Webhooks};
@@ -31,6 +31,9 @@ pub async fn for_write(webhooks: &Webhooks, stored: Stored, write: &Write<'_>) -
         Some(_) => {
             let stale =
                 stored.value["apiVersion"] != conversion::storage_api_version(write.resource).as_str();
+            if !stale && write.resource.serves_stored(stored.object.revision) {
+                return Ok(stored);
+            }
             let value = served(webhooks, write.resource, stored.value).await?;
             Ok(Stored { object: stored.object, value, stale })
         }
@@ -59,7 +62,7 @@ pub async fn served_objects(
     resource: &Resource,
     objects: &[Object],
 ) -> Result<Vec<Value>, Status> {
-    let values: Vec<Value> = objects.iter().map(Object::parse).collect::<Result<_, _>>()?;
+    let values: Vec<Value> = objects.iter().map(Object::parse_value).collect::<Result<_, _>>()?;
     served_all(webhooks, resource, values).await
 }
 
@@ -172,7 +175,7 @@ async fn call_webhook(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use api::json::json;
 
     use super::*;
 

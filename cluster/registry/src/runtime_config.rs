@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use api::json::Value;
 use api::{Registry, Resource};
-use serde_json::Value;
 
 /// Keys of the built-in resource metrics. Only these keys affect them: in Kubernetes another server provides them.
 const RESOURCE_METRICS: [&str; 2] = ["metrics.k8s.io/v1", "metrics.k8s.io/v1beta1"];

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
+use api::json::Value;
 use api::kinds::custom_resource_definition::is_served;
 use api::openapi::{self, Foreign, Served};
 use api::{Registry, Resource, discovery};
@@ -11,7 +12,6 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures::StreamExt;
 use parking_lot::Mutex;
-use serde_json::Value;
 use tokio::sync::watch;
 
 use crate::runtime_config::RuntimeConfig;
@@ -145,9 +145,9 @@ fn served(resource: &Resource) -> Served {
 
 /// Schema of a custom resource, including its selectable fields.
 fn published(resource: &Resource, version: &Value) -> Value {
-    let mut schema = version["schema"]["openAPIV3Schema"].clone();
+    let mut schema = version["schema"]["openAPIV3Schema"].detached();
     let fields: Vec<Value> =
-        resource.selectable.iter().map(|field| serde_json::json!({"fieldPath": field.path})).collect();
+        resource.selectable.iter().map(|field| api::json::json!({"fieldPath": field.path})).collect();
     if !fields.is_empty() && schema.is_object() {
         schema[openapi::SELECTABLE] = fields.into();
     }
@@ -204,7 +204,7 @@ impl ServedCell {
             if taken.get(key) == Some(&object.revision) {
                 continue;
             }
-            match object.parse::<Value>() {
+            match object.parse_value() {
                 Ok(definition) => {
                     let before = registry.as_ref().unwrap_or(&base.registry);
                     let name = key.strip_prefix(DEFINITIONS).unwrap_or(key);

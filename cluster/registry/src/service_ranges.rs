@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
+use api::json::Value;
 use ipnet::IpNet;
-use serde_json::Value;
 
 use crate::storage::View;
 

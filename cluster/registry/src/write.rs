@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use api::json::Value;
 use api::pipeline::encode;
 use api::{Ctx, Resource, Status, User};
-use serde_json::Value;
 use std::time::Duration;
 use store::{Guard, Op, Put};
 

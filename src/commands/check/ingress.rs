@@ -100,7 +100,7 @@ fn read_path(path: &Path, namespace: &str, objects: &mut Objects) -> Result<()> 
             false => bytes = std::fs::read(path)?,
         }
         let mut all = files::parse(&decode(bytes)?)?.into_iter();
-        all.try_for_each(|object| objects.add(object, namespace)).map_err(|error| anyhow!(error))
+        all.try_for_each(|object| objects.add(object.into(), namespace)).map_err(|error| anyhow!(error))
     };
     read().with_context(|| path.display().to_string())
 }

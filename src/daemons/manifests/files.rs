@@ -7,7 +7,7 @@ use std::time::SystemTime;
 
 use anyhow::{Result, anyhow, ensure};
 use api::config_file::{documents, has_manifest_ending};
-use serde_json::Value;
+use api::json::Value;
 
 /// Ending of a file that switches off the manifest of the same name, as in k3s.
 const SKIP: &str = ".skip";

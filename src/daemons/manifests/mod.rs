@@ -12,10 +12,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
+use api::json::Value;
 use client::{EventType, Recorder};
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind, Patch, PatchParams};
 use kube::discovery::{self, Scope};
-use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::support::errors;

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, anyhow, bail};
+use api::json::Value;
 use api::pod_security;
 use api::quota::LimitedResource;
 use apiserver::{AdmissionConfig, EventLimits, ImagePolicy, WebhookCredentials};
 use serde::Deserialize;
-use serde_json::Value;
 
 /// `apiserver.config.k8s.io/v1` AdmissionConfiguration.
 #[derive(Debug, Deserialize)]
@@ -120,7 +120,7 @@ struct QuotaLimits {
 }
 
 fn read<T: serde::de::DeserializeOwned>(value: Value) -> Result<T, String> {
-    serde_json::from_value(value).map_err(|error| error.to_string())
+    api::json::from_value(value).map_err(|error| error.to_string())
 }
 
 /// Removes apiVersion and kind, which must be one of `kinds`.
@@ -145,7 +145,7 @@ fn parse<T: serde::de::DeserializeOwned>(path: &Path) -> Result<T> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use api::json::json;
 
     use super::*;
 

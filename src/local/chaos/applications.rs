@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
+use api::json::Value;
 use faults::StopRequest;
-use serde_json::Value;
 
 use crate::daemons::manifests::{self, files};
 use crate::local::local_cluster::{self, layout};

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use agent::contact::ContactRecord;
 use agent::contact::neighbours::MONITOR_GRACE;
+use api::json::{Value, json};
 use api::meta;
 use api::value::{ensure, get, set};
 use client::fencing::{FENCES, fences};
 use k8s_openapi::api::core::v1::Node;
-use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use crate::api::{Author, Store, condition};

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use api::codec::FieldValidation;
+use api::json::{Value, json};
 use api::{Ctx, Registry, Status, User, node_restriction, pipeline};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, Toleration};
-use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 /// Annotation with the hash of the manifest. It changes with the file.
@@ -78,7 +78,7 @@ pub fn parse(bytes: &[u8], file: &Path, node: &str, now: Timestamp) -> Result<Po
     tolerate_no_execute(&mut pod);
     // Write access to a file on the node must not give access to the cluster's Secrets. The API would also reject the
     // mirror pod.
-    let mirror_object = serde_json::to_value(mirror(&pod, node, "")).unwrap_or_default();
+    let mirror_object = api::json::to_value(mirror(&pod, node, "")).unwrap_or_default();
     node_restriction::create_pod(node, "", &mirror_object).map_err(ManifestError::References)?;
     Ok(pod)
 }
@@ -120,7 +120,7 @@ pub fn mirror(pod: &Pod, node: &str, node_uid: &str) -> Pod {
     mirror.metadata.uid = None;
     mirror.metadata.creation_timestamp = None;
     mirror.metadata.generation = None;
-    mirror.metadata.owner_references = serde_json::from_value(json!([
+    mirror.metadata.owner_references = api::json::from_value(json!([
         {"apiVersion": "v1", "kind": "Node", "name": node, "uid": node_uid, "controller": true}
     ]))
     .ok();

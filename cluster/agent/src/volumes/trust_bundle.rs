@@ -37,7 +37,7 @@ pub fn trust_anchors(
             (named.collect(), TrustBundleError::NotFound(name.clone()))
         }
         (None, Some(signer)) => {
-            let selector = LabelSelector::from_value(&serde_json::json!(source.label_selector))
+            let selector = LabelSelector::from_value(&api::json::json!(source.label_selector))
                 .map_err(TrustBundleError::Selector)?;
             let matching = all.iter().filter(|bundle| {
                 let label = |key: &str| bundle.labels().get(key).map(String::as_str);

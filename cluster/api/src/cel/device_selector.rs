@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use k8s_openapi::api::resource::v1::{Device, DeviceAttribute};
 use kube_cel::cel::objects::Key;
-use serde_json::Value;
 
 use super::values::{map_of, opaque, text};
 use super::{
     Activation, Check, Decision, EvalError, Program, Scope, Type, Val, call_with_text, check, evaluate,
     type_name,
 };
+use crate::json::Value;
 use crate::quantity::Quantity;
 
 const VARIABLE: &str = "device";
@@ -126,7 +126,7 @@ impl Activation for DeviceVariable {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use crate::json::json;
 
     use super::*;
 
@@ -135,7 +135,7 @@ mod tests {
         let attributes = json!({ "model": { "string": "a" }, "pci.io/bus": { "int": 3 }, "cuda": { "version": "12.1.0" } });
         let device =
             json!({ "name": "d", "attributes": attributes, "capacity": { "memory": { "value": "80Gi" } } });
-        let device = DeviceVariable::new("gpu.io", &serde_json::from_value(device).unwrap());
+        let device = DeviceVariable::new("gpu.io", &crate::json::from_value(device).unwrap());
         for (source, expected) in [
             ("device.driver == 'gpu.io' && device.attributes['gpu.io'].model == 'a'", "Ok(true)"),
             ("cel.bind(pci, device.attributes['pci.io'], pci.bus > 3)", "Ok(false)"),

@@ -1,9 +1,9 @@
 //! CEL expressions in configuration files: over one variable with a JSON value.
 
 use kube_cel::cel::common::ast::{EntryExpr, Expr, IdedExpr, LiteralValue};
-use serde_json::Value;
 
 use super::{Activation, Check, Decision, EvalError, Program, Scope, Type, Val, check, evaluate, to_json};
+use crate::json::Value;
 
 /// A compiled and type-checked expression.
 #[derive(Debug)]
@@ -97,7 +97,7 @@ fn reads(expression: &IdedExpr, variable: &str, field: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use crate::json::json;
 
     use super::*;
 

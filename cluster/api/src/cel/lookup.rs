@@ -2,11 +2,11 @@
 //! final value is converted to a CEL value.
 
 use kube_cel::cel::common::ast::{Expr, IdedExpr, LiteralValue, operators};
-use serde_json::Value;
 
 use super::EvalError;
 use super::eval::{Eval, no_key, no_overload};
 use super::values::{Val, as_optional, from_json, optional};
+use crate::json::Value;
 
 /// Result of resolving a path.
 struct Found<'a> {

@@ -46,7 +46,7 @@ pub use types::{Fields, ObjectType, Type};
 pub use unordered::{ItemKey, UnorderedLists};
 pub use values::{Constructed, Val, from_json, to_json, type_name};
 
-use serde_json::Value;
+use crate::json::Value;
 
 /// Cost limit of an evaluation (Kubernetes' `PerCallLimit`): about 0.1 s.
 pub const CALL_LIMIT: u64 = 1_000_000;

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use crate::json::{Map, Number, Value};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kube_cel::cel::objects::{Key, Map as CelMap, Opaque, OptionalValue};
-use serde_json::{Map, Number, Value};
 
 /// A value of CEL.
 pub type Val = kube_cel::cel::Value;
@@ -189,7 +189,7 @@ impl<'a, I: Iterator<Item = &'a Val>> CountEach for I {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use crate::json::json;
 
     use super::*;
 

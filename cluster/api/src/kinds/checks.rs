@@ -4,9 +4,8 @@ use std::collections::HashSet;
 
 use std::net::IpAddr;
 
-use serde_json::Value;
-
 use crate::field::{self, FieldError};
+use crate::json::Value;
 use crate::meta::{self, IMMUTABLE};
 use crate::names;
 use crate::quantity::Quantity;

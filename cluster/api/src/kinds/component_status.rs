@@ -1,10 +1,10 @@
 //! ComponentStatus.
 
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::builtin::{Builtin, Col};
 use crate::columns::name_cell;
+use crate::json::Value;
 use crate::resource::{Resource, Strategy};
 use crate::value::{items, text};
 

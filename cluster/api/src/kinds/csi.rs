@@ -3,10 +3,10 @@
 use std::collections::HashSet;
 
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 use super::checks::Errors;
 use crate::field::FieldError;
+use crate::json::{Value, json};
 use crate::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col};

@@ -4,11 +4,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use base64::Engine;
-use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use super::builtin::GET_PATCH_UPDATE;
 use crate::columns::Column;
+use crate::json::Value;
 use crate::meta::NameRule;
 use crate::resource::{
     Custom, Family, Member, Resource, SelectableField, StatusMetadata, Storage, Strategy, Subresource,

@@ -1,12 +1,12 @@
 //! Deployment.
 
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::checks::Errors;
 use super::pod_spec;
 use crate::context::Ctx;
 use crate::field::FieldError;
+use crate::json::Value;
 use crate::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col, GET_PATCH_UPDATE};

@@ -1,10 +1,10 @@
 //! Lease.
 
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::checks::Errors;
 use crate::field::FieldError;
+use crate::json::Value;
 use crate::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col};

@@ -1,11 +1,11 @@
 //! Namespace.
 
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 use super::checks::Errors;
 use crate::context::Ctx;
 use crate::field::FieldError;
+use crate::json::{Value, json};
 use crate::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col, GET_PATCH_UPDATE};

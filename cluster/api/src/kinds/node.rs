@@ -3,10 +3,10 @@
 use std::collections::HashSet;
 
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::checks::Errors;
 use crate::field::{FieldError, FieldErrorKind};
+use crate::json::Value;
 use crate::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col, GET_PATCH_UPDATE};
@@ -248,7 +248,7 @@ fn validate_annotations(annotations: &Value, errors: &mut Errors) {
         Some(Err(error)) => errors.invalid(PATH, TAINTS, error.to_string()),
         _ => {}
     }
-    let avoided = match given(AVOID).map(serde_json::from_str::<Option<serde_json::Map<String, Value>>>) {
+    let avoided = match given(AVOID).map(serde_json::from_str::<Option<crate::json::Map>>) {
         Some(Ok(Some(avoided))) => Value::Object(avoided),
         Some(Err(error)) => return errors.invalid(format!("{PATH}.AvoidPods"), AVOID, error.to_string()),
         _ => return,

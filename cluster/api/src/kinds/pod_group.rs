@@ -3,12 +3,12 @@
 use std::collections::HashSet;
 
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::builtin::{Builtin, Col, GET_PATCH_UPDATE};
 use super::checks::Errors;
 use crate::columns::{age_cell, name_cell, or_none};
 use crate::field::FieldError;
+use crate::json::Value;
 use crate::names;
 use crate::resource::{Resource, Strategy};
 use crate::value::{get, has, int, items, text};

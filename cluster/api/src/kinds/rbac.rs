@@ -1,10 +1,10 @@
 //! RBAC: Role, ClusterRole and their bindings.
 
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::checks::{Errors, is_invalid_selector};
 use crate::field::FieldError;
+use crate::json::Value;
 use crate::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col};

@@ -2,10 +2,9 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use serde_json::Value;
-
 use super::checks::Errors;
 use crate::field::{FieldError, FieldErrorKind};
+use crate::json::Value;
 use crate::names;
 use crate::pod_resources::PodResources;
 use crate::quantity::Quantity;
@@ -103,7 +102,7 @@ pub fn of_container(resources: &Value, path: &str, claims: &Claims<'_>, errors: 
 /// Validates the overhead of a pod or RuntimeClass; errors have the form of those for limits.
 pub fn overhead(amounts: &Value, path: &str, errors: &mut Errors) {
     if !amounts.is_null() {
-        requirements(&serde_json::json!({"limits": amounts}), path, container_name, errors);
+        requirements(&crate::json::json!({"limits": amounts}), path, container_name, errors);
     }
 }
 

@@ -1,10 +1,9 @@
 //! Reviews, which are answered on create but never stored: TokenReview, SubjectAccessReview and others.
 
-use serde_json::Value;
-
 use super::builtin::Builtin;
 use super::checks::Errors;
 use crate::field::FieldError;
+use crate::json::Value;
 use crate::resource::{Resource, Strategy};
 use crate::value::{get, has, items, text};
 

@@ -1,12 +1,12 @@
 //! ServiceAccount.
 
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::builtin::{Builtin, Col};
 use super::warn;
 use crate::columns::{age_cell, name_cell};
 use crate::context::Ctx;
+use crate::json::Value;
 use crate::resource::{Resource, Strategy};
 use crate::value::{get, items_mut};
 

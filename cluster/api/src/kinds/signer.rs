@@ -1,9 +1,8 @@
 //! Rules about signers, which certificate requests, trust bundles and projected volumes share.
 
-use serde_json::Value;
-
 use super::checks::{Errors, NameCheck};
 use crate::field::FieldError;
+use crate::json::Value;
 use crate::meta::NameRule;
 use crate::names;
 use crate::value::members;

@@ -1,12 +1,12 @@
 //! StorageVersionMigration.
 
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::builtin::{Builtin, GET_PATCH_UPDATE};
 use super::checks::Errors;
 use crate::columns::name_cell;
 use crate::field::FieldError;
+use crate::json::Value;
 use crate::names;
 use crate::resource::{Resource, Strategy};
 use crate::value::{get, items, text};

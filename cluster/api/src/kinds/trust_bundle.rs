@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::builtin::Builtin;
 use super::checks::Errors;
 use super::signer;
 use crate::columns::{name_cell, or_none};
 use crate::field::FieldError;
+use crate::json::Value;
 use crate::meta::NameRule;
 use crate::pem;
 use crate::resource::{Resource, Strategy};

@@ -3,10 +3,10 @@
 use std::sync::LazyLock;
 
 use regex::Regex;
-use serde_json::Value;
 
 use super::checks::Errors;
 use crate::field::FieldError;
+use crate::json::Value;
 use crate::names;
 use crate::value::{flag, get, has, int, items, members, text};
 

@@ -1,11 +1,10 @@
 //! Validation of a PersistentVolume's spec, which may also be inline in a VolumeAttachment.
 
-use serde_json::Value;
-
 use super::checks::Errors;
 use super::pod_spec;
 use super::volume_source::{self, Owner};
 use crate::field::FieldError;
+use crate::json::Value;
 use crate::meta::IMMUTABLE;
 use crate::names;
 use crate::value::{get, has, items, members, remove, same, text};
@@ -142,7 +141,7 @@ fn access_modes(spec: &Value, path: &str, errors: &mut Errors) {
 }
 
 fn capacity(capacity: &Value, path: &str, errors: &mut Errors) {
-    let names = capacity.as_object().map_or(0, serde_json::Map::len);
+    let names = capacity.as_object().map_or(0, crate::json::Map::len);
     if names == 0 {
         errors.required(path, "");
     }

@@ -3,8 +3,8 @@
 use std::net::{IpAddr, Ipv6Addr};
 
 use ipnet::IpNet;
-use serde_json::Value;
 
+use crate::json::Value;
 use crate::names;
 use crate::quantity::Quantity;
 use crate::value::{get, items, text, texts};

@@ -1,9 +1,8 @@
 //! Validation that the kinds with a pod template share.
 
-use serde_json::Value;
-
 use super::checks::{Errors, is_invalid_selector};
 use super::pod_spec;
+use crate::json::Value;
 use crate::selector::LabelSelector;
 use crate::value::{get, has, int, items, members, text};
 

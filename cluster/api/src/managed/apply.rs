@@ -1,7 +1,5 @@
 //! Server-side apply.
 
-use serde_json::{Map, Value};
-
 use super::compare::compare;
 use super::entries::{self, Conflicts, Entries, Entry, Identity};
 use super::merge::{merge, remove};
@@ -10,7 +8,8 @@ use super::set::{Element, Set};
 use super::typed::{Place, Shape, by_identity, to_set, with_named_fields};
 use super::update::{self, NEVER_OWNED, empty_like, format_time, reconciled, without_list};
 use super::{ApplyError, Conflict, Writer};
-use crate::schema::{self, Schema};
+use crate::json::{Map, Value};
+use crate::schema::{self, Schema, Scope};
 use crate::value::{MOST_PROBLEMS, brief};
 
 /// Manager of the fields that existed before the first apply, if the object had no managedFields.
@@ -141,7 +140,7 @@ impl Applier<'_> {
         };
         if self.schema.builtin {
             // Removes nulls and empty values, like Kubernetes' decoding into a struct.
-            schema::prune(self.schema, &mut object);
+            schema::prune_in(Scope::Changed, self.schema, &mut object);
         }
         let changes = compare(self.place, self.live, &object).without(&self.reset);
         let conflicts = entries.conflicts(Some(&self.id), &changes);
@@ -288,7 +287,7 @@ pub(super) fn conflict_error(conflicts: Conflicts) -> ApplyError {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use crate::json::json;
 
     use super::*;
 

@@ -2,11 +2,10 @@
 
 use std::cmp::Ordering;
 
-use serde_json::{Map, Value};
-
 use super::set::{Element, Node, Set, compare_values};
 use super::typed::{Place, Shape, by_identity};
 use crate::deadline;
+use crate::json::{Map, Value};
 use crate::schema::Schema;
 
 /// Result of a comparison. The sets are disjoint.
@@ -82,7 +81,7 @@ fn changed_node(place: Place<'_>, old: Option<&Value>, new: Option<&Value>) -> C
     changes
 }
 
-fn maps(place: Place<'_>, old: &Map<String, Value>, new: &Map<String, Value>, changes: &mut Changes) {
+fn maps(place: Place<'_>, old: &Map, new: &Map, changes: &mut Changes) {
     let mut added = new.len();
     for (name, value) in old {
         let now = new.get(name);
@@ -146,7 +145,7 @@ fn items(place: Place<'_>, old: &[Identified<'_>], new: &[Identified<'_>]) -> Ch
 
 enum Pair<'a> {
     Leaf,
-    Maps(Option<&'a Map<String, Value>>, Option<&'a Map<String, Value>>),
+    Maps(Option<&'a Map>, Option<&'a Map>),
     Lists(&'a Schema, &'a [Value], &'a [Value]),
 }
 

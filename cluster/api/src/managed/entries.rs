@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
-use serde_json::{Map, Value};
 
 use super::compare::Comparison;
 use super::set::Set;
+use crate::json::{Map, Value};
 
 /// Maximum update managers. The oldest ones beyond it are merged into [`OLD_UPDATES`].
 pub(super) const MAX_UPDATE_MANAGERS: usize = 10;

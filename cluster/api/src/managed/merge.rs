@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Map, Value};
-
 use super::set::{Element, Set};
 use super::typed::{Place, Shape, identify};
 use crate::deadline;
+use crate::json::{Map, Value};
 use crate::schema::Schema;
 
 /// Merges `config` into `live` without removing anything. Lists take the order of the configuration; other items keep
@@ -14,18 +13,17 @@ use crate::schema::Schema;
 pub(super) fn merge(place: Place<'_>, live: &Value, config: &Value) -> Value {
     match (place.shape(live), place.shape(config)) {
         (Shape::Map(live), Shape::Map(config)) => {
-            let mut merged = Map::new();
-            for (name, value) in live {
-                let out = match config.get(name) {
-                    Some(wanted) => merge(place.child(name), value, wanted),
-                    None => value.clone(),
-                };
-                merged.insert(name.clone(), out);
-            }
+            // The result shares what stays the same.
+            let mut merged = live.clone();
             for (name, wanted) in config {
-                if !live.contains_key(name) {
-                    merged.insert(name.clone(), wanted.clone());
-                }
+                let value = match live.get(name) {
+                    Some(value) if value == wanted => continue,
+                    Some(value) => {
+                        Some(merge(place.child(name), value, wanted)).filter(|merged| merged != value)
+                    }
+                    None => Some(wanted.clone()),
+                };
+                merged.extend(value.map(|value| (name.clone(), value)));
             }
             Value::Object(merged)
         }
@@ -152,7 +150,7 @@ fn remove_below(place: Place<'_>, value: &Value, removed: &Set) -> Value {
     })
 }
 
-fn remove_fields(place: Place<'_>, map: &Map<String, Value>, removed: &Set) -> Option<Map<String, Value>> {
+fn remove_fields(place: Place<'_>, map: &Map, removed: &Set) -> Option<Map> {
     let mut left = Map::new();
     let mut matched = false;
     for (name, value) in map {

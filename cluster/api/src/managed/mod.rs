@@ -19,8 +19,8 @@ mod versions;
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
-use serde_json::Value;
 
+use crate::json::Value;
 use crate::schema::Schema;
 
 /// The writer of a request: field manager, version, subresource and time.

@@ -1,10 +1,9 @@
 //! Merging a configuration into an object without managedFields.
 
-use serde_json::Value;
-
 use super::merge::merge;
 use super::schema_errors::schema_errors;
 use super::typed::{Place, Shape};
+use crate::json::Value;
 use crate::schema::Schema;
 use crate::value::{MOST_PROBLEMS, brief};
 

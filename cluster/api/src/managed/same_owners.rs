@@ -3,10 +3,9 @@
 //! They are recognized by looking up the changed fields in the FieldsV1 documents, which then need not be parsed into sets
 //! and written again.
 
-use serde_json::Value;
-
 use super::entries::{Identity, MAX_UPDATE_MANAGERS};
 use super::set::{Element, Set};
+use crate::json::Value;
 
 /// Returns whether the update leaves the fields of all entries of `list` as they are. `taken` are the fields that it
 /// gives to `writer` alone, and `released` those that it takes from all managers.

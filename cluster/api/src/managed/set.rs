@@ -1,10 +1,12 @@
 //! Sets of field paths, and their FieldsV1 encoding.
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
 use std::fmt;
 
-use serde_json::{Map, Number, Value};
+use crate::json::{Map, Number, Value};
+use crate::json_reader::{InvalidJson, JsonReader, Token};
+use crate::json_value::{self, write_string};
+use crate::sorted_map::SortedMap;
 
 /// An element of a path.
 #[derive(Clone, Debug)]
@@ -34,8 +36,9 @@ impl Element {
         match self {
             Self::Field(name) => ["f:", name].concat(),
             Self::Key(keys) => {
-                let keys: Map<String, Value> = keys.iter().cloned().collect();
-                format!("k:{}", Value::Object(keys))
+                let mut text = b"k:".to_vec();
+                json_value::write_object(&mut text, keys.iter().map(|(k, v)| (k, v)), json_value::write);
+                String::from_utf8(text).expect("JSON is UTF-8")
             }
             Self::Value(value) => format!("v:{value}"),
             Self::Index(index) => format!("i:{index}"),
@@ -54,10 +57,8 @@ impl Element {
             }
             "i" => Ok(Some(Self::Index(rest.parse().map_err(|_| bad())?))),
             "k" => {
-                let keys: Map<String, Value> = serde_json::from_str(rest).map_err(|_| bad())?;
-                let mut keys: Vec<(String, Value)> = keys.into_iter().collect();
-                keys.sort_by(|a, b| a.0.cmp(&b.0));
-                Ok(Some(Self::Key(keys)))
+                let Ok(Value::Object(keys)) = json_value::parse(rest.as_bytes()) else { return Err(bad()) };
+                Ok(Some(Self::Key(keys.into_iter().collect())))
             }
             _ => Ok(None),
         }
@@ -111,7 +112,10 @@ impl PartialOrd for Element {
 
 impl PartialEq for Element {
     fn eq(&self, other: &Self) -> bool {
-        self.cmp(other) == Ordering::Equal
+        match (self, other) {
+            (Self::Field(a), Self::Field(b)) => a == b,
+            _ => self.cmp(other) == Ordering::Equal,
+        }
     }
 }
 
@@ -169,9 +173,15 @@ fn compare_with_float(integer: i128, float: f64) -> Ordering {
 #[error("not a field path element: {0}")]
 pub struct BadFields(String);
 
+impl From<InvalidJson> for BadFields {
+    fn from(error: InvalidJson) -> Self {
+        Self(error.to_string())
+    }
+}
+
 /// A set of paths. It never contains the empty path.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Set(pub(super) BTreeMap<Element, Node>);
+pub struct Set(pub(super) SortedMap<Element, Node>);
 
 /// The part of a set below a path element. Every node is a member or has children.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -184,6 +194,25 @@ impl Node {
     pub(super) fn is_empty(&self) -> bool {
         !self.member && self.children.is_empty()
     }
+
+    /// Reads a part of a FieldsV1 document. Other values than objects have no fields.
+    fn read(reader: &mut JsonReader<'_>) -> Result<Self, BadFields> {
+        let (token, mut node) = (reader.token()?, Node::default());
+        if token == Token::Array {
+            reader.skip_rest(&token)?;
+        }
+        while token == Token::Object
+            && let Some(key) = reader.key()?
+        {
+            node.member |= key == ".";
+            match if key == "." { None } else { Element::decode(&key)? } {
+                Some(element) => drop(node.children.0.insert(element, Self::read(reader)?)),
+                None => drop(reader.raw()?),
+            }
+        }
+        node.member |= node.children.is_empty();
+        Ok(node)
+    }
 }
 
 impl Set {
@@ -195,13 +224,7 @@ impl Set {
         let Some((first, rest)) = path.split_first() else {
             return;
         };
-        let node = match self.0.contains_key(first) {
-            true => self.0.get_mut(first),
-            false => Some(self.0.entry(first.clone()).or_default()),
-        };
-        let Some(node) = node else {
-            return;
-        };
+        let node = self.0.get_or_insert_with(first.clone(), Node::default);
         match rest.is_empty() {
             true => node.member = true,
             false => node.children.insert(rest),
@@ -296,7 +319,7 @@ impl Set {
 
     /// Returns the number of paths.
     pub fn count(&self) -> usize {
-        self.0.values().map(|node| usize::from(node.member) + node.children.count()).sum()
+        self.0.iter().map(|(_, node)| usize::from(node.member) + node.children.count()).sum()
     }
 
     /// Calls `visit` for each path in order, parents first.
@@ -316,38 +339,35 @@ impl Set {
 
     /// Returns the FieldsV1 document.
     pub fn to_fields(&self) -> Value {
-        Value::Object(self.to_map(false))
+        let mut text = Vec::with_capacity(1024);
+        let depth = self.write(&mut text, false);
+        Value::Object(Map::from_text(str::from_utf8(&text).expect("JSON is UTF-8"), depth))
     }
 
-    fn to_map(&self, member: bool) -> Map<String, Value> {
-        let mut map = Map::new();
-        if member && !self.is_empty() {
-            map.insert(".".into(), Value::Object(Map::new()));
+    /// Appends the document with sorted keys, and returns its nesting depth.
+    fn write(&self, out: &mut Vec<u8>, is_member: bool) -> usize {
+        if self.is_empty() {
+            out.extend_from_slice(b"{}");
+            return 1;
         }
-        for (element, node) in &self.0 {
-            let below = node.children.to_map(node.member);
-            map.insert(element.encode(), Value::Object(below));
+        let mut children: Vec<_> = self.0.iter().map(|(element, node)| (element.encode(), node)).collect();
+        children.sort_by(|a, b| a.0.cmp(&b.0));
+        out.extend_from_slice(if is_member { br#"{".":{},"# } else { b"{" });
+        let mut deepest = 0;
+        for (key, node) in children {
+            write_string(out, &key);
+            out.push(b':');
+            deepest = deepest.max(node.children.write(out, node.member));
+            out.push(b',');
         }
-        map
+        out.pop();
+        out.push(b'}');
+        deepest + 1
     }
 
     /// Parses a FieldsV1 document.
     pub fn from_fields(fields: &Value) -> Result<Self, BadFields> {
-        let mut set = Self::default();
-        let Some(map) = fields.as_object() else {
-            return Ok(set);
-        };
-        for (key, below) in map {
-            if key == "." {
-                continue;
-            }
-            let Some(element) = Element::decode(key)? else {
-                continue;
-            };
-            let children = Self::from_fields(below)?;
-            let node = Node { member: children.is_empty() || below.get(".").is_some(), children };
-            set.0.insert(element, node);
-        }
-        Ok(set)
+        let text = json_value::to_vec(fields);
+        Ok(Node::read(&mut JsonReader::new(&text)?)?.children)
     }
 }

@@ -1,9 +1,8 @@
 //! Objects with their schema: the field paths that they consist of.
 
-use serde_json::{Map, Value};
-
 use super::set::{Element, Node, Set};
 use crate::deadline;
+use crate::json::{Map, Value};
 use crate::schema::builtin;
 use crate::schema::{Default as FieldDefault, Field, ListType, Schema, Type};
 
@@ -20,7 +19,7 @@ pub(super) struct Place<'a> {
 /// Ownership structure of a value.
 pub(super) enum Shape<'a> {
     Leaf,
-    Map(&'a Map<String, Value>),
+    Map(&'a Map),
     List(&'a Schema, &'a [Value]),
 }
 
@@ -150,7 +149,7 @@ pub(super) fn to_set(place: Place<'_>, value: &Value) -> Set {
     set
 }
 
-fn add_fields(place: Place<'_>, map: &Map<String, Value>, set: &mut Set) {
+fn add_fields(place: Place<'_>, map: &Map, set: &mut Set) {
     for (name, value) in map {
         let child = place.child(name);
         let mut node = Node::default();
@@ -229,22 +228,13 @@ pub(super) fn with_named_fields(place: Place<'_>, set: &Set) -> Set {
 }
 
 /// Adapts a set to the current schema: values that have become atomic are owned as a whole.
-pub(super) fn reconcile(place: Place<'_>, set: Set) -> Set {
-    let mut out = Set::default();
-    for (element, mut node) in set.0 {
-        let here = below(place, &element);
-        if node.children.is_empty() {
-            out.0.insert(element, node);
-        } else if here.is_atomic() {
-            let member = true;
-            let children = Set::default();
-            out.0.insert(element, Node { member, children });
-        } else {
-            node.children = reconcile(here, node.children);
-            out.0.insert(element, node);
+pub(super) fn reconcile(place: Place<'_>, set: &mut Set) {
+    for (element, node) in set.0.iter_mut().filter(|(_, node)| !node.children.is_empty()) {
+        match below(place, element) {
+            here if here.is_atomic() => *node = Node { member: true, children: Set::default() },
+            here => reconcile(here, &mut node.children),
         }
     }
-    out
 }
 
 /// Returns an empty object of a built-in kind as Go encodes it; for a custom resource, an empty object.

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::Writer;
 use super::compare::{Comparison, compare};
@@ -12,6 +11,7 @@ use super::entries::{self, Entries, Entry, Identity};
 use super::same_owners::keeps_owners;
 use super::set::Set;
 use super::typed::{Place, blank, reconcile};
+use crate::json::Value;
 use crate::schema::Schema;
 
 /// Fields that identify or describe the object have no manager.
@@ -95,13 +95,9 @@ fn given_or_stored(old: Option<&Value>, given: Option<&[Value]>) -> Entries {
     }
 }
 
-pub(super) fn reconciled(place: Place<'_>, entries: Entries) -> Entries {
-    let mut reconciled = Entries::default();
-    for mut entry in entries.0 {
-        entry.set = reconcile(place, entry.set);
-        reconciled.0.push(entry);
-    }
-    reconciled
+pub(super) fn reconciled(place: Place<'_>, mut entries: Entries) -> Entries {
+    entries.0.iter_mut().for_each(|entry| reconcile(place, &mut entry.set));
+    entries
 }
 
 /// Returns the empty object of a kind, as the base for comparing a new object.
@@ -118,14 +114,9 @@ pub(super) fn empty_like(schema: &Schema, object: &Value) -> Value {
 }
 
 pub(super) fn without_list(object: &Value) -> Value {
-    let copy = |(key, value): (&String, &Value)| (key.clone(), value.clone());
-    let member = |(key, value): (&String, &Value)| match value.as_object().filter(|_| key == "metadata") {
-        Some(metadata) => {
-            (key.clone(), metadata.iter().filter(|(key, _)| *key != "managedFields").map(copy).collect())
-        }
-        None => copy((key, value)),
-    };
-    object.as_object().map_or_else(|| object.clone(), |members| members.iter().map(member).collect())
+    let mut copy = object.clone();
+    entries::take_list(&mut copy);
+    copy
 }
 
 /// Effect of an update on the ownership of fields.
@@ -214,7 +205,7 @@ fn same_but_managers(old: &Value, new: &Value) -> bool {
     let (Some(old), Some(new)) = (old.as_object(), new.as_object()) else {
         return false;
     };
-    let metadata = |map: &serde_json::Map<String, Value>| {
+    let metadata = |map: &crate::json::Map| {
         let metadata = map.get("metadata").and_then(Value::as_object);
         metadata.into_iter().flatten().filter(|(k, _)| *k != "managedFields").count()
     };

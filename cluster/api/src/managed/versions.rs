@@ -3,14 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::Value;
-
 use super::ApplyError;
 use super::apply::conflict_error;
 use super::compare::compare;
 use super::entries::{self, Entries, Entry, Identity};
 use super::typed::Place;
 use super::update::without_list;
+use crate::json::Value;
 use crate::schema::Schema;
 
 /// Returns the versions other than `own` in which managers of both objects wrote.

@@ -2,9 +2,8 @@
 
 use std::sync::LazyLock;
 
-use serde_json::{Map, Value, json};
-
 use super::Version;
+use crate::json::{Map, Value, json};
 use crate::schema::builtin::generator;
 
 /// Extension with the selectable fields of a served resource.
@@ -13,11 +12,11 @@ pub const SELECTABLE: &str = "x-kubernetes-selectable-fields";
 const OBJECT_META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 
 /// The standard schemas of `apiVersion`, `kind` and `metadata`.
-static COMMON: LazyLock<Map<String, Value>> = LazyLock::new(|| {
+static COMMON: LazyLock<Map> = LazyLock::new(|| {
     let mut generator = generator();
     generator.subschema_for::<k8s_openapi::api::core::v1::ConfigMap>();
     let mut described = generator.take_definitions(false);
-    let map = described.get_mut("io.k8s.api.core.v1.ConfigMap").map(|d| d["properties"].take());
+    let map = described.get_mut("io.k8s.api.core.v1.ConfigMap").map(|d| d["properties"].take().into());
     let Some(Value::Object(mut properties)) = map else { return Map::new() };
     properties.retain(|name, _| matches!(name.as_str(), "apiVersion" | "kind" | "metadata"));
     properties
@@ -43,7 +42,7 @@ pub(super) fn definition(version: Version, schema: &Value) -> Value {
     out
 }
 
-fn add_common(version: Version, map: &mut Map<String, Value>, names: &[&str]) {
+fn add_common(version: Version, map: &mut Map, names: &[&str]) {
     let properties = map.entry("properties").or_insert_with(|| Value::Object(Map::new()));
     let Some(properties) = properties.as_object_mut() else { return };
     for name in names {
@@ -62,13 +61,13 @@ fn add_common(version: Version, map: &mut Map<String, Value>, names: &[&str]) {
     }
 }
 
-fn truth(map: &Map<String, Value>, name: &str) -> bool {
+fn truth(map: &Map, name: &str) -> bool {
     map.get(name) == Some(&Value::Bool(true))
 }
 
 /// Converts a node to the document's version. v2 supports neither `anyOf`, `oneOf` and `not` nor null; nodes that
 /// keep unknown fields accept anything.
-fn node(version: Version, map: &Map<String, Value>) -> Map<String, Value> {
+fn node(version: Version, map: &Map) -> Map {
     let v2 = version == Version::V2;
     let open = v2 && truth(map, "x-kubernetes-preserve-unknown-fields");
     let nullable = v2 && truth(map, "nullable");
@@ -111,7 +110,7 @@ fn node(version: Version, map: &Map<String, Value>) -> Map<String, Value> {
     out
 }
 
-fn children(version: Version, properties: &Map<String, Value>) -> Map<String, Value> {
+fn children(version: Version, properties: &Map) -> Map {
     let child = |(name, value): (&String, &Value)| {
         let value = match value.as_object() {
             Some(map) => Value::Object(node(version, map)),
@@ -123,7 +122,7 @@ fn children(version: Version, properties: &Map<String, Value>) -> Map<String, Va
 }
 
 /// Returns the required fields. In v2 a nullable field cannot be required.
-fn required(map: &Map<String, Value>, names: &Value) -> Option<Value> {
+fn required(map: &Map, names: &Value) -> Option<Value> {
     let may_be_null = |name: &Value| {
         let property = map.get("properties").zip(name.as_str()).and_then(|(p, name)| p.get(name));
         property.and_then(Value::as_object).is_some_and(|p| truth(p, "nullable"))
@@ -134,7 +133,7 @@ fn required(map: &Map<String, Value>, names: &Value) -> Option<Value> {
 }
 
 /// Adds apiVersion, kind and metadata to an embedded object.
-fn embed(version: Version, map: &mut Map<String, Value>) {
+fn embed(version: Version, map: &mut Map) {
     add_common(version, map, &["apiVersion", "kind", "metadata"]);
     let names = map.entry("required").or_insert_with(|| Value::Array(Vec::new()));
     if let Some(names) = names.as_array_mut() {

@@ -2,9 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Map, Value, json};
-
 use super::{Served, Version, custom, enums};
+use crate::json::{Map, Value, json};
 use crate::schema::builtin::generator;
 use crate::schema::kinds::{KINDS, Kind};
 use crate::schema::markers::{FieldMarkers, TypeMarkers, markers};
@@ -44,7 +43,7 @@ pub(super) fn name(resource: &Served) -> String {
 /// Sources of a document's definitions.
 pub(super) struct Definitions {
     /// Schemas from k8s-openapi, by definition.
-    described: Map<String, Value>,
+    described: Map,
     kinds: BTreeMap<String, Vec<Gvk>>,
     /// List definitions: name of the list, name and kind of the item.
     lists: Vec<(String, String, Gvk)>,
@@ -85,7 +84,8 @@ impl Definitions {
         }
         let everywhere = versions.into_iter().map(|(g, v)| (g, v, "DeleteOptions".into()));
         all.kinds.insert(DELETE_OPTIONS.into(), everywhere.collect());
-        all.described = generator.take_definitions(false);
+        all.described =
+            generator.take_definitions(false).into_iter().map(|(name, value)| (name, value.into())).collect();
         all
     }
 
@@ -135,7 +135,7 @@ impl Definitions {
     }
 }
 
-fn sorted(map: Map<String, Value>) -> Vec<(String, Value)> {
+fn sorted(map: Map) -> Vec<(String, Value)> {
     let mut list: Vec<(String, Value)> = map.into_iter().collect();
     list.sort_by(|a, b| a.0.cmp(&b.0));
     list
@@ -193,7 +193,7 @@ fn special(version: Version, name: &str, schema: &mut Value) {
     let Some(map) = schema.as_object_mut() else {
         return;
     };
-    let forms = |map: &mut Map<String, Value>, types: [&str; 2], format: Option<&str>| {
+    let forms = |map: &mut Map, types: [&str; 2], format: Option<&str>| {
         map.remove("x-kubernetes-int-or-string");
         if let Some(format) = format {
             map.insert("format".into(), format.into());
@@ -285,7 +285,7 @@ fn property_of(version: Version, described: Value, marker: Option<&FieldMarkers>
     property
 }
 
-fn add_markers(version: Version, map: &mut Map<String, Value>, marker: &FieldMarkers) {
+fn add_markers(version: Version, map: &mut Map, marker: &FieldMarkers) {
     if !marker.list_keys.is_empty() {
         let keys = marker.list_keys.iter().map(|key| Value::from(*key));
         map.insert("x-kubernetes-list-map-keys".into(), keys.collect());

@@ -3,9 +3,8 @@
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-use serde_json::Value;
-
 use super::enum_table::ENUMS;
+use crate::json::Value;
 
 /// Fields and their values, by definition.
 static FIELDS: LazyLock<HashMap<&'static str, Vec<(&'static str, &'static str)>>> = LazyLock::new(|| {
@@ -49,7 +48,7 @@ mod tests {
         let mut missing = Vec::new();
         for (definition, fields) in FIELDS.iter() {
             let properties =
-                &described.get(&format!("io.k8s.{definition}")).unwrap_or(&Value::Null)["properties"];
+                &described.get(&format!("io.k8s.{definition}")).unwrap_or_default()["properties"];
             missing.extend(
                 fields
                     .iter()

@@ -4,11 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
 
 use super::definitions::Definitions;
 use super::{Served, Version};
+use crate::json::{Map, Value};
 
 const DEFINITION: &str = "#/definitions/";
 const PARAMETER: &str = "#/parameters/";
@@ -89,7 +89,7 @@ fn references(value: &Value, found: &mut BTreeSet<String>) {
 }
 
 /// Returns the existing definitions in `open`, and those that they refer to, transitively.
-fn closed(mut open: BTreeSet<String>, definitions: &Map<String, Value>) -> BTreeSet<String> {
+fn closed(mut open: BTreeSet<String>, definitions: &Map) -> BTreeSet<String> {
     let mut closed = BTreeSet::new();
     while let Some(name) = open.pop_first() {
         let Some(schema) = definitions.get(&name) else { continue };
@@ -138,7 +138,7 @@ fn rename(value: &mut Value, names: &BTreeMap<String, String>) {
 }
 
 /// Replaces references to shared parameters by the parameters.
-fn inline_parameters(value: &mut Value, parameters: &Map<String, Value>) {
+fn inline_parameters(value: &mut Value, parameters: &Map) {
     match value {
         Value::Object(members) => {
             let name = members.get("$ref").and_then(Value::as_str).and_then(|r| r.strip_prefix(PARAMETER));
@@ -154,7 +154,7 @@ fn inline_parameters(value: &mut Value, parameters: &Map<String, Value>) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use crate::json::json;
 
     use super::*;
 

@@ -17,8 +17,8 @@ mod foreign;
 mod paths;
 mod protobuf;
 
+use crate::json::{Map, Value, json};
 use bytes::Bytes;
-use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha512};
 
 pub use custom::SELECTABLE;

@@ -1,9 +1,8 @@
 //! Paths and operations of the served resources.
 
-use serde_json::{Map, Value, json};
-
 use super::definitions::{self, DELETE_OPTIONS, PATCH, STATUS};
 use super::{Served, Version};
+use crate::json::{Map, Value, json};
 
 const PATCH_TYPES: [&str; 3] =
     ["application/apply-patch+yaml", "application/json-patch+json", "application/merge-patch+json"];
@@ -241,7 +240,7 @@ impl Target<'_> {
                 }
                 Version::V3 => {
                     let content = types.iter().map(|t| (t.to_string(), json!({ "schema": schema })));
-                    let content: Map<String, Value> = content.collect();
+                    let content: Map = content.collect();
                     operation["requestBody"] = json!({ "content": content });
                     if required {
                         operation["requestBody"]["required"] = true.into();

@@ -1,7 +1,6 @@
 //! The v2 document as an `openapi.v2.Document` message (gnostic's encoding of Swagger 2.0).
 
-use serde_json::{Map, Value};
-
+use crate::json::{Map, Value};
 use crate::protobuf::{put_bytes as bytes, put_tag, put_varint as varint, wrap};
 
 /// The parts written so far; the lengths of messages are only known at the end.
@@ -90,7 +89,7 @@ fn any(out: &mut Vec<u8>, field: u32, value: &Value) {
     message(out, field, |out| string(out, 2, &value.to_string()));
 }
 
-fn extensions(out: &mut Vec<u8>, field: u32, map: &Map<String, Value>) {
+fn extensions(out: &mut Vec<u8>, field: u32, map: &Map) {
     for (name, value) in map.iter().filter(|(name, _)| name.starts_with("x-")) {
         message(out, field, |out| {
             string(out, 1, name);
@@ -109,7 +108,7 @@ fn path_item(out: &mut Vec<u8>, item: &Value) {
     parameters(out, 9, item.get("parameters"));
 }
 
-fn operation(out: &mut Vec<u8>, operation: &Map<String, Value>) {
+fn operation(out: &mut Vec<u8>, operation: &Map) {
     texts(out, 1, operation.get("tags"));
     text(out, 3, operation.get("description"));
     text(out, 5, operation.get("operationId"));
@@ -178,7 +177,7 @@ fn named_schema(out: &mut Vec<u8>, name: &str, value: &Value) {
     });
 }
 
-fn schema(out: &mut Vec<u8>, map: &Map<String, Value>) {
+fn schema(out: &mut Vec<u8>, map: &Map) {
     let get = |name: &str| map.get(name);
     text(out, 1, get("$ref"));
     text(out, 2, get("format"));

@@ -9,9 +9,8 @@ use std::collections::BTreeMap;
 use imbl::Vector;
 use json_patch::PatchOperation;
 use json_patch::jsonptr::{Pointer, Token};
-use serde_json::Value;
 
-use crate::value::depth_of;
+use crate::json::Value;
 
 /// Error of a patch operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -48,10 +47,10 @@ fn index(token: &Token<'_>, length: usize) -> Option<usize> {
 impl Node {
     pub(super) fn apply(&mut self, operation: &PatchOperation) -> Result<(), Refusal> {
         match operation {
-            PatchOperation::Add(add) => self.add(&add.path, Node::Closed(add.value.clone())),
+            PatchOperation::Add(add) => self.add(&add.path, Node::Closed(add.value.clone().into())),
             PatchOperation::Remove(remove) => self.remove(&remove.path).map(drop).ok_or(Refusal::Path),
             PatchOperation::Replace(replace) => {
-                *self.at(&replace.path).ok_or(Refusal::Path)? = Node::Closed(replace.value.clone());
+                *self.at(&replace.path).ok_or(Refusal::Path)? = Node::Closed(replace.value.clone().into());
                 Ok(())
             }
             PatchOperation::Move(moved) => {
@@ -67,7 +66,7 @@ impl Node {
             }
             PatchOperation::Test(test) => match self.at(&test.path) {
                 None => Err(Refusal::Path),
-                Some(found) if found.equals(&test.value) => Ok(()),
+                Some(found) if found.equals(&test.value.clone().into()) => Ok(()),
                 Some(_) => Err(Refusal::Mismatch),
             },
         }
@@ -164,7 +163,7 @@ impl Node {
     /// Returns the nesting depth of objects and lists.
     pub(super) fn depth(&self) -> usize {
         match self {
-            Node::Closed(value) => depth_of(value),
+            Node::Closed(value) => value.depth(),
             Node::Object(members) => 1 + members.values().map(Node::depth).max().unwrap_or(0),
             Node::Array(items) => 1 + items.iter().map(Node::depth).max().unwrap_or(0),
         }

@@ -2,10 +2,9 @@
 
 use std::collections::{HashMap, HashSet};
 
-use serde_json::{Map, Value};
-
 use super::PatchError;
 use crate::deadline;
+use crate::json::{Map, Value};
 use crate::value::brief;
 
 /// Field that contains the directive of an item or object: `delete`, `replace`, `merge`.
@@ -108,11 +107,11 @@ impl Items<'_> {
     }
 }
 
-pub(super) fn as_object(item: &Value) -> Result<&Map<String, Value>, PatchError> {
+pub(super) fn as_object(item: &Value) -> Result<&Map, PatchError> {
     item.as_object().ok_or_else(|| not_a_map(item))
 }
 
-pub(super) fn take_object(item: &mut Value) -> Result<Map<String, Value>, PatchError> {
+pub(super) fn take_object(item: &mut Value) -> Result<Map, PatchError> {
     match item.take() {
         Value::Object(map) => Ok(map),
         other => Err(not_a_map(&other)),

@@ -7,12 +7,12 @@ mod strategic;
 use std::borrow::Cow;
 
 use json_patch::{AddOperation, PatchOperation, ReplaceOperation, TestOperation};
-use serde_json::Value;
 
 use self::document::Node;
 use crate::deadline;
+use crate::json::Value;
 use crate::schema::Schema;
-use crate::value::{brief, depth_of};
+use crate::value::{brief, ensure};
 
 /// Maximum operations in a JSON patch.
 pub const MAX_JSON_PATCH_OPERATIONS: usize = 10_000;
@@ -51,9 +51,14 @@ pub fn json(current: &Value, patch: &[u8]) -> Result<Value, PatchError> {
             max: MAX_JSON_PATCH_OPERATIONS,
         });
     }
-    let operations: json_patch::Patch = serde_json::from_value(Value::Array(operations))
+    let operations: json_patch::Patch = crate::json::from_value(Value::Array(operations))
         .map_err(|e| PatchError::Malformed(format!("error decoding patch: {e}")))?;
-    let mut document = Node::Closed(current.clone());
+    // Stored text counts as checked, which it is only in its own place.
+    let moves = |operation| matches!(operation, &PatchOperation::Move(_) | &PatchOperation::Copy(_));
+    let mut document = Node::Closed(match operations.0.iter().any(moves) {
+        true => serde_json::Value::from(current.clone()).into(),
+        false => current.clone(),
+    });
     let mut growth = Growth { copied: 0, depth: DEEPEST_BODY };
     for (i, operation) in operations.0.iter().enumerate() {
         deadline::check();
@@ -65,7 +70,7 @@ pub fn json(current: &Value, patch: &[u8]) -> Result<Value, PatchError> {
         })?;
     }
     let patched = document.into_value();
-    if depth_of(&patched) > DEEPEST_BODY { Err(too_deep()) } else { Ok(patched) }
+    if patched.depth() > DEEPEST_BODY { Err(too_deep()) } else { Ok(patched) }
 }
 
 /// Adapts an operation to Kubernetes' behavior: `replace` adds an absent member of an object, and `test` treats an
@@ -78,7 +83,11 @@ fn as_in_kubernetes<'o>(
         PatchOperation::Replace(ReplaceOperation { path, value }) if document.is_absent(path) => {
             Some(Cow::Owned(PatchOperation::Add(AddOperation { path: path.clone(), value: value.clone() })))
         }
-        PatchOperation::Test(TestOperation { path, value: Value::Null }) if document.is_absent(path) => None,
+        PatchOperation::Test(TestOperation { path, value: serde_json::Value::Null })
+            if document.is_absent(path) =>
+        {
+            None
+        }
         other => Some(Cow::Borrowed(other)),
     }
 }
@@ -139,8 +148,19 @@ fn too_deep() -> PatchError {
 /// Applies a JSON merge patch, RFC 7396.
 pub fn merge(current: &Value, patch: &Value) -> Value {
     let mut merged = current.clone();
-    json_patch::merge(&mut merged, patch);
+    merge_into(&mut merged, patch);
     merged
+}
+
+fn merge_into(target: &mut Value, patch: &Value) {
+    let Value::Object(patch) = patch else { return target.clone_from(patch) };
+    let members = ensure(target, "");
+    for (key, value) in patch {
+        match value {
+            Value::Null => drop(members.remove(key)),
+            value => merge_into(members.entry(key).or_insert(Value::Null), value),
+        }
+    }
 }
 
 /// Applies Kubernetes' strategic merge patch with its directives `$patch`, `$retainKeys`, `$setElementOrder/` and

@@ -6,11 +6,10 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::LazyLock;
 
-use serde_json::{Map, Value};
-
 use super::PatchError;
 use super::lists::{self, DIRECTIVE, Items};
 use crate::deadline;
+use crate::json::{Map, Value};
 use crate::schema::{PatchStrategy, Schema};
 
 const RETAIN_KEYS: &str = "$retainKeys";
@@ -20,7 +19,7 @@ const DELETE_FROM_PRIMITIVES: &str = "$deleteFromPrimitiveList/";
 /// Schema of untyped values: maps are merged, lists are replaced.
 static UNTYPED: LazyLock<Schema> = LazyLock::new(Schema::default);
 
-type Object = Map<String, Value>;
+type Object = Map;
 
 /// Patch metadata of a field.
 struct Meta<'a> {

@@ -19,7 +19,7 @@ pub use review::{
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use crate::json::Value;
 
 /// A pod or pod template.
 #[derive(Clone, Copy)]

@@ -2,9 +2,8 @@
 
 use std::fmt;
 
-use serde_json::Value;
-
 use crate::field::FieldError;
+use crate::json::Value;
 use crate::names;
 
 const PREFIX: &str = "pod-security.kubernetes.io/";

@@ -1,6 +1,5 @@
-use serde_json::json;
-
 use super::*;
+use crate::json::json;
 
 fn policy(text: &str) -> LevelVersion {
     let (level, version) = text.split_once(':').unwrap();

@@ -1,11 +1,10 @@
 //! `matchConditions`: CEL expressions that decide whether a webhook or policy applies to a request.
 
-use serde_json::Value;
-
 use super::run::{EXHAUSTED, Run, RunError};
 use super::{Ask, CONDITIONS_BUDGET, Input};
 use crate::admission_expressions::{Environment, Returns};
 use crate::cel::{Program, Val};
+use crate::json::Value;
 use crate::value::text;
 
 /// The compiled conditions of a webhook or policy.

@@ -3,9 +3,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use serde_json::{Value, json};
-
 use crate::cel::{Check, Decision, ResourceCheck};
+use crate::json::{Value, json};
 
 /// Known decisions of the authorizer.
 pub type Decisions = HashMap<Check, Decision>;

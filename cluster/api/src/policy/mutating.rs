@@ -1,13 +1,12 @@
 //! MutatingAdmissionPolicy: compilation, and the mutations of an object.
 
-use serde_json::{Value, json};
-
 use super::conditions::Conditions;
 use super::run::{EXHAUSTED, Run, RunError, Variable};
 use super::validating::variables;
 use super::{Ask, BUDGET, Input};
 use crate::admission_expressions::{Environment, Returns};
 use crate::cel::{Constructed, Program, Val, to_json};
+use crate::json::{Value, json};
 use crate::managed;
 use crate::patch;
 use crate::schema::Schema;

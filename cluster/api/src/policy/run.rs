@@ -4,10 +4,9 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use serde_json::Value;
-
 use super::Input;
 use crate::cel::{Activation, Authorizer, Check, Decision, EvalError, Program, Val, evaluate, evaluate_here};
+use crate::json::Value;
 
 /// Kubernetes' message when the cost budget is exhausted.
 pub(super) const EXHAUSTED: &str =

@@ -4,9 +4,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use serde_json::{Value, json};
-
 use crate::admission_expressions::{Composed, Environment, Returns};
+use crate::json::{Value, json};
 use crate::registry::Registry;
 use crate::resource::Resource;
 use crate::schema;

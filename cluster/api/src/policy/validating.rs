@@ -1,12 +1,11 @@
 //! ValidatingAdmissionPolicy: compilation, and validation of a request.
 
-use serde_json::Value;
-
 use super::conditions::{Conditions, Matched};
 use super::run::{EXHAUSTED, Run, RunError, Variable};
 use super::{Ask, BUDGET, Input};
 use crate::admission_expressions::{Composed, Environment, Returns};
 use crate::cel::{Program, Val, type_name};
+use crate::json::Value;
 use crate::value::{get, has, items, text};
 
 /// Maximum length of a message from a `messageExpression`, in bytes.

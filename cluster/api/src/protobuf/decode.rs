@@ -301,7 +301,7 @@ fn entry(bytes: &[u8]) -> Result<(&str, Wire<'_>), Malformed> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::Value;
+    use crate::json::Value;
 
     use super::*;
 
@@ -325,7 +325,7 @@ mod tests {
     fn decodes_a_namespace_sent_by_kubectl() {
         let meta = [field(1, b"demo"), field(2, b""), field(3, b""), vec![0x38, 0], field(8, b"")].concat();
         let raw = [field(1, &meta), field(2, b""), field(3, &field(1, b""))].concat();
-        let expected = serde_json::json!({
+        let expected = crate::json::json!({
             "apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "demo"}, "spec": {}, "status": {},
         });
         assert_eq!(json(&body("v1", "Namespace", &raw)), expected);
@@ -338,10 +338,10 @@ mod tests {
         // `replicas: 0` is a value, `paused: false` is omitted.
         let spec = field(2, &[vec![0x08, 0], vec![0x38, 0]].concat());
         let deployment = json(&body("apps/v1", "Deployment", &spec));
-        assert_eq!(deployment["spec"], serde_json::json!({"replicas": 0}));
+        assert_eq!(deployment["spec"], crate::json::json!({"replicas": 0}));
         let port = [vec![0x18, 80], field(4, &[vec![0x08, 1], field(3, b"web")].concat())].concat();
         let service = json(&body("v1", "Service", &field(2, &field(1, &port))));
-        assert_eq!(service["spec"]["ports"][0], serde_json::json!({"port": 80, "targetPort": "web"}));
+        assert_eq!(service["spec"]["ports"][0], crate::json::json!({"port": 80, "targetPort": "web"}));
     }
 
     #[test]
@@ -373,13 +373,13 @@ mod tests {
     fn numbers_in_a_list_may_be_packed() {
         let raw = [field(4, &[1, 0x80, 1]), vec![0x20, 7], field(4, &[])].concat();
         let decoded = json(&body("v1", "PodSecurityContext", &raw));
-        assert_eq!(decoded["supplementalGroups"], serde_json::json!([1, 128, 7]));
+        assert_eq!(decoded["supplementalGroups"], crate::json::json!([1, 128, 7]));
     }
 
     #[test]
     fn raw_content_must_be_one_json_value() {
         let revision = |data: &[u8]| body("apps/v1", "ControllerRevision", &field(2, &field(1, data)));
-        assert_eq!(json(&revision(b" {\"a\": [1]}\n"))["data"], serde_json::json!({"a": [1]}));
+        assert_eq!(json(&revision(b" {\"a\": [1]}\n"))["data"], crate::json::json!({"a": [1]}));
         for invalid in [&br#"{},"metadata":{"name":"other"}"#[..], b"{}}", b"", b"\"\xff\""] {
             assert_eq!(to_json(&revision(invalid)).unwrap_err().code, 400, "{invalid:?}");
         }

@@ -3,10 +3,10 @@
 use jiff::Timestamp;
 use serde::Serialize;
 use serde::de::IgnoredAny;
-use serde_json::Value;
 
 use super::wire::{Fields, Malformed, Wire, put_bytes, put_tag, put_varint};
 use super::wire::{LENGTH, VARINT};
+use crate::json::Value;
 
 /// Go's zero time (0001-01-01T00:00:00Z) in seconds since 1970. It is encoded as an empty message.
 const ZERO_TIME: i64 = -62_135_596_800;

@@ -1,9 +1,8 @@
 //! Tests of both directions: exact bytes, and a round trip of every kind.
 
-use serde_json::{Map, Value, json};
-
 use super::messages::{Kind, Leaf, Message, Shape, all, message};
 use super::*;
+use crate::json::{Map, Value, json};
 
 /// A deterministic pseudorandom number generator.
 struct Random(u64);

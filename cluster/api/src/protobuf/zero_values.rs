@@ -1,8 +1,7 @@
 //! The members that Kubernetes writes to JSON even if they are not set. The table of messages has this fact about Go's types.
 
-use serde_json::{Value, json};
-
 use super::messages::{Field, Kind, Message, Shape, all, message};
+use crate::json::{Value, json};
 
 /// Returns those members of an OpenAPI definition (`io.k8s.api.core.v1.PodCondition`), each with its zero value.
 pub(crate) fn always_written(definition: &str) -> Vec<(&'static str, Value)> {

@@ -3,11 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
-
 use super::{DEVICES_OF_CLASS, devices, pod};
 use crate::amounts::{Amounts, add};
 use crate::extended_resources::{CLAIM_ANNOTATION, CLASS_PREFIX, claim_prefix};
+use crate::json::Value;
 use crate::value::{items, text};
 
 /// `spec.extendedResourceName` by the name of the DeviceClass.
@@ -63,7 +62,7 @@ pub fn is_covered(claim: &Value, pod: &Value, claims: &[Value]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use crate::json::json;
 
     use super::*;
     use crate::amounts::written;

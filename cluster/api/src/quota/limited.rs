@@ -2,10 +2,10 @@
 //! plugin ResourceQuota.
 
 use serde::Deserialize;
-use serde_json::Value;
 
 use super::{GroupResource, counts, limits, scope, usage};
 use crate::amounts::amounts;
+use crate::json::Value;
 use crate::value::get;
 
 /// A resource whose use requires a quota.
@@ -61,13 +61,13 @@ pub fn uncovered(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use crate::json::json;
 
     use super::*;
 
     #[test]
     fn limited_resources_need_a_covering_quota() {
-        let limited: Vec<LimitedResource> = serde_json::from_value(json!([
+        let limited: Vec<LimitedResource> = crate::json::from_value(json!([
             {"resource": "pods", "matchScopes": [{"scopeName": "PriorityClass", "operator": "In", "values": ["critical"]}]},
             {"resource": "persistentvolumeclaims", "matchContains": [".storageclass.storage.k8s.io/requests.storage"]},
         ]))

@@ -10,9 +10,8 @@ mod scope;
 
 pub use limited::{LimitedResource, uncovered};
 
-use serde_json::Value;
-
 use crate::amounts::{Amounts, add, amounts};
+use crate::json::Value;
 use crate::quantity::Quantity;
 use crate::value::{get, items, text};
 
@@ -258,7 +257,7 @@ fn claim(claim: &Value) -> Amounts {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use crate::json::json;
 
     use super::*;
 

@@ -1,8 +1,7 @@
 //! Resource usage of a pod: its requests and limits, as the scheduler counts them.
 
-use serde_json::Value;
-
 use crate::amounts::Amounts;
+use crate::json::Value;
 use crate::pod_resources::{PodResources, QosClass};
 use crate::quantity::Quantity;
 use crate::value::{has, items, text};

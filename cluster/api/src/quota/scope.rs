@@ -1,8 +1,7 @@
 //! Matching of objects against a quota's scopes.
 
-use serde_json::{Value, json};
-
 use super::{GroupResource, pod};
+use crate::json::{Value, json};
 use crate::value::{get, has, items, text, texts};
 
 /// Returns whether all scopes of the quota match the object. Scopes apply to pods (and one to claims): a quota with

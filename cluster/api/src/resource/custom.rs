@@ -3,9 +3,8 @@
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
-use serde_json::Value;
-
 use super::SelectableField;
+use crate::json::Value;
 use crate::schema::{self, Schema};
 
 /// The parts of a custom resource that come from its definition.
@@ -41,14 +40,27 @@ pub struct Family {
 pub(crate) struct Member {
     pub name: String,
     pub given: Value,
-    pub schema: OnceLock<Arc<Schema>>,
+    /// With whether it contains a default.
+    pub schema: OnceLock<(Arc<Schema>, bool)>,
 }
 
 impl Family {
     /// Returns the schema of a version, built on first use.
     pub fn schema(&self, version: &str) -> Option<Arc<Schema>> {
+        self.built(version).map(|(schema, _)| schema.clone())
+    }
+
+    /// Returns whether the schema of a version contains a default.
+    pub(crate) fn has_defaults(&self, version: &str) -> bool {
+        self.built(version).is_some_and(|(_, has_defaults)| *has_defaults)
+    }
+
+    fn built(&self, version: &str) -> Option<&(Arc<Schema>, bool)> {
         let member = self.members.iter().find(|m| m.name == version)?;
-        let build = || Arc::new(schema::from_crd(&member.given));
-        Some(member.schema.get_or_init(build).clone())
+        Some(member.schema.get_or_init(|| {
+            let schema = schema::from_crd(&member.given.detached());
+            let has_defaults = schema.has_defaults();
+            (Arc::new(schema), has_defaults)
+        }))
     }
 }

@@ -6,9 +6,8 @@ mod version;
 
 use std::sync::{Arc, OnceLock};
 
-use serde_json::Value;
-
 use crate::columns::Column;
+use crate::json::Value;
 use crate::meta::{self, NameRule};
 use crate::schema::{self, Schema};
 use crate::selector::FieldSelector;
@@ -168,7 +167,7 @@ impl Resource {
             Some(custom) => {
                 self.is_storage_version()
                     && revision > custom.family.revision
-                    && !self.schema().has_defaults()
+                    && !custom.family.has_defaults(&self.version)
             }
         }
     }

@@ -1,13 +1,12 @@
 //! `Strategy`: the hooks of a kind. The engine calls them; a kind overrides those that differ from the default.
 
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::{Resource, api_version};
 use crate::columns;
 use crate::context::Ctx;
 use crate::field::FieldError;
-use crate::json_value::Part;
+use crate::json::Value;
 
 /// Kind-specific behavior. All hooks are pure. Constant properties (columns, selectable fields, name rule) are in
 /// [`Resource`].
@@ -71,15 +70,6 @@ pub trait Strategy: Send + Sync {
     /// Returns the cells of the table row, one per column of the kind.
     fn row(&self, r: &Resource, object: &Value, now: Timestamp) -> Vec<Value> {
         columns::default_row(&r.columns, object, now)
-    }
-
-    /// Returns the fields that [`Strategy::row`] and [`Strategy::row_conditions`] get in lists.
-    fn printed(&self, r: &Resource) -> Part {
-        match r.custom {
-            None => columns::PRINTED,
-            Some(_) if r.columns.iter().any(|column| column.json_path.contains("managedFields")) => Part::All,
-            Some(_) => Part::Mostly(&[columns::PRINTED_METADATA]),
-        }
     }
 
     /// Returns the conditions of the table row (`Completed` for a finished pod), or null.

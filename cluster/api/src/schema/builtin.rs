@@ -6,11 +6,11 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use parking_lot::Mutex;
 use schemars::SchemaGenerator;
 use schemars::generate::SchemaSettings;
-use serde_json::{Map, Value};
 
 use super::kinds::{KINDS, Kind};
 use super::markers::{FieldMarkers, markers};
 use super::tree::{Default, Definition, Field, Link, MapType, Schema, Type};
+use crate::json::{Map, Value};
 
 type Definitions = HashMap<&'static str, &'static Definition>;
 
@@ -62,7 +62,7 @@ fn build(kind: &Kind) -> Arc<Schema> {
         }
     }
     for (definition, description) in fresh {
-        let schema = convert_definition(&known, definition.name, description);
+        let schema = convert_definition(&known, definition.name, &description.clone().into());
         let set = definition.schema.set(Arc::new(schema));
         assert!(set.is_ok(), "{} was built twice", definition.name);
     }
@@ -133,7 +133,7 @@ fn convert(
 
 fn convert_properties(
     known: &Definitions,
-    properties: &Map<String, Value>,
+    properties: &Map,
     markers: &HashMap<&'static str, FieldMarkers>,
 ) -> Vec<Field> {
     let mut fields = Vec::with_capacity(properties.len());

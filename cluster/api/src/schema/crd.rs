@@ -5,8 +5,6 @@
 
 use std::sync::Arc;
 
-use serde_json::{Map, Value};
-
 use super::builtin::object_meta;
 use super::formats::Format;
 use super::pattern::Pattern;
@@ -15,6 +13,7 @@ use super::tree::{
     Bound, Default, Field, Link, ListType, MapType, PatchStrategy, Schema, Type, ValueValidations,
 };
 use super::validation_rule::ValidationRule;
+use crate::json::{Map, Value};
 
 /// Parses the schema of a whole object.
 pub(super) fn read(json: &Value) -> Schema {
@@ -87,11 +86,11 @@ fn read_node(json: &Value, depth: usize) -> Schema {
     schema
 }
 
-fn given_default(map: &Map<String, Value>) -> Option<Value> {
+fn given_default(map: &Map) -> Option<Value> {
     map.get("default").filter(|default| !default.is_null()).cloned()
 }
 
-fn kind(map: &Map<String, Value>) -> Type {
+fn kind(map: &Map) -> Type {
     match word(map, "type") {
         "object" => Type::Object,
         "array" => Type::Array,
@@ -104,7 +103,7 @@ fn kind(map: &Map<String, Value>) -> Type {
     }
 }
 
-fn children(map: &Map<String, Value>, depth: usize, schema: &mut Schema) {
+fn children(map: &Map, depth: usize, schema: &mut Schema) {
     if let Some(properties) = map.get("properties").and_then(Value::as_object) {
         let mut fields = Vec::with_capacity(properties.len());
         for (name, json) in properties {
@@ -134,7 +133,7 @@ fn children(map: &Map<String, Value>, depth: usize, schema: &mut Schema) {
     }
 }
 
-fn list(map: &Map<String, Value>, schema: &mut Schema) {
+fn list(map: &Map, schema: &mut Schema) {
     let keys = map.get("x-kubernetes-list-map-keys").and_then(Value::as_array);
     let keys: Vec<&str> = keys.into_iter().flatten().filter_map(Value::as_str).collect();
     match word(map, "x-kubernetes-list-type") {
@@ -147,7 +146,7 @@ fn list(map: &Map<String, Value>, schema: &mut Schema) {
     }
 }
 
-fn validations(map: &Map<String, Value>, depth: usize) -> Option<ValueValidations> {
+fn validations(map: &Map, depth: usize) -> Option<ValueValidations> {
     let count = |name: &str| map.get(name).and_then(Value::as_u64);
     let bound = |name: &str, exclusive: &str| {
         let at = map.get(name).and_then(Value::as_f64)?;
@@ -197,12 +196,12 @@ fn validations(map: &Map<String, Value>, depth: usize) -> Option<ValueValidation
     names.iter().any(|name| map.contains_key(*name)).then_some(validations)
 }
 
-fn parts(map: &Map<String, Value>, name: &str, depth: usize) -> Vec<Schema> {
+fn parts(map: &Map, name: &str, depth: usize) -> Vec<Schema> {
     let list = map.get(name).and_then(Value::as_array);
     list.into_iter().flatten().map(|json| read_node(json, depth + 1)).collect()
 }
 
-fn rules(map: &Map<String, Value>) -> Vec<ValidationRule> {
+fn rules(map: &Map) -> Vec<ValidationRule> {
     let list = map.get("x-kubernetes-validations").and_then(Value::as_array);
     list.into_iter().flatten().filter_map(|json| ValidationRule::compile(json).ok()).collect()
 }

@@ -16,6 +16,7 @@ mod pattern;
 mod promoted;
 mod rule_evaluation;
 mod scalar;
+mod scope;
 mod structural;
 #[cfg(test)]
 mod tests;
@@ -27,11 +28,11 @@ mod walk;
 
 use std::sync::Arc;
 
-use serde_json::Value;
-
 use crate::cel;
 use crate::field::FieldError;
+use crate::json::Value;
 pub use parse::Duplicate;
+pub(crate) use scope::Scope;
 pub use tree::{Default, Field, ListType, MapType, PatchStrategy, Schema, Type};
 
 /// Returns the schema of a built-in kind; `None` if it does not exist in this version. Built on first use and never
@@ -85,7 +86,11 @@ pub fn parse_yaml(text: &str) -> Result<Parsed, serde_saphyr::Error> {
 /// Drops fields that are not in the schema; for built-in kinds also nulls. Returns the paths of unknown fields
 /// (`spec.containers[0].foo`) in document order.
 pub fn prune(schema: &Schema, value: &mut Value) -> Vec<String> {
-    walk::prune(schema, value)
+    prune_in(Scope::All, schema, value)
+}
+
+pub(crate) fn prune_in(scope: Scope, schema: &Schema, value: &mut Value) -> Vec<String> {
+    walk::prune(schema, value, scope)
 }
 
 /// Converts byte values of a built-in kind to canonical base64. Returns whether any changed.
@@ -101,7 +106,11 @@ pub fn default(schema: &Schema, value: &mut Value) {
 /// Checks the JSON types of a built-in kind, like Go's decoding into structs. The error is the message of the 400
 /// response.
 pub fn check_types(schema: &Schema, value: &Value) -> Result<(), String> {
-    types::check(schema, value)
+    check_types_in(Scope::All, schema, value)
+}
+
+pub(crate) fn check_types_in(scope: Scope, schema: &Schema, value: &Value) -> Result<(), String> {
+    types::check(schema, value, scope)
 }
 
 /// Validates a custom resource against its schema: types, required fields, enums, ranges, patterns, formats,

@@ -5,11 +5,11 @@ use std::fmt;
 use std::marker::PhantomData;
 
 use serde::de::{DeserializeOwned, DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
-use serde_json::{Map, Number, Value};
 use serde_saphyr::Spanned;
 use serde_saphyr::options::DuplicateKeyPolicy;
 
 use super::Parsed;
+use crate::json::{Map, Number, Value};
 use crate::value::{MOST_PROBLEMS, brief};
 
 /// Maximum number of keys and values in a YAML document.

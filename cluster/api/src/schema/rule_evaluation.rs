@@ -7,7 +7,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use kube_cel::cel::objects::{Key, Map as CelMap, OptionalValue};
-use serde_json::Value;
 
 use super::formats::{self, Format};
 use super::scalar::type_word;
@@ -19,6 +18,7 @@ use crate::cel::{
     evaluate, field_key,
 };
 use crate::field::{FieldError, FieldErrorKind};
+use crate::json::Value;
 use crate::panics;
 
 /// Cost budget of all rules of an object (Kubernetes' `RuntimeCELCostBudget`).

@@ -1,10 +1,10 @@
 //! Scalars of the built-in kinds: their zero values and canonical forms.
 
 use jiff::Timestamp;
-use serde_json::{Map, Value};
 
 use super::tree::Type;
 use crate::byte_string;
+use crate::json::{Map, Value};
 use crate::quantity::Quantity;
 
 /// Returns the value that Go has after decoding null.

@@ -1,12 +1,11 @@
 //! Checks that an `openAPIV3Schema` is structural: types are declared outside of `allOf`, `anyOf`, `oneOf` and `not`,
 //! which only add restrictions (Kubernetes' documentation, "Specifying a structural schema").
 
-use serde_json::{Map, Value, json};
-
 use crate::field::{self, FieldError, FieldErrorKind};
+use crate::json::{Map, Value, json};
 use crate::pattern::{self, Dialect};
 
-type Node = Map<String, Value>;
+type Node = Map;
 
 /// Position of a node, which determines the error message of a missing type.
 #[derive(Clone, Copy, PartialEq, Eq)]

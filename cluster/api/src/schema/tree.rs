@@ -3,11 +3,10 @@
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-use serde_json::Value;
-
 use super::formats::Format;
 use super::pattern::Pattern;
 use super::validation_rule::ValidationRule;
+use crate::json::Value;
 
 /// The JSON type of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]

@@ -1,17 +1,18 @@
 //! Type check of built-in kinds: returns the errors of Go's JSON decoder.
 
-use serde_json::Value;
-
+use super::scope::Scope;
 use super::tree::{Schema, Type};
 use crate::byte_string;
+use crate::json::Value;
 use crate::quantity::Quantity;
 
-pub(super) fn check(schema: &Schema, value: &Value) -> Result<(), String> {
-    let mut checker = Checker { owner: schema.name, path: Vec::new() };
+pub(super) fn check(schema: &Schema, value: &Value, scope: Scope) -> Result<(), String> {
+    let mut checker = Checker { scope, owner: schema.name, path: Vec::new() };
     checker.node(schema, value)
 }
 
 struct Checker<'a> {
+    scope: Scope,
     /// The innermost struct.
     owner: &'a str,
     /// Names of the fields on the current path, without list indexes and map keys.
@@ -22,6 +23,7 @@ impl<'a> Checker<'a> {
     fn node(&mut self, schema: &'a Schema, value: &'a Value) -> Result<(), String> {
         match (schema.kind, value) {
             (Type::Any, _) | (_, Value::Null) => Ok(()),
+            (Type::Object, Value::Object(map)) if self.scope.skips(map) => Ok(()),
             (Type::Object, Value::Object(map)) => self.object(schema, map),
             (Type::Array, Value::Array(items)) => match schema.item() {
                 Some(item) => items.iter().try_for_each(|v| self.node(item, v)),
@@ -57,7 +59,7 @@ impl<'a> Checker<'a> {
         }
     }
 
-    fn object(&mut self, schema: &'a Schema, map: &'a serde_json::Map<String, Value>) -> Result<(), String> {
+    fn object(&mut self, schema: &'a Schema, map: &'a crate::json::Map) -> Result<(), String> {
         let outer = self.owner;
         if !schema.name.is_empty() {
             self.owner = schema.name;

@@ -6,13 +6,12 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use serde_json::{Map, Value, json};
-
 use super::rule_evaluation::BUDGET;
 use super::scalar::type_word;
 use super::tree::{Bound, ListType, Schema, Type, ValueValidations};
 use crate::deadline;
 use crate::field::{self, FieldError, FieldErrorKind};
+use crate::json::{Map, Value, json};
 use crate::value::brief;
 
 pub(super) fn validate(schema: &Schema, value: &Value, old: Option<&Value>) -> Vec<FieldError> {
@@ -328,7 +327,7 @@ fn identity(list: &Schema, item: &Value) -> Option<Value> {
                 let value = map.get(&**key)?;
                 Some((key.to_string(), value.clone()))
             });
-            Some(Value::Object(keys.collect::<Map<_, _>>()))
+            Some(Value::Object(keys.collect::<Map>()))
         }
         (ListType::Map, _) => Some(json!({})),
     }

@@ -1,9 +1,8 @@
 //! `x-kubernetes-validations`: compiled validation rules.
 
-use serde_json::Value;
-
 use crate::cel::Program;
 use crate::field::{FieldError, FieldErrorKind};
+use crate::json::Value;
 
 /// A compiled rule.
 #[derive(Debug)]

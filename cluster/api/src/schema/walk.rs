@@ -1,20 +1,23 @@
 //! Pruning, normalization and defaulting.
 
-use serde_json::{Map, Value};
+use std::fmt::Write as _;
 
 use super::scalar;
+use super::scope::Scope;
 use super::tree::{Default, Schema, Type};
 use crate::byte_string;
+use crate::json::{Map, Value};
 use crate::value::{MOST_PROBLEMS, brief};
 
-pub(super) fn prune(schema: &Schema, value: &mut Value) -> Vec<String> {
-    let mut pruner = Pruner::default();
+pub(super) fn prune(schema: &Schema, value: &mut Value, scope: Scope) -> Vec<String> {
+    let mut pruner = Pruner { scope, ..Pruner::default() };
     pruner.node(schema, value);
     pruner.unknown
 }
 
 #[derive(std::default::Default)]
 struct Pruner {
+    scope: Scope,
     /// Current path: `spec.containers[0]`.
     path: String,
     unknown: Vec<String>,
@@ -28,6 +31,7 @@ impl Pruner {
     /// Like [`Self::node`]. `open`: unknown fields are kept; this also applies to the items of a list.
     fn open_node(&mut self, schema: &Schema, value: &mut Value, open: bool) {
         match value {
+            Value::Object(map) if self.scope.skips(map) => {}
             Value::Object(map) if schema.embedded => self.embedded(schema, map, open),
             Value::Object(map) if schema.kind == Type::Object => self.object(schema, map, open),
             Value::Array(items) if schema.kind == Type::Array => {
@@ -36,7 +40,7 @@ impl Pruner {
                 };
                 for (i, item) in items.iter_mut().enumerate() {
                     let end = self.path.len();
-                    self.path.push_str(&format!("[{i}]"));
+                    write!(self.path, "[{i}]").expect("a string takes any text");
                     let open = open || item_schema.preserve_unknown;
                     self.member(item_schema, item, schema.builtin, open);
                     self.path.truncate(end);
@@ -55,7 +59,7 @@ impl Pruner {
         self.open_node(schema, value, open);
     }
 
-    fn object(&mut self, schema: &Schema, map: &mut Map<String, Value>, open: bool) {
+    fn object(&mut self, schema: &Schema, map: &mut Map, open: bool) {
         if schema.is_untyped() {
             return;
         }
@@ -93,7 +97,7 @@ impl Pruner {
 
     /// Processes an embedded object. Its apiVersion, kind and metadata are those of every object, whatever the schema
     /// says about them.
-    fn embedded(&mut self, schema: &Schema, map: &mut Map<String, Value>, open: bool) {
+    fn embedded(&mut self, schema: &Schema, map: &mut Map, open: bool) {
         map.retain(|name, value| {
             let end = self.path.len();
             let keep = match name.as_str() {
@@ -169,7 +173,10 @@ fn is_resource_list(parent: &Schema, field: &Schema) -> bool {
 }
 
 /// Sets the defaults within an object's members, and adds absent properties. Null counts as absent unless the schema allows it.
-fn default_object(schema: &Schema, map: &mut Map<String, Value>) {
+fn default_object(schema: &Schema, map: &mut Map) {
+    if schema.properties.is_empty() && schema.additional.is_none() {
+        return;
+    }
     if !schema.builtin {
         let is_nullable = |name: &str| schema.field(name).is_none_or(|field| field.link.get().nullable);
         map.retain(|name, value| !value.is_null() || is_nullable(name));

@@ -3,11 +3,11 @@
 use std::sync::{Arc, OnceLock};
 
 use api::codec::{FieldValidation, PatchKind, decode, parse_body};
+use api::json::{Value, json};
 use api::pipeline::{apply_patch, default, server_side_apply, validate_create};
 use api::quantity::Quantity;
 use api::selector::{FieldSelector, LabelSelector};
 use api::{Registry, Resource, protobuf, schema};
-use serde_json::{Value, json};
 
 /// Fuzz target: one decoder.
 pub struct Target {

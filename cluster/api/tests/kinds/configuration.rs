@@ -1,6 +1,6 @@
 //! ConfigMaps, Secrets, Namespaces, Nodes, Roles, Leases, PodDisruptionBudgets, policies.
 
-use serde_json::json;
+use api::json::json;
 
 use super::more_rules::{CERTIFICATE, PEM};
 use super::{create, refusal, resource, update};

@@ -1,8 +1,8 @@
 //! CustomResourceDefinitions and their custom resources.
 
 use api::Registry;
+use api::json::{Value, json};
 use api::table::IncludeObject;
-use serde_json::{Value, json};
 
 use super::{create, create_in, refusal, resource, update, update_in, yaml};
 

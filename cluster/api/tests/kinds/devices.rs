@@ -1,6 +1,6 @@
 //! Validation of ResourceClaims, DeviceClasses and ResourceSlices.
 
-use serde_json::{Value, json};
+use api::json::{Value, json};
 
 use super::rules::{Row, check, check_change};
 use super::{create, refusal, update};

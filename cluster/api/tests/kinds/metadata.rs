@@ -1,7 +1,7 @@
 //! Object metadata: defaults, immutable fields, validation and error messages.
 
+use api::json::json;
 use api::status::Status;
-use serde_json::json;
 
 use super::{create, create_in, refusal, resource, update, yaml};
 
@@ -195,7 +195,7 @@ fn encoded_objects_have_a_place_for_the_revision() {
     let spliced = [head, b"42", tail].concat();
     let mut expected = object.clone();
     expected["metadata"]["resourceVersion"] = "42".into();
-    assert_eq!(serde_json::from_slice::<serde_json::Value>(&spliced).unwrap(), expected);
+    assert_eq!(serde_json::from_slice::<api::json::Value>(&spliced).unwrap(), expected);
     assert_eq!(encoded.labels, [("x".to_owned(), "y".to_owned())]);
     assert_eq!(encoded.fields[0], ("metadata.name".to_owned(), "a".to_owned()));
 }

@@ -18,9 +18,9 @@ mod workloads;
 
 use std::sync::{Arc, LazyLock};
 
+use api::json::Value;
 use api::pipeline::{self, FieldValidation, decode, default, prepare_create, prepare_update};
 use api::{Ctx, Registry, Resource, Status, User};
-use serde_json::Value;
 
 static REGISTRY: LazyLock<Registry> = LazyLock::new(Registry::builtin);
 

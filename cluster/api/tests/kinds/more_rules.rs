@@ -1,6 +1,6 @@
 //! More validation of less common kinds.
 
-use serde_json::json;
+use api::json::json;
 
 use super::rules::{Row, check, check_change};
 use super::{create, refusal, update};
@@ -204,7 +204,7 @@ fn requests_for_certificates() {
         ),
         "{message}"
     );
-    let issue = |old: &serde_json::Value, certificate: &str| {
+    let issue = |old: &api::json::Value, certificate: &str| {
         update(REQUEST, Some("status"), old, |r| r["status"]["certificate"] = certificate.into())
     };
     for (certificate, wanted) in [
@@ -321,7 +321,7 @@ fn allowed_changes_of_claims() {
     let mut bound = create(CLAIM, body).unwrap();
     bound["status"] =
         json!({"phase": "Bound", "capacity": {"storage": "1Gi"}, "currentVolumeAttributesClassName": "v"});
-    let resize = |old: &serde_json::Value, size: &str| {
+    let resize = |old: &api::json::Value, size: &str| {
         update(CLAIM, None, old, |c| c["spec"]["resources"]["requests"]["storage"] = size.into())
     };
     // After a failed expansion the request can be reduced, but not to the current capacity.
@@ -365,7 +365,7 @@ fn both_data_source_fields_of_a_claim() {
     let snapshot = json!({"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": "n"});
     let other = json!({"apiGroup": "x.io", "kind": "K", "name": "n"});
     let far = json!({"apiGroup": "x.io", "kind": "K", "name": "n", "namespace": "m"});
-    let none = serde_json::Value::Null;
+    let none = api::json::Value::Null;
     let cases = [
         ("dataSource", &claim, [&claim, &claim]),
         ("dataSource", &snapshot, [&snapshot, &snapshot]),
@@ -381,7 +381,7 @@ fn both_data_source_fields_of_a_claim() {
         });
         body["spec"][field] = source.clone();
         let made = create(CLAIMS, &body.to_string()).unwrap();
-        let both = |claim: &serde_json::Value| {
+        let both = |claim: &api::json::Value| {
             ["dataSource", "dataSourceRef"].map(|field| claim["spec"].get(field).cloned().unwrap_or_default())
         };
         assert_eq!(both(&made), expected.map(Clone::clone), "{field}: {source}");

@@ -1,6 +1,6 @@
 //! PodGroup and Workload.
 
-use serde_json::json;
+use api::json::json;
 
 use super::rules::{Row, check, check_change};
 

@@ -1,6 +1,6 @@
 //! Pods: defaults, validation, and allowed updates of the object and its subresources.
 
-use serde_json::{Value, json};
+use api::json::{Value, json};
 
 use super::{create, refusal, resource, update};
 

@@ -1,6 +1,6 @@
 //! Validation of less common kinds, with Kubernetes' field paths and messages: one row per rule.
 
-use serde_json::{Value, json};
+use api::json::{Value, json};
 
 use super::{create, refusal, update};
 

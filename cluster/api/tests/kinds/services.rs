@@ -1,6 +1,6 @@
 //! Services, and the endpoints behind them.
 
-use serde_json::json;
+use api::json::json;
 
 use super::{create, refusal, update};
 

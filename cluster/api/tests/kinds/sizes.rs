@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use api::json::{Value, json};
 use api::pipeline::{default, validate_create};
-use serde_json::{Value, json};
 use test_support::cpu_time;
 
 use super::{create_in, refusal, resource, update, update_in};

@@ -1,6 +1,6 @@
 //! Kinds that are served in another version than their storage version.
 
-use serde_json::json;
+use api::json::json;
 
 use super::{create, resource, yaml};
 

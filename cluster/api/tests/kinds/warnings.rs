@@ -198,7 +198,7 @@ fn warnings_about_new_objects() {
 /// A changed pod template causes warnings, a changed label does not. Pods cause warnings only when they are created.
 #[test]
 fn warnings_about_updates() {
-    let warned = |path: &str, body: &str, change: fn(&mut serde_json::Value)| {
+    let warned = |path: &str, body: &str, change: fn(&mut api::json::Value)| {
         let (r, old) = (resource(path), create(path, body).unwrap());
         let mut new = old.clone();
         change(&mut new);
@@ -211,9 +211,9 @@ fn warnings_about_updates() {
     );
     let pod = format!("{{metadata: {{name: p}}, spec: {spec}}}");
     assert_eq!(
-        warned(DEPLOYMENT, &deployment, |d| d["metadata"]["labels"] = serde_json::json!({"x": "y"})),
+        warned(DEPLOYMENT, &deployment, |d| d["metadata"]["labels"] = api::json::json!({"x": "y"})),
         0
     );
     assert_eq!(warned(DEPLOYMENT, &deployment, |d| d["spec"]["replicas"] = 5.into()), 1);
-    assert_eq!(warned(POD, &pod, |p| p["metadata"]["labels"] = serde_json::json!({"x": "y"})), 0);
+    assert_eq!(warned(POD, &pod, |p| p["metadata"]["labels"] = api::json::json!({"x": "y"})), 0);
 }

@@ -1,6 +1,6 @@
 //! Deployments, ReplicaSets, StatefulSets, DaemonSets, Jobs, CronJobs, HorizontalPodAutoscalers.
 
-use serde_json::json;
+use api::json::json;
 
 use super::{create, refusal, resource, update};
 
@@ -124,7 +124,7 @@ fn selectors_are_immutable() {
 fn spec_changes_increment_the_generation() {
     let path = "apps/v1/deployments";
     let old = create(path, &workload("")).unwrap();
-    let generation = |subresource, change: fn(&mut serde_json::Value)| {
+    let generation = |subresource, change: fn(&mut api::json::Value)| {
         update(path, subresource, &old, change).unwrap()["metadata"]["generation"].clone()
     };
     assert_eq!(generation(None, |o| o["spec"]["replicas"] = 3.into()), 2);

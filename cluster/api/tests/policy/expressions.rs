@@ -1,4 +1,4 @@
-use serde_json::{Value, json};
+use api::json::{Value, json};
 
 use super::support::eval;
 

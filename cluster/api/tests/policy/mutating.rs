@@ -1,6 +1,6 @@
 use api::Registry;
+use api::json::{Value, json};
 use api::policy::MutatingPolicy;
-use serde_json::{Value, json};
 
 use super::support::Case;
 

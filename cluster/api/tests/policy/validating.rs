@@ -1,6 +1,6 @@
 use api::cel::{Check, Decision};
+use api::json::{Value, json};
 use api::policy::{Annotated, Ask, Conditions, Matched, Validated, ValidatingPolicy, Verdict};
-use serde_json::{Value, json};
 
 use super::support::Case;
 

@@ -1,7 +1,7 @@
 //! Custom resources: schema conversion, pruning, defaulting, validation, CEL rules.
 
+use api::json::{Value, json};
 use api::schema::{self, Schema};
-use serde_json::{Value, json};
 
 use super::yaml;
 

@@ -1,7 +1,7 @@
 //! Malicious objects that would use gigabytes of memory or cause a panic.
 
+use api::json::json;
 use api::schema::{from_crd, parse_json, prune, validate};
-use serde_json::{Value, json};
 
 const LONG: usize = 1 << 20;
 
@@ -20,7 +20,7 @@ fn long_names_are_truncated_in_field_errors() {
     let schema = from_crd(&json!({"type": "object", "additionalProperties": {
         "type": "object", "properties": {"n": {"type": "array", "items": {"type": "integer"}}},
     }}));
-    let unknown: serde_json::Map<String, Value> = (0..5000).map(|n| (n.to_string(), n.into())).collect();
+    let unknown: api::json::Map = (0..5000).map(|n| (n.to_string(), n.into())).collect();
     let mut object = json!({"a".repeat(LONG): unknown});
     let pruned = prune(&schema, &mut object);
     assert!(pruned.len() == 100 && pruned.iter().all(|path| path.len() < 2000));

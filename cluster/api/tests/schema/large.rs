@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use api::codec::PatchKind;
 use api::field::MOST_ERRORS;
+use api::json::{Value, json};
 use api::managed::{self, Writer};
 use api::pipeline::{apply_patch, default, validate_create, validate_update};
 use api::{FieldError, Registry, Resource, Status, schema};
-use serde_json::{Value, json};
 use test_support::cpu_time;
 
 const ITEMS: usize = 200_000;

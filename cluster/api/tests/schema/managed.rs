@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use api::json::{Value, json};
 use api::managed::{self, ApplyError, Writer};
 use api::schema::{self, Schema};
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 use super::yaml;
 

@@ -8,7 +8,7 @@ mod openapi;
 mod patches;
 mod walks;
 
-use serde_json::Value;
+use api::json::Value;
 
 /// Converts YAML to JSON, for readable tables.
 pub fn yaml(text: &str) -> Value {

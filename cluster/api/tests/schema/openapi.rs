@@ -1,7 +1,7 @@
 //! OpenAPI documents, parsed as kubectl and client-go do.
 
+use api::json::{Value, json};
 use api::openapi::{self, Foreign, Served, Subresource};
-use serde_json::{Value, json};
 
 fn words(text: &str) -> Vec<String> {
     text.split(' ').map(str::to_string).collect()

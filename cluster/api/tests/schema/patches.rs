@@ -1,8 +1,8 @@
 //! JSON patch, merge patch and strategic merge patch.
 
+use api::json::{Value, json};
 use api::patch::{self, PatchError};
 use api::schema;
-use serde_json::{Value, json};
 
 use super::yaml;
 

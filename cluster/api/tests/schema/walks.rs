@@ -1,7 +1,7 @@
 //! Pruning, defaulting, type checks and parsing.
 
+use api::json::json;
 use api::schema;
-use serde_json::json;
 
 use super::yaml;
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use serde_json::Value;
+use api::json::Value;
 
 /// Documents of one backend.
 #[derive(Clone, Debug, Default, PartialEq)]

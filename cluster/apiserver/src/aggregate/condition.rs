@@ -1,7 +1,7 @@
 //! Determines from the Service and EndpointSlices whether a backend can be reached at all: the first part of the
 //! condition `Available`.
 
-use serde_json::Value;
+use api::json::Value;
 
 use super::service::ServiceRef;
 use registry::storage::{Object, View};
@@ -37,7 +37,7 @@ impl Availability {
 pub(super) fn unreachable_reason(view: &View, at: &ServiceRef) -> Option<Availability> {
     let (name, namespace, port) = (&at.name, &at.namespace, at.port);
     let service = view.get(&format!("/core/services/{namespace}/{name}"));
-    let service = service.and_then(|o| o.parse::<Value>().ok());
+    let service = service.and_then(|o| o.parse_value().ok());
     let Some(service) = service else {
         let message = format!("service/{name} in {namespace:?} is not present");
         return Some(Availability::failed("ServiceNotFound", message));
@@ -56,7 +56,7 @@ pub(super) fn unreachable_reason(view: &View, at: &ServiceRef) -> Option<Availab
     let slices: Vec<Value> = view
         .range(&prefix, None)
         .filter(|o| belongs_to_service(o, name))
-        .filter_map(|o| o.parse().ok())
+        .filter_map(|o| o.parse_value().ok())
         .collect();
     if slices.is_empty() {
         let message = format!("cannot find endpointslices for service/{name} in {namespace:?}");

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::discovery::{self, Place};
+use api::json::{Value, json};
 use api::registry::Group;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 
 use super::priorities::{CUSTOM_RESOURCE_PRIORITIES, OWN_GROUP, OWN_PRIORITIES, builtin};
 use super::table::{Aggregator, Table};

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::json::{Map, Value, json};
 use http::header::{ACCEPT, ETAG, IF_NONE_MATCH};
-use serde_json::{Map, Value, json};
 use tokio::sync::Notify;
 
 use super::backend::Backend;
@@ -176,7 +176,7 @@ fn resources_from_resource_list(document: &Value, backend: &Backend) -> Vec<Valu
             "kind": text(given, "kind"),
         })
     };
-    let mut made: Map<String, Value> = Map::new();
+    let mut made: Map = Map::new();
     for given in list(document, "resources").filter(|r| !text(r, "name").contains('/')) {
         let mut resource = json!({
             "resource": text(given, "name"),

@@ -38,7 +38,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use serde_json::Value;
 
 use self::backend::Backend;
 use self::table::Aggregator;
@@ -47,6 +46,7 @@ use crate::request::{Request, RequestInfo};
 use crate::services::Services;
 use crate::start_error::StartError;
 use api::User;
+use api::json::Value;
 
 /// API aggregation of this server.
 pub(crate) struct Aggregation {

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use api::json::{Value, json};
 use api::openapi::{self, Foreign, Served};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 
 use super::table::Table;
 use registry::served::ServedResources;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use api::Status;
 use api::delete::DeleteOptions;
-use serde_json::{Value, json};
+use api::json::{Value, json};
 
 use super::availability::write_condition;
 use super::condition::Availability;

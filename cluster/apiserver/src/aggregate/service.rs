@@ -1,7 +1,7 @@
 //! A parsed APIService.
 
 use api::byte_string;
-use serde_json::{Value, json};
+use api::json::{Value, json};
 
 /// The only condition type of APIServices.
 pub(super) const AVAILABLE: &str = "Available";

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use api::json::Value;
 use arc_swap::ArcSwap;
 use rustls::client::ResolvesClientCert;
-use serde_json::Value;
 use store::EventKind;
 use tokio::sync::watch;
 
@@ -89,7 +89,7 @@ impl Aggregator {
     }
 
     fn set(&self, table: &mut Table, object: &Object) {
-        let value: Value = match object.parse() {
+        let value: Value = match object.parse_value() {
             Ok(value) => value,
             Err(error) => return tracing::error!(key = %object.key, %error, "cannot parse an APIService"),
         };

@@ -12,12 +12,12 @@ use registry::write::Stored;
 use std::sync::Arc;
 
 use api::Status;
+use api::json::{Map, Value, json};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures::StreamExt;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
-use serde_json::{Map, Value, json};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::authn::request_header;
@@ -61,7 +61,7 @@ async fn wait_for_change(aggregator: &Arc<Aggregator>) -> Option<()> {
     let mut keys = aggregator.services.cfg.pki.changes();
     let view = aggregator.services.store.local_view().await.ok()?;
     let request = WatchRequest { prefix: WATCH_PREFIX.to_owned(), from: view.revision(), field: None };
-    let stored = view.get(KEY).and_then(|o| o.parse::<Value>().ok());
+    let stored = view.get(KEY).and_then(|o| o.parse_value().ok());
     let data = stored.as_ref().and_then(|s| s["data"].as_object()).cloned();
     if data.is_none_or(|data| desired_data(aggregator, &view, &data) != data) {
         return Some(());
@@ -84,7 +84,7 @@ fn is_relevant(key: &str) -> bool {
 }
 
 /// Returns the new content for the current `data`.
-fn desired_data(aggregator: &Aggregator, view: &View, data: &Map<String, Value>) -> Map<String, Value> {
+fn desired_data(aggregator: &Aggregator, view: &View, data: &Map) -> Map {
     merge_data(
         data,
         &aggregator.services.cfg.pki,
@@ -129,7 +129,7 @@ async fn write(aggregator: &Arc<Aggregator>) -> Result<(), Status> {
 
 /// Merges the current content with this server's. `all_servers_agree`: all servers use the same CAs, so others are
 /// removed.
-fn merge_data(data: &Map<String, Value>, pki: &Pki, all_servers_agree: bool) -> Map<String, Value> {
+fn merge_data(data: &Map, pki: &Pki, all_servers_agree: bool) -> Map {
     let mut all = Map::new();
     let now = jiff::Timestamp::now().as_second();
     // Servers may differ in `--client-ca-file`, so these CAs stay until they expire, as in Kubernetes.
@@ -216,8 +216,8 @@ mod tests {
         assert_eq!(merge_data(&both, &ours, false), both);
         assert_eq!(merge_data(&both, &ours, true), first, "the CA of the others was removed");
         let mut odd = both.clone();
-        odd["client-ca-file"] = "nonsense".into();
-        odd["requestheader-allowed-names"] = r#"["mine"]"#.into();
+        odd.insert("client-ca-file".into(), "nonsense".into());
+        odd.insert("requestheader-allowed-names".into(), r#"["mine"]"#.into());
         let mended = merge_data(&odd, &ours, false);
         assert_eq!(mended["client-ca-file"], first["client-ca-file"]);
         assert_eq!(mended["requestheader-allowed-names"], r#"["mine","front-proxy-client"]"#);

@@ -8,11 +8,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use api::Status;
+use api::json::Value;
 use api::json_value::{self, ObjectWriter, write_array, write_object, write_string};
 use http::HeaderMap;
 use http::header::{HeaderName, USER_AGENT};
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::policy::{Level, Stage};
 use crate::request::{ObjectIdentity, RequestInfo};
@@ -341,7 +341,7 @@ mod tests {
         let left = object(text.as_bytes(), true).unwrap();
         assert_eq!(
             *left,
-            serde_json::json!({"kind": "List", "items": [{"metadata": {"name": "a"}}], "metadata": {}})
+            api::json::json!({"kind": "List", "items": [{"metadata": {"name": "a"}}], "metadata": {}})
         );
         assert!(object(b"not JSON", true).is_none());
     }

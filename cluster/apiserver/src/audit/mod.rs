@@ -25,6 +25,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use api::Status;
+use api::json::Value;
 use api::protobuf::PROTOBUF;
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
@@ -32,7 +33,6 @@ use http::{HeaderMap, StatusCode};
 use jiff::Timestamp;
 use parking_lot::{Mutex, MutexGuard};
 use prometheus::{IntCounter, IntCounterVec, Opts, Registry};
-use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
 use self::event::{Event, ResponseStatus};

@@ -59,7 +59,7 @@ pub(super) struct Policy {
     kind: String,
     #[serde(default)]
     #[allow(dead_code, reason = "a policy may have a name, which means nothing here")]
-    metadata: BTreeMap<String, serde_json::Value>,
+    metadata: BTreeMap<String, api::json::Value>,
     #[serde(default)]
     rules: Vec<Rule>,
     #[serde(default)]

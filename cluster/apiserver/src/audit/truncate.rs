@@ -56,9 +56,9 @@ pub(super) fn split_by_size<T>(items: Vec<T>, most: usize, size: impl Fn(&T) -> 
 
 #[cfg(test)]
 mod tests {
+    use api::json::Value;
     use http::Method;
     use jiff::Timestamp;
-    use serde_json::Value;
 
     use super::super::event;
     use super::*;

@@ -1,7 +1,7 @@
 //! Bootstrap tokens: Secrets of type `bootstrap.kubernetes.io/token` in kube-system.
 
 use api::byte_string;
-use serde_json::Value;
+use api::json::Value;
 
 use api::User;
 use registry::storage::View;
@@ -22,7 +22,7 @@ pub(super) fn user_of_bootstrap_token(view: &View, token: &str) -> Option<User> 
     let (id, secret) = token.split_once('.').filter(|_| is_bootstrap_token(token))?;
     let object = view.get(&format!("/core/secrets/kube-system/bootstrap-token-{id}"))?;
     let stored: Value =
-        object.parse().inspect_err(|why| tracing::error!("cannot check a join token: {why}")).ok()?;
+        object.parse_value().inspect_err(|why| tracing::error!("cannot check a join token: {why}")).ok()?;
     if stored["type"] != "bootstrap.kubernetes.io/token"
         || stored["metadata"]["deletionTimestamp"].is_string()
     {

@@ -141,7 +141,7 @@ pub(super) fn build_user(requested: &[ImpersonatedAttribute]) -> User {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use api::json::{Value, json};
 
     use super::*;
 
@@ -192,7 +192,7 @@ mod tests {
         ];
         for (list, expected) in table {
             let user = build_user(&impersonated_attributes(&headers(list)).unwrap());
-            assert_eq!(serde_json::to_value(&user).unwrap(), expected, "{list:?}");
+            assert_eq!(api::json::to_value(&user).unwrap(), expected, "{list:?}");
         }
         assert_eq!(impersonated_attributes(&headers(&[("accept", "x")])).unwrap(), []);
     }

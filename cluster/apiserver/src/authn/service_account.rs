@@ -3,12 +3,12 @@
 //! contains them.
 
 use api::byte_string;
+use api::json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use jiff::Timestamp;
 use serde::Deserialize;
-use serde_json::Value;
 
 use super::authenticated::Authenticated;
 use super::jwt::unverified_claims;
@@ -249,7 +249,7 @@ fn legacy_token_user(
     }
     let object = view.get(&format!("/core/secrets/{namespace}/{secret}"));
     let object = object.ok_or_else(|| BoundObjectError::NotFound("token has been invalidated".to_owned()))?;
-    let stored: Value = object.parse().map_err(|e| BoundObjectError::Invalid(e.to_string()))?;
+    let stored: Value = object.parse_value().map_err(|e| BoundObjectError::Invalid(e.to_string()))?;
     if stored["metadata"]["deletionTimestamp"].is_string() {
         return Err(wrong("token has been invalidated"));
     }
@@ -271,7 +271,7 @@ fn legacy_token_user(
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use api::json::json;
 
     use super::*;
 

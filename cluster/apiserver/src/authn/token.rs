@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use api::Status;
+use api::json::Value;
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::authenticated::Authenticated;
 use super::bootstrap;

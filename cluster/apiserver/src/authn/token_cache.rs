@@ -3,10 +3,10 @@
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 
+use api::json::Value;
 use lru::LruCache;
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
-use serde_json::Value;
 
 /// Cache of verified tokens by hash: verifying the signature is the most expensive part of a small request. The bound
 /// objects are looked up each time.

@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;
 
 use super::authenticated::Authenticated;
 use crate::config::{TokenReviewVersion, TokenWebhookConfig};
 use api::User;
+use api::json::{Value, json};
 use registry::outbound::{self, KubeconfigError, OutboundClient, ResponseCache};
 
 /// Timeout of one attempt.
@@ -82,7 +82,7 @@ fn parse_review_status(status: &Value) -> ReviewResult {
         return Err(status["error"].as_str().unwrap_or_default().to_owned());
     }
     let user: User =
-        serde_json::from_value(status["user"].clone()).map_err(|e| format!("status.user: {e}"))?;
+        api::json::from_value(status["user"].clone()).map_err(|e| format!("status.user: {e}"))?;
     if user.name.is_empty() {
         return Err("status.user.username: Required value".to_owned());
     }

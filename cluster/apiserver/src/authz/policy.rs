@@ -1,6 +1,6 @@
 //! Converts the bootstrap policy to API objects.
 
-use serde_json::{Value, json};
+use api::json::{Value, json};
 
 use super::bootstrap::{BINDINGS, ROLES};
 use super::policy_table::{Binding, Role, Rule};
@@ -13,7 +13,7 @@ pub(super) fn rules_of_role(name: &str) -> Vec<PolicyRule> {
     let role = ROLES.iter().find(|role| role.namespace.is_empty() && role.name == name);
     let rules = role.into_iter().flat_map(rules_of);
     // Cannot fail: a test parses the rules of every role.
-    rules.filter_map(|rule| serde_json::from_value(rule).ok()).collect()
+    rules.filter_map(|rule| api::json::from_value(rule).ok()).collect()
 }
 
 /// Returns all roles and bindings of the bootstrap policy: (plural, object).

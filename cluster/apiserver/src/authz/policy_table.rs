@@ -1,6 +1,6 @@
 //! Form of the bootstrap policy's table.
 
-use serde_json::{Value, json};
+use api::json::{Value, json};
 
 /// A policy rule; every field is a list separated by spaces.
 pub(super) struct Rule {

@@ -31,7 +31,7 @@ struct Role {
 #[serde(rename_all = "camelCase")]
 struct Aggregation {
     #[serde(default)]
-    cluster_role_selectors: Vec<serde_json::Value>,
+    cluster_role_selectors: Vec<api::json::Value>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -329,14 +329,14 @@ fn parsed<T: for<'de> Deserialize<'de>>(key: &str, value: Option<&[u8]>) -> Opti
     }
 }
 
-fn label_selector_matches(selector: &serde_json::Value, labels: &HashMap<String, String>) -> bool {
+fn label_selector_matches(selector: &api::json::Value, labels: &HashMap<String, String>) -> bool {
     let exact = selector["matchLabels"].as_object();
     let exact = exact.is_none_or(|m| m.iter().all(|(k, v)| labels.get(k).map(String::as_str) == v.as_str()));
     let expressions = selector["matchExpressions"].as_array();
     exact && expressions.is_none_or(|list| list.iter().all(|e| expression_matches(e, labels)))
 }
 
-fn expression_matches(expression: &serde_json::Value, labels: &HashMap<String, String>) -> bool {
+fn expression_matches(expression: &api::json::Value, labels: &HashMap<String, String>) -> bool {
     let value = expression["key"].as_str().and_then(|k| labels.get(k));
     let listed = || {
         let values = expression["values"].as_array();

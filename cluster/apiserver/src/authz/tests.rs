@@ -1,5 +1,5 @@
+use api::json::json;
 use registry::authorization::{Attributes, PolicyRule, Target, uncovered};
-use serde_json::json;
 
 use super::*;
 use rbac::{Index, PREFIX};
@@ -153,7 +153,7 @@ fn uncovered_rules_are_found() {
 fn bindings_are_indexed_by_subject() {
     let mut index = index();
     let key = format!("{PREFIX}rolebindings/shop/b");
-    let binding = |subject: serde_json::Value| {
+    let binding = |subject: api::json::Value| {
         let binding = json!({
             "metadata": {"name": "b", "namespace": "shop"},
             "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "view"},

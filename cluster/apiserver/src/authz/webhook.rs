@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use api::cel::Expression;
+use api::json::{Map, Value, json};
 use api::selector::{FieldSelector, LabelSelector, Operator};
-use serde_json::{Map, Value, json};
 use tokio::time::Instant;
 
 use super::config::WebhookAuthorizerConfig;

@@ -1,7 +1,7 @@
 //! The ConfigMaps that `kubeadm join` reads. Users may change them, and an imported cluster keeps its own.
 
+use api::json::{Value, json};
 use ipnet::IpNet;
-use serde_json::{Value, json};
 
 use crate::config::Config;
 

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::Status;
+use api::json::Value;
 use api::kinds::flow_control::bootstrap::{mandatory, suggested};
 use futures::future::try_join_all;
-use serde_json::Value;
 use store::AlignedTimer;
 
 use crate::authz::bootstrap_objects;

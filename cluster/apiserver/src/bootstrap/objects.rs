@@ -1,6 +1,6 @@
 //! The objects of a new cluster, except for RBAC.
 
-use serde_json::{Value, json};
+use api::json::{Value, json};
 
 use crate::config::Config;
 

@@ -4,12 +4,12 @@
 
 use api::Status;
 use api::delete::DeleteOptions;
+use api::json::Value;
 use api::kinds::flow_control::maintain::revised;
 use api::pipeline::default;
 use registry::authorization::{PolicyRule, uncovered};
 use registry::pipeline::Writer;
 use registry::write::{Stored, Write};
-use serde_json::Value;
 
 use registry::failure::Failure;
 use registry::pipeline::Decoded;
@@ -85,13 +85,13 @@ fn add_missing(old: &Value, wanted: &Value) -> Option<Value> {
     let aggregates = next["aggregationRule"].is_object();
     if wanted["rules"].is_array() && !aggregates {
         let rules =
-            |v: &Value| serde_json::from_value::<Vec<PolicyRule>>(v["rules"].clone()).unwrap_or_default();
+            |v: &Value| api::json::from_value::<Vec<PolicyRule>>(v["rules"].clone()).unwrap_or_default();
         let (mut current, wanted) = (rules(old), rules(wanted));
         let missing: Vec<PolicyRule> =
             wanted.into_iter().filter(|r| !uncovered(&current, std::slice::from_ref(r)).is_empty()).collect();
         if !missing.is_empty() {
             current.extend(missing);
-            next["rules"] = serde_json::to_value(current).ok()?;
+            next["rules"] = api::json::to_value(current).ok()?;
         }
     }
     if let Some(list) = add_missing_items(old, wanted, "/subjects") {
@@ -116,7 +116,7 @@ fn add_missing_items(old: &Value, wanted: &Value, path: &str) -> Option<Vec<Valu
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use api::json::json;
 
     use super::*;
 

@@ -13,10 +13,10 @@ pub(crate) use proxy::proxy;
 use std::fmt::Write as _;
 
 use api::Status;
+use api::json::Value;
 use http::StatusCode;
 use http_body_util::{BodyExt, Limited};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use serde_json::Value;
 
 use crate::call::Call;
 use crate::nodes::agent_of_pod;

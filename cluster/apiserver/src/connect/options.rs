@@ -1,7 +1,7 @@
 //! Options of a connect request: the object for admission, and the query for the agent.
 
 use api::Status;
-use serde_json::{Value, json};
+use api::json::{Value, json};
 
 use crate::call::Call;
 

@@ -98,8 +98,8 @@ pub(super) fn flow_hash(keys: &impl BuildHasher, schema: &str, distinguisher: &s
 
 #[cfg(test)]
 mod tests {
+    use api::json::{Value, json};
     use http::Method;
-    use serde_json::{Value, json};
 
     use super::super::objects::Objects;
     use super::*;
@@ -165,7 +165,7 @@ mod tests {
     }
 
     fn rules(value: Value) -> Vec<PolicyRules> {
-        serde_json::from_value(value).unwrap()
+        api::json::from_value(value).unwrap()
     }
 
     #[test]

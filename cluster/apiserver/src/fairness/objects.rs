@@ -1,8 +1,8 @@
 //! Stored FlowSchemas and PriorityLevelConfigurations as types.
 
+use api::json::Value;
 use api::kinds::flow_control::bootstrap;
 use serde::Deserialize;
-use serde_json::Value;
 
 /// Mandatory objects, which apply even before they are stored.
 pub(super) const EXEMPT: &str = "exempt";
@@ -227,7 +227,7 @@ fn complete<T>(there: &mut Vec<T>, object: Value, name: impl Fn(&T) -> &str)
 where
     T: for<'d> Deserialize<'d>,
 {
-    match serde_json::from_value::<T>(object) {
+    match api::json::from_value::<T>(object) {
         Ok(made) if !there.iter().any(|one| name(one) == name(&made)) => there.push(made),
         Ok(_) => {}
         Err(error) => tracing::error!(%error, "cannot parse a mandatory flow control object"),

@@ -135,7 +135,7 @@ fn allocate(sum: f64, bounds: &[Bounds]) -> (Vec<f64>, f64) {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use api::json::json;
 
     use super::super::objects::ExemptSpec;
     use super::*;
@@ -144,7 +144,7 @@ mod tests {
         use api::kinds::flow_control::bootstrap::{mandatory, suggested};
         let all = mandatory().into_iter().chain(suggested());
         all.filter(|(plural, _)| *plural == "prioritylevelconfigurations")
-            .map(|(_, object)| serde_json::from_value(object["spec"].clone()).unwrap())
+            .map(|(_, object)| api::json::from_value(object["spec"].clone()).unwrap())
             .collect()
     }
 
@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn borrowing_limit_caps_the_upper_limit() {
-        let spec: LevelSpec = serde_json::from_value(json!({
+        let spec: LevelSpec = api::json::from_value(json!({
             "type": "Limited",
             "limited": {"nominalConcurrencyShares": 10, "borrowingLimitPercent": 20, "limitResponse": {"type": "Reject"}},
         }))

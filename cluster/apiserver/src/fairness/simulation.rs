@@ -294,7 +294,7 @@ fn seats(total: usize) -> [usize; 2] {
         .filter(|(plural, _)| *plural == "prioritylevelconfigurations")
         .map(|(_, o)| {
             let name = o["metadata"]["name"].as_str().unwrap().to_owned();
-            (name, serde_json::from_value(o["spec"].clone()).unwrap())
+            (name, api::json::from_value(o["spec"].clone()).unwrap())
         })
         .collect();
     let limits = share::nominal(total, levels.iter().map(|(_, spec)| spec));

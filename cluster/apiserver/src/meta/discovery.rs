@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
+use api::json::Value;
 use api::{Status, discovery};
 use bytes::Bytes;
 use http::StatusCode;
 use http::header::{ACCEPT, ETAG, HeaderValue, IF_NONE_MATCH, VARY};
-use serde_json::Value;
 
 use crate::aggregate::Aggregation;
 use crate::reply::{self, Reply};

@@ -19,8 +19,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use api::Status;
+use api::json::json;
 use http::StatusCode;
-use serde_json::json;
 
 use crate::aggregate::Aggregation;
 use crate::reply::{self, Reply};

@@ -4,10 +4,10 @@
 use std::net::{IpAddr, SocketAddr};
 
 use api::Status;
+use api::json::{Value, json};
 use api::value::{int, items, text};
 use http::StatusCode;
 use registry::storage::View;
-use serde_json::{Value, json};
 
 use crate::reply::{self, Reply};
 use crate::request::Request;

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use api::Status;
+use api::json::{Value, json};
 use http::StatusCode;
 use http::header::ACCEPT;
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 use crate::reply::{self, Reply};
 use crate::request::{Negotiated, Request, ZPage};

@@ -42,6 +42,6 @@ impl CertificateMetrics {
 }
 
 fn state(view: &View) -> Option<State> {
-    let map: serde_json::Value = view.get(&format!("{CONFIG_MAPS}{STATE_CONFIG_MAP}"))?.parse().ok()?;
+    let map: api::json::Value = view.get(&format!("{CONFIG_MAPS}{STATE_CONFIG_MAP}"))?.parse().ok()?;
     serde_json::from_str(map["data"]["state"].as_str()?).ok()
 }

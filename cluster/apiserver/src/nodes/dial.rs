@@ -206,7 +206,7 @@ fn unreachable(target: &Endpoint, error: &dyn std::fmt::Display) -> Status {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use api::json::json;
     use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
 

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use api::json::Value;
 use arc_swap::ArcSwap;
 use ipnet::IpNet;
-use serde_json::Value;
 use store::EventKind;
 
 use registry::storage::{Object, Store};
@@ -70,7 +70,7 @@ impl Routes {
     /// Watches the nodes and updates the routes.
     pub(super) async fn follow(&self, store: &Store) {
         let name = |object: &Object| object.key.strip_prefix(NODE_PREFIX).unwrap_or_default().to_owned();
-        let update = |object: &Object| match object.parse::<Value>() {
+        let update = |object: &Object| match object.parse_value() {
             Ok(node) => self.set(&name(object), Some(&node)),
             Err(error) => tracing::error!(key = %object.key, %error, "cannot parse a Node"),
         };
@@ -95,7 +95,7 @@ impl Routes {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use api::json::json;
 
     use super::*;
 

@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
+use api::json::Value;
 use api::{NETWORK_AGENT_PORT, Status};
-use serde_json::Value;
 
 use super::address;
 use super::endpoint::Endpoint;
@@ -37,7 +37,7 @@ fn read_node(view: &View, name: &str) -> Result<Value, Status> {
 /// Returns the agent of a node, or the reason why a request to it would fail.
 pub(crate) fn reachable_agent(view: &View, name: &str) -> Result<Endpoint, String> {
     let node = view.get(&format!("/core/nodes/{name}")).ok_or("it does not exist")?;
-    let node: Value = node.parse().map_err(|error| error.to_string())?;
+    let node: Value = node.parse_value().map_err(|error| error.to_string())?;
     let mut conditions = node["status"]["conditions"].as_array().into_iter().flatten();
     if conditions.any(|condition| condition["type"] == "Ready" && condition["status"] == "Unknown") {
         return Err("it is unreachable".to_owned());
@@ -130,7 +130,7 @@ impl<'n> ProxyName<'n> {
 pub(crate) fn pod_target(view: &View, namespace: &str, name: &ProxyName<'_>) -> Result<Endpoint, Status> {
     let key = format!("/core/pods/{namespace}/{}", name.name);
     let pod = view.get(&key).ok_or_else(|| Status::not_found("", "pods", name.name))?;
-    let pod: Value = pod.parse()?;
+    let pod: Value = pod.parse_value()?;
     let host = pod["status"]["podIP"].as_str().unwrap_or_default();
     let host: IpAddr =
         host.parse().map_err(|_| Status::bad_request("address not allowed: the pod has no IP yet"))?;

@@ -1,7 +1,7 @@
 //! Identity of the object in a request's body, for the audit log.
 
+use api::json::Value;
 use api::json_reader;
-use serde_json::Value;
 
 const FIELDS: [&str; 4] = ["namespace", "name", "uid", "resourceVersion"];
 

@@ -167,7 +167,7 @@ impl Request {
     }
 
     /// Keeps the identity of the decoded object for the audit log, which then need not parse the body.
-    pub(crate) fn record_object(&self, object: &serde_json::Value) {
+    pub(crate) fn record_object(&self, object: &api::json::Value) {
         if self.stage_results.keeps_body.load(Ordering::Relaxed) {
             self.stage_results.body_identity.get_or_init(|| ObjectIdentity::from_object(object));
         }

@@ -1,8 +1,8 @@
 //! Content negotiation: JSON, YAML or protobuf; the object, a Table or only its metadata.
 
 use api::Status;
+use api::json::Value;
 use api::protobuf::PROTOBUF;
-use serde_json::Value;
 
 /// Supported media types.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,11 +1,11 @@
 //! Documents of `metrics.k8s.io`: discovery, objects and tables.
 
+use api::json::{Value, json};
 use api::quantity::{Format, Quantity};
 use api::resource::api_version;
 use api::table::{IncludeObject, partial_metadata};
 use jiff::Timestamp;
 use registry::served::ServedResources;
-use serde_json::{Value, json};
 
 use super::usage::Usage;
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use api::json::{Value, json};
 use api::selector::{FieldSelector, LabelSelector};
 use api::table::{IncludeObject, partial_metadata};
 use api::{Resource, Status};
@@ -12,7 +13,6 @@ use registry::offload;
 use registry::served::ServedResources;
 use registry::storage::{Object, View};
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 use super::collector::{Collector, Measured};
 use super::documents::{self, GROUP, Item, Kind};

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
+use api::json::Value;
 
 /// Shortest time over which a rate is computed, in milliseconds.
 const MIN_WINDOW_MS: i64 = 500;

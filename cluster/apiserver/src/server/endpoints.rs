@@ -9,22 +9,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::Status;
+use api::json::{Value, json};
 use api::reserved_addresses::{ANNOTATION, ReservedAddresses};
 use bytes::Bytes;
 use futures::StreamExt;
-use serde_json::{Value, json};
-use store::{AlignedTimer, Op, Put, Txn};
+use store::{AlignedTimer, Guard, Op, Put, Rejection, Txn};
 
 use crate::bootstrap::host_of;
 use crate::running_servers::{KEY_PREFIX, key_of, running_servers};
 use crate::services::Services;
 use api::User;
 use registry::pipeline::server_write;
-use registry::storage::{Backoff, Revision, View, WatchItem, WatchRequest};
+use registry::storage::{Backoff, Object, Revision, View, WatchItem, WatchRequest, WriteError};
 
 /// TTL of a server's key: a server that is unreachable for this long is no longer an endpoint.
 const REGISTRATION_TTL: Duration = Duration::from_secs(6);
 const RENEW_INTERVAL: Duration = Duration::from_secs(2);
+/// The same while the store is quiescent, which shows that all servers run. When that ends, each renews its key at once.
+const QUIESCENT_TTL: Duration = Duration::from_secs(90);
+const QUIESCENT_RENEW_INTERVAL: Duration = Duration::from_secs(60);
 /// Keys of the Endpoints and the EndpointSlice.
 const OBJECT_KEYS: [&str; 2] =
     ["/core/endpoints/default/kubernetes", "/discovery.k8s.io/endpointslices/default/kubernetes"];
@@ -33,6 +36,7 @@ pub(super) async fn run(services: Arc<Services>) {
     let key = key_of(&services.cfg.name, services.store.status().id);
     tokio::select! {
         () = renew_registration(&services, &key) => {}
+        () = remove_stale_registrations(&services) => {}
         () = reconcile_loop(&services) => {}
         () = services.stop.cancelled() => {}
     }
@@ -63,12 +67,43 @@ async fn renew_registration(services: &Arc<Services>, key: &str) {
             timer.tick(RENEW_INTERVAL).await;
             continue;
         }
-        let put =
-            Put { key: key.to_owned(), value: value.clone(), ttl: Some(REGISTRATION_TTL), ..Put::default() };
+        let mut quiescent = services.store.quiescent();
+        let is_quiescent = *quiescent.borrow_and_update();
+        let ttl = Some(if is_quiescent { QUIESCENT_TTL } else { REGISTRATION_TTL });
+        let put = Put { key: key.to_owned(), value: value.clone(), ttl, ..Put::default() };
         let renewal = services.store.propose(Txn { guards: Vec::new(), ops: vec![Op::Put(put)] });
         // Concurrently, so that the next attempt follows a slow one at once.
-        if let (Err(error), _) = tokio::join!(renewal, timer.tick(RENEW_INTERVAL)) {
-            tracing::debug!(%error, "cannot register this server");
+        match tokio::join!(renewal, timer.tick(RENEW_INTERVAL)) {
+            (Err(error), ()) => tracing::debug!(%error, "cannot register this server"),
+            (Ok(_), ()) if is_quiescent => tokio::select! {
+                () = timer.tick(QUIESCENT_RENEW_INTERVAL) => {}
+                _ = quiescent.changed() => {}
+            },
+            (Ok(_), ()) => {}
+        }
+    }
+}
+
+/// Removes the keys of servers that have not renewed them within the usual TTL after a start or the end of quiescence.
+async fn remove_stale_registrations(services: &Services) {
+    let (store, mut quiescent) = (&services.store, services.store.quiescent());
+    // The sender lives as long as the store.
+    while quiescent.wait_for(|is_quiescent| !is_quiescent).await.is_ok() {
+        let guard = |key: Object| Guard::AtRevision { key: key.key.to_string(), revision: key.revision };
+        let view = store.fresh_view().await;
+        let keys: Option<Vec<_>> = view.ok().map(|view| view.range(KEY_PREFIX, None).collect());
+        // New quiescence shows that all servers run.
+        let is_over =
+            tokio::time::timeout(REGISTRATION_TTL, async { drop(quiescent.changed().await) }).await.is_ok();
+        let Some(keys) = keys.filter(|_| !is_over) else { continue };
+        let mut is_certain = true;
+        for key in keys {
+            let ops = vec![Op::Delete { key: key.key.to_string() }];
+            let outcome = store.propose(Txn { guards: vec![guard(key)], ops }).await;
+            is_certain &= matches!(outcome, Ok(_) | Err(WriteError::Rejected(Rejection::Conflict { .. })));
+        }
+        if is_certain {
+            drop(quiescent.changed().await);
         }
     }
 }

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::delete::DeleteOptions;
+use api::json::{Value, json};
 use api::{Status, User};
 use jiff::Timestamp;
 use registry::pipeline::server_write;
-use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use store::AlignedTimer;
 
@@ -16,7 +16,7 @@ use crate::services::Services;
 
 const IDENTITY_LABEL: &str = "apiserver.kubernetes.io/identity";
 const IDENTITY: &str = "kube-apiserver";
-const RENEW_INTERVAL: Duration = Duration::from_secs(10);
+const RENEW_INTERVAL: Duration = Duration::from_secs(60);
 const LEASE_DURATION_S: i64 = 3600;
 
 pub(super) async fn run(services: Arc<Services>) {
@@ -45,7 +45,7 @@ async fn renew(services: &Services, name: &str, holder: &str) -> Result<(), Stat
     let view = services.store.local_view().await?;
     let exists = view.get(&write.key(name)).is_some();
     let leases: Vec<Value> =
-        view.range(&write.key("apiserver-"), None).filter_map(|o| o.parse().ok()).collect();
+        view.range(&write.key("apiserver-"), None).filter_map(|o| o.parse_value().ok()).collect();
     drop(view);
     let spec = json!({
         "holderIdentity": holder, "leaseDurationSeconds": LEASE_DURATION_S,

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::Status;
+use api::json::{Value, json};
 use futures::StreamExt;
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 use crate::key_reports::{CONFIG_MAPS, reports};
 use crate::services::Services;

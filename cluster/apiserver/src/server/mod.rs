@@ -109,6 +109,8 @@ fn spawn_tasks(server: &Arc<Server>, tasks: &TaskTracker) {
     spawn(Box::pin(async move { follower.served.follow(&follower.store).await }));
     let follower = services.clone();
     spawn(Box::pin(async move { follower.agents.follow_nodes(&follower.store).await }));
+    let relay = services.clone();
+    spawn(Box::pin(async move { relay.heartbeats.run(&relay.store).await }));
     spawn(Box::pin(create_bootstrap_objects(services.clone())));
     let follower = services.clone();
     spawn(Box::pin(async move { tls_files::reload(&follower.cfg).await }));

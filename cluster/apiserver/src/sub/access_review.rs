@@ -1,9 +1,9 @@
 //! Access reviews: the authorizers' decision about hypothetical requests.
 
+use api::json::{Value, json};
 use api::selector::{FieldSelector, LabelSelector};
 use api::{FieldError, Status};
 use registry::authorization::{Attributes, Authorizer, Target, Verdict};
-use serde_json::{Value, json};
 
 use crate::call::Call;
 use api::User;

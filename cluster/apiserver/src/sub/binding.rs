@@ -2,9 +2,9 @@
 
 use api::Status;
 use api::codec::{OwnKind, decode_as};
+use api::json::{Value, json};
 use http::StatusCode;
 use registry::write::Stored;
-use serde_json::{Value, json};
 
 use crate::call::Call;
 use crate::reply::{self, Reply};

@@ -4,11 +4,11 @@
 use api::Status;
 use api::codec::{OwnKind, decode_as};
 use api::delete::{DeleteOptions, Deletion, before_delete};
+use api::json::{Value, json};
 use api::selector::LabelSelector;
 use api::status::Cause;
 use http::StatusCode;
 use registry::write::{Stored, TxnAdditions, encoded};
-use serde_json::{Value, json};
 use store::Op;
 
 use crate::call::Call;

@@ -12,9 +12,9 @@ pub(crate) use eviction::evict;
 pub(crate) use token_request::request_token;
 
 use api::Status;
+use api::json::{Value, json};
 use api::pipeline::decode;
 use http::StatusCode;
-use serde_json::{Value, json};
 
 use crate::call::Call;
 use crate::reply::{self, Reply};

@@ -1,8 +1,8 @@
 //! SelfSubjectRulesReview, which `kubectl auth can-i --list` uses.
 
 use api::Status;
+use api::json::{Value, json};
 use registry::authorization::{Authorizer, PolicyRule};
-use serde_json::{Value, json};
 
 use crate::authz::ConfiguredAuthorizers;
 use crate::call::Call;

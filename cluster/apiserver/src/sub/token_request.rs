@@ -2,8 +2,8 @@
 
 use api::Status;
 use api::codec::{OwnKind, decode_as};
+use api::json::{Value, json};
 use http::StatusCode;
-use serde_json::{Value, json};
 
 use crate::call::Call;
 use crate::reply::{self, Reply};
@@ -49,8 +49,13 @@ pub(crate) async fn request_token(call: &Call) -> Result<Reply, Status> {
     if is_extended {
         claims["kubernetes.io"]["warnafter"] = (now_s + seconds).into();
     }
-    let token =
-        call.services.cfg.pki.signer().sign(&claims).map_err(|_| Status::internal("signing failed"))?;
+    let token = call
+        .services
+        .cfg
+        .pki
+        .signer()
+        .sign(&claims.clone().into())
+        .map_err(|_| Status::internal("signing failed"))?;
     let id = claims["jti"].as_str().unwrap_or_default();
     call.request
         .stage_results

@@ -1,7 +1,7 @@
 //! TokenReview: authenticates a token.
 
 use api::Status;
-use serde_json::{Value, json};
+use api::json::{Value, json};
 
 use crate::authn::{Authenticated, TokenError, authenticate_token};
 use crate::call::Call;

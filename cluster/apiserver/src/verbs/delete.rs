@@ -3,9 +3,9 @@
 use api::Status;
 use api::codec::parse_body;
 use api::delete::DeleteOptions;
+use api::json::{Value, json};
 use futures::{StreamExt, TryStreamExt, stream};
 use http::StatusCode;
-use serde_json::{Value, json};
 
 use super::page::requested_limit;
 use super::select::Selection;

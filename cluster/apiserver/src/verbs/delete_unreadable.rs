@@ -4,9 +4,9 @@
 //! Such an object's finalizers and preconditions are unknown and therefore not checked, and admission is skipped.
 //! This requires a separate permission, and is refused for objects that can be read.
 
+use api::json::Value;
 use api::{FieldError, Status};
 use http::StatusCode;
-use serde_json::Value;
 use store::{Guard, Op, Txn};
 
 use crate::call::Call;

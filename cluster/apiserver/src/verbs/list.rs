@@ -1,19 +1,20 @@
 //! The verb `list`: streams the stored bytes of all matching objects from one view.
 
 use api::Status;
+use api::json::{Value, json};
 use api::protobuf::ListWriter;
 use bytes::Bytes;
 use http::StatusCode;
 use registry::encryption::DecryptError;
-use serde_json::{Value, json};
 
+use super::converted::served_objects;
 use super::list_body::{ItemConverter, ItemEncoding, ListItems, ProtobufItems, body};
 use super::page::Page;
 use super::select::Selection;
 use crate::call::Call;
+use crate::encoding_cache::Form;
 use crate::reply::{self, Reply};
 use crate::request::{MediaType, Representation};
-use registry::convert;
 use registry::storage::Object;
 
 pub(crate) async fn list(call: &Call) -> Result<Reply, Status> {
@@ -44,7 +45,7 @@ pub(crate) async fn list(call: &Call) -> Result<Reply, Status> {
         _ => {}
     }
     call.request.stage_results.context.load.record_size(objects.iter().map(Object::size).sum()).await;
-    let mut items = convert::served_objects(&call.services.webhooks, &call.resource, &objects).await?;
+    let mut items = served_objects(&call.services, &call.resource, &objects).await?;
     items.retain(|item| selection.matches_converted(&call.resource, item));
     call.list_reply(meta, items)
 }
@@ -128,9 +129,10 @@ async fn protobuf_list(call: &Call, meta: &Value, objects: Vec<Object>) -> Resul
     };
     let writer = ListWriter::new(version, kind).map_err(refused)?;
     let is_whole = call.accept.representation == Representation::Object;
-    let cache = is_whole.then(|| call.services.protobuf_cache.clone());
+    let form = if is_whole { Form::Protobuf } else { Form::ProtobufMetadata };
+    let cache = call.services.encodings.clone();
     let mut list_items =
-        ListItems::new(Bytes::new(), objects, ItemEncoding::Protobuf(ProtobufItems { writer, cache }));
+        ListItems::new(Bytes::new(), objects, ItemEncoding::Protobuf(ProtobufItems { writer, cache, form }));
     let items = list_items.measure().await?;
     let head = ListWriter::head(version, list_kind, meta.to_string().as_bytes(), items).map_err(refused)?;
     let size = head.len() + items + ListWriter::TAIL.len();

@@ -14,7 +14,7 @@ use futures::stream;
 use jiff::Timestamp;
 
 use crate::body::{ApiBody, BoxError};
-use crate::protobuf_cache::{self, ProtobufCache};
+use crate::encoding_cache::{EncodingCache, Form};
 use crate::reply::{self, GZIP_THRESHOLD_BYTES};
 use crate::request::{Negotiated, Representation};
 use registry::storage::Object;
@@ -39,16 +39,21 @@ pub(super) enum ItemEncoding {
 
 pub(super) struct ProtobufItems {
     pub writer: ListWriter,
-    /// `None` for lists of metadata.
-    pub cache: Option<ProtobufCache>,
+    pub cache: EncodingCache,
+    pub form: Form,
 }
 
 impl ProtobufItems {
-    fn item(&mut self, object: &Object) -> Result<Bytes, Status> {
-        match &self.cache {
-            Some(cache) => cache.item(&mut self.writer, object),
-            None => protobuf_cache::encode(&mut self.writer, object),
-        }
+    pub(super) fn item(&mut self, object: &Object) -> Result<Bytes, Status> {
+        self.cache.get_or_encode(self.form, object, || {
+            let stored = object.bytes()?;
+            let item =
+                Bytes::copy_from_slice(self.writer.item(&stored).map_err(|e| reply::not_encodable(&e))?);
+            if let Some(why) = self.writer.left_out() {
+                tracing::error!(key = %object.key, why, "a list in protobuf omits a stored value");
+            }
+            Ok(item)
+        })
     }
 }
 

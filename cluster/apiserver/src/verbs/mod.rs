@@ -1,11 +1,14 @@
 //! Verbs on stored objects.
 
+mod apply;
+mod converted;
 mod create;
 mod delete;
 mod delete_unreadable;
 mod get;
 mod list;
 mod list_body;
+mod network_feed;
 mod ownership;
 mod page;
 mod patch;

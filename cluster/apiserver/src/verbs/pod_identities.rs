@@ -8,9 +8,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use api::Status;
+use api::json::{Value, json};
 use bytes::Bytes;
 use serde::Deserialize;
-use serde_json::{Value, json};
 use store::EventKind;
 
 use crate::authz::AuthorizedRequest;

@@ -2,12 +2,12 @@
 
 use api::Status;
 use api::codec::{check_as, parse_body};
+use api::json::Value;
 use api::pipeline::server_side_apply;
 use api::scale::{KIND, applied_to_parent, read, to_scale, write as write_scale};
 use http::StatusCode;
 use registry::convert;
 use registry::write::Stored;
-use serde_json::Value;
 
 use crate::call::Call;
 use crate::reply::{self, Reply};

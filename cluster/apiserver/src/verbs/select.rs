@@ -1,9 +1,9 @@
 //! Selection of objects by list, watch and deletecollection.
 
+use api::json::Value;
 use api::selector::{FieldRequirement, FieldSelector, LabelSelector, check_requirements};
 use api::{Resource, Status};
 use registry::encryption::{DecryptError, is_secret_field};
-use serde_json::Value;
 
 use crate::call::Call;
 use registry::convert;

@@ -1,10 +1,10 @@
 //! The object in the body of a create or update.
 
 use api::Status;
+use api::json::Value;
 use api::pipeline::decode;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use serde_json::Value;
 
 use crate::call::Call;
 

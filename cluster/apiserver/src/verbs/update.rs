@@ -1,9 +1,9 @@
 //! The verb `update`: PUT of the whole object, or of the part that a subresource owns.
 
 use api::Status;
+use api::json::Value;
 use registry::convert;
 use registry::write::{Stored, Write};
-use serde_json::Value;
 
 use super::sent::SentObject;
 use crate::call::Call;

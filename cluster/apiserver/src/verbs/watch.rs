@@ -15,6 +15,8 @@ use store::{PREFETCH_DISTANCE, WatchEnd};
 use tokio::time::{Instant, Sleep};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
+use super::converted::served_objects;
+use super::network_feed::{self, Pacer};
 use super::ownership;
 use super::select::Selection;
 use super::watch_encode::{Encoder, Initial, Part, error_event};
@@ -27,7 +29,6 @@ use crate::reply::{self, Reply};
 use crate::request::{MediaType, Negotiated, Query, VersionMatch};
 use crate::services::Services;
 use crate::socket::{self, Content};
-use registry::convert;
 use registry::failure::expired;
 use registry::storage::{Object, ReadError, Revision, WatchError, WatchItem, WatchRequest, WatchStream};
 
@@ -54,8 +55,14 @@ struct Start {
 }
 
 pub(crate) async fn watch(call: &Call) -> Result<Reply, Status> {
-    let is_for_ownership = ownership::is_requested(&call.request);
-    start_watch(call, if is_for_ownership { Part::Ownership } else { Part::Negotiated }).await
+    let part = if ownership::is_requested(&call.request) {
+        Part::Ownership
+    } else if network_feed::is_requested(call) {
+        Part::Network
+    } else {
+        Part::Negotiated
+    };
+    start_watch(call, part).await
 }
 
 /// Watches the identities of pods.
@@ -102,10 +109,8 @@ async fn start_watch(call: &Call, part: Part) -> Result<Reply, Status> {
     };
     let timeout = timeout(query)?;
     // Watches indexed by a field's value are not counted: an event costs only those that it matches.
-    let watcher_count = selection
-        .watch_index_field()
-        .is_none()
-        .then(|| call.services.fairness.watchers.add(&call.request.info));
+    let is_counted = selection.watch_index_field().is_none();
+    let watcher_count = is_counted.then(|| call.services.fairness.watchers.add(&call.request.info));
     let state = WatchState {
         encoder,
         definition_changed: Box::pin(definition_changed(call.services.clone(), call.resource.clone())),
@@ -116,6 +121,7 @@ async fn start_watch(call: &Call, part: Part) -> Result<Reply, Status> {
         last_event_revision: start.from,
         is_bookmark_due: call.request.headers.contains_key(EARLY_BOOKMARK_HEADER),
         listing_since: None,
+        pacer: (part == Part::Network).then(|| Pacer::new(&call.services.network_feeds)),
         start,
         events,
         deadline: Box::pin(tokio::time::sleep(timeout)),
@@ -212,7 +218,9 @@ async fn resolve_start(call: &Call, selection: &Selection, part: Part) -> Result
         if wants_initial { selection.objects(&view, None).collect::<Result<_, _>>()? } else { Vec::new() };
     let objects = match part {
         Part::Negotiated => initial_events(call, selection, objects).await?,
-        Part::PodIdentity | Part::Ownership => objects.into_iter().map(Initial::Stored).collect(),
+        Part::PodIdentity | Part::Ownership | Part::Network => {
+            objects.into_iter().map(Initial::Stored).collect()
+        }
     };
     Ok(Start {
         from: view.revision(),
@@ -232,7 +240,7 @@ async fn initial_events(
     if resource.custom.is_none() || objects.iter().all(|o| resource.serves_stored(o.revision)) {
         return Ok(objects.into_iter().map(Initial::Stored).collect());
     }
-    let mut served = convert::served_objects(&call.services.webhooks, resource, &objects).await?;
+    let mut served = served_objects(&call.services, resource, &objects).await?;
     served.retain(|object| selection.matches_converted(resource, object));
     Ok(served.into_iter().map(Initial::Served).collect())
 }
@@ -268,6 +276,7 @@ struct WatchState {
     is_bookmark_due: bool,
     /// Set while some initial events were sent, and more follow.
     listing_since: Option<Instant>,
+    pacer: Option<Pacer>,
     events: WatchStream,
     deadline: std::pin::Pin<Box<Sleep>>,
     stop: std::pin::Pin<Box<WaitForCancellationFutureOwned>>,
@@ -297,6 +306,13 @@ impl WatchState {
             }
         }
         while batch.is_empty() && !self.ended {
+            if let Some(pacer) = &self.pacer {
+                if let Some(item) = self.events.next().now_or_never() {
+                    self.handle_item(item, &mut batch).await;
+                    continue;
+                }
+                pacer.pause().await;
+            }
             let item = tokio::select! {
                 item = self.events.next() => item,
                 () = self.deadline.as_mut() => {
@@ -309,6 +325,7 @@ impl WatchState {
                     None
                 }
             };
+            self.pacer.iter_mut().for_each(Pacer::record_wake_up);
             self.handle_item(item, &mut batch).await;
         }
         // A client that received only some events of a revision would resume after all of them.

@@ -4,20 +4,22 @@
 use registry::encryption::DecryptError;
 use std::sync::Arc;
 
+use api::json::{Value, json};
 use api::protobuf::{self, ListWriter, Lossy, NotEncodable};
 use api::table::IncludeObject;
 use api::{Resource, Status};
 use bytes::{Bytes, BytesMut};
-use serde_json::{Value, json};
 use store::EventKind;
 
+use super::converted::served_objects;
+use super::list_body::ProtobufItems;
 use super::select::Selection;
-use super::{ownership, pod_identities};
+use super::{network_feed, ownership, pod_identities};
 use crate::call::Call;
+use crate::encoding_cache::Form;
 use crate::reply::not_encodable;
 use crate::request::{MediaType, Negotiated, Representation};
 use crate::services::Services;
-use registry::convert;
 use registry::storage::{Event, Object, Revision};
 
 /// An object that existed when the watch started.
@@ -34,6 +36,7 @@ pub(super) enum Part {
     Negotiated,
     PodIdentity,
     Ownership,
+    Network,
 }
 
 /// Encodes events in the form that one watch requests.
@@ -69,6 +72,7 @@ impl Encoder {
         match self.part {
             Part::PodIdentity => return pod_identities::encode_event(event),
             Part::Ownership => return ownership::encode_event(event),
+            Part::Network => return network_feed::encode_event(event),
             Part::Negotiated => {}
         }
         let previous = event.previous.as_ref();
@@ -119,6 +123,7 @@ impl Encoder {
             Initial::Stored(object) => match self.part {
                 Part::PodIdentity => pod_identities::encode_initial(&object)?,
                 Part::Ownership => ownership::encode_initial(&object)?,
+                Part::Network => network_feed::encode_initial(&self.services.encodings, &object)?,
                 Part::Negotiated if let Some(frame) = self.cached_initial(&object) => frame,
                 Part::Negotiated => self.encode_stored("ADDED", &object.bytes()?),
             },
@@ -133,8 +138,8 @@ impl Encoder {
             return None;
         }
         let (version, kind) = (self.resource.api_version(), &self.resource.kind);
-        let item =
-            self.services.protobuf_cache.item(&mut ListWriter::new(&version, kind).ok()?, object).ok()?;
+        let (writer, cache) = (ListWriter::new(&version, kind).ok()?, self.services.encodings.clone());
+        let item = ProtobufItems { writer, cache, form: Form::Protobuf }.item(object).ok()?;
         Some(protobuf::watch_frame("ADDED", &ListWriter::body_of_item(&version, kind, &item)))
     }
 
@@ -154,32 +159,35 @@ impl Encoder {
         let mut now = !deleted && selection.matches(&event.object)?;
         if selection.needs_conversion() {
             if let Some(previous) = previous.filter(|_| before) {
-                let value = self.convert(&previous.bytes()?).await?;
+                let value = self.convert(previous).await?;
                 before = selection.matches_converted(&self.resource, &value);
             }
             if now {
-                let value = self.convert(&event.object.bytes()?).await?;
+                let value = self.convert(&event.object).await?;
                 now = selection.matches_converted(&self.resource, &value);
             }
         }
-        let (event_type, stored) = match (before, now) {
-            (true, true) => ("MODIFIED", event.object.bytes()?),
-            (false, true) => ("ADDED", event.object.bytes()?),
+        let event_type = match (before, now) {
+            (true, true) => "MODIFIED",
+            (false, true) => "ADDED",
+            (true, false) => "DELETED",
             (false, false) => return Ok(None),
-            (true, false) => match previous.filter(|_| !deleted) {
-                None => ("DELETED", event.object.bytes()?),
-                // It no longer matches: sends the last matching object, with the revision of the change.
-                Some(previous) => ("DELETED", previous.bytes_at(event.revision)?),
-            },
         };
-        let value = self.convert(&stored).await?;
+        let value = match previous.filter(|_| !now && !deleted) {
+            None => self.convert(&event.object).await?,
+            // It no longer matches: sends the last matching object, with the revision of the change.
+            Some(previous) => {
+                let mut value = self.convert(previous).await?;
+                value["metadata"]["resourceVersion"] = event.revision.to_string().into();
+                value
+            }
+        };
         Ok(Some(self.encode_converted(event_type, value)))
     }
 
-    async fn convert(&self, stored: &[u8]) -> Result<Value, Status> {
-        let value = serde_json::from_slice(stored)
-            .map_err(|e| Status::internal(format!("cannot parse a stored object: {e}")))?;
-        convert::served(&self.services.webhooks, &self.resource, value).await
+    async fn convert(&self, object: &Object) -> Result<Value, Status> {
+        let mut served = served_objects(&self.services, &self.resource, std::slice::from_ref(object)).await?;
+        served.pop().ok_or_else(|| Status::internal("a conversion lost its object"))
     }
 
     fn encode_converted(&mut self, event_type: &str, value: Value) -> Bytes {
@@ -206,7 +214,7 @@ impl Encoder {
             _ if whole => json_line(event_type, stored),
             _ if let Some(metadata) = self.stored_metadata(stored) => json_line(event_type, &metadata),
             _ => {
-                let value: Value = serde_json::from_slice(stored).unwrap_or_default();
+                let value = api::json::parse_lazily(stored).unwrap_or_default();
                 let object = self.convert_representation(self.resource.convert_stored(value));
                 self.encode_value(event_type, &object)
             }

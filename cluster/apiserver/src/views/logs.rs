@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use api::json::Value;
 use api::{Status, User};
 use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
@@ -13,7 +14,6 @@ use jiff::Timestamp;
 use observe::logs::{Line, Newest, Query, archive};
 use registry::offload;
 use registry::storage::View;
-use serde_json::Value;
 use tokio_util::codec::{FramedRead, LinesCodec};
 use tokio_util::io::StreamReader;
 
@@ -72,7 +72,8 @@ fn restrict_to_namespace(query: &mut Query, namespace: &str, view: &View) -> Res
         return Ok(());
     }
     let object = view.get(&format!("/core/namespaces/{namespace}"));
-    let object: Value = object.ok_or_else(|| Status::not_found("", "namespaces", namespace))?.parse()?;
+    let object: Value =
+        object.ok_or_else(|| Status::not_found("", "namespaces", namespace))?.parse_value()?;
     let created = object["metadata"]["creationTimestamp"].as_str().and_then(|time| time.parse().ok());
     (query.namespace, query.since) = (namespace.to_owned(), query.since.max(created));
     Ok(())

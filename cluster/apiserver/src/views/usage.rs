@@ -17,7 +17,7 @@ pub(super) async fn history(services: &Services, info: &RequestInfo) -> Result<R
     let view = services.store.local_view().await?;
     let (agent, path) = if info.resource == "pods" {
         let pod = view.get(&format!("/core/pods/{}/{}", info.namespace, info.name));
-        let pod: serde_json::Value = pod.ok_or_else(|| Status::not_found("", "pods", &info.name))?.parse()?;
+        let pod: api::json::Value = pod.ok_or_else(|| Status::not_found("", "pods", &info.name))?.parse()?;
         let (namespace, name) = (&info.namespace, &info.name);
         (agent_of_pod(&view, &pod)?, format!("/stats/history?namespace={namespace}&pod={name}"))
     } else {

@@ -445,7 +445,8 @@ async fn unused_generated_tokens_are_invalidated() {
             "namespace": "default", "uid": name, "creationTimestamp": "2020-01-01T00:00:00Z", "annotations": annotations}});
         let resource = api::Registry::builtin().get("", "v1", "secrets").unwrap().clone();
         let put =
-            registry::write::encoded(&resource, format!("/core/secrets/default/{name}"), &secret).unwrap();
+            registry::write::encoded(&resource, format!("/core/secrets/default/{name}"), &secret.into())
+                .unwrap();
         cluster
             .store
             .propose(store::Txn { guards: Vec::new(), ops: vec![store::Op::Put(put)] })

@@ -374,8 +374,8 @@ async fn image_policy_webhook_and_event_rate_limit() {
         let names = ["ImagePolicyWebhook", "EventRateLimit"].map(str::to_owned);
         config.admission = AdmissionConfig::switched(&names, &[]).unwrap();
         let policy = json!({"imagePolicy": {"kubeConfigFile": file}});
-        config.admission.image_policy = Some(ImagePolicy::from_value(&policy).unwrap());
-        config.admission.event_limits = EventLimits::from_value(&limits).unwrap();
+        config.admission.image_policy = Some(ImagePolicy::from_value(&policy.into()).unwrap());
+        config.admission.event_limits = EventLimits::from_value(&limits.into()).unwrap();
     })
     .await;
     let admin = cluster.admin();

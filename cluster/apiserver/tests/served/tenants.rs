@@ -107,7 +107,7 @@ async fn the_ninth_examination_of_a_user_is_refused_also_after_disconnecting() {
                 }
                 drop(api);
             });
-            Box::pin(async { Ok(json!(examination.await.is_ok())) })
+            Box::pin(async { Ok(examination.await.is_ok().into()) })
         });
     })
     .await;

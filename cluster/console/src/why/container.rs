@@ -1,7 +1,7 @@
 //! Containers of a pod that has a node: images, configuration, volumes, exits, probes.
 
 use anyhow::Result;
-use serde_json::Value;
+use api::json::Value;
 
 use super::answer::Answer;
 use super::objects::{Object, Objects, items, text};

@@ -15,8 +15,8 @@ mod workload;
 
 use anyhow::{Context, Result, bail};
 use api::Status;
+use api::json::Value;
 use futures::future::BoxFuture;
-use serde_json::Value;
 
 use answer::Answer;
 use objects::{Kind, Lookup, Object, Objects};
@@ -71,7 +71,7 @@ pub fn explain(
         let failed = |error: anyhow::Error| Status::service_unavailable(format!("{error:#}"));
         let (kind, examine) = find_kind(&resource).map_err(failed)?;
         match objects.get(kind, &namespace, &name).map_err(failed)? {
-            Lookup::Found(object) => Ok(serde_json::json!(examine(&objects, &object).map_err(failed)?)),
+            Lookup::Found(object) => Ok(api::json::json!(examine(&objects, &object).map_err(failed)?)),
             Lookup::Missing => Err(Status::not_found("", &resource, &name)),
             Lookup::Forbidden(message) => Err(Status::failure(403, "Forbidden", message)),
         }

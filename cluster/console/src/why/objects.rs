@@ -5,8 +5,8 @@ use std::ops::Deref;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
+use api::json::Value;
 use kube::api::ListParams;
-use serde_json::Value;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 

@@ -1,8 +1,8 @@
 //! Services: addresses, selectors, ready pods, ports, NetworkPolicies.
 
 use anyhow::Result;
+use api::json::Value;
 use kube::api::ListParams;
-use serde_json::Value;
 
 use super::answer::Answer;
 use super::objects::{ENDPOINT_SLICE, NETWORK_POLICY, Object, Objects, POD, items, text};

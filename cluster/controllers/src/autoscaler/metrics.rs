@@ -150,7 +150,7 @@ fn metric_selector(metric: &MetricIdentifier) -> Result<String, String> {
 
 fn value_of(item: &Value) -> Result<i64, String> {
     let value = &item["value"];
-    let quantity = Quantity::from_json(value).ok().filter(|_| !value.is_null());
+    let quantity = Quantity::from_json(&value.clone().into()).ok().filter(|_| !value.is_null());
     quantity
         .map(|quantity| quantity.milli_value())
         .ok_or_else(|| format!("invalid value of a metric: {value}"))
@@ -165,8 +165,9 @@ fn resource_samples(items: &[Value], resource: &str, container: Option<&str>) ->
     let sample = |item: &Value| {
         let containers = item["containers"].as_array()?.iter();
         let counted = containers.filter(|c| container.is_none_or(|name| c["name"] == name));
-        let values =
-            counted.map(|c| Some(Quantity::from_json(c["usage"].get(resource)?).ok()?.milli_value()));
+        let values = counted.map(|c| {
+            Some(Quantity::from_json(&c["usage"].get(resource)?.clone().into()).ok()?.milli_value())
+        });
         let value = values.collect::<Option<Vec<_>>>()?.into_iter().reduce(i64::saturating_add)?;
         let window = item["window"].as_str().and_then(api::duration::parse).unwrap_or_default();
         Some((item["metadata"]["name"].as_str()?.to_owned(), Sample { value, at: time_of(item), window }))

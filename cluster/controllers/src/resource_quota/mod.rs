@@ -10,6 +10,7 @@ use crate::{
     objects::{api_in, update_status},
     pods::is_terminal,
 };
+use api::json::{Value, json};
 use api::{
     amounts::{Amounts, amounts, written},
     extended_resources::claim_status,
@@ -23,7 +24,6 @@ use kube::Api;
 use parking_lot::Mutex;
 use pod_usage::PodUsage;
 use serde::Serialize;
-use serde_json::{Value, json};
 use std::{
     collections::{BTreeSet, HashMap},
     sync::Arc,
@@ -129,7 +129,7 @@ impl Controller for ResourceQuotaController {
         used.extend(self.extended_usage(&key.namespace, &quota, &current).await);
         if let Some(status) = plan(&current, &used, &unknown) {
             let mut next = (*quota).clone();
-            next.status = Some(serde_json::from_value(status).map_err(kube::Error::SerdeError)?);
+            next.status = Some(api::json::from_value(status).map_err(kube::Error::SerdeError)?);
             let api: Api<ResourceQuota> = api_in(&self.context.client, &key.namespace);
             update_status(&api, &self.context.caches.quotas, &next).await?;
         }
@@ -295,7 +295,7 @@ fn trim(object: &mut Meta) {
 }
 
 fn value<K: Serialize>(object: &K) -> Value {
-    serde_json::to_value(object).expect("an object of the API is JSON")
+    api::json::to_value(object).expect("an object of the API is JSON")
 }
 
 /// Returns the resources that the quota limits, as `(group, plural)`.

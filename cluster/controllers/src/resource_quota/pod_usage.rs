@@ -2,6 +2,7 @@
 //! last one.
 
 use super::value;
+use api::json::Value;
 use api::{
     amounts::{Amounts, amounts},
     quantity::Quantity,
@@ -11,7 +12,6 @@ use client::{Cache, Changes, ObjectKey};
 use futures::{FutureExt, StreamExt};
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
-use serde_json::Value;
 use std::{
     collections::{HashMap, HashSet},
     sync::Arc,
@@ -114,7 +114,7 @@ impl Total {
 mod tests {
     use super::*;
     use api::amounts::written;
-    use serde_json::json;
+    use api::json::json;
 
     #[test]
     fn a_total_follows_the_changes_of_its_pods() {

@@ -156,7 +156,7 @@ impl<'a> Listener<'a> {
                 "All" => true,
                 "" | "Same" => namespace == own,
                 "Selector" => {
-                    let selector = LabelSelector::from_value(&allowed.selector).ok().flatten();
+                    let selector = LabelSelector::from_value(&allowed.selector.clone().into()).ok().flatten();
                     selector.zip(lookup.namespace(namespace)).is_some_and(|(selector, namespace)| {
                         selector.matches_by(|key| {
                             namespace.metadata.labels.as_ref()?.get(key).map(String::as_str)

@@ -31,7 +31,7 @@ pub const KINDS: [Kind; 15] = [
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use api::json::{Value, json};
 
     use super::*;
 

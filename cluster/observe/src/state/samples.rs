@@ -2,10 +2,10 @@
 
 use std::fmt::Write;
 
+use api::json::Value;
 use api::quantity::Quantity;
 use api::value::{get, items, members, text};
 use jiff::Timestamp;
-use serde_json::Value;
 
 /// The metrics of one resource.
 pub struct Kind {

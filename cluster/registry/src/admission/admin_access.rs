@@ -1,7 +1,7 @@
 //! Claims with `adminAccess` get devices that other pods use. They are allowed only in namespaces with a label.
 
+use api::json::Value;
 use api::{FieldError, Status};
-use serde_json::Value;
 
 use super::Attributes;
 

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use crate::storage::View;
 use api::delete::DeleteOptions;
+use api::json::{Value, json};
 use api::{Resource, Status, scale};
-use serde_json::{Value, json};
 
 use super::enabled::Plugin;
 use super::handles::Handles;

@@ -1,9 +1,9 @@
 //! CertificateApproval, CertificateSigning, ClusterTrustBundleAttest and CertificateSubjectRestriction: authorize approval,
 //! signing and trust anchors per signer, and reject client certificates for `system:masters`.
 
+use api::json::Value;
 use api::{FieldError, Status};
 use jiff::{SignedDuration, Timestamp};
-use serde_json::Value;
 
 use super::Attributes;
 use super::enabled::Plugin;

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
+use api::json::Value;
 use api::{FieldError, Status, User};
-use serde_json::Value;
 
 use super::Attributes;
 use crate::authorization::{self, Target};
@@ -100,7 +100,7 @@ fn only_node(allocation: &Value) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use api::json::json;
 
     use super::*;
 

@@ -3,8 +3,8 @@
 
 use crate::storage::View;
 use api::Status;
+use api::json::Value;
 use api::quantity::Quantity;
-use serde_json::Value;
 
 use super::Attributes;
 
@@ -18,7 +18,7 @@ const INGRESS_CLASS: &str = "kubernetes.io/ingress.class";
 
 /// Returns the newest class marked as default; the first by name if several are equally new.
 fn default_class(view: &View, prefix: &str, marks: &[&str]) -> Option<String> {
-    let classes = view.range(prefix, None).filter_map(|o| o.parse::<Value>().ok());
+    let classes = view.range(prefix, None).filter_map(|o| o.parse_value().ok());
     let marked = |class: &Value| marks.iter().any(|mark| class["metadata"]["annotations"][mark] == "true");
     let text = |class: &Value, field: &str| class["metadata"][field].as_str().unwrap_or_default().to_owned();
     let defaults = classes.filter(marked).map(|c| (text(&c, "creationTimestamp"), text(&c, "name")));
@@ -54,7 +54,7 @@ pub(super) fn protect(object: &mut Value, finalizer: &str) {
     match object["metadata"]["finalizers"].as_array_mut() {
         Some(all) if all.iter().any(|f| f == finalizer) => {}
         Some(all) => all.push(finalizer.into()),
-        None => object["metadata"]["finalizers"] = serde_json::json!([finalizer]),
+        None => object["metadata"]["finalizers"] = api::json::json!([finalizer]),
     }
 }
 
@@ -79,7 +79,7 @@ pub(super) fn check_resize(attributes: &Attributes<'_>, claim: &Value) -> Result
     }
     let (class, before) = (class_of(claim), class_of(old));
     let found = attributes.view.get(&format!("{STORAGE}{class}"));
-    let found = found.and_then(|o| o.parse::<Value>().ok());
+    let found = found.and_then(|o| o.parse_value().ok());
     let allowed = found.is_some_and(|class| class["allowVolumeExpansion"] == true);
     match !class.is_empty() && class == before && allowed {
         true => Ok(()),
@@ -101,11 +101,11 @@ mod tests {
     #[test]
     fn volume_protection_finalizer_is_added_once() {
         for (has, expected) in [
-            (serde_json::json!({}), serde_json::json!(["p"])),
-            (serde_json::json!({"finalizers": ["a"]}), serde_json::json!(["a", "p"])),
-            (serde_json::json!({"finalizers": ["p"]}), serde_json::json!(["p"])),
+            (api::json::json!({}), api::json::json!(["p"])),
+            (api::json::json!({"finalizers": ["a"]}), api::json::json!(["a", "p"])),
+            (api::json::json!({"finalizers": ["p"]}), api::json::json!(["p"])),
         ] {
-            let mut object = serde_json::json!({"metadata": has});
+            let mut object = api::json::json!({"metadata": has});
             protect(&mut object, "p");
             assert_eq!(object["metadata"]["finalizers"], expected);
         }

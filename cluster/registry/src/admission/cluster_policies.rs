@@ -1,6 +1,6 @@
 //! Warnings about fields of ClusterNetworkPolicies and their predecessors that nodes do not support.
 
-use serde_json::Value;
+use api::json::Value;
 
 use super::Attributes;
 
@@ -61,7 +61,7 @@ fn unsupported(path: &str, name: &str, value: &Value) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
+    use api::json::json;
 
     #[test]
     fn unsupported_fields_are_found_by_their_paths() {

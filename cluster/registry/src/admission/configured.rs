@@ -7,7 +7,6 @@ use std::sync::Arc;
 use crate::storage::{Object, Revision, View};
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
-use serde_json::Value;
 
 use super::policy::{self, Policies};
 use super::webhooks::Hook;
@@ -125,7 +124,7 @@ fn put(known: &mut BTreeMap<String, Record>, object: &Object, exists: bool) -> b
     if known.get(&*object.key).is_some_and(|k| k.revision >= object.revision) {
         return false;
     }
-    let what = exists.then(|| match object.parse::<Value>() {
+    let what = exists.then(|| match object.parse_value() {
         Ok(configuration) => policy::Stored::read(&object.key, &configuration)
             .map_or_else(|| Configuration::Hooks(Hook::all_of(&configuration)), Configuration::Policy),
         Err(error) => {

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use api::Registry;
+use api::json::{Value, json};
 use api::kinds::custom_resource_definition::FINALIZER;
-use serde_json::{Value, json};
 
 use crate::served::DEFINITIONS;
 use crate::storage::View;
@@ -108,7 +108,7 @@ impl ReservedNames {
             if name == own || !name.ends_with(&suffix) {
                 continue;
             }
-            let Ok(other) = object.parse::<Value>() else { continue };
+            let Ok(other) = object.parse_value() else { continue };
             let names = &other["status"]["acceptedNames"];
             if other["spec"]["group"] != group {
                 continue;

@@ -1,7 +1,7 @@
 //! Warnings about the Corefile of the cluster DNS. It is never rejected: a CoreDNS of the user may read it, too.
 
+use api::json::Value;
 use corefile::{CONFIG_MAPS, Corefile, Files, NAMESPACE, Problem};
-use serde_json::Value;
 
 use super::Attributes;
 

@@ -4,7 +4,7 @@
 //! policies and webhooks that request reinvocation and were called before the last change.
 
 use api::Status;
-use serde_json::Value;
+use api::json::Value;
 
 use super::attributes::Attributes;
 use super::configured::Configured;

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::Status;
-use serde_json::Value;
+use api::json::Value;
 
 use super::Attributes;
 use crate::authorization::{self, PolicyRule, RoleRef, Target, uncovered};
@@ -39,7 +39,7 @@ async fn role(attributes: &Attributes<'_>, object: &Value) -> Result<(), Status>
     let rules: Vec<PolicyRule> = match &object["rules"] {
         Value::Null => Vec::new(),
         rules => {
-            serde_json::from_value(rules.clone()).map_err(|e| Status::bad_request(format!("rules: {e}")))?
+            api::json::from_value(rules.clone()).map_err(|e| Status::bad_request(format!("rules: {e}")))?
         }
     };
     // The number of single permissions is a product: the request's deadline must limit the check.
@@ -56,7 +56,7 @@ async fn role(attributes: &Attributes<'_>, object: &Value) -> Result<(), Status>
 /// Creating a binding requires all permissions of its role.
 async fn binding(attributes: &Attributes<'_>, object: &Value) -> Result<(), Status> {
     let write = attributes.write;
-    let role: RoleRef = serde_json::from_value(object["roleRef"].clone())
+    let role: RoleRef = api::json::from_value(object["roleRef"].clone())
         .map_err(|e| Status::bad_request(format!("roleRef: {e}")))?;
     let plural = if role.kind == "ClusterRole" { "clusterroles" } else { "roles" };
     if may(attributes, "bind", plural, &role.name).await? {

@@ -4,11 +4,11 @@
 use std::num::NonZeroUsize;
 use std::time::Instant;
 
+use api::json::Value;
 use api::{FieldError, Status};
 use lru::LruCache;
 use parking_lot::Mutex;
 use serde::Deserialize;
-use serde_json::Value;
 
 use super::Attributes;
 
@@ -43,7 +43,7 @@ impl EventLimits {
     /// # Errors
     /// The kind is not supported, or a field is invalid.
     pub fn from_value(value: &Value) -> Result<Self, String> {
-        let read: Self = serde_json::from_value(value.clone()).map_err(|e| e.to_string())?;
+        let read: Self = api::json::from_value(value.clone()).map_err(|e| e.to_string())?;
         if read.kind != "Configuration" || !VERSIONS.contains(&read.api_version.as_str()) {
             return Err(format!("no kind {:?} is registered for version {:?}", read.kind, read.api_version));
         }
@@ -156,7 +156,7 @@ const RETRY_AFTER_S: u32 = 1;
 mod tests {
     use std::time::Duration;
 
-    use serde_json::json;
+    use api::json::json;
 
     use super::*;
 

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use api::cel::{Check, Decision, Principal, ResourceCheck};
+use api::json::Value;
 use api::policy::{Ask, Decisions, Input, RequestParts, request};
 use api::{Resource, Status};
-use serde_json::Value;
 
 use super::Attributes;
 use super::attributes::{Kind, kind_of};
@@ -67,7 +67,7 @@ impl<'a> Expressions<'a> {
         Self {
             attributes,
             decisions: Decisions::new(),
-            user: serde_json::to_value(attributes.write.user).unwrap_or_default(),
+            user: api::json::to_value(attributes.write.user).unwrap_or_default(),
             options: attributes.options(),
             resource: Arc::new(resource),
         }
@@ -81,8 +81,9 @@ impl<'a> Expressions<'a> {
         }
         let found = self.attributes.view.get(&format!("/core/namespaces/{name}"));
         let found = found.ok_or_else(|| Status::not_found("", "namespaces", name))?;
-        let mut namespace: Value =
-            found.parse().map_err(|e| Status::internal(format!("namespace {name} does not parse: {e}")))?;
+        let mut namespace: Value = found
+            .parse_value()
+            .map_err(|e| Status::internal(format!("namespace {name} does not parse: {e}")))?;
         if let Some(metadata) = namespace["metadata"].as_object_mut() {
             metadata.retain(|field, _| NAMESPACE_METADATA.contains(&field.as_str()));
         }

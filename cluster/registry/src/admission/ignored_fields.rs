@@ -6,9 +6,9 @@
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 
+use api::json::Value;
 use api::schema::Schema;
 use parking_lot::Mutex;
-use serde_json::Value;
 
 use super::Attributes;
 
@@ -218,8 +218,8 @@ fn is_set(value: &Value) -> bool {
 mod tests {
     use std::collections::BTreeSet;
 
+    use api::json::json;
     use api::schema;
-    use serde_json::json;
 
     use super::*;
 

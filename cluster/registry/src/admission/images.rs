@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use api::Status;
+use api::json::{Value, json};
 use serde::Deserialize;
-use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::Attributes;
@@ -59,7 +59,7 @@ impl ImagePolicy {
     /// A field is invalid.
     pub fn from_value(value: &Value) -> Result<Self, String> {
         let File { image_policy: section } =
-            serde_json::from_value(value.clone()).map_err(|e| e.to_string())?;
+            api::json::from_value(value.clone()).map_err(|e| e.to_string())?;
         if section.kube_config_file.as_os_str().is_empty() {
             return Err("imagePolicy.kubeConfigFile: Required value".to_owned());
         }
@@ -110,7 +110,7 @@ impl ImageReviews {
         });
         let response = self.outbound.post_with_retries(&self.url, &review, TIMEOUT).await?;
         // An invalid response counts as denied.
-        let verdict: Verdict = serde_json::from_value(response["status"].clone()).unwrap_or_default();
+        let verdict: Verdict = api::json::from_value(response["status"].clone()).unwrap_or_default();
         let [yes, no] = self.policy.keep;
         let end = Instant::now() + if verdict.allowed { yes } else { no };
         Ok((verdict, end))

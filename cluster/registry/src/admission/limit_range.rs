@@ -2,7 +2,7 @@
 //! objects outside of their bounds.
 
 use api::Status;
-use serde_json::Value;
+use api::json::Value;
 
 use crate::storage::View;
 use crate::write::{Stored, Write};

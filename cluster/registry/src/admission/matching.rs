@@ -1,8 +1,8 @@
 //! Matches requests against the rules and selectors of webhooks and policies, including equivalent resources: other
 //! versions of the same objects.
 
+use api::json::Value;
 use api::selector::LabelSelector;
-use serde_json::Value;
 
 use crate::write::Operation;
 
@@ -200,7 +200,7 @@ fn has(list: &[String], word: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use api::json::json;
 
     use super::*;
 

@@ -63,7 +63,7 @@ use std::time::Instant;
 
 use api::Status;
 use api::delete::DeleteOptions;
-use serde_json::Value;
+use api::json::Value;
 use store::EventKind;
 
 use crate::outbound::KubeconfigError;

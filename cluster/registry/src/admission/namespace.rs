@@ -2,12 +2,12 @@
 //! namespace's revision makes this safe against a concurrent deletion. A new namespace is created together with its
 //! `default` service account.
 
+use api::json::{Value, json};
 use api::pipeline::{default, prepare_create};
 use api::status::Cause;
 use api::{Ctx, Status};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
-use serde_json::{Value, json};
 use store::{Guard, Op};
 
 use super::Attributes;

@@ -2,8 +2,8 @@
 //! their inputs.
 
 use crate::storage::View;
+use api::json::Value;
 use api::{Status, node_restriction as decide, pod_references};
-use serde_json::Value;
 
 use super::Attributes;
 use super::certificates::subject_of;

@@ -2,7 +2,7 @@
 //! to pods.
 
 use crate::storage::View;
-use serde_json::{Value, json};
+use api::json::{Value, json};
 
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
 const INHERITED: [&str; 2] = ["topology.kubernetes.io/zone", "topology.kubernetes.io/region"];

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use api::json::Value;
 use api::quota::LimitedResource;
 use api::{Status, pod_security};
 use futures::future::BoxFuture;
-use serde_json::Value;
 
 use super::attributes::Attributes;
 use super::enabled::Plugin as Name;

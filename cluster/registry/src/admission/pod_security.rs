@@ -4,11 +4,11 @@
 use std::time::{Duration, Instant};
 
 use api::Status;
+use api::json::Value;
 use api::pod_security::{
     Configuration, LevelVersion, NamespaceReview, Outcome, Pod, changes_security, review_namespace,
     review_pod, review_pods, template_of,
 };
-use serde_json::Value;
 
 use super::Attributes;
 
@@ -48,9 +48,9 @@ pub(super) fn check(
     };
     // Most namespaces have no such labels and need not be parsed.
     let namespace: Value = match found.contains_text(PREFIX)? {
-        true => {
-            found.parse().map_err(|e| Status::internal(format!("namespace {name} does not parse: {e}")))?
-        }
+        true => found
+            .parse_value()
+            .map_err(|e| Status::internal(format!("namespace {name} does not parse: {e}")))?,
         false => Value::Null,
     };
     let labels = &namespace["metadata"]["labels"];

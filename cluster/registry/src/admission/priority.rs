@@ -1,7 +1,7 @@
 //! Priority: sets the priority and preemption policy of a pod from its PriorityClass.
 
 use api::Status;
-use serde_json::Value;
+use api::json::Value;
 
 use crate::storage::View;
 
@@ -79,7 +79,7 @@ fn parsed(view: &View, key: &str) -> Result<Option<Value>, Status> {
 fn global_default(view: &View) -> Option<Value> {
     view.range(CLASSES, None)
         .filter(|o| o.contains_text("globalDefault").unwrap_or(true))
-        .filter_map(|o| o.parse::<Value>().ok())
+        .filter_map(|o| o.parse_value().ok())
         .filter(|class| class["globalDefault"] == true)
         .min_by_key(|class| class["value"].as_i64())
 }

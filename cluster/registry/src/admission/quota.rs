@@ -4,9 +4,9 @@
 use api::Status;
 use api::amounts::{Amounts, written};
 use api::extended_resources::claim_prefix;
+use api::json::Value;
 use api::pipeline::track_update;
 use api::quota::{GroupResource, LimitedResource, charge_with, extended, uncovered};
-use serde_json::Value;
 use store::Op;
 
 use super::Attributes;

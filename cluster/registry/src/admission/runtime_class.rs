@@ -3,7 +3,7 @@
 
 use api::Status;
 use api::amounts::amounts;
-use serde_json::{Map, Value, json};
+use api::json::{Map, Value, json};
 
 use crate::storage::View;
 

@@ -1,9 +1,9 @@
 //! ServiceAccount: sets the service account of a pod, and mounts its token, the cluster's CA and the namespace at
 //! `/var/run/secrets/kubernetes.io/serviceaccount`.
 
+use api::json::{Value, json};
 use api::{Status, pod_references};
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 use super::Attributes;
 use crate::storage::{Object, View};
@@ -61,7 +61,7 @@ pub(super) fn check(attributes: &Attributes<'_>, pod: &Value) -> Result<(), Stat
     if !account.contains_text(ENFORCED)? {
         return Ok(());
     }
-    let account: Value = account.parse()?;
+    let account: Value = account.parse_value()?;
     let enforced = account["metadata"]["annotations"][ENFORCED].as_str().unwrap_or_default();
     if !["1", "t", "T", "true", "TRUE", "True"].contains(&enforced) {
         return Ok(());

@@ -4,9 +4,9 @@
 use std::collections::HashSet;
 use std::net::IpAddr;
 
+use api::json::Value;
 use api::{FieldError, Status, field};
 use ipnet::IpNet;
-use serde_json::Value;
 
 use super::Attributes;
 use crate::service_ranges::service_ranges;
@@ -81,7 +81,7 @@ fn numbered(list: &Value) -> impl Iterator<Item = (usize, &Value)> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use api::json::json;
 
     use super::*;
 

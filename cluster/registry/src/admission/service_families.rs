@@ -1,6 +1,6 @@
 //! Defaults of a Service's IP families that depend on the cluster or on the old object.
 
-use serde_json::{Value, json};
+use api::json::{Value, json};
 
 use super::Attributes;
 

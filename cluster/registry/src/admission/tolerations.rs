@@ -1,6 +1,6 @@
 //! DefaultTolerationSeconds: how long a pod stays on a node that is not ready or unreachable.
 
-use serde_json::{Value, json};
+use api::json::{Value, json};
 
 /// Default tolerations of pods for nodes that are not ready or unreachable, in seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

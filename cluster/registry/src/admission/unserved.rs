@@ -2,8 +2,8 @@
 //!
 //! When a controller for one of these kinds is added, remove its row.
 
+use api::json::Value;
 use api::other_products::{foreign_keys, foreign_kinds};
-use serde_json::Value;
 
 use super::Attributes;
 
@@ -84,7 +84,7 @@ fn has_load_balancer(attributes: &Attributes<'_>, service: &Value) -> bool {
     attributes.view.range(SERVICES, None).any(|other| {
         let is_balanced =
             other.selectable().is_ok_and(|other| other.field("spec.type") == Some("LoadBalancer"));
-        let parse = || other.parse::<Value>().unwrap_or_default();
+        let parse = || other.parse_value().unwrap_or_default();
         is_balanced && !parse()["status"]["loadBalancer"]["ingress"][0].is_null()
     })
 }
@@ -99,7 +99,7 @@ fn has_ingress_controller(attributes: &Attributes<'_>, ingress: &Value) -> bool 
         Some(class) => view.get(&format!("{INGRESS_CLASSES}{class}")).is_some(),
         None => view
             .range(INGRESS_CLASSES, None)
-            .filter_map(|class| class.parse::<Value>().ok())
+            .filter_map(|class| class.parse_value().ok())
             .any(|class| class["spec"]["controller"] != BUILT_IN_CONTROLLER),
     }
 }

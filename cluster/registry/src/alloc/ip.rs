@@ -3,11 +3,11 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
+use api::json::{Value, json};
 use api::pipeline::{default, prepare_create};
 use api::{Ctx, Resource, Status};
 use ipnet::IpNet;
 use rand::RngExt;
-use serde_json::{Value, json};
 use store::{Guard, Op, Put};
 
 use super::{Ranges, invalid};

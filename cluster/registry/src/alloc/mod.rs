@@ -10,9 +10,9 @@ mod port;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use api::json::{Value, json};
 use api::{Ctx, FieldError, Registry, Resource, Status};
 use ipnet::IpNet;
-use serde_json::{Value, json};
 use store::Put;
 
 use crate::service_ranges::family;

@@ -3,9 +3,9 @@
 use std::collections::{BTreeSet, HashMap};
 
 use api::Status;
+use api::json::{Value, json};
 use bytes::Bytes;
 use rand::RngExt;
-use serde_json::{Value, json};
 use store::{Guard, Op, Put};
 
 use super::{Ranges, invalid};

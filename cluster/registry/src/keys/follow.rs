@@ -6,7 +6,6 @@ use std::time::Duration;
 use api::Status;
 use futures::StreamExt;
 use pki::post_to_servers;
-use serde_json::json;
 use store::Guard;
 
 use super::{ENCRYPTION_PREFIX, KEYS_PATH, KeyManager, key_reports, no_random};
@@ -131,7 +130,7 @@ impl KeyManager {
                 continue;
             }
             let url = format!("https://{}", report.address);
-            let request = json!({"ids": missing});
+            let request = serde_json::json!({"ids": missing});
             let response = post_to_servers(&[url], &self.pki, KEYS_PATH, &request).await;
             let kept = response
                 .map_err(|e| e.to_string())

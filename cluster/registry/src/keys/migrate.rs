@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::json::Value;
 use api::{Resource, Status, schema};
-use serde_json::Value;
 use store::{Guard, Op, Put, Rejection, Txn};
 
 use super::{ENCRYPTION_PREFIX, KeyManager, key_reports, no_random};
@@ -181,7 +181,7 @@ fn normalized(kind: &Arc<Resource>, object: &Object) -> Result<Option<Put>, Stat
     if !object.contains_text("\\n")? && !object.contains_text("\\r")? {
         return Ok(None);
     }
-    let mut next: Value = object.parse()?;
+    let mut next: Value = object.parse_value()?;
     match schema::rewrite_bytes(&kind.schema(), &mut next) {
         true => encoded(kind, object.key.to_string(), &next).map(Some),
         false => Ok(None),

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::Status;
-use serde_json::{Value, json};
+use api::json::{Value, json};
 
 use super::{KeyManager, key_reports, no_random};
 use crate::encryption::envelope::DekId;

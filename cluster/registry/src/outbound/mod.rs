@@ -9,12 +9,12 @@ pub use response_cache::ResponseCache;
 
 use std::time::Duration;
 
+use api::json::Value;
 use bytes::Bytes;
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderValue, USER_AGENT};
 use http::{HeaderMap, Method, Request, Response};
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
-use serde_json::Value;
 
 use https::{CONNECT_TIMEOUT, Client, HttpsError, Roots, config_with_roots, redact_password};
 

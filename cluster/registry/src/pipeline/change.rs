@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use api::json::Value;
 use api::{Resource, Status, User};
-use serde_json::Value;
 
 use super::{Decoded, Writer};
 use crate::write::{Stored, Write};

@@ -4,10 +4,9 @@
 //! processor's cache.
 
 use api::Status;
-use api::codec::depth_of;
 use api::delete::finished_by_update;
+use api::json::Value;
 use bytes::Bytes;
-use serde_json::Value;
 use store::{Guard, Op, Priority, Put, Rejection, Txn};
 
 use super::{Valid, Writer};
@@ -52,9 +51,7 @@ impl Valid {
         let taken = || Status::already_exists(&write.resource.group, &write.resource.plural, &name);
         if let Some(existing) = existing {
             let mut status = taken();
-            if existing
-                .parse::<Value>()
-                .is_ok_and(|object| object["metadata"]["deletionTimestamp"].is_string())
+            if existing.parse_value().is_ok_and(|object| object["metadata"]["deletionTimestamp"].is_string())
             {
                 status.message.insert_str(0, "object is being deleted: ");
             }
@@ -221,8 +218,8 @@ fn no_object() -> Failure {
 /// Refuses objects that are nested too deeply, unless they already were. `managedFields` are nested deeper than the
 /// object that they describe.
 fn check_depth(object: &Value, old: Option<&Value>) -> Result<(), Status> {
-    let depth = depth_of(object);
-    if depth <= MAX_OBJECT_DEPTH || old.is_some_and(|old| depth <= depth_of(old)) {
+    let depth = object.depth();
+    if depth <= MAX_OBJECT_DEPTH || old.is_some_and(|old| depth <= old.depth()) {
         return Ok(());
     }
     let message = format!("the object is nested {depth} levels deep, the limit is {MAX_OBJECT_DEPTH}");
@@ -262,7 +259,7 @@ fn same(new: &Value, old: &Value) -> bool {
 
 fn same_metadata(new: &Value, old: &Value) -> bool {
     let (Some(new), Some(old)) = (new.as_object(), old.as_object()) else { return new == old };
-    let fields = |m: &serde_json::Map<String, Value>| m.keys().filter(|k| *k != "resourceVersion").count();
+    let fields = |m: &api::json::Map| m.keys().filter(|k| *k != "resourceVersion").count();
     let equal = |(key, value): (&String, &Value)| match key.as_str() {
         "resourceVersion" => true,
         "managedFields" => same_managers(value, old.get(key)),

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use api::Status;
-use serde_json::Value;
+use api::json::Value;
 
 use super::{Committed, Decoded, Writer};
 use crate::write::Write;

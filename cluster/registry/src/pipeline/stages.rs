@@ -1,11 +1,11 @@
 //! Stages between the client's bytes and the store's transaction.
 
+use api::json::Value;
 use api::pipeline::{
-    check_sizes, default, identify, prepare_create, prepare_update, track_update, validate_create,
-    validate_requested, validate_update,
+    check_sizes, default, default_status, identify, prepare_create, prepare_update, track_update,
+    validate_create, validate_requested, validate_update,
 };
 use api::{Resource, Status};
-use serde_json::Value;
 
 use super::Writer;
 use crate::alloc;
@@ -17,6 +17,8 @@ pub struct Decoded {
     object: Value,
     /// Server-side apply has already set managedFields.
     tracked: bool,
+    /// It is the stored object, which has its defaults and is valid.
+    is_checked: bool,
     warnings: Vec<String>,
 }
 
@@ -25,6 +27,7 @@ pub struct Admitted {
     pub(super) object: Value,
     /// The object had a resourceVersion after mutating admission.
     pub(super) had_version: bool,
+    is_checked: bool,
     warnings: Vec<String>,
 }
 
@@ -38,12 +41,26 @@ pub struct Valid {
 impl Decoded {
     /// From an object of the requested version: a body, a patch result or an object of the server.
     pub fn new(resource: &Resource, object: Value, warnings: Vec<String>) -> Self {
-        Self { object: resource.convert_to_stored(object), tracked: false, warnings }
+        Self { object: resource.convert_to_stored(object), tracked: false, is_checked: false, warnings }
     }
 
     /// From the result of server-side apply, which has set managedFields.
     pub fn applied(resource: &Resource, object: Value) -> Self {
-        Self { object: resource.convert_to_stored(object), tracked: true, warnings: Vec::new() }
+        Self {
+            object: resource.convert_to_stored(object),
+            tracked: true,
+            is_checked: false,
+            warnings: Vec::new(),
+        }
+    }
+
+    /// From a stored object that has passed all stages without a change or a warning. Only admission is repeated.
+    pub fn unchanged(stored: &Stored) -> Self {
+        Self { object: stored.value.clone(), tracked: true, is_checked: true, warnings: Vec::new() }
+    }
+
+    pub fn is_same_as(&self, stored: &Stored) -> bool {
+        self.object == stored.value
     }
 
     pub async fn admit(
@@ -55,9 +72,13 @@ impl Decoded {
     ) -> Result<Admitted, Status> {
         write.record_size(old.map_or(0, |old| old.object.size())).await;
         let old = old.map(|o| &o.value);
-        check_sizes(write.storage, write.subresource, &self.object, old)?;
-        self.dedupe_owners("");
-        default(write.storage, &mut self.object);
+        if !self.is_checked {
+            check_sizes(write.storage, write.subresource, &self.object, old)?;
+            self.dedupe_owners("");
+            let keeps_spec = write.subresource == Some("status")
+                && old.is_some_and(|old| old["spec"] == self.object["spec"]);
+            (if keeps_spec { default_status } else { default })(write.storage, &mut self.object);
+        }
         let ctx = write.ctx();
         identify(write.storage, &mut self.object, old.is_none(), &ctx)?;
         if !self.tracked {
@@ -78,7 +99,8 @@ impl Decoded {
         }
         writer.admission.complete(write, view, &mut self.object, old);
         super::trace::propagate(write, view, &mut self.object, old);
-        Ok(Admitted { object: self.object, had_version, warnings: self.warnings })
+        let is_checked = self.is_checked && old == Some(&self.object);
+        Ok(Admitted { object: self.object, had_version, is_checked, warnings: self.warnings })
     }
 
     /// Removes duplicate owner references with Kubernetes' warning.
@@ -105,11 +127,12 @@ impl Admitted {
         let value = old.map(|o| &o.value);
         // Addresses and ports are allocated first, because validation checks them.
         alloc::allocate(&writer.ranges, write, view, &mut self.object, value, &mut additions)?;
-        if write.subresource.is_none() {
+        if write.subresource.is_none() && !self.is_checked {
             validate_requested(write.resource, &self.object, value)?;
         }
         let warnings = match value {
             None => validate_create(write.storage, &self.object)?,
+            Some(_) if self.is_checked => Vec::new(),
             Some(old) => validate_update(write.storage, write.subresource, &self.object, old)?,
         };
         let attributes = writer.admission.write(write, view, name_of(&self.object), value);

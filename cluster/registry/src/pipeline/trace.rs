@@ -1,8 +1,8 @@
 //! Passes the trace of a request on to the work that its write causes, from a workload down to its pods.
 
+use api::json::Value;
 use api::value::{flag, items, members, text};
 use observe::trace::ANNOTATION;
-use serde_json::Value;
 
 use crate::storage::View;
 use crate::write::Write;
@@ -51,7 +51,7 @@ pub(super) fn propagate(write: &Write<'_>, view: &View, object: &mut Value, old:
             None
         }
         (_, Some(key)) => {
-            let owner = view.get(&key).and_then(|owner| owner.parse::<Value>().ok());
+            let owner = view.get(&key).and_then(|owner| owner.parse_value().ok());
             owner.filter(|owner| join_trace(write, owner)).map(|owner| annotation(&owner).to_owned())
         }
         (_, None) => span.annotation(),

@@ -216,6 +216,14 @@ impl Store {
         self.raw.close_untrusted_peers(check);
     }
 
+    pub fn broadcasts(&self) -> &store::Broadcasts {
+        self.raw.broadcasts()
+    }
+
+    pub fn quiescent(&self) -> watch::Receiver<bool> {
+        self.raw.quiescent()
+    }
+
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.raw.leadership()
     }

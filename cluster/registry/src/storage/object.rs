@@ -72,9 +72,9 @@ impl Object {
         serde_json::from_slice(&self.bytes()?).map_err(|error| self.not_json(&error))
     }
 
-    /// Like [`Object::parse`], but faster.
-    pub fn parse_value(&self) -> Result<serde_json::Value, DecryptError> {
-        api::json_value::parse(&self.bytes()?).map_err(|error| self.not_json(&error))
+    /// Returns the object as a value whose parts are parsed when they are read.
+    pub fn parse_value(&self) -> Result<api::json::Value, DecryptError> {
+        api::json::parse_lazily(&self.bytes()?).map_or_else(|| self.parse(), Ok)
     }
 
     fn not_json(&self, error: &serde_json::Error) -> DecryptError {

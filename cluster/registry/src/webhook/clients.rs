@@ -5,6 +5,7 @@ use std::num::NonZeroUsize;
 use std::sync::Arc;
 
 use api::byte_string;
+use api::json::Value;
 use futures::future::BoxFuture;
 use https::{
     CONNECT_TIMEOUT, Client, Connection, HttpsError, Proxies, Roots, Stream, authority, config_with_roots,
@@ -12,7 +13,6 @@ use https::{
 use lru::LruCache;
 use parking_lot::Mutex;
 use pki::Credentials;
-use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use super::service::{node_of_endpoint, service_host};

@@ -15,11 +15,11 @@ pub use service::{node_of_endpoint, service_endpoint, service_host};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use api::json::Value;
 use bytes::Bytes;
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
 use http::{Request, Response};
 use https::{Client, HttpsError};
-use serde_json::Value;
 
 use crate::storage::Store;
 use breaker::{Breakers, Outcome};

@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use api::Status;
+use api::json::Value;
 use rand::seq::IndexedRandom;
-use serde_json::Value;
 
 use crate::storage::View;
 
@@ -12,7 +12,7 @@ use crate::storage::View;
 pub fn service_host(view: &View, namespace: &str, name: &str, port: u16) -> Result<(String, u16), Status> {
     let key = format!("/core/services/{namespace}/{name}");
     let service = view.get(&key).ok_or_else(|| Status::not_found("", "services", name))?;
-    let service: Value = service.parse()?;
+    let service: Value = service.parse_value()?;
     if service["spec"]["type"] == "ExternalName" {
         return Ok((service["spec"]["externalName"].as_str().unwrap_or_default().to_owned(), port));
     }
@@ -29,7 +29,7 @@ pub fn service_endpoint(
 ) -> Result<(IpAddr, u16), Status> {
     let key = format!("/core/services/{namespace}/{name}");
     let service = view.get(&key).ok_or_else(|| Status::not_found("", "services", name))?;
-    let service: Value = service.parse()?;
+    let service: Value = service.parse_value()?;
     let mut ports = service["spec"]["ports"].as_array().into_iter().flatten();
     let chosen = ports.find(|p| match port {
         "" => true,

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use api::json::Value;
 use http::Uri;
-use serde_json::Value;
 
 use https::{authority, host_and_port, redact_password};
 
@@ -69,7 +69,7 @@ fn clean(path: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use api::json::json;
 
     use super::*;
 

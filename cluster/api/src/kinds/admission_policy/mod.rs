@@ -3,9 +3,9 @@
 mod validate;
 
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 use crate::field::FieldError;
+use crate::json::{Value, json};
 use crate::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col, GET_PATCH_UPDATE};

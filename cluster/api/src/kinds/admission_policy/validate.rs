@@ -2,10 +2,9 @@
 
 use std::collections::HashSet;
 
-use serde_json::{Value, json};
-
 use crate::admission_expressions::{Composed, Environment, Returns};
 use crate::field::FieldError;
+use crate::json::{Value, json};
 use crate::kinds::checks::Errors;
 use crate::kinds::webhook::{match_conditions, rule_with_operations};
 use crate::meta;

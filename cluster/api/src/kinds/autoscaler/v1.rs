@@ -1,9 +1,9 @@
 //! Conversion between `autoscaling/v2` and `v1`, which keeps the newer fields in annotations in an older form.
 
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 use super::{Autoscaler, SOURCES, cpu_metric};
+use crate::json::{Value, json};
 use crate::resource::{Resource, Strategy};
 use crate::schema;
 use crate::value::{ensure, get, get_mut, has, int, items, remove, remove_empty, set, set_default, text};

@@ -1,8 +1,7 @@
 //! Validation of a HorizontalPodAutoscaler's spec.
 
-use serde_json::Value;
-
 use crate::field::FieldError;
+use crate::json::Value;
 use crate::kinds::checks::Errors;
 use crate::kinds::resources;
 use crate::names;

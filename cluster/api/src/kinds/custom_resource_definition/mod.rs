@@ -5,13 +5,12 @@ mod versions;
 
 use std::collections::HashSet;
 
-use serde_json::{Value, json};
-
 use super::builtin::{Builtin, GET_PATCH_UPDATE};
 use super::checks::Errors;
 use super::webhook::{client_config, review_versions};
 use crate::context::Ctx;
 use crate::field::FieldError;
+use crate::json::{Value, json};
 use crate::names;
 use crate::resource::Resource;
 use crate::resource::Strategy;

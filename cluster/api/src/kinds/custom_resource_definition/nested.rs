@@ -1,7 +1,6 @@
 //! Schemas below `items` and `additionalProperties`. These fields have several possible types, so that decoding skips them.
 
-use serde_json::Value;
-
+use crate::json::Value;
 use crate::schema::{self, Schema};
 use crate::value::{get_mut, items_mut};
 

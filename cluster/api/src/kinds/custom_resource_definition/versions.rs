@@ -2,9 +2,8 @@
 
 use std::collections::HashSet;
 
-use serde_json::Value;
-
 use crate::field::FieldError;
+use crate::json::Value;
 use crate::kinds::checks::Errors;
 use crate::value::{flag, get, has, items, same, text};
 use crate::{names, schema};

@@ -2,9 +2,8 @@
 
 use std::collections::HashSet;
 
-use serde_json::Value;
-
 use crate::field::FieldError;
+use crate::json::Value;
 use crate::kinds::checks::Errors;
 use crate::kinds::resources;
 use crate::names;

@@ -2,13 +2,12 @@
 
 use std::collections::HashSet;
 
-use serde_json::Value;
-
 use super::claim::{
     MAX_CONFIGS, any_object, bounded, configuration, distinct, pool_name, reference, references,
 };
 use super::slice::binding;
 use crate::field::FieldError;
+use crate::json::Value;
 use crate::kinds::checks::Errors;
 use crate::kinds::pod_spec::node_selector;
 use crate::meta::IMMUTABLE;

@@ -9,10 +9,10 @@ mod taint_rule;
 pub use taint_rule::DEVICE_TAINT_RULE;
 
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::checks::Errors;
 use crate::field::FieldError;
+use crate::json::Value;
 use crate::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col, GET_PATCH_UPDATE};

@@ -2,9 +2,8 @@
 
 use std::collections::HashSet;
 
-use serde_json::Value;
-
 use super::claim::bounded;
+use crate::json::Value;
 use crate::kinds::checks::Errors;
 use crate::quantity::Quantity;
 use crate::value::{get, has, items};

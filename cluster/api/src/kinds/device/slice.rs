@@ -4,11 +4,11 @@ use std::collections::HashSet;
 use std::sync::LazyLock;
 
 use regex::Regex;
-use serde_json::Value;
 
 use super::claim::{bounded, pool_name, qualified};
 use super::taint_rule::validate_taint;
 use crate::field::FieldError;
+use crate::json::Value;
 use crate::kinds::checks::Errors;
 use crate::kinds::pod_spec::node_selector;
 use crate::names;

@@ -1,12 +1,12 @@
 //! DeviceTaintRule, and the taints of devices.
 
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::claim::{effect, pool_name};
 use crate::columns::{age_cell, name_cell, since, text_cell};
 use crate::context::Ctx;
 use crate::field::FieldError;
+use crate::json::Value;
 use crate::kinds::builtin::{Builtin, Col, GET_PATCH_UPDATE};
 use crate::kinds::checks::Errors;
 use crate::resource::{Resource, Strategy};

@@ -1,7 +1,7 @@
 //! Default FlowSchemas and PriorityLevelConfigurations: mandatory ones with a fixed spec, and suggested ones, which
 //! an operator may change (Kubernetes' apiserver/pkg/apis/flowcontrol/bootstrap).
 
-use serde_json::{Value, json};
+use crate::json::{Value, json};
 
 /// Unless this annotation is `false`, the server updates the spec of a suggested object.
 pub const AUTO_UPDATE: &str = "apf.kubernetes.io/autoupdate-spec";

@@ -1,9 +1,8 @@
 //! Desired state of the stored configuration: bootstrap objects and conditions of flow schemas. The API server creates
 //! the objects at its start, and a controller maintains them.
 
-use serde_json::{Value, json};
-
 use super::bootstrap::{AUTO_UPDATE, mandatory, suggested};
+use crate::json::{Value, json};
 
 const DANGLING: &str = "Dangling";
 

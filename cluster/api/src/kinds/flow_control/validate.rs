@@ -1,9 +1,8 @@
 //! Validation of FlowSchema and PriorityLevelConfiguration.
 
-use serde_json::Value;
-
 use super::bootstrap::fixed_spec;
 use crate::field::FieldError;
+use crate::json::Value;
 use crate::kinds::checks::Errors;
 use crate::meta;
 use crate::names;

@@ -1,8 +1,7 @@
 //! Validation of Ingress and IngressClass.
 
-use serde_json::Value;
-
 use crate::field::FieldError;
+use crate::json::Value;
 use crate::kinds::checks::Errors;
 use crate::names;
 use crate::value::{get, has, int, items, text, texts};

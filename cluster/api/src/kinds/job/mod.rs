@@ -7,11 +7,11 @@ mod status;
 pub use spec::validate_spec;
 
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::checks::Errors;
 use crate::context::Ctx;
 use crate::field::FieldError;
+use crate::json::Value;
 use crate::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col, GET_PATCH_UPDATE};

@@ -2,10 +2,9 @@
 
 use std::collections::HashSet;
 
-use serde_json::Value;
-
 use super::{condition_is, has_condition, indexes};
 use crate::field::FieldError;
+use crate::json::Value;
 use crate::kinds::checks::Errors;
 use crate::meta;
 use crate::value::{flag, get, has, int, text, texts};

@@ -5,11 +5,11 @@ mod validate;
 use std::collections::BTreeSet;
 
 use jiff::Timestamp;
-use serde_json::Value;
 
 use super::checks::Errors;
 use crate::context::Ctx;
 use crate::field::FieldError;
+use crate::json::Value;
 use crate::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col, GET_PATCH_UPDATE};
@@ -73,7 +73,7 @@ struct ResourceQuota;
 
 impl Strategy for ResourceQuota {
     fn prepare_create(&self, _r: &Resource, object: &mut Value, _ctx: &Ctx) {
-        set(object, "status", serde_json::json!({}));
+        set(object, "status", crate::json::json!({}));
     }
 
     fn validate(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {

@@ -1,14 +1,13 @@
 //! Pod and Binding.
 
 use jiff::Timestamp;
-use serde_json::{Value, json};
 
 use super::builtin::{Builtin, Col, GET_PATCH_UPDATE};
 use super::checks::Errors;
 use super::{pod_spec, warn};
 use crate::context::Ctx;
 use crate::field::FieldError;
-use crate::json_value::Part;
+use crate::json::{Value, json};
 use crate::meta;
 use crate::resource::{Resource, Strategy};
 use crate::value::{get, int, items, remove, set, text};
@@ -205,10 +204,6 @@ impl Strategy for Pod {
 
     fn row(&self, _r: &Resource, pod: &Value, now: Timestamp) -> Vec<Value> {
         status::row(pod, now)
-    }
-
-    fn printed(&self, _r: &Resource) -> Part {
-        status::PRINTED
     }
 
     fn row_conditions(&self, pod: &Value) -> Value {

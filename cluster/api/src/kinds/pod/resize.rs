@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
-
+use crate::json::Value;
 use crate::kinds::checks::Errors;
 use crate::kinds::pod_spec::{MIRROR, qos_class};
 use crate::value::{copy, get, has, items, items_mut, members, same, text};

@@ -3,42 +3,11 @@
 use std::collections::HashSet;
 
 use jiff::Timestamp;
-use serde_json::Value;
 
 use crate::columns::{age_cell, human_duration, name_cell, or_none};
-use crate::json_value::Part::{self, All, Only};
+use crate::json::Value;
 use crate::meta;
 use crate::value::{flag, get, has, int, items, text};
-
-/// The fields that a row depends on.
-pub const PRINTED: Part = {
-    const STATE: Part = Only(&[("running", Only(&[])), ("terminated", All), ("waiting", All)]);
-    const STATUSES: Part = Only(&[
-        ("lastState", STATE),
-        ("name", All),
-        ("ready", All),
-        ("restartCount", All),
-        ("started", All),
-        ("state", STATE),
-    ]);
-    const STATUS: Part = Only(&[
-        ("conditions", Only(&[("reason", All), ("status", All), ("type", All)])),
-        ("containerStatuses", STATUSES),
-        ("initContainerStatuses", STATUSES),
-        ("nominatedNodeName", All),
-        ("phase", All),
-        ("podIPs", All),
-        ("reason", All),
-    ]);
-    const SPEC: Part = Only(&[
-        ("containers", Only(&[])),
-        ("initContainers", Only(&[("name", All), ("restartPolicy", All)])),
-        ("nodeName", All),
-        ("readinessGates", All),
-    ]);
-    const METADATA: Part = Only(&[("creationTimestamp", All), ("deletionTimestamp", All), ("name", All)]);
-    Only(&[("metadata", METADATA), ("spec", SPEC), ("status", STATUS)])
-};
 
 /// Summary of the container statuses.
 #[derive(Default)]

@@ -2,9 +2,8 @@
 
 use std::collections::{HashMap, HashSet};
 
-use serde_json::{Value, json};
-
 use crate::field::FieldError;
+use crate::json::{Value, json};
 use crate::kinds::checks::Errors;
 use crate::meta::IMMUTABLE;
 use crate::names;

@@ -2,8 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use serde_json::Value;
-
+use crate::json::Value;
 use crate::kinds::checks::Errors;
 use crate::kinds::pod_spec::{APP_ARMOR_OF_CONTAINER, MIRROR, REQUIRED};
 use crate::names;

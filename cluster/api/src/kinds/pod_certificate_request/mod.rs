@@ -3,7 +3,6 @@
 mod status;
 
 use jiff::Timestamp;
-use serde_json::Value;
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::oid_registry::{
     OID_EC_P256, OID_KEY_TYPE_EC_PUBLIC_KEY, OID_NIST_EC_P384, OID_NIST_EC_P521, OID_SIG_ED25519,
@@ -17,6 +16,7 @@ use super::checks::Errors;
 use super::signer;
 use crate::columns::{name_cell, or_none, text_cell};
 use crate::field::FieldError;
+use crate::json::Value;
 use crate::resource::{Resource, Strategy};
 use crate::value::{get, int, items, members, set_default, text};
 use crate::{byte_string, names};

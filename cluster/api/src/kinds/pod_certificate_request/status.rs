@@ -1,12 +1,12 @@
 //! Validation of a signer's response. It is final.
 
 use jiff::Timestamp;
-use serde_json::Value;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 
 use super::{LIFETIME, decision, requested_key, stub};
 use crate::field::FieldError;
+use crate::json::Value;
 use crate::kinds::checks::Errors;
 use crate::kinds::signer::MIN_LIFETIME;
 use crate::pem;

@@ -1,7 +1,6 @@
 //! Validation of the projected sources `clusterTrustBundle` and `podCertificate`.
 
-use serde_json::Value;
-
+use crate::json::Value;
 use crate::kinds::checks::Errors;
 use crate::kinds::signer;
 use crate::value::{get, has, int, text};

@@ -1,7 +1,6 @@
 //! The containers of a pod spec, of all three lists.
 
-use serde_json::Value;
-
+use crate::json::Value;
 use crate::value::items;
 
 /// Fields of a pod spec with containers.

@@ -2,12 +2,11 @@
 
 use std::collections::HashSet;
 
-use serde_json::Value;
-
 use super::probes::lifecycle_and_probes;
 use super::security::container_security_context;
 use super::volumes::Volumes;
 use super::{environment, mounts};
+use crate::json::Value;
 use crate::kinds::checks::Errors;
 use crate::kinds::resources::{self, Claims};
 use crate::names;

@@ -3,9 +3,9 @@
 use std::sync::LazyLock;
 
 use regex::Regex;
-use serde_json::{Value, json};
 
 use super::container_list::CONTAINER_LISTS;
+use crate::json::{Value, json};
 use crate::pod_resources::PodResources;
 use crate::value::{
     ensure, flag, get, get_mut, has, int, items_mut, members, set, set_default, set_text, text,

@@ -1,8 +1,7 @@
 //! Validation of a container's environment variables.
 
-use serde_json::Value;
-
 use super::references::{ENV_FIELDS, field_reference, resource_reference};
+use crate::json::Value;
 use crate::kinds::checks::Errors;
 use crate::kinds::volume_source::no_backsteps;
 use crate::meta::NameRule;

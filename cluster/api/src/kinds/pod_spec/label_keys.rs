@@ -2,9 +2,8 @@
 
 use std::collections::{HashMap, HashSet};
 
-use serde_json::{Value, json};
-
 use super::{PREFERRED, REQUIRED};
+use crate::json::{Value, json};
 use crate::kinds::checks::Errors;
 use crate::names;
 use crate::value::{get, get_mut, has, items, items_mut, members, set, text, texts};

@@ -2,10 +2,9 @@
 
 use std::collections::HashSet;
 
-use serde_json::Value;
-
 use super::paths::descending_path;
 use super::volumes::Volumes;
+use crate::json::Value;
 use crate::kinds::checks::Errors;
 use crate::value::{flag, get, has, items, text};
 

@@ -2,10 +2,9 @@
 
 use std::collections::HashMap;
 
-use serde_json::Value;
-
 use super::{PREFERRED, REQUIRED, label_keys};
 use crate::field::FieldError;
+use crate::json::Value;
 use crate::kinds::checks::Errors;
 use crate::names;
 use crate::value::{get, has, int, items, text, texts};

@@ -1,7 +1,6 @@
 //! Validation of lifecycle hooks and probes.
 
-use serde_json::Value;
-
+use crate::json::Value;
 use crate::kinds::checks::Errors;
 use crate::names;
 use crate::value::{get, int, items, text};

@@ -2,11 +2,10 @@
 
 use std::collections::HashSet;
 
-use serde_json::{Value, json};
-
 use super::container_list::{CONTAINER_LISTS, with_paths};
 use super::paths::descending_path;
 use crate::field::FieldError;
+use crate::json::{Value, json};
 use crate::kinds::checks::Errors;
 use crate::value::{get, has, items_mut, members, set, text};
 

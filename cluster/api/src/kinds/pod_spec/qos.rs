@@ -1,7 +1,6 @@
 //! The QoS class of a pod spec.
 
-use serde_json::Value;
-
+use crate::json::Value;
 use crate::pod_resources::PodResources;
 
 /// Returns `Guaranteed`, `Burstable` or `BestEffort`.

@@ -1,7 +1,6 @@
 //! Validation of references to fields and resources of a pod, in environment variables and downward API files.
 
-use serde_json::Value;
-
+use crate::json::Value;
 use crate::kinds::checks::Errors;
 use crate::names;
 use crate::value::text;

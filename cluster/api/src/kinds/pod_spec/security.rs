@@ -2,9 +2,8 @@
 
 use std::collections::HashSet;
 
-use serde_json::Value;
-
 use super::{container_list, profiles, windows};
+use crate::json::Value;
 use crate::kinds::checks::Errors;
 use crate::names;
 use crate::value::{flag, get, items, text, texts};

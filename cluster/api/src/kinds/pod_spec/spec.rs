@@ -2,13 +2,12 @@
 
 use std::collections::HashSet;
 
-use serde_json::Value;
-
 use super::container_list::with_paths;
 use super::containers::{self, PodFacts};
 use super::security::pod_security_context;
 use super::{Holder, placement, profiles, volumes, windows};
 use crate::field::FieldError;
+use crate::json::Value;
 use crate::kinds::checks::{Errors, NameCheck};
 use crate::kinds::resources::{self, Claims};
 use crate::names;

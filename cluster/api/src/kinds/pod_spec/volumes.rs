@@ -2,12 +2,11 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use serde_json::Value;
-
 use super::paths::descending_path;
 use super::references::{field_reference, resource_reference};
 use super::{Holder, certificates};
 use crate::field::{FieldError, count};
+use crate::json::Value;
 use crate::kinds::checks::Errors;
 use crate::kinds::volume_source::{self, Owner};
 use crate::names;

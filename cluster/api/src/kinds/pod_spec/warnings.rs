@@ -2,12 +2,11 @@
 
 use std::collections::{HashMap, HashSet};
 
-use serde_json::Value;
-
 use super::super::warn;
 use super::container_list::with_paths;
 use super::profiles::{APP_ARMOR_OF_CONTAINER, SECCOMP_OF_CONTAINER, SECCOMP_OF_POD};
 use super::{PREFERRED, REQUIRED};
+use crate::json::Value;
 use crate::value::{get, has, int, items, text};
 
 /// Annotations without effect.

@@ -3,9 +3,9 @@
 use std::sync::LazyLock;
 
 use regex::Regex;
-use serde_json::Value;
 
 use super::container_list::with_paths;
+use crate::json::Value;
 use crate::kinds::checks::Errors;
 use crate::names;
 use crate::value::{flag, get, has, text};

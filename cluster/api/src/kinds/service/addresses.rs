@@ -2,10 +2,9 @@
 
 use std::collections::HashSet;
 
-use serde_json::{Value, json};
-
 use super::{is_headless, needs_cluster_ip};
 use crate::field::FieldError;
+use crate::json::{Value, json};
 use crate::kinds::checks::Errors;
 use crate::value::{get, text, texts};
 

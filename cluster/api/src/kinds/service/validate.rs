@@ -2,10 +2,9 @@
 
 use std::collections::HashSet;
 
-use serde_json::{Value, json};
-
 use super::{addresses, is_external, is_headless, needs_health_check_port};
 use crate::field::FieldError;
+use crate::json::{Value, json};
 use crate::kinds::checks::Errors;
 use crate::kinds::endpoints::endpoint_ip;
 use crate::kinds::warn;

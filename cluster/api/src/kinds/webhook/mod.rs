@@ -3,9 +3,9 @@
 mod validate;
 
 use jiff::Timestamp;
-use serde_json::Value;
 
 use crate::field::FieldError;
+use crate::json::Value;
 use crate::resource::{Resource, Strategy};
 
 use super::builtin::{Builtin, Col};
@@ -58,8 +58,8 @@ impl Strategy for Webhooks {
         for hook in items_mut(object, "webhooks") {
             set_default(hook, "failurePolicy", "Fail");
             set_default(hook, "matchPolicy", "Equivalent");
-            set_default(hook, "namespaceSelector", serde_json::json!({}));
-            set_default(hook, "objectSelector", serde_json::json!({}));
+            set_default(hook, "namespaceSelector", crate::json::json!({}));
+            set_default(hook, "objectSelector", crate::json::json!({}));
             set_default(hook, "timeoutSeconds", 10);
             if self.mutating {
                 set_default(hook, "reinvocationPolicy", "Never");

@@ -2,10 +2,9 @@
 
 use std::collections::HashSet;
 
-use serde_json::Value;
-
 use crate::admission_expressions::{Environment, Returns};
 use crate::field::FieldError;
+use crate::json::Value;
 use crate::kinds::checks::Errors;
 use crate::names;
 use crate::value::{get, has, int, items, text, texts};

@@ -6,11 +6,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde_json::{Map, Value};
-
 use super::super::structural::{object, properties, truth, word};
 use crate::cel::cost::Size;
 use crate::cel::{Fields, Type, escape};
+use crate::json::{Map, Value};
 
 /// Maximum size of a request, in bytes.
 const REQUEST: u64 = 3 << 20;
@@ -31,7 +30,7 @@ impl Declaration {
 
     /// Declares `self` in a rule at this node; `None` if it has no CEL type. API objects always have `apiVersion`, `kind`
     /// and `metadata`.
-    pub(super) fn of_node(node: &Map<String, Value>, is_root: bool) -> Option<Self> {
+    pub(super) fn of_node(node: &Map, is_root: bool) -> Option<Self> {
         let count = |name: &str| node.get(name).and_then(Value::as_u64);
         if truth(node, "x-kubernetes-int-or-string") {
             let size = count("maxLength").map_or(REQUEST - 2, |max| max.saturating_mul(4));
@@ -73,11 +72,11 @@ impl Declaration {
     }
 }
 
-fn child(node: &Map<String, Value>) -> Option<Declaration> {
+fn child(node: &Map) -> Option<Declaration> {
     Declaration::of_node(node, truth(node, "x-kubernetes-embedded-resource"))
 }
 
-fn fields(node: &Map<String, Value>, is_root: bool) -> Declaration {
+fn fields(node: &Map, is_root: bool) -> Declaration {
     let required = node.get("required").and_then(Value::as_array);
     let mut min_bytes = 2;
     let mut known = BTreeMap::new();
@@ -110,7 +109,7 @@ fn object_of(declared: BTreeMap<String, Declaration>, min_bytes: u64) -> Declara
     Declaration { kind, size: Size::of_fields(sizes), min_bytes }
 }
 
-fn text(node: &Map<String, Value>, max_length: Option<u64>) -> Declaration {
+fn text(node: &Map, max_length: Option<u64>) -> Declaration {
     match word(node, "format") {
         "byte" => Declaration::new(Type::Bytes, max_length.unwrap_or(REQUEST - 2), 2),
         "duration" => Declaration::new(Type::Duration, 32, 4),

@@ -5,13 +5,13 @@ mod rules;
 
 use std::collections::HashSet;
 
-use serde_json::{Map, Value};
-
+use super::scope::Scope;
 use super::structural::{MAX_DEPTH, child, junctors, key, object, properties, truth, word};
 use super::{crd, structural, validate, walk};
 use crate::field::{self, FieldError};
+use crate::json::{Map, Value};
 
-type Node = Map<String, Value>;
+type Node = Map;
 
 const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];
 
@@ -365,7 +365,7 @@ fn check_defaults(node: &Node, path: &str, root: bool, in_metadata: bool, errors
         let at = child(path, "default");
         let schema = crd::node(&Value::Object(node.clone()));
         let mut pruned = default.clone();
-        let unknown = walk::prune(&schema, &mut pruned);
+        let unknown = walk::prune(&schema, &mut pruned, Scope::All);
         if !in_metadata && (!unknown.is_empty() || pruned != *default) {
             let detail = "must not have unknown fields";
             field::add(errors, FieldError::invalid(at.clone(), default.clone(), detail));

@@ -1,13 +1,12 @@
 //! Validation of a definition's CEL rules: syntax, types and estimated cost.
 
-use serde_json::Value;
-
 use super::super::structural::{child, truth};
 use super::super::validation_rule::ValidationRule;
 use super::declaration::Declaration;
 use super::{Checker, Node, Place, find_field};
 use crate::cel::{self, Program, Scope, Type};
 use crate::field::{self, FieldError};
+use crate::json::Value;
 
 /// Cost limits of one rule and of all rules in a definition (Kubernetes' published limits).
 const RULE_COST: u64 = 10_000_000;

@@ -1,7 +1,7 @@
 //! Distributed claims (OpenID Connect Core 1.0, section 5.6.2): instead of a claim, a token names an endpoint that
 //! returns it in another token. Issuers use them for long lists of groups.
 
-use serde_json::{Map, Value};
+use api::json::Map;
 
 /// Endpoint that has a claim.
 #[derive(Debug, PartialEq, Eq)]
@@ -12,7 +12,7 @@ pub(super) struct ClaimSource {
 }
 
 /// Returns the endpoint of `claim` in verified claims; `None` if the claim is not distributed.
-pub(super) fn source_of(claims: &Map<String, Value>, claim: &str) -> Result<Option<ClaimSource>, String> {
+pub(super) fn source_of(claims: &Map, claim: &str) -> Result<Option<ClaimSource>, String> {
     let Some(names) = claims.get("_claim_names").filter(|_| !claims.contains_key(claim)) else {
         return Ok(None);
     };
@@ -30,7 +30,7 @@ pub(super) fn source_of(claims: &Map<String, Value>, claim: &str) -> Result<Opti
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use api::json::json;
 
     use super::*;
 

@@ -7,7 +7,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::{Map, Value};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -17,6 +16,7 @@ use super::config::Issuer as IssuerConfig;
 use super::distributed::{ClaimSource, source_of};
 use super::jose::{KeySet, Token, unverified_claims};
 use api::User;
+use api::json::{Map, Value};
 use registry::outbound::{OutboundClient, ResponseCache, Trust, TrustError};
 
 const WELL_KNOWN: &str = "/.well-known/openid-configuration";
@@ -133,12 +133,7 @@ impl Issuer {
     }
 
     /// Verifies a token of `issuer` for this issuer's audiences. Returns its claims and its expiry.
-    async fn verify(
-        &self,
-        token: &str,
-        issuer: &str,
-        now_s: f64,
-    ) -> Result<(Map<String, Value>, f64), String> {
+    async fn verify(&self, token: &str, issuer: &str, now_s: f64) -> Result<(Map, f64), String> {
         let parsed = Token::parse(token).map_err(|e| format!("oidc: verify token: {e}"))?;
         let signed_with = parsed.algorithm.name();
         if !self.algorithms.is_empty() && !self.algorithms.contains(&signed_with) {
@@ -210,7 +205,7 @@ impl Issuer {
         }
     }
 
-    fn check_claims(&self, claims: &Map<String, Value>, issuer: &str, now_s: f64) -> Result<f64, String> {
+    fn check_claims(&self, claims: &Map, issuer: &str, now_s: f64) -> Result<f64, String> {
         let text = |name: &str| claims.get(name).and_then(Value::as_str).unwrap_or_default();
         if text("iss") != issuer {
             return Err(format!(
@@ -242,7 +237,7 @@ fn discovery_url(issuer: &str) -> String {
 }
 
 /// Returns the `aud` claim: a string or a list of strings.
-fn audiences_of(claims: &Map<String, Value>) -> Vec<String> {
+fn audiences_of(claims: &Map) -> Vec<String> {
     match claims.get("aud") {
         Some(Value::Array(list)) => list.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
         Some(Value::String(one)) => vec![one.clone()],

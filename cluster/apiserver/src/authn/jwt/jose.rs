@@ -2,6 +2,7 @@
 //!
 //! Only the asymmetric algorithms that Kubernetes supports are accepted; `none` and HMAC are rejected.
 
+use api::json::{Map, Value};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use p521::ecdsa::signature::Verifier;
@@ -11,7 +12,6 @@ use ring::signature::{
     RSA_PKCS1_2048_8192_SHA512, RSA_PSS_2048_8192_SHA256, RSA_PSS_2048_8192_SHA384, RSA_PSS_2048_8192_SHA512,
     RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey,
 };
-use serde_json::{Map, Value};
 
 use super::unique_keys;
 
@@ -110,7 +110,7 @@ impl<'t> Token<'t> {
     }
 
     /// Verifies the signature with the matching keys and returns the claims.
-    pub(crate) fn verify(&self, keys: &KeySet) -> Result<Map<String, Value>, JoseError> {
+    pub(crate) fn verify(&self, keys: &KeySet) -> Result<Map, JoseError> {
         let mut known = keys.0.iter().filter(|key| key.matches(&self.key_id, self.algorithm)).peekable();
         if known.peek().is_none() {
             return Err(JoseError::UnknownKey(self.key_id.clone(), self.algorithm.name()));
@@ -124,7 +124,7 @@ impl<'t> Token<'t> {
 }
 
 /// Returns the claims without verification. Only for finding the issuer that has to verify the token.
-pub(crate) fn unverified_claims(token: &str) -> Result<Map<String, Value>, JoseError> {
+pub(crate) fn unverified_claims(token: &str) -> Result<Map, JoseError> {
     let (_, payload, ..) = parts(token)?;
     object(payload, "payload")
 }
@@ -143,7 +143,7 @@ fn parts(token: &str) -> Result<(&str, &str, &str, &str), JoseError> {
     }
 }
 
-fn object(part: &str, what: &'static str) -> Result<Map<String, Value>, JoseError> {
+fn object(part: &str, what: &'static str) -> Result<Map, JoseError> {
     let bytes = URL_SAFE_NO_PAD.decode(part);
     let bytes = bytes.map_err(|_| JoseError::Malformed("a part is not base64url"))?;
     unique_keys::object(&bytes).map_err(|e| JoseError::Json(what, e.to_string()))

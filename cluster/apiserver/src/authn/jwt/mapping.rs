@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use api::cel::Expression;
-use serde_json::{Map, Value, json};
+use api::json::{Map, Value, json};
 
 use super::compile::{AttributeSource, CompiledClaims, Rule};
 use api::User;
@@ -12,7 +12,7 @@ const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
 
 impl CompiledClaims {
     /// Returns the user; the error gives the missing claim or the failed validation rule.
-    pub(super) fn user(&self, claims: &Map<String, Value>) -> Result<User, String> {
+    pub(super) fn user(&self, claims: &Map) -> Result<User, String> {
         let claims_value = Value::Object(claims.clone());
         let name = self.name(claims, &claims_value)?;
         let groups = match &self.groups {
@@ -42,7 +42,7 @@ impl CompiledClaims {
         Ok(user)
     }
 
-    fn name(&self, claims: &Map<String, Value>, claims_value: &Value) -> Result<String, String> {
+    fn name(&self, claims: &Map, claims_value: &Value) -> Result<String, String> {
         let (name, prefix) = match &self.username {
             AttributeSource::Expression(e) => {
                 let name = evaluate_string(e, claims_value)
@@ -66,11 +66,7 @@ impl CompiledClaims {
         }
     }
 
-    fn extras(
-        &self,
-        claims: &Map<String, Value>,
-        claims_value: &Value,
-    ) -> Result<BTreeMap<String, Vec<String>>, String> {
+    fn extras(&self, claims: &Map, claims_value: &Value) -> Result<BTreeMap<String, Vec<String>>, String> {
         let mut extra = BTreeMap::new();
         if let Some(id) = claims.get("jti").and_then(Value::as_str).filter(|id| !id.is_empty()) {
             extra.insert(CREDENTIAL_ID.to_owned(), vec![format!("JTI={id}")]);
@@ -86,7 +82,7 @@ impl CompiledClaims {
         Ok(extra)
     }
 
-    fn check(&self, claims: &Map<String, Value>, claims_value: &Value, user: &User) -> Result<(), String> {
+    fn check(&self, claims: &Map, claims_value: &Value, user: &User) -> Result<(), String> {
         for (claim, value) in &self.required {
             if !claims.contains_key(claim) {
                 return Err(format!("required claim {claim} not present in ID token"));
@@ -127,7 +123,7 @@ impl Rule {
     }
 }
 
-fn string_claim(claims: &Map<String, Value>, claim: &str) -> Result<String, &'static str> {
+fn string_claim(claims: &Map, claim: &str) -> Result<String, &'static str> {
     let value = claims.get(claim).ok_or("claim not present")?;
     value.as_str().map(str::to_owned).ok_or("not a string")
 }

@@ -3,9 +3,9 @@
 use std::collections::HashSet;
 
 use api::FieldError;
+use api::json::Value;
 
 use https::redact_password;
-use serde_json::Value;
 
 use super::compile::CompiledClaims;
 use super::config::{Anonymous, ConfigError, Configuration};

@@ -1,5 +1,6 @@
 //! Tests of configuration files, tokens and claims, without sockets.
 
+use api::json::{Map, Value, json};
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use ring::rand::SystemRandom;
@@ -7,7 +8,6 @@ use ring::signature::{
     ECDSA_P256_SHA256_FIXED_SIGNING, ECDSA_P384_SHA384_FIXED_SIGNING, EcdsaKeyPair, EcdsaSigningAlgorithm,
     KeyPair, RSA_PKCS1_SHA256, RSA_PSS_SHA512, RsaEncoding, RsaKeyPair,
 };
-use serde_json::{Map, Value, json};
 
 use super::compile::CompiledClaims;
 use super::config::ConfigError;
@@ -77,7 +77,7 @@ fn web_key_ec(id: &str, curve: &str, key: &EcdsaKeyPair) -> Value {
     json!({"kty": "EC", "kid": id, "crv": curve, "use": "sig", "x": URL_SAFE_NO_PAD.encode(x), "y": URL_SAFE_NO_PAD.encode(y)})
 }
 
-fn check(token: &str, keys: &KeySet) -> Result<Map<String, Value>, JoseError> {
+fn check(token: &str, keys: &KeySet) -> Result<Map, JoseError> {
     Token::parse(token)?.verify(keys)
 }
 
@@ -414,7 +414,7 @@ fn claims_are_mapped_to_a_user_or_rejected() {
         let (_, compiled_claims) = read(&file(&format!("{ISSUER}\n  {config}"))).unwrap();
         let user = compiled_claims[0].user(claims.as_object().unwrap());
         match (user, expected) {
-            (Ok(user), Ok(expected)) => assert_eq!(serde_json::to_value(user).unwrap(), expected),
+            (Ok(user), Ok(expected)) => assert_eq!(api::json::to_value(user).unwrap(), expected),
             (Err(why), Err(part)) => assert!(why.contains(part), "{part}: {why}"),
             (user, expected) => panic!("{claims}: {user:?}, not {expected:?}"),
         }

@@ -2,12 +2,12 @@
 
 use std::fmt;
 
+use api::json::{Map, Number, Value};
 use serde::de::{DeserializeSeed, Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
-use serde_json::{Map, Number, Value};
 
 /// Parses a JSON object; fails if a name is duplicated at any depth.
-pub(crate) fn object(bytes: &[u8]) -> Result<Map<String, Value>, serde_json::Error> {
+pub(crate) fn object(bytes: &[u8]) -> Result<Map, serde_json::Error> {
     match serde_json::from_slice(bytes)? {
         ValueWithUniqueKeys(Value::Object(map)) => Ok(map),
         _ => Err(serde_json::Error::custom("expected an object")),

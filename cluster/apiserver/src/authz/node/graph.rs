@@ -4,9 +4,9 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
+use api::json::Value;
 use api::pod_references::{self, References};
 use bytes::Bytes;
-use serde_json::Value;
 use store::EventKind;
 
 use registry::storage::{Event, Object, View};
@@ -274,7 +274,7 @@ fn claim_in(volume: &Value) -> Option<(&str, &str)> {
 /// Like [`claim_in`], for a volume in a view.
 pub(super) fn claim_of(view: &View, volume: &str) -> Option<(String, String)> {
     let object = view.get(&format!("{VOLUMES}{volume}"))?;
-    let volume: Value = object.parse().ok()?;
+    let volume: Value = object.parse_value().ok()?;
     claim_in(&volume).map(|(namespace, name)| (namespace.to_owned(), name.to_owned()))
 }
 
@@ -283,7 +283,7 @@ pub(super) fn pod_refers_to(view: &View, node: &str, kind: Kind, namespace: &str
     let prefix = format!("{PODS}{namespace}/");
     let mut pods = view.range(&prefix, None).filter(|pod| node_of(pod) == node);
     pods.any(|pod| {
-        let pod: Value = pod.parse().unwrap_or_default();
+        let pod: Value = pod.parse_value().unwrap_or_default();
         !pod_references::is_mirror(&pod) && names(&pod_references::of(&pod), kind).contains(&name)
     })
 }

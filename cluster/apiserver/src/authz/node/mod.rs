@@ -12,7 +12,6 @@ use std::sync::LazyLock;
 
 use api::Status;
 use api::selector::FieldSelector;
-use serde_json::Value;
 
 use super::policy::rules_of_role;
 use api::User;
@@ -287,7 +286,7 @@ fn is_related(
     (namespace, name): (&str, &str),
 ) -> bool {
     let bound_to = |key: String| {
-        let object = view.get(&key).and_then(|o| o.parse::<Value>().ok());
+        let object = view.get(&key).and_then(|o| o.parse_value().ok());
         object.is_some_and(|o| o["spec"]["nodeName"] == node)
     };
     match kind {

@@ -1,5 +1,5 @@
+use api::json::{Value, json};
 use registry::authorization::{Attributes, Target};
-use serde_json::json;
 
 use super::*;
 

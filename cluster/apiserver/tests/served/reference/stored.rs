@@ -1,8 +1,8 @@
 //! Invalid objects that an earlier release may have stored.
 
+use api::json::{Value, json};
 use api::pipeline::{self, FieldValidation};
 use api::{Ctx, Registry, Resource, Status, User};
-use serde_json::{Value, json};
 
 use super::table;
 
@@ -52,7 +52,7 @@ fn objects_that_are_refused_today_can_be_labelled_and_finalized() {
         for row in
             refused.filter(|row| row.pointer != "/metadata" && !row.pointer.starts_with("/metadata/name"))
         {
-            let Ok(old) = unvalidated(resource, &row.apply_to(&group.object)) else { continue };
+            let Ok(old) = unvalidated(resource, &row.apply_to(&group.object).into()) else { continue };
             if let Err(status) = update(resource, &old, &patch) {
                 panic!("{} with {} = {}: {}", resource.kind, row.pointer, row.value, status.message);
             }

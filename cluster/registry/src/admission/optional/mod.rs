@@ -11,7 +11,7 @@ pub(super) use tolerations::{check as check_tolerations, merge as merge_tolerati
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::Status;
-use serde_json::{Value, json};
+use api::json::{Value, json};
 
 use super::Attributes;
 
@@ -21,7 +21,7 @@ const CONTAINERS: [&str; 3] = ["initContainers", "containers", "ephemeralContain
 /// Returns an annotation of the pod's namespace.
 fn annotation(attributes: &Attributes<'_>, key: &str) -> Option<String> {
     let found = attributes.view.get(&format!("/core/namespaces/{}", attributes.write.namespace))?;
-    let namespace: Value = found.parse().ok()?;
+    let namespace: Value = found.parse_value().ok()?;
     namespace["metadata"]["annotations"][key].as_str().map(str::to_owned)
 }
 

@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 
 use api::Status;
-use serde_json::Value;
+use api::json::Value;
 
 use crate::admission::Attributes;
 use crate::authorization::{self, Target};

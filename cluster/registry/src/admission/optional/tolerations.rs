@@ -1,8 +1,8 @@
 //! PodTolerationRestriction: annotations of a namespace define the default and the permitted tolerations of its pods.
 
 use api::Status;
+use api::json::{Value, json};
 use serde::Deserialize;
-use serde_json::{Value, json};
 
 use super::annotation;
 use crate::admission::Attributes;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use api::json::Value;
 use api::policy::{MutatingPolicy, ValidatingPolicy};
-use serde_json::Value;
 
 use super::super::matching::Criteria;
 
@@ -149,7 +149,7 @@ fn binding(object: &Value) -> Arc<Binding> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use api::json::json;
 
     use super::*;
 

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
+use api::json::Value;
 use api::pipeline::FieldValidation;
 use api::policy::{Input, Matched, MutatingPolicy};
 use api::schema::{Schema, builtin};
 use api::status::Cause;
 use api::{Resource, Status};
-use serde_json::Value;
 
 use super::super::Attributes;
 use super::super::attributes::kind_of;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use crate::storage::Object;
 use api::Resource;
+use api::json::Value;
 use api::selector::LabelSelector;
-use serde_json::Value;
 
 use super::super::Attributes;
 use super::index::ParamRef;

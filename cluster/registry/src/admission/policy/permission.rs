@@ -1,8 +1,8 @@
 //! Writing a policy or binding requires permission to read its parameters: the server reads them with its own
 //! permissions, and messages, warnings and audit annotations can contain their content.
 
+use api::json::Value;
 use api::{FieldError, Status};
-use serde_json::Value;
 
 use super::super::Attributes;
 use super::index::{MUTATING, VALIDATING};
@@ -55,7 +55,7 @@ async fn binding(attributes: &Attributes<'_>, object: &Value, policies: &str) ->
     }
     let policy = spec["policyName"].as_str().unwrap_or_default();
     let policy = attributes.view.get(&format!("{policies}{policy}"));
-    let policy: Value = policy.map(|policy| policy.parse()).transpose()?.unwrap_or_default();
+    let policy: Value = policy.map(|policy| policy.parse_value()).transpose()?.unwrap_or_default();
     let resource = resource_of(attributes, &policy["spec"]["paramKind"]);
     let text = |field: &str| spec["paramRef"][field].as_str().unwrap_or_default();
     let (name, namespace) = (text("name"), text("namespace"));

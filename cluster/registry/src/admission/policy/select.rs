@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use api::json::Value;
 use api::{Resource, Status};
-use serde_json::Value;
 
 use super::super::Attributes;
 use super::super::matching::{Criteria, Gvr};

@@ -6,9 +6,9 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use api::Status;
+use api::json::{Value, json};
 use api::policy::{Annotated, Input, Validated, ValidatingPolicy, Verdict};
 use api::status::Cause;
-use serde_json::{Value, json};
 
 use super::super::Attributes;
 use super::super::expressions::{EvaluationInput, Expressions, shown_name};

@@ -1,7 +1,7 @@
 //! Calls a webhook, and classifies failures.
 
 use api::Status;
-use serde_json::Value;
+use api::json::Value;
 
 use super::super::Attributes;
 use super::super::attributes::kind_of;
@@ -148,7 +148,7 @@ fn refusal(name: &str, result: &Value) -> Status {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use api::json::json;
 
     use super::*;
 

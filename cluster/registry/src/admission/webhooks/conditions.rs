@@ -3,8 +3,8 @@
 use std::time::Instant;
 
 use api::Status;
+use api::json::Value;
 use api::policy::Matched as Met;
-use serde_json::Value;
 
 use super::super::Attributes;
 use super::super::expressions::{EvaluationInput, Expressions};

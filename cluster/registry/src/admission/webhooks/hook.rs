@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::json::Value;
 use api::policy::Conditions;
-use serde_json::Value;
 
 use super::super::matching::Criteria;
 

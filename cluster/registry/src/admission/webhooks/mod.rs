@@ -16,8 +16,8 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use api::Status;
+use api::json::{Value, json};
 use futures::future::join_all;
-use serde_json::{Value, json};
 
 use super::Attributes;
 use super::metrics::CallOutcome;

@@ -1,10 +1,10 @@
 //! Applies a webhook's patch, in the version that the webhook got. Unknown fields are dropped and defaults are set
 //! again.
 
+use api::json::Value;
 use api::patch::PatchError;
 use api::pipeline::{FieldValidation, decode, default};
 use api::{Resource, Status};
-use serde_json::Value;
 
 use super::super::Attributes;
 use super::call::Failure;

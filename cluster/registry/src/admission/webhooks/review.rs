@@ -1,11 +1,11 @@
 //! AdmissionReview: encodes requests to webhooks and decodes their responses. No IO.
 
 use api::byte_string;
+use api::json::Value;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use super::super::attributes::Kind;
 use super::super::matching::Gvr;
@@ -219,7 +219,7 @@ fn check_patch(no_patch: bool, kind: Option<&str>, mutating: bool) -> Result<(),
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use api::json::json;
 
     use base64::Engine;
     use base64::engine::general_purpose::STANDARD;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use api::json::Value;
 use api::{Resource, Status};
-use serde_json::Value;
 
 use super::super::Attributes;
 use super::super::matching::{Gvr, Subject};
@@ -100,7 +100,7 @@ impl Labels {
             let name = attributes.namespace();
             let found = attributes.view.get(&format!("/core/namespaces/{name}"));
             let found = found.ok_or_else(|| Status::not_found("", "namespaces", name))?;
-            let namespace: Value = found.parse()?;
+            let namespace: Value = found.parse_value()?;
             self.0 = Some(namespace["metadata"]["labels"].clone());
         }
         Ok(self.0.get_or_insert_default())

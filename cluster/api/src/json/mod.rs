@@ -1,0 +1,26 @@
+//! JSON values for API objects, with the interface of `serde_json::Value`. The work on them grows with the part of an object
+//! that a request reads or changes:
+//!
+//! - A stored object is parsed level by level, when its members are first read ([`parse_lazily`]).
+//! - A copy of an object shares its members with the original, until one of them changes.
+//! - An unchanged object keeps its text. It is compared and written as that text, and needs no new check ([`Map::text`]).
+//!
+//! `tree`: the types; `map`, `access`: their methods; `convert`: other types and serde; `literal`: the macro [`json!`]
+
+mod access;
+mod convert;
+mod literal;
+mod map;
+#[cfg(test)]
+mod tests;
+mod tree;
+
+pub use access::Index;
+pub use convert::{from_value, to_value};
+#[doc(inline)]
+pub use literal::json;
+#[doc(hidden)]
+pub use literal::{Interpolated, Serializable};
+pub use map::Entry;
+pub use serde_json::Number;
+pub use tree::{Map, Value, parse_lazily};

@@ -1,0 +1,105 @@
+//! Watch events for the pod network: Nodes and EndpointSlices without the fields that agents do not read.
+//!
+//! Every node watches all of them, so the work grows with the square of the cluster's size. Two things keep it small: a change
+//! of the other fields, such as the conditions of a Node, is not sent; and the more nodes watch, the more events are sent together.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::json::{Value, json};
+use api::meta::NETWORK_ONLY_HEADER;
+use api::value::{items_mut, remove};
+use bytes::Bytes;
+use registry::encryption::DecryptError;
+use registry::storage::{Event, Object};
+use store::EventKind;
+use tokio::time::Instant;
+
+use super::select::Selection;
+use crate::call::Call;
+use crate::encoding_cache::{EncodingCache, Form};
+use crate::request::{MediaType, Representation};
+
+/// Slot of the encoding that all these watches share. It is empty for an event that is not sent.
+const ENCODING_SLOT: usize = 4;
+/// A watch wakes at most once in this time multiplied by the number of watches.
+const PAUSE_PER_WATCH: Duration = Duration::from_micros(200);
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+
+/// Returns whether a watch asks for these events, and can get them.
+pub(super) fn is_requested(call: &Call) -> bool {
+    let resource = (call.resource.group.as_str(), call.resource.plural.as_str());
+    call.request.headers.contains_key(NETWORK_ONLY_HEADER)
+        && matches!(resource, ("", "nodes") | ("discovery.k8s.io", "endpointslices"))
+        && (call.accept.media_type, call.accept.representation) == (MediaType::Json, Representation::Object)
+        && Selection::from_request(call).is_ok_and(|selection| selection.matches_all())
+}
+
+/// Encodes an object that existed when the watch started.
+pub(super) fn encode_initial(cache: &EncodingCache, object: &Object) -> Result<Bytes, DecryptError> {
+    cache.get_or_encode(Form::Network, object, || Ok(encode("ADDED", reduced(object)?, object)))
+}
+
+/// Encodes an event; `None` if it changes none of the fields.
+pub(super) fn encode_event(event: &Event) -> Result<Option<Bytes>, DecryptError> {
+    let line = match event.encoding(ENCODING_SLOT) {
+        Some(line) => line,
+        None => {
+            let new = reduced(&event.object)?;
+            event.encoding_or_init(ENCODING_SLOT, || match (event.kind, &event.previous) {
+                (EventKind::Delete, _) => encode("DELETED", new, &event.object),
+                (EventKind::Put, None) => encode("ADDED", new, &event.object),
+                (EventKind::Put, Some(old)) if reduced(old).is_ok_and(|old| old == new) => Bytes::new(),
+                (EventKind::Put, Some(_)) => encode("MODIFIED", new, &event.object),
+            })
+        }
+    };
+    Ok((!line.is_empty()).then(|| line.clone()))
+}
+
+/// Returns the fields that are sent, without the resourceVersion.
+fn reduced(object: &Object) -> Result<Value, DecryptError> {
+    let mut value = object.parse_value()?;
+    for field in ["metadata.managedFields", "metadata.ownerReferences", "metadata.resourceVersion"] {
+        remove(&mut value, field);
+    }
+    if let Some(status) = remove(&mut value, "status") {
+        value["status"] = json!({
+            "addresses": status["addresses"],
+            "daemonEndpoints": status["daemonEndpoints"],
+            "nodeInfo": {"containerRuntimeVersion": status["nodeInfo"]["containerRuntimeVersion"].as_str().unwrap_or_default()},
+        });
+    }
+    items_mut(&mut value, "endpoints").for_each(|endpoint| drop(remove(endpoint, "targetRef")));
+    Ok(value)
+}
+
+fn encode(event_type: &str, mut value: Value, object: &Object) -> Bytes {
+    value["metadata"]["resourceVersion"] = object.revision.to_string().into();
+    format!("{{\"type\":\"{event_type}\",\"object\":{value}}}\n").into()
+}
+
+/// Limits how often one watch wakes.
+pub(super) struct Pacer {
+    /// Has a clone for each watch.
+    watches: Arc<()>,
+    woken: Option<Instant>,
+}
+
+impl Pacer {
+    pub(super) fn new(watches: &Arc<()>) -> Self {
+        Self { watches: watches.clone(), woken: None }
+    }
+
+    /// Waits for the rest of the pause that began with the last [`Pacer::record_wake_up`].
+    pub(super) async fn pause(&self) {
+        let pause = LONGEST_PAUSE.min(PAUSE_PER_WATCH * Arc::strong_count(&self.watches) as u32);
+        if let Some(end) = self.woken.map(|woken| woken + pause).filter(|end| *end > Instant::now()) {
+            tokio::time::sleep_until(end).await;
+        }
+    }
+
+    pub(super) fn record_wake_up(&mut self) {
+        self.woken = Some(Instant::now());
+    }
+}

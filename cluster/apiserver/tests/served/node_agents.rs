@@ -1,0 +1,125 @@
+//! Requests that every node sends: heartbeats, and watches of all Nodes and EndpointSlices.
+
+use std::time::Duration;
+
+use api::meta::{HEARTBEAT_ONLY_HEADER, NETWORK_ONLY_HEADER};
+use bytes::Bytes;
+use http::{Method, Request};
+use serde_json::{Value, json};
+use tokio::sync::broadcast::Receiver;
+
+use crate::support::replica::start_three_replicas;
+use crate::support::{ApiResponse, Client, Cluster};
+
+const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
+const RENEWED: &str = "2030-01-01T00:00:00.000000Z";
+
+async fn heartbeat(client: &Client, node: &str) -> ApiResponse {
+    let headers = [(HEARTBEAT_ONLY_HEADER, "true"), ("content-type", "application/merge-patch+json")];
+    let patch = json!({"spec": {"renewTime": RENEWED}}).to_string();
+    client.request(Method::PATCH, &format!("{LEASES}/{node}"), &headers, &patch).await
+}
+
+async fn receives(heartbeats: &mut Receiver<Bytes>, node: &str) {
+    let named = async { while heartbeats.recv().await.unwrap() != node {} };
+    tokio::time::timeout(Duration::from_secs(30), named).await.expect("a heartbeat");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heartbeats_reach_all_servers_and_use_the_log_only_if_one_is_away() {
+    let dir = tempfile::tempdir().unwrap();
+    let servers = start_three_replicas(dir.path()).await;
+    let node = |name: &str| Client {
+        service: servers[0].api.in_process(&format!("system:node:{name}"), &["system:nodes"]),
+    };
+    let (admin, n1, n2) = (servers[0].admin(), node("n1"), node("n2"));
+    heartbeat(&n1, "n1").await.expect(404);
+    let lease = n1.post(LEASES, &json!({"metadata": {"name": "n1"}})).await.expect(201);
+    let other = n2.post(LEASES, &json!({"metadata": {"name": "n2"}})).await.expect(201);
+    heartbeat(&n2, "n1").await.expect(403);
+    let logged = async || {
+        let view = servers[0].store.view(store::Consistency::Linearizable).await.unwrap();
+        view.get("/trireme/heartbeats/1").map(|names| names.head.revision)
+    };
+
+    let mut received: Vec<_> = servers.iter().map(|server| server.store.broadcasts().subscribe()).collect();
+    // On a busy machine a broadcast can time out.
+    let without_log = async {
+        loop {
+            let before = logged().await;
+            assert_eq!(heartbeat(&n1, "n1").await.expect(200), lease);
+            if logged().await == before {
+                break;
+            }
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), without_log)
+        .await
+        .expect("a heartbeat without a log entry");
+    for heartbeats in &mut received {
+        receives(heartbeats, "n1").await;
+    }
+
+    servers[2].store.kill().await;
+    let before = logged().await;
+    assert_eq!(heartbeat(&n2, "n2").await.expect(200), other);
+    assert!(logged().await > before);
+    receives(&mut received[1], "n2").await;
+
+    let patched = heartbeat(&admin, "n1").await.expect(200);
+    assert_eq!(patched["spec"]["renewTime"], RENEWED, "the header counts only from the node itself");
+    for server in &servers[..2] {
+        server.store.kill().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_network_gets_only_its_fields_and_their_changes() {
+    const NODES: &str = "/api/v1/nodes";
+    const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/kube-public/endpointslices";
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    let watch = async |path: &str, query: &str, count: usize| {
+        let request = Request::get(format!("{path}?watch=true&{query}")).header(NETWORK_ONLY_HEADER, "true");
+        admin.watch_request(request, |events| events.len() >= count).await
+    };
+    let after = |object: &Value| {
+        format!("resourceVersion={}", object["metadata"]["resourceVersion"].as_str().unwrap())
+    };
+    let event = |event_type: &str, mut node: Value| {
+        node["metadata"].as_object_mut().unwrap().remove("managedFields");
+        let status = node["status"].take();
+        node["status"] = json!({"addresses": status["addresses"], "daemonEndpoints": status["daemonEndpoints"],
+            "nodeInfo": {"containerRuntimeVersion": "trireme://0"}});
+        json!({"type": event_type, "object": node})
+    };
+    let status =
+        json!({"nodeInfo": {"containerRuntimeVersion": "trireme://0"}, "images": [{"names": ["a"]}]});
+    let created = admin.post(NODES, &json!({"metadata": {"name": "n"}, "status": status})).await.expect(201);
+    assert_eq!(watch(NODES, "", 1).await, [event("ADDED", created.clone())]);
+    let mut expected = Vec::new();
+    for (path, patch, is_sent) in [
+        ("n/status", json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}}), false),
+        ("n/status", json!({"status": {"addresses": [{"type": "InternalIP", "address": "10.0.0.7"}]}}), true),
+        ("n/status", json!({"status": {"images": null}}), false),
+        ("n", json!({"spec": {"taints": [{"key": "a", "effect": "NoSchedule"}]}}), true),
+        ("n", json!({"metadata": {"annotations": {"a": "b"}}}), true),
+    ] {
+        let patched = admin.merge(&format!("{NODES}/{path}"), &patch).await.expect(200);
+        expected.extend(is_sent.then(|| event("MODIFIED", patched)));
+    }
+    admin.delete(&format!("{NODES}/n")).await.expect(200);
+    let events = watch(NODES, &after(&created), expected.len() + 1).await;
+    assert_eq!(
+        (&events[..expected.len()], &events[expected.len()]["type"]),
+        (&expected[..], &json!("DELETED"))
+    );
+
+    let endpoint = json!({"addresses": ["10.244.0.2"], "conditions": {"ready": true}, "nodeName": "n"});
+    let mut slice = json!({"metadata": {"name": "s"}, "addressType": "IPv4", "endpoints": [endpoint]});
+    slice["endpoints"][0]["targetRef"] = json!({"kind": "Pod", "name": "p"});
+    admin.post(SLICES, &slice).await.expect(201);
+    let events = watch(SLICES, &after(&created), 1).await;
+    assert_eq!(events[0]["object"]["endpoints"], json!([endpoint]));
+    cluster.stop().await;
+}

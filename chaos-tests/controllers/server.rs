@@ -39,6 +39,7 @@ pub fn start(store: &Arc<Store>, connection: Arc<dyn Connection>, config: Server
             },
             registry: prometheus::Registry::new(),
             failed_holder: None,
+            heartbeats: None,
             quiescent: Some(config.quiescent),
             shared: SharedCaches::start(&client),
             node_monitoring: NodeMonitoring::default(),

@@ -94,7 +94,7 @@ pub use images::{
 pub use logs::{LogError, Options as LogOptions, stream as stream_log};
 pub use manager::Fencing;
 pub use network_only::{CNI_PLUGIN, CniRequest, NetworkOnly, answers_cni, remove_cni_files};
-pub use node::{CloudProvider, HeartbeatError, NameClaim, NameConflict, ShutdownGrace, Systemd};
+pub use node::{CloudProvider, Heartbeat, HeartbeatError, NameClaim, NameConflict, ShutdownGrace, Systemd};
 pub use pressure::{Eviction, EvictionOptions};
 pub use run::run;
 pub use security::{SecurityConfig, check_allowed_sysctls};

@@ -6,7 +6,7 @@ use crate::{
     entry::{Entry, Packer},
     lenient,
     object::{Cacheable, revision_of, typed, typed_ref},
-    reflector::{Reflector, default_params},
+    reflector::{Reflector, WatchHandler, default_params},
     store::{Decode, Index, Initial, Store},
 };
 use kube::{Api, api::WatchParams};
@@ -39,6 +39,7 @@ pub struct CacheBuilder<K> {
     trim: Option<fn(&mut K)>,
     is_consistent: bool,
     is_lazy: bool,
+    part_header: Option<&'static str>,
     copy: Option<DiskCopy>,
     packer: Option<Arc<Packer>>,
 }
@@ -97,6 +98,25 @@ impl<K: Cacheable> CacheBuilder<K> {
         self
     }
 
+    /// Asks for only the owners, finalizers and deletion of objects. Extension API servers send the other fields and their
+    /// changes as well.
+    pub fn ownership_only(self) -> Self {
+        Self { part_header: Some(api::meta::OWNERSHIP_ONLY_HEADER), ..self }
+    }
+
+    /// Asks for only those fields of Nodes or EndpointSlices that the pod network needs. Earlier releases send all.
+    pub fn network_only(self) -> Self {
+        Self { part_header: Some(api::meta::NETWORK_ONLY_HEADER), ..self }
+    }
+
+    /// Passes the objects and their changes to `handler`, without a cache. Never returns.
+    pub async fn deliver_to(self, handler: Arc<dyn WatchHandler>) {
+        let Self { api, params, is_consistent, part_header, .. } = self;
+        let (resource_url, restart) = (api.resource_url().to_owned(), Arc::default());
+        let client = api.into_client();
+        Reflector { resource_url, client, params, is_consistent, part_header, restart, handler }.run().await;
+    }
+
     /// Starts the watch. Must be called within a tokio runtime.
     pub fn start(self) -> Cache<K> {
         let (trim, keeps_text) = (self.trim, self.packer.is_some() && self.trim.is_none());
@@ -108,7 +128,7 @@ impl<K: Cacheable> CacheBuilder<K> {
         let store = Arc::new(Store::new(self.indexes, decode, self.packer));
         let stop = CancellationToken::new();
         let reflector = Reflector {
-            is_ownership_only: false,
+            part_header: self.part_header,
             resource_url: self.api.resource_url().to_owned(),
             client: self.api.into_client(),
             params: self.params,
@@ -142,6 +162,7 @@ impl<K: Cacheable> Cache<K> {
             trim: None,
             is_consistent: false,
             is_lazy: false,
+            part_header: None,
             copy: None,
             packer: None,
         }

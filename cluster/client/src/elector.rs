@@ -34,8 +34,10 @@ const RENEW_DEADLINE: Duration = Duration::from_secs(30);
 /// seen.
 const STALE_DURATIONS: i32 = 5;
 /// Duration of a lease while the store is quiescent, and the interval of its renewals.
-const QUIESCENT_LEASE: Duration = Duration::from_secs(6);
-const QUIESCENT_RENEW: Duration = Duration::from_secs(4);
+const QUIESCENT_LEASE: Duration = Duration::from_secs(15);
+const QUIESCENT_RENEW: Duration = Duration::from_secs(10);
+/// That duration in release 0.2.
+const EARLIER_QUIESCENT_LEASE: Duration = Duration::from_secs(6);
 
 /// The lease held and its epoch, which guard every write of the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -418,7 +420,9 @@ fn step(
     let mut free_at = seen + api::duration::seconds(seconds.into());
     // Slow servers, and other holders such as a kube-scheduler, keep the duration that they wrote.
     let is_server = holder.rsplit_once('_').is_some_and(|(_, member)| member.parse::<u64>().is_ok());
-    if let Some((since, usual)) = awake.filter(|_| is_server && seconds as u64 == QUIESCENT_LEASE.as_secs()) {
+    let is_extended =
+        [QUIESCENT_LEASE, EARLIER_QUIESCENT_LEASE].contains(&Duration::from_secs(seconds as u64));
+    if let Some((since, usual)) = awake.filter(|_| is_server && is_extended) {
         free_at = free_at.min(seen.max(since) + usual);
     }
     let stale = spec.renew_time.is_none_or(|renewed| {

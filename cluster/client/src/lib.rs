@@ -68,7 +68,7 @@ pub use fenced_client::{FENCE_HEADER, fenced};
 pub use object::{Cacheable, ObjectKey};
 pub use queue::{Queue, QueueMetrics};
 pub use recorder::{EventType, Recorder};
-pub use reflector::{EARLY_BOOKMARK_HEADER, WatchHandler, follow_ownership};
+pub use reflector::{EARLY_BOOKMARK_HEADER, WatchHandler};
 pub use stream::Stream;
 pub use unaggregated_client::without_aggregation;
 

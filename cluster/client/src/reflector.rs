@@ -2,10 +2,9 @@
 
 use crate::lenient::{self, Event};
 use api::json_reader;
-use api::meta::OWNERSHIP_ONLY_HEADER;
 use futures::{AsyncBufReadExt, StreamExt};
 use kube::{
-    Api, Client, Resource,
+    Client,
     api::{ListParams, WatchParams},
     core::{ListMeta, Request},
 };
@@ -48,26 +47,6 @@ pub trait WatchHandler: Send + Sync {
     fn watch_failed(&self) {}
 }
 
-/// Delivers all objects that `api` lists, and then changes of their owners, finalizers and deletion, without a cache. Only
-/// extension API servers send the other fields and changes as well. Never returns.
-pub async fn follow_ownership<K: Resource>(api: Api<K>, handler: Arc<dyn WatchHandler>) {
-    let resource_url = api.resource_url().to_owned();
-    let client = api.into_client();
-    let params = default_params();
-    let restart = Arc::default();
-    Reflector {
-        resource_url,
-        client,
-        params,
-        is_consistent: false,
-        is_ownership_only: true,
-        restart,
-        handler,
-    }
-    .run()
-    .await;
-}
-
 pub(crate) fn default_params() -> WatchParams {
     WatchParams { bookmarks: true, timeout: Some(WATCH_SECONDS), ..WatchParams::default() }
 }
@@ -79,8 +58,8 @@ pub(crate) struct Reflector {
     pub params: WatchParams,
     /// The first list is a quorum read. Later ones always are.
     pub is_consistent: bool,
-    /// See [`OWNERSHIP_ONLY_HEADER`].
-    pub is_ownership_only: bool,
+    /// Header that asks for a part of each object.
+    pub part_header: Option<&'static str>,
     /// Replaces the watch, or its backoff, by one with [`EARLY_BOOKMARK_HEADER`].
     pub restart: Arc<Notify>,
     pub handler: Arc<dyn WatchHandler>,
@@ -160,8 +139,8 @@ impl Reflector {
             Ok(request) => request,
             Err(error) => return classify_error(error),
         };
-        if self.is_ownership_only {
-            request.headers_mut().insert(OWNERSHIP_ONLY_HEADER, http::HeaderValue::from_static("true"));
+        if let Some(header) = self.part_header {
+            request.headers_mut().insert(header, http::HeaderValue::from_static("true"));
         }
         if wants_bookmark {
             request.headers_mut().insert(EARLY_BOOKMARK_HEADER, http::HeaderValue::from_static("true"));

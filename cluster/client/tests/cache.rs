@@ -357,7 +357,7 @@ async fn a_lease_is_renewed_rarely_during_quiescence_and_expires_soon_after_it()
     let duration =
         || server.0.lock().unwrap().objects["kube-scheduler"]["spec"]["leaseDurationSeconds"].clone();
     assert!(stays_standby().await);
-    assert_eq!(duration(), 6);
+    assert_eq!(duration(), 15);
 
     holder_quiescent.send_replace(false);
     standby_quiescent.send_replace(false);

@@ -158,7 +158,7 @@ impl SharedCaches {
     pub fn start(client: &kube::Client) -> Self {
         let on_node = |pod: &Pod| pods::node_name(pod).map(str::to_owned).into_iter().collect();
         Self {
-            // Pods are the most numerous objects and change most often: only a leader pays for them.
+            // Pods are the most numerous objects and change most often: in a small cluster, only a leader pays for them.
             pods: Cache::builder(Api::all(client.clone()))
                 .lazy()
                 .consistent()
@@ -183,7 +183,10 @@ impl SharedCaches {
                 .start(),
             drivers: Cache::start(Api::all(client.clone())),
             services: by_selector(client, selector_of_service).start(),
+            // The same holds for ReplicaSets and Deployments, which are as large as pods.
             replica_sets: by_selector(client, selector_of_replica_set)
+                .lazy()
+                .consistent()
                 .index(BY_CONTROLLER, controller_uid)
                 .index(ORPHANS, orphan_values)
                 .index(BY_LABEL, label_values)
@@ -217,7 +220,7 @@ impl Caches {
             services: shared.services,
             endpoints: all(client),
             slices: Cache::builder(Api::all(client.clone())).index(BY_SERVICE, service_of).start(),
-            deployments: by_selector(client, selector_of_deployment).start(),
+            deployments: by_selector(client, selector_of_deployment).lazy().consistent().start(),
             replica_sets: shared.replica_sets,
             replication_controllers: shared.replication_controllers,
             daemon_sets: all(client),

@@ -94,6 +94,7 @@ mod ttl;
 mod used_addresses;
 mod volumes;
 
+use bytes::Bytes;
 use caches::Caches;
 pub use caches::SharedCaches;
 use client::{Elector, ElectorConfig, FailedHolder, Leadership, QueueMetrics, fenced, run_while_leading};
@@ -109,7 +110,10 @@ use sabotage::Sabotage;
 pub use selection::Selection;
 pub use servers::ServerNames;
 use std::sync::Arc;
-use tokio::{sync::watch, task::JoinSet};
+use tokio::{
+    sync::{broadcast, watch},
+    task::JoinSet,
+};
 use tokio_util::sync::CancellationToken;
 
 /// Settings and dependencies of the controllers.
@@ -130,6 +134,8 @@ pub struct Options {
     pub failed_holder: Option<FailedHolder>,
     /// Quiescence state of the store. The Lease is renewed less often during quiescence.
     pub quiescent: Option<tokio::sync::watch::Receiver<bool>>,
+    /// Heartbeats that are not written to Leases: names of nodes, one on each line.
+    pub heartbeats: Option<Arc<broadcast::Receiver<Bytes>>>,
     /// Caches shared with other components.
     pub shared: SharedCaches,
     /// Settings for the detection of unreachable nodes and for the eviction rate of their pods.
@@ -287,8 +293,11 @@ async fn work(environment: Environment, client: kube::Client, options: Options, 
     config.failed_holder.clone_from(&options.failed_holder);
     config.quiescent.clone_from(&options.quiescent);
     let metrics = QueueMetrics::new(&options.registry);
+    // Before the Leases are listed, which stands for all earlier heartbeats.
+    let relayed = options.heartbeats.as_ref().map(|heartbeats| heartbeats.resubscribe());
     let caches = Arc::new(Caches::start(&client, options.shared.clone()));
-    let heartbeats = Heartbeats::start(&caches, options.node_monitoring.silent_grace(), shutdown.clone());
+    let heartbeats =
+        Heartbeats::start(&caches, relayed, options.node_monitoring.silent_grace(), shutdown.clone());
     let elector = Elector::start(client.clone(), config, shutdown.clone());
     let inputs =
         Inputs { options: Arc::new(options), environment, confirmed: elector.confirmed(), heartbeats };

@@ -25,7 +25,7 @@ const SERVICE_CIDRS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Caches of all Nodes, Services, EndpointSlices, ServiceCIDRs and NetworkPolicies, shared with other parts of the node.
 #[derive(Clone)]
 pub struct Caches {
-    /// Without conditions and images.
+    /// Of their status only the addresses, the agent's port and the name of the runtime.
     pub nodes: Cache<Node>,
     pub services: Cache<Service>,
     pub slices: Cache<EndpointSlice>,
@@ -39,8 +39,9 @@ pub struct Caches {
 impl Caches {
     /// Starts the caches; their copies on disk are in `dir`. Must be called within a tokio runtime.
     pub fn start(client: &kube::Client, dir: &Path) -> Caches {
-        let nodes = Cache::<Node>::builder(Api::all(client.clone())).trim(trim_node);
+        let nodes = Cache::<Node>::builder(Api::all(client.clone())).network_only().trim(trim_node);
         let slices = Cache::<EndpointSlice>::builder(Api::all(client.clone()))
+            .network_only()
             .index(SLICES_BY_SERVICE, slice_index_values);
         let services = Cache::<Service>::builder(Api::all(client.clone()))
             .index(SERVICES_TO_ANNOUNCE, announce_index_values)
@@ -106,7 +107,7 @@ fn slice_index_values(slice: &EndpointSlice) -> Vec<String> {
     service_of_slice(slice).iter().map(ObjectKey::to_string).collect()
 }
 
-/// Removes images and conditions, which the network does not use, before a Node is cached.
+/// Removes images and conditions, which servers of earlier releases send.
 fn trim_node(node: &mut Node) {
     if let Some(status) = &mut node.status {
         status.images = None;

@@ -259,7 +259,8 @@ impl Drill<'_> {
         self.stop.wait(self.options.pause);
         self.stop.retry(RESPONSE_TIMEOUT, || self.check_servers())?;
         let heartbeats = self.stop.retry(CHECK_TIMEOUT, || health::heartbeats(&self.api))?;
-        self.stop.retry(RESPONSE_TIMEOUT, || health::heartbeats_since(&self.api, &heartbeats))?;
+        let limit = RESPONSE_TIMEOUT + client::nodes::LEASE_INTERVAL.as_secs_f64();
+        self.stop.retry(limit, || health::heartbeats_since(&self.api, &heartbeats))?;
         let later = self.stop.retry(CHECK_TIMEOUT, || State::read(&self.api))?;
         let mut problems = Vec::new();
         for change in std::mem::replace(state, later).changes(state) {

@@ -1,26 +1,28 @@
-//! Previous leaders of the store.
+//! Servers that have probably failed.
 
 use tokio_util::sync::CancellationToken;
 
-/// Returns a channel with the ID of the previous leader, updated when another member takes over. The previous leader
-/// has usually failed, so others need not wait for its leases to expire.
+/// Returns a channel with the ID of the last such member, whose leases others may take before they expire: the previous leader
+/// when another member takes over, or a follower whose connection to this leader is lost.
 pub(super) fn lost_leaders(
     store: &store::Store,
     stop: CancellationToken,
 ) -> tokio::sync::watch::Receiver<String> {
     let (sender, receiver) = tokio::sync::watch::channel(String::new());
-    let mut leadership = store.leadership();
-    tokio::spawn(async move {
-        let mut last = leadership.borrow_and_update().leader;
-        while stop.run_until_cancelled(leadership.changed()).await.is_some_and(|changed| changed.is_ok()) {
-            let now = leadership.borrow_and_update().leader;
-            if let (Some(old), Some(new)) = (last, now)
-                && old != new
-            {
+    let (store, mut leadership) = (store.clone(), store.leadership());
+    tokio::spawn(stop.run_until_cancelled_owned(async move {
+        let mut last: Option<store::MemberId> = None;
+        loop {
+            let now = *leadership.borrow_and_update();
+            if let Some(old) = last.filter(|old| now.leader.is_some_and(|new| new != *old)) {
                 sender.send_replace(old.to_string());
             }
-            last = now.or(last);
+            last = now.leader.or(last);
+            tokio::select! {
+                changed = leadership.changed() => if changed.is_err() { return },
+                follower = store.next_disconnected(), if now.is_self => drop(sender.send_replace(follower.to_string())),
+            }
         }
-    });
+    }));
     receiver
 }

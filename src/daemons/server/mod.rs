@@ -3,7 +3,7 @@
 //! - `options`, with `backup_options` and `eviction`: flags and configuration file; `settings` resolves them, with `admission`, `audit`,
 //!   `identity`, `oidc` and `switches`; `api_config` passes them to the API server, and validates them
 //! - `member`: identity of this server as a member of the store; `member_record`: protection against a second cluster
-//! - `admin_kubeconfig`: kubeconfig of the administrator; `leaders`: previous leaders;
+//! - `admin_kubeconfig`: kubeconfig of the administrator; `leaders`: failed servers;
 //!   `service_range`: addresses of Services; `load_balancer`: those of load balancers; `disk`: detection of disk errors
 //! - `gateways`: the controller of Ingresses and Gateways; `virtual_ip`: the common address of the API; `restart`: drills
 //! - `scheduler_caches`: the caches that scheduler and controllers share
@@ -37,6 +37,7 @@ pub use member::{has_keys, has_state, new_member_id, record_member};
 pub use options::{Directories, Options};
 pub use settings::{Settings, Standalone};
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -298,8 +299,9 @@ async fn open_store(
     Ok((opened?, config.registry))
 }
 
-/// Key prefixes that remain writable when the store is full: Leases, and the registrations of running API servers.
-const VITAL_PREFIXES: [&str; 2] = ["/coordination.k8s.io/leases/", "/trireme/servers/"];
+/// Key prefixes that remain writable when the store is full: Leases, the registrations of running API servers, and heartbeats.
+const VITAL_PREFIXES: [&str; 3] =
+    ["/coordination.k8s.io/leases/", "/trireme/servers/", "/trireme/heartbeats/"];
 
 fn store_config(settings: &Settings, pki: &Pki, id: store::MemberId) -> Result<store::StoreConfig> {
     let peer = pki.peer_tls(&settings.name)?;
@@ -417,6 +419,7 @@ fn run_controllers(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<BoxFu
         registry: (*registry).clone(),
         failed_holder: Some(lost),
         quiescent: Some(store.quiescent()),
+        heartbeats: Some(Arc::new(store.broadcasts().subscribe())),
         external: Vec::from_iter(gateway),
         selection: selection.clone(),
         shared,

@@ -21,10 +21,10 @@ use crate::pod::spec;
 const NAMESPACE: &str = "kube-node-lease";
 /// Annotation of the Lease: address of the machine that holds the name.
 const ADDRESS: &str = "trireme.io/address";
-/// Duration given in the Lease. Readers must not wait longer than the cluster's own limit for a node.
-pub(super) const LEASE_S: i32 = 5;
-/// Longest time for which a Lease is watched for renewals. A kubelet renews it every 10 s.
-const LONGEST_OBSERVATION_S: i32 = 15;
+/// Duration given in the Lease, as by a kubelet.
+pub(super) const LEASE_S: i32 = 40;
+/// Time for which a Lease is watched for renewals, within these limits its duration. It is written every 10 s, by earlier releases every second.
+const OBSERVATION_S: (i32, i32) = (5, 15);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Time after which an agent that has run before starts without an answer of a server.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
@@ -137,7 +137,7 @@ impl NameClaim {
     async fn is_renewed(&self, lease: &Lease) -> kube::Result<bool> {
         let renewal = |lease: &Lease| lease.spec.as_ref().and_then(|spec| spec.renew_time.clone());
         let duration = lease.spec.as_ref().and_then(|spec| spec.lease_duration_seconds).unwrap_or(LEASE_S);
-        let until = Instant::now() + spec::seconds(duration.clamp(LEASE_S, LONGEST_OBSERVATION_S).into());
+        let until = Instant::now() + spec::seconds(duration.clamp(OBSERVATION_S.0, OBSERVATION_S.1).into());
         while Instant::now() < until {
             sleep(POLL_INTERVAL).await;
             if self

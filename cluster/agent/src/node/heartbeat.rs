@@ -1,12 +1,15 @@
 //! Heartbeats: renews the node's Lease every second. The renewals show the cluster that the node is alive, and the node
-//! that it has contact with the API servers.
+//! that it has contact with the API servers. These have to store only one in ten.
 //!
 //! They depend on nothing but the network: they have their own thread and connection, and touch no file.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::meta::HEARTBEAT_ONLY_HEADER;
 use client::Servers;
+use client::nodes::LEASE_INTERVAL;
+use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, OwnerReference};
 use kube::api::{Patch, PatchParams};
@@ -55,7 +58,8 @@ impl Heartbeat {
         }
     }
 
-    async fn send_forever(mut self) -> Result<std::convert::Infallible, HeartbeatError> {
+    /// Like [`Heartbeat::run`], in the current runtime.
+    pub async fn send_forever(mut self) -> Result<std::convert::Infallible, HeartbeatError> {
         let mut failover = None;
         if let Some(main) = self.servers.take() {
             let (client, own) = main.connect_separately()?;
@@ -66,19 +70,24 @@ impl Heartbeat {
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let shortest = self.interval * 2;
         let (mut limit, mut has_owner) = (shortest, false);
+        let mut written: Option<Instant> = None;
         loop {
             ticks.tick().await;
             if *self.is_deleted.borrow() {
                 continue;
             }
             let sent = Instant::now();
-            match timeout(limit, self.renew(&mut has_owner)).await {
+            let must_write =
+                !has_owner || written.is_none_or(|at| sent - at + self.interval / 2 >= LEASE_INTERVAL);
+            match timeout(limit, self.renew(&mut has_owner, must_write)).await {
                 Ok(Ok(true)) => {
+                    written = if must_write { Some(sent) } else { written };
                     self.record.acknowledged(sent);
                     limit = (sent.elapsed() * TIMEOUT_FACTOR).min(LONGEST_TIMEOUT).max(shortest);
                     failover.iter_mut().for_each(Failover::succeeded);
                 }
                 Ok(Ok(false)) => {
+                    written = None;
                     if self.claim.attempt(false).await? {
                         ticks.reset_immediately();
                     }
@@ -100,7 +109,7 @@ impl Heartbeat {
 
     /// Renews the Lease. Returns whether it exists and names this machine. `has_owner`: it has an owner reference to
     /// the Node, which is added as soon as the Node is registered.
-    async fn renew(&self, has_owner: &mut bool) -> kube::Result<bool> {
+    async fn renew(&self, has_owner: &mut bool, must_write: bool) -> kube::Result<bool> {
         let (name, now) = (&self.claim.node_name, MicroTime(jiff::Timestamp::now()));
         let owner = self.owner();
         let mut patch =
@@ -108,8 +117,13 @@ impl Heartbeat {
         if let Some(owner) = owner.as_ref().filter(|_| !*has_owner) {
             patch["metadata"] = json!({"ownerReferences": [owner]});
         }
-        let lease = match self.claim.leases().patch(name, &PatchParams::default(), &Patch::Merge(patch)).await
-        {
+        let leases = kube::core::Request::new(self.claim.leases().resource_url());
+        let request = leases.patch(name, &PatchParams::default(), &Patch::Merge(patch));
+        let mut request = request.map_err(kube::Error::BuildRequest)?;
+        if !must_write {
+            request.headers_mut().insert(HEARTBEAT_ONLY_HEADER, http::HeaderValue::from_static("true"));
+        }
+        let lease: Lease = match self.claim.client.request(request).await {
             Err(kube::Error::Api(status)) if status.code == 404 => return Ok(false),
             other => other?,
         };

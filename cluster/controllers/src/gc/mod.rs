@@ -2,7 +2,7 @@
 //! owners with dependents.
 //!
 //! It watches every resource, including custom ones. The API server sends only changes of owners, finalizers and deletion:
-//! see [`client::follow_ownership`].
+//! see [`client::CacheBuilder::ownership_only`].
 
 mod graph;
 mod graph_updater;

@@ -133,7 +133,9 @@ impl Watches {
         let (graph, queue) = (self.collector.graph.clone(), self.collector.queue.clone());
         let updater = Arc::new(GraphUpdater::new(graph, queue, resource.clone(), self.started));
         let stop = CancellationToken::new();
-        tokio::spawn(stop.clone().run_until_cancelled_owned(client::follow_ownership(api, updater.clone())));
+        tokio::spawn(stop.clone().run_until_cancelled_owned(
+            client::Cache::builder(api).ownership_only().deliver_to(updater.clone()),
+        ));
         Watch { updater, _stop: stop.drop_guard() }
     }
 }

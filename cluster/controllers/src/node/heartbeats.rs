@@ -1,9 +1,15 @@
 //! Time of each node's last heartbeat, by this server's monotonic clock, so that a change of the system time makes
 //! no node unreachable. Tracked while another server leads, too.
 
-use crate::caches::Caches;
-use client::{Change, fencing::UNREACHABLE, nodes::has_agent, placement::taints};
-use futures::StreamExt;
+use crate::{caches::Caches, objects::name};
+use bytes::Bytes;
+use client::{
+    Change,
+    fencing::UNREACHABLE,
+    nodes::{LEASE_INTERVAL, has_agent},
+    placement::taints,
+};
+use futures::{StreamExt, future::OptionFuture};
 use jiff::Timestamp;
 use k8s_openapi::api::{coordination::v1::Lease, core::v1::Node};
 use parking_lot::Mutex;
@@ -12,7 +18,10 @@ use std::{
     sync::Arc,
     time::Duration,
 };
-use tokio::time::Instant;
+use tokio::{
+    sync::broadcast::{self, error::RecvError},
+    time::Instant,
+};
 use tokio_util::sync::CancellationToken;
 
 /// A node without a heartbeat for this long may be isolated: heartbeats are sent every second.
@@ -33,6 +42,8 @@ pub(crate) struct Heartbeats(Arc<Mutex<State>>);
 
 struct State {
     last: HashMap<String, Instant>,
+    /// Last renewals of the Leases.
+    renewed: HashMap<String, Instant>,
     /// Last heartbeats of nodes that were unreachable when they were deleted. Their agents may still run.
     deleted: Vec<(String, Instant)>,
     /// Nodes that sent the latest heartbeats, the newest first.
@@ -57,8 +68,13 @@ pub(super) struct LastHeartbeats {
 }
 
 impl Heartbeats {
-    /// Starts to track heartbeats, until `stop`.
-    pub fn start(caches: &Caches, grace: Duration, stop: CancellationToken) -> Self {
+    /// Starts to track heartbeats, until `stop`: the renewals of Leases, and those in between, which are `relayed`.
+    pub fn start(
+        caches: &Caches,
+        mut relayed: Option<broadcast::Receiver<Bytes>>,
+        grace: Duration,
+        stop: CancellationToken,
+    ) -> Self {
         let heartbeats = Self::new(grace);
         let (recorder, mut leases, mut nodes) =
             (heartbeats.clone(), caches.node_leases.changes(), caches.nodes.changes());
@@ -70,9 +86,18 @@ impl Heartbeats {
                         let renewal = change.new.as_deref().and_then(renewed);
                         if renewal.is_some() && renewal != change.old.as_deref().and_then(renewed) {
                             let is_agent = known.get("", &change.key.name).is_some_and(|node| has_agent(&node));
-                            recorder.record(&change.key.name, is_agent, Instant::now());
+                            recorder.record_renewal(&change.key.name, is_agent, Instant::now());
                         }
                     }
+                    Some(names) = OptionFuture::from(relayed.as_mut().map(broadcast::Receiver::recv)) => match names {
+                        Ok(names) => recorder.record_relayed(String::from_utf8_lossy(&names).lines(), Instant::now()),
+                        // Any node may have been among the missed ones.
+                        Err(RecvError::Lagged(_)) => {
+                            let all = known.list();
+                            recorder.record_relayed(all.iter().map(|node| name(&node.metadata)), Instant::now());
+                        }
+                        Err(RecvError::Closed) => relayed = None,
+                    },
                     Some(change) = nodes.next() => recorder.record_change(&change, Instant::now()),
                     else => break,
                 }
@@ -85,6 +110,7 @@ impl Heartbeats {
     fn new(grace: Duration) -> Self {
         let state = State {
             last: HashMap::new(),
+            renewed: HashMap::new(),
             deleted: Vec::new(),
             latest: VecDeque::new(),
             newest: None,
@@ -94,6 +120,24 @@ impl Heartbeats {
             grace,
         };
         Self(Arc::new(Mutex::new(state)))
+    }
+
+    fn record_renewal(&self, node: &str, is_agent: bool, now: Instant) {
+        self.record(node, is_agent, now);
+        self.0.lock().renewed.insert(node.to_owned(), now);
+    }
+
+    fn record_relayed<'n>(&self, nodes: impl Iterator<Item = &'n str>, now: Instant) {
+        nodes.for_each(|node| self.record(node, true, now));
+    }
+
+    /// Returns the time by which the node's last heartbeat is newer than its Lease.
+    pub(super) fn time_after_renewal(&self, node: &str) -> Duration {
+        let state = self.0.lock();
+        let times = state.last.get(node).zip(state.renewed.get(node));
+        times.map_or(Duration::ZERO, |(last, renewed)| {
+            last.saturating_duration_since(*renewed).min(LEASE_INTERVAL)
+        })
     }
 
     fn record(&self, node: &str, is_agent: bool, now: Instant) {
@@ -140,6 +184,7 @@ impl Heartbeats {
             state.last.remove(node).filter(|last| is_agent && now.saturating_duration_since(*last) >= LATE);
         state.latest.retain(|name| name != node);
         state.untainted.remove(node);
+        state.renewed.remove(node);
         state.deleted.extend(last.map(|last| (node.to_owned(), last)));
         let excess = state.deleted.len().saturating_sub(MAX_DELETED);
         state.deleted.drain(..excess);
@@ -229,6 +274,21 @@ mod tests {
             second(5),
             "the agent does not see an election"
         );
+    }
+
+    #[test]
+    fn relayed_heartbeats_count_and_date_the_lease() {
+        let (heartbeats, start) = (Heartbeats::new(Duration::from_secs(5)), Instant::now());
+        let second = |second| start + Duration::from_secs(second);
+        heartbeats.record_renewal("a", true, second(0));
+        for (at, after_renewal) in [(1, 1), (4, 4), (30, 10)] {
+            heartbeats.record_relayed("a\nb".lines(), second(at));
+            assert_eq!(heartbeats.time_since_heartbeat("b", second(at + 1)).as_secs(), 1);
+            assert_eq!(
+                ["a", "b"].map(|node| heartbeats.time_after_renewal(node).as_secs()),
+                [after_renewal, 0]
+            );
+        }
     }
 
     #[test]

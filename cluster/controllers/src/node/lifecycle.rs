@@ -314,7 +314,9 @@ impl NodeLifecycleController {
         let unready = conditions.into_iter().find(|c| c.type_ == "Ready");
         let unready = unready.and_then(|c| c.last_transition_time.as_ref()).map(|since| since.0);
         let lease = caches.node_leases.get(NODE_LEASES, node_name);
-        let began = lease.as_deref().and_then(renewed).into_iter().chain(unready).min();
+        let later =
+            |renewed: Timestamp| renewed.saturating_add(self.heartbeats.time_after_renewal(node_name)).ok();
+        let began = lease.as_deref().and_then(renewed).and_then(later).into_iter().chain(unready).min();
         // An agent without a ready peer does not fence.
         let mut peers = caches.nodes.list();
         if !sabotage::is(Sabotage::ReturnedPeersTrusted) {

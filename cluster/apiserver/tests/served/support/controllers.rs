@@ -26,6 +26,7 @@ pub fn start_with(api: &Apiserver, pki: &Pki, node_monitoring: NodeMonitoring) -
         registry: prometheus::Registry::new(),
         failed_holder: None,
         quiescent: None,
+        heartbeats: None,
         external: Vec::new(),
         selection: Default::default(),
         shared: SharedCaches::start(&client),

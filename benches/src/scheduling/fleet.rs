@@ -1,5 +1,5 @@
-//! Simulated nodes: they register, renew their Leases, report their pods as running, and remove terminating ones. All share
-//! one watch of pods.
+//! Simulated nodes: they register, report their pods as running, and remove terminating ones. For that they share one watch of
+//! pods. Their heartbeats and other watches are in `agents`.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -7,22 +7,23 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
 use bytes::Bytes;
+use futures::future::try_join_all;
 use http::Method;
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, mpsc};
 use tokio::task::JoinSet;
 
+use super::agents::Agents;
 use super::objects::{self, collection_path, object};
 use super::servers::wait_for_nodes;
 use super::workloads::{self, NAMESPACE, VOLUME_LIMIT};
 use crate::api::client::ApiClient;
 use crate::api::target::Target;
 
-/// Interval of the kubelet's heartbeats.
-const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
-/// Connections for heartbeats, and for the status of pods.
+/// Connections for registrations, and for the status of pods.
 const CONNECTIONS: usize = 32;
+const SLICES: usize = 100;
 
 /// Step in the life of a pod, with its name and the time at which the watch showed it.
 pub enum Progress {
@@ -38,22 +39,9 @@ pub struct Fleet {
 impl Fleet {
     /// Registers the nodes. Only `reports_status` makes pods running.
     pub async fn start(target: &Target, nodes: usize, reports_status: bool) -> Result<Fleet> {
-        let mut tasks = JoinSet::new();
-        let mut registrations = Vec::new();
-        for connection in 0..CONNECTIONS.min(nodes) {
-            let mut client = ApiClient::connect(target, connection).await?;
-            let own: Vec<usize> = (connection..nodes).step_by(CONNECTIONS).collect();
-            let (registered, registration) = tokio::sync::oneshot::channel();
-            registrations.push(registration);
-            tasks.spawn(async move {
-                drop(registered.send(register(&mut client, &own).await));
-                heartbeat(client, own).await
-            });
-        }
-        for registration in registrations {
-            registration.await??;
-        }
+        try_join_all((0..CONNECTIONS.min(nodes)).map(|first| register(target, first, nodes))).await?;
         wait_for_nodes(&mut ApiClient::connect(target, 0).await?).await?;
+        let mut tasks = JoinSet::new();
         let (progress_sender, progress) = mpsc::unbounded_channel();
         let (work_sender, work) = mpsc::unbounded_channel();
         let work = Arc::new(Mutex::new(work));
@@ -66,6 +54,42 @@ impl Fleet {
         Ok(Fleet { progress, tasks })
     }
 
+    /// Starts the agents of the nodes, and returns when all have listed the cluster.
+    pub async fn start_agents(&mut self, agents: &Arc<Agents>, nodes: usize) -> Result<()> {
+        (0..nodes).for_each(|number| drop(self.tasks.spawn(agents.clone().run(number))));
+        let mut started = agents.started.subscribe();
+        tokio::select! {
+            all = started.wait_for(|started| *started == nodes) => Ok(all.map(drop)?),
+            Some(ended) = self.tasks.join_next() => ended?,
+        }
+    }
+
+    /// Starts to change EndpointSlices, at this rate per second.
+    pub async fn change_endpoints(&mut self, target: &Target, rate: f64) -> Result<()> {
+        let mut client = ApiClient::connect(target, 0).await?;
+        for number in 0..SLICES {
+            objects::create(&mut client, &slice(number, true)).await?;
+        }
+        let (target, mut ticks) =
+            (target.clone(), tokio::time::interval(Duration::from_secs_f64(1.0 / rate)));
+        self.tasks.spawn(async move {
+            for change in 0.. {
+                ticks.tick().await;
+                let slice = slice(change % SLICES, change / SLICES % 2 == 1);
+                if client
+                    .expect(Method::PATCH, &objects::path(&slice), slice.to_string().into(), &[])
+                    .await
+                    .is_err()
+                {
+                    // Its server was killed.
+                    client = ApiClient::connect(&target, 1).await?;
+                }
+            }
+            Ok(())
+        });
+        Ok(())
+    }
+
     /// Returns the next step of any pod, or the failure of a node.
     pub async fn next(&mut self) -> Result<Progress> {
         tokio::select! {
@@ -76,30 +100,25 @@ impl Fleet {
     }
 }
 
-fn lease(node: usize) -> Value {
-    let name = workloads::node_name(node);
-    object("Lease", "kube-node-lease", &name, json!({"holderIdentity": name, "leaseDurationSeconds": 40}))
+/// Returns the EndpointSlice of an application with ten pods.
+fn slice(number: usize, is_first_ready: bool) -> Value {
+    let endpoint = |pod: usize| {
+        let target = json!({"kind": "Pod", "namespace": NAMESPACE, "name": format!("app-{number}-{pod}")});
+        json!({"addresses": [format!("10.128.{number}.{}", pod + 2)], "nodeName": workloads::node_name(pod),
+            "conditions": {"ready": pod > 0 || is_first_ready}, "targetRef": target})
+    };
+    let mut slice = object("EndpointSlice", NAMESPACE, &format!("app-{number}"), Value::Null);
+    (slice["addressType"], slice["endpoints"]) = ("IPv4".into(), (0..10).map(endpoint).collect());
+    slice
 }
 
-async fn register(client: &mut ApiClient, nodes: &[usize]) -> Result<()> {
-    for node in nodes {
-        for object in [
-            workloads::node(*node),
-            objects::csi_node(&workloads::node_name(*node), VOLUME_LIMIT),
-            lease(*node),
-        ] {
-            objects::create(client, &object).await?;
+/// Registers the nodes of one connection.
+async fn register(target: &Target, first: usize, nodes: usize) -> Result<()> {
+    let mut client = ApiClient::connect(target, first).await?;
+    for node in (first..nodes).step_by(CONNECTIONS) {
+        for object in [workloads::node(node), objects::csi_node(&workloads::node_name(node), VOLUME_LIMIT)] {
+            objects::create(&mut client, &object).await?;
         }
-    }
-    Ok(())
-}
-
-async fn heartbeat(mut client: ApiClient, nodes: Vec<usize>) -> Result<()> {
-    let mut ticks = tokio::time::interval(HEARTBEAT_INTERVAL / nodes.len() as u32);
-    for node in nodes.iter().cycle() {
-        ticks.tick().await;
-        let patch = json!({"spec": {"renewTime": format!("{:.6}", jiff::Timestamp::now())}});
-        client.expect(Method::PATCH, &objects::path(&lease(*node)), patch.to_string().into(), &[]).await?;
     }
     Ok(())
 }

@@ -8,6 +8,7 @@
 //! | `compare.rs`, `random.rs` | equal decisions for random clusters |
 //! | `servers.rs` | kube-scheduler; waiting for controllers |
 
+mod agents;
 mod compare;
 mod decisions;
 mod fleet;

@@ -12,7 +12,7 @@ pub const ZONE: &str = "topology.kubernetes.io/zone";
 pub const DRIVER: &str = "disk.example.com";
 
 /// Kind, API version and resource.
-const KINDS: [(&str, &str, &str); 13] = [
+const KINDS: [(&str, &str, &str); 14] = [
     ("Pod", "v1", "pods"),
     ("Node", "v1", "nodes"),
     ("Namespace", "v1", "namespaces"),
@@ -21,6 +21,7 @@ const KINDS: [(&str, &str, &str); 13] = [
     ("PersistentVolume", "v1", "persistentvolumes"),
     ("PersistentVolumeClaim", "v1", "persistentvolumeclaims"),
     ("ReplicaSet", "apps/v1", "replicasets"),
+    ("EndpointSlice", "discovery.k8s.io/v1", "endpointslices"),
     ("Lease", "coordination.k8s.io/v1", "leases"),
     ("PodDisruptionBudget", "policy/v1", "poddisruptionbudgets"),
     ("PriorityClass", "scheduling.k8s.io/v1", "priorityclasses"),

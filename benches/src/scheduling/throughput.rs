@@ -1,12 +1,15 @@
 //! Pods per second through the API: created by clients, bound by a scheduler, and reported as running by simulated nodes.
 
 use std::collections::HashMap;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::{Value, json};
 
+use super::agents::Agents;
 use super::fleet::{Fleet, Progress};
 use super::objects::{self, Creation, object};
 use super::servers::{Programs, create_namespace, poll, wait_for_claims};
@@ -44,6 +47,12 @@ pub struct Args {
     /// The nodes do not report pods as running, as in Kubernetes' scheduler_perf.
     #[arg(long)]
     bind_only: bool,
+    /// Changes of EndpointSlices per second, which every node receives.
+    #[arg(long, default_value_t = 5.0)]
+    endpoint_changes: f64,
+    /// The nodes send no heartbeats and watch nothing, as in Kubernetes' scheduler_perf.
+    #[arg(long)]
+    without_agents: bool,
     /// Kills the server of the scheduler at the end, and measures the time until the next pod is bound.
     #[arg(long)]
     failover: bool,
@@ -56,8 +65,11 @@ struct Run<'a> {
 }
 
 pub async fn run(args: &Args) -> Result<()> {
+    // Each agent has two connections.
+    let files = getrlimit(Resource::Nofile);
+    setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files })?;
     ensure!(!args.failover || args.servers >= 3, "--failover needs at least three servers");
-    let servers = ControlPlane::start(args.programs.program.clone(), args.servers, "50s")?;
+    let servers = ControlPlane::start(args.programs.program.clone(), args.servers, "1h")?;
     let mut client = ApiClient::connect(&servers.target, 0).await?;
     create_namespace(&mut client, &object("Namespace", "", NAMESPACE, Value::Null)).await?;
     objects::create(&mut client, &objects::priority_class(HIGH_PRIORITY)).await?;
@@ -76,6 +88,9 @@ pub async fn run(args: &Args) -> Result<()> {
         "{} servers, {} nodes, {placed} placed pods, {} pods in each workload\n",
         args.servers, args.nodes, args.pods
     );
+    if !args.without_agents {
+        run.start_agents().await?;
+    }
     println!(
         "| workload | scheduler | pods/s | CPU per pod: servers, ms | kube-scheduler, ms | create p99, ms | start p99, ms | events | pods/s until the last event |"
     );
@@ -90,7 +105,6 @@ pub async fn run(args: &Args) -> Result<()> {
         }
     }
     print_memory(&run.servers)?;
-    drop(run.fleet);
     if args.failover { fail_over(run.servers).await } else { Ok(()) }
 }
 
@@ -127,6 +141,35 @@ struct Placed {
 }
 
 impl Run<'_> {
+    /// Starts the agents, and prints their steady load.
+    async fn start_agents(&mut self) -> Result<()> {
+        let (agents, began) = (Agents::new(&self.servers, self.args.nodes)?, Instant::now());
+        self.fleet.start_agents(&agents, self.args.nodes).await?;
+        let start = began.elapsed().as_secs_f64();
+        if self.args.endpoint_changes > 0.0 {
+            self.fleet.change_endpoints(&self.servers.target, self.args.endpoint_changes).await?;
+        }
+        let (mut client, pids) = (ApiClient::connect(&self.servers.target, 0).await?, self.servers.pids());
+        let mut totals = async || {
+            let list = objects::get(&mut client, "/api/v1/namespaces").await?;
+            let revision: f64 = list["metadata"]["resourceVersion"].as_str().unwrap_or_default().parse()?;
+            anyhow::Ok([cpu_seconds(&pids)?, revision, agents.events.load(Ordering::Relaxed) as f64])
+        };
+        let (before, began) = (totals().await?, Instant::now());
+        // One period of the Leases, unless the cluster is too small for figures.
+        tokio::time::sleep(
+            client::nodes::LEASE_INTERVAL.min(Duration::from_millis(10) * self.args.nodes as u32),
+        )
+        .await;
+        let after = totals().await?;
+        let [cores, writes, events] =
+            [0, 1, 2].map(|n| (after[n] - before[n]) / began.elapsed().as_secs_f64());
+        println!(
+            "agents started in {start:.0} s. Without new pods: {cores:.2} cores of the servers, {writes:.0} writes/s, {events:.0} events/s\n"
+        );
+        Ok(())
+    }
+
     /// Prints a row, and returns the pods per second.
     async fn measure(&mut self, workload: Workload, peer: Option<&Process>) -> Result<f64> {
         let (scheduler, prefix) = if peer.is_some() { (PEER, "peer") } else { ("default-scheduler", "own") };

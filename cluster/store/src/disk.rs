@@ -128,6 +128,13 @@ pub trait DiskFile: Send + Sync + 'static {
     /// # Errors
     /// I/O errors of the operating system. Part of the bytes may have been written.
     fn write_at(&self, bytes: &[u8], position: u64) -> io::Result<()>;
+    /// Writes zeros that small writes will replace.
+    ///
+    /// # Errors
+    /// I/O errors of the operating system.
+    fn write_zeros(&self, position: u64, len: u64) -> io::Result<()> {
+        self.write_at(&vec![0; len as usize], position)
+    }
     /// Syncs the file, so that written data survives a power failure.
     ///
     /// # Errors
@@ -230,7 +237,7 @@ impl Disk for HostDisk {
     fn reserve(&self, path: &Path, bytes: u64) -> io::Result<()> {
         let file = open_file(path)?;
         let allocated = match rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes) {
-            Err(rustix::io::Errno::OPNOTSUPP) => write_zeros(&file, bytes),
+            Err(rustix::io::Errno::OPNOTSUPP) => file.write_zeros(0, bytes),
             done => done.map_err(io::Error::from),
         };
         allocated.and_then(|()| file.sync_all()).or_else(|error| fs::remove_file(path).and(Err(error)))
@@ -248,18 +255,6 @@ impl Disk for HostDisk {
             Err(error) => Err(error.into()),
         }
     }
-}
-
-/// Allocates space by writing zeros, for file systems without `fallocate`.
-fn write_zeros(file: &File, bytes: u64) -> io::Result<()> {
-    let zeros = vec![0; 1 << 20];
-    let mut at = 0;
-    while at < bytes {
-        let len = zeros.len().min((bytes - at) as usize);
-        file.write_all_at(&zeros[..len], at)?;
-        at += len as u64;
-    }
-    Ok(())
 }
 
 /// Opens or creates a file that only its owner may read. Earlier versions left it readable to other users.
@@ -302,6 +297,14 @@ impl DiskFile for File {
 
     fn write_at(&self, bytes: &[u8], position: u64) -> io::Result<()> {
         self.write_all_at(bytes, position)
+    }
+
+    /// Page by page. One large write would make one large entry in the page cache, and the kernel would count all of it as
+    /// written whenever a record in it is.
+    fn write_zeros(&self, position: u64, len: u64) -> io::Result<()> {
+        const PAGE: [u8; 4096] = [0; 4096];
+        let piece = |at: u64| self.write_all_at(&PAGE[..PAGE.len().min((position + len - at) as usize)], at);
+        (position..position + len).step_by(PAGE.len()).try_for_each(piece)
     }
 
     fn sync(&self) -> io::Result<()> {

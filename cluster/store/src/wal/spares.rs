@@ -107,7 +107,7 @@ async fn write_zeros(config: &WalConfig, file: Arc<dyn DiskFile>) -> io::Result<
     while at < file_len && !sabotage::is(Sabotage::SpareNotZeroed) {
         let (file, len) = (file.clone(), SYNC_INTERVAL_BYTES.min(file_len - at));
         let write = move || {
-            file.write_at(&vec![0; len as usize], at)?;
+            file.write_zeros(at, len)?;
             file.sync()
         };
         config.blocking.run(write).await??;

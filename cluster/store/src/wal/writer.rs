@@ -3,8 +3,8 @@
 //! It takes all waiting jobs, writes them in order, syncs once, and then notifies all callers.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, LazyLock};
 use std::time::Instant;
 
 use parking_lot::Mutex;
@@ -26,8 +26,6 @@ const MAX_GROUP_BYTES: usize = 16 << 20;
 /// Number of zeros written ahead of the log, so that the fsync of a small record changes no metadata of the file:
 /// on a journaling or block-mapped file system that halves its time.
 const PREALLOCATED_BYTES: u64 = 1 << 20;
-/// Source of those zeros. Pages of a fresh allocation that are only read are all the kernel's zero page.
-static ZEROS: LazyLock<Vec<u8>> = LazyLock::new(|| vec![0; PREALLOCATED_BYTES as usize]);
 /// Size in bytes above which a write does not benefit from that: writing its data costs more than the metadata.
 const SMALL_WRITE_BYTES: usize = 100 << 10;
 
@@ -322,9 +320,7 @@ impl WriterThread {
             return Ok(());
         }
         self.preallocated_end = (self.end + PREALLOCATED_BYTES).min(self.config.segment_bytes.max(self.end));
-        if let Err(error) =
-            self.file.write_at(&ZEROS[..(self.preallocated_end - self.end) as usize], self.end)
-        {
+        if let Err(error) = self.file.write_zeros(self.end, self.preallocated_end - self.end) {
             // Only performance depends on it: if the disk is full or failing, the next write reports the error.
             tracing::debug!(%error, "cannot preallocate space for the log");
         }

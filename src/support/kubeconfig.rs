@@ -96,6 +96,7 @@ fn endpoints(access: Access) -> Result<client::Endpoints> {
         (None, false) => client::Trust::MachineCas,
     };
     Ok(client::Endpoints {
+        has_slow_pings: false,
         urls: vec![access.server],
         trust,
         ca_pem: access.ca_pem.unwrap_or_default(),

@@ -84,7 +84,7 @@ mod volumes;
 
 pub use config::{AgentConfig, AgentError, Timings};
 pub use contact::neighbours::Neighbours;
-pub use contact::servers::follow as follow_servers;
+pub use contact::servers::{follow as follow_servers, slow_down_pings};
 pub use credentials::ServingIdentity;
 pub use directories::cleanup;
 pub use images::{

@@ -1,7 +1,7 @@
 //! API clients: over TLS to one of several servers, or in the same process.
 
 use crate::{
-    connection::{Detour, Server, Target},
+    connection::{Detour, FAST_PINGS, SLOW_PINGS, Server, Target},
     transport::Transport,
 };
 use http::{HeaderValue, Request, Response, Uri};
@@ -28,6 +28,9 @@ pub struct Endpoints {
     /// Bearer token, sent with every request.
     pub token: Option<String>,
     pub trust: Trust,
+    /// The servers have so many clients that frequent pings would be most of their work. A server that hangs is then noticed
+    /// later, unless the caller limits the time of its requests.
+    pub has_slow_pings: bool,
 }
 
 /// Certificates that servers may have.
@@ -164,11 +167,12 @@ fn target(
         ServerName::try_from(name).map_err(|_| ConnectError::BadUrl { url: name.to_owned() })
     };
     let tls = TlsConnector::from(Arc::new(tls_config(endpoints)?));
-    Ok(Target { servers, tls, server_name: server_name.map(name).transpose()?, has_pings })
+    let pings = has_pings.then_some(if endpoints.has_slow_pings { SLOW_PINGS } else { FAST_PINGS });
+    Ok(Target { servers, tls, server_name: server_name.map(name).transpose()?, pings })
 }
 
 /// Like [`connect`], but servers and credentials may change while the client is in use. After a change of
-/// credentials new requests use a new connection; requests and watches on the old one finish normally. A change of
+/// credentials or pings new requests use a new connection; requests and watches on the old one finish normally. A change of
 /// servers interrupts nothing. The bearer token does not change.
 pub fn connect_live(
     endpoints: watch::Receiver<Endpoints>,
@@ -192,7 +196,8 @@ fn follow(
             let now = endpoints.borrow_and_update().clone();
             match target(&now, server_name, has_pings) {
                 Ok(target) => {
-                    let is_new = (&now.ca_pem, &now.identity) != (&used.ca_pem, &used.identity);
+                    let is_new = (&now.ca_pem, &now.identity, now.has_slow_pings)
+                        != (&used.ca_pem, &used.identity, used.has_slow_pings);
                     follower.update_target(target, is_new);
                     used = now;
                 }

@@ -27,10 +27,11 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const STAGGER: Duration = Duration::from_millis(150);
 /// A near server that does not acknowledge data for this long is considered dead (`TCP_USER_TIMEOUT`).
 const USER_TIMEOUT: Duration = Duration::from_millis(1500);
-/// Interval of HTTP/2 keepalive pings, and their timeout with a near and fast server.
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(400);
-const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_millis(1000);
-/// Both timeouts grow by this multiple of the time that the handshake took, up to a limit.
+pub(crate) const FAST_PINGS: Pings =
+    Pings { interval: Duration::from_millis(400), timeout: Duration::from_secs(1) };
+pub(crate) const SLOW_PINGS: Pings =
+    Pings { interval: Duration::from_secs(10), timeout: Duration::from_secs(10) };
+/// The timeouts of data and of pings grow by this multiple of the time that the handshake took, up to a limit.
 const HANDSHAKES_PER_TIMEOUT: u32 = 10;
 const LONGEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// HTTP/2 flow-control windows in bytes: a list of some megabytes must not wait for round trips.
@@ -61,8 +62,14 @@ pub(crate) struct Target {
     pub tls: TlsConnector,
     /// Name that certificates must be valid for; `None` for the host of the URL.
     pub server_name: Option<ServerName<'static>>,
-    /// Send keepalive pings.
-    pub has_pings: bool,
+    pub pings: Option<Pings>,
+}
+
+/// Interval of HTTP/2 keepalive pings, and their timeout with a near and fast server.
+#[derive(Clone, Copy)]
+pub(crate) struct Pings {
+    interval: Duration,
+    timeout: Duration,
 }
 
 /// HTTP/2 connection to one server.
@@ -156,8 +163,8 @@ pub(crate) async fn handshake(
         .timer(TokioTimer::new())
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .keep_alive_interval(target.has_pings.then_some(KEEP_ALIVE_INTERVAL))
-        .keep_alive_timeout(scaled(KEEP_ALIVE_TIMEOUT, began.elapsed()))
+        .keep_alive_interval(target.pings.map(|pings| pings.interval))
+        .keep_alive_timeout(scaled(target.pings.unwrap_or(FAST_PINGS).timeout, began.elapsed()))
         .keep_alive_while_idle(true)
         .handshake(TokioIo::new(tls))
         .await

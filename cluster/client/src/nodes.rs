@@ -14,6 +14,8 @@ pub const KUBELET_LABEL: &str = "trireme.io/kubelet";
 const AGENT_PORT: u16 = 10250;
 /// Time limit of [`machine_answers`]. Allows for one lost packet.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Number of nodes from which agents send fewer pings, and standby schedulers keep their state current.
+pub const LARGE_CLUSTER_NODES: usize = 100;
 /// Interval at which an agent writes its Lease, as a kubelet does. The heartbeats in between need not be stored.
 pub const LEASE_INTERVAL: Duration = Duration::from_secs(10);
 

@@ -48,6 +48,8 @@ impl Member {
         let (slices, join) = (caches.slices.clone(), settings.join.clone());
         let published = agent::follow_servers(settings.name.clone(), slices, join, endpoints.clone());
         tokio::spawn(stop.clone().run_until_cancelled_owned(published));
+        let pings = agent::slow_down_pings(caches.nodes.clone(), endpoints.clone());
+        tokio::spawn(stop.clone().run_until_cancelled_owned(pings));
         let (serving, tls) = watch::channel(credentials::serving_identity(&credentials));
         let registry = prometheus::Registry::new();
         let renewer = CertificateManager {

@@ -3,8 +3,10 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::{IpAddr, SocketAddr};
 
+use client::nodes::LARGE_CLUSTER_NODES;
 use client::{Cache, Endpoints};
 use futures::StreamExt;
+use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use tokio::sync::watch;
 
@@ -27,6 +29,16 @@ pub async fn follow(
         if endpoints.borrow().urls != urls {
             tracing::info!(servers = urls.join(" "), "API servers changed");
             endpoints.send_modify(|endpoints| endpoints.urls = urls);
+        }
+    }
+}
+
+/// Makes the client's pings rare once the cluster is large. Heartbeats still move it away from a server that hangs.
+pub async fn slow_down_pings(nodes: Cache<Node>, endpoints: watch::Sender<Endpoints>) {
+    let mut changes = nodes.changes();
+    while changes.next().await.is_some() {
+        if nodes.len() >= LARGE_CLUSTER_NODES {
+            return endpoints.send_modify(|endpoints| endpoints.has_slow_pings = true);
         }
     }
 }

@@ -27,7 +27,7 @@ use crate::{
     queue::{CapacityOffers, SchedulingQueue},
     state::{ClusterState, pod_info::PodInfo},
 };
-use client::Recorder;
+use client::{Recorder, nodes::LARGE_CLUSTER_NODES};
 use execute::Outcome;
 use futures::StreamExt;
 use sources::Sources;
@@ -47,8 +47,6 @@ const MAX_TASKS: usize = 256;
 const WAITING_EVENTS: usize = 50_000;
 /// Pods scheduled before watch events are handled again.
 const BATCH: usize = 32;
-/// In a smaller cluster, a new leader reads all pods within about a second, and the standbys save that memory and CPU time.
-const WARM_STANDBY_NODES: usize = 100;
 /// Pause of a standby, in which the changes of each object are merged.
 const STANDBY_DELAY: Duration = Duration::from_millis(100);
 
@@ -88,8 +86,9 @@ impl SchedulingLoop {
 
     /// Keeps the state of a large cluster current while another server leads, and sends no request. `sources` are set from then on.
     pub async fn stand_by(&mut self, caches: &Caches, sources: &mut Option<Sources>) -> Infallible {
+        // In a smaller cluster, a new leader reads all pods within about a second, and the standbys save that memory and CPU time.
         let mut nodes = caches.nodes.later_changes();
-        while caches.nodes.len() < WARM_STANDBY_NODES {
+        while caches.nodes.len() < LARGE_CLUSTER_NODES {
             nodes.next().await;
         }
         drop(nodes);

@@ -91,7 +91,7 @@ async fn no_pod_is_scheduled_before_the_initial_list_is_complete() {
 async fn a_standby_of_a_large_cluster_knows_the_pods_and_binds_only_as_the_leader() {
     let pods = [pod("a", json!({})), pod("b", json!({ "spec": { "nodeName": "n0" } }))];
     let pods = pods.map(|pod| serde_json::to_value(&*pod.pod).unwrap()).to_vec();
-    let nodes = (0..WARM_STANDBY_NODES).map(|n| node(&format!("n{n}"), json!({ "pods": "1" })));
+    let nodes = (0..LARGE_CLUSTER_NODES).map(|n| node(&format!("n{n}"), json!({ "pods": "1" })));
     let nodes = nodes.map(|node| serde_json::to_value(&*node).unwrap()).collect();
     let (client, mut writes) = serve(HashMap::from([("pods", pods), ("nodes", nodes)])).await;
     let (caches, mut scheduling, mut sources) =

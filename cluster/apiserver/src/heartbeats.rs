@@ -11,12 +11,16 @@
 
 use std::time::Duration;
 
+use api::User;
+use api::meta::HEARTBEAT_ONLY_HEADER;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use registry::storage::{Event, Store, View};
 use store::{EventKind, Op, Put, Txn};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
+
+use crate::request::Request;
 
 /// Prefix of the keys with each server's last names.
 const KEY_PREFIX: &str = "/trireme/heartbeats/";
@@ -26,6 +30,16 @@ const LEASES: &str = "/coordination.k8s.io/leases/kube-node-lease/";
 const BATCH_DELAY: Duration = Duration::from_millis(10);
 /// Time after a failed broadcast in which batches do not wait for another one.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// Returns whether a request is a node's patch of its Lease that need not be stored.
+pub(crate) fn may_relay(request: &Request, user: &User) -> bool {
+    let info = &request.info;
+    request.headers.contains_key(HEARTBEAT_ONLY_HEADER)
+        && (info.verb, &*info.group, &*info.resource) == ("patch", "coordination.k8s.io", "leases")
+        && info.namespace == "kube-node-lease"
+        && user.name.strip_prefix("system:node:") == Some(&info.name)
+        && request.query.get("dryRun").is_empty()
+}
 
 /// Passes heartbeats to all servers.
 #[derive(Default)]

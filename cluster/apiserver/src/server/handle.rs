@@ -17,7 +17,7 @@ use crate::metrics::{self, Outcome, RequestLabels};
 use crate::open_requests::Permit;
 use crate::reply::{self, Reply};
 use crate::request::{Negotiated, Peer, Query, Request, RequestBody, RequestInfo, StageResults, View};
-use crate::{audit, authn, authz, console, fairness, routes, views};
+use crate::{audit, authn, authz, console, fairness, heartbeats, routes, views};
 use registry::offload;
 use registry::request_context::RequestContext;
 
@@ -205,6 +205,8 @@ async fn run_stages(
     let start = Instant::now();
     let permitted = authz::authorize(&services.authorizers, identified).await?;
     server.stages.observe("authorize", start);
+    // Thousands of heartbeats a second wait for their batches, which takes no work.
+    let seat = seat.filter(|_| !heartbeats::may_relay(&permitted.request, &permitted.user));
     let is_watch = permitted.request.info.verb == "watch";
     let open = count_long_running(server, &permitted)?;
     // Boxed, so that the verbs' state does not enlarge the futures around it.

@@ -8,7 +8,7 @@ use api::json::Value;
 use api::pipeline::server_side_apply;
 use bytes::Bytes;
 use registry::failure::Failure;
-use registry::pipeline::{Committed, Decoded, refuse_terminating};
+use registry::pipeline::{Committed, Decoded, Valid, refuse_terminating};
 use registry::storage::{Revision, View};
 use registry::write::{Stored, Write};
 
@@ -73,8 +73,9 @@ impl Apply {
                 (merge(call, write, old.as_ref(), object, self.force).await?, &warnings[..])
             }
         };
-        let is_same = old.as_ref().is_some_and(|old| decoded.is_same_as(old));
-        let mut committed = commit(call, write, view, old, decoded, self.force).await?;
+        let valid = call.writer().prepare(decoded, write, view, old.as_ref()).await?;
+        let is_same = valid.was_unchanged;
+        let mut committed = commit(call, write, view, old, valid, self.force).await?;
         committed.warnings.splice(0..0, warnings.iter().cloned());
         if is_same && Some(committed.revision) == revision && committed.warnings.is_empty() {
             call.services.unchanged_applies.insert(self.hash_at(call, committed.revision));
@@ -149,10 +150,9 @@ async fn commit(
     write: &Write<'_>,
     view: &View,
     old: Option<Stored>,
-    decoded: Decoded,
+    mut valid: Valid,
     force: bool,
 ) -> Result<Committed, Failure> {
-    let mut valid = call.writer().prepare(decoded, write, view, old.as_ref()).await?;
     if let Some(old) = &old
         && let Some(conflicts) = valid.yield_across_versions(call.writer(), write, old).await?
         && !force

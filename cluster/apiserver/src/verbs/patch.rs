@@ -2,7 +2,6 @@
 
 use api::Status;
 use api::codec::{decode_patched, duplicates_of_patch};
-use api::meta::HEARTBEAT_ONLY_HEADER;
 use api::pipeline::{FieldValidation, PatchKind, apply_patch};
 use bytes::Bytes;
 use http::StatusCode;
@@ -11,6 +10,7 @@ use registry::write::{Stored, Write};
 
 use super::apply::Apply;
 use crate::call::Call;
+use crate::heartbeats;
 use crate::reply::Reply;
 use registry::failure::Failure;
 use registry::pipeline::{Committed, Decoded};
@@ -67,12 +67,7 @@ pub(crate) async fn patch(call: &Call, subresource: Option<&str>) -> Result<Repl
 
 /// Handles a node's patch of its Lease that need not be stored. Returns the unchanged Lease, or `None` if the patch must be applied.
 async fn relay_heartbeat(call: &Call) -> Result<Option<Object>, Status> {
-    let is_heartbeat = call.request.headers.contains_key(HEARTBEAT_ONLY_HEADER)
-        && (&*call.resource.group, &*call.resource.plural) == ("coordination.k8s.io", "leases")
-        && call.namespace() == "kube-node-lease"
-        && call.user.name.strip_prefix("system:node:") == Some(call.name())
-        && !call.request.query.dry_run()?;
-    if !is_heartbeat {
+    if !heartbeats::may_relay(&call.request, &call.user) {
         return Ok(None);
     }
     call.services.store.check_contact()?;

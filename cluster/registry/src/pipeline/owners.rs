@@ -21,6 +21,10 @@ impl Valid {
     ) -> Result<Option<Status>, Status> {
         let Some(custom) = &write.resource.custom else { return Ok(None) };
         let (family, own) = (&custom.family, write.resource.api_version());
+        let mut managers = api::value::items(&self.object, "metadata.managedFields").iter();
+        if managers.all(|manager| manager["apiVersion"] == own) {
+            return Ok(None);
+        }
         let group = &write.resource.group;
         let schema_of = |version: &str| {
             let short = version.rsplit('/').next().unwrap_or_default();

@@ -28,6 +28,7 @@ pub struct Admitted {
     /// The object had a resourceVersion after mutating admission.
     pub(super) had_version: bool,
     is_checked: bool,
+    was_unchanged: bool,
     warnings: Vec<String>,
 }
 
@@ -36,6 +37,8 @@ pub struct Valid {
     pub(super) object: Value,
     pub(super) additions: TxnAdditions,
     pub(super) warnings: Vec<String>,
+    /// The result of an apply was the stored object before admission.
+    pub was_unchanged: bool,
 }
 
 impl Decoded {
@@ -59,10 +62,6 @@ impl Decoded {
         Self { object: stored.value.clone(), tracked: true, is_checked: true, warnings: Vec::new() }
     }
 
-    pub fn is_same_as(&self, stored: &Stored) -> bool {
-        self.object == stored.value
-    }
-
     pub async fn admit(
         mut self,
         writer: &Writer,
@@ -79,6 +78,7 @@ impl Decoded {
                 && old.is_some_and(|old| old["spec"] == self.object["spec"]);
             (if keeps_spec { default_status } else { default })(write.storage, &mut self.object);
         }
+        let was_unchanged = self.tracked && old == Some(&self.object);
         let ctx = write.ctx();
         identify(write.storage, &mut self.object, old.is_none(), &ctx)?;
         if !self.tracked {
@@ -100,7 +100,7 @@ impl Decoded {
         writer.admission.complete(write, view, &mut self.object, old);
         super::trace::propagate(write, view, &mut self.object, old);
         let is_checked = self.is_checked && old == Some(&self.object);
-        Ok(Admitted { object: self.object, had_version, is_checked, warnings: self.warnings })
+        Ok(Admitted { object: self.object, had_version, is_checked, was_unchanged, warnings: self.warnings })
     }
 
     /// Removes duplicate owner references with Kubernetes' warning.
@@ -138,7 +138,12 @@ impl Admitted {
         let attributes = writer.admission.write(write, view, name_of(&self.object), value);
         writer.admission.validate(&attributes, &self.object, &mut additions).await?;
         self.warnings.extend(warnings);
-        Ok(Valid { object: self.object, additions, warnings: self.warnings })
+        Ok(Valid {
+            object: self.object,
+            additions,
+            warnings: self.warnings,
+            was_unchanged: self.was_unchanged,
+        })
     }
 }
 

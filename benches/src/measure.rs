@@ -58,6 +58,16 @@ fn cpu_of(pid: u32) -> Result<f64> {
     Ok((ticks(11)? + ticks(12)?) / TICKS)
 }
 
+/// Bytes that a process has written to disks, in whole pages.
+pub fn written_bytes(pid: u32) -> Result<u64> {
+    let counters = std::fs::read_to_string(format!("/proc/{pid}/io"))?;
+    Ok(counters
+        .lines()
+        .find_map(|line| line.strip_prefix("write_bytes: "))
+        .context("/proc/PID/io")?
+        .parse()?)
+}
+
 /// Resident memory of a process in bytes (RSS).
 pub fn resident(pid: u32) -> Result<u64> {
     bytes_in(&format!("/proc/{pid}/status"), "VmRSS:")

@@ -56,6 +56,7 @@ fn all_workloads_start_on_simulated_nodes() {
         "--placed-per-node=30",
         "--pods=8",
         "--clients=4",
+        "--steady-seconds=1",
     ]);
     command.arg("--program").arg(test_support::program());
     has_all_workloads(&run(command.args(WORKLOADS)));

@@ -72,11 +72,12 @@ impl Agents {
         let mut urls = self.urls.clone();
         urls.rotate_left(number % self.urls.len());
         let identity = Some((certificate.cert_pem, certificate.key_pem));
-        let endpoints = Endpoints { urls, ca_pem: self.pki.ca_pem(), identity, ..Endpoints::default() };
+        let has_slow_pings = self.count >= client::nodes::LARGE_CLUSTER_NODES;
+        let endpoints =
+            Endpoints { urls, ca_pem: self.pki.ca_pem(), identity, has_slow_pings, ..Endpoints::default() };
         let (client, servers) = client::connect_live(watch::channel(endpoints).1, Route::default())?;
         let nodes = Api::<Node>::all(client.clone());
-        let node =
-            nodes.patch_status(&name, &PatchParams::default(), &Patch::Strategic(status(number))).await?;
+        let node = patch_status(&nodes, number, status(number)).await;
         drop(permit);
         let heartbeat = Heartbeat {
             claim: NameClaim {
@@ -128,17 +129,24 @@ impl Agents {
 
     async fn report_status(&self, nodes: &Api<Node>, number: usize) {
         let first = tokio::time::Instant::now() + STATUS_INTERVAL.mul_f64(number as f64 / self.count as f64);
-        let (mut ticks, name) =
-            (tokio::time::interval_at(first, STATUS_INTERVAL), workloads::node_name(number));
+        let mut ticks = tokio::time::interval_at(first, STATUS_INTERVAL);
         loop {
             ticks.tick().await;
             let ready = json!({"type": "Ready", "status": "True", "lastHeartbeatTime": format!("{:.0}", jiff::Timestamp::now())});
-            let patch = Patch::Strategic(json!({"status": {"conditions": [ready]}}));
-            // Its server may have been killed.
-            while nodes.patch_status(&name, &PatchParams::default(), &patch).await.is_err() {
-                tokio::time::sleep(HEARTBEAT_INTERVAL).await;
-            }
+            patch_status(nodes, number, json!({"status": {"conditions": [ready]}})).await;
         }
+    }
+}
+
+/// Repeats the request until it succeeds: the node's server may have been killed.
+async fn patch_status(nodes: &Api<Node>, number: usize, patch: Value) -> Node {
+    let (name, patch) = (workloads::node_name(number), Patch::Strategic(patch));
+    loop {
+        match nodes.patch_status(&name, &PatchParams::default(), &patch).await {
+            Ok(node) => return node,
+            Err(error) => eprintln!("status of {name}: {error}"),
+        }
+        tokio::time::sleep(HEARTBEAT_INTERVAL).await;
     }
 }
 

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `workloads.rs`, `objects.rs` | pods to schedule; objects and their URLs |
 //! | `decisions.rs` | decisions alone, in this process |
-//! | `throughput.rs`, `fleet.rs` | through the API of three servers; simulated nodes |
+//! | `throughput.rs`, `fleet.rs`, `agents.rs` | through the API of three servers; simulated nodes; the load of their agents |
 //! | `compare.rs`, `random.rs` | equal decisions for random clusters |
 //! | `servers.rs` | kube-scheduler; waiting for controllers |
 

@@ -17,7 +17,7 @@ use super::workloads::{self, HIGH_PRIORITY, NAMESPACE, Workload};
 use crate::api::client::ApiClient;
 use crate::api::target::Target;
 use crate::control_plane::{ControlPlane, Process};
-use crate::measure::{Latencies, cpu_seconds, resident};
+use crate::measure::{Latencies, cpu_seconds, resident, written_bytes};
 
 const PEER: &str = "kube-scheduler";
 
@@ -50,6 +50,9 @@ pub struct Args {
     /// Changes of EndpointSlices per second, which every node receives.
     #[arg(long, default_value_t = 5.0)]
     endpoint_changes: f64,
+    /// Duration in seconds of the measurement without new pods. It begins after as long a pause, of at most 10 s.
+    #[arg(long, default_value_t = 10.0)]
+    steady_seconds: f64,
     /// The nodes send no heartbeats and watch nothing, as in Kubernetes' scheduler_perf.
     #[arg(long)]
     without_agents: bool,
@@ -153,20 +156,19 @@ impl Run<'_> {
         let mut totals = async || {
             let list = objects::get(&mut client, "/api/v1/namespaces").await?;
             let revision: f64 = list["metadata"]["resourceVersion"].as_str().unwrap_or_default().parse()?;
-            anyhow::Ok([cpu_seconds(&pids)?, revision, agents.events.load(Ordering::Relaxed) as f64])
+            let events = agents.events.load(Ordering::Relaxed) as f64;
+            anyhow::Ok([cpu_seconds(&pids)?, revision, events, written_bytes(pids[0])? as f64])
         };
+        let duration = Duration::try_from_secs_f64(self.args.steady_seconds).context("--steady-seconds")?;
+        tokio::time::sleep(duration.min(client::nodes::LEASE_INTERVAL)).await;
         let (before, began) = (totals().await?, Instant::now());
-        // One period of the Leases, unless the cluster is too small for figures.
-        tokio::time::sleep(
-            client::nodes::LEASE_INTERVAL.min(Duration::from_millis(10) * self.args.nodes as u32),
-        )
-        .await;
-        let after = totals().await?;
-        let [cores, writes, events] =
-            [0, 1, 2].map(|n| (after[n] - before[n]) / began.elapsed().as_secs_f64());
+        tokio::time::sleep(duration).await;
+        let (after, seconds) = (totals().await?, began.elapsed().as_secs_f64());
+        let [cores, writes, events, bytes] = std::array::from_fn(|n| (after[n] - before[n]) / seconds);
         println!(
-            "agents started in {start:.0} s. Without new pods: {cores:.2} cores of the servers, {writes:.0} writes/s, {events:.0} events/s\n"
+            "agents started in {start:.0} s. Without new pods: {cores:.3} cores of the servers, {writes:.1} writes/s,"
         );
+        println!("{events:.0} events/s, {:.0} MB a day to the disk of a server\n", bytes * 86_400.0 / 1e6);
         Ok(())
     }
 

@@ -56,8 +56,10 @@ fn all_workloads_start_on_simulated_nodes() {
         "--placed-per-node=30",
         "--pods=8",
         "--clients=4",
-        "--steady-seconds=1",
+        "--steady-seconds=3",
     ]);
     command.arg("--program").arg(test_support::program());
-    has_all_workloads(&run(command.args(WORKLOADS)));
+    let shown = run(command.args(WORKLOADS));
+    has_all_workloads(&shown);
+    assert!(shown.contains(" events/s") && !shown.contains("\n0 events/s"), "{shown}");
 }

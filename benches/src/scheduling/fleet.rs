@@ -76,12 +76,10 @@ impl Fleet {
             for change in 0.. {
                 ticks.tick().await;
                 let slice = slice(change % SLICES, change / SLICES % 2 == 1);
-                if client
-                    .expect(Method::PATCH, &objects::path(&slice), slice.to_string().into(), &[])
-                    .await
-                    .is_err()
-                {
-                    // Its server was killed.
+                let (path, patch) = (objects::path(&slice), json!({"endpoints": slice["endpoints"]}));
+                if let Err(error) = client.expect(Method::PATCH, &path, patch.to_string().into(), &[]).await {
+                    // Its server may have been killed.
+                    eprintln!("{path}: {error:#}");
                     client = ApiClient::connect(&target, 1).await?;
                 }
             }

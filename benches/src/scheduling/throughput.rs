@@ -63,8 +63,9 @@ pub struct Args {
 
 struct Run<'a> {
     args: &'a Args,
-    servers: ControlPlane,
+    /// Stops before the servers.
     fleet: Fleet,
+    servers: ControlPlane,
 }
 
 pub async fn run(args: &Args) -> Result<()> {
@@ -108,7 +109,7 @@ pub async fn run(args: &Args) -> Result<()> {
         }
     }
     print_memory(&run.servers)?;
-    if args.failover { fail_over(run.servers).await } else { Ok(()) }
+    if args.failover { fail_over(&mut run.servers).await } else { Ok(()) }
 }
 
 fn print_memory(servers: &ControlPlane) -> Result<()> {
@@ -118,7 +119,7 @@ fn print_memory(servers: &ControlPlane) -> Result<()> {
 }
 
 /// Kills the scheduler's leader, and prints the time until another server has bound a pod.
-async fn fail_over(mut servers: ControlPlane) -> Result<()> {
+async fn fail_over(servers: &mut ControlPlane) -> Result<()> {
     let path = objects::path(&object("Lease", "kube-system", "kube-scheduler", Value::Null));
     let lease = objects::get(&mut ApiClient::connect(&servers.target, 0).await?, &path).await?;
     let holder = lease["spec"]["holderIdentity"].as_str().unwrap_or_default();
@@ -130,7 +131,7 @@ async fn fail_over(mut servers: ControlPlane) -> Result<()> {
     objects::create(&mut client, &pod).await?;
     poll(&mut client, &objects::path(&pod), |pod| pod["spec"]["nodeName"].is_string()).await?;
     println!("first binding after kill -9 of the scheduler's server: {:.2} s", began.elapsed().as_secs_f64());
-    print_memory(&servers)
+    print_memory(servers)
 }
 
 /// Measurements of placing some pods.

@@ -25,7 +25,7 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(300);
 /// Nodes that list the cluster at the same time.
 const CONCURRENT_STARTS: usize = 8;
 
-/// What the simulated nodes share.
+/// Shared state of the simulated nodes.
 pub struct Agents {
     pki: pki::Pki,
     urls: Vec<String>,
@@ -33,7 +33,7 @@ pub struct Agents {
     starting: Semaphore,
     /// Number of nodes that have listed all Nodes.
     pub started: watch::Sender<usize>,
-    /// Events that all have received.
+    /// Number of received watch events.
     pub events: Arc<AtomicU64>,
 }
 
@@ -42,7 +42,7 @@ fn address(number: usize) -> Ipv4Addr {
     Ipv4Addr::from_bits(Ipv4Addr::new(127, 64, 0, 1).to_bits() + number as u32)
 }
 
-/// Returns what an agent adds to its Node.
+/// Returns the first status patch of an agent.
 fn status(number: usize) -> Value {
     let image =
         |n| json!({"names": [format!("example.com/app-{n}@sha256:{n:064}")], "sizeBytes": 50_000_000});

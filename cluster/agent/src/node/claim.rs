@@ -23,7 +23,7 @@ const NAMESPACE: &str = "kube-node-lease";
 const ADDRESS: &str = "trireme.io/address";
 /// Duration given in the Lease, as by a kubelet.
 pub(super) const LEASE_S: i32 = 40;
-/// Time for which a Lease is watched for renewals, within these limits its duration. It is written every 10 s, by earlier releases every second.
+/// Bounds of the time for which a Lease is watched for renewals. Agents write it every 10 s, those of earlier releases every second.
 const OBSERVATION_S: (i32, i32) = (5, 15);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Time after which an agent that has run before starts without an answer of a server.

@@ -40,7 +40,7 @@
 //! - [`status`], [`field`]: error responses, and validation errors of fields
 //! - [`user`]: identity of a request's user; [`json`]: JSON values that share their unchanged parts, on
 //!   `sorted_map`; [`value`]: access to their fields
-//! - [`other_products`]: kinds and annotations of k3s and MetalLB that have no effect
+//! - [`annotations`]: Trireme's own annotations; [`other_products`]: kinds and annotations of k3s and MetalLB that have no effect
 //! - [`config_file`]: files that people write; [`panics`]: caught panics; [`deadline`]: time limit of CPU
 //!   work
 //!
@@ -58,6 +58,7 @@
 
 pub mod admission_expressions;
 pub mod amounts;
+pub mod annotations;
 pub mod byte_string;
 pub mod cel;
 pub mod codec;

@@ -1,0 +1,21 @@
+//! Trireme's own annotations that several components read.
+
+/// On any object. While it has another value than `false`, the object cannot be deleted.
+pub const DELETE_PROTECTION: &str = "trireme.io/delete-protection";
+
+/// On a Deployment or a namespace: `true` starts the replacement of a pod before its eviction, `false` does not.
+pub const REPLACE_BEFORE_EVICTION: &str = "trireme.io/replace-before-eviction";
+
+/// On a pod: the time, in RFC 3339, at which an eviction asked for its replacement.
+pub const REPLACEMENT_REQUESTED: &str = "trireme.io/replacement-requested";
+
+/// On a pod: `false` stops its containers without waiting until nodes and gateways have stopped sending to it.
+pub const WAIT_FOR_PROXIES: &str = "trireme.io/wait-for-proxies";
+
+/// On a local PersistentVolume that is created again after its deletion: [`DATA_REQUESTED`] asks its node for the kept data.
+/// The node replaces the value by [`DATA_RESTORED`], or by the reason why it has no data.
+pub const RESTORE_DATA: &str = "trireme.io/restore-data";
+/// Value of [`RESTORE_DATA`] until the node has answered.
+pub const DATA_REQUESTED: &str = "requested";
+/// Value of [`RESTORE_DATA`] after the data is back in the volume.
+pub const DATA_RESTORED: &str = "restored";

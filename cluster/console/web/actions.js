@@ -69,7 +69,7 @@ async function drain(path, {metadata}) {
 
 function remove(path, {metadata}, resource) {
   const body = {propagationPolicy: 'Background', preconditions: {uid: metadata.uid}};
-  confirm(`Delete ${resource.kind} ${metadata.name}`, h('p', null, 'The objects that it owns or contains are deleted, too. This cannot be undone.'), 'Delete', async () => {
+  confirm(`Delete ${resource.kind} ${metadata.name}`, h('p', null, 'The objects that it owns or contains are deleted, too.'), 'Delete', async () => {
     await json(path, {method: 'DELETE', body});
     location.hash = `#/${resource.id}`;
   });

@@ -2,9 +2,10 @@
 
 import {json, pathOf, pause} from './api.js';
 import {bytes, fill, h, section} from './dom.js';
+import {cores} from './units.js';
 
 const CHARTS = [
-  ['CPU', ['cpu'], cores => cores < 1 ? `${+(cores * 1000).toPrecision(2)}m` : `${+cores.toPrecision(3)} cores`],
+  ['CPU', ['cpu'], cores],
   ['Memory', ['memory'], bytes],
   ['Network', ['received', 'sent'], rate => `${bytes(rate)}/s`],
 ];

@@ -3,7 +3,7 @@
 /** Creates an element. `tag` may end in classes (`p.muted`); attributes that begin with `on` are listeners. */
 export function h(tag, attributes, ...children) {
   const [name, ...classes] = tag.split('.');
-  const isSvg = ['svg', 'polyline', 'line'].includes(name);
+  const isSvg = ['svg', 'polyline', 'line', 'path'].includes(name);
   const element = isSvg ? document.createElementNS('http://www.w3.org/2000/svg', name) : document.createElement(name);
   element.classList.add(...classes.filter(Boolean));
   for (const [key, value] of Object.entries(attributes ?? {})) {

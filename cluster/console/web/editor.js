@@ -9,7 +9,7 @@ const CONTEXT_LINES = 2;
 
 const withoutManagedFields = text => text.replace(/^ {2}managedFields:\n(?: {2}[ -].*\n)*/m, '');
 
-function showDiff(element, lines) {
+export function showDiff(element, lines) {
   const isNear = index => lines.slice(Math.max(0, index - CONTEXT_LINES), index + CONTEXT_LINES + 1).some(line => line[0] !== ' ');
   const shown = lines.flatMap((line, index) => isNear(index) ? [line] : index > 0 && isNear(index - 1) ? [' …'] : [])
     .map(line => h(`div.${{'+': 'good', '-': 'bad', ' ': 'muted'}[line[0]]}`, null, line));

@@ -3,10 +3,13 @@
 import {linkTo, watch} from './api.js';
 import {age, errorBox, fill, h, throttled} from './dom.js';
 import {problemOf} from './health.js';
+import {quantity, readable} from './units.js';
 
 /** In pixels, as `--row` in the style sheet. */
 const ROW_HEIGHT = 34;
 const SPARE_ROWS = 8;
+/** Resources of the columns that contain quantities. */
+const QUANTITIES = new Map([['capacity', 'storage'], ['cpu', 'cpu'], ['memory', 'memory']]);
 const collator = new Intl.Collator('en', {numeric: true});
 
 /** Returns the columns, each with its text in a row and the value to sort by. */
@@ -14,6 +17,9 @@ function columnsOf(resource, definitions, namespace) {
   const columns = definitions.map(({name, priority}, index) => {
     const created = row => row.object.metadata.creationTimestamp;
     if (name === 'Age') return {name, text: row => age(created(row)), order: row => -Date.parse(created(row))};
+    // A column of a custom resource may have the same name and another meaning.
+    const unit = !priority && ['', 'storage.k8s.io', 'metrics.k8s.io'].includes(resource.group) && QUANTITIES.get(name.toLowerCase());
+    if (unit) return {name, text: row => readable(unit, row.cells[index] ?? ''), order: row => quantity(row.cells[index]) || 0};
     return (!priority || name === 'Node') && {name, text: row => `${row.cells[index] ?? ''}`};
   }).filter(Boolean);
   if (resource.isNamespaced && !namespace) columns.splice(1, 0, {name: 'Namespace', text: row => row.object.metadata.namespace});

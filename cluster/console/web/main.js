@@ -1,12 +1,16 @@
 // The frame of the console: navigation, keyboard shortcuts, and the page for each address.
 //
-// Pages: overview.js, list.js, object.js (with summary.js, charts.js, actions.js), editor.js (diff.js), logs.js, terminal.js (screen.js).
-// Shared: api.js, dom.js, health.js. Signing in: sign_in.js, credentials.js.
+// Pages: overview.js, list.js, object.js (with summary.js, charts.js, actions.js), editor.js (diff.js), logs.js, terminal.js (screen.js),
+// control_plane.js (certificates.js), application.js (application_graph.js), history.js (undo.js, changes.js).
+// Shared: api.js, dom.js, health.js, poll.js, units.js, capacity.js. Signing in: sign_in.js, credentials.js.
 // A page gets a signal that aborts when the user leaves it, which ends its requests.
 
 import {discover, json, resources, signOut, token} from './api.js';
+import {applicationsPage} from './application.js';
+import {controlPlane} from './control_plane.js';
 import {confirm, errorBox, fill, h, table} from './dom.js';
 import {creator} from './editor.js';
+import {deleted} from './history.js';
 import {list} from './list.js';
 import {logs} from './logs.js';
 import {objectPage} from './object.js';
@@ -14,16 +18,19 @@ import {overview} from './overview.js';
 import {signIn, userName} from './sign_in.js';
 
 const MENU = {
-  '': {Overview: '', Logs: 'logs', Events: 'events'},
+  '': {Overview: '', Applications: 'applications', Logs: 'logs', Events: 'events', 'Recently deleted': 'deleted'},
   Workloads: {Pods: 'pods', Deployments: 'deployments.apps', StatefulSets: 'statefulsets.apps', DaemonSets: 'daemonsets.apps', Jobs: 'jobs.batch', CronJobs: 'cronjobs.batch'},
   Network: {Services: 'services', Ingresses: 'ingresses.networking.k8s.io', Gateways: 'gateways.gateway.networking.k8s.io', HTTPRoutes: 'httproutes.gateway.networking.k8s.io'},
   'Storage and settings': {Claims: 'persistentvolumeclaims', Volumes: 'persistentvolumes', ConfigMaps: 'configmaps', Secrets: 'secrets'},
-  Cluster: {Nodes: 'nodes', Namespaces: 'namespaces', 'All resources': 'resources', 'Create an object': 'create'},
+  Cluster: {'Control plane': 'control-plane', Nodes: 'nodes', Namespaces: 'namespaces', 'All resources': 'resources', 'Create an object': 'create'},
 };
 const PAGES = {
   '': overview,
   logs: ({namespace, signal}) => [h('h1', null, 'Logs'), logs({namespace}, signal)],
   create: creator,
+  applications: applicationsPage,
+  deleted,
+  'control-plane': controlPlane,
   resources: async () => {
     await discover();
     const cells = resource => [h('a', {href: `#/${resource.id}`}, resource.resource), resource.kind, resource.group];
@@ -31,7 +38,7 @@ const PAGES = {
   },
 };
 const SHORTCUTS = [[':', 'Go to a resource, by its name or short name'], ['/', 'Filter or search'], ['n', 'Choose a namespace'],
-  ['j, k, arrows', 'Move in a list'], ['Enter', 'Open'], ['1 to 4', 'Tabs of an object'], ['Ctrl+Enter', 'Preview changes of YAML'], ['?', 'This list']];
+  ['j, k, arrows', 'Move in a list'], ['Enter', 'Open'], ['1 to 6', 'Tabs of an object'], ['Ctrl+Enter', 'Preview changes of YAML'], ['?', 'This list']];
 
 const main = h('main.stack', {tabindex: -1});
 const side = h('nav.side', {'aria-label': 'Main'});
@@ -78,7 +85,7 @@ const showShortcuts = () => confirm('Keyboard', table(['Key', 'Action'], SHORTCU
 function onKey(event) {
   if (event.target.matches('input, textarea, select') || event.ctrlKey || event.metaKey || event.altKey || document.querySelector('dialog')) return;
   const action = {':': goTo, '/': () => main.querySelector('[type=search]')?.focus(), n: () => namespace.select(), '?': showShortcuts}[event.key] ??
-    (/^[1-4]$/.test(event.key) && (() => main.querySelectorAll('.tabs a')[event.key - 1]?.click()));
+    (/^[1-6]$/.test(event.key) && (() => main.querySelectorAll('.tabs a')[event.key - 1]?.click()));
   if (!action) return;
   event.preventDefault();
   action();

@@ -2,8 +2,10 @@
 
 import {actions} from './actions.js';
 import {json, linkTo, pathOf, selectorText, watch} from './api.js';
+import {PARTS, applications} from './application.js';
 import {errorBox, fill, h, throttled} from './dom.js';
 import {editor} from './editor.js';
+import {history, missingObject} from './history.js';
 import {logs} from './logs.js';
 import {summary} from './summary.js';
 import {terminal} from './terminal.js';
@@ -18,7 +20,9 @@ function podsOf(resource, {metadata, spec}) {
 }
 
 export async function objectPage(resource, key, tab, signal) {
-  let object = await json(pathOf(resource, key), {signal});
+  const target = {resource: resource.id, ...key};
+  let object = await json(pathOf(resource, key), {signal}).catch(failure => failure.code === 404 ? null : Promise.reject(failure));
+  if (!object) return missingObject(target, signal);
   const [pods, buttons, error, listeners] = [podsOf(resource, object), h('div.bar'), errorBox(), []];
   const isPod = resource.id === 'pods';
   const source = isPod ? {namespace: key.namespace, pod: key.name} : resource.id === 'nodes' ? {node: key.name} : pods;
@@ -27,6 +31,9 @@ export async function objectPage(resource, key, tab, signal) {
     YAML: () => editor(pathOf(resource, key), signal),
     Logs: source && (() => logs(source, signal)),
     Terminal: isPod && (() => terminal(object, signal)),
+    Application: PARTS.includes(resource.id) && (() => applications(key.namespace, signal, `${resource.kind}/${key.name}`)),
+    Applications: resource.id === 'namespaces' && (() => applications(key.name, signal)),
+    History: () => history(target, listeners, signal),
   };
   const names = Object.keys(tabs).filter(name => tabs[name]);
   const current = names.find(name => name.toLowerCase() === tab) ?? 'Summary';

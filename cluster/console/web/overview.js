@@ -1,6 +1,7 @@
 // The first page: what is wrong and why, the numbers of objects, and recent warnings.
 
 import {linkTo, resources, watch} from './api.js';
+import {capacity} from './capacity.js';
 import {errorBox, fill, h, section, throttled} from './dom.js';
 import {PROBLEMS, problemOf, why} from './health.js';
 import {eventTable} from './summary.js';
@@ -47,5 +48,5 @@ export function overview({namespace, signal}) {
   const timer = setInterval(render, ANSWER_LIFETIME);
   signal.addEventListener('abort', () => clearInterval(timer));
   eventTable(warnings, {namespace, fieldSelector: 'type=Warning'}, signal, true);
-  return [h('h1', null, 'Overview'), error, section('Needs attention', problems), cards, section('Recent warnings', warnings)];
+  return [h('h1', null, 'Overview'), error, section('Needs attention', problems), capacity(namespace, signal), cards, section('Recent warnings', warnings)];
 }

@@ -4,6 +4,7 @@ import {linkTo, resourceOf, resources, watch} from './api.js';
 import {charts} from './charts.js';
 import {age, fill, h, section, table, throttled} from './dom.js';
 import {canExplain, problemOf, why} from './health.js';
+import {readable, resourceList} from './units.js';
 
 const SHOWN_EVENTS = 15;
 const SHOWN_PODS = 50;
@@ -61,7 +62,10 @@ function facts({metadata, spec = {}, status = {}}) {
     Addresses: [status.podIPs, spec.clusterIPs, status.loadBalancer?.ingress, status.addresses].flatMap(list)
       .map(own => own.ip ?? own.address ?? own.value ?? own.hostname ?? own).join(', '),
     Ports: list(spec.ports).map(port => `${port.port}/${port.protocol} → ${port.targetPort}`).join(', '),
-    Capacity: pairs(status.capacity),
+    Capacity: resourceList(status.capacity ?? spec.capacity),
+    Allocatable: resourceList(status.allocatable),
+    Requests: resourceList(spec.resources?.requests),
+    Quota: Object.entries(status.hard ?? {}).map(([name, hard]) => `${name} ${readable(name, status.used?.[name] ?? 0)} of ${readable(name, hard)}`).join(', '),
     Taints: list(spec.taints).map(taint => `${taint.key}:${taint.effect}`).join(', '),
     Finalizers: metadata.finalizers?.join(', '),
   };
@@ -70,12 +74,12 @@ function facts({metadata, spec = {}, status = {}}) {
 
 function containers({spec, status}) {
   const statuses = [status.initContainerStatuses, status.containerStatuses].flat().filter(Boolean);
-  const cells = ({name, image}) => {
+  const cells = ({name, image, resources: needs}) => {
     const own = statuses.find(other => other.name === name);
     const [state, details] = Object.entries(own?.state ?? {})[0] ?? ['waiting', {}];
-    return [name, details.reason ?? state, own?.ready ? 'yes' : 'no', own?.restartCount ?? 0, image];
+    return [name, details.reason ?? state, own?.ready ? 'yes' : 'no', own?.restartCount ?? 0, resourceList(needs?.requests), resourceList(needs?.limits), image];
   };
-  return table(['Name', 'State', 'Ready', 'Restarts', 'Image'], [...spec.initContainers ?? [], ...spec.containers].map(cells));
+  return table(['Name', 'State', 'Ready', 'Restarts', 'Requests', 'Limits', 'Image'], [...spec.initContainers ?? [], ...spec.containers].map(cells));
 }
 
 /** `listeners` gets a function to call with each new version of the object. */

@@ -19,6 +19,7 @@ pub fn tests() -> Vec<Trial> {
         group.step("traces", |(cluster, _)| traces::from_request_to_container(cluster)),
         group.step("prometheus", |(cluster, _)| prometheus::sees_a_healthy_cluster(cluster)),
         group.step("console", |(cluster, dir)| console::everyday_tasks(cluster, dir.path())),
+        group.step("console_operations", |(cluster, dir)| console::operations(cluster, dir.path())),
         group.end("log_archive", |(cluster, _dir)| {
             logs::outlive_their_node(&cluster);
             cluster.down_leaves_no_trace();

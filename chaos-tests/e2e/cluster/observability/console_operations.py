@@ -1,0 +1,204 @@
+"""Operations in the console: capacity, the picture of an application, undo, restore, and a failover.
+
+The caller reads the output, and acts on the lines `kill server-2` and `start server-2`.
+"""
+
+import base64
+import contextlib
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+from browser import Browser, until
+
+CHROMIUM, KUBECTL, KUBECONFIG, FOLDER = sys.argv[1:]
+SERVER = "https://10.200.0.11:6443"
+MARKUP = "<img src=x id=injected>"
+APPLICATION = Path(__file__).with_name("console_application.yaml")
+
+
+def kubectl(*words):
+    options = [f"--kubeconfig={KUBECONFIG}", f"--server={SERVER}", f"--cache-dir={FOLDER}/cache", "--namespace=market"]
+    return subprocess.check_output([KUBECTL, *options, *words], text=True)
+
+
+def field(name, path):
+    return kubectl("get", name, "-o", f"jsonpath={{{path}}}")
+
+
+def go(address, *texts):
+    page.evaluate(f"location.hash = '#/{address}'")
+    page.sees(*texts)
+
+
+def text():
+    return page.evaluate("document.body.innerText")
+
+
+def confirm(label, *texts):
+    page.wait(f"{json.dumps(texts)}.every(text => document.querySelector('dialog').innerText.includes(text))")
+    page.click(label)
+
+
+def has_health(expected):
+    script = "Object.fromEntries([...document.querySelectorAll('[data-id]')].map(own => [own.dataset.id, own.dataset.health]))"
+    until(lambda: expected.items() <= page.evaluate(script).items(), text)
+
+
+def sign_in():
+    kubectl("apply", "-f", APPLICATION.with_name("console_routes.yaml"))
+    until(lambda: "httproutes" in kubectl("api-resources", "--api-group=gateway.networking.k8s.io"), lambda: "no HTTPRoutes")
+    kubectl("apply", "-f", APPLICATION)
+    page.call("Page.navigate", url=f"{SERVER}/console/")
+    page.upload(KUBECONFIG)
+    page.sees("Overview")
+
+
+def convert_quantities_and_objects():
+    pod = {
+        "containers": [{"resources": {"requests": {"cpu": "1"}}}, {}],
+        "initContainers": [
+            {"restartPolicy": "Always", "resources": {"requests": {"cpu": "2"}}},
+            {"resources": {"requests": {"cpu": "4"}}},
+        ],
+        "overhead": {"cpu": "500m"},
+    }
+    for module, function, arguments, expected in [
+        ("units", "readable", ["memory", "24681184Ki"], "23.5 GiB"),
+        ("units", "readable", ["requests.storage", "1e9"], "954 MiB"),
+        ("units", "readable", ["cpu", "1994047619n"], "1.99 cores"),
+        ("units", "readable", ["limits.cpu", "10m"], "10 millicores"),
+        ("units", "readable", ["pods", "2k"], "2,000"),
+        ("units", "readable", ["storage", "<unset>"], "<unset>"),
+        ("capacity", "requested", [pod, "cpu"], 6.5),
+        ("capacity", "requested", [{**pod, "resources": {"requests": {"cpu": "8"}}}, "cpu"], 8.5),
+        ("changes", "changedFields", [{"a": [{"b": 1}], "c": 1}, {"a": [{"b": 2}], "c": 1, "d": {}}], ["a[0].b", "d"]),
+        ("changes", "yamlLines", [{"b": [{"c": "1", "d": 1}], "a": "x\ny\n"}], ["a: |", "  x", "  y", "b:", '- c: "1"', "  d: 1"]),
+    ]:
+        found = page.evaluate(f"import('./{module}.js').then(module => module.{function}(...{json.dumps(arguments)}))")
+        assert found == expected, (function, arguments, found)
+
+
+def see_capacity_and_usage():
+    page.sees("cores allocatable", "GiB allocatable", "iB requested", "iB used", "220 allocatable")
+    page.review("capacity")
+    go("nodes/-/node-1", "Allocatable", "GiB")
+    assert field("node/node-1", ".status.capacity.memory") not in text()
+
+
+def see_an_application():
+    go("namespaces/-/market/applications", "Workloads and pods")
+    has_health({"Service/web": "good", "Deployment/web": "good", "Pod/db-0": "good", "PersistentVolumeClaim/data-db-0": "good"})
+    has_health({"Ingress/market": "bad", "Service/search": "bad", "HTTPRoute/orders": "bad"})
+    page.sees("does not exist", "no Gateway has accepted it", "1 GiB")
+    page.review("application")
+    go("services/market/db/application", "Service in market", "data-db-0")
+    page.wait("document.querySelectorAll('.application path').length === 3")
+    assert "Deployment" not in page.evaluate("document.querySelector('.application').innerText")
+    go("ingresses.networking.k8s.io/market/market/application", "Ingress in market", "market.example")
+    kubectl("delete", "service", "web")
+    has_health({"Service/web": "bad"})
+
+
+def restore_a_deleted_object():
+    go("deleted", "Service in market")
+    page.press("/", *"service market")
+    page.wait("document.querySelectorAll('.deletions tbody tr').length === 1")
+    page.review("deleted")
+    page.click("Restore")
+    confirm("Restore", "Restore Service web", "+kind: Service")
+    page.sees("Restored: Service web", "None.")
+    page.click("Service web")
+    page.click("Application", ".tabs a")
+    has_health({"Service/web": "good"})
+
+
+def undo_a_change():
+    kubectl("patch", "configmap/web", "-p", json.dumps({"data": {"greeting": MARKUP}}))
+    go("configmaps/market/web/history", "Changed by", "kubectl-patch", "data.greeting", "-  greeting: Welcome", MARKUP)
+    page.review("history")
+    page.click("Undo")
+    page.sees("+  greeting: Welcome")
+    page.review("undo")
+    assert field("configmap/web", ".data.greeting") == MARKUP
+    assert page.evaluate("!document.querySelector('#injected')")
+    kubectl("label", "configmap/web", "note=meanwhile")
+    page.click("Undo")
+    page.sees("has changed in the meantime")
+    assert field("configmap/web", ".data.greeting") == MARKUP
+    confirm("Undo", "note: meanwhile")
+    page.sees("Undone: ConfigMap web")
+    assert field("configmap/web", ".data.greeting") == "Welcome"
+
+
+def hide_the_values_of_a_secret():
+    old, new = (base64.b64encode(value).decode() for value in (b"first-password", b"second-password"))
+    kubectl("patch", "secret/db", "-p", json.dumps({"data": {"password": new}}))
+    go("secrets/market/db/history", "password: (hidden, changed)")
+    kubectl("delete", "secret/db")
+    page.click("Last state", "summary")
+    page.sees("last-applied-configuration: (hidden)")
+    page.click("Restore")
+    page.sees("+  password: (hidden)")
+    assert not any(value in page.evaluate("document.body.innerHTML") for value in (old, new, "-password"))
+    page.click("Show the values", "label")
+    page.sees(new)
+    page.click("Cancel")
+
+
+def make_server_2_lead():
+    members = json.loads(kubectl("get", "--raw", "/trireme/v1/members"))["members"]
+    member = next(own for own in members if own["addr"].startswith("10.200.0.12:"))
+    if not member["leader"]:
+        # A transfer can time out on a loaded machine. The next call shows the result.
+        with contextlib.suppress(subprocess.CalledProcessError):
+            kubectl("create", "--raw", f"/trireme/v1/members/{member['id']}/lead", "-f", "/dev/null")
+    return member["leader"]
+
+
+def watch_a_failover():
+    until(make_server_2_lead, lambda: "server-2 does not lead")
+    go("control-plane", "server-2 leads. All servers respond. The quorum survives the loss of 1 server.", "are valid", "No rotation")
+    page.wait("document.querySelectorAll('.servers .gauge').length === 3")
+    page.review("control-plane")
+    print("kill server-2", flush=True)
+    page.sees("leads. No response from server-2. The next failure ends the quorum.")
+    leader = page.evaluate("document.querySelector('.servers tr:has(strong) td').innerText")
+    assert leader in ("server-1", "server-3"), leader
+    page.wait(r"document.querySelector('.servers').innerText.match(/\b0 entries/g).length === 2")
+    page.review("failover")
+    print("start server-2", flush=True)
+    page.wait("document.querySelector('.verdict').innerText.includes('All servers respond')")
+
+
+def see_which_rights_are_missing():
+    request = Path(FOLDER, "token-request.json")
+    request.write_text(json.dumps({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}}))
+    token = json.loads(kubectl("create", "--raw", "/api/v1/namespaces/market/serviceaccounts/default/token", "-f", request))
+    page.click("Sign out")
+    page.fill("[type=password]", token["status"]["token"])
+    page.press("Enter")
+    page.sees("You may not see the servers", "/trireme/v1/members", "You may not see the backups", "You may not see the certificates")
+    page.review("forbidden")
+
+
+page = Browser(CHROMIUM, f"{FOLDER}/operations-profile")
+try:
+    for task in (
+        sign_in,
+        convert_quantities_and_objects,
+        see_capacity_and_usage,
+        see_an_application,
+        restore_a_deleted_object,
+        undo_a_change,
+        hide_the_values_of_a_secret,
+        watch_a_failover,
+        see_which_rights_are_missing,
+    ):
+        print("   ", task.__name__.replace("_", " "), flush=True)
+        task()
+    assert not page.errors, page.errors
+    kubectl("delete", "--wait=false", "namespace/market", "crd/httproutes.gateway.networking.k8s.io")
+finally:
+    page.close()

@@ -1,0 +1,128 @@
+// Draws applications, from their routes to Services, pods and volumes, and keeps them current.
+
+import {json, linkTo, resourceOf, resources, watch} from './api.js';
+import {findApplications} from './application_graph.js';
+import {errorBox, fill, h, section, throttled} from './dom.js';
+import {problemOf} from './health.js';
+import {plural} from './units.js';
+
+/**
+ * @typedef {import('./application_graph.js').Box} Box
+ * @typedef {import('./application_graph.js').Application} Application
+ */
+
+/** Resources whose objects are in the picture. */
+export const PARTS = ['ingresses.networking.k8s.io', 'httproutes.gateway.networking.k8s.io', 'services', 'deployments.apps', 'statefulsets.apps',
+  'daemonsets.apps', 'pods', 'persistentvolumeclaims'];
+/** Resources between pods and their workloads. Only their metadata is needed. */
+const OWNERS = ['replicasets.apps', 'jobs.batch'];
+const COLUMNS = ['Routes', 'Services', 'Workloads and pods', 'Volumes'];
+const SHOWN_APPLICATIONS = 30;
+
+/**
+ * Returns the SVG path from the right of one element to the left of another.
+ * @param {DOMRect} frame
+ * @param {DOMRect} from
+ * @param {DOMRect} to
+ */
+function curve(frame, from, to) {
+  const [x1, y1, x2, y2] = [from.right - frame.x, from.y + from.height / 2 - frame.y, to.x - frame.x, to.y + to.height / 2 - frame.y];
+  return `M${x1},${y1} C${(x1 + x2) / 2},${y1} ${(x1 + x2) / 2},${y2} ${x2 - 5},${y2} H${x2} m-5,-4 l5,4 l-5,4`;
+}
+
+/**
+ * Returns the picture, and a function that draws its lines once it has a size.
+ * @param {Application} application
+ * @param {string} namespace
+ * @param {string} [focus]
+ */
+function picture({boxes, edges}, namespace, focus) {
+  /** @type {Map<Box, Element>} */
+  const elements = new Map();
+  /** @type {(box: Box, isRow: boolean) => Element} */
+  const part = (box, isRow) => {
+    const {target, health, state, detail} = box;
+    const resource = !box.isMissing && resourceOf({apiVersion: target.apiVersion, kind: target.kind});
+    // Replaces the lines on narrow screens and for screen readers.
+    const next = edges.filter(edge => edge.from === box).map(({to}) => `${to.target.kind} ${to.target.name}`).join(', ');
+    const element = h('div.part', {'data-id': box.id, 'data-health': health, 'aria-current': box.id === focus && 'true'},
+      !isRow && h('div.muted.kind', null, target.kind),
+      resource ? h('a', {href: linkTo(resource, {namespace: target.namespace ?? namespace, name: target.name})}, target.name) : target.name,
+      h('div.state', null, state && h(`span.${health}`, null, state), detail && h('span.muted', null, detail)),
+      next && h('div.next.muted', null, `→ ${next}`));
+    elements.set(box, element);
+    return element;
+  };
+  /** @param {Box} box */
+  const frame = box => h('div.box', {'data-health': box.health}, part(box, false), box.pods?.map(pod => part(pod, true)),
+    !!box.hiddenPods && h('div.part.muted', null, `and ${plural(box.hiddenPods, 'more pod')}`));
+  const lines = h('svg', {'aria-hidden': 'true'});
+  const element = h('div.application', null, lines, COLUMNS.map((title, column) => {
+    const own = boxes.filter(box => box.column === column);
+    return h(own.length ? 'div.column' : 'div.column.empty', null, h('h3', null, title), own.length ? own.map(frame) : h('p.muted', null, 'None'));
+  }));
+  /** @param {Box} box */
+  const place = box => (elements.get(box) ?? element).getBoundingClientRect();
+  const draw = () => fill(lines, edges.map(({from, to}) =>
+    h(to.health === 'bad' ? 'path.bad' : 'path', {d: curve(element.getBoundingClientRect(), place(from), place(to))})));
+  return {element, draw};
+}
+
+/** @param {Application} application */
+const titleOf = ({boxes}) => (boxes.find(box => box.pods) ?? boxes[0]).target.name;
+
+/** @param {Application} application */
+const isBroken = ({boxes}) => +boxes.some(box => [box, ...box.pods ?? []].some(own => own.health === 'bad'));
+
+/**
+ * Returns the applications of a namespace; with a `focus` such as `Service/web`, only that of this object.
+ * @param {string} namespace
+ * @param {AbortSignal} signal
+ * @param {string} [focus]
+ */
+export function applications(namespace, signal, focus) {
+  const [element, error, forbidden] = [h('div.stack', null, h('p.muted', null, 'Loading…')), errorBox(), h('p.muted', {hidden: true})];
+  /** @type {Map<any, {rows: Map<string, any>, columns: any[], error: import('./poll.js').Failure | null} | null>} */
+  const watched = new Map([...PARTS, ...OWNERS].filter(id => resources.has(id)).map(id => [resources.get(id), null]));
+  /** @type {ReturnType<typeof picture>[]} */
+  let pictures = [];
+  let shown = '';
+  const draw = () => pictures.forEach(own => own.draw());
+  const render = throttled(() => {
+    if (![...watched.values()].every(Boolean)) return;
+    const denied = [...watched].filter(([, list]) => list?.error?.code === 403).map(([resource]) => resource.resource);
+    fill(forbidden, `The picture is incomplete: you may not list ${denied.join(', ')}.`).hidden = !denied.length;
+    error.textContent = [...watched.values()].find(list => list?.error && list.error.code !== 403)?.error?.message ?? '';
+    const lists = Object.fromEntries([...watched].map(([resource, list]) => [resource.kind, list?.columns.length ?
+      [...list.rows.values()].map(row => ({object: row.object, problem: problemOf(resource, list.columns, row)})) : undefined]));
+    const all = findApplications(lists, focus).sort((a, b) => isBroken(b) - isBroken(a) || titleOf(a).localeCompare(titleOf(b)));
+    const visible = all.slice(0, SHOWN_APPLICATIONS);
+    const content = JSON.stringify([all.length, visible]);
+    if (content === shown) return;
+    shown = content;
+    const focused = document.activeElement instanceof HTMLAnchorElement && element.contains(document.activeElement) && document.activeElement.hash;
+    pictures = visible.map(application => picture(application, namespace, focus));
+    fill(element, pictures.map((own, index) => section(titleOf(visible[index]), own.element)),
+      !all.length && h('p.muted', null, focus ? 'No workload uses this object.' : `The namespace ${namespace} has no routes, Services or workloads.`),
+      all.length > visible.length && h('p.muted', null, `${all.length - visible.length} more: each Service and workload has its picture in the tab Application.`));
+    draw();
+    if (focused) [...element.querySelectorAll('a')].find(link => link.hash === focused)?.focus({preventScroll: true});
+  }, 300);
+  watched.forEach((_, resource) => {
+    const selection = {namespace, labelSelector: '', fieldSelector: '', isWhole: PARTS.includes(resource.id)};
+    watch(resource, selection, signal, (/** @type {any} */ list) => { watched.set(resource, list); render(); });
+  });
+  const sizes = new ResizeObserver(draw);
+  sizes.observe(element);
+  signal.addEventListener('abort', () => sizes.disconnect());
+  return [error, forbidden, element];
+}
+
+/** @param {{namespace: string, signal: AbortSignal}} context */
+export async function applicationsPage({namespace, signal}) {
+  if (namespace) return [h('h1', null, `Applications in ${namespace}`), applications(namespace, signal)];
+  /** @type {{items: any[]}} */
+  const {items} = await json('/api/v1/namespaces', {signal}).catch(error => error.code === 403 ? {items: []} : Promise.reject(error));
+  return [h('h1', null, 'Applications'), h('p.muted', null, items.length ? 'Choose a namespace.' : 'You may not list namespaces: enter one above.'),
+    h('div.cards.names', null, items.map(({metadata}) => h('a.panel', {href: linkTo(resources.get('namespaces'), metadata, 'applications')}, metadata.name)))];
+}

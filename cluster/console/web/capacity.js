@@ -1,0 +1,94 @@
+// CPU, memory and pods on the overview: used, requested, and allocatable on the nodes.
+
+import {json, query} from './api.js';
+import {bytes, h, section} from './dom.js';
+import {notice, poll, update} from './poll.js';
+import {cores, count, quantity} from './units.js';
+
+/** Requests are summed only up to this number of pods, as that needs their whole objects. */
+const MAX_PODS = 1000;
+const TIMING = {interval: 15000, timeout: 60000};
+const METRICS = '/apis/metrics.k8s.io/v1beta1';
+
+/**
+ * @param {any[]} items
+ * @param {(item: any) => number} amountOf
+ * @returns {number}
+ */
+const sum = (items, amountOf) => items.reduce((total, item) => total + amountOf(item), 0);
+
+/**
+ * Returns the amount of a resource that the scheduler reserves for a pod.
+ * @param {any} spec
+ * @param {string} resource
+ */
+export function requested(spec, resource) {
+  /** @param {any} owner */
+  const request = owner => quantity(owner.resources?.requests?.[resource] ?? 0);
+  let [sidecars, duringInit] = [0, 0];
+  for (const container of spec.initContainers ?? []) {
+    duringInit = Math.max(duringInit, sidecars + request(container));
+    if (container.restartPolicy === 'Always') sidecars += request(container);
+  }
+  return (request(spec) || Math.max(duringInit, sidecars + sum(spec.containers, request))) + quantity(spec.overhead?.[resource] ?? 0);
+}
+
+/**
+ * Returns a bar that shows a share.
+ * @param {number} share from 0 to 1
+ */
+export function gauge(share) {
+  const level = h(share >= 0.9 ? 'span.bad' : 'span');
+  level.style.width = `${Math.min(100, 100 * share).toFixed(1)}%`;
+  return h('div.gauge', {'aria-hidden': 'true'}, level);
+}
+
+/**
+ * @param {string} title
+ * @param {(amount: number) => string} format
+ * @param {number | undefined} total
+ * @param {Record<string, number | undefined>} amounts by label
+ */
+function card(title, format, total, amounts) {
+  const rows = Object.entries(amounts).flatMap(([label, amount]) => amount === undefined ? [] : [
+    h('div.bar', null, h('span.grow', null, `${format(amount)} ${label}`), !!total && h('span.muted', null, `${Math.round(100 * amount / total)}%`)),
+    !!total && gauge(amount / total)]);
+  return (rows.length > 0 || total !== undefined) && section(title, total !== undefined && h('p.muted', null, `${format(total)} allocatable`), rows);
+}
+
+/**
+ * Returns the figures of the cluster, or the share that a namespace has of it.
+ * @param {string} namespace
+ * @param {AbortSignal} signal
+ */
+export function capacity(namespace, signal) {
+  const element = h('div.stack');
+  const scope = namespace ? `/namespaces/${encodeURIComponent(namespace)}` : '';
+  const placed = query({fieldSelector: 'spec.nodeName!=,status.phase!=Succeeded,status.phase!=Failed', limit: MAX_PODS});
+  /** @param {string} path */
+  const list = path => poll(own => json(path, {signal: own}), TIMING, signal, render);
+  const [nodes, pods, metrics] = ['/api/v1/nodes', `/api/v1${scope}/pods?${placed}`, `${METRICS}${scope}/${namespace ? 'pods' : 'nodes'}`].map(list);
+
+  function render() {
+    /** @type {any[] | undefined} */
+    const ready = nodes.value?.items.filter((/** @type {any} */ node) =>
+      node.status.conditions?.some((/** @type {any} */ own) => own.type === 'Ready' && own.status === 'True'));
+    const isPartial = !!pods.value?.metadata.continue;
+    const all = isPartial ? undefined : pods.value?.items;
+    /** @param {string} resource */
+    const total = resource => ready && sum(ready, node => quantity(node.status.allocatable?.[resource] ?? 0));
+    /** @param {string} resource */
+    const amounts = resource => ({
+      used: metrics.value && sum(metrics.value.items, item => sum(item.containers ?? [item], own => quantity(own.usage[resource] ?? 0))),
+      requested: all && sum(all, pod => requested(pod.spec, resource)),
+    });
+    const notices = [notice(nodes, 'the capacity', 'list nodes'), notice(pods, 'the requests', 'list pods'),
+      notice(metrics, 'the usage', `list ${namespace ? 'pods' : 'nodes'} in metrics.k8s.io`)];
+    update(element,
+      h('div.cards.wide', null, card('CPU', cores, total('cpu'), amounts('cpu')), card('Memory', bytes, total('memory'), amounts('memory')),
+        card('Pods', count, total('pods'), {'on nodes': all?.length})),
+      notices.filter((_, index) => [nodes, pods, metrics][index].error),
+      isPartial && h('p.muted', null, `Requests are not summed for more than ${count(MAX_PODS)} pods.`));
+  }
+  return element;
+}

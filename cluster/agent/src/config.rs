@@ -41,12 +41,16 @@ pub struct AgentConfig {
     pub log_retention: Retention,
     /// Archive to which all logs are copied.
     pub log_archive: Option<Arc<dyn Archive>>,
+    /// Time for which the data of deleted local volumes is kept.
+    pub volume_retention: Duration,
     /// Listen address of the agent's HTTPS server; its port is published in the Node object.
     pub listen: SocketAddr,
     /// Serving certificate, updated on renewal. While there is none, connections are refused.
     pub tls: watch::Receiver<Option<ServingIdentity>>,
     /// Labels of the Node besides the well-known ones.
     pub labels: BTreeMap<String, String>,
+    /// Annotations of the Node besides the agent's own.
+    pub annotations: BTreeMap<String, String>,
     /// Taints added at registration only.
     pub taints: Vec<Taint>,
     pub cloud: CloudProvider,

@@ -16,7 +16,9 @@ const SERVER: [&str; 6] =
     ["store", KUBECONFIG_FILE, "process.json", "encryption-provider-config.yaml", "pki", MEMBER_FILE];
 /// Prefixes of the directories in which a recovery or restore keeps other copies of the store.
 const STORE_COPIES: [&str; 3] = ["store.before-", "store.founding", "store.recovered"];
-const AGENT: [&str; 18] = [
+const AGENT: [&str; 19] = [
+    // Data of deleted volumes: without an agent, it would never expire.
+    "local-volumes/.kept",
     "cri",
     "pods",
     "plugins",
@@ -131,5 +133,16 @@ mod tests {
         };
         assert_eq!(left(false), [dir.join("backups"), dir.join("store.bak")]);
         assert_eq!(left(true), [dir.join("store.bak")]);
+    }
+
+    #[test]
+    fn data_of_deleted_volumes_needs_no_purge() {
+        let temporary = tempfile::tempdir().unwrap();
+        let dir = temporary.path();
+        for volume in ["local-volumes/a", "local-volumes/.kept/kept-1-b"] {
+            std::fs::create_dir_all(dir.join(volume)).unwrap();
+        }
+        remove(dir, AGENT.into_iter().map(|name| dir.join(name)), false).unwrap();
+        assert_eq!(entries(&dir.join("local-volumes")).unwrap(), [dir.join("local-volumes/a")]);
     }
 }

@@ -3,13 +3,13 @@
 //! Images that a container or pod of this node needs are never removed, nor those built into the program.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use runtime::{ImageError, NeededImages, Removal, Runtime};
 
 use super::{ImageManager, is_built_in};
+use crate::volumes::KeptVolumes;
 
 /// Check interval. The disk is also checked after every pull.
 const PERIOD: Duration = Duration::from_secs(300);
@@ -150,16 +150,20 @@ fn in_use(images: &ImageManager) -> BTreeSet<String> {
     used
 }
 
-/// Removes unused images periodically. Never returns.
-pub async fn run(images: Arc<ImageManager>, policy: Policy) {
+/// Removes unused images periodically. On a full disk, the data of deleted volumes goes first. Never returns.
+pub async fn run(images: &ImageManager, policy: &Policy, kept: &KeptVolumes) {
     let mut image_use = ImageUse::new(Timestamp::now());
     let mut failed_before = false;
     loop {
         let now = Timestamp::now();
-        let mut unused = image_use.update(&images, now);
+        let mut unused = image_use.update(images, now);
         unused.retain(|image| !policy.shared_disk || images.records.was_pulled(&image.id));
-        let disk = Disk::measure(&images.runtime, &policy).await;
-        let outcome = execute(&images, plan(unused, disk, &policy, image_use.began, now), disk).await;
+        let disk = Disk::measure(&images.runtime, policy).await;
+        let plan = plan(unused, disk, policy, image_use.began, now);
+        if plan.to_free > 0 && kept.evict_oldest(images.runtime.root()).await {
+            continue;
+        }
+        let outcome = execute(images, plan, disk).await;
         if let Err(message) = &outcome {
             tracing::warn!("image garbage collection: {message}");
             if failed_before {

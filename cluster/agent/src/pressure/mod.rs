@@ -31,6 +31,7 @@ use crate::pod::spec::Role;
 use crate::pod::state::{FailureCause, PodFailure};
 use crate::pod::workers::{PodView, PodWorkers, WorkerHandle};
 use crate::pod::{qos, spec, total};
+use crate::volumes::KeptVolumes;
 use observe::MemoryStalls;
 use plan::{History, Observations, Relief};
 use rank::{Amounts, ContainerUsage, Usage};
@@ -38,6 +39,8 @@ pub use threshold::{Amount, Eviction, EvictionOptions, Signal, Threshold};
 
 /// Time to wait for an evicted pod to end before the next one is evicted.
 const EVICTION_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for which the removal of a deleted volume's data may delay the check of memory and PIDs.
+const KEPT_DATA_TIMEOUT: Duration = Duration::from_secs(1);
 /// Grace period of pods evicted under a hard threshold, in seconds.
 const HARD_GRACE_S: i64 = 1;
 
@@ -74,6 +77,7 @@ pub struct EvictionManager {
     pub disk_usage: Arc<DiskUsageProvider>,
     /// Data directory of the agent.
     pub data_dir: PathBuf,
+    pub kept_volumes: KeptVolumes,
     pub log_history: LogHistory,
     pub events: EventRecorder,
     pub metrics: Metrics,
@@ -96,7 +100,7 @@ impl EvictionManager {
         }
         let mut stalls = stalls.ok();
         loop {
-            let observed = self.observe();
+            let observed = self.observe_without_kept_data().await;
             let plan = plan::plan(&self.settings, &mut history, &observed, now());
             self.pressures.send_if_modified(|p| std::mem::replace(p, plan.pressures) != plan.pressures);
             let mut relief = None;
@@ -126,6 +130,37 @@ impl EvictionManager {
         observe::observe(&self.runtime, &self.data_dir)
     }
 
+    /// Measures the resources, after the data of deleted volumes has made room: it must cause no pressure.
+    async fn observe_without_kept_data(&self) -> Observations {
+        loop {
+            let mut observed = self.observe();
+            let evict = async {
+                for signal in plan::short_disks(&self.settings, &observed) {
+                    if self.evict_kept_data(signal).await {
+                        return true;
+                    }
+                }
+                false
+            };
+            let evicted = tokio::time::timeout(KEPT_DATA_TIMEOUT, evict).await;
+            match evicted {
+                Ok(true) => {}
+                Ok(false) => return observed,
+                // The removal continues. The next check measures the disks again.
+                Err(_) => {
+                    observed.retain(|signal, _| !signal.is_disk());
+                    return observed;
+                }
+            }
+        }
+    }
+
+    /// See [`KeptVolumes::evict_oldest`].
+    async fn evict_kept_data(&self, signal: Signal) -> bool {
+        let is_of_images = matches!(signal, Signal::ImageFsAvailable | Signal::ImageFsInodesFree);
+        self.kept_volumes.evict_oldest(if is_of_images { self.runtime.root() } else { &self.data_dir }).await
+    }
+
     /// Evicts pods that exceed their own disk limits. Returns whether there were any.
     async fn enforce_limits(&self) -> bool {
         let mut any = false;
@@ -151,6 +186,10 @@ impl EvictionManager {
         let resource = signal.resource();
         self.events.node(true, "EvictionThresholdMet", format!("Attempting to reclaim {resource}"));
         if signal.is_disk() {
+            // Above the threshold, but below its minimum reclaim, there may be kept data again.
+            if self.evict_kept_data(signal).await {
+                return Relief::Reclaimed;
+            }
             let removed =
                 reclaim::remove_unused(&self.runtime, &self.workers, &self.images, &self.log_history).await;
             if removed || plan::is_relieved(&self.settings, &self.observe()) {

@@ -120,6 +120,12 @@ pub fn is_relieved(settings: &Eviction, observed: &Observations) -> bool {
     !settings.thresholds.iter().any(|threshold| is_met(threshold, observed, true))
 }
 
+/// Returns the signals of disks that are below a threshold, with or without a grace period.
+pub fn short_disks(settings: &Eviction, observed: &Observations) -> Vec<Signal> {
+    let met = settings.thresholds.iter().filter(|threshold| is_met(threshold, observed, false));
+    met.map(|threshold| threshold.signal).filter(|signal| signal.is_disk()).collect()
+}
+
 fn is_met(threshold: &Threshold, observed: &Observations, with_reclaim: bool) -> bool {
     let Some(seen) = observed.get(&threshold.signal) else { return false };
     let more = if with_reclaim { threshold.reclaim.of(seen.capacity) } else { 0 };

@@ -1,27 +1,52 @@
-//! `PUT` and `DELETE /localVolumes/NAME`: creates or removes the directory of a local volume, for the cluster's
-//! provisioner.
+//! Directories of local volumes, for the cluster's provisioner.
+//!
+//! - `PUT /localVolumes/NAME` creates one, and returns its `path`.
+//! - `DELETE /localVolumes/NAME` removes it; with `keep=true`, its data is kept for a time.
+//! - `PUT /localVolumes/NAME/restore` moves kept data back, or returns the reason in `missing`. It has a path of its own, because
+//!   release 0.2 would ignore a parameter and create an empty directory.
 
-use http::{Method, Response, StatusCode};
+use std::io;
 
-use super::response::{Body, json, text};
-use crate::volumes::{Layout, local};
+use axum::Router;
+use axum::extract::{Path, State};
+use axum::response::Response;
+use axum::routing::put;
+use http::{StatusCode, Uri};
+use serde_json::{Value, json};
 
-/// `PUT` returns the path of the directory on this node.
-pub async fn serve(layout: &Layout, method: &Method, name: String) -> Response<Body> {
-    let (layout, creates) = (layout.clone(), method == Method::PUT);
-    let work = move || match creates {
-        true => local::create(&layout, &name).map(|path| serde_json::json!({ "path": path })),
-        false => local::remove(&layout, &name).map(|()| serde_json::json!({})),
+use super::response::{self, Query, text};
+use crate::volumes::KeptVolumes;
+
+/// Returns the routes below `/localVolumes`.
+pub fn router<S>(volumes: KeptVolumes) -> Router<S> {
+    Router::new()
+        .route("/{name}", put(create).delete(delete))
+        .route("/{name}/restore", put(restore))
+        .with_state(volumes)
+}
+
+async fn create(volumes: State<KeptVolumes>, name: Path<String>) -> Response {
+    respond(volumes.create(&name).await.map(|path| json!({ "path": path })))
+}
+
+async fn delete(volumes: State<KeptVolumes>, name: Path<String>, uri: Uri) -> Response {
+    let keeps_data = Query::of(&uri).flag(&["keep"]);
+    respond(volumes.delete(&name, keeps_data).await.map(|()| json!({})))
+}
+
+async fn restore(volumes: State<KeptVolumes>, name: Path<String>) -> Response {
+    respond(volumes.restore(&name).await.map(|outcome| json!({ "missing": outcome.err() })))
+}
+
+fn respond(result: io::Result<Value>) -> Response {
+    let error = match result {
+        Ok(body) => return response::json(&body),
+        Err(error) => error,
     };
-    match tokio::task::spawn_blocking(work).await {
-        Ok(Ok(result)) => json(&result),
-        Ok(Err(e)) if e.kind() == std::io::ErrorKind::InvalidInput => {
-            text(StatusCode::BAD_REQUEST, &e.to_string())
-        }
-        Ok(Err(e)) if e.kind() == std::io::ErrorKind::ResourceBusy => {
-            text(StatusCode::CONFLICT, &e.to_string())
-        }
-        Ok(Err(e)) => text(StatusCode::INTERNAL_SERVER_ERROR, &e.to_string()),
-        Err(e) => text(StatusCode::INTERNAL_SERVER_ERROR, &e.to_string()),
-    }
+    let code = match error.kind() {
+        io::ErrorKind::InvalidInput => StatusCode::BAD_REQUEST,
+        io::ErrorKind::ResourceBusy => StatusCode::CONFLICT,
+        _ => StatusCode::INTERNAL_SERVER_ERROR,
+    };
+    text(code, &error.to_string())
 }

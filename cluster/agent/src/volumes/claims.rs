@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use api::annotations::{DATA_REQUESTED, DATA_RESTORED, RESTORE_DATA};
 use client::volumes::{claim_of, claim_ref, fits_node, is_bound, is_made_for, volume_name};
 use k8s_openapi::api::core::v1::{
     CSIPersistentVolumeSource, Node, PersistentVolume, PersistentVolumeClaim, Pod, Volume,
@@ -33,6 +34,12 @@ pub enum ClaimError {
     OtherNode(String),
     #[error("persistentvolume \"{0}\" has an unsupported type: use csi, local, nfs, iscsi or hostPath")]
     Unsupported(String),
+    #[error("persistentvolume \"{0}\" waits for its data to be restored")]
+    Restoring(String),
+    #[error(
+        "the data of persistentvolume \"{volume}\" was not restored: {reason}. Delete its claim to start with an empty volume"
+    )]
+    NotRestored { volume: String, reason: String },
     #[error("volume {volume} has volumeMode {mode}, but is specified in {field}")]
     Mode { volume: String, mode: &'static str, field: &'static str },
     #[error("API request failed: {0}")]
@@ -178,6 +185,7 @@ fn backing(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<B
         return Ok(Backing::HostPath { path: host.path, kind: host.type_.unwrap_or_default() });
     }
     if let Some(local) = has.local {
+        check_restored(volume, name)?;
         return Ok(Backing::Local(LocalVolume {
             path: PathBuf::from(local.path),
             is_block,
@@ -200,6 +208,15 @@ fn backing(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<B
         size,
         claim: Some(Box::new(claim.clone())),
     })))
+}
+
+/// Fails for a volume that was created again after its deletion, until its data is back.
+fn check_restored(volume: &PersistentVolume, name: String) -> Result<(), ClaimError> {
+    match volume.metadata.annotations.as_ref().and_then(|all| all.get(RESTORE_DATA)).map(String::as_str) {
+        None | Some(DATA_RESTORED) => Ok(()),
+        Some(DATA_REQUESTED) => Err(ClaimError::Restoring(name)),
+        Some(reason) => Err(ClaimError::NotRestored { volume: name, reason: reason.to_owned() }),
+    }
 }
 
 fn is_read_only(backing: &Backing) -> bool {
@@ -291,6 +308,21 @@ mod tests {
         ] {
             let claim = of(json!({"spec": {"accessModes": [mode]}}));
             assert_eq!(is_exclusive(&claim, backing), expected, "{mode} {backing:?}");
+        }
+    }
+
+    #[test]
+    fn a_recreated_local_volume_needs_its_data() {
+        let claim: PersistentVolumeClaim = of(json!({"metadata": {"uid": "c-uid"}}));
+        for (answer, expected) in [
+            (DATA_RESTORED, "usable"),
+            (DATA_REQUESTED, "waits"),
+            ("it expired", "not restored: it expired."),
+        ] {
+            let volume = of(json!({"metadata": {"annotations": {RESTORE_DATA: answer}},
+                "spec": {"local": {"path": "/d"}, "claimRef": {"uid": "c-uid"}}}));
+            let found = backing(&volume, &claim).map_or_else(|e| e.to_string(), |_| "usable".to_owned());
+            assert!(found.contains(expected), "{found}");
         }
     }
 

@@ -15,20 +15,19 @@ use super::layout::Layout;
 /// Name prefix of directories that are being removed.
 const REMOVED: &str = ".removed-";
 
-/// Directory of a volume; `None` if `volume` is not a valid name.
-fn volume_dir(layout: &Layout, volume: &str) -> Option<PathBuf> {
+/// Returns the directory of a volume. Fails with `InvalidInput` if `volume` is not a valid name.
+pub fn volume_dir(layout: &Layout, volume: &str) -> io::Result<PathBuf> {
     let mut parts = Path::new(volume).components();
     let plain = matches!((parts.next(), parts.next()), (Some(Component::Normal(one)), None) if one == volume);
-    (plain && !volume.starts_with('.')).then(|| layout.local_volumes().join(volume))
-}
-
-fn invalid_name(volume: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidInput, format!("invalid volume name {volume:?}"))
+    if !plain || volume.starts_with('.') {
+        return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("invalid volume name {volume:?}")));
+    }
+    Ok(layout.local_volumes().join(volume))
 }
 
 /// Creates a volume's directory, writable for all users, and returns its path. Blocking.
 pub fn create(layout: &Layout, volume: &str) -> io::Result<PathBuf> {
-    let dir = volume_dir(layout, volume).ok_or_else(|| invalid_name(volume))?;
+    let dir = volume_dir(layout, volume)?;
     fs::create_dir_all(&dir)?;
     fs::set_permissions(&dir, fs::Permissions::from_mode(0o777))?;
     Ok(dir)
@@ -48,37 +47,38 @@ pub fn link(layout: &Layout, uid: &str, name: &str, path: &Path) -> io::Result<(
     }
 }
 
-/// Uid of a pod that uses `dir`, or something in it.
-fn find_user(layout: &Layout, dir: &Path) -> io::Result<Option<String>> {
+/// Fails with `ResourceBusy` if a pod uses a volume, or something in it. The caller holds [`Layout::local`]. Blocking.
+pub fn check_unused(layout: &Layout, volume: &str) -> io::Result<()> {
+    let dir = volume_dir(layout, volume)?;
     for uid in layout.known_pods()? {
         let links = match fs::read_dir(layout.local_links(&uid)) {
             Err(e) if e.kind() == io::ErrorKind::NotFound => continue,
             other => other?,
         };
         for link in links {
-            if fs::read_link(link?.path())?.starts_with(dir) {
-                return Ok(Some(uid));
+            if fs::read_link(link?.path())?.starts_with(&dir) {
+                let message = format!("volume {volume} is in use by the pod with uid {uid}");
+                return Err(io::Error::new(io::ErrorKind::ResourceBusy, message));
             }
         }
     }
-    Ok(None)
+    Ok(())
+}
+
+/// Renames a volume's directory, if it exists. Fails with `ResourceBusy` while a pod uses it. Blocking.
+pub fn move_away(layout: &Layout, volume: &str, to: &Path) -> io::Result<()> {
+    let _guard = layout.local.lock();
+    check_unused(layout, volume)?;
+    match fs::rename(volume_dir(layout, volume)?, to) {
+        Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
+        _ => Ok(()),
+    }
 }
 
 /// Removes a volume's directory, if it exists. Fails with `ResourceBusy` while a pod uses it. Blocking.
 pub fn remove(layout: &Layout, volume: &str) -> io::Result<()> {
-    let dir = volume_dir(layout, volume).ok_or_else(|| invalid_name(volume))?;
     let removed = layout.local_volumes().join(format!("{REMOVED}{volume}"));
-    {
-        let _guard = layout.local.lock();
-        if let Some(uid) = find_user(layout, &dir)? {
-            let message = format!("volume {volume} is in use by the pod with uid {uid}");
-            return Err(io::Error::new(io::ErrorKind::ResourceBusy, message));
-        }
-        match fs::rename(&dir, &removed) {
-            Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
-            _ => {}
-        }
-    }
+    move_away(layout, volume, &removed)?;
     remove_tree(&removed)
 }
 

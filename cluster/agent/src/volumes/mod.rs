@@ -8,8 +8,9 @@
 //! - `certificates`: pod certificates; `trust_bundle`: files from ClusterTrustBundles (pure); `pem`: their encoding
 //! - [`empty_dir`], `host_path`, `nfs`, [`iscsi`]; `claims`: persistent volumes; `expand`: their expansion; `in_use`:
 //!   volumes in use, as reported to the cluster
-//! - `local_volume`: PersistentVolumes of type `local`; `local_device`: those on block devices; [`local`]: those of the
+//! - `local_volume`: PersistentVolumes of type `local`; `local_device`: those on block devices; `local`: those of the
 //!   node's own provisioner; `file_system`: formatting and mounting of devices; `programs`: programs of the machine
+//! - `kept`: data of deleted local volumes; `kept_entry`: its records (pure)
 //! - `by_claim`: persistent volumes under their own names, for backup programs
 //! - [`csi`]: volumes of CSI drivers; `ownership`: `fsGroup`; [`stats`]: usage of volumes; `record`: locations of a
 //!   pod's volumes, for an agent that starts while no API server answers; `path`: one location, and its check
@@ -30,9 +31,11 @@ mod file_system;
 mod host_path;
 mod in_use;
 pub mod iscsi;
+mod kept;
+mod kept_entry;
 mod large;
 pub mod layout;
-pub mod local;
+mod local;
 mod local_device;
 mod local_volume;
 mod nfs;
@@ -74,6 +77,7 @@ use external::{ExternalSource, ResolvedVolume};
 use host_path::HostPathError;
 pub use in_use::VolumesInUse;
 use iscsi::{Iscsi, IscsiError, IscsiVolume};
+pub use kept::{KeptVolumes, VOLUME_RETENTION};
 use large::LargeVolumes;
 pub use layout::Layout;
 use local_volume::LocalVolumeError;

@@ -117,6 +117,73 @@ async fn local_volumes_are_not_removed_while_in_use() {
     assert!(!dir.exists());
 }
 
+/// Creates a volume with a file of `mib` MiB, and deletes it so that its data is kept. Returns the path of the file.
+async fn keep_volume(node: &Node, name: &str, mib: usize) -> std::path::PathBuf {
+    assert_eq!(ask(node, "PUT", &format!("/localVolumes/{name}"), true).await.0, 200);
+    let file = node.dir.join(format!("agent/local-volumes/{name}/rows"));
+    fs::write(&file, vec![1; mib << 20]).unwrap();
+    assert_eq!(ask(node, "DELETE", &format!("/localVolumes/{name}?keep=true"), true).await.0, 200);
+    assert!(!file.exists());
+    file
+}
+
+async fn restore(node: &Node, name: &str) -> Value {
+    let (status, answer) = ask(node, "PUT", &format!("/localVolumes/{name}/restore"), true).await;
+    assert_eq!(status, 200, "{answer}");
+    serde_json::from_str::<Value>(&answer).unwrap()["missing"].take()
+}
+
+fn free_mib(node: &Node) -> usize {
+    rustix::fs::statvfs(&node.dir).map(|disk| (disk.f_bavail * disk.f_frsize) >> 20).unwrap() as usize
+}
+
+/// Fills the disk until `mib` MiB are free, in one step.
+fn fill_disk(node: &Node, mib: usize) {
+    let (file, bytes) = (fs::File::create(node.dir.join("ballast")).unwrap(), (free_mib(node) - mib) << 20);
+    rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), 0, bytes as u64).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_oldest_kept_data_makes_room_before_any_pressure() {
+    let node = Node::start_tuned("kept", Some(160), |cfg| {
+        let hard = vec!["nodefs.available<64Mi".to_owned()];
+        let eviction = agent::EvictionOptions { hard, ..Default::default() }.read().unwrap();
+        cfg.eviction.thresholds = eviction.thresholds;
+    })
+    .await;
+    let pod = node.bind("small", json!({"containers": [shell("a", "sleep 1000")]}));
+    node.ready(&pod).await;
+    keep_volume(&node, "first", 20).await;
+    let newer = keep_volume(&node, "second", 20).await;
+    fill_disk(&node, 56);
+    eventually("there is room again", || free_mib(&node) > 64).await;
+    assert_eq!(restore(&node, "first").await, "the data was removed because the disk needed the space");
+    assert_eq!(restore(&node, "second").await, Value::Null);
+    assert_eq!(fs::metadata(newer).unwrap().len(), 20 << 20);
+    // A node with DiskPressure would reject this pod, for five minutes.
+    node.ready(&node.bind("late", json!({"containers": [shell("a", "sleep 1000")]}))).await;
+    assert_eq!(crate::support::phase(node.api.get(&pod).as_ref()), "Running");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn kept_data_survives_a_restart_and_goes_before_images() {
+    let mut node = Node::start_tuned("kept-images", Some(160), |cfg| {
+        cfg.images.gc.minimum_age = std::time::Duration::ZERO;
+    })
+    .await;
+    node.ready(&node.bind("small", json!({"containers": [shell("a", "sleep 1000")]}))).await;
+    node.import("unused", 1_000_000).await;
+    keep_volume(&node, "first", 40).await;
+    let newer = keep_volume(&node, "second", 1).await;
+    fill_disk(&node, 16);
+    // Image garbage collection runs when the agent starts.
+    node.restart().await;
+    eventually("there is room again", || free_mib(&node) > 40).await;
+    node.ready(&node.bind("late", json!({"containers": [shell("a", "sleep 1000")]}))).await;
+    assert!(node.runtime.as_ref().unwrap().image("unused").is_some());
+    assert!(restore(&node, "second").await.is_null() && newer.exists());
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn block_volumes_are_devices_in_the_container() {
     use rustix::fs::{CWD, FileType, Mode, makedev, mknodat};

@@ -5,6 +5,9 @@
 //!
 //! A directory has the name of its volume, with the UID of the claim. So no other claim ever gets it, and an attempt that a failover
 //! interrupts leaves no second one. The object of a volume is kept until its directory is removed, even while its node is unavailable.
+//!
+//! The node keeps the data of a deleted volume for a time. A volume that is created again asks for it with the annotation
+//! [`RESTORE_DATA`]. Nodes may neither watch nor write volumes, so this controller passes on the request and the answer.
 
 mod plan;
 
@@ -15,10 +18,11 @@ use crate::{
     controller::{Controller, changed_keys, mapped_keys, run_controller},
     objects::{api_in, name, namespace, uid_precondition},
 };
+use api::annotations::{DATA_RESTORED, RESTORE_DATA};
 use async_trait::async_trait;
 use client::{
     EventType, ObjectKey, Recorder,
-    volumes::{PROVISIONING_FAILURE, SELECTED_NODE, annotate, class_of_claim, volume_name},
+    volumes::{PROVISIONING_FAILURE, SELECTED_NODE, annotate, class_of_claim, class_of_volume, volume_name},
 };
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use kube::api::{Api, PostParams};
@@ -48,6 +52,13 @@ struct Directory {
     path: String,
 }
 
+/// The agent's response to a request for the data of a deleted volume.
+#[derive(Deserialize)]
+struct Restoration {
+    /// Reason why there is no data.
+    missing: Option<String>,
+}
+
 struct LocalVolumeProvisioner {
     context: ControllerContext,
     recorder: Recorder,
@@ -70,6 +81,9 @@ impl Controller for LocalVolumeProvisioner {
                     ignore_not_found(api.delete(&key.name, &uid_precondition(&volume.metadata)).await)?;
                 }
                 VolumeStep::Finish { remove } => self.finish(&volume, remove).await?,
+                VolumeStep::Adopt => self.update_volume(&plan::with_finalizer(&volume)).await?,
+                VolumeStep::Restore => self.restore(&volume).await?,
+                VolumeStep::Answer(answer) => self.answer(&volume, answer).await?,
             }
             return Ok(None);
         }
@@ -170,8 +184,10 @@ impl LocalVolumeProvisioner {
                 );
                 return Ok(());
             };
+            let class = self.context.caches.classes.get("", class_of_volume(&now));
+            let path = format!("{directory}?keep={}", plan::keeps_data(&now, class.as_deref()));
             if let Err(error) =
-                self.send_to_agent::<serde_json::Value>(node, directory, http::Method::DELETE).await
+                self.send_to_agent::<serde_json::Value>(node, &path, http::Method::DELETE).await
             {
                 failed(&error_message(&error));
                 return Err(error);
@@ -183,17 +199,57 @@ impl LocalVolumeProvisioner {
         Ok(())
     }
 
-    /// Creates or removes a directory on the node, through its agent.
-    async fn send_to_agent<T>(
-        &self,
-        node: &Node,
-        directory: &str,
-        method: http::Method,
-    ) -> Result<T, kube::Error>
+    /// Asks the node for the data of a volume that was created again, and records the answer.
+    async fn restore(&self, volume: &PersistentVolume) -> Result<(), kube::Error> {
+        let api: Api<PersistentVolume> = Api::all(self.context.client.clone());
+        // The volume may have been deleted again: nothing would remove its directory.
+        let now = api.get_opt(name(&volume.metadata)).await?;
+        let Some(now) = now.filter(|now| plan::plan_volume(now) == VolumeStep::Restore) else {
+            return Ok(());
+        };
+        let nodes = self.context.caches.nodes.list();
+        let node = nodes.iter().find(|node| plan::is_on_node(&now, node));
+        let (Some(node), Some(directory)) = (node, plan::directory_name(&now)) else {
+            return self.answer(&now, "the node of the volume is not in the cluster").await;
+        };
+        let path = format!("{directory}/restore");
+        match self.send_to_agent::<Restoration>(node, &path, http::Method::PUT).await {
+            Ok(outcome) => self.answer(&now, outcome.missing.as_deref().unwrap_or(DATA_RESTORED)).await,
+            Err(error) if has_status_code(&error, 404) => {
+                self.answer(&now, "the node runs a release that does not keep the data of deleted volumes")
+                    .await
+            }
+            Err(error) => {
+                self.recorder.event_for(
+                    volume,
+                    EventType::Warning,
+                    "VolumeFailedRestore",
+                    error_message(&error),
+                );
+                Err(error)
+            }
+        }
+    }
+
+    async fn answer(&self, volume: &PersistentVolume, answer: &str) -> Result<(), kube::Error> {
+        let mut answered = volume.clone();
+        annotate(&mut answered.metadata, RESTORE_DATA, answer);
+        self.update_volume(&answered).await
+    }
+
+    async fn update_volume(&self, volume: &PersistentVolume) -> Result<(), kube::Error> {
+        let api: Api<PersistentVolume> = Api::all(self.context.client.clone());
+        let written = api.replace(name(&volume.metadata), &PostParams::default(), volume).await?;
+        self.context.caches.volumes.record_write(written);
+        Ok(())
+    }
+
+    /// Sends a request about a directory to the node's agent. `path` starts with the name of the directory.
+    async fn send_to_agent<T>(&self, node: &Node, path: &str, method: http::Method) -> Result<T, kube::Error>
     where
         T: serde::de::DeserializeOwned,
     {
-        let path = format!("/api/v1/nodes/{}/proxy/localVolumes/{directory}", name(&node.metadata));
+        let path = format!("/api/v1/nodes/{}/proxy/localVolumes/{path}", name(&node.metadata));
         let request = http::Request::builder().method(method).uri(path).body(Vec::new());
         self.context.client.request(request.map_err(kube::Error::HttpError)?).await
     }
@@ -209,11 +265,7 @@ impl LocalVolumeProvisioner {
         let mut expanded = volume.clone();
         expanded.spec.get_or_insert_default().capacity.clone_from(&size);
         if expanded != *volume {
-            let api: Api<PersistentVolume> = Api::all(self.context.client.clone());
-            self.context
-                .caches
-                .volumes
-                .record_write(api.replace(name(&volume.metadata), &params, &expanded).await?);
+            self.update_volume(&expanded).await?;
         }
         let mut updated = claim.clone();
         updated.status.get_or_insert_default().capacity = size;

@@ -1,9 +1,10 @@
 //! Next step of the local volume provisioner.
 
 use crate::{
-    objects::{annotation, labels, name, uid},
+    objects::{annotation, controller_of, labels, name, uid},
     volumes::LOCAL_PROVISIONER,
 };
+use api::annotations::{DATA_REQUESTED, DATA_RESTORED, RESTORE_DATA};
 use client::volumes::{
     PROVISIONED_BY, SELECTED_NODE, annotate, fits_node, is_bound, reclaim_policy, requested, storage,
     volume_name, waits_for_consumer,
@@ -21,6 +22,9 @@ use kube::{Resource, api::ObjectMeta};
 const FINALIZER: &str = "trireme.io/local-path";
 /// Annotation of a volume: the node with its directory.
 const NODE_ANNOTATION: &str = "trireme.io/node";
+/// Annotation of a volume, or of its claim or class: with another value than `true`, the node erases the data of the deleted
+/// volume at once.
+const KEEP_DATA: &str = "trireme.io/keep-data";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 const ONE_NODE: [&str; 2] = ["ReadWriteOnce", "ReadWriteOncePod"];
 
@@ -90,10 +94,21 @@ pub(super) enum VolumeStep {
     Finish {
         remove: bool,
     },
+    /// The volume was created again: give it the finalizer, before its directory is back.
+    Adopt,
+    /// Ask the node for the data of the deleted volume.
+    Restore,
+    /// Answer a request for the data of a volume that is not ours.
+    Answer(&'static str),
 }
 
 /// Returns the next step for a volume.
 pub(super) fn plan_volume(volume: &PersistentVolume) -> VolumeStep {
+    if annotation(&volume.metadata, RESTORE_DATA) == Some(DATA_REQUESTED)
+        && volume.metadata.deletion_timestamp.is_none()
+    {
+        return plan_restore(volume);
+    }
     if annotation(&volume.metadata, PROVISIONED_BY) != Some(LOCAL_PROVISIONER) {
         return VolumeStep::None;
     }
@@ -102,8 +117,29 @@ pub(super) fn plan_volume(volume: &PersistentVolume) -> VolumeStep {
     if volume.metadata.deletion_timestamp.is_none() {
         return if phase == Some("Released") && remove { VolumeStep::Delete } else { VolumeStep::None };
     }
-    let held = volume.metadata.finalizers.iter().flatten().any(|f| f == FINALIZER);
-    if held && phase != Some("Bound") { VolumeStep::Finish { remove } } else { VolumeStep::None }
+    if is_held(volume) && phase != Some("Bound") { VolumeStep::Finish { remove } } else { VolumeStep::None }
+}
+
+fn plan_restore(volume: &PersistentVolume) -> VolumeStep {
+    match annotation(&volume.metadata, PROVISIONED_BY) {
+        Some(LOCAL_PROVISIONER) if is_held(volume) => VolumeStep::Restore,
+        Some(LOCAL_PROVISIONER) => VolumeStep::Adopt,
+        Some(_) if reclaim_policy(volume) == "Delete" => {
+            VolumeStep::Answer("the volume belongs to another provisioner, which deletes its data")
+        }
+        // Nothing deletes the data of directories and devices that an administrator provides.
+        _ => VolumeStep::Answer(DATA_RESTORED),
+    }
+}
+
+fn is_held(volume: &PersistentVolume) -> bool {
+    volume.metadata.finalizers.iter().flatten().any(|f| f == FINALIZER)
+}
+
+/// Returns whether the node keeps the data of a deleted volume. The volume's annotation overrides that of its class.
+pub(super) fn keeps_data(volume: &PersistentVolume, class: Option<&StorageClass>) -> bool {
+    let of_class = || annotation(&class?.metadata, KEEP_DATA);
+    annotation(&volume.metadata, KEEP_DATA).or_else(of_class).is_none_or(|value| value == "true")
 }
 
 /// Returns the name of the volume for a claim.
@@ -147,6 +183,12 @@ pub(super) fn new_volume(
     };
     annotate(&mut metadata, PROVISIONED_BY, LOCAL_PROVISIONER);
     annotate(&mut metadata, NODE_ANNOTATION, name(&node.metadata));
+    // The claim and the class may be deleted before the volume. Ephemeral volumes cannot be restored without their pod.
+    let erases = |meta| annotation(meta, KEEP_DATA).is_some_and(|value| value != "true");
+    let is_ephemeral = controller_of(&claim.metadata).is_some_and(|owner| owner.kind == "Pod");
+    if is_ephemeral || erases(&claim.metadata) || erases(&class.metadata) {
+        annotate(&mut metadata, KEEP_DATA, "false");
+    }
     PersistentVolume {
         metadata,
         spec: Some(PersistentVolumeSpec {
@@ -164,6 +206,13 @@ pub(super) fn new_volume(
         }),
         status: None,
     }
+}
+
+/// Returns the volume with our finalizer.
+pub(super) fn with_finalizer(volume: &PersistentVolume) -> PersistentVolume {
+    let mut held = volume.clone();
+    held.metadata.finalizers.get_or_insert_default().push(FINALIZER.to_owned());
+    held
 }
 
 /// Returns the volume without our finalizer.
@@ -245,6 +294,62 @@ mod tests {
         // Labels may be changed, and given to another node.
         let other: Node = object(json!({ "metadata": { "name": "n2", "labels": { HOSTNAME: "host-1" } } }));
         assert!(is_on_node(&created, &node()) && !is_on_node(&created, &other));
+    }
+
+    #[test]
+    fn every_request_for_data_is_answered() {
+        let other = VolumeStep::Answer("the volume belongs to another provisioner, which deletes its data");
+        for (provisioner, reclaim, finalizers, value, expected) in [
+            (Some(LOCAL_PROVISIONER), "Delete", json!([]), DATA_REQUESTED, VolumeStep::Adopt),
+            (Some(LOCAL_PROVISIONER), "Delete", json!([FINALIZER]), DATA_REQUESTED, VolumeStep::Restore),
+            (Some(LOCAL_PROVISIONER), "Retain", json!([FINALIZER]), DATA_REQUESTED, VolumeStep::Restore),
+            (Some(LOCAL_PROVISIONER), "Delete", json!([FINALIZER]), DATA_RESTORED, VolumeStep::None),
+            (Some("example.com/disk"), "Delete", json!([]), DATA_REQUESTED, other),
+            (
+                Some("example.com/disk"),
+                "Retain",
+                json!([]),
+                DATA_REQUESTED,
+                VolumeStep::Answer(DATA_RESTORED),
+            ),
+            (None, "Delete", json!([]), DATA_REQUESTED, VolumeStep::Answer(DATA_RESTORED)),
+        ] {
+            let mut volume: PersistentVolume = object(json!({
+                "metadata": { "annotations": { RESTORE_DATA: value }, "finalizers": finalizers },
+                "spec": { "persistentVolumeReclaimPolicy": reclaim } }));
+            provisioner.into_iter().for_each(|name| annotate(&mut volume.metadata, PROVISIONED_BY, name));
+            assert_eq!(plan_volume(&volume), expected, "{provisioner:?} {reclaim} {finalizers} {value}");
+        }
+    }
+
+    #[test]
+    fn volumes_claims_and_classes_can_have_data_erased() {
+        let (keeping, mut erasing) = (class("WaitForFirstConsumer"), class("WaitForFirstConsumer"));
+        annotate(&mut erasing.metadata, KEEP_DATA, "false");
+        let with = |value: &str| a_claim(json!({ KEEP_DATA: value }), json!({}));
+        let (plain, mut ephemeral) = (a_claim(json!({}), json!({})), with("true"));
+        ephemeral.metadata.owner_references = Some(object(
+            json!([{ "apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "p", "controller": true }]),
+        ));
+        // The class at the creation of the volume, and at its deletion.
+        for (row, (claim, first, last, expected)) in [
+            (&plain, &keeping, Some(&keeping), true),
+            (&plain, &keeping, None, true),
+            (&plain, &keeping, Some(&erasing), false),
+            (&plain, &erasing, None, false),
+            (&with("true"), &erasing, None, false),
+            (&with("no"), &keeping, Some(&keeping), false),
+            (&ephemeral, &keeping, Some(&keeping), false),
+        ]
+        .into_iter()
+        .enumerate()
+        {
+            assert_eq!(
+                keeps_data(&new_volume(claim, first, &node(), "/d".into()), last),
+                expected,
+                "row {row}"
+            );
+        }
     }
 
     #[test]

@@ -1,0 +1,121 @@
+//! Entries of the directory with the data of deleted volumes, and decisions about them. Pure.
+//!
+//! The name of an entry is its whole record, `STATE-MILLISECONDS-VOLUME`, so that one rename changes data and record together.
+
+use std::time::Duration;
+
+/// Number of removed volumes for which the reason of the removal is remembered.
+const MAX_RECORDS: usize = 1000;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum State {
+    /// The data is complete.
+    Kept,
+    /// The data is removed, or about to be, because its time is over.
+    Expired,
+    /// The same, because the disk needed the space.
+    Evicted,
+}
+
+const STATES: [(State, &str); 3] =
+    [(State::Kept, "kept"), (State::Expired, "expired"), (State::Evicted, "evicted")];
+
+/// One deletion of a volume. Entries are ordered by age, oldest first.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Entry {
+    /// Time of the deletion, since the Unix epoch.
+    pub deleted_ms: u64,
+    pub volume: String,
+    pub state: State,
+    /// The entry is a directory. After the removal of its data, it is an empty file.
+    pub has_data: bool,
+}
+
+impl Entry {
+    /// Parses the name of an entry; `None` for other files.
+    pub fn parse(name: &str, has_data: bool) -> Option<Entry> {
+        let mut parts = name.splitn(3, '-');
+        let (state, deleted_ms, volume) = (parts.next()?, parts.next()?.parse().ok()?, parts.next()?);
+        let (state, _) = STATES.into_iter().find(|(_, text)| *text == state)?;
+        Some(Entry { deleted_ms, volume: volume.to_owned(), state, has_data })
+    }
+
+    pub fn file_name(&self) -> String {
+        format!("{}-{}-{}", STATES[self.state as usize].1, self.deleted_ms, self.volume)
+    }
+
+    pub fn is_kept(&self) -> bool {
+        self.state == State::Kept
+    }
+
+    /// Returns the time until the data expires.
+    pub fn time_left(&self, retention: Duration, now_ms: u64) -> Duration {
+        retention.saturating_sub(Duration::from_millis(now_ms.saturating_sub(self.deleted_ms)))
+    }
+}
+
+/// Returns the records beyond the limit. `entries` are sorted.
+pub(super) fn surplus_records(entries: &[Entry]) -> impl Iterator<Item = &Entry> {
+    entries.iter().rev().filter(|entry| !entry.has_data).skip(MAX_RECORDS)
+}
+
+/// Returns the newest kept data of a volume, or the reason why there is none. `entries` are sorted.
+pub(super) fn find<'e>(entries: &'e [Entry], volume: &str) -> Result<&'e Entry, &'static str> {
+    // Only the last deletion counts: data of an earlier one would be outdated.
+    match entries.iter().rfind(|entry| entry.volume == volume) {
+        Some(entry) if entry.is_kept() => Ok(entry),
+        Some(Entry { state: State::Evicted, .. }) => {
+            Err("the data was removed because the disk needed the space")
+        }
+        Some(_) => Err("the data has expired"),
+        None => Err("the node has not kept the data"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entries(names: &[&str]) -> Vec<Entry> {
+        names.iter().map(|name| Entry::parse(name, name.starts_with("kept")).unwrap()).collect()
+    }
+
+    #[test]
+    fn names_are_records() {
+        for name in ["kept-5-pvc-1", "expired-0-a", "evicted-1798707868000-a-b-c"] {
+            assert_eq!(entries(&[name])[0].file_name(), name);
+        }
+        for name in ["", "kept-5", "kept-x-a", "lost-5-a", "lost+found"] {
+            assert_eq!(Entry::parse(name, true), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn the_last_deletion_of_a_volume_decides() {
+        for (names, expected) in [
+            (&["kept-1-a", "kept-2-a", "kept-3-a-b"][..], "kept-2-a"),
+            (&["expired-1-a", "kept-2-a"], "kept-2-a"),
+            (&["kept-1-a", "expired-2-a"], "the data has expired"),
+            (&["evicted-1-a"], "the data was removed because the disk needed the space"),
+            (&["kept-1-b"], "the node has not kept the data"),
+        ] {
+            assert_eq!(find(&entries(names), "a").map_or_else(str::to_owned, Entry::file_name), expected);
+        }
+    }
+
+    #[test]
+    fn data_expires_after_the_retention() {
+        let entry = &entries(&["kept-10000-a"])[0];
+        // The clock was set back in the first and the last row.
+        for (retention_s, now_ms, left_s) in [(60, 0, 60), (60, 30_000, 40), (60, 70_000, 0), (0, 0, 0)] {
+            assert_eq!(entry.time_left(Duration::from_secs(retention_s), now_ms).as_secs(), left_s);
+        }
+    }
+
+    #[test]
+    fn only_the_oldest_records_without_data_are_forgotten() {
+        let mut all = entries(&["kept-0-a"]);
+        all.extend((1..=MAX_RECORDS + 1).filter_map(|n| Entry::parse(&format!("expired-{n}-b"), false)));
+        assert_eq!(surplus_records(&all).map(Entry::file_name).collect::<Vec<_>>(), ["expired-1-b"]);
+    }
+}

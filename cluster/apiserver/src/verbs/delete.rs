@@ -69,6 +69,8 @@ pub(crate) async fn delete_collection(call: &Call) -> Result<Reply, Status> {
     if let Some(limit) = requested_limit(call)? {
         objects.truncate(limit);
     }
+    let admission = &call.writer().admission;
+    admission.validate_collection_deletion(&call.write(&manager, None)?, &view, &objects, &options).await?;
     let names: Vec<(String, String)> = objects
         .iter()
         .filter_map(|o| {

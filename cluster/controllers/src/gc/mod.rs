@@ -215,8 +215,15 @@ impl Collector {
             ..DeleteParams::default()
         };
         tracing::debug!(resource = %item.resource.name(), namespace = %item.namespace, name = %item.name, "deleting object without owners");
-        ignore_not_found(self.slow.limit(&item.resource, api.delete(&item.name, &params)).await)?;
-        Ok(())
+        let deleted =
+            ignore_not_found(self.slow.limit(&item.resource, api.delete(&item.name, &params)).await);
+        // For example, the object is protected.
+        if let Err(error) = &deleted
+            && has_status_code(error, 403)
+        {
+            self.recorder.event(&item.reference(), EventType::Warning, "FailedDelete", error_message(error));
+        }
+        deleted.map(drop)
     }
 
     async fn remove_owners(&self, item: &Item, uids: &[String]) -> Result<(), kube::Error> {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-/// Plugins that can be enabled and disabled, with Kubernetes' names.
+/// Plugins that can be enabled and disabled, with Kubernetes' names. DeleteProtection is Trireme's own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Plugin {
     AlwaysPullImages,
@@ -13,6 +13,7 @@ pub enum Plugin {
     DefaultIngressClass,
     DefaultStorageClass,
     DefaultTolerationSeconds,
+    DeleteProtection,
     DenyServiceExternalIps,
     EventRateLimit,
     ImagePolicyWebhook,
@@ -30,7 +31,7 @@ pub enum Plugin {
 }
 
 /// Name, plugin, enabled by default. NodeRestriction is enabled, as in kubeadm's configuration.
-const TABLE: [(&str, Plugin, bool); 22] = [
+const TABLE: [(&str, Plugin, bool); 23] = [
     ("AlwaysPullImages", Plugin::AlwaysPullImages, false),
     ("CertificateApproval", Plugin::CertificateApproval, true),
     ("CertificateSigning", Plugin::CertificateSigning, true),
@@ -39,6 +40,7 @@ const TABLE: [(&str, Plugin, bool); 22] = [
     ("DefaultIngressClass", Plugin::DefaultIngressClass, true),
     ("DefaultStorageClass", Plugin::DefaultStorageClass, true),
     ("DefaultTolerationSeconds", Plugin::DefaultTolerationSeconds, true),
+    ("DeleteProtection", Plugin::DeleteProtection, true),
     ("DenyServiceExternalIPs", Plugin::DenyServiceExternalIps, false),
     ("EventRateLimit", Plugin::EventRateLimit, false),
     ("ImagePolicyWebhook", Plugin::ImagePolicyWebhook, false),

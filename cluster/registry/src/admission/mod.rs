@@ -40,6 +40,7 @@ mod plugins;
 mod pod_security;
 mod policy;
 mod priority;
+mod protection;
 mod quota;
 mod runtime_class;
 mod service_account;
@@ -67,7 +68,7 @@ use api::json::Value;
 use store::EventKind;
 
 use crate::outbound::KubeconfigError;
-use crate::storage::{Event, View};
+use crate::storage::{Event, Object, View};
 use crate::write::{Operation, Stored, TxnAdditions, Write};
 use event_limits::EventCounts;
 use images::ImageReviews;
@@ -103,14 +104,15 @@ impl Admission {
         &self.configured
     }
 
-    /// Keeps the configured webhooks and policies up to date.
+    /// Keeps the configured webhooks and policies up to date, and checks the index of protected objects once.
     pub async fn follow(&self) {
         let reset = |view: &View| self.configured.reset(view);
         let change = |event: &Event| {
             self.configured.set(&event.object, event.kind == EventKind::Put);
             self.configured.forget_deletions(event.revision);
         };
-        self.handles.store.follow_prefix(CONFIGURATIONS, reset, change).await;
+        let store = &self.handles.store;
+        tokio::join!(store.follow_prefix(CONFIGURATIONS, reset, change), protection::rebuild(store));
     }
 
     /// Returns whether any webhook or policy is configured, which needs the objects in the requested version.
@@ -173,17 +175,30 @@ impl Admission {
         Ok(())
     }
 
-    /// Runs the validating stages for the deletion of one object.
+    /// Runs the validating stages for the deletion of one object. Returns the additions to its transaction.
     pub async fn validate_deletion(
         &self,
         write: &Write<'_>,
         view: &View,
         old: &Stored,
         options: &DeleteOptions,
-    ) -> Result<(), Status> {
+    ) -> Result<TxnAdditions, Status> {
         let attributes = Attributes::of_delete(&self.handles, write, view, &old.value, options);
         plugins::validate_deletion(&attributes, &old.value)?;
-        dynamic::check_delete(&self.configured.get(view), &attributes).await
+        let additions = protection::check_deletion(&attributes, old, options).await?;
+        dynamic::check_delete(&self.configured.get(view), &attributes).await?;
+        Ok(additions)
+    }
+
+    /// Refuses the deletion of a collection as a whole if it would take a protected object. `view` is linearizable.
+    pub async fn validate_collection_deletion(
+        &self,
+        write: &Write<'_>,
+        view: &View,
+        objects: &[Object],
+        options: &DeleteOptions,
+    ) -> Result<(), Status> {
+        protection::check_collection(&self.handles, write, view, objects, options).await
     }
 
     /// Runs all stages for an object that is not stored: a binding, eviction, token request or review, or the options
@@ -208,6 +223,9 @@ impl Admission {
         }
         let configured = self.configured.get(&view);
         dynamic::mutate(&configured, &self.plugins, attributes, object).await?;
+        if attributes.target() == ("", "pods", "eviction") {
+            protection::check_eviction(attributes, object).await?;
+        }
         dynamic::check(&configured, attributes, Some(object)).await
     }
 }

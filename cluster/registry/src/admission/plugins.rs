@@ -16,7 +16,7 @@ use super::tolerations::DefaultTolerations;
 use super::{
     admin_access, certificates, claim_status, classes, cluster_policies, dns_config, escalation,
     event_limits, images, limit_range, namespace, node_restriction, nodes, optional, policy, priority,
-    runtime_class, service_account, service_addresses, service_families,
+    protection, runtime_class, service_account, service_addresses, service_families,
 };
 use crate::write::{Operation, TxnAdditions};
 
@@ -273,6 +273,14 @@ const PLUGINS: &[Plugin] = &[
         Name::DenyServiceExternalIps,
         services,
         Step::Validate(|_, a, service, _| optional::check_external_ips(a, service)),
+    ),
+    // DeleteProtection. Its index is kept also while it is disabled: other servers may have it enabled.
+    always(
+        everything,
+        Step::Validate(|_, a, object, additions| {
+            protection::mark(a, object, additions);
+            Ok(())
+        }),
     ),
     // Kubernetes does these checks outside of its plugins.
     always(

@@ -1,0 +1,250 @@
+//! Delete protection: of objects, and against the deletion of their namespaces, definitions, owners and claims.
+
+use api::annotations::DELETE_PROTECTION;
+use serde_json::{Value, json};
+use store::{Consistency, Op, Store, Txn};
+use test_support::wait;
+
+use crate::support::replica::start_three_replicas;
+use crate::support::{Client, Cluster, ready, serve, until};
+
+const SHOP: &str = "/api/v1/namespaces/shop";
+const MAPS: &str = "/api/v1/namespaces/shop/configmaps";
+const SECRETS: &str = "/api/v1/namespaces/shop/secrets";
+const PODS: &str = "/api/v1/namespaces/shop/pods";
+const MARKERS: &str = "/trireme/protected/markers/";
+
+fn object(kind: &str, name: &str, owners: &[&Value]) -> Value {
+    let reference = |owner: &&Value| {
+        let metadata = &owner["metadata"];
+        json!({"apiVersion": owner["apiVersion"], "kind": owner["kind"], "name": metadata["name"], "uid": metadata["uid"]})
+    };
+    let owners: Vec<Value> = owners.iter().map(reference).collect();
+    json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name, "ownerReferences": owners}})
+}
+
+fn protected(mut object: Value) -> Value {
+    object["metadata"]["annotations"][DELETE_PROTECTION] = "true".into();
+    object
+}
+
+fn lift() -> Value {
+    json!({"metadata": {"annotations": {DELETE_PROTECTION: null}}})
+}
+
+async fn start() -> (Cluster, Client) {
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    admin.post("/api/v1/namespaces", &object("Namespace", "shop", &[])).await.expect(201);
+    (cluster, admin)
+}
+
+/// Returns the message with which a deletion is refused, also in a dry run.
+async fn refusal(client: &Client, path: &str) -> String {
+    let dry_run = client.delete(&format!("{path}?dryRun=All")).await.expect(403);
+    let status = client.delete(path).await.expect(403);
+    assert_eq!((&status, &status["details"]["causes"][0]["reason"]), (&dry_run, &json!("DeleteProtection")));
+    status["message"].as_str().unwrap().to_owned()
+}
+
+async fn markers(store: &Store) -> Vec<String> {
+    let view = store.view(Consistency::Linearizable).await.unwrap();
+    view.range(MARKERS, None).map(|marker| marker.head.key.to_string()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn objects_their_collections_and_their_namespaces_are_protected() {
+    let (cluster, admin) = start().await;
+    admin.post(SECRETS, &object("Secret", "a", &[])).await.expect(201);
+    admin.post(SECRETS, &protected(object("Secret", "key", &[]))).await.expect(201);
+    let stored = cluster.store.view(Consistency::Local).await.unwrap().get("/core/secrets/shop/key").unwrap();
+    assert!(!String::from_utf8_lossy(&stored.value.bytes()).contains(DELETE_PROTECTION), "it is encrypted");
+    let command =
+        "To lift the protection, run: kubectl annotate -n shop secrets/key trireme.io/delete-protection-";
+    let key = format!("{SECRETS}/key");
+    assert_eq!(
+        refusal(&admin, &key).await,
+        format!("secrets \"key\" is forbidden: it is protected from deletion. {command}")
+    );
+    for path in [SECRETS, SHOP] {
+        let message = refusal(&admin, path).await;
+        assert!(
+            message.ends_with(&format!("this would delete the protected secrets \"key\". {command}")),
+            "{message}"
+        );
+    }
+    admin.delete(&format!("{SECRETS}?fieldSelector=metadata.name%3Da")).await.expect(200)["items"][0]
+        .as_object()
+        .unwrap();
+
+    let rbac = "rbac.authorization.k8s.io";
+    let mut role =
+        json!({"apiVersion": format!("{rbac}/v1"), "kind": "ClusterRole", "metadata": {"name": "cleaner"}});
+    let mut binding = role.clone();
+    role["rules"] = json!([{"apiGroups": [""], "resources": ["namespaces"], "verbs": ["delete"]}]);
+    binding["kind"] = "ClusterRoleBinding".into();
+    binding["roleRef"] = json!({"apiGroup": rbac, "kind": "ClusterRole", "name": "cleaner"});
+    binding["subjects"] = json!([{"apiGroup": rbac, "kind": "User", "name": "ann"}]);
+    admin.post(&format!("/apis/{rbac}/v1/clusterroles"), &role).await.expect(201);
+    admin.post(&format!("/apis/{rbac}/v1/clusterrolebindings"), &binding).await.expect(201);
+    let ann = cluster.user("ann", &[]);
+    let hidden = until(|| ann.delete(SHOP), |response| response.text.contains("you may not read")).await;
+    assert!(!hidden.text.contains("key"), "{}", hidden.text);
+
+    admin.merge(&key, &json!({"metadata": {"annotations": {DELETE_PROTECTION: "false"}}})).await.expect(200);
+    assert_eq!(markers(&cluster.store).await, [""; 0]);
+    admin.delete(&key).await.expect(200);
+    ann.delete(SHOP).await.expect(200);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn owners_definitions_and_claims_cannot_take_protected_objects() {
+    let (cluster, admin) = start().await;
+    let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    let version = json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}});
+    let definition = json!({
+        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": "dbs.example.com"},
+        "spec": {"group": "example.com", "scope": "Cluster", "names": {"plural": "dbs", "kind": "Db"}, "versions": [version]},
+    });
+    admin.post(definitions, &definition).await.expect(201);
+    let (definition, db) = (format!("{definitions}/dbs.example.com"), "/apis/example.com/v1/dbs/db");
+    let top = protected(json!({"apiVersion": "example.com/v1", "kind": "Db", "metadata": {"name": "db"}}));
+    let top = admin.post("/apis/example.com/v1/dbs", &top).await.expect(201);
+    for path in [&definition, db] {
+        assert!(refusal(&admin, path).await.contains("kubectl annotate dbs.example.com/db "));
+    }
+    admin.merge(db, &lift()).await.expect(200);
+
+    let first = admin.post(MAPS, &object("ConfigMap", "first", &[&top])).await.expect(201);
+    let second = admin.post(MAPS, &object("ConfigMap", "second", &[])).await.expect(201);
+    let claims = "/api/v1/namespaces/shop/persistentvolumeclaims";
+    let mut claim = object("PersistentVolumeClaim", "data", &[&first, &second]);
+    claim["spec"] = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    let claim = admin.post(claims, &claim).await.expect(201);
+    let mut volume = protected(object("PersistentVolume", "disk", &[]));
+    volume["spec"] = json!({
+        "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "persistentVolumeReclaimPolicy": "Delete",
+        "csi": {"driver": "example.com", "volumeHandle": "h"},
+        "claimRef": {"namespace": "shop", "name": "data", "uid": claim["metadata"]["uid"]},
+    });
+    admin.post("/api/v1/persistentvolumes", &volume).await.expect(201);
+    // One of two owners may go, but not both.
+    refusal(&admin, MAPS).await;
+    admin.delete(&format!("{MAPS}/second")).await.expect(200);
+    for path in [&format!("{claims}/data"), &format!("{MAPS}/first"), db, &definition, SHOP] {
+        assert!(refusal(&admin, path).await.contains("kubectl annotate persistentvolumes/disk "), "{path}");
+    }
+    admin.delete(&format!("{db}?propagationPolicy=Foreground")).await.expect(403);
+    admin.delete(&format!("{db}?propagationPolicy=Orphan")).await.expect(200);
+    let retain = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
+    admin.merge("/api/v1/persistentvolumes/disk", &retain).await.expect(200);
+    admin.delete(&format!("{claims}/data")).await.expect(200);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn protected_pods_and_copied_annotations_stop_no_rollout() {
+    let (cluster, admin) = start().await;
+    let _controllers = cluster.start_controllers();
+    let spec = |image: &str| json!({"containers": [{"name": "a", "image": image}]});
+    let template = protected(json!({"metadata": {"labels": {"app": "web"}}, "spec": spec("old")}));
+    let deployment = protected(json!({
+        "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"},
+        "spec": {"revisionHistoryLimit": 0, "strategy": {"type": "Recreate"}, "replicas": 1,
+            "selector": {"matchLabels": {"app": "web"}}, "template": template},
+    }));
+    let (apps, web) = ("/apis/apps/v1/namespaces/shop", "/apis/apps/v1/namespaces/shop/deployments/web");
+    admin.post(&format!("{apps}/deployments"), &deployment).await.expect(201);
+    let pods = until(|| admin.get(PODS), |list| list.body["items"][0].is_object()).await.body;
+    let name = pods["items"][0]["metadata"]["name"].as_str().unwrap();
+    refusal(&admin, &format!("{PODS}/{name}")).await;
+    let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}});
+    let status = admin.post(&format!("{PODS}/{name}/eviction"), &eviction).await.expect(403);
+    assert!(status["message"].as_str().unwrap().contains("it is protected from deletion"), "{status}");
+
+    let change = json!({"spec": {"template": {"spec": spec("new")}}});
+    admin.merge(web, &change).await.expect(200);
+    until(|| admin.get(PODS), |list| list.body["items"][0]["spec"]["containers"][0]["image"] == "new").await;
+    admin.merge(web, &json!({"spec": {"replicas": 0}})).await.expect(200);
+    let sets = format!("{apps}/replicasets");
+    until(|| admin.get(&sets), |list| list.body["items"].as_array().unwrap().len() == 1).await;
+    until(|| admin.get(PODS), |list| list.body["items"][0].is_null()).await;
+    refusal(&admin, web).await;
+    admin.merge(web, &lift()).await.expect(200);
+    admin.delete(web).await.expect(200);
+    until(|| admin.get(&sets), |list| list.body["items"][0].is_null()).await;
+    assert_eq!(markers(&cluster.store).await, [""; 0]);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_late_protection_holds_and_is_reported() {
+    let (cluster, admin) = start().await;
+    let owner = admin.post(MAPS, &object("ConfigMap", "owner", &[])).await.expect(201);
+    admin.post(SECRETS, &object("Secret", "late", &[])).await.expect(201);
+    admin.delete(SHOP).await.expect(200);
+    let late = format!("{SECRETS}/late");
+    let response = admin.merge(&late, &protected(json!({}))).await;
+    assert!(response.headers["warning"].to_str().unwrap().contains("stays Terminating"));
+    let orphan = protected(object("Secret", "orphan", &[&owner]));
+    admin.post("/api/v1/namespaces/default/secrets", &orphan).await.expect(201);
+
+    let _controllers = cluster.start_controllers();
+    until(|| admin.get(SHOP), |namespace| namespace.text.contains("kubectl annotate -n shop secrets/late"))
+        .await;
+    let events = "/api/v1/namespaces/default/events";
+    until(|| admin.get(events), |list| list.text.contains("kubectl annotate -n default secrets/orphan"))
+        .await;
+    for (path, gone) in [
+        (&*late, SHOP),
+        ("/api/v1/namespaces/default/secrets/orphan", "/api/v1/namespaces/default/secrets/orphan"),
+    ] {
+        admin.merge(path, &lift()).await.expect(200);
+        admin.until_code(gone, 404).await;
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_starting_server_corrects_the_index() {
+    let (cluster, admin) = start().await;
+    for name in ["imported", "removed"] {
+        admin.post(SECRETS, &protected(object("Secret", name, &[]))).await.expect(201);
+    }
+    // The writes of release 0.2: an object without its marker, and a marker without its object.
+    let imported = markers(&cluster.store).await.remove(0);
+    let ops =
+        [imported.clone(), "/core/secrets/shop/removed".to_owned()].map(|key| Op::Delete { key }).to_vec();
+    cluster.store.propose(Txn { guards: Vec::new(), ops }).await.unwrap();
+    admin.delete(&format!("{SHOP}?dryRun=All")).await.expect(200);
+
+    let registry = prometheus::Registry::new();
+    let second =
+        serve("s2", "10.0.0.2:6443", cluster.dir.path(), &cluster.pki, registry, &cluster.store).await;
+    ready(&second).await;
+    let is_right = async || wait::check(markers(&cluster.store).await, |found| *found == [imported.as_str()]);
+    wait::until_async("only the imported object has a marker", is_right).await;
+    assert!(refusal(&admin, SHOP).await.contains("secrets/imported"));
+    second.shutdown().await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_acknowledged_protection_holds_on_every_server() {
+    let dir = tempfile::tempdir().unwrap();
+    let replicas = start_three_replicas(dir.path()).await;
+    for round in 0..12 {
+        let (writer, deleter) = (replicas[round % 3].admin(), replicas[(round + 1) % 3].admin());
+        let namespace = format!("/api/v1/namespaces/n{round}");
+        deleter.post("/api/v1/namespaces", &object("Namespace", &format!("n{round}"), &[])).await.expect(201);
+        let maps = format!("{namespace}/configmaps");
+        let owner = deleter.post(&maps, &object("ConfigMap", "owner", &[])).await.expect(201);
+        writer.post(&maps, &protected(object("ConfigMap", "child", &[&owner]))).await.expect(201);
+        deleter.delete(&if round % 2 == 0 { format!("{maps}/owner") } else { namespace }).await.expect(403);
+    }
+    for replica in replicas {
+        replica.api.shutdown().await;
+        replica.store.shutdown().await;
+    }
+}

@@ -1,0 +1,236 @@
+//! DeleteProtection: refuses to delete an object with the annotation [`DELETE_PROTECTION`], or another whose deletion would
+//! take it.
+//!
+//! An acknowledged protection holds on every server: a deletion is guarded by the revisions of the object and of its
+//! namespace's markers, or else decided on a linearizable view. The deletions of controllers are checked like any other, so
+//! an object that is protected in the middle of a cascade stays, too.
+//!
+//! - `rules`: protection of one object (pure); `cascade`: objects that a deletion takes (pure); `markers`: index of the
+//!   protected objects
+
+mod cascade;
+mod markers;
+mod rules;
+
+use std::collections::BTreeSet;
+
+use api::Status;
+use api::annotations::DELETE_PROTECTION;
+use api::delete::{DeleteOptions, Deletion, before_delete};
+use api::json::Value;
+use api::meta::{self, ORPHAN};
+use api::status::Cause;
+use api::value::texts;
+
+use super::attributes::Attributes;
+use super::enabled::Plugin;
+use super::handles::Handles;
+use crate::authorization::{self, Target};
+use crate::offload;
+use crate::storage::{Object, View};
+use crate::write::{Stored, TxnAdditions, Write};
+use cascade::{Cascade, Known};
+use markers::Marker;
+pub(super) use markers::rebuild;
+use rules::KeyParts;
+
+/// Maximum number of protected objects that a message names.
+const MAX_NAMED: usize = 5;
+/// Assumed size of an object, to estimate the work of a search.
+const OBJECT_BYTES: usize = 4096;
+
+/// Keeps the marker of an object that is created or updated, and warns of a protection that comes late.
+pub(super) fn mark(attributes: &Attributes<'_>, object: &Value, additions: &mut TxnAdditions) {
+    let was_annotated = attributes.old.is_some_and(rules::is_annotated);
+    if !was_annotated && !rules::is_annotated(object) {
+        return;
+    }
+    let (view, key) = (attributes.view, attributes.write.key(meta::name(object)));
+    let old = attributes.old.and_then(|old| Marker::for_object(&key, old));
+    markers::replace(view, old, Marker::for_object(&key, object), additions);
+    let Some(notes) = attributes.notes().filter(|_| !was_annotated) else { return };
+    let namespace = meta::namespace(object);
+    let is_terminating =
+        read(view, &format!("/core/namespaces/{namespace}")).is_some_and(|n| meta::is_deleting(&n));
+    if meta::is_deleting(object) || (is_terminating && key.starts_with(rules::PODS)) {
+        notes.warn(format!("{DELETE_PROTECTION} has no effect: the object is already being deleted"));
+    } else if is_terminating {
+        notes.warn(format!(
+            "namespace {namespace} is being deleted, and stays Terminating while this object has {DELETE_PROTECTION}"
+        ));
+    }
+}
+
+/// Checks the deletion of one object. Returns the additions to its transaction.
+pub(super) async fn check_deletion(
+    attributes: &Attributes<'_>,
+    old: &Stored,
+    options: &DeleteOptions,
+) -> Result<TxnAdditions, Status> {
+    let Attributes { handles, write, view, name, .. } = *attributes;
+    let mut additions = TxnAdditions::default();
+    let request = DeleteRequest { handles, write, options, name };
+    if request.is_checked() && !rules::is_routine(write.user, &old.object.key, &old.value) {
+        let protected = rules::is_protected(&old.object.key, &old.value).then(|| old.object.key.to_string());
+        let targets = BTreeSet::from([&*old.object.key]);
+        if write.storage.namespaced && !write.dry_run {
+            additions.guards.push(markers::unchanged(view, write.namespace));
+            request.check(view, &targets, Vec::from_iter(protected)).await?;
+        } else {
+            request.check_objects(&handles.store.fresh_view().await?, &targets).await?;
+        }
+    }
+    markers::replace(view, Marker::for_object(&old.object.key, &old.value), None, &mut additions);
+    if attributes.is_namespaces() {
+        markers::forget_namespace(view, name, &mut additions);
+    }
+    Ok(additions)
+}
+
+/// Checks the deletion of several objects of one resource. `view` is linearizable.
+pub(super) async fn check_collection(
+    handles: &Handles,
+    write: &Write<'_>,
+    view: &View,
+    objects: &[Object],
+    options: &DeleteOptions,
+) -> Result<(), Status> {
+    let request = DeleteRequest { handles, write, options, name: "" };
+    if !request.is_checked() {
+        return Ok(());
+    }
+    request.check_objects(view, &objects.iter().map(|object| &*object.key).collect()).await
+}
+
+/// Checks the eviction of a pod, before a budget is charged or a replacement is started.
+pub(super) async fn check_eviction(attributes: &Attributes<'_>, eviction: &Value) -> Result<(), Status> {
+    let Attributes { handles, write, name, .. } = *attributes;
+    let options = &DeleteOptions::parse(&eviction["deleteOptions"])?;
+    let (request, key) = (DeleteRequest { handles, write, options, name }, write.key(name));
+    if !request.is_checked() {
+        return Ok(());
+    }
+    request.check_objects(&handles.store.fresh_view().await?, &BTreeSet::from([key.as_str()])).await
+}
+
+fn read(view: &View, key: &str) -> Option<Value> {
+    view.get(key)?.parse_value().ok()
+}
+
+/// A request that deletes objects of one resource.
+struct DeleteRequest<'a> {
+    handles: &'a Handles,
+    write: &'a Write<'a>,
+    options: &'a DeleteOptions,
+    /// Empty for a collection.
+    name: &'a str,
+}
+
+impl DeleteRequest<'_> {
+    /// Returns whether the plugin applies. The server's own deletions, such as that of a used join token, must not fail.
+    fn is_checked(&self) -> bool {
+        self.handles.enabled.has(Plugin::DeleteProtection) && self.write.request.is_some()
+    }
+
+    /// Like [`Self::check`], but reads the targets itself. One that cannot be read fails in its own deletion.
+    async fn check_objects(&self, view: &View, targets: &BTreeSet<&str>) -> Result<(), Status> {
+        let (mut checked, mut protected) = (BTreeSet::new(), Vec::new());
+        offload::run(targets.len() * OBJECT_BYTES, || {
+            for (key, object) in targets.iter().filter_map(|key| Some((*key, read(view, key)?))) {
+                if !rules::is_routine(self.write.user, key, &object) {
+                    checked.insert(key);
+                    protected.extend(rules::is_protected(key, &object).then(|| key.to_owned()));
+                }
+            }
+        });
+        if checked.is_empty() { Ok(()) } else { self.check(view, &checked, protected).await }
+    }
+
+    /// Fails if the deletion of `targets` would take protected objects. `protected`: those among the targets.
+    async fn check(
+        &self,
+        view: &View,
+        targets: &BTreeSet<&str>,
+        mut protected: Vec<String>,
+    ) -> Result<(), Status> {
+        if !protected.is_empty() && !self.name.is_empty() {
+            let command = KeyParts::parse(&protected[0]).lifting_command();
+            return Err(
+                self.refuse(format!("it is protected from deletion. To lift the protection, run: {command}"))
+            );
+        }
+        let namespace = if self.write.storage.namespaced { self.write.namespace } else { "" };
+        let candidates = Marker::candidates(view, namespace);
+        if !candidates.is_empty() {
+            let search = || self.protected_dependants(view, targets, &candidates);
+            protected.extend(offload::run(candidates.len() * OBJECT_BYTES, search));
+        }
+        if protected.is_empty() { Ok(()) } else { Err(self.refuse(self.describe(&protected).await?)) }
+    }
+
+    /// Returns the keys of the first protected objects that the deletion would take besides its targets.
+    fn protected_dependants(
+        &self,
+        view: &View,
+        targets: &BTreeSet<&str>,
+        candidates: &[Marker],
+    ) -> Vec<String> {
+        let (served, user) = (self.handles.served.get(), self.write.user);
+        let orphans =
+            |object: &Value| match before_delete(self.write.storage, object, self.options, &self.write.ctx())
+            {
+                Ok(Deletion::Update(next)) => texts(&next, "metadata.finalizers").any(|name| name == ORPHAN),
+                Ok(Deletion::Pending) => texts(object, "metadata.finalizers").any(|name| name == ORPHAN),
+                Ok(Deletion::Remove) | Err(_) => false,
+            };
+        let mut cascade = Cascade {
+            registry: &served.registry,
+            read: &|key| read(view, key),
+            targets,
+            orphans: &orphans,
+            known: Known::default(),
+        };
+        let taken = candidates.iter().filter(|marker| match marker.is_linked() {
+            true => cascade.takes(marker.object_key()),
+            false => cascade.takes_container(marker.object_key(), 0),
+        });
+        // If the object cannot be decrypted, its marker decides.
+        let is_protected = |key: &&str| {
+            let found = view.get(key).map(|object| object.parse_value());
+            found.is_some_and(|parsed| {
+                parsed.ok().is_none_or(|o| rules::is_protected(key, &o) && !rules::is_routine(user, key, &o))
+            })
+        };
+        let others = taken.map(Marker::object_key).filter(|key| !targets.contains(key));
+        others.filter(is_protected).take(MAX_NAMED + 1).map(str::to_owned).collect()
+    }
+
+    /// Returns the reason for a refusal. It names only objects that the user may read.
+    async fn describe(&self, protected: &[String]) -> Result<String, Status> {
+        let (mut names, mut commands) = (Vec::new(), Vec::new());
+        for key in protected.iter().take(MAX_NAMED) {
+            let parts = KeyParts::parse(key);
+            let target = Target::resource(parts.group, parts.plural, parts.namespace, parts.name);
+            let access = authorization::Attributes { verb: "get", target };
+            if self.handles.authorizer.authorize(self.write.user, &access).await?.is_allowed() {
+                names.push(format!("{} {:?}", parts.resource(), parts.name));
+                commands.push(parts.lifting_command());
+            }
+        }
+        if names.is_empty() {
+            return Ok(format!(
+                "this would delete a protected object that you may not read. Ask an administrator to remove its annotation \
+                 {DELETE_PROTECTION}"
+            ));
+        }
+        let more = if names.len() < protected.len() { " and more" } else { "" };
+        let (names, commands) = (names.join(", "), commands.join("; "));
+        Ok(format!("this would delete the protected {names}{more}. To lift the protection, run: {commands}"))
+    }
+
+    fn refuse(&self, why: String) -> Status {
+        let resource = self.write.resource;
+        let status = Status::forbidden(&resource.group, &resource.plural, self.name, &why);
+        status.with_cause(Cause { reason: "DeleteProtection".into(), message: why, field: String::new() })
+    }
+}

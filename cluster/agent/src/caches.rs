@@ -8,7 +8,7 @@ use kube::Api;
 
 use crate::env;
 
-/// Cache of the Services, for the service environment variables of containers.
+/// Cache of the Services, for the service environment variables of containers and the wait for proxies.
 pub fn follow_services(client: &kube::Client, data_dir: &Path) -> Cache<Service> {
     let api = Api::<Service>::all(client.clone());
     let copy = data_dir.join("cluster/service-variables.json");

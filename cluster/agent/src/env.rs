@@ -375,17 +375,22 @@ pub fn resource(
     Ok((milli / divisor + i64::from(milli % divisor > 0)).to_string())
 }
 
-/// Removes the fields of a Service that its variables do not need: every node caches all Services of the cluster.
+/// Removes the fields of a Service that neither its variables nor the wait for proxies need: every node caches all Services of the cluster.
 pub fn trim_service(service: &mut Service) {
     let (metadata, spec) = (std::mem::take(&mut service.metadata), service.spec.take());
     service.metadata = ObjectMeta {
         name: metadata.name,
         namespace: metadata.namespace,
         resource_version: metadata.resource_version,
+        deletion_timestamp: metadata.deletion_timestamp,
         ..ObjectMeta::default()
     };
-    service.spec =
-        spec.map(|s| ServiceSpec { cluster_ip: s.cluster_ip, ports: s.ports, ..ServiceSpec::default() });
+    service.spec = spec.map(|s| ServiceSpec {
+        cluster_ip: s.cluster_ip,
+        ports: s.ports,
+        selector: s.selector,
+        ..ServiceSpec::default()
+    });
     service.status = None;
 }
 

@@ -29,6 +29,7 @@ pub struct Metrics {
     pub probes: Arc<Probes>,
     pub archived_until: IntGauge,
     pub fenced_pods: IntCounter,
+    pub proxy_waits: HistogramVec,
 }
 
 /// Probe results by pod. Removed with their pod, so that the number of time series stays limited.
@@ -155,6 +156,11 @@ impl Metrics {
                 "trireme_fenced_pods_total",
                 "Pods that were stopped because the node was isolated and they must not run twice.",
             )?)?,
+            proxy_waits: registrar.histogram(
+                "trireme_proxy_wait_duration_seconds",
+                "Waits of deleted pods for nodes, gateways and open connections: confirmed, timed_out or not_needed.",
+                &["result"],
+            )?,
             archived_until: registrar.register(IntGauge::new(
                 "trireme_log_archive_timestamp_seconds",
                 "Time up to which the logs of this node are in the archive; 0 without one.",

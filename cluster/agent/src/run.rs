@@ -20,7 +20,6 @@ use crate::cri::CriServer;
 use crate::devices::{CHECKPOINT_FILE, DeviceManager};
 use crate::directories::{prepare_dirs, prepare_logs};
 use crate::disk_usage::DiskUsageProvider;
-use crate::env::NodeValues;
 use crate::events::EventRecorder;
 use crate::images::{self, ImageManager, PodImages};
 use crate::logs::{LogHistory, LogLinks};
@@ -32,7 +31,7 @@ use crate::plugin_registry;
 use crate::pod::workers::PodWorkers;
 use crate::pod_cleanup::PodCleanup;
 use crate::pod_worker::{
-    ContainerManager, ContainerStopper, EffectExecutor, Prober, SandboxManager, WorkerStarter,
+    ContainerManager, ContainerStopper, EffectExecutor, Prober, ProxyWaiter, SandboxManager, WorkerStarter,
 };
 use crate::pressure::{EvictionManager, Pressures};
 use crate::server::{self, Auth, CpuRates, LogSearch, Relay, Server, StatsProvider, UsageHistory};
@@ -41,7 +40,7 @@ use crate::static_pods::{self, MirrorPods, StaticPods};
 use crate::volumes::csi::Csi;
 use crate::volumes::iscsi::Iscsi;
 use crate::volumes::stats::VolumeStatsProvider;
-use crate::volumes::{CertificateRequests, Layout, VolumeManager};
+use crate::volumes::{CertificateRequests, KeptVolumes, Layout, VolumeManager};
 
 /// Runs the node's agent until `shutdown` is cancelled. Containers keep running.
 ///
@@ -68,6 +67,7 @@ struct Agent {
     runtime: Arc<Runtime>,
     network: Arc<dyn PodNetwork>,
     layout: Layout,
+    kept_volumes: KeptVolumes,
     workers: PodWorkers,
     events: EventRecorder,
     metrics: Metrics,
@@ -124,6 +124,7 @@ impl Agent {
         let workers = PodWorkers::default();
         let agent = Agent {
             metrics: Metrics::register(&cfg.registry)?,
+            kept_volumes: KeptVolumes::new(&layout, cfg.volume_retention, &cfg.registry)?,
             sources: Sources::new(client.clone(), cfg.servers.clone(), layout.object_copies()),
             services: follow_services(&client, &cfg.data_dir),
             disk_usage: Arc::new(DiskUsageProvider::new(
@@ -186,9 +187,8 @@ impl Agent {
             () = allocation::run(self.workers.clone(), capacity, requests) => ended(shutdown, "resize"),
             () = self.cgroup_manager().run() => ended(shutdown, "cgroups"),
             () = self.eviction_manager().run() => ended(shutdown, "pressure"),
-            () = images::gc::run(self.images.clone(), cfg.images.gc.clone()) => {
-                ended(shutdown, "image garbage collection")
-            }
+            () = images::gc::run(&self.images, &cfg.images.gc, &self.kept_volumes) => ended(shutdown, "image GC"),
+            () = self.kept_volumes.run(Some(&cfg.data_dir)) => ended(shutdown, "kept volumes"),
             () = static_pods::follow(static_pod_dir, node_name, static_pods_tx) => ended(shutdown, "static pods"),
             () = manager.run(contact) => ended(shutdown, "pod manager"),
             () = plugin_registry::run(self.layout.registry(), plugins) => ended(shutdown, "plugin registry"),
@@ -239,7 +239,7 @@ impl Agent {
             },
             metrics: self.metrics.clone(),
             registry: self.cfg.registry.clone(),
-            layout: self.layout.clone(),
+            kept_volumes: self.kept_volumes.clone(),
             log_dir: self.cfg.log_dir.clone(),
             log_search: LogSearch::new(self.log_history.clone()),
             relay: Relay {
@@ -259,6 +259,7 @@ impl Agent {
             ips: self.cfg.node_ips(),
             port: self.cfg.listen.port(),
             labels: self.cfg.labels.clone(),
+            annotations: self.cfg.annotations.clone(),
             taints: self.cfg.taints.clone(),
             cloud: self.cfg.cloud.clone(),
             resources: self.resources.clone(),
@@ -322,6 +323,7 @@ impl Agent {
     fn eviction_manager(&self) -> EvictionManager {
         EvictionManager {
             settings: self.cfg.eviction.clone(),
+            kept_volumes: self.kept_volumes.clone(),
             runtime: self.runtime.clone(),
             workers: self.workers.clone(),
             images: self.images.clone(),
@@ -396,17 +398,6 @@ impl Agent {
         }
     }
 
-    /// Node properties to which pods can refer.
-    fn node_values(&self) -> NodeValues {
-        NodeValues {
-            pod_ips: Vec::new(),
-            host_ips: self.cfg.node_ips().iter().map(ToString::to_string).collect(),
-            cpu_milli: self.resources.allocatable("cpu"),
-            memory_bytes: self.resources.allocatable("memory"),
-            disk_bytes: self.resources.allocatable("ephemeral-storage"),
-        }
-    }
-
     fn worker_starter(&self, cleanup: Arc<PodCleanup>) -> WorkerStarter {
         let node = self.node.subscribe();
         WorkerStarter {
@@ -434,7 +425,7 @@ impl Agent {
             events: self.events.clone(),
             allocation: self.allocation.clone(),
             requests_changed: self.workers.requests_changed.clone(),
-            node: self.node_values(),
+            node: self.resources.node_values(&self.cfg.node_ips()),
             terminated_containers: self.metrics.terminated_containers.clone(),
             pod_start: self.metrics.pod_start.clone(),
             shutdown: self.shutdown.clone(),
@@ -473,17 +464,23 @@ impl Agent {
                 },
                 events: events.clone(),
                 metrics: self.metrics.clone(),
-                node: self.node_values(),
+                node: self.resources.node_values(&self.cfg.node_ips()),
                 machine_memory: runtime.capacity().memory_bytes,
                 log_dir: self.cfg.log_dir.clone(),
                 log_limits: self.cfg.log_limits,
                 log_links: self.log_links.clone(),
                 security: self.cfg.security.clone(),
             },
+            proxies: ProxyWaiter {
+                client: self.client.clone(),
+                runtime: runtime.clone(),
+                services: self.services.clone(),
+                durations: self.metrics.proxy_waits.clone(),
+            },
             cleanup,
             layout: layout.clone(),
             events: events.clone(),
-            node: self.node_values(),
+            node: self.resources.node_values(&self.cfg.node_ips()),
             log_dir: self.cfg.log_dir.clone(),
         }
     }

@@ -13,23 +13,16 @@ use std::time::Duration;
 
 use api::User;
 use api::meta::HEARTBEAT_ONLY_HEADER;
-use bytes::Bytes;
 use parking_lot::Mutex;
-use registry::storage::{Event, Store, View};
-use store::{EventKind, Op, Put, Txn};
+use registry::storage::{Store, View};
 use tokio::sync::{Notify, oneshot};
-use tokio::time::Instant;
 
+use crate::peer_messages::{PeerSender, deliver_from_log};
 use crate::request::Request;
 
-/// Prefix of the keys with each server's last names.
-const KEY_PREFIX: &str = "/trireme/heartbeats/";
-const KEY_TTL: Duration = Duration::from_secs(60);
 const LEASES: &str = "/coordination.k8s.io/leases/kube-node-lease/";
 /// Pause after each batch, in which the next one fills.
 const BATCH_DELAY: Duration = Duration::from_millis(10);
-/// Time after a failed broadcast in which batches do not wait for another one.
-const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// Returns whether a request is a node's patch of its Lease that need not be stored.
 pub(crate) fn may_relay(request: &Request, user: &User) -> bool {
@@ -66,42 +59,23 @@ impl HeartbeatRelay {
                 view.range(LEASES, None).map(|lease| lease.key[LEASES.len()..].to_owned()).collect();
             broadcasts.deliver_here(names.join("\n").into());
         };
-        let deliver = |event: &Event| {
-            if let (EventKind::Put, Ok(names)) = (event.kind, event.object.parse::<String>()) {
-                broadcasts.deliver_here(names.into());
-            }
-        };
-        tokio::join!(self.send_batches(store), store.follow_prefix(KEY_PREFIX, name_all, deliver));
+        tokio::join!(self.send_batches(store), deliver_from_log(store, name_all));
     }
 
     async fn send_batches(&self, store: &Store) {
-        let (broadcasts, mut retry_at) = (store.broadcasts(), Instant::now());
+        let mut sender = PeerSender::default();
         loop {
             self.has_arrived.notified().await;
             let (names, callers): (Vec<_>, Vec<_>) =
                 std::mem::take(&mut *self.waiting.lock()).into_iter().unzip();
-            if names.is_empty() || !broadcasts.are_supported() {
+            if names.is_empty() || !store.broadcasts().are_supported() {
                 continue;
             }
-            let (names, is_due) = (names.join("\n"), retry_at <= Instant::now());
-            let is_received = is_due && broadcasts.send(Bytes::from(names.clone())).await;
-            if is_due && !is_received {
-                retry_at = Instant::now() + RETRY_DELAY;
-            }
-            if is_received || append_to_log(store, names).await {
+            if sender.send(store, &names.join("\n")).await {
                 // A caller may have been cancelled.
                 callers.into_iter().for_each(|caller| caller.send(()).unwrap_or_default());
             }
             tokio::time::sleep(BATCH_DELAY).await;
         }
     }
-}
-
-/// Returns whether the names were committed.
-async fn append_to_log(store: &Store, names: String) -> bool {
-    let (key, value) =
-        (format!("{KEY_PREFIX}{}", store.status().id), api::json::Value::from(names).to_string().into());
-    let put = Put { key, value, ttl: Some(KEY_TTL), ..Put::default() };
-    let outcome = store.propose(Txn { guards: Vec::new(), ops: vec![Op::Put(put)] }).await;
-    outcome.inspect_err(|error| tracing::debug!(%error, "cannot commit heartbeats")).is_ok()
 }

@@ -10,6 +10,7 @@ use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::ServiceCIDR;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::backoff::Backoff;
@@ -47,6 +48,8 @@ pub struct ProxyController {
     pub proxy: Arc<Proxy>,
     pub health: HealthServer,
     pub guard: Guard,
+    /// Gets the revision of the EndpointSlices after their changes have reached the kernel.
+    pub applied: watch::Sender<u64>,
 }
 
 impl ProxyController {
@@ -68,7 +71,7 @@ impl ProxyController {
         let mut context = self.node_context();
         let mut dirty: BTreeSet<ObjectKey> =
             self.services.list().iter().map(|s| ObjectKey::from_object(&**s)).collect();
-        let mut loaded = false;
+        let (mut loaded, mut revision) = (false, None);
         let mut backoff = Backoff::new();
         loop {
             let changes = dirty.iter().map(|key| self.sync_service(key, &context)).collect();
@@ -77,6 +80,7 @@ impl ProxyController {
                     (loaded, backoff) = (true, Backoff::new());
                     dirty.clear();
                     self.guard.intact();
+                    revision.take().into_iter().for_each(|revision| _ = self.applied.send_replace(revision));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot update the proxy rules, retrying");
@@ -87,13 +91,17 @@ impl ProxyController {
                     continue;
                 }
             }
+            let mut note_slice = |change: client::Change<EndpointSlice>| {
+                revision = revision.max(Some(revision_after(&self.slices, &change)));
+                affected_services(&change)
+            };
             tokio::select! {
                 change = service_changes.next() => match change {
                     Some(change) => dirty.extend(self.affected_by(&change)),
                     None => return,
                 },
                 change = slice_changes.next() => match change {
-                    Some(change) => dirty.extend(affected_services(&change)),
+                    Some(change) => dirty.extend(note_slice(change)),
                     None => return,
                 },
                 change = context_changes.next() => if change.is_none() { return },
@@ -104,7 +112,7 @@ impl ProxyController {
                 dirty.extend(self.affected_by(&change));
             }
             while let Some(Some(change)) = slice_changes.next().now_or_never() {
-                dirty.extend(affected_services(&change));
+                dirty.extend(note_slice(change));
             }
             while let Some(Some(())) = context_changes.next().now_or_never() {}
             let new_context = self.node_context();
@@ -185,4 +193,11 @@ impl ProxyController {
             Err(_) => Ok(()),
         }
     }
+}
+
+/// Returns a revision through which all changes are known, once the waiting ones are taken too. The revision of the cache
+/// advances only after it has delivered a change.
+fn revision_after(slices: &Cache<EndpointSlice>, change: &client::Change<EndpointSlice>) -> u64 {
+    let own = change.latest().metadata.resource_version.as_ref().and_then(|version| version.parse().ok());
+    slices.revision().max(own.unwrap_or(0))
 }

@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 use crate::announce::AnnouncementController;
 use crate::bgp::BgpController;
 use crate::caches::Caches;
+use crate::confirmations::send_confirmations;
 use crate::controllers::ProxyController;
 use crate::drift::Monitor;
 use crate::family::Address;
@@ -85,7 +86,10 @@ pub async fn start(
             shutdown,
         ),
         guard: monitor.guard("services", |table| table == proxy::TABLE),
+        applied: watch::Sender::new(0),
     };
+    let confirmations = send_confirmations(caches.client.clone(), controller.applied.subscribe());
+    tokio::spawn(shutdown.clone().run_until_cancelled_owned(confirmations));
     tokio::spawn(controller.run(shutdown.clone()));
     tokio::spawn(shutdown.clone().run_until_cancelled_owned(limit_conntrack(proxy.synced())));
     let settings =

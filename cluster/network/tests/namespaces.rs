@@ -202,6 +202,21 @@ fn services_balance_over_their_current_endpoints() {
 }
 
 #[test]
+fn a_node_confirms_endpoints_after_it_has_applied_them() {
+    let lab = Lab::new(1);
+    let pods = ["b", "c"].map(|name| lab.nodes[0].pod(name, &[]));
+    pods.iter().for_each(|pod| pod.namespace.serve(&pod.reference.name, 8080));
+    lab.api.service("web", spec(json!({})));
+    lab.api.endpoints("web", &[(pods[1].ip, "n1")]);
+    eventually("the service works", || lab.nodes[0].namespace.tcp(SERVICE));
+    for pod in pods.iter().cycle().take(10) {
+        lab.api.endpoints("web", &[(pod.ip, "n1")]);
+        eventually("the change is confirmed", || lab.api.is_confirmed().then_some(()));
+        assert!(lab.nodes[0].namespace.tcp(SERVICE).unwrap().starts_with(&pod.reference.name));
+    }
+}
+
+#[test]
 fn udp_clients_reach_new_endpoints_from_the_same_port() {
     let lab = Lab::new(1);
     let (a, b, c) = (lab.nodes[0].pod("a", &[]), lab.nodes[0].pod("b", &[]), lab.nodes[0].pod("c", &[]));

@@ -113,6 +113,7 @@ impl Worker {
                 container.kill_at = Some(container.kill_at.map_or(at, |earlier| earlier.min(at)));
                 None
             }
+            Effect::WaitForProxies { .. } => Some(Input::ProxyWaitEnded),
             Effect::CleanUp => Some(Input::CleanedUp(Ok(()))),
             Effect::DeleteFromApi => {
                 self.must_delete = true;

@@ -1,10 +1,12 @@
 //! Capacity and allocatable resources of the machine.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::path::Path;
 
 use runtime::Capacity;
 
+use crate::env::NodeValues;
 use crate::pressure::{Eviction, Signal};
 
 const HUGE_PAGES: &str = "/sys/kernel/mm/hugepages";
@@ -30,6 +32,17 @@ pub struct NodeResources {
 impl NodeResources {
     pub fn new(machine: &Capacity, max_pods: u32, reserved: Reserved, eviction: &Eviction) -> NodeResources {
         NodeResources::compute(machine, huge_pages(Path::new(HUGE_PAGES)), max_pods, reserved, eviction)
+    }
+
+    /// Returns the properties of the node to which pods can refer.
+    pub fn node_values(&self, ips: &[IpAddr]) -> NodeValues {
+        NodeValues {
+            pod_ips: Vec::new(),
+            host_ips: ips.iter().map(ToString::to_string).collect(),
+            cpu_milli: self.allocatable("cpu"),
+            memory_bytes: self.allocatable("memory"),
+            disk_bytes: self.allocatable("ephemeral-storage"),
+        }
     }
 
     /// Allocatable is the capacity without the reservations and without the hard eviction thresholds. Huge pages are

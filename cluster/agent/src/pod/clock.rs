@@ -42,8 +42,10 @@ pub fn shift(state: &mut PodState, by: SignedDuration) {
             moved(retry_at);
         }
     }
-    if let Stage::Stopping { deadline } = &mut state.stage {
-        moved(deadline);
+    match &mut state.stage {
+        Stage::WaitingForProxies { until, deadline } => [until, deadline].into_iter().for_each(moved),
+        Stage::Stopping { deadline } => moved(deadline),
+        _ => {}
     }
     state.resize.retry_at.iter_mut().for_each(moved);
     for c in &mut state.containers {

@@ -1,5 +1,7 @@
 //! Effects: actions that the pod state machine requests from the pod's worker.
 
+use std::time::Duration;
+
 use super::input::ProbeKind;
 use super::state::Instance;
 
@@ -18,6 +20,10 @@ pub enum Effect {
     Start {
         container: usize,
         attempt: u32,
+    },
+    /// Wait until nodes and gateways have stopped sending to the pod. Answered by `Input::ProxyWaitEnded`.
+    WaitForProxies {
+        limit: Duration,
     },
     /// Run the preStop hook of a sidecar that is stopped later. Answered by `Input::PreStopHookEnded`.
     PreStop {

@@ -39,6 +39,8 @@ pub enum Input {
         result: Result<Instance, StartFailure>,
     },
     Exited(Terminated),
+    /// Nodes and gateways have stopped sending to the pod, or the wait for that is over.
+    ProxyWaitEnded,
     /// The preStop hook of a sidecar has ended.
     PreStopHookEnded {
         id: String,

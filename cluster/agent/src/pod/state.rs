@@ -52,6 +52,9 @@ pub enum Stage {
     Starting,
     /// Containers are started, restarted and probed.
     Running,
+    /// The pod was deleted. Its containers continue while nodes and gateways may send to it, at most `until` then. Its grace
+    /// period ends at `deadline`.
+    WaitingForProxies { until: Timestamp, deadline: Timestamp },
     /// Containers are being stopped. They are killed at `deadline`.
     Stopping { deadline: Timestamp },
     /// Sandbox, network and volumes are being removed.

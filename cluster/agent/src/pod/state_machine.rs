@@ -52,6 +52,9 @@ pub fn next_wake(state: &PodState) -> Option<Timestamp> {
         }));
         times.extend(state.resize.retry_at);
     }
+    if let Stage::WaitingForProxies { until, .. } = state.stage {
+        times.push(until);
+    }
     times.extend((0..state.containers.len()).filter_map(|i| termination::waits_until(state, i)));
     if let (Stage::Cleaning, SetupStep::Failed { retry_at, .. }) = (state.stage, &state.sandbox) {
         times.push(*retry_at);
@@ -97,6 +100,7 @@ fn apply(state: &mut PodState, input: Input, now: Timestamp, fx: &mut Vec<Effect
             containers::start_result(state, container, attempt, result, now, fx);
         }
         Input::Exited(terminated) => containers::exited(state, terminated, fx),
+        Input::ProxyWaitEnded => termination::end_proxy_wait(state, now, fx),
         Input::PreStopHookEnded { id } => termination::pre_stop_hook_ended(state, &id),
         Input::Probed { id, kind, healthy, message } => {
             containers::probed(state, &id, kind, healthy, message, now, fx)
@@ -179,6 +183,7 @@ fn advance(state: &mut PodState, now: Timestamp, fx: &mut Vec<Effect>) {
             Stage::Starting | Stage::Running if must_end(state) => termination::begin(state, now, fx),
             Stage::Starting => set_up(state, now, fx),
             Stage::Running => containers::advance(state, now, fx),
+            Stage::WaitingForProxies { until, .. } => termination::check_proxy_wait(state, until, now, fx),
             Stage::Stopping { .. } => termination::advance(state),
             Stage::Cleaning => {
                 if due(&state.sandbox, now) {

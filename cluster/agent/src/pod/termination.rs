@@ -4,10 +4,16 @@
 //! The order is that of Kubernetes: all preStop hooks start at once, those of sidecars included. After its hook a
 //! sidecar waits until the main containers and the next sidecar have ended. Init and ephemeral containers are not
 //! awaited.
+//!
+//! Before all that, a deleted pod that is ready waits until nodes and gateways have stopped sending to it.
 
+use std::time::Duration;
+
+use api::annotations::WAIT_FOR_PROXIES;
 use jiff::Timestamp;
 
 use super::backoff::after;
+use super::conditions;
 use super::effect::Effect;
 use super::input::ProbeKind;
 use super::spec::{self, Role};
@@ -16,9 +22,58 @@ use super::state::{Instance, PodState, Run, SetupStep, Stage, StopPhase, WaitRea
 /// Probes that stop when a container is being stopped. Readiness probes continue until the end.
 const RESTARTING_PROBES: &[ProbeKind] = &[ProbeKind::Startup, ProbeKind::Liveness];
 
+/// The wait for proxies takes at most this time, and at most the grace period divided by the divisor.
+const LONGEST_PROXY_WAIT: Duration = Duration::from_secs(10);
+const PROXY_WAIT_DIVISOR: u32 = 3;
+
 /// Begins pod termination.
 pub fn begin(state: &mut PodState, now: Timestamp, fx: &mut Vec<Effect>) {
     let grace_s = state.termination_grace_s.unwrap_or_else(|| spec::grace_s(&state.pod)).max(1);
+    if !needs_proxy_wait(state) {
+        return stop_all(state, grace_s, now, fx);
+    }
+    let limit = (spec::seconds(grace_s) / PROXY_WAIT_DIVISOR).min(LONGEST_PROXY_WAIT);
+    let until = now.checked_add(limit).unwrap_or(Timestamp::MAX);
+    state.stage = Stage::WaitingForProxies { until, deadline: after(now, grace_s) };
+    fx.push(Effect::WaitForProxies { limit });
+}
+
+fn needs_proxy_wait(state: &PodState) -> bool {
+    let (metadata, status) = (&state.pod.metadata, state.pod.status.as_ref());
+    let choice = metadata.annotations.as_ref().and_then(|all| all.get(WAIT_FOR_PROXIES));
+    metadata.deletion_grace_period_seconds.is_some_and(|grace_s| grace_s > 0)
+        && choice.is_none_or(|choice| choice != "false")
+        && status.and_then(|status| conditions::find(status, "Ready")).is_some_and(|c| c.status == "True")
+        && may_serve(state)
+}
+
+/// Returns whether the pod has a reason to continue after its deletion.
+fn may_serve(state: &PodState) -> bool {
+    let runs = |i: usize| matches!(state.containers[i].run, Run::Running(_));
+    !state.removed && !state.fenced && state.failure.is_none() && state.of_role(Role::Main).any(runs)
+}
+
+/// Ends the wait for proxies if its time is over, or if it has become pointless.
+pub fn check_proxy_wait(state: &mut PodState, until: Timestamp, now: Timestamp, fx: &mut Vec<Effect>) {
+    if now >= until || !may_serve(state) {
+        end_proxy_wait(state, now, fx);
+    }
+}
+
+/// Stops the containers with the rest of the grace period, if the pod still waits for proxies.
+pub fn end_proxy_wait(state: &mut PodState, now: Timestamp, fx: &mut Vec<Effect>) {
+    if let Stage::WaitingForProxies { deadline, .. } = state.stage {
+        stop_all(state, seconds_until(deadline, now).max(1), now, fx);
+    }
+}
+
+/// Rounds up.
+fn seconds_until(deadline: Timestamp, now: Timestamp) -> i64 {
+    let left = deadline.duration_since(now);
+    left.as_secs() + i64::from(left.subsec_nanos() > 0)
+}
+
+fn stop_all(state: &mut PodState, grace_s: i64, now: Timestamp, fx: &mut Vec<Effect>) {
     let deadline = after(now, grace_s);
     state.stage = Stage::Stopping { deadline };
     state.restarting_all = false;
@@ -82,9 +137,7 @@ pub fn stop_sidecars(state: &mut PodState, now: Timestamp, fx: &mut Vec<Effect>)
         let has_hook_ended =
             matches!(state.containers[i].run, Run::Stopping { phase: StopPhase::WaitingForContainers, .. });
         if now >= deadline || (has_hook_ended && have_served_ended(state, i)) {
-            let left = deadline.duration_since(now);
-            let left_s = (left.as_secs() + i64::from(left.subsec_nanos() > 0)).max(spec::MIN_GRACE_S);
-            signal(state, i, left_s, now, fx);
+            signal(state, i, seconds_until(deadline, now).max(spec::MIN_GRACE_S), now, fx);
         }
     }
 }
@@ -131,11 +184,12 @@ pub fn stop_late(state: &mut PodState, i: usize, now: Timestamp, fx: &mut Vec<Ef
     }
 }
 
-/// Applies a shorter grace period of the deletion.
+/// Applies a shorter grace period of the deletion. That also ends the wait for proxies.
 pub fn shorten(state: &mut PodState, grace_s: i64, now: Timestamp, fx: &mut Vec<Effect>) {
-    if let Stage::Stopping { deadline } = &mut state.stage {
+    if let Stage::WaitingForProxies { deadline, .. } | Stage::Stopping { deadline } = &mut state.stage {
         *deadline = (*deadline).min(after(now, grace_s));
     }
+    end_proxy_wait(state, now, fx);
     for i in 0..state.containers.len() {
         shorten_one(state, i, grace_s.max(spec::MIN_GRACE_S), now, fx);
     }

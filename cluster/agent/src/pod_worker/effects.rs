@@ -8,6 +8,7 @@ use runtime::{ContainerState, ImageInfo, Runtime};
 
 use super::container::ContainerManager;
 use super::context::PodContext;
+use super::proxy_wait::ProxyWaiter;
 use super::sandbox::SandboxManager;
 use super::{exit, resize};
 use crate::container_spec;
@@ -28,6 +29,7 @@ pub struct EffectExecutor {
     pub sandboxes: SandboxManager,
     pub images: Arc<ImageManager>,
     pub containers: ContainerManager,
+    pub proxies: ProxyWaiter,
     pub cleanup: Arc<PodCleanup>,
     pub layout: Layout,
     pub events: EventRecorder,
@@ -54,6 +56,10 @@ impl EffectExecutor {
                 context.inbox.send(Input::Image { container, result });
             }
             Effect::Start { container, attempt } => self.start(context, state, container, attempt).await,
+            Effect::WaitForProxies { limit } => {
+                self.proxies.wait(pod, limit).await;
+                context.inbox.send(Input::ProxyWaitEnded);
+            }
             Effect::Stop { container, id, grace_s, hook } => {
                 self.containers.stopper.stop(state, container, &id, grace_s, hook).await;
                 if self.has_exited(&id) {

@@ -3,12 +3,15 @@
 //!
 //! - `worker`: one pod's loop; `context`: what belongs to the pod; `effects`: execution of one effect; `trace`: its span
 //! - `sandbox`, `container`, `stop`, `resize`: sandboxes and containers; `exit`: termination status; `prober`: probes
+//! - `proxy_wait`: the wait of a deleted pod for nodes and gateways; `connections`: its clients
 
+mod connections;
 mod container;
 mod context;
 mod effects;
 mod exit;
 mod prober;
+mod proxy_wait;
 mod resize;
 mod sandbox;
 mod stop;
@@ -19,6 +22,7 @@ pub use container::ContainerManager;
 pub use effects::EffectExecutor;
 pub use exit::observe;
 pub use prober::Prober;
+pub use proxy_wait::ProxyWaiter;
 pub use sandbox::{SandboxManager, host_ports, pod_ref};
 pub use stop::ContainerStopper;
 pub use worker::WorkerStarter;

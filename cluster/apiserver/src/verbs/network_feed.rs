@@ -8,16 +8,17 @@ use std::time::Duration;
 
 use api::json::{Value, json};
 use api::meta::NETWORK_ONLY_HEADER;
-use api::value::{items_mut, remove};
+use api::value::{flag, items, items_mut, remove};
 use bytes::Bytes;
 use registry::encryption::DecryptError;
-use registry::storage::{Event, Object};
+use registry::storage::{Event, Object, Revision};
 use store::EventKind;
 use tokio::time::Instant;
 
 use super::select::Selection;
 use crate::call::Call;
 use crate::encoding_cache::{EncodingCache, Form};
+use crate::proxy_wait::NodeWatch;
 use crate::request::{MediaType, Representation};
 
 /// Slot of the encoding that all these watches share. It is empty for an event that is not sent.
@@ -35,6 +36,14 @@ pub(super) fn is_requested(call: &Call) -> bool {
         && Selection::from_request(call).is_ok_and(|selection| selection.matches_all())
 }
 
+/// Lets deleted pods wait for the node that watches the EndpointSlices in this form. Agents of release 0.2 and kube-proxy do
+/// not, and never confirm.
+pub(super) fn register_node(call: &Call, from: Revision) -> Option<NodeWatch> {
+    let has_all_slices =
+        call.resource.plural == "endpointslices" && call.namespace().is_empty() && is_requested(call);
+    has_all_slices.then(|| call.services.proxy_waits.open_watch(&call.user, from))?
+}
+
 /// Encodes an object that existed when the watch started.
 pub(super) fn encode_initial(cache: &EncodingCache, object: &Object) -> Result<Bytes, DecryptError> {
     cache.get_or_encode(Form::Network, object, || Ok(encode("ADDED", reduced(object)?, object)))
@@ -49,12 +58,21 @@ pub(super) fn encode_event(event: &Event) -> Result<Option<Bytes>, DecryptError>
             event.encoding_or_init(ENCODING_SLOT, || match (event.kind, &event.previous) {
                 (EventKind::Delete, _) => encode("DELETED", new, &event.object),
                 (EventKind::Put, None) => encode("ADDED", new, &event.object),
-                (EventKind::Put, Some(old)) if reduced(old).is_ok_and(|old| old == new) => Bytes::new(),
+                (EventKind::Put, Some(old))
+                    if reduced(old).is_ok_and(|old| old == new) && !may_be_awaited(&new) =>
+                {
+                    Bytes::new()
+                }
                 (EventKind::Put, Some(_)) => encode("MODIFIED", new, &event.object),
             })
         }
     };
     Ok((!line.is_empty()).then(|| line.clone()))
+}
+
+/// Returns whether a deleted pod may wait until the nodes confirm the revision of this slice.
+fn may_be_awaited(slice: &Value) -> bool {
+    items(slice, "endpoints").iter().any(|endpoint| flag(endpoint, "conditions.terminating"))
 }
 
 /// Returns the fields that are sent, without the resourceVersion.

@@ -25,6 +25,7 @@ use crate::body::{ApiBody, BoxError};
 use crate::call::Call;
 use crate::fairness::WatchGuard;
 use crate::metrics::LongRunning;
+use crate::proxy_wait::NodeWatch;
 use crate::reply::{self, Reply};
 use crate::request::{MediaType, Negotiated, Query, VersionMatch};
 use crate::services::Services;
@@ -122,6 +123,7 @@ async fn start_watch(call: &Call, part: Part) -> Result<Reply, Status> {
         is_bookmark_due: call.request.headers.contains_key(EARLY_BOOKMARK_HEADER),
         listing_since: None,
         pacer: (part == Part::Network).then(|| Pacer::new(&call.services.network_feeds)),
+        _node: network_feed::register_node(call, start.from),
         start,
         events,
         deadline: Box::pin(tokio::time::sleep(timeout)),
@@ -283,6 +285,7 @@ struct WatchState {
     definition_changed: std::pin::Pin<Box<dyn Future<Output = ()> + Send>>,
     count: prometheus::IntCounter,
     _open: LongRunning,
+    _node: Option<NodeWatch>,
     _watcher_count: Option<WatchGuard>,
     ended: bool,
 }

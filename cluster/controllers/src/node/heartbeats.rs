@@ -90,6 +90,8 @@ impl Heartbeats {
                         }
                     }
                     Some(names) = OptionFuture::from(relayed.as_mut().map(broadcast::Receiver::recv)) => match names {
+                        // Other messages between the servers are JSON objects.
+                        Ok(message) if message.starts_with(b"{") => {}
                         Ok(names) => recorder.record_relayed(String::from_utf8_lossy(&names).lines(), Instant::now()),
                         // Any node may have been among the missed ones.
                         Err(RecvError::Lagged(_)) => {

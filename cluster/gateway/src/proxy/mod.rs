@@ -1,7 +1,7 @@
 //! The data plane: serves the routing table in a file. It does not use the API.
 //!
 //! - process: `state` is shared by all connections; `routing` is one loaded table; `reload` follows the file;
-//!   `ports` listens; `admin` serves health and metrics; `metrics`, `access_log`, `record` observe requests
+//!   `ports` listens; `admin` serves health, metrics and the endpoints in use; `metrics`, `access_log`, `record` observe requests
 //! - connections: `socket`, `connection` (TLS and HTTP of clients), `origin` (proxies in front), `tunnel`, `udp`
 //! - requests: `request` runs the steps `matching`, `filters`, `delivery` and `compression` on an `exchange` in its `context`
 //! - filters: `access` enforces restrictions, with `auth` and `logins`; `limits`; `cors`

@@ -93,6 +93,7 @@ impl Loader {
         changes.apply(&routing);
         self.state.routing.store(routing.clone());
         drop(changes);
+        self.state.routing_changed.notify_waiters();
         previous.routes_without(&routing).for_each(|route| self.state.metrics.forget(route));
         self.state.metrics.loads.with_label_values(&["success"]).inc();
         let endpoints: usize = routing.config.upstreams.iter().map(|upstream| upstream.endpoints.len()).sum();
@@ -108,6 +109,7 @@ impl Loader {
                 let mut changes = self.changes.lock();
                 changes.latest = latest;
                 changes.apply(&self.state.routing.load());
+                self.state.routing_changed.notify_waiters();
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => tracing::error!(%error, "cannot load the changed endpoints"),

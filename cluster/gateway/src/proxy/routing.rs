@@ -9,7 +9,8 @@ use crate::{
 use arc_swap::ArcSwap;
 use rustls::ServerConfig;
 use std::{
-    collections::{HashMap, HashSet},
+    collections::{BTreeMap, HashMap, HashSet},
+    net::IpAddr,
     sync::{Arc, OnceLock},
 };
 
@@ -26,7 +27,7 @@ pub struct Routing {
     servers: Vec<LazyServer>,
     pub routes: Vec<Arc<RouteMetrics>>,
     /// Indexes of the upstreams by name.
-    upstreams: HashMap<String, Vec<usize>>,
+    upstreams: BTreeMap<String, Vec<usize>>,
 }
 
 impl Routing {
@@ -40,7 +41,7 @@ impl Routing {
         let old = old.filter(|_| identity == previous.config.client_certificate.as_ref());
         let old: HashMap<_, _> =
             old.map(|(u, pool)| ((&u.name, &u.salt, u.is_http2, &u.tls, &u.external), pool)).collect();
-        let (mut pools, mut upstreams) = (Vec::new(), HashMap::<_, Vec<_>>::new());
+        let (mut pools, mut upstreams) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
         for u in &config.upstreams {
             let pool = match old.get(&(&u.name, &u.salt, u.is_http2, &u.tls, &u.external)) {
                 Some(pool) => pool.load().with_endpoints(&u.endpoints, &u.salt),
@@ -68,6 +69,22 @@ impl Routing {
                 self.pools[*index].store(pool.with_endpoints(endpoints, &upstream.salt).into());
             }
         }
+    }
+
+    /// Returns the addresses to which new requests for the Service `NAMESPACE/NAME` go.
+    pub fn addresses_of(&self, service: &str) -> HashSet<IpAddr> {
+        let (prefix, mut addresses) = (format!("{service}:"), HashSet::new());
+        let upstreams =
+            self.upstreams.range(prefix.clone()..).take_while(|(name, _)| name.starts_with(&prefix));
+        for index in upstreams.flat_map(|(_, indexes)| indexes) {
+            addresses.extend(self.pool(*index).endpoints.iter().filter_map(
+                |endpoint| match endpoint.address {
+                    Address::Socket(address) => Some(address.ip()),
+                    Address::External(_) => None,
+                },
+            ));
+        }
+        addresses
     }
 
     pub fn pool(&self, upstream: usize) -> Arc<Pool> {

@@ -3,7 +3,7 @@
 use super::{access_log::AccessLog, limits::Limiter, logins::Logins, metrics::Metrics, routing::Routing};
 use arc_swap::ArcSwap;
 use std::sync::{Arc, atomic::AtomicBool};
-use tokio::sync::Semaphore;
+use tokio::sync::{Notify, Semaphore};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 /// Mirrored requests in progress. Further requests are not mirrored.
@@ -11,6 +11,8 @@ const MIRRORS: usize = 1024;
 
 pub struct State {
     pub routing: ArcSwap<Routing>,
+    /// Wakes all waiters after a new table or changed endpoints are in use.
+    pub routing_changed: Notify,
     pub metrics: Metrics,
     pub access_log: Option<AccessLog>,
     /// Set at the termination signal: responses ask clients to reconnect.
@@ -29,6 +31,7 @@ impl State {
         let metrics = Metrics::new()?;
         Ok(Self {
             routing: ArcSwap::default(),
+            routing_changed: Notify::new(),
             access_log: has_access_log.then(|| AccessLog::start(metrics.dropped_lines.clone())),
             metrics,
             is_draining: AtomicBool::new(false),

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     config::{
-        Address,
+        ADMIN_PORT, Address,
         files::{self, EndpointChanges, Manifest},
     },
     plan::{Lookup, Snapshot, plan, secrets::Files},
@@ -120,6 +120,26 @@ async fn changed_endpoints_apply_until_the_table_that_contains_them_is_loaded() 
     proxy.check(&[("GET shop.test/", &["a HTTP"])]).await;
     change(&proxy, &manifest, &[]);
     until(&proxy, "shop", "b HTTP").await;
+}
+
+#[tokio::test]
+async fn a_proxy_reports_which_pods_of_a_service_it_uses() {
+    let (objects, ..) = with_backends(Objects::new("").and([site("shop", &[])])).await;
+    let proxy = Proxy::start(&objects).await;
+    let ask = async |body: &str| {
+        let stream = tokio::net::TcpStream::connect((proxy.address, ADMIN_PORT)).await.unwrap();
+        send(Box::new(stream), &format!("POST a/endpoints-in-use|content-length: {}", body.len()), body).await
+    };
+    let backends = r#"[["app/a","127.0.0.1"],["app/a","127.0.0.2"],["app/","127.0.0.1"]]"#;
+    assert_parts("before", &ask(backends).await, &["[true,false,false]"]);
+    assert_parts("in use", &ask(r#"[["app/a","127.0.0.1"]]"#).await, &["[true]"]);
+    assert_parts("invalid", &ask(r#"[["app/a","pod"]]"#).await, &[" 400 ", "invalid list"]);
+    let upstreams = [("app/a:80".to_owned(), vec![Address::Socket("127.0.0.2:80".parse().unwrap())])].into();
+    proxy.replace_file(
+        "endpoints",
+        &files::to_json(&EndpointChanges { table: String::new(), upstreams }).unwrap(),
+    );
+    wait::until_async("the new pod", async || ask(backends).await.ends_with("[false,true,false]")).await;
 }
 
 #[test]

@@ -43,6 +43,8 @@ struct Store {
     /// Watches send no events.
     is_paused: watch::Sender<bool>,
     lists: usize,
+    /// Revision of the last confirmation of any node.
+    confirmed: usize,
 }
 
 impl Api {
@@ -101,6 +103,9 @@ impl Api {
                 if head.method == http::Method::PATCH {
                     return Ok(api.annotate_node(head.uri.path(), &body.collect_bytes().await.unwrap()));
                 }
+                if head.uri.path() == "/trireme/v1/proxies/confirm" {
+                    return Ok(api.confirm(&body.collect_bytes().await.unwrap()));
+                }
                 Ok::<_, Infallible>(api.respond(&head.uri))
             }
         }))
@@ -121,6 +126,18 @@ impl Api {
     /// Returns the number of answered list requests.
     pub fn lists(&self) -> usize {
         self.0.lock().unwrap().lists
+    }
+
+    /// Returns whether a node has confirmed the last write of an EndpointSlice.
+    pub fn is_confirmed(&self) -> bool {
+        let store = self.0.lock().unwrap();
+        store.history[store.confirmed..].iter().all(|(resource, _)| resource != "endpointslices")
+    }
+
+    fn confirm(&self, body: &[u8]) -> Reply {
+        let revision = serde_json::from_slice::<Value>(body).unwrap()["revision"].take();
+        self.0.lock().unwrap().confirmed = serde_json::from_value(revision).unwrap();
+        reply(200, whole(json!({})))
     }
 
     /// Replaces the annotations of a node by those of a merge patch.

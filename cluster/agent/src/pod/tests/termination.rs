@@ -177,3 +177,62 @@ fn a_failed_cleanup_is_repeated_and_a_pod_with_claims_ends_only_after_it() {
     pod.input(Input::Wake);
     assert_eq!(pod.phase(), "Succeeded");
 }
+
+/// Returns a running pod that the API shows as ready, after its deletion with `grace_s` and a `change`.
+fn deleted_while_ready(grace_s: i64, change: impl FnOnce(&mut Pod)) -> TestPod {
+    let mut w = TestPod::new(one("Always"));
+    let mut pod = Pod::clone(&deleted(&w.state.pod, grace_s));
+    pod.status = Some(w.status());
+    change(&mut pod);
+    w.input(Input::Updated(Arc::new(pod)));
+    w
+}
+
+#[test]
+fn only_ready_pods_wait_for_proxies_and_keep_most_of_their_grace_period() {
+    fn annotate(pod: &mut Pod, value: &str) {
+        pod.metadata.annotations = Some([(api::annotations::WAIT_FOR_PROXIES.into(), value.into())].into());
+    }
+    let limit_ms = |grace_s, change: fn(&mut Pod)| {
+        let w = deleted_while_ready(grace_s, change);
+        let limit = w.log.iter().find_map(|effect| match effect {
+            Effect::WaitForProxies { limit } => Some(limit.as_millis()),
+            _ => None,
+        });
+        assert_eq!(w.stops().is_empty(), limit.is_some());
+        limit
+    };
+    let limits = [0, 1, 6, 30, i64::MAX].map(|grace_s| limit_ms(grace_s, |_| {}));
+    assert_eq!(limits, [None, Some(333), Some(2000), Some(10_000), Some(10_000)]);
+    assert_eq!(limit_ms(30, |pod| annotate(pod, "true")), Some(10_000));
+    assert_eq!(limit_ms(30, |pod| annotate(pod, "false")), None);
+    assert_eq!(limit_ms(30, |pod| pod.status = None), None);
+}
+
+#[test]
+fn the_wait_for_proxies_ends_and_counts_towards_the_grace_period() {
+    let waiting = || deleted_while_ready(30, |_| {});
+    assert_eq!((next_wake(&waiting().state), waiting().ready()), (Some(at(10)), true));
+    let failure =
+        PodFailure { reason: "Evicted".into(), message: String::new(), cause: FailureCause::OwnLimit };
+    let table: [(i64, Input, &[&str]); 8] = [
+        (4, Input::Wake, &[]),
+        (10, Input::Wake, &["end a0 20"]),
+        (4, Input::ProxyWaitEnded, &["end a0 26"]),
+        (4, Input::Removed, &["end a0 26"]),
+        (4, Input::Updated(deleted(&waiting().state.pod, 3)), &["end a0 3"]),
+        (4, Input::Terminate { failure, grace_s: Some(2) }, &["end a0 2"]),
+        (4, Input::Fenced { grace_s: 1 }, &["stop a0 1"]),
+        (4, Input::Exited(ended("a0", 1, 4)), &[]),
+    ];
+    for (now, input, expected) in table {
+        let (mut w, case) = (waiting(), format!("{input:?}"));
+        let has_exited = matches!(input, Input::Exited(_));
+        w.now = now;
+        w.input(input);
+        assert_eq!(w.orders(), expected, "{case}");
+        assert_eq!(w.state.stage == Stage::Finished, has_exited, "{case}");
+        w.input(Input::ProxyWaitEnded);
+        assert!(expected.is_empty() || w.orders().is_empty(), "stopped twice: {case}");
+    }
+}

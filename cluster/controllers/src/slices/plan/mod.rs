@@ -15,7 +15,10 @@ use k8s_openapi::api::{
     },
 };
 use kube::api::ObjectMeta;
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 /// Maximum number of endpoints in one slice.
 const MAX_ENDPOINTS: usize = 100;
@@ -79,7 +82,20 @@ pub(crate) fn plan(
         edits.extend(distribute(service, &group, endpoints, matching));
     }
     edits.extend(free.into_iter().filter(|s| s.metadata.deletion_timestamp.is_none()).map(Edit::Delete));
+    // Proxies must get the new pods before they lose the old ones.
+    edits.sort_by_key(|edit| !adds_ready_endpoint(edit, slices));
     edits
+}
+
+fn adds_ready_endpoint(edit: &Edit, slices: &[Arc<EndpointSlice>]) -> bool {
+    let (Edit::Create(new) | Edit::Update(new)) = edit else { return false };
+    let ready = |slice: &EndpointSlice| {
+        let is_ready =
+            |endpoint: &&Endpoint| endpoint.conditions.as_ref().is_some_and(|c| c.ready == Some(true));
+        BTreeSet::from_iter(slice.endpoints.iter().flatten().filter(is_ready).map(identity))
+    };
+    let old = slices.iter().find(|old| old.metadata.name == new.metadata.name);
+    !ready(new).is_subset(&old.map(|old| ready(old)).unwrap_or_default())
 }
 
 fn group_of(slice: &EndpointSlice) -> Group {

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
-use super::rules::{Action, Direction, Namespaces, Peers, PodSelector, PortNames, Ports, Rule};
+use super::rules::{Action, Direction, Namespaces, Origin, Peers, PodSelector, PortNames, Ports, Rule};
 use super::selector::Selector;
 use crate::ports::Protocol;
 
@@ -48,8 +48,9 @@ impl ClusterPolicy {
                 let read = RuleFields::deserialize(rule).map_err(|error| error.to_string());
                 let read = read.and_then(|fields| fields.rule(&mut report));
                 let accepts = matches!(rule["action"].as_str(), Some("Accept" | "Allow"));
-                let closed = (!accepts).then_some(Rule { action: Action::Deny, peers: None, ports: None });
-                read.map_err(report).ok().or(closed)
+                let closed = (!accepts).then(Rule::deny_all);
+                let origin = Origin { policy: 0, rule: index };
+                read.map_err(report).ok().or(closed).map(|rule| Rule { origin, ..rule })
             });
             // An unknown subject stands for all pods, which must not gain access by it.
             all.filter(|rule| subject.is_some() || rule.action == Action::Deny).collect()
@@ -179,6 +180,7 @@ impl RuleFields {
             action: self.action,
             peers: Some(peers),
             ports: self.ports.filter(|all| !all.is_empty()).map(ports),
+            origin: Origin::default(),
         })
     }
 }

@@ -15,8 +15,10 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::cluster_rules::ClusterPolicy;
 use crate::caches::Caches;
 
-const GROUP: &str = "policy.networking.k8s.io";
-const KINDS: [(&str, &str); 3] = [
+/// API group of the cluster-wide policies.
+pub const GROUP: &str = "policy.networking.k8s.io";
+/// Their kinds and resources.
+pub const KINDS: [(&str, &str); 3] = [
     ("ClusterNetworkPolicy", "clusternetworkpolicies"),
     ("AdminNetworkPolicy", "adminnetworkpolicies"),
     ("BaselineAdminNetworkPolicy", "baselineadminnetworkpolicies"),

@@ -4,7 +4,7 @@
 //! - `cluster_rules.rs` pure: those of a cluster-wide policy; `cluster_watches.rs` the watches of these
 //! - `nodes.rs` pure: nodes as peers
 //! - `directory.rs` pure: pods of other nodes and namespaces, and the pods that rules select
-//! - `plan.rs` pure: chains and sets for the pods of this node
+//! - `plan.rs` pure: chains and sets for the pods of this node; `ruling.rs` pure: their result for one connection
 //! - `ruleset.rs` the fixed chains of a table, and the encoding of rules and sets; `table.rs` writes the difference
 //!   between two plans
 //! - `enforcer.rs` chooses the table that a plan is written to
@@ -28,11 +28,19 @@ mod peers;
 mod plan;
 mod rules;
 mod ruleset;
+mod ruling;
 mod selector;
 mod table;
 
+pub use cluster_rules::ClusterPolicy;
+pub use cluster_watches::{GROUP as CLUSTER_POLICY_GROUP, KINDS as CLUSTER_POLICY_KINDS};
 pub use controller::{PolicyConfig, start};
+pub use directory::Directory;
 pub use gate::PolicyGate;
+pub use nodes::NodeIdentity;
+pub use plan::{Inputs, Plan, plan};
+pub use rules::Direction;
+pub use ruling::{PolicyName, Ruling};
 pub use table::remove_tables;
 
 #[cfg(test)]

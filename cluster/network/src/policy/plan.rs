@@ -11,7 +11,7 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 use super::cluster_rules::{ClusterPolicy, Tier};
 use super::directory::{Candidate, Directory, Group, Member, NamespaceLabels};
 use super::nodes::NodeIdentity;
-use super::rules::{Action, Direction, Peers, PodSelector, PortNames, Ports, Rule, rules};
+use super::rules::{Action, Direction, Origin, Peers, PodSelector, PortNames, Ports, Rule, rules};
 use super::selector::Selector;
 use crate::family::{Address, Family};
 use crate::identity::{Labels, NamedPort, PodAttributes};
@@ -46,6 +46,8 @@ pub struct Plan {
     pub sets: BTreeMap<Set, Members>,
     /// Pods that may not query the cluster DNS with this protocol.
     pub dns_denied: BTreeSet<(IpAddr, Protocol)>,
+    /// Rules that accept or deny these queries. They are not written to the kernel.
+    pub dns_rules: BTreeMap<(IpAddr, Protocol), (Chain, Origin)>,
 }
 
 /// Origin of a list of rules.
@@ -80,6 +82,7 @@ pub struct Filter {
     pub action: Action,
     pub peer: Option<Set>,
     pub port: Option<Set>,
+    pub origin: Origin,
 }
 
 /// Definition of a set. Rules with the same definition share it.
@@ -120,11 +123,13 @@ pub fn plan(inputs: &Inputs, directory: &mut Directory) -> Plan {
             let decide = |chain: &Chain| {
                 let mut rules = chains.rules[&(*direction, chain.clone())].iter();
                 let first = rules.find(|rule| matches_dns(rule, protocol, inputs, &directory.namespaces));
-                first.map(|rule| rule.action).filter(|action| *action != Action::Pass)
+                first.filter(|rule| rule.action != Action::Pass).map(|rule| (chain.clone(), rule))
             };
-            if of_pod.iter().find_map(decide).map_or(isolates(of_pod), |action| action == Action::Deny) {
+            let deciding = of_pod.iter().find_map(decide);
+            if deciding.as_ref().map_or(isolates(of_pod), |(_, rule)| rule.action == Action::Deny) {
                 plan.dns_denied.insert((*address, protocol));
             }
+            plan.dns_rules.extend(deciding.map(|(chain, rule)| ((*address, protocol), (chain, rule.origin))));
         }
     }
     for ((direction, chain), rules) in chains.rules {
@@ -194,8 +199,7 @@ impl Chains {
                 continue;
             }
             if policies.clone().any(|policy| namespaces.lacks(&policy.subject, pod.namespace)) {
-                let deny = || vec![Rule { action: Action::Deny, peers: None, ports: None }];
-                self.add(direction, pod, Chain::UnknownNamespace, deny);
+                self.add(direction, pod, Chain::UnknownNamespace, || vec![Rule::deny_all()]);
                 continue;
             }
             let selecting: Vec<_> =
@@ -203,7 +207,11 @@ impl Chains {
             if !selecting.is_empty() {
                 let chain = Chain::Tier(tier, selecting.iter().map(|policy| policy.name.clone()).collect());
                 self.add(direction, pod, chain, || {
-                    selecting.iter().flat_map(|p| p.rules(direction)).cloned().collect()
+                    let rules = selecting.iter().enumerate().flat_map(|(policy, own)| {
+                        let at = move |rule: &Rule| Origin { policy, ..rule.origin };
+                        own.rules(direction).iter().map(move |rule| Rule { origin: at(rule), ..rule.clone() })
+                    });
+                    rules.collect()
                 });
             }
         }
@@ -225,7 +233,12 @@ fn filters(rule: &Rule, direction: Direction, has_aliases: bool, inputs: &Inputs
     let with_ports = |peer: &Option<Set>| -> Vec<Filter> {
         ports
             .iter()
-            .map(|port| Filter { action: rule.action, peer: peer.clone(), port: port.clone() })
+            .map(|port| Filter {
+                action: rule.action,
+                peer: peer.clone(),
+                port: port.clone(),
+                origin: rule.origin,
+            })
             .collect()
     };
     peers.iter().flat_map(with_ports).collect()

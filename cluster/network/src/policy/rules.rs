@@ -34,6 +34,15 @@ pub enum Action {
     Pass,
 }
 
+/// Position of a rule in the API's objects.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Origin {
+    /// Index among the policies of its chain.
+    pub policy: usize,
+    /// Index in `spec.ingress` or `spec.egress`.
+    pub rule: usize,
+}
+
 /// Applies to connections that match both the peers and the ports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rule {
@@ -42,6 +51,13 @@ pub struct Rule {
     pub peers: Option<Peers>,
     /// `None`: all protocols and ports.
     pub ports: Option<Ports>,
+    pub origin: Origin,
+}
+
+impl Rule {
+    pub fn deny_all() -> Self {
+        Self { action: Action::Deny, peers: None, ports: None, origin: Origin::default() }
+    }
 }
 
 /// Alternatives for the other end of a connection.
@@ -119,19 +135,21 @@ pub type PortNames = BTreeSet<(Protocol, String)>;
 
 /// Returns the rules of a policy in `namespace`; `None` if it does not isolate its pods in this direction.
 pub fn rules(namespace: &str, spec: &NetworkPolicySpec, direction: Direction) -> Option<Vec<Rule>> {
-    let rule = |peers: &Option<Vec<NetworkPolicyPeer>>, ports: &Option<Vec<NetworkPolicyPort>>| Rule {
+    let rule = |index, peers: &Option<Vec<NetworkPolicyPeer>>, ports: &Option<Vec<NetworkPolicyPort>>| Rule {
         action: Action::Accept,
         peers: peers.as_deref().filter(|all| !all.is_empty()).map(|all| read_peers(namespace, all)),
         ports: ports.as_deref().filter(|all| !all.is_empty()).map(read_ports),
+        origin: Origin { policy: 0, rule: index },
     };
     // API servers set the default of `policyTypes`.
     let has_type = |name: &str| spec.policy_types.iter().flatten().any(|kind| kind == name);
     match direction {
-        Direction::Ingress => has_type("Ingress")
-            .then(|| spec.ingress.iter().flatten().map(|r| rule(&r.from, &r.ports)).collect()),
-        Direction::Egress => {
-            has_type("Egress").then(|| spec.egress.iter().flatten().map(|r| rule(&r.to, &r.ports)).collect())
-        }
+        Direction::Ingress => has_type("Ingress").then(|| {
+            spec.ingress.iter().flatten().enumerate().map(|(i, r)| rule(i, &r.from, &r.ports)).collect()
+        }),
+        Direction::Egress => has_type("Egress").then(|| {
+            spec.egress.iter().flatten().enumerate().map(|(i, r)| rule(i, &r.to, &r.ports)).collect()
+        }),
     }
 }
 

@@ -9,10 +9,10 @@ use k8s_openapi::api::networking::v1::NetworkPolicy;
 use serde_json::{Value, json};
 
 use super::cluster_rules::ClusterPolicy;
-use super::directory::{Directory, Member};
+use super::directory::Directory;
 use super::nodes::NodeIdentity;
-use super::plan::{Chain, Filter, Inputs, Plan, Set, isolates, plan};
-use super::rules::{Action, Direction};
+use super::plan::{Inputs, Plan, plan};
+use super::rules::Direction;
 use crate::family::Family;
 use crate::identity::{Labels, NamedPort, PodAttributes, PodIdentity};
 use crate::pods::Lease;
@@ -102,23 +102,8 @@ fn plan_for(specs: &[Value], directory: &mut Directory, subjects: Option<&BTreeS
 /// Evaluates a plan for a connection between the pod `xa` and a peer.
 fn allows(plan: &Plan, direction: Direction, peer: &str, port: (Protocol, u16)) -> bool {
     let (own, peer) = (address("xa"), address(peer));
-    let server = if direction == Direction::Ingress { own } else { peer };
-    let contains = |set: &Set, member: Member| match set {
-        Set::Addresses(ranges) => ranges.contains_address(member.address),
-        Set::Ports(ports) => ports.get(&port.0).is_some_and(|numbers| numbers.contains(port.1.into())),
-        _ => plan.sets[set].local.contains(&member) || plan.sets[set].remote.contains(&member),
-    };
-    let matches = |filter: &&Filter| {
-        filter.peer.iter().all(|set| contains(set, Member { address: peer, port: None }))
-            && filter.port.iter().all(|set| contains(set, Member { address: server, port: Some(port) }))
-    };
-    let decide = |chain: &Chain| {
-        let action = plan.policies[&(direction, chain.clone())].iter().find(matches)?.action;
-        (action != Action::Pass).then_some(action == Action::Accept)
-    };
-    plan.pods
-        .get(&(direction, own))
-        .is_none_or(|chains| chains.iter().find_map(decide).unwrap_or(!isolates(chains)))
+    let (client, server) = if direction == Direction::Ingress { (peer, own) } else { (own, peer) };
+    plan.ruling(direction, client, (server, port.1).into(), port.0).allows()
 }
 
 /// Returns the other pods that `xa` may have connections with.

@@ -28,7 +28,7 @@
 //! | `gang/` | pods of a PodGroup: all or none |
 //! | `extenders/` | filters, scores and bindings over HTTP |
 //! | `reason.rs`, `diagnosis.rs`, `condition.rs` | why a node does not fit; messages and advice; conditions |
-//! | `simulator.rs` | decisions without an API server |
+//! | `simulator.rs` | decisions without an API server; `drain/` predicts a drain with them |
 //! | `metrics.rs`, `trace.rs` | `scheduler_*` metrics; the work of one decision |
 
 mod caches;
@@ -37,6 +37,7 @@ mod config;
 mod decision;
 mod devices;
 mod diagnosis;
+mod drain;
 mod extenders;
 mod filter;
 mod gang;
@@ -66,6 +67,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use caches::Caches;
 pub use config::{Config, ConfigError};
+pub use drain::{DRAIN_KINDS, Fate, Prediction, predict_drain};
 pub use simulator::{Placement, Simulator};
 
 /// Longest time that a new leader waits for its caches to reach the revision at which it was elected. An idle watch

@@ -1,20 +1,26 @@
-//! Decisions without an API server, for benchmarks and for comparisons with kube-scheduler.
+//! Decisions without an API server, for predictions of drains, benchmarks, and comparisons with kube-scheduler.
 
 use crate::{
     config::Config,
-    decision::{Attempt, Decision},
+    decision::{Attempt, Decision, Failure},
     extenders::Answers,
     filter::Filters,
     plan::decide,
+    plugin_set::Plugin,
     score,
-    state::{ClusterState, pod_info::PodInfo, selector::label_selector},
+    state::{
+        ClusterState,
+        pod_info::PodInfo,
+        selector::{equal_labels, label_selector},
+    },
     trace::Trace,
 };
 use client::ObjectKey;
 use jiff::Timestamp;
 use k8s_openapi::api::{
-    apps::v1::ReplicaSet,
-    core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, Service},
+    core::v1::{
+        Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicationController, Service,
+    },
     policy::v1::PodDisruptionBudget,
     storage::v1::CSINode,
 };
@@ -24,8 +30,8 @@ use std::sync::Arc;
 
 /// A cluster state in memory. Extenders are not asked.
 pub struct Simulator {
-    config: Config,
-    cluster: ClusterState,
+    pub(crate) config: Config,
+    pub(crate) cluster: ClusterState,
 }
 
 /// Result of scheduling a pod.
@@ -47,7 +53,7 @@ impl Simulator {
     pub fn put(&mut self, object: Value) -> Result<(), serde_json::Error> {
         let text = |field: &str| object["metadata"][field].as_str().unwrap_or("").to_owned();
         let (key, uid) = (ObjectKey::new(text("namespace"), text("name")), text("uid"));
-        let ClusterState { nodes, pods, storage, workloads, .. } = &mut self.cluster;
+        let ClusterState { nodes, pods, storage, workloads, devices, groups, .. } = &mut self.cluster;
         match object["kind"].as_str().unwrap_or("").to_owned().as_str() {
             "Node" => _ = self.cluster.put_node(from_value::<Arc<Node>>(object)?),
             "Pod" => {
@@ -71,11 +77,24 @@ impl Simulator {
                 let selector = from_value::<Service>(object)?.spec.and_then(|spec| spec.selector);
                 workloads.set_service(&key, selector.as_ref(), pods);
             }
-            "ReplicaSet" => {
-                let selector =
-                    from_value::<ReplicaSet>(object)?.spec.map(|spec| label_selector(Some(&spec.selector)));
-                workloads.set_controller(uid, selector);
+            "ReplicaSet" | "StatefulSet" => {
+                let selector: Option<_> = from_value(object["spec"]["selector"].clone())?;
+                workloads.set_controller(uid, Some(label_selector(selector.as_ref())));
             }
+            "ReplicationController" => {
+                let selector =
+                    from_value::<ReplicationController>(object)?.spec.and_then(|spec| spec.selector);
+                workloads.set_controller(uid, selector.as_ref().map(equal_labels));
+            }
+            "StorageClass" => storage.set_class(&key.name, Some(from_value(object)?), nodes),
+            "CSIDriver" => _ = storage.drivers.insert(key.name.to_string(), from_value(object)?),
+            "CSIStorageCapacity" => _ = storage.capacities.insert(key, from_value(object)?),
+            "VolumeAttachment" => storage.set_attachment(&from_value(object)?, true, nodes),
+            "DeviceClass" => _ = devices.classes.insert(key.name.to_string(), from_value(object)?),
+            "DeviceTaintRule" => _ = devices.taint_rules.insert(key.name.to_string(), from_value(object)?),
+            "ResourceSlice" => devices.set_slice(&key.name, Some(from_value(object)?)),
+            "ResourceClaim" => devices.set_claim(&key, Some(from_value(object)?)),
+            "PodGroup" => _ = groups.insert(key, from_value(object)?),
             _ => {}
         }
         Ok(())
@@ -116,15 +135,20 @@ impl Simulator {
         self.attempt(&PodInfo::new(pod), best).flatten().unwrap_or_default()
     }
 
+    pub(crate) fn decision(&self, pod: &PodInfo) -> Decision {
+        let step = self.attempt(pod, |attempt| decide(attempt, Timestamp::now(), &mut Trace::default()));
+        let no_profile = || Failure::new(Plugin::NodeName, format!("no profile {}", pod.scheduler_name()));
+        step.map_or_else(|| Decision::Unschedulable(no_profile()), |step| step.expect("no extender is asked"))
+    }
+
     fn decide_info(&self, pod: &PodInfo) -> Placement {
-        match self.attempt(pod, |attempt| decide(attempt, Timestamp::now(), &mut Trace::default())) {
-            Some(Ok(Decision::Preempt { node, victims, .. })) => {
+        match self.decision(pod) {
+            Decision::Preempt { node, victims, .. } => {
                 Placement::Preemption(node, victims.iter().map(|victim| victim.uid().to_owned()).collect())
             }
-            Some(Ok(Decision::Unschedulable(failure))) => Placement::Pending(failure.message),
-            Some(Ok(Decision::Bind(node) | Decision::BindVolumes { node, .. })) => Placement::Node(node),
-            Some(other) => Placement::Pending(format!("{other:?}")),
-            None => Placement::Pending(format!("no profile {}", pod.scheduler_name())),
+            Decision::Unschedulable(failure) => Placement::Pending(failure.message),
+            Decision::Bind(node) | Decision::BindVolumes { node, .. } => Placement::Node(node),
+            other => Placement::Pending(format!("{other:?}")),
         }
     }
 

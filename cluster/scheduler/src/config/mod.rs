@@ -72,6 +72,10 @@ impl Config {
         Config::from_file(api::config_file::read(text)?).map_err(ConfigError::Invalid)
     }
 
+    pub fn has_extenders(&self) -> bool {
+        !self.extenders.is_empty()
+    }
+
     pub(crate) fn profile(&self, name: &str) -> Option<&Arc<Profile>> {
         self.profiles.iter().find(|profile| profile.name == name)
     }

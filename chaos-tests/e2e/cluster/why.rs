@@ -1,5 +1,7 @@
 //! `trireme why` in broken situations: each answer has the cause in its first line and the help in its second.
 
+use std::path::Path;
+
 use serde_json::{Value, json};
 use test_support::wait;
 
@@ -52,10 +54,7 @@ pub fn broken_objects(cluster: &Cluster) {
     cluster.k("-n why create quota small --hard=requests.example.com/widget=1");
     cluster.k_until("-n why get quota small", |quota| quota.contains("0/1"));
     for objects in [others(), pods(), workloads()] {
-        cluster.k_with_input(
-            "-n why create -f -",
-            &json!({"apiVersion": "v1", "kind": "List", "items": objects}).to_string(),
-        );
+        create_all(cluster, "why", &objects);
     }
     cluster.k("-n why delete pod finalizer --wait=false");
     ANSWERS.iter().for_each(|expected| expect(cluster, *expected));
@@ -79,14 +78,28 @@ pub fn broken_objects(cluster: &Cluster) {
 }
 
 fn ask(cluster: &Cluster, object: &str) -> String {
-    let mut command = program();
-    text(
-        &command
-            .args(["why", "-n", "why", object])
-            .env("KUBECONFIG", cluster.kubeconfig())
-            .output()
-            .expect("it runs"),
-    )
+    why(&cluster.kubeconfig(), &format!("-n why {object}")).unwrap_or_else(|error| error)
+}
+
+/// Runs `trireme why`. Returns its output; as an error if the exit status is not 0.
+pub fn why(kubeconfig: &Path, arguments: &str) -> Result<String, String> {
+    let output = program().arg("why").args(arguments.split(' ')).env("KUBECONFIG", kubeconfig).output();
+    let output = output.expect("it runs");
+    if output.status.success() { Ok(text(&output)) } else { Err(text(&output)) }
+}
+
+/// Returns the arguments and the output of the example in the documentation that has this option.
+pub fn example(option: &str) -> (&'static str, Vec<&'static str>) {
+    let page = include_str!("../../../docs/troubleshooting.md");
+    let mut blocks =
+        page.split("```console\n$ trireme why ").skip(1).filter_map(|rest| rest.split("```").next());
+    let mut lines = blocks.find(|block| block.contains(option)).expect("an example").lines();
+    (lines.next().expect("a command"), lines.collect())
+}
+
+pub fn create_all(cluster: &Cluster, namespace: &str, objects: &[Value]) {
+    let list = json!({"apiVersion": "v1", "kind": "List", "items": objects});
+    cluster.k_with_input(&format!("-n {namespace} create -f -"), &list.to_string());
 }
 
 fn expect(cluster: &Cluster, (object, cause, help): Expected) {
@@ -98,12 +111,12 @@ fn expect(cluster: &Cluster, (object, cause, help): Expected) {
     });
 }
 
-fn object(api_version: &str, kind: &str, name: &str, spec: Value) -> Value {
+pub fn object(api_version: &str, kind: &str, name: &str, spec: Value) -> Value {
     json!({"apiVersion": api_version, "kind": kind, "metadata": {"name": name, "labels": {"app": name}}, "spec": spec})
 }
 
 /// Returns the spec of a pod that sleeps, with these fields of it and of its container.
-fn pod_spec(mut spec: Value, container: Value) -> Value {
+pub fn pod_spec(mut spec: Value, container: Value) -> Value {
     let mut main = json!({"name": "main", "image": BUSYBOX, "command": ["sleep", "1000"]});
     main.as_object_mut().unwrap().extend(container.as_object().unwrap().clone());
     spec["containers"] = json!([main]);

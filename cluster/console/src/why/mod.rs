@@ -19,7 +19,9 @@ use api::json::Value;
 use futures::future::BoxFuture;
 
 use answer::Answer;
-use objects::{Kind, Lookup, Object, Objects};
+use objects::{Lookup, Object, Objects};
+
+pub use objects::{Kind, printable};
 
 type Examine = fn(&Objects, &Object) -> Result<Answer>;
 
@@ -45,11 +47,7 @@ pub fn describe(
     name: &str,
 ) -> Result<String> {
     let (kind, examine) = find_kind(kind)?;
-    for name in [name, namespace] {
-        if let Some(reason) = api::names::subdomain(name).first() {
-            bail!("invalid name {name:?}: {reason}");
-        }
-    }
+    [name, namespace].into_iter().try_for_each(check_name)?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let client = runtime.block_on(async { connect() })?;
     let objects = Objects { runtime: runtime.handle().clone(), client };
@@ -82,6 +80,16 @@ pub fn explain(
     Box::pin(async {
         tokio::task::spawn_blocking(caught).await.map_err(|error| Status::internal(error.to_string()))?
     })
+}
+
+/// Fails unless `name` is valid for an object.
+pub fn check_name(name: &str) -> Result<()> {
+    api::names::subdomain(name).first().map_or(Ok(()), |reason| bail!("invalid name {name:?}: {reason}"))
+}
+
+/// Returns the kind with this name or short name.
+pub fn parse_kind(text: &str) -> Result<Kind> {
+    find_kind(text).map(|(kind, _)| kind)
 }
 
 /// Accepts names as kubectl prints and reads them: `deployment.apps`, `deployments`, `deploy`.

@@ -10,13 +10,14 @@ use kube::api::ListParams;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
+/// A kind of object, and its place in the API.
 #[derive(Clone, Copy, PartialEq)]
 pub struct Kind {
     /// Name for kubectl.
     pub name: &'static str,
     pub plural: &'static str,
     /// Path of its group and version.
-    prefix: &'static str,
+    pub prefix: &'static str,
     pub is_namespaced: bool,
 }
 

@@ -1,0 +1,81 @@
+//! `trireme why`: prints the cause that holds up an object, the rules that decide a connection, or the effects of a drain.
+//!
+//! - `connection` reads the objects for `--to`; `destination` parses it; `verdict` words the answer
+//! - `drain` prints the scheduler's prediction
+//! - `reader` reads the API, and names missing permissions
+
+mod connection;
+mod destination;
+mod drain;
+mod reader;
+mod verdict;
+
+use std::path::PathBuf;
+
+use anyhow::{Context, Result};
+
+use crate::commands::admin::connect::Target;
+
+/// Options of `trireme why`.
+#[derive(clap::Args, Debug)]
+pub struct Options {
+    /// Object as KIND/NAME. Kinds: pod, deployment, replicaset, statefulset, daemonset, job, service, pvc, node, namespace.
+    #[arg(value_name = "KIND/NAME", required_unless_present = "if_drained")]
+    object: Option<String>,
+    /// Name of the object, if the first argument is only its kind.
+    name: Option<String>,
+    /// Namespace of the object.
+    #[arg(long, short, default_value = "default")]
+    namespace: String,
+    /// Explain a connection from the object, a pod or workload, to service/NAME:PORT, pod/NAME:PORT or IP:PORT. The port is a
+    /// number or a name; append /udp or /sctp for these protocols.
+    #[arg(long, value_name = "DESTINATION")]
+    to: Option<String>,
+    /// Namespace of the destination [default: that of the object].
+    #[arg(long, value_name = "NAMESPACE", requires = "to")]
+    to_namespace: Option<String>,
+    /// Predict where the pods of a node would go if it were drained. Nothing is changed.
+    #[arg(long, value_name = "node/NAME", conflicts_with_all = ["object", "to", "to_namespace"])]
+    if_drained: Option<String>,
+    /// KubeSchedulerConfiguration of the servers, for --if-drained [default: the default profile].
+    #[arg(long, value_name = "FILE", requires = "if_drained", conflicts_with = "object")]
+    scheduler_config: Option<PathBuf>,
+    /// Assume that the servers have the option of this name, for --if-drained.
+    #[arg(long, requires = "if_drained", conflicts_with = "object")]
+    replace_before_eviction: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
+/// Prints the answer.
+pub fn run(options: &Options) -> Result<()> {
+    let Options { namespace, target, .. } = options;
+    let answer = match (&options.if_drained, &options.to) {
+        (Some(node), _) => drain::describe(
+            target,
+            node,
+            options.scheduler_config.as_deref(),
+            options.replace_before_eviction,
+        )?,
+        (None, Some(to)) => {
+            let to = destination::Destination::parse(to, options.to_namespace.as_ref().unwrap_or(namespace))?;
+            connection::describe(target, options.kind_and_name()?, namespace, &to)?
+        }
+        (None, None) => {
+            let (kind, name) = options.kind_and_name()?;
+            console::why::describe(|| target.client(), kind, namespace, name)?
+        }
+    };
+    println!("{answer}");
+    Ok(())
+}
+
+impl Options {
+    fn kind_and_name(&self) -> Result<(&str, &str)> {
+        let object = self.object.as_deref().unwrap_or_default();
+        match &self.name {
+            Some(name) => Ok((object, name)),
+            None => object.split_once('/').context("name the object as KIND/NAME, such as pod/web"),
+        }
+    }
+}

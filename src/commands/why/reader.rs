@@ -1,0 +1,135 @@
+//! Reads objects as JSON with the permissions of the user, and names the permissions that are missing.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+use console::why::printable;
+use kube::api::ListParams;
+use serde_json::Value;
+
+use crate::commands::admin::connect::Target;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+const PAGE_SIZE: u32 = 500;
+
+/// API version, kind and resource.
+pub type Resource<'a> = [&'a str; 3];
+
+/// Objects, each with its `kind`; or the missing permission.
+pub type Objects = Result<Vec<Value>, String>;
+
+pub struct Reader {
+    client: kube::Client,
+    runtime: tokio::runtime::Runtime,
+}
+
+enum Response {
+    Found(Value),
+    Missing,
+    Forbidden,
+}
+
+impl Reader {
+    pub fn connect(target: &Target) -> Result<Self> {
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+        Ok(Self { client: runtime.block_on(async { target.client() })?, runtime })
+    }
+
+    /// Lists a namespace, or all if it is empty. A resource that the servers do not serve has no objects.
+    pub fn list(&self, resource: Resource, namespace: &str) -> Result<Objects> {
+        let (mut objects, mut params) = (Vec::new(), ListParams::default().limit(PAGE_SIZE));
+        loop {
+            let mut page =
+                match self.send(kube::core::Request::new(path(resource, namespace)).list(&params)?)? {
+                    Response::Found(page) => page,
+                    Response::Missing => return Ok(Ok(objects)),
+                    Response::Forbidden => return Ok(Err(permission("list", resource, namespace))),
+                };
+            for item in page["items"].as_array_mut().into_iter().flatten() {
+                item["kind"] = resource[1].into();
+                objects.push(item.take());
+            }
+            match page["metadata"]["continue"].as_str().filter(|token| !token.is_empty()) {
+                Some(token) => params = params.continue_token(token),
+                None => return Ok(Ok(objects)),
+            }
+        }
+    }
+
+    /// Returns the object with a valid name, or none.
+    pub fn get(&self, resource: Resource, namespace: &str, name: &str) -> Result<Objects> {
+        Ok(match self.get_path(&format!("{}/{name}", path(resource, namespace)))? {
+            Response::Found(object) => Ok(vec![object]),
+            Response::Missing => Ok(Vec::new()),
+            Response::Forbidden => {
+                Err(format!("{} with the name {name}", permission("get", resource, namespace)))
+            }
+        })
+    }
+
+    /// Returns an API version in which a group serves a resource. All users may read discovery.
+    pub fn find_version(&self, group: &str, resource: &str) -> Result<Option<String>> {
+        let items = |path: String, field: &str| match self.get_path(&path)? {
+            Response::Found(found) => Ok(found[field].as_array().cloned().unwrap_or_default()),
+            Response::Missing => Ok(Vec::new()),
+            Response::Forbidden => bail!("missing permission: get {path}"),
+        };
+        for version in items(format!("/apis/{group}"), "versions")? {
+            let version = version["groupVersion"].as_str().unwrap_or_default();
+            if items(format!("/apis/{version}"), "resources")?.iter().any(|own| own["name"] == resource) {
+                return Ok(Some(version.to_owned()));
+            }
+        }
+        Ok(None)
+    }
+
+    fn get_path(&self, path: &str) -> Result<Response> {
+        self.send(http::Request::get(path).body(Vec::new())?)
+    }
+
+    fn send(&self, request: http::Request<Vec<u8>>) -> Result<Response> {
+        let response = async { tokio::time::timeout(TIMEOUT, self.client.request(request)).await };
+        match self.runtime.block_on(response).context("the API server does not respond")? {
+            Ok(value) => Ok(Response::Found(value)),
+            Err(kube::Error::Api(status)) if status.code == 404 => Ok(Response::Missing),
+            Err(kube::Error::Api(status)) if status.code == 403 => Ok(Response::Forbidden),
+            Err(kube::Error::Api(status)) => bail!("{}", printable(&status.message)),
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+/// Returns the objects of all results, or all missing permissions.
+pub fn join(results: impl IntoIterator<Item = Result<Objects>>) -> Result<Objects> {
+    let (mut objects, mut missing) = (Vec::new(), Vec::new());
+    for result in results {
+        match result? {
+            Ok(more) => objects.extend(more),
+            Err(permission) => missing.push(permission),
+        }
+    }
+    Ok(if missing.is_empty() { Ok(objects) } else { Err(missing.join(", ")) })
+}
+
+/// Fails with the missing permissions.
+pub fn require(objects: Objects) -> Result<Vec<Value>> {
+    objects.or_else(|missing| bail!("missing permissions: {missing}. Ask an administrator for them"))
+}
+
+fn path([version, _, resource]: Resource, namespace: &str) -> String {
+    let root = if version.contains('/') { "apis" } else { "api" };
+    match namespace {
+        "" => format!("/{root}/{version}/{resource}"),
+        _ => format!("/{root}/{version}/namespaces/{namespace}/{resource}"),
+    }
+}
+
+/// Names the permission that a request needs.
+fn permission(verb: &str, [version, _, resource]: Resource, namespace: &str) -> String {
+    let group = version.split_once('/').map(|(group, _)| format!(".{group}")).unwrap_or_default();
+    match namespace {
+        "" if verb == "get" => format!("{verb} {resource}{group}"),
+        "" => format!("{verb} {resource}{group} cluster-wide"),
+        _ => format!("{verb} {resource}{group} in the namespace {namespace}"),
+    }
+}

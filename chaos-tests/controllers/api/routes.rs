@@ -128,6 +128,10 @@ impl Call {
         let (store, author, body) = (&self.store, self.connection.author(), &self.body);
         let json = || serde_json::from_slice(body).unwrap_or(Value::Null);
         let written = match self.head.method {
+            // Without disruption budgets.
+            Method::POST if target.subresource.as_deref() == Some("eviction") => {
+                return self.delete(target, &DeleteOptions::parse(&json()["deleteOptions"])?);
+            }
             Method::POST => store.create(author, &target, body)?,
             Method::PUT if target.subresource.as_deref() == Some("scale") => {
                 let scaled = scale::write(&target.resource, &store.read(&target)?.value, &json())?;

@@ -97,7 +97,11 @@ pub(crate) fn from_template(
     namespace: &str,
     owner: OwnerReference,
 ) -> Pod {
-    let meta = template.metadata.clone().unwrap_or_default();
+    let mut meta = template.metadata.clone().unwrap_or_default();
+    // Each replacement would ask for its own replacement.
+    if let Some(annotations) = &mut meta.annotations {
+        annotations.remove(api::annotations::REPLACEMENT_REQUESTED);
+    }
     Pod {
         metadata: ObjectMeta {
             generate_name: Some(format!("{prefix}-")),

@@ -1,18 +1,23 @@
 //! Eviction: a deletion that respects the pod's disruption budget. The transaction that deletes the pod also updates
-//! the budget and sets the pod's condition `DisruptionTarget`.
+//! the budget and sets the pod's condition `DisruptionTarget`. A pod may have to wait for its replacement first
+//! (`replacement.rs`).
+
+use std::time::Duration;
 
 use api::Status;
+use api::annotations::REPLACEMENT_REQUESTED;
 use api::codec::{OwnKind, decode_as};
 use api::delete::{DeleteOptions, Deletion, before_delete};
 use api::json::{Value, json};
 use api::selector::LabelSelector;
 use api::status::Cause;
 use http::StatusCode;
-use registry::write::{Stored, TxnAdditions, encoded};
+use registry::write::{Stored, TxnAdditions, Write, encoded};
 use store::Op;
 
 use crate::call::Call;
 use crate::reply::{self, Reply};
+use crate::sub::replacement::{self, Decision, ready_since};
 use crate::sub::set_condition;
 use registry::failure::Failure;
 use registry::storage::View;
@@ -38,29 +43,68 @@ pub(crate) async fn evict(call: &Call) -> Result<Reply, Status> {
     let manager = call.field_manager();
     let mut write = call.write(&manager, None)?;
     write.dry_run |= options.dry_run;
-    let (write, options, name) = (&write, &options, call.name());
-    let writer = call.writer();
-    writer
-        .attempt(|view| async move {
-            let pod = Stored::read(&view, &write.key(name))?.ok_or_else(|| write.not_found(name))?;
-            let budget_update = budget_update(call, &view, &pod.value, options)?;
-            let (mut updated, ctx) = (pod.value.clone(), write.ctx());
-            set_disruption_target(&mut updated, ctx.now);
-            match before_delete(write.storage, &updated, options, &ctx)? {
-                Deletion::Remove => writer.remove_with(write, &view, &pod, budget_update).await.map(|_| ()),
-                Deletion::Update(next) => {
-                    writer.overwrite_with(write, &pod.object, next, budget_update).await.map(|_| ())
-                }
-                Deletion::Pending if updated == pod.value => Ok(()),
-                Deletion::Pending => {
-                    writer.overwrite_with(write, &pod.object, updated, budget_update).await.map(|_| ())
-                }
-            }
-        })
-        .await?;
+    let (write, options) = (&write, &options);
+    let decision = call.writer().attempt(|view| try_eviction(call, write, options, view)).await?;
+    let name = call.name();
+    let warning = match decision {
+        Decision::Evict => None,
+        Decision::EvictUnreplaced(reason) => {
+            Some(format!("pod {name} is evicted before a replacement is available: {reason}"))
+        }
+        // Clients repeat a refused dry run for ever.
+        Decision::Request(_) | Decision::Wait(_) if write.dry_run => {
+            Some(format!("the eviction of pod {name} would wait for its replacement"))
+        }
+        Decision::Request(limit) | Decision::Wait(limit) => return Err(waiting(limit)),
+    };
     let status =
         json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201});
-    Ok(reply::value(StatusCode::CREATED, call.accept.without_table(), &status, call.pretty()))
+    let mut reply = reply::value(StatusCode::CREATED, call.accept.without_table(), &status, call.pretty());
+    reply::warn(&mut reply, warning.as_slice());
+    Ok(reply)
+}
+
+/// Evicts or marks the pod, as the returned decision says.
+async fn try_eviction(
+    call: &Call,
+    write: &Write<'_>,
+    options: &DeleteOptions,
+    view: View,
+) -> Result<Decision, Failure> {
+    let (writer, name, ctx) = (call.writer(), call.name(), write.ctx());
+    let pod = Stored::read(&view, &write.key(name))?.ok_or_else(|| write.not_found(name))?;
+    let decision =
+        replacement::decide(&view, &pod.value, call.services.cfg.replaces_before_eviction, ctx.now)?;
+    let mut updated = pod.value.clone();
+    if matches!(decision, Decision::Request(_) | Decision::Wait(_)) {
+        // Checks the options and their preconditions.
+        before_delete(write.storage, &pod.value, options, &ctx)?;
+        if matches!(decision, Decision::Request(_)) {
+            updated["metadata"]["annotations"][REPLACEMENT_REQUESTED] = api::meta::micro_time(ctx.now).into();
+            // Like a status, the mark is written even if the store is full, so that its time limit begins.
+            writer.overwrite(&Write { subresource: Some("status"), ..*write }, &pod.object, updated).await?;
+        }
+        return Ok(decision);
+    }
+    let budget_update = budget_update(call, &view, &pod.value, options)?;
+    set_disruption_target(&mut updated, ctx.now);
+    match before_delete(write.storage, &updated, options, &ctx)? {
+        Deletion::Remove => _ = writer.remove_with(write, &view, &pod, budget_update).await?,
+        Deletion::Update(next) => _ = writer.overwrite_with(write, &pod.object, next, budget_update).await?,
+        Deletion::Pending if updated == pod.value => {}
+        Deletion::Pending => _ = writer.overwrite_with(write, &pod.object, updated, budget_update).await?,
+    }
+    Ok(decision)
+}
+
+/// Returns the refusal while a replacement starts. Because of `Retry-After`, client-go repeats the request ten times by itself.
+fn waiting(limit: Duration) -> Status {
+    let message = format!(
+        "Cannot evict pod yet: its replacement is starting. The eviction is allowed when that is available, or in at most {} s.",
+        limit.as_secs()
+    );
+    let cause = Cause { reason: "ReplacementPending".into(), message: message.clone(), field: String::new() };
+    Status::too_many_requests(message, 1).with_cause(cause)
 }
 
 /// Sets the pod's condition for an eviction. A Job's podFailurePolicy, for example, can ignore such failures.
@@ -101,7 +145,7 @@ fn budget_update(
             ))),
         };
     };
-    if !is_ready(pod) && may_evict_unready(&budget.value) {
+    if ready_since(pod).is_none() && may_evict_unready(&budget.value) {
         return Ok(TxnAdditions { guards: vec![budget.guard()], ops: Vec::new() });
     }
     let next = record_disruption(budget, pod, options)?;
@@ -126,11 +170,6 @@ fn matching_budgets(view: &View, pod: &Value) -> Result<Vec<Stored>, Status> {
         }
     }
     Ok(found)
-}
-
-fn is_ready(pod: &Value) -> bool {
-    let conditions = pod["status"]["conditions"].as_array();
-    conditions.is_some_and(|c| c.iter().any(|c| c["type"] == "Ready" && c["status"] == "True"))
 }
 
 /// Returns whether the budget's unhealthyPodEvictionPolicy allows the eviction of a pod that is not ready.

@@ -7,7 +7,7 @@ use plan::{Owner, Plan, Status, plan};
 pub(crate) use rank::rank;
 
 use crate::{
-    api_errors::{error_message, ignore_not_found},
+    api_errors::{error_message, has_status_code, ignore_not_found},
     batch::{slow_start_batch, wait_for_all},
     caches::BY_CONTROLLER,
     context::ControllerContext,
@@ -20,6 +20,7 @@ use crate::{
     pods,
     sabotage::{self, Sabotage},
 };
+use api::annotations::REPLACEMENT_REQUESTED;
 use async_trait::async_trait;
 use client::{Cache, EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
@@ -29,9 +30,10 @@ use k8s_openapi::api::{
 };
 use kube::{
     Api, Resource,
-    api::PostParams,
+    api::{Patch, PatchParams, PostParams},
     core::{Selector, SelectorExt},
 };
+use serde_json::{Value, json};
 use std::{sync::Arc, time::Duration};
 
 pub(crate) async fn run_replica_sets(context: ControllerContext) {
@@ -120,7 +122,10 @@ impl<K: ReplicaOwner> Controller for ReplicaController<K> {
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
         let Some(object) = self.owners.get(&key.namespace, &key.name) else { return Ok(None) };
-        let Some(owner) = (self.to_owner)(&object) else { return Ok(None) };
+        let Some(mut owner) = (self.to_owner)(&object) else { return Ok(None) };
+        owner.progress_deadline_seconds = controller_key(&*object, "Deployment")
+            .and_then(|key| self.context.caches.deployments.get(&key.namespace, &key.name))
+            .and_then(|deployment| deployment.spec.as_ref()?.progress_deadline_seconds);
         let candidates = claimable(&self.context.caches.pods, &owner.meta, Some(&owner.selector));
         let related = self.related(&owner);
         let plan = plan(&owner, &candidates, &related, Timestamp::now());
@@ -129,7 +134,9 @@ impl<K: ReplicaOwner> Controller for ReplicaController<K> {
             let api: Api<K> = api_in(&self.context.client, &key.namespace);
             update_status(&api, &self.owners, &object.with_status(status)).await?;
         }
-        failure.map(|()| plan.again_after)
+        failure?;
+        self.end_replacements(&object, &plan).await?;
+        Ok(plan.again_after)
     }
 }
 
@@ -172,6 +179,43 @@ impl<K: ReplicaOwner> ReplicaController<K> {
             plan.delete.iter().take(pods::BURST_REPLICAS).map(|pod| self.delete(&api, &reference, pod)),
         )
         .await?;
+        Ok(())
+    }
+
+    /// Evicts replaced pods, and removes expired marks.
+    async fn end_replacements(&self, object: &K, plan: &Plan) -> Result<(), kube::Error> {
+        let api: Api<Pod> = api_in(&self.context.client, namespace(object.meta()));
+        for pod in &plan.unmark {
+            let patch = json!({ "metadata": {
+                "resourceVersion": pod.metadata.resource_version, "annotations": { REPLACEMENT_REQUESTED: null },
+            } });
+            let unmarked =
+                api.patch(name(&pod.metadata), &PatchParams::default(), &Patch::Merge(patch)).await?;
+            self.context.caches.pods.record_write(unmarked);
+        }
+        for pod in &plan.evict {
+            let (pod_name, params) = (name(&pod.metadata), PostParams::default());
+            let eviction = json!({ "apiVersion": "policy/v1", "kind": "Eviction", "metadata": { "name": pod_name },
+                "deleteOptions": uid_precondition(&pod.metadata) });
+            match ignore_not_found(
+                api.create_subresource::<_, Value>("eviction", pod_name, &params, &eviction).await,
+            ) {
+                Ok(None) => {}
+                Ok(Some(_)) => {
+                    let message = format!("Evicted pod {pod_name}: its replacement is available");
+                    self.recorder.event_for(object, EventType::Normal, "SuccessfulEvict", message);
+                }
+                Err(error) => {
+                    let message =
+                        format!("Error evicting replaced pod {pod_name}: {}", error_message(&error));
+                    self.recorder.event_for(object, EventType::Warning, "FailedEvict", message);
+                    // The plan repeats it after a pause. A backoff would delay the expiry of the mark.
+                    if !has_status_code(&error, 429) {
+                        return Err(error);
+                    }
+                }
+            }
+        }
         Ok(())
     }
 

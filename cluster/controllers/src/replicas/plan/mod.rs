@@ -1,5 +1,7 @@
 //! Number of pods to create, pods to delete, and the status.
 
+mod replacement;
+
 use super::rank::rank;
 use crate::{
     api_errors::error_message,
@@ -25,6 +27,7 @@ use kube::{
     api::ObjectMeta,
     core::{Selector, SelectorExt},
 };
+use replacement::Replacements;
 use std::{sync::Arc, time::Duration};
 
 /// Common fields of ReplicaSets and ReplicationControllers.
@@ -34,6 +37,8 @@ pub(crate) struct Owner {
     pub reference: OwnerReference,
     pub replicas: i32,
     pub min_ready_seconds: i32,
+    /// Deadline of its Deployment, which limits the time that an eviction waits for a replacement.
+    pub progress_deadline_seconds: Option<i32>,
     pub selector: Selector,
     pub template: PodTemplateSpec,
     pub status: Status,
@@ -62,6 +67,7 @@ impl Owner {
             reference: owner_reference(set),
             replicas: spec.replicas.unwrap_or(1),
             min_ready_seconds: spec.min_ready_seconds.unwrap_or(0),
+            progress_deadline_seconds: None,
             selector: selector(&spec.selector).filter(|s| !s.selects_all())?,
             template: spec.template.clone().unwrap_or_default(),
             status: Status {
@@ -92,6 +98,7 @@ impl Owner {
             reference: owner_reference(rc),
             replicas: spec.replicas.unwrap_or(1),
             min_ready_seconds: spec.min_ready_seconds.unwrap_or(0),
+            progress_deadline_seconds: None,
             selector: Some(spec.selector.clone()?.into_iter().collect())
                 .filter(|s: &Selector| !s.selects_all())?,
             template: spec.template.clone().unwrap_or_default(),
@@ -148,7 +155,11 @@ pub(crate) struct Plan {
     pub create: usize,
     /// Pods to delete.
     pub delete: Vec<Arc<Pod>>,
-    /// Time until a ready pod becomes available.
+    /// Pods to evict, because their replacements are available.
+    pub evict: Vec<Arc<Pod>>,
+    /// Pods that no longer wait for a replacement.
+    pub unmark: Vec<Arc<Pod>>,
+    /// Time until the plan changes, as when a ready pod becomes available.
     pub again_after: Option<Duration>,
     /// Counts of the current pods, before any creation or deletion.
     counted: Status,
@@ -168,17 +179,20 @@ pub(crate) fn plan(owner: &Owner, candidates: &[Arc<Pod>], related: &[Arc<Pod>],
     let is_own = |pod: &Pod| controller_of(&pod.metadata).is_some_and(|by| by.uid == owner.reference.uid);
     let backoffs: Vec<Duration> =
         candidates.iter().filter(|pod| is_own(pod)).filter_map(|pod| replacement_backoff(pod, now)).collect();
-    let mut create = 0;
-    let mut delete = Vec::new();
+    let (mut create, mut replacements) = (0, Replacements::default());
     if owner.meta.deletion_timestamp.is_none() {
-        create = desired.saturating_sub(active.len() + backoffs.len());
-        delete = rank(active, related, now);
-        delete.truncate(active.len().saturating_sub(desired));
+        replacements = replacement::plan(owner, rank(active, related, now), now);
+        create = desired.saturating_sub(replacements.counted + backoffs.len());
     }
+    let Replacements { surplus: delete, evict, unmark, again_after, .. } = replacements;
     let waiting =
         active.iter().filter(|pod| !is_available(pod, owner.min_ready_seconds, now)).map(|pod| &**pod);
-    let again_after = next_available(waiting, owner.min_ready_seconds, now).into_iter().chain(backoffs).min();
-    Plan { claimed, create, delete, again_after, counted }
+    let again_after = next_available(waiting, owner.min_ready_seconds, now)
+        .into_iter()
+        .chain(backoffs)
+        .chain(again_after)
+        .min();
+    Plan { claimed, create, delete, evict, unmark, again_after, counted }
 }
 
 fn count(owner: &Owner, active: &[Arc<Pod>], terminating: i32, now: Timestamp) -> Status {

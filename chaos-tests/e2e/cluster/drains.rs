@@ -1,0 +1,43 @@
+//! Drains of the node with an application's only replica, under load.
+
+use std::time::Instant;
+
+use crate::cluster::load::Application;
+use crate::cluster::local::Cluster;
+
+/// Drains one node, unless `TRIREME_DRAINS` has another number.
+pub fn fail_no_request(cluster: &Cluster) {
+    let drains =
+        std::env::var("TRIREME_DRAINS").map_or(1, |count| count.parse().expect("TRIREME_DRAINS is a number"));
+    let application = Application::deploy(cluster, "drains");
+    let page = std::fs::read_to_string(test_support::root().join("docs/drains.md")).expect("the page");
+    let example = page.lines().find_map(|line| line.strip_prefix("kubectl ")).expect("an example");
+    cluster.k(&format!("-n drains {example}"));
+    // An ordinary eviction would never be allowed.
+    cluster.k("-n drains create poddisruptionbudget web --selector app=web --min-available 1");
+    let (load, begun) = (application.load(), Instant::now());
+    for _ in 0..drains {
+        let nodes = "-n drains get pods -o jsonpath={.items[*].spec.nodeName}";
+        let node = cluster.k(nodes);
+        let uncordon = Uncordon(cluster, &node);
+        // The selector spares the pods of other steps.
+        cluster.k(&format!("drain {node} --pod-selector app=web --timeout=120s"));
+        let other = cluster.k(nodes);
+        assert!(other != node && !other.contains(' '), "pods on {other} after a drain of {node}");
+        drop(uncordon);
+    }
+    let (seconds, (requests, failures)) = (begun.elapsed().as_secs_f64(), load.stop());
+    println!("    {drains} drains in {seconds:.1} s, {requests} requests, {} failed", failures.len());
+    assert!(failures.is_empty(), "{failures:#?}");
+    application.remove();
+}
+
+/// Uncordons a node when dropped, also after a failure.
+struct Uncordon<'a>(&'a Cluster, &'a str);
+
+impl Drop for Uncordon<'_> {
+    fn drop(&mut self) {
+        let output = self.0.try_k(&format!("uncordon {}", self.1));
+        assert!(output.status.success() || std::thread::panicking(), "{output:?}");
+    }
+}

@@ -57,6 +57,8 @@ pub(crate) const BY_RESOURCE_CLAIM: &str = "resource-claim";
 pub(crate) const BY_POOL: &str = "pool";
 /// Index of unbound claims by storage class, `-` for none.
 pub(crate) const UNBOUND: &str = "unbound";
+/// Index of the Deployments that run Stakater's Reloader, and its only value.
+pub(crate) const RELOADERS: &str = "reloader";
 /// Key of claims without a class in [`UNBOUND`]: no class can have this name.
 pub(crate) const NO_CLASS: &str = "-";
 /// Namespace of the nodes' heartbeats.
@@ -220,7 +222,7 @@ impl Caches {
             services: shared.services,
             endpoints: all(client),
             slices: Cache::builder(Api::all(client.clone())).index(BY_SERVICE, service_of).start(),
-            deployments: by_selector(client, selector_of_deployment).lazy().consistent().start(),
+            deployments: deployments(client),
             replica_sets: shared.replica_sets,
             replication_controllers: shared.replication_controllers,
             daemon_sets: all(client),
@@ -343,6 +345,10 @@ impl Caches {
     }
 }
 
+fn deployments(client: &kube::Client) -> Cache<Deployment> {
+    by_selector(client, selector_of_deployment).lazy().consistent().index(RELOADERS, reloader_values).start()
+}
+
 fn all<K>(client: &kube::Client) -> Cache<K>
 where
     K: Cacheable + kube::Resource<DynamicType = ()>,
@@ -384,6 +390,17 @@ fn selector_of_budget(budget: &PodDisruptionBudget) -> Vec<String> {
 fn selector_of_deployment(deployment: &Deployment) -> Vec<String> {
     let labels = deployment.spec.as_ref().and_then(|spec| spec.selector.match_labels.as_ref());
     selector_values(&deployment.metadata, labels)
+}
+
+/// Returns the values of a Deployment in [`RELOADERS`]. The variable identifies an image that a mirror has renamed.
+pub(crate) fn reloader_values(deployment: &Deployment) -> Vec<String> {
+    let spec = deployment.spec.as_ref().filter(|spec| spec.replicas != Some(0));
+    let mut containers = spec.iter().flat_map(|spec| &spec.template.spec).flat_map(|pod| &pod.containers);
+    let is_reloader = containers.any(|container| {
+        container.image.as_ref().is_some_and(|image| image.contains("stakater/reloader"))
+            || container.env.iter().flatten().any(|variable| variable.name == "RELOADER_DEPLOYMENT_NAME")
+    });
+    Vec::from_iter(is_reloader.then(|| RELOADERS.to_owned()))
 }
 
 fn selector_of_replica_set(set: &ReplicaSet) -> Vec<String> {

@@ -23,7 +23,8 @@
 //!
 //! Controllers:
 //! - workloads: `deployment`, `replicas` (ReplicaSet, ReplicationController), `stateful_set`, `daemon_set`, `job`,
-//!   `cron_job`; `ttl` deletes finished Jobs; `autoscaler` (HorizontalPodAutoscalers)
+//!   `cron_job`; `ttl` deletes finished Jobs; `autoscaler` (HorizontalPodAutoscalers); `roll_on_change` (changes of
+//!   ConfigMaps and Secrets)
 //! - Services: `slices` (EndpointSlices), `endpoints`, `service_cidr`, `load_balancer`; `used_addresses` for both
 //! - nodes and pods: `node` (health, evictions, pod CIDRs), `pod_gc`, `disruption` (PodDisruptionBudgets)
 //! - storage: `volumes`; `storage_migration` re-encrypts stored objects; `storage_version_migrator` (StorageVersionMigrations)
@@ -74,6 +75,7 @@ mod pods;
 mod replicas;
 mod resource_claims;
 mod resource_quota;
+mod roll_on_change;
 pub mod sabotage;
 mod selection;
 mod servers;
@@ -199,6 +201,7 @@ const CONTROLLERS: &[(&str, Start)] = &[
     ("node-secret-ttl", |context, _| Box::pin(node::kubelets::run(context))),
     ("daemonset", |context, _| Box::pin(daemon_set::run(context))),
     ("statefulset", |context, _| Box::pin(stateful_set::run(context))),
+    ("roll-on-change", |context, inputs| Box::pin(roll_on_change::run(context, inputs.options.pki.clone()))),
     ("job", |context, _| Box::pin(job::run(context))),
     ("cronjob", |context, _| Box::pin(cron_job::run(context))),
     ("ttl-after-finished", |context, _| Box::pin(ttl::run(context))),

@@ -18,7 +18,9 @@ pub(crate) const MAX_REPLICAS: &str = "deployment.kubernetes.io/max-replicas";
 pub(crate) const HASH_LABEL: &str = "pod-template-hash";
 
 /// Annotations of a Deployment that are not copied to its ReplicaSets.
-const EXCLUDED_ANNOTATIONS: [&str; 6] = [
+const EXCLUDED_ANNOTATIONS: [&str; 7] = [
+    // `kubectl rollout undo` would bring back outdated digests, and with them a roll.
+    templates::CONFIGURATION_DIGESTS,
     "kubectl.kubernetes.io/last-applied-configuration",
     REVISION,
     HISTORY,

@@ -1,0 +1,174 @@
+//! Evictions that wait for a replacement, and rolls for changes of configuration, with the real controllers and without nodes.
+
+use crate::support::{ApiResponse, Client, Cluster, until};
+use api::annotations::{REPLACE_BEFORE_EVICTION, REPLACEMENT_REQUESTED};
+use serde_json::{Value, json};
+use test_support::wait;
+
+const CORE: &str = "/api/v1/namespaces/default";
+const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
+const DIGESTS: &str = "trireme.io/configuration-digests";
+
+fn deployment(name: &str, annotations: Value) -> Value {
+    let (labels, sources) = (json!({"app": name}), json!([{"secretRef": {"name": "db"}}]));
+    json!({
+        "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name, "annotations": annotations},
+        "spec": {"selector": {"matchLabels": labels}, "template": {
+            "metadata": {"labels": labels},
+            "spec": {"containers": [{"name": "c", "image": "v1", "envFrom": sources}]},
+        }},
+    })
+}
+
+/// Waits until `web` has this number of pods. Returns their names.
+async fn pods(admin: &Client, count: usize) -> Vec<String> {
+    let path = format!("{CORE}/pods?labelSelector=app%3Dweb");
+    let list = until(|| admin.get(&path), |list| list.body["items"].as_array().unwrap().len() == count).await;
+    let items = list.body["items"].as_array().unwrap();
+    items.iter().map(|pod| pod["metadata"]["name"].as_str().unwrap().to_owned()).collect()
+}
+
+/// Reports the pod as ready since this many seconds.
+async fn set_ready(admin: &Client, pod: &str, seconds: i64) {
+    let since = api::meta::time(jiff::Timestamp::now() - jiff::SignedDuration::from_secs(seconds));
+    let ready = json!({"type": "Ready", "status": "True", "lastTransitionTime": since});
+    let status = json!({"status": {"phase": "Running", "conditions": [ready]}});
+    admin.merge(&format!("{CORE}/pods/{pod}/status"), &status).await.expect(200);
+}
+
+async fn evict(admin: &Client, pod: &str, options: Value) -> ApiResponse {
+    let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}, "deleteOptions": options});
+    admin.post(&format!("{CORE}/pods/{pod}/eviction"), &eviction).await
+}
+
+async fn annotate(admin: &Client, path: &str, key: &str, value: Value) {
+    admin.merge(path, &json!({"metadata": {"annotations": {key: value}}})).await.expect(200);
+}
+
+fn warning(response: &ApiResponse) -> &str {
+    response.headers.get("warning").map_or("", |warning| warning.to_str().unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_eviction_waits_for_the_replacement_and_respects_the_budget() {
+    let cluster = Cluster::start().await;
+    let (admin, _controllers) = (cluster.admin(), cluster.start_controllers());
+    annotate(&admin, CORE, REPLACE_BEFORE_EVICTION, "true".into()).await;
+    let mut web = deployment("web", json!({}));
+    // As in a template that was copied from a pod.
+    web["spec"]["template"]["metadata"]["annotations"] =
+        json!({REPLACEMENT_REQUESTED: api::meta::time(jiff::Timestamp::now())});
+    admin.post(DEPLOYMENTS, &web).await.expect(201);
+    let budgets = "/apis/policy/v1/namespaces/default/poddisruptionbudgets";
+    let budget = json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": "web"},
+        "spec": {"maxUnavailable": 0, "selector": {"matchLabels": {"app": "web"}}}});
+    admin.post(budgets, &budget).await.expect(201);
+    let first = pods(&admin, 1).await.remove(0);
+    set_ready(&admin, &first, 0).await;
+
+    let dry = evict(&admin, &first, json!({"dryRun": ["All"]})).await;
+    assert!(dry.code == 201 && warning(&dry).contains("would wait"), "{}", dry.text);
+    evict(&admin, &first, json!({"preconditions": {"uid": "other"}})).await.expect(409);
+    let pod = admin.get(&format!("{CORE}/pods/{first}")).await.expect(200);
+    assert_eq!(pod["metadata"]["annotations"][REPLACEMENT_REQUESTED], Value::Null);
+
+    // A client that retries.
+    let refused = evict(&admin, &first, json!({})).await;
+    assert_eq!(refused.headers["retry-after"], "1");
+    assert_eq!(refused.expect(429)["details"]["causes"][0]["reason"], "ReplacementPending");
+    let second = pods(&admin, 2).await.into_iter().find(|pod| *pod != first).unwrap();
+    evict(&admin, &first, json!({})).await.expect(429);
+    set_ready(&admin, &second, 0).await;
+    until(|| evict(&admin, &first, json!({})), |answer| answer.code == 201 || answer.code == 404).await;
+    assert_eq!(pods(&admin, 1).await, [second.as_str()]);
+
+    // One that does not, and a budget that the replacement does not satisfy.
+    let (budget, spec) =
+        (format!("{budgets}/web"), |least| json!({"spec": {"maxUnavailable": null, "minAvailable": least}}));
+    admin.merge(&budget, &spec(2)).await.expect(200);
+    evict(&admin, &second, json!({})).await.expect(429);
+    let third = pods(&admin, 2).await.into_iter().find(|pod| *pod != second).unwrap();
+    set_ready(&admin, &third, 60).await;
+    let events = format!("{CORE}/events?fieldSelector=reason%3DFailedEvict");
+    until(|| admin.get(&events), |events| events.text.contains("disruption budget")).await;
+    admin.merge(&budget, &spec(1)).await.expect(200);
+    assert_eq!(pods(&admin, 1).await, [third.as_str()]);
+    let web = admin.get(&format!("{DEPLOYMENTS}/web")).await.expect(200);
+    assert_eq!(web["metadata"]["generation"], 1);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_ordinary_eviction_applies_after_the_time_limit_or_an_opt_out() {
+    let cluster = Cluster::start_with(|config| config.replaces_before_eviction = true).await;
+    let (admin, _controllers) = (cluster.admin(), cluster.start_controllers());
+    admin.post(DEPLOYMENTS, &deployment("web", json!({}))).await.expect(201);
+    let unready = pods(&admin, 1).await.remove(0);
+    evict(&admin, &unready, json!({})).await.expect(201);
+
+    let first = pods(&admin, 1).await.remove(0);
+    set_ready(&admin, &first, 0).await;
+    evict(&admin, &first, json!({})).await.expect(429);
+    pods(&admin, 2).await;
+    let long_ago = api::meta::time(jiff::Timestamp::now() - jiff::SignedDuration::from_secs(600));
+    annotate(&admin, &format!("{CORE}/pods/{first}"), REPLACEMENT_REQUESTED, long_ago.into()).await;
+    let late = evict(&admin, &first, json!({})).await;
+    assert!(late.code == 201 && warning(&late).contains("within 600 s"), "{}", late.text);
+
+    let second = pods(&admin, 1).await.remove(0);
+    set_ready(&admin, &second, 0).await;
+    annotate(&admin, &format!("{DEPLOYMENTS}/web"), REPLACE_BEFORE_EVICTION, "false".into()).await;
+    let ordinary = evict(&admin, &second, json!({})).await;
+    assert_eq!((ordinary.code.as_u16(), warning(&ordinary)), (201, ""));
+    cluster.stop().await;
+}
+
+/// Waits until the digests of the Deployment differ from `old`. Returns it.
+async fn with_other_digests(admin: &Client, name: &str, old: &Value) -> Value {
+    let digests = |deployment: &Value| deployment["metadata"]["annotations"][DIGESTS].clone();
+    wait::until_async(&format!("the digests of {name} change"), async || {
+        let found = admin.get(&format!("{DEPLOYMENTS}/{name}")).await.expect(200);
+        wait::check(found, |found| digests(found) != digests(old))
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_reloader_with_permissions_takes_over_its_annotations() {
+    let cluster = Cluster::start().await;
+    let (admin, _controllers) = (cluster.admin(), cluster.start_controllers());
+    let secret =
+        json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "db"}, "stringData": {"a": "1"}});
+    admin.post(&format!("{CORE}/secrets"), &secret).await.expect(201);
+    let mut reloader = deployment("reloader", json!({}));
+    reloader["spec"]["template"]["spec"]["containers"][0]["image"] = "ghcr.io/stakater/reloader:v1".into();
+    admin.post(DEPLOYMENTS, &reloader).await.expect(201);
+    let annotations = json!({"secret.reloader.stakater.com/reload": "d.*", "deployment.reloader.stakater.com/pause-period": "1ms"});
+    admin.post(DEPLOYMENTS, &deployment("web", annotations)).await.expect(201);
+    let seen = with_other_digests(&admin, "web", &Value::Null).await;
+    assert_eq!(seen["spec"]["template"]["metadata"]["annotations"], Value::Null);
+    let changed =
+        admin.merge(&format!("{CORE}/secrets/db"), &json!({"stringData": {"a": "2"}})).await.expect(200);
+    let rolled = with_other_digests(&admin, "web", &seen).await;
+    let stamp = format!("Secret/db@{}", changed["metadata"]["resourceVersion"].as_str().unwrap());
+    assert_eq!(
+        rolled["spec"]["template"]["metadata"]["annotations"],
+        json!({"trireme.io/rolled-for": stamp})
+    );
+
+    let binding = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "RoleBinding", "metadata": {"name": "r"},
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"},
+        "subjects": [{"kind": "ServiceAccount", "name": "default", "namespace": "default"}]});
+    admin
+        .post("/apis/rbac.authorization.k8s.io/v1/namespaces/default/rolebindings", &binding)
+        .await
+        .expect(201);
+    let account = cluster.user("system:serviceaccount:default:default", &[]);
+    account.until_code(DEPLOYMENTS, 200).await;
+    annotate(&admin, &format!("{DEPLOYMENTS}/web"), "changed", "true".into()).await;
+    let left = with_other_digests(&admin, "web", &rolled).await;
+    assert_eq!(left["metadata"]["annotations"][DIGESTS], Value::Null);
+    admin.delete(&format!("{DEPLOYMENTS}/reloader")).await.expect(200);
+    assert_eq!(with_other_digests(&admin, "web", &left).await["spec"], rolled["spec"]);
+    cluster.stop().await;
+}

@@ -1,0 +1,302 @@
+//! Rolls Deployments, StatefulSets and DaemonSets that ask for it when their ConfigMaps or Secrets (sources) change.
+//!
+//! An annotation of the workload has a digest of each source. One patch updates it and an annotation of the pod template, so a
+//! change causes one roll, whichever leader finds it. The API server keeps both annotations when a workload is replaced
+//! (`cluster/apiserver/src/verbs/roll_annotations.rs`).
+//!
+//! Map: `rules.rs` reads the annotations of a workload, `sources.rs` caches the sources, `plan.rs` decides, `reloader.rs` detects
+//! Stakater's Reloader.
+
+mod plan;
+mod reloader;
+mod rules;
+mod sources;
+
+use crate::{
+    caches::reloader_values,
+    context::ControllerContext,
+    controller::{Controller, Keys, mapped_keys, run_controller},
+    key_changes::on_key_change,
+    objects::{annotation, api_in, name, namespace, uid},
+    templates::CONFIGURATION_DIGESTS,
+};
+use async_trait::async_trait;
+use client::{Cache, Cacheable, Change, EventType, ObjectKey, Recorder};
+use k8s_openapi::api::{
+    apps::v1::{DaemonSet, Deployment, StatefulSet},
+    core::v1::PodTemplateSpec,
+};
+use kube::{
+    Api, Resource,
+    api::{DynamicObject, Patch, PatchParams},
+    core::NamespaceResourceScope,
+};
+use parking_lot::Mutex;
+use pki::Pki;
+use plan::{Burst, DigestKey, Digests, Followed, Plan, Roll, Snapshot, plan};
+use rules::Rules;
+use serde_json::json;
+use sources::{KINDS, Source, Sources, revision_of};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use tokio::time::Instant;
+
+/// Annotation of the pod template: the change that caused the last roll.
+const ROLLED_FOR: &str = "trireme.io/rolled-for";
+/// Field manager of both annotations, and component of the events.
+const MANAGER: &str = "roll-on-change-controller";
+/// Maximum number of sources of one workload: their digests have to fit into an annotation.
+const MAX_SOURCES: usize = 256;
+/// Time for which a worker waits for the list of sources. That of Secrets fails while a KMS is down; other workloads continue.
+const LIST_WAIT: Duration = Duration::from_secs(1);
+
+pub(crate) async fn run(context: ControllerContext, pki: Pki) {
+    let (caches, sources) = (&context.caches, Sources::new(&context.client));
+    tokio::join!(
+        run_for(&context, &caches.deployments, &sources, &pki),
+        run_for(&context, &caches.stateful_sets, &sources, &pki),
+        run_for(&context, &caches.daemon_sets, &sources, &pki),
+    );
+}
+
+async fn run_for<K: Workload>(
+    context: &ControllerContext,
+    workloads: &Cache<K>,
+    sources: &Sources,
+    pki: &Pki,
+) {
+    let controller = RollController {
+        context: context.clone(),
+        workloads: workloads.clone(),
+        sources: sources.clone(),
+        pki: pki.clone(),
+        recorder: context.recorder(MANAGER),
+        tracked: Arc::default(),
+    };
+    let keys = controller.keys();
+    run_controller(context.clone(), controller, keys).await;
+}
+
+/// Differences between the three kinds.
+trait Workload: Cacheable + Resource<DynamicType = (), Scope = NamespaceResourceScope> {
+    /// Name of the work queue.
+    const QUEUE: &'static str;
+    fn template(&self) -> Option<&PodTemplateSpec>;
+    fn observed_generation(&self) -> Option<i64>;
+}
+
+macro_rules! workload {
+    ($kind:ty, $queue:literal) => {
+        impl Workload for $kind {
+            const QUEUE: &'static str = $queue;
+
+            fn template(&self) -> Option<&PodTemplateSpec> {
+                Some(&self.spec.as_ref()?.template)
+            }
+
+            fn observed_generation(&self) -> Option<i64> {
+                self.status.as_ref()?.observed_generation
+            }
+        }
+    };
+}
+
+workload!(Deployment, "roll-on-change-deployment");
+workload!(StatefulSet, "roll-on-change-statefulset");
+workload!(DaemonSet, "roll-on-change-daemonset");
+
+/// State of a workload that only this leader has. Its loss delays a roll, or adds one to a change of the template.
+#[derive(Clone, Default)]
+struct Tracked {
+    template_revision: u64,
+    burst: Option<Burst>,
+}
+
+struct RollController<K> {
+    context: ControllerContext,
+    workloads: Cache<K>,
+    sources: Sources,
+    pki: Pki,
+    recorder: Recorder,
+    /// Has an entry for each workload with one of the annotations.
+    tracked: Arc<Mutex<BTreeMap<ObjectKey, Tracked>>>,
+}
+
+#[async_trait]
+impl<K: Workload> Controller for RollController<K> {
+    fn name(&self) -> &'static str {
+        K::QUEUE
+    }
+
+    async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
+        let Some(workload) = self.workloads.get(&key.namespace, &key.name) else { return Ok(None) };
+        let meta = workload.meta();
+        let Some(template) = workload.template().filter(|_| meta.deletion_timestamp.is_none()) else {
+            return Ok(None);
+        };
+        let rules = Rules::parse(meta, template);
+        rules.problems.iter().for_each(|problem| self.warn(&workload, problem.clone()));
+        let text = annotation(meta, CONFIGURATION_DIGESTS);
+        if rules.is_empty()
+            || (!rules.is_native
+                && reloader::is_responsible(&self.context, &K::plural(&()), &key.namespace).await?)
+        {
+            if text.is_some() {
+                self.write(&workload, None, None).await?;
+            }
+            self.set_burst(key, None);
+            return Ok(None);
+        }
+        for kind in KINDS.into_iter().filter(|kind| !rules.of_kind(*kind).is_empty()) {
+            if tokio::time::timeout(LIST_WAIT, self.sources.cache(kind).synced()).await.is_err() {
+                return Ok(Some(LIST_WAIT));
+            }
+        }
+        let recorded: Digests = text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
+        let followed = self.followed(&workload, &rules);
+        let mut plan = self.plan(&workload, &rules, &recorded, &followed);
+        if plan.digests != recorded {
+            // A digest of outdated data would cause a needless roll later.
+            for Followed { kind, name, .. } in &followed {
+                self.sources.refresh(*kind, &key.namespace, name).await?;
+            }
+            plan = self.plan(&workload, &rules, &recorded, &self.followed(&workload, &rules));
+        }
+        self.set_burst(key, plan.burst);
+        if plan.digests != recorded {
+            self.write(&workload, Some(&plan.digests), plan.roll.as_ref()).await?;
+        }
+        if plan.roll.is_some() {
+            self.set_burst(key, None);
+        }
+        Ok(plan.again_after)
+    }
+}
+
+impl<K: Workload> RollController<K> {
+    /// Returns the keys of workloads: when they change, their sources, the installations of Reloader or the cluster's keys.
+    fn keys(&self) -> Vec<Keys> {
+        let [tracked, for_reloaders, for_keys] = [(); 3].map(|()| self.tracked.clone());
+        let mut keys = vec![
+            mapped_keys(&self.workloads, move |change| track(&mut tracked.lock(), change)),
+            mapped_keys(&self.context.caches.deployments, move |change| {
+                let [old, new] = [&change.old, &change.new].map(|one| one.as_deref().map(reloader_values));
+                let has_changed = old.unwrap_or_default() != new.unwrap_or_default();
+                if has_changed { for_reloaders.lock().keys().cloned().collect() } else { Vec::new() }
+            }),
+            on_key_change(&self.pki, move || for_keys.lock().keys().cloned().collect()),
+        ];
+        for kind in KINDS {
+            let tracked = self.tracked.clone();
+            keys.push(mapped_keys(self.sources.cache(kind), move |change| {
+                let state = |object: &DynamicObject| Source { revision: 0, ..Source::from_cached(object) };
+                if change.new.is_some()
+                    && change.old.as_deref().map(state) == change.new.as_deref().map(state)
+                {
+                    return Vec::new();
+                }
+                let (tracked, space) = (tracked.lock(), &change.key.namespace);
+                let from_namespace = tracked.range(ObjectKey::new(space.clone(), "")..).map(|(key, _)| key);
+                from_namespace.take_while(|key| key.namespace == *space).cloned().collect()
+            }));
+        }
+        keys
+    }
+
+    fn followed(&self, workload: &K, rules: &Rules) -> Vec<Followed> {
+        let (space, mut followed) = (namespace(workload.meta()), Vec::new());
+        for kind in KINDS {
+            let rules = rules.of_kind(kind);
+            let mut names = rules.names.clone();
+            if rules.has_patterns() {
+                for name in self.sources.names(kind, space).into_iter().filter(|name| rules.matches(name)) {
+                    names.entry(name).or_default();
+                }
+            }
+            followed.extend(names.into_iter().map(|(name, interest)| {
+                let source = self.sources.get(kind, space, &name);
+                Followed { kind, name, interest, source }
+            }));
+        }
+        if followed.len() > MAX_SOURCES {
+            let selected = followed.len();
+            self.warn(
+                workload,
+                format!("{selected} ConfigMaps and Secrets are selected; only {MAX_SOURCES} cause rolls"),
+            );
+            followed.truncate(MAX_SOURCES);
+        }
+        followed
+    }
+
+    fn plan(&self, workload: &K, rules: &Rules, recorded: &Digests, followed: &[Followed]) -> Plan {
+        let tracked = self.tracked.lock().get(&ObjectKey::from_object(workload)).cloned().unwrap_or_default();
+        let snapshot = Snapshot {
+            key: &DigestKey::new(&self.pki.encryption_seed(), uid(workload.meta())),
+            recorded,
+            followed,
+            template_revision: tracked.template_revision,
+            pause: rules.pause,
+            burst: tracked.burst.as_ref(),
+        };
+        plan(&snapshot, Instant::now())
+    }
+
+    fn set_burst(&self, key: &ObjectKey, burst: Option<Burst>) {
+        if let Some(tracked) = self.tracked.lock().get_mut(key) {
+            tracked.burst = burst;
+        }
+    }
+
+    /// Records the digests, or removes them, and rolls the workload. Fails if it has changed.
+    async fn write(
+        &self,
+        workload: &K,
+        digests: Option<&Digests>,
+        roll: Option<&Roll>,
+    ) -> Result<(), kube::Error> {
+        let (meta, digests) = (workload.meta(), digests.map(|digests| json!(digests).to_string()));
+        let mut patch = json!({ "metadata": {
+            "resourceVersion": meta.resource_version, "annotations": { CONFIGURATION_DIGESTS: digests },
+        } });
+        if let Some(roll) = roll {
+            patch["spec"] =
+                json!({ "template": { "metadata": { "annotations": { ROLLED_FOR: roll.stamp } } } });
+        }
+        let api: Api<K> = api_in(&self.context.client, namespace(meta));
+        let params = PatchParams { field_manager: Some(MANAGER.to_owned()), ..PatchParams::default() };
+        self.workloads.record_write(api.patch(name(meta), &params, &Patch::Merge(patch)).await?);
+        if let Some(roll) = roll {
+            let message = format!("Replacing the pods: {} changed", roll.sources.join(", "));
+            self.recorder.event_for(workload, EventType::Normal, "ConfigurationChanged", message);
+        }
+        Ok(())
+    }
+
+    fn warn(&self, workload: &K, problem: String) {
+        self.recorder.event_for(workload, EventType::Warning, "InvalidRollAnnotation", problem);
+    }
+}
+
+/// Updates the entry of a changed workload. Returns its key if it has to be reconciled.
+fn track<K: Workload>(tracked: &mut BTreeMap<ObjectKey, Tracked>, change: &Change<K>) -> Option<ObjectKey> {
+    let is_relevant = |workload: &&Arc<K>| {
+        annotation(workload.meta(), CONFIGURATION_DIGESTS).is_some()
+            || workload.template().is_some_and(|template| rules::may_ask(workload.meta(), template))
+    };
+    let Some(new) = change.new.as_ref().filter(is_relevant) else {
+        tracked.remove(&change.key);
+        return None;
+    };
+    let (entry, meta) = (tracked.entry(change.key.clone()).or_default(), new.meta());
+    if let Some(old) = &change.old {
+        if (old.meta().generation, &old.meta().annotations) == (meta.generation, &meta.annotations) {
+            return None;
+        }
+        // Changes may have been merged. Only if the workload's controller has seen none of them, no new pod is older than this one.
+        let is_unseen = new.observed_generation() <= old.meta().generation;
+        if is_unseen && old.template() != new.template() {
+            entry.template_revision = revision_of(meta);
+        }
+    }
+    Some(change.key.clone())
+}

@@ -11,7 +11,7 @@ use test_support::{debian, previous_release};
 
 use crate::kinds::{self, UPGRADE};
 use crate::trial::{Outcome, Trial};
-use crate::{lab, shrink};
+use crate::{lab, shrink, user};
 
 /// Each seed that this divides begins with an upgrade.
 const UPGRADE_EVERY: u64 = 6;
@@ -139,6 +139,7 @@ impl Batch<'_> {
         Trial {
             program: &self.program,
             first_program,
+            has_user: !self.options.previous_release,
             schedule,
             seed,
             shows_progress,
@@ -150,7 +151,7 @@ impl Batch<'_> {
 
     fn run_seed(&self, seed: u64, schedule: &[Fault]) -> Result<bool> {
         let (dir, name) = (&self.options.report_dir, format!("seed-{seed}"));
-        let Outcome { report, required_share } = self.trial(seed, schedule, &dir.join(&name))?;
+        let Outcome { report, required_share, rounds } = self.trial(seed, schedule, &dir.join(&name))?;
         report.save(dir, &name)?;
         if !report.passed || self.options.seeds == 1 {
             println!("\n{}\n", report.text());
@@ -158,9 +159,10 @@ impl Batch<'_> {
         let faults = report.faults.iter().filter(|fault| !fault.skipped).count();
         let verdict = if report.passed { "passed" } else { "FAILED" };
         println!(
-            "seed {seed}: {verdict}: {faults} faults in {:.0} s; {:.0} % of the calls had to succeed",
+            "seed {seed}: {verdict}: {faults} faults in {:.0} s; {:.0} % of the calls had to succeed; rounds: {}",
             report.seconds,
-            100.0 * required_share
+            100.0 * required_share,
+            user::summary(&rounds)
         );
         let Some(first) = report.problems.first() else { return Ok(true) };
         let smallest = shrink::shrink(

@@ -11,10 +11,11 @@ use serde_json::{Value, json};
 
 use crate::leaks;
 use crate::records::{self, Run};
-use crate::workload::{JOBS, PODS};
+use crate::workload::JOBS;
 
 /// Seconds in which no call may have failed.
 const RECENT: f64 = 4.0;
+const APPLICATIONS: &str = "/api/v1/pods?fieldSelector=metadata.namespace!%3Dkube-system";
 
 /// Returns the first thing that is not healthy.
 pub fn check(cluster: &LocalCluster, shared: &Path, clock: Clock) -> Result<()> {
@@ -36,7 +37,7 @@ pub fn check(cluster: &LocalCluster, shared: &Path, clock: Clock) -> Result<()> 
             .any(|found| found["type"] == "Complete" || found["type"] == "Failed");
         ensure!(has_ended, "the Job {} has not ended: {}", job["metadata"]["name"], job["status"]);
     }
-    let (pods, runs) = (api.list(PODS)?, records::read(shared, clock)?);
+    let (pods, runs) = (api.list(APPLICATIONS)?, records::read(shared, clock)?);
     check_pods(&pods, &runs)?;
     check_endpoints(api, &pods)?;
     check_calls(&runs, clock.now(), &cluster.hosts.nodes)?;

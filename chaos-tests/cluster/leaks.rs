@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
+use std::path::Path;
 
 use anyhow::{Result, ensure};
 use faults::api::text;
@@ -11,6 +12,7 @@ use faults::{LocalCluster, StopRequest};
 use ipnet::Ipv4Net;
 use serde_json::Value;
 
+use crate::user;
 use crate::workload::{DEVICE_VOLUME, NAMESPACE};
 
 /// Seconds in which a namespace must be gone with all that belongs to it.
@@ -79,13 +81,23 @@ fn traces(cluster: &LocalCluster, node: &str) -> Result<Vec<(&'static str, Strin
     Ok(found)
 }
 
-/// Deletes all applications, and checks that nothing is left of them.
-pub fn check_removal(cluster: &LocalCluster, stop: &StopRequest) -> Result<()> {
+/// Deletes all applications, and checks that nothing is left of them. `was_restored`: a restore has orphaned the directories of
+/// volumes that its snapshot lacked.
+pub fn check_removal(cluster: &LocalCluster, was_restored: bool, stop: &StopRequest) -> Result<()> {
     let api = &cluster.api;
+    let volumes = stop.retry(REMOVAL_TIMEOUT, || api.list("/api/v1/persistentvolumes"))?;
+    let is_known = |path: &Path| volumes.iter().any(|volume| path.ends_with(text(volume, "/metadata/name")));
+    stop.retry(REMOVAL_TIMEOUT, || user::remove(api))?;
+    // The snapshot may have the volume of an unfinished `undo`, which waits for its claim.
+    for volume in volumes.iter().filter(|volume| was_restored && volume["status"]["phase"] == "Available") {
+        let path = format!("/api/v1/persistentvolumes/{}", text(volume, "/metadata/name"));
+        stop.retry(REMOVAL_TIMEOUT, || api.delete(&path))?;
+    }
     stop.retry(REMOVAL_TIMEOUT, || api.delete(NAMESPACE).and_then(|()| api.delete(DEVICE_VOLUME)))?;
     stop.retry(REMOVAL_TIMEOUT, || {
         for path in [
             "/api/v1/namespaces?fieldSelector=metadata.name%3Dchaos",
+            user::NAMESPACES,
             "/api/v1/pods",
             "/api/v1/persistentvolumes",
         ] {
@@ -93,7 +105,8 @@ pub fn check_removal(cluster: &LocalCluster, stop: &StopRequest) -> Result<()> {
             ensure!(left.is_empty(), "{path} still has {left:?}");
         }
         for node in &cluster.hosts.nodes {
-            let left = subdirectories(&cluster.dir(node).join("local-volumes"));
+            let mut left = subdirectories(&cluster.dir(node).join("local-volumes"));
+            left.retain(|path| !path.ends_with(".kept") && (!was_restored || is_known(path)));
             ensure!(left.is_empty(), "{node} still has the volumes {left:?}");
         }
         check(cluster)

@@ -85,6 +85,19 @@ pub fn read(shared: &Path, clock: Clock) -> Result<Vec<Run>> {
     Ok(runs)
 }
 
+/// Returns the container that runs in the pod with this UID.
+pub fn running(shared: &Path, uid: &str, clock: Clock) -> Result<Run> {
+    for entry in std::fs::read_dir(shared.join("records"))? {
+        let entry = entry?;
+        if entry.file_name().to_string_lossy().starts_with(uid)
+            && let Some(run) = read_run(&entry.path(), clock)?.filter(|run| run.is_running)
+        {
+            return Ok(run);
+        }
+    }
+    anyhow::bail!("no container runs in the pod {uid}")
+}
+
 fn read_run(path: &Path, clock: Clock) -> Result<Option<Run>> {
     let file = File::open(path)?;
     // Before its first record, the process may not have its lock yet.

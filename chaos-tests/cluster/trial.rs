@@ -3,18 +3,20 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use faults::fault::Condition::Restored;
 use faults::fault::Fault;
 use faults::monitor::calls::CallSummary;
 use faults::monitor::writer::{self, Writer};
 use faults::report::{Journal, Report};
 use faults::run::{Executor, execute};
-use faults::{Clock, LocalCluster, Problem, StopRequest};
+use faults::{Background, Clock, LocalCluster, Problem, StopRequest};
 
-use crate::bounds::Bounds;
+use crate::bounds::{Bounds, has};
 use crate::invariants::{self, History};
 use crate::lab::Lab;
+use crate::user::{Round, Setting};
 use crate::workload::Workload;
-use crate::{healing, kinds, leaks, records};
+use crate::{healing, kinds, leaks, records, user};
 
 /// Seconds for the applications to become ready, and for the cluster to heal. A Job may wait 160 s after five failed pods.
 const START_TIMEOUT: f64 = 180.0;
@@ -25,6 +27,8 @@ pub struct Trial<'a> {
     pub program: &'a Path,
     /// Program with which the cluster starts.
     pub first_program: PathBuf,
+    /// The program has the features that the user needs.
+    pub has_user: bool,
     pub schedule: &'a [Fault],
     pub seed: Option<u64>,
     pub shows_progress: bool,
@@ -38,6 +42,7 @@ pub struct Outcome {
     pub report: Report,
     /// Share of the calls that had to succeed.
     pub required_share: f64,
+    pub rounds: Vec<Round>,
 }
 
 impl Trial<'_> {
@@ -54,6 +59,9 @@ impl Trial<'_> {
         let (cluster, shared) = (lab.start(&self.first_program)?, lab.shared());
         let workload = Workload::new(&shared);
         workload.create(&cluster.api, &lab.device)?;
+        if self.has_user {
+            user::create(&cluster.api, &workload).context("create the user's objects")?;
+        }
         let until_healthy = |timeout, clock| {
             self.stop.retry(timeout, || {
                 self.stop.pause(1.0);
@@ -68,11 +76,21 @@ impl Trial<'_> {
         let changes = journal.follow_changes(cluster.connect()?, clock)?;
         let writer = Writer::start(cluster.connect()?, "chaos", clock)?;
         let driver = workload.drive(cluster.connect()?);
+        let setting = Setting {
+            cluster: cluster.clone(),
+            shared: shared.clone(),
+            journal: journal.clone(),
+            clock,
+            interrupt: self.stop.clone(),
+        };
+        let user =
+            self.has_user.then(|| user::start(setting, self.first_program != self.program)).transpose()?;
         execute(
             &Executor { cluster: &cluster, kinds: &kinds::all(), journal: &journal, clock, stop: self.stop },
             self.schedule,
         );
         driver.finish();
+        let rounds = user.map(Background::finish).unwrap_or_default();
         let healed = until_healthy(HEALING_TIMEOUT, clock);
         changes.finish();
 
@@ -83,20 +101,30 @@ impl Trial<'_> {
             runs: &runs,
             writes: &writes,
             changes: &changes,
+            rounds: &rounds,
         };
         invariants::check(&history).into_iter().for_each(|problem| journal.problem(problem));
         let (seconds, required_share) = (clock.now(), invariants::required_share(&history));
-        let clean = healed.map_err(|error| ("healing", error));
-        let clean = clean
-            .and_then(|()| leaks::check_removal(&cluster, self.stop).map_err(|error| ("no-leak", error)));
-        for (rule, error) in
-            clean.err().into_iter().chain(check_logs(&cluster).err().map(|error| ("no-panic", error)))
-        {
+        let was_restored = faults.iter().any(|fault| has(fault, &[Restored]));
+        for (rule, error) in self.check_end(&cluster, healed, was_restored) {
             journal.problem(Problem::new(seconds, rule, format!("{error:#}")));
         }
         let calls = ["web", "ingress"].map(|name| CallSummary::new(name, &records::calls(&runs, name, 0.0)));
         let calls = calls.into_iter().chain([CallSummary::new(writer::NAME, &writes.calls)]).collect();
-        Ok(Outcome { report: journal.finish(seconds, calls), required_share })
+        Ok(Outcome { report: journal.finish(seconds, calls), required_share, rounds })
+    }
+
+    /// Returns the violations of the invariants about the state after the faults.
+    fn check_end(
+        &self,
+        cluster: &LocalCluster,
+        healed: Result<()>,
+        was_restored: bool,
+    ) -> Vec<(&'static str, anyhow::Error)> {
+        let removal =
+            || leaks::check_removal(cluster, was_restored, self.stop).map_err(|error| ("no-leak", error));
+        let clean = healed.map_err(|error| ("healing", error)).and_then(|()| removal());
+        clean.err().into_iter().chain(check_logs(cluster).err().map(|error| ("no-panic", error))).collect()
     }
 }
 

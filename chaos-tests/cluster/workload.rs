@@ -76,7 +76,7 @@ impl Workload {
     }
 
     /// Returns a workload object. `spec` gets its selector and template.
-    fn controller(&self, app: &str, duties: &[&str], mut spec: Value, extra: Value) -> Value {
+    pub fn controller(&self, app: &str, duties: &[&str], mut spec: Value, extra: Value) -> Value {
         (spec["selector"], spec["template"]) =
             (json!({"matchLabels": {"app": app}}), self.template(app, duties, extra));
         object(app, spec)
@@ -84,10 +84,6 @@ impl Workload {
 
     fn stateful_sets(&self) -> [Value; 4] {
         let set = |replicas: u32| json!({"replicas": replicas, "podManagementPolicy": "Parallel"});
-        let with_claim = |replicas, class: &str| {
-            let claim = json!({"accessModes": ["ReadWriteOnce"], "storageClassName": class, "resources": {"requests": {"storage": "1Mi"}}});
-            json!({"replicas": replicas, "volumeClaimTemplates": [object("data", claim)]})
-        };
         let toleration = |key| json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": FAST_TOLERATION as u64});
         let short = json!({"tolerations": (["node.kubernetes.io/unreachable", "node.kubernetes.io/not-ready"].map(toleration))});
         [
@@ -183,4 +179,10 @@ impl Workload {
 
 fn object(name: &str, spec: Value) -> Value {
     json!({"metadata": {"name": name}, "spec": spec})
+}
+
+/// Returns the spec of a StatefulSet whose pods have a volume.
+pub fn with_claim(replicas: u32, class: &str) -> Value {
+    let claim = json!({"accessModes": ["ReadWriteOnce"], "storageClassName": class, "resources": {"requests": {"storage": "1Mi"}}});
+    json!({"replicas": replicas, "volumeClaimTemplates": [object("data", claim)]})
 }

@@ -9,6 +9,7 @@ mod policies;
 mod stops;
 #[cfg(test)]
 mod tests;
+mod user;
 mod volumes;
 
 use faults::Problem;
@@ -17,6 +18,7 @@ use faults::monitor::writer::Writes;
 
 use crate::bounds::Bounds;
 use crate::records::Run;
+use crate::user::Round;
 
 pub use calls::required_share;
 
@@ -27,6 +29,7 @@ pub struct History<'a> {
     pub writes: &'a Writes,
     /// Changes in the API, with the times at which they were seen.
     pub changes: &'a [(f64, Change)],
+    pub rounds: &'a [Round],
 }
 
 /// Returns the time and the description of each violation.
@@ -43,6 +46,11 @@ const INVARIANTS: &[(&str, Invariant)] = &[
     ("policy", policies::check),
     ("job-runs", jobs::check),
     ("calls", calls::check),
+    ("history", |history| user::check(history, "history")),
+    ("protection", |history| user::check(history, "protection")),
+    ("roll-on-change", |history| user::check(history, "roll-on-change")),
+    ("eviction", |history| user::check(history, "eviction")),
+    ("undo-namespace", |history| user::check_shop(history, "undo-namespace")),
 ];
 
 pub fn check(history: &History<'_>) -> Vec<Problem> {

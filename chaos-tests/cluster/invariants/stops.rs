@@ -6,6 +6,7 @@ use super::History;
 use crate::bounds::{Bounds, TOLERANCE, has};
 use crate::records::Run;
 use crate::times::Times;
+use crate::user;
 use crate::workload::FAST_TOLERATION;
 
 /// Seconds without a heartbeat after which a node is unreachable: if its machine is silent, and if it answers.
@@ -24,7 +25,12 @@ pub fn check(history: &History<'_>) -> Vec<(f64, String)> {
             .filter(|at| *at >= 0.0 && !allowed(&history.bounds, run).overlaps(*at, at + TOLERANCE))?;
         Some((at, format!("{run} was {}", if run.terminated.is_some() { "terminated" } else { "killed" })))
     };
-    history.runs.iter().filter_map(violation).collect()
+    history
+        .runs
+        .iter()
+        .filter(|run| !user::APPS.contains(&run.identity.app.as_str()))
+        .filter_map(violation)
+        .collect()
 }
 
 /// Returns the times in which a container may be stopped.

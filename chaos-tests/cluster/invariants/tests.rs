@@ -6,6 +6,7 @@ use faults::monitor::changes::ChangeKind;
 
 use super::*;
 use crate::records::{Identity, Volume};
+use crate::user::{Edit, Observation};
 
 /// Kind, host, beginning and end.
 type Fault = (&'static str, &'static str, u32, u32);
@@ -27,7 +28,7 @@ fn call(at: f64, has_failed: bool) -> Call {
 }
 
 fn violated(faults: &[Fault], runs: &[Run], writes: &Writes) -> Vec<&'static str> {
-    violated_with(faults, runs, writes, &[])
+    violated_with(faults, runs, writes, &[], &[])
 }
 
 fn violated_with(
@@ -35,6 +36,7 @@ fn violated_with(
     runs: &[Run],
     writes: &Writes,
     changes: &[(f64, Change)],
+    rounds: &[Round],
 ) -> Vec<&'static str> {
     let injected = |(kind, hosts, from, to): &Fault| {
         let causes = crate::kinds::all().iter().find(|known| known.name == *kind).unwrap().causes;
@@ -42,7 +44,8 @@ fn violated_with(
         Injected { hosts, from: f64::from(*from), to: f64::from(*to), causes, ..Injected::default() }
     };
     let (faults, hosts): (Vec<_>, _) = (faults.iter().map(injected).collect(), crate::lab::hosts());
-    let history = History { bounds: Bounds { faults: &faults, hosts: &hosts }, runs, writes, changes };
+    let history =
+        History { bounds: Bounds { faults: &faults, hosts: &hosts }, runs, writes, changes, rounds };
     check(&history).into_iter().map(|problem| problem.rule).collect()
 }
 
@@ -199,7 +202,85 @@ fn nodes_are_unready_only_without_heartbeats() {
             text: String::new(),
             was_stable: true,
         };
-        let found = violated_with(&[fault], &[], &Writes::default(), &[(20.0, change)]);
+        let found = violated_with(&[fault], &[], &Writes::default(), &[(20.0, change)], &[]);
         assert_eq!(found, Vec::from_iter((!is_allowed).then_some("nodes-ready")), "{fault:?}");
+    }
+}
+
+fn round(rule: &'static str, observation: Observation) -> Round {
+    Round { rule, from: 20.0, to: 30.0, observation }
+}
+
+#[test]
+fn the_user_finds_what_the_manual_promises() {
+    let edit = |user: &str| Edit { user: user.into(), before: "old".into(), after: "new".into() };
+    let changed = |user: Option<&str>, undone: &str| Observation::Changed {
+        made: edit("jane"),
+        recorded: user.map(edit),
+        undone: Some(undone.into()),
+    };
+    let deleted =
+        |was_accepted, is_intact| Observation::Deleted { path: "/a".into(), was_accepted, is_intact };
+    let evicted = |at_once| Observation::Evicted { node: "node-1".into(), at_once };
+    let incomplete = || Observation::Restored { missing: vec!["a Secret".into()], is_admitted: false };
+    let stuck = || Observation::Unfinished("cannot wait".into());
+    let (full, killed) = (("fill-disk", "server-1", 1, 5), ("kill-server", "server-1", 10, 25));
+    let cases = [
+        (killed, "history", changed(Some("jane"), "old"), true),
+        (killed, "history", changed(Some("john"), "old"), false),
+        (killed, "history", changed(None, "new"), false),
+        (full, "history", changed(None, "new"), true),
+        (full, "history", changed(Some("jane"), "new"), false),
+        (("fill-disk", "node-1", 10, 25), "history", changed(None, "new"), false),
+        (("step-clock", "server-1", 10, 25), "history", changed(None, "new"), false),
+        (("restore", "", 10, 25), "history", changed(None, "new"), true),
+        (killed, "protection", deleted(false, true), true),
+        (full, "protection", deleted(true, true), false),
+        (full, "protection", deleted(false, false), false),
+        (killed, "roll-on-change", Observation::Rolled, true),
+        (killed, "roll-on-change", stuck(), false),
+        (("restore", "", 25, 29), "roll-on-change", stuck(), true),
+        (("restore", "", 1, 19), "roll-on-change", stuck(), false),
+        (killed, "eviction", evicted(false), true),
+        (killed, "eviction", evicted(true), false),
+        (("kill-container", "node-1", 21, 21), "eviction", evicted(true), true),
+        (("kill-container", "node-1", 21, 21), "eviction", stuck(), false),
+        (killed, "undo-namespace", incomplete(), false),
+        (full, "undo-namespace", incomplete(), true),
+    ];
+    for (fault, rule, observation, is_allowed) in cases {
+        let rounds = [round(rule, observation)];
+        let found = violated_with(&[fault], &[], &Writes::default(), &[], &rounds);
+        assert_eq!(found, Vec::from_iter((!is_allowed).then_some(rule)), "{fault:?} {rounds:?}");
+    }
+}
+
+#[test]
+fn rows_are_lost_only_with_a_cause_and_a_message() {
+    let (cut, full) = (("power-cut", "node-1", 22, 24), ("fill-disk", "node-1", 22, 24));
+    // The fault, the start of the next run, the write that it finds, and whether `undo` has admitted a loss.
+    for (fault, start, count, is_admitted, is_allowed) in [
+        (cut, 28.0, 7, false, true),
+        (cut, 28.0, 6, false, false),
+        (cut, 28.0, 0, true, false),
+        (full, 28.0, 0, true, true),
+        (full, 28.0, 0, false, false),
+        (full, 35.0, 0, true, false),
+        (("delete-node", "node-1", 22, 24), 28.0, 0, true, true),
+        (("fill-disk", "server-1", 1, 5), 28.0, 0, false, true),
+        (("restore", "", 22, 24), 35.0, 0, false, true),
+    ] {
+        let found = Some(Volume { owner: String::new(), count });
+        let runs = [
+            Run { synced: 7, ..run("shop-1-0", "node-1", 1.0, Some(21.0)) },
+            Run { found, ..run("shop-1-0", "node-1", start, None) },
+        ];
+        let rounds = [round("undo-namespace", Observation::Restored { missing: Vec::new(), is_admitted })];
+        let found = violated_with(&[fault], &runs, &Writes::default(), &[], &rounds);
+        assert_eq!(
+            found,
+            Vec::from_iter((!is_allowed).then_some("undo-namespace")),
+            "{fault:?} {start} {count}"
+        );
     }
 }

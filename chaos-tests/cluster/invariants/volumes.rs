@@ -1,22 +1,26 @@
 //! A container finds its pod's own volume, with all that its predecessors have synced.
 
 use super::History;
+use crate::records::Run;
+use crate::user::SHOP;
 
 pub fn lost_writes(history: &History<'_>) -> Vec<(f64, String)> {
-    let mut violations = Vec::new();
-    for (index, run) in history.runs.iter().enumerate() {
-        let earlier = history.runs[..index]
-            .iter()
-            .filter(|other| other.identity.pod == run.identity.pod && other.last <= run.start);
-        let synced = earlier.map(|other| other.synced).max().unwrap_or(0);
-        if let Some(found) = run.found.as_ref().filter(|found| found.count < synced) {
-            violations.push((
-                run.start,
-                format!("{run} found write {} in its volume, but write {synced} was synced", found.count),
-            ));
-        }
-    }
-    violations
+    losses(history.runs)
+        .filter(|(run, _)| run.identity.app != SHOP)
+        .map(|(run, text)| (run.start, text))
+        .collect()
+}
+
+/// Returns the runs that have found less than the last synced write of their pod, each with a description.
+pub fn losses(runs: &[Run]) -> impl Iterator<Item = (&Run, String)> {
+    runs.iter().enumerate().filter_map(|(index, run)| {
+        let has_written = |other: &&Run| {
+            other.identity.pod == run.identity.pod && other.last <= run.start && other.synced > 0
+        };
+        let (synced, found) = (runs[..index].iter().rfind(has_written)?.synced, run.found.as_ref()?.count);
+        (found < synced)
+            .then(|| (run, format!("{run} found write {found} in its volume, but write {synced} was synced")))
+    })
 }
 
 pub fn foreign_volumes(history: &History<'_>) -> Vec<(f64, String)> {

@@ -1,0 +1,126 @@
+//! Deletes a namespace with a StatefulSet and a local volume, and restores it with `trireme undo`.
+
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use faults::api::text;
+use faults::programs::output;
+use serde_json::{Value, json};
+
+use super::{NAMESPACES, Observation, Setting, User, except, namespace, namespace_path};
+use crate::records;
+use crate::workload::{Workload, with_claim};
+
+/// Name of the application. Its StatefulSet has the name of its namespace, so that the pods of two namespaces differ.
+pub const SHOP: &str = "shop";
+/// Seconds after which the user interrupts `trireme undo`.
+const PATIENCE: u32 = 60;
+/// Parts of the errors after which the user does not repeat it.
+const FINAL_ERRORS: [&str; 3] = ["its history has no", "nothing can be restored", "Delete the claim"];
+
+pub(super) fn delete_and_restore(user: &mut User<'_>) -> Result<Observation> {
+    // After a round that has left the namespace incomplete, the next one has a new namespace.
+    let name = user.shop.take().map_or_else(|| replace_namespace(user), Ok)?;
+    let (api, path) = (&user.api, format!("/api/v1/namespaces/{name}"));
+    let uid = user.until("read the namespace", || api.get(&path))?["metadata"]["uid"].take();
+    let options = json!({"preconditions": {"uid": uid}});
+    user.until("delete the namespace", || except(&[404, 409], api.send("DELETE", &path, &options)))?;
+    user.until("wait until the namespace is gone", || {
+        let found = except(&[404], api.get(&path))?.filter(|found| found["metadata"]["uid"] == uid);
+        found.map_or(Ok(()), |found| Err(anyhow::anyhow!("{}", found["status"])))
+    })?;
+    let (printed, mut missing) = (undo(user, &name)?, Vec::new());
+    for path in contents(&name) {
+        if user.until("read the restored objects", || except(&[404], api.get(&path)))?.is_none() {
+            missing.push(path);
+        }
+    }
+    let is_admitted = printed.contains("the data of persistentvolumeclaims/");
+    if missing.is_empty() {
+        missing = user.until("wait for the restored pod", || match check_writes(user, &name) {
+            Err(_) if is_admitted && lacks_data(user, &name)? => Ok(vec!["a volume".to_owned()]),
+            result => result.map(|()| Vec::new()),
+        })?;
+    }
+    user.shop = missing.is_empty().then_some(name);
+    Ok(Observation::Restored { missing, is_admitted })
+}
+
+/// Returns the paths of a namespace's objects.
+fn contents(name: &str) -> [String; 4] {
+    [
+        format!("/api/v1/namespaces/{name}/secrets/password"),
+        format!("/api/v1/namespaces/{name}/services/shop"),
+        format!("/apis/apps/v1/namespaces/{name}/statefulsets/{name}"),
+        format!("/api/v1/namespaces/{name}/persistentvolumeclaims/data-{name}-0"),
+    ]
+}
+
+/// Deletes the earlier namespaces, creates one, and waits for its first write. Returns its name.
+fn replace_namespace(user: &User<'_>) -> Result<String> {
+    let (api, name) = (&user.api, format!("{SHOP}-{}", user.number));
+    user.until("delete the earlier namespaces", || {
+        let earlier = api.list(&format!("{NAMESPACES},user!%3Duser"))?;
+        earlier.iter().try_for_each(|found| api.delete(&namespace_path(found)))
+    })?;
+    let workload = Workload::new(&user.setting.shared);
+    let set = workload.controller(SHOP, &["volume"], with_claim(1, "local-path"), Value::Null);
+    let [secret, service, stateful_set, _] = contents(&name);
+    for (path, mut object) in [
+        (format!("/api/v1/namespaces/{name}"), namespace(&name)),
+        (secret, json!({"stringData": {"word": "open"}})),
+        (service, json!({"spec": {"selector": {"app": SHOP}, "ports": [{"port": 80}]}})),
+        (stateful_set, set),
+    ] {
+        let (collection, name) = path.rsplit_once('/').expect("the path of an object");
+        object["metadata"]["name"] = name.into();
+        user.until(&format!("create {path}"), || except(&[409], api.send("POST", collection, &object)))?;
+    }
+    user.until("wait for the first write", || check_writes(user, &name))?;
+    Ok(name)
+}
+
+/// Checks that the pod runs, and has synced a write.
+fn check_writes(user: &User<'_>, name: &str) -> Result<()> {
+    let pod = user.api.get(&format!("/api/v1/namespaces/{name}/pods/{name}-0"))?;
+    let run = records::running(&user.setting.shared, text(&pod, "/metadata/uid"), user.setting.clock);
+    let run = run.map_err(|error| error.context(pod["status"].to_string()))?;
+    ensure!(run.synced > 0, "{run} has synced nothing");
+    Ok(())
+}
+
+/// Runs `trireme undo` until it succeeds, or a repetition cannot help. Returns the output of the attempts that have failed.
+fn undo(user: &User<'_>, name: &str) -> Result<String> {
+    let Setting { cluster, journal, clock, .. } = user.setting;
+    let (mut servers, mut printed) = (cluster.hosts.servers.iter().cycle(), String::new());
+    user.until("undo the deletion", || {
+        let mut command = Command::new("timeout");
+        command.arg(PATIENCE.to_string()).arg(cluster.program.lock().path.clone());
+        command
+            .args(["undo", "namespace", name, "--yes", "--data-dir"])
+            .arg(cluster.dir(servers.next().expect("a server")));
+        let Err(error) = output(&mut command) else { return Ok(()) };
+        let text = error.to_string();
+        let failures = text.split_once("Not restored:\n").into_iter().flat_map(|(_, list)| list.lines());
+        for line in failures.filter(|line| line.starts_with(' ')) {
+            journal.event(clock.now(), format!("the undo of {name} has not restored {}", line.trim()));
+        }
+        printed += &text;
+        if FINAL_ERRORS.iter().any(|part| text.contains(part)) { Ok(()) } else { Err(error) }
+    })?;
+    Ok(printed)
+}
+
+/// Returns whether the claim waits for a volume that is gone, or for which its node has no data.
+fn lacks_data(user: &User<'_>, name: &str) -> Result<bool> {
+    let [.., claim] = contents(name);
+    let volume = text(&user.api.get(&claim)?, "/spec/volumeName").to_owned();
+    ensure!(!volume.is_empty(), "the claim has no volume yet");
+    let volume = except(&[404], user.api.get(&format!("/api/v1/persistentvolumes/{volume}")))?;
+    Ok(volume.is_none_or(|volume| {
+        !matches!(
+            text(&volume, "/metadata/annotations/trireme.io~1restore-data"),
+            "" | "requested" | "restored"
+        )
+    }))
+}

@@ -10,6 +10,7 @@
 //! | `api/` | load generator for any Kubernetes API server |
 //! | `pairs.rs`, `soak.rs`, `control_plane/` | the same requests for Trireme and for Kubernetes; their processes |
 //! | `envtest.rs` | start of the programs of envtest, and of a custom resource |
+//! | `history.rs` | cost of the history of objects |
 //! | `scale/` | Trireme's servers with many objects or many watches |
 //! | `scheduling/` | benchmarks of the scheduler, and its comparison with kube-scheduler |
 //! | `node/` | benchmarks of a node: pods, containers, memory, CPU |
@@ -28,6 +29,7 @@ mod envtest;
 mod frames;
 mod gateway;
 mod grpc;
+mod history;
 mod load;
 mod measure;
 mod member;
@@ -67,6 +69,8 @@ enum Command {
     Soak(soak::Args),
     /// Compares the start of etcd and kube-apiserver, as envtest runs them, and the time until a new CRD is usable.
     Envtest(envtest::Args),
+    /// Compares writes with and without the history of objects.
+    History(history::Args),
     /// Measures servers with millions of objects, or tens of thousands of watches.
     #[command(subcommand)]
     Scale(scale::Benchmark),
@@ -114,6 +118,7 @@ fn main() -> Result<()> {
         Command::Pairs(args) => runtime(Builder::new_multi_thread())?.block_on(pairs::run(args)),
         Command::Soak(args) => runtime(Builder::new_multi_thread())?.block_on(soak::run(args)),
         Command::Envtest(args) => runtime(Builder::new_current_thread())?.block_on(envtest::run(args)),
+        Command::History(args) => runtime(Builder::new_multi_thread())?.block_on(history::run(args)),
         Command::Scale(benchmark) => runtime(Builder::new_multi_thread())?.block_on(scale::run(benchmark)),
         Command::Scheduler(benchmark) => {
             runtime(Builder::new_multi_thread())?.block_on(scheduling::run(benchmark))

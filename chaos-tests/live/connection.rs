@@ -92,17 +92,19 @@ pub struct ApiConnection {
     credentials: Credentials,
     server: SocketAddr,
     sender: Option<SendRequest<Full<Bytes>>>,
+    /// Administrator that the requests impersonate.
+    pub user: Option<&'static str>,
 }
 
 impl ApiConnection {
     #[must_use]
     pub fn new(credentials: &Credentials, server: SocketAddr) -> ApiConnection {
-        ApiConnection { credentials: credentials.clone(), server, sender: None }
+        ApiConnection { credentials: credentials.clone(), server, sender: None, user: None }
     }
 
     /// Sends a request and reads the whole response.
     pub async fn send(&mut self, request: ApiRequest) -> ApiResult {
-        let http_request = match http_request(&request) {
+        let http_request = match http_request(&request, self.user) {
             Ok(http_request) => http_request,
             Err(error) => return ApiResult::NotSent(error.to_string()),
         };
@@ -133,7 +135,7 @@ impl ApiConnection {
     /// # Errors
     /// There is no response.
     pub async fn open_stream(&mut self, request: &ApiRequest) -> Result<Response<Incoming>, String> {
-        let http_request = http_request(request).map_err(|e| e.to_string())?;
+        let http_request = http_request(request, self.user).map_err(|e| e.to_string())?;
         let mut sender = self.connected().await?;
         let response = tokio::time::timeout(RESPONSE_TIMEOUT, sender.send_request(http_request)).await;
         response.map_err(|_| "no response in time".to_owned())?.map_err(|e| e.to_string())
@@ -160,9 +162,13 @@ impl ApiConnection {
     }
 }
 
-fn http_request(request: &ApiRequest) -> Result<Request<Full<Bytes>>, http::Error> {
+fn http_request(request: &ApiRequest, user: Option<&str>) -> Result<Request<Full<Bytes>>, http::Error> {
     let body = request.body.as_ref().map_or_else(Bytes::new, |body| Bytes::from(body.to_string()));
-    Request::builder()
+    let mut builder = Request::builder();
+    if let Some(user) = user {
+        builder = builder.header("impersonate-user", user).header("impersonate-group", "system:masters");
+    }
+    builder
         .method(request.method)
         .uri(&request.path)
         .header(header::HOST, "trireme")

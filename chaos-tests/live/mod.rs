@@ -8,6 +8,7 @@
 //! | `run.rs` | one run: cluster, workload, faults, invariants |
 //! | `plan.rs` | order of the faults, from the seed |
 //! | `upgrade.rs` | rolling upgrade from the previous release, back, and again |
+//! | `rollback.rs` | history and delete protection across these three steps |
 //! | `inject.rs` | starts and heals each fault |
 //! | `cluster.rs` | the cluster: starts it with `trireme local up`, accesses its processes, links and disks |
 //! | `workload.rs` | starts clients and watchers in the cluster's network |
@@ -23,6 +24,7 @@ mod inject;
 mod objects;
 pub mod plan;
 mod recorder;
+mod rollback;
 pub mod run;
 pub mod summary;
 mod upgrade;

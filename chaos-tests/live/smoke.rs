@@ -17,7 +17,8 @@ const INPUTS: &[&str] =
 /// Duration of fault injection in seconds.
 const SECONDS: u64 = 10;
 
-/// Servers of the previous release are replaced one after the other, and put back, without a lost write or event.
+/// Servers of the previous release are replaced one after the other, and put back, without a lost write or event. History and
+/// delete protection survive that.
 #[test]
 fn servers_are_upgraded_one_after_the_other() {
     let _cluster = CLUSTER.lock().unwrap_or_else(PoisonError::into_inner);

@@ -9,6 +9,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 
 use super::cluster::{LiveCluster, SERVERS};
+use super::rollback;
 use super::run::wait_until_ready;
 use super::summary::BEGINS;
 use super::workload::{ClusterEndpoints, WorkloadState};
@@ -28,7 +29,7 @@ struct Step<'a> {
 /// Runs all steps. The cluster runs `previous` before.
 ///
 /// # Errors
-/// A server did not start, or was not ready in time.
+/// A server did not start, or was not ready in time; or a check of [`rollback`] failed.
 pub fn replace_programs(
     cluster: &LiveCluster,
     endpoints: &ClusterEndpoints,
@@ -37,8 +38,12 @@ pub fn replace_programs(
     previous: &Path,
     program: &Path,
 ) -> Result<(), String> {
-    let rounds = [("upgrade", program), ("back", previous), ("upgrade again", program)];
-    for (round, program) in rounds {
+    let rounds = [
+        ("upgrade", program, rollback::Stage::Upgraded),
+        ("back", previous, rollback::Stage::Back),
+        ("upgrade again", program, rollback::Stage::UpgradedAgain),
+    ];
+    for (round, program, stage) in rounds {
         for server in 1..=SERVERS {
             // One of the servers is killed instead.
             let signal = if server == 2 { Signal::KILL } else { Signal::TERM };
@@ -52,6 +57,7 @@ pub fn replace_programs(
             // Clients and watchers work with this combination of releases.
             stop.wait(DOWN);
         }
+        rollback::check(stage, cluster, endpoints).map_err(|error| format!("after {round}: {error}"))?;
     }
     Ok(())
 }

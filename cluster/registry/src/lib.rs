@@ -18,6 +18,7 @@
 //!   its warnings and annotations, the time that it has waited, and its CPU load
 //! - `service_ranges`: ranges of cluster IPs; `alloc`: cluster IPs and node ports; `authorization`: authorization
 //!   checks; `admission`: admission plugins, webhooks and policies
+//! - `history`: earlier versions and deleted objects; `history_key`: the keys of its entries
 //! - `pipeline`: stages of a write, from the decoded object to the transaction
 //! - `failure`: store errors as Kubernetes statuses; `stages`: durations of the stages
 
@@ -29,6 +30,8 @@ pub mod authorization;
 pub mod convert;
 pub mod encryption;
 pub mod failure;
+pub mod history;
+mod history_key;
 pub mod keys;
 pub mod latency;
 pub mod notes;

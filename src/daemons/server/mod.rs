@@ -1,8 +1,8 @@
 //! `trireme server`: runs an API server with its Raft member, controllers and scheduler.
 //!
-//! - `options`, with `backup_options` and `eviction`: flags and configuration file; `settings` resolves them, with `admission`, `audit`,
+//! - `options`, with `backup_options`, `eviction` and `history`: flags and configuration file; `settings` resolves them, with `admission`, `audit`,
 //!   `identity`, `oidc` and `switches`; `api_config` passes them to the API server, and validates them
-//! - `member`: identity of this server as a member of the store; `member_record`: protection against a second cluster
+//! - `store_config`: opens the store; `member`: identity of this server as a member of the store; `member_record`: protection against a second cluster
 //! - `admin_kubeconfig`: kubeconfig of the administrator; `leaders`: failed servers;
 //!   `service_range`: addresses of Services; `load_balancer`: those of load balancers; `disk`: detection of disk errors
 //! - `gateways`: the controller of Ingresses and Gateways; `virtual_ip`: the common address of the API; `restart`: drills
@@ -16,6 +16,7 @@ mod backup_options;
 mod disk;
 mod eviction;
 mod gateways;
+mod history;
 mod identity;
 mod leaders;
 mod load_balancer;
@@ -29,6 +30,7 @@ mod scheduler_caches;
 mod service_range;
 mod set_options;
 mod settings;
+mod store_config;
 mod switches;
 mod virtual_ip;
 
@@ -50,11 +52,11 @@ use tokio_util::sync::CancellationToken;
 use crate::host::notify;
 use crate::host::process_record::ProcessRecord;
 use crate::support::data_dir::KUBECONFIG_FILE;
-use crate::support::release::RELEASE;
 use backup_options::BackupSettings;
 use leaders::lost_leaders;
-use member::{Member, STORE_DIR};
+use member::Member;
 use restart::OptionsCheck;
+use store_config::open_store;
 
 /// Interval between attempts to restart the server after a disk error.
 const DISK_RETRY: Duration = Duration::from_secs(5);
@@ -279,61 +281,6 @@ async fn load_pki(settings: &Settings, member: &Member) -> Result<Pki> {
     pki::join_server(&settings.join, &token, &dir).await.context("join the cluster")
 }
 
-/// Opens the store with a registry for its metrics. A server that has not joined yet takes the member ID from its
-/// store, with which it began to join.
-async fn open_store(
-    settings: &Settings,
-    pki: &Pki,
-    member: &mut Member,
-) -> Result<(store::Store, prometheus::Registry)> {
-    let mut config = store_config(settings, pki, member.id)?;
-    let mut opened = store::Store::open(config.clone()).await;
-    if let Err(store::OpenError::ForeignDirectory { found, .. }) = opened
-        && !member.joined
-    {
-        member.id = found;
-        // With a new registry: the first attempt has registered its metrics in the other one.
-        config = store_config(settings, pki, found)?;
-        opened = store::Store::open(config.clone()).await;
-    }
-    Ok((opened?, config.registry))
-}
-
-/// Key prefixes that remain writable when the store is full: Leases, the registrations of running API servers, and heartbeats.
-const VITAL_PREFIXES: [&str; 3] =
-    ["/coordination.k8s.io/leases/", "/trireme/servers/", "/trireme/heartbeats/"];
-
-fn store_config(settings: &Settings, pki: &Pki, id: store::MemberId) -> Result<store::StoreConfig> {
-    let peer = pki.peer_tls(&settings.name)?;
-    let mut limits = store::Limits { vital: &VITAL_PREFIXES, ..store::Limits::of_this_machine() };
-    // 0 selects the default, as in etcd.
-    if let Some(bytes) = settings.quota_backend_bytes.filter(|bytes| *bytes > 0) {
-        limits.total_bytes = bytes;
-    }
-    if settings.standalone.is_some() {
-        limits.ballast_bytes = 0;
-    }
-    let mut timings = store::Timings::default();
-    // All clients of a virtual IP talk to the leader, so no request would show the others that it has failed.
-    if settings.virtual_ip.is_some() {
-        timings.quiescent_heartbeat = None;
-    }
-    Ok(store::StoreConfig {
-        id,
-        release: RELEASE.to_owned(),
-        data_dir: settings.data_dir.join(STORE_DIR),
-        peer_listen: settings.peer_listen,
-        peer_advertise: settings.peer_address(),
-        tls_server: peer.server,
-        tls_client: peer.client,
-        peer_server_name: peer.server_name,
-        timings,
-        limits,
-        history: store::DEFAULT_HISTORY,
-        registry: prometheus::Registry::new(),
-    })
-}
-
 async fn create_or_join(settings: &Settings, pki: &Pki, store: &store::Store, id: u64) -> Result<()> {
     if settings.join.is_empty() {
         store.init_cluster().await.context("create the cluster")?;
@@ -455,33 +402,4 @@ fn run_backups(serving: &Serving<'_>, stop: &CancellationToken) -> BoxFuture<'st
     // The identity that Kubernetes' API servers have for themselves.
     let client = client::in_process(api.in_process("system:apiserver", &["system:masters"]));
     backup::run(client, (*store).clone(), options, stop.clone())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn a_server_that_has_not_joined_takes_the_id_of_its_store() {
-        let dir = tempfile::tempdir().unwrap();
-        // The store needs a known port before it listens.
-        let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        let settings = Settings::resolve(&Options {
-            name: Some("s1".to_owned()),
-            data_dir: Some(dir.path().to_owned()),
-            advertise_address: Some(free.ip()),
-            peer_listen: Some(free),
-            ..Options::default()
-        })
-        .unwrap();
-        let pki = Pki::create(&dir.path().join("pki")).unwrap();
-        for (id, joined, expected) in [(7, false, Some(7)), (8, false, Some(7)), (8, true, None)] {
-            let mut member = Member { id, joined };
-            let opened = open_store(&settings, &pki, &mut member).await;
-            assert_eq!(opened.is_ok().then_some(member.id), expected, "{id} {joined}");
-            if let Ok((store, _)) = opened {
-                store.shutdown().await;
-            }
-        }
-    }
 }

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::backup_options::BackupOptions;
 use super::eviction::EvictionOptions;
+use super::history::HistoryOptions;
 use super::observability::ObservabilityOptions;
 use crate::support::families::PerFamily;
 
@@ -274,6 +275,10 @@ pub struct Options {
     #[command(flatten)]
     #[serde(flatten)]
     pub(super) backup: BackupOptions,
+    /// History of objects.
+    #[command(flatten)]
+    #[serde(flatten)]
+    pub(super) history: HistoryOptions,
     /// Console and logs.
     #[command(flatten)]
     #[serde(flatten)]

@@ -57,6 +57,7 @@ pub struct Settings {
     pub quota_backend_bytes: Option<u64>,
     pub(super) eviction: EvictionSettings,
     pub(super) backup: BackupSettings,
+    pub(super) history: apiserver::HistoryLimits,
     pub(super) observability: ObservabilityOptions,
 }
 
@@ -104,6 +105,9 @@ impl Settings {
             quota_backend_bytes: flags.quota_backend_bytes.or(file.quota_backend_bytes),
             name: flags.name.clone().or(file.name).map_or_else(config::host_name, Ok)?,
             backup: flags.backup.resolve(&file.backup, &data_dir)?,
+            history: flags
+                .history
+                .resolve(&file.history, flags.quota_backend_bytes.or(file.quota_backend_bytes))?,
             observability: flags.observability.resolve(&file.observability)?,
             manifests_dir: flags
                 .manifests_dir

@@ -388,7 +388,10 @@ fn event_at_stage<'r>(
 
 fn add_response(event: &mut Event, decision: &AuditDecision, info: &RequestInfo, reply: &Reply) {
     let code = reply.status().as_u16();
-    let is_recorded = decision.level == Level::RequestResponse && info.is_resource && info.verb != "watch";
+    let is_recorded = decision.level == Level::RequestResponse
+        && info.is_resource
+        && info.verb != "watch"
+        && !info.view.is_some_and(crate::request::View::has_other_objects);
     // Protobuf would have to be converted.
     let body = (is_recorded || code >= 400).then(|| json_body(reply)).flatten();
     event.response_status = Some(event::response_status(code, body.as_deref()));

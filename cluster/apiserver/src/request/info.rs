@@ -74,7 +74,7 @@ impl RequestInfo {
         let (group, version, mut rest) = match segments.as_slice() {
             ["api", version, rest @ ..] if !rest.is_empty() => ("", *version, rest),
             ["apis", group, version, rest @ ..] if !rest.is_empty() => (*group, *version, rest),
-            ["trireme", "v1", rest @ ..] if plain.verb == "get" => return plain.with_view(rest),
+            ["trireme", "v1", rest @ ..] => return plain.with_view(rest),
             _ => return plain,
         };
         let mut info = Self {
@@ -116,11 +116,11 @@ impl RequestInfo {
 
     /// `segments`: those after `/trireme/v1`.
     fn with_view(self, segments: &[&str]) -> Self {
-        let Some((view, namespace, object)) = view::parse(segments) else { return self };
+        let Some((view, namespace, object)) = view::parse(self.verb, segments) else { return self };
         let [group, resource, name, subresource] = object.map(decoded);
         let version = if view == View::Usage { "v1beta1" } else { "v1" }.to_owned();
-        let (namespace, view) = (decoded(namespace), Some(view));
-        Self { is_resource: true, group, version, namespace, resource, subresource, name, view, ..self }
+        let (verb, namespace, view) = (view.verb(&name), decoded(namespace), Some(view));
+        Self { is_resource: true, verb, group, version, namespace, resource, subresource, name, view, ..self }
     }
 
     fn set_collection_verb(&mut self, watch: bool, field_name: Option<&str>) {

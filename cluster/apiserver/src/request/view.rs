@@ -6,13 +6,63 @@ pub(crate) enum View {
     Logs,
     Usage,
     Why,
+    History,
+    /// Deletes the history.
+    Purge,
+    /// A deleted object, with all that was deleted with it.
+    Deletion,
+    Undo,
+    /// The list of deleted objects.
+    Deleted,
 }
 
-/// Group, resource, name and subresource of a `get`.
+impl View {
+    /// Returns the verb that the view is authorized by. Undo writes through requests of its own.
+    pub(super) fn verb(self, name: &str) -> &'static str {
+        match self {
+            View::Purge => "delete",
+            View::Deleted if name.is_empty() => "list",
+            _ => "get",
+        }
+    }
+
+    /// Returns whether responses may contain other objects than the one in the path, such as Secrets.
+    pub(crate) fn has_other_objects(self) -> bool {
+        self == View::Deletion
+    }
+}
+
+/// Group, resource, name and subresource.
 pub(super) type Object<'p> = [&'p str; 4];
 
-/// Returns the view, namespace and object for the segments of a path after `/trireme/v1`.
-pub(super) fn parse<'p>(segments: &[&'p str]) -> Option<(View, &'p str, Object<'p>)> {
+/// Returns the view, namespace and object for a lower-case method and the segments of a path after `/trireme/v1`.
+pub(super) fn parse<'p>(method: &str, segments: &[&'p str]) -> Option<(View, &'p str, Object<'p>)> {
+    parse_history(method, segments).or_else(|| parse_others(segments).filter(|_| method == "get"))
+}
+
+fn parse_history<'p>(method: &str, segments: &[&'p str]) -> Option<(View, &'p str, Object<'p>)> {
+    let (last, object) = segments.split_last()?;
+    let view = match (method, *last) {
+        ("get", "history") => View::History,
+        ("delete", "history") => View::Purge,
+        ("get", "deletion") => View::Deletion,
+        ("post", "undo") => View::Undo,
+        ("get", "deleted") => View::Deleted,
+        _ => return None,
+    };
+    let (namespace, resource, name) = match (view, object) {
+        (_, &["namespaces", name]) => (name, "namespaces", name),
+        (View::Deleted, []) => ("", "namespaces", ""),
+        (View::Deleted, _) => return None,
+        (_, &[resource, name]) => ("", resource, name),
+        (_, &["namespaces", namespace, resource, name]) => (namespace, resource, name),
+        _ => return None,
+    };
+    let (resource, group) = resource.split_once('.').unwrap_or((resource, ""));
+    Some((view, namespace, [group, resource, name, ""]))
+}
+
+fn parse_others<'p>(segments: &[&'p str]) -> Option<(View, &'p str, Object<'p>)> {
     let (namespace, rest) = match *segments {
         ["namespaces", name, "why"] => return Some((View::Why, name, ["", "namespaces", name, ""])),
         ["namespaces", namespace, ref rest @ ..] => (namespace, rest),
@@ -53,8 +103,13 @@ mod tests {
             ("namespaces/a/nodes/n/usage", None),
             ("pods/p/why", None),
             ("members", None),
+            ("namespaces/a/jobs.batch/j/history", Some((View::History, "a", ["batch", "jobs", "j", ""]))),
+            ("namespaces/a/deletion", Some((View::Deletion, "a", ["", "namespaces", "a", ""]))),
+            ("deleted", Some((View::Deleted, "", ["", "namespaces", "", ""]))),
+            ("nodes/n/deleted", None),
+            ("nodes/n/undo", None),
         ] {
-            assert_eq!(parse(&path.split('/').collect::<Vec<_>>()), expected, "{path}");
+            assert_eq!(parse("get", &path.split('/').collect::<Vec<_>>()), expected, "{path}");
         }
     }
 }

@@ -16,14 +16,6 @@ pub(super) async fn explain(
     user: &User,
     api: ApiService,
 ) -> Result<Reply, Status> {
-    // The requests for other objects would have all permissions of the impersonated user.
-    if request.stage_results.impersonation_constraint.get().is_some() {
-        return Err(Status::failure(
-            403,
-            "Forbidden",
-            "this path is not available with constrained impersonation",
-        ));
-    }
     let info = &request.info;
     let explain = services.cfg.explain.ok_or_else(Status::no_such_path)?;
     let permit = services.open_requests.examinations.acquire(user)?;

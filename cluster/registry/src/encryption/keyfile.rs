@@ -17,7 +17,7 @@ use super::wrap::{Kek, random};
 use pki::{PkiError, write_private};
 
 /// File name, in the directory of the cluster's other keys.
-const FILE: &str = "encryption-keys.json";
+pub const KEY_FILE: &str = "encryption-keys.json";
 
 /// Reason why the cluster's own keys cannot be used or stored.
 #[derive(Debug, thiserror::Error)]
@@ -74,7 +74,7 @@ struct Contents {
 impl KeyFile {
     /// Reads the file. If there is none, starts with the key derived from `seed`.
     pub(crate) fn open(folder: &Path, seed: &[u8; 32]) -> Result<Self, KeyFileError> {
-        let path = folder.join(FILE);
+        let path = folder.join(KEY_FILE);
         let damaged = |reason: String| KeyFileError::Damaged { path: path.clone(), reason };
         let document = match std::fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes).map_err(|e| damaged(e.to_string()))?,
@@ -179,7 +179,7 @@ mod tests {
         let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let first = KeyFile::open(one.path(), &[1; 32]).unwrap().first().unwrap();
         assert_eq!(KeyFile::open(two.path(), &[1; 32]).unwrap().first().unwrap().id, first.id);
-        let mode = std::fs::metadata(one.path().join(FILE)).unwrap().permissions().mode();
+        let mode = std::fs::metadata(one.path().join(KEY_FILE)).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
         let again = KeyFile::open(one.path(), &[2; 32]).unwrap();
         assert_eq!(again.first().unwrap().id, first.id, "kept when the seed is another one");
@@ -199,7 +199,7 @@ mod tests {
         let mut stored_key = file.stored_key(&file.first().unwrap().id).unwrap();
         stored_key.key = STANDARD.encode([9; 32]);
         assert!(matches!(file.add(&stored_key), Err(KeyFileError::Damaged { .. })));
-        let path = dir.path().join(FILE);
+        let path = dir.path().join(KEY_FILE);
         let text = std::fs::read_to_string(&path).unwrap();
         std::fs::write(&path, &text[..text.len() / 2]).unwrap();
         assert!(matches!(KeyFile::open(dir.path(), &[1; 32]), Err(KeyFileError::Damaged { .. })));

@@ -32,7 +32,7 @@ pub(crate) mod wrap;
 
 pub use config::ConfigError;
 pub use envelope::{DekId, SealedPairs, dek_of, is_sealed};
-pub use keyfile::{KeyFileError, StoredKey};
+pub use keyfile::{KEY_FILE, KeyFileError, StoredKey};
 pub use keyring::KEYRING;
 pub use offline::{OfflineError, encrypt_new_cluster};
 pub use rules::is_secret_field;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::keyring::CLUSTER;
 use super::kms::Plugin;
 use super::wrap::Kek;
+use crate::history_key::HistoryKey;
 
 /// Fields that are encrypted with their object (key prefix, field). All others stay in plain text, because the store
 /// uses them to find watches.
@@ -129,8 +130,10 @@ impl Rules {
     }
 }
 
-/// Returns group (empty for the core group) and resource of a key, or `None` if it is not an API object.
+/// Returns group (empty for the core group) and resource of a key, or `None` if it is not an API object. An entry of
+/// the history has those of its object.
 fn resource_of(key: &str) -> Option<(&str, &str)> {
+    let key = HistoryKey::parse(key).map_or(key, |entry| entry.object);
     let mut parts = key.strip_prefix('/')?.splitn(3, '/');
     let (group, resource, _) = (parts.next()?, parts.next()?, parts.next()?);
     match group {
@@ -178,6 +181,7 @@ mod tests {
             ("/core/secrets/ns/x", Some("aesgcm:c")),
             ("/bears.example/others/x", Some("aesgcm:d")),
             ("/trireme/servers/x", None),
+            ("/trireme/history/apps/deployments/ns/x/update-1-a", Some("aesgcm:b")),
             ("/odd", None),
         ];
         for (key, expected) in table {

@@ -20,6 +20,7 @@ use super::keyring::{CLUSTER, KEYRING, Keyring, WrappedDek, keyring_guard};
 use super::metrics::Metrics;
 use super::rules::{Provider, Rules, is_secret_field, resource_name};
 use super::{DecryptError, EncryptError};
+use crate::history_key::HistoryKey;
 
 /// Keys and rules of this server. Encrypting and decrypting never wait: the keys are unwrapped before a view is
 /// returned.
@@ -329,7 +330,7 @@ impl Vault {
     }
 
     /// Returns whether an object that is encrypted with `dek` would be encrypted differently if it was written now.
-    /// Objects with a TTL, and those that cannot be encrypted now, are left unchanged.
+    /// Events, which expire soon, and objects that cannot be encrypted now, are left unchanged.
     pub(crate) fn is_stale(&self, object: &Head, dek: Option<DekId>) -> bool {
         let rules = self.rules.load();
         let wanted = match rules.of(&object.key) {
@@ -339,7 +340,7 @@ impl Vault {
                 Err(_) => return false,
             },
         };
-        object.expires_ms.is_none() && dek != wanted
+        dek != wanted && (object.expires_ms.is_none() || HistoryKey::parse(&object.key).is_some())
     }
 
     /// Returns an encrypted object's JSON at its own revision.

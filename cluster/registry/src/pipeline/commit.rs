@@ -13,6 +13,7 @@ use super::{Valid, Writer};
 use crate::alloc;
 use crate::convert;
 use crate::failure::{Failure, write_error_status};
+use crate::history::History;
 use crate::storage::{Applied, Consistency, Object, Revision, View, WriteError, read_error_status};
 use crate::write::{Stored, TxnAdditions, Write, encoded};
 
@@ -42,7 +43,7 @@ impl Committed {
 impl Valid {
     /// Creates the object. Fails with `AlreadyExists` if the name is in use, by `existing` or by a later object.
     pub async fn create(
-        self,
+        mut self,
         writer: &Writer,
         write: &Write<'_>,
         existing: Option<Object>,
@@ -63,6 +64,7 @@ impl Valid {
         if write.dry_run {
             return Ok(Committed::now(put.value, true, self.warnings));
         }
+        self.additions.ops.extend(writer.history.changed(write, None, &self.object));
         drop(self.object);
         let (guard, op) = (Guard::Absent { key }, Op::Put(put));
         let outcome = propose(writer, write, guard, op, Priority::Normal, self.additions, taken).await;
@@ -99,6 +101,7 @@ impl Valid {
             alloc::release(write.storage, view, &old.value, &mut additions);
             Op::Delete { key }
         } else {
+            additions.ops.extend(writer.history.changed(write, Some(&old.value), &self.object));
             Op::Put(put)
         };
         let (guard, priority) = (old.guard(), priority_of_update(write, &self.object));
@@ -114,12 +117,7 @@ impl Valid {
 }
 
 impl Writer {
-    /// Deletes a stored object and releases its resources. Returns its last state.
-    pub async fn remove(&self, write: &Write<'_>, view: &View, old: &Stored) -> Result<Object, Failure> {
-        self.remove_with(write, view, old, TxnAdditions::default()).await
-    }
-
-    /// Like [`Writer::remove`], with additional operations in the same transaction.
+    /// Deletes a stored object and releases its resources, with additions to the transaction. Returns its last state.
     pub async fn remove_with(
         &self,
         write: &Write<'_>,
@@ -194,7 +192,14 @@ async fn propose(
     guards.extend(write.fence.cloned());
     let mut ops = vec![op];
     ops.extend(additions.ops);
-    let outcome = writer.propose(Txn { guards, ops }, priority).await;
+    let txn = Txn { guards, ops };
+    let without_entry = History::without_entry(&txn);
+    let mut outcome = writer.propose(txn, priority).await;
+    if outcome.as_ref().is_err_and(|error| writer.history.may_have_caused(error))
+        && let Some(txn) = without_entry
+    {
+        outcome = Box::pin(writer.propose(txn, priority)).await;
+    }
     outcome.map_err(|error| match error {
         WriteError::Rejected(Rejection::Conflict { guard: Some(0), .. }) => Failure::Conflict(mine()),
         WriteError::Rejected(Rejection::Conflict { .. }) => Failure::Stale(write_error_status(error)),

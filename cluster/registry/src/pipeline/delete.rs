@@ -8,7 +8,7 @@ use super::Writer;
 use crate::convert;
 use crate::failure::Failure;
 use crate::storage::View;
-use crate::write::{Stored, Write};
+use crate::write::{Stored, TxnAdditions, Write};
 
 /// Result of a deletion.
 pub struct Deleted {
@@ -42,16 +42,19 @@ impl Writer {
     ) -> Result<Deleted, Failure> {
         refuse_system_class(write, old)?;
         let deletion = before_delete(write.storage, &old.value, options, &write.ctx())?;
-        if deletion != Deletion::Pending {
-            self.admit_deletion(write, view, old, options).await?;
-        }
+        let mut additions = match deletion {
+            Deletion::Pending => TxnAdditions::default(),
+            _ => self.admit_deletion(write, view, old, options).await?,
+        };
+        additions.ops.extend(self.history.deleted(write, old, view, &self.served));
         match deletion {
             Deletion::Remove => {
-                let object = self.remove(write, view, old).await?;
+                let object = self.remove_with(write, view, old, additions).await?;
                 Ok(Deleted { object: object.bytes()?, gone: true })
             }
             Deletion::Update(next) => {
-                Ok(Deleted { object: self.overwrite(write, &old.object, next).await?, gone: false })
+                let object = self.overwrite_with(write, &old.object, next, additions).await?;
+                Ok(Deleted { object, gone: false })
             }
             Deletion::Pending => Ok(Deleted { object: old.object.bytes()?, gone: false }),
         }
@@ -64,7 +67,7 @@ impl Writer {
         view: &View,
         old: &Stored,
         options: &DeleteOptions,
-    ) -> Result<(), Failure> {
+    ) -> Result<TxnAdditions, Failure> {
         let served = match write.resource.custom {
             Some(_) if self.admission.is_configured(view) => {
                 Some(convert::for_write(&self.webhooks, old.clone(), write).await?)

@@ -27,6 +27,7 @@ use tokio::sync::Semaphore;
 
 use crate::admission::{Admission, CONFIGURATIONS};
 use crate::alloc::Ranges;
+use crate::history::History;
 use crate::served::ServedCell;
 use crate::storage::{Applied, Store, WriteError};
 use crate::webhook::Webhooks;
@@ -38,6 +39,7 @@ pub struct Writer {
     pub admission: Admission,
     /// For the conversion of custom resources.
     pub webhooks: Arc<Webhooks>,
+    pub history: History,
     ranges: Ranges,
     /// One permit, for writers that repeatedly conflict, for example over the last free quota.
     turns: Semaphore,
@@ -49,9 +51,10 @@ impl Writer {
         served: Arc<ServedCell>,
         admission: Admission,
         webhooks: Arc<Webhooks>,
+        history: History,
         ranges: Ranges,
     ) -> Self {
-        Self { store, served, admission, webhooks, ranges, turns: Semaphore::new(1) }
+        Self { store, served, admission, webhooks, history, ranges, turns: Semaphore::new(1) }
     }
 
     /// Commits a transaction. Admission configuration in it is effective before the response is sent.

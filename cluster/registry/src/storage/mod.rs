@@ -275,6 +275,12 @@ pub struct View {
 }
 
 impl View {
+    /// Returns a view of the objects of a backup, which `vault` decrypts.
+    pub async fn from_snapshot(raw: store::View, vault: Arc<Vault>) -> Self {
+        vault.follow(&raw).await;
+        Self { raw, vault }
+    }
+
     pub fn revision(&self) -> Revision {
         self.raw.revision()
     }

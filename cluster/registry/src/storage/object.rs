@@ -8,6 +8,7 @@ use serde::de::DeserializeOwned;
 use store::{Head, Put, Revision};
 
 use crate::encryption::{DecryptError, DekId, SealedPairs, Vault, dek_of, is_sealed};
+use crate::history_key::HistoryKey;
 
 /// An object of the store. It derefs to [`Head`], which is never encrypted.
 #[derive(Clone)]
@@ -131,7 +132,8 @@ impl Object {
             }
         };
         let owned = |(name, value): (&str, &str)| (name.to_owned(), value.to_owned());
-        let mut put = Put { key: self.key.to_string(), value, splice_at, ..Put::default() };
+        let ttl = HistoryKey::parse(&self.key).map(|entry| entry.remaining(jiff::Timestamp::now()));
+        let mut put = Put { key: self.key.to_string(), value, splice_at, ttl, ..Put::default() };
         put.labels.extend(self.stored.labels.iter().map(owned));
         put.fields.extend(self.stored.fields.iter().map(owned));
         if let Some(vault) = &self.vault {

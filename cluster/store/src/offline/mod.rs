@@ -30,6 +30,7 @@ use crate::sabotage::{self, Sabotage};
 use crate::snapshot::{self, SnapshotFiles};
 use crate::state::State;
 use crate::value_files::ValueMover;
+use crate::view::View;
 use crate::wal::{self, OfflineLog, WalConfig};
 
 /// Number of revisions that a restored cluster skips if the clock is behind.
@@ -63,9 +64,21 @@ pub struct SnapshotSummary {
 /// # Errors
 /// The file cannot be read, is damaged or incomplete.
 pub fn verify(file: &Path) -> Result<SnapshotSummary, OpenError> {
+    load_with_scratch_files(file).map(|state| summary(&state))
+}
+
+/// Returns the objects of a snapshot; blocking.
+///
+/// # Errors
+/// As [`verify`].
+pub fn read(file: &Path) -> Result<View, OpenError> {
+    Ok(load_with_scratch_files(file)?.root.view())
+}
+
+fn load_with_scratch_files(file: &Path) -> Result<State, OpenError> {
     // `file` may be a pipe, and /tmp is often in memory.
     let scratch = std::env::var_os("TMPDIR").map_or_else(|| "/var/tmp".into(), PathBuf::from);
-    load(file, open(file)?, ValueMover::offline(Arc::new(HostDisk), &scratch)).map(|state| summary(&state))
+    load(file, open(file)?, ValueMover::offline(Arc::new(HostDisk), &scratch))
 }
 
 fn open(file: &Path) -> Result<std::fs::File, OpenError> {

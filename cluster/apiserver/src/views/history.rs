@@ -1,0 +1,216 @@
+//! `OBJECT/history`, `OBJECT/deletion`, `OBJECT/undo` and `deleted`: the history of objects, as far as a user may read it.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use api::json::{Value, json};
+use api::status::qualified;
+use api::value::set;
+use api::{Status, User};
+use http::StatusCode;
+use registry::authorization::{Attributes, Target};
+use registry::history::entries::{self, Entry};
+use registry::offload;
+use registry::storage::View;
+
+use crate::authz::AuthorizedRequest;
+use crate::in_process::ApiService;
+use crate::reply::{self, Reply};
+use crate::request::{Negotiated, RequestInfo};
+use crate::services::Services;
+
+/// Maximum length of the list of deleted objects.
+const MAX_DELETED: usize = 500;
+/// Size that a search in all entries is assumed to read, in bytes.
+const SEARCH_BYTES: usize = 8 << 20;
+
+/// Returns the changes of an object, the newest first.
+pub(super) async fn list(services: &Services, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
+    let view = enabled_view(services).await?;
+    let key = object_key(services, &view, &permitted.request.info)?;
+    let mut access = Access::new(services, &view, &permitted.user);
+    let mut items = Vec::new();
+    for entry in entries::of_object(&view, &key) {
+        if !access.is_of_earlier_namespace(&entry) || access.allows("get", &entry).await? {
+            items.push(contents(&entry));
+        }
+    }
+    Ok(ok(&json!({ "items": items })))
+}
+
+/// Returns the objects that were deleted with an object, at the revision in the query. Those that the user may not read are
+/// only counted.
+pub(super) async fn deletion(services: &Services, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
+    let view = enabled_view(services).await?;
+    let key = object_key(services, &view, &permitted.request.info)?;
+    let revision = permitted.request.query.number("revision")?;
+    let missing = || Status::failure(404, "NotFound", "the history has no deletion with this revision");
+    let is_wanted = |entry: &Entry| entry.key().verb == "delete" && Some(entry.revision()) == revision;
+    let root = entries::of_object(&view, &key).into_iter().find(is_wanted).ok_or_else(missing)?;
+    let mut access = Access::new(services, &view, &permitted.user);
+    if !access.allows("get", &root).await? {
+        return Err(missing());
+    }
+    let (mut items, mut withheld) = (Vec::new(), BTreeMap::<String, u64>::new());
+    for entry in offload::run(SEARCH_BYTES, || entries::cascade(&view, &root)) {
+        let key = entry.key();
+        if access.allows("get", &entry).await? {
+            items.push(with_object(contents(&entry), &entry));
+        } else {
+            *withheld.entry(qualified(key.resource, key.group)).or_default() += 1;
+        }
+    }
+    Ok(ok(&json!({ "items": items, "withheld": withheld })))
+}
+
+/// Returns the deleted objects that the user may list.
+pub(super) async fn deleted(services: &Services, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
+    let view = enabled_view(services).await?;
+    let mut access = Access::new(services, &view, &permitted.user);
+    let mut items = Vec::new();
+    for entry in offload::run(SEARCH_BYTES, || entries::deleted(&view, &permitted.request.info.namespace)) {
+        if items.len() < MAX_DELETED && access.allows("list", &entry).await? {
+            let (user, time) = entry.user_and_time();
+            items.push(with_object(
+                json!({ "revision": entry.revision(), "user": user, "time": time }),
+                &entry,
+            ));
+        }
+    }
+    Ok(ok(&json!({ "items": items })))
+}
+
+/// Deletes the history of an object; of a namespace, also that of its contents.
+pub(super) async fn purge(services: &Services, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
+    let (view, info) = (services.store.fresh_view().await?, &permitted.request.info);
+    if permitted.request.query.dry_run()? {
+        return Err(Status::bad_request("a purge has no dry run"));
+    }
+    let key = object_key(services, &view, info)?;
+    let found = offload::run(SEARCH_BYTES, || {
+        entries::matching(&view, |entry| {
+            entry.object == key || (is_for_namespace(info) && entry.namespace == info.name)
+        })
+    });
+    let mut access = Access::new(services, &view, &permitted.user);
+    let mut purged = Vec::new();
+    for entry in &found {
+        if access.allows("delete", entry).await? {
+            purged.push(entry.clone());
+        }
+    }
+    services.writer.history.purge(&services.store, &purged, &permitted.user).await?;
+    Ok(ok(&json!({ "purged": purged.len(), "withheld": found.len() - purged.len() })))
+}
+
+/// Runs `trireme undo` for the console. `api` has the permissions of the user.
+pub(super) async fn undo(
+    services: &Services,
+    permitted: &AuthorizedRequest,
+    api: ApiService,
+) -> Result<Reply, Status> {
+    let undo = services.cfg.undo.ok_or_else(Status::no_such_path)?;
+    let info = &permitted.request.info;
+    object_key(services, &enabled_view(services).await?, info)?;
+    let (body, _) = permitted.request.read_body().await?;
+    let permit = services.open_requests.examinations.acquire(&permitted.user)?;
+    let api = ApiService(Arc::new(move |parts, body| {
+        let _permit = &permit;
+        (api.0)(parts, body)
+    }));
+    let namespace = if is_for_namespace(info) { "" } else { &info.namespace };
+    let object = [info.group.as_str(), &info.resource, namespace, &info.name].map(str::to_owned);
+    // In a task of its own: a restore continues if the user disconnects.
+    let outcome = tokio::spawn(undo(api, object, body)).await;
+    Ok(ok(&outcome.map_err(|error| Status::internal(error.to_string()))??))
+}
+
+async fn enabled_view(services: &Services) -> Result<View, Status> {
+    if !services.cfg.history.is_enabled() {
+        let message = "the history is disabled: set --history-retention and --history-max-bytes above 0";
+        return Err(Status::bad_request(message));
+    }
+    services.store.fresh_view().await
+}
+
+fn is_for_namespace(info: &RequestInfo) -> bool {
+    info.group.is_empty() && info.resource == "namespaces"
+}
+
+/// Returns the key of the object in the path. Refuses a path with another scope: it was authorized for another object.
+fn object_key(services: &Services, view: &View, info: &RequestInfo) -> Result<String, Status> {
+    let find = || services.served.get().registry.preferred(&info.group, &info.resource).cloned();
+    let resource = find().or_else(|| {
+        services.served.refresh(view);
+        find()
+    });
+    let has_scope = |resource: &Arc<api::Resource>| match is_for_namespace(info) {
+        true => info.namespace == info.name,
+        false => resource.namespaced != info.namespace.is_empty(),
+    };
+    Ok(resource.filter(has_scope).ok_or_else(Status::no_such_path)?.key(&info.namespace, &info.name))
+}
+
+fn contents(entry: &Entry) -> Value {
+    let mut contents = entry.0.parse_value().unwrap_or_else(
+        |error| json!({ "verb": entry.key().verb, "time": "", "user": "", "unreadable": error.to_string() }),
+    );
+    set(&mut contents, "revision", entry.revision());
+    contents
+}
+
+fn with_object(mut item: Value, entry: &Entry) -> Value {
+    let key = entry.key();
+    for (name, value) in
+        [("group", key.group), ("resource", key.resource), ("namespace", key.namespace), ("name", key.name)]
+    {
+        set(&mut item, name, value);
+    }
+    item
+}
+
+fn ok(body: &Value) -> Reply {
+    reply::value(StatusCode::OK, Negotiated::JSON, body, false)
+}
+
+/// Authorizes a user for entries.
+struct Access<'a> {
+    services: &'a Services,
+    view: &'a View,
+    user: &'a User,
+    /// Decisions by verb, group, resource, namespace and name.
+    decisions: HashMap<[String; 5], bool>,
+}
+
+impl<'a> Access<'a> {
+    fn new(services: &'a Services, view: &'a View, user: &'a User) -> Self {
+        Self { services, view, user, decisions: HashMap::new() }
+    }
+
+    /// Returns whether the entry is older than the namespace of that name. It may have belonged to another tenant.
+    fn is_of_earlier_namespace(&self, entry: &Entry) -> bool {
+        let name = entry.key().tenant();
+        let namespace = self.view.get(&format!("/core/namespaces/{name}"));
+        !name.is_empty() && namespace.is_none_or(|namespace| entry.revision() < namespace.create_revision)
+    }
+
+    /// Returns whether the user may use a verb on the entry's object. For an earlier namespace, in all namespaces.
+    async fn allows(&mut self, verb: &str, entry: &Entry) -> Result<bool, Status> {
+        let key = entry.key();
+        let namespace = if self.is_of_earlier_namespace(entry) { "" } else { key.tenant() };
+        Ok(self.decide([verb, key.group, key.resource, namespace, ""]).await?
+            || (verb != "list" && self.decide([verb, key.group, key.resource, namespace, key.name]).await?))
+    }
+
+    async fn decide(&mut self, request: [&str; 5]) -> Result<bool, Status> {
+        let owned = request.map(str::to_owned);
+        if let Some(known) = self.decisions.get(&owned) {
+            return Ok(*known);
+        }
+        let [verb, group, resource, namespace, name] = request;
+        let attributes = Attributes { verb, target: Target::resource(group, resource, namespace, name) };
+        let is_allowed = self.services.authorizers.decide(self.user, &attributes).await?.is_allowed();
+        self.decisions.insert(owned, is_allowed);
+        Ok(is_allowed)
+    }
+}

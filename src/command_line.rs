@@ -3,7 +3,7 @@
 use anyhow::Result;
 use clap::{CommandFactory, Parser, Subcommand};
 
-use crate::commands::{admin, check, config, envtest, image, logs, node, reset, status, upgrade, why};
+use crate::commands::{admin, check, config, envtest, history, image, logs, node, reset, status, upgrade, why};
 use crate::daemons::{agent, balancer, gateway, server, with_agent};
 use crate::local::{chaos, down, shell, up};
 use crate::support::logging::LogOptions;
@@ -45,8 +45,12 @@ enum Command {
     /// Manage images of the agent on this machine, or of the local cluster's nodes.
     #[command(subcommand)]
     Image(image::Action),
-    /// Explain what holds up a pod, workload, Service, claim, node or namespace.
+    /// Explain what holds up a pod, workload, Service, claim, node or namespace, what decides a connection, or what a drain would do.
     Why(why::Options),
+    /// List the changes of an object with their users and diffs, or the deleted objects.
+    History(history::list::Options),
+    /// Take back a change of an object, or restore a deleted object or namespace.
+    Undo(history::undo::Options),
     /// Search the logs of all pods, also of deleted ones.
     Logs(logs::Options),
     /// Administer a cluster: members, backups, certificates, tokens, encryption keys, drills, recovery, support bundles.
@@ -115,6 +119,8 @@ impl Arguments {
             Command::Reset(options) => reset::run(&options),
             Command::Status(options) => status::run(&options),
             Command::Why(options) => why::run(&options),
+            Command::History(options) => history::list::run(&options),
+            Command::Undo(options) => history::undo::run(&options),
             Command::Logs(options) => logs::run(options),
             Command::Node(action) => node::run(action),
             Command::Image(action) => image::run(action),

@@ -4,6 +4,7 @@ pub mod admin;
 pub mod check;
 pub mod config;
 pub mod envtest;
+pub mod history;
 pub mod image;
 pub mod logs;
 pub mod node;

@@ -1,7 +1,8 @@
-//! The web console, and the diagnosis that it shares with `trireme why`.
+//! The web console, and the logic that it shares with `trireme why` and `trireme undo`.
 //!
 //! The console in `web/` is an API client in plain JavaScript, which browsers run as it is. `main.js` has a map of its modules.
 
+pub mod undo;
 pub mod why;
 
 macro_rules! files {
@@ -29,5 +30,15 @@ pub const FILES: &[(&str, &str)] = files![
     "logs.js",
     "charts.js",
     "terminal.js",
-    "screen.js"
+    "screen.js",
+    "units.js",
+    "poll.js",
+    "capacity.js",
+    "control_plane.js",
+    "certificates.js",
+    "application.js",
+    "application_graph.js",
+    "history.js",
+    "undo.js",
+    "changes.js"
 ];

@@ -1,0 +1,194 @@
+//! Turns a deleted object into one that can be created, and orders such objects.
+
+use api::json::{Value, json};
+use api::value::{flag, get_mut, items, items_mut, remove, text};
+
+use super::cluster::ObjectName;
+
+/// Metadata that the server sets, or that is set after all objects exist.
+const DROPPED_METADATA: [&str; 9] = [
+    "creationTimestamp",
+    "deletionGracePeriodSeconds",
+    "deletionTimestamp",
+    "generation",
+    "managedFields",
+    "ownerReferences",
+    "resourceVersion",
+    "selfLink",
+    "uid",
+];
+const JOB_LABELS: [&str; 2] = ["controller-uid", "batch.kubernetes.io/controller-uid"];
+const BINDING_ANNOTATIONS: [&str; 3] = [
+    "pv.kubernetes.io/bind-completed",
+    "pv.kubernetes.io/bound-by-controller",
+    "volume.kubernetes.io/selected-node",
+];
+
+/// Returns the stage in which an object is created. Objects come before the controllers that would create their own instead:
+/// an operator must find its old password, a StatefulSet its old claims.
+pub(super) fn stage(name: &ObjectName, old: &Value) -> u8 {
+    let is_owned = !items(old, "metadata.ownerReferences").is_empty();
+    let is_built_in = !name.group.contains('.') || name.group.ends_with(".k8s.io");
+    match (name.group.as_str(), name.resource.as_str()) {
+        ("", "namespaces") | ("apiextensions.k8s.io", "customresourcedefinitions") => 0,
+        ("", "serviceaccounts") | ("rbac.authorization.k8s.io", "roles" | "clusterroles") => 1,
+        ("", "pods") => 3,
+        ("apps", "replicasets") => 4,
+        ("apps", "deployments" | "statefulsets" | "daemonsets")
+        | ("batch", _)
+        | ("", "replicationcontrollers") => 5,
+        // They would refuse objects that are older than they are.
+        ("", "resourcequotas" | "limitranges") => 8,
+        _ if is_built_in => 2,
+        _ if is_owned => 6,
+        _ => 7,
+    }
+}
+
+/// Returns whether the object is as the cluster creates it in every namespace.
+pub(super) fn is_automatic(name: &ObjectName, object: &Value) -> bool {
+    match name.name.as_str() {
+        "kube-root-ca.crt" => name.is_core("configmaps"),
+        "default" => name.is_core("serviceaccounts") && items(object, "metadata.managedFields").is_empty(),
+        _ => false,
+    }
+}
+
+/// Returns the object to create, with a note if it differs in a way that matters; or the reason not to create it.
+pub(super) fn prepare(name: &ObjectName, old: &Value) -> Result<(Value, Option<&'static str>), &'static str> {
+    let mut object = old.clone();
+    remove(&mut object, "status");
+    drop_keys(&mut object, "metadata", &DROPPED_METADATA);
+    let mut note = None;
+    match (name.group.as_str(), name.resource.as_str()) {
+        ("", "pods") if matches!(text(old, "status.phase"), "Succeeded" | "Failed") => return Err(FINISHED),
+        ("", "pods") => drop_keys(&mut object, "spec", &["nodeName", "ephemeralContainers"]),
+        ("batch", "jobs") if is_finished(old) => return Err(FINISHED),
+        ("batch", "jobs") => {
+            note = Some("it starts from the beginning");
+            if !flag(old, "spec.manualSelector") {
+                remove(&mut object, "spec.selector");
+                drop_keys(&mut object, "metadata.labels", &JOB_LABELS);
+                drop_keys(&mut object, "spec.template.metadata.labels", &JOB_LABELS);
+            }
+        }
+        ("", "secrets") if text(old, "type") == "kubernetes.io/service-account-token" => {
+            remove(&mut object, "data");
+            drop_keys(&mut object, "metadata.annotations", &["kubernetes.io/service-account.uid"]);
+            note = Some("it has a new token");
+        }
+        ("", "persistentvolumeclaims") => {
+            drop_keys(&mut object, "metadata.annotations", &BINDING_ANNOTATIONS)
+        }
+        ("", "persistentvolumes") => {
+            drop_keys(&mut object, "spec.claimRef", &["uid", "resourceVersion"]);
+            // The controller would take away a reservation that it has made itself.
+            drop_keys(&mut object, "metadata.annotations", &BINDING_ANNOTATIONS);
+        }
+        _ => {}
+    }
+    Ok((object, note))
+}
+
+const FINISHED: &str = "it had finished, and would run again";
+
+fn is_finished(job: &Value) -> bool {
+    let is_end = |condition: &Value| matches!(text(condition, "type"), "Complete" | "Failed");
+    items(job, "status.conditions")
+        .iter()
+        .any(|condition| is_end(condition) && text(condition, "status") == "True")
+}
+
+fn drop_keys(object: &mut Value, path: &str, keys: &[&str]) {
+    if let Some(members) = get_mut(object, path).and_then(Value::as_object_mut) {
+        members.retain(|key, _| !keys.contains(&key.as_str()));
+    }
+}
+
+/// Lets the server choose the address or port of a Service that it has refused in `field`. Returns a note, or `None` if the field
+/// is another one.
+pub(super) fn release_address(service: &mut Value, field: &str) -> Option<String> {
+    let (what, old) = if field.starts_with("spec.clusterIP") {
+        remove(service, "spec.clusterIPs");
+        ("cluster IP", remove(service, "spec.clusterIP")?)
+    } else if field == "spec.healthCheckNodePort" {
+        ("health check port", remove(service, field)?)
+    } else {
+        let at = field.strip_prefix("spec.ports[")?.strip_suffix("].nodePort")?.parse().ok()?;
+        ("node port", remove(items_mut(service, "spec.ports").nth(at)?, "nodePort")?)
+    };
+    Some(format!("its {what} {} is no longer free: it has a new one", api::value::go_text(&old)))
+}
+
+/// Returns the field managers of a deleted object, so that its next server-side apply has no conflicts.
+pub(super) fn managers(old: &Value) -> Value {
+    let managers = items(old, "metadata.managedFields").iter();
+    let managers: Vec<_> =
+        managers.filter(|manager| text(manager, "subresource") != "status").cloned().collect();
+    // One empty entry removes all.
+    if managers.is_empty() { json!([{}]) } else { Value::Array(managers) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn name(group: &str, resource: &str) -> ObjectName {
+        ObjectName { group: group.to_owned(), ..ObjectName::core(resource, "a", "b") }
+    }
+
+    #[test]
+    fn objects_lose_what_belonged_to_their_earlier_life() {
+        let labels = json!({"labels": {"controller-uid": "1", "app": "a"}});
+        let table = [
+            (
+                name("", "pods"),
+                json!({"metadata": {"name": "b", "uid": "1"}, "spec": {"nodeName": "n"}, "status": {}}),
+                Ok(json!({"metadata": {"name": "b"}, "spec": {}})),
+            ),
+            (name("", "pods"), json!({"status": {"phase": "Succeeded"}}), Err(FINISHED)),
+            (
+                name("batch", "jobs"),
+                json!({"spec": {"selector": {}, "template": {"metadata": labels}}}),
+                Ok(json!({"spec": {"template": {"metadata": {"labels": {"app": "a"}}}}})),
+            ),
+            (
+                name("batch", "jobs"),
+                json!({"status": {"conditions": [{"type": "Complete", "status": "True"}]}}),
+                Err(FINISHED),
+            ),
+            (
+                name("", "persistentvolumes"),
+                json!({"spec": {"claimRef": {"name": "c", "uid": "1"}}}),
+                Ok(json!({"spec": {"claimRef": {"name": "c"}}})),
+            ),
+        ];
+        for (name, old, expected) in table {
+            assert_eq!(prepare(&name, &old).map(|(object, _)| object), expected, "{old}");
+        }
+    }
+
+    #[test]
+    fn data_comes_before_the_controllers_that_would_replace_it() {
+        let order = [
+            name("", "namespaces"),
+            name("", "serviceaccounts"),
+            name("", "persistentvolumeclaims"),
+            name("apps", "replicasets"),
+            name("apps", "deployments"),
+            name("postgresql.cnpg.io", "clusters"),
+            name("", "resourcequotas"),
+        ];
+        assert!(order.is_sorted_by(|a, b| stage(a, &Value::Null) < stage(b, &Value::Null)));
+    }
+
+    #[test]
+    fn only_the_refused_address_is_released() {
+        let mut service =
+            json!({"spec": {"clusterIP": "10.0.0.1", "ports": [{"nodePort": 30001}, {"nodePort": 30002}]}});
+        assert_eq!(release_address(&mut service, "spec.selector"), None);
+        assert!(release_address(&mut service, "spec.ports[1].nodePort").unwrap().contains("30002"));
+        assert_eq!(release_address(&mut service, "spec.ports[1].nodePort"), None);
+        assert_eq!(service, json!({"spec": {"clusterIP": "10.0.0.1", "ports": [{"nodePort": 30001}, {}]}}));
+    }
+}

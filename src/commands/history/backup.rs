@@ -1,0 +1,79 @@
+//! Reads the objects of one namespace from a backup.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use anyhow::{Context, Result, bail};
+use api::value::text;
+use console::undo::{Deleted, ObjectName};
+use registry::encryption::{KEY_FILE, Vault, VaultConfig};
+use registry::storage::View;
+
+use crate::commands::admin::backup;
+use crate::support::private_files;
+
+/// Returns the namespace with its objects, and those that cannot be decrypted, with the reason.
+pub(super) async fn read_namespace(
+    path: &str,
+    key_file: Option<&PathBuf>,
+    namespace: &str,
+) -> Result<(Deleted, Vec<(ObjectName, String)>)> {
+    let reader = backup::open(path, key_file).await?;
+    let vault = open_vault(reader.header.as_ref())?;
+    let view =
+        View::from_snapshot(backup::read_snapshot(reader, path, store::offline::read).await?, vault).await;
+    if view.get(&format!("/core/namespaces/{namespace}")).is_none() {
+        bail!("{path} has no namespace {namespace}");
+    }
+    let (mut deleted, mut unreadable) = (Deleted::default(), Vec::new());
+    for object in view.range("/", None) {
+        let Some(name) = name_in(&object.key, namespace) else { continue };
+        match object.parse_value() {
+            Ok(volume) if name.is_core("persistentvolumes") => {
+                deleted
+                    .volumes
+                    .extend(Some(volume).filter(|v| text(v, "spec.claimRef.namespace") == namespace));
+            }
+            Ok(value) if registry::history::has_history(&name.group, &name.resource, &value) => {
+                // A namespace that was being deleted may be just the one that is wanted.
+                if !api::meta::is_deleting(&value) || name.is_core("namespaces") {
+                    deleted.objects.push((name, value));
+                }
+            }
+            Ok(_) => {}
+            Err(error) => unreadable.push((name, error.to_string())),
+        }
+    }
+    Ok((deleted, unreadable))
+}
+
+/// Returns the name of the object at a key, if it is the namespace, is in it, or is a volume.
+fn name_in(key: &str, wanted: &str) -> Option<ObjectName> {
+    let (group, resource, namespace, name) = match *key.split('/').collect::<Vec<_>>() {
+        ["", "trireme", ..] => return None,
+        ["", "core", "namespaces", name] if name == wanted => ("", "namespaces", "", name),
+        ["", "core", "persistentvolumes", name] => ("", "persistentvolumes", "", name),
+        ["", group, resource, namespace, name] if namespace == wanted => {
+            (if group == "core" { "" } else { group }, resource, namespace, name)
+        }
+        _ => return None,
+    };
+    let [group, resource, namespace, name] = [group, resource, namespace, name].map(str::to_owned);
+    Some(ObjectName { group, resource, namespace, name })
+}
+
+/// Returns the encryption keys of a backup. A snapshot has none: its encrypted objects cannot be read.
+fn open_vault(header: Option<&::backup::Header>) -> Result<Arc<Vault>> {
+    // The vault reads files. They are removed when this function returns.
+    let dir = tempfile::tempdir().context("create a temporary directory")?;
+    if let Some(keys) = header.and_then(|header| header.pki.get(KEY_FILE)) {
+        private_files::write(&dir.path().join(KEY_FILE), keys.as_bytes())?;
+    }
+    let text = header.and_then(|header| header.encryption_provider_config.as_ref());
+    let path = dir.path().join("encryption-provider-config.yaml");
+    text.map(|text| private_files::write(&path, text.as_bytes())).transpose()?;
+    let (configuration, registry) = (text.map(|_| path.as_path()), prometheus::Registry::new());
+    let config =
+        VaultConfig { key_dir: dir.path(), seed: rand::random(), configuration, registry: &registry };
+    Vault::load(&config).context("load the encryption keys of the backup")
+}

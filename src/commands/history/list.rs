@@ -1,0 +1,105 @@
+//! `trireme history`: prints the changes of an object, or the deleted objects.
+
+use anyhow::{Result, bail};
+use api::json::Value;
+use api::value::{items, text};
+use console::undo::{self, Cluster, ObjectName, comparable};
+
+use super::diff::{printable, unified};
+use super::object::{Selection, error, runtime};
+use crate::support::output::{OutputFormat, table};
+
+/// Options of `trireme history`.
+#[derive(clap::Args, Debug)]
+pub struct Options {
+    /// Object, such as deploy/web. Without it, the deleted objects of all namespaces or of --namespace are listed.
+    #[arg(value_name = "KIND/NAME", num_args = 0..=2)]
+    object: Vec<String>,
+    /// Delete the history of the object; of a namespace, also that of its contents.
+    #[arg(long, requires = "object")]
+    purge: bool,
+    /// Output format. JSON and YAML contain the values of Secrets.
+    #[arg(short, long, value_enum, default_value_t)]
+    output: OutputFormat,
+    #[command(flatten)]
+    selection: Selection,
+}
+
+/// Runs the command.
+pub fn run(options: &Options) -> Result<()> {
+    runtime()?.block_on(async {
+        let cluster = options.selection.connect().await?;
+        if options.object.is_empty() {
+            return print_deleted(&cluster, options).await;
+        }
+        let object = options.selection.object(&cluster, &options.object)?;
+        if options.purge {
+            purge(&cluster, &object).await
+        } else {
+            print_changes(&cluster, &object, options).await
+        }
+    })
+}
+
+async fn print_changes(cluster: &Cluster, object: &ObjectName, options: &Options) -> Result<()> {
+    let entries = undo::history(cluster, object).await.map_err(error)?;
+    if options.output.is_structured() {
+        return options.output.print(&entries);
+    }
+    if entries.is_empty() {
+        let place = Some(&object.namespace).filter(|name| !name.is_empty());
+        let place = place.map(|name| format!(" in the namespace {name}")).unwrap_or_default();
+        println!("No changes of {object}{place} are recorded.");
+    }
+    for entry in &entries {
+        let client = Some(text(entry, "client")).filter(|client| !matches!(*client, "" | "unknown"));
+        let client = client.map(|client| format!(" ({client})")).unwrap_or_default();
+        let [time, verb, user] = ["time", "verb", "user"].map(|name| text(entry, name));
+        println!(
+            "{}",
+            printable(&format!("revision {}  {time}  {verb}d by {user}{client}", entry["revision"]))
+        );
+        if let Some(reason) = entry["unreadable"].as_str() {
+            println!("Not available: {reason}.");
+        }
+        let [before, after] = ["before", "after"].map(|side| comparable(entry[side].clone()));
+        println!("{}", unified(&before, &after, options.selection.show_secrets)?);
+    }
+    Ok(())
+}
+
+async fn print_deleted(cluster: &Cluster, options: &Options) -> Result<()> {
+    let path = match &options.selection.namespace {
+        Some(name) if api::names::subdomain(name).is_empty() => {
+            format!("/trireme/v1/namespaces/{name}/deleted")
+        }
+        Some(name) => bail!("invalid namespace {name:?}"),
+        None => "/trireme/v1/deleted".to_owned(),
+    };
+    let list = cluster.send("GET", &path, None).await.map_err(error)?;
+    let deleted = items(&list, "items");
+    if options.output.is_structured() {
+        return options.output.print(&deleted);
+    }
+    if deleted.is_empty() {
+        println!("No deleted objects are recorded.");
+        return Ok(());
+    }
+    let mut rows = table(&["NAMESPACE", "OBJECT", "DELETED", "BY"]);
+    for item in deleted {
+        let object: ObjectName = api::json::from_value(Value::clone(item))?;
+        let cells = [object.namespace.as_str(), &object.to_string(), text(item, "time"), text(item, "user")];
+        rows.add_row(cells.map(printable));
+    }
+    println!("{rows}");
+    Ok(())
+}
+
+async fn purge(cluster: &Cluster, object: &ObjectName) -> Result<()> {
+    let counts = cluster.send("DELETE", &object.view_path("history"), None).await.map_err(error)?;
+    println!("Purged {} entries from the history of {object}.", counts["purged"]);
+    match counts["withheld"].as_u64() {
+        Some(left @ 1..) => bail!("{left} entries remain: you may not delete their objects"),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,50 @@
+//! Selects the object of `trireme history` and `trireme undo`.
+
+use anyhow::{Context, Result, anyhow, bail};
+use api::Status;
+use console::undo::{Cluster, ObjectName};
+
+use crate::commands::admin::connect::Target;
+
+/// Options that both commands have.
+#[derive(clap::Args, Debug)]
+#[group(skip)]
+pub(super) struct Selection {
+    /// Namespace of the object [default: default].
+    #[arg(long, short)]
+    pub namespace: Option<String>,
+    /// Show the values of Secrets in diffs.
+    #[arg(long)]
+    pub show_secrets: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
+impl Selection {
+    pub(super) async fn connect(&self) -> Result<Cluster> {
+        Cluster::discover(self.target.client()?).await.map_err(error)
+    }
+
+    /// Resolves `KIND/NAME` or `KIND NAME`.
+    pub(super) fn object(&self, cluster: &Cluster, words: &[String]) -> Result<ObjectName> {
+        let joined = words.join("/");
+        let parts = joined.split_once('/').filter(|(_, name)| !name.is_empty() && !name.contains('/'));
+        let Some((kind, name)) = parts else { bail!("name the object as KIND/NAME, such as deploy/web") };
+        let namespace = self.namespace.as_deref().filter(|name| !name.is_empty()).unwrap_or("default");
+        let object = cluster.resolve(kind, namespace, name);
+        object.with_context(|| format!("unknown kind {kind:?}: kubectl api-resources lists the kinds"))
+    }
+}
+
+/// Returns the error for a refused request.
+pub(super) fn error(status: Status) -> anyhow::Error {
+    match status.message == Status::no_such_path().message {
+        true => anyhow!("the server has no history for this kind, or its release is older than 0.3"),
+        false => anyhow!("{}", super::diff::printable(&status.message)),
+    }
+}
+
+pub(super) fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
+    // A second thread: reading a backup blocks the first one while a download continues.
+    tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()
+}

@@ -26,6 +26,9 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 /// same ones (each refers to the cluster's CA bundle), and need not wait for them.
 const KEEP_WATCHING: Duration = Duration::from_secs(30);
 
+/// ConfigMap that nearly every pod refers to.
+const ROOT_CA: &str = "kube-root-ca.crt";
+
 /// A server allows 1,000 requests on a connection. If watches used them all, the agent's other requests would wait for ever.
 const WATCHES_PER_CONNECTION: usize = 500;
 
@@ -55,7 +58,7 @@ type ByName = HashMap<(String, SourceRef), Weak<Watched>>;
 struct Watched {
     cache: WatchedCache,
     /// Counts this watch on its connection.
-    _connection: Arc<kube::Client>,
+    connection: Arc<kube::Client>,
 }
 
 enum WatchedCache {
@@ -68,6 +71,9 @@ enum WatchedCache {
 pub struct PodSources {
     namespace: String,
     watched: RwLock<Vec<(SourceRef, Arc<Watched>)>>,
+    /// Objects that are read once before their first use. Their watches are older than the pod, and may lag behind the
+    /// change for which it was created.
+    unconfirmed: Mutex<BTreeSet<SourceRef>>,
 }
 
 /// File name of an object's copy. Unambiguous, because neither namespaces nor names contain an underscore.
@@ -145,9 +151,18 @@ impl Sources {
         });
     }
 
-    /// Starts to watch the objects referenced by a pod of `namespace`.
-    pub fn open(&self, namespace: &str, refs: BTreeSet<SourceRef>) -> PodSources {
-        PodSources { namespace: namespace.to_owned(), watched: RwLock::new(self.watch(namespace, refs)) }
+    /// Starts to watch the objects referenced by a pod of `namespace`. A pod that `is_new` gets versions that are at least as
+    /// new as it is.
+    pub fn open(&self, namespace: &str, refs: BTreeSet<SourceRef>, is_new: bool) -> PodSources {
+        let may_lag = |source: &SourceRef| {
+            let is_constant = matches!(source, SourceRef::ConfigMap(name) if name == ROOT_CA);
+            is_new
+                && !is_constant
+                && self.watched.lock().contains_key(&(namespace.to_owned(), source.clone()))
+        };
+        let unconfirmed = Mutex::new(refs.iter().filter(|source| may_lag(source)).cloned().collect());
+        let watched = RwLock::new(self.watch(namespace, refs));
+        PodSources { namespace: namespace.to_owned(), watched, unconfirmed }
     }
 
     fn watch(&self, namespace: &str, refs: BTreeSet<SourceRef>) -> Vec<(SourceRef, Arc<Watched>)> {
@@ -174,7 +189,7 @@ impl Sources {
                         WatchedCache::TrustBundles(all.keep_in(self.copies.join(copy)).start())
                     }
                 };
-                let new = Arc::new(Watched { cache, _connection: client });
+                let new = Arc::new(Watched { cache, connection: client });
                 all.insert(key, Arc::downgrade(&new));
                 (r, new)
             })
@@ -202,12 +217,14 @@ impl PodSources {
             match (&watched.cache, r) {
                 (WatchedCache::ConfigMap(cache), SourceRef::ConfigMap(name)) => {
                     synced(cache, "configmap").await?;
+                    self.confirm(r, name, cache, &watched.connection).await.ok_or(NotSynced("configmap"))?;
                     if let Some(object) = cache.get(&self.namespace, name) {
                         objects.config_maps.insert(name.clone(), object);
                     }
                 }
                 (WatchedCache::Secret(cache), SourceRef::Secret(name)) => {
                     synced(cache, "secret").await?;
+                    self.confirm(r, name, cache, &watched.connection).await.ok_or(NotSynced("secret"))?;
                     if let Some(object) = cache.get(&self.namespace, name) {
                         objects.secrets.insert(name.clone(), object);
                     }
@@ -220,6 +237,28 @@ impl PodSources {
             }
         }
         Ok(objects)
+    }
+
+    /// Puts the current version of an unconfirmed object into its cache. Returns `None` if no server has answered.
+    async fn confirm<K>(
+        &self,
+        source: &SourceRef,
+        name: &str,
+        cache: &Cache<K>,
+        client: &kube::Client,
+    ) -> Option<()>
+    where
+        K: Cacheable + kube::Resource<DynamicType = (), Scope = k8s_openapi::NamespaceResourceScope>,
+    {
+        if self.unconfirmed.lock().contains(source) {
+            let api = Api::<K>::namespaced(client.clone(), &self.namespace);
+            let read = tokio::time::timeout(SYNC_TIMEOUT, api.get_opt(name)).await.ok()?;
+            let read =
+                read.inspect_err(|error| tracing::debug!(name, %error, "cannot read a pod's configuration"));
+            read.ok()?.into_iter().for_each(|object| cache.record_write(object));
+            self.unconfirmed.lock().remove(source);
+        }
+        Some(())
     }
 
     /// Yields whenever one of the objects changes, and once for each that exists.
@@ -278,7 +317,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let sources = Sources::new(client, Some(servers), dir.path().to_owned());
         let open = |namespace, count| {
-            sources.open(namespace, (0..count).map(|n: usize| SourceRef::Secret(n.to_string())).collect())
+            sources.open(
+                namespace,
+                (0..count).map(|n: usize| SourceRef::Secret(n.to_string())).collect(),
+                false,
+            )
         };
         let watches =
             || Vec::from_iter(sources.connections.lock().iter().map(|client| Arc::strong_count(client) - 1));

@@ -64,7 +64,11 @@ impl WorkerStarter {
         let view = PodView { state: Arc::new(state.clone()), status: Arc::new(previous.clone()) };
         let (view_tx, view) = watch::channel(view);
         let context = Arc::new(PodContext {
-            sources: self.sources.open(spec::namespace(&state.pod), references(&state.pod)),
+            sources: self.sources.open(
+                spec::namespace(&state.pod),
+                references(&state.pod),
+                previous.start_time.is_none(),
+            ),
             volumes: PodVolumes::new(self.volumes.clone()),
             inbox: inbox.clone(),
         });

@@ -8,7 +8,9 @@ mod admin;
 mod admission;
 mod autoscaling;
 mod clients;
+mod configuration_changes;
 mod containers;
+mod drains;
 mod dual_stack;
 mod errors;
 mod failover;
@@ -20,6 +22,7 @@ mod identity;
 mod images;
 mod kubectl;
 mod kubelet;
+mod load;
 mod local;
 mod network;
 mod nodes;
@@ -27,14 +30,19 @@ mod observability;
 mod oci;
 mod outages;
 mod pod_certificates;
+mod protection;
+mod rollouts;
 mod scheduling;
 mod secrets;
 mod storage;
 mod survival;
 pub mod tools;
+mod undo;
 mod verbs;
 mod webhook;
 mod why;
+mod why_connection;
+mod why_drain;
 mod writer;
 
 use libtest_mimic::Trial;
@@ -54,16 +62,25 @@ const STEPS: &[(&str, Step)] = &[
     ("load_balancers", network::load_balancers),
     ("images", images::import_and_pull),
     ("ingress_and_gateway", gateways::all),
+    ("drains", drains::fail_no_request),
+    ("configuration_changes", configuration_changes::roll_once),
+    ("rollouts_fail_no_request", rollouts::fail_no_request),
     ("exec_logs_and_port_forward", containers::streams),
     ("container_restarts", containers::restarts),
     ("pod_features", containers::features),
     ("volumes", storage::keeps_data),
+    ("undo_changes", undo::changes),
+    ("undo_deletions", undo::deletions),
+    ("delete_protection", protection::refuses_deletions),
+    ("kept_volumes", protection::data_comes_back),
     ("autoscaler", autoscaling::under_load),
     ("preemption", scheduling::preemption),
     ("resource_claims", scheduling::resource_claims),
     ("gang_scheduling", scheduling::gang),
     ("controller_threads", scheduling::own_threads),
     ("why", why::broken_objects),
+    ("why_connection", why_connection::agrees_with_connections),
+    ("why_drain", why_drain::agrees_with_a_drain),
     ("kubectl_commands", verbs::all),
     ("authentication", identity::all),
     ("admission", admission::all),
@@ -94,6 +111,7 @@ fn start(options: &[&str]) -> Cluster {
 pub fn tests() -> Vec<Trial> {
     let group = Group::new("cluster", || start(&[]));
     let mut tests: Vec<_> = STEPS.iter().map(|(name, step)| group.step(name, step)).collect();
+    tests.extend(rollouts::SLOW_STEPS.map(|(name, step)| group.step(name, step).with_ignored_flag(true)));
     tests.push(group.end("down_leaves_no_trace", Cluster::down_leaves_no_trace));
     tests.extend(outages::tests());
     // In a thread of its own, which enters another network namespace.

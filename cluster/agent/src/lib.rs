@@ -99,5 +99,5 @@ pub use pressure::{Eviction, EvictionOptions};
 pub use run::run;
 pub use security::{SecurityConfig, check_allowed_sysctls};
 pub use stop_pods::stop_pods;
-pub use volumes::Layout;
 pub use volumes::iscsi::IscsiHost;
+pub use volumes::{Layout, VOLUME_RETENTION};

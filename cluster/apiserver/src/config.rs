@@ -16,6 +16,7 @@ use crate::audit::AuditConfig;
 use crate::in_process::ApiService;
 use pki::Pki;
 use registry::admission::AdmissionConfig;
+use registry::history::HistoryLimits;
 use registry::runtime_config::RuntimeConfig;
 
 /// Configuration of one API server replica.
@@ -100,10 +101,16 @@ pub struct Config {
     pub log_archive: Option<Arc<dyn Archive>>,
     /// Explains what holds an object up.
     pub explain: Option<Explain>,
+    /// Limits of the history of objects.
+    pub history: HistoryLimits,
+    /// Undoes a change or a deletion.
+    pub undo: Option<Undo>,
     /// Keys and certificates of the cluster.
     pub pki: Pki,
     /// Refuses kubelets that have signed their own serving certificate.
     pub verifies_kubelets: bool,
+    /// Starts the replacement of a Deployment's pod before its eviction, unless an annotation disables that.
+    pub replaces_before_eviction: bool,
     /// Creates the IngressClass of the built-in controller.
     pub has_gateway_controller: bool,
     /// Creates the default StorageClass in a new cluster.
@@ -122,6 +129,10 @@ pub struct Config {
 
 /// Gets the API with the user's permissions, and resource, namespace and name of an object. Returns the response.
 type Explain = fn(ApiService, [String; 3]) -> BoxFuture<'static, Result<api::json::Value, api::Status>>;
+
+/// Gets the API with the user's permissions, group, resource, namespace and name of an object, and the request body.
+/// Returns the response.
+type Undo = fn(ApiService, [String; 4], Bytes) -> BoxFuture<'static, Result<api::json::Value, api::Status>>;
 
 /// Configuration of the token authentication webhook.
 #[derive(Clone, Debug)]
@@ -197,7 +208,10 @@ impl Config {
             console: Vec::new(),
             log_archive: None,
             explain: None,
+            history: HistoryLimits::default(),
+            undo: None,
             verifies_kubelets: false,
+            replaces_before_eviction: false,
             has_gateway_controller: true,
             has_default_storage_class: true,
             serving_certificate: None,

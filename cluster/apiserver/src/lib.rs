@@ -27,7 +27,7 @@
 //! - `stall_monitor`: ends responses whose clients accept no data
 //! - `meta`: discovery, OpenAPI, health, metrics; `aggregate`: API aggregation (APIServices)
 //! - `encoding_cache`: other forms of recently read objects; `unchanged_applies`: repeated applies without an effect
-//! - `heartbeats`: those of nodes, outside of the log
+//! - `heartbeats`: those of nodes; `proxy_wait`: deleted pods wait for nodes and gateways; `peer_messages`: both, outside of the log
 //! - `resource_metrics`: `metrics.k8s.io`; `views`: search in logs, usage and causes; `open_requests`: their limits; `console`: its files
 //! - `join`: joining servers; `store_administration`: members and snapshots of the store
 //! - `encryption`: encryption at rest
@@ -59,6 +59,8 @@ mod metrics;
 mod nodes;
 mod non_resource;
 mod open_requests;
+mod peer_messages;
+mod proxy_wait;
 mod reply;
 mod request;
 mod resource_metrics;
@@ -87,6 +89,7 @@ pub use config::{Config, TokenReviewVersion, TokenWebhookConfig};
 pub use in_process::ApiService;
 pub use non_resource::non_resource_routes;
 pub use registry::admission::{AdmissionConfig, DefaultTolerations, EventLimits, ImagePolicy};
+pub use registry::history::HistoryLimits;
 pub use registry::runtime_config::RuntimeConfig;
 pub use registry::webhook::WebhookCredentials;
 pub use server::check_files;

@@ -64,6 +64,10 @@ const ROUTES: &[(&str, &str, Handler)] = &[
     ("post", "/trireme/v1/members/{id}/lead", |c| {
         Box::pin(store_administration::transfer_leadership(c.services, c.permitted))
     }),
+    ("post", "/trireme/v1/proxies/confirm", |c| Box::pin(c.services.proxy_waits.confirm(c.permitted))),
+    ("post", "/trireme/v1/proxies/wait", |c| {
+        Box::pin(c.services.proxy_waits.wait(c.permitted, &c.services.stop))
+    }),
     ("get", "/trireme/v1/snapshot", |c| Box::pin(store_administration::snapshot(c.services, c.permitted))),
     ("get", "/trireme/v1/servers", |c| Box::pin(store_administration::servers(c.services, c.permitted))),
     ("post", "/trireme/v1/storage/migrate", |c| Box::pin(encryption::migrate(c.services, c.permitted))),

@@ -3,7 +3,7 @@
 use api::json::Value;
 use api::reserved_addresses::ReservedAddresses;
 use registry::storage::View;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 /// Key prefix of the registrations.
 pub(crate) const KEY_PREFIX: &str = "/trireme/servers/";
@@ -27,9 +27,19 @@ pub(crate) struct RunningServer {
     pub address: String,
     /// The machine's ID (machine-id(5)); empty: unknown.
     pub machine: String,
+    /// Disk of its data directory; none in earlier releases.
+    pub disk: Option<Disk>,
     /// Addresses that its options reserve; none in earlier releases.
     #[serde(skip)]
     pub reserved: ReservedAddresses,
+}
+
+/// Size of a file system.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Disk {
+    pub free_bytes: u64,
+    pub total_bytes: u64,
 }
 
 pub(crate) fn running_servers(view: &View) -> impl Iterator<Item = RunningServer> {
@@ -40,6 +50,7 @@ pub(crate) fn running_servers(view: &View) -> impl Iterator<Item = RunningServer
             name: name_in(&object.key)?.to_owned(),
             address: text("address"),
             machine: text("machine"),
+            disk: api::json::from_value(value["disk"].clone()).ok(),
             reserved: api::json::from_value(value["reserved"].clone()).unwrap_or_default(),
         })
     })

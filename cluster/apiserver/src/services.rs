@@ -42,6 +42,7 @@ pub(crate) struct Services {
     pub heartbeats: crate::heartbeats::HeartbeatRelay,
     /// Has a clone for each open watch of the pod network.
     pub network_feeds: Arc<()>,
+    pub proxy_waits: crate::proxy_wait::ProxyWaits,
     pub metrics: Metrics,
     pub stall_monitor: Arc<StallMonitor>,
     /// Cancelled when the server stops: ends long-running responses.

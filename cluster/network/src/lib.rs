@@ -21,11 +21,13 @@
 //!   `node_services.rs` the others
 //! - `caches.rs` the API objects they use, persisted on disk; `controllers.rs`
 //!   applies their changes; `reserved.rs` the addresses that no Service may use; `ports.rs` ports of pods
+//! - `confirmations.rs` reports the applied EndpointSlices to the API server
 //! - `service_ranges.rs` address ranges of Services; `service_routes.rs` the routes to them
 //! - `ranges.rs` sets of addresses; `backoff.rs` delays of retries; `files.rs` removal of files
 //! - `policy/` NetworkPolicies in nftables; `identity.rs` the properties of pods that they refer to
 //! - `pods/` address leases and veth pairs; `overlay/` VXLAN and WireGuard between nodes
 //! - `proxy/` Services in nftables; `dns/` the cluster DNS; `metrics.rs` all metrics
+//! - `trace/` follows one connection through the rules of both, for `trireme why`
 //! - `announce/` ARP for the addresses of LoadBalancer Services; `bgp/` routes to them (`bgp_config.rs`)
 //! - `health/` health checks for external load balancers
 //! - `drift/` notices changes that other programs make in the kernel
@@ -43,6 +45,7 @@ mod built_in;
 mod caches;
 mod cni;
 mod cni_config;
+mod confirmations;
 mod conntrack_limits;
 mod controllers;
 mod dns;
@@ -72,6 +75,7 @@ mod reserved;
 mod service_ranges;
 mod service_routes;
 mod sysctl;
+pub mod trace;
 
 pub use announce::{VirtualIp, VirtualIpError};
 pub use bgp_config::{BgpConfig, BgpPassword, BgpPeer};

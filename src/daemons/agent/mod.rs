@@ -157,6 +157,7 @@ async fn run_network(settings: &Settings, log: &LogOptions, stop: CancellationTo
         node_name: settings.name.clone(),
         data_dir: settings.data_dir.clone(),
         listen: SocketAddr::new(settings.stacks[0].node_ip, settings.port),
+        volume_retention: settings.volume_retention,
         cni: (!settings.add_ons.uses_cni).then(|| settings.add_ons.cni.clone()),
         tls,
         registry,
@@ -234,6 +235,23 @@ fn network_config(
     })
 }
 
+/// Returns the network settings that `trireme why` reads from the Node.
+fn published_network(settings: &Settings) -> Result<network::trace::NodeNetwork> {
+    use network::trace::AddOn;
+    let add_ons = [
+        settings.add_ons.uses_cni.then_some(AddOn::PodNetwork),
+        (!settings.add_ons.has_service_proxy).then_some(AddOn::ServiceProxy),
+        settings.add_ons.cluster_dns.map(|_| AddOn::ClusterDns),
+    ];
+    let built_in_dns = crate::support::families::dns_address(settings.stacks[0].service_cidr)?;
+    Ok(network::trace::NodeNetwork {
+        cluster_cidrs: settings.stacks.iter().map(|stack| stack.cluster_cidr).collect(),
+        service_cidrs: settings.stacks.iter().map(|stack| stack.service_cidr).collect(),
+        dns: settings.add_ons.cluster_dns.unwrap_or(built_in_dns),
+        add_ons: add_ons.into_iter().flatten().collect(),
+    })
+}
+
 fn agent_config(
     settings: &Settings,
     tls: watch::Receiver<Option<agent::ServingIdentity>>,
@@ -253,9 +271,11 @@ fn agent_config(
         log_limits: runtime::LogLimits::default(),
         log_retention: observe::logs::retention::Retention::DEFAULT,
         log_archive: None,
+        volume_retention: settings.volume_retention,
         listen: SocketAddr::new(settings.stacks[0].node_ip, settings.port),
         tls,
         labels: settings.labels.iter().cloned().collect(),
+        annotations: [published_network(settings)?.annotation()].into(),
         taints: Vec::new(),
         cloud: agent::CloudProvider::default(),
         max_pods: settings.max_pods,

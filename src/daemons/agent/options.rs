@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use ipnet::IpNet;
@@ -78,6 +79,10 @@ pub struct Options {
     /// Maximum number of pods on this node [default: 110].
     #[arg(long, value_name = "N")]
     max_pods: Option<u32>,
+    /// Time for which the data of deleted local volumes is kept, unless the disk needs the space; 0 erases it at once
+    /// [default: 24h].
+    #[arg(long, value_name = "DURATION")]
+    volume_retention: Option<String>,
     /// Directory of `Localhost` seccomp profiles [default: `seccomp` in the data directory].
     #[arg(long, value_name = "DIR")]
     seccomp_dir: Option<PathBuf>,
@@ -154,6 +159,7 @@ pub struct Settings {
     pub healthz_address: Option<SocketAddr>,
     pub labels: Vec<(String, String)>,
     pub max_pods: u32,
+    pub volume_retention: Duration,
     pub security: agent::SecurityConfig,
     pub runtime_handlers: Vec<runtime::Handler>,
     pub machine: MachineOptions,
@@ -204,6 +210,11 @@ impl ServerDefaults {
 /// another data directory, for example those of a local cluster.
 pub fn owns_machine(data_dir: &Path) -> bool {
     data_dir == Defaults::default().agent()
+}
+
+fn volume_retention(text: Option<String>) -> Result<Duration> {
+    let parse = |text: String| crate::support::duration::parse(&text).context("--volume-retention");
+    text.map_or(Ok(agent::VOLUME_RETENTION), parse)
 }
 
 /// Returns the default directory of container logs, and that of the links to them.
@@ -277,6 +288,7 @@ impl Options {
                 .filter(|address| address.port() != 0),
             labels: labels.iter().map(|label| parse_label(label)).collect::<Result<_>>()?,
             max_pods: self.max_pods.or(file.max_pods).unwrap_or(110),
+            volume_retention: volume_retention(self.volume_retention.clone().or(file.volume_retention))?,
             security: agent::SecurityConfig {
                 seccomp_dir: self
                     .seccomp_dir

@@ -5,7 +5,7 @@ use anyhow::{Error, bail};
 pub(super) const VARIABLE: &str = "TRIREME_ENVTEST";
 
 /// The controllers that kube-controller-manager runs by default, and the scheduler.
-const ALL: &str = "*,-bootstrap-signer,-token-cleaner,-service-lb,-certificate-authority-rotation,-default-storage-class,-gateway";
+const ALL: &str = "*,-bootstrap-signer,-token-cleaner,-service-lb,-certificate-authority-rotation,-default-storage-class,-gateway,-roll-on-change";
 /// With the protection of volumes: only these controllers remove the finalizers of claims, on which a namespace would wait.
 const GARBAGE_COLLECTION: &str =
     "garbage-collector,namespace,persistentvolumeclaim-protection,persistentvolume-protection";

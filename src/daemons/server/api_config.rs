@@ -34,6 +34,13 @@ pub(super) fn build(settings: &Settings, service_cidrs: &[IpNet], pki: &Pki) -> 
     config.encryption_config = settings.encryption_provider_config.clone();
     config.admission = settings.admission.clone();
     config.admission.default_tolerations = settings.eviction.default_tolerations;
+    config.replaces_before_eviction = settings.eviction.replace_before_eviction;
+    config.history = settings.history;
+    // A server for envtest stores only what kube-apiserver would.
+    if settings.standalone.is_some() {
+        config.history.max_bytes = 0;
+    }
+    config.undo = Some(|api, object, body| console::undo::serve(client::in_process(api), object, &body));
     settings.identity.apply(&mut config);
     config.audit = settings.audit.clone();
     config.concurrency = settings.max_requests.unwrap_or(config.concurrency);

@@ -46,6 +46,10 @@ pub struct EvictionOptions {
     /// Number of terminated pods above which the oldest are deleted; 0 keeps all [default: 12500].
     #[arg(long, value_name = "N")]
     terminated_pod_gc_threshold: Option<usize>,
+    /// Start the replacement of a Deployment's pod before its eviction, unless the Deployment or its namespace has the
+    /// annotation trireme.io/replace-before-eviction=false [default: false].
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    replace_before_eviction: Option<bool>,
 }
 
 /// Resolved options, with defaults.
@@ -54,6 +58,7 @@ pub struct EvictionSettings {
     pub node_monitoring: NodeMonitoring,
     pub default_tolerations: DefaultTolerations,
     pub terminated_pod_gc_threshold: usize,
+    pub replace_before_eviction: bool,
 }
 
 impl EvictionOptions {
@@ -80,6 +85,7 @@ impl EvictionOptions {
             terminated_pod_gc_threshold: self
                 .terminated_pod_gc_threshold
                 .or(file.terminated_pod_gc_threshold),
+            replace_before_eviction: self.replace_before_eviction.or(file.replace_before_eviction),
         }
     }
 
@@ -100,6 +106,7 @@ impl EvictionOptions {
             terminated_pod_gc_threshold: merged
                 .terminated_pod_gc_threshold
                 .unwrap_or(DEFAULT_POD_GC_THRESHOLD),
+            replace_before_eviction: merged.replace_before_eviction.unwrap_or(false),
         })
     }
 
@@ -184,7 +191,7 @@ mod tests {
         let file = "nodeMonitorGracePeriod: 40s\nnodeStartupGracePeriod: 1m30s\nnodeEvictionRate: 1\n\
             secondaryNodeEvictionRate: 0.5\nlargeClusterSizeThreshold: 9\nunhealthyZoneThreshold: 0.3\n\
             defaultNotReadyTolerationSeconds: 300\ndefaultUnreachableTolerationSeconds: 200\n\
-            terminatedPodGcThreshold: 7\n";
+            terminatedPodGcThreshold: 7\nreplaceBeforeEviction: true\n";
         let found = resolve(&["--node-eviction-rate=2", "--default-unreachable-toleration-seconds=60"], file);
         let expected = EvictionSettings {
             node_monitoring: NodeMonitoring {
@@ -198,6 +205,7 @@ mod tests {
             },
             default_tolerations: DefaultTolerations { not_ready_seconds: 300, unreachable_seconds: 60 },
             terminated_pod_gc_threshold: 7,
+            replace_before_eviction: true,
         };
         assert_eq!(found.unwrap(), expected);
     }

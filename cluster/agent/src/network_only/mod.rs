@@ -30,7 +30,7 @@ use crate::caches::follow_pods;
 use crate::config::AgentError;
 use crate::credentials::ServingIdentity;
 use crate::server::{Auth, NetworkServer};
-use crate::volumes::Layout;
+use crate::volumes::{KeptVolumes, Layout};
 pub use files::{CNI_PLUGIN, remove_cni_files};
 pub use plugin::CniRequest;
 use plugin::Plugin;
@@ -45,6 +45,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 pub struct NetworkOnly {
     pub node_name: String,
     pub data_dir: PathBuf,
+    /// Time for which the data of deleted local volumes is kept.
+    pub volume_retention: Duration,
     pub listen: SocketAddr,
     pub tls: watch::Receiver<Option<ServingIdentity>>,
     pub registry: prometheus::Registry,
@@ -69,10 +71,13 @@ impl NetworkOnly {
             let plugin =
                 Plugin::new(self.network.clone(), pods.clone(), self.data_dir.join("network/sandboxes"));
             let auth = Auth::new(self.client.clone(), &self.node_name);
-            let server = NetworkServer { auth, pods, layout, registry: self.registry.clone() };
+            let kept = KeptVolumes::new(&layout, self.volume_retention, &self.registry)?;
+            let server =
+                NetworkServer { auth, pods, kept_volumes: kept.clone(), registry: self.registry.clone() };
             let serving = server.start(self.listen, self.tls.clone(), shutdown.clone()).await?;
             tokio::select! {
                 () = serving => Ok(()),
+                () = kept.run(None) => Err(AgentError::PartEnded("kept volumes")),
                 () = plugin.serve(listener) => Err(AgentError::PartEnded("CNI plugin")),
                 () = self.publish_port() => Err(AgentError::PartEnded("node annotation")),
                 error = self.keep_files(socket) => Err(error),

@@ -38,6 +38,8 @@ pub struct NodeObject {
     pub port: u16,
     /// Labels besides the well-known ones.
     pub labels: BTreeMap<String, String>,
+    /// Annotations besides the agent's own.
+    pub annotations: BTreeMap<String, String>,
     /// Taints added at registration only.
     pub taints: Vec<Taint>,
     pub cloud: CloudProvider,
@@ -73,6 +75,7 @@ impl NodeObject {
         }
         let mut annotations =
             BTreeMap::from([ATTACHED_BY_CONTROLLER, FENCES].map(|key| (key.to_owned(), "true".to_owned())));
+        annotations.extend(self.annotations.clone());
         if self.cloud.is_external {
             // Also for a detected address: the node's certificate and the pod network depend on it.
             annotations.insert(

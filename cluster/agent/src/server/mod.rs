@@ -42,7 +42,7 @@ use crate::config::AgentError;
 use crate::credentials::ServingIdentity;
 use crate::metrics::Metrics;
 use crate::pod::workers::PodWorkers;
-use crate::volumes::Layout;
+use crate::volumes::KeptVolumes;
 pub use auth::Auth;
 pub use configz::kubelet_config;
 use connections::Gate;
@@ -59,7 +59,7 @@ pub struct Server {
     pub stats: StatsProvider,
     pub metrics: Metrics,
     pub registry: prometheus::Registry,
-    pub layout: Layout,
+    pub kept_volumes: KeptVolumes,
     /// Directory of all container logs.
     pub log_dir: PathBuf,
     pub log_search: LogSearch,

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use axum::Router;
 use axum::extract::{Extension, Path, Request, State};
 use axum::response::Response;
-use axum::routing::{get, put};
+use axum::routing::get;
 use client::Cache;
-use http::{Method, StatusCode};
+use http::StatusCode;
 use k8s_openapi::api::core::v1::Pod;
 use prometheus::{Encoder, TextEncoder};
 use tokio::sync::watch;
@@ -24,14 +24,14 @@ use crate::config::AgentError;
 use crate::credentials::ServingIdentity;
 use crate::metrics::http_requests;
 use crate::pod::spec;
-use crate::volumes::Layout;
+use crate::volumes::KeptVolumes;
 
 /// Components that the request handlers use.
 pub struct NetworkServer {
     pub auth: Auth,
     /// Pods of this node.
     pub pods: Cache<Pod>,
-    pub layout: Layout,
+    pub kept_volumes: KeptVolumes,
     pub registry: prometheus::Registry,
 }
 
@@ -54,7 +54,7 @@ impl NetworkServer {
             .route("/healthz", get(async || text(StatusCode::OK, "ok")))
             .route("/metrics", get(metrics))
             .route("/dial/{ip}/{port}", get(connect))
-            .route("/localVolumes/{name}", put(local_volume).delete(local_volume))
+            .nest("/localVolumes", local_volumes::router(self.kept_volumes.clone()))
             .with_state((Arc::new(self), gate.limits.clone()));
         connections::start(gate, router, addr, identity, shutdown).await
     }
@@ -80,8 +80,4 @@ async fn connect(
     };
     let is_pod = server.pods.list().iter().any(has_address);
     dial::serve(&limits, certificate, request, address, is_pod).await
-}
-
-async fn local_volume(State((server, _)): Agent, method: Method, Path(name): Path<String>) -> Response {
-    local_volumes::serve(&server.layout, &method, name).await
 }

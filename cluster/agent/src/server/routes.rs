@@ -7,7 +7,7 @@ use axum::Router;
 use axum::extract::{Extension, Path, Request, State};
 use axum::response::Response;
 use axum::routing::{MethodRouter, any, get, put};
-use http::{Method, StatusCode, Uri};
+use http::{StatusCode, Uri};
 
 use super::limits::SessionGuard;
 use super::response::{ContainerPath, Query, json, metrics, text};
@@ -46,7 +46,7 @@ pub fn router(server: Arc<Server>) -> Router {
         .route("/portForward/{namespace}/{pod}", session(Session::PortForward))
         .route("/portForward/{namespace}/{pod}/{uid}", session(Session::PortForward))
         .route("/dial/{ip}/{port}", get(dial))
-        .route("/localVolumes/{name}", put(local_volume).delete(local_volume))
+        .nest("/localVolumes", local_volumes::router(server.kept_volumes.clone()))
         .route("/contact", get(async |server: Agent| server.relay.contact()))
         .route(
             "/machineProbes/{node}",
@@ -74,10 +74,6 @@ async fn usage_history(server: Agent, uri: Uri) -> Response {
 
 async fn logs(server: Agent, path: Path<ContainerPath>, uri: Uri) -> Response {
     container_logs::serve(&server, &path, &Query::of(&uri)).await
-}
-
-async fn local_volume(server: Agent, method: Method, Path(name): Path<String>) -> Response {
-    local_volumes::serve(&server.layout, &method, name).await
 }
 
 #[derive(Clone, Copy, PartialEq)]

@@ -1013,6 +1013,8 @@ pub(super) const ROLES: &[Role] = &[
         rules: &[
             Rule::urls("get", "/trireme/v1/members /trireme/v1/servers"),
             Rule::urls("post", "/trireme/v1/storage/migrate"),
+            Rule::of("create", "core", "pods/eviction"),
+            Rule::of("patch", "apps", "daemonsets deployments statefulsets"),
             Rule::of("get list patch watch", "apiextensions.k8s.io", "customresourcedefinitions"),
             Rule::of(
                 "create delete get list update watch",
@@ -1094,6 +1096,14 @@ pub(super) const ROLES: &[Role] = &[
         aggregate_to: "",
         aggregates: "",
         rules: &[Rule::of("get", "core", "nodes")],
+    },
+    // Deleted pods wait until nodes have confirmed their endpoints.
+    Role {
+        namespace: "",
+        name: "trireme:proxy-wait",
+        aggregate_to: "",
+        aggregates: "",
+        rules: &[Rule::urls("post", "/trireme/v1/proxies/confirm /trireme/v1/proxies/wait")],
     },
     // Nodes enforce NetworkPolicies.
     Role {
@@ -1653,6 +1663,13 @@ pub(super) const BINDINGS: &[Binding] = &[
         name: "trireme:network-policy-reader",
         role_kind: "ClusterRole",
         role: "trireme:network-policy-reader",
+        subjects: "group:system:nodes",
+    },
+    Binding {
+        namespace: "",
+        name: "trireme:proxy-wait",
+        role_kind: "ClusterRole",
+        role: "trireme:proxy-wait",
         subjects: "group:system:nodes",
     },
     // The API servers' identity when they connect to agents. Same binding as kubeadm.

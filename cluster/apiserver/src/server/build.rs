@@ -6,6 +6,7 @@ use jiff::Timestamp;
 use registry::admission::{Admission, Handles, PolicyMetrics, WebhookMetrics};
 use registry::alloc::Ranges;
 use registry::encryption::{Vault, VaultConfig};
+use registry::history::History;
 use registry::keys::KeyManager;
 use registry::offload;
 use registry::pipeline::Writer;
@@ -75,12 +76,14 @@ fn services(cfg: Config, store: store::Store, stages: &Stages) -> Result<Service
     };
     let admission = Admission::new(handles, &cfg.admission)?;
     let ranges = Ranges::new(cfg.service_cidrs.clone(), cfg.node_ports.clone());
-    let writer = Writer::new(store.clone(), served.clone(), admission, webhooks.clone(), ranges);
+    let history = History::new(cfg.history, &cfg.registry)?;
+    let writer = Writer::new(store.clone(), served.clone(), admission, webhooks.clone(), history, ranges);
     let writer = Arc::new(writer);
     let authn = Authn::new(writer.clone(), cfg.pki.clone(), authentication_settings(&cfg), &cfg.registry)?;
     let fairness = Fairness::new(store.clone(), served.clone(), cfg.concurrency, &cfg.registry)?;
     let keys = KeyManager::new(store.clone(), served.clone(), cfg.pki.clone(), &cfg.name, &cfg.advertise);
     Ok(Services {
+        proxy_waits: crate::proxy_wait::ProxyWaits::new(store.clone(), agents.clone()),
         started,
         store,
         served,

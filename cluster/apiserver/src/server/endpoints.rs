@@ -13,10 +13,11 @@ use api::json::{Value, json};
 use api::reserved_addresses::{ANNOTATION, ReservedAddresses};
 use bytes::Bytes;
 use futures::StreamExt;
+use parking_lot::Mutex;
 use store::{AlignedTimer, Guard, Op, Put, Rejection, Txn};
 
 use crate::bootstrap::host_of;
-use crate::running_servers::{KEY_PREFIX, key_of, running_servers};
+use crate::running_servers::{Disk, KEY_PREFIX, key_of, running_servers};
 use crate::services::Services;
 use api::User;
 use registry::pipeline::server_write;
@@ -28,14 +29,17 @@ const RENEW_INTERVAL: Duration = Duration::from_secs(2);
 /// The same while the store is quiescent, which shows that all servers run. When that ends, each renews its key at once.
 const QUIESCENT_TTL: Duration = Duration::from_secs(90);
 const QUIESCENT_RENEW_INTERVAL: Duration = Duration::from_secs(60);
+const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// Keys of the Endpoints and the EndpointSlice.
 const OBJECT_KEYS: [&str; 2] =
     ["/core/endpoints/default/kubernetes", "/discovery.k8s.io/endpointslices/default/kubernetes"];
 
 pub(super) async fn run(services: Arc<Services>) {
     let key = key_of(&services.cfg.name, services.store.status().id);
+    let disk = Mutex::new(None);
     tokio::select! {
-        () = renew_registration(&services, &key) => {}
+        () = measure_disk(&services, &disk) => {}
+        () = renew_registration(&services, &key, &disk) => {}
         () = remove_stale_registrations(&services) => {}
         () = reconcile_loop(&services) => {}
         () = services.stop.cancelled() => {}
@@ -47,14 +51,32 @@ pub(super) async fn run(services: Arc<Services>) {
     }
 }
 
-async fn renew_registration(services: &Arc<Services>, key: &str) {
+/// Runs apart from the renewals, which a hanging disk must not delay.
+async fn measure_disk(services: &Services, disk: &Mutex<Option<Disk>>) {
+    let timer = AlignedTimer::from_host_clock();
+    loop {
+        let dir = services.cfg.data_dir.clone();
+        let measured = tokio::task::spawn_blocking(move || rustix::fs::statvfs(&dir)).await;
+        *disk.lock() = measured.ok().and_then(Result::ok).map(|space| Disk {
+            free_bytes: space.f_bavail.saturating_mul(space.f_frsize),
+            total_bytes: space.f_blocks.saturating_mul(space.f_frsize),
+        });
+        timer.tick(DISK_CHECK_INTERVAL).await;
+    }
+}
+
+async fn renew_registration(services: &Arc<Services>, key: &str, disk: &Mutex<Option<Disk>>) {
     let machine = std::fs::read_to_string("/etc/machine-id").unwrap_or_default();
     let reserved = ReservedAddresses {
         servers: services.cfg.virtual_address.into_iter().collect(),
         pool: services.cfg.load_balancer_pool.iter().copied().collect(),
     };
-    let value = json!({"address": services.cfg.advertise, "machine": machine.trim(), "reserved": reserved});
-    let value = Bytes::from(value.to_string());
+    let value = || {
+        let (address, disk) = (&services.cfg.advertise, *disk.lock());
+        let value =
+            json!({"address": address, "machine": machine.trim(), "reserved": reserved, "disk": disk});
+        Bytes::from(value.to_string())
+    };
     let timer = AlignedTimer::from_host_clock();
     let mut ready = services.bootstrapped.subscribe();
     // The sender lives as long as the server.
@@ -70,7 +92,7 @@ async fn renew_registration(services: &Arc<Services>, key: &str) {
         let mut quiescent = services.store.quiescent();
         let is_quiescent = *quiescent.borrow_and_update();
         let ttl = Some(if is_quiescent { QUIESCENT_TTL } else { REGISTRATION_TTL });
-        let put = Put { key: key.to_owned(), value: value.clone(), ttl, ..Put::default() };
+        let put = Put { key: key.to_owned(), value: value(), ttl, ..Put::default() };
         let renewal = services.store.propose(Txn { guards: Vec::new(), ops: vec![Op::Put(put)] });
         // Concurrently, so that the next attempt follows a slow one at once.
         match tokio::join!(renewal, timer.tick(RENEW_INTERVAL)) {

@@ -207,6 +207,7 @@ async fn run_stages(
     server.stages.observe("authorize", start);
     // Thousands of heartbeats a second wait for their batches, which takes no work.
     let seat = seat.filter(|_| !heartbeats::may_relay(&permitted.request, &permitted.user));
+    let seat = seat.filter(|_| !crate::proxy_wait::is_wait(&permitted.request));
     let is_watch = permitted.request.info.verb == "watch";
     let open = count_long_running(server, &permitted)?;
     // Boxed, so that the verbs' state does not enlarge the futures around it.
@@ -215,7 +216,7 @@ async fn run_stages(
         Some(view) => {
             let api = service_for(server, User::clone(&permitted.user));
             // The requests of `api` need seats of their own.
-            let _seat = seat.filter(|_| view != View::Why);
+            let _seat = seat.filter(|_| !matches!(view, View::Why | View::Undo));
             return Box::pin(views::serve(services, view, permitted, api)).await;
         }
     };

@@ -102,6 +102,7 @@ fn spawn_tasks(server: &Arc<Server>, tasks: &TaskTracker) {
         fairness.follow;
         fairness.adjust_periodically;
         keys.follow;
+        proxy_waits.run;
         stall_monitor.run;
         writer.admission.follow;
     }
@@ -109,6 +110,8 @@ fn spawn_tasks(server: &Arc<Server>, tasks: &TaskTracker) {
     spawn(Box::pin(async move { follower.served.follow(&follower.store).await }));
     let follower = services.clone();
     spawn(Box::pin(async move { follower.agents.follow_nodes(&follower.store).await }));
+    let writer = services.writer.clone();
+    spawn(Box::pin(async move { writer.history.run(&writer.store).await }));
     let relay = services.clone();
     spawn(Box::pin(async move { relay.heartbeats.run(&relay.store).await }));
     spawn(Box::pin(create_bootstrap_objects(services.clone())));

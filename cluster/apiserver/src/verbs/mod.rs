@@ -13,6 +13,7 @@ mod ownership;
 mod page;
 mod patch;
 mod pod_identities;
+mod roll_annotations;
 mod scale;
 mod select;
 mod sent;

@@ -25,6 +25,7 @@ pub(crate) async fn update(call: &Call, subresource: Option<&str>) -> Result<Rep
             match Stored::read(&view, &write.key(name))? {
                 Some(old) => {
                     let old = convert::for_write(&call.services.webhooks, old, write).await?;
+                    super::roll_annotations::keep(write.resource, &old.value, &mut object);
                     replace(call, write, &view, old, object).await
                 }
                 None if write.resource.create_on_update && subresource.is_none() => {

@@ -24,7 +24,7 @@ const MAX_READ_ENDPOINTS: usize = 2 * MAX_COST;
 /// Minimum cost of a frontend: it needs more memory in the agent than an endpoint.
 const FRONTEND_COST: usize = 10;
 /// Label of Services that another proxy implements.
-const PROXY_NAME_LABEL: &str = "service.kubernetes.io/service-proxy-name";
+pub const PROXY_NAME_LABEL: &str = "service.kubernetes.io/service-proxy-name";
 /// Label of EndpointSlices that are for DNS only. On a Service it has no effect.
 const HEADLESS_LABEL: &str = "service.kubernetes.io/headless";
 

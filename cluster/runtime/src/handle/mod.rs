@@ -83,6 +83,11 @@ impl Runtime {
         machine::capacity(&self.cfg.root)
     }
 
+    /// Returns the directory of images and containers.
+    pub fn root(&self) -> &Path {
+        &self.cfg.root
+    }
+
     /// Returns the versions and ids of the machine.
     pub fn version(&self) -> VersionInfo {
         machine::version(&self.layout)

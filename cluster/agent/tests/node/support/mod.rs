@@ -168,6 +168,7 @@ impl Node {
     fn begin(&mut self) {
         let stop = CancellationToken::new();
         let mut cfg = AgentConfig {
+            annotations: Default::default(),
             warnings: Vec::new(),
             release: env!("CARGO_PKG_VERSION").into(),
             node_name: "n1".into(),
@@ -178,6 +179,7 @@ impl Node {
             log_links_dir: Some(self.dir.join("log-links")),
             log_retention: observe::logs::retention::Retention::NONE,
             log_archive: None,
+            volume_retention: agent::VOLUME_RETENTION,
             log_limits: Default::default(),
             listen: ([127, 0, 0, 1], self.port).into(),
             tls: self.serving.subscribe(),

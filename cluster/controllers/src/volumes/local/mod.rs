@@ -215,7 +215,8 @@ impl LocalVolumeProvisioner {
         let path = format!("{directory}/restore");
         match self.send_to_agent::<Restoration>(node, &path, http::Method::PUT).await {
             Ok(outcome) => self.answer(&now, outcome.missing.as_deref().unwrap_or(DATA_RESTORED)).await,
-            Err(error) if has_status_code(&error, 404) => {
+            // Release 0.2 refuses the path.
+            Err(error) if has_status_code(&error, 400) || has_status_code(&error, 404) => {
                 self.answer(&now, "the node runs a release that does not keep the data of deleted volumes")
                     .await
             }

@@ -66,6 +66,13 @@ fn render(node: &str, predictions: &BTreeMap<ObjectKey, Prediction>) -> String {
             printable(&format!("{}{remarks}", fate(&own.fate)))
         ));
     }
+    if count(|fate| matches!(fate, Fate::Moves(_))) > 0
+        && count(|fate| matches!(fate, Fate::Moves(_) | Fate::Pending)) > 1
+    {
+        lines.push(
+            "Evictions have no fixed order: pods that compete for room may be placed differently.".to_owned(),
+        );
+    }
     let options: BTreeSet<_> = predictions.values().flat_map(|own| &own.options).collect();
     let options: String = options.into_iter().flat_map(|option| [" ", option]).collect();
     lines.push(format!("To drain it: kubectl drain {node}{options}"));

@@ -3,7 +3,9 @@
 use anyhow::Result;
 use clap::{CommandFactory, Parser, Subcommand};
 
-use crate::commands::{admin, check, config, envtest, history, image, logs, node, reset, status, upgrade, why};
+use crate::commands::{
+    admin, check, config, envtest, history, image, logs, node, reset, status, upgrade, why,
+};
 use crate::daemons::{agent, balancer, gateway, server, with_agent};
 use crate::local::{chaos, down, shell, up};
 use crate::support::logging::LogOptions;

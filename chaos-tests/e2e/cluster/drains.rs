@@ -2,6 +2,8 @@
 
 use std::time::Instant;
 
+use serde_json::json;
+
 use crate::cluster::load::Application;
 use crate::cluster::local::Cluster;
 
@@ -14,7 +16,9 @@ pub fn fail_no_request(cluster: &Cluster) {
     let example = page.lines().find_map(|line| line.strip_prefix("kubectl ")).expect("an example");
     cluster.k(&format!("-n drains {example}"));
     // An ordinary eviction would never be allowed.
-    cluster.k("-n drains create poddisruptionbudget web --selector app=web --min-available 1");
+    let spec = json!({"minAvailable": 1, "selector": {"matchLabels": {"app": "web"}}});
+    let budget = json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": "web"}, "spec": spec});
+    cluster.k_create("-n drains", &budget);
     let (load, begun) = (application.load(), Instant::now());
     for _ in 0..drains {
         let nodes = "-n drains get pods -o jsonpath={.items[*].spec.nodeName}";

@@ -127,7 +127,9 @@ fn await_rows(cluster: &Cluster, starts: usize) {
 
 pub fn deletions(cluster: &Cluster) {
     cluster.k_with_input("apply --server-side --force-conflicts -f -", &SHOP.replace("IMAGE", BUSYBOX));
+    cluster.k("-n shop rollout status deploy/web --timeout=120s");
     cluster.k("-n shop set env deploy/web VERSION=2");
+    cluster.k("-n shop rollout status deploy/web --timeout=120s");
     cluster.k("-n shop wait --for=condition=complete job/migration --timeout=120s");
     await_rows(cluster, 1);
     let backup = save_backup(cluster);
@@ -152,7 +154,7 @@ pub fn deletions(cluster: &Cluster) {
 
     // The claim goes with its owner, and comes back with it.
     cluster.k("-n shop delete statefulset db");
-    cluster.k_until("-n shop get pvc -o name", |left| left.trim().is_empty());
+    cluster.k_until("-n shop get pvc -o name", |left| !left.contains("data-db-0"));
     let (succeeded, shown) = trireme(cluster, "undo sts/db -n shop --yes");
     assert!(succeeded, "{shown}");
     await_rows(cluster, 3);

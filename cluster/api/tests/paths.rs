@@ -44,6 +44,14 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
     ("gateway/src/plan/classes.rs", &["spec.controllerName", "spec.gatewayClassName", "spec.parametersRef"]),
     ("gateway/src/plan/routes.rs", &["spec.parentRefs"]),
     ("local/chaos/probes.rs", &["spec.parentRefs"]),
+    ("proxy_wait/gateways.rs", &["spec.from"]),
+    // Status, and the metadata of lists.
+    ("undo/restore.rs", &["details.causes", "details.name", "field"]),
+    ("why/reader.rs", &["metadata.continue"]),
+    // Entries of the history.
+    ("registry/src/history/mod.rs", &["after", "before", "contents", "unreadable"]),
+    ("undo/mod.rs", &["after.apiVersion", "contents", "unreadable", "withheld"]),
+    ("history/list.rs", &["client"]),
     // Not paths.
     ("backup/src/record.rs", &["status.json"]),
     ("controllers/src/flow_control.rs", &["v1"]),

@@ -1,14 +1,13 @@
 //! The example of `docs/configuration-changes.md`: a changed ConfigMap rolls its Deployment once, without drift.
 
+use crate::cluster::examples;
 use crate::cluster::local::Cluster;
 
 pub fn roll_once(cluster: &Cluster) {
-    let page = test_support::root().join("docs/configuration-changes.md");
-    let page = std::fs::read_to_string(page).expect("the page");
-    let example = page.split("```").find_map(|block| block.strip_prefix("yaml\n")).expect("an example");
+    let example = examples::block("configuration-changes", "yaml", 0);
     let (deployment, pods) = ("-n configured deploy/web", "-n configured get pods -o name");
     cluster.k("create namespace configured");
-    cluster.k_with_input("-n configured apply -f -", example);
+    cluster.k_with_input("-n configured apply -f -", &example);
     cluster.k(&format!("rollout status {deployment} --timeout=120s"));
     cluster.k_until(&format!("get {deployment} -o yaml"), |shown| shown.contains("ConfigMap/settings"));
     let old = cluster.k(pods);

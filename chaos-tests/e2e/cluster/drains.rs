@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use serde_json::json;
 
+use crate::cluster::examples;
 use crate::cluster::load::Application;
 use crate::cluster::local::Cluster;
 
@@ -12,9 +13,8 @@ pub fn fail_no_request(cluster: &Cluster) {
     let drains =
         std::env::var("TRIREME_DRAINS").map_or(1, |count| count.parse().expect("TRIREME_DRAINS is a number"));
     let application = Application::deploy(cluster, "drains");
-    let page = std::fs::read_to_string(test_support::root().join("docs/drains.md")).expect("the page");
-    let example = page.lines().find_map(|line| line.strip_prefix("kubectl ")).expect("an example");
-    cluster.k(&format!("-n drains {example}"));
+    let example = examples::block("drains", "sh", 0);
+    cluster.k(&format!("-n drains {}", example.trim().strip_prefix("kubectl ").expect("a command")));
     // An ordinary eviction would never be allowed.
     let spec = json!({"minAvailable": 1, "selector": {"matchLabels": {"app": "web"}}});
     let budget = json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": "web"}, "spec": spec});
@@ -37,7 +37,7 @@ pub fn fail_no_request(cluster: &Cluster) {
 }
 
 /// Uncordons a node when dropped, also after a failure.
-struct Uncordon<'a>(&'a Cluster, &'a str);
+pub(super) struct Uncordon<'a>(pub &'a Cluster, pub &'a str);
 
 impl Drop for Uncordon<'_> {
     fn drop(&mut self) {

@@ -12,8 +12,10 @@ use std::time::Duration;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use test_support::wait;
 
+use crate::cluster::examples;
 use crate::cluster::local::Cluster;
 
+pub(super) const NODES: [&str; 2] = ["node-1", "node-2"];
 /// Time between two requests of one client.
 const PAUSE: Duration = Duration::from_millis(3);
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -33,12 +35,10 @@ pub(super) struct Application<'c> {
 }
 
 impl<'c> Application<'c> {
-    /// Creates the namespace and the objects. Returns when both gateway pods are available.
+    /// Creates the namespace and the objects. Returns when both gateway pods are available, and a node announces their address.
     pub fn deploy(cluster: &'c Cluster, namespace: &'static str) -> Self {
-        let page = std::fs::read_to_string(test_support::root().join("docs/rollouts.md")).expect("the page");
-        let example = page.split("```").find_map(|block| block.strip_prefix("yaml\n")).expect("an example");
         cluster.k(&format!("create namespace {namespace}"));
-        cluster.k_with_input(&format!("-n {namespace} apply -f -"), example);
+        cluster.k_with_input(&format!("-n {namespace} apply -f -"), &examples::block("rollouts", "yaml", 0));
         cluster.k(&format!("-n {namespace} rollout status deploy/web --timeout=120s"));
         let address = |object: &str, path: &str| {
             let line = format!("-n {namespace} get {object} web -o jsonpath={{{path}}}");
@@ -51,6 +51,12 @@ impl<'c> Application<'c> {
             "-n kube-system get deploy trireme-ingress -o jsonpath={.status.availableReplicas}",
             |n| n == "2",
         );
+        // Before that, a client may still reach the node that announced the address for an earlier Service. The election would reset its connection.
+        wait::until("one node announces the address of the Ingress", || {
+            wait::check(total(cluster, &NODES, "trireme_load_balancer_announced_addresses"), |owners| {
+                *owners == 1.0
+            })
+        });
         Self { cluster, namespace, service, ingress }
     }
 
@@ -67,6 +73,14 @@ impl<'c> Application<'c> {
         self.cluster.k_until(proxies, |shown| shown.trim().is_empty());
         self.cluster.k("-n kube-system delete service trireme-ingress");
     }
+}
+
+/// Returns the sum of a series in the metrics of these nodes.
+pub(super) fn total(cluster: &Cluster, nodes: &[&str], series: &str) -> f64 {
+    let read = |node| cluster.k_until(&format!("get --raw /api/v1/nodes/{node}/proxy/metrics"), |_| true);
+    let metrics: String = nodes.iter().map(read).collect();
+    let values = metrics.lines().filter_map(|line| line.strip_prefix(series)?.strip_prefix(' '));
+    values.map(|value| value.parse::<f64>().expect("a number")).sum()
 }
 
 /// Clients that send one request after the other, each on a new connection. They stop when this is dropped.

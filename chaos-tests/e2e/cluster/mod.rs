@@ -13,6 +13,7 @@ mod containers;
 mod drains;
 mod dual_stack;
 mod errors;
+mod examples;
 mod failover;
 mod files;
 mod gateways;

@@ -2,21 +2,18 @@
 
 use serde_json::{Value, json};
 
+use crate::cluster::examples;
 use crate::cluster::images::BUSYBOX;
 use crate::cluster::local::Cluster;
 
-const PAGE: &str = include_str!("../../../docs/delete-protection.md");
 const RESTORE_DATA: &str = "trireme.io/restore-data";
-
-fn block(language: &str) -> &'static str {
-    let (_, rest) = PAGE.split_once(&format!("```{language}\n")).expect("the page has the block");
-    rest.split_once("```").expect("the block ends").0
-}
 
 /// Runs the example of the page, and the command in its message.
 pub fn refuses_deletions(cluster: &Cluster) {
-    cluster.apply(block("yaml"));
-    let (command, message) = block("console").split_once('\n').expect("a command and its output");
+    let [objects, session] =
+        ["yaml", "console"].map(|language| examples::block("delete-protection", language, 0));
+    cluster.apply(&objects);
+    let (command, message) = session.split_once('\n').expect("a command and its output");
     let delete = command.strip_prefix("$ kubectl ").expect("a command");
     assert_eq!(cluster.k_fails(delete).trim(), message.trim());
     assert_eq!(cluster.field("namespace/accounts", ".status.phase"), "Active");

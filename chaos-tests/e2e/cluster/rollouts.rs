@@ -2,14 +2,13 @@
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::cluster::load::{Application, Load};
+use crate::cluster::load::{Application, Load, NODES, total};
 use crate::cluster::local::{Cluster, text};
 
 /// Number of rollouts, unless `TRIREME_ROLLOUTS` has another one.
 const ROLLOUTS: usize = 4;
 /// Number of rollouts without the wait within which a request must fail.
 const UNGUARDED_ROLLOUTS: usize = 30;
-const NODES: [&str; 2] = ["node-1", "node-2"];
 /// Limit of a wait with the default grace period.
 const LONGEST_WAIT_S: f64 = 10.0;
 
@@ -85,12 +84,12 @@ fn stay_bounded_with_faults(cluster: &Cluster) {
 }
 
 fn only_the_first_waits_long(cluster: &Cluster, fault: &str) {
-    let total =
+    let waited =
         || ["confirmed", "timed_out"].map(|result| waits(cluster, &["node-1"], result).1).iter().sum::<f64>();
     let seconds = [(); 3].map(|()| {
-        let before = total();
+        let before = waited();
         roll(cluster);
-        total() - before
+        waited() - before
     });
     println!("    {fault}: waits of {seconds:.2?} s");
     assert!(seconds[0] <= LONGEST_WAIT_S && seconds[2] < 3.0, "{fault}: {seconds:?}");
@@ -113,12 +112,6 @@ fn patch_template(cluster: &Cluster, patch: &str) {
 
 /// Returns the number of waits with this result on these nodes, and their seconds.
 fn waits(cluster: &Cluster, nodes: &[&str], result: &str) -> (f64, f64) {
-    let read = |node| cluster.k_until(&format!("get --raw /api/v1/nodes/{node}/proxy/metrics"), |_| true);
-    let metrics: String = nodes.iter().map(read).collect();
-    let total = |part: &str| {
-        let name = format!("trireme_proxy_wait_duration_seconds_{part}{{result=\"{result}\"}} ");
-        let values = metrics.lines().filter_map(|line| line.strip_prefix(&name));
-        values.map(|value| value.parse::<f64>().expect("a number")).sum()
-    };
-    (total("count"), total("sum"))
+    let series = |part: &str| format!("trireme_proxy_wait_duration_seconds_{part}{{result=\"{result}\"}}");
+    (total(cluster, nodes, &series("count")), total(cluster, nodes, &series("sum")))
 }

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use crate::cluster::images::BUSYBOX;
 use crate::cluster::local::{Cluster, program, text};
-use crate::cluster::tools;
+use crate::cluster::{examples, tools};
 
 const SHOP: &str = r#"
 apiVersion: v1
@@ -81,11 +81,9 @@ fn trireme(cluster: &Cluster, line: &str) -> (bool, String) {
 
 /// Runs the shell example with this position in the page, and returns its output.
 fn run_example(cluster: &Cluster, position: usize) -> String {
-    let page = std::fs::read_to_string(test_support::root().join("docs/undo.md")).expect("the page");
-    let example = page.split("```").filter_map(|block| block.strip_prefix("sh\n")).nth(position);
     let script = format!(
         "kubectl() {{ \"$0\" \"$@\"; }}; trireme() {{ \"$TRIREME\" \"$@\"; }}\n{}",
-        example.expect("an example")
+        examples::block("undo", "sh", position)
     );
     let mut shell = Command::new("sh");
     shell.args(["-ec", &script]).arg(tools::kubectl()).env("TRIREME", program().get_program());

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 use test_support::wait;
 
+use crate::cluster::drains::Uncordon;
 use crate::cluster::local::Cluster;
 use crate::cluster::why::{create_all, example, object, pod_spec, why};
 
@@ -38,7 +39,7 @@ pub fn agrees_with_a_drain(cluster: &Cluster) {
     assert_eq!(cluster.field("node/node-1", ".spec.unschedulable"), "");
 
     let (_, command) = answer.trim().rsplit_once("kubectl ").expect("a command");
-    let uncordon = Uncordon(cluster);
+    let uncordon = Uncordon(cluster, "node-1");
     // The selector spares the pods of other steps.
     let drain = cluster.k_follow(&format!("{command} --pod-selector=step=why-drain"));
     drain.wait_for(|line| line.contains("queue-0") && line.contains("disruption budget"));
@@ -50,16 +51,6 @@ pub fn agrees_with_a_drain(cluster: &Cluster) {
     drop((drain, uncordon));
     cluster.k("-n depot annotate pod guarded trireme.io/delete-protection-");
     cluster.k("delete namespace/depot priorityclass/urgent --timeout=120s");
-}
-
-/// Uncordons the node when dropped, also after a failure.
-struct Uncordon<'a>(&'a Cluster);
-
-impl Drop for Uncordon<'_> {
-    fn drop(&mut self) {
-        let output = self.0.try_k("uncordon node-1");
-        assert!(output.status.success() || std::thread::panicking(), "{output:?}");
-    }
 }
 
 /// Returns `APPLICATION FATE` for each pod of this step, sorted.

@@ -9,9 +9,9 @@
 
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use test_support::wait;
 
 use super::cluster::{LiveCluster, SERVERS};
 use super::connection::{ApiConnection, ApiRequest, ApiResult};
@@ -27,8 +27,6 @@ const ENCRYPTION: &str = "/trireme/v1/encryption";
 const OLD: &str = "b2xkLTdmM2E5MWMyZTVkODRi";
 const NEW: &str = "bmV3LTJiNmU5MGQ0MTdjZjgz";
 const OPEN: &str = "b3Blbi01YzFkOGUzN2E0ZjA5";
-const TIMEOUT: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// State in which all servers run the same program.
 #[derive(Clone, Copy)]
@@ -95,7 +93,8 @@ async fn prepare(client: &mut Client) -> Result<(), String> {
     }
     let deleted = format!("{NAMESPACES}/deleted");
     client.delete(&deleted, 200).await?;
-    client.until(&deleted, |code, _| code == 404).await
+    client.until(&deleted, |code, _| code == 404).await;
+    Ok(())
 }
 
 async fn use_previous_release(client: &mut Client) -> Result<(), String> {
@@ -124,7 +123,7 @@ async fn use_previous_release(client: &mut Client) -> Result<(), String> {
         .until(ENCRYPTION, |code, now| {
             code == 200 && active(now) != active(&before) && now["toBeRewritten"] == 0
         })
-        .await?;
+        .await;
     client.send("POST", &format!("{ENCRYPTION}/prune"), None, &[200]).await.map(drop)
 }
 
@@ -161,7 +160,8 @@ async fn check_undo(client: &mut Client) -> Result<(), String> {
     expect("the restored Secret", restored["data"]["word"].take(), OLD)?;
     // This release encrypts the entries with the new key, which frees the old one.
     let is_unused = |key: &Value| key["state"] == "active" || key["objects"] == 0;
-    client.until(ENCRYPTION, |code, now| code == 200 && items(&now["keys"]).all(is_unused)).await
+    client.until(ENCRYPTION, |code, now| code == 200 && items(&now["keys"]).all(is_unused)).await;
+    Ok(())
 }
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {
@@ -201,15 +201,15 @@ impl Client {
         body: Option<Value>,
         codes: &[u16],
     ) -> Result<Value, String> {
-        match self.repeat(method, path, body, |code, _| code < 500 && code != 429).await? {
+        match self.repeat(method, path, body, |code, _| code < 500 && code != 429).await {
             (code, body) if codes.contains(&code) => Ok(body),
             (code, body) => Err(format!("{method} {path}: status {code} instead of {codes:?}: {body}")),
         }
     }
 
     /// Reads an object until the response is as wanted.
-    async fn until(&mut self, path: &str, is_wanted: impl Fn(u16, &Value) -> bool) -> Result<(), String> {
-        self.repeat("GET", path, None, is_wanted).await.map(drop)
+    async fn until(&mut self, path: &str, is_wanted: impl Fn(u16, &Value) -> bool) {
+        self.repeat("GET", path, None, is_wanted).await;
     }
 
     async fn repeat(
@@ -218,20 +218,17 @@ impl Client {
         path: &str,
         body: Option<Value>,
         is_final: impl Fn(u16, &Value) -> bool,
-    ) -> Result<(u16, Value), String> {
+    ) -> (u16, Value) {
         let content_type =
             if method == "PATCH" { "application/merge-patch+json" } else { "application/json" };
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            match self
-                .0
-                .send(ApiRequest { method, path: path.to_owned(), content_type, body: body.clone() })
-                .await
-            {
-                ApiResult::Response(code, body) if is_final(code, &body) => return Ok((code, body)),
-                other if Instant::now() > deadline => return Err(format!("{method} {path}: {other:?}")),
-                _ => tokio::time::sleep(POLL_INTERVAL).await,
-            }
-        }
+        let attempt = async || match self
+            .0
+            .send(ApiRequest { method, path: path.to_owned(), content_type, body: body.clone() })
+            .await
+        {
+            ApiResult::Response(code, body) if is_final(code, &body) => Ok((code, body)),
+            other => Err(format!("{other:?}")),
+        };
+        wait::until_async(&format!("{method} {path}"), attempt).await
     }
 }

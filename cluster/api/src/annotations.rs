@@ -1,5 +1,11 @@
 //! Trireme's own annotations that several components read.
 
+/// On a workload: digests of the ConfigMaps and Secrets that the pods of its template have started with.
+pub const CONFIGURATION_DIGESTS: &str = "trireme.io/configuration-digests";
+
+/// On a pod template: the change of a ConfigMap or Secret that caused the last roll.
+pub const ROLLED_FOR: &str = "trireme.io/rolled-for";
+
 /// On any object. While it has another value than `false`, the object cannot be deleted.
 pub const DELETE_PROTECTION: &str = "trireme.io/delete-protection";
 

@@ -22,7 +22,7 @@
 //! - [`kinds`]: one file per built-in kind or small family of kinds
 //! - [`meta`], `metadata_rules`: object metadata, and its rules in requests
 //! - `size_limits`: limits of lists in objects; [`reserved_addresses`]: addresses that Services must not use
-//! - [`delete`], [`scale`]: deletion, the scale subresource
+//! - [`delete`], [`scale`], [`replacement`]: deletion, the scale subresource, pods that are replaced before their eviction
 //! - [`schema`]: structural schemas, and the functions that prune, default and validate by them; [`pattern`]: regular
 //!   expressions of users; [`go_regex`]: their syntax in Go
 //! - [`patch`]: JSON patch, merge patch, strategic merge patch
@@ -101,6 +101,7 @@ pub mod quota;
 mod ratchet;
 pub mod registry;
 mod release;
+pub mod replacement;
 pub mod reserved_addresses;
 pub mod resource;
 pub mod scale;

@@ -3,9 +3,6 @@
 use api::json::Value;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 
-/// Annotation of a workload: digests of the ConfigMaps and Secrets that the pods of its template have started with.
-pub(crate) const CONFIGURATION_DIGESTS: &str = "trireme.io/configuration-digests";
-
 /// Returns whether both templates create the same pods. Stored objects have the defaults of the server version
 /// that wrote them: a default missing in one of them makes no difference, so that an upgrade replaces no pods.
 pub(crate) fn same_template(a: &PodTemplateSpec, b: &PodTemplateSpec) -> bool {

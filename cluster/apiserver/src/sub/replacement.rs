@@ -6,16 +6,15 @@
 
 use std::time::Duration;
 
-use api::annotations::{REPLACE_BEFORE_EVICTION, REPLACEMENT_REQUESTED};
+use api::annotations::REPLACEMENT_REQUESTED;
 use api::json::Value;
-use api::value::{flag, get, has, int, items, text, texts};
+use api::replacement::{LONGEST_WAIT_S, exclusion, is_enabled};
+use api::value::{flag, get, has, int, items, text};
 use api::{Status, meta};
 use jiff::Timestamp;
 use registry::storage::View;
 use registry::write::Stored;
 
-/// Upper bound of the time limit, which is the Deployment's `progressDeadlineSeconds`. The controller has the same bound.
-const LONGEST_WAIT_S: i64 = 3600;
 /// Time limit while there is no replacement: a quota refuses it, or the controllers are of a release that ignores the mark.
 const CREATION_LIMIT: Duration = Duration::from_secs(30);
 /// Label that all pods of one ReplicaSet of a Deployment share.
@@ -106,29 +105,17 @@ fn replicas_of(view: &View, replica_set: &Value) -> Result<Vec<Value>, Status> {
     Ok(pods)
 }
 
-/// Returns the narrowest setting, or the problem with it.
-fn is_enabled(deployment: &Value, namespace: &Value, by_default: bool) -> Result<bool, String> {
-    for (kind, object) in [("Deployment", deployment), ("namespace", namespace)] {
-        if let Some(value) = object["metadata"]["annotations"][REPLACE_BEFORE_EVICTION].as_str() {
-            return value.parse().map_err(|_| {
-                format!("the annotation {REPLACE_BEFORE_EVICTION} of its {kind} must be true or false, not {value:?}")
-            });
-        }
-    }
-    Ok(by_default)
-}
-
 fn plan(snapshot: &Snapshot, now: Timestamp) -> Decision {
-    let Snapshot { pod, deployment, replica_set, replicas, .. } = snapshot;
-    if let Some(reason) = exclusion(snapshot) {
+    let Snapshot { pod, deployment, replica_set, replicas, claims } = snapshot;
+    if let Some(reason) = exclusion(deployment, pod, claims) {
         return Decision::EvictUnreplaced(reason);
     }
     let desired = usize::try_from(int(replica_set, "spec.replicas").unwrap_or(1)).unwrap_or(0);
     if desired == 0 {
         return Decision::Evict;
     }
-    let deadline = int(deployment, "spec.progressDeadlineSeconds").unwrap_or(LONGEST_WAIT_S);
-    let limit = api::duration::seconds(deadline.min(LONGEST_WAIT_S));
+    let deadline = int(deployment, "spec.progressDeadlineSeconds").unwrap_or(i64::MAX);
+    let limit = api::duration::seconds(deadline.min(LONGEST_WAIT_S.into()));
     let Some(requested) = requested_at(pod) else { return Decision::Request(limit) };
     if is_replaced(snapshot, desired, now) {
         return Decision::Evict;
@@ -146,25 +133,6 @@ fn plan(snapshot: &Snapshot, now: Timestamp) -> Decision {
         () => return Decision::Wait(limit - waited),
     };
     Decision::EvictUnreplaced(reason)
-}
-
-/// Returns the reason why no second copy of the pod may run.
-fn exclusion(Snapshot { pod, deployment, claims, .. }: &Snapshot) -> Option<String> {
-    if text(deployment, "spec.strategy.type") == "Recreate" {
-        return Some("its Deployment has the strategy Recreate".to_owned());
-    }
-    let surge = get(deployment, "spec.strategy.rollingUpdate.maxSurge");
-    if surge.as_i64() == Some(0) || *surge == "0%" {
-        return Some("its Deployment has maxSurge 0".to_owned());
-    }
-    let is_writable_disk = |volume: &Value| has(volume, "iscsi") && !flag(volume, "iscsi.readOnly");
-    if items(pod, "spec.volumes").iter().any(is_writable_disk) {
-        return Some("it writes to an iSCSI volume".to_owned());
-    }
-    claims.iter().find_map(|claim| {
-        let mode = texts(claim, "spec.accessModes").find(|mode| mode.starts_with("ReadWriteOnce"))?;
-        Some(format!("its claim {} is {mode}", meta::name(claim)))
-    })
 }
 
 /// Returns whether the ReplicaSet has all its replicas available without the pod. Each replacement is for the pod with the
@@ -305,27 +273,6 @@ mod tests {
             set(&mut snapshot.deployment, "spec.strategy", strategy);
             snapshot.claims.push(json!({"metadata": {"name": "data"}, "spec": {"accessModes": [mode]}}));
             assert!(shown(&snapshot, 0).contains(expected), "{expected}: {}", shown(&snapshot, 0));
-        }
-    }
-
-    #[test]
-    fn the_narrowest_setting_applies() {
-        let object = |value: Option<&str>| {
-            let mut object = json!({});
-            object["metadata"]["annotations"][REPLACE_BEFORE_EVICTION] = json!(value);
-            object
-        };
-        for (deployment, namespace, cluster, expected) in [
-            (None, None, false, Some(false)),
-            (None, None, true, Some(true)),
-            (None, Some("false"), true, Some(false)),
-            (None, Some("true"), false, Some(true)),
-            (Some("false"), Some("true"), true, Some(false)),
-            (Some("true"), Some("false"), false, Some(true)),
-            (Some("yes"), None, true, None),
-        ] {
-            let found = is_enabled(&object(deployment), &object(namespace), cluster);
-            assert_eq!(found.ok(), expected, "{deployment:?} {namespace:?} {cluster}");
         }
     }
 }

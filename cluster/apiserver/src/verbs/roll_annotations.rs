@@ -2,14 +2,13 @@
 //! replaced. Manifests do not have them, so `kubectl replace` would change the pod template, and roll the workload.
 
 use api::Resource;
+use api::annotations::{CONFIGURATION_DIGESTS, ROLLED_FOR};
 use api::json::Value;
 use api::value::{ensure, get};
 
 /// Paths of annotations, with the name of the one that is kept.
-const KEPT: [(&str, &str); 2] = [
-    ("metadata.annotations", "trireme.io/configuration-digests"),
-    ("spec.template.metadata.annotations", "trireme.io/rolled-for"),
-];
+const KEPT: [(&str, &str); 2] =
+    [("metadata.annotations", CONFIGURATION_DIGESTS), ("spec.template.metadata.annotations", ROLLED_FOR)];
 
 /// Copies the annotations from `old` to the body of a PUT that lacks them. A patch can remove them, as `kubectl rollout undo` does.
 pub(super) fn keep(resource: &Resource, old: &Value, new: &mut Value) {

@@ -20,7 +20,7 @@ pub(crate) const HASH_LABEL: &str = "pod-template-hash";
 /// Annotations of a Deployment that are not copied to its ReplicaSets.
 const EXCLUDED_ANNOTATIONS: [&str; 7] = [
     // `kubectl rollout undo` would bring back outdated digests, and with them a roll.
-    templates::CONFIGURATION_DIGESTS,
+    api::annotations::CONFIGURATION_DIGESTS,
     "kubectl.kubernetes.io/last-applied-configuration",
     REVISION,
     HISTORY,

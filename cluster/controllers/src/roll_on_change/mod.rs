@@ -18,8 +18,8 @@ use crate::{
     controller::{Controller, Keys, mapped_keys, run_controller},
     key_changes::on_key_change,
     objects::{annotation, api_in, name, namespace, uid},
-    templates::CONFIGURATION_DIGESTS,
 };
+use api::annotations::{CONFIGURATION_DIGESTS, ROLLED_FOR};
 use async_trait::async_trait;
 use client::{Cache, Cacheable, Change, EventType, ObjectKey, Recorder};
 use k8s_openapi::api::{
@@ -40,8 +40,6 @@ use sources::{KINDS, Source, Sources, revision_of};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
-/// Annotation of the pod template: the change that caused the last roll.
-const ROLLED_FOR: &str = "trireme.io/rolled-for";
 /// Field manager of both annotations, and component of the events.
 const MANAGER: &str = "roll-on-change-controller";
 /// Maximum number of sources of one workload: their digests have to fit into an annotation.

@@ -1,10 +1,11 @@
 //! Controllers and namespaces of pods, and their settings for evictions.
 
 use crate::state::{ClusterState, pod_info::PodInfo};
-use api::annotations::REPLACE_BEFORE_EVICTION;
+use api::replacement::{exclusion, is_enabled};
 use client::ObjectKey;
-use k8s_openapi::{api::core::v1::Volume, apimachinery::pkg::apis::meta::v1::OwnerReference};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::ResourceExt;
+use serde::Serialize;
 use serde_json::Value;
 use std::collections::HashMap;
 
@@ -38,24 +39,19 @@ impl Owners {
         let owners = self.of_pod(pod)["metadata"]["ownerReferences"].as_array().into_iter().flatten();
         let mut owners = owners.filter_map(|own| self.controllers.get(own["uid"].as_str()?));
         let Some(deployment) = owners.find(|own| own["kind"] == "Deployment") else { return false };
-        let mut scopes = [deployment].into_iter().chain(self.namespaces.get(pod.namespace()));
-        let setting = scopes.find_map(|own| own["metadata"]["annotations"][REPLACE_BEFORE_EVICTION].as_str());
-        let strategy = &deployment["spec"]["strategy"];
-        let surge = &strategy["rollingUpdate"]["maxSurge"];
-        let is_exclusive = |volume: &Volume| {
-            let key = volume
-                .persistent_volume_claim
-                .as_ref()
-                .map(|own| ObjectKey::new(pod.namespace(), &*own.claim_name));
-            let claim = key.and_then(|key| cluster.storage.claim(&key)?.spec.as_ref());
-            let mut modes = claim.into_iter().flat_map(|spec| spec.access_modes.iter().flatten());
-            modes.any(|mode| mode.starts_with("ReadWriteOnce"))
-                || volume.iscsi.as_ref().is_some_and(|disk| disk.read_only != Some(true))
-        };
-        setting.map_or(by_default, |value| value == "true")
-            && !(strategy["type"] == "Recreate" || surge == 0 || surge == "0%")
-            && !pod.spec().volumes.iter().flatten().any(is_exclusive)
+        let deployment = untyped(deployment);
+        let sources =
+            pod.spec().volumes.iter().flatten().filter_map(|own| own.persistent_volume_claim.as_ref());
+        let claims = sources
+            .filter_map(|own| cluster.storage.claim(&ObjectKey::new(pod.namespace(), &*own.claim_name)));
+        let claims: Vec<_> = claims.map(|claim| untyped(&**claim)).collect();
+        is_enabled(&deployment, &untyped(self.namespaces.get(pod.namespace())), by_default) == Ok(true)
+            && exclusion(&deployment, &untyped(&**pod.pod.shared()), &claims).is_none()
     }
+}
+
+fn untyped(object: impl Serialize) -> api::json::Value {
+    api::json::to_value(object).expect("an API object is JSON")
 }
 
 /// Returns the reference to a pod's controller.

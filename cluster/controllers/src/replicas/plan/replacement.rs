@@ -6,13 +6,11 @@ use crate::{
     objects::{annotation, remaining},
     pods::{is_available, is_ready, next_available},
 };
-use api::annotations::REPLACEMENT_REQUESTED;
+use api::{annotations::REPLACEMENT_REQUESTED, replacement::LONGEST_WAIT_S};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use std::{sync::Arc, time::Duration};
 
-/// Upper bound of the time for which an eviction waits. The API server has the same bound.
-const LONGEST_WAIT_S: i32 = 3600;
 /// Time for which a mark outlasts the wait, so that a client that retries gets the ordinary eviction, and no new wait.
 const MARK_MARGIN_S: i32 = 120;
 /// Time that a client has to repeat its eviction, with its own options, after the replacement is available. `kubectl drain`

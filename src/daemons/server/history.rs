@@ -17,10 +17,10 @@ const MAX_RETENTION: Duration = Duration::from_secs(3650 * 86_400);
 #[serde(rename_all = "camelCase")]
 #[command(next_help_heading = "History and undo")]
 pub(super) struct HistoryOptions {
-    /// Time for which changes and deleted objects are kept; 0s disables the history and deletes it [default: 7d].
+    /// Time for which changes and deleted objects are kept; 0s disables the history [default: 7d].
     #[arg(long, value_name = "DURATION")]
     history_retention: Option<String>,
-    /// Size limit of the history in bytes, at most a sixteenth of that of the store [default: 67108864].
+    /// Size limit of the history in bytes, at most a sixteenth of that of the store; 0 disables the history and deletes it [default: 67108864].
     #[arg(long, value_name = "BYTES")]
     history_max_bytes: Option<u64>,
 }

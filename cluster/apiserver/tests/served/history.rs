@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use test_support::wait;
 
 use crate::secrets::{files_containing, secret, wait_for_reencryption};
-use crate::support::{Client, Cluster, until};
+use crate::support::{Client, Cluster, loopback, until};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const VIEWS: &str = "/trireme/v1/namespaces";
@@ -157,6 +157,31 @@ async fn the_history_stays_within_its_size_and_age() {
     let (admin, path) = (cluster.admin(), format!("{VIEWS}/default/configmaps/a/history"));
     admin.post(MAPS, &json!({"metadata": {"name": "a"}})).await.expect(201);
     until(|| admin.get(&path), |response| response.body["items"] == json!([])).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_that_records_nothing_deletes_only_entries_beyond_its_size() {
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    let large = json!({"metadata": {"name": "large"}, "data": {"k": "x".repeat(10_000)}});
+    admin.post(MAPS, &large).await.expect(201);
+    admin.delete(&format!("{MAPS}/large")).await.expect(200);
+    admin.post(MAPS, &json!({"metadata": {"name": "small"}})).await.expect(201);
+    for (max_bytes, left) in [(8000, 1), (0, 0)] {
+        let dir = cluster.dir.path().join(format!("api-{max_bytes}"));
+        let mut config = apiserver::Config::new("s2", loopback(), "10.0.0.2:6443", dir, cluster.pki.clone());
+        config.history = apiserver::HistoryLimits { retention: std::time::Duration::ZERO, max_bytes };
+        let other = apiserver::start(config, cluster.store.clone()).await.unwrap();
+        let counts = async || {
+            let large = entries(&admin, "default/configmaps/large").await.len();
+            wait::check([large, entries(&admin, "default/configmaps/small").await.len()], |counts| {
+                *counts == [0, left]
+            })
+        };
+        wait::until_async("the history is trimmed", counts).await;
+        other.shutdown().await;
+    }
     cluster.stop().await;
 }
 

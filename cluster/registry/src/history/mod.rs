@@ -56,9 +56,9 @@ const FULL_STORE_PAUSE: Duration = Duration::from_secs(60);
 /// Limits of the history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HistoryLimits {
-    /// Lifetime of an entry. Zero disables the history.
+    /// Lifetime of new entries. Zero disables the history.
     pub retention: Duration,
-    /// Size of all entries. Zero disables the history.
+    /// Size of all entries. Zero disables the history, and deletes it.
     pub max_bytes: u64,
 }
 
@@ -233,7 +233,7 @@ impl History {
         Ok(())
     }
 
-    /// Trims the history at the start, and whenever this server has added enough to it. A disabled one is emptied.
+    /// Trims the history at the start, and whenever this server has added enough to it.
     pub async fn run(&self, store: &Store) {
         loop {
             let mut backoff = Backoff::new();
@@ -251,7 +251,7 @@ impl History {
 
     async fn trim(&self, store: &Store) -> Result<(), Status> {
         let view = store.fresh_view().await?;
-        let max_bytes = if self.limits.is_enabled() { self.limits.max_bytes / 8 * 7 } else { 0 };
+        let max_bytes = self.limits.max_bytes / 8 * 7;
         let excess = offload::run(view.count(PREFIX) * ENTRY_OVERHEAD, || {
             let all = entries::matching(&view, |_| true);
             let size = |entry: &Entry| (entry.0.key.len() + entry.0.size() + ENTRY_OVERHEAD) as u64;

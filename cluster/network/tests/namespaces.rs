@@ -4,6 +4,7 @@ mod add_ons;
 mod bgp;
 mod dns_process;
 mod encryption;
+mod endpoint_changes;
 mod external_ips;
 mod ipv6;
 mod lab;

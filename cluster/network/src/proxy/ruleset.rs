@@ -1,7 +1,7 @@
 //! The nftables table `trireme` of each family: its fixed chains, and the elements and balancing chains for a delta.
 //!
 //! ```text
-//! nat prerouting, output -> services:
+//! nat prerouting, output -> services, and once more if the packet is not translated:
 //!   to the cluster DNS                                          -> accept, before any port of the node;
 //!                                                                  dnat if it listens on another port than 53
 //!   (daddr . protocol . dport) in @restricted, with saddr not in @allowed-sources -> drop
@@ -172,9 +172,14 @@ fn service_rules(batch: &mut Batch, config: &RulesetConfig) {
     batch.add_rule("outside", &join([&key, &outside]));
     batch.add_rule("outside", &join([&E::is_local(FibSide::Destination), &any_key, &outside]));
 
-    for (name, number) in [("nat-prerouting", hook::PREROUTING), ("nat-output", hook::OUTPUT)] {
-        batch.add_chain(name, Some(Hook { kind: "nat", number, priority: -100 }));
-        batch.add_rule(name, &[E::Verdict(Verdict::Jump("services".into()))]);
+    // A transaction is atomic for each lookup, but not for a packet: its class or endpoint can go between two lookups. The kernel
+    // then passes the untranslated packet to the second chain, which sees the new rules.
+    for (suffix, priority) in [("", -100), ("-again", -99)] {
+        for (name, number) in [("nat-prerouting", hook::PREROUTING), ("nat-output", hook::OUTPUT)] {
+            let name = format!("{name}{suffix}");
+            batch.add_chain(&name, Some(Hook { kind: "nat", number, priority }));
+            batch.add_rule(&name, &[E::Verdict(Verdict::Jump("services".into()))]);
+        }
     }
 }
 

@@ -1,0 +1,49 @@
+//! New connections to a Service while its endpoints change.
+
+use std::io::ErrorKind;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use serde_json::json;
+use test_support::wait;
+
+use crate::lab::{Lab, eventually};
+use crate::{SERVICE, spec};
+
+const CHANGES: usize = 100;
+
+#[test]
+fn every_packet_gets_an_endpoint_while_the_endpoints_change() {
+    let lab = Lab::new(1);
+    let node = &lab.nodes[0].namespace;
+    let pods = ["a", "b"].map(|name| lab.nodes[0].pod(name, &[]));
+    let endpoints = pods.each_ref().map(|pod| (pod.ip, "n1"));
+    lab.api.service("web", spec(json!({})));
+    let set_endpoints = |count: usize| {
+        lab.api.endpoints("web", &endpoints[..count]);
+        eventually("the kernel has the endpoints", || {
+            wait::check(node.nft("list map ip trireme endpoints"), |map| {
+                map.matches("10.96.0.20 . udp").count() == count
+            })
+        });
+    };
+    set_endpoints(1);
+    // The packets are dropped after their translation. No flow is recorded, so each one is a new connection.
+    node.nft(
+        "table ip test { chain output { type filter hook output priority -50; \
+         ip daddr 10.96.0.20 counter drop comment \"missed\"; udp dport 8080 counter drop comment \"translated\"; }; }",
+    );
+    let (socket, is_done) = (node.udp_client(SERVICE), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_done.load(Relaxed) {
+                assert_eq!(socket.send(b"").map_err(|error| error.kind()), Err(ErrorKind::PermissionDenied));
+            }
+        });
+        let changes = scope.spawn(|| (0..CHANGES).for_each(|n| set_endpoints(2 - n % 2))).join();
+        is_done.store(true, Relaxed);
+        changes.unwrap();
+    });
+    let counters = node.nft("list table ip test");
+    let is_zero = |name: &str| counters.contains(&format!("packets 0 bytes 0 drop comment \"{name}\""));
+    assert!(is_zero("missed") && !is_zero("translated"), "{counters}");
+}

@@ -13,8 +13,9 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("trireme-test-support", &[]),
     ("trireme-features", &[]),
     ("trireme-https", &[]),
-    ("trireme-console", &["trireme-api", "trireme-client"]),
+    ("trireme-console", &["trireme-api", "trireme-client", "trireme-rules"]),
     ("trireme-client", &["trireme-api"]),
+    ("trireme-rules", &["trireme-api"]),
     ("trireme-corefile", &["trireme-api"]),
     ("trireme-grpc", &[]),
     ("trireme-observe", &["trireme-api"]),
@@ -37,18 +38,19 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ),
     ("trireme-backup", &["trireme-api", "trireme-client", "trireme-store"]),
     // Signs certificates and rotates keys.
-    ("trireme-controllers", &["trireme-api", "trireme-client", "trireme-pki"]),
+    ("trireme-controllers", &["trireme-api", "trireme-client", "trireme-rules", "trireme-pki"]),
     ("trireme-faults", &["trireme-client", "trireme-pki"]),
     ("trireme-cluster-chaos", &["trireme-faults", "trireme-test-support"]),
-    ("trireme-gateway", &["trireme-api", "trireme-client"]),
-    ("trireme-scheduler", &["trireme-api", "trireme-client"]),
+    ("trireme-gateway", &["trireme-api", "trireme-client", "trireme-rules"]),
+    ("trireme-scheduler", &["trireme-api", "trireme-client", "trireme-rules"]),
     ("trireme-runtime", &[]),
-    ("trireme-network", &["trireme-api", "trireme-client", "trireme-corefile"]),
+    ("trireme-network", &["trireme-api", "trireme-client", "trireme-rules", "trireme-corefile"]),
     (
         "trireme-agent",
         &[
             "trireme-api",
             "trireme-client",
+            "trireme-rules",
             "trireme-runtime",
             "trireme-network",
             "trireme-grpc",
@@ -64,8 +66,9 @@ const COMMON_CRATES: &[&str] = &["trireme-features", "trireme-https"];
 const TOP_LEVEL_CRATES: &[&str] =
     &["trireme", "chaos-tests", "chaos-controllers", "trireme-benches", "trireme-lint"];
 
-/// Crates that `api` must not import: it does no I/O and uses no async runtime or randomness.
-const BANNED_IN_API: &[&str] = &["tokio", "hyper", "rand", "rustix", "trireme-https", "reqwest", "openraft"];
+/// Crates that `api` and `rules` must not import: they do no I/O and use no async runtime or randomness.
+const BANNED_WITHOUT_IO: &[&str] =
+    &["tokio", "hyper", "rand", "rustix", "trireme-https", "reqwest", "openraft"];
 
 /// Crates that no dependency may pull in: second TLS backends, C++ code, and unsafe or unmaintained crates.
 const BANNED: &[&str] = &["aws-lc-sys", "aws-lc-rs", "openssl-sys", "native-tls", "rsa", "serde_yml", "im"];
@@ -126,11 +129,14 @@ fn crates_import_only_allowed_crates() {
 }
 
 #[test]
-fn the_api_crate_does_no_io() {
+fn the_api_and_rules_crates_do_no_io() {
     let dependencies = dependencies();
-    let api = &dependencies["trireme-api"];
-    let wrong: Vec<_> = api.iter().filter(|name| BANNED_IN_API.contains(&name.as_str())).collect();
-    assert!(wrong.is_empty(), "trireme-api imports {wrong:?}");
+    for package in ["trireme-api", "trireme-rules"] {
+        let imports = &dependencies[package];
+        let wrong: Vec<_> =
+            imports.iter().filter(|name| BANNED_WITHOUT_IO.contains(&name.as_str())).collect();
+        assert!(wrong.is_empty(), "{package} imports {wrong:?}");
+    }
 }
 
 #[test]

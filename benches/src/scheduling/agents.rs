@@ -72,7 +72,7 @@ impl Agents {
         let mut urls = self.urls.clone();
         urls.rotate_left(number % self.urls.len());
         let identity = Some((certificate.cert_pem, certificate.key_pem));
-        let has_slow_pings = self.count >= client::nodes::LARGE_CLUSTER_NODES;
+        let has_slow_pings = self.count >= rules::nodes::LARGE_CLUSTER_NODES;
         let endpoints =
             Endpoints { urls, ca_pem: self.pki.ca_pem(), identity, has_slow_pings, ..Endpoints::default() };
         let (client, servers) = client::connect_live(watch::channel(endpoints).1, Route::default())?;

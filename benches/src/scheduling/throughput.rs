@@ -161,7 +161,7 @@ impl Run<'_> {
             anyhow::Ok([cpu_seconds(&pids)?, revision, events, written_bytes(pids[0])? as f64])
         };
         let duration = Duration::try_from_secs_f64(self.args.steady_seconds).context("--steady-seconds")?;
-        tokio::time::sleep(duration.min(client::nodes::LEASE_INTERVAL)).await;
+        tokio::time::sleep(duration.min(rules::nodes::LEASE_INTERVAL)).await;
         let (before, began) = (totals().await?, Instant::now());
         tokio::time::sleep(duration).await;
         let (after, seconds) = (totals().await?, began.elapsed().as_secs_f64());

@@ -5,7 +5,7 @@ use api::kinds::custom_resource_definition::FINALIZER;
 use api::status::Cause;
 use api::value::{items, set};
 use api::{Status, meta};
-use client::fencing::UNREACHABLE;
+use rules::fencing::UNREACHABLE;
 
 use super::store::{Store, Target};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use api::Status;
 use api::json::Value;
 use async_trait::async_trait;
-use client::nodes::PROBE_TIMEOUT;
+use client::machine_probe::PROBE_TIMEOUT;
 use controllers::Environment;
 use http::Method;
 use pki::Pki;

@@ -4,7 +4,7 @@ use api::delete::DeleteOptions;
 use api::json::{Value, json};
 use api::meta;
 use api::value::{items, set};
-use client::fencing::UNREACHABLE;
+use rules::fencing::UNREACHABLE;
 
 use super::plan::{Kind, Plan};
 use super::world::node_name;

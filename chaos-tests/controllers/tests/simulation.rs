@@ -14,6 +14,7 @@ const INPUTS: &[&str] = &[
     "cluster/client/src",
     "cluster/controllers/src",
     "cluster/pki/src",
+    "cluster/rules/src",
     "chaos-tests/controllers",
     "chaos-tests/controllers/tests",
     "chaos-tests/sim/entropy.rs",

@@ -23,11 +23,8 @@
 //! - `elector.rs` leader election over a Lease; `lease_duration.rs` longer Leases for slow holders;
 //!   `fenced_client.rs` the client of a leader
 //! - `unaggregated_client.rs` the client for resources behind an APIService
-//! - `recorder.rs` Events; `placement.rs` node affinity, taints and tolerations; `volumes.rs` binding of claims to
-//!   volumes
-//! - `resource_claims.rs` ResourceClaims of pods, and taints of devices
-//! - `nodes.rs` agents of nodes: addresses, probes of their machines
-//! - `fencing.rs` pods that must not run twice, and how long they stay on an unreachable node
+//! - `recorder.rs` Events
+//! - `machine_probe.rs` probes of the machines of nodes
 
 mod cache;
 mod changes;
@@ -39,22 +36,18 @@ mod disk;
 mod elector;
 mod entry;
 mod fenced_client;
-pub mod fencing;
 mod lease_duration;
 mod lenient;
+pub mod machine_probe;
 pub mod newer_kinds;
-pub mod nodes;
 mod object;
-pub mod placement;
 mod queue;
 mod recorder;
 mod reflector;
-pub mod resource_claims;
 mod store;
 mod stream;
 mod transport;
 mod unaggregated_client;
-pub mod volumes;
 
 pub use cache::{Cache, CacheBuilder};
 pub use changes::{Change, Changes};

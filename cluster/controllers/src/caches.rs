@@ -11,10 +11,7 @@ use crate::{
 use client::newer_kinds::{
     ClusterTrustBundle, DeviceTaintRule, PodCertificateRequest, StorageVersionMigration,
 };
-use client::{
-    Cache, CacheBuilder, Cacheable, resource_claims,
-    volumes::{claim_ref, claims_of, class_of_claim, is_bound},
-};
+use client::{Cache, CacheBuilder, Cacheable};
 use k8s_openapi::api::{
     admissionregistration::v1::ValidatingAdmissionPolicy,
     apps::v1::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet},
@@ -35,6 +32,10 @@ use k8s_openapi::api::{
     storage::v1::{CSIDriver, CSINode, StorageClass, VolumeAttachment, VolumeAttributesClass},
 };
 use kube::{Api, api::DynamicObject};
+use rules::{
+    resource_claims,
+    volumes::{claim_ref, claims_of, class_of_claim, is_bound},
+};
 use std::time::Duration;
 
 /// Index of pods with the finalizer of a Job by `NAMESPACE/JOB`.

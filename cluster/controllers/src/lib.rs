@@ -258,7 +258,8 @@ pub fn names() -> impl Iterator<Item = &'static str> {
 ///
 /// Boxed, so that its code is generated in this crate and not in each caller's.
 pub fn run(client: kube::Client, options: Options, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
-    let machine_answers: MachineProbe = Arc::new(|address| Box::pin(client::nodes::machine_answers(address)));
+    let machine_answers: MachineProbe =
+        Arc::new(|address| Box::pin(client::machine_probe::machine_answers(address)));
     run_in(Environment { only: None, machine_answers }, client, options, shutdown)
 }
 

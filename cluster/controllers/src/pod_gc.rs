@@ -12,7 +12,7 @@ use crate::{
     sabotage::{self, Sabotage},
 };
 use async_trait::async_trait;
-use client::{ObjectKey, placement::taints};
+use client::ObjectKey;
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::{
@@ -20,6 +20,7 @@ use kube::{
     api::{Patch, PatchParams},
 };
 use parking_lot::Mutex;
+use rules::placement::taints;
 use serde_json::json;
 use std::{collections::HashMap, sync::Arc, time::Duration};
 use tokio::time::Instant;

@@ -23,7 +23,7 @@ impl Reserved {
         frontends.extend(published.servers.iter().map(|server| tcp(server.ip(), server.port())));
         let mut node_addresses = BTreeSet::new();
         for node in nodes {
-            let agent = client::nodes::agent_address(node);
+            let agent = rules::nodes::agent_address(node);
             let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
             for address in addresses.filter_map(|entry| entry.address.parse().ok()) {
                 node_addresses.insert(address);

@@ -8,8 +8,8 @@ use crate::{
     resources::Resource,
     state::columns::NodeId,
 };
-use client::placement::{taints, untolerated};
 use kube::ResourceExt;
+use rules::placement::{taints, untolerated};
 use std::collections::BTreeMap;
 
 /// Nodes that the advice names, shared among the reasons. An event has at most 1 KiB.

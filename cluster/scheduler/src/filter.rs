@@ -16,7 +16,7 @@ use crate::{
     reason::Reason,
     state::{columns::NodeId, pod_info::PodInfo},
 };
-use client::resource_claims::entries;
+use rules::resource_claims::entries;
 use std::mem::discriminant;
 
 /// A pod's requirements, computed once for all nodes.

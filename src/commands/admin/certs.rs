@@ -258,7 +258,7 @@ async fn rotate(options: &Rotate) -> Result<()> {
         }
         _ => {}
     }
-    let kubelets = format!("/api/v1/nodes?limit=1&labelSelector={}", client::nodes::KUBELET_LABEL);
+    let kubelets = format!("/api/v1/nodes?limit=1&labelSelector={}", rules::nodes::KUBELET_LABEL);
     let kubelets: Value = client.request(request("GET", &kubelets, None)?).await.map_err(api_error)?;
     if !kubelets["items"][0].is_null() {
         eprintln!(

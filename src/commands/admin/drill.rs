@@ -259,7 +259,7 @@ impl Drill<'_> {
         self.stop.wait(self.options.pause);
         self.stop.retry(RESPONSE_TIMEOUT, || self.check_servers())?;
         let heartbeats = self.stop.retry(CHECK_TIMEOUT, || health::heartbeats(&self.api))?;
-        let limit = RESPONSE_TIMEOUT + client::nodes::LEASE_INTERVAL.as_secs_f64();
+        let limit = RESPONSE_TIMEOUT + rules::nodes::LEASE_INTERVAL.as_secs_f64();
         self.stop.retry(limit, || health::heartbeats_since(&self.api, &heartbeats))?;
         let later = self.stop.retry(CHECK_TIMEOUT, || State::read(&self.api))?;
         let mut problems = Vec::new();

@@ -7,8 +7,8 @@ use agent::contact::neighbours::MONITOR_GRACE;
 use api::json::{Value, json};
 use api::meta;
 use api::value::{ensure, get, set};
-use client::fencing::{FENCES, fences};
 use k8s_openapi::api::core::v1::Node;
+use rules::fencing::{FENCES, fences};
 use tokio::sync::watch;
 
 use crate::api::{Author, Store, condition};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use api::meta;
 use api::value::items;
-use client::fencing::FENCES;
+use rules::fencing::FENCES;
 
 use super::{EARLY_REPLACEMENT, SILENT_GRACE, Tick};
 use crate::api::condition;

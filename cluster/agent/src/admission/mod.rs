@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::quantity::Quantity;
-use client::placement;
 use k8s_openapi::api::core::v1::{Node, Pod, Taint};
+use rules::placement;
 
 use crate::pod::{qos, spec, total};
 use crate::pressure::Pressures;

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use client::fencing::{must_run_once, unreachable_toleration};
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
+use rules::fencing::{must_run_once, unreachable_toleration};
 
 use super::sabotage::{self, Sabotage};
 use crate::pod::spec;

@@ -21,8 +21,8 @@ mod transport;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::fencing::announced_grace;
 use k8s_openapi::api::core::v1::Node;
+use rules::fencing::announced_grace;
 use tokio::sync::watch;
 use tokio::time::Instant;
 

@@ -145,7 +145,7 @@ impl client::Detour for Neighbours {
 /// Address of a node's agent, and whether the node is ready; `None` without an internal address. The silence of a
 /// kubelet would look like isolation, so it is no neighbour.
 fn neighbour(node: &Node) -> Option<Neighbour> {
-    let address = client::nodes::agent_address(node).filter(|_| client::nodes::has_agent(node))?;
+    let address = rules::nodes::agent_address(node).filter(|_| rules::nodes::has_agent(node))?;
     let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
     let is_ready = !taints.iter().any(|taint| NOT_READY.contains(&taint.key.as_str()));
     Some(Neighbour { address, is_ready })

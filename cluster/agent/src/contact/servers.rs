@@ -3,11 +3,11 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::{IpAddr, SocketAddr};
 
-use client::nodes::LARGE_CLUSTER_NODES;
 use client::{Cache, Endpoints};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use rules::nodes::LARGE_CLUSTER_NODES;
 use tokio::sync::watch;
 
 /// Keeps the client's server list in step with the published endpoints, followed by the servers of `join` as a last

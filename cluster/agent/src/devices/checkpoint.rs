@@ -7,9 +7,9 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use client::resource_claims::is_request;
 use k8s_openapi::api::core::v1::{Container, ContainerExtendedResourceRequest, ResourceClaim};
 use parking_lot::Mutex;
+use rules::resource_claims::is_request;
 use serde::{Deserialize, Serialize};
 
 use super::messages::{Claim, ContainerAllocateResponse, PreparedDevice};

@@ -59,7 +59,7 @@ impl Fencing {
             self.fenced_pods.inc();
             // The servers count the grace period from `due`, also if this agent was not running then.
             let grace =
-                client::fencing::grace_period(&state.pod).as_secs().saturating_sub(due.elapsed().as_secs());
+                rules::fencing::grace_period(&state.pod).as_secs().saturating_sub(due.elapsed().as_secs());
             worker.send(Input::Fenced { grace_s: grace.clamp(1, spec::MAX_SECONDS as u64) as i64 });
         }
         next

@@ -4,8 +4,8 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::fencing::{must_run_once, stop_duration};
 use parking_lot::Mutex;
+use rules::fencing::{must_run_once, stop_duration};
 
 use crate::pod::input::Input;
 use crate::pod::spec;

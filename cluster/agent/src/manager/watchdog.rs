@@ -53,7 +53,7 @@ impl Watchdog {
     fn kill_overdue(&self, isolated_for: Duration) {
         for pod in self.fencing.workers.all().iter().map(|worker| worker.pod()) {
             let deadline = |limit: Duration| {
-                limit.saturating_add(client::fencing::stop_duration(&pod)).saturating_add(MARGIN)
+                limit.saturating_add(rules::fencing::stop_duration(&pod)).saturating_add(MARGIN)
             };
             let is_overdue = self.fencing.limit(&pod).is_some_and(|limit| isolated_for >= deadline(limit));
             if is_overdue && self.runtime.kill_running_sandbox(spec::uid(&pod)) {

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use client::fencing::must_run_once;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta};
 use kube::api::{ListParams, Patch, PatchParams, PostParams};
 use kube::{Api, ResourceExt};
+use rules::fencing::must_run_once;
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -107,7 +107,7 @@ impl NameClaim {
         let lease = leases.get_opt(&name).await?;
         let node = Api::<Node>::all(self.client.clone()).get_opt(&name).await?;
         // Kubelets and earlier releases do not annotate the Lease.
-        let registered = || client::nodes::agent_address(node.as_ref()?).map(|agent| agent.ip());
+        let registered = || rules::nodes::agent_address(node.as_ref()?).map(|agent| agent.ip());
         let other = lease.as_ref().and_then(holder).or_else(registered);
         if let Some(address) = other.filter(|other| *other != self.address) {
             if let Some(lease) = &lease

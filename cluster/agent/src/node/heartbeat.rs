@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use api::meta::HEARTBEAT_ONLY_HEADER;
 use client::Servers;
-use client::nodes::LEASE_INTERVAL;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, OwnerReference};
 use kube::api::{Patch, PatchParams};
+use rules::nodes::LEASE_INTERVAL;
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};

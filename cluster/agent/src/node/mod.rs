@@ -17,11 +17,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::Cache;
-use client::fencing::FENCES;
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::{Api, ResourceExt};
+use rules::fencing::FENCES;
 use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::Instant;

@@ -95,7 +95,7 @@ fn phase_of(state: &PodState, previous: &PodStatus) -> (String, Option<String>, 
     let runs = state.containers.iter().any(|c| c.run.is_active());
     // The devices of a pod that has ended are given to others: they must be unprepared before.
     let is_cleaned_up = matches!(state.stage, Stage::Finished | Stage::Purging | Stage::Gone);
-    let holds_devices = !is_cleaned_up && !client::resource_claims::entries(&state.pod).is_empty();
+    let holds_devices = !is_cleaned_up && !rules::resource_claims::entries(&state.pod).is_empty();
     let unchanged = || (previous.phase.clone().unwrap_or_else(|| "Pending".to_owned()), None, None);
     if let Some(failure) = state.failure.as_ref().filter(|_| !runs && !holds_devices) {
         return ("Failed".to_owned(), Some(failure.reason.clone()), Some(failure.message.clone()));

@@ -42,7 +42,7 @@ impl Relay {
     /// Responds whether the machine of another node answers.
     pub async fn probe(&self, node: &str) -> Response<Body> {
         match self.neighbours.address(node) {
-            Some(address) => json(&client::nodes::machine_answers(address).await),
+            Some(address) => json(&client::machine_probe::machine_answers(address).await),
             None => text(StatusCode::NOT_FOUND, "no other agent has this node name"),
         }
     }

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use api::annotations::{DATA_REQUESTED, DATA_RESTORED, RESTORE_DATA};
-use client::volumes::{claim_of, claim_ref, fits_node, is_bound, is_made_for, volume_name};
 use k8s_openapi::api::core::v1::{
     CSIPersistentVolumeSource, Node, PersistentVolume, PersistentVolumeClaim, Pod, Volume,
 };
 use kube::Api;
+use rules::volumes::{claim_of, claim_ref, fits_node, is_bound, is_made_for, volume_name};
 
 use super::iscsi::IscsiVolume;
 use super::layout::Layout;
@@ -118,7 +118,7 @@ pub async fn resolve(
     let backing = backing(&found, &claim)?;
     let (read_only, is_exclusive) =
         (used_read_only || is_read_only(&backing), !own && is_exclusive(&claim, &backing));
-    let is_node_local = client::fencing::is_node_local(&found, node);
+    let is_node_local = rules::fencing::is_node_local(&found, node);
     Ok(Some(ClaimedVolume {
         name: volume_name(&claim).to_owned(),
         backing,

@@ -3,10 +3,10 @@
 //! The driver's controller expands the storage and marks the claim (`status.allocatedResourceStatuses`) as pending on
 //! the node. The node reports its result there, like the kubelet.
 
-use client::volumes::storage;
 use grpc::{Code, RpcError};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimStatus};
+use rules::volumes::storage;
 use serde_json::{Value, json};
 
 /// Annotation of a claim: the node has nothing to do.

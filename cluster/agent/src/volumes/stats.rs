@@ -12,9 +12,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use client::volumes::claim_of;
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use parking_lot::Mutex;
+use rules::volumes::claim_of;
 use runtime::tree_usage;
 use rustix::fs::statvfs;
 

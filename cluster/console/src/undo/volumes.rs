@@ -7,7 +7,7 @@ use api::annotations::{DATA_REQUESTED, DATA_RESTORED, RESTORE_DATA};
 use api::json::{Value, json};
 use api::meta;
 use api::value::{ensure, items, text};
-use client::volumes::PROVISIONED_BY;
+use rules::volumes::PROVISIONED_BY;
 
 use super::cluster::{Cluster, ObjectName, POLL_INTERVAL};
 use super::prepare::prepare;

@@ -61,10 +61,10 @@ fn unbound(objects: &Objects, claim: &Object) -> Result<Option<Answer>> {
         );
     }
     let Lookup::Found(class) = class else { return Ok(None) };
-    let has_node = claim["metadata"]["annotations"][client::volumes::SELECTED_NODE].is_string();
+    let has_node = claim["metadata"]["annotations"][rules::volumes::SELECTED_NODE].is_string();
     match text(&class["provisioner"]) {
         _ if class["volumeBindingMode"] == "WaitForFirstConsumer" && !has_node => Ok(None),
-        client::volumes::NO_PROVISIONER => held_up(
+        rules::volumes::NO_PROVISIONER => held_up(
             format!("no PersistentVolume of the class {name} matches it"),
             "Create one: kubectl get pv",
         ),

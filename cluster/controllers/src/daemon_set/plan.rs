@@ -11,7 +11,6 @@ use crate::{
         replacement_backoff,
     },
 };
-use client::placement::{selects_node, taints, untolerated};
 use jiff::Timestamp;
 use k8s_openapi::{
     api::{
@@ -23,6 +22,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::util::intstr::IntOrString,
 };
+use rules::placement::{selects_node, taints, untolerated};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,

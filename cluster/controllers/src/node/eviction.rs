@@ -12,10 +12,7 @@ use crate::{
     sabotage::{self, Sabotage},
 };
 use async_trait::async_trait;
-use client::{
-    EventType, ObjectKey, Recorder,
-    placement::{taints, tolerates},
-};
+use client::{EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 use kube::{
@@ -23,6 +20,7 @@ use kube::{
     api::{Patch, PatchParams},
 };
 use parking_lot::Mutex;
+use rules::placement::{taints, tolerates};
 use std::{collections::HashMap, time::Duration};
 use tokio::time::Instant;
 

@@ -6,12 +6,12 @@
 
 use super::options::{NodeMonitoring, SILENT_GRACE};
 use crate::sabotage::{self, Sabotage};
-use client::{
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use rules::{
     fencing::{stop_duration, unreachable_toleration},
     nodes::has_agent,
 };
-use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Node, Pod};
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 

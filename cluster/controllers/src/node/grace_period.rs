@@ -2,8 +2,8 @@
 //! before the cluster replaces them, so it must know a grace period that is longer than the default.
 
 use super::options::{NodeMonitoring, SILENT_GRACE};
-use client::fencing::GRACE_PERIOD;
 use k8s_openapi::api::core::v1::Node;
+use rules::fencing::GRACE_PERIOD;
 use serde_json::{Value, json};
 
 /// Returns the patch that brings the node's annotation up to date; `None` if it is.

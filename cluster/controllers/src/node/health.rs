@@ -6,9 +6,9 @@ use super::{
     zones::Eviction,
 };
 use crate::objects::time;
-use client::placement::taints;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
+use rules::placement::taints;
 use std::time::Duration;
 
 /// Conditions that become Unknown when the node sends no heartbeats.

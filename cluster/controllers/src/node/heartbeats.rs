@@ -3,16 +3,16 @@
 
 use crate::{caches::Caches, objects::name};
 use bytes::Bytes;
-use client::{
-    Change,
-    fencing::UNREACHABLE,
-    nodes::{LEASE_INTERVAL, has_agent},
-    placement::taints,
-};
+use client::Change;
 use futures::{StreamExt, future::OptionFuture};
 use jiff::Timestamp;
 use k8s_openapi::api::{coordination::v1::Lease, core::v1::Node};
 use parking_lot::Mutex;
+use rules::{
+    fencing::UNREACHABLE,
+    nodes::{LEASE_INTERVAL, has_agent},
+    placement::taints,
+};
 use std::{
     collections::{HashMap, VecDeque},
     sync::Arc,

@@ -8,15 +8,13 @@ use crate::{
     objects::annotation,
 };
 use async_trait::async_trait;
-use client::{
-    ObjectKey,
-    nodes::{KUBELET_LABEL, has_kubelet},
-};
+use client::ObjectKey;
 use k8s_openapi::api::core::v1::Node;
 use kube::{
     Api, ResourceExt,
     api::{Patch, PatchParams},
 };
+use rules::nodes::{KUBELET_LABEL, has_kubelet};
 use serde_json::json;
 use std::time::Duration;
 

@@ -23,12 +23,7 @@ use crate::{
     sabotage::{self, Sabotage},
 };
 use async_trait::async_trait;
-use client::{
-    EventType, ObjectKey, Recorder,
-    fencing::{FENCES, announced_grace, fences, is_node_local, must_run_once},
-    nodes::has_agent,
-    volumes::{claims_of, volume_name},
-};
+use client::{EventType, ObjectKey, Recorder};
 use futures::{
     StreamExt,
     channel::mpsc::{UnboundedSender, unbounded},
@@ -40,6 +35,11 @@ use kube::{
     api::{DeleteParams, Patch, PatchParams},
 };
 use parking_lot::Mutex;
+use rules::{
+    fencing::{FENCES, announced_grace, fences, is_node_local, must_run_once},
+    nodes::has_agent,
+    volumes::{claims_of, volume_name},
+};
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 

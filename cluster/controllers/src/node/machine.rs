@@ -9,15 +9,14 @@ use crate::{
     objects::name,
     sabotage::{self, Sabotage},
 };
-use client::{
-    ObjectKey,
-    nodes::{PROBE_TIMEOUT, agent_address, has_agent},
-};
+use client::ObjectKey;
+use client::machine_probe::PROBE_TIMEOUT;
 use futures::{
     FutureExt, StreamExt, channel::mpsc::UnboundedSender, future::BoxFuture, stream::FuturesUnordered,
 };
 use k8s_openapi::api::core::v1::Node;
 use parking_lot::Mutex;
+use rules::nodes::{agent_address, has_agent};
 use std::{collections::HashMap, net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{sync::Semaphore, time::Instant};
 

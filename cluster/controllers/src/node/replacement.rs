@@ -10,8 +10,8 @@ use crate::{
     pods::{is_active, is_deleting},
     sabotage::{self, Sabotage},
 };
-use client::fencing::unreachable_toleration;
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
+use rules::fencing::unreachable_toleration;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -57,7 +57,7 @@ pub(super) fn classify(pod: &Pod, related: &Related<'_>) -> Class {
             || volume.iscsi.is_some()
     });
     let is_replica =
-        related.template.is_some_and(|template| !client::fencing::tolerates_unreachable(template));
+        related.template.is_some_and(|template| !rules::fencing::tolerates_unreachable(template));
     let has_default = unreachable_toleration(pod).is_some_and(|toleration| toleration <= DEFAULT_TOLERATION);
     if is_replica && has_default && !has_persistent_volume { Class::Interchangeable } else { Class::Other }
 }
@@ -122,7 +122,7 @@ mod tests {
     use super::Class::{Interchangeable, Other, Pinned, RunsOnce};
     use super::*;
     use crate::testing::{START, object};
-    use client::fencing::UNREACHABLE;
+    use rules::fencing::UNREACHABLE;
     use serde_json::{Value, json};
 
     fn spec(toleration: Option<u32>, volumes: Value) -> Value {

@@ -2,9 +2,9 @@
 
 use super::zones::Eviction;
 use crate::objects::time;
-use client::{fencing::UNREACHABLE, placement::taints};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Taint};
+use rules::{fencing::UNREACHABLE, placement::taints};
 
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
 const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";

@@ -10,17 +10,15 @@ use crate::{
     pods::{is_active, node_name},
 };
 use async_trait::async_trait;
-use client::{
-    Cache, Cacheable, EventType, ObjectKey, Recorder,
-    resource_claims::{
-        MAX_CONSUMERS, allocation, check_owner, claim_name, consumers, entries, is_reserved_for, reserve,
-    },
-};
+use client::{Cache, Cacheable, EventType, ObjectKey, Recorder};
 use k8s_openapi::api::{
     core::v1::{Pod, PodResourceClaim},
     resource::v1::{ResourceClaim, ResourceClaimTemplate},
 };
 use kube::api::{ObjectMeta, Patch, PatchParams, PostParams};
+use rules::resource_claims::{
+    MAX_CONSUMERS, allocation, check_owner, claim_name, consumers, entries, is_reserved_for, reserve,
+};
 use serde_json::json;
 use std::time::Duration;
 

@@ -12,15 +12,13 @@ use crate::{
 };
 use api::extended_resources;
 use async_trait::async_trait;
-use client::{
-    ObjectKey,
-    resource_claims::{FINALIZER, allocation, claim_names, consumers, has_finalizer},
-};
+use client::ObjectKey;
 use k8s_openapi::api::{
     core::v1::Pod,
     resource::v1::{ResourceClaim, ResourceClaimStatus},
 };
 use kube::api::{Api, PostParams};
+use rules::resource_claims::{FINALIZER, allocation, claim_names, consumers, has_finalizer};
 use std::time::Duration;
 
 pub(super) async fn run(context: ControllerContext) {

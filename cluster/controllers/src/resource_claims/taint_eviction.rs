@@ -13,7 +13,6 @@ use async_trait::async_trait;
 use client::{
     EventType, ObjectKey, Recorder,
     newer_kinds::{DeviceTaintRule, DeviceTaintRuleSpec},
-    resource_claims::{allocated_devices, consumers, tolerates},
 };
 use jiff::Timestamp;
 use k8s_openapi::api::{
@@ -21,6 +20,7 @@ use k8s_openapi::api::{
     resource::v1::{DeviceRequestAllocationResult, DeviceTaint, ResourceClaim, ResourceSlice},
 };
 use parking_lot::Mutex;
+use rules::resource_claims::{allocated_devices, consumers, tolerates};
 use std::{
     collections::{BTreeSet, HashMap},
     sync::Arc,

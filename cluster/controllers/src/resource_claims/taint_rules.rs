@@ -8,9 +8,10 @@ use crate::{
     objects::{set_condition, update_status},
 };
 use async_trait::async_trait;
-use client::{ObjectKey, newer_kinds::DeviceTaintRule, resource_claims::allocated_devices};
+use client::{ObjectKey, newer_kinds::DeviceTaintRule};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
+use rules::resource_claims::allocated_devices;
 use std::{collections::BTreeSet, time::Duration};
 
 const CONDITION: &str = "EvictionInProgress";

@@ -12,16 +12,14 @@ use crate::{
     objects::{api_in, name, namespace, uid},
 };
 use async_trait::async_trait;
-use client::{
-    ObjectKey, Recorder,
-    volumes::{
-        BIND_COMPLETED, BOUND_BY_CONTROLLER, annotate, bind_volume, claim_ref, class_of_volume, is_bound,
-        volume_name,
-    },
-};
+use client::{ObjectKey, Recorder};
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim};
 use kube::{Api, api::PostParams};
 use parking_lot::Mutex;
+use rules::volumes::{
+    BIND_COMPLETED, BOUND_BY_CONTROLLER, annotate, bind_volume, claim_ref, class_of_volume, is_bound,
+    volume_name,
+};
 use std::{collections::HashMap, time::Duration};
 
 const PROVISIONER_ANNOTATIONS: [&str; 2] =

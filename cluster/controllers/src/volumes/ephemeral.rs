@@ -9,12 +9,10 @@ use crate::{
     pods::is_deleting,
 };
 use async_trait::async_trait;
-use client::{
-    EventType, ObjectKey, Recorder,
-    volumes::{claim_of, is_made_for},
-};
+use client::{EventType, ObjectKey, Recorder};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::api::{Api, ObjectMeta, PostParams};
+use rules::volumes::{claim_of, is_made_for};
 use std::time::Duration;
 
 pub(crate) async fn run(context: ControllerContext) {

@@ -11,15 +11,13 @@ use crate::{
     selection::Selection,
 };
 use async_trait::async_trait;
-use client::{
-    ObjectKey,
-    volumes::{claim_of, claims_of, is_made_for},
-};
+use client::ObjectKey;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::{
     Api,
     api::{ListParams, ObjectMeta, PostParams},
 };
+use rules::volumes::{claim_of, claims_of, is_made_for};
 use std::time::Duration;
 
 const CLAIM_FINALIZER: &str = "kubernetes.io/pvc-protection";

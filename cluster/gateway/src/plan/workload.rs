@@ -209,7 +209,8 @@ impl Workload {
             }],
         });
         // Kubelets do not have the image.
-        let terms = json!([{"matchExpressions": [{"key": client::nodes::KUBELET_LABEL, "operator": "DoesNotExist"}]}]);
+        let terms =
+            json!([{"matchExpressions": [{"key": rules::nodes::KUBELET_LABEL, "operator": "DoesNotExist"}]}]);
         pod["affinity"]["nodeAffinity"] =
             json!({"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}});
         if self.is_critical {

@@ -6,8 +6,8 @@ use super::{
     request::{Consumption, Request},
 };
 use api::{quantity::Quantity, quota::MAX_CLAIMED_DEVICES};
-use client::resource_claims::is_request;
 use k8s_openapi::api::resource::v1::{DeviceAttribute, DeviceConstraint};
+use rules::resource_claims::is_request;
 use std::ptr;
 
 /// Maximum number of devices that are allocated for one pod: limits the depth of the recursion.

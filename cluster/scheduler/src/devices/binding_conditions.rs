@@ -1,12 +1,10 @@
 //! Binding conditions: a pod is bound only when the drivers report that its devices are ready, for example attached.
 
 use super::DeviceObjects;
-use client::{
-    ObjectKey,
-    resource_claims::{allocated_devices, allocation, claim_names},
-};
+use client::ObjectKey;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{core::v1::Pod, resource::v1::ResourceClaim};
+use rules::resource_claims::{allocated_devices, allocation, claim_names};
 
 /// Time after which devices that are not ready are deallocated.
 const TIMEOUT: SignedDuration = SignedDuration::from_mins(10);

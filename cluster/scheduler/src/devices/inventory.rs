@@ -4,8 +4,6 @@ use api::{cel::DeviceVariable, extended_resources::CLASS_PREFIX};
 use client::{
     ObjectKey,
     newer_kinds::{DeviceTaintRule, DeviceTaintRuleSpec},
-    placement::matches_term,
-    resource_claims::{allocated_devices, tolerates},
 };
 use k8s_openapi::api::{
     core::v1::{Node, NodeSelector},
@@ -13,6 +11,10 @@ use k8s_openapi::api::{
         Device, DeviceClass, DeviceRequestAllocationResult, DeviceTaint, ResourceClaim, ResourceSlice,
         ResourceSliceSpec,
     },
+};
+use rules::{
+    placement::matches_term,
+    resource_claims::{allocated_devices, tolerates},
 };
 use std::{
     cmp::Reverse,

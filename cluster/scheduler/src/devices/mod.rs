@@ -19,12 +19,7 @@ pub(crate) use inventory::DeviceObjects;
 use crate::reason::DeviceProblem;
 use allocator::Candidate;
 use budget::Budget;
-use client::{
-    ObjectKey,
-    resource_claims::{
-        MAX_CONSUMERS, allocation, check_owner, claim_name, consumers, entries, is_reserved_for, reserve,
-    },
-};
+use client::ObjectKey;
 use extended::ClassResources;
 use inventory::{Pool, selects};
 use k8s_openapi::api::{
@@ -32,6 +27,9 @@ use k8s_openapi::api::{
     resource::v1::ResourceClaim,
 };
 use request::Request;
+use rules::resource_claims::{
+    MAX_CONSUMERS, allocation, check_owner, claim_name, consumers, entries, is_reserved_for, reserve,
+};
 use std::{
     cell::OnceCell,
     collections::{BTreeSet, HashMap},

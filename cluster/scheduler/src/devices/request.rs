@@ -6,10 +6,11 @@ use api::{
     cel::DeviceSelector,
     quantity::{Format, Quantity},
 };
-use client::{ObjectKey, resource_claims::tolerates};
+use client::ObjectKey;
 use k8s_openapi::api::resource::v1::{
     DeviceCapacity, DeviceClass, DeviceRequest, DeviceSubRequest, ExactDeviceRequest, ResourceClaim,
 };
+use rules::resource_claims::tolerates;
 use std::{collections::BTreeMap, sync::Arc};
 
 /// Work to compile a selector, for the [`Budget`].

@@ -1,7 +1,6 @@
 //! `status.allocation` of a claim, from the devices that were chosen for it.
 
 use super::allocator::Candidate;
-use client::resource_claims::is_request;
 use k8s_openapi::api::{
     core::v1::{NodeSelector, NodeSelectorRequirement, NodeSelectorTerm},
     resource::v1::{
@@ -9,6 +8,7 @@ use k8s_openapi::api::{
         DeviceRequestAllocationResult, ResourceClaim,
     },
 };
+use rules::resource_claims::is_request;
 
 /// Returns the allocation, without its time and with empty IDs for shares of devices.
 pub(super) fn allocation(claim: &ResourceClaim, chosen: &[Candidate<'_>], node: &str) -> AllocationResult {

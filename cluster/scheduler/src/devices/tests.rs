@@ -6,9 +6,10 @@ use crate::{
     state::{ClusterState, pod_info::PodInfo},
     testing::{node, object, plan, plan_with, pod, pod_requesting},
 };
-use client::{ObjectKey, resource_claims::allocated_devices};
+use client::ObjectKey;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::resource::v1::ResourceClaim;
+use rules::resource_claims::allocated_devices;
 use serde_json::{Value, json};
 use std::sync::Arc;
 

@@ -2,11 +2,9 @@
 
 use super::owners::controller;
 use crate::state::{ClusterState, pod_info::PodInfo};
-use client::{
-    ObjectKey,
-    volumes::{fits_node, volume_name},
-};
+use client::ObjectKey;
 use k8s_openapi::api::core::v1::Volume;
+use rules::volumes::{fits_node, volume_name};
 
 /// Returns the options that the eviction of a running pod needs.
 pub(super) fn drain_options(pod: &PodInfo) -> Vec<&'static str> {

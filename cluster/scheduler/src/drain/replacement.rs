@@ -7,16 +7,16 @@ use crate::{
     simulator::Simulator,
     state::{ClusterState, pod_info::PodInfo},
 };
-use client::{
-    ObjectKey,
-    resource_claims::claim_names,
-    volumes::{BIND_COMPLETED, SELECTED_NODE, claim_of, class_of_claim, volume_name, waits_for_consumer},
-};
+use client::ObjectKey;
 use k8s_openapi::api::{
     core::v1::{Pod, PodStatus, Volume},
     resource::v1::ResourceClaim,
 };
 use kube::ResourceExt;
+use rules::{
+    resource_claims::claim_names,
+    volumes::{BIND_COMPLETED, SELECTED_NODE, claim_of, class_of_claim, volume_name, waits_for_consumer},
+};
 use std::sync::Arc;
 
 /// Decisions for one pod. Each but the last deallocates a claim, or preempts.

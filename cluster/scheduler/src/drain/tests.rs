@@ -165,7 +165,7 @@ fn a_local_volume_pins_its_pod_unless_it_is_ephemeral() {
         json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["n1"]}]});
     let mut claim =
         object("PersistentVolumeClaim", "a-v", json!({"volumeName": "pv", "storageClassName": "local"}));
-    claim["metadata"]["annotations"] = json!({client::volumes::BIND_COMPLETED: "yes"});
+    claim["metadata"]["annotations"] = json!({rules::volumes::BIND_COMPLETED: "yes"});
     claim["metadata"]["ownerReferences"] =
         json!([{"apiVersion": "v1", "kind": "Pod", "name": "a", "uid": "a-uid", "controller": true}]);
     let class = json!({"metadata": {"name": "local"}, "provisioner": "p", "volumeBindingMode": "WaitForFirstConsumer"});

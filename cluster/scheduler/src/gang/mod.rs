@@ -17,9 +17,10 @@ use crate::{
     preemption::is_preempted,
     state::{ClusterState, pod_info::PodInfo, storage::VolumeStep},
 };
-use client::{ObjectKey, resource_claims::allocation};
+use client::ObjectKey;
 use k8s_openapi::api::{resource::v1::ResourceClaim, scheduling::v1alpha2::PodGroup};
 use kube::ResourceExt;
+use rules::resource_claims::allocation;
 use shared_claims::{claim_keys, is_node_local, merge_writes, too_small_nodes};
 use std::{collections::HashMap, sync::Arc};
 

@@ -4,11 +4,9 @@ use crate::{
     decision::Decision,
     state::{ClusterState, columns::NodeId, pod_info::PodInfo},
 };
-use client::{
-    ObjectKey,
-    resource_claims::{allocation, claim_names, consumers},
-};
+use client::ObjectKey;
 use k8s_openapi::api::resource::v1::ResourceClaim;
+use rules::resource_claims::{allocation, claim_names, consumers};
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
     sync::Arc,

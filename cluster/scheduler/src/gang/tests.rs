@@ -33,7 +33,7 @@ fn attempt(cluster: &mut ClusterState, needed: usize, pods: &[Value]) -> String 
     let describe = |(pod, decision): &(Arc<PodInfo>, Decision)| {
         let name = pod.pod.name_any();
         if let Decision::WriteClaims { node: Some(node), claims } = decision {
-            return format!("{name}:{node}:{}", client::resource_claims::consumers(&claims[0]).len());
+            return format!("{name}:{node}:{}", rules::resource_claims::consumers(&claims[0]).len());
         }
         format!("{name}:{}", format!("{decision:?}").split([' ', '(']).next().unwrap())
     };

@@ -15,11 +15,9 @@ use crate::{
     score,
     trace::Trace,
 };
-use client::{
-    ObjectKey,
-    resource_claims::{claim_name, consumers, entries, has_finalizer},
-};
+use client::ObjectKey;
 use jiff::Timestamp;
+use rules::resource_claims::{claim_name, consumers, entries, has_finalizer};
 
 /// Decides what to do for a pod. Deterministic: equal inputs give equal decisions.
 pub(crate) fn decide(attempt: Attempt, now: Timestamp, trace: &mut Trace) -> Step {

@@ -8,8 +8,8 @@ use crate::{
         nodes::is_cordoned,
     },
 };
-use client::placement::{matches_term, selects_node, taints, tolerates, untolerated};
 use k8s_openapi::api::core::v1::{Node, NodeAffinity, NodeSelectorTerm, PodSpec, Taint};
+use rules::placement::{matches_term, selects_node, taints, tolerates, untolerated};
 use std::{collections::BTreeSet, sync::Arc};
 
 pub(crate) const HARD_EFFECTS: [&str; 2] = ["NoSchedule", "NoExecute"];

@@ -94,7 +94,7 @@ fn may_preempt(pod: &PodInfo) -> bool {
 
 /// Appends the results of the enabled plugins that may make room to the message: that of devices, and that of preemption.
 fn with_result(attempt: Attempt, mut failure: Failure, result: &str) -> Failure {
-    let has_claims = !client::resource_claims::entries(&attempt.pod.pod).is_empty();
+    let has_claims = !rules::resource_claims::entries(&attempt.pod.pod).is_empty();
     let of_devices = if has_claims { "still not schedulable" } else { "no new claims to deallocate" };
     let results = [
         (Plugin::DynamicResources, of_devices.to_owned()),

@@ -7,11 +7,9 @@ use crate::{
     state::{ClusterState, pod_info::PodInfo},
 };
 use api::extended_resources::{claim_status, owner_uid};
-use client::{
-    Cache, ObjectKey,
-    resource_claims::{allocation, consumers},
-};
+use client::{Cache, ObjectKey};
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimConsumerReference};
+use rules::resource_claims::{allocation, consumers};
 use serde_json::{Value, json};
 
 /// Each claim with the result of its write.

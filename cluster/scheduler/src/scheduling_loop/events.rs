@@ -12,11 +12,7 @@ use crate::{
     },
 };
 use api::selector::LabelSelector;
-use client::{
-    Change, ObjectKey,
-    resource_claims::{allocation, claim_names},
-    volumes::claim_ref,
-};
+use client::{Change, ObjectKey};
 use k8s_openapi::api::{
     apps::v1::{ReplicaSet, StatefulSet},
     core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, ReplicationController, Service},
@@ -26,6 +22,10 @@ use k8s_openapi::api::{
     storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment},
 };
 use kube::{Resource, ResourceExt};
+use rules::{
+    resource_claims::{allocation, claim_names},
+    volumes::claim_ref,
+};
 use tokio::time::Instant;
 
 const VOLUME_PLUGINS: PluginSet = PluginSet::new(&[

@@ -12,10 +12,11 @@ use crate::{
     plugin_set::{Plugin, PluginSet},
     state::{pod_info::PodInfo, storage::VolumeStep},
 };
-use client::{EventType, ObjectKey, resource_claims::allocation};
+use client::{EventType, ObjectKey};
 use futures::future::{BoxFuture, try_join_all};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use kube::ResourceExt;
+use rules::resource_claims::allocation;
 use std::{sync::Arc, time::Duration};
 use tokio::{task::JoinError, time::Instant};
 

@@ -27,9 +27,10 @@ use crate::{
     queue::{CapacityOffers, SchedulingQueue},
     state::{ClusterState, pod_info::PodInfo},
 };
-use client::{Recorder, nodes::LARGE_CLUSTER_NODES};
+use client::Recorder;
 use execute::Outcome;
 use futures::StreamExt;
+use rules::nodes::LARGE_CLUSTER_NODES;
 use sources::Sources;
 use std::{
     collections::HashMap,

@@ -2,7 +2,6 @@
 
 use crate::{extenders::ExtenderError, preemption, state::storage::VolumeStep};
 use client::ObjectKey;
-use client::resource_claims::{FINALIZER, allocation, has_finalizer};
 use jiff::Timestamp;
 use k8s_openapi::{
     api::{
@@ -16,6 +15,7 @@ use kube::{
     Api, ResourceExt,
     api::{DeleteParams, ObjectMeta, Patch, PatchParams, PostParams, Preconditions},
 };
+use rules::resource_claims::{FINALIZER, allocation, has_finalizer};
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::timeout;

@@ -5,9 +5,9 @@ use super::{
     pod_info::PodInfo,
 };
 use crate::resources::{HostPort, Resource, amounts};
-use client::placement::taints;
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
+use rules::placement::taints;
 use std::{cmp::Reverse, collections::HashMap, sync::Arc};
 
 #[derive(Clone, Debug, Default)]

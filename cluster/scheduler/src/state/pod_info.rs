@@ -9,10 +9,11 @@ use crate::{
     resources::{HostPort, PodRequests, host_ports},
 };
 use api::selector::Operator;
-use client::{ObjectKey, Stored, volumes::claims_of};
+use client::{ObjectKey, Stored};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodAffinityTerm, PodSpec, Volume, WeightedPodAffinityTerm};
 use kube::ResourceExt;
+use rules::volumes::claims_of;
 use std::{
     cmp::Reverse,
     sync::{Arc, LazyLock, OnceLock},

@@ -5,15 +5,13 @@ use super::{
     nodes::NodeTable,
     pod_info::PodInfo,
 };
-use client::{
-    ObjectKey,
-    volumes::{NO_PROVISIONER, claim_ref, class_of_claim, class_of_volume, volume_name},
-};
+use client::ObjectKey;
 use k8s_openapi::api::{
     core::v1::{PersistentVolume, PersistentVolumeClaim},
     storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment},
 };
 use kube::ResourceExt;
+use rules::volumes::{NO_PROVISIONER, claim_ref, class_of_claim, class_of_volume, volume_name};
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,

@@ -20,7 +20,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::volumes::{attachment_name, driver_volume, storage};
 use client::{EventType, Recorder};
 use grpc::{Code, RpcError};
 use jiff::Timestamp;
@@ -29,6 +28,7 @@ use k8s_openapi::api::storage::v1::VolumeAttachment;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
 use parking_lot::Mutex;
+use rules::volumes::{attachment_name, driver_volume, storage};
 use serde_json::Value;
 use tokio::sync::watch;
 

@@ -13,10 +13,7 @@ use crate::{
     pods::{is_terminal, node_name},
 };
 use async_trait::async_trait;
-use client::{
-    Cache, ObjectKey, Recorder,
-    volumes::{attachment_name, claim_ref, claims_of, driver_volume, volume_name},
-};
+use client::{Cache, ObjectKey, Recorder};
 use k8s_openapi::api::{
     core::v1::{CSIPersistentVolumeSource, Node, PersistentVolume, Pod},
     storage::v1::{VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec},
@@ -27,6 +24,7 @@ use plan::{
     Plan, Snapshot, is_out_of_service, is_ready, plan, update_volumes_attached, volumes_attached,
     volumes_in_use,
 };
+use rules::volumes::{attachment_name, claim_ref, claims_of, driver_volume, volume_name};
 use std::{
     collections::{BTreeMap, HashMap},
     sync::Arc,

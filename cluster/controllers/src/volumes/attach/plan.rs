@@ -8,11 +8,11 @@ use crate::{
     objects::name,
     pods::{is_terminal, node_name},
 };
-use client::volumes::{attachment_name, driver_volume};
 use k8s_openapi::api::{
     core::v1::{AttachedVolume, CSIPersistentVolumeSource, Node, PersistentVolume, Pod},
     storage::v1::VolumeAttachment,
 };
+use rules::volumes::{attachment_name, driver_volume};
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::time::Instant;
 

@@ -20,13 +20,13 @@ use crate::{
 };
 use api::annotations::{DATA_RESTORED, RESTORE_DATA};
 use async_trait::async_trait;
-use client::{
-    EventType, ObjectKey, Recorder,
-    volumes::{PROVISIONING_FAILURE, SELECTED_NODE, annotate, class_of_claim, class_of_volume, volume_name},
-};
+use client::{EventType, ObjectKey, Recorder};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use kube::api::{Api, PostParams};
 use plan::{ClaimStep, VolumeStep};
+use rules::volumes::{
+    PROVISIONING_FAILURE, SELECTED_NODE, annotate, class_of_claim, class_of_volume, volume_name,
+};
 use serde::Deserialize;
 use std::time::Duration;
 

@@ -5,10 +5,6 @@ use crate::{
     volumes::LOCAL_PROVISIONER,
 };
 use api::annotations::{DATA_REQUESTED, DATA_RESTORED, RESTORE_DATA};
-use client::volumes::{
-    PROVISIONED_BY, SELECTED_NODE, annotate, fits_node, is_bound, reclaim_policy, requested, storage,
-    volume_name, waits_for_consumer,
-};
 use k8s_openapi::api::{
     core::v1::{
         LocalVolumeSource, Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PersistentVolume,
@@ -17,6 +13,10 @@ use k8s_openapi::api::{
     storage::v1::StorageClass,
 };
 use kube::{Resource, api::ObjectMeta};
+use rules::volumes::{
+    PROVISIONED_BY, SELECTED_NODE, annotate, fits_node, is_bound, reclaim_policy, requested, storage,
+    volume_name, waits_for_consumer,
+};
 
 /// Finalizer that keeps a volume's object until its directory is removed.
 const FINALIZER: &str = "trireme.io/local-path";
@@ -226,7 +226,7 @@ pub(super) fn without_finalizer(volume: &PersistentVolume) -> PersistentVolume {
 mod tests {
     use super::*;
     use crate::testing::{START, object};
-    use client::volumes::{BIND_COMPLETED, is_reserved_for};
+    use rules::volumes::{BIND_COMPLETED, is_reserved_for};
     use serde_json::{Value, json};
 
     fn class(mode: &str) -> StorageClass {

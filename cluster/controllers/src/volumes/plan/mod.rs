@@ -2,16 +2,16 @@
 
 use super::{EventDetails, LOCAL_PROVISIONER, phase};
 use crate::objects::{annotation, creation_time, name};
-use client::volumes::{
-    BOUND_BY_CONTROLLER, NO_PROVISIONER, PROVISIONED_BY, SELECTED_NODE, best_match, claim_ref,
-    class_of_claim, is_bound, is_reserved_for, mismatch, reclaim_policy, requested, storage, volume_name,
-    waits_for_consumer,
-};
 use k8s_openapi::api::{
     core::v1::{PersistentVolume, PersistentVolumeClaim, Pod},
     storage::v1::StorageClass,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use rules::volumes::{
+    BOUND_BY_CONTROLLER, NO_PROVISIONER, PROVISIONED_BY, SELECTED_NODE, best_match, claim_ref,
+    class_of_claim, is_bound, is_reserved_for, mismatch, reclaim_policy, requested, storage, volume_name,
+    waits_for_consumer,
+};
 use std::sync::Arc;
 
 const DEFAULT_CLASS: [&str; 2] =
@@ -51,7 +51,7 @@ pub(super) fn plan_claim(
     claim: &PersistentVolumeClaim,
     snapshot: &ClaimSnapshot,
 ) -> (ClaimStep, Option<EventDetails>) {
-    if is_bound(claim) || annotation(&claim.metadata, client::volumes::BIND_COMPLETED).is_some() {
+    if is_bound(claim) || annotation(&claim.metadata, rules::volumes::BIND_COMPLETED).is_some() {
         return bound_claim(claim, snapshot);
     }
     if volume_name(claim).is_empty() {

@@ -103,7 +103,7 @@ fn the_event_names_the_pods_that_a_claim_waits_for() {
 
 #[test]
 fn claims_with_a_volume_name() {
-    let done = json!({ client::volumes::BIND_COMPLETED: "yes" });
+    let done = json!({ rules::volumes::BIND_COMPLETED: "yes" });
     for (annotations, volume, expected) in [
         (json!({}), None, "wait"),
         (json!({}), Some(a_volume(json!({}), json!({}))), "bind v"),
@@ -130,7 +130,7 @@ fn claims_with_a_volume_name() {
 
 #[test]
 fn an_event_names_the_component_that_expands_the_volume() {
-    let done = json!({ client::volumes::BIND_COMPLETED: "yes" });
+    let done = json!({ rules::volumes::BIND_COMPLETED: "yes" });
     let mut grows = a_claim(done, json!({ "volumeName": "v" }));
     grows.status = Some(object(json!({ "phase": "Bound", "capacity": { "storage": "1Mi" } })));
     let own = json!({ PROVISIONED_BY: LOCAL_PROVISIONER });

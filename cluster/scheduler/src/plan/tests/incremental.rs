@@ -103,7 +103,7 @@ impl Objects {
             ),
             7 => {
                 let metadata =
-                    json!({ "name": volume, "annotations": { client::volumes::BIND_COMPLETED: "yes" } });
+                    json!({ "name": volume, "annotations": { rules::volumes::BIND_COMPLETED: "yes" } });
                 let (kind, spec) = match random.below(2) {
                     0 => ("claim", json!({ "volumeName": volume })),
                     _ => {

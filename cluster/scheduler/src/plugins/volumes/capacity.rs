@@ -5,12 +5,12 @@ use crate::state::{
     storage::StorageObjects,
 };
 use api::selector::{LabelSelector, Operator};
-use client::volumes::{bytes, requested};
 use k8s_openapi::api::{
     core::v1::{Node, PersistentVolumeClaim},
     storage::v1::{CSIStorageCapacity, StorageClass},
 };
 use kube::ResourceExt;
+use rules::volumes::{bytes, requested};
 use std::collections::HashMap;
 
 /// Topology segments in which a volume of a claim's size can be provisioned. Drivers of local storage publish one for each

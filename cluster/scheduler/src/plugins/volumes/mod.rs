@@ -19,14 +19,12 @@ use crate::{
         storage::VolumeStep,
     },
 };
-use client::{
-    ObjectKey,
-    volumes::{
-        PROVISIONING_FAILURE, SELECTED_NODE, claim_of, class_of_claim, fits_node, is_bound, is_made_for,
-        requested, volume_name, waits_for_consumer,
-    },
-};
+use client::ObjectKey;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use rules::volumes::{
+    PROVISIONING_FAILURE, SELECTED_NODE, claim_of, class_of_claim, fits_node, is_bound, is_made_for,
+    requested, volume_name, waits_for_consumer,
+};
 use std::sync::Arc;
 use unbound::{Source, UnboundClaim};
 

@@ -3,7 +3,7 @@ use crate::{
     decision::Decision,
     testing::{filter_message, node, plan, pod, put_storage},
 };
-use client::volumes::{BIND_COMPLETED, NO_PROVISIONER, claim_ref};
+use rules::volumes::{BIND_COMPLETED, NO_PROVISIONER, claim_ref};
 use serde_json::{Value, json};
 
 const REASON_NO_MATCH: &str = "node(s) didn't find available persistent volumes to bind";

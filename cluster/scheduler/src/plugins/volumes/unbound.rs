@@ -5,15 +5,15 @@ use crate::{
     reason::Unbindable,
     state::storage::{StorageObjects, VolumeStep},
 };
-use client::volumes::{
-    NO_PROVISIONER, PROVISIONING_FAILURE, SELECTED_NODE, annotate, best_match, bind_volume, fits_node,
-    volume_order,
-};
 use k8s_openapi::api::{
     core::v1::{Node, PersistentVolume, PersistentVolumeClaim, TopologySelectorTerm},
     storage::v1::StorageClass,
 };
 use kube::ResourceExt;
+use rules::volumes::{
+    NO_PROVISIONER, PROVISIONING_FAILURE, SELECTED_NODE, annotate, best_match, bind_volume, fits_node,
+    volume_order,
+};
 use std::{collections::HashMap, sync::Arc};
 
 const HOSTNAME: &str = "kubernetes.io/hostname";

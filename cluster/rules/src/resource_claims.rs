@@ -5,6 +5,7 @@ use k8s_openapi::api::resource::v1::{
     AllocationResult, DeviceRequestAllocationResult, DeviceTaint, DeviceToleration, ResourceClaim,
     ResourceClaimConsumerReference,
 };
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 /// Finalizer of allocated claims.
 pub const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
@@ -31,7 +32,7 @@ pub fn claim_name<'a>(pod: &'a Pod, entry: &'a PodResourceClaim) -> Result<Optio
     }
     let mut statuses = pod.status.iter().flat_map(|status| status.resource_claim_statuses.iter().flatten());
     let status = statuses.find(|status| status.name == entry.name);
-    let not_created = || NotCreated(crate::ObjectKey::from_object(pod).to_string());
+    let not_created = || NotCreated(qualified_name(&pod.metadata));
     status.map(|status| status.resource_claim_name.as_deref()).ok_or_else(not_created)
 }
 
@@ -51,8 +52,15 @@ pub fn check_owner(pod: &Pod, entry: &PodResourceClaim, claim: &ResourceClaim) -
     {
         return Ok(());
     }
-    let (claim, pod) = (crate::ObjectKey::from_object(claim), crate::ObjectKey::from_object(pod));
+    let claim = qualified_name(&claim.metadata);
+    let pod = qualified_name(&pod.metadata);
     Err(format!("ResourceClaim {claim} was not created for pod {pod} (pod is not owner)"))
+}
+
+/// Returns `NAMESPACE/NAME`.
+fn qualified_name(metadata: &ObjectMeta) -> String {
+    let parts = [&metadata.namespace, &metadata.name];
+    parts.into_iter().filter_map(Option::as_deref).collect::<Vec<_>>().join("/")
 }
 
 pub fn allocation(claim: &ResourceClaim) -> Option<&AllocationResult> {

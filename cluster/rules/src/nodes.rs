@@ -1,19 +1,15 @@
-//! Agents of nodes: their addresses, and whether their machines answer.
+//! Agents of nodes: how to tell them from kubelets, their addresses and their intervals.
 
 use k8s_openapi::api::core::v1::Node;
 use std::{
-    io::ErrorKind,
     net::{IpAddr, SocketAddr},
     time::Duration,
 };
-use tokio::net::TcpStream;
 
 /// Label of the nodes with a kubelet. A controller sets it.
 pub const KUBELET_LABEL: &str = "trireme.io/kubelet";
 /// Port of an agent whose Node names none.
 const AGENT_PORT: u16 = 10250;
-/// Time limit of [`machine_answers`]. Allows for one lost packet.
-pub const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of nodes from which agents send fewer pings, and standby schedulers keep their state current.
 pub const LARGE_CLUSTER_NODES: usize = 100;
 /// Interval at which an agent writes its Lease, as a kubelet does. The heartbeats in between need not be stored.
@@ -32,16 +28,6 @@ pub fn has_kubelet(node: &Node) -> bool {
     info.is_some_and(|info| !info.container_runtime_version.is_empty()) && !has_agent(node)
 }
 
-/// Returns whether the machine accepts or refuses a connection to its agent's port. The kernel does that also while
-/// the agent is dead or hangs.
-pub async fn machine_answers(agent: SocketAddr) -> bool {
-    match tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(agent)).await {
-        Ok(Ok(_)) => true,
-        Ok(Err(error)) => error.kind() == ErrorKind::ConnectionRefused,
-        Err(_) => false,
-    }
-}
-
 /// Returns the address of the node's agent; `None` without an internal address.
 pub fn agent_address(node: &Node) -> Option<SocketAddr> {
     let status = node.status.as_ref()?;
@@ -50,18 +36,4 @@ pub fn agent_address(node: &Node) -> Option<SocketAddr> {
     let endpoint = status.daemon_endpoints.as_ref().and_then(|all| all.kubelet_endpoint.as_ref());
     let port = endpoint.and_then(|agent| u16::try_from(agent.port).ok()).filter(|port| *port != 0);
     Some(SocketAddr::new(ip, port.unwrap_or(AGENT_PORT)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_machine_answers_if_it_accepts_or_refuses_connections() {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
-        assert!(machine_answers(address).await, "the agent hangs");
-        drop(listener);
-        assert!(machine_answers(address).await, "the agent is dead");
-    }
 }

@@ -1,0 +1,16 @@
+//! Rules of the cluster that the scheduler, the controllers and the agents share, so that all decide alike.
+//!
+//! Every function is pure: it takes API objects, and does no I/O.
+//!
+//! Map
+//! - `placement.rs` node selectors, node affinity, taints and tolerations
+//! - `volumes.rs` binding of claims to persistent volumes
+//! - `resource_claims.rs` ResourceClaims of pods, and taints of devices
+//! - `nodes.rs` which nodes run an agent, its address and its intervals
+//! - `fencing.rs` pods that must not run twice, and how long they stay on an unreachable node
+
+pub mod fencing;
+pub mod nodes;
+pub mod placement;
+pub mod resource_claims;
+pub mod volumes;

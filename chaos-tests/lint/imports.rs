@@ -13,7 +13,13 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("trireme-test-support", &[]),
     ("trireme-features", &[]),
     ("trireme-https", &[]),
-    ("trireme-console", &["trireme-api", "trireme-client", "trireme-rules"]),
+    ("trireme-console", &[]),
+    ("trireme-undo", &["trireme-api", "trireme-rules"]),
+    // Traces connections and predicts drains with the code that decides them.
+    (
+        "trireme-why",
+        &["trireme-api", "trireme-client", "trireme-rules", "trireme-network", "trireme-scheduler"],
+    ),
     ("trireme-client", &["trireme-api"]),
     ("trireme-rules", &["trireme-api"]),
     ("trireme-corefile", &["trireme-api"]),

@@ -46,11 +46,11 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
     ("local/chaos/probes.rs", &["spec.parentRefs"]),
     ("proxy_wait/gateways.rs", &["spec.from"]),
     // Status, and the metadata of lists.
-    ("undo/restore.rs", &["details.causes", "details.name", "field"]),
-    ("why/reader.rs", &["metadata.continue"]),
+    ("undo/src/restore.rs", &["details.causes", "details.name", "field"]),
+    ("why/src/reader.rs", &["metadata.continue"]),
     // Entries of the history.
     ("registry/src/history/mod.rs", &["after", "before", "contents", "unreadable"]),
-    ("undo/mod.rs", &["after.apiVersion", "contents", "unreadable", "withheld"]),
+    ("undo/src/lib.rs", &["after.apiVersion", "contents", "unreadable", "withheld"]),
     ("history/list.rs", &["client"]),
     // Not paths.
     ("backup/src/record.rs", &["status.json"]),

@@ -1,9 +1,6 @@
-//! The web console, and the logic that it shares with `trireme why` and `trireme undo`.
+//! The files of the web console.
 //!
 //! The console in `web/` is an API client in plain JavaScript, which browsers run as it is. `main.js` has a map of its modules.
-
-pub mod undo;
-pub mod why;
 
 macro_rules! files {
     ($($name:literal),*) => { &[$(($name, include_str!(concat!("../web/", $name)))),*] };

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use api::value::text;
-use console::undo::{Deleted, ObjectName};
 use registry::encryption::{KEY_FILE, Vault, VaultConfig};
 use registry::storage::View;
+use undo::{Deleted, ObjectName};
 
 use crate::commands::admin::backup;
 use crate::support::private_files;

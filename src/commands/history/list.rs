@@ -3,7 +3,7 @@
 use anyhow::{Result, bail};
 use api::json::Value;
 use api::value::{items, text};
-use console::undo::{self, Cluster, ObjectName, comparable};
+use undo::{Cluster, ObjectName, comparable};
 
 use super::diff::{printable, unified};
 use super::object::{Selection, error, runtime};

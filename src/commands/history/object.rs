@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, anyhow, bail};
 use api::Status;
-use console::undo::{Cluster, ObjectName};
+use undo::{Cluster, ObjectName};
 
 use crate::commands::admin::connect::Target;
 

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Result, bail};
-use console::undo::{self, Cluster, ObjectName, Outcome, Request};
+use undo::{Cluster, ObjectName, Outcome, Request};
 
 use super::backup;
 use super::diff::{printable, unified};

@@ -40,7 +40,7 @@ pub(super) fn build(settings: &Settings, service_cidrs: &[IpNet], pki: &Pki) -> 
     if settings.standalone.is_some() {
         config.history.max_bytes = 0;
     }
-    config.undo = Some(|api, object, body| console::undo::serve(client::in_process(api), object, &body));
+    config.undo = Some(|api, object, body| undo::serve(client::in_process(api), object, &body));
     settings.identity.apply(&mut config);
     config.audit = settings.audit.clone();
     config.concurrency = settings.max_requests.unwrap_or(config.concurrency);

@@ -70,7 +70,7 @@ impl ObservabilityOptions {
         }
         config.log_archive =
             self.log_archive.as_deref().map(crate::support::log_archive::open).transpose()?;
-        config.explain = Some(|api, object| console::why::explain(client::in_process(api), object));
+        config.explain = Some(|api, object| why::cause::explain(client::in_process(api), object));
         if self.console != Some(false) {
             let settings = serde_json::json!({
                 "issuer": self.console_oidc_issuer_url,

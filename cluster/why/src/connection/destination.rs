@@ -4,12 +4,13 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::{Context, Result, bail, ensure};
-use console::why::{check_name, parse_kind};
 use k8s_openapi::api::core::v1::{ContainerPort, Pod, Service};
 use k8s_openapi::api::discovery::v1::Endpoint;
 use kube::ResourceExt;
 use network::trace::{Objects, addresses};
 use network::{PodAttributes, Protocol};
+
+use crate::cause::{check_name, parse_kind};
 
 const FORMS: &str =
     "use service/NAME:PORT, pod/NAME:PORT, IP:PORT or [IPV6]:PORT, optionally followed by /udp or /sctp";

@@ -9,8 +9,8 @@ use api::meta;
 use api::value::{ensure, items, text};
 use rules::volumes::PROVISIONED_BY;
 
-use super::cluster::{Cluster, ObjectName, POLL_INTERVAL};
-use super::prepare::prepare;
+use crate::cluster::{Cluster, ObjectName, POLL_INTERVAL};
+use crate::prepare::prepare;
 
 const LOCAL_PROVISIONER: &str = "trireme.io/local-path";
 /// Maximum time to wait for the end of a volume's deletion, and again for the answer of its node.

@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use console::why::printable;
 use kube::api::ListParams;
 use serde_json::Value;
 
-use crate::commands::admin::connect::Target;
+use crate::cause::printable;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const PAGE_SIZE: u32 = 500;
@@ -15,8 +14,13 @@ const PAGE_SIZE: u32 = 500;
 /// API version, kind and resource.
 pub type Resource<'a> = [&'a str; 3];
 
-/// Objects, each with its `kind`; or the missing permission.
-pub type Objects = Result<Vec<Value>, String>;
+/// Result of reading with the permissions of the user.
+pub enum Access {
+    /// The objects, each with its `kind`.
+    Granted(Vec<Value>),
+    /// The missing permissions.
+    Denied(String),
+}
 
 pub struct Reader {
     client: kube::Client,
@@ -30,39 +34,41 @@ enum Response {
 }
 
 impl Reader {
-    pub fn connect(target: &Target) -> Result<Self> {
+    /// Calls `connect` inside a tokio runtime.
+    pub fn connect(connect: &dyn Fn() -> Result<kube::Client>) -> Result<Self> {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-        Ok(Self { client: runtime.block_on(async { target.client() })?, runtime })
+        Ok(Self { client: runtime.block_on(async { connect() })?, runtime })
     }
 
     /// Lists a namespace, or all if it is empty. A resource that the servers do not serve has no objects.
-    pub fn list(&self, resource: Resource, namespace: &str) -> Result<Objects> {
+    pub fn list(&self, resource: Resource, namespace: &str) -> Result<Access> {
         let (mut objects, mut params) = (Vec::new(), ListParams::default().limit(PAGE_SIZE));
         loop {
-            let mut page =
-                match self.send(kube::core::Request::new(path(resource, namespace)).list(&params)?)? {
-                    Response::Found(page) => page,
-                    Response::Missing => return Ok(Ok(objects)),
-                    Response::Forbidden => return Ok(Err(permission("list", resource, namespace))),
-                };
+            let mut page = match self
+                .send(kube::core::Request::new(path(resource, namespace)).list(&params)?)?
+            {
+                Response::Found(page) => page,
+                Response::Missing => return Ok(Access::Granted(objects)),
+                Response::Forbidden => return Ok(Access::Denied(permission("list", resource, namespace))),
+            };
             for item in page["items"].as_array_mut().into_iter().flatten() {
                 item["kind"] = resource[1].into();
                 objects.push(item.take());
             }
             match page["metadata"]["continue"].as_str().filter(|token| !token.is_empty()) {
                 Some(token) => params = params.continue_token(token),
-                None => return Ok(Ok(objects)),
+                None => return Ok(Access::Granted(objects)),
             }
         }
     }
 
     /// Returns the object with a valid name, or none.
-    pub fn get(&self, resource: Resource, namespace: &str, name: &str) -> Result<Objects> {
+    pub fn get(&self, resource: Resource, namespace: &str, name: &str) -> Result<Access> {
         Ok(match self.get_path(&format!("{}/{name}", path(resource, namespace)))? {
-            Response::Found(object) => Ok(vec![object]),
-            Response::Missing => Ok(Vec::new()),
+            Response::Found(object) => Access::Granted(vec![object]),
+            Response::Missing => Access::Granted(Vec::new()),
             Response::Forbidden => {
-                Err(format!("{} with the name {name}", permission("get", resource, namespace)))
+                Access::Denied(format!("{} with the name {name}", permission("get", resource, namespace)))
             }
         })
     }
@@ -100,20 +106,23 @@ impl Reader {
 }
 
 /// Returns the objects of all results, or all missing permissions.
-pub fn join(results: impl IntoIterator<Item = Result<Objects>>) -> Result<Objects> {
+pub fn join(results: impl IntoIterator<Item = Result<Access>>) -> Result<Access> {
     let (mut objects, mut missing) = (Vec::new(), Vec::new());
     for result in results {
         match result? {
-            Ok(more) => objects.extend(more),
-            Err(permission) => missing.push(permission),
+            Access::Granted(more) => objects.extend(more),
+            Access::Denied(permission) => missing.push(permission),
         }
     }
-    Ok(if missing.is_empty() { Ok(objects) } else { Err(missing.join(", ")) })
+    Ok(if missing.is_empty() { Access::Granted(objects) } else { Access::Denied(missing.join(", ")) })
 }
 
 /// Fails with the missing permissions.
-pub fn require(objects: Objects) -> Result<Vec<Value>> {
-    objects.or_else(|missing| bail!("missing permissions: {missing}. Ask an administrator for them"))
+pub fn require(access: Access) -> Result<Vec<Value>> {
+    match access {
+        Access::Granted(objects) => Ok(objects),
+        Access::Denied(missing) => bail!("missing permissions: {missing}. Ask an administrator for them"),
+    }
 }
 
 fn path([version, _, resource]: Resource, namespace: &str) -> String {

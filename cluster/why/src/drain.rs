@@ -1,21 +1,25 @@
-//! `trireme why --if-drained`: prints the scheduler's prediction for each pod of a node.
+//! `trireme why --if-drained`: words the scheduler's prediction for each pod of a node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use client::ObjectKey;
-use console::why::{check_name, parse_kind, printable};
 use scheduler::{Config, DRAIN_KINDS, Fate, Prediction, predict_drain};
 
-use super::reader::{Reader, join, require};
-use crate::commands::admin::connect::Target;
+use crate::cause::{check_name, parse_kind, printable};
+use crate::reader::{Reader, join, require};
 
 /// Number of equally good nodes that are named.
 const NAMED_NODES: usize = 3;
 
 /// Returns the answer for `node/NAME` or `NAME`.
-pub fn describe(target: &Target, node: &str, config: Option<&Path>, replaces_first: bool) -> Result<String> {
+pub fn describe(
+    connect: &dyn Fn() -> Result<kube::Client>,
+    node: &str,
+    config: Option<&Path>,
+    replaces_first: bool,
+) -> Result<String> {
     let (kind, name) = node.split_once('/').unwrap_or(("node", node));
     let is_node = parse_kind(kind).is_ok_and(|kind| kind.name == "node");
     ensure!(is_node, "invalid --if-drained {node:?}: name a node as node/NAME");
@@ -23,7 +27,7 @@ pub fn describe(target: &Target, node: &str, config: Option<&Path>, replaces_fir
     let read =
         |path: &Path| Config::read(path).with_context(|| format!("--scheduler-config {}", path.display()));
     let config = config.map(read).transpose()?.unwrap_or_default();
-    let reader = Reader::connect(target)?;
+    let reader = Reader::connect(connect)?;
     let objects = require(join(DRAIN_KINDS.map(|resource| reader.list(resource, "")))?)?;
     let exists = objects.iter().any(|own| own["kind"] == "Node" && own["metadata"]["name"] == name);
     ensure!(exists, "node/{name} does not exist");

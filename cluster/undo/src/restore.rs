@@ -9,10 +9,10 @@ use api::json::{Value, json};
 use api::value::{items, remove, set, text};
 use futures::{StreamExt, stream};
 
-use super::cluster::{Cluster, ObjectName, POLL_INTERVAL};
-use super::outcome::{Outcome, Restored};
-use super::prepare::{is_automatic, managers, prepare, release_address, stage};
-use super::volumes::{self, Volume};
+use crate::cluster::{Cluster, ObjectName, POLL_INTERVAL};
+use crate::outcome::{Outcome, Restored};
+use crate::prepare::{is_automatic, managers, prepare, release_address, stage};
+use crate::volumes::{self, Volume};
 
 /// Field manager of an object from its creation until its old managers are back. It marks unfinished objects.
 const MANAGER: &str = "trireme-restore";

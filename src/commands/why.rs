@@ -1,18 +1,10 @@
 //! `trireme why`: prints the cause that holds up an object, the rules that decide a connection, or the effects of a drain.
-//!
-//! - `connection` reads the objects for `--to`; `destination` parses it; `verdict` words the answer
-//! - `drain` prints the scheduler's prediction
-//! - `reader` reads the API, and names missing permissions
-
-mod connection;
-mod destination;
-mod drain;
-mod reader;
-mod verdict;
 
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
+use why::connection::{self, Destination};
+use why::{cause, drain};
 
 use crate::commands::admin::connect::Target;
 
@@ -50,20 +42,22 @@ pub struct Options {
 /// Prints the answer.
 pub fn run(options: &Options) -> Result<()> {
     let Options { namespace, target, .. } = options;
+    let connect = || target.client();
     let answer = match (&options.if_drained, &options.to) {
         (Some(node), _) => drain::describe(
-            target,
+            &connect,
             node,
             options.scheduler_config.as_deref(),
             options.replace_before_eviction,
         )?,
         (None, Some(to)) => {
-            let to = destination::Destination::parse(to, options.to_namespace.as_ref().unwrap_or(namespace))?;
-            connection::describe(target, options.kind_and_name()?, namespace, &to)?
+            let to = Destination::parse(to, options.to_namespace.as_ref().unwrap_or(namespace))?;
+            let (kind, name) = options.kind_and_name()?;
+            connection::describe(&connect, kind, namespace, name, &to)?
         }
         (None, None) => {
             let (kind, name) = options.kind_and_name()?;
-            console::why::describe(|| target.client(), kind, namespace, name)?
+            cause::describe(&connect, kind, namespace, name)?
         }
     };
     println!("{answer}");

@@ -3,7 +3,7 @@
 use api::json::{Value, json};
 use api::value::{flag, get_mut, items, items_mut, remove, text};
 
-use super::cluster::ObjectName;
+use crate::cluster::ObjectName;
 
 /// Metadata that the server sets, or that is set after all objects exist.
 const DROPPED_METADATA: [&str; 9] = [

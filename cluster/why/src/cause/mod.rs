@@ -21,7 +21,7 @@ use futures::future::BoxFuture;
 use answer::Answer;
 use objects::{Lookup, Object, Objects};
 
-pub use objects::{Kind, printable};
+pub(crate) use objects::{Kind, printable};
 
 type Examine = fn(&Objects, &Object) -> Result<Answer>;
 
@@ -41,7 +41,7 @@ const KINDS: [(Kind, &str, Examine); 10] = [
 
 /// Returns the answer as text, for the command line. Calls `connect` inside a tokio runtime, if the names are valid.
 pub fn describe(
-    connect: impl FnOnce() -> Result<kube::Client>,
+    connect: &dyn Fn() -> Result<kube::Client>,
     kind: &str,
     namespace: &str,
     name: &str,
@@ -83,12 +83,12 @@ pub fn explain(
 }
 
 /// Fails unless `name` is valid for an object.
-pub fn check_name(name: &str) -> Result<()> {
+pub(crate) fn check_name(name: &str) -> Result<()> {
     api::names::subdomain(name).first().map_or(Ok(()), |reason| bail!("invalid name {name:?}: {reason}"))
 }
 
 /// Returns the kind with this name or short name.
-pub fn parse_kind(text: &str) -> Result<Kind> {
+pub(crate) fn parse_kind(text: &str) -> Result<Kind> {
     find_kind(text).map(|(kind, _)| kind)
 }
 

@@ -1,18 +1,25 @@
 //! `trireme why --to`: reads the objects that a connection depends on.
+//!
+//! `destination` parses and resolves the other end; `verdict` decides and words the answer.
+
+mod destination;
+mod verdict;
 
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
-use console::why::{Kind, check_name, parse_kind};
 use kube::ResourceExt;
 use network::trace::{CLUSTER_POLICY_GROUP, CLUSTER_POLICY_KINDS, Objects};
 use serde_json::Value;
 
-use super::destination::{Destination, Host};
-use super::reader::{Reader, Resource, join, require};
-use super::verdict::{self, Question};
-use crate::commands::admin::connect::Target;
+use crate::cause::{Kind, check_name, parse_kind};
+use crate::reader::{Access, Reader, Resource, join, require};
+use destination::Host;
+use verdict::Question;
 
+pub use destination::Destination;
+
+const NODE: Resource = ["v1", "Node", "nodes"];
 const NAMESPACE: Resource = ["v1", "Namespace", "namespaces"];
 const SERVICE: Resource = ["v1", "Service", "services"];
 /// A connection to a pod needs only the first two.
@@ -25,16 +32,17 @@ const NAMESPACED: [Resource; 4] = [
 
 /// Returns the answer for connections from a pod, or from all pods of a workload.
 pub fn describe(
-    target: &Target,
-    (kind, name): (&str, &str),
+    connect: &dyn Fn() -> Result<kube::Client>,
+    kind: &str,
     namespace: &str,
+    name: &str,
     to: &Destination,
 ) -> Result<String> {
     let kind = parse_kind(kind)?;
     let has_pods = kind.name == "pod" || kind.prefix.starts_with("apis/");
     ensure!(has_pods, "a {} opens no connections: with --to, name a pod or a workload", kind.name);
     [name, namespace].into_iter().try_for_each(check_name)?;
-    let reader = Reader::connect(target)?;
+    let reader = Reader::connect(connect)?;
     let owners = owners(&reader, kind, namespace, name)?;
     let mut notes = Vec::new();
     let objects = Objects::new(read(&reader, namespace, to, &mut notes)?).context("cannot read an object")?;
@@ -68,46 +76,73 @@ fn owners(reader: &Reader, kind: Kind, namespace: &str, name: &str) -> Result<BT
 
 /// Reads the namespaces of both ends, and as much of the cluster as matters and is permitted. Adds a note for the rest.
 fn read(reader: &Reader, namespace: &str, to: &Destination, notes: &mut Vec<String>) -> Result<Vec<Value>> {
-    let mut optional = |objects: Result<Vec<Value>, String>, subject: &str| {
-        let note =
-            |missing| notes.push(format!("The answer ignores {subject}. Missing permissions: {missing}."));
-        objects.map_err(note).ok()
-    };
-    let (resources, may_be_anywhere) = match &to.host {
-        Host::Pod(_) => (&NAMESPACED[..2], false),
-        Host::Address(_) => (&NAMESPACED[..], true),
-        Host::Service(name) => {
-            let service = reader.get(SERVICE, &to.namespace, name)?.unwrap_or_default();
-            let has_own_endpoints =
-                |own: &Value| own["spec"]["selector"].is_null() && own["spec"]["type"] != "ExternalName";
-            (&NAMESPACED[..], service.iter().any(has_own_endpoints))
-        }
-    };
-    let everywhere = || join(resources.iter().chain([&NAMESPACE]).map(|resource| reader.list(*resource, "")));
-    let all = if may_be_anywhere { optional(everywhere()?, "other namespaces") } else { None };
-    let in_namespace = |name: &str| {
-        join(
-            resources
-                .iter()
-                .map(|resource| reader.list(*resource, name))
-                .chain([reader.get(NAMESPACE, "", name)]),
-        )
-    };
-    let mut objects = match all {
-        Some(all) => all,
-        None => {
-            require(join(BTreeSet::from([namespace, to.namespace.as_str()]).into_iter().map(in_namespace))?)?
-        }
-    };
-    let of_nodes = "nodes: their addresses, zones and network add-ons";
-    objects.extend(optional(reader.list(["v1", "Node", "nodes"], "")?, of_nodes).unwrap_or_default());
+    let mut objects = read_ends(reader, namespace, to, notes)?;
+    let nodes = reader.list(NODE, "")?;
+    let nodes = optional(nodes, "nodes: their addresses, zones and network add-ons", notes);
+    objects.extend(nodes.unwrap_or_default());
     for (kind, resource) in CLUSTER_POLICY_KINDS {
         if let Some(version) = reader.find_version(CLUSTER_POLICY_GROUP, resource)? {
             let policies = reader.list([&version, kind, resource], "")?;
-            objects.extend(
-                optional(policies, "cluster-wide policies, which may overrule it").unwrap_or_default(),
-            );
+            let policies = optional(policies, "cluster-wide policies, which may overrule it", notes);
+            objects.extend(policies.unwrap_or_default());
         }
     }
     Ok(objects)
+}
+
+/// Reads the namespaces that may contain an end of the connection, and their objects.
+fn read_ends(
+    reader: &Reader,
+    namespace: &str,
+    to: &Destination,
+    notes: &mut Vec<String>,
+) -> Result<Vec<Value>> {
+    let resources = match to.host {
+        Host::Pod(_) => &NAMESPACED[..2],
+        Host::Address(_) | Host::Service(_) => &NAMESPACED[..],
+    };
+    if may_be_in_any_namespace(reader, to)? {
+        let lists = resources.iter().chain([&NAMESPACE]).map(|resource| reader.list(*resource, ""));
+        if let Some(objects) = optional(join(lists)?, "other namespaces", notes) {
+            return Ok(objects);
+        }
+    }
+    let namespaces = BTreeSet::from([namespace, to.namespace.as_str()]);
+    let contents = namespaces.into_iter().map(|name| read_namespace(reader, name, resources));
+    require(join(contents)?)
+}
+
+/// Returns whether the pods behind a destination may be outside of its namespace.
+fn may_be_in_any_namespace(reader: &Reader, to: &Destination) -> Result<bool> {
+    let name = match &to.host {
+        Host::Pod(_) => return Ok(false),
+        Host::Address(_) => return Ok(true),
+        Host::Service(name) => name,
+    };
+    match reader.get(SERVICE, &to.namespace, name)? {
+        Access::Granted(services) => Ok(services.iter().any(has_manual_endpoints)),
+        // The permissions that the answer requires are reported when the namespace is read.
+        Access::Denied(_) => Ok(false),
+    }
+}
+
+fn has_manual_endpoints(service: &Value) -> bool {
+    service["spec"]["selector"].is_null() && service["spec"]["type"] != "ExternalName"
+}
+
+/// Reads a Namespace and its objects of these resources.
+fn read_namespace(reader: &Reader, name: &str, resources: &[Resource]) -> Result<Access> {
+    let lists = resources.iter().map(|resource| reader.list(*resource, name));
+    join(lists.chain([reader.get(NAMESPACE, "", name)]))
+}
+
+/// Returns objects that the answer can do without. If access was denied, adds a note that the answer ignores `subject`.
+fn optional(access: Access, subject: &str, notes: &mut Vec<String>) -> Option<Vec<Value>> {
+    match access {
+        Access::Granted(objects) => Some(objects),
+        Access::Denied(missing) => {
+            notes.push(format!("The answer ignores {subject}. Missing permissions: {missing}."));
+            None
+        }
+    }
 }

@@ -2,8 +2,11 @@
 //!
 //! It is an ordinary client of the API: every write has the user's permissions, and passes admission.
 //!
-//! `cluster`: requests; `outcome`: the result; `revert`: a change; `restore`: deleted objects, with `prepare` for their
-//! contents and `volumes` for their data
+//! Map
+//! - `cluster.rs` requests to the API
+//! - `revert.rs` takes back a change
+//! - `restore.rs` restores deleted objects; `prepare.rs` their contents; `volumes.rs` their data
+//! - `outcome.rs` the result
 
 mod cluster;
 mod outcome;

@@ -1,0 +1,14 @@
+//! The answers of `trireme why` and of the console's explanations.
+//!
+//! This crate is an ordinary client of the API: it reads with the user's permissions, and writes nothing.
+//!
+//! Map
+//! - `cause/` follows an object to the cause that holds it up
+//! - `connection/` finds the rules that allow or deny a connection
+//! - `drain.rs` words the scheduler's prediction for the drain of a node
+//! - `reader.rs` reads the objects for the last two, and names missing permissions
+
+pub mod cause;
+pub mod connection;
+pub mod drain;
+mod reader;

@@ -41,8 +41,11 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
         "api/src/conversion.rs",
         &["request.desiredAPIVersion", "request.uid", "result.message", "result.status"],
     ),
-    ("gateway/src/plan/classes.rs", &["spec.controllerName", "spec.gatewayClassName", "spec.parametersRef"]),
-    ("gateway/src/plan/routes.rs", &["spec.parentRefs"]),
+    (
+        "gateway-controller/src/plan/classes.rs",
+        &["spec.controllerName", "spec.gatewayClassName", "spec.parametersRef"],
+    ),
+    ("gateway-controller/src/plan/routes.rs", &["spec.parentRefs"]),
     ("local/chaos/probes.rs", &["spec.parentRefs"]),
     ("proxy_wait/gateways.rs", &["spec.from"]),
     // Status, and the metadata of lists.

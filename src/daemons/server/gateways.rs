@@ -10,10 +10,11 @@ use super::settings::Settings;
 pub fn controller(shared: &SharedCaches, settings: &Settings, service_cidrs: &[IpNet]) -> ExternalController {
     let networks =
         settings.cluster_cidrs.iter().map(|(cidr, _)| cidr).chain(service_cidrs).copied().collect();
-    let cluster = gateway::controller::Cluster { networks, domain: settings.cluster_domain.clone() };
+    let cluster =
+        gateway_controller::controller::Cluster { networks, domain: settings.cluster_domain.clone() };
     let shared = shared.clone();
     Arc::new(move |Term { client, stop, deployments, slices, slices_by_service, definitions }| {
-        let caches = gateway::controller::SharedCaches {
+        let caches = gateway_controller::controller::SharedCaches {
             nodes: shared.nodes.clone(),
             namespaces: shared.namespaces.clone(),
             services: shared.services.clone(),
@@ -22,6 +23,6 @@ pub fn controller(shared: &SharedCaches, settings: &Settings, service_cidrs: &[I
             slices_by_service,
             definitions,
         };
-        gateway::controller::run(client, caches, cluster.clone(), stop)
+        gateway_controller::controller::run(client, caches, cluster.clone(), stop)
     })
 }

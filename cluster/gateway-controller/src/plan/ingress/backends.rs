@@ -1,0 +1,152 @@
+//! Resolves the backends and authorization servers of Ingresses.
+//!
+//! The proxy reaches the pods of all namespaces. So a name of a user's choice leads to a backend in another namespace only
+//! if that Service or the class allows it, and never to a local address.
+
+use super::{access::Server, annotations::list};
+use crate::plan::{
+    builder::{self, Builder},
+    objects::{Cluster, Lookup, annotation, name, namespace},
+};
+use gateway::config::{Trust, UpstreamTls, is_outside};
+use ipnet::IpNet;
+use k8s_openapi::api::{
+    core::v1::{Service, ServicePort},
+    networking::v1::ServiceBackendPort,
+};
+use std::{cell::Cell, sync::Arc};
+
+/// Annotation of a Service: the namespaces whose Ingresses may use it through a Service of type ExternalName, or `*`.
+const ALLOWED_NAMESPACES: &str = "trireme.io/allow-external-name-from";
+
+pub struct Backends<'a> {
+    pub lookup: &'a dyn Lookup,
+    pub cluster: &'a Cluster,
+    pub allows_other_namespaces: bool,
+    /// A measure of the work so far.
+    pub ports_read: Cell<usize>,
+}
+
+/// Protocol flags of a backend: HTTP/2, TLS.
+pub type Protocol = (bool, bool);
+
+/// Returns TLS without verification, which is what ingress-nginx uses for backends and authorization servers.
+fn unverified_tls(has_tls: bool, server_name: &str) -> Option<UpstreamTls> {
+    has_tls.then(|| UpstreamTls {
+        server_name: server_name.into(),
+        trust: Trust::Anyone,
+        names: vec![],
+        uris: vec![],
+    })
+}
+
+impl Backends<'_> {
+    fn tcp_ports<'s>(&self, service: &'s Service) -> impl Iterator<Item = &'s ServicePort> {
+        let ports = builder::ports(service).inspect(|_| self.ports_read.update(|count| count + 1));
+        ports.filter(|port| builder::protocol(port) == "TCP")
+    }
+
+    /// Resolves a Service in the namespace of an Ingress. Without a port, its first one is used.
+    pub fn service(
+        &self,
+        builder: &mut Builder,
+        (namespace, name): (&str, &str),
+        wanted: Option<&ServiceBackendPort>,
+        (is_http2, has_tls): Protocol,
+    ) -> Result<usize, String> {
+        let service = self.lookup.service(namespace, name);
+        let service = service.ok_or_else(|| format!("Service {namespace}/{name} does not exist"))?;
+        let port = self.tcp_ports(&service).find(|port| {
+            wanted.is_none_or(|wanted| {
+                wanted.number == Some(port.port) || (wanted.name.is_some() && wanted.name == port.name)
+            })
+        });
+        let no_port = || {
+            let port = wanted
+                .and_then(|wanted| wanted.name.clone().or(wanted.number.map(|number| number.to_string())));
+            format!("Service {namespace}/{name} has no TCP port {}", port.unwrap_or_default())
+        };
+        let Some(host) = builder::external_name(&service) else {
+            let tls = unverified_tls(has_tls, &format!("{name}.{namespace}.svc"));
+            return Ok(builder.service(self.lookup, &service, port.ok_or_else(no_port)?, is_http2, tls));
+        };
+        let number = port.map(|port| port.port).or(wanted.and_then(|wanted| wanted.number));
+        let number = number.and_then(|number| u16::try_from(number).ok()).ok_or_else(no_port)?;
+        let refused = self.refused_networks(host, namespace);
+        let upstream =
+            refused.and_then(|refused| self.address(builder, (host, number), refused, (is_http2, has_tls)));
+        upstream.map_err(|error| format!("Service {namespace}/{name} is not allowed as a backend: {error}"))
+    }
+
+    /// An authorization server may be in any namespace: clients do not receive its responses.
+    pub fn authorization(&self, builder: &mut Builder, server: &Server) -> Result<usize, String> {
+        self.address(builder, (&server.host, server.port), &[], (false, server.has_tls))
+    }
+
+    /// Returns the networks that an ExternalName of this namespace must not lead to.
+    fn refused_networks(&self, host: &str, from: &str) -> Result<&[IpNet], String> {
+        let target = self
+            .named(host)
+            .map(|(service, _)| service)
+            .filter(|service| builder::external_name(service).is_none());
+        let Some(target) = target.filter(|_| !self.allows_other_namespaces) else {
+            return Ok(if self.allows_other_namespaces { &[] } else { &self.cluster.networks });
+        };
+        let mut allowed = list(annotation(&target.metadata, ALLOWED_NAMESPACES).unwrap_or_default());
+        let (namespace, name) = (namespace(&target.metadata), name(&target.metadata));
+        if namespace == from || allowed.any(|allowed| allowed == "*" || allowed == from) {
+            return Ok(&[]);
+        }
+        Err(format!(
+            "it leads to another namespace. Allow that with: kubectl -n {namespace} annotate service {name} {ALLOWED_NAMESPACES}={from}"
+        ))
+    }
+
+    /// Returns the Service that a DNS name belongs to, and whether the name is its own instead of a pod's.
+    fn named(&self, host: &str) -> Option<(Arc<Service>, bool)> {
+        let host = host.trim_end_matches('.');
+        let short =
+            host.strip_suffix(self.cluster.domain.as_str()).and_then(|rest| rest.strip_suffix(".svc."));
+        match short.or(host.strip_suffix(".svc")).unwrap_or(host).split('.').collect::<Vec<_>>()[..] {
+            [name, namespace] => Some((self.lookup.service(namespace, name)?, true)),
+            [_, name, namespace] if short.is_some() => Some((self.lookup.service(namespace, name)?, false)),
+            _ => None,
+        }
+    }
+
+    fn address(
+        &self,
+        builder: &mut Builder,
+        (host, number): (&str, u16),
+        refused: &[IpNet],
+        (is_http2, has_tls): Protocol,
+    ) -> Result<usize, String> {
+        let tls = unverified_tls(has_tls, host.trim_end_matches('.'));
+        // The name of a Service with a cluster IP stands for its endpoints.
+        let is_balanced = |service: &Service| {
+            builder::external_name(service).is_none()
+                && service.spec.as_ref().is_some_and(|spec| spec.cluster_ip.as_deref() != Some("None"))
+        };
+        if let Some((service, _)) =
+            self.named(host).filter(|(service, is_own)| *is_own && is_balanced(service))
+            && let Some(port) = self.tcp_ports(&service).find(|port| port.port == i32::from(number))
+        {
+            return Ok(builder.service(self.lookup, &service, port, is_http2, tls));
+        }
+        match host.parse() {
+            Ok(address) if !https::is_remote(address) => {
+                Err(format!("{host} is a loopback, link-local or metadata address"))
+            }
+            Ok(address) if !is_outside(address, refused) => {
+                Err(format!("{host} is the address of a pod or Service"))
+            }
+            Ok(address) => Ok(builder.external(
+                std::net::SocketAddr::new(address, number).to_string(),
+                refused,
+                is_http2,
+                tls,
+            )),
+            Err(_) => Ok(builder.external(format!("{host}:{number}"), refused, is_http2, tls)),
+        }
+    }
+}

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use futures::{StreamExt, TryStreamExt};
+use client::Cache;
+use futures::StreamExt;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
 use kube::api::{ListParams, ObjectMeta, PostParams};
-use kube::runtime::{WatchStreamExt, watcher};
 
 use crate::cluster::local::Cluster;
 
@@ -115,22 +115,20 @@ async fn write(
 
 /// Watches until the last object is created. Returns the names of all created objects.
 async fn watch(api: Api<ConfigMap>, done: Arc<AtomicBool>, seen: Arc<AtomicUsize>) -> BTreeSet<String> {
-    let mut events = watcher(api, watcher::Config::default()).default_backoff().boxed();
+    let cache = Cache::builder(api).consistent().start();
+    let mut changes = cache.changes();
     let mut names = BTreeSet::new();
     loop {
-        match events.try_next().await {
-            Ok(Some(watcher::Event::Apply(map) | watcher::Event::InitApply(map))) => {
-                let name = map.metadata.name.unwrap_or_default();
-                let ended = name == format!("{PREFIX}last") && done.load(Ordering::SeqCst);
-                names.insert(name);
-                seen.fetch_add(1, Ordering::SeqCst);
-                if ended {
-                    return names;
-                }
-            }
-            Ok(_) => {}
-            // The watcher resumes automatically.
-            Err(error) => println!("    watch interrupted: {error}"),
+        let change = changes.next().await.expect("the cache is running");
+        if change.new.is_none() {
+            continue;
+        }
+        let name = change.key.name.to_string();
+        let ended = name == format!("{PREFIX}last") && done.load(Ordering::SeqCst);
+        names.insert(name);
+        seen.fetch_add(1, Ordering::SeqCst);
+        if ended {
+            return names;
         }
     }
 }

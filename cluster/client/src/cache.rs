@@ -274,6 +274,11 @@ impl<K: Cacheable> Cache<K> {
         }
     }
 
+    /// Returns the error once a watch has failed.
+    pub(crate) async fn failure(&self) -> Arc<kube::Error> {
+        self.store.failure().await
+    }
+
     /// Returns a stream of changes that starts with every object in the cache.
     pub fn changes(&self) -> Changes<K> {
         Changes::new(self.store.subscribe(Initial::All))

@@ -19,6 +19,7 @@
 //!   without a server; `object.rs` keys, revisions and erased type of objects
 //! - `lenient.rs` decoding of objects that lack required fields; `compiled_once.rs` code that other crates share
 //! - `newer_kinds.rs` kinds that `k8s-openapi` has only in beta versions
+//! - `wait.rs` waits for a state of one object
 //! - `queue.rs` work queues
 //! - `elector.rs` leader election over a Lease; `lease_duration.rs` longer Leases for slow holders;
 //!   `fenced_client.rs` the client of a leader
@@ -48,6 +49,7 @@ mod store;
 mod stream;
 mod transport;
 mod unaggregated_client;
+mod wait;
 
 pub use cache::{Cache, CacheBuilder};
 pub use changes::{Change, Changes};
@@ -64,6 +66,7 @@ pub use recorder::{EventType, Recorder};
 pub use reflector::{EARLY_BOOKMARK_HEADER, WatchHandler};
 pub use stream::Stream;
 pub use unaggregated_client::without_aggregation;
+pub use wait::wait_for_object;
 
 pub use k8s_openapi;
 pub use kube;

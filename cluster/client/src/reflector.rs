@@ -44,7 +44,7 @@ pub trait WatchHandler: Send + Sync {
     /// All changes up to this revision were delivered.
     fn advance_revision(&self, _revision: u64) {}
     /// A watch has failed; it is retried.
-    fn watch_failed(&self) {}
+    fn watch_failed(&self, _error: kube::Error) {}
 }
 
 pub(crate) fn default_params() -> WatchParams {
@@ -114,13 +114,13 @@ impl Reflector {
                 WatchEnd::Expired => (resume, self.is_consistent) = (None, true),
                 WatchEnd::Failed(error) => {
                     let resource = &self.resource_url;
-                    match error {
+                    match &error {
                         kube::Error::Api(status) => {
                             tracing::warn!(resource, %status.message, code = status.code, "watch refused");
                         }
                         error => tracing::debug!(resource, %error, "watch failed"),
                     }
-                    self.handler.watch_failed();
+                    self.handler.watch_failed(error);
                 }
             }
             wants_bookmark |= tokio::time::timeout(backoff, self.restart.notified()).await.is_ok();

@@ -40,8 +40,8 @@ pub(crate) struct Store {
     pub revision: watch::Sender<u64>,
     /// Set after a complete list from a server.
     current: watch::Sender<bool>,
-    /// Set after a failed watch.
-    pub failed: watch::Sender<bool>,
+    /// Error of the last watch that failed.
+    failure: watch::Sender<Option<Arc<kube::Error>>>,
     /// Notified when a reader waits for the objects.
     pub awaited: Notify,
     /// Notified when a reader needs a bookmark.
@@ -69,7 +69,7 @@ impl Store {
             subscribers: parking_lot::Mutex::default(),
             revision: watch::Sender::new(0),
             current: watch::Sender::new(false),
-            failed: watch::Sender::new(false),
+            failure: watch::Sender::new(None),
             awaited: Notify::new(),
             restart: Arc::default(),
             decode,
@@ -111,14 +111,20 @@ impl Store {
         let _ = self.current.subscribe().wait_for(|is| *is).await;
     }
 
+    /// Returns the error once a watch has failed.
+    pub async fn failure(&self) -> Arc<kube::Error> {
+        let mut failure = self.failure.subscribe();
+        let error = failure.wait_for(Option::is_some).await.ok().and_then(|error| error.clone());
+        error.expect("the sender lives as long as the store")
+    }
+
     /// Returns whether no server sends a list: the first watch has failed, or none arrived within `timeout`.
     pub async fn has_no_server(&self, timeout: Duration) -> bool {
-        let (mut current, mut failed) = (self.current.subscribe(), self.failed.subscribe());
+        let mut current = self.current.subscribe();
         let listed = async { drop(current.wait_for(|is| *is).await) };
-        let refused = async { drop(failed.wait_for(|is| *is).await) };
         tokio::select! {
             () = listed => false,
-            () = refused => true,
+            _ = self.failure() => true,
             () = tokio::time::sleep(timeout) => true,
         }
     }
@@ -246,7 +252,7 @@ impl WatchHandler for Store {
         self.replace(list.unwrap_or_default(), revision);
     }
 
-    fn watch_failed(&self) {
-        self.failed.send_replace(true);
+    fn watch_failed(&self, error: kube::Error) {
+        self.failure.send_replace(Some(Arc::new(error)));
     }
 }

@@ -1,7 +1,7 @@
 //! Caches and leader election, with a minimal API in the same process.
 
 use bytes::Bytes;
-use client::{Cache, Elector, ElectorConfig, Leadership, in_process};
+use client::{Cache, Elector, ElectorConfig, Leadership, in_process, wait_for_object};
 use futures::StreamExt;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, StreamBody, combinators::UnsyncBoxBody};
@@ -266,6 +266,34 @@ async fn a_cache_follows_a_server_without_streaming_lists() {
         cache.reached(2).await;
         assert_eq!(names(&cache), ["a", "b"], "{code}");
     }
+}
+
+#[tokio::test]
+async fn waiting_for_an_object_ends_with_the_wanted_state() {
+    let server = Server::default();
+    let api: Api<Lease> = Api::namespaced(server.client(), "kube-system");
+    let mut created = api.create(&PostParams::default(), &lease("a")).await.unwrap();
+    let was_read = tokio::sync::Notify::new();
+    let waiting = wait_for_object(api.clone(), "a", |lease| {
+        was_read.notify_one();
+        lease.spec.as_ref()?.holder_identity.clone()
+    });
+    let acquiring = async {
+        was_read.notified().await;
+        created.spec.get_or_insert_default().holder_identity = Some("holder".into());
+        api.replace("a", &PostParams::default(), &created).await.unwrap();
+    };
+    let (holder, ()) = tokio::join!(waiting, acquiring);
+    assert_eq!(holder.unwrap(), "holder");
+}
+
+#[tokio::test]
+async fn waiting_for_an_object_fails_if_the_watch_is_refused() {
+    let server = Server::default();
+    server.0.lock().unwrap().streaming_refusal = Some(StatusCode::FORBIDDEN);
+    let api: Api<Lease> = Api::namespaced(server.client(), "kube-system");
+    let error = wait_for_object(api, "a", |_| Some(())).await.unwrap_err();
+    assert!(matches!(&*error, kube::Error::Api(status) if status.code == 403), "{error}");
 }
 
 /// Longer than any operation that does not wait for the lease to expire.

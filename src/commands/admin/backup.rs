@@ -10,7 +10,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use backup::record::{self, Backup, Record};
 use backup::{BackupName, PrivateKey, Reader, Target};
 use client::kube::Api;
-use client::kube::runtime::wait::await_condition;
+use client::wait_for_object;
 use k8s_openapi::api::core::v1::ConfigMap;
 use store::OpenError;
 
@@ -47,19 +47,18 @@ pub async fn request(target: &connect::Target) -> Result<()> {
     let id = format!("{:016x}", rand::random::<u64>());
     record::request(&client, &id).await.map_err(api_error)?;
     let maps = Api::<ConfigMap>::namespaced(client, record::NAMESPACE);
-    let is_completed = |map: Option<&ConfigMap>| {
+    let completed = wait_for_object(maps, record::CONFIG_MAP, |map| {
+        let record = Record::of(Some(map));
         // A later request replaces this one: its backup is as good.
-        map.is_some_and(|map| Record::of(Some(map)).completed_request.as_deref() == record::request_of(map))
-    };
-    let completed = tokio::time::timeout(TIMEOUT, await_condition(maps, record::CONFIG_MAP, is_completed));
-    let map = completed.await.map_err(|_| {
+        (record.completed_request.as_deref() == record::request_of(map)).then_some(record)
+    });
+    let record = tokio::time::timeout(TIMEOUT, completed).await.map_err(|_| {
         anyhow!(
             "no backup within {} minutes. The log of the server that leads the store shows its progress (`trireme admin \
              member list`)",
             TIMEOUT.as_secs() / 60
         )
     })??;
-    let record = Record::of(map.as_ref());
     match (record.current_failure(), &record.last_success) {
         (Some(failure), _) => bail!("backup by {} failed: {}", failure.server, failure.reason),
         (None, None) => bail!("the cluster reported no backup"),

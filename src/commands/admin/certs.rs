@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use client::Cache;
 use client::kube::Api;
-use client::kube::runtime::watcher;
-use futures::{StreamExt, TryStreamExt};
+use futures::StreamExt;
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::jiff::Timestamp;
 use pki::rotation::{Kind, NODE_ANNOTATION, NodeReport, Order, Phase, REPORT_PREFIX, STATE_CONFIG_MAP};
@@ -298,21 +298,14 @@ async fn wait_for_start(client: &kube::Client, before: &State) -> Result<()> {
 /// Prints each phase until the new keys sign, or, with a short grace period, until the old keys are removed.
 async fn follow(client: kube::Client, before: &State, finish: bool) -> Result<()> {
     let maps: Api<ConfigMap> = Api::namespaced(client, "kube-system");
-    let config = watcher::Config::default().fields(&format!("metadata.name={STATE_CONFIG_MAP}"));
-    let mut events = watcher::watcher(maps, config).boxed();
+    let cache =
+        Cache::builder(maps).fields(&format!("metadata.name={STATE_CONFIG_MAP}")).consistent().start();
+    let mut changes = cache.changes();
     let mut last = before.clone();
     loop {
-        let map = match events.try_next().await {
-            Ok(Some(watcher::Event::Apply(map) | watcher::Event::InitApply(map))) => map,
-            Ok(Some(_)) => continue,
-            Ok(None) => bail!("the watch ended"),
-            // The watcher reconnects.
-            Err(error) => {
-                tracing::debug!(%error, "watching the rotation failed");
-                continue;
-            }
-        };
-        let text = map.data.unwrap_or_default().remove("state").unwrap_or_default();
+        let change = changes.next().await.context("the watch ended")?;
+        let Some(map) = change.new else { continue };
+        let text = map.data.as_ref().and_then(|data| data.get("state")).cloned().unwrap_or_default();
         let state: State =
             serde_json::from_str(&text).with_context(|| format!("parse the ConfigMap {STATE_CONFIG_MAP}"))?;
         if state != last {

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use client::wait_for_object;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::{
     CertificateSigningRequest, CertificateSigningRequestSpec, CertificateSigningRequestStatus,
@@ -13,7 +14,6 @@ use k8s_openapi::api::certificates::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Api;
 use kube::api::{Patch, PatchParams, PostParams};
-use kube::runtime::wait::await_condition;
 use pki::{self, IssuedCertificate};
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair};
 use serde_json::json;
@@ -121,15 +121,12 @@ async fn request_certificate(client: &kube::Client, options: &Options) -> Result
         .await
         .map_err(api_error)
         .with_context(|| format!("approve the certificate signing request {name}"))?;
-    let is_decided = |request: Option<&CertificateSigningRequest>| {
-        request.and_then(|request| request.status.as_ref()).is_some_and(|status| decision(status).is_some())
-    };
     let pending = || {
         format!("the certificate signing request {name} was not signed: see `kubectl describe csr {name}`")
     };
-    let signed = tokio::time::timeout(SIGNATURE_TIMEOUT, await_condition(api, &name, is_decided)).await;
-    let status = signed.with_context(pending)?.with_context(pending)?.and_then(|request| request.status);
-    match status.as_ref().and_then(decision).with_context(pending)? {
+    let waiting = wait_for_object(api, &name, |request| decision(request.status.as_ref()?));
+    let decided = tokio::time::timeout(SIGNATURE_TIMEOUT, waiting).await.with_context(pending)?;
+    match decided.with_context(pending)? {
         Ok(cert_pem) => Ok(IssuedCertificate { cert_pem, key_pem }),
         Err(reason) => bail!("the certificate signing request {name} failed: {reason}"),
     }

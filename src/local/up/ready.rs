@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use client::Cache;
 use client::kube::Api;
-use client::kube::runtime::watcher::{self, Event};
-use futures::{StreamExt, TryStreamExt};
+use futures::StreamExt;
 use k8s_openapi::api::core::v1::Node;
 
 use super::start::tail;
@@ -66,24 +66,15 @@ async fn wait_until_ready(
     expected: &BTreeSet<String>,
     ready: &mut BTreeSet<String>,
 ) -> Result<()> {
-    let nodes: Api<Node> = Api::all(client);
-    let mut events = watcher::watcher(nodes, watcher::Config::default()).boxed();
+    let nodes = Cache::<Node>::builder(Api::all(client)).consistent().start();
+    let mut changes = nodes.changes();
     while !expected.is_subset(ready) {
-        let event = match events.try_next().await {
-            Ok(event) => event.context("the watch of the nodes ended")?,
-            // The watcher reconnects.
-            Err(error) => {
-                tracing::debug!(%error, "watching the nodes failed");
-                continue;
-            }
-        };
-        if let Event::Apply(node) | Event::InitApply(node) = event {
-            let name = node.metadata.name.clone().unwrap_or_default();
-            if is_ready(&node) {
-                ready.insert(name)
-            } else {
-                ready.remove(&name)
-            };
+        let change = changes.next().await.context("the watch of the nodes ended")?;
+        let name = change.key.name.to_string();
+        if change.new.is_some_and(|node| is_ready(&node)) {
+            ready.insert(name);
+        } else {
+            ready.remove(&name);
         }
     }
     Ok(())

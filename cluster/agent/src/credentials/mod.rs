@@ -17,14 +17,13 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use client::Endpoints;
+use client::{Cache, Changes, Endpoints};
+use futures::StreamExt;
 use futures::future::BoxFuture;
-use futures::{Stream, StreamExt};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
 use kube::Api;
 use kube::api::{Patch, PatchParams};
-use kube::runtime::watcher;
 use serde_json::json;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -145,8 +144,8 @@ impl CertificateManager {
 
     async fn keep_up_to_date(&mut self) {
         let maps: Api<ConfigMap> = Api::namespaced(self.client.clone(), "kube-system");
-        let config = watcher::Config::default().fields(&format!("metadata.name={ROOT_CA}"));
-        let mut changes = watcher::watcher(maps, config).boxed();
+        let root_ca = Cache::builder(maps).fields(&format!("metadata.name={ROOT_CA}")).consistent().start();
+        let mut changes = root_ca.changes();
         let mut pause = FIRST_PAUSE;
         loop {
             let sleep = match self.renew_due().await {
@@ -255,23 +254,11 @@ impl CertificateManager {
 }
 
 /// Returns the next CA bundle that the cluster publishes.
-async fn next_bundle(
-    changes: &mut (impl Stream<Item = watcher::Result<watcher::Event<ConfigMap>>> + Unpin),
-) -> String {
+async fn next_bundle(changes: &mut Changes<ConfigMap>) -> String {
     loop {
-        match changes.next().await {
-            Some(Ok(watcher::Event::Apply(map) | watcher::Event::InitApply(map))) => {
-                if let Some(bundle) = map.data.and_then(|mut data| data.remove("ca.crt")) {
-                    return bundle;
-                }
-            }
-            Some(Ok(_)) => {}
-            Some(Err(error)) => {
-                // The watcher restarts by itself, without a delay of its own.
-                tracing::debug!(%error, "watch of the cluster's CAs failed");
-                tokio::time::sleep(FIRST_PAUSE).await;
-            }
-            None => std::future::pending().await,
+        let change = changes.next().await.expect("the caller holds the cache");
+        if let Some(bundle) = change.new.as_ref().and_then(|map| map.data.as_ref()?.get("ca.crt")) {
+            return bundle.clone();
         }
     }
 }

@@ -1,8 +1,10 @@
 //! Requests one certificate with a CertificateSigningRequest, and waits for it.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
+use client::wait_for_object;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::{
     CertificateSigningRequest, CertificateSigningRequestSpec, CertificateSigningRequestStatus,
@@ -10,7 +12,6 @@ use k8s_openapi::api::certificates::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Api;
 use kube::api::PostParams;
-use kube::runtime::wait::await_condition;
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, SanType};
 
 use super::files::Identity;
@@ -44,7 +45,7 @@ pub enum RequestError {
     Api(#[source] Box<kube::Error>),
     /// The request could not be watched.
     #[error("certificate signing request {name} not watched: {source}")]
-    Watch { name: String, source: Box<kube::runtime::wait::Error> },
+    Watch { name: String, source: Arc<kube::Error> },
     /// Denied or failed.
     #[error("certificate signing request {name} for {signer} {outcome}: {message}")]
     Rejected { name: String, signer: &'static str, outcome: &'static str, message: String },
@@ -94,20 +95,16 @@ pub(super) async fn obtain(
     };
     let created = api.create(&PostParams::default(), &request).await?;
     let name = created.metadata.name.unwrap_or_default();
-    let is_decided = |request: Option<&CertificateSigningRequest>| {
-        request.and_then(|r| r.status.as_ref()).is_some_and(|status| outcome(status).is_some())
-    };
-    let waiting = tokio::time::timeout(TIMEOUT, await_condition(api, &name, is_decided));
+    let waiting = wait_for_object(api, &name, |request| outcome(request.status.as_ref()?));
     let signer = purpose.signer;
-    let status = match waiting.await {
+    let decision = match tokio::time::timeout(TIMEOUT, waiting).await {
         Err(_) => return Err(RequestError::TimedOut { name, signer }),
-        Ok(Err(source)) => return Err(RequestError::Watch { name, source: Box::new(source) }),
-        Ok(Ok(request)) => request.and_then(|request| request.status),
+        Ok(Err(source)) => return Err(RequestError::Watch { name, source }),
+        Ok(Ok(decision)) => decision,
     };
-    match status.as_ref().and_then(outcome) {
-        Some(Ok(cert_pem)) => Ok(Identity { cert_pem, key_pem }),
-        Some(Err((outcome, message))) => Err(RequestError::Rejected { name, signer, outcome, message }),
-        None => Err(RequestError::TimedOut { name, signer }),
+    match decision {
+        Ok(cert_pem) => Ok(Identity { cert_pem, key_pem }),
+        Err((outcome, message)) => Err(RequestError::Rejected { name, signer, outcome, message }),
     }
 }
 

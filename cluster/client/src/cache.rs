@@ -2,20 +2,18 @@
 
 use crate::{
     changes::Changes,
-    disk::{self, DiskCopy},
+    disk::DiskCopy,
     entry::{Entry, Packer},
     lenient,
     object::{Cacheable, revision_of, typed, typed_ref},
-    reflector::{Reflector, WatchHandler, default_params},
-    store::{Decode, Index, Initial, Store},
+    reflector::WatchHandler,
+    settings::Settings,
+    store::{Decode, Initial, Store},
 };
-use kube::{Api, api::WatchParams};
+use kube::Api;
 use serde::Serialize;
-use std::{path::PathBuf, sync::Arc, time::Duration};
-use tokio_util::sync::{CancellationToken, DropGuard};
-
-/// Time after which [`Cache::catch_up`] restarts a watch again. It doubles, so that a long list can finish.
-const FIRST_CATCH_UP_LIMIT: Duration = Duration::from_millis(250);
+use std::{path::PathBuf, sync::Arc};
+use tokio_util::sync::DropGuard;
 
 /// Cache of one resource, or of a selection of it, kept current by a watch. Clones share it; the watch ends when
 /// the last clone is dropped.
@@ -33,29 +31,22 @@ impl<K> Clone for Cache<K> {
 
 /// Settings of a cache that is not started yet.
 pub struct CacheBuilder<K> {
-    api: Api<K>,
-    params: WatchParams,
-    indexes: Vec<(&'static str, Index)>,
+    settings: Settings,
     trim: Option<fn(&mut K)>,
-    is_consistent: bool,
-    is_lazy: bool,
-    part_header: Option<&'static str>,
-    copy: Option<DiskCopy>,
-    packer: Option<Arc<Packer>>,
 }
 
 impl<K: Cacheable + Serialize> CacheBuilder<K> {
     /// Keeps a copy of the cache in this file, with mode 0600. If no server can be reached, the cache starts from
     /// it: see [`Cache::current`].
     pub fn keep_in(mut self, path: PathBuf) -> Self {
-        self.copy = Some(DiskCopy::new::<K>(path));
+        self.settings.copy = Some(DiskCopy::new::<K>(path));
         self
     }
 
     /// Keeps at most `limit` objects decoded. The others are packed: kept as JSON, and decoded when they are read.
     /// Readers of such a cache should avoid [`Cache::list`] and [`Cache::changes`], which decode all objects.
     pub fn pack(mut self, limit: usize) -> Self {
-        self.packer = Some(Packer::new::<K>(limit));
+        self.settings.packer = Some(Packer::new::<K>(limit));
         self
     }
 }
@@ -63,31 +54,31 @@ impl<K: Cacheable + Serialize> CacheBuilder<K> {
 impl<K: Cacheable> CacheBuilder<K> {
     /// Selects objects by label selector.
     pub fn labels(mut self, selector: &str) -> Self {
-        self.params.label_selector = Some(selector.to_owned());
+        self.settings.params.label_selector = Some(selector.to_owned());
         self
     }
 
     /// Requests the first list with a quorum read, like later ones. Otherwise a server that has just restarted may send an old state.
     pub fn consistent(mut self) -> Self {
-        self.is_consistent = true;
+        self.settings.is_consistent = true;
         self
     }
 
     /// Delays the watch until a reader waits for the objects, as with [`Cache::synced`].
     pub fn lazy(mut self) -> Self {
-        self.is_lazy = true;
+        self.settings.is_lazy = true;
         self
     }
 
     /// Selects objects by field selector, for example `spec.nodeName=n1`.
     pub fn fields(mut self, selector: &str) -> Self {
-        self.params.field_selector = Some(selector.to_owned());
+        self.settings.params.field_selector = Some(selector.to_owned());
         self
     }
 
     /// Indexes objects by the values that `values` returns: see [`Cache::by_index`].
     pub fn index(mut self, name: &'static str, values: fn(&K) -> Vec<String>) -> Self {
-        self.indexes.push((name, Box::new(move |object| values(typed_ref(object)))));
+        self.settings.indexes.push((name, Box::new(move |object| values(typed_ref(object)))));
         self
     }
 
@@ -100,72 +91,41 @@ impl<K: Cacheable> CacheBuilder<K> {
 
     /// Asks for only the owners, finalizers and deletion of objects. Extension API servers send the other fields and their
     /// changes as well.
-    pub fn ownership_only(self) -> Self {
-        Self { part_header: Some(api::meta::OWNERSHIP_ONLY_HEADER), ..self }
+    pub fn ownership_only(mut self) -> Self {
+        self.settings.part_header = Some(api::meta::OWNERSHIP_ONLY_HEADER);
+        self
     }
 
     /// Asks for only those fields of Nodes or EndpointSlices that the pod network needs. Earlier releases send all.
-    pub fn network_only(self) -> Self {
-        Self { part_header: Some(api::meta::NETWORK_ONLY_HEADER), ..self }
+    pub fn network_only(mut self) -> Self {
+        self.settings.part_header = Some(api::meta::NETWORK_ONLY_HEADER);
+        self
     }
 
     /// Passes the objects and their changes to `handler`, without a cache. Never returns.
     pub async fn deliver_to(self, handler: Arc<dyn WatchHandler>) {
-        let Self { api, params, is_consistent, part_header, .. } = self;
-        let (resource_url, restart) = (api.resource_url().to_owned(), Arc::default());
-        let client = api.into_client();
-        Reflector { resource_url, client, params, is_consistent, part_header, restart, handler }.run().await;
+        self.settings.deliver_to(handler).await;
     }
 
     /// Starts the watch. Must be called within a tokio runtime.
     pub fn start(self) -> Cache<K> {
-        let (trim, keeps_text) = (self.trim, self.packer.is_some() && self.trim.is_none());
+        let trim = self.trim;
+        let keeps_text = self.settings.packer.is_some() && trim.is_none();
         let decode: Decode = Box::new(move |object| {
             let (mut object, text) = lenient::decode::<K>(object)?;
             drop_unused_fields(&mut object, trim);
             Some((Arc::new(object), text.filter(|_| keeps_text)))
         });
-        let store = Arc::new(Store::new(self.indexes, decode, self.packer));
-        let stop = CancellationToken::new();
-        let reflector = Reflector {
-            part_header: self.part_header,
-            resource_url: self.api.resource_url().to_owned(),
-            client: self.api.into_client(),
-            params: self.params,
-            is_consistent: self.is_consistent,
-            restart: store.restart.clone(),
-            handler: store.clone(),
-        };
-        if let Some(copy) = self.copy {
-            tokio::spawn(
-                stop.clone().run_until_cancelled_owned(disk::maintain(copy, Arc::downgrade(&store))),
-            );
-        }
-        let lazy = self.is_lazy.then(|| store.clone());
-        tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
-            if let Some(store) = lazy {
-                store.awaited.notified().await;
-            }
-            reflector.run().await;
-        }));
-        Cache { store, trim, _watch: Arc::new(stop.drop_guard()) }
+        let (store, watch) = self.settings.start(decode);
+        Cache { store, trim, _watch: watch }
     }
 }
 
 impl<K: Cacheable> Cache<K> {
     /// Returns the builder of a cache of all objects that `api` lists.
     pub fn builder(api: Api<K>) -> CacheBuilder<K> {
-        CacheBuilder {
-            api,
-            params: default_params(),
-            indexes: Vec::new(),
-            trim: None,
-            is_consistent: false,
-            is_lazy: false,
-            part_header: None,
-            copy: None,
-            packer: None,
-        }
+        let resource_url = api.resource_url().to_owned();
+        CacheBuilder { settings: Settings::new(api.into_client(), resource_url), trim: None }
     }
 
     /// Starts a cache of all objects that `api` lists.
@@ -255,23 +215,13 @@ impl<K: Cacheable> Cache<K> {
     /// Returns once the cache is complete up to `revision`. If the resource does not change, only bookmarks
     /// advance the revision, which may take ten seconds.
     pub async fn reached(&self, revision: u64) {
-        self.store.awaited.notify_one();
-        // Cannot fail: the sender lives as long as `self`.
-        let _ = self.store.revision.subscribe().wait_for(|r| *r >= revision).await;
+        self.store.reached(revision).await;
     }
 
     /// Like [`Cache::reached`], but restarts the watch of a cache that is behind, so that a server confirms the revision at
     /// once. For rare events, such as the start of a term of leadership.
     pub async fn catch_up(&self, revision: u64) {
-        self.synced().await;
-        let mut limit = FIRST_CATCH_UP_LIMIT;
-        while self.revision() < revision {
-            self.store.restart.notify_one();
-            // The bookmark may be older than `revision`.
-            if tokio::time::timeout(limit, self.reached(revision)).await.is_err() {
-                limit *= 2;
-            }
-        }
+        self.store.catch_up(revision).await;
     }
 
     /// Returns the error once a watch has failed.

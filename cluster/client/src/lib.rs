@@ -14,7 +14,7 @@
 //! - `connect.rs` the TLS client with several servers; `transport.rs` its failover and detour;
 //!   `connection.rs` one connection; `stream.rs` the stream below TLS
 //! - `cache.rs` watch-driven caches; `store.rs` the state of a running one; `contents.rs` its objects and indexes;
-//!   `entry.rs` one object, decoded or packed;
+//!   `entry.rs` one object, decoded or packed; `settings.rs` its settings and its start;
 //!   `reflector.rs` the watch that fills it; `changes.rs` streams of changes; `disk.rs` copies on disk, for a start
 //!   without a server; `object.rs` keys, revisions and erased type of objects
 //! - `lenient.rs` decoding of objects that lack required fields; `compiled_once.rs` code that other crates share
@@ -45,6 +45,7 @@ mod object;
 mod queue;
 mod recorder;
 mod reflector;
+mod settings;
 mod store;
 mod stream;
 mod transport;

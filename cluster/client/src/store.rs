@@ -15,6 +15,9 @@ use std::{
 };
 use tokio::sync::{Notify, watch};
 
+/// Time after which [`Store::catch_up`] restarts a watch again. It doubles, so that a long list can finish.
+const FIRST_CATCH_UP_LIMIT: Duration = Duration::from_millis(250);
+
 /// Decodes an object and drops its unused fields; `None` if that fails. May also return the text to pack it with.
 pub(crate) type Decode = Box<dyn Fn(&str) -> Option<(Arc<dyn AnyObject>, Option<String>)> + Send + Sync>;
 
@@ -109,6 +112,26 @@ impl Store {
         self.awaited.notify_one();
         // Cannot fail: the sender lives as long as `self`.
         let _ = self.current.subscribe().wait_for(|is| *is).await;
+    }
+
+    /// Returns once the store is complete up to `revision`.
+    pub async fn reached(&self, revision: u64) {
+        self.awaited.notify_one();
+        // Cannot fail: the sender lives as long as `self`.
+        let _ = self.revision.subscribe().wait_for(|r| *r >= revision).await;
+    }
+
+    /// Like [`Store::reached`], but restarts the watch while the store is behind.
+    pub async fn catch_up(&self, revision: u64) {
+        self.reached(1).await;
+        let mut limit = FIRST_CATCH_UP_LIMIT;
+        while *self.revision.borrow() < revision {
+            self.restart.notify_one();
+            // The bookmark may be older than `revision`.
+            if tokio::time::timeout(limit, self.reached(revision)).await.is_err() {
+                limit *= 2;
+            }
+        }
     }
 
     /// Returns the error once a watch has failed.

@@ -10,12 +10,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use client::newer_kinds::ClusterTrustBundle;
-use client::{Cache, Cacheable};
+use client::{Cache, Cacheable, ToJson};
 use futures::stream::{BoxStream, SelectAll, StreamExt};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use kube::Api;
 use parking_lot::{Mutex, RwLock};
-use serde::Serialize;
 
 use crate::env::{ReferencedObjects, SourceRef};
 
@@ -113,9 +112,7 @@ impl Sources {
 
     fn watch_one<K>(&self, client: &kube::Client, namespace: &str, name: &str, copy: &str) -> Cache<K>
     where
-        K: Cacheable
-            + Serialize
-            + kube::Resource<DynamicType = (), Scope = k8s_openapi::NamespaceResourceScope>,
+        K: Cacheable + ToJson + kube::Resource<DynamicType = (), Scope = k8s_openapi::NamespaceResourceScope>,
     {
         let api = Api::namespaced(client.clone(), namespace);
         Cache::builder(api).fields(&format!("metadata.name={name}")).keep_in(self.copies.join(copy)).start()

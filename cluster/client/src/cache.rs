@@ -2,6 +2,7 @@
 
 use crate::{
     changes::Changes,
+    codec::ToJson,
     disk::DiskCopy,
     entry::{Entry, Packer},
     lenient,
@@ -11,7 +12,6 @@ use crate::{
     store::{Decode, Initial, Store},
 };
 use kube::Api;
-use serde::Serialize;
 use std::{path::PathBuf, sync::Arc};
 use tokio_util::sync::DropGuard;
 
@@ -35,7 +35,7 @@ pub struct CacheBuilder<K> {
     trim: Option<fn(&mut K)>,
 }
 
-impl<K: Cacheable + Serialize> CacheBuilder<K> {
+impl<K: Cacheable + ToJson> CacheBuilder<K> {
     /// Keeps a copy of the cache in this file, with mode 0600. If no server can be reached, the cache starts from
     /// it: see [`Cache::current`].
     pub fn keep_in(mut self, path: PathBuf) -> Self {

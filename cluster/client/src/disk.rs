@@ -4,12 +4,13 @@
 //! send the objects again.
 
 use crate::{
+    codec::ToJson,
     entry::Entry,
     object::{AnyObject, Cacheable, typed_ref},
     store::{Initial, Store},
 };
 use futures::FutureExt;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 use std::{
     fs, io,
     io::Write,
@@ -39,24 +40,32 @@ pub(crate) struct DiskCopy {
     decode: Decode,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 struct Document<T> {
     version: u32,
     items: Vec<T>,
 }
 
 impl DiskCopy {
-    pub fn new<K: Cacheable + Serialize>(path: PathBuf) -> Self {
+    pub fn new<K: Cacheable + ToJson>(path: PathBuf) -> Self {
         Self { path, encode: encode::<K>, decode: decode::<K> }
     }
 }
 
-fn encode<K: Serialize + 'static>(
+/// Writes a [`Document`] object by object, so that its whole text is never in memory.
+fn encode<K: ToJson + 'static>(
     objects: &[Arc<dyn AnyObject>],
     out: &mut dyn Write,
 ) -> serde_json::Result<()> {
-    let items = objects.iter().map(|object| typed_ref::<K>(&**object)).collect();
-    serde_json::to_writer(out, &Document { version: VERSION, items })
+    let mut write = |text: &str| out.write_all(text.as_bytes()).map_err(serde_json::Error::io);
+    write(&format!(r#"{{"version":{VERSION},"items":["#))?;
+    for (position, object) in objects.iter().enumerate() {
+        if position > 0 {
+            write(",")?;
+        }
+        write(&typed_ref::<K>(&**object).to_json()?)?;
+    }
+    write("]}")
 }
 
 /// Returns the objects without their revisions.
@@ -141,4 +150,21 @@ fn write(path: &Path, encode: impl FnOnce(&mut dyn Write) -> serde_json::Result<
     encode(&mut out)?;
     out.into_inner().map_err(io::IntoInnerError::into_error)?.sync_all()?;
     fs::rename(&staged, path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use k8s_openapi::api::core::v1::ConfigMap;
+
+    #[test]
+    fn copies_with_any_number_of_objects_are_read_back() {
+        let object: Arc<dyn AnyObject> = Arc::new(ConfigMap::default());
+        for count in 0..3 {
+            let mut text = Vec::new();
+            encode::<ConfigMap>(&vec![object.clone(); count], &mut text).unwrap();
+            let objects = decode::<ConfigMap>(str::from_utf8(&text).unwrap()).unwrap();
+            assert_eq!(objects.len(), count);
+        }
+    }
 }

@@ -3,9 +3,9 @@
 //! A decoded pod takes about ten times the memory of its JSON text. So a cache can limit its decoded objects: the others
 //! are packed, which means kept as text, and decoded again when they are read.
 
+use crate::codec::ToJson;
 use crate::object::{AnyObject, Cacheable, ObjectKey, revision_of, typed, typed_ref};
 use parking_lot::Mutex;
-use serde::Serialize;
 use std::{
     collections::VecDeque,
     fmt,
@@ -93,12 +93,12 @@ pub(crate) struct Packer {
 }
 
 impl Packer {
-    pub fn new<K: Cacheable + Serialize>(limit: usize) -> Arc<Self> {
+    pub fn new<K: Cacheable + ToJson>(limit: usize) -> Arc<Self> {
         Arc::new(Self {
             limit,
             decoded: Mutex::default(),
-            encode: |object| serde_json::to_string(typed_ref::<K>(object)).ok(),
-            decode: |text| Ok(Arc::new(serde_json::from_str::<K>(text)?)),
+            encode: |object| typed_ref::<K>(object).to_json().ok(),
+            decode: |text| Ok(Arc::new(K::from_json(text)?)),
         })
     }
 }

@@ -4,10 +4,11 @@
 //! not block a watch: missing fields of conditions are filled in, and an object that still cannot be decoded is
 //! logged and skipped.
 
+use crate::codec::FromJson;
 use api::json_reader;
 use kube::Error;
 use kube::core::watch::Bookmark;
-use serde::de::{DeserializeOwned, Error as _, IgnoredAny};
+use serde::de::{Error as _, IgnoredAny};
 use serde_json::{Value, json};
 
 /// Event of a watch. Its object is not decoded yet.
@@ -40,10 +41,10 @@ pub(crate) fn event(line: &str) -> Result<Option<Event<'_>>, Error> {
 
 /// Decodes an object; logs an error and returns `None` if that fails. Also returns its text without managed fields, if it had
 /// any and needs no repair.
-pub(crate) fn decode<K: DeserializeOwned>(object: &str) -> Option<(K, Option<String>)> {
+pub(crate) fn decode<K: FromJson>(object: &str) -> Option<(K, Option<String>)> {
     let shorter = without_managed_fields(object);
     let text = shorter.as_deref().unwrap_or(object);
-    match serde_json::from_str(text) {
+    match K::from_json(text) {
         Ok(object) => Some((object, shorter)),
         Err(error) => Some((decode_repaired(text, &error).ok()?, None)),
     }
@@ -60,14 +61,14 @@ fn without_managed_fields(text: &str) -> Option<String> {
 }
 
 /// Decodes an object after filling in missing fields of its conditions.
-fn decode_repaired<K: DeserializeOwned>(
-    text: &str,
-    error: &serde_json::Error,
-) -> Result<K, serde_json::Error> {
+fn decode_repaired<K: FromJson>(text: &str, error: &serde_json::Error) -> Result<K, serde_json::Error> {
     let (name, repaired) = repair(text)?;
-    // Through text again: decoding every kind from a `Value` as well would double the generated code.
-    serde_json::from_str(&repaired)
-        .inspect_err(|_| tracing::error!(object = name, %error, "skipping object: cannot decode it"))
+    K::from_json(&repaired).inspect_err(|_| log_skipped(&name, error))
+}
+
+/// Not part of its generic caller, which is compiled for every kind.
+fn log_skipped(object: &str, error: &serde_json::Error) {
+    tracing::error!(object, %error, "skipping object: cannot decode it");
 }
 
 /// Returns the object's kind and name, and its text with complete conditions.

@@ -17,8 +17,9 @@
 //!   `entry.rs` one object, decoded or packed; `settings.rs` its settings and its start;
 //!   `reflector.rs` the watch that fills it; `changes.rs` streams of changes; `disk.rs` copies on disk, for a start
 //!   without a server; `object.rs` keys, revisions and erased type of objects
-//! - `lenient.rs` decoding of objects that lack required fields; `compiled_once.rs` code that other crates share
+//! - `codec.rs` JSON decoders and encoders of the kinds; `lenient.rs` decoding of objects that lack required fields
 //! - `newer_kinds.rs` kinds that `k8s-openapi` has only in beta versions
+//! - `requests.rs` requests that use the decoders and encoders of `codec.rs`
 //! - `wait.rs` waits for a state of one object
 //! - `queue.rs` work queues
 //! - `elector.rs` leader election over a Lease; `lease_duration.rs` longer Leases for slow holders;
@@ -29,7 +30,7 @@
 
 mod cache;
 mod changes;
-mod compiled_once;
+mod codec;
 mod connect;
 mod connection;
 mod contents;
@@ -45,6 +46,7 @@ mod object;
 mod queue;
 mod recorder;
 mod reflector;
+mod requests;
 mod settings;
 mod store;
 mod stream;
@@ -54,6 +56,7 @@ mod wait;
 
 pub use cache::{Cache, CacheBuilder};
 pub use changes::{Change, Changes};
+pub use codec::{FromJson, ToJson, ToValue};
 pub use connect::{
     ConnectError, Endpoints, Route, Servers, Trust, connect, connect_live, in_process, tls_config,
 };
@@ -65,6 +68,7 @@ pub use object::{Cacheable, ObjectKey};
 pub use queue::{Queue, QueueMetrics};
 pub use recorder::{EventType, Recorder};
 pub use reflector::{EARLY_BOOKMARK_HEADER, WatchHandler};
+pub use requests::Requests;
 pub use stream::Stream;
 pub use unaggregated_client::without_aggregation;
 pub use wait::wait_for_object;

@@ -1,5 +1,6 @@
 //! Objects of the API: their keys, revisions and erased type.
 
+use crate::codec::FromJson;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::Resource;
 use serde::de::DeserializeOwned;
@@ -40,9 +41,12 @@ impl fmt::Display for ObjectKey {
     }
 }
 
-/// Types that a cache can hold: any typed or dynamic Kubernetes object.
-pub trait Cacheable: Resource + Clone + DeserializeOwned + fmt::Debug + Send + Sync + 'static {}
-impl<K: Resource + Clone + DeserializeOwned + fmt::Debug + Send + Sync + 'static> Cacheable for K {}
+/// Types that a cache can hold: typed or dynamic Kubernetes objects that have a decoder.
+pub trait Cacheable:
+    Resource + Clone + FromJson + DeserializeOwned + fmt::Debug + Send + Sync + 'static
+{
+}
+impl<K: Resource + Clone + FromJson + DeserializeOwned + fmt::Debug + Send + Sync + 'static> Cacheable for K {}
 
 /// Returns the revision of an object; 0 if it has none. Revisions of one cluster are comparable.
 pub(crate) fn revision_of(meta: &ObjectMeta) -> u64 {

@@ -18,6 +18,12 @@ pub(crate) struct Meta {
     pub metadata: ObjectMeta,
 }
 
+impl client::FromJson for Meta {
+    fn from_json(text: &str) -> serde_json::Result<Self> {
+        serde_json::from_str(text)
+    }
+}
+
 impl Resource for Meta {
     type DynamicType = ApiResource;
     type Scope = DynamicResourceScope;

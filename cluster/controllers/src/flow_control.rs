@@ -100,7 +100,7 @@ impl Write {
     where
         K: Cacheable + Resource<DynamicType = ()> + Serialize,
     {
-        let parse = |object| api::json::from_value::<K>(object).map_err(kube::Error::SerdeError);
+        let parse = |object: Value| K::from_json(&object.to_string()).map_err(kube::Error::SerdeError);
         let name_of = |object: &K| object.meta().name.clone().unwrap_or_default();
         let parameters = PostParams::default();
         let written = match self {

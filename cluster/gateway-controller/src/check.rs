@@ -5,6 +5,7 @@ use crate::plan::{
     ingress::{self, Input, Verdict},
     parse_certificate, precedence,
 };
+use client::FromJson;
 use gateway::certificates::Certificate;
 use k8s_openapi::api::{
     apps::v1::Deployment,
@@ -12,7 +13,7 @@ use k8s_openapi::api::{
     discovery::v1::EndpointSlice,
     networking::v1::Ingress,
 };
-use serde::{Serialize, de::DeserializeOwned};
+use serde::Serialize;
 use serde_json::Value;
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -66,8 +67,8 @@ impl Objects {
     /// # Errors
     /// The object is malformed.
     pub fn add(&mut self, mut object: Value, namespace: &str) -> Result<(), String> {
-        fn typed<K: DeserializeOwned>(object: &Value) -> Result<K, String> {
-            K::deserialize(object)
+        fn typed<K: FromJson>(object: &Value) -> Result<K, String> {
+            K::from_value(object)
                 .map_err(|error| format!("{} {}: {error}", object["kind"], object["metadata"]["name"]))
         }
         let text =

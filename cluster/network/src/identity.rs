@@ -74,6 +74,18 @@ pub struct PodIdentity {
     pub ports: Vec<NamedPort>,
 }
 
+impl client::FromJson for PodIdentity {
+    fn from_json(text: &str) -> serde_json::Result<Self> {
+        serde_json::from_str(text)
+    }
+}
+
+impl client::ToJson for PodIdentity {
+    fn to_json(&self) -> serde_json::Result<String> {
+        serde_json::to_string(self)
+    }
+}
+
 impl PodIdentity {
     pub fn labels(&self) -> &Labels {
         static NONE: Labels = Labels::new();

@@ -15,14 +15,12 @@ use crate::{
     },
     trace::Trace,
 };
-use client::ObjectKey;
+use client::{FromJson, ObjectKey};
 use jiff::Timestamp;
 use k8s_openapi::api::{
-    core::v1::{
-        Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicationController, Service,
-    },
+    core::v1::{Namespace, Pod, ReplicationController, Service},
     policy::v1::PodDisruptionBudget,
-    storage::v1::CSINode,
+    storage::v1::VolumeAttachment,
 };
 use kube::ResourceExt;
 use serde_json::{Value, from_value};
@@ -54,27 +52,23 @@ impl Simulator {
         let text = |field: &str| object["metadata"][field].as_str().unwrap_or("").to_owned();
         let (key, uid) = (ObjectKey::new(text("namespace"), text("name")), text("uid"));
         let ClusterState { nodes, pods, storage, workloads, devices, groups, .. } = &mut self.cluster;
-        match object["kind"].as_str().unwrap_or("").to_owned().as_str() {
-            "Node" => _ = self.cluster.put_node(from_value::<Arc<Node>>(object)?),
+        match object["kind"].as_str().unwrap_or("") {
+            "Node" => _ = self.cluster.put_node(decode(&object)?),
             "Pod" => {
-                let pod = PodInfo::new(from_value(object)?);
+                let pod = PodInfo::new(decode(&object)?);
                 self.cluster.put_pod(pod.spec().node_name.as_deref().unwrap_or(""), pod.clone());
             }
             "Namespace" => {
-                self.cluster.set_namespace(&key.name, Some(from_value::<Namespace>(object)?.labels()));
+                self.cluster.set_namespace(&key.name, Some(Namespace::from_value(&object)?.labels()));
             }
-            "PersistentVolume" => {
-                storage.set_volume(&key.name, Some(from_value::<Arc<PersistentVolume>>(object)?), nodes)
-            }
-            "PersistentVolumeClaim" => {
-                storage.set_claim(&key, Some(from_value::<Arc<PersistentVolumeClaim>>(object)?), nodes)
-            }
-            "CSINode" => storage.set_csi_node(&key.name, Some(from_value::<Arc<CSINode>>(object)?), nodes),
+            "PersistentVolume" => storage.set_volume(&key.name, Some(decode(&object)?), nodes),
+            "PersistentVolumeClaim" => storage.set_claim(&key, Some(decode(&object)?), nodes),
+            "CSINode" => storage.set_csi_node(&key.name, Some(decode(&object)?), nodes),
             "PodDisruptionBudget" => {
-                workloads.set_budget(&key, Some(&from_value::<PodDisruptionBudget>(object)?), pods)
+                workloads.set_budget(&key, Some(&PodDisruptionBudget::from_value(&object)?), pods)
             }
             "Service" => {
-                let selector = from_value::<Service>(object)?.spec.and_then(|spec| spec.selector);
+                let selector = Service::from_value(&object)?.spec.and_then(|spec| spec.selector);
                 workloads.set_service(&key, selector.as_ref(), pods);
             }
             "ReplicaSet" | "StatefulSet" => {
@@ -83,18 +77,20 @@ impl Simulator {
             }
             "ReplicationController" => {
                 let selector =
-                    from_value::<ReplicationController>(object)?.spec.and_then(|spec| spec.selector);
+                    ReplicationController::from_value(&object)?.spec.and_then(|spec| spec.selector);
                 workloads.set_controller(uid, selector.as_ref().map(equal_labels));
             }
-            "StorageClass" => storage.set_class(&key.name, Some(from_value(object)?), nodes),
-            "CSIDriver" => _ = storage.drivers.insert(key.name.to_string(), from_value(object)?),
-            "CSIStorageCapacity" => _ = storage.capacities.insert(key, from_value(object)?),
-            "VolumeAttachment" => storage.set_attachment(&from_value(object)?, true, nodes),
-            "DeviceClass" => _ = devices.classes.insert(key.name.to_string(), from_value(object)?),
-            "DeviceTaintRule" => _ = devices.taint_rules.insert(key.name.to_string(), from_value(object)?),
-            "ResourceSlice" => devices.set_slice(&key.name, Some(from_value(object)?)),
-            "ResourceClaim" => devices.set_claim(&key, Some(from_value(object)?)),
-            "PodGroup" => _ = groups.insert(key, from_value(object)?),
+            "StorageClass" => storage.set_class(&key.name, Some(decode(&object)?), nodes),
+            "CSIDriver" => _ = storage.drivers.insert(key.name.to_string(), decode(&object)?),
+            "CSIStorageCapacity" => _ = storage.capacities.insert(key, decode(&object)?),
+            "VolumeAttachment" => {
+                storage.set_attachment(&VolumeAttachment::from_value(&object)?, true, nodes)
+            }
+            "DeviceClass" => _ = devices.classes.insert(key.name.to_string(), decode(&object)?),
+            "DeviceTaintRule" => _ = devices.taint_rules.insert(key.name.to_string(), decode(&object)?),
+            "ResourceSlice" => devices.set_slice(&key.name, Some(decode(&object)?)),
+            "ResourceClaim" => devices.set_claim(&key, Some(decode(&object)?)),
+            "PodGroup" => _ = groups.insert(key, decode(&object)?),
             _ => {}
         }
         Ok(())
@@ -156,4 +152,8 @@ impl Simulator {
         let profile = self.config.profile(pod.scheduler_name())?;
         Some(run(Attempt { cluster: &self.cluster, profile, pod, answers: &Answers::new(&[], pod) }))
     }
+}
+
+fn decode<K: FromJson>(object: &Value) -> Result<Arc<K>, serde_json::Error> {
+    K::from_value(object).map(Arc::new)
 }

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use client::FromJson;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Namespace, Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kube::ResourceExt;
-use serde_json::{Value, from_value};
+use serde_json::Value;
 
 use super::node_network::{AddOn, NodeNetwork};
 use crate::family::{Address, Family};
@@ -52,12 +53,12 @@ impl Objects {
         for object in all {
             let name = object["metadata"]["name"].as_str().unwrap_or_default().to_owned();
             match object["kind"].as_str().unwrap_or_default().to_owned().as_str() {
-                "Pod" => objects.add_pod(from_value(object)?),
-                "Node" => objects.add_node(name, from_value(object)?),
-                "Service" => objects.services.push(from_value(object)?),
-                "EndpointSlice" => objects.slices.push(from_value(object)?),
-                "Namespace" => objects.namespaces.push(from_value(object)?),
-                "NetworkPolicy" => objects.policies.push(from_value(object)?),
+                "Pod" => objects.add_pod(Pod::from_value(&object)?),
+                "Node" => objects.add_node(name, Arc::new(Node::from_value(&object)?)),
+                "Service" => objects.services.push(Service::from_value(&object)?),
+                "EndpointSlice" => objects.slices.push(EndpointSlice::from_value(&object)?),
+                "Namespace" => objects.namespaces.push(Namespace::from_value(&object)?),
+                "NetworkPolicy" => objects.policies.push(Arc::new(NetworkPolicy::from_value(&object)?)),
                 kind if CLUSTER_POLICY_KINDS.iter().any(|(own, _)| *own == kind) => {
                     objects.cluster_policies.push(ClusterPolicy::read(kind, &name, &object["spec"]));
                 }

@@ -15,10 +15,11 @@ mod tests;
 use crate::{config::Config, simulator::Simulator, state::pod_info::PodInfo};
 use api::annotations::DELETE_PROTECTION;
 use budgets::Budgets;
-use client::ObjectKey;
+use client::{FromJson, ObjectKey};
+use k8s_openapi::api::{core::v1::Pod, policy::v1::PodDisruptionBudget};
 use kube::ResourceExt;
 use owners::{Owners, controller};
-use serde_json::{Value, from_value, json};
+use serde_json::{Value, json};
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, HashSet},
@@ -142,14 +143,14 @@ impl Drain {
     /// Adds an object to the state. Returns it if it is a pod of the node.
     fn add(&mut self, mut object: Value) -> Result<Option<Arc<PodInfo>>, serde_json::Error> {
         match object["kind"].as_str().unwrap_or_default() {
-            "Pod" => return Ok(self.add_pod(PodInfo::new(from_value(object)?))),
+            "Pod" => return Ok(self.add_pod(PodInfo::new(Arc::new(Pod::from_value(&object)?)))),
             "Node" if object["metadata"]["name"] == self.node => {
                 let mut taints = object["spec"]["taints"].as_array().cloned().unwrap_or_default();
                 taints.push(json!({"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"}));
                 object["spec"]["taints"] = taints.into();
                 object["spec"]["unschedulable"] = true.into();
             }
-            "PodDisruptionBudget" => self.budgets.add(from_value(object.clone())?),
+            "PodDisruptionBudget" => self.budgets.add(PodDisruptionBudget::from_value(&object)?),
             _ => self.owners.add(&object),
         }
         self.simulator.put(object).map(|()| None)

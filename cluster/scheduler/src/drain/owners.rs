@@ -2,7 +2,7 @@
 
 use crate::state::{ClusterState, pod_info::PodInfo};
 use api::replacement::{exclusion, is_enabled};
-use client::ObjectKey;
+use client::{ObjectKey, ToValue};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::ResourceExt;
 use serde::Serialize;
@@ -44,9 +44,9 @@ impl Owners {
             pod.spec().volumes.iter().flatten().filter_map(|own| own.persistent_volume_claim.as_ref());
         let claims = sources
             .filter_map(|own| cluster.storage.claim(&ObjectKey::new(pod.namespace(), &*own.claim_name)));
-        let claims: Vec<_> = claims.map(|claim| untyped(&**claim)).collect();
+        let claims: Vec<_> = claims.map(|claim| untyped(claim.to_value())).collect();
         is_enabled(&deployment, &untyped(self.namespaces.get(pod.namespace())), by_default) == Ok(true)
-            && exclusion(&deployment, &untyped(&**pod.pod.shared()), &claims).is_none()
+            && exclusion(&deployment, &untyped(pod.pod.to_value()), &claims).is_none()
     }
 }
 

@@ -9,6 +9,7 @@ mod tests;
 pub(crate) use settings::ExtenderSettings;
 
 use crate::{resources::Resource, state::pod_info::PodInfo};
+use client::ToValue;
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 use serde_json::{Map, Value, json};
@@ -221,12 +222,13 @@ impl Extender {
         let by_uid = self.settings.node_cache_capable;
         let describe = |(candidate, _): &(Candidate, _)| {
             let victim =
-                |pod: &Arc<PodInfo>| if by_uid { json!({ "UID": pod.uid() }) } else { json!(*pod.pod) };
+                |pod: &Arc<PodInfo>| if by_uid { json!({ "UID": pod.uid() }) } else { pod.pod.to_value() };
             let pods: Vec<Value> = candidate.victims.iter().map(victim).collect();
             (candidate.node.clone(), json!({ "Pods": pods, "NumPDBViolations": candidate.violations }))
         };
         let key = if by_uid { "NodeNameToMetaVictims" } else { "NodeNameToVictims" };
-        let body = json!({ "Pod": *pod.pod, key: candidates.iter().map(describe).collect::<Map<_, _>>() });
+        let body =
+            json!({ "Pod": pod.pod.to_value(), key: candidates.iter().map(describe).collect::<Map<_, _>>() });
         let result = self.post(&self.settings.preempt_verb, body).await?;
         let mut reviewed = Vec::new();
         for (Candidate { node, .. }, pods) in candidates.iter() {
@@ -250,12 +252,14 @@ impl Extender {
     }
 
     fn node_arguments(&self, pod: &PodInfo, nodes: &[Arc<Node>]) -> Value {
-        match self.settings.node_cache_capable {
-            true => {
-                json!({ "Pod": *pod.pod, "NodeNames": nodes.iter().map(|node| node.name_any()).collect::<Value>() })
-            }
-            false => json!({ "Pod": *pod.pod, "Nodes": { "metadata": {}, "items": nodes } }),
+        let mut arguments = json!({ "Pod": pod.pod.to_value() });
+        if self.settings.node_cache_capable {
+            arguments["NodeNames"] = nodes.iter().map(|node| node.name_any()).collect();
+        } else {
+            arguments["Nodes"] = json!({ "metadata": {} });
+            arguments["Nodes"]["items"] = nodes.iter().map(|node| node.to_value()).collect();
         }
+        arguments
     }
 
     /// Returns the response, unless it has an error.

@@ -1,7 +1,7 @@
 //! API requests that execute decisions.
 
 use crate::{extenders::ExtenderError, preemption, state::storage::VolumeStep};
-use client::ObjectKey;
+use client::{ObjectKey, Requests};
 use jiff::Timestamp;
 use k8s_openapi::{
     api::{
@@ -12,8 +12,8 @@ use k8s_openapi::{
     apimachinery::pkg::apis::meta::v1::{Condition, Time},
 };
 use kube::{
-    Api, ResourceExt,
-    api::{DeleteParams, ObjectMeta, Patch, PatchParams, PostParams, Preconditions},
+    ResourceExt,
+    api::{DeleteParams, ObjectMeta, Patch, Preconditions},
 };
 use rules::resource_claims::{FINALIZER, allocation, has_finalizer};
 use serde_json::{Value, json};
@@ -47,18 +47,15 @@ pub(super) async fn execute_volume_steps(
     client: &kube::Client,
     steps: &[VolumeStep],
 ) -> Result<(), BindError> {
-    let params = PostParams::default();
     for step in steps {
         match step {
             VolumeStep::Bind(volume) => {
-                let api: Api<PersistentVolume> = Api::all(client.clone());
-                let name = volume.metadata.name.as_deref().unwrap_or("");
-                timeout(BINDING_TIMEOUT, api.replace(name, &params, volume)).await??;
+                let api = Requests::<PersistentVolume>::new(client, None);
+                timeout(BINDING_TIMEOUT, api.replace(volume)).await??;
             }
             VolumeStep::Provision(claim) => {
-                let (namespace, name) = (claim.namespace().unwrap_or_default(), claim.name_any());
-                let api: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), &namespace);
-                timeout(BINDING_TIMEOUT, api.replace(&name, &params, claim)).await??;
+                let api = Requests::<PersistentVolumeClaim>::for_object(client, claim);
+                timeout(BINDING_TIMEOUT, api.replace(claim)).await??;
             }
         }
     }
@@ -80,24 +77,16 @@ pub(super) async fn create_binding(client: &kube::Client, pod: &Pod, node: &str)
     };
     let binding = Binding { metadata, target };
     let name = pod.metadata.name.as_deref().unwrap_or("");
-    let params = PostParams::default();
-    let api = api_of(client, pod);
-    let request = api.create_subresource::<Binding, serde_json::Value>("binding", name, &params, &binding);
+    let api = Requests::for_object(client, pod);
+    let request = api.create_subresource("binding", name, &binding);
     timeout(BINDING_TIMEOUT, request).await??;
     Ok(())
 }
 
-fn api_of(client: &kube::Client, pod: &Pod) -> Api<Pod> {
-    Api::namespaced(client.clone(), pod.metadata.namespace.as_deref().unwrap_or(""))
-}
-
 pub(super) async fn patch_status(client: &kube::Client, pod: &Pod, status: Value) -> Result<(), BindError> {
     let patch = Patch::Strategic(json!({ "metadata": { "uid": pod.metadata.uid }, "status": status }));
-    timeout(
-        BINDING_TIMEOUT,
-        api_of(client, pod).patch_status(&pod.name_any(), &PatchParams::default(), &patch),
-    )
-    .await??;
+    timeout(BINDING_TIMEOUT, Requests::for_object(client, pod).patch_status(&pod.name_any(), &patch))
+        .await??;
     Ok(())
 }
 
@@ -106,18 +95,14 @@ pub(super) async fn patch_group_status(
     group: &PodGroup,
     condition: Condition,
 ) -> Result<(), BindError> {
-    let api: Api<PodGroup> = Api::namespaced(client.clone(), &group.namespace().unwrap_or_default());
+    let api = Requests::for_object(client, group);
     // The report of a failure must not overwrite that of a later success.
     let version = group.resource_version().filter(|_| condition.status == "False");
     let mut patch = json!({ "metadata": { "uid": group.uid() }, "status": { "conditions": [condition] } });
     if let Some(version) = version {
         patch["metadata"]["resourceVersion"] = version.into();
     }
-    timeout(
-        BINDING_TIMEOUT,
-        api.patch_status(&group.name_any(), &PatchParams::default(), &Patch::Strategic(patch)),
-    )
-    .await??;
+    timeout(BINDING_TIMEOUT, api.patch_status(&group.name_any(), &Patch::Strategic(patch))).await??;
     Ok(())
 }
 
@@ -134,7 +119,8 @@ pub(super) async fn delete_victim(
     let params = DeleteParams { preconditions, ..DeleteParams::default() };
     let deleted = async {
         patch_status(client, victim, json!({ "conditions": [condition] })).await?;
-        timeout(BINDING_TIMEOUT, api_of(client, victim).delete(&victim.name_any(), &params)).await??;
+        timeout(BINDING_TIMEOUT, Requests::for_object(client, victim).delete(&victim.name_any(), &params))
+            .await??;
         Ok(())
     };
     match deleted.await {
@@ -161,8 +147,8 @@ pub(super) async fn check_unbound(
     namespace: &str,
     consumer: &ResourceClaimConsumerReference,
 ) -> Result<(), BindError> {
-    let api: Api<Pod> = Api::namespaced(client.clone(), namespace);
-    let pod = timeout(BINDING_TIMEOUT, api.get_opt(&consumer.name)).await??;
+    let api = Requests::<Pod>::new(client, Some(namespace));
+    let pod = timeout(BINDING_TIMEOUT, api.get(&consumer.name)).await??;
     let node = pod
         .filter(|pod| pod.metadata.uid.as_ref() == Some(&consumer.uid))
         .and_then(|pod| pod.spec?.node_name);
@@ -178,10 +164,10 @@ pub(super) async fn create_claim(
     client: &kube::Client,
     claim: &ResourceClaim,
 ) -> Result<ResourceClaim, BindError> {
-    let api: Api<ResourceClaim> = Api::namespaced(client.clone(), &claim.namespace().unwrap_or_default());
+    let api = Requests::for_object(client, claim);
     let mut new = ResourceClaim { status: None, ..claim.clone() };
     new.finalizers_mut().push(FINALIZER.to_owned());
-    Ok(timeout(BINDING_TIMEOUT, api.create(&PostParams::default(), &new)).await??)
+    Ok(timeout(BINDING_TIMEOUT, api.create(&new)).await??)
 }
 
 /// Deletes a claim unless it has changed. Returns its last known state. A controller removes its finalizer.
@@ -189,11 +175,11 @@ pub(super) async fn delete_claim(
     client: &kube::Client,
     claim: ResourceClaim,
 ) -> Result<ResourceClaim, BindError> {
-    let api: Api<ResourceClaim> = Api::namespaced(client.clone(), &claim.namespace().unwrap_or_default());
+    let api = Requests::for_object(client, &claim);
     let preconditions = Some(Preconditions { uid: claim.uid(), resource_version: claim.resource_version() });
     let params = DeleteParams { preconditions, ..DeleteParams::default() };
     let deleted = timeout(BINDING_TIMEOUT, api.delete(&claim.name_any(), &params)).await??;
-    Ok(deleted.left().unwrap_or(claim))
+    Ok(deleted.unwrap_or(claim))
 }
 
 /// Writes the status of a claim. An allocated one gets the finalizer first.
@@ -201,13 +187,12 @@ pub(super) async fn write_claim(
     client: &kube::Client,
     mut claim: ResourceClaim,
 ) -> Result<ResourceClaim, BindError> {
-    let api: Api<ResourceClaim> = Api::namespaced(client.clone(), &claim.namespace().unwrap_or_default());
-    let (name, params) = (claim.name_any(), PostParams::default());
+    let api = Requests::for_object(client, &claim);
     if allocation(&claim).is_some() && !has_finalizer(&claim) {
         claim.finalizers_mut().push(FINALIZER.to_owned());
-        claim.metadata = timeout(BINDING_TIMEOUT, api.replace(&name, &params, &claim)).await??.metadata;
+        claim.metadata = timeout(BINDING_TIMEOUT, api.replace(&claim)).await??.metadata;
     }
-    Ok(timeout(BINDING_TIMEOUT, api.replace_status(&name, &params, &claim)).await??)
+    Ok(timeout(BINDING_TIMEOUT, api.replace_status(&claim)).await??)
 }
 
 /// Returns the claim as it is after a write that may have been applied despite its error: its devices must not be given to
@@ -220,11 +205,11 @@ pub(super) async fn read_after_failure(
     if error.is_refusal() {
         return None;
     }
-    let api: Api<ResourceClaim> = Api::namespaced(client.clone(), &key.namespace);
+    let api = Requests::<ResourceClaim>::new(client, Some(&key.namespace));
     loop {
         // The write may still be on its way to a quorum.
         tokio::time::sleep(BINDING_TIMEOUT).await;
-        if let Ok(Ok(claim)) = timeout(BINDING_TIMEOUT, api.get_opt(&key.name)).await {
+        if let Ok(Ok(claim)) = timeout(BINDING_TIMEOUT, api.get(&key.name)).await {
             return claim;
         }
     }

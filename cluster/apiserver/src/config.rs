@@ -1,4 +1,4 @@
-//! Configuration of a server, and errors at start.
+//! Configuration of a server.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -128,11 +128,13 @@ pub struct Config {
 }
 
 /// Gets the API with the user's permissions, and resource, namespace and name of an object. Returns the response.
-type Explain = fn(ApiService, [String; 3]) -> BoxFuture<'static, Result<api::json::Value, api::Status>>;
+pub(crate) type Explain =
+    fn(ApiService, [String; 3]) -> BoxFuture<'static, Result<api::json::Value, api::Status>>;
 
 /// Gets the API with the user's permissions, group, resource, namespace and name of an object, and the request body.
 /// Returns the response.
-type Undo = fn(ApiService, [String; 4], Bytes) -> BoxFuture<'static, Result<api::json::Value, api::Status>>;
+pub(crate) type Undo =
+    fn(ApiService, [String; 4], Bytes) -> BoxFuture<'static, Result<api::json::Value, api::Status>>;
 
 /// Configuration of the token authentication webhook.
 #[derive(Clone, Debug)]

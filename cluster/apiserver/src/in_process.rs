@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
-use crate::body::{ApiBody, BoxError};
+use crate::reply::{ApiBody, BoxError};
 use crate::request::RequestBody;
 
 type Answer = BoxFuture<'static, Result<http::Response<ApiBody>, BoxError>>;

@@ -16,65 +16,46 @@
 //! - A write's transaction is guarded by everything that its decision was based on, so a slightly old view is safe.
 //!
 //! Map, in the order in which a request passes the modules:
-//! - `config`, `start_error`: configuration of a server, errors at start; `service`: start, stop and in-process client
-//! - `server`: builds the parts of a server; accept loop, stages of a request, tasks that keep indexes up to date
-//! - `request`: path, query, body, content negotiation; `body`, `reply`: responses
+//! - `config`: configuration of a server; `in_process`: the API without a socket
+//! - `server`: builds the parts of a server, each with the handles that it uses; start and stop, accept loop, stages of a
+//!   request, background tasks
+//! - `request`: path, query, body, content negotiation; `reply`: responses
 //! - `authn`: authentication; `fairness`: priority and fairness; `authz`: authorization; `audit`: audit policy and
 //!   backends
-//! - `services`: services that the handlers use; `routes`, `non_resource`: routing tables; `call`: a request for a known resource
+//! - `routes`: finds the handler of a request
 //! - `verbs`: get, list, watch, create, update, patch, delete; `sub`: bindings, evictions, tokens, reviews; `connect`:
-//!   logs, sessions and proxies; `nodes`: connections to agents and pods; `socket`: logs and watches over WebSockets
-//! - `stall_monitor`: ends responses whose clients accept no data
-//! - `meta`: discovery, OpenAPI, health, metrics; `aggregate`: API aggregation (APIServices)
-//! - `encoding_cache`: other forms of recently read objects; `unchanged_applies`: repeated applies without an effect
-//! - `heartbeats`: those of nodes; `proxy_wait`: deleted pods wait for nodes and gateways; `peer_messages`: both, outside of the log
-//! - `resource_metrics`: `metrics.k8s.io`; `views`: search in logs, usage and causes; `open_requests`: their limits; `console`: its files
-//! - `join`: joining servers; `store_administration`: members and snapshots of the store
-//! - `encryption`: encryption at rest
-//! - `bootstrap`: objects that every cluster has from the start; `running_servers`, `key_reports`: what servers report
-//!   about themselves
+//!   logs, sessions and proxies; `nodes`: connections to agents and pods
+//! - `meta`: discovery, OpenAPI, metrics, files of the console; `health`: health checks and the steps of the start
+//! - `aggregate`: API aggregation (APIServices); `resource_metrics`: `metrics.k8s.io`
+//! - `views`: search in logs, usage, causes and history; `proxy_wait`: deleted pods wait for nodes and gateways
+//! - `admin`: joining servers, members of the store, encryption at rest
+//! - `peers`: data that the servers exchange; `bootstrap`: objects that every cluster has from the start
 //! - `metrics`; `version`: version of this server
 
 #![forbid(unsafe_code)]
 
+mod admin;
 mod aggregate;
 mod audit;
 mod authn;
 mod authz;
-mod body;
 mod bootstrap;
-mod call;
 mod config;
 mod connect;
-mod console;
-mod encoding_cache;
-mod encryption;
 mod fairness;
-mod heartbeats;
+mod health;
 mod in_process;
-mod join;
-mod key_reports;
 mod meta;
 mod metrics;
 mod nodes;
-mod non_resource;
-mod open_requests;
-mod peer_messages;
+mod peers;
 mod proxy_wait;
 mod reply;
 mod request;
 mod resource_metrics;
 mod routes;
-mod running_servers;
 mod server;
-mod service;
-mod services;
-mod socket;
-mod stall_monitor;
-mod start_error;
-mod store_administration;
 mod sub;
-mod unchanged_applies;
 mod verbs;
 mod version;
 mod views;
@@ -84,14 +65,12 @@ pub use audit::{
 };
 pub use authn::AuthenticationError;
 pub use authz::AuthorizationError;
-pub use body::{ApiBody, BoxError};
 pub use config::{Config, TokenReviewVersion, TokenWebhookConfig};
 pub use in_process::ApiService;
-pub use non_resource::non_resource_routes;
 pub use registry::admission::{AdmissionConfig, DefaultTolerations, EventLimits, ImagePolicy};
 pub use registry::history::HistoryLimits;
 pub use registry::runtime_config::RuntimeConfig;
 pub use registry::webhook::WebhookCredentials;
-pub use server::check_files;
-pub use service::{Apiserver, start};
-pub use start_error::StartError;
+pub use reply::{ApiBody, BoxError};
+pub use routes::non_resource_routes;
+pub use server::{Apiserver, StartError, check_files, start};

@@ -231,8 +231,8 @@ impl ServedCell {
 }
 
 impl ServedCell {
-    /// Keeps the custom resources up to date.
-    pub async fn follow(&self, store: &Store) {
+    /// Keeps the custom resources up to date. Calls `on_load` after each complete read.
+    pub async fn follow(&self, store: &Store, on_load: impl Fn()) {
         // A view has few definitions, so reading all of them is simpler than following each.
         let mut backoff = Backoff::new();
         loop {
@@ -241,6 +241,7 @@ impl ServedCell {
                 continue;
             };
             self.refresh(&view);
+            on_load();
             let request = WatchRequest { prefix: DEFINITIONS.to_owned(), from: view.revision(), field: None };
             let Ok(mut events) = store.follow(request) else { continue };
             while let Some(Ok(item)) = events.next().await {

@@ -38,11 +38,11 @@ pub(super) async fn task(aggregator: Arc<Aggregator>) {
 
 /// Probes one backend until the task is aborted.
 async fn probe_periodically(aggregator: Arc<Aggregator>, backend: Arc<Backend>, changed: Arc<Notify>) {
-    let max_interval = aggregator.services.cfg.backend_check;
+    let max_interval = aggregator.backend_check;
     let mut backoff = INITIAL_BACKOFF;
     loop {
         let mut wait = max_interval;
-        match aggregator.services.store.local_view().await {
+        match aggregator.writer.store.local_view().await {
             Ok(view) => {
                 let events = events(&aggregator, &backend, &view);
                 let availability = check_backend(&backend, &view).await;
@@ -87,7 +87,7 @@ fn events(
 ) -> Option<impl Stream<Item = ()> + Send + use<>> {
     let at = backend.address.service.clone();
     let watch = |prefix: String| {
-        aggregator.services.store.follow(WatchRequest { prefix, from: view.revision(), field: None }).ok()
+        aggregator.writer.store.follow(WatchRequest { prefix, from: view.revision(), field: None }).ok()
     };
     let key = format!("/core/services/{}/{}", at.namespace, at.name);
     let services = watch(key.clone())?;
@@ -146,7 +146,7 @@ pub(super) async fn write_condition(
     name: &str,
     availability: &Availability,
 ) -> Result<(), Status> {
-    let serving = aggregator.services.served.get();
+    let serving = aggregator.writer.served.get();
     let kind = serving.registry.get("apiregistration.k8s.io", "v1", "apiservices");
     let kind = kind.ok_or_else(Status::no_such_path)?;
     let user = User::server();
@@ -154,7 +154,6 @@ pub(super) async fn write_condition(
     write.subresource = Some("status");
     let write = &write;
     let was_available = aggregator
-        .services
         .writer
         .attempt(|view| async move {
             let Some(old) = Stored::read(&view, &write.key(name))? else { return Ok(None) };
@@ -173,9 +172,9 @@ pub(super) async fn write_condition(
             let now = write.ctx().now.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
             set_available(&mut next, availability.status(), availability.reason, &availability.message, &now);
             let decoded = Decoded::new(kind, next, Vec::new());
-            let valid = aggregator.services.writer.prepare(decoded, write, &view, Some(&old)).await?;
+            let valid = aggregator.writer.prepare(decoded, write, &view, Some(&old)).await?;
             valid
-                .update(&aggregator.services.writer, write, &view, old, false)
+                .update(&aggregator.writer, write, &view, old, false)
                 .await
                 .map_err(Failure::conflict_as_final)?;
             Ok(Some(was_available))

@@ -26,8 +26,8 @@ use tokio_rustls::client::TlsStream;
 
 use super::backend_documents::BackendDocuments;
 use super::service::{Address, ApiService, ServiceRef};
-use crate::body::BoxError;
 use crate::nodes::Agents;
+use crate::reply::BoxError;
 use https::{Roots, Stream, authority};
 use registry::storage::{Store, View};
 use registry::webhook::{node_of_endpoint, service_host};

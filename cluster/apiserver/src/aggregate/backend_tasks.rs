@@ -35,7 +35,7 @@ where
     W: Fn(Arc<Aggregator>, Arc<Backend>, Arc<Notify>) -> F,
     F: Future<Output = ()> + Send + 'static,
 {
-    let mut leadership = aggregator.services.store.leadership();
+    let mut leadership = aggregator.writer.store.leadership();
     let mut changes = aggregator.table_changes();
     let mut tasks: BTreeMap<String, BackendTask> = BTreeMap::new();
     loop {

@@ -34,17 +34,17 @@ mod service;
 mod table;
 mod trust;
 
+pub(crate) use table::Aggregator;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
 use self::backend::Backend;
-use self::table::Aggregator;
+use crate::health::Startup;
 use crate::reply::Reply;
 use crate::request::{Request, RequestInfo};
-use crate::services::Services;
-use crate::start_error::StartError;
 use api::User;
 use api::json::Value;
 
@@ -56,20 +56,20 @@ pub(crate) struct Aggregation {
 }
 
 impl Aggregation {
-    pub(crate) fn new(services: Arc<Services>) -> Result<Self, StartError> {
-        let aggregator = Arc::new(Aggregator::new(services)?);
-        Ok(Self { aggregator, documents: discovery::Cache::default(), schemas: openapi::Cache::default() })
+    pub(crate) fn new(aggregator: Aggregator) -> Self {
+        let aggregator = Arc::new(aggregator);
+        Self { aggregator, documents: discovery::Cache::default(), schemas: openapi::Cache::default() }
     }
 
     /// Returns the background tasks.
-    pub(crate) fn tasks(&self) -> Vec<BoxFuture<'static, ()>> {
+    pub(crate) fn tasks(&self, startup: &Startup) -> Vec<BoxFuture<'static, ()>> {
         let aggregator = || self.aggregator.clone();
         vec![
-            Box::pin(table::task(aggregator())),
-            Box::pin(register::task(aggregator())),
+            Box::pin(table::task(aggregator(), startup.clone())),
+            Box::pin(register::task(aggregator(), startup.clone())),
             Box::pin(availability::task(aggregator())),
             Box::pin(fetch::task(aggregator())),
-            Box::pin(trust::task(aggregator())),
+            Box::pin(trust::task(aggregator(), startup.clone())),
         ]
     }
 
@@ -99,29 +99,29 @@ impl Aggregation {
 
     /// Returns the APIGroupList of `/apis`.
     pub(crate) fn groups(&self) -> Value {
-        discovery::groups(&self.aggregator.services.served.get(), &self.aggregator.table())
+        discovery::groups(&self.aggregator.writer.served.get(), &self.aggregator.table())
     }
 
     /// Returns the APIGroup of `/apis/GROUP`; none if the group does not exist.
     pub(crate) fn group(&self, name: &str) -> Option<Value> {
-        discovery::group(&self.aggregator.services.served.get(), &self.aggregator.table(), name)
+        discovery::group(&self.aggregator.writer.served.get(), &self.aggregator.table(), name)
     }
 
     /// Returns the aggregated discovery document of `/apis`.
     pub(crate) fn aggregated(&self) -> Bytes {
-        discovery::aggregated(self.aggregator.services.served.get(), &self.aggregator, &self.documents)
+        discovery::aggregated(self.aggregator.writer.served.get(), &self.aggregator, &self.documents)
     }
 
     pub(crate) fn openapi_v2_json(&self) -> Bytes {
-        openapi::v2_json(&self.aggregator.services.served.get(), &self.aggregator.table(), &self.schemas)
+        openapi::v2_json(&self.aggregator.writer.served.get(), &self.aggregator.table(), &self.schemas)
     }
 
     pub(crate) fn openapi_v2_protobuf(&self) -> Bytes {
-        openapi::v2_protobuf(&self.aggregator.services.served.get(), &self.aggregator.table(), &self.schemas)
+        openapi::v2_protobuf(&self.aggregator.writer.served.get(), &self.aggregator.table(), &self.schemas)
     }
 
     /// Returns the index `/openapi/v3`.
     pub(crate) fn openapi_v3_index(&self) -> Bytes {
-        openapi::v3_index(&self.aggregator.services.served.get(), &self.aggregator.table())
+        openapi::v3_index(&self.aggregator.writer.served.get(), &self.aggregator.table())
     }
 }

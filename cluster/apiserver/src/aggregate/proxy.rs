@@ -16,9 +16,8 @@ use hyper_util::rt::TokioIo;
 use super::backend::{Backend, endpoint, send};
 use super::headers;
 use super::table::Aggregator;
-use crate::body::{ApiBody, BoxError};
 use crate::connect::join;
-use crate::reply::{self, Reply};
+use crate::reply::{self, ApiBody, BoxError, Reply};
 use crate::request::Request;
 use api::User;
 
@@ -124,9 +123,8 @@ fn stream_body(
     request: &Request,
     body: Incoming,
 ) -> impl Stream<Item = Result<Bytes, BoxError>> + Send + use<> {
-    let open =
-        request.info.is_long_running().then(|| aggregator.services.metrics.long_running(&request.info));
-    let pieces = body.into_data_stream().take_until(aggregator.services.stop.clone().cancelled_owned());
+    let open = request.info.is_long_running().then(|| aggregator.request_metrics.long_running(&request.info));
+    let pieces = body.into_data_stream().take_until(aggregator.stop.clone().cancelled_owned());
     pieces.map(move |piece| {
         let _open = &open;
         piece.map_err(BoxError::from)
@@ -177,7 +175,7 @@ async fn send_to_backend(
         tracing::debug!(api_service = backend.name, "no endpoint: {status}");
         ProxyError::Unavailable
     };
-    let view = aggregator.services.store.local_view().await.map_err(unresolved)?;
+    let view = aggregator.writer.store.local_view().await.map_err(unresolved)?;
     let endpoint = endpoint(&view, &backend.address.service).map_err(unresolved)?;
     drop(view);
     send_to_endpoint(backend, &endpoint, request).await
@@ -211,8 +209,8 @@ fn join_upgraded(
     let mut reply = Reply::new(ApiBody::empty());
     *reply.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     *reply.headers_mut() = headers::incoming(response.headers(), true);
-    let open = (aggregator.services.metrics.long_running(&request.info), request.permit.lock().take());
-    let (stop, peer) = (aggregator.services.stop.clone(), request.peer.clone());
+    let open = (aggregator.request_metrics.long_running(&request.info), request.permit.lock().take());
+    let (stop, peer) = (aggregator.stop.clone(), request.peer.clone());
     tokio::spawn(async move {
         let _open = open;
         let both = async {
@@ -290,7 +288,7 @@ pub(super) async fn get_from_backend(
     if !backend.is_available() {
         return Err(ProxyError::Unavailable.to_string());
     }
-    let view = aggregator.services.store.local_view().await.map_err(|status| status.message)?;
+    let view = aggregator.writer.store.local_view().await.map_err(|status| status.message)?;
     let endpoint = endpoint(&view, &backend.address.service).map_err(|status| status.message)?;
     drop(view);
     get_from_endpoint(backend, &endpoint, path, request_headers, limits).await

@@ -18,6 +18,7 @@ use super::priorities::{CUSTOM_RESOURCE_PRIORITIES, OWN_GROUP, builtin};
 use super::service::available;
 use super::table::Aggregator;
 use super::table::PREFIX;
+use crate::health::{Startup, Step};
 use api::User;
 use registry::failure::Failure;
 use registry::pipeline::Decoded;
@@ -59,14 +60,11 @@ enum Action {
     MarkLocal(String),
 }
 
-pub(super) async fn task(aggregator: Arc<Aggregator>) {
-    let mut ready = aggregator.services.bootstrapped.subscribe();
-    // The sender lives as long as the server.
-    if ready.wait_for(|ready| *ready).await.is_err() {
-        return;
-    }
-    let mut leadership = aggregator.services.store.leadership();
-    let mut served = aggregator.services.served.changes();
+pub(super) async fn task(aggregator: Arc<Aggregator>, startup: Startup) {
+    startup.wait_for(&[Step::Bootstrap]).await;
+    startup.finish(Step::ApiServiceRegistration);
+    let mut leadership = aggregator.writer.store.leadership();
+    let mut served = aggregator.writer.served.changes();
     let mut changes = aggregator.table_changes();
     let mut backoff = Backoff::new();
     let mut term = Term::default();
@@ -92,10 +90,10 @@ pub(super) async fn task(aggregator: Arc<Aggregator>) {
 }
 
 async fn sync(aggregator: &Arc<Aggregator>, term: &mut Term) -> Result<(), Status> {
-    let view = aggregator.services.store.fresh_view().await?;
+    let view = aggregator.writer.store.fresh_view().await?;
     // With outdated definitions, the APIServices of existing definitions would be deleted.
-    aggregator.services.served.refresh(&view);
-    let wanted = desired_api_services(aggregator.services.served.get().enabled());
+    aggregator.writer.served.refresh(&view);
+    let wanted = desired_api_services(aggregator.writer.served.get().enabled());
     let mut found = BTreeMap::new();
     for object in view.range(PREFIX, None) {
         let value = Stored::parse(object)?.value;
@@ -179,13 +177,13 @@ fn is_managed(object: &Value, existed_at_start: bool, synced: bool) -> bool {
 }
 
 async fn apply(aggregator: &Arc<Aggregator>, action: Action) -> Result<(), Status> {
-    let serving = aggregator.services.served.get();
+    let serving = aggregator.writer.served.get();
     let kind = serving.registry.get("apiregistration.k8s.io", "v1", "apiservices");
     let kind = kind.ok_or_else(Status::no_such_path)?;
     let user = User::server();
     let write = &server_write(kind, "", &user);
     match action {
-        Action::Create(object) => match aggregator.services.writer.create(write, object).await {
+        Action::Create(object) => match aggregator.writer.create(write, object).await {
             // Created concurrently: its event triggers another sync.
             Err(status) if status.reason == "AlreadyExists" => Ok(()),
             other => other.map(|_| ()),
@@ -193,16 +191,15 @@ async fn apply(aggregator: &Arc<Aggregator>, action: Action) -> Result<(), Statu
         Action::Update { name, spec } => {
             let (name, spec) = (&name, &spec);
             aggregator
-                .services
                 .writer
                 .attempt(|view| async move {
                     let Some(old) = Stored::read(&view, &write.key(name))? else { return Ok(()) };
                     let mut next = old.value.clone();
                     next["spec"] = spec.clone();
                     let decoded = Decoded::new(kind, next, Vec::new());
-                    let valid = aggregator.services.writer.prepare(decoded, write, &view, Some(&old)).await?;
+                    let valid = aggregator.writer.prepare(decoded, write, &view, Some(&old)).await?;
                     valid
-                        .update(&aggregator.services.writer, write, &view, old, false)
+                        .update(&aggregator.writer, write, &view, old, false)
                         .await
                         .map(|_| ())
                         .map_err(Failure::conflict_as_final)
@@ -211,7 +208,7 @@ async fn apply(aggregator: &Arc<Aggregator>, action: Action) -> Result<(), Statu
         }
         Action::Delete { name, uid } => {
             let options = DeleteOptions { precondition_uid: Some(uid), ..DeleteOptions::default() };
-            match aggregator.services.writer.delete(write, &name, &options).await {
+            match aggregator.writer.delete(write, &name, &options).await {
                 // Already deleted, or replaced by another object of this name.
                 Err(status) if matches!(status.code, 404 | 409) => Ok(()),
                 other => other.map(|_| ()),

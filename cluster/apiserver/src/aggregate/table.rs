@@ -3,19 +3,24 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use api::json::Value;
 use arc_swap::ArcSwap;
+use pki::Pki;
+use registry::pipeline::Writer;
 use rustls::client::ResolvesClientCert;
 use store::EventKind;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use super::backend::Backend;
 use super::metrics::Metrics;
 use super::priorities::OWN_GROUP;
 use super::service::ApiService;
-use crate::services::Services;
-use crate::start_error::StartError;
+use crate::config::Config;
+use crate::health::{Startup, Step};
+use crate::nodes::Agents;
 use registry::storage::Object;
 
 /// Key prefix of APIServices.
@@ -23,7 +28,17 @@ pub(super) const PREFIX: &str = "/apiregistration.k8s.io/apiservices/";
 
 /// Shared state of API aggregation.
 pub(crate) struct Aggregator {
-    pub(super) services: Arc<Services>,
+    pub(super) writer: Arc<Writer>,
+    agents: Arc<Agents>,
+    pub(super) pki: Pki,
+    /// See [`Config::backend_check`].
+    pub(super) backend_check: Duration,
+    /// See [`Config::backend_refresh`].
+    pub(super) backend_refresh: Duration,
+    /// Counts proxied long-running requests.
+    pub(super) request_metrics: Arc<crate::metrics::Metrics>,
+    /// Ends proxied responses.
+    pub(super) stop: CancellationToken,
     table: ArcSwap<Table>,
     /// Number of changes of the table.
     changes: watch::Sender<u64>,
@@ -42,18 +57,31 @@ pub(super) struct Table {
 }
 
 impl Aggregator {
+    /// `identity` is the front-proxy certificate.
+    ///
     /// # Errors
-    /// The front-proxy certificate cannot be issued, or a metric of the same name is already registered.
-    pub(super) fn new(services: Arc<Services>) -> Result<Self, StartError> {
-        let (identity, metrics) =
-            (services.cfg.pki.front_proxy_identity()?, Metrics::new(&services.cfg.registry)?);
+    /// A metric of the same name is already registered.
+    pub(crate) fn new(
+        cfg: &Config,
+        identity: Arc<dyn ResolvesClientCert>,
+        writer: Arc<Writer>,
+        agents: Arc<Agents>,
+        request_metrics: Arc<crate::metrics::Metrics>,
+        stop: CancellationToken,
+    ) -> Result<Self, prometheus::Error> {
         Ok(Self {
             table: ArcSwap::default(),
             changes: watch::Sender::new(0),
             generation: AtomicU64::new(0),
             identity,
-            services,
-            metrics,
+            writer,
+            agents,
+            pki: cfg.pki.clone(),
+            backend_check: cfg.backend_check,
+            backend_refresh: cfg.backend_refresh,
+            request_metrics,
+            stop,
+            metrics: Metrics::new(&cfg.registry)?,
         })
     }
 
@@ -105,8 +133,8 @@ impl Aggregator {
                     &service,
                     address,
                     &self.identity,
-                    &self.services.agents,
-                    &self.services.store,
+                    &self.agents,
+                    &self.writer.store,
                 )),
             };
             backend.set_available(service.available);
@@ -139,9 +167,9 @@ impl Table {
 }
 
 /// Watches the APIServices.
-pub(super) async fn task(aggregator: Arc<Aggregator>) {
+pub(super) async fn task(aggregator: Arc<Aggregator>, startup: Startup) {
     let aggregator = &aggregator;
-    let store = &aggregator.services.store;
+    let store = &aggregator.writer.store;
     store
         .follow_prefix(
             PREFIX,
@@ -159,6 +187,7 @@ pub(super) async fn task(aggregator: Arc<Aggregator>) {
                         aggregator.set(table, &object);
                     }
                 });
+                startup.finish(Step::ApiServices);
             },
             |event| {
                 aggregator.replace(|table| match event.kind {

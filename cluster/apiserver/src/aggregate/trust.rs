@@ -4,7 +4,8 @@
 //! certificates are deleted too. No other component writes this ConfigMap.
 
 use super::table::Aggregator;
-use crate::key_reports::all_servers_have_same_keys;
+use crate::health::{Startup, Step};
+use crate::peers::key_reports::all_servers_have_same_keys;
 use pki::rotation::REPORT_PREFIX;
 use registry::pipeline::server_write;
 use registry::storage::Backoff;
@@ -37,12 +38,9 @@ const EXTERNAL_CAS: &str = "external-client-ca-file";
 const CLOCK_SKEW_SECONDS: i64 = 300;
 
 /// Keeps the ConfigMap up to date.
-pub(crate) async fn task(aggregator: Arc<Aggregator>) {
-    let mut ready = aggregator.services.bootstrapped.subscribe();
-    // The sender lives as long as the server.
-    if ready.wait_for(|ready| *ready).await.is_err() {
-        return;
-    }
+pub(crate) async fn task(aggregator: Arc<Aggregator>, startup: Startup) {
+    startup.wait_for(&[Step::Bootstrap]).await;
+    startup.finish(Step::AuthenticationInfo);
     let mut backoff = Backoff::new();
     loop {
         if let Err(status) = write(&aggregator).await {
@@ -58,15 +56,15 @@ pub(crate) async fn task(aggregator: Arc<Aggregator>) {
 
 /// Waits until the ConfigMap has to be written again. None if the store cannot be read or watched.
 async fn wait_for_change(aggregator: &Arc<Aggregator>) -> Option<()> {
-    let mut keys = aggregator.services.cfg.pki.changes();
-    let view = aggregator.services.store.local_view().await.ok()?;
+    let mut keys = aggregator.pki.changes();
+    let view = aggregator.writer.store.local_view().await.ok()?;
     let request = WatchRequest { prefix: WATCH_PREFIX.to_owned(), from: view.revision(), field: None };
     let stored = view.get(KEY).and_then(|o| o.parse_value().ok());
     let data = stored.as_ref().and_then(|s| s["data"].as_object()).cloned();
     if data.is_none_or(|data| desired_data(aggregator, &view, &data) != data) {
         return Some(());
     }
-    let mut events = aggregator.services.store.follow(request).ok()?;
+    let mut events = aggregator.writer.store.follow(request).ok()?;
     loop {
         tokio::select! {
             item = events.next() => match item? {
@@ -87,29 +85,28 @@ fn is_relevant(key: &str) -> bool {
 fn desired_data(aggregator: &Aggregator, view: &View, data: &Map) -> Map {
     merge_data(
         data,
-        &aggregator.services.cfg.pki,
-        all_servers_have_same_keys(&aggregator.services.cfg.pki, &aggregator.services.store, view),
+        &aggregator.pki,
+        all_servers_have_same_keys(&aggregator.pki, &aggregator.writer.store, view),
     )
 }
 
 async fn write(aggregator: &Arc<Aggregator>) -> Result<(), Status> {
-    let serving = aggregator.services.served.get();
+    let serving = aggregator.writer.served.get();
     let maps = serving.registry.get("", "v1", "configmaps").ok_or_else(Status::no_such_path)?;
     let user = User::server();
     let write = &server_write(maps, NAMESPACE, &user);
-    let view = aggregator.services.store.fresh_view().await?;
+    let view = aggregator.writer.store.fresh_view().await?;
     if view.get(KEY).is_none() {
         let object = json!({
             "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": NAME, "namespace": NAMESPACE},
             "data": desired_data(aggregator, &view, &Map::new()),
         });
-        return match aggregator.services.writer.create(write, object).await {
+        return match aggregator.writer.create(write, object).await {
             Err(status) if status.reason != "AlreadyExists" => Err(status),
             _ => Ok(()),
         };
     }
     aggregator
-        .services
         .writer
         .attempt(|view| async move {
             let Some(old) = Stored::read(&view, KEY)? else { return Ok(()) };
@@ -121,8 +118,8 @@ async fn write(aggregator: &Arc<Aggregator>) -> Result<(), Status> {
             let mut next = old.value.clone();
             next["data"] = wanted.into();
             let decoded = Decoded::new(maps, next, Vec::new());
-            let valid = aggregator.services.writer.prepare(decoded, write, &view, Some(&old)).await?;
-            valid.update(&aggregator.services.writer, write, &view, old, false).await.map(|_| ())
+            let valid = aggregator.writer.prepare(decoded, write, &view, Some(&old)).await?;
+            valid.update(&aggregator.writer, write, &view, old, false).await.map(|_| ())
         })
         .await
 }

@@ -38,8 +38,7 @@ use tokio_util::sync::CancellationToken;
 use self::event::{Event, ResponseStatus};
 use self::policy::{AuditDecision, Level, Policy, Stage};
 use self::sink::{Backend, Sink};
-use crate::body::ApiBody;
-use crate::reply::Reply;
+use crate::reply::{ApiBody, Reply};
 use crate::request::{ObjectIdentity, Request, RequestInfo, StageResults};
 use registry::authorization::Verdict as AuthorizationVerdict;
 

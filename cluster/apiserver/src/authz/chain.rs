@@ -214,14 +214,15 @@ impl Authorizers {
         Ok(decision)
     }
 
-    /// Keeps the index of roles and bindings up to date.
-    pub(crate) async fn follow_roles(&self) {
+    /// Keeps the index of roles and bindings up to date. Calls `on_load` after each complete read.
+    pub(crate) async fn follow_roles(&self, on_load: impl Fn()) {
         let reset = |view: &View| {
             let mut index = Index::default();
             for object in view.range(rbac::PREFIX, None) {
                 index.set(&object.key, readable(&object).as_deref());
             }
             *self.rbac.write() = index;
+            on_load();
         };
         let change = |event: &Event| {
             let value = (event.kind == EventKind::Put).then(|| readable(&event.object)).flatten();
@@ -230,15 +231,21 @@ impl Authorizers {
         self.store.follow_prefix(rbac::PREFIX, reset, change).await;
     }
 
-    /// Keeps the pods in the node authorizer's graph up to date.
-    pub(crate) async fn follow_pods(&self) {
-        let reset = |view: &View| self.graph.write().reset(view, node::PODS);
+    /// Keeps the pods in the node authorizer's graph up to date. Calls `on_load` after each complete read.
+    pub(crate) async fn follow_pods(&self, on_load: impl Fn()) {
+        let reset = |view: &View| {
+            self.graph.write().reset(view, node::PODS);
+            on_load();
+        };
         self.store.follow_prefix(node::PODS, reset, |event| self.graph.write().pod_changed(event)).await;
     }
 
-    /// Keeps the persistent volumes in the node authorizer's graph up to date.
-    pub(crate) async fn follow_volumes(&self) {
-        let reset = |view: &View| self.graph.write().reset(view, node::VOLUMES);
+    /// Keeps the persistent volumes in the node authorizer's graph up to date. Calls `on_load` after each complete read.
+    pub(crate) async fn follow_volumes(&self, on_load: impl Fn()) {
+        let reset = |view: &View| {
+            self.graph.write().reset(view, node::VOLUMES);
+            on_load();
+        };
         self.store
             .follow_prefix(node::VOLUMES, reset, |event| self.graph.write().volume_changed(event))
             .await;

@@ -7,7 +7,6 @@ mod objects;
 mod reconcile;
 
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use api::Status;
@@ -18,9 +17,9 @@ use store::AlignedTimer;
 
 use crate::authz::bootstrap_objects;
 use crate::config::Config;
-use crate::services::Services;
+use crate::health::{Startup, Step};
 use api::User;
-use registry::pipeline::server_write;
+use registry::pipeline::{Writer, server_write};
 
 /// Maximum number of objects created concurrently.
 const MAX_CONCURRENT_CREATES: usize = 16;
@@ -58,28 +57,27 @@ pub(crate) fn host_of(address: &str) -> &str {
 }
 
 /// Creates missing objects.
-pub(crate) async fn run(services: &Arc<Services>) -> Result<(), Status> {
+pub(crate) async fn run(cfg: &Config, writer: &Writer, startup: &Startup) -> Result<(), Status> {
     // `kube-system` is created after these objects and can never be deleted, so its absence shows a new cluster.
-    if services.store.fresh_view().await?.get("/core/namespaces/kube-system").is_none() {
-        ensure_all(services, &objects::only_in_new_cluster(&services.cfg)).await?;
+    if writer.store.fresh_view().await?.get("/core/namespaces/kube-system").is_none() {
+        ensure_all(writer, &objects::only_in_new_cluster(cfg)).await?;
     }
     // Namespaces must exist before the objects in them.
+    ensure_all(writer, &objects::namespaces()).await?;
+    startup.finish(Step::SystemNamespaces);
+    ensure_all(writer, &objects::required(cfg)).await?;
+    startup.finish(Step::RequiredObjects);
+    ensure_all(writer, &objects::optional(cfg)).await?;
+    ensure_all(writer, &roles_and_bindings(cfg)).await?;
+    startup.finish(Step::DefaultRoles);
     // Suggested objects before mandatory ones, as in Kubernetes: a priority level must exist before the flow schemas that
     // refer to it.
-    let cfg = &services.cfg;
-    for batch in [
-        objects::namespaces(),
-        objects::required(cfg),
-        objects::optional(cfg),
-        roles_and_bindings(cfg),
-        suggested(),
-        mandatory(),
-    ] {
-        ensure_all(services, &batch).await?;
-    }
+    ensure_all(writer, &suggested()).await?;
+    ensure_all(writer, &mandatory()).await?;
+    startup.finish(Step::DefaultFlowSchemas);
     // ConfigMaps may need a data key, which exists only later. `repair` then creates them.
     if cfg.encryption_config.is_none() {
-        ensure_all(services, &kubeadm::config_maps(cfg)).await?;
+        ensure_all(writer, &kubeadm::config_maps(cfg)).await?;
     }
     Ok(())
 }
@@ -98,13 +96,13 @@ fn roles_and_bindings(cfg: &Config) -> Vec<(&'static str, Value)> {
 
 /// Creates the system namespaces and the required objects again when they are missing. A controller does that for
 /// priority and fairness. Never returns.
-pub(crate) async fn repair(services: &Arc<Services>) {
-    let (timer, cfg) = (AlignedTimer::from_host_clock(), &services.cfg);
+pub(crate) async fn repair(cfg: &Config, writer: &Writer) {
+    let timer = AlignedTimer::from_host_clock();
     let all = [objects::namespaces(), objects::required(cfg), kubeadm::config_maps(cfg)].concat();
     loop {
         timer.tick(REPAIR_INTERVAL).await;
         for (plural, object) in &all {
-            if let Err(status) = ensure(services, plural, object).await {
+            if let Err(status) = ensure(writer, plural, object).await {
                 let name = object["metadata"]["name"].as_str();
                 tracing::warn!(resource = plural, name, "cannot create a missing system object: {status}");
             }
@@ -112,23 +110,23 @@ pub(crate) async fn repair(services: &Arc<Services>) {
     }
 }
 
-async fn ensure_all(services: &Arc<Services>, batch: &[(&'static str, Value)]) -> Result<(), Status> {
+async fn ensure_all(writer: &Writer, batch: &[(&'static str, Value)]) -> Result<(), Status> {
     for chunk in batch.chunks(MAX_CONCURRENT_CREATES) {
         let mut jobs = Vec::with_capacity(chunk.len());
         for (plural, object) in chunk {
-            jobs.push(ensure(services, plural, object));
+            jobs.push(ensure(writer, plural, object));
         }
         try_join_all(jobs).await?;
     }
     Ok(())
 }
 
-async fn ensure(services: &Arc<Services>, plural: &'static str, object: &Value) -> Result<(), Status> {
+async fn ensure(writer: &Writer, plural: &'static str, object: &Value) -> Result<(), Status> {
     let (group, version) = match object["apiVersion"].as_str().unwrap_or_default().split_once('/') {
         Some((group, version)) => (group.to_owned(), version.to_owned()),
         None => (String::new(), "v1".to_owned()),
     };
-    let serving = services.served.get();
+    let serving = writer.served.get();
     let Some(resource) = serving.registry.get(&group, &version, plural) else {
         return Err(Status::internal(format!("{group}/{version} {plural} is not served")));
     };
@@ -136,16 +134,16 @@ async fn ensure(services: &Arc<Services>, plural: &'static str, object: &Value) 
     let (namespace, name) = (text("namespace"), text("name"));
     let user = User::server();
     let write = server_write(resource, &namespace, &user);
-    if services.store.local_view().await?.get(&write.key(&name)).is_some() {
-        return reconcile::reconcile_existing(&services.writer, &write, &name, object).await;
+    if writer.store.local_view().await?.get(&write.key(&name)).is_some() {
+        return reconcile::reconcile_existing(writer, &write, &name, object).await;
     }
-    match services.writer.create(&write, object.clone()).await {
+    match writer.create(&write, object.clone()).await {
         Ok(_) => Ok(()),
         // Another replica created it first.
         Err(status) if status.reason == "AlreadyExists" => Ok(()),
         Err(status) => {
             // Two replicas may have requested the same address or port for the same Service.
-            let exists = services.store.fresh_view().await?.get(&write.key(&name)).is_some();
+            let exists = writer.store.fresh_view().await?.get(&write.key(&name)).is_some();
             if exists { Ok(()) } else { Err(status) }
         }
     }

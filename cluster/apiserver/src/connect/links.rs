@@ -14,8 +14,7 @@ use registry::offload;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::body::{ApiBody, BoxError};
-use crate::reply::Reply;
+use crate::reply::{ApiBody, BoxError, Reply};
 
 /// Larger pages are passed on unchanged.
 const MAX_PAGE_BYTES: usize = 4 << 20;

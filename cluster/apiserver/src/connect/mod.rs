@@ -9,6 +9,7 @@ mod tunnel;
 
 pub(crate) use join::join;
 pub(crate) use proxy::proxy;
+pub(crate) use tunnel::Tunnels;
 
 use std::fmt::Write as _;
 
@@ -18,27 +19,29 @@ use http::StatusCode;
 use http_body_util::{BodyExt, Limited};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-use crate::call::Call;
 use crate::nodes::agent_of_pod;
 use crate::reply::Reply;
-use crate::socket::{self, Content};
+use crate::reply::socket::{self, Content};
+use crate::verbs::Call;
 
 /// Maximum size in bytes of an agent's error message.
 const MAX_ERROR_BYTES: usize = 50_000;
 
 /// `pods/NAME/log`: streams the agent's response.
-pub(crate) async fn log(call: &Call) -> Result<Reply, Status> {
+pub(crate) async fn log(call: &Call, tunnels: &Tunnels) -> Result<Reply, Status> {
     let pod = pod(call).await?;
     let container = container(call, &pod, call.request.query.get("container"))?;
-    let target = agent_of_pod(&call.services.store.local_view().await?, &pod)?;
+    let target = agent_of_pod(&call.store().local_view().await?, &pod)?;
     let mut path = format!("/containerLogs/{}/{}/{}", call.namespace(), call.name(), encode(&container));
     append_query(&mut path, call.request.query.pairs().iter().filter(|(k, _)| k != "container"));
-    let reply = tunnel::forward(call, &target, &path, tunnel::Forwarded::Nothing).await?;
+    let reply = tunnel::forward(call, tunnels, &target, &path, tunnel::Forwarded::Nothing).await?;
     if !reply.status().is_success() {
         return Err(agent_error(reply).await);
     }
     if socket::is_websocket_request(&call.request) {
-        socket::upgrade_to_websocket(call, Content::Log, reply)
+        let open = tunnels.metrics.long_running(&call.request.info);
+        let reply = reply.map(|body| body.keep(open));
+        socket::upgrade_to_websocket(&call.request, Content::Log, reply, tunnels.stop.clone())
     } else {
         Ok(reply)
     }
@@ -62,7 +65,7 @@ async fn agent_error(reply: Reply) -> Status {
 }
 
 /// `pods/NAME/exec`, `attach`, `portforward`: forwards the upgraded connection.
-pub(crate) async fn session(call: &Call) -> Result<Reply, Status> {
+pub(crate) async fn session(call: &Call, tunnels: &Tunnels) -> Result<Reply, Status> {
     if !call.request.wants_upgrade() {
         return Err(Status::bad_request("Upgrade request required"));
     }
@@ -82,12 +85,12 @@ pub(crate) async fn session(call: &Call) -> Result<Reply, Status> {
         }
     };
     append_query(&mut path, query.iter());
-    let target = agent_of_pod(&call.services.store.local_view().await?, &pod)?;
-    tunnel::forward(call, &target, &path, tunnel::Forwarded::Upgrade).await
+    let target = agent_of_pod(&call.store().local_view().await?, &pod)?;
+    tunnel::forward(call, tunnels, &target, &path, tunnel::Forwarded::Upgrade).await
 }
 
 async fn pod(call: &Call) -> Result<Value, Status> {
-    let view = call.services.store.fresh_view().await?;
+    let view = call.store().fresh_view().await?;
     let object = view.get(&call.key()).ok_or_else(|| call.not_found())?;
     Ok(object.parse()?)
 }

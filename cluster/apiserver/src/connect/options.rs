@@ -3,7 +3,7 @@
 use api::Status;
 use api::json::{Value, json};
 
-use crate::call::Call;
+use crate::verbs::Call;
 
 /// Returns PodExecOptions, PodAttachOptions, PodPortForwardOptions, or the options object of a proxy subresource.
 ///

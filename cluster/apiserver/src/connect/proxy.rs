@@ -7,16 +7,21 @@ use registry::authorization::{Attributes, Target};
 
 use super::links::Proxied;
 use super::options;
-use super::tunnel::{Forwarded, forward};
-use crate::body::ApiBody;
-use crate::call::Call;
+use super::tunnel::{Forwarded, Tunnels, forward};
+use crate::authz::Authorizers;
 use crate::nodes::{ProxyName, node_target, pod_target, service_target};
-use crate::reply::Reply;
+use crate::reply::{ApiBody, Reply};
+use crate::verbs::Call;
 
 /// Gives a page an origin of its own, so that its scripts cannot read the token of the console.
 const SANDBOX: &str = "sandbox allow-scripts allow-forms allow-popups allow-modals allow-downloads";
 
-pub(crate) async fn proxy(call: &Call) -> Result<Reply, Status> {
+pub(crate) async fn proxy(
+    call: &Call,
+    tunnels: &Tunnels,
+    authorizers: &Authorizers,
+    has_console: bool,
+) -> Result<Reply, Status> {
     let info = &call.request.info;
     // Relative links in a page need the trailing slash after `proxy`.
     let is_read = matches!(call.request.method, Method::GET | Method::HEAD);
@@ -31,7 +36,7 @@ pub(crate) async fn proxy(call: &Call) -> Result<Reply, Status> {
     let requested = options["path"].clone();
     call.admit_connect(&mut options).await?;
     let changed = options["path"].as_str().filter(|path| requested != *path);
-    let view = call.services.store.fresh_view().await?;
+    let view = call.store().fresh_view().await?;
     let name = ProxyName::parse(&info.name)?;
     let target = match info.resource.as_str() {
         "pods" => pod_target(&view, call.namespace(), &name)?,
@@ -49,10 +54,10 @@ pub(crate) async fn proxy(call: &Call) -> Result<Reply, Status> {
         path.push_str(call.request.query.raw());
     }
     if target.agent_node.is_some() && info.verb == "get" && !is_read_only(&path) {
-        require_create_permission(call).await?;
+        require_create_permission(call, authorizers).await?;
     }
-    let mut reply = forward(call, &target, &path, Forwarded::Everything).await?;
-    if !call.services.cfg.console.is_empty() && !is_from_kubectl_proxy(call) {
+    let mut reply = forward(call, tunnels, &target, &path, Forwarded::Everything).await?;
+    if has_console && !is_from_kubectl_proxy(call) {
         // In addition to the pod's own policies: browsers enforce all of them.
         reply.headers_mut().append(CONTENT_SECURITY_POLICY, HeaderValue::from_static(SANDBOX));
     }
@@ -72,11 +77,11 @@ fn is_from_kubectl_proxy(call: &Call) -> bool {
 }
 
 /// The agent trusts this server, so a user with read access only must not run commands through it.
-async fn require_create_permission(call: &Call) -> Result<(), Status> {
+async fn require_create_permission(call: &Call, authorizers: &Authorizers) -> Result<(), Status> {
     let info = &call.request.info;
     let target = Target::resource("", "nodes", "", &info.name).with(&info.version, "proxy");
     let wanted = Attributes { verb: "create", target };
-    call.services.authorizers.require(&call.user, &wanted).await
+    authorizers.require(&call.user, &wanted).await
 }
 
 /// Returns whether a GET of this path of the agent's API is read-only. Other paths start sessions in containers or to

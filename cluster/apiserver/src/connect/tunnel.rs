@@ -1,6 +1,7 @@
 //! One HTTP/1.1 exchange with an agent or a pod. The response is streamed; after `101 Switching Protocols` both
 //! connections are joined, regardless of the protocol.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use api::Status;
@@ -13,15 +14,24 @@ use http::{HeaderMap, StatusCode};
 use http_body_util::BodyExt;
 use http_body_util::combinators::UnsyncBoxBody;
 use hyper_util::rt::TokioIo;
+use tokio_util::sync::CancellationToken;
 
 use super::join;
-use crate::body::{ApiBody, BoxError};
-use crate::call::Call;
-use crate::nodes::Endpoint;
-use crate::reply::Reply;
+use crate::metrics::Metrics;
+use crate::nodes::{Agents, Endpoint};
+use crate::reply::{ApiBody, BoxError, Reply};
+use crate::verbs::Call;
 
 /// Time limit of an agent for the headers of a log or session. Their data, and proxied requests, have no time limit.
 const RESPONSE_HEADER_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Opens, counts and ends the tunnels of a server.
+pub(crate) struct Tunnels {
+    pub agents: Arc<Agents>,
+    pub metrics: Arc<Metrics>,
+    /// Ends all tunnels.
+    pub stop: CancellationToken,
+}
 
 /// Parts of the client's request that are forwarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,15 +67,22 @@ impl Forwarded {
 /// Forwards the request to `target` under another path and returns the response.
 pub(super) async fn forward(
     call: &Call,
+    tunnels: &Tunnels,
     target: &Endpoint,
     path: &str,
     forwarded: Forwarded,
 ) -> Result<Reply, Status> {
-    exchange(call, target, path, forwarded).await.map_err(|status| forwarded.error(status))
+    exchange(call, tunnels, target, path, forwarded).await.map_err(|status| forwarded.error(status))
 }
 
-async fn exchange(call: &Call, target: &Endpoint, path: &str, forwarded: Forwarded) -> Result<Reply, Status> {
-    let agents = &call.services.agents;
+async fn exchange(
+    call: &Call,
+    tunnels: &Tunnels,
+    target: &Endpoint,
+    path: &str,
+    forwarded: Forwarded,
+) -> Result<Reply, Status> {
+    let agents = &tunnels.agents;
     let stream = match target.agent_node {
         Some(_) => agents.connect_agent(target).await?,
         None => agents.connect_pod(target).await?,
@@ -73,7 +90,7 @@ async fn exchange(call: &Call, target: &Endpoint, path: &str, forwarded: Forward
     let failed = |e: hyper::Error| Status::failure(502, "", format!("{} failed: {e}", target.what));
     let (mut sender, connection) =
         hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(failed)?;
-    let stop = call.services.stop.clone();
+    let stop = tunnels.stop.clone();
     tokio::spawn(async move {
         tokio::select! {
             ended = connection.with_upgrades() => {
@@ -92,7 +109,7 @@ async fn exchange(call: &Call, target: &Endpoint, path: &str, forwarded: Forward
         .ok_or_else(|| Status::failure(504, "Timeout", format!("{} did not respond in time", target.what)))?;
     let response = response.map_err(failed)?;
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-        return join_upgraded(call, response);
+        return join_upgraded(call, tunnels, response);
     }
     let (parts, body) = response.into_parts();
     let pieces = body.into_data_stream().map(|piece| piece.map_err(BoxError::from));
@@ -150,7 +167,11 @@ fn copy_headers(from: &HeaderMap, to: &mut HeaderMap, kept: &[HeaderName]) {
 }
 
 /// Returns 101 and joins the two connections.
-fn join_upgraded(call: &Call, response: http::Response<hyper::body::Incoming>) -> Result<Reply, Status> {
+fn join_upgraded(
+    call: &Call,
+    tunnels: &Tunnels,
+    response: http::Response<hyper::body::Incoming>,
+) -> Result<Reply, Status> {
     let client_upgrade = call
         .request
         .upgrade()
@@ -158,8 +179,8 @@ fn join_upgraded(call: &Call, response: http::Response<hyper::body::Incoming>) -
     let mut reply = Reply::new(ApiBody::empty());
     *reply.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     copy_headers(response.headers(), reply.headers_mut(), &[CONNECTION, UPGRADE]);
-    let open = (call.services.metrics.long_running(&call.request.info), call.request.permit.lock().take());
-    let (stop, peer) = (call.services.stop.clone(), call.request.peer.clone());
+    let open = (tunnels.metrics.long_running(&call.request.info), call.request.permit.lock().take());
+    let (stop, peer) = (tunnels.stop.clone(), call.request.peer.clone());
     tokio::spawn(async move {
         let _open = open;
         let (client, agent) = match tokio::try_join!(client_upgrade, hyper::upgrade::on(response)) {

@@ -137,14 +137,15 @@ impl Fairness {
         Ok(Arc::new(fairness))
     }
 
-    /// Applies the stored configuration and its changes.
-    pub(crate) async fn follow(&self) {
+    /// Applies the stored configuration and its changes. Calls `on_load` after each complete read.
+    pub(crate) async fn follow(&self, on_load: impl Fn()) {
         let stored: Mutex<BTreeMap<String, Bytes>> = Mutex::default();
         let reset = |view: &View| {
             let all = view.range(PREFIX, None).filter_map(|o| Some((o.key.to_string(), bytes_of(&o)?)));
             let all = all.collect();
             self.configure(&all);
             *stored.lock() = all;
+            on_load();
         };
         let change = |event: &Event| {
             let mut stored = stored.lock();

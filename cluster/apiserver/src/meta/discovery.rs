@@ -1,19 +1,18 @@
 //! Discovery and OpenAPI. For an unknown group or version, the custom resource definitions are refreshed before the
 //! request fails.
 
-use std::sync::Arc;
-
 use api::json::Value;
 use api::{Status, discovery};
 use bytes::Bytes;
 use http::StatusCode;
 use http::header::{ACCEPT, ETAG, HeaderValue, IF_NONE_MATCH, VARY};
+use registry::served::ServedCell;
+use registry::storage::Store;
 
 use crate::aggregate::Aggregation;
 use crate::reply::{self, Reply};
 use crate::request::{Negotiated, Request, ResponseKind};
 use crate::resource_metrics;
-use crate::services::Services;
 
 const AGGREGATED_DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 /// Media type that older clients request. It is malformed, so Go cannot parse it in a response: the response always
@@ -36,11 +35,15 @@ fn document(request: &Request, value: &Value) -> Result<Reply, Status> {
     Ok(reply::value(StatusCode::OK, accept, value, request.pretty()))
 }
 
-pub(crate) fn core_versions(services: &Arc<Services>, request: &Request) -> Result<Reply, Status> {
+pub(crate) fn core_versions(
+    served: &ServedCell,
+    advertise: &str,
+    request: &Request,
+) -> Result<Reply, Status> {
     if wants_aggregated(request) {
-        return Ok(reply_with_etag(request, AGGREGATED_DISCOVERY, services.served.get().aggregated_core()));
+        return Ok(reply_with_etag(request, AGGREGATED_DISCOVERY, served.get().aggregated_core()));
     }
-    document(request, &discovery::core_versions(&services.cfg.advertise))
+    document(request, &discovery::core_versions(advertise))
 }
 
 pub(crate) fn groups(aggregation: &Aggregation, request: &Request) -> Result<Reply, Status> {
@@ -51,30 +54,35 @@ pub(crate) fn groups(aggregation: &Aggregation, request: &Request) -> Result<Rep
 }
 
 pub(crate) async fn group(
-    services: &Arc<Services>,
+    store: &Store,
+    served: &ServedCell,
     aggregation: &Aggregation,
     request: &Request,
 ) -> Result<Reply, Status> {
     let name = segment(request, 1);
     let find = || aggregation.group(name);
-    let found = find_or_refresh(services, find).await?;
+    let found = find_or_refresh(store, served, find).await?;
     document(request, &found)
 }
 
-pub(crate) async fn resources(services: &Arc<Services>, request: &Request) -> Result<Reply, Status> {
+pub(crate) async fn resources(
+    store: &Store,
+    served: &ServedCell,
+    request: &Request,
+) -> Result<Reply, Status> {
     let (group, version) = match segment(request, 0) {
         "api" => ("", segment(request, 1)),
         _ => (segment(request, 1), segment(request, 2)),
     };
     let find = || {
-        let served = services.served.get();
+        let served = served.get();
         match resource_metrics::is_built_in(&served, group, version) {
             true => Some(resource_metrics::resource_list(version)),
             false => discovery::resources(&served.registry, group, version)
                 .and_then(|list| served.runtime_config.filter_resource_list(group, version, list)),
         }
     };
-    let found = find_or_refresh(services, find).await?;
+    let found = find_or_refresh(store, served, find).await?;
     document(request, &found)
 }
 
@@ -82,11 +90,15 @@ fn segment(request: &Request, index: usize) -> &str {
     request.info.path.split('/').filter(|s| !s.is_empty()).nth(index).unwrap_or_default()
 }
 
-async fn find_or_refresh<T>(services: &Arc<Services>, find: impl Fn() -> Option<T>) -> Result<T, Status> {
+async fn find_or_refresh<T>(
+    store: &Store,
+    served: &ServedCell,
+    find: impl Fn() -> Option<T>,
+) -> Result<T, Status> {
     if let Some(found) = find() {
         return Ok(found);
     }
-    services.served.refresh(&services.store.fresh_view().await?);
+    served.refresh(&store.fresh_view().await?);
     find().ok_or_else(Status::no_such_path)
 }
 
@@ -113,16 +125,20 @@ pub(crate) fn openapi_v3_index(aggregation: &Aggregation, request: &Request) -> 
 }
 
 /// Serves `/openapi/v3/apis/GROUP/VERSION`. With the right hash in the query it can be cached forever.
-pub(crate) async fn openapi_v3(services: &Arc<Services>, request: &Request) -> Result<Reply, Status> {
+pub(crate) async fn openapi_v3(
+    store: &Store,
+    served: &ServedCell,
+    request: &Request,
+) -> Result<Reply, Status> {
     let path = request.info.path.strip_prefix("/openapi/v3/").unwrap_or_default().trim_end_matches('/');
     Negotiated::from_accept(request.header(ACCEPT), ResponseKind::Document)?;
-    let (bytes, etag) = find_or_refresh(services, || services.served.get().openapi_v3(path)).await?;
+    let (bytes, etag) = find_or_refresh(store, served, || served.get().openapi_v3(path)).await?;
     if request.header(IF_NONE_MATCH).trim_matches('"') == etag {
         return Ok(reply::bytes(StatusCode::NOT_MODIFIED, "application/json", Bytes::new()));
     }
     let mut reply = reply::bytes(StatusCode::OK, "application/json", bytes);
     set_etag(&mut reply, &etag);
-    if request.query.get("hash") == services.served.get().v3_hash(path) {
+    if request.query.get("hash") == served.get().v3_hash(path) {
         let forever = HeaderValue::from_static("public, immutable");
         reply.headers_mut().insert(http::header::CACHE_CONTROL, forever);
     }

@@ -1,8 +1,8 @@
-//! Endpoints about the server itself: discovery, OpenAPI, version, health, metrics, debugging pages, keys of
-//! service-account tokens.
+//! Endpoints about the server itself: discovery, OpenAPI, version, metrics, debugging pages, keys of
+//! service-account tokens, files of the console.
 
+pub(crate) mod console;
 mod discovery;
-mod health;
 mod object_metrics;
 mod targets;
 mod zpages;
@@ -10,22 +10,25 @@ mod zpages;
 pub(crate) use discovery::{
     core_versions, group, groups, openapi_v2, openapi_v3, openapi_v3_index, resources,
 };
-pub(crate) use health::health;
 pub(crate) use object_metrics::object_metrics;
 pub(crate) use targets::targets;
 pub(crate) use zpages::{flagz, statusz};
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use api::Status;
 use api::json::json;
 use http::StatusCode;
+use pki::Pki;
+use registry::served::ServedCell;
+use registry::storage::Store;
 
 use crate::aggregate::Aggregation;
+use crate::config::Config;
+use crate::fairness::Fairness;
+use crate::metrics::Metrics;
 use crate::reply::{self, Reply};
 use crate::request::{Negotiated, Request};
-use crate::services::Services;
 use crate::version::Version;
 
 /// Serves `/`: `paths` and those of the API groups.
@@ -42,25 +45,29 @@ pub(crate) fn root(aggregation: &Aggregation, request: &Request, paths: &[&str])
 }
 
 /// Serves `/version`.
-pub(crate) fn version(services: &Services, request: &Request) -> Result<Reply, Status> {
-    let version = json!(Version::new(&services.cfg.release));
+pub(crate) fn version(release: &str, request: &Request) -> Result<Reply, Status> {
+    let version = json!(Version::new(release));
     Ok(reply::value(StatusCode::OK, Negotiated::JSON, &version, request.pretty()))
 }
 
 /// Serves `/metrics`.
-pub(crate) async fn metrics(services: &Arc<Services>) -> Result<Reply, Status> {
-    let view = services.store.local_view().await?;
-    let serving = services.served.get();
+pub(crate) async fn metrics(
+    metrics: &Metrics,
+    fairness: &Fairness,
+    store: &Store,
+    served: &ServedCell,
+) -> Result<Reply, Status> {
+    let view = store.local_view().await?;
+    let serving = served.get();
     let stored = serving.registry.iter().filter(|r| r.is_stored());
     let counts = stored.map(|resource| (&**resource, view.count(&resource.key_prefix())));
-    services.metrics.certificates.update(&view, services.store.status().id);
-    let fairness = &services.fairness;
-    metrics_reply(services.metrics.render(fairness.executing(), fairness.queued(), counts))
+    metrics.certificates.update(&view, store.status().id);
+    metrics_reply(metrics.render(fairness.executing(), fairness.queued(), counts))
 }
 
 /// Serves `/metrics/slis`: results of the health checks.
-pub(crate) fn health_metrics(services: &Services) -> Result<Reply, Status> {
-    metrics_reply(services.metrics.health.render())
+pub(crate) fn health_metrics(metrics: &Metrics) -> Result<Reply, Status> {
+    metrics_reply(metrics.health.render())
 }
 
 fn metrics_reply(rendered: Result<Vec<u8>, prometheus::Error>) -> Result<Reply, Status> {
@@ -73,28 +80,28 @@ const ISSUER_CACHE_CONTROL: &str = "public, max-age=3600";
 
 /// Serves `/.well-known/openid-configuration`, which contains the URL of the service-account tokens' keys. Returns
 /// 404 if the issuer is not an https URL.
-pub(crate) fn token_issuer(services: &Arc<Services>) -> Result<Reply, Status> {
-    let issuer = services.cfg.issuer();
+pub(crate) fn token_issuer(cfg: &Config) -> Result<Reply, Status> {
+    let issuer = cfg.issuer();
     if !issuer.starts_with("https://") {
         return Err(Status::no_such_path());
     }
-    let keys = match &services.cfg.service_account_jwks_uri {
+    let keys = match &cfg.service_account_jwks_uri {
         Some(uri) => uri.clone(),
-        None => format!("https://{}/openid/v1/jwks", services.cfg.advertise),
+        None => format!("https://{}/openid/v1/jwks", cfg.advertise),
     };
     let document = json!({
         "issuer": issuer,
         "jwks_uri": keys,
         "response_types_supported": ["id_token"],
         "subject_types_supported": ["public"],
-        "id_token_signing_alg_values_supported": services.cfg.pki.signer().algorithms(),
+        "id_token_signing_alg_values_supported": cfg.pki.signer().algorithms(),
     });
     Ok(cacheable(reply::value(StatusCode::OK, Negotiated::JSON, &document, false)))
 }
 
 /// Serves `/openid/v1/jwks`.
-pub(crate) fn token_keys(services: &Arc<Services>) -> Result<Reply, Status> {
-    let keys = services.cfg.pki.signer().key_set().to_string();
+pub(crate) fn token_keys(pki: &Pki) -> Result<Reply, Status> {
+    let keys = pki.signer().key_set().to_string();
     Ok(cacheable(reply::bytes(StatusCode::OK, "application/jwk-set+json", keys)))
 }
 

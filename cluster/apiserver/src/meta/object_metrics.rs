@@ -10,12 +10,11 @@ use futures::{StreamExt, stream};
 use http::StatusCode;
 use http::header::ACCEPT_ENCODING;
 use observe::state::KINDS;
-use registry::storage::View;
+use registry::served::ServedCell;
+use registry::storage::{Store, View};
 
-use crate::body::ApiBody;
-use crate::reply::{self, Reply};
+use crate::reply::{self, ApiBody, Reply};
 use crate::request::Request;
-use crate::services::Services;
 
 /// Size of the text that is computed at once, in bytes.
 const PIECE_BYTES: usize = 256 << 10;
@@ -30,8 +29,13 @@ struct Cursor {
     gzip: Option<GzEncoder<Vec<u8>>>,
 }
 
-pub(crate) async fn object_metrics(services: &Services, request: &Request) -> Result<Reply, Status> {
-    let (view, served) = (services.store.fresh_view().await?, services.served.get());
+pub(crate) async fn object_metrics(
+    store: &Store,
+    served: &ServedCell,
+    request: &Request,
+) -> Result<Reply, Status> {
+    let view = store.fresh_view().await?;
+    let served = served.get();
     let prefixes =
         KINDS.iter().map(|kind| Some(served.registry.preferred(kind.group, kind.resource)?.key_prefix()));
     let prefixes = prefixes

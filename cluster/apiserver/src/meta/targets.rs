@@ -7,15 +7,14 @@ use api::Status;
 use api::json::{Value, json};
 use api::value::{int, items, text};
 use http::StatusCode;
-use registry::storage::View;
+use registry::storage::{Store, View};
 
 use crate::reply::{self, Reply};
 use crate::request::Request;
-use crate::services::Services;
 
 const SCRAPE: &str = "prometheus.io/scrape";
 
-pub(crate) async fn targets(services: &Services, request: &Request) -> Result<Reply, Status> {
+pub(crate) async fn targets(store: &Store, request: &Request) -> Result<Reply, Status> {
     let find = match request.query.get("role") {
         "server" => servers,
         "node" => nodes,
@@ -24,7 +23,7 @@ pub(crate) async fn targets(services: &Services, request: &Request) -> Result<Re
             return Err(Status::bad_request(format!("invalid role {other:?}: must be server, node or pod")));
         }
     };
-    let view = services.store.local_view().await?;
+    let view = store.local_view().await?;
     let groups = registry::offload::run_blocking_if(true, || find(&view))?;
     Ok(reply::bytes(StatusCode::OK, "application/json", Value::from(groups).to_string()))
 }

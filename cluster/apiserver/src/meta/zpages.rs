@@ -1,6 +1,6 @@
 //! Debugging pages `/statusz` and `/flagz`: as text for people, and as objects of `config.k8s.io`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use api::Status;
 use api::json::{Value, json};
@@ -10,7 +10,6 @@ use jiff::Timestamp;
 
 use crate::reply::{self, Reply};
 use crate::request::{Negotiated, Request, ZPage};
-use crate::services::Services;
 use crate::version::Version;
 
 /// Name of the component in both pages.
@@ -27,15 +26,20 @@ fn debugging_paths(paths: &[&str]) -> BTreeSet<String> {
 }
 
 /// Serves `/statusz`: start time, version and paths of this server.
-pub(crate) fn statusz(services: &Services, request: &Request, paths: &[&str]) -> Result<Reply, Status> {
-    let version = Version::new(&services.cfg.release);
-    let uptime = Timestamp::now().as_second().saturating_sub(services.started.as_second()).max(0);
+pub(crate) fn statusz(
+    release: &str,
+    started: Timestamp,
+    request: &Request,
+    paths: &[&str],
+) -> Result<Reply, Status> {
+    let version = Version::new(release);
+    let uptime = Timestamp::now().as_second().saturating_sub(started.as_second()).max(0);
     let emulated = format!("{}.{}", version.emulation_major, version.emulation_minor);
     let binary = version.git_version.trim_start_matches('v').split(['-', '+']).next().unwrap_or_default();
     let paths = debugging_paths(paths);
     let text = format!(
         "\nStarted: {}\nUp: {} hr {:02} min {:02} sec\nGo version: {}\nBinary version: {binary}\nEmulation version: {emulated}\nPaths: {}\n",
-        services.started.strftime("%a %b %e %H:%M:%S UTC %Y"),
+        started.strftime("%a %b %e %H:%M:%S UTC %Y"),
         uptime / 3600,
         uptime / 60 % 60,
         uptime % 60,
@@ -43,7 +47,7 @@ pub(crate) fn statusz(services: &Services, request: &Request, paths: &[&str]) ->
         paths.iter().map(String::as_str).collect::<Vec<_>>().join(" "),
     );
     let object = json!({
-        "startTime": services.started.strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
+        "startTime": started.strftime("%Y-%m-%dT%H:%M:%SZ").to_string(),
         "uptimeSeconds": uptime,
         "goVersion": version.go_version,
         "binaryVersion": binary,
@@ -54,8 +58,7 @@ pub(crate) fn statusz(services: &Services, request: &Request, paths: &[&str]) ->
 }
 
 /// Serves `/flagz`: the options that were set for this server, without credentials.
-pub(crate) fn flagz(services: &Services, request: &Request) -> Result<Reply, Status> {
-    let options = &services.cfg.options;
+pub(crate) fn flagz(options: &BTreeMap<String, String>, request: &Request) -> Result<Reply, Status> {
     let text: String = options.iter().map(|(name, value)| format!("{name}={value}\n")).collect();
     page(request, "Flagz", &text, json!({"flags": options}))
 }

@@ -4,7 +4,7 @@ use pki::rotation::{Phase, STATE_CONFIG_MAP, State, end_of_phase};
 use prometheus::{IntGauge, IntGaugeVec, Opts, Registry};
 use registry::storage::View;
 
-use crate::key_reports::{CONFIG_MAPS, reports};
+use crate::peers::key_reports::{CONFIG_MAPS, reports};
 
 pub(crate) struct CertificateMetrics {
     expiry: IntGaugeVec,

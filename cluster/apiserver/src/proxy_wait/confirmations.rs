@@ -11,7 +11,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::ledger::{Ledger, Report};
-use crate::peer_messages::PeerSender;
+use crate::peers::messages::PeerSender;
 
 /// Pause after each pass over all nodes, in which further confirmations arrive.
 const PAUSE: Duration = Duration::from_millis(2);

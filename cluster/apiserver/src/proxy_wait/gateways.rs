@@ -18,8 +18,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::ledger::PATIENCE;
 use super::slices::SLICES;
-use crate::body::BoxError;
 use crate::nodes::{Agents, Endpoint, ProxyName, pod_target};
+use crate::reply::BoxError;
 
 /// Label of the Service of a gateway, and so of its slices.
 const GATEWAY_LABEL: &str = "trireme.io/gateway";

@@ -5,8 +5,7 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Empty};
 use parking_lot::Mutex;
-
-use crate::body::BoxError;
+use tower::BoxError;
 
 use super::RequestInfo;
 

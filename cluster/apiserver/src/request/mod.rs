@@ -1,9 +1,10 @@
-//! An incoming request: parsed path and query, limited body.
+//! An incoming request: parsed path and query, limited body, and the limits on open requests.
 
 mod body;
 mod identity;
 mod info;
 mod negotiate;
+mod open_requests;
 mod query;
 mod view;
 
@@ -11,6 +12,7 @@ pub(crate) use body::RequestBody;
 pub(crate) use identity::ObjectIdentity;
 pub(crate) use info::RequestInfo;
 pub(crate) use negotiate::{MediaType, Negotiated, Representation, ResponseKind, ZPage};
+pub(crate) use open_requests::{Limit, OpenRequests, Permit};
 pub(crate) use query::{Query, VersionMatch};
 pub(crate) use view::View;
 
@@ -25,8 +27,6 @@ use http::{HeaderMap, HeaderValue, Method};
 
 use api::User;
 use pki::ClientCertificate;
-
-use crate::open_requests::Permit;
 
 const FORWARDED_FOR: &str = "x-forwarded-for";
 

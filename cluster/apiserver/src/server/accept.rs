@@ -16,14 +16,16 @@ use rustix::net::sockopt;
 use rustls_pki_types::CertificateDer;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::handle::boxed;
-use super::{Server, handle, tls_files};
+use super::handle::{RequestStages, boxed, handle};
+use super::tls_files;
+use crate::config::Config;
 use crate::reply;
 use crate::request::{Peer, RequestBody};
-use pki::ClientTrust;
 use pki::user_of_certificate;
+use pki::{ClientTrust, Pki};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const PING_INTERVAL: Duration = Duration::from_secs(20);
@@ -40,6 +42,14 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// that one.
 const FIRST_REQUEST_TIME: Duration = Duration::from_millis(250);
 
+/// State that all connections share.
+pub(super) struct HttpsServer {
+    pub cfg: Arc<Config>,
+    pub stages: Arc<RequestStages>,
+    /// Closes the listener and all connections.
+    pub stop: CancellationToken,
+}
+
 /// Opens the listener.
 pub(super) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = match address {
@@ -52,18 +62,18 @@ pub(super) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 pub(super) async fn accept_loop(
-    server: Arc<Server>,
+    server: Arc<HttpsServer>,
     listener: TcpListener,
     tls: Arc<rustls::ServerConfig>,
     trust: ClientTrust,
     tasks: TaskTracker,
 ) {
-    let cfg = &server.services.cfg;
+    let cfg = &server.cfg;
     let reserved = tls_files::reserved_names(cfg);
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
-            () = server.services.stop.cancelled() => return,
+            () = server.stop.cancelled() => return,
         };
         match accepted {
             Ok((stream, address)) => {
@@ -96,7 +106,7 @@ where
 }
 
 async fn serve_connection(
-    server: Arc<Server>,
+    server: Arc<HttpsServer>,
     acceptor: TlsAcceptor,
     trust: ClientTrust,
     stream: TcpStream,
@@ -111,26 +121,29 @@ async fn serve_connection(
         Ok(Err(error)) => return tracing::debug!(%error, %address, "TLS handshake failed"),
         Err(_) => return tracing::debug!(%address, "TLS handshake timed out"),
     };
-    let peer = peer_of(&server, address, trust, stream.get_ref().1.peer_certificates().unwrap_or_default());
+    let peer =
+        peer_of(&server.cfg.pki, address, trust, stream.get_ref().1.peer_certificates().unwrap_or_default());
     let peer = Arc::new(peer);
-    let (shared, client) = (server.clone(), peer.clone());
+    let shared = server.stages.clone();
+    let client = peer.clone();
     let service = service_fn(move |request: http::Request<Incoming>| {
-        let (server, peer) = (shared.clone(), client.clone());
+        let stages = shared.clone();
+        let peer = client.clone();
         async move {
             let (mut parts, body) = request.into_parts();
             let upgrade = parts.extensions.remove::<hyper::upgrade::OnUpgrade>();
             let is_head = parts.method == Method::HEAD;
             // Boxed, because the task of an HTTP/2 stream keeps the memory of this future as long as a watch lasts.
-            let reply = boxed(|| handle(server, parts, RequestBody::new(body), peer, upgrade)).await;
+            let reply = boxed(|| handle(stages, parts, RequestBody::new(body), peer, upgrade)).await;
             Ok::<_, std::convert::Infallible>(if is_head { reply::without_body(reply) } else { reply })
         }
     });
-    let builder = http_builder(server.services.cfg.header_timeout);
+    let builder = http_builder(server.cfg.header_timeout);
     let serving = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);
     tokio::pin!(serving);
     let first_request_due = tokio::time::Instant::now() + FIRST_REQUEST_TIME;
     let stopping = async {
-        server.services.stop.cancelled().await;
+        server.stop.cancelled().await;
         tokio::time::sleep_until(first_request_due).await;
     };
     let ended = tokio::select! {
@@ -143,7 +156,7 @@ async fn serve_connection(
             tracing::info!(%address, "closing a connection: the client's certificate has expired, or its CA is no longer trusted");
             serving.as_mut().graceful_shutdown();
             // Requests in flight are answered. Watches have to reconnect with a valid certificate.
-            tokio::time::timeout(server.services.cfg.shutdown_grace, serving).await.unwrap_or(Ok(()))
+            tokio::time::timeout(server.cfg.shutdown_grace, serving).await.unwrap_or(Ok(()))
         }
     };
     if let Err(error) = ended {
@@ -157,9 +170,9 @@ async fn poll_when_woken(event: impl Future<Output = ()>) {
 }
 
 /// Returns the identity in the client certificate. A front-proxy certificate alone does not authenticate a user.
-fn peer_of(server: &Server, address: SocketAddr, trust: ClientTrust, chain: &[CertificateDer<'_>]) -> Peer {
+fn peer_of(pki: &Pki, address: SocketAddr, trust: ClientTrust, chain: &[CertificateDer<'_>]) -> Peer {
     let user = chain.first().and_then(user_of_certificate);
-    let (user, front_proxy) = match server.services.cfg.pki.is_front_proxy(chain) {
+    let (user, front_proxy) = match pki.is_front_proxy(chain) {
         true => (None, Some(user.map(|u| u.name).unwrap_or_default())),
         false => (user.map(|user| Arc::new(user.authenticated())), None),
     };

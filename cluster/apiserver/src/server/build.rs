@@ -14,98 +14,308 @@ use registry::served::ServedCell;
 use registry::stages::Stages;
 use registry::storage::Store;
 use registry::webhook::Webhooks;
-use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::{Server, tls_files};
-use crate::aggregate::Aggregation;
+use super::handle::RequestStages;
+use super::start_error::StartError;
+use super::tasks::{Tasks, create_bootstrap_objects};
+use super::{identity_lease, key_rotation, tls_files};
+use crate::aggregate::{Aggregation, Aggregator};
 use crate::audit::{Audit, AuditConfig};
 use crate::authn::{Authn, Settings};
 use crate::authz::Authorizers;
 use crate::config::Config;
+use crate::connect::Tunnels;
 use crate::fairness::Fairness;
+use crate::health::{Health, Startup, Step};
 use crate::metrics::Metrics;
 use crate::nodes::Agents;
+use crate::peers::heartbeats::HeartbeatRelay;
+use crate::proxy_wait::ProxyWaits;
+use crate::reply::StallMonitor;
+use crate::request::OpenRequests;
 use crate::resource_metrics::Collector;
-use crate::services::Services;
-use crate::stall_monitor::StallMonitor;
-use crate::start_error::StartError;
+use crate::routes::{NonResourceRoutes, ResourceRoutes, Routes};
+use crate::sub::TokenIssuer;
+use crate::verbs::{EncodingCache, Patches, Watches};
+use crate::views::{HistoryViews, LogSources, Views};
 
-pub(super) fn server(cfg: Config, store: store::Store) -> Result<Server, StartError> {
+/// Returns the stages of requests, and the background tasks that they need.
+pub(super) fn server(
+    cfg: &Arc<Config>,
+    store: store::Store,
+    startup: &Startup,
+    stop: &CancellationToken,
+) -> Result<(RequestStages, Tasks), StartError> {
+    let mut builder = Builder { cfg, startup, stop, started: Timestamp::now(), tasks: Tasks::default() };
     let audit = cfg.audit.as_ref().map(|audit| Audit::open(audit, &cfg.registry)).transpose()?;
-    let stages = Stages::new(&cfg.registry)?;
-    let services = Arc::new(services(cfg, store, &stages)?);
-    let aggregation = Aggregation::new(services.clone())?;
-    Ok(Server {
-        services,
-        aggregation,
+    let durations = Stages::new(&cfg.registry)?;
+    let store = builder.store(store, &durations)?;
+    let agents = builder.agents(store.clone())?;
+    let authorizers = builder.authorizers(&store)?;
+    let writer = builder.writer(&store, &agents, &authorizers, &durations)?;
+    let authn = builder.authn(&writer)?;
+    let fairness = builder.fairness(&writer)?;
+    let routes = builder.routes(&writer, &agents, &authn, &authorizers, &fairness)?;
+    let views = builder.views(&writer, &agents, &authorizers);
+
+    let mut tasks = builder.tasks;
+    tasks.add_for(cfg, |cfg| async move { tls_files::reload(&cfg).await });
+    tasks.add(identity_lease::run(cfg.name.clone(), writer.clone(), startup.clone()));
+    if !cfg.is_standalone {
+        tasks.add(key_rotation::follow(
+            cfg.name.clone(),
+            cfg.pki.clone(),
+            writer,
+            authn.clone(),
+            startup.clone(),
+        ));
+    }
+    let stages = RequestStages {
+        console: cfg.console.clone(),
+        request_timeout: cfg.request_timeout,
+        authn,
+        fairness,
+        authorizers,
+        open_requests: OpenRequests::default(),
+        routes,
+        views,
         audit: audit.map(Arc::new),
-        stages,
+        durations,
         heavy: offload::heavy_poll_permits(),
-    })
+    };
+    Ok((stages, tasks))
 }
 
-fn services(cfg: Config, store: store::Store, stages: &Stages) -> Result<Services, StartError> {
-    let started = Timestamp::now();
-    let vault = Vault::load(&VaultConfig {
-        key_dir: &cfg.data_dir.join("pki"),
-        seed: cfg.pki.encryption_seed(),
-        configuration: cfg.encryption_config.as_deref(),
-        registry: &cfg.registry,
-    })?;
-    let store = Arc::new(Store::new(store, vault, stages.clone()));
-    let served = Arc::new(ServedCell::new(cfg.runtime_config.clone()));
-    let agents = Arc::new(Agents::new(&cfg.pki, cfg.verifies_kubelets)?);
-    let webhooks = Arc::new(Webhooks::new(store.clone(), agents.clone()));
-    let authorizers =
-        Arc::new(Authorizers::new(store.clone(), cfg.authorization_config.as_deref(), &cfg.registry)?);
-    let handles = Handles {
-        enabled: cfg.admission.enabled.clone(),
-        store: store.clone(),
-        served: served.clone(),
-        authorizer: authorizers.clone(),
-        webhooks: webhooks.clone(),
-        mutating_credentials: cfg.admission.mutating_credentials.clone(),
-        validating_credentials: cfg.admission.validating_credentials.clone(),
-        webhook_metrics: WebhookMetrics::new(&cfg.registry)?,
-        policy_metrics: PolicyMetrics::new(&cfg.registry)?,
-        stages: stages.clone(),
-        service_cidrs: cfg.service_cidrs.clone(),
-        pod_cidrs: cfg.pod_cidrs.clone(),
-        load_balancer_pool: cfg.load_balancer_pool.clone(),
-    };
-    let admission = Admission::new(handles, &cfg.admission)?;
-    let ranges = Ranges::new(cfg.service_cidrs.clone(), cfg.node_ports.clone());
-    let history = History::new(cfg.history, &cfg.registry)?;
-    let writer = Writer::new(store.clone(), served.clone(), admission, webhooks.clone(), history, ranges);
-    let writer = Arc::new(writer);
-    let authn = Authn::new(writer.clone(), cfg.pki.clone(), authentication_settings(&cfg), &cfg.registry)?;
-    let fairness = Fairness::new(store.clone(), served.clone(), cfg.concurrency, &cfg.registry)?;
-    let keys = KeyManager::new(store.clone(), served.clone(), cfg.pki.clone(), &cfg.name, &cfg.advertise);
-    Ok(Services {
-        proxy_waits: crate::proxy_wait::ProxyWaits::new(store.clone(), agents.clone()),
-        started,
-        store,
-        served,
-        writer,
-        webhooks,
-        keys: Arc::new(keys),
-        authn: Arc::new(authn),
-        authorizers,
-        fairness,
-        resource_metrics: Collector::new(agents.clone()),
-        agents,
-        open_requests: Default::default(),
-        encodings: Default::default(),
-        unchanged_applies: Default::default(),
-        heartbeats: Default::default(),
-        network_feeds: Arc::default(),
-        metrics: Metrics::new(&cfg.registry, started, &cfg.release, &cfg.advertise)?,
-        stall_monitor: StallMonitor::new(&cfg.registry)?,
-        stop: CancellationToken::new(),
-        bootstrapped: watch::Sender::new(false),
-        cfg,
-    })
+/// Each method creates one part, and adds its background tasks.
+struct Builder<'a> {
+    cfg: &'a Arc<Config>,
+    startup: &'a Startup,
+    stop: &'a CancellationToken,
+    started: Timestamp,
+    tasks: Tasks,
+}
+
+impl Builder<'_> {
+    fn store(&self, store: store::Store, stages: &Stages) -> Result<Arc<Store>, StartError> {
+        let cfg = self.cfg;
+        let vault = Vault::load(&VaultConfig {
+            key_dir: &cfg.data_dir.join("pki"),
+            seed: cfg.pki.encryption_seed(),
+            configuration: cfg.encryption_config.as_deref(),
+            registry: &cfg.registry,
+        })?;
+        Ok(Arc::new(Store::new(store, vault, stages.clone())))
+    }
+
+    fn agents(&mut self, store: Arc<Store>) -> Result<Arc<Agents>, StartError> {
+        let agents = Arc::new(Agents::new(&self.cfg.pki, self.cfg.verifies_kubelets)?);
+        self.tasks.add_for(&agents, |agents| async move { agents.follow_nodes(&store).await });
+        Ok(agents)
+    }
+
+    fn authorizers(&mut self, store: &Arc<Store>) -> Result<Arc<Authorizers>, StartError> {
+        let file = self.cfg.authorization_config.as_deref();
+        let chain = Arc::new(Authorizers::new(store.clone(), file, &self.cfg.registry)?);
+        let on_load = self.startup.finisher(Step::Roles);
+        self.tasks.add_for(&chain, |chain| async move { chain.follow_roles(on_load).await });
+        let on_load = self.startup.finisher(Step::Pods);
+        self.tasks.add_for(&chain, |chain| async move { chain.follow_pods(on_load).await });
+        let on_load = self.startup.finisher(Step::Volumes);
+        self.tasks.add_for(&chain, |chain| async move { chain.follow_volumes(on_load).await });
+        self.tasks.add_for(&chain, |chain| async move { chain.reload().await });
+        Ok(chain)
+    }
+
+    fn writer(
+        &mut self,
+        store: &Arc<Store>,
+        agents: &Arc<Agents>,
+        authorizers: &Arc<Authorizers>,
+        stages: &Stages,
+    ) -> Result<Arc<Writer>, StartError> {
+        let cfg = self.cfg;
+        let served = Arc::new(ServedCell::new(cfg.runtime_config.clone()));
+        let webhooks = Arc::new(Webhooks::new(store.clone(), agents.clone()));
+        let handles = Handles {
+            enabled: cfg.admission.enabled.clone(),
+            store: store.clone(),
+            served: served.clone(),
+            authorizer: authorizers.clone(),
+            webhooks: webhooks.clone(),
+            mutating_credentials: cfg.admission.mutating_credentials.clone(),
+            validating_credentials: cfg.admission.validating_credentials.clone(),
+            webhook_metrics: WebhookMetrics::new(&cfg.registry)?,
+            policy_metrics: PolicyMetrics::new(&cfg.registry)?,
+            stages: stages.clone(),
+            service_cidrs: cfg.service_cidrs.clone(),
+            pod_cidrs: cfg.pod_cidrs.clone(),
+            load_balancer_pool: cfg.load_balancer_pool.clone(),
+        };
+        let admission = Admission::new(handles, &cfg.admission)?;
+        let ranges = Ranges::new(cfg.service_cidrs.clone(), cfg.node_ports.clone());
+        let history = History::new(cfg.history, &cfg.registry)?;
+        let writer = Arc::new(Writer::new(store.clone(), served, admission, webhooks, history, ranges));
+        let on_load = self.startup.finisher(Step::Admission);
+        self.tasks.add_for(&writer, |writer| async move { writer.admission.follow(on_load).await });
+        let on_load = self.startup.finisher(Step::Definitions);
+        self.tasks
+            .add_for(&writer, |writer| async move { writer.served.follow(&writer.store, on_load).await });
+        self.tasks.add_for(&writer, |writer| async move { writer.history.run(&writer.store).await });
+        Ok(writer)
+    }
+
+    fn authn(&mut self, writer: &Arc<Writer>) -> Result<Arc<Authn>, StartError> {
+        let cfg = self.cfg;
+        let settings = authentication_settings(cfg);
+        let authn = Arc::new(Authn::new(writer.clone(), cfg.pki.clone(), settings, &cfg.registry)?);
+        self.tasks.add_for(&authn, |authn| async move { authn.reload().await });
+        Ok(authn)
+    }
+
+    fn fairness(&mut self, writer: &Writer) -> Result<Arc<Fairness>, StartError> {
+        let cfg = self.cfg;
+        let fairness =
+            Fairness::new(writer.store.clone(), writer.served.clone(), cfg.concurrency, &cfg.registry)?;
+        let on_load = self.startup.finisher(Step::FlowSchemas);
+        self.tasks.add_for(&fairness, |fairness| async move { fairness.follow(on_load).await });
+        self.tasks.add_for(&fairness, |fairness| async move { fairness.adjust_periodically().await });
+        Ok(fairness)
+    }
+
+    fn routes(
+        &mut self,
+        writer: &Arc<Writer>,
+        agents: &Arc<Agents>,
+        authn: &Arc<Authn>,
+        authorizers: &Arc<Authorizers>,
+        fairness: &Arc<Fairness>,
+    ) -> Result<Routes, StartError> {
+        let cfg = self.cfg;
+        let metrics = Arc::new(Metrics::new(&cfg.registry, self.started, &cfg.release, &cfg.advertise)?);
+        let aggregation = self.aggregation(writer, agents, &metrics)?;
+        let proxy_waits = Arc::new(ProxyWaits::new(writer.store.clone(), agents.clone()));
+        self.tasks.add_for(&proxy_waits, |waits| async move { waits.run().await });
+        let keys = self.keys(writer);
+        self.tasks.add(create_bootstrap_objects(
+            cfg.clone(),
+            writer.clone(),
+            keys.clone(),
+            self.startup.clone(),
+        ));
+        let encodings = EncodingCache::default();
+        let resource = ResourceRoutes {
+            watches: self.watches(&encodings, fairness, &proxy_waits, &metrics)?,
+            encodings,
+            patches: self.patches(writer.store.clone(), authorizers),
+            tunnels: Tunnels { agents: agents.clone(), metrics: metrics.clone(), stop: self.stop.clone() },
+            token_issuer: TokenIssuer::new(cfg),
+            authn: authn.clone(),
+            authorizers: authorizers.clone(),
+            replaces_before_eviction: cfg.replaces_before_eviction,
+            has_console: !cfg.console.is_empty(),
+        };
+        let non_resource = NonResourceRoutes {
+            cfg: cfg.clone(),
+            started: self.started,
+            writer: writer.clone(),
+            aggregation: aggregation.clone(),
+            health: self.health(&writer.store, &metrics),
+            metrics: metrics.clone(),
+            fairness: fairness.clone(),
+            keys,
+            proxy_waits,
+            stop: self.stop.clone(),
+        };
+        let resource_metrics = Collector::new(agents.clone());
+        Ok(Routes { aggregation, resource_metrics, resource, non_resource, writer: writer.clone(), metrics })
+    }
+
+    fn aggregation(
+        &mut self,
+        writer: &Arc<Writer>,
+        agents: &Arc<Agents>,
+        metrics: &Arc<Metrics>,
+    ) -> Result<Arc<Aggregation>, StartError> {
+        let identity = self.cfg.pki.front_proxy_identity()?;
+        let stop = self.stop.clone();
+        let aggregator =
+            Aggregator::new(self.cfg, identity, writer.clone(), agents.clone(), metrics.clone(), stop)?;
+        let aggregation = Aggregation::new(aggregator);
+        for task in aggregation.tasks(self.startup) {
+            self.tasks.add(task);
+        }
+        Ok(Arc::new(aggregation))
+    }
+
+    fn keys(&mut self, writer: &Writer) -> Arc<KeyManager> {
+        let cfg = self.cfg;
+        let keys = Arc::new(KeyManager::new(
+            writer.store.clone(),
+            writer.served.clone(),
+            cfg.pki.clone(),
+            &cfg.name,
+            &cfg.advertise,
+        ));
+        self.tasks.add_for(&keys, |keys| async move { keys.follow().await });
+        keys
+    }
+
+    fn watches(
+        &mut self,
+        encodings: &EncodingCache,
+        fairness: &Arc<Fairness>,
+        proxy_waits: &Arc<ProxyWaits>,
+        metrics: &Arc<Metrics>,
+    ) -> Result<Watches, StartError> {
+        let stall_monitor = StallMonitor::new(&self.cfg.registry)?;
+        self.tasks.add_for(&stall_monitor, |monitor| async move { monitor.run().await });
+        Ok(Watches {
+            encodings: encodings.clone(),
+            fairness: fairness.clone(),
+            proxy_waits: proxy_waits.clone(),
+            network_feeds: Arc::default(),
+            stall_monitor,
+            metrics: metrics.clone(),
+            stop: self.stop.clone(),
+        })
+    }
+
+    fn patches(&mut self, store: Arc<Store>, authorizers: &Arc<Authorizers>) -> Patches {
+        let heartbeats = Arc::new(HeartbeatRelay::default());
+        self.tasks.add_for(&heartbeats, |relay| async move { relay.run(&store).await });
+        Patches {
+            authorizers: authorizers.clone(),
+            unchanged_applies: Default::default(),
+            heartbeats,
+            stop: self.stop.clone(),
+        }
+    }
+
+    fn health(&self, store: &Arc<Store>, metrics: &Arc<Metrics>) -> Health {
+        Health {
+            store: store.clone(),
+            startup: self.startup.clone(),
+            waits_for_start: self.cfg.is_standalone,
+            log: Default::default(),
+            stop: self.stop.clone(),
+            metrics: metrics.clone(),
+        }
+    }
+
+    fn views(&self, writer: &Arc<Writer>, agents: &Arc<Agents>, authorizers: &Arc<Authorizers>) -> Views {
+        let cfg = self.cfg;
+        let store = writer.store.clone();
+        let history = HistoryViews {
+            writer: writer.clone(),
+            authorizers: authorizers.clone(),
+            is_enabled: cfg.history.is_enabled(),
+            undo: cfg.undo,
+        };
+        let logs =
+            LogSources { store: store.clone(), agents: agents.clone(), archive: cfg.log_archive.clone() };
+        Views { history, logs, explain: cfg.explain, store, agents: agents.clone(), stop: self.stop.clone() }
+    }
 }
 
 /// Reads and validates the files that a configuration names, as a start does. Must be called within a tokio runtime.

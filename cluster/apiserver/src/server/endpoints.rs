@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,13 +16,15 @@ use bytes::Bytes;
 use futures::StreamExt;
 use parking_lot::Mutex;
 use store::{AlignedTimer, Guard, Op, Put, Rejection, Txn};
+use tokio_util::sync::CancellationToken;
 
 use crate::bootstrap::host_of;
-use crate::running_servers::{Disk, KEY_PREFIX, key_of, running_servers};
-use crate::services::Services;
+use crate::config::Config;
+use crate::health::{Startup, Step};
+use crate::peers::running_servers::{Disk, KEY_PREFIX, key_of, running_servers};
 use api::User;
-use registry::pipeline::server_write;
-use registry::storage::{Backoff, Object, Revision, View, WatchItem, WatchRequest, WriteError};
+use registry::pipeline::{Writer, server_write};
+use registry::storage::{Backoff, Object, Revision, Store, View, WatchItem, WatchRequest, WriteError};
 
 /// TTL of a server's key: a server that is unreachable for this long is no longer an endpoint.
 const REGISTRATION_TTL: Duration = Duration::from_secs(6);
@@ -34,28 +37,29 @@ const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const OBJECT_KEYS: [&str; 2] =
     ["/core/endpoints/default/kubernetes", "/discovery.k8s.io/endpointslices/default/kubernetes"];
 
-pub(super) async fn run(services: Arc<Services>) {
-    let key = key_of(&services.cfg.name, services.store.status().id);
+pub(super) async fn run(cfg: Arc<Config>, writer: Arc<Writer>, startup: Startup, stop: CancellationToken) {
+    let store = &writer.store;
+    let key = key_of(&cfg.name, store.status().id);
     let disk = Mutex::new(None);
     tokio::select! {
-        () = measure_disk(&services, &disk) => {}
-        () = renew_registration(&services, &key, &disk) => {}
-        () = remove_stale_registrations(&services) => {}
-        () = reconcile_loop(&services) => {}
-        () = services.stop.cancelled() => {}
+        () = measure_disk(&cfg.data_dir, &disk) => {}
+        () = renew_registration(&cfg, store, &startup, &key, &disk) => {}
+        () = remove_stale_registrations(store) => {}
+        () = reconcile_loop(&writer, cfg.api_service_ip()) => {}
+        () = stop.cancelled() => {}
     }
     // Removes the endpoint at once, instead of when the key expires.
-    let leave = services.store.propose(Txn { guards: Vec::new(), ops: vec![Op::Delete { key }] });
+    let leave = store.propose(Txn { guards: Vec::new(), ops: vec![Op::Delete { key }] });
     if let Ok(Err(error)) = tokio::time::timeout(Duration::from_secs(1), leave).await {
         tracing::debug!(%error, "cannot remove the registration of this server");
     }
 }
 
 /// Runs apart from the renewals, which a hanging disk must not delay.
-async fn measure_disk(services: &Services, disk: &Mutex<Option<Disk>>) {
+async fn measure_disk(data_dir: &Path, disk: &Mutex<Option<Disk>>) {
     let timer = AlignedTimer::from_host_clock();
     loop {
-        let dir = services.cfg.data_dir.clone();
+        let dir = data_dir.to_owned();
         let measured = tokio::task::spawn_blocking(move || rustix::fs::statvfs(&dir)).await;
         *disk.lock() = measured.ok().and_then(Result::ok).map(|space| Disk {
             free_bytes: space.f_bavail.saturating_mul(space.f_frsize),
@@ -65,35 +69,37 @@ async fn measure_disk(services: &Services, disk: &Mutex<Option<Disk>>) {
     }
 }
 
-async fn renew_registration(services: &Arc<Services>, key: &str, disk: &Mutex<Option<Disk>>) {
+async fn renew_registration(
+    cfg: &Config,
+    store: &Store,
+    startup: &Startup,
+    key: &str,
+    disk: &Mutex<Option<Disk>>,
+) {
     let machine = std::fs::read_to_string("/etc/machine-id").unwrap_or_default();
     let reserved = ReservedAddresses {
-        servers: services.cfg.virtual_address.into_iter().collect(),
-        pool: services.cfg.load_balancer_pool.iter().copied().collect(),
+        servers: cfg.virtual_address.into_iter().collect(),
+        pool: cfg.load_balancer_pool.iter().copied().collect(),
     };
     let value = || {
-        let (address, disk) = (&services.cfg.advertise, *disk.lock());
+        let (address, disk) = (&cfg.advertise, *disk.lock());
         let value =
             json!({"address": address, "machine": machine.trim(), "reserved": reserved, "disk": disk});
         Bytes::from(value.to_string())
     };
     let timer = AlignedTimer::from_host_clock();
-    let mut ready = services.bootstrapped.subscribe();
-    // The sender lives as long as the server.
-    if ready.wait_for(|ready| *ready).await.is_err() {
-        return;
-    }
+    startup.wait_for(&[Step::Bootstrap]).await;
     loop {
         // The leader may still accept the writes of a server that refuses all requests.
-        if services.store.check_contact().is_err() {
+        if store.check_contact().is_err() {
             timer.tick(RENEW_INTERVAL).await;
             continue;
         }
-        let mut quiescent = services.store.quiescent();
+        let mut quiescent = store.quiescent();
         let is_quiescent = *quiescent.borrow_and_update();
         let ttl = Some(if is_quiescent { QUIESCENT_TTL } else { REGISTRATION_TTL });
         let put = Put { key: key.to_owned(), value: value(), ttl, ..Put::default() };
-        let renewal = services.store.propose(Txn { guards: Vec::new(), ops: vec![Op::Put(put)] });
+        let renewal = store.propose(Txn { guards: Vec::new(), ops: vec![Op::Put(put)] });
         // Concurrently, so that the next attempt follows a slow one at once.
         match tokio::join!(renewal, timer.tick(RENEW_INTERVAL)) {
             (Err(error), ()) => tracing::debug!(%error, "cannot register this server"),
@@ -107,8 +113,8 @@ async fn renew_registration(services: &Arc<Services>, key: &str, disk: &Mutex<Op
 }
 
 /// Removes the keys of servers that have not renewed them within the usual TTL after a start or the end of quiescence.
-async fn remove_stale_registrations(services: &Services) {
-    let (store, mut quiescent) = (&services.store, services.store.quiescent());
+async fn remove_stale_registrations(store: &Store) {
+    let mut quiescent = store.quiescent();
     // The sender lives as long as the store.
     while quiescent.wait_for(|is_quiescent| !is_quiescent).await.is_ok() {
         let guard = |key: Object| Guard::AtRevision { key: key.key.to_string(), revision: key.revision };
@@ -130,19 +136,19 @@ async fn remove_stale_registrations(services: &Services) {
     }
 }
 
-async fn reconcile_loop(services: &Arc<Services>) {
+async fn reconcile_loop(writer: &Writer, service_ip: IpAddr) {
     let mut backoff = Backoff::new();
     loop {
-        let Ok(view) = services.store.local_view().await else {
+        let Ok(view) = writer.store.local_view().await else {
             backoff.pause().await;
             continue;
         };
         let request = WatchRequest { prefix: KEY_PREFIX.to_owned(), from: view.revision(), field: None };
-        let Ok(mut events) = services.store.follow(request) else { continue };
+        let Ok(mut events) = writer.store.follow(request) else { continue };
         let mut checked = Observed::default();
         loop {
             match events.next().await {
-                Some(Ok(WatchItem::Event(_))) => reconcile(services, &mut checked).await,
+                Some(Ok(WatchItem::Event(_))) => reconcile(writer, service_ip, &mut checked).await,
                 Some(Ok(WatchItem::Progress(_))) => {}
                 _ => break,
             }
@@ -165,8 +171,8 @@ fn registered_addresses(view: &View) -> BTreeSet<(IpAddr, u16)> {
 
 /// Returns the addresses that any server reserves, so that all write the same. Members count also while they are down: they
 /// could not come back otherwise.
-fn reserved_addresses(services: &Services, view: &View) -> ReservedAddresses {
-    let members = services.store.status().members;
+fn reserved_addresses(store: &Store, view: &View) -> ReservedAddresses {
+    let members = store.status().members;
     let servers = members.iter().filter_map(|member| member.addr.parse().ok()).collect();
     let mut reserved = ReservedAddresses { servers, ..ReservedAddresses::default() };
     for server in running_servers(view) {
@@ -185,27 +191,26 @@ struct Observed {
 }
 
 impl Observed {
-    fn from_view(services: &Services, view: &View) -> Observed {
+    fn from_view(store: &Store, view: &View) -> Observed {
         let revisions = OBJECT_KEYS.map(|key| view.get(key).map(|object| object.revision));
-        Observed {
-            running: registered_addresses(view),
-            reserved: reserved_addresses(services, view),
-            revisions,
-        }
+        Observed { running: registered_addresses(view), reserved: reserved_addresses(store, view), revisions }
     }
 }
 
 /// Writes the endpoints if the servers or the objects have changed since they were `checked`.
-async fn reconcile(services: &Arc<Services>, checked: &mut Observed) {
+async fn reconcile(writer: &Writer, service_ip: IpAddr, checked: &mut Observed) {
     // Most events are renewals, and need no quorum read. A change that the local view lacks causes another event.
-    if services.store.local_view().await.is_ok_and(|view| Observed::from_view(services, &view) == *checked) {
+    if writer.store.local_view().await.is_ok_and(|view| Observed::from_view(&writer.store, &view) == *checked)
+    {
         return;
     }
     // An old view would restore the endpoints of a server that has stopped.
-    let Ok(now) = services.store.fresh_view().await.map(|view| Observed::from_view(services, &view)) else {
+    let Ok(now) = writer.store.fresh_view().await.map(|view| Observed::from_view(&writer.store, &view))
+    else {
         return;
     };
-    let written = if now.running.is_empty() { Ok(()) } else { write_endpoints(services, &now).await };
+    let written =
+        if now.running.is_empty() { Ok(()) } else { write_endpoints(writer, service_ip, &now).await };
     match written {
         // An object that was just created could be deleted again before the next check.
         Ok(()) if !now.running.is_empty() && now.revisions.contains(&None) => {}
@@ -214,7 +219,7 @@ async fn reconcile(services: &Arc<Services>, checked: &mut Observed) {
     }
 }
 
-async fn write_endpoints(services: &Arc<Services>, observed: &Observed) -> Result<(), Status> {
+async fn write_endpoints(writer: &Writer, service_ip: IpAddr, observed: &Observed) -> Result<(), Status> {
     let running = &observed.running;
     let port = running.first().map_or(6443, |(_, port)| *port);
     let addresses: Vec<String> = running.iter().map(|(ip, _)| ip.to_string()).collect();
@@ -229,7 +234,7 @@ async fn write_endpoints(services: &Arc<Services>, observed: &Observed) -> Resul
             "ports": [{"name": "https", "port": port, "protocol": "TCP"}],
         }],
     });
-    create_or_update(services, "", "endpoints", endpoints, "subsets").await?;
+    create_or_update(writer, "", "endpoints", endpoints, "subsets").await?;
     let ready = json!({"ready": true});
     let slice = json!({
         "apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice",
@@ -238,27 +243,27 @@ async fn write_endpoints(services: &Arc<Services>, observed: &Observed) -> Resul
             "labels": {"kubernetes.io/service-name": "kubernetes"},
             "annotations": {ANNOTATION: json!(observed.reserved).to_string()},
         },
-        "addressType": if services.cfg.api_service_ip().is_ipv4() { "IPv4" } else { "IPv6" },
+        "addressType": if service_ip.is_ipv4() { "IPv4" } else { "IPv6" },
         "endpoints": addresses.iter().map(|ip| json!({"addresses": [ip], "conditions": ready})).collect::<Vec<_>>(),
         "ports": [{"name": "https", "port": port, "protocol": "TCP"}],
     });
-    create_or_update(services, "discovery.k8s.io", "endpointslices", slice, "endpoints").await
+    create_or_update(writer, "discovery.k8s.io", "endpointslices", slice, "endpoints").await
 }
 
 /// Creates the object, or replaces only the field and the annotation that the server owns.
 async fn create_or_update(
-    services: &Arc<Services>,
+    writer: &Writer,
     group: &str,
     plural: &str,
     object: Value,
     field: &str,
 ) -> Result<(), Status> {
-    let serving = services.served.get();
+    let serving = writer.served.get();
     let resource = serving.registry.get(group, "v1", plural).ok_or_else(Status::no_such_path)?;
     let user = User::server();
     let write = &server_write(resource, "default", &user);
-    if services.store.fresh_view().await?.get(&write.key("kubernetes")).is_none() {
-        return match services.writer.create(write, object).await {
+    if writer.store.fresh_view().await?.get(&write.key("kubernetes")).is_none() {
+        return match writer.create(write, object).await {
             Err(status) if status.reason != "AlreadyExists" => Err(status),
             _ => Ok(()),
         };
@@ -273,5 +278,5 @@ async fn create_or_update(
         }
         differs
     };
-    services.writer.edit(write, "kubernetes", edit).await
+    writer.edit(write, "kubernetes", edit).await
 }

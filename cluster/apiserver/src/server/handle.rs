@@ -6,30 +6,53 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use api::{Resource, Status, User};
+use bytes::Bytes;
 use http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE, HeaderValue};
 use http::request::Parts;
 use observe::trace::Span;
+use registry::served::ServedCell;
+use registry::stages::Stages;
+use tokio::sync::Semaphore;
 
-use super::Server;
-use crate::audit::Audited;
+use crate::audit::{Audit, Audited};
 use crate::in_process::ApiService;
+use crate::meta::console;
 use crate::metrics::{self, Outcome, RequestLabels};
-use crate::open_requests::Permit;
+use crate::peers::heartbeats;
 use crate::reply::{self, Reply};
-use crate::request::{Negotiated, Peer, Query, Request, RequestBody, RequestInfo, StageResults, View};
-use crate::{audit, authn, authz, console, fairness, heartbeats, routes, views};
+use crate::request::{
+    Negotiated, OpenRequests, Peer, Permit, Query, Request, RequestBody, RequestInfo, StageResults, View,
+};
+use crate::{audit, authn, authz, fairness, routes, views};
 use registry::offload;
 use registry::request_context::RequestContext;
 
 /// Kubernetes' message.
 const PANIC_MESSAGE: &str = "This request caused apiserver to panic. Look in the logs for details.";
 
+/// The stages through which each request passes.
+pub(super) struct RequestStages {
+    /// Files of the web console.
+    pub console: Vec<(&'static str, Bytes)>,
+    pub request_timeout: Duration,
+    pub authn: Arc<authn::Authn>,
+    pub fairness: Arc<fairness::Fairness>,
+    pub authorizers: Arc<authz::Authorizers>,
+    pub open_requests: OpenRequests,
+    pub routes: routes::Routes,
+    pub views: views::Views,
+    pub audit: Option<Arc<Audit>>,
+    pub durations: Stages,
+    /// See [`registry::offload`].
+    pub heavy: Arc<Semaphore>,
+}
+
 /// Returns an in-process client with this identity.
-pub(crate) fn service_for(server: &Arc<Server>, user: User) -> ApiService {
-    let (server, user) = (server.clone(), Arc::new(user.authenticated()));
+pub(super) fn service_for(stages: &Arc<RequestStages>, user: User) -> ApiService {
+    let (stages, user) = (stages.clone(), Arc::new(user.authenticated()));
     ApiService(Arc::new(move |parts, body| {
-        let (server, peer) = (
-            server.clone(),
+        let (stages, peer) = (
+            stages.clone(),
             Arc::new(Peer {
                 address: None,
                 user: Some(user.clone()),
@@ -38,23 +61,25 @@ pub(crate) fn service_for(server: &Arc<Server>, user: User) -> ApiService {
             }),
         );
         Box::pin(async move {
-            let (services, method, start) = (server.services.clone(), parts.method.clone(), Instant::now());
-            let reply = handle(server, parts, body, peer, None).await;
-            services.metrics.client.observe(&method, reply.status(), start.elapsed());
+            let metrics = stages.routes.metrics.clone();
+            let method = parts.method.clone();
+            let start = Instant::now();
+            let reply = handle(stages, parts, body, peer, None).await;
+            metrics.client.observe(&method, reply.status(), start.elapsed());
             Ok(reply)
         })
     }))
 }
 
 /// Answers one request.
-pub(crate) async fn handle(
-    server: Arc<Server>,
+pub(super) async fn handle(
+    stages: Arc<RequestStages>,
     parts: Parts,
     body: RequestBody,
     peer: Arc<Peer>,
     upgrade: Option<hyper::upgrade::OnUpgrade>,
 ) -> Reply {
-    if let Some(file) = console::serve(&server.services.cfg.console, &parts.method, parts.uri.path()) {
+    if let Some(file) = console::serve(&stages.console, &parts.method, parts.uri.path()) {
         return file;
     }
     let start = Instant::now();
@@ -62,7 +87,7 @@ pub(crate) async fn handle(
     let name = query.name_in_field_selector();
     let info =
         Arc::new(RequestInfo::parse(&parts.method, parts.uri.path(), query.flag("watch"), name.as_deref()));
-    let labels = metric_labels(&server, &parts, &info, &query);
+    let labels = metric_labels(&stages.routes.writer.served, &parts, &info, &query);
     let record = info.clone();
     let header = |name| parts.headers.get(name).cloned();
     let (accept, encodings) = (header(ACCEPT), header(ACCEPT_ENCODING));
@@ -82,10 +107,10 @@ pub(crate) async fn handle(
     };
     let pretty = request.pretty();
     let stage_results = request.stage_results.clone();
-    let audited = server.audit.as_ref().map(|audit| (audit.clone(), audit::begin(&request, &audit_id)));
+    let audited = stages.audit.as_ref().map(|audit| (audit.clone(), audit::begin(&request, &audit_id)));
     let disconnect_guard = audit::DisconnectRecorder::new(&audited, &record, &stage_results);
     // A panic must not affect the other requests of this process.
-    let caught = api::panics::catch_future(run_with_timeout(&server, &audited, request)).await;
+    let caught = api::panics::catch_future(run_with_timeout(&stages, &audited, request)).await;
     let panicked = caught.as_ref().err().map(|panic| audit::panic_message(&**panic));
     let outcome = caught.unwrap_or_else(|_| Err(Status::internal(PANIC_MESSAGE)));
     let mut reply = match outcome {
@@ -114,7 +139,7 @@ pub(crate) async fn handle(
         waited: stage_results.context.waited.total(),
         terminated: stage_results.terminated.load(Ordering::Relaxed),
     };
-    server.services.metrics.request(&labels, &outcome, reply)
+    stages.routes.metrics.request(&labels, &outcome, reply)
 }
 
 /// Like [`Box::pin`], but allocates first. A future of several KiB is then created in place instead of being copied.
@@ -123,8 +148,13 @@ pub(super) fn boxed<F: Future>(create: impl FnOnce() -> F) -> Pin<Box<F>> {
     Box::into_pin(Box::write(Box::new_uninit(), create()))
 }
 
-fn metric_labels(server: &Server, parts: &Parts, info: &Arc<RequestInfo>, query: &Query) -> RequestLabels {
-    let served = server.services.served.get();
+fn metric_labels(
+    served: &ServedCell,
+    parts: &Parts,
+    info: &Arc<RequestInfo>,
+    query: &Query,
+) -> RequestLabels {
+    let served = served.get();
     let resource = served.registry.get(&info.group, &info.version, &info.resource);
     let serves = |r: &Resource| info.subresource.is_empty() || r.subresource(&info.subresource).is_some();
     RequestLabels {
@@ -161,17 +191,17 @@ fn header_text(header: Option<&HeaderValue>) -> &str {
 
 /// Answers the request within the timeout of the client or the server.
 async fn run_with_timeout(
-    server: &Arc<Server>,
+    stages: &Arc<RequestStages>,
     audited: &Audited,
     request: Request,
 ) -> Result<Reply, Status> {
     request.info.check()?;
-    let max_timeout = server.services.cfg.request_timeout;
+    let max_timeout = stages.request_timeout;
     // Requests between servers and about the store take as long as the store needs.
     if request.info.is_long_running()
         || (request.info.view.is_none() && request.info.path.starts_with("/trireme/"))
     {
-        return Box::pin(run_stages(server, audited, request, max_timeout)).await;
+        return Box::pin(run_stages(stages, audited, request, max_timeout)).await;
     }
     let limit = request.query.timeout()?.filter(|requested| *requested < max_timeout).unwrap_or(max_timeout);
     let deadline = *request.stage_results.context.deadline.get_or_init(|| Instant::now() + limit);
@@ -182,42 +212,41 @@ async fn run_with_timeout(
         Status::timeout(format!("{} s", limit.as_secs_f32()))
     };
     // Boxed, because each future around it would copy its state.
-    let work = boxed(|| run_stages(server, audited, request, limit));
+    let work = boxed(|| run_stages(stages, audited, request, limit));
     let steps =
-        offload::run_request((&stage_results.context.load, &server.heavy), deadline, timeout_error, work);
+        offload::run_request((&stage_results.context.load, &stages.heavy), deadline, timeout_error, work);
     tokio::time::timeout(limit, steps).await.unwrap_or_else(|_| Err(timeout_error()))
 }
 
 async fn run_stages(
-    server: &Arc<Server>,
+    stages: &Arc<RequestStages>,
     audited: &Audited,
     request: Request,
     limit: Duration,
 ) -> Result<Reply, Status> {
-    let services = &server.services;
     let start = Instant::now();
-    let identified = authn::authenticate(&services.authn, &*services.authorizers, request).await?;
-    server.stages.observe("authenticate", start);
+    let identified = authn::authenticate(&stages.authn, &*stages.authorizers, request).await?;
+    stages.durations.observe("authenticate", start);
     audit::record_request_received(audited, identified.request()).await?;
     let start = Instant::now();
-    let seat = fairness::admit(&services.fairness, identified.request(), identified.user(), limit).await?;
-    server.stages.observe("priority_and_fairness", start);
+    let seat = fairness::admit(&stages.fairness, identified.request(), identified.user(), limit).await?;
+    stages.durations.observe("priority_and_fairness", start);
     let start = Instant::now();
-    let permitted = authz::authorize(&services.authorizers, identified).await?;
-    server.stages.observe("authorize", start);
+    let permitted = authz::authorize(&stages.authorizers, identified).await?;
+    stages.durations.observe("authorize", start);
     // Thousands of heartbeats a second wait for their batches, which takes no work.
     let seat = seat.filter(|_| !heartbeats::may_relay(&permitted.request, &permitted.user));
     let seat = seat.filter(|_| !crate::proxy_wait::is_wait(&permitted.request));
     let is_watch = permitted.request.info.verb == "watch";
-    let open = count_long_running(server, &permitted)?;
+    let open = count_long_running(&stages.open_requests, &permitted)?;
     // Boxed, so that the verbs' state does not enlarge the futures around it.
     let reply = match permitted.request.info.view {
-        None => boxed(|| routes::dispatch(services, &server.aggregation, permitted)).await?,
+        None => boxed(|| routes::dispatch(&stages.routes, permitted)).await?,
         Some(view) => {
-            let api = service_for(server, User::clone(&permitted.user));
+            let api = service_for(stages, User::clone(&permitted.user));
             // The requests of `api` need seats of their own.
             let _seat = seat.filter(|_| !matches!(view, View::Why | View::Undo));
-            return Box::pin(views::serve(services, view, permitted, api)).await;
+            return Box::pin(views::serve(&stages.views, &stages.open_requests, view, permitted, api)).await;
         }
     };
     let reply = match open {
@@ -233,15 +262,14 @@ async fn run_stages(
 
 /// Returns the permit of a long-running request. A connection that is upgraded takes it from the request.
 fn count_long_running(
-    server: &Server,
+    limits: &OpenRequests,
     permitted: &authz::AuthorizedRequest,
 ) -> Result<Option<Arc<Permit>>, Status> {
     let request = &permitted.request;
     if !request.info.is_long_running() {
         return Ok(None);
     }
-    let permit =
-        server.services.open_requests.acquire_long_running(request.info.verb, &permitted.user)?.map(Arc::new);
+    let permit = limits.acquire_long_running(request.info.verb, &permitted.user)?.map(Arc::new);
     *request.permit.lock() = permit.clone();
     Ok(permit)
 }

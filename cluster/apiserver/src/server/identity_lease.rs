@@ -8,41 +8,38 @@ use api::delete::DeleteOptions;
 use api::json::{Value, json};
 use api::{Status, User};
 use jiff::Timestamp;
-use registry::pipeline::server_write;
+use registry::pipeline::{Writer, server_write};
 use sha2::{Digest, Sha256};
 use store::AlignedTimer;
 
-use crate::services::Services;
+use crate::health::{Startup, Step};
 
 const IDENTITY_LABEL: &str = "apiserver.kubernetes.io/identity";
 const IDENTITY: &str = "kube-apiserver";
 const RENEW_INTERVAL: Duration = Duration::from_secs(60);
 const LEASE_DURATION_S: i64 = 3600;
 
-pub(super) async fn run(services: Arc<Services>) {
-    // The sender lives as long as the server.
-    if services.bootstrapped.subscribe().wait_for(|ready| *ready).await.is_err() {
-        return;
-    }
+pub(super) async fn run(server_name: String, writer: Arc<Writer>, startup: Startup) {
+    startup.wait_for(&[Step::Bootstrap]).await;
     // With the member ID, because two servers may have been given the same name.
-    let hash = Sha256::digest(format!("{}/{}", services.cfg.name, services.store.status().id));
+    let hash = Sha256::digest(format!("{server_name}/{}", writer.store.status().id));
     let name = format!("apiserver-{}", hex::encode(&hash[..13]));
     let holder = format!("{name}_{}", uuid::Uuid::new_v4());
     let timer = AlignedTimer::from_host_clock();
     loop {
-        if let Err(status) = renew(&services, &name, &holder).await {
+        if let Err(status) = renew(&writer, &server_name, &name, &holder).await {
             tracing::debug!("cannot renew the identity Lease: {status}");
         }
         timer.tick(RENEW_INTERVAL).await;
     }
 }
 
-async fn renew(services: &Services, name: &str, holder: &str) -> Result<(), Status> {
-    let (served, user, now) = (services.served.get(), User::server(), Timestamp::now());
+async fn renew(writer: &Writer, server_name: &str, name: &str, holder: &str) -> Result<(), Status> {
+    let (served, user, now) = (writer.served.get(), User::server(), Timestamp::now());
     let resource =
         served.registry.get("coordination.k8s.io", "v1", "leases").ok_or_else(Status::no_such_path)?;
     let write = &server_write(resource, "kube-system", &user);
-    let view = services.store.local_view().await?;
+    let view = writer.store.local_view().await?;
     let exists = view.get(&write.key(name)).is_some();
     let leases: Vec<Value> =
         view.range(&write.key("apiserver-"), None).filter_map(|o| o.parse_value().ok()).collect();
@@ -56,14 +53,14 @@ async fn renew(services: &Services, name: &str, holder: &str) -> Result<(), Stat
             lease["spec"] = spec.clone();
             true
         };
-        services.writer.edit(write, name, edit).await?;
+        writer.edit(write, name, edit).await?;
     } else {
         let mut metadata = json!({"name": name, "labels": {IDENTITY_LABEL: IDENTITY}});
-        if api::names::label_value(&services.cfg.name).is_empty() {
-            metadata["labels"]["kubernetes.io/hostname"] = services.cfg.name.as_str().into();
+        if api::names::label_value(server_name).is_empty() {
+            metadata["labels"]["kubernetes.io/hostname"] = server_name.into();
         }
         let lease = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata, "spec": spec});
-        services.writer.create(write, lease).await?;
+        writer.create(write, lease).await?;
     }
     for lease in leases.iter().filter(|lease| is_expired(lease, now)) {
         let text = |field: &str| lease["metadata"][field].as_str().unwrap_or_default();
@@ -72,7 +69,7 @@ async fn renew(services: &Services, name: &str, holder: &str) -> Result<(), Stat
             precondition_resource_version: Some(text("resourceVersion").into()),
             ..Default::default()
         };
-        services.writer.delete(write, text("name"), &options).await?;
+        writer.delete(write, text("name"), &options).await?;
     }
     Ok(())
 }

@@ -11,12 +11,13 @@ use api::json::{Value, json};
 use futures::StreamExt;
 use jiff::Timestamp;
 
-use crate::key_reports::{CONFIG_MAPS, reports};
-use crate::services::Services;
+use crate::authn::Authn;
+use crate::health::{Startup, Step};
+use crate::peers::key_reports::{CONFIG_MAPS, reports};
 use api::User;
 use pki::rotation::{Phase, REPORT_PREFIX, Report, STATE_CONFIG_MAP, State, conforms, state_to_restore};
-use pki::{KeyUpdate, PendingKeyRequest, PkiError, describe, seal};
-use registry::pipeline::{ObjectRef, server_write};
+use pki::{KeyUpdate, PendingKeyRequest, Pki, PkiError, describe, seal};
+use registry::pipeline::{ObjectRef, Writer, server_write};
 use registry::storage::{Backoff, View, WatchItem, WatchRequest, WatchStream};
 use registry::write::Stored;
 
@@ -26,25 +27,28 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// Interval of checks while work is left, for conditions that cause no event.
 const BUSY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(super) async fn follow(services: Arc<Services>) {
-    let mut ready = services.bootstrapped.subscribe();
-    // The sender lives as long as the server.
-    if ready.wait_for(|ready| *ready).await.is_err() {
-        return;
-    }
-    let last = services.cfg.pki.load_rotation_state();
-    let mut follower = KeyFollower { services: services.clone(), asking: None, last };
+pub(super) async fn follow(
+    server_name: String,
+    pki: Pki,
+    writer: Arc<Writer>,
+    authn: Arc<Authn>,
+    startup: Startup,
+) {
+    startup.wait_for(&[Step::Bootstrap]).await;
+    let last = pki.load_rotation_state();
+    let mut follower =
+        KeyFollower { server_name, pki: pki.clone(), writer: writer.clone(), authn, asking: None, last };
     let mut backoff = Backoff::new();
-    let mut leadership = services.store.leadership();
-    let mut changes = services.cfg.pki.changes();
+    let mut leadership = writer.store.leadership();
+    let mut changes = pki.changes();
     loop {
-        let Ok(view) = services.store.local_view().await else {
+        let Ok(view) = writer.store.local_view().await else {
             backoff.pause().await;
             continue;
         };
         let prefix = format!("{CONFIG_MAPS}trireme-");
         let request = WatchRequest { prefix, from: view.revision(), field: None };
-        let Ok(mut events) = services.store.follow(request) else { continue };
+        let Ok(mut events) = writer.store.follow(request) else { continue };
         drop(view);
         loop {
             let is_idle = follower.step().await;
@@ -71,7 +75,11 @@ async fn wait_for_change(events: &mut WatchStream) -> bool {
 }
 
 struct KeyFollower {
-    services: Arc<Services>,
+    server_name: String,
+    pki: Pki,
+    writer: Arc<Writer>,
+    /// Its cache of tokens is cleared when the keys change.
+    authn: Arc<Authn>,
     /// Pending request for keys.
     asking: Option<PendingKeyRequest>,
     /// State with which this server's keys were last made to agree.
@@ -114,8 +122,8 @@ impl KeyFollower {
     }
 
     async fn try_step(&mut self) -> Result<bool, StepError> {
-        let generation = self.services.cfg.pki.generation();
-        let view = self.services.store.local_view().await?;
+        let generation = self.pki.generation();
+        let view = self.writer.store.local_view().await?;
         let state: Option<State> = parse_field(&view, STATE_CONFIG_MAP, "state")?;
         let last = self.last.as_ref();
         if let Some(again) = last.and_then(|last| state_to_restore(last, state.as_ref(), Timestamp::now())) {
@@ -135,8 +143,8 @@ impl KeyFollower {
 
     /// Makes this server's keys agree with the state, or requests missing ones.
     fn update_keys(&mut self, state: &State, generation: u64) -> Result<(), StepError> {
-        let pki = &self.services.cfg.pki;
-        let me = self.services.store.status().id;
+        let pki = &self.pki;
+        let me = self.writer.store.status().id;
         if self.asking.as_ref().is_some_and(|asking| !asking.is_for_rotation(state.number)) {
             self.asking = None;
         }
@@ -156,9 +164,9 @@ impl KeyFollower {
             KeyUpdate::Unchanged => {}
             KeyUpdate::Changed => {
                 // Tokens that were verified with a removed key must be verified again.
-                self.services.authn.tokens.clear();
+                self.authn.tokens.clear();
                 // Peers whose CA was removed have to reconnect with a certificate of the new one.
-                self.services.store.close_untrusted_peers(&pki.peer_trust());
+                self.writer.store.close_untrusted_peers(&pki.peer_trust());
                 tracing::info!(phase = ?state.phase, "changed the keys of this server");
             }
             KeyUpdate::Missing if self.asking.is_none() => match pki.shared_secret(&state.fingerprints) {
@@ -174,7 +182,7 @@ impl KeyFollower {
 
     /// Stores the state with which the keys agree.
     fn save_state(&mut self, state: &State) {
-        let pki = &self.services.cfg.pki;
+        let pki = &self.pki;
         let state = State { sealed_keys: BTreeMap::new(), waiting: Vec::new(), ..state.clone() };
         if self.last.as_ref() == Some(&state) || !conforms(&pki.fingerprints(), &state.fingerprints) {
             return;
@@ -188,8 +196,8 @@ impl KeyFollower {
 
     /// Reports the keys and certificates of this server if they have changed.
     async fn report(&self, view: &View) -> Result<(), StepError> {
-        let pki = &self.services.cfg.pki;
-        let member = self.services.store.status().id;
+        let pki = &self.pki;
+        let member = self.writer.store.status().id;
         let mut certificates = Vec::new();
         let keys = pki.keys();
         let lists = [
@@ -205,7 +213,7 @@ impl KeyFollower {
         }
         certificates.extend(pki.presented_certificates());
         let key_request = self.asking.as_ref().map(|asking| asking.request.clone());
-        let name = self.services.cfg.name.clone();
+        let name = self.server_name.clone();
         let report =
             Report { member, server: name, fingerprints: pki.fingerprints(), key_request, certificates };
         let text = json(&report);
@@ -213,7 +221,7 @@ impl KeyFollower {
         if read_field(view, &name, "report").is_some_and(|known| known == text) {
             return Ok(());
         }
-        update_config_map(&self.services, &name, |data| set_field(data, "report", &text))
+        update_config_map(&self.writer, &name, |data| set_field(data, "report", &text))
             .await
             .map_err(Into::into)
     }
@@ -221,8 +229,8 @@ impl KeyFollower {
     /// Seals the keys for servers that lack them. Done by the leader if it has the keys, otherwise by the first
     /// server that has them.
     async fn seal_for_others(&self, view: &View, state: &State) -> Result<(), StepError> {
-        let pki = &self.services.cfg.pki;
-        let status = self.services.store.status();
+        let pki = &self.pki;
+        let status = self.writer.store.status();
         if !conforms(&pki.fingerprints(), &state.fingerprints) {
             return Ok(());
         }
@@ -260,7 +268,7 @@ impl KeyFollower {
             return Ok(());
         }
         let (before, text) = (from.map(json), json(to));
-        update_config_map(&self.services, STATE_CONFIG_MAP, |data| {
+        update_config_map(&self.writer, STATE_CONFIG_MAP, |data| {
             if data["state"].as_str() != before.as_deref() {
                 return false;
             }
@@ -303,27 +311,26 @@ fn set_field(data: &mut Value, field: &str, text: &str) -> bool {
 
 /// Changes the data of a ConfigMap in kube-system, and creates it if it does not exist.
 async fn update_config_map(
-    services: &Arc<Services>,
+    writer: &Writer,
     name: &str,
     edit: impl Fn(&mut Value) -> bool,
 ) -> Result<(), Status> {
     let mut data = json!({});
-    if services.store.local_view().await?.get(&format!("{CONFIG_MAPS}{name}")).is_none() && edit(&mut data) {
-        let serving = services.served.get();
+    if writer.store.local_view().await?.get(&format!("{CONFIG_MAPS}{name}")).is_none() && edit(&mut data) {
+        let serving = writer.served.get();
         let kind = serving.registry.preferred("", "configmaps").ok_or_else(Status::no_such_path)?;
         let user = User::server();
         let write = server_write(kind, NAMESPACE, &user);
         let object = json!({
             "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "namespace": NAMESPACE}, "data": data,
         });
-        match services.writer.create(&write, object).await {
+        match writer.create(&write, object).await {
             Err(status) if status.reason == "AlreadyExists" => {}
             made => return made.map(|_| ()),
         }
     }
     let object = ObjectRef { group: "", plural: "configmaps", namespace: NAMESPACE, name, subresource: None };
-    services
-        .writer
+    writer
         .change(&object, |object| {
             if !object["data"].is_object() {
                 object["data"] = json!({});

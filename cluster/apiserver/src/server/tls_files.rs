@@ -5,9 +5,9 @@ use std::sync::Arc;
 use futures::future::select_all;
 use registry::reload::FileWatcher;
 
+use super::start_error::StartError;
 use crate::bootstrap::host_of;
 use crate::config::Config;
-use crate::start_error::StartError;
 
 /// Reads the files. An invalid one does not affect the other.
 pub(super) fn load(cfg: &Config) -> Result<(), StartError> {

@@ -5,7 +5,8 @@ use api::selector::{FieldSelector, LabelSelector};
 use api::{FieldError, Status};
 use registry::authorization::{Attributes, Authorizer, Target, Verdict};
 
-use crate::call::Call;
+use crate::authz::Authorizers;
+use crate::verbs::Call;
 use api::User;
 
 const GROUP: &str = "authorization.k8s.io";
@@ -19,7 +20,11 @@ fn strings(value: &Value) -> Vec<String> {
 }
 
 /// Evaluates a SubjectAccessReview or LocalSubjectAccessReview.
-pub(super) async fn subject_access_review(call: &Call, review: &Value) -> Result<Value, Status> {
+pub(super) async fn subject_access_review(
+    call: &Call,
+    authorizers: &Authorizers,
+    review: &Value,
+) -> Result<Value, Status> {
     let local =
         (call.resource.kind == "LocalSubjectAccessReview").then_some(call.request.info.namespace.as_str());
     reject_invalid(call, validate(review, true, local))?;
@@ -33,13 +38,17 @@ pub(super) async fn subject_access_review(call: &Call, review: &Value) -> Result
     for (key, values) in spec["extra"].as_object().into_iter().flatten() {
         user.extra.insert(key.clone(), strings(values));
     }
-    decide(call, &user, spec).await
+    decide(authorizers, &user, spec).await
 }
 
 /// Evaluates a SelfSubjectAccessReview.
-pub(super) async fn self_subject_access_review(call: &Call, review: &Value) -> Result<Value, Status> {
+pub(super) async fn self_subject_access_review(
+    call: &Call,
+    authorizers: &Authorizers,
+    review: &Value,
+) -> Result<Value, Status> {
     reject_invalid(call, validate(review, false, None))?;
-    decide(call, &call.user, &review["spec"]).await
+    decide(authorizers, &call.user, &review["spec"]).await
 }
 
 fn reject_invalid(call: &Call, errors: Vec<FieldError>) -> Result<(), Status> {
@@ -198,7 +207,7 @@ fn from_requirements(selector: &Value, write: impl Fn(&str, &str, &[String]) -> 
     Selector { raw: written.into_iter().flatten().collect::<Vec<_>>().join(","), ignored }
 }
 
-async fn decide(call: &Call, user: &User, spec: &Value) -> Result<Value, Status> {
+async fn decide(authorizers: &Authorizers, user: &User, spec: &Value) -> Result<Value, Status> {
     let (resource, url) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
     let fields = field_selector(&resource["fieldSelector"]);
     let labels = label_selector(&resource["labelSelector"]);
@@ -218,7 +227,7 @@ async fn decide(call: &Call, user: &User, spec: &Value) -> Result<Value, Status>
             },
         },
     };
-    let decision = call.services.authorizers.authorize(user, &attributes).await?;
+    let decision = authorizers.authorize(user, &attributes).await?;
     let mut status = json!({"allowed": decision.is_allowed()});
     if decision.verdict == Verdict::Deny {
         status["denied"] = true.into();

@@ -6,9 +6,9 @@ use api::json::{Value, json};
 use http::StatusCode;
 use registry::write::Stored;
 
-use crate::call::Call;
 use crate::reply::{self, Reply};
 use crate::sub::set_condition;
+use crate::verbs::Call;
 use registry::failure::Failure;
 
 const KIND: OwnKind<'_> = OwnKind { group: "", version: "v1", kind: "Binding" };
@@ -29,7 +29,7 @@ pub(crate) async fn bind_pod(call: &Call) -> Result<Reply, Status> {
         let error = api::FieldError::required("target.name", "");
         return Err(Status::invalid("", "Binding", name, vec![error]));
     }
-    let serving = call.services.served.get();
+    let serving = call.writer().served.get();
     let pods = serving.registry.get("", "v1", "pods").ok_or_else(Status::no_such_path)?;
     let manager = call.field_manager();
     let mut write = call.write(&manager, None)?;

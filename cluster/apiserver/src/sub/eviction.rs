@@ -15,10 +15,10 @@ use http::StatusCode;
 use registry::write::{Stored, TxnAdditions, Write, encoded};
 use store::Op;
 
-use crate::call::Call;
 use crate::reply::{self, Reply};
 use crate::sub::replacement::{self, Decision, ready_since};
 use crate::sub::set_condition;
+use crate::verbs::Call;
 use registry::failure::Failure;
 use registry::storage::View;
 
@@ -27,7 +27,7 @@ const BUDGET_PREFIX: &str = "/policy/poddisruptionbudgets/";
 const KIND: OwnKind<'_> = OwnKind { group: "policy", version: "v1", kind: "Eviction" };
 
 /// Serves `pods/NAME/eviction`.
-pub(crate) async fn evict(call: &Call) -> Result<Reply, Status> {
+pub(crate) async fn evict(call: &Call, replaces_by_default: bool) -> Result<Reply, Status> {
     let (body, content_type) = call.request.read_body().await?;
     let mut eviction = decode_as(&body, content_type, KIND)?;
     if let Some(name) = eviction["metadata"]["name"].as_str().filter(|n| *n != call.name()) {
@@ -44,7 +44,8 @@ pub(crate) async fn evict(call: &Call) -> Result<Reply, Status> {
     let mut write = call.write(&manager, None)?;
     write.dry_run |= options.dry_run;
     let (write, options) = (&write, &options);
-    let decision = call.writer().attempt(|view| try_eviction(call, write, options, view)).await?;
+    let decision =
+        call.writer().attempt(|view| try_eviction(call, replaces_by_default, write, options, view)).await?;
     let name = call.name();
     let warning = match decision {
         Decision::Evict => None,
@@ -67,14 +68,14 @@ pub(crate) async fn evict(call: &Call) -> Result<Reply, Status> {
 /// Evicts or marks the pod, as the returned decision says.
 async fn try_eviction(
     call: &Call,
+    replaces_by_default: bool,
     write: &Write<'_>,
     options: &DeleteOptions,
     view: View,
 ) -> Result<Decision, Failure> {
     let (writer, name, ctx) = (call.writer(), call.name(), write.ctx());
     let pod = Stored::read(&view, &write.key(name))?.ok_or_else(|| write.not_found(name))?;
-    let decision =
-        replacement::decide(&view, &pod.value, call.services.cfg.replaces_before_eviction, ctx.now)?;
+    let decision = replacement::decide(&view, &pod.value, replaces_by_default, ctx.now)?;
     let mut updated = pod.value.clone();
     if matches!(decision, Decision::Request(_) | Decision::Wait(_)) {
         // Checks the options and their preconditions.
@@ -149,7 +150,7 @@ fn budget_update(
         return Ok(TxnAdditions { guards: vec![budget.guard()], ops: Vec::new() });
     }
     let next = record_disruption(budget, pod, options)?;
-    let serving = call.services.served.get();
+    let serving = call.writer().served.get();
     let kind =
         serving.registry.get("policy", "v1", "poddisruptionbudgets").ok_or_else(Status::no_such_path)?;
     let op = Op::Put(encoded(kind, budget.object.key.to_string(), &next)?);

@@ -10,18 +10,26 @@ mod token_review;
 
 pub(crate) use binding::bind_pod;
 pub(crate) use eviction::evict;
-pub(crate) use token_request::request_token;
+pub(crate) use token_request::{TokenIssuer, request_token};
+
+use std::sync::Arc;
 
 use api::Status;
 use api::json::{Value, json};
 use api::pipeline::decode;
 use http::StatusCode;
 
-use crate::call::Call;
+use crate::authn::Authn;
+use crate::authz::Authorizers;
 use crate::reply::{self, Reply};
+use crate::verbs::Call;
 
 /// Serves resources without stored objects.
-pub(crate) async fn virtual_resource(call: &Call) -> Result<Reply, Status> {
+pub(crate) async fn virtual_resource(
+    call: &Call,
+    authn: &Arc<Authn>,
+    authorizers: &Authorizers,
+) -> Result<Reply, Status> {
     if call.resource.kind == "ComponentStatus" {
         return component_statuses(call);
     }
@@ -33,13 +41,15 @@ pub(crate) async fn virtual_resource(call: &Call) -> Result<Reply, Status> {
     let name = object["metadata"]["name"].as_str().unwrap_or_default().to_owned();
     call.admit_unstored(&name, false, &mut object).await?;
     let status = match call.resource.kind.as_str() {
-        "TokenReview" => token_review::review_token(call, &object).await?,
+        "TokenReview" => token_review::review_token(authn, &object).await?,
         "SelfSubjectReview" => json!({"userInfo": call.user}),
         "SubjectAccessReview" | "LocalSubjectAccessReview" => {
-            access_review::subject_access_review(call, &object).await?
+            access_review::subject_access_review(call, authorizers, &object).await?
         }
-        "SelfSubjectAccessReview" => access_review::self_subject_access_review(call, &object).await?,
-        "SelfSubjectRulesReview" => rules_review::self_subject_rules_review(call, &object)?,
+        "SelfSubjectAccessReview" => {
+            access_review::self_subject_access_review(call, authorizers, &object).await?
+        }
+        "SelfSubjectRulesReview" => rules_review::self_subject_rules_review(call, authorizers, &object)?,
         _ => return Err(Status::method_not_allowed(&call.resource.group, &call.resource.plural, "")),
     };
     object["status"] = status;

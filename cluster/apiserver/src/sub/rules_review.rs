@@ -4,18 +4,22 @@ use api::Status;
 use api::json::{Value, json};
 use registry::authorization::{Authorizer, PolicyRule};
 
-use crate::authz::ConfiguredAuthorizers;
-use crate::call::Call;
+use crate::authz::{Authorizers, ConfiguredAuthorizers};
+use crate::verbs::Call;
 use api::user::MASTERS;
 
-pub(super) fn self_subject_rules_review(call: &Call, review: &Value) -> Result<Value, Status> {
+pub(super) fn self_subject_rules_review(
+    call: &Call,
+    authorizers: &Authorizers,
+    review: &Value,
+) -> Result<Value, Status> {
     let namespace = review["spec"]["namespace"].as_str().unwrap_or_default();
     if namespace.is_empty() {
         return Err(Status::bad_request("no namespace on request"));
     }
-    let known = call.services.authorizers.configured_authorizers();
+    let known = authorizers.configured_authorizers();
     let mut rules = match known.rbac {
-        true => call.services.authorizers.rules_for(&call.user, namespace),
+        true => authorizers.rules_for(&call.user, namespace),
         false => Vec::new(),
     };
     if call.user.is_in(MASTERS) || known.always_allow {

@@ -4,9 +4,11 @@ use api::Status;
 use api::codec::{OwnKind, decode_as};
 use api::json::{Value, json};
 use http::StatusCode;
+use pki::Pki;
 
-use crate::call::Call;
+use crate::config::Config;
 use crate::reply::{self, Reply};
+use crate::verbs::Call;
 use registry::storage::View;
 
 const KIND: OwnKind<'_> = OwnKind { group: "authentication.k8s.io", version: "v1", kind: "TokenRequest" };
@@ -18,44 +20,60 @@ const MAX_EXPIRATION_SECONDS: i64 = 1 << 32;
 const WARN_ONLY_BOUND_TOKEN_SECONDS: i64 = 3607;
 const EXTENDED_EXPIRATION_SECONDS: i64 = 365 * 24 * 3600;
 
+/// Keys and options with which tokens are issued.
+pub(crate) struct TokenIssuer {
+    pki: Pki,
+    /// Accepted issuers; not empty. New tokens name the first.
+    names: Vec<String>,
+    /// See [`Config::extend_tokens`].
+    extends_tokens: bool,
+    /// Maximum lifetime of a token.
+    max_seconds: Option<i64>,
+}
+
+impl TokenIssuer {
+    pub(crate) fn new(cfg: &Config) -> Self {
+        Self {
+            pki: cfg.pki.clone(),
+            names: cfg.issuers(),
+            extends_tokens: cfg.extend_tokens,
+            max_seconds: cfg.max_token_expiration.and_then(|max| i64::try_from(max.as_secs()).ok()),
+        }
+    }
+}
+
 /// Serves `serviceaccounts/NAME/token`.
-pub(crate) async fn request_token(call: &Call) -> Result<Reply, Status> {
+pub(crate) async fn request_token(call: &Call, issuer: &TokenIssuer) -> Result<Reply, Status> {
     let (body, content_type) = call.request.read_body().await?;
     let mut request = decode_as(&body, content_type, KIND)?;
     check_names(call, &request["metadata"])?;
     call.admit_unstored(call.name(), false, &mut request).await?;
-    let view = call.services.store.fresh_view().await?;
+    let view = call.store().fresh_view().await?;
     let account = object(&view, &call.key())?.ok_or_else(|| call.not_found())?;
     let uid = account["metadata"]["uid"].clone();
     check_uid(call, &request["metadata"]["uid"], &uid)?;
-    let seconds = expiration_seconds(call, &request["spec"]["expirationSeconds"])?;
+    let seconds = expiration_seconds(call, issuer, &request["spec"]["expirationSeconds"])?;
     let audiences = match request["spec"]["audiences"].as_array().filter(|a| !a.is_empty()) {
         Some(list) => Value::Array(list.clone()),
-        None => json!(call.services.cfg.issuers()),
+        None => json!(issuer.names),
     };
     let bound = bound_object(call, &view, &request["spec"]["boundObjectRef"])?;
     let now = jiff::Timestamp::now();
     let is_of_pod = bound.iter().any(|(kind, _)| *kind == "pod");
-    let own = call.services.cfg.issuers();
-    let is_own = |audience: &Value| own.iter().any(|issuer| audience == issuer);
-    let is_extended = call.services.cfg.extend_tokens
+    let is_own = |audience: &Value| issuer.names.iter().any(|name| audience == name);
+    let is_extended = issuer.extends_tokens
         && is_of_pod
         && seconds == WARN_ONLY_BOUND_TOKEN_SECONDS
         && audiences.as_array().is_some_and(|list| list.iter().all(is_own));
     let now_s = now.as_second();
-    let max_seconds = configured_max_seconds(call).unwrap_or(EXTENDED_EXPIRATION_SECONDS);
+    let max_seconds = issuer.max_seconds.unwrap_or(EXTENDED_EXPIRATION_SECONDS);
     let lifetime_s = if is_extended { EXTENDED_EXPIRATION_SECONDS.min(max_seconds) } else { seconds };
-    let mut claims = claims(call, &account, &audiences, bound, now_s, lifetime_s);
+    let mut claims = claims(call, issuer, &account, &audiences, bound, now_s, lifetime_s);
     if is_extended {
         claims["kubernetes.io"]["warnafter"] = (now_s + seconds).into();
     }
-    let token = call
-        .services
-        .cfg
-        .pki
-        .signer()
-        .sign(&claims.clone().into())
-        .map_err(|_| Status::internal("signing failed"))?;
+    let token =
+        issuer.pki.signer().sign(&claims.clone().into()).map_err(|_| Status::internal("signing failed"))?;
     let id = claims["jti"].as_str().unwrap_or_default();
     call.request
         .stage_results
@@ -105,7 +123,7 @@ fn check_uid(call: &Call, given: &Value, uid: &Value) -> Result<(), Status> {
 }
 
 /// Returns the token's lifetime in seconds. If it exceeds the configured limit it is shortened, with a warning.
-fn expiration_seconds(call: &Call, requested: &Value) -> Result<i64, Status> {
+fn expiration_seconds(call: &Call, issuer: &TokenIssuer, requested: &Value) -> Result<i64, Status> {
     let seconds = requested.as_i64().unwrap_or(DEFAULT_EXPIRATION_SECONDS);
     if !(MIN_EXPIRATION_SECONDS..=MAX_EXPIRATION_SECONDS).contains(&seconds) {
         let why = match seconds < MIN_EXPIRATION_SECONDS {
@@ -115,7 +133,7 @@ fn expiration_seconds(call: &Call, requested: &Value) -> Result<i64, Status> {
         let error = api::FieldError::invalid("spec.expirationSeconds", seconds, why);
         return Err(Status::invalid("authentication.k8s.io", "TokenRequest", "", vec![error]));
     }
-    match configured_max_seconds(call).filter(|max| seconds > *max) {
+    match issuer.max_seconds.filter(|max| seconds > *max) {
         None => Ok(seconds),
         Some(max) => {
             let warning = format!("requested expiration of {seconds} seconds shortened to {max} seconds");
@@ -123,11 +141,6 @@ fn expiration_seconds(call: &Call, requested: &Value) -> Result<i64, Status> {
             Ok(max)
         }
     }
-}
-
-/// Returns the configured limit in seconds.
-fn configured_max_seconds(call: &Call) -> Option<i64> {
-    call.services.cfg.max_token_expiration.and_then(|max| i64::try_from(max.as_secs()).ok())
 }
 
 fn object(view: &View, key: &str) -> Result<Option<Value>, Status> {
@@ -140,6 +153,7 @@ fn reference(object: &Value) -> Value {
 
 fn claims(
     call: &Call,
+    issuer: &TokenIssuer,
     account: &Value,
     audiences: &Value,
     bound: Vec<(&'static str, Value)>,
@@ -154,7 +168,7 @@ fn claims(
         "aud": audiences,
         "exp": now + seconds,
         "iat": now,
-        "iss": call.services.cfg.issuer(),
+        "iss": issuer.names[0],
         "jti": uuid::Uuid::new_v4().to_string(),
         "kubernetes.io": kubernetes_claims,
         "nbf": now,

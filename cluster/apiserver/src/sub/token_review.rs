@@ -1,10 +1,11 @@
 //! TokenReview: authenticates a token.
 
+use std::sync::Arc;
+
 use api::Status;
 use api::json::{Value, json};
 
-use crate::authn::{Authenticated, TokenError, authenticate_token};
-use crate::call::Call;
+use crate::authn::{Authenticated, Authn, TokenError, authenticate_token};
 
 fn text<'v>(value: &'v Value, name: &str) -> &'v str {
     value[name].as_str().unwrap_or_default()
@@ -15,13 +16,13 @@ fn strings(value: &Value) -> Vec<String> {
 }
 
 /// Returns the status of a TokenReview.
-pub(super) async fn review_token(call: &Call, review: &Value) -> Result<Value, Status> {
+pub(super) async fn review_token(authn: &Arc<Authn>, review: &Value) -> Result<Value, Status> {
     let token = text(&review["spec"], "token");
     if token.is_empty() {
         return Err(Status::bad_request("token is required for TokenReview in authentication"));
     }
     let audiences = strings(&review["spec"]["audiences"]);
-    match authenticate_token(&call.services.authn, token, &audiences).await {
+    match authenticate_token(authn, token, &audiences).await {
         Ok(Authenticated { user, audiences, .. }) => {
             let mut status = json!({"authenticated": true, "user": user.authenticated()});
             if !audiences.is_empty() {

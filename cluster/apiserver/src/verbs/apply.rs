@@ -12,38 +12,45 @@ use registry::pipeline::{Committed, Decoded, Valid, refuse_terminating};
 use registry::storage::{Revision, View};
 use registry::write::{Stored, Write};
 
-use crate::call::Call;
+use super::call::Call;
+use super::unchanged_applies::UnchangedApplies;
+use crate::authz::Authorizers;
 
 /// The body and options of an apply.
-pub(super) struct Apply {
+pub(super) struct Apply<'u> {
+    unchanged: &'u UnchangedApplies,
     body: Bytes,
     force: bool,
-    /// Hash of the request, for [`crate::unchanged_applies`].
+    /// Hash of the request, for [`super::unchanged_applies`].
     hash: u64,
     decoded: OnceLock<api::codec::Decoded>,
 }
 
-impl Apply {
+impl<'u> Apply<'u> {
     /// Checks the body, unless the same request has left the current object unchanged.
-    pub(super) async fn new(call: &Call, body: Bytes) -> Result<Self, Status> {
+    pub(super) async fn new(
+        call: &Call,
+        unchanged: &'u UnchangedApplies,
+        body: Bytes,
+    ) -> Result<Self, Status> {
         let (request, force) = (&call.request, call.request.query.flag("force"));
         let definition = call.resource.custom.as_ref().map(|custom| custom.family.revision);
         let options = (call.field_manager(), force, call.field_validation()? as u8);
-        let hash = call.services.unchanged_applies.hash((&request.info.path, definition, options, &body));
-        let apply = Self { body, force, hash, decoded: OnceLock::new() };
-        let current = call.services.store.local_view().await?.get(&call.key());
-        if !current.is_some_and(|current| apply.changes_nothing(call, current.revision)) {
+        let hash = unchanged.hash((&request.info.path, definition, options, &body));
+        let apply = Self { unchanged, body, force, hash, decoded: OnceLock::new() };
+        let current = call.store().local_view().await?.get(&call.key());
+        if !current.is_some_and(|current| apply.changes_nothing(current.revision)) {
             apply.decoded(call)?;
         }
         Ok(apply)
     }
 
-    fn hash_at(&self, call: &Call, revision: Revision) -> u64 {
-        call.services.unchanged_applies.hash((self.hash, revision))
+    fn hash_at(&self, revision: Revision) -> u64 {
+        self.unchanged.hash((self.hash, revision))
     }
 
-    fn changes_nothing(&self, call: &Call, revision: Revision) -> bool {
-        call.services.unchanged_applies.contains(self.hash_at(call, revision))
+    fn changes_nothing(&self, revision: Revision) -> bool {
+        self.unchanged.contains(self.hash_at(revision))
     }
 
     fn decoded(&self, call: &Call) -> Result<&api::codec::Decoded, Status> {
@@ -59,18 +66,17 @@ impl Apply {
     pub(super) async fn attempt(
         &self,
         call: &Call,
+        authorizers: &Authorizers,
         write: &Write<'_>,
         view: &View,
         old: Option<Stored>,
     ) -> Result<Committed, Failure> {
         let revision = old.as_ref().map(|old| old.object.revision);
         let (decoded, warnings) = match &old {
-            Some(old) if self.changes_nothing(call, old.object.revision) => {
-                (Decoded::unchanged(old), &[][..])
-            }
+            Some(old) if self.changes_nothing(old.object.revision) => (Decoded::unchanged(old), &[][..]),
             _ => {
                 let api::codec::Decoded { object, warnings } = self.decoded(call)?;
-                (merge(call, write, old.as_ref(), object, self.force).await?, &warnings[..])
+                (merge(authorizers, write, old.as_ref(), object, self.force).await?, &warnings[..])
             }
         };
         let valid = call.writer().prepare(decoded, write, view, old.as_ref()).await?;
@@ -78,7 +84,7 @@ impl Apply {
         let mut committed = commit(call, write, view, old, valid, self.force).await?;
         committed.warnings.splice(0..0, warnings.iter().cloned());
         if is_same && Some(committed.revision) == revision && committed.warnings.is_empty() {
-            call.services.unchanged_applies.insert(self.hash_at(call, committed.revision));
+            self.unchanged.insert(self.hash_at(committed.revision));
         }
         Ok(committed)
     }
@@ -106,7 +112,7 @@ fn check_identity(call: &Call, object: &mut Value) -> Result<(), Status> {
 }
 
 async fn merge(
-    call: &Call,
+    authorizers: &Authorizers,
     write: &Write<'_>,
     old: Option<&Stored>,
     object: &Value,
@@ -128,7 +134,7 @@ async fn merge(
                 why,
             )));
         }
-        super::create::authorize_create(call, write, name).await?;
+        super::create::authorize_create(authorizers, write, name).await?;
     }
     let current = old.map(|old| write.resource.convert_stored(old.value.clone()));
     check_apply_version(write, old, object, name)?;

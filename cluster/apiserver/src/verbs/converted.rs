@@ -7,13 +7,14 @@ use api::json::{Value, parse_lazily};
 use api::{Resource, Status, json_value};
 use registry::convert;
 use registry::storage::Object;
+use registry::webhook::Webhooks;
 
-use crate::encoding_cache::Form;
-use crate::services::Services;
+use super::encoding_cache::{EncodingCache, Form};
 
 /// Returns the objects in the version of `resource`, in the same order.
 pub(super) async fn served_objects(
-    services: &Services,
+    webhooks: &Webhooks,
+    cache: &EncodingCache,
     resource: &Resource,
     objects: &[Object],
 ) -> Result<Vec<Value>, Status> {
@@ -21,17 +22,16 @@ pub(super) async fn served_objects(
     let family =
         resource.custom.as_ref().map(|custom| &custom.family).filter(|family| family.webhook.is_none());
     let Some(family) = family else {
-        return convert::served_objects(&services.webhooks, resource, objects).await;
+        return convert::served_objects(webhooks, resource, objects).await;
     };
     let hasher = BuildHasherDefault::<DefaultHasher>::default();
-    let (cache, form) =
-        (&services.encodings, Form::Served(hasher.hash_one((family.revision, &resource.version))));
+    let form = Form::Served(hasher.hash_one((family.revision, &resource.version)));
     let mut served = Vec::with_capacity(objects.len());
     for object in objects {
         let value = match cache.get(form, object).and_then(|json| parse_lazily(&json)) {
             Some(value) => value,
             None => {
-                let value = convert::served(&services.webhooks, resource, object.parse_value()?).await?;
+                let value = convert::served(webhooks, resource, object.parse_value()?).await?;
                 let json = json_value::to_vec(&value).into();
                 cache.insert(form, object, &json);
                 // As text, a long list takes a fraction of the memory.

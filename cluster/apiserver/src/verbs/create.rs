@@ -3,8 +3,9 @@
 use api::Status;
 use registry::write::Write;
 
+use super::call::Call;
 use super::sent::SentObject;
-use crate::call::Call;
+use crate::authz::Authorizers;
 use crate::reply::Reply;
 use registry::authorization::{Attributes, Target};
 
@@ -18,9 +19,13 @@ pub(crate) async fn create(call: &Call) -> Result<Reply, Status> {
 }
 
 /// Authorizes `create` for other verbs that create an object.
-pub(super) async fn authorize_create(call: &Call, write: &Write<'_>, name: &str) -> Result<(), Status> {
+pub(super) async fn authorize_create(
+    authorizers: &Authorizers,
+    write: &Write<'_>,
+    name: &str,
+) -> Result<(), Status> {
     let resource = write.resource;
     let target = Target::resource(&resource.group, &resource.plural, write.namespace, name);
     let attributes = Attributes { verb: "create", target: target.with(&resource.version, "") };
-    call.services.authorizers.require(write.user, &attributes).await
+    authorizers.require(write.user, &attributes).await
 }

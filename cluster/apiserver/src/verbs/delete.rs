@@ -7,9 +7,10 @@ use api::json::{Value, json};
 use futures::{StreamExt, TryStreamExt, stream};
 use http::StatusCode;
 
+use super::call::Call;
 use super::page::requested_limit;
 use super::select::Selection;
-use crate::call::Call;
+use crate::authz::Authorizers;
 use crate::reply::{self, Reply};
 use registry::storage::Object;
 
@@ -38,10 +39,10 @@ const RETURNS_DELETED_OBJECT: [(&str, &str); 17] = [
     ("storage.k8s.io", "volumeattributesclasses"),
 ];
 
-pub(crate) async fn delete(call: &Call) -> Result<Reply, Status> {
+pub(crate) async fn delete(call: &Call, authorizers: &Authorizers) -> Result<Reply, Status> {
     let options = options(call).await?;
     if options.ignore_read_error {
-        return super::delete_unreadable::delete(call).await;
+        return super::delete_unreadable::delete(call, authorizers).await;
     }
     let manager = call.field_manager();
     let mut write = call.write(&manager, None)?;
@@ -62,7 +63,7 @@ pub(crate) async fn delete(call: &Call) -> Result<Reply, Status> {
 pub(crate) async fn delete_collection(call: &Call) -> Result<Reply, Status> {
     let options = options(call).await?;
     let selection = Selection::from_request(call)?;
-    let view = call.services.store.fresh_view().await?;
+    let view = call.store().fresh_view().await?;
     let manager = call.field_manager();
     let objects: Vec<Object> = selection.objects(&view, None).collect::<Result<_, _>>()?;
     let mut objects = selection.filter_converted(call, objects).await?;

@@ -9,7 +9,8 @@ use api::{FieldError, Status};
 use http::StatusCode;
 use store::{Guard, Op, Txn};
 
-use crate::call::Call;
+use super::call::Call;
+use crate::authz::Authorizers;
 use crate::reply::{self, Reply};
 use registry::authorization::{Attributes, Target};
 use registry::failure::write_error_status;
@@ -17,11 +18,11 @@ use registry::failure::write_error_status;
 const VERB: &str = "unsafe-delete-ignore-read-errors";
 const OPTION: &str = "ignoreStoreReadErrorWithClusterBreakingPotential";
 
-pub(super) async fn delete(call: &Call) -> Result<Reply, Status> {
+pub(super) async fn delete(call: &Call, authorizers: &Authorizers) -> Result<Reply, Status> {
     let (group, plural, name) = (&call.resource.group, &call.resource.plural, call.name());
     let target = Target::resource(group, plural, call.namespace(), name);
-    call.services.authorizers.require(&call.user, &Attributes { verb: VERB, target }).await?;
-    let view = call.services.store.fresh_view().await?;
+    authorizers.require(&call.user, &Attributes { verb: VERB, target }).await?;
+    let view = call.store().fresh_view().await?;
     let object = view.get(&call.key()).ok_or_else(|| call.not_found())?;
     if object.parse::<Value>().is_ok() {
         let why = "is exclusively used to delete corrupt object(s), try again by removing this option";
@@ -30,11 +31,7 @@ pub(super) async fn delete(call: &Call) -> Result<Reply, Status> {
     tracing::warn!(key = %object.key, user = call.user.name, "deleting an unreadable object");
     let guards = vec![Guard::AtRevision { key: object.key.to_string(), revision: object.revision }];
     let ops = vec![Op::Delete { key: object.key.to_string() }];
-    call.services
-        .writer
-        .propose(Txn { guards, ops }, store::Priority::High)
-        .await
-        .map_err(write_error_status)?;
+    call.writer().propose(Txn { guards, ops }, store::Priority::High).await.map_err(write_error_status)?;
     let status = Status::success(group, plural, name, "");
     Ok(reply::value(StatusCode::OK, call.accept.without_table(), &status.to_json(), call.pretty()))
 }

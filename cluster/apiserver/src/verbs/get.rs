@@ -3,20 +3,20 @@
 use api::Status;
 use http::StatusCode;
 
-use crate::call::Call;
-use crate::encoding_cache::Form;
+use super::call::Call;
+use super::encoding_cache::{EncodingCache, Form};
 use crate::reply::{self, Reply};
 use crate::request::{MediaType, Representation};
 
-pub(crate) async fn get(call: &Call) -> Result<Reply, Status> {
-    call.services.store.check_contact()?;
+pub(crate) async fn get(call: &Call, encodings: &EncodingCache) -> Result<Reply, Status> {
+    call.store().check_contact()?;
     let view = call.view().await?;
     let object = view.get(&call.key()).ok_or_else(|| call.not_found())?;
     let is_whole =
         call.accept.representation == Representation::Object && call.resource.serves_stored(object.revision);
     if is_whole && call.accept.media_type == MediaType::Protobuf {
         let encode = || call.protobuf(&object.bytes()?);
-        let body = call.services.encodings.get_or_encode(Form::ProtobufResponse, &object, encode)?;
+        let body = encodings.get_or_encode(Form::ProtobufResponse, &object, encode)?;
         return Ok(reply::bytes(StatusCode::OK, call.accept.content_type(), body));
     }
     call.object_reply(StatusCode::OK, object.bytes()?, object.revision).await

@@ -7,18 +7,18 @@ use bytes::Bytes;
 use http::StatusCode;
 use registry::encryption::DecryptError;
 
+use super::call::Call;
 use super::converted::served_objects;
+use super::encoding_cache::{EncodingCache, Form};
 use super::list_body::{ItemConverter, ItemEncoding, ListItems, ProtobufItems, body};
 use super::page::Page;
 use super::select::Selection;
-use crate::call::Call;
-use crate::encoding_cache::Form;
 use crate::reply::{self, Reply};
 use crate::request::{MediaType, Representation};
 use registry::storage::Object;
 
-pub(crate) async fn list(call: &Call) -> Result<Reply, Status> {
-    call.services.store.check_contact()?;
+pub(crate) async fn list(call: &Call, encodings: &EncodingCache) -> Result<Reply, Status> {
+    call.store().check_contact()?;
     let selection = Selection::from_request(call)?;
     let page = Page::from_request(call).await?;
     if call.accept.representation == Representation::Metadata {
@@ -38,14 +38,16 @@ pub(crate) async fn list(call: &Call) -> Result<Reply, Status> {
     let metadata = call.accept.is_metadata() && (serves || call.resource.custom.is_none());
     match call.accept.media_type {
         MediaType::Json if whole && !call.pretty() => return json_list(call, &meta, objects),
-        MediaType::Protobuf if whole || metadata => return protobuf_list(call, &meta, objects).await,
+        MediaType::Protobuf if whole || metadata => {
+            return protobuf_list(call, encodings, &meta, objects).await;
+        }
         MediaType::Json if (serves || call.resource.custom.is_none()) && !call.pretty() => {
             return converted_list(call, &meta, objects);
         }
         _ => {}
     }
     call.request.stage_results.context.load.record_size(objects.iter().map(Object::size).sum()).await;
-    let mut items = served_objects(&call.services, &call.resource, &objects).await?;
+    let mut items = served_objects(&call.writer().webhooks, encodings, &call.resource, &objects).await?;
     items.retain(|item| selection.matches_converted(&call.resource, item));
     call.list_reply(meta, items)
 }
@@ -118,7 +120,12 @@ fn converted_list(call: &Call, meta: &Value, objects: Vec<Object>) -> Result<Rep
 
 /// Responds in protobuf. Its length prefixes precede the items, so these are measured first. Encoded items are kept
 /// up to a limit; the others come from the server's cache when they are sent, or are encoded again.
-async fn protobuf_list(call: &Call, meta: &Value, objects: Vec<Object>) -> Result<Reply, Status> {
+async fn protobuf_list(
+    call: &Call,
+    encodings: &EncodingCache,
+    meta: &Value,
+    objects: Vec<Object>,
+) -> Result<Reply, Status> {
     let refused = |e| reply::not_encodable(&e);
     let own = call.resource.api_version();
     let (version, kind, list_kind) = match call.accept.representation {
@@ -130,7 +137,7 @@ async fn protobuf_list(call: &Call, meta: &Value, objects: Vec<Object>) -> Resul
     let writer = ListWriter::new(version, kind).map_err(refused)?;
     let is_whole = call.accept.representation == Representation::Object;
     let form = if is_whole { Form::Protobuf } else { Form::ProtobufMetadata };
-    let cache = call.services.encodings.clone();
+    let cache = encodings.clone();
     let mut list_items =
         ListItems::new(Bytes::new(), objects, ItemEncoding::Protobuf(ProtobufItems { writer, cache, form }));
     let items = list_items.measure().await?;

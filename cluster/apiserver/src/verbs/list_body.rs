@@ -13,9 +13,8 @@ use flate2::write::GzEncoder;
 use futures::stream;
 use jiff::Timestamp;
 
-use crate::body::{ApiBody, BoxError};
-use crate::encoding_cache::{EncodingCache, Form};
-use crate::reply::{self, GZIP_THRESHOLD_BYTES};
+use super::encoding_cache::{EncodingCache, Form};
+use crate::reply::{self, ApiBody, BoxError, GZIP_THRESHOLD_BYTES};
 use crate::request::{Negotiated, Representation};
 use registry::storage::Object;
 

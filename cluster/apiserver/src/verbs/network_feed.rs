@@ -15,10 +15,10 @@ use registry::storage::{Event, Object, Revision};
 use store::EventKind;
 use tokio::time::Instant;
 
+use super::call::Call;
+use super::encoding_cache::{EncodingCache, Form};
 use super::select::Selection;
-use crate::call::Call;
-use crate::encoding_cache::{EncodingCache, Form};
-use crate::proxy_wait::NodeWatch;
+use crate::proxy_wait::{NodeWatch, ProxyWaits};
 use crate::request::{MediaType, Representation};
 
 /// Slot of the encoding that all these watches share. It is empty for an event that is not sent.
@@ -38,10 +38,10 @@ pub(super) fn is_requested(call: &Call) -> bool {
 
 /// Lets deleted pods wait for the node that watches the EndpointSlices in this form. Agents of release 0.2 and kube-proxy do
 /// not, and never confirm.
-pub(super) fn register_node(call: &Call, from: Revision) -> Option<NodeWatch> {
+pub(super) fn register_node(call: &Call, proxy_waits: &ProxyWaits, from: Revision) -> Option<NodeWatch> {
     let has_all_slices =
         call.resource.plural == "endpointslices" && call.namespace().is_empty() && is_requested(call);
-    has_all_slices.then(|| call.services.proxy_waits.open_watch(&call.user, from))?
+    has_all_slices.then(|| proxy_waits.open_watch(&call.user, from))?
 }
 
 /// Encodes an object that existed when the watch started.

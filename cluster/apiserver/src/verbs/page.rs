@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::{Deserialize, Serialize};
 
-use crate::call::Call;
+use super::call::Call;
 use crate::request::VersionMatch;
 use registry::failure::expired;
 use registry::offload;
@@ -98,7 +98,7 @@ impl Page {
         // Waits until the revision exists on this replica, and refuses one that does not exist yet.
         let newest = call.view_not_older(revision).await?;
         let is_heavy = newest.revision().saturating_sub(revision) >= HEAVY_REVISIONS;
-        offload::run_blocking_if(is_heavy, || call.services.store.view_at(revision)).map_err(|c| expired(&c))
+        offload::run_blocking_if(is_heavy, || call.store().view_at(revision)).map_err(|c| expired(&c))
     }
 
     async fn from_continue_token(
@@ -127,7 +127,7 @@ impl Page {
                     _ => error,
                 })?
             }
-            Err(_) => call.services.store.fresh_view().await?,
+            Err(_) => call.store().fresh_view().await?,
         };
         Ok(Self { view, after: Some(token.start), limit })
     }

@@ -1,5 +1,7 @@
 //! The verb `patch`: JSON, merge and strategic merge patches. Server-side apply is in `apply`.
 
+use std::sync::Arc;
+
 use api::Status;
 use api::codec::{decode_patched, duplicates_of_patch};
 use api::pipeline::{FieldValidation, PatchKind, apply_patch};
@@ -7,10 +9,13 @@ use bytes::Bytes;
 use http::StatusCode;
 use registry::convert;
 use registry::write::{Stored, Write};
+use tokio_util::sync::CancellationToken;
 
 use super::apply::Apply;
-use crate::call::Call;
-use crate::heartbeats;
+use super::call::Call;
+use super::unchanged_applies::UnchangedApplies;
+use crate::authz::Authorizers;
+use crate::peers::heartbeats::{self, HeartbeatRelay};
 use crate::reply::Reply;
 use registry::failure::Failure;
 use registry::pipeline::{Committed, Decoded};
@@ -23,10 +28,20 @@ const SUPPORTED_MEDIA_TYPES: [&str; 4] = [
     "application/apply-patch+yaml",
 ];
 
+/// State that the patches of a server share.
+pub(crate) struct Patches {
+    /// Authorizes an apply that creates its object.
+    pub authorizers: Arc<Authorizers>,
+    pub unchanged_applies: UnchangedApplies,
+    pub heartbeats: Arc<HeartbeatRelay>,
+    /// Ends the wait for a relayed heartbeat.
+    pub stop: CancellationToken,
+}
+
 /// A parsed body.
-enum Patch {
+enum Patch<'u> {
     Diff(Diff),
-    Apply(Apply),
+    Apply(Apply<'u>),
 }
 
 /// A patch of the current object.
@@ -38,9 +53,13 @@ struct Diff {
     duplicates: Vec<String>,
 }
 
-pub(crate) async fn patch(call: &Call, subresource: Option<&str>) -> Result<Reply, Status> {
-    let patch = parse_request(call).await?;
-    if let Some(lease) = relay_heartbeat(call).await? {
+pub(crate) async fn patch(
+    call: &Call,
+    patches: &Patches,
+    subresource: Option<&str>,
+) -> Result<Reply, Status> {
+    let patch = parse_request(call, &patches.unchanged_applies).await?;
+    if let Some(lease) = relay_heartbeat(call, patches).await? {
         return call.object_reply(StatusCode::OK, lease.bytes()?, lease.revision).await;
     }
     let manager = call.field_manager();
@@ -50,7 +69,7 @@ pub(crate) async fn patch(call: &Call, subresource: Option<&str>) -> Result<Repl
         .writer()
         .attempt_write(write, |view| async move {
             let old = match Stored::read(&view, &write.key(name))? {
-                Some(old) => Some(convert::for_write(&call.services.webhooks, old, write).await?),
+                Some(old) => Some(convert::for_write(&call.writer().webhooks, old, write).await?),
                 None => None,
             };
             match patch {
@@ -58,7 +77,7 @@ pub(crate) async fn patch(call: &Call, subresource: Option<&str>) -> Result<Repl
                     let old = old.ok_or_else(|| write.not_found(name))?;
                     patch_object(call, write, &view, old, patch).await
                 }
-                Patch::Apply(apply) => apply.attempt(call, write, &view, old).await,
+                Patch::Apply(apply) => apply.attempt(call, &patches.authorizers, write, &view, old).await,
             }
         })
         .await?;
@@ -66,17 +85,17 @@ pub(crate) async fn patch(call: &Call, subresource: Option<&str>) -> Result<Repl
 }
 
 /// Handles a node's patch of its Lease that need not be stored. Returns the unchanged Lease, or `None` if the patch must be applied.
-async fn relay_heartbeat(call: &Call) -> Result<Option<Object>, Status> {
+async fn relay_heartbeat(call: &Call, patches: &Patches) -> Result<Option<Object>, Status> {
     if !heartbeats::may_relay(&call.request, &call.user) {
         return Ok(None);
     }
-    call.services.store.check_contact()?;
-    let Some(lease) = call.services.store.local_view().await?.get(&call.key()) else { return Ok(None) };
-    let relayed = call.services.stop.run_until_cancelled(call.services.heartbeats.relay(call.name())).await;
+    call.store().check_contact()?;
+    let Some(lease) = call.store().local_view().await?.get(&call.key()) else { return Ok(None) };
+    let relayed = patches.stop.run_until_cancelled(patches.heartbeats.relay(call.name())).await;
     Ok((relayed == Some(true)).then_some(lease))
 }
 
-async fn parse_request(call: &Call) -> Result<Patch, Status> {
+async fn parse_request<'u>(call: &Call, unchanged: &'u UnchangedApplies) -> Result<Patch<'u>, Status> {
     let kind = match call.request.content_type() {
         "application/json-patch+json" => Some(PatchKind::Json),
         "application/merge-patch+json" => Some(PatchKind::Merge),
@@ -110,7 +129,7 @@ async fn parse_request(call: &Call) -> Result<Patch, Status> {
     if query.get("fieldManager").is_empty() {
         return Err(invalid("fieldManager: Required value: is required for apply patch"));
     }
-    Ok(Patch::Apply(Apply::new(call, bytes).await?))
+    Ok(Patch::Apply(Apply::new(call, unchanged, bytes).await?))
 }
 
 /// Returns the error for invalid patch options.

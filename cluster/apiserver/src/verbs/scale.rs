@@ -9,7 +9,7 @@ use http::StatusCode;
 use registry::convert;
 use registry::write::Stored;
 
-use crate::call::Call;
+use super::call::Call;
 use crate::reply::{self, Reply};
 use registry::failure::Failure;
 use registry::pipeline::Decoded;
@@ -41,7 +41,7 @@ pub(crate) async fn scale(call: &Call) -> Result<Reply, Status> {
         .writer()
         .attempt_write(write, |view| async move {
             let old = Stored::read(&view, &write.key(name))?.ok_or_else(|| write.not_found(name))?;
-            let old = convert::for_write(&call.services.webhooks, old, write).await?;
+            let old = convert::for_write(&call.writer().webhooks, old, write).await?;
             let current = write.resource.convert_stored(old.value.clone());
             let scale = match is_patch {
                 true => patch_scale(&to_scale(write.resource, &current), content_type, body)?,
@@ -94,7 +94,7 @@ async fn apply(call: &Call) -> Result<Reply, Status> {
         .attempt_write(write, |view| async move {
             let old =
                 Stored::read(&view, &write.key(call.name()))?.ok_or_else(|| write.not_found(call.name()))?;
-            let old = convert::for_write(&call.services.webhooks, old, write).await?;
+            let old = convert::for_write(&call.writer().webhooks, old, write).await?;
             let current = write.resource.convert_stored(old.value.clone());
             let patch = applied_to_parent(write.resource, &current, applied);
             let now = jiff::Timestamp::now();

@@ -5,7 +5,7 @@ use api::selector::{FieldRequirement, FieldSelector, LabelSelector, check_requir
 use api::{Resource, Status};
 use registry::encryption::{DecryptError, is_secret_field};
 
-use crate::call::Call;
+use super::call::Call;
 use registry::convert;
 use registry::storage::{Object, View};
 
@@ -87,7 +87,7 @@ impl Selection {
         if !self.after_conversion {
             return Ok(objects);
         }
-        let served = convert::served_objects(&call.services.webhooks, &call.resource, &objects).await?;
+        let served = convert::served_objects(&call.writer().webhooks, &call.resource, &objects).await?;
         let both = objects.into_iter().zip(served);
         Ok(both.filter(|(_, value)| self.matches_converted(&call.resource, value)).map(|(o, _)| o).collect())
     }

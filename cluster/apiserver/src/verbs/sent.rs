@@ -6,7 +6,7 @@ use api::pipeline::decode;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::call::Call;
+use super::call::Call;
 
 /// Gives each attempt at a write the decoded object. Nearly all writes need one attempt, so no copy is kept while it waits
 /// for its commit: further attempts decode the body again.

@@ -5,14 +5,19 @@ use api::json::Value;
 use registry::convert;
 use registry::write::{Stored, Write};
 
+use super::call::Call;
 use super::sent::SentObject;
-use crate::call::Call;
+use crate::authz::Authorizers;
 use crate::reply::Reply;
 use registry::failure::Failure;
 use registry::pipeline::{Committed, Decoded};
 use registry::storage::View;
 
-pub(crate) async fn update(call: &Call, subresource: Option<&str>) -> Result<Reply, Status> {
+pub(crate) async fn update(
+    call: &Call,
+    authorizers: &Authorizers,
+    subresource: Option<&str>,
+) -> Result<Reply, Status> {
     let sent = SentObject::read(call).await?;
     let manager = call.field_manager();
     let write = call.write(&manager, subresource)?;
@@ -24,13 +29,13 @@ pub(crate) async fn update(call: &Call, subresource: Option<&str>) -> Result<Rep
             check_identity(call, &mut object)?;
             match Stored::read(&view, &write.key(name))? {
                 Some(old) => {
-                    let old = convert::for_write(&call.services.webhooks, old, write).await?;
+                    let old = convert::for_write(&call.writer().webhooks, old, write).await?;
                     super::roll_annotations::keep(write.resource, &old.value, &mut object);
                     replace(call, write, &view, old, object).await
                 }
                 None if write.resource.create_on_update && subresource.is_none() => {
                     check_uid(write, name, "", &object)?;
-                    super::create::authorize_create(call, write, name).await?;
+                    super::create::authorize_create(authorizers, write, name).await?;
                     create_missing(call, write, &view, object).await
                 }
                 None => Err(Failure::Final(write.not_found(name))),

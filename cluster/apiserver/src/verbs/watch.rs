@@ -1,6 +1,8 @@
 //! The verb `watch`: the existing objects (if requested), then every change, in one stream. It ends at its timeout,
 //! when the server stops, or with an ERROR event.
 
+use registry::pipeline::Writer;
+use registry::served::ServedCell;
 use registry::storage::read_error_status;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,23 +15,22 @@ use http::StatusCode;
 use rand::RngExt;
 use store::{PREFETCH_DISTANCE, WatchEnd};
 use tokio::time::{Instant, Sleep};
-use tokio_util::sync::WaitForCancellationFutureOwned;
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
+use super::call::Call;
 use super::converted::served_objects;
+use super::encoding_cache::EncodingCache;
 use super::network_feed::{self, Pacer};
 use super::ownership;
 use super::select::Selection;
 use super::watch_encode::{Encoder, Initial, Part, error_event};
 use crate::authz::AuthorizedRequest;
-use crate::body::{ApiBody, BoxError};
-use crate::call::Call;
-use crate::fairness::WatchGuard;
-use crate::metrics::LongRunning;
-use crate::proxy_wait::NodeWatch;
-use crate::reply::{self, Reply};
+use crate::fairness::{Fairness, WatchGuard};
+use crate::metrics::{LongRunning, Metrics};
+use crate::proxy_wait::{NodeWatch, ProxyWaits};
+use crate::reply::socket::{self, Content};
+use crate::reply::{self, ApiBody, BoxError, Reply, StallMonitor};
 use crate::request::{MediaType, Negotiated, Query, VersionMatch};
-use crate::services::Services;
-use crate::socket::{self, Content};
 use registry::failure::expired;
 use registry::storage::{Object, ReadError, Revision, WatchError, WatchItem, WatchRequest, WatchStream};
 
@@ -44,6 +45,20 @@ const BOOKMARK_INTERVAL: Duration = Duration::from_secs(10);
 /// is distributed again after a restart.
 const MIN_TIMEOUT_SECONDS: u64 = 1800;
 
+/// State that the watches of a server share.
+pub(crate) struct Watches {
+    pub encodings: EncodingCache,
+    /// Counts the watches, because each makes writes more expensive.
+    pub fairness: Arc<Fairness>,
+    pub proxy_waits: Arc<ProxyWaits>,
+    /// Has a clone for each open watch of the pod network.
+    pub network_feeds: Arc<()>,
+    pub stall_monitor: Arc<StallMonitor>,
+    pub metrics: Arc<Metrics>,
+    /// Ends all watches.
+    pub stop: CancellationToken,
+}
+
 /// Start of a watch.
 struct Start {
     from: Revision,
@@ -55,7 +70,7 @@ struct Start {
     is_resumed: bool,
 }
 
-pub(crate) async fn watch(call: &Call) -> Result<Reply, Status> {
+pub(crate) async fn watch(call: &Call, watches: &Watches) -> Result<Reply, Status> {
     let part = if ownership::is_requested(&call.request) {
         Part::Ownership
     } else if network_feed::is_requested(call) {
@@ -63,29 +78,30 @@ pub(crate) async fn watch(call: &Call) -> Result<Reply, Status> {
     } else {
         Part::Negotiated
     };
-    start_watch(call, part).await
+    start_watch(call, watches, part).await
 }
 
 /// Watches the identities of pods.
 pub(crate) async fn watch_pod_identities(
-    services: &Arc<Services>,
+    writer: &Arc<Writer>,
+    watches: &Watches,
     mut permitted: AuthorizedRequest,
 ) -> Result<Reply, Status> {
     super::pod_identities::redirect_to_pods(&mut permitted)?;
-    start_watch(&Call::new(services, permitted).await?, Part::PodIdentity).await
+    start_watch(&Call::new(writer, permitted).await?, watches, Part::PodIdentity).await
 }
 
-async fn start_watch(call: &Call, part: Part) -> Result<Reply, Status> {
-    call.services.store.check_contact()?;
+async fn start_watch(call: &Call, watches: &Watches, part: Part) -> Result<Reply, Status> {
+    call.store().check_contact()?;
     let selection = Selection::from_request(call)?;
     let query = &call.request.query;
-    let encoder = Encoder::new(call, part)?;
+    let encoder = Encoder::new(call, &watches.encodings, part)?;
     let accept = encoder.accept;
     if part == Part::Ownership {
         ownership::check_request(accept, &selection)?;
     }
     let mut reply = reply::bytes(StatusCode::OK, content_type(accept), Bytes::new());
-    let start = match resolve_start(call, &selection, part).await {
+    let start = match resolve_start(call, &watches.encodings, &selection, part).await {
         Err(status) if status.code == 410 => return Ok(only_error(reply, accept, &status)),
         start => start?,
     };
@@ -95,7 +111,7 @@ async fn start_watch(call: &Call, part: Part) -> Result<Reply, Status> {
         field: selection.watch_index_field(),
     };
     let bookmarks = query.flag("allowWatchBookmarks");
-    let events = match call.services.store.watch(request) {
+    let events = match call.store().watch(request) {
         Ok(mut events) => {
             events.set_progress_interval(bookmarks.then_some(BOOKMARK_INTERVAL));
             if start.is_resumed {
@@ -111,10 +127,10 @@ async fn start_watch(call: &Call, part: Part) -> Result<Reply, Status> {
     let timeout = timeout(query)?;
     // Watches indexed by a field's value are not counted: an event costs only those that it matches.
     let is_counted = selection.watch_index_field().is_none();
-    let watcher_count = is_counted.then(|| call.services.fairness.watchers.add(&call.request.info));
+    let watcher_count = is_counted.then(|| watches.fairness.watchers.add(&call.request.info));
     let state = WatchState {
         encoder,
-        definition_changed: Box::pin(definition_changed(call.services.clone(), call.resource.clone())),
+        definition_changed: Box::pin(definition_changed(call.writer().served.clone(), call.resource.clone())),
         selection,
         bookmarks,
         sent: start.from,
@@ -122,26 +138,26 @@ async fn start_watch(call: &Call, part: Part) -> Result<Reply, Status> {
         last_event_revision: start.from,
         is_bookmark_due: call.request.headers.contains_key(EARLY_BOOKMARK_HEADER),
         listing_since: None,
-        pacer: (part == Part::Network).then(|| Pacer::new(&call.services.network_feeds)),
-        _node: network_feed::register_node(call, start.from),
+        pacer: (part == Part::Network).then(|| Pacer::new(&watches.network_feeds)),
+        _node: network_feed::register_node(call, &watches.proxy_waits, start.from),
         start,
         events,
         deadline: Box::pin(tokio::time::sleep(timeout)),
         // Each poll locks the token, so each watch has its own.
-        stop: Box::pin(call.services.stop.child_token().cancelled_owned()),
-        count: call.services.metrics.watch_events(
+        stop: Box::pin(watches.stop.child_token().cancelled_owned()),
+        count: watches.metrics.watch_events(
             &call.resource.group,
             &call.resource.version,
             &call.resource.plural,
         ),
-        _open: call.services.metrics.long_running(&call.request.info),
+        _open: watches.metrics.long_running(&call.request.info),
         _watcher_count: watcher_count,
         ended: false,
     };
-    let pieces = call.services.stall_monitor.monitor(stream::unfold(state, WatchState::next));
+    let pieces = watches.stall_monitor.monitor(stream::unfold(state, WatchState::next));
     *reply.body_mut() = ApiBody::stream(pieces);
     match socket::is_websocket_request(&call.request) {
-        true => socket::upgrade_to_websocket(call, Content::Events, reply),
+        true => socket::upgrade_to_websocket(&call.request, Content::Events, reply, watches.stop.clone()),
         false => Ok(reply),
     }
 }
@@ -155,10 +171,10 @@ fn only_error(mut reply: Reply, accept: Negotiated, status: &Status) -> Reply {
 /// Waits until this server has the revision from which a client resumes. Returns 410 if the cluster does not have it either:
 /// the client knows a state that was lost, and would miss all changes up to that revision.
 async fn wait_for_revision(call: &Call, from: Revision) -> Result<(), Status> {
-    if call.services.store.local_view().await?.revision() >= from {
+    if call.store().local_view().await?.revision() >= from {
         return Ok(());
     }
-    let current = call.services.store.fresh_view().await?.revision();
+    let current = call.store().fresh_view().await?.revision();
     // Some clients add one to the last revision that they have seen.
     match from > current.saturating_add(1) {
         true => Err(Status::expired(format!("too large resource version: {from}, current: {current}"))),
@@ -182,7 +198,12 @@ fn timeout(query: &Query) -> Result<Duration, Status> {
 }
 
 /// Implements Kubernetes' combinations of resourceVersion, resourceVersionMatch and sendInitialEvents.
-async fn resolve_start(call: &Call, selection: &Selection, part: Part) -> Result<Start, Status> {
+async fn resolve_start(
+    call: &Call,
+    encodings: &EncodingCache,
+    selection: &Selection,
+    part: Part,
+) -> Result<Start, Status> {
     let query = &call.request.query;
     let version = query.resource_version()?;
     let version_match = query.version_match()?;
@@ -219,7 +240,7 @@ async fn resolve_start(call: &Call, selection: &Selection, part: Part) -> Result
     let objects =
         if wants_initial { selection.objects(&view, None).collect::<Result<_, _>>()? } else { Vec::new() };
     let objects = match part {
-        Part::Negotiated => initial_events(call, selection, objects).await?,
+        Part::Negotiated => initial_events(call, encodings, selection, objects).await?,
         Part::PodIdentity | Part::Ownership | Part::Network => {
             objects.into_iter().map(Initial::Stored).collect()
         }
@@ -235,6 +256,7 @@ async fn resolve_start(call: &Call, selection: &Selection, part: Part) -> Result
 /// Returns the initial events. Custom resources of another version than the stored one are converted together.
 async fn initial_events(
     call: &Call,
+    encodings: &EncodingCache,
     selection: &Selection,
     objects: Vec<Object>,
 ) -> Result<VecDeque<Initial>, Status> {
@@ -242,19 +264,19 @@ async fn initial_events(
     if resource.custom.is_none() || objects.iter().all(|o| resource.serves_stored(o.revision)) {
         return Ok(objects.into_iter().map(Initial::Stored).collect());
     }
-    let mut served = served_objects(&call.services, resource, &objects).await?;
+    let mut served = served_objects(&call.writer().webhooks, encodings, resource, &objects).await?;
     served.retain(|object| selection.matches_converted(resource, object));
     Ok(served.into_iter().map(Initial::Served).collect())
 }
 
 /// Returns when a changed definition affects the custom resource. Clients then have to start a new watch.
-async fn definition_changed(services: Arc<Services>, resource: Arc<Resource>) {
+async fn definition_changed(served: Arc<ServedCell>, resource: Arc<Resource>) {
     if resource.custom.is_none() {
         return std::future::pending().await;
     }
-    let mut changes = services.served.changes();
+    let mut changes = served.changes();
     loop {
-        let serving = services.served.get();
+        let serving = served.get();
         let now = serving.registry.get(&resource.group, &resource.version, &resource.plural);
         if now.is_none_or(|now| !Arc::ptr_eq(now, &resource)) || changes.changed().await.is_err() {
             return;

@@ -2,6 +2,7 @@
 //! protobuf.
 
 use registry::encryption::DecryptError;
+use registry::webhook::Webhooks;
 use std::sync::Arc;
 
 use api::json::{Value, json};
@@ -11,15 +12,14 @@ use api::{Resource, Status};
 use bytes::{Bytes, BytesMut};
 use store::EventKind;
 
+use super::call::Call;
 use super::converted::served_objects;
+use super::encoding_cache::{EncodingCache, Form};
 use super::list_body::ProtobufItems;
 use super::select::Selection;
 use super::{network_feed, ownership, pod_identities};
-use crate::call::Call;
-use crate::encoding_cache::Form;
 use crate::reply::not_encodable;
 use crate::request::{MediaType, Negotiated, Representation};
-use crate::services::Services;
 use registry::storage::{Event, Object, Revision};
 
 /// An object that existed when the watch started.
@@ -41,7 +41,8 @@ pub(super) enum Part {
 
 /// Encodes events in the form that one watch requests.
 pub(super) struct Encoder {
-    pub services: Arc<Services>,
+    webhooks: Arc<Webhooks>,
+    encodings: EncodingCache,
     pub resource: Arc<Resource>,
     pub accept: Negotiated,
     pub include: IncludeObject,
@@ -51,9 +52,10 @@ pub(super) struct Encoder {
 }
 
 impl Encoder {
-    pub(super) fn new(call: &Call, part: Part) -> Result<Self, Status> {
+    pub(super) fn new(call: &Call, encodings: &EncodingCache, part: Part) -> Result<Self, Status> {
         Ok(Encoder {
-            services: call.services.clone(),
+            webhooks: call.writer().webhooks.clone(),
+            encodings: encodings.clone(),
             resource: call.resource.clone(),
             accept: call.accept.for_watch()?,
             include: call.include_object()?,
@@ -123,7 +125,7 @@ impl Encoder {
             Initial::Stored(object) => match self.part {
                 Part::PodIdentity => pod_identities::encode_initial(&object)?,
                 Part::Ownership => ownership::encode_initial(&object)?,
-                Part::Network => network_feed::encode_initial(&self.services.encodings, &object)?,
+                Part::Network => network_feed::encode_initial(&self.encodings, &object)?,
                 Part::Negotiated if let Some(frame) = self.cached_initial(&object) => frame,
                 Part::Negotiated => self.encode_stored("ADDED", &object.bytes()?),
             },
@@ -138,7 +140,7 @@ impl Encoder {
             return None;
         }
         let (version, kind) = (self.resource.api_version(), &self.resource.kind);
-        let (writer, cache) = (ListWriter::new(&version, kind).ok()?, self.services.encodings.clone());
+        let (writer, cache) = (ListWriter::new(&version, kind).ok()?, self.encodings.clone());
         let item = ProtobufItems { writer, cache, form: Form::Protobuf }.item(object).ok()?;
         Some(protobuf::watch_frame("ADDED", &ListWriter::body_of_item(&version, kind, &item)))
     }
@@ -186,7 +188,9 @@ impl Encoder {
     }
 
     async fn convert(&self, object: &Object) -> Result<Value, Status> {
-        let mut served = served_objects(&self.services, &self.resource, std::slice::from_ref(object)).await?;
+        let mut served =
+            served_objects(&self.webhooks, &self.encodings, &self.resource, std::slice::from_ref(object))
+                .await?;
         served.pop().ok_or_else(|| Status::internal("a conversion lost its object"))
     }
 

@@ -11,24 +11,34 @@ use http::StatusCode;
 use registry::authorization::{Attributes, Target};
 use registry::history::entries::{self, Entry};
 use registry::offload;
+use registry::pipeline::Writer;
+use registry::served::ServedCell;
 use registry::storage::View;
 
-use crate::authz::AuthorizedRequest;
+use crate::authz::{AuthorizedRequest, Authorizers};
+use crate::config::Undo;
 use crate::in_process::ApiService;
 use crate::reply::{self, Reply};
-use crate::request::{Negotiated, RequestInfo};
-use crate::services::Services;
+use crate::request::{Limit, Negotiated, RequestInfo};
 
 /// Maximum length of the list of deleted objects.
 const MAX_DELETED: usize = 500;
 /// Size that a search in all entries is assumed to read, in bytes.
 const SEARCH_BYTES: usize = 8 << 20;
 
+/// The history, and the authorizers that restrict it for each user.
+pub(crate) struct HistoryViews {
+    pub writer: Arc<Writer>,
+    pub authorizers: Arc<Authorizers>,
+    pub is_enabled: bool,
+    pub undo: Option<Undo>,
+}
+
 /// Returns the changes of an object, the newest first.
-pub(super) async fn list(services: &Services, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
-    let view = enabled_view(services).await?;
-    let key = object_key(services, &view, &permitted.request.info)?;
-    let mut access = Access::new(services, &view, &permitted.user);
+pub(super) async fn list(views: &HistoryViews, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
+    let view = enabled_view(views).await?;
+    let key = object_key(&views.writer.served, &view, &permitted.request.info)?;
+    let mut access = Access::new(&views.authorizers, &view, &permitted.user);
     let mut items = Vec::new();
     for entry in entries::of_object(&view, &key) {
         if !access.is_of_earlier_namespace(&entry) || access.allows("get", &entry).await? {
@@ -40,14 +50,14 @@ pub(super) async fn list(services: &Services, permitted: &AuthorizedRequest) -> 
 
 /// Returns the objects that were deleted with an object, at the revision in the query. Those that the user may not read are
 /// only counted.
-pub(super) async fn deletion(services: &Services, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
-    let view = enabled_view(services).await?;
-    let key = object_key(services, &view, &permitted.request.info)?;
+pub(super) async fn deletion(views: &HistoryViews, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
+    let view = enabled_view(views).await?;
+    let key = object_key(&views.writer.served, &view, &permitted.request.info)?;
     let revision = permitted.request.query.number("revision")?;
     let missing = || Status::failure(404, "NotFound", "the history has no deletion with this revision");
     let is_wanted = |entry: &Entry| entry.key().verb == "delete" && Some(entry.revision()) == revision;
     let root = entries::of_object(&view, &key).into_iter().find(is_wanted).ok_or_else(missing)?;
-    let mut access = Access::new(services, &view, &permitted.user);
+    let mut access = Access::new(&views.authorizers, &view, &permitted.user);
     if !access.allows("get", &root).await? {
         return Err(missing());
     }
@@ -64,9 +74,9 @@ pub(super) async fn deletion(services: &Services, permitted: &AuthorizedRequest)
 }
 
 /// Returns the deleted objects that the user may list.
-pub(super) async fn deleted(services: &Services, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
-    let view = enabled_view(services).await?;
-    let mut access = Access::new(services, &view, &permitted.user);
+pub(super) async fn deleted(views: &HistoryViews, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
+    let view = enabled_view(views).await?;
+    let mut access = Access::new(&views.authorizers, &view, &permitted.user);
     let mut items = Vec::new();
     for entry in offload::run(SEARCH_BYTES, || entries::deleted(&view, &permitted.request.info.namespace)) {
         if items.len() < MAX_DELETED && access.allows("list", &entry).await? {
@@ -81,39 +91,40 @@ pub(super) async fn deleted(services: &Services, permitted: &AuthorizedRequest) 
 }
 
 /// Deletes the history of an object; of a namespace, also that of its contents.
-pub(super) async fn purge(services: &Services, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
-    let (view, info) = (services.store.fresh_view().await?, &permitted.request.info);
+pub(super) async fn purge(views: &HistoryViews, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
+    let (view, info) = (views.writer.store.fresh_view().await?, &permitted.request.info);
     if permitted.request.query.dry_run()? {
         return Err(Status::bad_request("a purge has no dry run"));
     }
-    let key = object_key(services, &view, info)?;
+    let key = object_key(&views.writer.served, &view, info)?;
     let found = offload::run(SEARCH_BYTES, || {
         entries::matching(&view, |entry| {
             entry.object == key || (is_for_namespace(info) && entry.namespace == info.name)
         })
     });
-    let mut access = Access::new(services, &view, &permitted.user);
+    let mut access = Access::new(&views.authorizers, &view, &permitted.user);
     let mut purged = Vec::new();
     for entry in &found {
         if access.allows("delete", entry).await? {
             purged.push(entry.clone());
         }
     }
-    services.writer.history.purge(&services.store, &purged, &permitted.user).await?;
+    views.writer.history.purge(&views.writer.store, &purged, &permitted.user).await?;
     Ok(ok(&json!({ "purged": purged.len(), "withheld": found.len() - purged.len() })))
 }
 
 /// Runs `trireme undo` for the console. `api` has the permissions of the user.
 pub(super) async fn undo(
-    services: &Services,
+    views: &HistoryViews,
+    examinations: &Limit,
     permitted: &AuthorizedRequest,
     api: ApiService,
 ) -> Result<Reply, Status> {
-    let undo = services.cfg.undo.ok_or_else(Status::no_such_path)?;
+    let undo = views.undo.ok_or_else(Status::no_such_path)?;
     let info = &permitted.request.info;
-    object_key(services, &enabled_view(services).await?, info)?;
+    object_key(&views.writer.served, &enabled_view(views).await?, info)?;
     let (body, _) = permitted.request.read_body().await?;
-    let permit = services.open_requests.examinations.acquire(&permitted.user)?;
+    let permit = examinations.acquire(&permitted.user)?;
     let api = ApiService(Arc::new(move |parts, body| {
         let _permit = &permit;
         (api.0)(parts, body)
@@ -125,12 +136,12 @@ pub(super) async fn undo(
     Ok(ok(&outcome.map_err(|error| Status::internal(error.to_string()))??))
 }
 
-async fn enabled_view(services: &Services) -> Result<View, Status> {
-    if !services.cfg.history.is_enabled() {
+async fn enabled_view(views: &HistoryViews) -> Result<View, Status> {
+    if !views.is_enabled {
         let message = "the history is disabled: set --history-retention and --history-max-bytes above 0";
         return Err(Status::bad_request(message));
     }
-    services.store.fresh_view().await
+    views.writer.store.fresh_view().await
 }
 
 fn is_for_namespace(info: &RequestInfo) -> bool {
@@ -138,10 +149,10 @@ fn is_for_namespace(info: &RequestInfo) -> bool {
 }
 
 /// Returns the key of the object in the path. Refuses a path with another scope: it was authorized for another object.
-fn object_key(services: &Services, view: &View, info: &RequestInfo) -> Result<String, Status> {
-    let find = || services.served.get().registry.preferred(&info.group, &info.resource).cloned();
+fn object_key(served: &ServedCell, view: &View, info: &RequestInfo) -> Result<String, Status> {
+    let find = || served.get().registry.preferred(&info.group, &info.resource).cloned();
     let resource = find().or_else(|| {
-        services.served.refresh(view);
+        served.refresh(view);
         find()
     });
     let has_scope = |resource: &Arc<api::Resource>| match is_for_namespace(info) {
@@ -175,7 +186,7 @@ fn ok(body: &Value) -> Reply {
 
 /// Authorizes a user for entries.
 struct Access<'a> {
-    services: &'a Services,
+    authorizers: &'a Authorizers,
     view: &'a View,
     user: &'a User,
     /// Decisions by verb, group, resource, namespace and name.
@@ -183,8 +194,8 @@ struct Access<'a> {
 }
 
 impl<'a> Access<'a> {
-    fn new(services: &'a Services, view: &'a View, user: &'a User) -> Self {
-        Self { services, view, user, decisions: HashMap::new() }
+    fn new(authorizers: &'a Authorizers, view: &'a View, user: &'a User) -> Self {
+        Self { authorizers, view, user, decisions: HashMap::new() }
     }
 
     /// Returns whether the entry is older than the namespace of that name. It may have belonged to another tenant.
@@ -209,7 +220,7 @@ impl<'a> Access<'a> {
         }
         let [verb, group, resource, namespace, name] = request;
         let attributes = Attributes { verb, target: Target::resource(group, resource, namespace, name) };
-        let is_allowed = self.services.authorizers.decide(self.user, &attributes).await?.is_allowed();
+        let is_allowed = self.authorizers.decide(self.user, &attributes).await?.is_allowed();
         self.decisions.insert(owned, is_allowed);
         Ok(is_allowed)
     }

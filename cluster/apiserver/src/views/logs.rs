@@ -13,15 +13,14 @@ use http_body_util::BodyExt;
 use jiff::Timestamp;
 use observe::logs::{Line, Newest, Query, archive};
 use registry::offload;
-use registry::storage::View;
+use registry::storage::{Store, View};
 use tokio_util::codec::{FramedRead, LinesCodec};
 use tokio_util::io::StreamReader;
+use tokio_util::sync::CancellationToken;
 
-use crate::body::ApiBody;
-use crate::nodes::{Endpoint, reachable_agent};
-use crate::reply::{self, Reply};
-use crate::request::Request;
-use crate::services::Services;
+use crate::nodes::{Agents, Endpoint, reachable_agent};
+use crate::reply::{self, ApiBody, Reply};
+use crate::request::{Limit, Request};
 
 /// Time limit for the response of one node. Agents end their search earlier.
 const NODE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -32,21 +31,31 @@ const MAX_WARNINGS: usize = 10;
 /// Time after which a client has to ask again, so that it needs its permission again.
 const MAX_FOLLOW_TIME: Duration = Duration::from_secs(300);
 
+/// The logs that a search covers.
+pub(crate) struct LogSources {
+    /// Lists the nodes.
+    pub store: Arc<Store>,
+    pub agents: Arc<Agents>,
+    pub archive: Option<Arc<dyn archive::Archive>>,
+}
+
 /// A node with its agent, or the reason why it is not asked.
 type Node = (String, Result<Endpoint, String>);
 
 pub(super) async fn search(
-    services: &Arc<Services>,
+    sources: &LogSources,
+    searches: &Limit,
+    stop: &CancellationToken,
     request: &Request,
     user: &User,
 ) -> Result<Reply, Status> {
     let parameters = request.query.pairs().iter().map(|(name, value)| (name.as_str(), value.as_str()));
-    let permit = services.open_requests.log_searches.acquire(user)?;
+    let permit = searches.acquire(user)?;
     request.stage_results.context.load.mark_heavy().await;
     let mut query = Query::parse(parameters).map_err(Status::bad_request)?;
     // Compiling the pattern is over. Later polls merge lines, and must not wait for other heavy requests.
     request.stage_results.context.load.mark_light();
-    let view = services.store.local_view().await?;
+    let view = sources.store.local_view().await?;
     restrict_to_namespace(&mut query, &request.info.namespace, &view)?;
     let nodes = offload::run_blocking_if(true, || nodes(&view, &query.node));
     drop(view);
@@ -55,12 +64,10 @@ pub(super) async fn search(
     if query.follow {
         (past.follow, past.until, query.since) = (false, Some(now), query.since.max(Some(now)));
     }
-    let lines = Bytes::from(search_all(services, &nodes, &past).await.into_lines(!query.follow));
+    let lines = Bytes::from(search_all(sources, &nodes, &past).await.into_lines(!query.follow));
     let followed = nodes.into_iter().filter(|(_, agent)| query.follow && agent.is_ok());
-    let new = stream::select_all(followed.map(|node| follow(services, node, &query).boxed()));
-    let new = new
-        .take_until(tokio::time::sleep(MAX_FOLLOW_TIME))
-        .take_until(services.stop.clone().cancelled_owned());
+    let new = stream::select_all(followed.map(|node| follow(&sources.agents, node, &query).boxed()));
+    let new = new.take_until(tokio::time::sleep(MAX_FOLLOW_TIME)).take_until(stop.clone().cancelled_owned());
     let mut reply = reply::bytes(StatusCode::OK, "application/jsonl", "");
     *reply.body_mut() = ApiBody::stream(stream::iter([lines]).chain(new).map(Ok)).keep(permit);
     Ok(reply)
@@ -90,7 +97,7 @@ fn nodes(view: &View, name: &str) -> Vec<Node> {
     names.into_iter().map(|name| (name.clone(), reachable_agent(view, &name).and_then(searchable))).collect()
 }
 
-async fn search_all(services: &Arc<Services>, nodes: &[Node], query: &Query) -> Newest {
+async fn search_all(sources: &LogSources, nodes: &[Node], query: &Query) -> Newest {
     let results = parking_lot::Mutex::new(Newest::new(query.limit));
     let warnings = AtomicUsize::new(0);
     let add = |line| match line {
@@ -102,7 +109,8 @@ async fn search_all(services: &Arc<Services>, nodes: &[Node], query: &Query) -> 
     };
     let ask = |node: Node| async move {
         let name = node.0.clone();
-        let lines = lines_of(services.clone(), node, query.clone()).for_each(|line| async move { add(line) });
+        let lines =
+            lines_of(sources.agents.clone(), node, query.clone()).for_each(|line| async move { add(line) });
         if tokio::time::timeout(NODE_TIMEOUT, lines).await.is_err() {
             add(missing(&name, &format!("no response within {} s", NODE_TIMEOUT.as_secs())));
         }
@@ -112,16 +120,16 @@ async fn search_all(services: &Arc<Services>, nodes: &[Node], query: &Query) -> 
     if let more @ 1.. = warnings.into_inner().saturating_sub(MAX_WARNINGS) {
         results.warnings.push(format!("{more} more warnings about nodes"));
     }
-    match &services.cfg.log_archive {
+    match &sources.archive {
         Some(archive) => archive::search(&**archive, query, results).await,
         None => results,
     }
 }
 
 /// Returns the new lines of a node, and a warning when they end.
-fn follow(services: &Arc<Services>, node: Node, query: &Query) -> impl Stream<Item = Bytes> + use<> {
+fn follow(agents: &Arc<Agents>, node: Node, query: &Query) -> impl Stream<Item = Bytes> + use<> {
     let end = Line::Warning { warning: format!("node {} is no longer followed", node.0) };
-    lines_of(services.clone(), node, query.clone()).chain(stream::iter([end])).map(|line| {
+    lines_of(agents.clone(), node, query.clone()).chain(stream::iter([end])).map(|line| {
         let mut bytes = Vec::new();
         line.write(&mut bytes);
         bytes.into()
@@ -129,11 +137,10 @@ fn follow(services: &Arc<Services>, node: Node, query: &Query) -> impl Stream<It
 }
 
 /// Returns the lines of one node. An error ends them with a warning.
-fn lines_of(services: Arc<Services>, (node, agent): Node, query: Query) -> impl Stream<Item = Line> {
+fn lines_of(agents: Arc<Agents>, (node, agent): Node, query: Query) -> impl Stream<Item = Line> {
     let path = format!("/logSearch?{}", query.encode());
     let open = async move {
-        let body =
-            services.agents.get(&agent?, &path).await?.into_data_stream().map_err(std::io::Error::other);
+        let body = agents.get(&agent?, &path).await?.into_data_stream().map_err(std::io::Error::other);
         let texts = FramedRead::new(StreamReader::new(body), LinesCodec::new_with_max_length(MAX_LINE_BYTES));
         Ok::<_, String>(texts.map_err(|error| error.to_string()))
     };

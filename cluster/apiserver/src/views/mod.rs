@@ -8,19 +8,37 @@ mod logs;
 mod usage;
 mod why;
 
+pub(crate) use history::HistoryViews;
+pub(crate) use logs::LogSources;
+
 use std::sync::Arc;
 
 use api::Status;
+use registry::storage::Store;
+use tokio_util::sync::CancellationToken;
 
 use crate::authz::AuthorizedRequest;
+use crate::config::Explain;
 use crate::in_process::ApiService;
+use crate::nodes::Agents;
 use crate::reply::Reply;
-use crate::request::View;
-use crate::services::Services;
+use crate::request::{OpenRequests, View};
+
+/// The handlers of the views.
+pub(crate) struct Views {
+    pub history: HistoryViews,
+    pub logs: LogSources,
+    pub explain: Option<Explain>,
+    pub store: Arc<Store>,
+    pub agents: Arc<Agents>,
+    /// Ends searches that follow the logs.
+    pub stop: CancellationToken,
+}
 
 /// Answers an authorized request. `api` has the permissions of its user.
 pub(crate) async fn serve(
-    services: &Arc<Services>,
+    views: &Views,
+    limits: &OpenRequests,
     view: View,
     permitted: AuthorizedRequest,
     api: ApiService,
@@ -32,13 +50,18 @@ pub(crate) async fn serve(
         return Err(Status::failure(403, "Forbidden", message));
     }
     match view {
-        View::History => history::list(services, &permitted).await,
-        View::Purge => history::purge(services, &permitted).await,
-        View::Deletion => history::deletion(services, &permitted).await,
-        View::Deleted => history::deleted(services, &permitted).await,
-        View::Undo => history::undo(services, &permitted, api).await,
-        View::Logs => logs::search(services, &permitted.request, &permitted.user).await,
-        View::Usage => usage::history(services, &permitted.request.info).await,
-        View::Why => why::explain(services, &permitted.request, &permitted.user, api).await,
+        View::History => history::list(&views.history, &permitted).await,
+        View::Purge => history::purge(&views.history, &permitted).await,
+        View::Deletion => history::deletion(&views.history, &permitted).await,
+        View::Deleted => history::deleted(&views.history, &permitted).await,
+        View::Undo => history::undo(&views.history, &limits.examinations, &permitted, api).await,
+        View::Logs => {
+            logs::search(&views.logs, &limits.log_searches, &views.stop, &permitted.request, &permitted.user)
+                .await
+        }
+        View::Usage => usage::history(&views.store, &views.agents, &permitted.request.info).await,
+        View::Why => {
+            why::explain(views.explain, &limits.examinations, &permitted.request, &permitted.user, api).await
+        }
     }
 }

@@ -4,17 +4,17 @@ use std::time::Duration;
 
 use api::Status;
 use http::StatusCode;
+use registry::storage::Store;
 
-use crate::nodes::{agent_of_node, agent_of_pod};
+use crate::nodes::{Agents, agent_of_node, agent_of_pod};
 use crate::reply::{self, Reply};
 use crate::request::RequestInfo;
-use crate::services::Services;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
-pub(super) async fn history(services: &Services, info: &RequestInfo) -> Result<Reply, Status> {
-    let view = services.store.local_view().await?;
+pub(super) async fn history(store: &Store, agents: &Agents, info: &RequestInfo) -> Result<Reply, Status> {
+    let view = store.local_view().await?;
     let (agent, path) = if info.resource == "pods" {
         let pod = view.get(&format!("/core/pods/{}/{}", info.namespace, info.name));
         let pod: api::json::Value = pod.ok_or_else(|| Status::not_found("", "pods", &info.name))?.parse()?;
@@ -24,6 +24,6 @@ pub(super) async fn history(services: &Services, info: &RequestInfo) -> Result<R
         (agent_of_node(&view, &info.name)?, "/stats/history".to_owned())
     };
     drop(view);
-    let body = services.agents.read(&agent, &path, MAX_RESPONSE_BYTES, TIMEOUT).await;
+    let body = agents.read(&agent, &path, MAX_RESPONSE_BYTES, TIMEOUT).await;
     Ok(reply::bytes(StatusCode::OK, "application/json", body.map_err(Status::service_unavailable)?))
 }

@@ -5,20 +5,21 @@ use std::sync::Arc;
 use api::{Status, User};
 use http::StatusCode;
 
+use crate::config::Explain;
 use crate::in_process::ApiService;
 use crate::reply::{self, Reply};
-use crate::request::{Negotiated, Request};
-use crate::services::Services;
+use crate::request::{Limit, Negotiated, Request};
 
 pub(super) async fn explain(
-    services: &Services,
+    explain: Option<Explain>,
+    examinations: &Limit,
     request: &Request,
     user: &User,
     api: ApiService,
 ) -> Result<Reply, Status> {
     let info = &request.info;
-    let explain = services.cfg.explain.ok_or_else(Status::no_such_path)?;
-    let permit = services.open_requests.examinations.acquire(user)?;
+    let explain = explain.ok_or_else(Status::no_such_path)?;
+    let permit = examinations.acquire(user)?;
     // The examination's thread owns the client, and continues if the user disconnects.
     let api = ApiService(Arc::new(move |parts, body| {
         let _permit = &permit;

@@ -17,6 +17,7 @@ mod dual_stack;
 mod earlier_releases;
 mod fairness;
 mod full_store;
+mod health;
 mod history;
 mod identity;
 mod invalid_input;

@@ -105,8 +105,12 @@ impl Admission {
     }
 
     /// Keeps the configured webhooks and policies up to date, and checks the index of protected objects once.
-    pub async fn follow(&self) {
-        let reset = |view: &View| self.configured.reset(view);
+    /// Calls `on_load` after each complete read.
+    pub async fn follow(&self, on_load: impl Fn()) {
+        let reset = |view: &View| {
+            self.configured.reset(view);
+            on_load();
+        };
         let change = |event: &Event| {
             self.configured.set(&event.object, event.kind == EventKind::Put);
             self.configured.forget_deletions(event.revision);

@@ -1,18 +1,17 @@
 //! Administration of encryption at rest, storage migration, and requests for keys between servers.
 
-use std::sync::Arc;
-
 use api::Status;
 use api::json::json;
 use api::user::MASTERS;
 use http::StatusCode;
+use registry::keys::KeyManager;
 use serde::Deserialize;
+use tokio_util::sync::CancellationToken;
 
 use crate::authz::AuthorizedRequest;
-use crate::call::fence_of;
 use crate::reply::{self, Reply};
 use crate::request::Negotiated;
-use crate::services::Services;
+use crate::verbs::fence_of;
 
 #[derive(Deserialize)]
 struct KeyRequest {
@@ -20,41 +19,42 @@ struct KeyRequest {
 }
 
 /// GET: returns the keys, the number of objects that each encrypts, and the servers that cannot use them.
-pub(crate) async fn status(services: &Arc<Services>, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
-    let body = services.keys.status().await?;
+pub(crate) async fn status(manager: &KeyManager, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
+    let body = manager.status().await?;
     Ok(reply::value(StatusCode::OK, Negotiated::JSON, &body, permitted.request.pretty()))
 }
 
 /// POST: creates a new cluster key. It becomes active when every server has it.
-pub(crate) async fn rotate(services: &Arc<Services>, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
+pub(crate) async fn rotate(manager: &KeyManager, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
     tracing::info!(user = permitted.user.name, "rotating the encryption key");
-    services.keys.rotate().await?;
-    status(services, permitted).await
+    manager.rotate().await?;
+    status(manager, permitted).await
 }
 
 /// POST: drops keys that no object uses.
-pub(crate) async fn prune(services: &Arc<Services>, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
+pub(crate) async fn prune(manager: &KeyManager, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
     tracing::info!(user = permitted.user.name, "dropping unused encryption keys");
-    services.keys.prune().await?;
-    status(services, permitted).await
+    manager.prune().await?;
+    status(manager, permitted).await
 }
 
 /// POST: runs one pass of the storage migration for the controller, with its fence.
 pub(crate) async fn migrate(
-    services: &Arc<Services>,
+    manager: &KeyManager,
+    stop: &CancellationToken,
     permitted: &AuthorizedRequest,
 ) -> Result<Reply, Status> {
     let fence = fence_of(&permitted.request)?;
     let pending = tokio::select! {
-        pending = services.keys.migrate(fence.as_ref(), permitted.request.query.get("wait") != "false") => pending?,
-        () = services.stop.cancelled() => return Err(Status::service_unavailable("this server is shutting down")),
+        pending = manager.migrate(fence.as_ref(), permitted.request.query.get("wait") != "false") => pending?,
+        () = stop.cancelled() => return Err(Status::service_unavailable("this server is shutting down")),
     };
     let body = json!({"pending": pending});
     Ok(reply::value(StatusCode::OK, Negotiated::JSON, &body, permitted.request.pretty()))
 }
 
 /// POST: returns key-encryption keys to another server of the cluster.
-pub(crate) async fn keys(services: &Arc<Services>, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
+pub(crate) async fn keys(manager: &KeyManager, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
     if !permitted.user.is_in(MASTERS) {
         let why = format!("encryption keys are only for servers: the group {MASTERS:?} is required");
         return Err(Status::forbidden("", "", "", why));
@@ -62,7 +62,7 @@ pub(crate) async fn keys(services: &Arc<Services>, permitted: &AuthorizedRequest
     let body = permitted.request.body.read().await?;
     let wanted: KeyRequest = serde_json::from_slice(&body)
         .map_err(|e| Status::bad_request(format!("invalid list of key IDs: {e}")))?;
-    let keys = services.keys.shared_keys(&wanted.ids);
+    let keys = manager.shared_keys(&wanted.ids);
     tracing::info!(user = permitted.user.name, keys = keys.len(), "sending encryption keys to a server");
     let text = serde_json::to_string(&keys).map_err(|e| Status::internal(e.to_string()))?;
     Ok(reply::bytes(StatusCode::OK, "application/json", text))

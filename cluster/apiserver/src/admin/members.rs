@@ -3,7 +3,6 @@
 //! Paths below `/trireme/v1/`. RBAC allows them to `system:masters` only, unless a role names them
 //! (`nonResourceURLs`). The store decides which changes are safe; this module only translates to HTTP.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use api::Status;
@@ -15,12 +14,10 @@ use serde::Deserialize;
 use store::{Member, MembershipError};
 
 use crate::authz::AuthorizedRequest;
-use crate::body::ApiBody;
-use crate::reply::{self, Reply};
+use crate::peers::running_servers::running_servers;
+use crate::reply::{self, ApiBody, Reply};
 use crate::request::Negotiated;
-use crate::running_servers::running_servers;
-use crate::services::Services;
-use registry::storage::read_error_status;
+use registry::storage::{Store, read_error_status};
 
 /// Selects the most suitable member.
 const ANY_MEMBER: &str = "any";
@@ -37,10 +34,7 @@ struct NewMember {
 }
 
 /// GET lists the members. POST adds a member, or corrects its address.
-pub(crate) async fn members(
-    services: &Arc<Services>,
-    permitted: &AuthorizedRequest,
-) -> Result<Reply, Status> {
+pub(crate) async fn members(store: &Store, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
     match permitted.request.info.verb {
         "get" => {}
         "post" => {
@@ -49,75 +43,63 @@ pub(crate) async fn members(
                 .map_err(|e| Status::bad_request(format!("invalid member: {e}")))?;
             tracing::info!(id, addr, learner, user = permitted.user.name, "adding a member to the store");
             let added = match learner {
-                true => services.store.add_learner(id, addr).await,
-                false => services.store.add_member(id, addr).await,
+                true => store.add_learner(id, addr).await,
+                false => store.add_member(id, addr).await,
             };
             added.map_err(|e| membership_error(&e))?;
         }
         _ => return Err(Status::method_not_allowed("", "", "")),
     }
-    status_reply(services, permitted).await
+    status_reply(store, permitted).await
 }
 
 /// GET: lists the running servers.
-pub(crate) async fn servers(
-    services: &Arc<Services>,
-    permitted: &AuthorizedRequest,
-) -> Result<Reply, Status> {
-    let view = services.store.fresh_view().await?;
+pub(crate) async fn servers(store: &Store, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
+    let view = store.fresh_view().await?;
     let list = json!(running_servers(&view).collect::<Vec<_>>());
     Ok(reply::value(StatusCode::OK, Negotiated::JSON, &list, permitted.request.pretty()))
 }
 
 /// Removes a member (DELETE).
-pub(crate) async fn remove_member(
-    services: &Arc<Services>,
-    permitted: &AuthorizedRequest,
-) -> Result<Reply, Status> {
+pub(crate) async fn remove_member(store: &Store, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
     let id = member_id(member_in_path(permitted))?;
     tracing::info!(id, user = permitted.user.name, "removing a member from the store");
-    services.store.remove_member(id).await.map_err(|e| membership_error(&e))?;
-    status_reply(services, permitted).await
+    store.remove_member(id).await.map_err(|e| membership_error(&e))?;
+    status_reply(store, permitted).await
 }
 
 /// Promotes a learner to a voter.
-pub(crate) async fn promote_member(
-    services: &Arc<Services>,
-    permitted: &AuthorizedRequest,
-) -> Result<Reply, Status> {
+pub(crate) async fn promote_member(store: &Store, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
     let id = member_id(member_in_path(permitted))?;
     tracing::info!(id, user = permitted.user.name, "promoting a member of the store");
-    services.store.promote_member(id).await.map_err(|e| membership_error(&e))?;
-    status_reply(services, permitted).await
+    store.promote_member(id).await.map_err(|e| membership_error(&e))?;
+    status_reply(store, permitted).await
 }
 
 /// Transfers leadership to a member.
 pub(crate) async fn transfer_leadership(
-    services: &Arc<Services>,
+    store: &Store,
     permitted: &AuthorizedRequest,
 ) -> Result<Reply, Status> {
     let name = member_in_path(permitted);
     let id = if name == ANY_MEMBER { None } else { Some(member_id(name)?) };
     tracing::info!(?id, user = permitted.user.name, "transferring the store's leadership");
-    let mut leadership = services.store.leadership();
+    let mut leadership = store.leadership();
     let term = leadership.borrow().term;
-    services.store.transfer_leadership_to(id).await.map_err(|e| membership_error(&e))?;
+    store.transfer_leadership_to(id).await.map_err(|e| membership_error(&e))?;
     // The change can reach this replica later than the previous leader. On timeout, the reply has its current status.
     let is_known = leadership.wait_for(|now| match id {
         Some(_) => now.leader == id,
         None => now.leader.is_some() && now.term > term,
     });
     drop(tokio::time::timeout(NEW_LEADER_TIMEOUT, is_known).await);
-    status_reply(services, permitted).await
+    status_reply(store, permitted).await
 }
 
 /// Streams a snapshot of all data, history included. `store::offline` can inspect and restore it.
-pub(crate) async fn snapshot(
-    services: &Arc<Services>,
-    permitted: &AuthorizedRequest,
-) -> Result<Reply, Status> {
+pub(crate) async fn snapshot(store: &Store, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
     tracing::info!(user = permitted.user.name, "sending a snapshot of the store");
-    let pieces = services.store.snapshot().await.map_err(|e| read_error_status(&e))?;
+    let pieces = store.snapshot().await.map_err(|e| read_error_status(&e))?;
     let mut reply = Response::new(ApiBody::stream(pieces.map(|piece| piece.map_err(Into::into))));
     reply.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
     Ok(reply)
@@ -135,17 +117,17 @@ fn member_id(name: &str) -> Result<u64, Status> {
 
 /// Returns the status of this replica and the members, as the leader reports them or, without a leader, from this
 /// replica's state.
-async fn status_reply(services: &Services, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
-    let status = services.store.status();
+async fn status_reply(store: &Store, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
+    let status = store.status();
     let releases = status.releases;
-    let (members, members_error) = match services.store.members().await {
+    let (members, members_error) = match store.members().await {
         Ok(members) => (members, None),
         Err(error) => (status.members, Some(error.to_string())),
     };
     let list: Vec<Value> =
         members.iter().map(|member| member_json(member, status.leader, releases.get(&member.id))).collect();
     // A leader remains the leader when all other members have stopped.
-    let healthy = status.healthy.and(services.store.check_contact().map_err(|error| error.to_string()));
+    let healthy = status.healthy.and(store.check_contact().map_err(|error| error.to_string()));
     let body = json!({
         "id": status.id, "leader": status.leader, "term": status.term, "applied": status.applied,
         "clusterVersion": status.cluster_version.to_string(), "revision": status.revision, "bytes": status.bytes, "objects": status.objects,

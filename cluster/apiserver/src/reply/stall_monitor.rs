@@ -14,7 +14,7 @@ use futures::Stream;
 use prometheus::{IntCounter, Registry};
 use tokio::time::Instant;
 
-use crate::body::BoxError;
+use super::body::BoxError;
 
 /// Time without accepted data after which a response ends.
 const MAX_STALL: Duration = Duration::from_secs(60);

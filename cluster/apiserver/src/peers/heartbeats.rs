@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use registry::storage::{Store, View};
 use tokio::sync::{Notify, oneshot};
 
-use crate::peer_messages::{PeerSender, deliver_from_log};
+use super::messages::{PeerSender, deliver_from_log};
 use crate::request::Request;
 
 const LEASES: &str = "/coordination.k8s.io/leases/kube-node-lease/";

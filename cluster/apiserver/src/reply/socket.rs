@@ -21,9 +21,9 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::Role;
 use tokio_tungstenite::tungstenite::{Error, Message};
+use tokio_util::sync::CancellationToken;
 
-use crate::body::ApiBody;
-use crate::call::Call;
+use super::body::ApiBody;
 use crate::reply::Reply;
 use crate::request::Request;
 
@@ -53,24 +53,28 @@ pub(crate) fn is_websocket_request(request: &Request) -> bool {
 
 /// Upgrades the client's connection to a WebSocket that carries the body of `reply`. An error stays an ordinary
 /// response.
-pub(crate) fn upgrade_to_websocket(call: &Call, content: Content, reply: Reply) -> Result<Reply, Status> {
+pub(crate) fn upgrade_to_websocket(
+    request: &Request,
+    content: Content,
+    reply: Reply,
+    stop: CancellationToken,
+) -> Result<Reply, Status> {
     if reply.status() != StatusCode::OK {
         return Ok(reply);
     }
-    let offered = call.request.header(SEC_WEBSOCKET_PROTOCOL);
+    let offered = request.header(SEC_WEBSOCKET_PROTOCOL);
     let (name, encoding) = select_protocol(content, offered).ok_or_else(|| {
         Status::bad_request(format!(
             "the WebSocket protocols [{offered}] are not supported: use binary.k8s.io or base64.binary.k8s.io"
         ))
     })?;
-    let key = call.request.header(SEC_WEBSOCKET_KEY);
+    let key = request.header(SEC_WEBSOCKET_KEY);
     if key.is_empty() {
         return Err(Status::bad_request("Sec-WebSocket-Key is missing"));
     }
     let accept = HeaderValue::from_str(&derive_accept_key(key.as_bytes()))
         .map_err(|_| Status::internal("cannot create the Sec-WebSocket-Accept header"))?;
-    let connection = call
-        .request
+    let connection = request
         .upgrade()
         .ok_or_else(|| Status::bad_request("this connection cannot be upgraded: HTTP/1.1 is required"))?;
     let mut switched = Reply::new(ApiBody::empty());
@@ -84,12 +88,9 @@ pub(crate) fn upgrade_to_websocket(call: &Call, content: Content, reply: Reply) 
             .map_err(|_| Status::bad_request("Sec-WebSocket-Protocol is not a valid header value"))?;
         headers.insert(SEC_WEBSOCKET_PROTOCOL, name);
     }
-    // Watches are counted where they are served.
-    let open = (content == Content::Log).then(|| call.services.metrics.long_running(&call.request.info));
-    let stop = call.services.stop.clone();
-    let permit = call.request.permit.lock().take();
+    let permit = request.permit.lock().take();
     tokio::spawn(async move {
-        let _open = (open, permit);
+        let _permit = permit;
         let io = match connection.await {
             Ok(io) => TokioIo::new(io),
             Err(error) => return tracing::debug!(%error, "upgrade to WebSocket failed"),

@@ -1,8 +1,7 @@
 //! Server side of joining a server. (Nodes join with certificate signing requests.)
 
-use registry::pipeline::server_write;
+use registry::pipeline::{Writer, server_write};
 use registry::write::Stored;
-use std::sync::Arc;
 
 use api::Status;
 use api::delete::DeleteOptions;
@@ -10,9 +9,8 @@ use http::StatusCode;
 
 use crate::authz::AuthorizedRequest;
 use crate::reply::{self, Reply};
-use crate::services::Services;
 use api::User;
-use pki::{JoinRole, JoinToken, SINGLE_USE};
+use pki::{JoinRole, JoinToken, Pki, SINGLE_USE};
 
 fn require_server_token(user: &User) -> Result<(), Status> {
     if user.is_in(JoinRole::Server.group()) {
@@ -26,19 +24,19 @@ fn require_server_token(user: &User) -> Result<(), Status> {
 }
 
 /// Consumes a single-use token: if two servers present the same one, only one gets the keys.
-async fn consume_token(services: &Arc<Services>, user: &User) -> Result<(), Status> {
+async fn consume_token(writer: &Writer, user: &User) -> Result<(), Status> {
     let Some(id) = user.name.strip_prefix("system:bootstrap:") else { return Ok(()) };
     let name = JoinToken::secret_name(id);
-    let serving = services.served.get();
+    let serving = writer.served.get();
     let kind = serving.registry.get("", "v1", "secrets").ok_or_else(Status::no_such_path)?;
     let server_user = User::server();
     let write = server_write(kind, "kube-system", &server_user);
-    let view = services.store.fresh_view().await?;
+    let view = writer.store.fresh_view().await?;
     let Some(token) = Stored::read(&view, &write.key(&name))? else { return Err(token_already_used()) };
     if token.value["metadata"]["annotations"][SINGLE_USE] != "true" {
         return Ok(());
     }
-    match services.writer.delete(&write, &name, &DeleteOptions::default()).await {
+    match writer.delete(&write, &name, &DeleteOptions::default()).await {
         Ok(_) => Ok(()),
         Err(status) if status.code == 404 => Err(token_already_used()),
         Err(status) => Err(status),
@@ -53,13 +51,13 @@ fn token_already_used() -> Status {
 
 /// Returns the cluster's keys to a joining server.
 pub(crate) async fn join_server(
-    services: &Arc<Services>,
+    writer: &Writer,
+    pki: &Pki,
     permitted: &AuthorizedRequest,
 ) -> Result<Reply, Status> {
     require_server_token(&permitted.user)?;
-    consume_token(services, &permitted.user).await?;
-    let files =
-        serde_json::to_string(&services.cfg.pki.files()).map_err(|e| Status::internal(e.to_string()))?;
+    consume_token(writer, &permitted.user).await?;
+    let files = serde_json::to_string(&pki.files()).map_err(|e| Status::internal(e.to_string()))?;
     tracing::info!(user = permitted.user.name, "sending the cluster keys to a joining server");
     Ok(reply::bytes(StatusCode::OK, "application/json", files))
 }

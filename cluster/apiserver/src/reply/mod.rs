@@ -1,4 +1,14 @@
 //! Responses.
+//!
+//! - `body`: complete or streamed bodies; `socket`: a streamed body over a WebSocket
+//! - `stall_monitor`: ends responses whose clients accept no data
+
+mod body;
+pub(crate) mod socket;
+mod stall_monitor;
+
+pub use body::{ApiBody, BoxError};
+pub(crate) use stall_monitor::StallMonitor;
 
 use std::io::Write as _;
 
@@ -13,7 +23,6 @@ use http::header::{
 };
 use http::{Response, StatusCode};
 
-use crate::body::ApiBody;
 use crate::request::{MediaType, Negotiated};
 use registry::offload;
 

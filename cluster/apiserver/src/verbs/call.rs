@@ -1,4 +1,4 @@
-//! An authorized request for a known resource, with everything that the verbs need.
+//! An authorized request for a known resource: its options, its storage and the forms of its response.
 
 use std::sync::Arc;
 
@@ -14,12 +14,11 @@ use store::Guard;
 use crate::authz::AuthorizedRequest;
 use crate::reply::{self, Reply};
 use crate::request::{MediaType, Negotiated, Representation, Request, RequestInfo, ResponseKind};
-use crate::services::Services;
 use api::User;
 use registry::admission::kind_of;
 use registry::convert;
 use registry::pipeline::{Committed, Writer};
-use registry::storage::{Revision, View};
+use registry::storage::{Revision, Store, View};
 use registry::write::{Operation, Write};
 
 /// Header of a leader's write with the lease that fences it: `NAMESPACE/LEASE/EPOCH`.
@@ -27,7 +26,7 @@ const FENCE_HEADER: &str = "trireme-fence";
 
 /// An authorized request with its resource.
 pub(crate) struct Call {
-    pub services: Arc<Services>,
+    writer: Arc<Writer>,
     pub request: Request,
     pub user: Arc<User>,
     /// In the version that the client requested.
@@ -41,11 +40,11 @@ pub(crate) struct Call {
 impl Call {
     /// Looks up the resource. Returns 404 if it is not served, after refreshing the custom resource definitions from
     /// the store.
-    pub(crate) async fn new(services: &Arc<Services>, permitted: AuthorizedRequest) -> Result<Call, Status> {
+    pub(crate) async fn new(writer: &Arc<Writer>, permitted: AuthorizedRequest) -> Result<Call, Status> {
         let AuthorizedRequest { request, user, .. } = permitted;
         let info = &request.info;
         let find = || {
-            let serving = services.served.get();
+            let serving = writer.served.get();
             let resource = serving.registry.get(&info.group, &info.version, &info.resource)?.clone();
             if request.peer.address.is_some() && !serving.runtime_config.allows(&resource) {
                 return None;
@@ -56,7 +55,7 @@ impl Call {
         let (resource, storage) = match find() {
             Some(found) => found,
             None => {
-                services.served.refresh(&services.store.fresh_view().await?);
+                writer.served.refresh(&writer.store.fresh_view().await?);
                 find().ok_or_else(Status::no_such_path)?
             }
         };
@@ -72,7 +71,7 @@ impl Call {
             false => accept?,
         };
         let fence = fence_of(&request)?;
-        Ok(Call { services: services.clone(), request, user, resource, storage, accept, fence })
+        Ok(Call { writer: writer.clone(), request, user, resource, storage, accept, fence })
     }
 
     /// Empty for cluster-scoped resources and for requests across all namespaces.
@@ -131,7 +130,11 @@ impl Call {
     }
 
     pub(crate) fn writer(&self) -> &Writer {
-        &self.services.writer
+        &self.writer
+    }
+
+    pub(crate) fn store(&self) -> &Store {
+        &self.writer.store
     }
 
     /// Runs admission for an object that is not stored: a binding, eviction, token request or review. Admission may
@@ -175,18 +178,18 @@ impl Call {
     /// revision.
     pub(crate) async fn view(&self) -> Result<View, Status> {
         match self.request.query.resource_version()? {
-            Some(0) => self.services.store.local_view().await,
-            None => self.services.store.fresh_view().await,
+            Some(0) => self.store().local_view().await,
+            None => self.store().fresh_view().await,
             Some(wanted) => self.view_not_older(wanted).await,
         }
     }
 
     pub(crate) async fn view_not_older(&self, wanted: u64) -> Result<View, Status> {
-        let local = self.services.store.local_view().await?;
+        let local = self.store().local_view().await?;
         if local.revision() >= wanted {
             return Ok(local);
         }
-        let fresh = self.services.store.fresh_view().await?;
+        let fresh = self.store().fresh_view().await?;
         match fresh.revision() >= wanted {
             true => Ok(fresh),
             false => Err(Status::too_large_resource_version(wanted, fresh.revision())),
@@ -307,7 +310,7 @@ impl Call {
         let value = api::json::parse_lazily(stored)
             .map_or_else(|| serde_json::from_slice(stored), Ok)
             .map_err(|e| Status::internal(format!("cannot parse a stored object: {e}")))?;
-        convert::served(&self.services.webhooks, &self.resource, value).await
+        convert::served(&self.writer.webhooks, &self.resource, value).await
     }
 
     pub(crate) async fn committed_reply(&self, committed: Committed) -> Result<Reply, Status> {

@@ -1,0 +1,9 @@
+//! Data that the servers of a cluster exchange.
+//!
+//! - `messages`: messages to all servers; `heartbeats`: relays the heartbeats of nodes in them
+//! - `running_servers`, `key_reports`: the registration and the key report that each server stores
+
+pub(crate) mod heartbeats;
+pub(crate) mod key_reports;
+pub(crate) mod messages;
+pub(crate) mod running_servers;

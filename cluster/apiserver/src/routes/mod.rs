@@ -1,0 +1,69 @@
+//! Finds the handler of an authorized request, and passes it the handles that it uses.
+//!
+//! - `resource`: verbs and subresources; `non_resource`: all other paths
+
+mod non_resource;
+mod resource;
+
+pub(crate) use non_resource::NonResourceRoutes;
+pub use non_resource::non_resource_routes;
+pub(crate) use resource::ResourceRoutes;
+
+use std::sync::Arc;
+
+use api::Status;
+use registry::pipeline::Writer;
+
+use crate::aggregate::Aggregation;
+use crate::authz::AuthorizedRequest;
+use crate::metrics::Metrics;
+use crate::reply::{self, Reply};
+use crate::resource_metrics::{self, Collector};
+use crate::verbs::{self, Call};
+
+/// Request header that bypasses the aggregation layer. The controller that deletes custom resources sets it: an
+/// APIService for the same group and version has a backend with other objects. Ignored in requests of other users,
+/// because the backend authorizes access to these resources.
+const SKIP_AGGREGATION: &str = "trireme-skip-aggregation";
+/// User that may send it.
+const CONTROLLER_MANAGER: &str = "system:kube-controller-manager";
+
+/// The destinations of requests.
+pub(crate) struct Routes {
+    pub aggregation: Arc<Aggregation>,
+    pub resource_metrics: Arc<Collector>,
+    pub resource: ResourceRoutes,
+    pub non_resource: NonResourceRoutes,
+    pub writer: Arc<Writer>,
+    pub metrics: Arc<Metrics>,
+}
+
+/// Dispatches an authorized request to its handler.
+pub(crate) async fn dispatch(routes: &Routes, permitted: AuthorizedRequest) -> Result<Reply, Status> {
+    let Routes { aggregation, writer, .. } = routes;
+    if verbs::is_for_pod_identities(&permitted.request.info) {
+        return Box::pin(verbs::watch_pod_identities(writer, &routes.resource.watches, permitted)).await;
+    }
+    let skips_aggregation =
+        permitted.request.headers.contains_key(SKIP_AGGREGATION) && permitted.user.name == CONTROLLER_MANAGER;
+    if !skips_aggregation && let Some(backend) = aggregation.backend_of(&permitted.request.info) {
+        return Ok(aggregation.proxy(&backend, &permitted.request, &permitted.user).await);
+    }
+    let (request, info) = (&permitted.request, &permitted.request.info);
+    if resource_metrics::is_built_in(&writer.served.get(), &info.group, &info.version) {
+        let view = writer.store.fresh_view().await?;
+        let served = writer.served.get();
+        return Box::pin(resource_metrics::serve(&routes.resource_metrics, &served, view, request)).await;
+    }
+    if permitted.request.info.is_resource {
+        let call = Call::new(writer, permitted).await?;
+        let mut reply = resource::serve(&call, &routes.resource).await?;
+        if let Some(warning) = call.resource.deprecation() {
+            // None of the deprecated resources has a release in which it will be removed.
+            routes.metrics.deprecated(&call.request.info, "");
+            reply::warn(&mut reply, &[warning]);
+        }
+        return Ok(reply);
+    }
+    non_resource::serve(&routes.non_resource, &permitted).await
+}

@@ -18,6 +18,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tracing::Instrument;
 
 use super::handle::{RequestStages, boxed, handle};
 use super::tls_files;
@@ -112,29 +113,35 @@ async fn serve_connection(
     stream: TcpStream,
     address: SocketAddr,
 ) {
+    // At the highest level, so that warnings name the peer with any log level. It is entered only while a handler runs,
+    // and costs the frames of the connection and the events of a watch nothing.
+    let span = tracing::error_span!("connection", peer = %address);
     if let Err(error) = set_socket_options(&stream) {
-        tracing::debug!(%error, "cannot set socket options");
+        tracing::debug!(parent: &span, %error, "cannot set socket options");
     }
     let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream));
     let stream = match handshake.await {
         Ok(Ok(stream)) => stream,
-        Ok(Err(error)) => return tracing::debug!(%error, %address, "TLS handshake failed"),
-        Err(_) => return tracing::debug!(%address, "TLS handshake timed out"),
+        Ok(Err(error)) => return tracing::debug!(parent: &span, %error, "TLS handshake failed"),
+        Err(_) => return tracing::debug!(parent: &span, "TLS handshake timed out"),
     };
     let peer =
         peer_of(&server.cfg.pki, address, trust, stream.get_ref().1.peer_certificates().unwrap_or_default());
     let peer = Arc::new(peer);
     let shared = server.stages.clone();
     let client = peer.clone();
+    let request_span = span.clone();
     let service = service_fn(move |request: http::Request<Incoming>| {
         let stages = shared.clone();
         let peer = client.clone();
+        let span = request_span.clone();
         async move {
             let (mut parts, body) = request.into_parts();
             let upgrade = parts.extensions.remove::<hyper::upgrade::OnUpgrade>();
             let is_head = parts.method == Method::HEAD;
             // Boxed, because the task of an HTTP/2 stream keeps the memory of this future as long as a watch lasts.
-            let reply = boxed(|| handle(stages, parts, RequestBody::new(body), peer, upgrade)).await;
+            let reply =
+                boxed(|| handle(stages, parts, RequestBody::new(body), peer, upgrade)).instrument(span).await;
             Ok::<_, std::convert::Infallible>(if is_head { reply::without_body(reply) } else { reply })
         }
     });
@@ -153,14 +160,14 @@ async fn serve_connection(
             serving.await
         }
         () = poll_when_woken(peer.distrusted()) => {
-            tracing::info!(%address, "closing a connection: the client's certificate has expired, or its CA is no longer trusted");
+            tracing::info!(parent: &span, "closing a connection: the client's certificate has expired, or its CA is no longer trusted");
             serving.as_mut().graceful_shutdown();
             // Requests in flight are answered. Watches have to reconnect with a valid certificate.
             tokio::time::timeout(server.cfg.shutdown_grace, serving).await.unwrap_or(Ok(()))
         }
     };
     if let Err(error) = ended {
-        tracing::debug!(%error, %address, "connection closed with an error");
+        tracing::debug!(parent: &span, %error, "connection closed with an error");
     }
 }
 

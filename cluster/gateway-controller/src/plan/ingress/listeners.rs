@@ -48,33 +48,58 @@ impl<'p> Certificates<'p> {
         builder: &mut Builder,
         table: usize,
         served: &[(&str, &str, bool)],
-        (owners, default): (&Owners<'_>, Option<&Arc<Certificate>>),
+        owners: &Owners<'_>,
+        default: Option<&Arc<Certificate>>,
     ) {
-        let mut known = HashMap::new();
+        let mut terminations = HashMap::new();
         let others = self.offered.keys().map(|host| (*host, *host, false));
-        for (host, original, asks) in served.iter().copied().chain(others) {
-            let owner = owners.of_host(host).unwrap_or_default();
-            let of_owner = |key| *self.wanted.get(&(owner, key))?;
-            let offered = |key| {
-                let (certificate, namespace, position) = *self.offered.get(key)?;
-                owners.may_certify(host, namespace, position).then_some(certificate)
-            };
-            let keys = [host, hosts::wildcard(host), original];
-            let named = keys.into_iter().filter(|key| !key.is_empty());
-            let chosen = named.clone().find_map(of_owner).or(default.filter(|_| !owner.is_empty()));
-            let chosen = chosen
-                .or_else(|| named.clone().find_map(offered))
-                .or(default)
-                .or_else(|| of_owner("").or(offered("")));
-            let tls = *known.entry((chosen.map(Arc::as_ptr), asks)).or_insert_with(|| {
+        for (host, original, asks_clients) in served.iter().copied().chain(others) {
+            let chosen = self.choose(host, original, owners, default);
+            let tls = *terminations.entry((chosen.map(Arc::as_ptr), asks_clients)).or_insert_with(|| {
                 let certificates = chosen.iter().map(|certificate| certificate.pair.clone()).collect();
                 builder.termination(Termination {
                     certificates,
-                    clients: asks.then_some(ClientValidation::Optional),
+                    clients: asks_clients.then_some(ClientValidation::Optional),
                     is_http: true,
                 })
             });
             builder.listen(443, Protocol::Tls, host, Listener { table, tls: Some(tls) });
         }
+    }
+
+    /// Returns the certificate of `host`, which has the paths of `original`. `default` is that of the IngressClass.
+    fn choose<'c>(
+        &'c self,
+        host: &'c str,
+        original: &'c str,
+        owners: &'c Owners<'_>,
+        default: Option<&'c Arc<Certificate>>,
+    ) -> Option<&'c Arc<Certificate>> {
+        let owner = owners.of_host(host).unwrap_or_default();
+        let of_owner = |name| self.wanted.get(&(owner, name)).copied().flatten();
+        let offered = |name| {
+            let (certificate, namespace, position) = *self.offered.get(name)?;
+            owners.may_certify(host, namespace, position).then_some(certificate)
+        };
+        // The most specific name comes first.
+        let names = || [host, hosts::wildcard(host), original].into_iter().filter(|name| !name.is_empty());
+
+        // The namespace that owns the host decides first.
+        if let Some(certificate) = names().find_map(of_owner) {
+            return Some(certificate);
+        }
+        // Another namespace must not replace the default certificate on which the owner relies.
+        if !owner.is_empty() && default.is_some() {
+            return default;
+        }
+        // Any Ingress that may certify the host can fill the gap.
+        if let Some(certificate) = names().find_map(offered) {
+            return Some(certificate);
+        }
+        if default.is_some() {
+            return default;
+        }
+        // The last resort is a `tls` entry without hosts, preferably the owner's.
+        of_owner("").or_else(|| offered(""))
     }
 }

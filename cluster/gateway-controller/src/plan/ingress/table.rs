@@ -384,7 +384,8 @@ impl<'a, 'p> Converter<'a, 'p> {
             &mut self.builder,
             table,
             &served,
-            (self.owners, self.class.certificate.as_ref()),
+            self.owners,
+            self.class.certificate.as_ref(),
         );
         let owners =
             keys.iter().filter_map(|host| Some((host.clone(), self.owners.of_host(host)?.to_owned())));

@@ -10,6 +10,9 @@ use x509_parser::extensions::{GeneralName, GeneralSubtree, NameConstraints};
 
 use super::{parse, refusal};
 
+/// Maximum product of a certificate's names and a CA's name constraints. Each pair is compared during a handshake.
+const MAX_COMPARISONS: usize = 250_000;
+
 /// Verifies that a certificate has this host name or address.
 pub fn verify_name(certificate: &CertificateDer<'_>, name: &ServerName<'_>) -> Result<(), rustls::Error> {
     let certificate = parse(certificate)?;
@@ -75,6 +78,15 @@ pub(super) fn check_constraints(
     constraints: &NameConstraints<'_>,
     issued: &X509Certificate<'_>,
 ) -> Result<(), CertificateError> {
+    let names = alternative_names(issued)?;
+    let subtrees =
+        bases(&constraints.permitted_subtrees).count() + bases(&constraints.excluded_subtrees).count();
+    if subtrees == 0 {
+        return Err(refusal("empty name constraints extension"));
+    }
+    if names.len().saturating_mul(subtrees) > MAX_COMPARISONS {
+        return Err(refusal("too many names and name constraints to compare"));
+    }
     let is_allowed = |name: &GeneralName<'_>| {
         let has_same_type = |base: &&GeneralName<'_>| discriminant(*base) == discriminant(name);
         let mut permitted = bases(&constraints.permitted_subtrees).filter(has_same_type).peekable();
@@ -82,7 +94,7 @@ pub(super) fn check_constraints(
         (permitted.peek().is_none() || permitted.any(|base| is_within(name, base) == Some(true)))
             && excluded.all(|base| is_within(name, base) == Some(false) && !wildcard_reaches(name, base))
     };
-    let are_allowed = alternative_names(issued)?.iter().all(|name| match name {
+    let are_allowed = names.iter().all(|name| match name {
         GeneralName::Invalid(..) => false,
         name => !is_known(name) || is_allowed(name),
     });
@@ -97,6 +109,10 @@ fn is_within(name: &GeneralName<'_>, base: &GeneralName<'_>) -> Option<bool> {
         (GeneralName::DNSName(name), GeneralName::DNSName(domain)) => is_in_domain(name, domain),
         (GeneralName::RFC822Name(mailbox), GeneralName::RFC822Name(base)) => {
             let (user, host) = mailbox.rsplit_once('@')?;
+            let is_quoted = user.starts_with('"') && user.ends_with('"');
+            if user.contains('@') && !is_quoted {
+                return None;
+            }
             match base.rsplit_once('@') {
                 Some((only_user, only_host)) => {
                     Some(user == only_user && host.eq_ignore_ascii_case(only_host))

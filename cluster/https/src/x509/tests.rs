@@ -125,6 +125,31 @@ fn issuers_need_the_right_to_issue() {
 }
 
 #[test]
+fn malformed_constraints_and_mailboxes_are_refused() {
+    let only_shop = "basicConstraints=CA:TRUE\nnameConstraints=permitted;email:shop.svc";
+    assert_verdicts(&[
+        (&[ca("basicConstraints=CA:TRUE\n2.5.29.30=DER:30:00"), LEAF], "empty name constraints"),
+        (&[ca(only_shop), leaf("subjectAltName=DNS:hook.shop.svc,email:ada@shop.svc")], "valid"),
+        (
+            &[ca(only_shop), leaf("subjectAltName=DNS:hook.shop.svc,email:ada@bank@shop.svc")],
+            "not authorized",
+        ),
+    ]);
+}
+
+/// Go has no such limit.
+#[test]
+fn the_work_for_name_constraints_is_limited() {
+    let subtrees = ["permitted;DNS:shop.svc"; 500].join(",");
+    let constraints = format!("basicConstraints=CA:TRUE\nnameConstraints={subtrees}");
+    let names = |count| format!("subjectAltName={}", vec!["DNS:hook.shop.svc"; count].join(","));
+    assert_verdicts(&[
+        (&[ca(&constraints), leaf(&names(500))], "valid"),
+        (&[ca(&constraints), leaf(&names(501))], "too many names"),
+    ]);
+}
+
+#[test]
 fn certificates_that_go_refuses_are_refused() {
     assert_verdicts(&[
         (&[CA, with_key(LEAF, "P-256", EXPIRED)], "expired"),

@@ -97,7 +97,7 @@ fn abort_on_panic() {
             std::process::exit(141);
         }
         report(panic);
-        if !api::panics::is_caught() {
+        if !base::panics::is_caught() {
             std::process::abort();
         }
     }));

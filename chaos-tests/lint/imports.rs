@@ -12,6 +12,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("base2histogram", &[]),
     ("trireme-test-support", &[]),
     ("trireme-features", &[]),
+    ("trireme-base", &[]),
     ("trireme-https", &[]),
     ("trireme-console", &[]),
     ("trireme-undo", &["trireme-api", "trireme-rules"]),
@@ -67,7 +68,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
 ];
 
 /// Crates that all may import.
-const COMMON_CRATES: &[&str] = &["trireme-features", "trireme-https"];
+const COMMON_CRATES: &[&str] = &["trireme-base", "trireme-features", "trireme-https"];
 
 /// Crates that may import all others. No crate may import them.
 const TOP_LEVEL_CRATES: &[&str] =

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
-use api::config_file;
+use base::config_file;
 use kube::config::{ExecConfig, Kubeconfig};
 use pki::Access;
 use serde_json::{Value, json};

@@ -6,9 +6,9 @@
 //!
 //! Invariants:
 //! - Pure: no clock, randomness, files, sockets or tokio. Time, uid and name suffix are passed in [`Ctx`].
-//!   Only [`deadline`] reads a clock, to cancel work that exceeds its time limit.
+//!   Only [`base::deadline`] reads a clock, to cancel work that exceeds its time limit.
 //! - The running time of a stage grows with the size of its objects, not with its square: items are looked up in maps
-//!   and sets of their identities. Loops over client input call [`deadline::check`].
+//!   and sets of their identities. Loops over client input call [`base::deadline::check`].
 //! - Objects are [`json::Value`]s. A stage never drops fields that it does not own.
 //! - The definition of a kind is in its own file under `kinds/`; only `scale.rs` and `resource/` have rules for single kinds.
 //!
@@ -41,8 +41,6 @@
 //! - [`user`]: identity of a request's user; [`json`]: JSON values that share their unchanged parts, on
 //!   `sorted_map`; [`value`]: access to their fields
 //! - [`annotations`]: Trireme's own annotations; [`other_products`]: kinds and annotations of k3s and MetalLB that have no effect
-//! - [`config_file`]: files that people write; [`panics`]: caught panics; [`deadline`]: time limit of CPU
-//!   work
 //!
 //! A new built-in kind needs a file, `kinds/NAME.rs`, and a line in each table that applies:
 //! - [ ] the file: a `Builtin` with group, version, names, scope, subresources, printer columns and selectable fields
@@ -63,10 +61,8 @@ pub mod byte_string;
 pub mod cel;
 pub mod codec;
 mod columns;
-pub mod config_file;
 pub mod context;
 pub mod conversion;
-pub mod deadline;
 pub mod delete;
 pub mod discovery;
 pub mod duration;
@@ -86,7 +82,6 @@ pub mod names;
 pub mod node_restriction;
 pub mod openapi;
 pub mod other_products;
-pub mod panics;
 pub mod patch;
 pub mod pattern;
 pub mod pem;

@@ -2,7 +2,8 @@
 
 use std::collections::HashMap;
 
-use crate::deadline;
+use base::deadline;
+
 use crate::field::{self, FieldError};
 use crate::json::Value;
 use crate::names;

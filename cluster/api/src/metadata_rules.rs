@@ -2,8 +2,9 @@
 
 use std::collections::HashSet;
 
+use base::deadline;
+
 use crate::context::Ctx;
-use crate::deadline;
 use crate::field::{self, FieldError};
 use crate::json::Value;
 use crate::meta::{

@@ -11,7 +11,7 @@ static NULL: Value = Value::Null;
 ///
 /// Nearly all validation reads objects through this function, so it also enforces the request's time limit.
 pub fn get<'a>(object: &'a Value, path: &str) -> &'a Value {
-    crate::deadline::check();
+    base::deadline::check();
     let (mut at, mut rest) = (object, path);
     // `split` takes longer than the lookups.
     while let Value::Object(map) = at {

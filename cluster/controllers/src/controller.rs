@@ -5,8 +5,8 @@ use crate::{
     context::ControllerContext,
     sabotage::{self, Sabotage},
 };
-use api::panics;
 use async_trait::async_trait;
+use base::panics;
 use client::{Cache, Cacheable, Change, Changes, ObjectKey, Queue};
 use futures::{StreamExt, stream::BoxStream};
 use k8s_openapi::api::core::v1::Pod;

@@ -51,7 +51,7 @@ impl Forward {
                 ["policy", "random" | "round_robin"] | ["prefer_udp"] => {}
                 // The agent has its own limits and detection of failed servers.
                 ["max_concurrent" | "max_fails" | "health_check" | "expire", _, ..] => {}
-                [name, ..] if api::config_file::closest(name, ["except"]).is_some() => {
+                [name, ..] if base::config_file::closest(name, ["except"]).is_some() => {
                     return Err(option.expected("except"));
                 }
                 _ => warnings.push(option.ignored()),

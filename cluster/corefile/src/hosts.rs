@@ -67,7 +67,7 @@ impl Hosts {
     }
 
     fn read_file(&mut self, line: &Directive, text: &str, warnings: &mut Vec<Problem>) {
-        for entry in api::config_file::normalize(text).lines() {
+        for entry in base::config_file::normalize(text).lines() {
             let words: Vec<&str> = entry.split('#').next().unwrap_or_default().split_whitespace().collect();
             if !words.is_empty() {
                 self.add(line, &words, warnings);

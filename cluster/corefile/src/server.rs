@@ -1,6 +1,6 @@
 //! Server blocks.
 
-use api::config_file::closest;
+use base::config_file::closest;
 
 use crate::files::Files;
 use crate::forward::Forward;

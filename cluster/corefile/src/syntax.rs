@@ -80,7 +80,7 @@ enum Token {
 
 /// Returns the directives at the top level of a file.
 pub fn parse(file: &str, text: &str) -> Result<Vec<Directive>, Problem> {
-    let tokens = tokens(file, &api::config_file::normalize(text))?;
+    let tokens = tokens(file, &base::config_file::normalize(text))?;
     block(&file.into(), &mut tokens.into_iter(), None, 0)
 }
 

@@ -63,10 +63,10 @@ impl OldKeys {
     /// The file cannot be read or is not an `EncryptionConfiguration`.
     pub fn read(path: &Path) -> Result<Self> {
         let text = std::fs::read(path)
-            .and_then(api::config_file::decode)
+            .and_then(base::config_file::decode)
             .with_context(|| format!("read {}", path.display()))?;
         let configuration: Configuration =
-            api::config_file::read(&text).with_context(|| format!("{} is invalid", path.display()))?;
+            base::config_file::read(&text).with_context(|| format!("{} is invalid", path.display()))?;
         if configuration.kind != "EncryptionConfiguration" {
             bail!("{} is not an EncryptionConfiguration", path.display());
         }

@@ -30,7 +30,7 @@ impl Networks {
         let nodes: Vec<Vec<IpNet>> = of_kind("Node").map(of_node).collect();
         let kubeadm =
             named("ConfigMap", "kubeadm-config").and_then(|map| map["data"]["ClusterConfiguration"].as_str());
-        let kubeadm: Value = kubeadm.and_then(|text| api::config_file::read(text).ok()).unwrap_or_default();
+        let kubeadm: Value = kubeadm.and_then(|text| base::config_file::read(text).ok()).unwrap_or_default();
         let mut pods = one_per_family(kubeadm["networking"]["podSubnet"].as_str());
         if pods.is_empty() {
             let of_family = |is_ipv4| {

@@ -180,7 +180,7 @@ fn read_signers(dir: &Path, names: &[&str]) -> Result<String, PkiError> {
 
 pub(super) fn read(path: &Path) -> Result<Vec<u8>, PkiError> {
     std::fs::read(path)
-        .and_then(api::config_file::decode)
+        .and_then(base::config_file::decode)
         .map(String::into_bytes)
         .map_err(|source| PkiError::File { path: path.to_owned(), source })
 }

@@ -12,7 +12,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Instant;
 
-use api::{Status, deadline};
+use api::Status;
+use base::deadline;
 use tokio::sync::Semaphore;
 use tokio_util::sync::PollSemaphore;
 

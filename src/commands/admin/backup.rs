@@ -129,7 +129,7 @@ pub async fn open(backup: &str, key_file: Option<&PathBuf>) -> Result<Reader> {
     let key = match key_file {
         Some(path) => {
             let text = std::fs::read(path)
-                .and_then(api::config_file::decode)
+                .and_then(base::config_file::decode)
                 .with_context(|| format!("read {}", path.display()))?;
             Some(PrivateKey::from_file_text(&text).with_context(|| path.display().to_string())?)
         }

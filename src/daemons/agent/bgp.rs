@@ -49,7 +49,7 @@ impl BgpOptions {
         let hold_seconds = u16::try_from(seconds).ok().filter(|seconds| *seconds >= 3);
         let password = self.bgp_password_file.as_ref().or(file.bgp_password_file.as_ref()).map(|path| {
             let context = || format!("--bgp-password-file {}", path.display());
-            let text = std::fs::read(path).and_then(api::config_file::decode).with_context(context)?;
+            let text = std::fs::read(path).and_then(base::config_file::decode).with_context(context)?;
             BgpPassword::new(text.trim_end_matches(['\n', '\r'])).with_context(|| {
                 format!("{}: the password must have 1 to {} bytes", context(), BgpPassword::MAX_LEN)
             })
@@ -73,7 +73,7 @@ mod tests {
         let network = "10.0.0.0/8".parse().unwrap();
         let stack = Stack { node_ip: [192, 0, 2, 1].into(), service_cidr: network, cluster_cidr: network };
         let resolve =
-            |text: &str| BgpOptions::default().resolve(&api::config_file::read(text).unwrap(), &[stack]);
+            |text: &str| BgpOptions::default().resolve(&base::config_file::read(text).unwrap(), &[stack]);
         assert!(resolve("{}").unwrap().is_none());
         assert_eq!(resolve("{bgpAsn: 1, bgpPeers: [2@192.0.2.9]}").unwrap().unwrap().hold_seconds, 9);
         for (text, expected) in [

@@ -359,7 +359,7 @@ mod tests {
         let flags = <Program as clap::Parser>::parse_from(arguments).options;
         assert_eq!(flags.node_labels, ["a=b", "c=d"]);
         let text = "labels: [a=b, c=d]\nmachine: {taints: ['k:NoExecute'], reserved: [cpu=1]}\n";
-        let file: Options = api::config_file::read(text).unwrap();
+        let file: Options = base::config_file::read(text).unwrap();
         assert_eq!(format!("{file:?}"), format!("{flags:?}"));
     }
 

@@ -66,7 +66,7 @@ pub struct Registries {
 /// Reads `given`, or the default file if it exists.
 pub fn read(given: Option<&Path>) -> Result<Registries> {
     let path = given.unwrap_or(Path::new(DEFAULT_FILE));
-    let text = match std::fs::read(path).and_then(api::config_file::decode) {
+    let text = match std::fs::read(path).and_then(base::config_file::decode) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound && given.is_none() => {
             return Ok(Registries::default());
         }
@@ -76,7 +76,7 @@ pub fn read(given: Option<&Path>) -> Result<Registries> {
 }
 
 fn parse(text: &str) -> Result<Registries> {
-    let mut file: File = api::config_file::read(text)?;
+    let mut file: File = base::config_file::read(text)?;
     for (host, auth) in file.auths {
         file.configs.entry(host).or_default().auth.get_or_insert(auth);
     }

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use anyhow::{Result, anyhow, ensure};
-use api::config_file::{documents, has_manifest_ending};
 use api::json::Value;
+use base::config_file::{documents, has_manifest_ending};
 
 /// Ending of a file that switches off the manifest of the same name, as in k3s.
 const SKIP: &str = ".skip";

@@ -104,7 +104,7 @@ async fn apply_file(
     stamp: Stamp,
     server: &str,
 ) -> Result<String> {
-    let text = tokio::fs::read(&path).await.and_then(api::config_file::decode).context("read the file")?;
+    let text = tokio::fs::read(&path).await.and_then(base::config_file::decode).context("read the file")?;
     let objects = files::parse(&text)?;
     record::claim(client, name, record::Entry::new(&text, stamp.modified, server)).await?;
     let foreign = objects.iter().find_map(api::other_products::foreign_kinds);

@@ -138,9 +138,9 @@ fn without_kind(mut value: Value, kinds: &[(&str, &str)]) -> Result<Value, Strin
 
 fn parse<T: serde::de::DeserializeOwned>(path: &Path) -> Result<T> {
     let text = std::fs::read(path)
-        .and_then(api::config_file::decode)
+        .and_then(base::config_file::decode)
         .with_context(|| format!("read {}", path.display()))?;
-    api::config_file::read(&text).with_context(|| format!("invalid configuration file {}", path.display()))
+    base::config_file::read(&text).with_context(|| format!("invalid configuration file {}", path.display()))
 }
 
 #[cfg(test)]

@@ -179,7 +179,7 @@ mod tests {
         }
         let arguments = std::iter::once(&"trireme").chain(flags);
         let program = <Program as clap::Parser>::try_parse_from(arguments)?;
-        let file: Options = api::config_file::read(file)?;
+        let file: Options = base::config_file::read(file)?;
         program.options.eviction.resolve(&file.eviction)
     }
 

@@ -41,7 +41,7 @@ pub(super) fn configuration(flags: &Options, file: &Options) -> Result<Option<St
     let mut issuer = json!({"url": url, "audiences": [client]});
     if let Some(path) = ca_file {
         let pem = std::fs::read(&path)
-            .and_then(api::config_file::decode)
+            .and_then(base::config_file::decode)
             .with_context(|| format!("--oidc-ca-file {path}"))?;
         issuer["certificateAuthority"] = pem.into();
     }

@@ -48,7 +48,7 @@ mod tests {
     #[test]
     fn set_options_are_listed_without_credentials() {
         let file = "name: a\ntoken: secret\ntlsSan: [x, y]\nanonymousAuth: false\nquotaBackendBytes: 5";
-        let file: Options = api::config_file::read(file).unwrap();
+        let file: Options = base::config_file::read(file).unwrap();
         let flags = Options { name: Some("b".to_owned()), ..Options::default() };
         let set = set_options(&flags, &file).unwrap();
         let expected =

@@ -1,6 +1,6 @@
 //! Keys of the configuration file of k3s that Trireme does not have, with their equivalents.
 
-use api::config_file::is_same_key;
+use base::config_file::is_same_key;
 
 /// Keys, separated by spaces, and the advice for them. A final `*` matches any ending.
 const ADVICE: &[(&str, &str)] = &[

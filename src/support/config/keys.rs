@@ -1,6 +1,6 @@
 //! Keys of the configuration files, derived from the definitions of the flags.
 
-use api::config_file;
+use base::config_file;
 use clap::{Arg, Args, Command};
 use serde::de::DeserializeOwned;
 

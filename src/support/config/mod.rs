@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
-use api::config_file;
+use base::config_file;
 use serde::de::DeserializeOwned;
 
 pub use options_file::parse;

@@ -2,7 +2,7 @@
 //! its flag; a value may be written as on the command line.
 
 use anyhow::{Result, bail};
-use api::config_file::{self, Content, Entry, Node, Unusable, closest, is_same_key};
+use base::config_file::{self, Content, Entry, Node, Unusable, closest, is_same_key};
 use clap::{ArgAction, Args};
 use serde::de::DeserializeOwned;
 

@@ -110,7 +110,7 @@ pub fn resolve(dirs: &[PathBuf], mut names: BTreeSet<String>) -> Result<Vec<Edit
 }
 
 fn read(path: &Path) -> Result<Value, String> {
-    let text = std::fs::read(path).and_then(api::config_file::decode).map_err(|error| error.to_string())?;
+    let text = std::fs::read(path).and_then(base::config_file::decode).map_err(|error| error.to_string())?;
     serde_json::from_str(&text)
         .or_else(|_| api::schema::parse_yaml(&text).map(|parsed| parsed.value.into()))
         .map_err(|error| error.to_string())

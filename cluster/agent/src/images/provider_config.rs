@@ -147,7 +147,7 @@ pub fn read(path: &Path) -> Result<Vec<Provider>, ConfigError> {
         let entries = std::fs::read_dir(path).map_err(io_error(path))?;
         let all =
             entries.map(|e| e.map(|e| e.path())).collect::<Result<Vec<_>, _>>().map_err(io_error(path))?;
-        let fits = |file: &PathBuf| api::config_file::has_manifest_ending(&file.to_string_lossy());
+        let fits = |file: &PathBuf| base::config_file::has_manifest_ending(&file.to_string_lossy());
         files = all.into_iter().filter(fits).collect();
         files.sort();
         if files.is_empty() {
@@ -156,7 +156,7 @@ pub fn read(path: &Path) -> Result<Vec<Provider>, ConfigError> {
     }
     let mut providers: Vec<Provider> = Vec::new();
     for file in files {
-        let text = std::fs::read(&file).and_then(api::config_file::decode).map_err(io_error(&file))?;
+        let text = std::fs::read(&file).and_then(base::config_file::decode).map_err(io_error(&file))?;
         let found = parse(&text).map_err(|reason| ConfigError::Format { path: file, reason })?;
         for provider in found {
             let is_duplicate = providers.iter().any(|known| known.name == provider.name);
@@ -169,7 +169,7 @@ pub fn read(path: &Path) -> Result<Vec<Provider>, ConfigError> {
 }
 
 fn parse(text: &str) -> Result<Vec<Provider>, String> {
-    let file: File = api::config_file::read(text).map_err(|e| e.to_string())?;
+    let file: File = base::config_file::read(text).map_err(|e| e.to_string())?;
     if file.kind != "CredentialProviderConfig" || !file.api_version.starts_with(API_GROUP) {
         return Err(format!("unexpected kind {} of {}", file.kind, file.api_version));
     }

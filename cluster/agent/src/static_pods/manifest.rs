@@ -38,9 +38,9 @@ impl From<Status> for ManifestError {
 pub fn parse(bytes: &[u8], file: &Path, node: &str, now: Timestamp) -> Result<Pod, ManifestError> {
     let registry = Registry::builtin();
     let resource = registry.get("", "v1", "pods").ok_or(ManifestError::NoName)?;
-    let text = api::config_file::decode(bytes.to_vec())
+    let text = base::config_file::decode(bytes.to_vec())
         .map_err(|error| ManifestError::Invalid(error.to_string()))?;
-    let document = match api::config_file::documents(&text)[..] {
+    let document = match base::config_file::documents(&text)[..] {
         [_, (line, _), ..] => {
             return Err(ManifestError::Invalid(format!("line {line}: a file can have only one static pod")));
         }

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, LazyLock};
 
+use base::panics;
 use kube_cel::KubeCelExt;
 use kube_cel::cel::common::ast::{CallExpr, Expr, IdedExpr};
 use kube_cel::cel::objects::Key;
@@ -12,7 +13,7 @@ use super::eval::{Eval, key_of, no_overload};
 use super::operators::library_error;
 use super::values::{TypeValue, Val, as_optional, map_of, opaque, optional, text, type_name, weight};
 use super::{CALL_LIMIT, EvalError, authz, library, parse, quantities};
-use crate::{panics, pattern};
+use crate::pattern;
 
 static FUNCTIONS: LazyLock<Context<'static>> = LazyLock::new(|| Context::default().with_all());
 

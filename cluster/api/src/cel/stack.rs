@@ -1,6 +1,6 @@
 //! Work that needs a large stack.
 
-use crate::panics;
+use base::panics;
 
 /// Runs `work` on a 128 MiB stack: the compiler needs tens of kilobytes per bracket, and the evaluation of long
 /// chains a few per operator. Returns `None` after a panic.

@@ -2,9 +2,10 @@
 
 use std::cmp::Ordering;
 
+use base::deadline;
+
 use super::set::{Element, Node, Set, compare_values};
 use super::typed::{Place, Shape, by_identity};
-use crate::deadline;
 use crate::json::{Map, Value};
 use crate::schema::Schema;
 

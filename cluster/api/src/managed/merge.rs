@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use base::deadline;
+
 use super::set::{Element, Set};
 use super::typed::{Place, Shape, identify};
-use crate::deadline;
 use crate::json::{Map, Value};
 use crate::schema::Schema;
 

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use base::deadline;
+
 use super::typed::{Place, identify};
-use crate::deadline;
 use crate::json::Value;
 use crate::schema::{ListType, Schema, Type};
 use crate::value::{MOST_PROBLEMS, brief, go_type};

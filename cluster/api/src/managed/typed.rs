@@ -1,7 +1,8 @@
 //! Objects with their schema: the field paths that they consist of.
 
+use base::deadline;
+
 use super::set::{Element, Node, Set};
-use crate::deadline;
 use crate::json::{Map, Value};
 use crate::schema::builtin;
 use crate::schema::{Default as FieldDefault, Field, ListType, Schema, Type};

@@ -2,8 +2,9 @@
 
 use std::collections::{HashMap, HashSet};
 
+use base::deadline;
+
 use super::PatchError;
-use crate::deadline;
 use crate::json::{Map, Value};
 use crate::value::brief;
 

@@ -6,10 +6,10 @@ mod strategic;
 
 use std::borrow::Cow;
 
+use base::deadline;
 use json_patch::{AddOperation, PatchOperation, ReplaceOperation, TestOperation};
 
 use self::document::Node;
-use crate::deadline;
 use crate::json::Value;
 use crate::schema::Schema;
 use crate::value::{brief, ensure};

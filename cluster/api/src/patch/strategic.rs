@@ -6,9 +6,10 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::LazyLock;
 
+use base::deadline;
+
 use super::PatchError;
 use super::lists::{self, DIRECTIVE, Items};
-use crate::deadline;
 use crate::json::{Map, Value};
 use crate::schema::{PatchStrategy, Schema};
 

@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use base::panics;
 use kube_cel::cel::objects::{Key, Map as CelMap, OptionalValue};
 
 use super::formats::{self, Format};
@@ -19,7 +20,6 @@ use crate::cel::{
 };
 use crate::field::{FieldError, FieldErrorKind};
 use crate::json::Value;
-use crate::panics;
 
 /// Cost budget of all rules of an object (Kubernetes' `RuntimeCELCostBudget`).
 pub(super) const BUDGET: u64 = 10_000_000;

@@ -6,10 +6,11 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use base::deadline;
+
 use super::rule_evaluation::BUDGET;
 use super::scalar::type_word;
 use super::tree::{Bound, ListType, Schema, Type, ValueValidations};
-use crate::deadline;
 use crate::field::{self, FieldError, FieldErrorKind};
 use crate::json::{Map, Value, json};
 use crate::value::brief;

@@ -135,7 +135,7 @@ impl Audit {
         let path = &config.policy_file;
         let invalid = |why: String| AuditError::Policy { path: path.clone(), why };
         let text =
-            std::fs::read(path).and_then(api::config_file::decode).map_err(|e| invalid(e.to_string()))?;
+            std::fs::read(path).and_then(base::config_file::decode).map_err(|e| invalid(e.to_string()))?;
         let policy = Policy::parse(&text).map_err(|e| invalid(e.to_string()))?;
         let unknown = policy.unknown_fields();
         if !unknown.is_empty() {

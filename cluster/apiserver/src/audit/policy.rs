@@ -138,7 +138,7 @@ pub(super) enum PolicyError {
 impl Policy {
     pub(super) fn parse(yaml: &str) -> Result<Self, PolicyError> {
         let policy: Policy =
-            api::config_file::read(yaml).map_err(|e| PolicyError::Unreadable(e.to_string()))?;
+            base::config_file::read(yaml).map_err(|e| PolicyError::Unreadable(e.to_string()))?;
         if policy.api_version != "audit.k8s.io/v1" || policy.kind != "Policy" {
             return Err(PolicyError::WrongKind(policy.api_version, policy.kind));
         }

@@ -150,7 +150,7 @@ impl AuthorizerType {
 
 /// Parses and validates a file. `required`: authorizer types that must be present, because they were at start.
 pub(super) fn read(text: &str, required: &BTreeSet<&str>) -> Result<Vec<AuthorizerConfig>, String> {
-    let config: Configuration = api::config_file::read(text).map_err(|e| e.to_string())?;
+    let config: Configuration = base::config_file::read(text).map_err(|e| e.to_string())?;
     let versions = ["v1", "v1beta1", "v1alpha1"].map(|v| format!("apiserver.config.k8s.io/{v}"));
     if config.kind != "AuthorizationConfiguration" || !versions.contains(&config.api_version) {
         let (kind, version) = (config.kind, config.api_version);

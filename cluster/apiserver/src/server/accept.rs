@@ -83,7 +83,7 @@ pub(super) async fn accept_loop(
                 let acceptor =
                     TlsAcceptor::from(cfg.pki.with_external_certificate(&tls, local, reserved.clone()));
                 let serving = serve_connection(server.clone(), acceptor, trust, stream, address);
-                tasks.spawn(api::panics::catch_future(serving));
+                tasks.spawn(base::panics::catch_future(serving));
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
@@ -102,7 +102,7 @@ where
     F: Future<Output: Send> + Send + 'static,
 {
     fn execute(&self, stream: F) {
-        tokio::spawn(api::panics::catch_future(stream));
+        tokio::spawn(base::panics::catch_future(stream));
     }
 }
 

@@ -17,7 +17,7 @@ use crate::{
     objects::name,
     slow_resources::SlowResources,
 };
-use api::panics;
+use base::panics;
 use client::{EventType, Queue, Recorder};
 use graph::{Graph, Item};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;

@@ -135,7 +135,7 @@ impl Controller {
         (snapshot.failures, snapshot.cluster) = (self.failures.clone(), self.cluster.clone());
         snapshot.owners = self.owners.clone().unwrap_or_default();
         let started = Instant::now();
-        let work = move || (api::panics::catch(|| with_tables(plan::plan(&snapshot, &lookup))).ok(), lookup);
+        let work = move || (base::panics::catch(|| with_tables(plan::plan(&snapshot, &lookup))).ok(), lookup);
         let Ok((planned, lookup)) = spawn_blocking(work).await else { return (None, Duration::ZERO) };
         match &planned {
             Some((plan, _)) => self.owners = Some(plan.owners.clone()),

@@ -107,7 +107,7 @@ impl Access {
     /// The text is invalid, or a file that it names cannot be read.
     pub fn parse(path: &Path, text: &str) -> Result<Self, KubeconfigError> {
         let wrong = |why: String| KubeconfigError::Content { path: path.to_owned(), why };
-        let file: Kubeconfig = api::config_file::read(text).map_err(|e| wrong(e.to_string()))?;
+        let file: Kubeconfig = base::config_file::read(text).map_err(|e| wrong(e.to_string()))?;
         let missing = |what: &str, name: &str| wrong(format!("{what} {name:?} does not exist"));
         let context = file.contexts.iter().find(|c| c.name == file.current_context);
         let context = &context.ok_or_else(|| missing("context", &file.current_context))?.context;
@@ -153,7 +153,7 @@ pub struct Credentials {
 /// The file, or one that it names, cannot be read or is invalid, or a user has credentials of another sort.
 pub fn read_users(path: &Path) -> Result<BTreeMap<String, Credentials>, KubeconfigError> {
     let wrong = |why: String| KubeconfigError::Content { path: path.to_owned(), why };
-    let file: Kubeconfig = api::config_file::read(&read(path)?).map_err(|e| wrong(e.to_string()))?;
+    let file: Kubeconfig = base::config_file::read(&read(path)?).map_err(|e| wrong(e.to_string()))?;
     let mut users = BTreeMap::new();
     for NamedUser { name, user } in &file.users {
         if let Some(field) = unsupported(&Cluster::default(), user).first() {
@@ -217,7 +217,7 @@ fn unsupported(cluster: &Cluster, user: &AuthInfo) -> Vec<&'static str> {
 
 fn read(path: &Path) -> Result<String, KubeconfigError> {
     std::fs::read(path)
-        .and_then(api::config_file::decode)
+        .and_then(base::config_file::decode)
         .map_err(|source| KubeconfigError::File { path: path.to_owned(), source })
 }
 

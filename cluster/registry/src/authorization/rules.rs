@@ -1,6 +1,6 @@
 //! RBAC rules: matching requests, and comparing the permissions of two sets of rules.
 
-use api::deadline;
+use base::deadline;
 use serde::{Deserialize, Serialize};
 
 use super::attributes::{Attributes, Target};

@@ -148,8 +148,8 @@ pub(crate) fn parse(
     metrics: &Metrics,
 ) -> Result<Rules, ConfigError> {
     let form = |reason: String| ConfigError::Syntax { path: path.to_owned(), reason };
-    let text = api::config_file::decode(bytes.to_vec()).map_err(|e| form(e.to_string()))?;
-    let document: Document = api::config_file::read(&text).map_err(|e| form(e.to_string()))?;
+    let text = base::config_file::decode(bytes.to_vec()).map_err(|e| form(e.to_string()))?;
+    let document: Document = base::config_file::read(&text).map_err(|e| form(e.to_string()))?;
     if document.api_version != "apiserver.config.k8s.io/v1" || document.kind != "EncryptionConfiguration" {
         return Err(form(format!(
             "apiVersion apiserver.config.k8s.io/v1 and kind EncryptionConfiguration are needed, not {:?} and {:?}",

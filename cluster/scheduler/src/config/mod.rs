@@ -43,7 +43,7 @@ pub enum ConfigError {
     #[error("cannot read the file: {0}")]
     Read(#[from] std::io::Error),
     #[error(transparent)]
-    Syntax(#[from] api::config_file::Unusable),
+    Syntax(#[from] base::config_file::Unusable),
     #[error("{0}")]
     Invalid(String),
 }
@@ -63,13 +63,13 @@ impl Default for Config {
 impl Config {
     /// Reads a file. A running scheduler reads it again when it changes.
     pub fn read(path: &Path) -> Result<Config, ConfigError> {
-        let text = std::fs::read(path).and_then(api::config_file::decode)?;
+        let text = std::fs::read(path).and_then(base::config_file::decode)?;
         Ok(Config { source: Some((path.to_owned(), text.clone())), ..Config::parse(&text)? })
     }
 
     /// Parses YAML or JSON.
     pub fn parse(text: &str) -> Result<Config, ConfigError> {
-        Config::from_file(api::config_file::read(text)?).map_err(ConfigError::Invalid)
+        Config::from_file(base::config_file::read(text)?).map_err(ConfigError::Invalid)
     }
 
     pub fn has_extenders(&self) -> bool {

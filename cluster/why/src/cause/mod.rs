@@ -75,7 +75,7 @@ pub fn explain(
         }
     };
     let caught = move || {
-        api::panics::catch(examine).unwrap_or_else(|_| Err(Status::internal("the examination panicked")))
+        base::panics::catch(examine).unwrap_or_else(|_| Err(Status::internal("the examination panicked")))
     };
     Box::pin(async {
         tokio::task::spawn_blocking(caught).await.map_err(|error| Status::internal(error.to_string()))?

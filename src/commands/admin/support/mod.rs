@@ -150,7 +150,8 @@ async fn output(command: &[String]) -> Result<String> {
 
 /// Returns the values of a configuration file. Its comments may contain old credentials.
 fn configuration(path: &Path) -> Result<String> {
-    let mut values: Value = api::config_file::read(&std::fs::read(path).and_then(api::config_file::decode)?)?;
+    let mut values: Value =
+        base::config_file::read(&std::fs::read(path).and_then(base::config_file::decode)?)?;
     redact::configuration(&mut values);
     Ok(format!("{values:#}\n"))
 }

@@ -20,7 +20,7 @@ impl Configuration {
         text: &str,
         disallowed_issuers: &[String],
     ) -> Result<(Self, Vec<CompiledClaims>), ConfigError> {
-        let config: Self = api::config_file::read(text).map_err(|e| ConfigError::Syntax(e.to_string()))?;
+        let config: Self = base::config_file::read(text).map_err(|e| ConfigError::Syntax(e.to_string()))?;
         let versions = ["v1", "v1beta1", "v1alpha1"].map(|v| format!("apiserver.config.k8s.io/{v}"));
         if config.kind != "AuthenticationConfiguration" || !versions.contains(&config.api_version) {
             return Err(ConfigError::Kind { kind: config.kind, version: config.api_version });

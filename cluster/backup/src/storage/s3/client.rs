@@ -32,7 +32,7 @@ pub(super) fn connect(bucket: &str, settings: Settings) -> Result<AmazonS3, Stor
         |setting: &str, problem: String| StorageError::Setting { setting: setting.to_owned(), problem };
     let read = |path: &std::path::PathBuf| {
         std::fs::read(path)
-            .and_then(api::config_file::decode)
+            .and_then(base::config_file::decode)
             .map(String::into_bytes)
             .map_err(|error| format!("{}: {error}", path.display()))
     };

@@ -92,7 +92,7 @@ fn merged(first: Vec<Value>, second: Vec<Value>) -> Vec<Value> {
 /// Returns whether `wide` tolerates all taints that `narrow` tolerates.
 fn is_superset(wide: &Value, narrow: &Value) -> bool {
     // The number of comparisons grows with the square of the list length, so the request's deadline is checked here.
-    api::deadline::check();
+    base::deadline::check();
     fn text<'v>(toleration: &'v Value, field: &str) -> &'v str {
         toleration[field].as_str().unwrap_or_default()
     }

@@ -1,0 +1,19 @@
+//! Small parts that many crates need and that are independent of Kubernetes.
+//!
+//! Every crate may import this one, so a change here compiles all of them again. It uses no async runtime.
+//!
+//! - [`atomic_file`]: replaces a file in one step, with a stated durability
+//! - [`Backoff`]: growing delays between attempts
+//! - [`Secret`]: tokens, passwords and private keys, which cannot be printed
+//! - [`config_file`]: reads the files that people write
+//! - [`panics`]: panics that end only one unit of work; [`deadline`]: time limit of CPU work
+
+pub mod atomic_file;
+mod backoff;
+pub mod config_file;
+pub mod deadline;
+pub mod panics;
+mod secret;
+
+pub use backoff::Backoff;
+pub use secret::Secret;

@@ -1,27 +1,19 @@
 //! Files and directories that other users of the machine cannot access.
 
-use std::fs::OpenOptions;
-use std::io::{ErrorKind, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::io::ErrorKind;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use base::atomic_file::{self, Durability, FileMode};
 
 /// Mode bit of directories that all users share, such as `/tmp`.
 const STICKY: u32 = 0o1000;
 
-/// Writes a file with mode 0600 atomically: to a temporary file, which then replaces the old one.
+/// Writes a file with mode 0600 atomically and durably.
 pub fn write(path: &Path, bytes: &[u8]) -> Result<()> {
-    let temporary = path.with_extension("new");
-    let replace = || -> std::io::Result<()> {
-        let mut file =
-            OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        std::fs::rename(&temporary, path)?;
-        std::fs::File::open(path.with_file_name("."))?.sync_all()
-    };
-    replace().with_context(|| format!("write {}", path.display()))
+    atomic_file::write(path, bytes, FileMode::Private, Durability::Durable)
+        .with_context(|| format!("write {}", path.display()))
 }
 
 /// Creates `dir` if it does not exist, and removes other users' permissions on it. Shared directories such as `/tmp`

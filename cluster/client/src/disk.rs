@@ -9,12 +9,12 @@ use crate::{
     object::{AnyObject, Cacheable, typed_ref},
     store::{Initial, Store},
 };
+use base::atomic_file::{Durability, FileMode, StagedFile};
 use futures::FutureExt;
 use serde::Deserialize;
 use std::{
     fs, io,
     io::Write,
-    os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
     sync::{Arc, Weak},
     time::{Duration, Instant},
@@ -143,13 +143,12 @@ fn write(path: &Path, encode: impl FnOnce(&mut dyn Write) -> serde_json::Result<
     if let Some(dir) = path.parent() {
         fs::create_dir_all(dir)?;
     }
-    let staged = path.with_extension("new");
-    let mut options = fs::OpenOptions::new();
-    let file = options.write(true).create(true).truncate(true).mode(0o600).open(&staged)?;
-    let mut out = io::BufWriter::new(file);
+    // The name contains that of an object, and may be too long for a second extension.
+    let staged = StagedFile::with_temporary_path(path, &path.with_extension("new"), FileMode::Private)?;
+    let mut out = io::BufWriter::new(staged.file());
     encode(&mut out)?;
-    out.into_inner().map_err(io::IntoInnerError::into_error)?.sync_all()?;
-    fs::rename(&staged, path)
+    out.into_inner().map_err(io::IntoInnerError::into_error)?;
+    staged.commit(Durability::OldOrNew)
 }
 
 #[cfg(test)]

@@ -2,27 +2,15 @@
 
 use std::path::Path;
 
+use base::atomic_file::{self, Durability, FileMode};
+
 use super::error::PkiError;
 
-/// Writes a file that only its owner can read, atomically by renaming.
+/// Writes a file that only its owner can read, atomically and durably.
 pub fn write_private(path: &Path, text: &str) -> Result<(), PkiError> {
-    use std::io::Write;
-    use std::os::unix::fs::OpenOptionsExt;
     let write = || {
-        if let Some(dir) = path.parent() {
-            std::fs::create_dir_all(dir)?;
-        }
-        let temporary = path.with_extension("new");
-        let mut file = std::fs::OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&temporary)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        std::fs::rename(&temporary, path)?;
-        std::fs::File::open(path.with_file_name("."))?.sync_all()
+        atomic_file::create_parents(path)?;
+        atomic_file::write(path, text, FileMode::Private, Durability::Durable)
     };
     write().map_err(|source| PkiError::File { path: path.to_owned(), source })
 }

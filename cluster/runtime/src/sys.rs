@@ -292,33 +292,6 @@ pub fn write_control(path: &Path, value: &str) -> io::Result<()> {
     std::fs::OpenOptions::new().write(true).open(path)?.write_all(value.as_bytes())
 }
 
-/// Replaces a file atomically: readers see either the old or the new content; with `sync`, also after a crash
-/// of the machine.
-pub fn replace_file(path: &Path, content: &[u8], sync: bool) -> io::Result<()> {
-    use std::io::Write;
-    let temporary = path.with_extension("tmp");
-    let mut file = std::fs::File::create(&temporary)?;
-    file.write_all(content)?;
-    if !sync {
-        return exchange_and_remove(&temporary, path);
-    }
-    file.sync_data()?;
-    std::fs::rename(&temporary, path)?;
-    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    std::fs::File::open(dir)?.sync_all()
-}
-
-/// Exchanges a file with another one, which is then removed. Renaming one over the other would make some file
-/// systems write the content to disk first, which takes a millisecond.
-fn exchange_and_remove(new: &Path, old: &Path) -> io::Result<()> {
-    use rustix::fs::{CWD, RenameFlags, renameat_with};
-    match renameat_with(CWD, new, CWD, old, RenameFlags::EXCHANGE) {
-        Ok(()) => std::fs::remove_file(new),
-        // The old file does not exist, or the file system does not support the exchange.
-        Err(_) => std::fs::rename(new, old),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -4,6 +4,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
+use base::atomic_file::{Durability, FileMode, StagedFile};
 use futures::AsyncReadExt;
 use store::offline::{self, SnapshotSummary};
 
@@ -130,27 +131,23 @@ async fn save(file: &Path, target: &Target) -> Result<()> {
     if file.exists() {
         bail!("{} already exists: specify another file", file.display());
     }
-    let mut partial = file.as_os_str().to_owned();
-    partial.push(".partial");
-    let partial = PathBuf::from(partial);
-    let downloaded = download(&partial, target).await;
-    let Ok(summary) = downloaded else {
-        // The first error is reported; an error while deleting the incomplete file does not matter.
-        drop(std::fs::remove_file(&partial));
-        return downloaded.map(drop);
-    };
-    std::fs::rename(&partial, file).with_context(|| format!("write {}", file.display()))?;
+    let partial = file.with_added_extension("partial");
+    let staged = StagedFile::with_temporary_path(file, &partial, FileMode::Private)
+        .with_context(|| format!("create {}", partial.display()))?;
+    let summary = download(&staged, target).await?;
+    staged.commit(Durability::Durable).with_context(|| format!("write {}", file.display()))?;
     println!("Saved to {}.", file.display());
     print_summary(&summary);
     Ok(())
 }
 
 /// Downloads the snapshot to a file and verifies it.
-async fn download(path: &Path, target: &Target) -> Result<SnapshotSummary> {
+async fn download(staged: &StagedFile, target: &Target) -> Result<SnapshotSummary> {
     let client = target.client()?;
     let mut stream =
         client.request_stream(request("GET", "/trireme/v1/snapshot", None)?).await.map_err(api_error)?;
-    let mut file = create_private(path)?;
+    let path = staged.temporary_path();
+    let mut file = staged.file();
     let mut buffer = vec![0; 256 << 10];
     loop {
         let read = stream.read(&mut buffer).await.context("snapshot download interrupted: try again")?;
@@ -159,16 +156,8 @@ async fn download(path: &Path, target: &Target) -> Result<SnapshotSummary> {
         }
         file.write_all(&buffer[..read]).with_context(|| format!("write {}", path.display()))?;
     }
-    file.sync_all().with_context(|| format!("write {}", path.display()))?;
     // Incomplete or corrupted downloads are not accepted as snapshots.
     offline::verify(path).context("snapshot download incomplete: try again")
-}
-
-fn create_private(path: &Path) -> Result<std::fs::File> {
-    use std::os::unix::fs::OpenOptionsExt;
-    let mut options = std::fs::OpenOptions::new();
-    options.write(true).create(true).truncate(true).mode(0o600);
-    options.open(path).with_context(|| format!("create {}", path.display()))
 }
 
 fn print_summary(summary: &SnapshotSummary) {

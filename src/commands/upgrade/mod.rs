@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use base::atomic_file::{Durability, FileMode, StagedFile};
 
 use crate::host::privilege;
 use crate::host::systemd::{self, Unit};
@@ -158,17 +159,10 @@ fn previous(program: &Path) -> PathBuf {
 
 /// Copies a program. `to` is replaced in one step, after the copy is on the disk.
 fn install(from: &Path, to: &Path) -> Result<()> {
-    let temporary = to.with_added_extension("new");
     let copy = || {
-        let mut file = File::options().write(true).create(true).truncate(true).open(&temporary)?;
-        std::io::copy(&mut File::open(from)?, &mut file)?;
-        file.set_permissions(std::fs::Permissions::from_mode(0o755))?;
-        file.sync_all()?;
-        drop(file);
-        std::fs::rename(&temporary, to)
+        let staged = StagedFile::create(to, FileMode::Executable)?;
+        std::io::copy(&mut File::open(from)?, &mut staged.file())?;
+        staged.commit(Durability::Durable)
     };
-    // Frees the space of an incomplete copy; the error of the copy is the one to report.
-    copy()
-        .inspect_err(|_| drop(std::fs::remove_file(&temporary)))
-        .with_context(|| format!("write {}", to.display()))
+    copy().with_context(|| format!("write {}", to.display()))
 }

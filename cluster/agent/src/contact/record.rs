@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::atomic_file::{self, Durability, FileMode};
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -113,11 +114,11 @@ impl ContactRecord {
     /// Keeps the file in `data_dir` up to date, on a thread that may wait for the disk. Never returns.
     pub async fn keep_on_disk(self: Arc<Self>, data_dir: PathBuf) {
         let save = |text: String| {
-            let (path, staged) = (data_dir.join(FILE), data_dir.join(FILE).with_extension("new"));
+            let path = data_dir.join(FILE);
             async move {
                 let file = path.clone();
                 let write =
-                    move || std::fs::write(&staged, text).and_then(|()| std::fs::rename(&staged, file));
+                    move || atomic_file::write(&file, text, FileMode::Ordinary, Durability::BestEffort);
                 // On a full disk the previous record remains.
                 if let Err(error) = crate::blocking::run(write).await {
                     tracing::warn!(path = %path.display(), %error, "contact record not written");

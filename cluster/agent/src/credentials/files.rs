@@ -4,6 +4,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use base::atomic_file::{self, Durability, FileMode};
 use jiff::Timestamp;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
@@ -138,20 +139,11 @@ pub fn load(dir: &Path) -> Result<Option<Credentials>, FilesError> {
     Ok(Some(Credentials { ca_pem, client, serving }))
 }
 
-/// Replaces the file atomically, by a rename.
+/// Replaces the file atomically and durably.
 fn write(path: &Path, text: &str) -> Result<(), FilesError> {
-    use std::io::Write;
-    use std::os::unix::fs::OpenOptionsExt;
-    let replace = || -> io::Result<()> {
-        if let Some(dir) = path.parent() {
-            std::fs::create_dir_all(dir)?;
-        }
-        let staged = path.with_extension("new");
-        let mut options = std::fs::OpenOptions::new();
-        let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&staged)?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        std::fs::rename(&staged, path)
+    let replace = || {
+        atomic_file::create_parents(path)?;
+        atomic_file::write(path, text, FileMode::Private, Durability::Durable)
     };
     replace().map_err(|source| FilesError::File { path: path.to_owned(), source })
 }

@@ -2,8 +2,7 @@
 //! given to two pods, and every prepared claim is unprepared.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -152,12 +151,12 @@ impl Checkpoint {
         let mut state = State::clone(&self.state());
         change(&mut state);
         if state != *self.state() {
-            let temporary = self.path.with_extension("new");
-            let mut file = File::create(&temporary)?;
-            file.write_all(&serde_json::to_vec(&state)?)?;
-            file.sync_all()?;
-            std::fs::rename(temporary, &self.path)?;
-            self.path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())?;
+            atomic_file::write(
+                &self.path,
+                serde_json::to_vec(&state)?,
+                FileMode::Ordinary,
+                Durability::Durable,
+            )?;
             *self.state.lock() = Arc::new(state);
         }
         Ok(())

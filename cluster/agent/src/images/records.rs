@@ -2,11 +2,10 @@
 //! themselves. By default, images that this agent did not pull are exempt.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::OpenOptions;
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io;
 use std::path::{Path, PathBuf};
 
+use base::atomic_file::{self, Durability, FileMode};
 use parking_lot::Mutex;
 use runtime::ImageInfo;
 use serde::{Deserialize, Serialize};
@@ -186,11 +185,12 @@ impl ImageRecords {
         if !change(&mut records) {
             return Ok(());
         }
-        let temporary = self.path.with_extension("tmp");
-        let mut options = OpenOptions::new();
-        let mut file = options.write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-        file.write_all(&serde_json::to_vec(&*records)?)?;
-        std::fs::rename(&temporary, &self.path)
+        atomic_file::write(
+            &self.path,
+            serde_json::to_vec(&*records)?,
+            FileMode::Private,
+            Durability::BestEffort,
+        )
     }
 }
 

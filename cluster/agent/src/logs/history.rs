@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use base::atomic_file::{self, Durability, FileMode};
 use jiff::Timestamp;
 use kube::ResourceExt;
 use observe::logs::NodeLogs;
@@ -140,11 +141,8 @@ impl LogHistory {
             let copied = archive::copy(archive, self.snapshot(), since, now).await;
             since = *copied.as_ref().unwrap_or(&since);
             archived_until.set(since.as_second());
-            let temporary = path.with_extension("new");
-            let record = |_| {
-                std::fs::write(&temporary, since.to_string())
-                    .and_then(|()| std::fs::rename(&temporary, &path))
-            };
+            let record =
+                |_| atomic_file::write(&path, since.to_string(), FileMode::Ordinary, Durability::BestEffort);
             let error = copied.and_then(record).err().map(|error| error.to_string());
             if error.is_some() && error != last_error {
                 tracing::warn!(error, "cannot write to the log archive, retrying");

@@ -2,8 +2,9 @@
 
 use std::fs;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
+use base::atomic_file::{self, Durability, FileMode};
 use network::CniConfig;
 use serde_json::json;
 
@@ -46,22 +47,19 @@ fn link_program(link: &Path) -> io::Result<()> {
     if !program.exists() || fs::read_link(link).is_ok_and(|target| target == program) {
         return Ok(());
     }
-    replace(link, |staged| std::os::unix::fs::symlink(&program, staged))
+    let staged = link.with_extension("new");
+    link.parent().map_or(Ok(()), fs::create_dir_all)?;
+    fs::remove_file(&staged).or_else(ignore_missing)?;
+    std::os::unix::fs::symlink(&program, &staged)?;
+    fs::rename(staged, link)
 }
 
 fn write(path: &Path, text: &str) -> io::Result<()> {
     if fs::read_to_string(path).is_ok_and(|found| found == text) {
         Ok(())
     } else {
-        replace(path, |staged| fs::write(staged, text))
+        path.parent().map_or(Ok(()), fs::create_dir_all)?;
+        // Runtimes ignore the ending of the temporary file. The next agent repairs a damaged one.
+        atomic_file::write(path, text, FileMode::Ordinary, Durability::BestEffort)
     }
-}
-
-/// Replaces a file in one step. Runtimes ignore the ending of the staged one.
-fn replace(path: &Path, create: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
-    let staged: PathBuf = path.with_extension("new");
-    path.parent().map_or(Ok(()), fs::create_dir_all)?;
-    fs::remove_file(&staged).or_else(ignore_missing)?;
-    create(&staged)?;
-    fs::rename(staged, path)
 }

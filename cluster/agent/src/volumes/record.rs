@@ -2,8 +2,9 @@
 //! pod may run. Stored in the pod's directory.
 
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 
+use base::atomic_file::{self, Durability, FileMode};
 use serde::{Deserialize, Serialize};
 
 use super::path::{Evidence, VolumePaths};
@@ -40,16 +41,12 @@ impl Layout {
             return Ok(());
         }
         fs::create_dir_all(&dir)?;
-        let staged = dir.join("volumes.new");
-        let mut file = fs::File::create(&staged)?;
-        file.write_all(&serde_json::to_vec(record)?)?;
         // Only these facts are needed after a power failure.
         let has_disk =
             record.paths.values().any(|volume| matches!(volume.evidence, Some(Evidence::OnDisk(_))));
-        if has_disk || record.owns_volume {
-            file.sync_all()?;
-        }
-        fs::rename(staged, dir.join(FILE))
+        let durability =
+            if has_disk || record.owns_volume { Durability::Durable } else { Durability::BestEffort };
+        atomic_file::write(&dir.join(FILE), serde_json::to_vec(record)?, FileMode::Ordinary, durability)
     }
 
     /// Reads the locations of a pod's volumes; `None` if it is missing or has an unsupported version. Blocking.

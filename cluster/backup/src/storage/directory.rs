@@ -3,6 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use base::atomic_file::{Durability, FileMode, StagedFile};
 use futures::StreamExt;
 use tokio::io::AsyncWriteExt;
 use tokio_util::io::ReaderStream;
@@ -86,20 +87,22 @@ impl Directory {
         expected_bytes: u64,
         state_bytes: u64,
     ) -> Result<NewFile, StorageError> {
-        use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+        use std::os::unix::fs::DirBuilderExt;
         let mut builder = std::fs::DirBuilder::new();
         let created = builder.recursive(true).mode(0o700).create(&self.path);
         created.map_err(StorageError::file("create", &self.path))?;
         self.delete_unfinished(name)?;
         check_space(&self.path, expected_bytes, state_bytes)?;
         let temporary = self.path.join(temporary_name(name));
-        let mut options = std::fs::OpenOptions::new();
-        options.write(true).create(true).truncate(true).mode(0o600);
-        let file = options.open(&temporary).map_err(StorageError::file("create", &temporary))?;
+        let path = self.path.join(name);
+        let failed = || StorageError::file("create", &temporary);
+        let staged =
+            StagedFile::with_temporary_path(&path, &temporary, FileMode::Private).map_err(failed())?;
+        let file = staged.file().try_clone().map_err(failed())?;
         Ok(NewFile {
             directory: self.clone(),
-            path: self.path.join(name),
-            temporary,
+            path,
+            staged,
             state_bytes,
             unchecked_bytes: 0,
             file: tokio::fs::File::from_std(file),
@@ -144,7 +147,7 @@ fn check_space(dir: &Path, bytes: u64, state_bytes: u64) -> Result<(), StorageEr
 pub struct NewFile {
     directory: Directory,
     path: PathBuf,
-    temporary: PathBuf,
+    staged: StagedFile,
     state_bytes: u64,
     /// Bytes written since the last check of the free space.
     unchecked_bytes: u64,
@@ -159,32 +162,23 @@ impl NewFile {
             self.directory.run(move |directory| check_space(&directory.path, 0, state_bytes)).await?;
             self.unchecked_bytes = 0;
         }
-        self.file.write_all(bytes).await.map_err(StorageError::file("write", &self.temporary))
+        self.file.write_all(bytes).await.map_err(StorageError::file("write", self.staged.temporary_path()))
     }
 
     /// Writes everything to the disk, and returns the content as read back.
     pub(super) async fn read_back(&mut self) -> Result<Content, StorageError> {
-        self.file.flush().await.map_err(StorageError::file("write", &self.temporary))?;
-        self.file.sync_all().await.map_err(StorageError::file("write", &self.temporary))?;
-        read(&self.temporary).await
+        self.file.flush().await.map_err(StorageError::file("write", self.staged.temporary_path()))?;
+        self.file.sync_all().await.map_err(StorageError::file("write", self.staged.temporary_path()))?;
+        read(self.staged.temporary_path()).await
     }
 
     /// Gives the file its name.
-    pub(super) async fn publish(&self) -> Result<(), StorageError> {
-        let (temporary, path) = (self.temporary.clone(), self.path.clone());
-        let rename = move |directory: &Directory| {
-            std::fs::rename(&temporary, &path).map_err(StorageError::file("create", &path))?;
-            let synced = std::fs::File::open(&directory.path).and_then(|dir| dir.sync_all());
-            synced.map_err(StorageError::file("write", &directory.path))
+    pub(super) async fn publish(self) -> Result<(), StorageError> {
+        let NewFile { directory, path, staged, .. } = self;
+        let commit = move |_: &Directory| {
+            staged.commit(Durability::Durable).map_err(StorageError::file("create", &path))
         };
-        self.directory.run(rename).await
-    }
-}
-
-impl Drop for NewFile {
-    fn drop(&mut self) {
-        // Does not exist after `publish`.
-        drop(std::fs::remove_file(&self.temporary));
+        directory.run(commit).await
     }
 }
 
@@ -227,7 +221,6 @@ mod tests {
         let read = file.read_back().await.unwrap().next().await.unwrap().unwrap();
         assert_eq!(read, "content");
         file.publish().await.unwrap();
-        drop(file);
         let mut left = names();
         left.sort();
         assert_eq!(left, [other, name(2)]);

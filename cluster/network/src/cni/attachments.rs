@@ -2,11 +2,12 @@
 //! disconnect a pod after its processes have ended, and may run in containers that see only the directory of the pins.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use base::atomic_file::{self, Durability, FileMode};
 use rustix::mount::mount_bind;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -93,14 +94,16 @@ impl Attachments {
 
     /// Writes a record. It is synced, because the reservations of plugins survive a crash of the machine, too.
     pub async fn put(&self, attachment: &Attachment) -> Result<(), CniError> {
-        let (dir, path, attachment) = (self.0.clone(), self.path(&attachment.uid), attachment.clone());
+        let path = self.path(&attachment.uid);
+        let attachment = attachment.clone();
         let write = move || {
-            fs::create_dir_all(dir)?;
-            let staged = path.with_extension("new");
-            let mut file = File::create(&staged)?;
-            file.write_all(&serde_json::to_vec(&attachment)?)?;
-            file.sync_all()?;
-            fs::rename(staged, path)
+            atomic_file::create_parents(&path)?;
+            atomic_file::write(
+                &path,
+                serde_json::to_vec(&attachment)?,
+                FileMode::Ordinary,
+                Durability::Durable,
+            )
         };
         tokio::task::spawn_blocking(write)
             .await

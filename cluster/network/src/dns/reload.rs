@@ -1,9 +1,10 @@
 //! Follows the Corefile in the ConfigMaps `coredns` and `coredns-custom`. The last valid one is kept on disk, and stays in force
 //! while they are invalid or no server answers.
 
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 
+use base::atomic_file::{self, Durability, FileMode};
 use client::Cache;
 use corefile::{CONFIG_MAPS, Corefile, NAMESPACE};
 use futures::StreamExt;
@@ -106,9 +107,5 @@ fn read(path: &Path) -> io::Result<Data> {
 }
 
 fn write(path: &Path, data: &Data) -> io::Result<()> {
-    let staged = path.with_extension("new");
-    let mut file = std::fs::File::create(&staged)?;
-    file.write_all(&serde_json::to_vec(data)?)?;
-    file.sync_all()?;
-    std::fs::rename(staged, path)
+    atomic_file::write(path, serde_json::to_vec(data)?, FileMode::Ordinary, Durability::Durable)
 }

@@ -2,11 +2,11 @@
 //! which no other node may change.
 
 use std::fmt;
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs;
+use std::io;
 use std::path::Path;
 
+use base::atomic_file::{self, Durability, FileMode};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use k8s_openapi::api::core::v1::Node;
@@ -60,12 +60,10 @@ fn decode(text: &str) -> Option<[u8; 32]> {
 }
 
 fn create(path: &Path) -> io::Result<[u8; 32]> {
-    let (key, temporary) = (rand::random::<[u8; 32]>(), path.with_extension("new"));
-    path.parent().map_or(Ok(()), fs::create_dir_all)?;
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&temporary)?;
-    writeln!(file, "{}", STANDARD.encode(key))?;
-    file.sync_all()?;
-    fs::rename(temporary, path).map(|()| key)
+    let key = rand::random::<[u8; 32]>();
+    atomic_file::create_parents(path)?;
+    atomic_file::write(path, STANDARD.encode(key) + "\n", FileMode::Private, Durability::Durable)?;
+    Ok(key)
 }
 
 #[cfg(test)]

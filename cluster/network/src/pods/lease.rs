@@ -10,6 +10,7 @@ use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use base::atomic_file::{self, Durability, FileMode};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
@@ -180,11 +181,10 @@ impl Leases {
 
     fn write(&self, lease: &Lease) -> Result<(), NetworkError> {
         let path = self.path(&lease.uid)?;
-        let temporary = path.with_extension("new");
         let bytes =
             serde_json::to_vec(lease).map_err(|source| NetworkError::Lease { path: path.clone(), source })?;
-        fs::write(&temporary, bytes).map_err(|e| file_error(&temporary, e))?;
-        fs::rename(&temporary, &path).map_err(|e| file_error(&path, e))
+        atomic_file::write(&path, bytes, FileMode::Ordinary, Durability::BestEffort)
+            .map_err(|e| file_error(&path, e))
     }
 
     fn path(&self, uid: &str) -> Result<PathBuf, NetworkError> {

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use base::atomic_file::{Durability, FileMode, StagedFile};
 use futures::{StreamExt, stream};
 use jiff::Timestamp;
 use tokio::sync::{Semaphore, mpsc};
@@ -73,10 +74,9 @@ impl Archive for Directory {
             // Without its parent, the shared file system is probably not mounted.
             std::fs::create_dir(&dir).or_else(|error| if dir.is_dir() { Ok(()) } else { Err(error) })?;
             let temporary = dir.join(format!(".{name}.new"));
-            let mut file = std::fs::File::create(&temporary)?;
-            file.write_all(&bytes)?;
-            file.sync_all()?;
-            std::fs::rename(temporary, dir.join(name))
+            let staged = StagedFile::with_temporary_path(&dir.join(name), &temporary, FileMode::Ordinary)?;
+            staged.file().write_all(&bytes)?;
+            staged.commit(Durability::Durable)
         };
         spawn_blocking(write).await?
     }

@@ -5,6 +5,7 @@ use std::io;
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::path::PathBuf;
 
+use base::atomic_file::{self, Durability, FileMode};
 use parking_lot::Mutex;
 
 use super::shim_connection::ShimConnection;
@@ -160,6 +161,11 @@ impl SandboxEntry {
         let containers = cached.containers.values().cloned().collect();
         let state = ShimState { shim_pid: cached.shim_pid, containers };
         drop(cached);
-        crate::sys::replace_file(&self.path.join(wire::STATE), &serde_json::to_vec(&state)?, false)
+        atomic_file::write(
+            &self.path.join(wire::STATE),
+            serde_json::to_vec(&state)?,
+            FileMode::Ordinary,
+            Durability::UntilReboot,
+        )
     }
 }

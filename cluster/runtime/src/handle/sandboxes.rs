@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::atomic_file::{self, Durability, FileMode};
 use rustix::process::{Pid, PidfdFlags};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
@@ -69,7 +70,8 @@ impl Runtime {
         }
         let bytes = serde_json::to_vec(&spec).map_err(|e| RuntimeError::SandboxSetup(e.to_string()))?;
         let spec_path = path.join(wire::SPEC);
-        crate::sys::replace_file(&spec_path, &bytes, false).map_err(RuntimeError::io(&spec_path))?;
+        atomic_file::write(&spec_path, &bytes, FileMode::Ordinary, Durability::UntilReboot)
+            .map_err(RuntimeError::io(&spec_path))?;
         let (first, connection) = tokio::time::timeout(START_TIMEOUT, self.shim_spawner.spawn(&id))
             .await
             .map_err(|_| {

@@ -1,9 +1,10 @@
 //! Keys and certificates for the next agent, in the pod's directory of the memory file system. Blocking.
 
 use std::fs;
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io;
 use std::path::PathBuf;
+
+use base::atomic_file::{self, Durability, FileMode};
 
 use super::state::Saved;
 use crate::volumes::layout::{Layout, create_private_dir};
@@ -34,10 +35,6 @@ impl SavedFile {
         self.layout.restore_memory()?;
         create_private_dir(&self.dir)?;
         let path = self.dir.join(&self.name);
-        let staged = path.with_extension("new");
-        let mut file =
-            fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&staged)?;
-        file.write_all(&serde_json::to_vec(saved)?)?;
-        fs::rename(staged, path)
+        atomic_file::write(&path, serde_json::to_vec(saved)?, FileMode::Private, Durability::UntilReboot)
     }
 }

@@ -1,10 +1,11 @@
 //! Journal of the volumes that drivers mount for pods. An entry is written beside the volume before the driver is
 //! called, so that a new agent can undo every operation, even one during which the previous agent was killed.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 
+use base::atomic_file::{self, Durability, FileMode};
 use serde::{Deserialize, Serialize};
 
 use super::super::layout::Layout;
@@ -54,13 +55,9 @@ impl JournalEntry {
 
 /// Writes the entry to `dir`, durably. Blocking.
 pub fn write(dir: &Path, entry: &JournalEntry) -> io::Result<()> {
-    fs::create_dir_all(dir)?;
-    let fresh = dir.join("vol_data.new");
-    let mut file = File::create(&fresh)?;
-    file.write_all(&serde_json::to_vec(entry)?)?;
-    file.sync_all()?;
-    fs::rename(fresh, dir.join(FILE))?;
-    File::open(dir)?.sync_all()
+    let path = dir.join(FILE);
+    atomic_file::create_parents(&path)?;
+    atomic_file::write(&path, serde_json::to_vec(entry)?, FileMode::Ordinary, Durability::Durable)
 }
 
 /// Reads the entry in `dir`.

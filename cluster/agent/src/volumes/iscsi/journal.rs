@@ -1,10 +1,11 @@
 //! Journal of the iSCSI volumes of pods. An entry is written before the first login, so that a new agent can undo every
 //! step. The entries of all pods are the reference counts of devices and sessions. Blocking.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::path::PathBuf;
 
+use base::atomic_file::{self, Durability, FileMode};
 use serde::{Deserialize, Serialize};
 
 use super::super::layout::Layout;
@@ -44,13 +45,9 @@ impl Entry {
 
     /// Writes the entry durably.
     pub fn write(&self, layout: &Layout) -> io::Result<()> {
-        let (dir, path) = (layout.iscsi(&self.pod_uid), self.file(layout));
-        fs::create_dir_all(&dir)?;
-        let mut file = File::create(path.with_extension("new"))?;
-        file.write_all(&serde_json::to_vec(self)?)?;
-        file.sync_all()?;
-        fs::rename(path.with_extension("new"), path)?;
-        File::open(dir)?.sync_all()
+        let path = self.file(layout);
+        atomic_file::create_parents(&path)?;
+        atomic_file::write(&path, serde_json::to_vec(self)?, FileMode::Ordinary, Durability::Durable)
     }
 
     pub fn remove(&self, layout: &Layout) -> io::Result<()> {

@@ -18,6 +18,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use base::atomic_file::{self, Durability, FileMode};
 use parking_lot::{Mutex, RwLock};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -27,7 +28,6 @@ use super::document::{Config, MAX_CONFIG};
 use super::layer;
 use super::name::{self, ImageName};
 use crate::error::ImageError;
-use crate::sys;
 pub use claims::Claim;
 use claims::Claims;
 pub use garbage::UnfinishedPulls;
@@ -142,7 +142,8 @@ impl Store {
         if !before.is_empty() {
             unreferenced.try_for_each(|name| self.remove_layer(&name))?;
         }
-        sys::replace_file(&path, now.as_bytes(), true).map_err(io_error(&path))
+        atomic_file::write(&path, now.as_bytes(), FileMode::Ordinary, Durability::Durable)
+            .map_err(io_error(&path))
     }
 
     /// Stores the digests of layers that were unpacked by an earlier version, which did not do so. They are
@@ -152,7 +153,8 @@ impl Store {
         for digest in index.images.values().flat_map(|record| record.layers()) {
             let path = self.digest_path(digest);
             if !path.exists() {
-                sys::replace_file(&path, digest.as_bytes(), true).map_err(io_error(&path))?;
+                atomic_file::write(&path, digest.as_bytes(), FileMode::Ordinary, Durability::Durable)
+                    .map_err(io_error(&path))?;
             }
         }
         Ok(())
@@ -188,7 +190,8 @@ impl Store {
         let result = change(&mut index);
         let path = self.dir.join("index.json");
         let bytes = serde_json::to_vec(&index).map_err(|e| ImageError::Document(e.to_string()))?;
-        sys::replace_file(&path, &bytes, true).map_err(io_error(&path))?;
+        atomic_file::write(&path, &bytes, FileMode::Ordinary, Durability::Durable)
+            .map_err(io_error(&path))?;
         *self.index.write() = Arc::new(index);
         Ok(result)
     }
@@ -244,7 +247,8 @@ impl Store {
         let digest = sha256_digest(bytes);
         let path = self.blob_path(&digest);
         if self.blob(&digest).is_err() {
-            sys::replace_file(&path, bytes, true).map_err(io_error(&path))?;
+            atomic_file::write(&path, bytes, FileMode::Ordinary, Durability::Durable)
+                .map_err(io_error(&path))?;
         }
         Ok(digest)
     }

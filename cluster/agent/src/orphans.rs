@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::Backoff;
 use runtime::ContainerState;
 
 use crate::pod_cleanup::PodCleanup;
@@ -12,8 +13,7 @@ use crate::sources::Sources;
 use crate::{blocking, container_spec, hooks, logs};
 
 /// Delay between attempts to remove what remains of a deleted pod.
-const FIRST_RETRY: Duration = Duration::from_secs(1);
-const LONGEST_RETRY: Duration = Duration::from_secs(60);
+const BACKOFF: Backoff = Backoff::jittered(Duration::from_secs(1), Duration::from_secs(60));
 
 /// Removes what remains of pods that were deleted while the agent was down.
 #[derive(Clone)]
@@ -67,11 +67,10 @@ impl OrphanCleanup {
 
     /// Unmounts volumes of a pod without an object or a sandbox. Retries, because a CSI driver may first have to start.
     async fn remove_volumes(self, uid: String) {
-        let mut retry = FIRST_RETRY;
+        let mut backoff = BACKOFF;
         while let Err(error) = self.pods.release(&uid).await {
             tracing::warn!(%uid, %error, "volumes or devices of a deleted pod not released");
-            tokio::time::sleep(retry).await;
-            retry = (retry * 2).min(LONGEST_RETRY);
+            tokio::time::sleep(backoff.next_delay()).await;
         }
         let layout = self.pods.layout.clone();
         if let Err(error) = blocking::run_apart(move || layout.remove_pod(&uid)).await.flatten() {
@@ -110,11 +109,10 @@ impl OrphanCleanup {
             }
         }
         // Retried, because a CSI driver with volumes of this pod may first have to start.
-        let mut retry = FIRST_RETRY;
+        let mut backoff = BACKOFF;
         while let Err(error) = self.pods.remove_sandbox(&sandbox.id).await {
             tracing::warn!(uid = %sandbox.id, %error, "sandbox of a deleted pod not removed");
-            tokio::time::sleep(retry).await;
-            retry = (retry * 2).min(LONGEST_RETRY);
+            tokio::time::sleep(backoff.next_delay()).await;
         }
         let name = sandbox.log_dir.file_name().unwrap_or_default();
         self.pods.purge(&sandbox.id, &self.log_dir.join(name)).await;

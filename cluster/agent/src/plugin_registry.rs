@@ -10,14 +10,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use base::Backoff;
 use grpc::RpcError;
 use rustix::fs::inotify::WatchFlags;
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::inotify::Watch;
 
-const FIRST_RETRY: Duration = Duration::from_millis(100);
-const LONGEST_RETRY: Duration = Duration::from_secs(30);
+const BACKOFF: Backoff = Backoff::jittered(Duration::from_millis(100), Duration::from_secs(30));
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// `pluginregistration.PluginInfo`.
@@ -135,15 +135,14 @@ pub fn sockets(dir: &Path) -> io::Result<HashMap<PathBuf, Identity>> {
 
 /// Registers the plugin at `socket`, retrying until it succeeds.
 async fn register(socket: PathBuf, handlers: Vec<Arc<dyn PluginHandler>>) {
-    let mut retry = FIRST_RETRY;
+    let mut backoff = BACKOFF;
     while let Err(error) = register_and_follow(&socket, &handlers).await {
         tracing::warn!(socket = %socket.display(), %error, "plugin not registered");
         if let RegistrationError::Refused(reason) = error {
             // The plugin may be gone. It is queried again in any case.
             let _ = notify(&socket, reason).await;
         }
-        tokio::time::sleep(retry).await;
-        retry = (retry * 2).min(LONGEST_RETRY);
+        tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::Backoff;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use kube::Api;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
@@ -23,8 +24,7 @@ const TERMINATING_DELAY: Duration = Duration::from_millis(400);
 const CREATING_DELAY: Duration = Duration::from_secs(2);
 /// Delay for the state between two instances when the agent itself replaces one by the other.
 const REPLACING_DELAY: Duration = Duration::from_secs(1);
-const FIRST_RETRY: Duration = Duration::from_millis(100);
-const MAX_RETRY: Duration = Duration::from_secs(5);
+const BACKOFF: Backoff = Backoff::jittered(Duration::from_millis(100), Duration::from_secs(5));
 
 /// Pending write of a pod's status.
 #[derive(Clone, Debug, Default)]
@@ -78,7 +78,7 @@ async fn run(
     let mut written = pod.status.clone().unwrap_or_default();
     let mut version = resource_version(&pod);
     let mut watched = version;
-    let mut retry = FIRST_RETRY;
+    let mut backoff = BACKOFF;
     // Time since which a change has been held back.
     let mut held: Option<Instant> = None;
     loop {
@@ -116,7 +116,7 @@ async fn run(
             }
         };
         match outcome {
-            Ok(()) => retry = FIRST_RETRY,
+            Ok(()) => backoff.reset(),
             Err(Failure::Gone) => {
                 // The worker may have ended.
                 let _ = gone.send(());
@@ -124,8 +124,7 @@ async fn run(
             }
             Err(Failure::Retry(error)) => {
                 tracing::warn!(pod = %spec::display(&pod), %error, "pod status not written");
-                tokio::time::sleep(retry).await;
-                retry = (retry * 2).min(MAX_RETRY);
+                tokio::time::sleep(backoff.next_delay()).await;
             }
         }
     }

@@ -1,5 +1,6 @@
 //! Work queues: sets of keys to process, each given to one worker at a time.
 
+use base::Backoff;
 use parking_lot::Mutex;
 use prometheus::{HistogramOpts, HistogramVec, IntCounterVec, IntGaugeVec, Opts, Registry, core::Collector};
 use std::{
@@ -10,10 +11,8 @@ use std::{
 };
 use tokio::{sync::Notify, time::Instant};
 
-/// Backoff after the first failure; doubled with each further one.
-const FIRST_RETRY: Duration = Duration::from_millis(5);
-/// Longest backoff after a failure.
-const LONGEST_RETRY: Duration = Duration::from_secs(30);
+/// Delays before a key that has failed is processed again.
+const BACKOFF: Backoff = Backoff::exact(Duration::from_millis(5), Duration::from_secs(30));
 
 /// The `workqueue_*` metrics of Kubernetes, shared by all queues of a process.
 #[derive(Clone)]
@@ -180,7 +179,7 @@ impl<K: Clone + Eq + Hash + Ord + Send + 'static> Queue<K> {
             let mut state = self.shared.state.lock();
             let failures = state.failures.entry(key.clone()).or_insert(0);
             *failures += 1;
-            FIRST_RETRY.saturating_mul(1 << (*failures - 1).min(16)).min(LONGEST_RETRY)
+            BACKOFF.delay_after(*failures)
         };
         if let Some((name, metrics)) = &self.shared.metrics {
             metrics.retries.with_label_values(&[name]).inc();

@@ -2,6 +2,7 @@
 
 use crate::lenient::{self, Event};
 use api::json_reader;
+use base::Backoff;
 use futures::{AsyncBufReadExt, StreamExt};
 use kube::{
     Client,
@@ -15,8 +16,7 @@ use tokio::sync::Notify;
 /// Timeout requested for each watch, in seconds.
 const WATCH_SECONDS: u32 = 290;
 /// Backoff before a failed watch is retried: the first, doubled up to the longest.
-const FIRST_BACKOFF: Duration = Duration::from_millis(50);
-const LONGEST_BACKOFF: Duration = Duration::from_secs(2);
+const BACKOFF: Backoff = Backoff::jittered(Duration::from_millis(50), Duration::from_secs(2));
 /// A watch without any event for this long (servers send bookmarks in between) is restarted.
 const IDLE_LIMIT: Duration = Duration::from_secs(WATCH_SECONDS as u64 + 5);
 /// Annotation of the bookmark that ends the initial events of a streaming list.
@@ -86,7 +86,7 @@ fn split_list(text: &str) -> Result<(ListMeta, Vec<&str>), serde_json::Error> {
 
 impl Reflector {
     pub async fn run(mut self) {
-        let mut backoff = FIRST_BACKOFF;
+        let mut backoff = BACKOFF;
         let mut resume: Option<u64> = None;
         let (mut newest, mut wants_bookmark) = (None, false);
         loop {
@@ -106,7 +106,8 @@ impl Reflector {
                 end => end,
             };
             if resume.is_some() && resume != newest {
-                (newest, backoff) = (resume, FIRST_BACKOFF);
+                newest = resume;
+                backoff.reset();
             }
             match end {
                 WatchEnd::Closed => {}
@@ -123,8 +124,8 @@ impl Reflector {
                     self.handler.watch_failed(error);
                 }
             }
-            wants_bookmark |= tokio::time::timeout(backoff, self.restart.notified()).await.is_ok();
-            backoff = (backoff * 2).min(LONGEST_BACKOFF);
+            wants_bookmark |=
+                tokio::time::timeout(backoff.next_delay(), self.restart.notified()).await.is_ok();
         }
     }
 

@@ -2,12 +2,12 @@
 //! request, because only they have access to the store; this controller requests it on one of them at a time.
 
 use crate::{api_errors::error_message, context::ControllerContext};
+use base::Backoff;
 use kube::Client;
 use serde::Deserialize;
 use std::time::Duration;
 
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
-const LONGEST_PAUSE: Duration = Duration::from_secs(10);
+const BACKOFF: Backoff = Backoff::exact(Duration::from_millis(100), Duration::from_secs(10));
 
 #[derive(Deserialize)]
 struct Progress {
@@ -20,19 +20,18 @@ pub(crate) async fn run(context: ControllerContext) {
 }
 
 async fn migrate_forever(client: &Client) {
-    let mut pause = FIRST_PAUSE;
+    let mut backoff = BACKOFF;
     loop {
         match migrate(client, "").await {
             // The server answers the next request when there may be new work.
             Ok(Progress { pending: false }) => {
-                pause = FIRST_PAUSE;
+                backoff.reset();
                 continue;
             }
             Ok(Progress { pending: true }) => {}
             Err(error) => tracing::warn!(error = error_message(&error), "storage migration failed, retrying"),
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(LONGEST_PAUSE);
+        tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 

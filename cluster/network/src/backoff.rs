@@ -2,19 +2,6 @@
 
 use std::time::Duration;
 
-const FIRST_DELAY: Duration = Duration::from_millis(200);
-const MAX_DELAY: Duration = Duration::from_secs(10);
+use base::Backoff;
 
-/// Exponential backoff.
-pub struct Backoff(Duration);
-
-impl Backoff {
-    pub fn new() -> Self {
-        Self(FIRST_DELAY)
-    }
-
-    pub async fn wait(&mut self) {
-        tokio::time::sleep(self.0).await;
-        self.0 = (self.0 * 2).min(MAX_DELAY);
-    }
-}
+pub const BACKOFF: Backoff = Backoff::jittered(Duration::from_millis(200), Duration::from_secs(10));

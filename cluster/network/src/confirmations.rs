@@ -6,7 +6,7 @@ use serde_json::json;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::backoff::Backoff;
+use crate::backoff::BACKOFF;
 
 const PATH: &str = "/trireme/v1/proxies/confirm";
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -14,7 +14,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 /// Sends each new value of `applied`, one request at a time. Ends with its sender.
 pub async fn send_confirmations(client: kube::Client, mut applied: watch::Receiver<u64>) {
     while applied.changed().await.is_ok() {
-        let mut backoff = Backoff::new();
+        let mut backoff = BACKOFF;
         loop {
             let revision = *applied.borrow_and_update();
             match timeout(TIMEOUT, confirm(&client, revision)).await {
@@ -24,7 +24,7 @@ pub async fn send_confirmations(client: kube::Client, mut applied: watch::Receiv
                 Ok(Err(error)) => tracing::debug!(%error, revision, "cannot confirm endpoints, retrying"),
                 Err(_) => tracing::debug!(revision, "confirmation of endpoints timed out, retrying"),
             }
-            backoff.wait().await;
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 }

@@ -13,7 +13,7 @@ use k8s_openapi::api::networking::v1::ServiceCIDR;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::backoff::Backoff;
+use crate::backoff::BACKOFF;
 use crate::caches::{
     SERVICES_BY_EXTERNAL_PORT, SERVICES_BY_NODE_PORT, SLICES_BY_SERVICE, affected_services, node_ports,
     wait_for_service_cidrs,
@@ -72,12 +72,13 @@ impl ProxyController {
         let mut dirty: BTreeSet<ObjectKey> =
             self.services.list().iter().map(|s| ObjectKey::from_object(&**s)).collect();
         let (mut loaded, mut revision) = (false, None);
-        let mut backoff = Backoff::new();
+        let mut backoff = BACKOFF;
         loop {
             let changes = dirty.iter().map(|key| self.sync_service(key, &context)).collect();
             match self.apply(changes, context.service_ranges.clone(), loaded).await {
                 Ok(()) => {
-                    (loaded, backoff) = (true, Backoff::new());
+                    loaded = true;
+                    backoff.reset();
                     dirty.clear();
                     self.guard.intact();
                     revision.take().into_iter().for_each(|revision| _ = self.applied.send_replace(revision));
@@ -87,7 +88,7 @@ impl ProxyController {
                     loaded = true;
                     // The keys stay queued: even an unchanged Service makes the proxy rewrite its whole
                     // table.
-                    backoff.wait().await;
+                    tokio::time::sleep(backoff.next_delay()).await;
                     continue;
                 }
             }

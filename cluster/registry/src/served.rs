@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::runtime_config::RuntimeConfig;
-use crate::storage::{Backoff, Revision, Store, View, WatchItem, WatchRequest};
+use crate::storage::{Revision, STORE_BACKOFF, Store, View, WatchItem, WatchRequest};
 
 /// Key prefix of custom resource definitions.
 pub const DEFINITIONS: &str = "/apiextensions.k8s.io/customresourcedefinitions/";
@@ -234,10 +234,10 @@ impl ServedCell {
     /// Keeps the custom resources up to date. Calls `on_load` after each complete read.
     pub async fn follow(&self, store: &Store, on_load: impl Fn()) {
         // A view has few definitions, so reading all of them is simpler than following each.
-        let mut backoff = Backoff::new();
+        let mut backoff = STORE_BACKOFF;
         loop {
             let Ok(view) = store.local_view().await else {
-                backoff.pause().await;
+                tokio::time::sleep(backoff.next_delay()).await;
                 continue;
             };
             self.refresh(&view);
@@ -251,7 +251,7 @@ impl ServedCell {
                     self.refresh(&view);
                 }
             }
-            backoff.pause().await;
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 }

@@ -37,8 +37,9 @@ use request::{CLIENT, SERVING, obtain};
 /// Annotation of the Node, and ConfigMap of the trusted CAs.
 const ANNOTATION: &str = "trireme.io/certificates";
 const ROOT_CA: &str = "kube-root-ca.crt";
-const FIRST_PAUSE: Duration = Duration::from_secs(1);
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+const PAUSE: Duration = Duration::from_secs(1);
+/// Delays after failed renewals.
+const BACKOFF: Backoff = Backoff::jittered(Duration::from_secs(2), Duration::from_secs(60));
 /// Time for which a joining node retries while the servers are unreachable or busy.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// Longest interval between two checks of the certificates' expiry, because the clock may be set.
@@ -73,7 +74,7 @@ pub fn join<'a>(
             match obtain(client, node_name, &CLIENT, &[]).await {
                 Err(error) if error.is_transient() && tokio::time::Instant::now() < deadline => {
                     tracing::warn!(%error, "client certificate not issued, retrying");
-                    tokio::time::sleep(FIRST_PAUSE).await;
+                    tokio::time::sleep(PAUSE).await;
                 }
                 result => break result?,
             }
@@ -150,13 +151,12 @@ impl CertificateManager {
         loop {
             let sleep = match self.renew_due().await {
                 Ok(next) => {
-                    pause = FIRST_PAUSE;
+                    backoff.reset();
                     next
                 }
                 Err(error) => {
                     tracing::warn!(%error, "the node's credentials are not up to date");
-                    pause = (pause * 2).min(LONGEST_PAUSE);
-                    pause
+                    backoff.next_delay()
                 }
             };
             let update_metrics = async {
@@ -230,7 +230,7 @@ impl CertificateManager {
             next = next.min(at);
         }
         let left = Duration::try_from(next.duration_since(Timestamp::now())).unwrap_or_default();
-        Ok(left.clamp(FIRST_PAUSE, MAX_CHECK_INTERVAL))
+        Ok(left.clamp(PAUSE, MAX_CHECK_INTERVAL))
     }
 
     /// Lists the trusted CAs and the certificates in use in the Node's annotation.

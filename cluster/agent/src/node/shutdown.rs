@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::Backoff;
 use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -33,7 +34,7 @@ const INHIBIT: [&str; 4] = ["shutdown", "trireme", "The pods of this node need t
 /// Drop-in file with the inhibitor delay that this agent needs.
 const DROP_IN: &str = "99-trireme.conf";
 /// logind reloads its settings without notice, so that the agent queries them repeatedly, after pauses that double.
-const FIRST_PAUSE: Duration = Duration::from_millis(100);
+const BACKOFF: Backoff = Backoff::exact(Duration::from_millis(100), Duration::MAX);
 const QUERIES: u32 = 5;
 /// Delay before reconnecting to the bus.
 const RETRY: Duration = Duration::from_secs(5);
@@ -151,13 +152,12 @@ async fn raise_inhibit_delay(bus: &mut Bus, logind_dir: &Path, delay: Duration) 
     std::fs::create_dir_all(logind_dir)?;
     std::fs::write(logind_dir.join(DROP_IN), setting)?;
     bus.call_with(SYSTEMD, "KillUnit", &["systemd-logind.service", "all"], Some(libc::SIGHUP)).await?;
-    let mut pause = FIRST_PAUSE;
+    let mut backoff = BACKOFF;
     for _ in 0..QUERIES {
         if inhibit_delay(bus).await? >= delay {
             return Ok(());
         }
-        tokio::time::sleep(pause).await;
-        pause *= 2;
+        tokio::time::sleep(backoff.next_delay()).await;
     }
     Err(io::Error::new(io::ErrorKind::TimedOut, format!("logind has not loaded {DROP_IN}")))
 }

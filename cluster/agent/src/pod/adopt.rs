@@ -6,7 +6,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 
-use super::backoff::Backoff;
+use super::backoff::RecentAttempts;
 use super::container_status::bare_id;
 use super::resize;
 use super::spec::Role;
@@ -123,13 +123,13 @@ fn add_instance(
         _ => None,
     };
     if let Some(at) = since {
-        c.restarts = Backoff::RESTART;
+        c.restarts = RecentAttempts::default();
         for _ in 0..=attempt.min(6) {
             c.restarts.advance(at);
         }
     }
     if attempt == 0 {
-        c.restarts = Backoff::RESTART;
+        c.restarts = RecentAttempts::default();
     }
 }
 

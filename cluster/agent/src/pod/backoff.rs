@@ -1,27 +1,28 @@
-//! Exponential backoff, reset after a quiet period.
+//! Backoff of container restarts and image pulls, which is reset after a quiet period.
 
+use std::time::Duration;
+
+use base::Backoff;
 use jiff::{SignedDuration, Timestamp};
 
-/// Exponential backoff. The first use has no delay. Resets when twice the longest delay has passed since the last use.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Backoff {
-    first_s: u32,
-    max_s: u32,
-    delay_s: u32,
+/// The kubelet's delays. They appear in the status of pods.
+const BACKOFF: Backoff = Backoff::exact(Duration::from_secs(10), Duration::from_secs(300));
+/// Time without an attempt after which earlier ones no longer count.
+const QUIET_PERIOD: SignedDuration = SignedDuration::from_mins(10);
+
+/// Restarts of a container, or pulls of its image, since the last quiet period. The first one has no delay.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RecentAttempts {
+    count: u32,
     used_at: Option<Timestamp>,
 }
 
-impl Backoff {
-    /// Backoff between restarts of a container: 10 s to 5 min.
-    pub const RESTART: Backoff = Backoff { first_s: 10, max_s: 300, delay_s: 0, used_at: None };
-    /// Backoff between pulls of an image: 10 s to 5 min.
-    pub const PULL: Backoff = Backoff { first_s: 10, max_s: 300, delay_s: 0, used_at: None };
-
+impl RecentAttempts {
     /// Delay in seconds after an event at `at`; 0 if the backoff was not used recently.
     pub fn delay_s(&self, at: Timestamp) -> u32 {
         match self.used_at {
-            Some(used) if at.duration_since(used) <= SignedDuration::from_secs(2 * i64::from(self.max_s)) => {
-                self.delay_s
+            Some(used) if at.duration_since(used) <= QUIET_PERIOD => {
+                BACKOFF.delay_after(self.count).as_secs() as u32
             }
             _ => 0,
         }
@@ -34,8 +35,7 @@ impl Backoff {
 
     /// Records a use at `now`, which doubles the next delay.
     pub fn advance(&mut self, now: Timestamp) {
-        let delay = self.delay_s(now);
-        self.delay_s = if delay == 0 { self.first_s } else { (2 * delay).min(self.max_s) };
+        self.count = if self.delay_s(now) == 0 { 1 } else { self.count.saturating_add(1) };
         self.used_at = Some(now);
     }
 }
@@ -62,7 +62,7 @@ mod tests {
     #[test]
     fn delays_double_up_to_five_minutes_and_reset_after_ten() {
         let mut now = Timestamp::UNIX_EPOCH;
-        let mut backoff = Backoff::RESTART;
+        let mut backoff = RecentAttempts::default();
         for expected in [0, 10, 20, 40, 80, 160, 300, 300] {
             assert_eq!(backoff.delay_s(now), expected);
             backoff.advance(now);

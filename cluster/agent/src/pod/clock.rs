@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::backoff::Backoff;
+use super::backoff::RecentAttempts;
 use super::state::{PodState, Run, SetupStep, Stage};
 
 /// Smaller changes are clock corrections and are ignored.
@@ -54,7 +54,7 @@ pub fn shift(state: &mut PodState, by: SignedDuration) {
             Run::Stopping { deadline, .. } => moved(deadline),
             _ => {}
         }
-        let uses = [&mut c.restarts, &mut c.pulls].into_iter().filter_map(Backoff::used_at);
+        let uses = [&mut c.restarts, &mut c.pulls].into_iter().filter_map(RecentAttempts::used_at);
         uses.for_each(moved);
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod};
 
-use super::backoff::{Backoff, after};
+use super::backoff::{RecentAttempts, after};
 use super::effect::Effect;
 use super::input::{ProbeKind, PullFailure, StartFailure};
 use super::spec::{self, Role};
@@ -353,8 +353,8 @@ fn image_changed(state: &mut PodState, before: &Container, now: Timestamp, fx: &
     if c.spec.image == before.image {
         return;
     }
-    c.pulls = Backoff::PULL;
-    c.restarts = Backoff::RESTART;
+    c.pulls = RecentAttempts::default();
+    c.restarts = RecentAttempts::default();
     match &mut c.run {
         Run::Running(_) if c.role.is_service() => {
             c.replace(RestartMode::Immediately);

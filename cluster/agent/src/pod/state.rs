@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use runtime::ContainerUser;
 
-use super::backoff::Backoff;
+use super::backoff::RecentAttempts;
 use super::resources::{AllocatedResources, Resize};
 use super::spec::{self, Role};
 
@@ -107,8 +107,8 @@ pub struct ContainerState {
     pub attempt: u32,
     /// Set once an instance was created.
     pub created: bool,
-    pub restarts: Backoff,
-    pub pulls: Backoff,
+    pub restarts: RecentAttempts,
+    pub pulls: RecentAttempts,
     /// The startup probe (if any) has succeeded, and the postStart hook is done.
     pub started: bool,
     /// Latest result of the readiness probe.
@@ -244,8 +244,8 @@ impl ContainerState {
             last: None,
             attempt: 0,
             created: false,
-            restarts: Backoff::RESTART,
-            pulls: Backoff::PULL,
+            restarts: RecentAttempts::default(),
+            pulls: RecentAttempts::default(),
             started: false,
             probed_ready: false,
             restart: RestartMode::ByPolicy,

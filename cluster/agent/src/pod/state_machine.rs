@@ -4,6 +4,9 @@
 //! serves a new pod, one adopted after a restart of the agent, and one that changed. The worker executes the effects
 //! and returns their results as inputs.
 
+use std::time::Duration;
+
+use base::Backoff;
 use jiff::Timestamp;
 
 use super::backoff::after;
@@ -12,9 +15,8 @@ use super::input::{Input, StartFailure};
 use super::state::{FailureCause, PodFailure, PodState, Run, SetupStep, Stage, WaitReason};
 use super::{containers, resize, spec, termination};
 
-/// First delay before a failed sandbox or volume is retried. It doubles with each failure.
-const FIRST_RETRY_MS: i64 = 500;
-const MAX_RETRY_MS: i64 = 60_000;
+/// Delay before a failed sandbox or volume is retried. It doubles with each failure.
+const BACKOFF: Backoff = Backoff::exact(Duration::from_millis(500), Duration::from_secs(60));
 
 /// The transition function of a pod.
 pub fn step(state: &mut PodState, input: Input, now: Timestamp) -> Vec<Effect> {
@@ -154,8 +156,7 @@ fn step_after(
         SetupStep::Busy { failures } | SetupStep::Failed { failures, .. } => failures + 1,
         SetupStep::Idle | SetupStep::Ready => 1,
     };
-    let delay_ms = FIRST_RETRY_MS.saturating_mul(1 << (failures - 1).min(10)).min(MAX_RETRY_MS);
-    let retry_at = now.checked_add(jiff::SignedDuration::from_millis(delay_ms)).unwrap_or(Timestamp::MAX);
+    let retry_at = now.checked_add(BACKOFF.delay_after(failures)).unwrap_or(Timestamp::MAX);
     let text = format!("{prefix}{message}");
     fx.push(Effect::Event { warning: true, reason, message: text, container: None });
     SetupStep::Failed { message, failures, retry_at }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::Backoff;
 use client::Cache;
 use k8s_openapi::api::core::v1::{Pod, Service};
 use kube::ResourceExt;
@@ -23,8 +24,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Longest wait for open connections. Idle ones may never be closed.
 const CONNECTIONS_LIMIT: Duration = Duration::from_secs(2);
 /// Pause between two checks of the connections: the first, doubled up to the longest.
-const FIRST_PAUSE: Duration = Duration::from_millis(5);
-const LONGEST_PAUSE: Duration = Duration::from_millis(200);
+const BACKOFF: Backoff = Backoff::exact(Duration::from_millis(5), Duration::from_millis(200));
 
 pub struct ProxyWaiter {
     pub client: kube::Client,
@@ -103,17 +103,16 @@ impl ProxyWaiter {
         let sandbox =
             self.runtime.sandbox(spec::uid(pod)).filter(|sandbox| sandbox.ready && !ports.is_empty());
         let Some(pid) = sandbox.map(|sandbox| sandbox.pid) else { return };
-        let mut pause = FIRST_PAUSE;
+        let mut backoff = BACKOFF;
         loop {
             let ports = ports.to_vec();
             match blocking::run(move || has_clients(pid, &ports)).await {
-                Ok(true) => sleep(pause).await,
+                Ok(true) => sleep(backoff.next_delay()).await,
                 Ok(false) => return,
                 Err(error) => {
                     return tracing::warn!(pod = %spec::display(pod), error, "cannot read the pod's connections");
                 }
             }
-            pause = (pause * 2).min(LONGEST_PAUSE);
         }
     }
 }

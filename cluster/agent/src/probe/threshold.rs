@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use base::Backoff;
 use k8s_openapi::api::core::v1::Probe;
 
 use crate::pod::input::ProbeKind;
@@ -36,7 +37,7 @@ impl Thresholds {
 /// after becoming ready. Their failures do not count: the first regular probe could as well have come a period later.
 #[derive(Debug)]
 pub struct EarlyAttempts {
-    wait: Duration,
+    backoff: Backoff,
     left: Duration,
 }
 
@@ -45,14 +46,13 @@ impl EarlyAttempts {
 
     pub fn new(kind: ProbeKind, period: Duration) -> Self {
         let left = if kind == ProbeKind::Liveness { Duration::ZERO } else { period };
-        EarlyAttempts { wait: Self::FIRST, left }
+        EarlyAttempts { backoff: Backoff::exact(Self::FIRST, Duration::MAX), left }
     }
 
     /// Delay until the next early attempt; `None` once failures count.
     pub fn next(&mut self) -> Option<Duration> {
-        let wait = self.wait;
+        let wait = self.backoff.next_delay();
         self.left = self.left.checked_sub(wait)?;
-        self.wait *= 2;
         Some(wait)
     }
 

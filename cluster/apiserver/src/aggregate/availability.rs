@@ -1,6 +1,7 @@
 //! Maintains the condition `Available` of APIServices that have a backend. The store's leader probes a backend when
 //! its Service, its EndpointSlices or the APIService change, and periodically.
 
+use base::Backoff;
 use registry::pipeline::server_write;
 use registry::write::Stored;
 use std::sync::Arc;
@@ -54,10 +55,9 @@ async fn probe_periodically(aggregator: Arc<Aggregator>, backend: Arc<Backend>, 
                 // Changes in the store end the wait early; a recovery of the backend itself is found only by probing
                 // again.
                 if written.is_err() || availability.reason == "FailedDiscoveryCheck" {
-                    wait = backoff.min(max_interval);
-                    backoff = (backoff * 2).min(max_interval);
+                    wait = backoff.next_delay();
                 } else {
-                    backoff = INITIAL_BACKOFF;
+                    backoff.reset();
                 }
                 tokio::select! {
                     () = wait_for_event(events) => {}

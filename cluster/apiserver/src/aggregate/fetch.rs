@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::json::{Map, Value, json};
+use base::Backoff;
 use http::header::{ACCEPT, ETAG, IF_NONE_MATCH};
 use tokio::sync::Notify;
 
@@ -32,13 +33,15 @@ async fn refresh_periodically(aggregator: Arc<Aggregator>, backend: Arc<Backend>
     loop {
         let discovered = fetch_resources(&aggregator, &backend).await;
         let wait = match &discovered {
-            Ok(_) => max_interval,
+            Ok(_) => {
+                backoff.reset();
+                max_interval
+            }
             Err(why) => {
                 tracing::debug!(api_service = backend.name, "discovery of a backend: {why}");
-                backoff.min(max_interval)
+                backoff.next_delay()
             }
         };
-        backoff = if discovered.is_ok() { INITIAL_BACKOFF } else { (backoff * 2).min(max_interval) };
         let is_current = discovered.is_ok();
         let resources = discovered.unwrap_or_default();
         update_documents(&aggregator, &backend, |old| BackendDocuments {

@@ -3,7 +3,7 @@
 //! definitions. APIServices without the label `automanaged` belong to users and are not managed.
 
 use registry::pipeline::server_write;
-use registry::storage::Backoff;
+use registry::storage::STORE_BACKOFF;
 use registry::write::Stored;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -66,7 +66,7 @@ pub(super) async fn task(aggregator: Arc<Aggregator>, startup: Startup) {
     let mut leadership = aggregator.writer.store.leadership();
     let mut served = aggregator.writer.served.changes();
     let mut changes = aggregator.table_changes();
-    let mut backoff = Backoff::new();
+    let mut backoff = STORE_BACKOFF;
     let mut term = Term::default();
     loop {
         let leads = leadership.borrow_and_update().is_self;
@@ -76,10 +76,10 @@ pub(super) async fn task(aggregator: Arc<Aggregator>, startup: Startup) {
             term = Term::default();
         } else if let Err(status) = sync(&aggregator, &mut term).await {
             tracing::warn!("registering APIServices: {status}");
-            backoff.pause().await;
+            tokio::time::sleep(backoff.next_delay()).await;
             continue;
         } else {
-            backoff = Backoff::new();
+            backoff.reset();
         }
         tokio::select! {
             changed = leadership.changed() => if changed.is_err() { return },

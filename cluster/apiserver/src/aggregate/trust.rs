@@ -8,7 +8,7 @@ use crate::health::{Startup, Step};
 use crate::peers::key_reports::all_servers_have_same_keys;
 use pki::rotation::REPORT_PREFIX;
 use registry::pipeline::server_write;
-use registry::storage::Backoff;
+use registry::storage::STORE_BACKOFF;
 use registry::write::Stored;
 use std::sync::Arc;
 
@@ -45,11 +45,11 @@ pub(crate) async fn task(aggregator: Arc<Aggregator>, startup: Startup) {
     loop {
         if let Err(status) = write(&aggregator).await {
             tracing::warn!("{NAMESPACE}/{NAME}: {status}");
-            backoff.pause().await;
+            tokio::time::sleep(backoff.next_delay()).await;
             continue;
         }
         if wait_for_change(&aggregator).await.is_none() {
-            backoff.pause().await;
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::thread::Thread;
 use std::time::Duration;
 
+use base::Backoff;
 use bytes::Bytes;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{Semaphore, mpsc, oneshot};
@@ -397,7 +398,7 @@ impl WebhookClient {
     }
 
     async fn send_with_retries(&self, body: Bytes, stop: &CancellationToken) -> bool {
-        let mut pause = self.backoff;
+        let mut backoff = Backoff::exact(self.backoff, Duration::MAX).with_factor(BACKOFF_FACTOR);
         for attempt in 1..=MAX_ATTEMPTS {
             match self.outbound.post_bytes(&self.url, body.clone(), REQUEST_TIMEOUT).await {
                 Ok(_) => return true,
@@ -412,10 +413,9 @@ impl WebhookClient {
                 Err(error) => {
                     tracing::warn!(%error, attempt, "sending audit events again");
                     tokio::select! {
-                        () = tokio::time::sleep(pause) => {}
+                        () = tokio::time::sleep(backoff.next_delay()) => {}
                         () = stop.cancelled() => {}
                     }
-                    pause = pause.mul_f64(BACKOFF_FACTOR);
                 }
             }
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::OptionFuture;
 use parking_lot::Mutex;
-use registry::storage::{Backoff, Revision, Store};
+use registry::storage::{Revision, STORE_BACKOFF, Store};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
@@ -126,9 +126,9 @@ impl Confirmations {
             self.may_report.notified().await;
             let Some(report) = self.ledger.lock().take_report(own_id) else { continue };
             let message = serde_json::to_string(&report).expect("a report has only numbers and strings");
-            let mut backoff = Backoff::new();
+            let mut backoff = STORE_BACKOFF;
             while !sender.send(store, &message).await {
-                backoff.pause().await;
+                tokio::time::sleep(backoff.next_delay()).await;
             }
         }
     }

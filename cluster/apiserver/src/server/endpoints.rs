@@ -153,7 +153,7 @@ async fn reconcile_loop(writer: &Writer, service_ip: IpAddr) {
                 _ => break,
             }
         }
-        backoff.pause().await;
+        tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 

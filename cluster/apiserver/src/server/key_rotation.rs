@@ -59,7 +59,7 @@ pub(super) async fn follow(
                 () = tokio::time::sleep(if is_idle { CHECK_INTERVAL } else { BUSY_CHECK_INTERVAL }) => {}
             }
         }
-        backoff.pause().await;
+        tokio::time::sleep(backoff.next_delay()).await;
     }
 }
 

@@ -21,6 +21,7 @@ use crate::plan::{
     workload,
 };
 use acme::Orders;
+use base::Backoff;
 use endpoints::{Endpoints, Table};
 use futures::{StreamExt, future::BoxFuture, stream};
 use gateway::config::{Upstream, files};
@@ -40,8 +41,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// Longest pause after a slow plan. The first one is slow because it checks all keys.
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 /// Delay of the round after a failed write: the first, doubled up to the longest.
-const FIRST_RETRY: Duration = Duration::from_millis(200);
-const LONGEST_RETRY: Duration = Duration::from_secs(20);
+const BACKOFF: Backoff = Backoff::jittered(Duration::from_millis(200), Duration::from_secs(20));
 /// Delay of the round after a provisional plan.
 const RECHECK: Duration = Duration::from_secs(3);
 /// Number of proxies that are written concurrently.
@@ -100,7 +100,7 @@ struct Stored {
 
 impl Controller {
     async fn run(mut self) {
-        let mut retry = FIRST_RETRY;
+        let mut backoff = BACKOFF;
         loop {
             let (planned, planning) = self.plan().await;
             let is_complete = match &planned {
@@ -108,13 +108,15 @@ impl Controller {
                 None => false,
             };
             let delay = match &planned {
-                _ if !is_complete => retry,
+                _ if !is_complete => backoff.next_delay(),
                 Some((plan, _)) if plan.is_provisional => RECHECK,
                 _ => reports::EVENT_INTERVAL,
             };
             // Freeing a large plan takes a while, too.
             spawn_blocking(move || drop(planned));
-            retry = if is_complete { FIRST_RETRY } else { (retry * 2).min(LONGEST_RETRY) };
+            if is_complete {
+                backoff.reset();
+            }
             // Planning takes at most a third of one CPU.
             let pause = sleep((planning * 2).min(LONGEST_PAUSE));
             tokio::select! {

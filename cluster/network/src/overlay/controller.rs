@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::keys::KEY_ANNOTATION;
 use super::link::Overlay;
 use super::plan::{LocalNode, Plan, plan};
-use crate::backoff::Backoff;
+use crate::backoff::BACKOFF;
 use crate::drift::{Alert, Guard, RETRY_DELAY};
 use crate::kernel::KernelError;
 use crate::pod_network::Encryption;
@@ -140,11 +140,11 @@ impl OverlayController {
         let differs = |node: &Node| node.annotations().get(KEY_ANNOTATION) != key.as_ref();
         let mut changes = self.nodes.changes().filter(|change| std::future::ready(&*change.key.name == name));
         while changes.next().await.is_some() {
-            let mut backoff = Backoff::new();
+            let mut backoff = BACKOFF;
             while self.nodes.get("", name).is_some_and(|node| differs(&node)) {
                 let Err(error) = self.api.patch(name, &PatchParams::default(), &patch).await else { break };
                 tracing::warn!(%error, "cannot publish the node's WireGuard key, retrying");
-                backoff.wait().await;
+                tokio::time::sleep(backoff.next_delay()).await;
             }
         }
         std::future::pending().await

@@ -19,7 +19,7 @@ use super::gate::{PolicyGate, SyncRequest};
 use super::nodes::NodeIdentity;
 use super::peers::{PeerChange, PeerWatches};
 use super::table::TABLE;
-use crate::backoff::Backoff;
+use crate::backoff::BACKOFF;
 use crate::caches::Caches;
 use crate::drift::{Guard, Monitor};
 use crate::family::Stack;
@@ -101,7 +101,7 @@ struct Current {
 
 impl PolicyController {
     async fn run(mut self) {
-        let mut backoff = Backoff::new();
+        let mut backoff = BACKOFF;
         loop {
             let (snapshot, current) = self.snapshot();
             let Some(result) = self.on_thread(move |enforcer| enforcer.apply(&snapshot)).await else {
@@ -114,14 +114,14 @@ impl PolicyController {
             }
             match result {
                 Ok(()) => {
-                    backoff = Backoff::new();
+                    backoff.reset();
                     self.guard.intact();
                     while !self.next_event(current).await {}
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot update the rules of NetworkPolicies, retrying");
                     tokio::select! {
-                        () = backoff.wait() => {}
+                        () = tokio::time::sleep(backoff.next_delay()) => {}
                         Some(request) = self.requests.recv() => self.waiting.push(request),
                     }
                 }

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use base::Backoff;
 use serde_json::{Value, json};
 
 use self::http::{RequestError, Response, message, post};
@@ -17,8 +18,7 @@ use super::token::JoinToken;
 
 /// Maximum time to wait for a server that responds.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
-const INITIAL_BACKOFF: Duration = Duration::from_millis(200);
-const MAX_BACKOFF: Duration = Duration::from_secs(3);
+const BACKOFF: Backoff = Backoff::jittered(Duration::from_millis(200), Duration::from_secs(3));
 const MEMBERS: &str = "/trireme/v1/members";
 /// Part of the store's error message for a member that is still catching up. The response has no other indication of
 /// it.
@@ -116,7 +116,7 @@ pub async fn post_to_servers(
 pub async fn pinned_ca(urls: &[String], token: &JoinToken) -> Result<String, JoinError> {
     let tls = Arc::new(pin::pinned_client(token.ca_hash));
     let deadline = Instant::now() + JOIN_TIMEOUT;
-    let mut backoff = INITIAL_BACKOFF;
+    let mut backoff = BACKOFF;
     loop {
         let mut failures = Vec::new();
         for url in urls {
@@ -126,11 +126,11 @@ pub async fn pinned_ca(urls: &[String], token: &JoinToken) -> Result<String, Joi
                 Err(RequestError::Failed(error)) => failures.push(format!("{url}: {error}")),
             }
         }
-        if Instant::now() + backoff > deadline {
+        let delay = backoff.next_delay();
+        if Instant::now() + delay > deadline {
             return Err(JoinError::Unreachable(failures));
         }
-        tokio::time::sleep(backoff).await;
-        backoff = (backoff * 2).min(MAX_BACKOFF);
+        tokio::time::sleep(delay).await;
     }
 }
 
@@ -144,7 +144,7 @@ async fn post_to_any(
     body: &Value,
 ) -> Result<Response, JoinError> {
     let deadline = Instant::now() + JOIN_TIMEOUT;
-    let mut backoff = INITIAL_BACKOFF;
+    let mut backoff = BACKOFF;
     loop {
         let mut failures = Vec::new();
         for url in urls {
@@ -163,12 +163,12 @@ async fn post_to_any(
                 Err(RequestError::Failed(error)) => failures.push(format!("{url}: {error}")),
             }
         }
-        if Instant::now() + backoff > deadline {
+        let delay = backoff.next_delay();
+        if Instant::now() + delay > deadline {
             return Err(JoinError::Unreachable(failures));
         }
         tracing::info!(failures = failures.join("; "), "no server is reachable yet; retrying");
-        tokio::time::sleep(backoff).await;
-        backoff = (backoff * 2).min(MAX_BACKOFF);
+        tokio::time::sleep(delay).await;
     }
 }
 

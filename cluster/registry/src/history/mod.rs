@@ -37,7 +37,7 @@ use crate::failure::write_error_status;
 use crate::history_key::{PREFIX, new_key};
 use crate::offload;
 use crate::served::ServedCell;
-use crate::storage::{Backoff, Store, View, WriteError};
+use crate::storage::{STORE_BACKOFF, Store, View, WriteError};
 use crate::write::{MAX_OBJECT_BYTES, Stored, Write};
 use entries::Entry;
 use selection::RateLimit;
@@ -236,12 +236,12 @@ impl History {
     /// Trims the history at the start, and whenever this server has added enough to it.
     pub async fn run(&self, store: &Store) {
         loop {
-            let mut backoff = Backoff::new();
+            let mut backoff = STORE_BACKOFF;
             self.new_bytes.store(0, Ordering::Relaxed);
             // Expected without a quorum, and when another server deletes the same entries.
             while let Err(status) = self.trim(store).await {
                 tracing::debug!("cannot trim the history: {status}");
-                backoff.pause().await;
+                tokio::time::sleep(backoff.next_delay()).await;
             }
             while self.new_bytes.load(Ordering::Relaxed) <= self.limits.max_bytes / TRIM_DIVISOR {
                 self.trim_due.notified().await;

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use api::Status;
+use base::Backoff;
 use futures::StreamExt;
 use pki::post_to_servers;
 use store::Guard;
@@ -21,8 +22,7 @@ const SECRETS: &str = "/core/secrets/";
 const READY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval of checks of the configuration file and of the KMS plugins, whose status has to be polled.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
-const INITIAL_BACKOFF: Duration = Duration::from_millis(100);
-const MAX_BACKOFF: Duration = Duration::from_secs(10);
+const BACKOFF: Backoff = Backoff::jittered(Duration::from_millis(100), Duration::from_secs(10));
 
 /// Remaining work of a step, which is retried later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,12 +36,13 @@ impl KeyManager {
     pub async fn follow(&self) {
         let vault = self.store.vault();
         let mut changes = vault.changes();
-        let mut backoff = INITIAL_BACKOFF;
+        let mut backoff = BACKOFF;
+        let mut delay = backoff.next_delay();
         loop {
             let from = match self.store.local_view().await {
                 Ok(view) => view.revision(),
                 Err(_) => {
-                    tokio::time::sleep(backoff).await;
+                    tokio::time::sleep(delay).await;
                     continue;
                 }
             };
@@ -53,12 +54,14 @@ impl KeyManager {
                     tracing::debug!("waiting for the encryption keys: {status}");
                     StepResult::Retry
                 });
-                backoff =
-                    if result == StepResult::Done { INITIAL_BACKOFF } else { (backoff * 2).min(MAX_BACKOFF) };
+                if result == StepResult::Done {
+                    backoff.reset();
+                }
+                delay = backoff.next_delay();
                 tokio::select! {
                     item = next_event(&mut events) => if !item { break },
                     changed = changes.changed() => if changed.is_err() { return },
-                    () = tokio::time::sleep(backoff), if result == StepResult::Retry => {}
+                    () = tokio::time::sleep(delay), if result == StepResult::Retry => {}
                     () = tokio::time::sleep(POLL_INTERVAL), if vault.is_configured() => {}
                 }
             }

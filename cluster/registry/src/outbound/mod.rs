@@ -10,6 +10,7 @@ pub use response_cache::ResponseCache;
 use std::time::Duration;
 
 use api::json::Value;
+use base::Backoff;
 use bytes::Bytes;
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderValue, USER_AGENT};
 use http::{HeaderMap, Method, Request, Response};
@@ -24,8 +25,8 @@ const MAX_RESPONSE_BYTES: usize = 1 << 20;
 const MAX_QUOTED_BYTES: usize = 256;
 /// Maximum number of attempts of a request with retries.
 const MAX_ATTEMPTS: u32 = 5;
-/// Pause before the second attempt. Each further pause is 1.5 times as long.
-const INITIAL_BACKOFF: Duration = Duration::from_millis(500);
+/// Pauses between the attempts.
+const BACKOFF: Backoff = Backoff::jittered(Duration::from_millis(500), Duration::MAX).with_factor(1.5);
 const AGENT: &str = concat!("trireme/", env!("CARGO_PKG_VERSION"));
 
 /// Reason why a request failed.
@@ -138,14 +139,13 @@ impl OutboundClient {
         body: &Value,
         limit: Duration,
     ) -> Result<Value, OutboundError> {
-        let mut backoff = INITIAL_BACKOFF;
+        let mut backoff = BACKOFF;
         for _ in 1..MAX_ATTEMPTS {
             match self.post(url, body, limit).await {
                 Err(error) if error.is_transient() => tracing::debug!(%error, "retrying the request"),
                 outcome => return outcome,
             }
-            tokio::time::sleep(backoff).await;
-            backoff += backoff / 2;
+            tokio::time::sleep(backoff.next_delay()).await;
         }
         self.post(url, body, limit).await
     }

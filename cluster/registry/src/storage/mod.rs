@@ -8,19 +8,18 @@
 //! - An encrypted transaction is guarded by the revision of the keyring that it was encrypted with. So committed
 //!   objects are encrypted with a key that every replica had at that moment.
 
-mod backoff;
 mod events;
 mod object;
 
-pub use backoff::Backoff;
 pub use events::{Event, WatchItem, WatchStream};
 pub use object::Object;
 pub use store::{Compacted, Consistency, ReadError, Revision, WatchError, WatchRequest};
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use api::Status;
+use base::Backoff;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use store::{
@@ -30,6 +29,9 @@ use tokio::sync::watch;
 
 use crate::encryption::{EncryptError, KEYRING, Vault};
 use crate::stages::Stages;
+
+/// Delays between attempts while the store is unavailable.
+pub const STORE_BACKOFF: Backoff = Backoff::jittered(Duration::from_millis(50), Duration::from_secs(2));
 
 /// Maximum number of attempts to encrypt a transaction while the keyring changes.
 const MAX_ENCRYPT_ATTEMPTS: usize = 4;
@@ -137,10 +139,10 @@ impl Store {
         mut reset: impl FnMut(&View),
         mut change: impl FnMut(&Event),
     ) {
-        let mut backoff = Backoff::new();
+        let mut backoff = STORE_BACKOFF;
         loop {
             let Ok(view) = self.local_view().await else {
-                backoff.pause().await;
+                tokio::time::sleep(backoff.next_delay()).await;
                 continue;
             };
             reset(&view);
@@ -152,7 +154,7 @@ impl Store {
                     change(&event);
                 }
             }
-            backoff.pause().await;
+            tokio::time::sleep(backoff.next_delay()).await;
         }
     }
 

@@ -10,6 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use base::Backoff;
 use parking_lot::{Condvar, Mutex};
 use sha2::{Digest, Sha256};
 use tokio::time::Instant;
@@ -22,8 +23,7 @@ const MAX_FAILED_ATTEMPTS: u32 = 5;
 /// many within [`STALL_TIMEOUT`].
 const MIN_PROGRESS: u64 = 64 << 10;
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
-const MIN_BACKOFF: Duration = Duration::from_millis(200);
-const MAX_BACKOFF: Duration = Duration::from_secs(5);
+const BACKOFF: Backoff = Backoff::jittered(Duration::from_millis(200), Duration::from_secs(5));
 
 /// Failure of a download.
 #[derive(Debug)]
@@ -182,7 +182,7 @@ impl Download {
                 "resuming a download"
             );
             if failed_attempts > 0 {
-                tokio::time::sleep((MIN_BACKOFF * 2u32.pow(failed_attempts - 1)).min(MAX_BACKOFF)).await;
+                tokio::time::sleep(BACKOFF.delay_after(failed_attempts)).await;
             }
         }
         let got = format!("sha256:{}", hex::encode(std::mem::take(&mut self.hash).finalize()));

@@ -13,6 +13,7 @@ use crate::{
     plugin_set::{Plugin, PluginSet},
     state::pod_info::PodInfo,
 };
+use base::Backoff;
 use client::ObjectKey;
 use std::{
     cmp::Reverse,
@@ -411,5 +412,5 @@ fn set_member<T: Ord>(set: &mut BTreeSet<T>, item: T, is_member: bool) {
 }
 
 fn backoff((initial, max): (Duration, Duration), attempts: u32) -> Duration {
-    initial.saturating_mul(1 << attempts.saturating_sub(1).min(16)).min(max)
+    Backoff::exact(initial, max).delay_after(attempts)
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use base::Backoff;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -31,8 +32,7 @@ const MAX_QUEUED_BYTES: usize = 2 << 20;
 const MAX_WRITE_REQUESTS: usize = 64;
 /// Timeout for connecting, with all handshakes: four round trips. [`Network::connect`] gives up on a silent host earlier.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-const MIN_BACKOFF: Duration = Duration::from_millis(20);
-const MAX_BACKOFF: Duration = Duration::from_millis(500);
+const BACKOFF: Backoff = Backoff::exact(Duration::from_millis(20), Duration::from_millis(500));
 
 /// State of a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -271,7 +271,7 @@ impl Runner {
     /// Waits before the next attempt, and refuses requests meanwhile. Returns false if no handle of the link is
     /// left.
     async fn back_off(&mut self, attempts: u32, reason: &str) -> bool {
-        let wait = (MIN_BACKOFF * 2u32.saturating_pow(attempts - 1)).min(MAX_BACKOFF);
+        let wait = BACKOFF.delay_after(attempts);
         let until = tokio::time::Instant::now() + wait;
         loop {
             tokio::select! {

@@ -1,7 +1,9 @@
 //! State of one pod certificate: decides on requests, renewals and events. Pure.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
+use base::Backoff;
 use client::newer_kinds::PodCertificateRequest;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -19,8 +21,7 @@ const OVERDUE: SignedDuration = SignedDuration::from_mins(10);
 /// Age at which a missing request counts as deleted at any revision: a restore of the cluster lowers the revision.
 const ABANDON_AFTER: SignedDuration = SignedDuration::from_mins(10);
 /// Delay after the first attempt to create a request. It doubles with each one, until a certificate is issued.
-const FIRST_RETRY: SignedDuration = SignedDuration::from_millis(500);
-const MAX_RETRY: SignedDuration = SignedDuration::from_mins(1);
+const BACKOFF: Backoff = Backoff::exact(Duration::from_millis(500), Duration::from_mins(1));
 
 /// A private key and its certificate chain, in PEM.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,8 +109,8 @@ impl State {
 
     /// Records an attempt to create a request.
     pub fn requested(&mut self, result: Result<Pending, String>, now: Timestamp) {
-        self.retry_at = Some(now + MAX_RETRY.min(FIRST_RETRY * (1 << self.attempts.min(10))));
         self.attempts = self.attempts.saturating_add(1);
+        self.retry_at = Some(now + BACKOFF.delay_after(self.attempts));
         (self.saved.pending, self.error) = match result {
             Ok(pending) => (Some(pending), None),
             Err(error) => (None, Some(CertificateError::NotRequested(error))),
@@ -139,7 +140,7 @@ impl State {
         }
         let refresh_at = self.saved.issued.as_ref().map(|issued| issued.refresh_at);
         // The clock may have been set back since the last attempt.
-        self.retry_at = self.retry_at.map(|at| at.min(now + MAX_RETRY));
+        self.retry_at = self.retry_at.map(|at| at.min(now + BACKOFF.longest()));
         let request_at = self.saved.pending.is_none().then(|| refresh_at.max(self.retry_at).unwrap_or(now));
         Plan { warnings, request_at }
     }

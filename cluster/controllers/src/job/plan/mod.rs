@@ -10,6 +10,7 @@ use crate::{
     objects::{ClaimedObjects, claim_objects, creation_time, remaining, selector, time},
     pods::{condition, is_active, is_deleting, is_ready, is_terminal, is_tracked, node_name, phase},
 };
+use base::Backoff;
 use client::EventType;
 use count::UncountedPods;
 use indexes::Indexes;
@@ -21,8 +22,7 @@ use k8s_openapi::api::{
 use std::{sync::Arc, time::Duration};
 
 /// Backoff before a failed pod is replaced, doubled with each further failure.
-const FIRST_BACKOFF: Duration = Duration::from_secs(10);
-const LONGEST_BACKOFF: Duration = Duration::from_secs(600);
+const BACKOFF: Backoff = Backoff::exact(Duration::from_secs(10), Duration::from_secs(600));
 
 /// Planned actions, executed in this order (except the events).
 #[derive(Debug)]
@@ -251,7 +251,7 @@ fn is_terminating(pod: &Pod) -> bool {
 
 /// Returns the backoff after this many consecutive failures.
 fn backoff_after(failures: i32) -> Duration {
-    FIRST_BACKOFF.saturating_mul(1 << (failures - 1).clamp(0, 10)).min(LONGEST_BACKOFF)
+    BACKOFF.delay_after(failures.max(0).unsigned_abs())
 }
 
 /// Returns when the pod ended: its last container terminated, it became unready, or it was deleted.

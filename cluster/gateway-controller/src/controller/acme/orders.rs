@@ -6,6 +6,7 @@ use super::{
     server::{Failure, Server},
 };
 use crate::{controller::reports::message, plan::Order};
+use base::Backoff;
 use client::{EventType, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
@@ -21,8 +22,7 @@ use tokio_util::task::AbortOnDropHandle;
 const ATTEMPT: Duration = Duration::from_secs(300);
 const INQUIRY: Duration = Duration::from_secs(30);
 /// Pause after an attempt: the first, doubled up to the longest. Public servers allow few failures per hour.
-const FIRST_PAUSE: Duration = Duration::from_secs(120);
-const LONGEST_PAUSE: Duration = Duration::from_secs(4 * 3600);
+const BACKOFF: Backoff = Backoff::exact(Duration::from_secs(120), Duration::from_secs(4 * 3600));
 /// Longest pause that a server can ask for.
 const LONGEST_RETRY_AFTER: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Pause after a certificate could not be stored.
@@ -126,7 +126,7 @@ async fn repeat(order: Order, namespace: Arc<Namespace>) {
     )
     .await;
     loop {
-        let mut pause = FIRST_PAUSE.saturating_mul(1 << failures.min(16)).min(LONGEST_PAUSE);
+        let mut pause = BACKOFF.delay_after(failures.saturating_add(1));
         match attempt(&order, &namespace).await {
             Ok(issued) => store(&order, &namespace, issued).await,
             Err((error, retry_after)) => {

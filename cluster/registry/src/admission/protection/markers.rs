@@ -15,19 +15,20 @@ use api::Status;
 use api::annotations::DELETE_PROTECTION;
 use api::json::Value;
 use api::value::text;
+use base::Backoff;
 use bytes::Bytes;
 use store::{Guard, Op, Put, Txn};
 
 use super::rules::{KeyParts, is_protected, owners, reclaiming_claim};
 use crate::failure::write_error_status;
-use crate::storage::{Backoff, Store, View};
+use crate::storage::{STORE_BACKOFF, Store, View};
 use crate::write::TxnAdditions;
 
 const MARKERS: &str = "/trireme/protected/markers/";
 const LINKED: &str = "/trireme/protected/markers/linked/";
 const CHANGED: &str = "/trireme/protected/changed/";
-/// Longest pause between attempts to read objects whose encryption key is unavailable.
-const LONGEST_RETRY: Duration = Duration::from_secs(300);
+/// Pauses between attempts to read objects whose encryption key is unavailable.
+const REPAIR_BACKOFF: Backoff = Backoff::jittered(Duration::from_millis(100), Duration::from_secs(300));
 
 /// Key of a marker.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -111,18 +112,18 @@ type Suspect = (String, Option<Marker>);
 
 /// Adds missing markers and removes outdated ones. Returns when all are right.
 pub(in crate::admission) async fn rebuild(store: &Store) {
-    let mut backoff = Backoff::new();
+    let mut backoff = STORE_BACKOFF;
     let view = loop {
         match store.fresh_view().await {
             Ok(view) => break view,
-            Err(_) => backoff.pause().await,
+            Err(_) => tokio::time::sleep(backoff.next_delay()).await,
         }
     };
     let mut suspects = match tokio::task::spawn_blocking(move || find_suspects(&view)).await {
         Ok(suspects) => suspects,
         Err(error) => return tracing::error!(%error, "index of protected objects not checked"),
     };
-    let mut pause = Duration::from_millis(100);
+    let mut backoff = REPAIR_BACKOFF;
     loop {
         let (mut failed, mut reason) = (Vec::new(), None);
         for suspect in suspects {
@@ -133,8 +134,8 @@ pub(in crate::admission) async fn rebuild(store: &Store) {
         }
         let Some(reason) = reason else { return };
         tracing::warn!(objects = failed.len(), reason, "index of protected objects incomplete, retrying");
-        tokio::time::sleep(pause).await;
-        (suspects, pause) = (failed, (pause * 2).min(LONGEST_RETRY));
+        tokio::time::sleep(backoff.next_delay()).await;
+        suspects = failed;
     }
 }
 

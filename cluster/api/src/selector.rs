@@ -1,5 +1,10 @@
 //! Label and field selectors, parsed from their string form or from `LabelSelector` values.
 
+use std::collections::BTreeMap;
+use std::fmt;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
+
 use crate::field::FieldError;
 use crate::json::Value;
 use crate::names;
@@ -23,7 +28,7 @@ pub fn check_requirements(parameter: &str, count: usize) -> Result<(), Status> {
 }
 
 /// Comparison operator of a requirement.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Operator {
     Equals,
     In,
@@ -35,8 +40,21 @@ pub enum Operator {
     LessThan,
 }
 
+impl Operator {
+    /// Parses the operator of an entry of `matchExpressions`.
+    fn from_name(name: &str) -> Option<Self> {
+        match name {
+            "In" => Some(Self::In),
+            "NotIn" => Some(Self::NotIn),
+            "Exists" => Some(Self::Exists),
+            "DoesNotExist" => Some(Self::DoesNotExist),
+            _ => None,
+        }
+    }
+}
+
 /// A requirement on a label.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Requirement {
     pub key: String,
     pub operator: Operator,
@@ -45,6 +63,14 @@ pub struct Requirement {
 }
 
 impl Requirement {
+    /// Creates a requirement without validating the key and the values.
+    pub fn new<'a>(key: &str, operator: Operator, values: impl IntoIterator<Item = &'a String>) -> Self {
+        let mut values: Vec<String> = values.into_iter().cloned().collect();
+        values.sort_unstable();
+        values.dedup();
+        Self { key: key.to_owned(), operator, values }
+    }
+
     fn matches(&self, value: Option<&str>) -> bool {
         let listed = |value: &str| self.values.binary_search_by(|v| v.as_str().cmp(value)).is_ok();
         let number = |text: &str| text.parse::<i64>().ok();
@@ -86,6 +112,24 @@ impl Requirement {
     }
 }
 
+/// The form in the query parameter `labelSelector`.
+impl fmt::Display for Requirement {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let key = &self.key;
+        let values = self.values.join(",");
+        match self.operator {
+            Operator::Equals => write!(f, "{key}={values}"),
+            Operator::NotEquals => write!(f, "{key}!={values}"),
+            Operator::In => write!(f, "{key} in ({values})"),
+            Operator::NotIn => write!(f, "{key} notin ({values})"),
+            Operator::Exists => write!(f, "{key}"),
+            Operator::DoesNotExist => write!(f, "!{key}"),
+            Operator::GreaterThan => write!(f, "{key}>{values}"),
+            Operator::LessThan => write!(f, "{key}<{values}"),
+        }
+    }
+}
+
 fn check_key(key: &str) -> Result<(), String> {
     let reasons = names::qualified(key);
     match reasons.is_empty() {
@@ -95,7 +139,7 @@ fn check_key(key: &str) -> Result<(), String> {
 }
 
 /// A conjunction of requirements; without requirements it matches everything.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Default)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct LabelSelector {
     pub requirements: Vec<Requirement>,
 }
@@ -119,18 +163,45 @@ impl LabelSelector {
             requirements.push(Requirement::checked(key, Operator::In, values)?);
         }
         for expression in items(selector, "matchExpressions") {
-            let operator = match text(expression, "operator") {
-                "In" => Operator::In,
-                "NotIn" => Operator::NotIn,
-                "Exists" => Operator::Exists,
-                "DoesNotExist" => Operator::DoesNotExist,
-                other => return Err(format!("{other:?} is not a valid label selector operator")),
-            };
+            let name = text(expression, "operator");
+            let operator = Operator::from_name(name)
+                .ok_or_else(|| format!("{name:?} is not a valid label selector operator"))?;
             let values = texts(expression, "values").map(str::to_owned).collect();
             let key = text(expression, "key");
             requirements.push(Requirement::checked(key, operator, values)?);
         }
         Ok(Some(LabelSelector { requirements }))
+    }
+
+    /// Converts the selector of a typed object. With an unknown operator, it matches nothing.
+    pub fn from_typed(selector: &meta::LabelSelector) -> LabelSelector {
+        let mut converted = selector.match_labels.as_ref().map(Self::from_labels).unwrap_or_default();
+        for expression in selector.match_expressions.iter().flatten() {
+            converted.requirements.push(match Operator::from_name(&expression.operator) {
+                Some(operator) => {
+                    Requirement::new(&expression.key, operator, expression.values.iter().flatten())
+                }
+                None => Requirement::new(&expression.key, Operator::In, []),
+            });
+        }
+        converted
+    }
+
+    /// Like [`Self::from_typed`], but returns `None` if an operator is unknown or lacks its values.
+    pub fn try_from_typed(selector: &meta::LabelSelector) -> Option<LabelSelector> {
+        for expression in selector.match_expressions.iter().flatten() {
+            let operator = Operator::from_name(&expression.operator)?;
+            if matches!(operator, Operator::In | Operator::NotIn) && expression.values.is_none() {
+                return None;
+            }
+        }
+        Some(Self::from_typed(selector))
+    }
+
+    /// Returns the selector that requires all of these labels.
+    pub fn from_labels(labels: &BTreeMap<String, String>) -> LabelSelector {
+        let requirements = labels.iter().map(|(key, value)| Requirement::new(key, Operator::Equals, [value]));
+        LabelSelector { requirements: requirements.collect() }
     }
 
     /// Converts a map of labels (Service, ReplicationController). Returns `None` for null.
@@ -156,6 +227,11 @@ impl LabelSelector {
     /// Matches a list of labels.
     pub fn matches<K: AsRef<str>, V: AsRef<str>>(&self, labels: &[(K, V)]) -> bool {
         self.matches_by(|key| lookup(labels, key))
+    }
+
+    /// Matches the labels of a typed object.
+    pub fn matches_labels(&self, labels: &BTreeMap<String, String>) -> bool {
+        self.matches_by(|key| labels.get(key).map(String::as_str))
     }
 
     /// Matches a map of labels (`metadata.labels`).
@@ -514,6 +590,33 @@ mod tests {
         assert!(!selector.matches(&[("a", "b"), ("c", "x")]));
         assert_eq!(format_value(&value), "a=b,c in (x,y),d");
         assert_eq!(format_map(&json!({})), "<none>");
+    }
+
+    #[test]
+    fn typed_selectors() {
+        let labels = BTreeMap::from([("a".to_owned(), "x".to_owned())]);
+        let values = Some(vec!["z".to_owned(), "y".to_owned(), "x".to_owned()]);
+        for (operator, values, text, matches, is_valid) in [
+            ("In", values.clone(), "a in (x,y,z)", true, true),
+            ("NotIn", values, "a notin (x,y,z)", false, true),
+            ("Exists", None, "a", true, true),
+            ("DoesNotExist", None, "!a", false, true),
+            ("NotIn", None, "a notin ()", true, false),
+            ("Unknown", None, "a in ()", false, false),
+        ] {
+            let expression =
+                meta::LabelSelectorRequirement { key: "a".into(), operator: operator.into(), values };
+            let typed = meta::LabelSelector {
+                match_labels: Some(labels.clone()),
+                match_expressions: Some(vec![expression]),
+            };
+            let selector = LabelSelector::from_typed(&typed);
+            assert_eq!(selector.requirements[0].to_string(), "a=x");
+            assert_eq!(selector.requirements[1].to_string(), text);
+            assert_eq!(selector.matches_labels(&labels), matches, "{text}");
+            assert_eq!(LabelSelector::try_from_typed(&typed).is_some(), is_valid, "{text}");
+        }
+        assert!(LabelSelector::from_typed(&meta::LabelSelector::default()).is_empty());
     }
 
     #[test]

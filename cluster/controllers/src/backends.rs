@@ -4,12 +4,12 @@ use crate::{
     objects::{labels, name, namespace, uid},
     pods::{is_deleting, is_ready, is_terminal, node_name},
 };
+use api::selector::LabelSelector;
 use client::ObjectKey;
 use k8s_openapi::{
     api::core::v1::{ObjectReference, Pod, Service, ServicePort},
     apimachinery::pkg::util::intstr::IntOrString,
 };
-use kube::core::{Selector, SelectorExt};
 use std::{collections::HashMap, sync::Arc};
 
 /// Maximum product of the ports and pods of a Service: each pod gets a copy of the ports.
@@ -37,13 +37,13 @@ pub(crate) struct Backend {
 }
 
 /// Returns the pod selector of a Service; `None` if the controller does not manage its endpoints.
-pub(crate) fn selector(service: &Service) -> Option<Selector> {
+pub(crate) fn selector(service: &Service) -> Option<LabelSelector> {
     let spec = service.spec.as_ref()?;
     if spec.type_.as_deref() == Some("ExternalName") {
         return None;
     }
     let selector = spec.selector.as_ref().filter(|s| !s.is_empty())?;
-    Some(selector.clone().into_iter().collect())
+    Some(LabelSelector::from_labels(selector))
 }
 
 pub(crate) fn is_headless(service: &Service) -> bool {
@@ -54,7 +54,8 @@ pub(crate) fn is_headless(service: &Service) -> bool {
 pub(crate) fn backends(service: &Service, pods: &[Arc<Pod>]) -> Vec<Backend> {
     let Some(selector) = selector(service) else { return Vec::new() };
     let publishes_all = service.spec.as_ref().and_then(|s| s.publish_not_ready_addresses).unwrap_or(false);
-    let selected = pods.iter().filter(|pod| selector.matches(labels(&pod.metadata)) && !is_terminal(pod));
+    let selected =
+        pods.iter().filter(|pod| selector.matches_labels(labels(&pod.metadata)) && !is_terminal(pod));
     let backend = |pod: &Arc<Pod>| {
         let (serving, terminating) = (is_ready(pod), is_deleting(pod));
         Some(Backend {

@@ -11,7 +11,6 @@ use k8s_openapi::api::rbac::v1::{ClusterRole, PolicyRule};
 use kube::{
     Api,
     api::{Patch, PatchParams},
-    core::SelectorExt,
 };
 use std::{sync::Arc, time::Duration};
 
@@ -56,7 +55,7 @@ fn plan(role: &ClusterRole, all: &[Arc<ClusterRole>]) -> Option<Vec<PolicyRule>>
     let mut rules: Vec<PolicyRule> = Vec::new();
     for selector in selectors.iter().filter_map(selector) {
         for part in all.iter().filter(|part| part.metadata.name != role.metadata.name) {
-            if selector.matches(labels(&part.metadata)) {
+            if selector.matches_labels(labels(&part.metadata)) {
                 let new: Vec<_> =
                     part.rules.iter().flatten().filter(|rule| !rules.contains(rule)).cloned().collect();
                 rules.extend(new);

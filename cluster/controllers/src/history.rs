@@ -69,7 +69,7 @@ pub(crate) async fn revisions_of<K: Resource<DynamicType = ()>>(
     by: &LabelSelector,
 ) -> Result<Vec<Arc<ControllerRevision>>, kube::Error> {
     let (cache, meta) = (&context.caches.revisions, owner.meta());
-    if let Some(selector) = selector(by).filter(|selector| !selector.selects_all()) {
+    if let Some(selector) = selector(by).filter(|selector| !selector.is_empty()) {
         let orphans = claim_objects(meta, &selector, &cache.by_index(ORPHANS, namespace(meta)));
         let api = api_in(&context.client, namespace(meta));
         adopt_and_release(&api, cache, &owner_reference(owner), &orphans).await?;

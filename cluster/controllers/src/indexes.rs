@@ -4,12 +4,9 @@
 //! All lookups return candidates: a superset of the result, to which callers apply the whole selector.
 
 use crate::objects::{Labels, controller_of, labels, namespace, uid};
+use api::selector::{LabelSelector, Operator};
 use client::{Cache, Cacheable};
-use kube::{
-    Resource,
-    api::ObjectMeta,
-    core::{Expression, Selector},
-};
+use kube::{Resource, api::ObjectMeta};
 use std::sync::Arc;
 
 /// Index of pods and other managed objects by the uid of their controller.
@@ -54,7 +51,7 @@ pub(crate) fn selector_values(meta: &ObjectMeta, required: Option<&Labels>) -> V
 pub(crate) fn selectable<K: Cacheable>(
     cache: &Cache<K>,
     namespace: &str,
-    selector: &Selector,
+    selector: &LabelSelector,
 ) -> Vec<Arc<K>> {
     match rarest_label(namespace, selector, &|value| cache.count_by_index(BY_LABEL, value)) {
         Some(values) => cache.by_any_index(values.iter().map(|value| (BY_LABEL, value.as_str()))),
@@ -66,7 +63,7 @@ pub(crate) fn selectable<K: Cacheable>(
 pub(crate) fn claimable<K: Cacheable>(
     cache: &Cache<K>,
     owner: &ObjectMeta,
-    selector: Option<&Selector>,
+    selector: Option<&LabelSelector>,
 ) -> Vec<Arc<K>> {
     let space = namespace(owner);
     let count = |value: &str| cache.count_by_index(BY_LABEL, value);
@@ -97,15 +94,15 @@ fn label_value(namespace: &str, key: &str, value: &str) -> String {
 
 /// Returns the values in [`BY_LABEL`] of the requirement that the fewest objects meet; `None` if no requirement lists
 /// values.
-fn rarest_label(namespace: &str, selector: &Selector, count: &dyn Fn(&str) -> usize) -> Option<Vec<String>> {
-    let values = |expression| match expression {
-        Expression::Equal(key, value) => Some(vec![label_value(namespace, &key, &value)]),
-        Expression::In(key, values) => {
-            Some(values.iter().map(|value| label_value(namespace, &key, value)).collect())
-        }
-        _ => None,
-    };
-    let requirements = selector.clone().into_iter().filter_map(values);
+fn rarest_label(
+    namespace: &str,
+    selector: &LabelSelector,
+    count: &dyn Fn(&str) -> usize,
+) -> Option<Vec<String>> {
+    let listing =
+        selector.requirements.iter().filter(|r| matches!(r.operator, Operator::Equals | Operator::In));
+    let requirements = listing
+        .map(|r| r.values.iter().map(|value| label_value(namespace, &r.key, value)).collect::<Vec<_>>());
     requirements.min_by_key(|values| values.iter().map(|value| count(value)).sum::<usize>())
 }
 

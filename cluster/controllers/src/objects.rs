@@ -1,19 +1,20 @@
 //! Helpers for the metadata of any object: owners, selectors, names.
 
 use crate::{api_errors::ignore_not_found, discovered::Meta};
+use api::selector::LabelSelector;
 use client::{Cache, Cacheable, ObjectKey};
 use jiff::Timestamp;
 use k8s_openapi::{
     api::core::v1::PodTemplateSpec,
     apimachinery::pkg::{
-        apis::meta::v1::{Condition, LabelSelector, OwnerReference, Time},
+        apis::meta::v1::{self, Condition, OwnerReference, Time},
         util::intstr::IntOrString,
     },
 };
 use kube::{
     Api, Resource,
     api::{DeleteParams, ObjectMeta, Patch, PatchParams, PostParams, Preconditions},
-    core::{ApiResource, GroupVersionKind, NamespaceResourceScope, Selector, SelectorExt, Status},
+    core::{ApiResource, GroupVersionKind, NamespaceResourceScope, Status},
 };
 use serde::Serialize;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -78,12 +79,12 @@ pub(crate) fn owner_reference<K: Resource<DynamicType = ()>>(owner: &K) -> Owner
 }
 
 /// Converts a label selector; `None` if it is invalid.
-pub(crate) fn selector(selector: &LabelSelector) -> Option<Selector> {
-    Selector::try_from(selector.clone()).ok()
+pub(crate) fn selector(selector: &v1::LabelSelector) -> Option<LabelSelector> {
+    LabelSelector::try_from_typed(selector)
 }
 
 /// Formats a selector like Kubernetes' events.
-pub(crate) fn selector_text(selector: &LabelSelector) -> String {
+pub(crate) fn selector_text(selector: &v1::LabelSelector) -> String {
     let labels = selector.match_labels.iter().flatten().map(|(key, value)| format!("{key}: {value},"));
     let expressions = selector.match_expressions.iter().flatten().map(|expression| {
         let values = expression.values.as_deref().unwrap_or(&[]).join(" ");
@@ -111,13 +112,13 @@ pub(crate) struct ClaimedObjects<K> {
 /// Sorts `candidates` (objects of the owner's namespace) by their relation to `owner`.
 pub(crate) fn claim_objects<K: Resource>(
     owner: &ObjectMeta,
-    selector: &Selector,
+    selector: &LabelSelector,
     candidates: &[Arc<K>],
 ) -> ClaimedObjects<K> {
     let mut claimed = ClaimedObjects { owned: Vec::new(), adopt: Vec::new(), release: Vec::new() };
     for candidate in candidates {
         let meta = candidate.meta();
-        let selected = selector.matches(labels(meta));
+        let selected = selector.matches_labels(labels(meta));
         match controller_of(meta) {
             Some(other) if other.uid != uid(owner) => {}
             Some(_) if selected => claimed.owned.push(candidate.clone()),
@@ -277,7 +278,7 @@ mod tests {
 
     #[test]
     fn selectors_in_events() {
-        let selector: LabelSelector = object(json!({ "matchLabels": { "app": "web" },
+        let selector: v1::LabelSelector = object(json!({ "matchLabels": { "app": "web" },
             "matchExpressions": [{ "key": "tier", "operator": "In", "values": ["a", "b"] }] }));
         assert_eq!(
             selector_text(&selector),

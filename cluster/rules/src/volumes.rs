@@ -4,15 +4,12 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use api::quantity::Quantity;
+use api::selector::LabelSelector;
 use k8s_openapi::api::{
     core::v1::{Node, ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod, Volume},
     storage::v1::StorageClass,
 };
-use kube::{
-    Resource,
-    api::ObjectMeta,
-    core::{Selector, SelectorExt},
-};
+use kube::{Resource, api::ObjectMeta};
 use sha2::{Digest, Sha256};
 
 use crate::placement::matches_term;
@@ -166,10 +163,10 @@ pub fn best_match<'a>(
     if only_reserved {
         return None;
     }
-    let selector = match claim.spec.as_ref().and_then(|s| s.selector.clone()) {
+    let selector = match claim.spec.as_ref().and_then(|s| s.selector.as_ref()) {
         None => None,
         // An invalid selector selects nothing.
-        Some(selector) => Some(Selector::try_from(selector).ok()?),
+        Some(selector) => Some(LabelSelector::try_from_typed(selector)?),
     };
     let free = volumes.filter(|v| {
         let phase = v.status.as_ref().and_then(|s| s.phase.as_deref());
@@ -178,7 +175,7 @@ pub fn best_match<'a>(
         claim_ref(v).is_none()
             && phase == Some("Available")
             && mismatch(v, claim).is_none()
-            && selector.as_ref().is_none_or(|selector| selector.matches(labels))
+            && selector.as_ref().is_none_or(|selector| selector.matches_labels(labels))
             && usable(v)
     });
     free.min_by_key(|v| volume_order(v))

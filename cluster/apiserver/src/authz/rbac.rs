@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
 use std::sync::Arc;
 
+use api::selector::LabelSelector;
 use serde::Deserialize;
 
 use api::User;
@@ -30,8 +31,8 @@ struct Role {
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Aggregation {
-    #[serde(default)]
-    cluster_role_selectors: Vec<api::json::Value>,
+    #[serde(default, deserialize_with = "read_selectors")]
+    cluster_role_selectors: Vec<LabelSelector>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -314,7 +315,8 @@ impl Role {
     /// Returns whether this role's aggregation rule selects the other role.
     fn aggregates(&self, other: &Role) -> bool {
         let selectors = self.aggregation_rule.iter().flat_map(|rule| &rule.cluster_role_selectors);
-        selectors.into_iter().any(|selector| label_selector_matches(selector, &other.metadata.labels))
+        let label = |key: &str| other.metadata.labels.get(key).map(String::as_str);
+        selectors.into_iter().any(|selector| selector.matches_by(label))
     }
 }
 
@@ -329,24 +331,8 @@ fn parsed<T: for<'de> Deserialize<'de>>(key: &str, value: Option<&[u8]>) -> Opti
     }
 }
 
-fn label_selector_matches(selector: &api::json::Value, labels: &HashMap<String, String>) -> bool {
-    let exact = selector["matchLabels"].as_object();
-    let exact = exact.is_none_or(|m| m.iter().all(|(k, v)| labels.get(k).map(String::as_str) == v.as_str()));
-    let expressions = selector["matchExpressions"].as_array();
-    exact && expressions.is_none_or(|list| list.iter().all(|e| expression_matches(e, labels)))
-}
-
-fn expression_matches(expression: &api::json::Value, labels: &HashMap<String, String>) -> bool {
-    let value = expression["key"].as_str().and_then(|k| labels.get(k));
-    let listed = || {
-        let values = expression["values"].as_array();
-        values.is_some_and(|l| l.iter().any(|v| v.as_str() == value.map(String::as_str)))
-    };
-    match expression["operator"].as_str() {
-        Some("In") => value.is_some() && listed(),
-        Some("NotIn") => value.is_none() || !listed(),
-        Some("Exists") => value.is_some(),
-        Some("DoesNotExist") => value.is_none(),
-        _ => false,
-    }
+/// Reads the selectors of an aggregation rule. As in Kubernetes, a null entry is an empty selector.
+fn read_selectors<'de, D: serde::Deserializer<'de>>(input: D) -> Result<Vec<LabelSelector>, D::Error> {
+    let selectors = Vec::<Option<_>>::deserialize(input)?;
+    Ok(selectors.into_iter().map(|typed| LabelSelector::from_typed(&typed.unwrap_or_default())).collect())
 }

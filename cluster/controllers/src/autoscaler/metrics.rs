@@ -145,7 +145,8 @@ pub(super) fn encoded(text: &str) -> String {
 fn metric_selector(metric: &MetricIdentifier) -> Result<String, String> {
     let Some(labels) = &metric.selector else { return Ok(String::new()) };
     let parsed = selector(labels).ok_or_else(|| format!("invalid selector of metric {}", metric.name))?;
-    Ok(encoded(&parsed.to_string()))
+    let requirements: Vec<String> = parsed.requirements.iter().map(ToString::to_string).collect();
+    Ok(encoded(&requirements.join(",")))
 }
 
 fn value_of(item: &Value) -> Result<i64, String> {

@@ -64,7 +64,7 @@ pub(crate) struct Plan {
 pub(crate) fn plan(snapshot: &Snapshot, now: Timestamp) -> Option<Plan> {
     let set = snapshot.set;
     let spec = set.spec.as_ref()?;
-    let selector = selector(&spec.selector).filter(|s| !s.selects_all())?;
+    let selector = selector(&spec.selector).filter(|s| !s.is_empty())?;
     let claimed = claim_objects(&set.metadata, &selector, snapshot.pods);
     let rollout = Rollout::new(set, snapshot.hash, now);
     let pod_spec = daemon_pod_spec(set);

@@ -20,7 +20,7 @@ use async_trait::async_trait;
 use client::{EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentStatus, ReplicaSet};
-use kube::{Api, api::PostParams, core::SelectorExt};
+use kube::{Api, api::PostParams};
 use plan::{Plan, Snapshot, plan};
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ fn from_sets(context: &ControllerContext) -> Keys {
         if let Some(set) = change.new.as_ref().filter(|set| controller_of(&set.metadata).is_none()) {
             for deployment in selecting(&deployments, &set.metadata) {
                 let selector = deployment.spec.as_ref().and_then(|spec| selector(&spec.selector));
-                if selector.is_some_and(|s| !s.selects_all() && s.matches(labels(&set.metadata))) {
+                if selector.is_some_and(|s| !s.is_empty() && s.matches_labels(labels(&set.metadata))) {
                     keys.push(ObjectKey::from_object(&*deployment));
                 }
             }

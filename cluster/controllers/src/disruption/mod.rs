@@ -14,7 +14,7 @@ use async_trait::async_trait;
 use client::{EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use kube::{Api, core::SelectorExt};
+use kube::Api;
 use plan::{depends_on_replicas, failed_status, plan, selected_pods};
 use replicas::{ExpectedReplicas, ScaleError, expected_replicas, unmanaged_pods_message};
 use std::{collections::BTreeSet, time::Duration};
@@ -30,7 +30,7 @@ pub(crate) async fn run(context: ControllerContext) {
             let selector = selector(budget.spec.as_ref()?.selector.as_ref()?)?;
             change
                 .both()
-                .any(|pod| selector.matches(labels(&pod.metadata)))
+                .any(|pod| selector.matches_labels(labels(&pod.metadata)))
                 .then(|| ObjectKey::from_object(budget))
         };
         budgets.iter().filter_map(|budget| selects(budget)).collect::<BTreeSet<_>>()

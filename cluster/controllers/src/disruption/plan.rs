@@ -13,14 +13,13 @@ use k8s_openapi::{
     },
     apimachinery::pkg::{apis::meta::v1::Condition, util::intstr::IntOrString},
 };
-use kube::core::SelectorExt;
 use std::{collections::BTreeMap, sync::Arc};
 
 /// Returns the pods that the budget protects, from `pods` of its namespace.
 pub(super) fn selected_pods(budget: &PodDisruptionBudget, pods: &[Arc<Pod>]) -> Vec<Arc<Pod>> {
     let selector = budget.spec.as_ref().and_then(|spec| selector(spec.selector.as_ref()?));
     let Some(selector) = selector else { return Vec::new() };
-    let is_selected = |pod: &&Arc<Pod>| selector.matches(labels(&pod.metadata)) && !is_terminal(pod);
+    let is_selected = |pod: &&Arc<Pod>| selector.matches_labels(labels(&pod.metadata)) && !is_terminal(pod);
     pods.iter().filter(is_selected).cloned().collect()
 }
 

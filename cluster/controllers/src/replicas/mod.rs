@@ -3,6 +3,7 @@
 mod plan;
 mod rank;
 
+use api::selector::LabelSelector;
 use plan::{Owner, Plan, Status, plan};
 pub(crate) use rank::rank;
 
@@ -31,7 +32,6 @@ use k8s_openapi::api::{
 use kube::{
     Api, Resource,
     api::{Patch, PatchParams, PostParams},
-    core::{Selector, SelectorExt},
 };
 use serde_json::{Value, json};
 use std::{sync::Arc, time::Duration};
@@ -44,7 +44,7 @@ pub(crate) async fn run_replica_sets(context: ControllerContext) {
             .into_iter()
             .filter_map(|set| {
                 let selector = selector(&set.spec.as_ref()?.selector)?;
-                selector.matches(labels(&pod.metadata)).then(|| ObjectKey::from_object(&*set))
+                selector.matches_labels(labels(&pod.metadata)).then(|| ObjectKey::from_object(&*set))
             })
             .collect()
     };
@@ -60,8 +60,8 @@ pub(crate) async fn run_replication_controllers(context: ControllerContext) {
         selecting(&orphans, &pod.metadata)
             .into_iter()
             .filter_map(|rc| {
-                let selector: Selector = rc.spec.as_ref()?.selector.clone()?.into_iter().collect();
-                (!selector.selects_all() && selector.matches(labels(&pod.metadata)))
+                let selector = LabelSelector::from_labels(rc.spec.as_ref()?.selector.as_ref()?);
+                (!selector.is_empty() && selector.matches_labels(labels(&pod.metadata)))
                     .then(|| ObjectKey::from_object(&*rc))
             })
             .collect()

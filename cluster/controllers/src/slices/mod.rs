@@ -22,7 +22,7 @@ use k8s_openapi::api::{
     core::v1::{Pod, Service},
     discovery::v1::EndpointSlice,
 };
-use kube::{Api, api::PostParams, core::SelectorExt};
+use kube::{Api, api::PostParams};
 use plan::{Edit, plan};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -57,7 +57,7 @@ fn services_of<'a>(
 ) -> BTreeSet<ObjectKey> {
     let selected_by = |pod: &Arc<Pod>| {
         let mut found = selecting(services, &pod.metadata);
-        found.retain(|service| selector(service).is_some_and(|s| s.matches(labels(&pod.metadata))));
+        found.retain(|service| selector(service).is_some_and(|s| s.matches_labels(labels(&pod.metadata))));
         found
     };
     pods.flat_map(selected_by).map(|service| ObjectKey::from_object(&*service)).collect()

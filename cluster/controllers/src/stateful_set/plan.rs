@@ -61,7 +61,7 @@ pub(crate) struct Plan {
 pub(crate) fn plan(snapshot: &Snapshot, now: Timestamp) -> Option<Plan> {
     let set = snapshot.set;
     let spec = set.spec.as_ref()?;
-    let selector = selector(&spec.selector).filter(|s| !s.selects_all())?;
+    let selector = selector(&spec.selector).filter(|s| !s.is_empty())?;
     let mut claimed = claim_objects(&set.metadata, &selector, snapshot.pods);
     claimed.owned.retain(|pod| ordinal(set, pod).is_some());
     claimed.adopt.retain(|pod| ordinal(set, pod).is_some());

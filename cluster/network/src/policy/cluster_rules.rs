@@ -5,14 +5,14 @@
 
 use std::collections::BTreeSet;
 
+use api::selector::LabelSelector;
 use ipnet::IpNet;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
 use super::rules::{Action, Direction, Namespaces, Origin, Peers, PodSelector, PortNames, Ports, Rule};
-use super::selector::Selector;
 use crate::ports::Protocol;
 
 /// Position relative to NetworkPolicies.
@@ -91,9 +91,9 @@ struct RuleFields {
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 enum Peer {
-    Namespaces(LabelSelector),
+    Namespaces(meta::LabelSelector),
     Pods(NamespacedPods),
-    Nodes(LabelSelector),
+    Nodes(meta::LabelSelector),
     Networks(Vec<IpNet>),
     DomainNames(IgnoredAny),
 }
@@ -101,15 +101,15 @@ enum Peer {
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 enum Pods {
-    Namespaces(LabelSelector),
+    Namespaces(meta::LabelSelector),
     Pods(NamespacedPods),
 }
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase", deny_unknown_fields)]
 struct NamespacedPods {
-    namespace_selector: LabelSelector,
-    pod_selector: LabelSelector,
+    namespace_selector: meta::LabelSelector,
+    pod_selector: meta::LabelSelector,
 }
 
 #[derive(Deserialize)]
@@ -154,8 +154,8 @@ impl Pods {
             }
             Pods::Pods(pods) => pods,
         };
-        let namespaces = Namespaces::Matching(Selector::from_api(&pods.namespace_selector));
-        PodSelector { namespaces, labels: Selector::from_api(&pods.pod_selector) }
+        let namespaces = Namespaces::Matching(LabelSelector::from_typed(&pods.namespace_selector));
+        PodSelector { namespaces, labels: LabelSelector::from_typed(&pods.pod_selector) }
     }
 }
 
@@ -168,7 +168,7 @@ impl RuleFields {
             match peer {
                 Peer::Namespaces(selector) => peers.pods.extend([Pods::Namespaces(selector).selector()]),
                 Peer::Pods(pods) => peers.pods.extend([Pods::Pods(pods).selector()]),
-                Peer::Nodes(selector) => peers.nodes.push(Selector::from_api(&selector)),
+                Peer::Nodes(selector) => peers.nodes.push(LabelSelector::from_typed(&selector)),
                 Peer::Networks(networks) => {
                     peers.blocks.extend(networks.into_iter().map(|network| (network, Vec::new())))
                 }

@@ -64,13 +64,15 @@ pub struct NamespaceLabels(BTreeMap<String, Labels>);
 impl NamespaceLabels {
     /// Returns whether one of the selectors matches a pod.
     pub fn selects(&self, selectors: &BTreeSet<PodSelector>, pod: Candidate) -> bool {
-        selectors.iter().any(|s| self.matches(&s.namespaces, pod.namespace) && s.labels.matches(pod.labels))
+        selectors
+            .iter()
+            .any(|s| self.matches(&s.namespaces, pod.namespace) && s.labels.matches_labels(pod.labels))
     }
 
     /// Returns whether [`Self::selects`] needs the labels of a namespace that has not arrived yet.
     pub fn lacks(&self, selectors: &BTreeSet<PodSelector>, namespace: &str) -> bool {
         let needs_labels =
-            |s: &PodSelector| matches!(&s.namespaces, Namespaces::Matching(labels) if !labels.matches_all());
+            |s: &PodSelector| matches!(&s.namespaces, Namespaces::Matching(labels) if !labels.is_empty());
         !self.0.contains_key(namespace) && selectors.iter().any(needs_labels)
     }
 
@@ -88,7 +90,7 @@ impl NamespaceLabels {
         match namespaces {
             Namespaces::Named(named) => named == name,
             Namespaces::Matching(selector) => {
-                selector.matches_all() || self.0.get(name).is_some_and(|labels| selector.matches(labels))
+                selector.is_empty() || self.0.get(name).is_some_and(|labels| selector.matches_labels(labels))
             }
         }
     }

@@ -1,6 +1,6 @@
 //! NetworkPolicies: each node filters the connections from and to its own pods in nftables.
 //!
-//! - `selector.rs` pure: label selectors; `rules.rs` pure: the rules of one NetworkPolicy
+//! - `rules.rs` pure: the rules of one NetworkPolicy
 //! - `cluster_rules.rs` pure: those of a cluster-wide policy; `cluster_watches.rs` the watches of these
 //! - `nodes.rs` pure: nodes as peers
 //! - `directory.rs` pure: pods of other nodes and namespaces, and the pods that rules select
@@ -29,7 +29,6 @@ mod plan;
 mod rules;
 mod ruleset;
 mod ruling;
-mod selector;
 mod table;
 
 pub use cluster_rules::ClusterPolicy;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use api::selector::LabelSelector;
 use client::ObjectKey;
 use ipnet::IpNet;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
@@ -12,7 +13,6 @@ use super::cluster_rules::{ClusterPolicy, Tier};
 use super::directory::{Candidate, Directory, Group, Member, NamespaceLabels};
 use super::nodes::NodeIdentity;
 use super::rules::{Action, Direction, Origin, Peers, PodSelector, PortNames, Ports, Rule, rules};
-use super::selector::Selector;
 use crate::family::{Address, Family};
 use crate::identity::{Labels, NamedPort, PodAttributes};
 use crate::pods::Lease;
@@ -177,8 +177,8 @@ impl Chains {
             let namespace = policy.metadata.namespace.as_deref().unwrap_or_default();
             let (Some(spec), Some(pods)) = (&policy.spec, subjects.get(namespace)) else { continue };
             let Some(rules) = rules(namespace, spec, direction) else { continue };
-            let selector = spec.pod_selector.as_ref().map(Selector::from_api).unwrap_or_default();
-            for pod in pods.iter().filter(|pod| selector.matches(pod.labels)) {
+            let selector = spec.pod_selector.as_ref().map(LabelSelector::from_typed).unwrap_or_default();
+            for pod in pods.iter().filter(|pod| selector.matches_labels(pod.labels)) {
                 self.add(direction, pod, Chain::Policy(ObjectKey::from_object(&**policy)), || rules.clone());
             }
         }
@@ -252,7 +252,7 @@ fn peer_sets(peers: &Peers, has_aliases: bool, inputs: &Inputs) -> Vec<Option<Se
     }
     let (blocks, mut more) = (peers.addresses(family), Vec::<IpAddr>::new());
     for node in inputs.nodes {
-        if peers.nodes.iter().any(|selector| selector.matches(&node.labels)) {
+        if peers.nodes.iter().any(|selector| selector.matches_labels(&node.labels)) {
             more.extend(node.addresses.iter().chain(&node.aliases));
         } else if has_aliases
             && node.addresses.iter().any(|ip| ip.family() == family && blocks.contains_address(*ip))

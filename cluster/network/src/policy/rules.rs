@@ -4,11 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use api::selector::LabelSelector;
 use ipnet::IpNet;
 use k8s_openapi::api::networking::v1::{IPBlock, NetworkPolicyPeer, NetworkPolicyPort, NetworkPolicySpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-use super::selector::Selector;
 use crate::family::{Address, Family};
 use crate::ports::Protocol;
 use crate::ranges::Ranges;
@@ -63,7 +63,7 @@ impl Rule {
 /// Alternatives for the other end of a connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Peers {
-    pub nodes: Vec<Selector>,
+    pub nodes: Vec<LabelSelector>,
     pub pods: BTreeSet<PodSelector>,
     /// Networks, each with its exceptions.
     pub blocks: Vec<(IpNet, Vec<IpNet>)>,
@@ -88,19 +88,19 @@ impl Peers {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PodSelector {
     pub namespaces: Namespaces,
-    pub labels: Selector,
+    pub labels: LabelSelector,
 }
 
 impl PodSelector {
     pub fn all() -> Self {
-        Self { namespaces: Namespaces::Matching(Selector::default()), labels: Selector::default() }
+        Self { namespaces: Namespaces::Matching(LabelSelector::default()), labels: LabelSelector::default() }
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Namespaces {
     Named(String),
-    Matching(Selector),
+    Matching(LabelSelector),
 }
 
 /// Alternatives for the destination port of a connection.
@@ -158,10 +158,10 @@ fn read_peers(namespace: &str, peers: &[NetworkPolicyPeer]) -> Peers {
         peers.iter().filter(|peer| peer.pod_selector.is_some() || peer.namespace_selector.is_some());
     let pods = selectors.map(|peer| PodSelector {
         namespaces: match &peer.namespace_selector {
-            Some(selector) => Namespaces::Matching(Selector::from_api(selector)),
+            Some(selector) => Namespaces::Matching(LabelSelector::from_typed(selector)),
             None => Namespaces::Named(namespace.to_owned()),
         },
-        labels: peer.pod_selector.as_ref().map(Selector::from_api).unwrap_or_default(),
+        labels: peer.pod_selector.as_ref().map(LabelSelector::from_typed).unwrap_or_default(),
     });
     let blocks = peers.iter().filter_map(|peer| read_block(peer.ip_block.as_ref()?)).collect();
     Peers { nodes: Vec::new(), pods: pods.collect(), blocks }

@@ -1,9 +1,6 @@
 //! PodDisruptionBudgets during a drain: the rules of the eviction API, applied to the number of ready pods.
 
-use crate::state::{
-    pod_info::PodInfo,
-    selector::{label_selector, matches_labels},
-};
+use crate::state::{pod_info::PodInfo, selector::label_selector};
 use api::selector::LabelSelector;
 use client::ObjectKey;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -86,6 +83,6 @@ impl Budgets {
 
 impl Budget {
     fn selects(&self, pod: &PodInfo) -> bool {
-        self.key.namespace == pod.key.namespace && matches_labels(&self.selector, &pod.labels)
+        self.key.namespace == pod.key.namespace && self.selector.matches_labels(&pod.labels)
     }
 }

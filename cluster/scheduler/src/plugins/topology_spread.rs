@@ -12,7 +12,7 @@ use crate::{
         columns::NodeId,
         pod_info::PodInfo,
         pods::PodQuery,
-        selector::{PodSelector, add_label_keys, label_selector, matches_labels},
+        selector::{PodSelector, add_label_keys, label_selector},
         topology::{NO_DOMAIN, Topology},
     },
 };
@@ -153,7 +153,7 @@ impl<'a> Spreading<'a, '_> {
             Constraint {
                 spec,
                 topology: self.cluster.topology(&spec.topology_key),
-                matches_self: matches_labels(&labels, &self.pod.labels),
+                matches_self: labels.matches_labels(&self.pod.labels),
                 query: (!labels.is_empty()).then(|| PodQuery {
                     selectors: vec![PodSelector::in_namespace(self.pod.namespace(), labels)],
                     includes_terminating: false,
@@ -225,5 +225,5 @@ pub(crate) fn may_count(pod: &PodInfo, other: &PodInfo) -> bool {
     let mut required = own.iter().filter(|constraint| constraint.when_unsatisfiable == REQUIRED);
     pod.namespace() == other.namespace()
         && (own.is_empty()
-            || required.any(|constraint| matches_labels(&selector(constraint, pod), &other.labels)))
+            || required.any(|constraint| selector(constraint, pod).matches_labels(&other.labels)))
 }

@@ -29,11 +29,11 @@ impl PodSelector {
 
     pub fn matches(&self, namespace: &str, labels: &Labels, namespaces: &Namespaces) -> bool {
         let selects_namespace = |selector: &LabelSelector| {
-            matches_labels(selector, namespaces.get(namespace).unwrap_or(&Labels::new()))
+            selector.matches_labels(namespaces.get(namespace).unwrap_or(&Labels::new()))
         };
         (self.namespaces.iter().any(|own| own == namespace)
             || self.namespace_selector.as_ref().is_some_and(selects_namespace))
-            && matches_labels(&self.labels, labels)
+            && self.labels.matches_labels(labels)
     }
 
     /// Returns the alternatives to file this selector under: every matching pod has one token of each.
@@ -48,31 +48,21 @@ impl PodSelector {
     }
 }
 
-pub(crate) fn matches_labels(selector: &LabelSelector, labels: &Labels) -> bool {
-    selector.matches_by(|key| labels.get(key).map(String::as_str))
-}
-
 /// Converts a selector of the API. An absent or invalid one matches nothing.
 pub(crate) fn label_selector(selector: Option<&meta::LabelSelector>) -> LabelSelector {
-    let nothing = || requirement("", Operator::In, []);
+    let nothing = || Requirement::new("", Operator::In, []);
     let Some(selector) = selector else { return LabelSelector { requirements: vec![nothing()] } };
-    let mut converted = equal_labels(selector.match_labels.iter().flatten());
-    converted.requirements.extend(selector.match_expressions.iter().flatten().map(|expression| {
-        let operator = match expression.operator.as_str() {
-            "In" => Operator::In,
-            "NotIn" => Operator::NotIn,
-            "Exists" => Operator::Exists,
-            "DoesNotExist" => Operator::DoesNotExist,
-            _ => return nothing(),
-        };
-        requirement(&expression.key, operator, expression.values.iter().flatten())
-    }));
+    let mut converted = LabelSelector::from_typed(selector);
+    // The indexes look only for `In`.
+    for equality in converted.requirements.iter_mut().filter(|r| r.operator == Operator::Equals) {
+        equality.operator = Operator::In;
+    }
     converted
 }
 
 /// Returns the selector that requires these labels.
 pub(crate) fn equal_labels<'a>(labels: impl IntoIterator<Item = (&'a String, &'a String)>) -> LabelSelector {
-    let requirements = labels.into_iter().map(|(key, value)| requirement(key, Operator::In, [value]));
+    let requirements = labels.into_iter().map(|(key, value)| Requirement::new(key, Operator::In, [value]));
     LabelSelector { requirements: requirements.collect() }
 }
 
@@ -83,19 +73,8 @@ pub(crate) fn add_label_keys(
     operator: Operator,
     pod: &Pod,
 ) {
-    let own = |key: &String| Some(requirement(key, operator, [pod.labels().get(key)?]));
+    let own = |key: &String| Some(Requirement::new(key, operator, [pod.labels().get(key)?]));
     selector.requirements.extend(keys.iter().flatten().filter_map(own));
-}
-
-fn requirement<'a>(
-    key: &str,
-    operator: Operator,
-    values: impl IntoIterator<Item = &'a String>,
-) -> Requirement {
-    let mut values: Vec<String> = values.into_iter().cloned().collect();
-    values.sort_unstable();
-    values.dedup();
-    Requirement { key: key.to_owned(), operator, values }
 }
 
 /// Hash of a label or a namespace. A collision only adds a candidate, which its selector then refuses.

@@ -3,7 +3,7 @@
 use super::{
     pod_info::PodInfo,
     pods::PodTable,
-    selector::{Labels, PodSelector, SelectorMap, equal_labels, label_selector, matches_labels},
+    selector::{Labels, PodSelector, SelectorMap, equal_labels, label_selector},
 };
 use api::selector::LabelSelector;
 use client::ObjectKey;
@@ -87,7 +87,7 @@ impl Workloads {
         let counting = |key: Arc<ObjectKey>| {
             let budget = self.budgets.get(&key).filter(|_| &*key.namespace == pod.namespace())?;
             let is_counted = budget.disrupted.contains(&*pod.key.name);
-            (!is_counted && matches_labels(&budget.selector, &pod.labels))
+            (!is_counted && budget.selector.matches_labels(&pod.labels))
                 .then_some((key, budget.disruptions_allowed))
         };
         self.budgets.candidates(&pod.tokens).into_iter().filter_map(counting).collect()

@@ -55,7 +55,7 @@ pub(crate) struct Plan {
 /// Plans the next step; `None` for a Deployment with an empty selector.
 pub(crate) fn plan(snapshot: &Snapshot, now: Timestamp) -> Option<Plan> {
     let deployment = snapshot.deployment;
-    let selector = selector(&deployment.spec.as_ref()?.selector).filter(|s| !s.selects_all())?;
+    let selector = selector(&deployment.spec.as_ref()?.selector).filter(|s| !s.is_empty())?;
     let claimed = claim_objects(&deployment.metadata, &selector, snapshot.replica_sets);
     let (new, old) = split_by_template(deployment, &claimed.owned);
     let status = deployment.status.clone().unwrap_or_default();

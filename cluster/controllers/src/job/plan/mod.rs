@@ -44,7 +44,7 @@ pub(crate) fn plan(job: &Job, pods: &[Arc<Pod>], now: Timestamp) -> Option<Plan>
     if spec.managed_by.as_deref().is_some_and(|by| by != "kubernetes.io/job-controller") {
         return None;
     }
-    let selector = selector(spec.selector.as_ref()?).filter(|s| !s.selects_all())?;
+    let selector = selector(spec.selector.as_ref()?).filter(|s| !s.is_empty())?;
     let claimed = claim_objects(&job.metadata, &selector, pods);
     let mut step = Step::new(job, spec, claimed.owned.clone(), now);
     if step.has("Complete") || step.has("Failed") {

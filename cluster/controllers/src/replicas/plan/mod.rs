@@ -5,13 +5,12 @@ mod replacement;
 use super::rank::rank;
 use crate::{
     api_errors::error_message,
-    objects::{
-        ClaimedObjects, Labels, claim_objects, controller_of, labels, owner_reference, selector, time,
-    },
+    objects::{ClaimedObjects, claim_objects, controller_of, labels, owner_reference, selector, time},
     pods::{
         is_active, is_available, is_deleting, is_ready, is_terminal, next_available, replacement_backoff,
     },
 };
+use api::selector::LabelSelector;
 use jiff::Timestamp;
 use k8s_openapi::{
     api::{
@@ -23,10 +22,7 @@ use k8s_openapi::{
     },
     apimachinery::pkg::apis::meta::v1::OwnerReference,
 };
-use kube::{
-    api::ObjectMeta,
-    core::{Selector, SelectorExt},
-};
+use kube::api::ObjectMeta;
 use replacement::Replacements;
 use std::{sync::Arc, time::Duration};
 
@@ -39,7 +35,7 @@ pub(crate) struct Owner {
     pub min_ready_seconds: i32,
     /// Deadline of its Deployment, which limits the time that an eviction waits for a replacement.
     pub progress_deadline_seconds: Option<i32>,
-    pub selector: Selector,
+    pub selector: LabelSelector,
     pub template: PodTemplateSpec,
     pub status: Status,
 }
@@ -68,7 +64,7 @@ impl Owner {
             replicas: spec.replicas.unwrap_or(1),
             min_ready_seconds: spec.min_ready_seconds.unwrap_or(0),
             progress_deadline_seconds: None,
-            selector: selector(&spec.selector).filter(|s| !s.selects_all())?,
+            selector: selector(&spec.selector).filter(|s| !s.is_empty())?,
             template: spec.template.clone().unwrap_or_default(),
             status: Status {
                 replicas: status.replicas,
@@ -99,8 +95,7 @@ impl Owner {
             replicas: spec.replicas.unwrap_or(1),
             min_ready_seconds: spec.min_ready_seconds.unwrap_or(0),
             progress_deadline_seconds: None,
-            selector: Some(spec.selector.clone()?.into_iter().collect())
-                .filter(|s: &Selector| !s.selects_all())?,
+            selector: Some(LabelSelector::from_labels(spec.selector.as_ref()?)).filter(|s| !s.is_empty())?,
             template: spec.template.clone().unwrap_or_default(),
             status: Status {
                 replicas: status.replicas,
@@ -197,11 +192,11 @@ pub(crate) fn plan(owner: &Owner, candidates: &[Arc<Pod>], related: &[Arc<Pod>],
 
 fn count(owner: &Owner, active: &[Arc<Pod>], terminating: i32, now: Timestamp) -> Status {
     let template = owner.template.metadata.clone().unwrap_or_default();
-    let template: Selector = labels(&template).clone().into_iter().collect::<Labels>().into_iter().collect();
+    let template = LabelSelector::from_labels(labels(&template));
     let number = |keep: &dyn Fn(&Pod) -> bool| active.iter().filter(|pod| keep(pod)).count() as i32;
     Status {
         replicas: active.len() as i32,
-        fully_labeled: number(&|pod| template.matches(labels(&pod.metadata))),
+        fully_labeled: number(&|pod| template.matches_labels(labels(&pod.metadata))),
         ready: number(&is_ready),
         available: number(&|pod| is_available(pod, owner.min_ready_seconds, now)),
         terminating: Some(terminating),

@@ -1,9 +1,6 @@
 //! Storage capacity for dynamic provisioning, as CSI drivers publish it (CSIStorageCapacity).
 
-use crate::state::{
-    selector::{label_selector, matches_labels},
-    storage::StorageObjects,
-};
+use crate::state::{selector::label_selector, storage::StorageObjects};
 use api::selector::{LabelSelector, Operator};
 use k8s_openapi::api::{
     core::v1::{Node, PersistentVolumeClaim},
@@ -62,7 +59,7 @@ impl Segments {
 
     pub fn contain(&self, node: &Node) -> bool {
         let filed = self.by_label.iter().filter_map(|(key, by_value)| by_value.get(node.labels().get(key)?));
-        filed.flatten().chain(&self.others).any(|selector| matches_labels(selector, node.labels()))
+        filed.flatten().chain(&self.others).any(|selector| selector.matches_labels(node.labels()))
     }
 }
 

@@ -42,10 +42,12 @@ impl OrphanCleanup {
             _ => {}
         }
         let layout = self.pods.layout.clone();
-        let known = tokio::task::spawn_blocking(move || layout.known_pods()).await;
+        let known = blocking::run(move || layout.known_pods()).await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot list the directories of pods; volumes of deleted pods remain");
+            Vec::new()
+        });
         let running: HashSet<String> = self.pods.runtime.sandboxes().into_iter().map(|s| s.id).collect();
-        let mut deleted: HashSet<String> =
-            known.ok().and_then(Result::ok).unwrap_or_default().into_iter().collect();
+        let mut deleted: HashSet<String> = known.into_iter().collect();
         deleted.extend(self.pods.devices.pods());
         deleted.retain(|uid| !live.contains(uid) && !running.contains(uid));
         let (log_dir, uids, history) = (self.log_dir.clone(), deleted.clone(), self.pods.log_history.clone());
@@ -56,7 +58,7 @@ impl OrphanCleanup {
                 |dir| history.retain(dir, |_| true),
             )
         };
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(removed).await {
+        if let Err(error) = blocking::run(removed).await {
             tracing::warn!(%error, "logs of deleted pods not removed");
         }
         self.pods.log_history.set_pods_known();

@@ -304,9 +304,12 @@ mod tests {
 
     #[test]
     fn hashes_do_not_change() {
-        let template = PodTemplateSpec::default();
-        assert_eq!(template_hash(&template, None), template_hash(&template, None));
-        assert_ne!(template_hash(&template, None), template_hash(&template, Some(1)));
+        let template: PodTemplateSpec = object(json!({
+            "metadata": { "labels": { "app": "web" } },
+            "spec": { "containers": [{ "name": "web", "image": "web:1" }] },
+        }));
+        assert_eq!(template_hash(&template, None), "794686fc5b");
+        assert_eq!(template_hash(&template, Some(1)), "c69756545");
         assert_eq!(safe_hash(b"trireme"), "f87b57d7c");
     }
 }

@@ -2,6 +2,7 @@
 
 use std::ffi::{CStr, OsStr};
 use std::io;
+use std::marker::PhantomData;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::{Component, Path, PathBuf};
 
@@ -25,9 +26,36 @@ pub fn setns(fd: impl AsFd, kind: libc::c_int) -> io::Result<()> {
     check(unsafe { libc::setns(fd.as_fd().as_raw_fd(), kind) }).map(drop)
 }
 
+/// Proof that this process has one thread. Otherwise, a forked child could inherit locks that are never released, and
+/// new namespaces would apply to only a part of the process. It is also valid in forked children.
+#[derive(Clone, Copy, Debug)]
+pub struct SingleThread(PhantomData<*const ()>);
+
+impl SingleThread {
+    /// Counts the threads of this process, and fails if there are several.
+    ///
+    /// # Safety
+    /// The process must start no thread while it uses the result.
+    pub unsafe fn verify() -> io::Result<Self> {
+        match std::fs::read_dir("/proc/self/task")?.count() {
+            1 => Ok(Self(PhantomData)),
+            threads => Err(io::Error::other(format!("cannot fork a process with {threads} threads"))),
+        }
+    }
+
+    /// Skips the count, for tests: their harness has threads.
+    ///
+    /// # Safety
+    /// Forked children must call only async-signal-safe functions.
+    #[cfg(test)]
+    pub unsafe fn assume() -> Self {
+        Self(PhantomData)
+    }
+}
+
 /// Moves this process to new namespaces of the kinds `CLONE_NEW...`.
-pub fn unshare(flags: libc::c_int) -> io::Result<()> {
-    // SAFETY: no memory is passed; callers have one thread.
+pub fn unshare(_: SingleThread, flags: libc::c_int) -> io::Result<()> {
+    // SAFETY: no memory is passed; the process has one thread.
     check(unsafe { libc::unshare(flags) }).map(drop)
 }
 
@@ -39,8 +67,8 @@ pub enum Fork {
     Parent(i32),
 }
 
-/// Forks. Must only be called by the shim, which has a single thread.
-pub fn fork() -> io::Result<Fork> {
+/// Forks this process.
+pub fn fork(_: SingleThread) -> io::Result<Fork> {
     // SAFETY: the process has a single thread, so that the child may call any function.
     match check(unsafe { libc::fork() })? {
         0 => Ok(Fork::Child),
@@ -51,9 +79,13 @@ pub fn fork() -> io::Result<Fork> {
 /// Forks a child in new namespaces (`CLONE_NEW...`) and in a cgroup v2: moving it there afterwards would wait
 /// for an RCU grace period, which takes milliseconds. If the kernel does not allow that, the child starts in
 /// the caller's cgroup. Returns whether it is in the requested one.
-pub fn fork_into(namespaces: libc::c_int, cgroup: Option<&OwnedFd>) -> io::Result<(Fork, bool)> {
+pub fn fork_into(
+    thread: SingleThread,
+    namespaces: libc::c_int,
+    cgroup: Option<&OwnedFd>,
+) -> io::Result<(Fork, bool)> {
     const CLONE_INTO_CGROUP: u64 = 0x2_0000_0000;
-    let Some(cgroup) = cgroup else { return Ok((clone(namespaces)?, false)) };
+    let Some(cgroup) = cgroup else { return Ok((clone(thread, namespaces)?, false)) };
     let arguments = CloneArguments {
         flags: CLONE_INTO_CGROUP | namespaces as u64,
         exit_signal: libc::SIGCHLD as u64,
@@ -70,18 +102,18 @@ pub fn fork_into(namespaces: libc::c_int, cgroup: Option<&OwnedFd>) -> io::Resul
         Ok(pid) => Ok((Fork::Parent(pid as i32), true)),
         // Blocked by the seccomp filter of a sandbox around this machine.
         Err(e) if matches!(e.raw_os_error(), Some(libc::ENOSYS | libc::EPERM | libc::EACCES)) => {
-            Ok((clone(namespaces)?, false))
+            Ok((clone(thread, namespaces)?, false))
         }
         Err(e) => Err(e),
     }
 }
 
 /// Forks a child of the caller's parent, which has to reap it.
-pub fn fork_sibling() -> io::Result<Fork> {
-    clone(libc::CLONE_PARENT)
+pub fn fork_sibling(thread: SingleThread) -> io::Result<Fork> {
+    clone(thread, libc::CLONE_PARENT)
 }
 
-fn clone(flags: libc::c_int) -> io::Result<Fork> {
+fn clone(_: SingleThread, flags: libc::c_int) -> io::Result<Fork> {
     const NONE: libc::c_long = 0;
     let flags = libc::c_long::from(flags | libc::SIGCHLD);
     // SAFETY: as above.
@@ -295,6 +327,13 @@ pub fn write_control(path: &Path, value: &str) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_second_thread_gets_no_proof() {
+        // SAFETY: the result is not used.
+        let is_refused = std::thread::spawn(|| unsafe { SingleThread::verify() }.is_err());
+        assert!(is_refused.join().unwrap());
+    }
 
     #[test]
     fn paths_are_resolved_inside_the_root() {

@@ -194,7 +194,9 @@ fn cgroups_work_with_only_cgroup_v2() {
         assert_eq!(d.text("pods/burstable/p/hugetlb.2MB.max").trim(), "4194304");
     }
     let cgroup_dir = group.open_v2_dir().expect("open").expect("cgroup v2");
-    let (forked, placed) = crate::sys::fork_into(0, Some(&cgroup_dir)).expect("fork");
+    // SAFETY: the child calls only `pause`.
+    let thread = unsafe { crate::sys::SingleThread::assume() };
+    let (forked, placed) = crate::sys::fork_into(thread, 0, Some(&cgroup_dir)).expect("fork");
     let crate::sys::Fork::Parent(pid) = forked else {
         loop {
             // SAFETY: waits to be killed, and touches nothing that belongs to its parent.

@@ -70,7 +70,7 @@ pub fn run_container(
         user_namespace.join().step("join the user namespace")?;
         // In a mount namespace owned by the pod's user namespace, existing mounts cannot be removed or made
         // writable.
-        sys::unshare(libc::CLONE_NEWNS | libc::CLONE_NEWCGROUP)
+        sys::unshare(sandbox.thread, libc::CLONE_NEWNS | libc::CLONE_NEWCGROUP)
             .step("create a mount namespace owned by the user namespace")?;
     }
     exec_program(launch, &identity, &launch.args, &[], parent)
@@ -140,9 +140,9 @@ fn enter_new_root(
     // First, because this temporarily enters other mount namespaces.
     let shared = SharedMounts::clone_from(&sandbox.host_mounts, sandbox.shm.as_ref(), pid_namespace)
         .step("clone the pod's shared mounts")?;
-    sys::unshare(libc::CLONE_NEWNS).step("create a mount namespace")?;
+    sys::unshare(sandbox.thread, libc::CLONE_NEWNS).step("create a mount namespace")?;
     if !sandbox.shows_all_cgroups(launch)
-        && let Err(e) = sys::unshare(libc::CLONE_NEWCGROUP)
+        && let Err(e) = sys::unshare(sandbox.thread, libc::CLONE_NEWCGROUP)
     {
         parent.warn(format!("cgroup namespace: {e}"));
     }

@@ -51,6 +51,7 @@ pub use user_namespace::{IDS_PER_POD, UserNamespace};
 
 use crate::cgroup::{DeviceRule, HARMLESS_DEVICES, Layout, Mode};
 use crate::spec::{Device, Hook, LogLimits, Mount, Resources, Rlimit, StopRequest, UserSpec};
+use crate::sys::SingleThread;
 
 /// Complete plan of a container: the shim needs no other information to start it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -167,6 +168,8 @@ pub struct ImageMount {
 
 /// A pod sandbox, as its shim holds it: the namespaces and directories that all its containers share.
 pub struct PodSandbox {
+    /// Allows the shim to fork.
+    pub thread: SingleThread,
     /// The runtime's root directory, as this process sees it.
     pub root: PathBuf,
     /// Cgroup hierarchies of this machine.

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{Mode, OFlags};
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFlags, OpenTreeFlags, UnmountFlags};
 
-use crate::sys::{self, ATTR_NODEV, ATTR_NOEXEC, ATTR_NOSUID, ATTR_RDONLY, MountAttr};
+use crate::sys::{self, ATTR_NODEV, ATTR_NOEXEC, ATTR_NOSUID, ATTR_RDONLY, MountAttr, SingleThread};
 
 /// Flags for a descriptor that only refers to a path (`O_PATH`).
 pub const PATH_FLAGS: OFlags = OFlags::PATH.union(OFlags::CLOEXEC);
@@ -131,10 +131,11 @@ pub fn with_mount_namespace<T>(
 /// Moves this process into a new mount namespace whose only mount is created by `make`, and returns the
 /// namespace. `mount_point` is any directory.
 pub fn enter_new_namespace(
+    thread: SingleThread,
     mount_point: &Path,
     make: impl FnOnce() -> io::Result<OwnedFd>,
 ) -> io::Result<OwnedFd> {
-    sys::unshare(libc::CLONE_NEWNS)?;
+    sys::unshare(thread, libc::CLONE_NEWNS)?;
     let own = std::fs::File::open("/proc/self/ns/mnt")?;
     let target = rustix::fs::open(mount_point, PATH_FLAGS | OFlags::DIRECTORY, Mode::empty())?;
     sys::setns(&own, libc::CLONE_NEWNS)?;
@@ -149,6 +150,7 @@ pub fn enter_new_namespace(
 /// descriptor is open. `home` is the mount namespace of the caller, `mount_point` any directory, `owner` the
 /// pod's root user.
 pub fn create_shm_namespace(
+    thread: SingleThread,
     home: &OwnedFd,
     mount_point: &Path,
     size: u64,
@@ -162,5 +164,5 @@ pub fn create_shm_namespace(
         ("gid", Some(owner.as_str())),
     ];
     let shm = || new_mount("tmpfs", &options, ATTR_NODEV | ATTR_NOSUID | ATTR_NOEXEC);
-    with_mount_namespace(home, || Ok(()), || enter_new_namespace(mount_point, shm))
+    with_mount_namespace(home, || Ok(()), || enter_new_namespace(thread, mount_point, shm))
 }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::Failure;
 use crate::scm_rights;
 use crate::status::ContainerUser;
-use crate::sys::{self, Fork};
+use crate::sys::{self, Fork, SingleThread};
 
 /// Message from the child before it executes its program. Both sides run the same program.
 #[derive(Serialize, Deserialize)]
@@ -34,6 +34,7 @@ pub enum ChildMessage {
 
 /// The child's connection to its parent.
 pub struct ParentChannel {
+    thread: SingleThread,
     socket: OwnedFd,
     /// Set while the process is outside its PID namespace, because that contains other processes.
     outside_pid_namespace: bool,
@@ -42,8 +43,8 @@ pub struct ParentChannel {
 impl ParentChannel {
     /// Uses the child's end of a socket pair. `joins_pid_namespace` is set if the process joins a PID
     /// namespace that may contain other processes.
-    pub fn new(socket: OwnedFd, joins_pid_namespace: bool) -> ParentChannel {
-        ParentChannel { socket, outside_pid_namespace: joins_pid_namespace }
+    pub fn new(thread: SingleThread, socket: OwnedFd, joins_pid_namespace: bool) -> ParentChannel {
+        ParentChannel { thread, socket, outside_pid_namespace: joins_pid_namespace }
     }
 
     /// Reports a setting that could not be applied.
@@ -77,7 +78,7 @@ impl ParentChannel {
         if !self.outside_pid_namespace {
             return Ok(());
         }
-        match sys::fork_sibling()? {
+        match sys::fork_sibling(self.thread)? {
             Fork::Child => rustix::process::setsid().map(drop).map_err(Into::into),
             Fork::Parent(pid) => self.exit_with_successor(pid),
         }

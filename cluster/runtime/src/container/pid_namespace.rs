@@ -15,7 +15,7 @@ use super::mount::{
 };
 use crate::cgroup::Group;
 use crate::scm_rights;
-use crate::sys::{self, ATTR_NODEV, ATTR_NOEXEC, ATTR_NOSUID, ATTR_RDONLY, Fork};
+use crate::sys::{self, ATTR_NODEV, ATTR_NOEXEC, ATTR_NOSUID, ATTR_RDONLY, Fork, SingleThread};
 
 /// User and group (`nobody`) of the first process of a shared namespace, which owns no files and has no
 /// capabilities.
@@ -64,13 +64,17 @@ impl SharedPidNamespace {
     /// Creates the PID namespace that all containers of a pod share. Its first process reaps orphans and has
     /// neither files nor capabilities that a container could take over. Returns the PID of that process, too.
     /// `mount_point` is any directory, `group` the cgroup for the process.
-    pub fn create(group: &Group<'_>, mount_point: &Path) -> io::Result<(i32, SharedPidNamespace)> {
+    pub fn create(
+        thread: SingleThread,
+        group: &Group<'_>,
+        mount_point: &Path,
+    ) -> io::Result<(i32, SharedPidNamespace)> {
         group.create()?;
         let cgroup_dir = group.open_v2_dir()?;
         let (mut ours, theirs) = UnixStream::pair()?;
-        let (forked, in_v2) = sys::fork_into(libc::CLONE_NEWPID, cgroup_dir.as_ref())?;
+        let (forked, in_v2) = sys::fork_into(thread, libc::CLONE_NEWPID, cgroup_dir.as_ref())?;
         let Fork::Parent(pid) = forked else {
-            let done = group.enter(in_v2).and_then(|()| drop_files_and_privileges(mount_point));
+            let done = group.enter(in_v2).and_then(|()| drop_files_and_privileges(thread, mount_point));
             let fds = done
                 .as_ref()
                 .map_or(Vec::new(), |(namespace, mounts)| vec![namespace.as_fd(), mounts.as_fd()]);
@@ -99,11 +103,11 @@ impl SharedPidNamespace {
 /// Replaces the root directory by an empty one and drops all privileges. Returns the PID namespace of this
 /// process, and a mount namespace with its `/proc`; no process is in the latter, so that none can be used to
 /// enter it.
-fn drop_files_and_privileges(mount_point: &Path) -> io::Result<(OwnedFd, OwnedFd)> {
+fn drop_files_and_privileges(thread: SingleThread, mount_point: &Path) -> io::Result<(OwnedFd, OwnedFd)> {
     let usual = ATTR_NOSUID | ATTR_NODEV | ATTR_NOEXEC;
     let namespace = std::fs::File::open("/proc/self/ns/pid")?.into();
-    let mount_namespace = enter_new_namespace(mount_point, || new_mount("proc", &[], usual))?;
-    sys::unshare(libc::CLONE_NEWNS | libc::CLONE_NEWCGROUP)?;
+    let mount_namespace = enter_new_namespace(thread, mount_point, || new_mount("proc", &[], usual))?;
+    sys::unshare(thread, libc::CLONE_NEWNS | libc::CLONE_NEWCGROUP)?;
     let empty = new_mount("tmpfs", &[("nr_inodes", Some("2"))], usual | ATTR_RDONLY)?;
     let root = rustix::fs::open("/", OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
     attach(&empty, root)?;

@@ -89,11 +89,12 @@ fn spawn(
     let group = Group::new(&sandbox.layout, &launch.cgroup);
     let cgroup_dir = group.open_v2_dir().step("open the cgroup")?;
     let namespaces = if matches!(pid_namespace, PidNamespace::New) { libc::CLONE_NEWPID } else { 0 };
-    let (forked, in_v2) = sys::fork_into(namespaces, cgroup_dir.as_ref()).step("fork")?;
+    let (forked, in_v2) = sys::fork_into(sandbox.thread, namespaces, cgroup_dir.as_ref()).step("fork")?;
     match forked {
         Fork::Child => {
             drop(ours);
-            let parent = ParentChannel::new(theirs, matches!(pid_namespace, PidNamespace::Join(_)));
+            let parent =
+                ParentChannel::new(sandbox.thread, theirs, matches!(pid_namespace, PidNamespace::Join(_)));
             let entered = enter_cgroup_and_pid_namespace(&group, in_v2, &pid_namespace);
             let Err(failure) = entered.and_then(|()| run(&parent));
             parent.fail(failure)

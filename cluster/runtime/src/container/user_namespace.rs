@@ -8,7 +8,7 @@ use std::io::{self, Read, Write};
 use std::os::fd::{AsRawFd, OwnedFd};
 
 use super::capability;
-use crate::sys::{self, ATTR_IDMAP, Fork, MountAttr};
+use crate::sys::{self, ATTR_IDMAP, Fork, MountAttr, SingleThread};
 
 /// Number of user and group IDs of a pod: Kubernetes guarantees all 16-bit IDs.
 pub const IDS_PER_POD: u32 = 65_536;
@@ -24,14 +24,18 @@ pub struct UserNamespace {
 impl UserNamespace {
     /// Creates a user namespace and moves the caller into new namespaces of the kinds `owned`
     /// (`CLONE_NEW...`) that the user namespace owns. The caller stays in its own user namespace.
-    pub fn create(first_id: u32, owned: &[(libc::c_int, &str)]) -> io::Result<UserNamespace> {
+    pub fn create(
+        thread: SingleThread,
+        first_id: u32,
+        owned: &[(libc::c_int, &str)],
+    ) -> io::Result<UserNamespace> {
         let (mut ready, mut report) = io::pipe()?;
         let (wait, release) = io::pipe()?;
         let flags = owned.iter().fold(libc::CLONE_NEWUSER, |all, (kind, _)| all | kind);
-        let pid = match sys::fork()? {
+        let pid = match sys::fork(thread)? {
             Fork::Child => {
                 drop((ready, release));
-                let errno = sys::unshare(flags).err().and_then(|e| e.raw_os_error()).unwrap_or(0);
+                let errno = sys::unshare(thread, flags).err().and_then(|e| e.raw_os_error()).unwrap_or(0);
                 // If nothing can be written, the parent notices; it ends this process in any case.
                 let _reported = report.write_all(&errno.to_ne_bytes());
                 let _released = (&wait).read(&mut [0]);

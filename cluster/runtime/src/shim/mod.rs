@@ -58,8 +58,8 @@ pub fn main(args: Vec<OsString>) -> ! {
 
 /// Runs a forked shim; returns its exit code.
 fn run(shim: template::ForkedShim) -> i32 {
-    let template::ForkedShim { layout, dir, agent } = shim;
-    match setup::set_up(layout, &dir) {
+    let template::ForkedShim { thread, layout, dir, agent } = shim;
+    match setup::set_up(thread, layout, &dir) {
         Ok(setup) => event_loop::run(setup, agent),
         Err(e) => {
             template::reply_failure(&agent, &e);

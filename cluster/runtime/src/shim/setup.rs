@@ -11,7 +11,7 @@ use rustix::fs::{Mode, OFlags};
 use crate::cgroup::{Group, Layout};
 use crate::container::oci::OciRuntime;
 use crate::container::{self, PodSandbox, SharedPidNamespace, UserNamespace};
-use crate::sys;
+use crate::sys::{self, SingleThread};
 use crate::wire::{self, ShimSpec};
 
 /// Size of the pod's `/dev/shm`, in bytes.
@@ -43,14 +43,19 @@ fn step(what: impl Display) -> impl FnOnce(io::Error) -> io::Error {
 }
 
 /// Turns a fork of the template into the shim of the sandbox in `dir`.
-pub fn set_up(layout: Layout, dir: &Path) -> io::Result<ShimSetup> {
+pub fn set_up(thread: SingleThread, layout: Layout, dir: &Path) -> io::Result<ShimSetup> {
     std::env::set_current_dir(dir).map_err(step(dir.display()))?;
     let spec: ShimSpec = serde_json::from_slice(&std::fs::read(wire::SPEC).map_err(step(wire::SPEC))?)?;
     let cgroup = spec.cgroup();
-    create_resources(spec, layout.clone(), dir).inspect_err(|_| remove_cgroup(&layout, &cgroup))
+    create_resources(thread, spec, layout.clone(), dir).inspect_err(|_| remove_cgroup(&layout, &cgroup))
 }
 
-fn create_resources(spec: ShimSpec, layout: Layout, dir: &Path) -> io::Result<ShimSetup> {
+fn create_resources(
+    thread: SingleThread,
+    spec: ShimSpec,
+    layout: Layout,
+    dir: &Path,
+) -> io::Result<ShimSetup> {
     redirect_streams().map_err(step("redirect streams"))?;
     rustix::thread::set_name(c"trireme-shim")?;
     rustix::process::setsid()?;
@@ -61,20 +66,21 @@ fn create_resources(spec: ShimSpec, layout: Layout, dir: &Path) -> io::Result<Sh
     let pod = Group::new(&layout, &cgroup);
     pod.create_with(&spec.sandbox.cgroup.resources).map_err(step("cgroup"))?;
     let host_mounts = std::fs::File::open("/proc/self/ns/mnt").map_err(step("mount namespace"))?.into();
-    let user_namespace = create_namespaces(&spec)?;
+    let user_namespace = create_namespaces(thread, &spec)?;
     let owner = user_namespace.as_ref().map_or(0, |namespace| namespace.first_id);
-    let shm = if spec.sandbox.host_ipc { None } else { Some(create_shm(&host_mounts, owner)?) };
+    let shm = if spec.sandbox.host_ipc { None } else { Some(create_shm(thread, &host_mounts, owner)?) };
     let handler = create_handler(&spec, &layout, dir).map_err(step("cgroup"))?;
     let is_gvisor = handler.as_ref().is_some_and(OciRuntime::is_gvisor);
     let shared = if spec.sandbox.share_pid && !spec.sandbox.host_pid && !is_gvisor {
         let group = Group::new(&layout, cgroup.join("pause"));
-        Some(SharedPidNamespace::create(&group, dir).map_err(step("shared PID namespace"))?)
+        Some(SharedPidNamespace::create(thread, &group, dir).map_err(step("shared PID namespace"))?)
     } else {
         None
     };
     let (pause_pid, pid_namespace) = shared.unzip();
     let listener = listen().map_err(step("control socket"))?;
     let sandbox = PodSandbox {
+        thread,
         root: spec.root,
         layout,
         host_mounts,
@@ -128,7 +134,7 @@ fn block_signals() -> io::Result<OwnedFd> {
     }
 }
 
-fn create_namespaces(spec: &ShimSpec) -> io::Result<Option<UserNamespace>> {
+fn create_namespaces(thread: SingleThread, spec: &ShimSpec) -> io::Result<Option<UserNamespace>> {
     let sandbox = &spec.sandbox;
     let mut kinds = vec![(libc::CLONE_NEWUTS, "uts")];
     if !sandbox.host_network {
@@ -139,11 +145,11 @@ fn create_namespaces(spec: &ShimSpec) -> io::Result<Option<UserNamespace>> {
     }
     let user_namespace = match spec.first_user {
         Some(first_id) => {
-            Some(UserNamespace::create(first_id, &kinds).map_err(step("create the user namespace"))?)
+            Some(UserNamespace::create(thread, first_id, &kinds).map_err(step("create the user namespace"))?)
         }
         None => {
             let flags = kinds.iter().fold(0, |all, (kind, _)| all | kind);
-            sys::unshare(flags).map_err(step("create namespaces"))?;
+            sys::unshare(thread, flags).map_err(step("create namespaces"))?;
             None
         }
     };
@@ -189,9 +195,10 @@ fn enable_loopback() -> io::Result<()> {
     }
 }
 
-fn create_shm(host_mounts: &OwnedFd, owner: u32) -> io::Result<OwnedFd> {
+fn create_shm(thread: SingleThread, host_mounts: &OwnedFd, owner: u32) -> io::Result<OwnedFd> {
     let here = std::env::current_dir()?;
-    container::create_shm_namespace(host_mounts, &here, SHM_BYTES, owner).map_err(step("create /dev/shm"))
+    container::create_shm_namespace(thread, host_mounts, &here, SHM_BYTES, owner)
+        .map_err(step("create /dev/shm"))
 }
 
 /// Uses a relative path, because an absolute one may exceed the 108 bytes of a socket address.

@@ -15,11 +15,13 @@ use std::path::{Path, PathBuf};
 use super::memory;
 use crate::cgroup::{Group, Layout};
 use crate::scm_rights;
-use crate::sys::{self, Fork};
+use crate::sys::{self, Fork, SingleThread};
 use crate::wire;
 
 /// A newly forked shim, before it is set up.
 pub struct ForkedShim {
+    /// Allows the shim to fork.
+    pub thread: SingleThread,
     /// Cgroup hierarchies of this machine.
     pub layout: Layout,
     /// The sandbox's directory.
@@ -31,15 +33,17 @@ pub struct ForkedShim {
 /// Forks a shim for every message on standard input, which consists of a sandbox's name and a socket. Returns
 /// `Some` in each shim, and `None` in the template when the agent has exited.
 pub fn run(root: &Path, cgroup_parent: &Path) -> io::Result<Option<ForkedShim>> {
+    // SAFETY: neither the template nor a shim starts a thread.
+    let thread = unsafe { SingleThread::verify() }?;
     let requests = rustix::io::fcntl_dupfd_cloexec(rustix::stdio::stdin(), 3)?;
     let layout = leave_agent(c"trireme-shims", cgroup_parent)?;
     // SAFETY: plain call. If SIGCHLD is ignored, the kernel reaps the shims.
     unsafe { libc::signal(libc::SIGCHLD, libc::SIG_IGN) };
     while let Some((name, agent)) = next_request(&requests)? {
         let dir = root.join("sandboxes").join(name);
-        match sys::fork() {
+        match sys::fork(thread) {
             Ok(Fork::Parent(_)) => {}
-            Ok(Fork::Child) => return Ok(Some(ForkedShim { layout, dir, agent })),
+            Ok(Fork::Child) => return Ok(Some(ForkedShim { thread, layout, dir, agent })),
             Err(e) => reply_failure(&agent, &e),
         }
     }

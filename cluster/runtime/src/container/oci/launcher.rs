@@ -46,11 +46,11 @@ impl Launcher {
         // Other runtimes move the container into its cgroup themselves.
         let group = oci.is_gvisor().then(|| Group::new(&sandbox.layout, &oci.cgroup));
         let cgroup_dir = group.as_ref().map_or(Ok(None), Group::open_v2_dir).step("open the cgroup")?;
-        let (forked, in_v2) = sys::fork_into(0, cgroup_dir.as_ref()).step("fork")?;
+        let (forked, in_v2) = sys::fork_into(sandbox.thread, 0, cgroup_dir.as_ref()).step("fork")?;
         if let Fork::Parent(pid) = forked {
             return Ok(Launcher { pid, socket });
         }
-        let parent = ParentChannel::new(theirs, false);
+        let parent = ParentChannel::new(sandbox.thread, theirs, false);
         let started = rustix::process::set_parent_process_death_signal(Some(Signal::KILL))
             .step("set the parent death signal")
             .and_then(|()| group.map_or(Ok(()), |group| group.enter(in_v2)).step("enter the cgroup"))

@@ -24,7 +24,7 @@ use crate::container::{
 use crate::scm_rights;
 use crate::spec::Propagation;
 use crate::status::ContainerUser;
-use crate::sys;
+use crate::sys::{self, SingleThread};
 
 /// Files in the working directory of a launcher.
 const CONFIG: &str = "config.json";
@@ -42,7 +42,7 @@ const SANDBOX_OOM_SCORE_ADJ: i32 = -998;
 /// Starts gVisor's sandbox, whose first container is `pause`. The launcher reports the sandbox process.
 pub fn launch_sandbox(sandbox: &PodSandbox, oci: &OciRuntime) -> Result<Launcher, Failure> {
     Launcher::fork(sandbox, oci, SANDBOX_OOM_SCORE_ADJ, |parent| {
-        leave_host_mounts()?;
+        leave_host_mounts(sandbox.thread)?;
         let dir = oci.dir.join("pause");
         enter_dir(&dir, parent)?;
         let program = Path::new("rootfs/pause");
@@ -149,8 +149,8 @@ fn enter_dir(dir: &Path, parent: &ParentChannel) -> Result<(), Failure> {
 }
 
 /// Enters a new mount namespace, so that no mount of the launcher or the handler appears on the machine.
-fn leave_host_mounts() -> Result<(), Failure> {
-    sys::unshare(libc::CLONE_NEWNS).step("create a mount namespace")?;
+fn leave_host_mounts(thread: SingleThread) -> Result<(), Failure> {
+    sys::unshare(thread, libc::CLONE_NEWNS).step("create a mount namespace")?;
     stop_propagation().step("stop the propagation of mounts")
 }
 
@@ -164,7 +164,7 @@ fn mount_files(
 ) -> Result<(Identity, Vec<Bind>), Failure> {
     let shared = SharedMounts::clone_from(&sandbox.host_mounts, sandbox.shm.as_ref(), None);
     let shm = shared.step("clone the pod's shared mounts")?.into_shm();
-    leave_host_mounts()?;
+    leave_host_mounts(sandbox.thread)?;
     let mut volumes: Vec<Volume> =
         shm.into_iter().map(|tree| Volume { tree, target: "/dev/shm".into(), is_dir: true }).collect();
     for mount in &launch.mounts {

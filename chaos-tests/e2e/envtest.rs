@@ -195,7 +195,7 @@ impl Setup {
     fn endpoints(&self, port: u16) -> client::Endpoints {
         let read = |name: &str| std::fs::read_to_string(self.path(name)).unwrap();
         let (urls, identity) =
-            (vec![format!("https://127.0.0.1:{port}")], Some((read("admin.crt"), read("admin.key"))));
+            (vec![format!("https://127.0.0.1:{port}")], Some((read("admin.crt"), read("admin.key").into())));
         client::Endpoints { urls, ca_pem: read("ca.crt"), identity, ..Default::default() }
     }
 

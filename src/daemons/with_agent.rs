@@ -172,7 +172,7 @@ impl Supervisor {
                 requests::create_token(&client::connect(endpoints)?, hash, &terms).await
             };
             match created.await {
-                Ok(token) => return token.to_string(),
+                Ok(token) => return token.expose(),
                 Err(error) => tracing::warn!("no join token for the agent yet: {error:#}"),
             }
             tokio::time::sleep(RESTART_DELAY).await;

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
+use base::Secret;
 use base::config_file;
 use kube::config::{ExecConfig, Kubeconfig};
 use pki::Access;
@@ -76,8 +77,8 @@ fn run_plugin(plugin: &ExecConfig, access: &mut Access) -> Result<()> {
     ensure!(output.status.success(), "{}", output.status);
     let response: Value = serde_json::from_slice(&output.stdout).context("its output is not JSON")?;
     let field = |name: &str| response["status"][name].as_str().map(str::to_owned);
-    (access.token, access.client) =
-        (field("token"), field("clientCertificateData").zip(field("clientKeyData")));
+    access.token = field("token").map(Secret::new);
+    access.client = field("clientCertificateData").zip(field("clientKeyData").map(Secret::new));
     ensure!(access.token.is_some() || access.client.is_some(), "it returned no credentials");
     Ok(())
 }
@@ -131,7 +132,10 @@ mod tests {
             [(None, "https://one:1", "static"), (Some("two"), "https://two:1", "fresh")]
         {
             let found = read(&paths, context).unwrap();
-            assert_eq!((&*found.urls[0], found.token.as_deref(), &*found.ca_pem), (url, Some(token), "CA"));
+            assert_eq!(
+                (&*found.urls[0], found.token.clone(), &*found.ca_pem),
+                (url, Some(token.into()), "CA")
+            );
         }
         std::fs::write(dir.path().join("damaged"), file("one", "token: [hunter2")).unwrap();
         assert!(!format!("{:#}", read(&[dir.path().join("damaged")], None).unwrap_err()).contains("hunter2"));

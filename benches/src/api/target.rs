@@ -38,7 +38,8 @@ impl Target {
         let mut tls = match &access.client {
             Some((chain, key)) => {
                 let chain = CertificateDer::pem_slice_iter(chain.as_bytes()).collect::<Result<_, _>>()?;
-                builder.with_client_auth_cert(chain, PrivateKeyDer::from_pem_slice(key.as_bytes())?)?
+                builder
+                    .with_client_auth_cert(chain, PrivateKeyDer::from_pem_slice(key.expose().as_bytes())?)?
             }
             None => builder.with_no_client_auth(),
         };
@@ -51,7 +52,7 @@ impl Target {
             servers: servers.iter().map(|url| authority_of(url)).collect::<Result<_>>()?,
             tls: Arc::new(tls),
             plain_tls: Arc::new(plain_tls),
-            token: access.token,
+            token: access.token.map(|token| token.into_exposed()),
             accept: "application/json",
         })
     }

@@ -41,7 +41,7 @@ fn connect(cluster: &Cluster) -> kube::Client {
     let endpoints = client::Endpoints {
         urls: vec![inside["server"].as_str().expect("a server").to_owned()],
         ca_pem: decode(&inside["certificate-authority-data"]),
-        identity: Some((decode(&user["client-certificate-data"]), decode(&user["client-key-data"]))),
+        identity: Some((decode(&user["client-certificate-data"]), decode(&user["client-key-data"]).into())),
         token: None,
         ..Default::default()
     };

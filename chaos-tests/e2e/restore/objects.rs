@@ -26,7 +26,7 @@ pub fn connect(kubeconfig: &str) -> kube::Client {
     let endpoints = client::Endpoints {
         urls: vec![cluster["server"].as_str().expect("a URL").to_owned()],
         ca_pem: decoded(&cluster["certificate-authority-data"]),
-        identity: Some((decoded(&user["client-certificate-data"]), decoded(&user["client-key-data"]))),
+        identity: Some((decoded(&user["client-certificate-data"]), decoded(&user["client-key-data"]).into())),
         token: None,
         ..Default::default()
     };

@@ -232,7 +232,7 @@ pub fn container(input: ContainerInput<'_>) -> Result<ContainerSpec, SpecError> 
         labels,
         annotations: signal.into_iter().collect(),
         oom_score_adj: qos::oom_score_adj(pod, c, input.machine_memory),
-        env: input.env,
+        env: input.env.into(),
         stop,
         ..ContainerSpec::default()
     })

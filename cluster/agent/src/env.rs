@@ -48,7 +48,7 @@ pub enum SourceRef {
 }
 
 /// ConfigMaps and Secrets to which a pod refers, as far as they exist.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub struct ReferencedObjects {
     pub config_maps: HashMap<String, Arc<ConfigMap>>,
     pub secrets: HashMap<String, Arc<Secret>>,

@@ -4,6 +4,7 @@ use crate::{
     connection::{Detour, FAST_PINGS, SLOW_PINGS, Server, Target},
     transport::Transport,
 };
+use base::Secret;
 use http::{HeaderValue, Request, Response, Uri};
 use kube::client::Body;
 use rustls::ClientConfig;
@@ -24,9 +25,9 @@ pub struct Endpoints {
     /// CA certificates (one or more) that sign the servers' certificates, as PEM.
     pub ca_pem: String,
     /// Client certificate (chain) and private key, as PEM.
-    pub identity: Option<(String, String)>,
+    pub identity: Option<(String, Secret)>,
     /// Bearer token, sent with every request.
-    pub token: Option<String>,
+    pub token: Option<Secret>,
     pub trust: Trust,
     /// The servers have so many clients that frequent pings would be most of their work. A server that hangs is then noticed
     /// later, unless the caller limits the time of its requests.
@@ -144,8 +145,8 @@ fn transport(endpoints: &Endpoints, route: Route, has_pings: bool) -> Result<Tra
     let authorization = match &endpoints.token {
         None => None,
         Some(token) => {
-            let mut value =
-                HeaderValue::from_str(&format!("Bearer {token}")).map_err(|_| ConnectError::BadToken)?;
+            let mut value = HeaderValue::from_str(&format!("Bearer {}", token.expose()))
+                .map_err(|_| ConnectError::BadToken)?;
             value.set_sensitive(true);
             Some(value)
         }
@@ -244,7 +245,8 @@ pub fn tls_config(endpoints: &Endpoints) -> Result<ClientConfig, ConnectError> {
         Trust::MachineCas => https::config_with_roots(https::Roots::machine()),
         Trust::Anyone => https::config_without_verification(),
     };
-    let identity = endpoints.identity.as_ref().map(|(chain, key)| (chain.as_bytes(), key.as_bytes()));
+    let identity =
+        endpoints.identity.as_ref().map(|(chain, key)| (chain.as_bytes(), key.expose().as_bytes()));
     let mut config = https::with_identity(builder, identity).map_err(ConnectError::BadIdentity)?;
     config.alpn_protocols = vec![b"h2".to_vec()];
     Ok(config)

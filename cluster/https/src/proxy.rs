@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use base::Secret;
 use ipnet::IpNet;
 use reqwest::Url;
 
@@ -11,8 +12,9 @@ use crate::url::redact_password;
 /// The proxies for `https` and `http` URLs, and their exceptions.
 #[derive(Clone, Debug)]
 pub struct Proxies {
-    https: Option<Url>,
-    http: Option<Url>,
+    /// The URLs may contain passwords.
+    https: Option<Secret<Url>>,
+    http: Option<Secret<Url>>,
     /// Entries of `NO_PROXY`, in lower case.
     exceptions: Vec<String>,
     /// The proxy is not from the environment.
@@ -46,8 +48,8 @@ impl Proxies {
         let exceptions =
             exceptions.split(',').map(|entry| entry.trim().to_owned()).filter(|entry| !entry.is_empty());
         Ok(Proxies {
-            https: proxy("HTTPS_PROXY")?,
-            http: proxy("HTTP_PROXY")?,
+            https: proxy("HTTPS_PROXY")?.map(Secret::new),
+            http: proxy("HTTP_PROXY")?.map(Secret::new),
             exceptions: exceptions.collect(),
             is_explicit: instead.is_some(),
         })
@@ -55,7 +57,7 @@ impl Proxies {
 
     /// Returns the proxy for a URL; `None` for a direct connection.
     pub fn for_url(&self, url: &Url) -> Option<&Url> {
-        let proxy = if url.scheme() == "https" { self.https.as_ref() } else { self.http.as_ref() }?;
+        let proxy = if url.scheme() == "https" { self.https.as_ref() } else { self.http.as_ref() }?.expose();
         let (host, port) = (url.host_str()?.trim_matches(['[', ']']), url.port_or_known_default()?);
         // A proxy would reach its own machine at such an address.
         let is_local = match host.parse::<IpAddr>().map(|ip| ip.to_canonical()) {

@@ -1,8 +1,9 @@
 //! Configuration of the BGP speaker.
 
-use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
+
+use base::Secret;
 
 const BGP_PORT: u16 = 179;
 
@@ -50,8 +51,8 @@ impl TryFrom<String> for BgpPeer {
 }
 
 /// Key of TCP MD5 signatures (RFC 2385).
-#[derive(Clone)]
-pub struct BgpPassword(Vec<u8>);
+#[derive(Clone, Debug)]
+pub struct BgpPassword(Secret);
 
 impl BgpPassword {
     /// Maximum length in bytes: the kernel's `TCP_MD5SIG_MAXKEYLEN`.
@@ -63,13 +64,7 @@ impl BgpPassword {
     }
 
     pub(crate) fn as_bytes(&self) -> &[u8] {
-        &self.0
-    }
-}
-
-impl fmt::Debug for BgpPassword {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("<redacted>")
+        self.0.expose().as_bytes()
     }
 }
 

@@ -63,8 +63,10 @@ mod tests {
     use crate::IssuedCertificate;
 
     fn token(owner: &IssuedCertificate, signer: &IssuedCertificate, expiry: u64) -> String {
-        let (random, key) =
-            (SystemRandom::new(), PrivatePkcs8KeyDer::from_pem_slice(signer.key_pem.as_bytes()).unwrap());
+        let (random, key) = (
+            SystemRandom::new(),
+            PrivatePkcs8KeyDer::from_pem_slice(signer.key_pem.expose().as_bytes()).unwrap(),
+        );
         let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, key.secret_pkcs8_der(), &random)
             .unwrap();
         let certificate = CertificateDer::from_pem_slice(owner.cert_pem.as_bytes()).unwrap();

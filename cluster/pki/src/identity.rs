@@ -1,5 +1,6 @@
 //! A certificate chain with its key, as PEM and for rustls.
 
+use base::Secret;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
@@ -11,7 +12,7 @@ pub struct IssuedCertificate {
     /// The certificate, followed by the CA's.
     pub cert_pem: String,
     /// PKCS #8.
-    pub key_pem: String,
+    pub key_pem: Secret,
 }
 
 /// Converts an identity to rustls' certificate chain and key.
@@ -25,7 +26,7 @@ pub(super) fn chain_and_key(
     let chain = CertificateDer::pem_slice_iter(identity.cert_pem.as_bytes())
         .collect::<Result<Vec<_>, _>>()
         .map_err(pem("certificate"))?;
-    let key = PrivateKeyDer::from_pem_slice(identity.key_pem.as_bytes()).map_err(pem("key"))?;
+    let key = PrivateKeyDer::from_pem_slice(identity.key_pem.expose().as_bytes()).map_err(pem("key"))?;
     Ok((chain, key))
 }
 

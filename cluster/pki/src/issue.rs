@@ -70,5 +70,5 @@ pub(super) fn sign(
     let certificate = params
         .signed_by(&key, &by.issuing().issuer()?)
         .map_err(|source| PkiError::Certificate { what: what.to_owned(), source })?;
-    Ok(IssuedCertificate { cert_pem: certificate.pem() + &by.chain(), key_pem: key.serialize_pem() })
+    Ok(IssuedCertificate { cert_pem: certificate.pem() + &by.chain(), key_pem: key.serialize_pem().into() })
 }

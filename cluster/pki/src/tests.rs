@@ -113,7 +113,8 @@ fn modified_and_foreign_tokens_are_rejected() {
 fn join_token_text_round_trips() {
     let (_dir, pki) = pki();
     let token = JoinToken::generate(pki.ca_hash());
-    let text = token.to_string();
+    assert!(!format!("{token:?}").contains(token.secret.expose()));
+    let text = token.expose();
     assert_eq!(text.parse::<JoinToken>().unwrap(), token);
     for bad in [
         "",

@@ -4,10 +4,10 @@
 //! There is no default token. Each one is created for joining, always expires, and is valid for one role. A server
 //! that joins consumes its token, unless it was created for repeated use.
 
-use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use base::Secret;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use rand::seq::IndexedRandom;
@@ -82,20 +82,26 @@ pub struct JoinToken {
     /// Six characters of `[a-z0-9]`; public.
     pub id: String,
     /// Sixteen characters of `[a-z0-9]`.
-    pub secret: String,
+    pub secret: Secret,
 }
 
 impl JoinToken {
     /// Generates a random token for the cluster with this CA (see [`ca_hash`]).
     #[must_use]
     pub fn generate(ca_hash: [u8; 32]) -> JoinToken {
-        JoinToken { ca_hash, id: random_text(6), secret: random_text(16) }
+        JoinToken { ca_hash, id: random_text(6), secret: random_text(16).into() }
+    }
+
+    /// Returns the whole token, as `--token` accepts it. The caller must not log it.
+    #[must_use]
+    pub fn expose(&self) -> String {
+        format!("T1{}::{}", hex::encode(self.ca_hash), self.bearer())
     }
 
     /// Returns the credentials for the header `Authorization: Bearer`.
     #[must_use]
     pub fn bearer(&self) -> String {
-        format!("{}.{}", self.id, self.secret)
+        format!("{}.{}", self.id, self.secret.expose())
     }
 
     /// Returns the name of the Secret of the token with this ID.
@@ -117,7 +123,7 @@ impl JoinToken {
             "metadata": { "name": Self::secret_name(&self.id), "namespace": "kube-system" },
             "data": {
                 "token-id": encode(&self.id),
-                "token-secret": encode(&self.secret),
+                "token-secret": encode(self.secret.expose()),
                 "expiration": encode(&end.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()),
                 "usage-bootstrap-authentication": encode("true"),
                 "auth-extra-groups": encode(terms.role.group()),
@@ -144,12 +150,6 @@ pub fn random_text(count: usize) -> String {
     (0..count).map(|_| *ALPHABET.choose(&mut rng).unwrap_or(&b'a') as char).collect()
 }
 
-impl fmt::Display for JoinToken {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "T1{}::{}.{}", hex::encode(self.ca_hash), self.id, self.secret)
-    }
-}
-
 /// Not a join token.
 #[derive(Debug, thiserror::Error)]
 #[error("not a join token: expected T1<sha256 of the CA>::<id>.<secret>")]
@@ -168,6 +168,6 @@ impl FromStr for JoinToken {
         }
         let mut ca_hash = [0; 32];
         hex::decode_to_slice(hash, &mut ca_hash).map_err(|_| InvalidJoinToken)?;
-        Ok(JoinToken { ca_hash, id: id.to_owned(), secret: secret.to_owned() })
+        Ok(JoinToken { ca_hash, id: id.to_owned(), secret: secret.into() })
     }
 }

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use base::Secret;
 use serde::{Deserialize, Serialize};
 
 /// Configuration for [`crate::Runtime::open`].
@@ -34,7 +35,7 @@ pub struct RegistryConfig {
     /// Never contact a registry that has mirrors; use only the mirrors.
     pub only_mirrors: bool,
     /// Forward proxy `http://IP:PORT`: CONNECT for https, absolute-form requests for http. `NO_PROXY` applies.
-    pub proxy: Option<String>,
+    pub proxy: Option<Secret>,
 }
 
 /// A host that serves images of other registries.
@@ -60,22 +61,15 @@ pub struct HostConfig {
 }
 
 /// Registry credentials.
-#[derive(Clone, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RegistryAuth {
     /// User name for basic authentication; empty if `password` is an identity token that is exchanged for
     /// access tokens.
     pub username: String,
     /// Password of basic authentication.
-    pub password: String,
+    pub password: Secret,
     /// Bearer token, used instead of user name and password when set.
-    pub token: Option<String>,
-}
-
-/// Omits the secrets.
-impl std::fmt::Debug for RegistryAuth {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("RegistryAuth").field("username", &self.username).finish_non_exhaustive()
-    }
+    pub token: Option<Secret>,
 }
 
 /// Resource limits of one cgroup. Absent ones are unlimited.
@@ -308,7 +302,7 @@ pub struct ContainerSpec {
     /// Replaces the image's arguments unless empty, or if `command` is set.
     pub args: Vec<String>,
     /// Environment variables in addition to the image's; of duplicates, the last one applies.
-    pub env: Vec<(String, String)>,
+    pub env: Secret<Vec<(String, String)>>,
     /// Working directory; defaults to the image's.
     pub working_dir: String,
     /// Mounts, applied in order of their container path.
@@ -392,7 +386,7 @@ impl Default for ContainerSpec {
             image: String::new(),
             command: Vec::new(),
             args: Vec::new(),
-            env: Vec::new(),
+            env: Secret::default(),
             working_dir: String::new(),
             mounts: Vec::new(),
             user: UserSpec::default(),

@@ -58,7 +58,7 @@ async fn containers_have_the_documented_environment() {
         "id",
     ]
     .join("\n");
-    spec.env = vec![("MINE".into(), "1".into())];
+    spec.env = vec![("MINE".into(), "1".into())].into();
     spec.seccomp = Seccomp::RuntimeDefault;
     spec.resources.pids = Some(50);
     let (text, code) = f.run("p", spec).await;
@@ -325,7 +325,7 @@ async fn the_builtin_images_work() {
     };
     let pause = f.start("p", spec("pause", "trireme/pause", &[])).await;
     let mut hello = spec("hello", "trireme/hello:latest", &[]);
-    hello.env = vec![("POD_NAME".into(), "greeter".into()), ("NODE_NAME".into(), "n1".into())];
+    hello.env = vec![("POD_NAME".into(), "greeter".into()), ("NODE_NAME".into(), "n1".into())].into();
     let hello = f.start("p", hello).await;
     let log = f.root.join("logs/hello.log");
     wait_for(|| log_text(&log).contains("listening")).await;

@@ -175,7 +175,7 @@ async fn pulls_use_tokens_mirrors_and_proxies() {
     let proxy = Gateway::start(registry.address, false).await;
     let cfg = RegistryConfig {
         insecure_http: vec!["registry.invalid".into()],
-        proxy: Some(format!("http://{}", proxy.address)),
+        proxy: Some(format!("http://{}", proxy.address).into()),
         ..RegistryConfig::default()
     };
     let (runtime, _dir) = open(cfg, "proxy").await;

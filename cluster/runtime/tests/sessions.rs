@@ -31,7 +31,7 @@ async fn exec_runs_a_process_in_the_container() {
     let f = Fixture::with_busybox("exec").await;
     f.sandbox("p").await;
     let mut spec = f.spec("c", "sleep 1000");
-    spec.env = vec![("A".into(), "b".into())];
+    spec.env = vec![("A".into(), "b".into())].into();
     spec.user.uid = Some(33);
     let id = f.start("p", spec).await;
     let done = f.exec(&id, "echo $A; pwd; id -u; hostname; echo e >&2; exit 5").await;

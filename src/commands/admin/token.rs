@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use base::Secret;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use k8s_openapi::jiff::Timestamp;
@@ -52,7 +53,7 @@ pub enum Action {
     #[command(aliases = ["remove", "rm"])]
     Delete {
         /// ID of the token, as shown by `list`, or the whole token.
-        token: String,
+        token: Secret,
         #[command(flatten)]
         target: Target,
     },
@@ -88,7 +89,7 @@ async fn execute(action: &Action) -> Result<()> {
             let (hash, server) = (ca_hash(&endpoints.ca_pem)?, target.public_url(&endpoints));
             let key_hash = pki::ca_key_hash(&endpoints.ca_pem)?;
             let token = create_token(&client::connect(endpoints)?, hash, &terms).await?;
-            println!("{token}");
+            println!("{}", token.expose());
             print_instructions(&terms, &server, key_hash);
             Ok(())
         }
@@ -99,7 +100,7 @@ async fn execute(action: &Action) -> Result<()> {
             print(*output, &list)
         }
         Action::Delete { token, target } => {
-            let id = token_id(token)?;
+            let id = token_id(token.expose())?;
             let path = format!("{SECRETS}/{}", JoinToken::secret_name(&id));
             let deleted: Result<Value, _> = target.client()?.request(request("DELETE", &path, None)?).await;
             deleted.map_err(api_error).with_context(|| format!("delete token {id}"))?;
@@ -219,6 +220,6 @@ mod tests {
         assert_eq!((&listed["id"], &listed["role"]), (&token.id.clone().into(), &"server".into()));
         assert_eq!(listed["singleUse"], true);
         assert!((3590..=3600).contains(&listed["secondsLeft"].as_i64().unwrap()));
-        assert!(!listed.to_string().contains(&token.secret));
+        assert!(!listed.to_string().contains(token.secret.expose()));
     }
 }

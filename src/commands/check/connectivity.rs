@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use base::Secret;
 use ipnet::IpNet;
 use jiff::Timestamp;
 use network::requirements;
@@ -33,7 +34,7 @@ pub async fn check(installation: &Installation) -> Vec<Finding> {
         findings.extend(check_agent(agent).await);
         let has_own_server = installation.server.as_ref().is_some_and(|server| server.with_agent);
         if !has_own_server && !agent::has_joined(&agent.data_dir) {
-            findings.push(cluster(&agent.join, agent.token.as_deref(), "node").await);
+            findings.push(cluster(&agent.join, agent.token.as_ref(), "node").await);
         }
     }
     findings.push(match requirements::closed_input_chains() {
@@ -61,7 +62,7 @@ async fn check_server(server: &server::Settings) -> Vec<Finding> {
         findings.push(virtual_ip(address, is_new_cluster).await);
     }
     if !server.join.is_empty() && !server::has_keys(&server.data_dir) {
-        findings.push(cluster(&server.join, server.token.as_deref(), "server").await);
+        findings.push(cluster(&server.join, server.token.as_ref(), "server").await);
     }
     findings
 }
@@ -157,11 +158,11 @@ fn overlap(ranges: impl Iterator<Item = (&'static str, IpNet)>, subnets: &[IpNet
 }
 
 /// Checks that a server of the cluster responds, has the CA of the token, and has the same time.
-async fn cluster(urls: &[String], token: Option<&str>, role: &str) -> Finding {
+async fn cluster(urls: &[String], token: Option<&Secret>, role: &str) -> Finding {
     let new_token = format!(
         "On a server, run `trireme admin token create --role {role}`, and write the token to the tokenFile"
     );
-    let token = match token.map(str::parse::<pki::JoinToken>) {
+    let token = match token.map(|token| token.expose().parse::<pki::JoinToken>()) {
         Some(Ok(token)) => token,
         Some(Err(error)) => {
             return Finding::error("cluster", format!("invalid join token: {error}"), new_token);

@@ -95,7 +95,8 @@ pub fn run(action: Action) -> Result<()> {
     runtime.block_on(async {
         match action {
             Action::Pull { image, user, target } => {
-                let user = user.map(|user| Ok::<_, std::io::Error>((user, password()?))).transpose()?;
+                let user =
+                    user.map(|user| Ok::<_, std::io::Error>((user, password()?.into()))).transpose()?;
                 change(&target, Request::Pull { image, user }, "pulled").await
             }
             Action::Import { archive, target } => import(&archive, &target).await,

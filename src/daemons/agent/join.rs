@@ -55,13 +55,13 @@ pub async fn load_or_join(settings: &Settings) -> Result<Credentials> {
     let Some(token) = &settings.token else {
         bail!("joining requires a token: {NEW_TOKEN}, and set --token or --token-file");
     };
-    let token: JoinToken = token.parse().context("invalid join token")?;
+    let token: JoinToken = token.expose().parse().context("invalid join token")?;
     let ca_pem = pki::pinned_ca(&settings.join, &token).await.context("join the cluster")?;
     let client = client::connect(client::Endpoints {
         urls: settings.join.clone(),
         ca_pem: ca_pem.clone(),
         identity: None,
-        token: Some(token.bearer()),
+        token: Some(token.bearer().into()),
         ..Default::default()
     })?;
     let joined = credentials::join(&client, &ca_pem, &settings.name, &dir).await;
@@ -73,7 +73,7 @@ async fn rejection(settings: &Settings, stored: &Credentials) -> Option<String> 
     if let Some(expiry) = expired_at(stored, SystemTime::now()) {
         return Some(format!("the client certificate of this node expired at {expiry}"));
     }
-    let token: JoinToken = settings.token.as_ref()?.parse().ok()?;
+    let token: JoinToken = settings.token.as_ref()?.expose().parse().ok()?;
     if contains_pinned_ca(&stored.ca_pem, &token) {
         return None;
     }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use base::Secret;
 use ipnet::IpNet;
 use serde::Deserialize;
 
@@ -40,7 +41,7 @@ pub struct Options {
     join: Vec<String>,
     /// Join token, needed only for joining. Create one with `trireme admin token create --role node`.
     #[arg(long, value_name = "TOKEN", env = "TRIREME_TOKEN", hide_env_values = true)]
-    token: Option<String>,
+    token: Option<Secret>,
     /// File that contains the join token.
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
@@ -56,7 +57,7 @@ pub struct Options {
     cgroup_parent: Option<String>,
     /// HTTP proxy for image pulls; NO_PROXY applies [default: HTTPS_PROXY and HTTP_PROXY].
     #[arg(long, value_name = "URL")]
-    image_proxy: Option<String>,
+    image_proxy: Option<Secret>,
     /// Registry to access over HTTP, without TLS (repeatable).
     #[arg(long = "insecure-registry", value_name = "HOST:PORT", value_delimiter = ',')]
     insecure_registries: Vec<String>,
@@ -146,12 +147,12 @@ pub struct Settings {
     pub name: String,
     pub data_dir: PathBuf,
     pub join: Vec<String>,
-    pub token: Option<String>,
+    pub token: Option<Secret>,
     /// One for each address family; not empty.
     pub stacks: Vec<network::Stack>,
     pub port: u16,
     pub cgroup_parent: String,
-    pub image_proxy: Option<String>,
+    pub image_proxy: Option<Secret>,
     pub insecure_registries: Vec<String>,
     pub images: ImageOptions,
     pub upstream_dns: Vec<SocketAddr>,

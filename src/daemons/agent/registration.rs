@@ -10,7 +10,7 @@ use crate::support::config;
 
 /// Returns the first problem.
 pub fn check(settings: &Settings, taints: &[Taint]) -> Result<()> {
-    let token = settings.token.as_deref().filter(|_| !has_joined(&settings.data_dir));
+    let token = settings.token.as_ref().filter(|_| !has_joined(&settings.data_dir));
     config::check_join(&settings.join, token, "node")?;
     let name = &settings.name;
     refuse(&format!("node name {name:?} (--name)"), names::subdomain(name))?;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
+use base::Secret;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use runtime::{HostConfig, Mirror, RegistryAuth};
@@ -41,10 +42,10 @@ struct ConfigEntry {
 #[serde(deny_unknown_fields, default)]
 struct Auth {
     username: String,
-    password: String,
+    password: Secret,
     /// `USER:PASSWORD` in Base64.
-    auth: String,
-    identity_token: String,
+    auth: Secret,
+    identity_token: Secret,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -112,13 +113,14 @@ fn host_config(entry: ConfigEntry) -> Result<HostConfig> {
 }
 
 fn credentials(auth: Auth) -> Result<RegistryAuth> {
-    let (username, password) = if !auth.identity_token.is_empty() {
+    let (username, password) = if !auth.identity_token.expose().is_empty() {
         (String::new(), auth.identity_token)
-    } else if !auth.auth.is_empty() {
-        let decoded = STANDARD.decode(auth.auth.trim()).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+    } else if !auth.auth.expose().is_empty() {
+        let decoded =
+            STANDARD.decode(auth.auth.expose().trim()).ok().and_then(|bytes| String::from_utf8(bytes).ok());
         let pair = decoded.as_deref().and_then(|text| text.split_once(':'));
         let (user, password) = pair.context("auth must be USER:PASSWORD in base64")?;
-        (user.to_owned(), password.to_owned())
+        (user.to_owned(), password.into())
     } else {
         (auth.username, auth.password)
     };

@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
+use base::Secret;
 use tokio::net::TcpListener;
 
 /// Options of `trireme balancer`.
@@ -31,7 +32,7 @@ pub struct Options {
     gateway: Option<SocketAddr>,
     /// Secret that clients of the image gateway must send.
     #[arg(long, env = "TRIREME_GATEWAY_SECRET", hide = true)]
-    gateway_secret: Option<String>,
+    gateway_secret: Option<Secret>,
 }
 
 /// Runs until a signal stops it.
@@ -47,7 +48,7 @@ async fn serve(options: Options) -> Result<()> {
     let namespace = Arc::new(namespace::Namespace::enter(options.netns.as_deref())?);
     if let Some((address, secret)) = options.gateway.zip(options.gateway_secret) {
         let listener = namespace.listen(address).await.context("listen for the image gateway")?;
-        tokio::spawn(gateway::serve(listener, Arc::from(secret)));
+        tokio::spawn(gateway::serve(listener, Arc::from(secret.into_exposed())));
     }
     let mut stop = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())?;
     tracing::info!(listen = %options.listen, servers = ?options.servers, "ready");

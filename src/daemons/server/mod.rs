@@ -277,7 +277,7 @@ async fn load_pki(settings: &Settings, member: &Member) -> Result<Pki> {
              --token-file"
         );
     };
-    let token = token.parse().context("invalid join token")?;
+    let token = token.expose().parse().context("invalid join token")?;
     pki::join_server(&settings.join, &token, &dir).await.context("join the cluster")
 }
 

@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
+use base::Secret;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
@@ -54,7 +55,7 @@ pub struct Options {
     /// Join token, needed only for joining. Create one with `trireme admin token create --role server`.
     #[arg(long, help_heading = STORE, value_name = "TOKEN", env = "TRIREME_TOKEN", hide_env_values = true)]
     #[serde(skip_serializing)]
-    pub(super) token: Option<String>,
+    pub(super) token: Option<Secret>,
     /// File that contains the join token.
     #[arg(long, help_heading = STORE, value_name = "FILE")]
     pub(super) token_file: Option<PathBuf>,

@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 
 use anyhow::Result;
+use base::Secret;
 use ipnet::IpNet;
 
 use super::backup_options::BackupSettings;
@@ -30,7 +31,7 @@ pub struct Settings {
     pub peer_listen: SocketAddr,
     pub join: Vec<String>,
     pub learner: bool,
-    pub token: Option<String>,
+    pub token: Option<Secret>,
     pub with_agent: bool,
     pub(super) switches: Switches,
     /// Set if the server replaces kube-apiserver in a test.

@@ -3,6 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use base::Secret;
 use serde::{Deserialize, Serialize};
 
 use crate::support::data_dir::{CLUSTER_FILE, KUBECONFIG_FILE};
@@ -44,7 +45,7 @@ pub struct Cluster {
     #[serde(default)]
     pub ip_family: IpFamily,
     /// Secret with which the agents authenticate to the image gateway.
-    pub gateway_secret: String,
+    pub gateway_secret: Secret,
 }
 
 /// Address families of pods, Services and nodes.
@@ -126,7 +127,7 @@ impl Cluster {
     }
 
     pub fn gateway_url(&self) -> String {
-        format!("http://trireme:{}@{}:{GATEWAY_PORT}", self.gateway_secret, switch_address())
+        format!("http://trireme:{}@{}:{GATEWAY_PORT}", self.gateway_secret.expose(), switch_address())
     }
 }
 

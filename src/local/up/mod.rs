@@ -175,7 +175,7 @@ fn merge(previous: Option<&Cluster>, options: &Options) -> Result<Cluster> {
         server_arguments: vec![],
         agent_arguments: vec![],
         ip_family: options.ip_family.unwrap_or_default(),
-        gateway_secret: hex::encode(rand::random::<[u8; 16]>()),
+        gateway_secret: hex::encode(rand::random::<[u8; 16]>()).into(),
     };
     let mut cluster = previous.cloned().unwrap_or_else(default);
     let counts =

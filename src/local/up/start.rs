@@ -97,7 +97,7 @@ fn start_balancer(files: &Files, cluster: &Cluster) -> Result<()> {
     }
     refuse_busy_port(cluster.port)?;
     std::fs::write(files.config(name), command)?;
-    let environment = vec![("TRIREME_GATEWAY_SECRET", cluster.gateway_secret.clone())];
+    let environment = vec![("TRIREME_GATEWAY_SECRET", cluster.gateway_secret.expose().clone())];
     let spawn = Spawn {
         arguments,
         environment,

@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
+use base::Secret;
 use base::config_file;
 use serde::de::DeserializeOwned;
 
@@ -23,7 +24,7 @@ pub fn read<T: clap::Args + DeserializeOwned + Default>(path: Option<&Path>) -> 
 }
 
 /// Checks the options with which a machine joins a cluster. `role`: that of its token.
-pub fn check_join(urls: &[String], token: Option<&str>, role: &str) -> Result<()> {
+pub fn check_join(urls: &[String], token: Option<&Secret>, role: &str) -> Result<()> {
     for url in urls {
         let is_valid = |uri: http::Uri| https::host_and_port(&uri).is_ok() && matches!(uri.path(), "" | "/");
         ensure!(
@@ -31,18 +32,18 @@ pub fn check_join(urls: &[String], token: Option<&str>, role: &str) -> Result<()
             "invalid --join {url:?}: must be like https://192.0.2.10:6443"
         );
     }
-    let parsed = token.map(str::parse::<pki::JoinToken>).transpose();
+    let parsed = token.map(|token| token.expose().parse::<pki::JoinToken>()).transpose();
     parsed
         .map(drop)
         .with_context(|| format!("invalid token: create one with `trireme admin token create --role {role}`"))
 }
 
 /// Returns the given token, or the content of the token file.
-pub fn token(given: Option<String>, file: Option<&Path>) -> Result<Option<String>> {
+pub fn token(given: Option<Secret>, file: Option<&Path>) -> Result<Option<Secret>> {
     match (given, file) {
         (Some(_), Some(_)) => bail!("--token and --token-file are mutually exclusive"),
         (None, Some(file)) => match std::fs::read(file).and_then(config_file::decode) {
-            Ok(text) => Ok(Some(text.trim().to_owned())),
+            Ok(text) => Ok(Some(text.trim().into())),
             // Only joining needs the token, so its file may be deleted afterwards.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 tracing::info!(file = %file.display(), "token file does not exist; a token is needed only to join");

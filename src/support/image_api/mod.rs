@@ -7,6 +7,7 @@ mod server;
 
 use std::path::PathBuf;
 
+use base::Secret;
 use runtime::PullProgress;
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +18,7 @@ pub use server::serve;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Request {
     List,
-    Pull { image: String, user: Option<(String, String)> },
+    Pull { image: String, user: Option<(String, Secret)> },
     Import { path: PathBuf },
     Inspect { image: String },
     Remove { image: String, force: bool },

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use agent::PodImages;
 use anyhow::{Context, Result, bail};
+use base::Secret;
 use runtime::{ImageError, ImageInfo, NeededImages, PullError, RegistryAuth, Removal, Runtime};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::unix::OwnedWriteHalf;
@@ -88,7 +89,7 @@ async fn execute(
 
 async fn pull(
     image: &str,
-    user: Option<(String, String)>,
+    user: Option<(String, Secret)>,
     runtime: &Runtime,
     writer: &mut OwnedWriteHalf,
 ) -> Result<Response> {

@@ -4,6 +4,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use base::Secret;
 use base::atomic_file::{self, Durability, FileMode};
 use jiff::Timestamp;
 use rustls_pki_types::CertificateDer;
@@ -32,7 +33,7 @@ pub enum FilesError {
 #[derive(Clone, Debug)]
 pub struct Identity {
     pub cert_pem: String,
-    pub key_pem: String,
+    pub key_pem: Secret,
 }
 
 /// All credentials of a node.
@@ -104,7 +105,8 @@ impl Identity {
 
     fn parse(text: &str) -> Option<Self> {
         let (certificates, key) = text.split_once(KEY_HEADER)?;
-        let identity = Self { cert_pem: certificates.to_owned(), key_pem: format!("{KEY_HEADER}{key}") };
+        let identity =
+            Self { cert_pem: certificates.to_owned(), key_pem: format!("{KEY_HEADER}{key}").into() };
         identity.info().ok().map(|_| identity)
     }
 }
@@ -112,7 +114,7 @@ impl Identity {
 impl Credentials {
     /// Writes the CAs last: if they exist, the credentials are complete.
     pub(super) fn store(&self, dir: &Path) -> Result<(), FilesError> {
-        let pair = |identity: &Identity| format!("{}{}", identity.cert_pem, identity.key_pem);
+        let pair = |identity: &Identity| format!("{}{}", identity.cert_pem, identity.key_pem.expose());
         write(&dir.join(CLIENT), &pair(&self.client))?;
         if let Some(serving) = &self.serving {
             write(&dir.join(SERVING), &pair(serving))?;
@@ -154,7 +156,7 @@ mod tests {
 
     fn identity(name: &str) -> Identity {
         let generated = rcgen::generate_simple_self_signed(vec![name.to_owned()]).unwrap();
-        Identity { cert_pem: generated.cert.pem(), key_pem: generated.signing_key.serialize_pem() }
+        Identity { cert_pem: generated.cert.pem(), key_pem: generated.signing_key.serialize_pem().into() }
     }
 
     #[test]

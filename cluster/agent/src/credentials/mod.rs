@@ -89,7 +89,7 @@ pub fn join<'a>(
 #[derive(Clone, Debug)]
 pub struct ServingIdentity {
     pub cert_pem: String,
-    pub key_pem: String,
+    pub key_pem: Secret,
     /// CA of the client certificates: the cluster's CA.
     pub client_ca_pem: String,
 }

@@ -124,7 +124,7 @@ impl Edits {
 
     pub fn apply(self, spec: &mut ContainerSpec) -> Result<(), String> {
         let variables = self.env.iter().filter_map(|variable| variable.split_once('='));
-        spec.env.extend(variables.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        spec.env.expose_mut().extend(variables.map(|(name, value)| (name.to_owned(), value.to_owned())));
         spec.user.supplemental_groups.extend(self.additional_gids.into_iter().filter(|gid| *gid != 0));
         for DeviceNode { path, host_path, permissions, .. } in self.device_nodes {
             let permissions = permissions.unwrap_or_else(|| "rwm".to_owned());
@@ -196,7 +196,7 @@ devices:
             resolve(&[dir.path().to_owned()], names)?
                 .into_iter()
                 .try_for_each(|edits| edits.apply(&mut spec))?;
-            Ok::<Vec<String>, String>(spec.env.into_iter().map(|(name, _)| name).collect())
+            Ok::<Vec<String>, String>(spec.env.into_exposed().into_iter().map(|(name, _)| name).collect())
         };
         assert_eq!(variables("0 b").unwrap(), ["COMMON", "A", "B"]);
         for (devices, expected) in

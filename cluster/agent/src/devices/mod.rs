@@ -261,7 +261,7 @@ impl DeviceManager {
 
 fn apply(response: ContainerAllocateResponse, spec: &mut ContainerSpec) {
     // The container's own variables override these.
-    spec.env.splice(0..0, response.envs);
+    spec.env.expose_mut().splice(0..0, response.envs);
     for mount in response.mounts {
         cdi::add_mount(spec, mount.host_path.into(), mount.container_path.into(), mount.read_only);
     }

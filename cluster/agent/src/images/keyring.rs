@@ -1,7 +1,6 @@
 //! Selects registry credentials for an image by the rules of Docker and Kubernetes. Pure.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
@@ -45,13 +44,13 @@ pub struct Keyring {
 }
 
 /// Entry of a Docker configuration.
-#[derive(Clone, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Entry {
     pub username: String,
-    pub password: String,
+    pub password: base::Secret,
     /// `USER:PASSWORD` in base64. Overrides the two other fields.
-    pub auth: String,
+    pub auth: base::Secret,
 }
 
 /// Invalid Docker configuration. Its content is not quoted, because it may contain passwords.
@@ -73,12 +72,6 @@ impl From<serde_json::Error> for InvalidConfig {
 struct DockerConfig {
     #[serde(default)]
     auths: BTreeMap<String, Entry>,
-}
-
-impl fmt::Debug for Entry {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Entry").field("username", &self.username).finish_non_exhaustive()
-    }
 }
 
 impl Keyring {
@@ -131,11 +124,11 @@ pub fn parse_config(bytes: &[u8]) -> Result<BTreeMap<String, Entry>, InvalidConf
 
 impl Entry {
     fn auth(&self) -> RegistryAuth {
-        let text = self.auth.trim();
+        let text = self.auth.expose().trim();
         let decoded = STANDARD.decode(text).or_else(|_| STANDARD_NO_PAD.decode(text)).ok();
         let pair = decoded.and_then(|bytes| String::from_utf8(bytes).ok());
         let (username, password) = match pair.as_deref().and_then(|pair| pair.split_once(':')) {
-            Some((user, password)) => (user.to_owned(), password.trim_end_matches('\0').to_owned()),
+            Some((user, password)) => (user.to_owned(), password.trim_end_matches('\0').into()),
             None => (self.username.clone(), self.password.clone()),
         };
         RegistryAuth { username, password, token: None }
@@ -220,7 +213,9 @@ mod tests {
         ] {
             let found = keyring.lookup(image);
             let first = found.first().map(|c| match &c.source {
-                Source::Secret { name, .. } => (&*c.auth.username, &*c.auth.password, &**name),
+                Source::Secret { name, .. } => {
+                    (&*c.auth.username, c.auth.password.expose().as_str(), &**name)
+                }
                 other => panic!("{other:?}"),
             });
             assert_eq!(first, expected, "{image}");

@@ -163,7 +163,8 @@ impl Plugin {
         self.running.lock().remove(&request);
         let response = response?;
         let entries = response.auth.clone().unwrap_or_default();
-        let is_token = |entry: &Entry| !identity.token.is_empty() && entry.password == identity.token;
+        let is_token =
+            |entry: &Entry| !identity.token.is_empty() && *entry.password.expose() == identity.token;
         let by_token = self.cfg.token_attributes.as_ref().is_some_and(|t| t.cache_type == CacheType::Token);
         if !by_token && entries.values().any(is_token) {
             return Err(
@@ -246,7 +247,7 @@ async fn execute(
         request["serviceAccountAnnotations"] = json!(identity.annotations);
     }
     let mut command = tokio::process::Command::new(&program);
-    command.args(&cfg.args).envs(cfg.env.iter().map(|v| (&v.name, &v.value))).kill_on_drop(true);
+    command.args(&cfg.args).envs(cfg.env.iter().map(|v| (&v.name, v.value.expose()))).kill_on_drop(true);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let name = program.display();
     let work = async {
@@ -264,8 +265,10 @@ async fn execute(
             let found =
                 serde_json::from_slice::<PluginResponse>(&response).ok().and_then(|response| response.auth);
             let found = found.unwrap_or_default();
-            let received = found.values().flat_map(|entry| [entry.password.as_str(), entry.auth.as_str()]);
-            let sent = cfg.env.iter().map(|v| v.value.as_str()).chain([identity.token.as_str()]);
+            let received = found
+                .values()
+                .flat_map(|entry| [entry.password.expose().as_str(), entry.auth.expose().as_str()]);
+            let sent = cfg.env.iter().map(|v| v.value.expose().as_str()).chain([identity.token.as_str()]);
             return Err(format!("{name}: {status}: {}", redact::error_output(&stderr, sent.chain(received))));
         }
         // The response is not quoted, because it may contain credentials.

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use api::duration::parse as duration;
+use base::Secret;
 use serde::Deserialize;
 
 const API_GROUP: &str = "kubelet.config.k8s.io/";
@@ -64,7 +65,7 @@ pub struct Provider {
 pub struct Variable {
     pub name: String,
     #[serde(default)]
-    pub value: String,
+    pub value: Secret,
 }
 
 #[derive(Clone, Debug, Deserialize)]

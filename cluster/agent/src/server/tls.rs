@@ -30,7 +30,7 @@ impl Tls {
     pub fn new(identity: &ServingIdentity) -> Result<Tls, AgentError> {
         let roots =
             https::Roots::from_pem(identity.client_ca_pem.as_bytes()).map_err(AgentError::Certificate)?;
-        let own = https::parse_identity(identity.cert_pem.as_bytes(), identity.key_pem.as_bytes());
+        let own = https::parse_identity(identity.cert_pem.as_bytes(), identity.key_pem.expose().as_bytes());
         let own = SingleCertAndKey::from(own.map_err(AgentError::Certificate)?);
         let verifier = Arc::new(https::ClientVerifier::with_roots(roots.valid_early()).optional());
         let mut config = https::server_config()
@@ -112,7 +112,7 @@ mod tests {
         let own = CertificateParams::new(["n1".to_owned()]).unwrap().signed_by(&key, trusted).unwrap();
         let identity = ServingIdentity {
             cert_pem: own.pem(),
-            key_pem: key.serialize_pem(),
+            key_pem: key.serialize_pem().into(),
             client_ca_pem: trusted.pem(),
         };
         Some(Tls::new(&identity).unwrap())

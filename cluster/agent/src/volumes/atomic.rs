@@ -53,7 +53,7 @@ fn fill(fresh: &Path, payload: &Payload, group: Group) -> io::Result<()> {
             make_parents(fresh, parent, group)?;
         }
         let group_mode = if group.is_some() { 0o440 } else { 0 };
-        write_file(&target, &file.data, file.mode | group_mode, file.owner, group)?;
+        write_file(&target, file.data.expose(), file.mode | group_mode, file.owner, group)?;
     }
     Ok(())
 }
@@ -109,7 +109,7 @@ fn has_content(dir: &Path, payload: &Payload) -> io::Result<bool> {
         return Ok(false);
     }
     for (path, file) in payload {
-        if fs::read(dir.join(path))? != file.data {
+        if fs::read(dir.join(path))? != *file.data.expose() {
             return Ok(false);
         }
     }
@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     fn payload(files: &[(&str, &str)]) -> Payload {
-        let file = |text: &str| File { data: text.as_bytes().to_vec(), mode: 0o640, owner: None };
+        let file = |text: &str| File { data: text.as_bytes().to_vec().into(), mode: 0o640, owner: None };
         files.iter().map(|(p, t)| (p.to_string(), file(t))).collect()
     }
 

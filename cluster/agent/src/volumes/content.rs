@@ -15,7 +15,7 @@ pub type Payload = BTreeMap<String, File>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct File {
-    pub data: Vec<u8>,
+    pub data: base::Secret<Vec<u8>>,
     pub mode: u32,
     /// Owner; `None`: root.
     pub owner: Option<u32>,
@@ -125,7 +125,7 @@ impl Output<'_> {
         if *self.used_bytes > MAX_POD_BYTES {
             return Err(ContentError::TooLarge);
         }
-        self.files.insert(path.to_owned(), File { data: data.to_vec(), mode, owner });
+        self.files.insert(path.to_owned(), File { data: data.to_vec().into(), mode, owner });
         Ok(())
     }
 }
@@ -315,7 +315,7 @@ mod tests {
         let payload = payload(&input, &volume, &mut 0)?.unwrap();
         Ok(payload
             .iter()
-            .map(|(p, f)| format!("{p}:{:o}:{}", f.mode, String::from_utf8_lossy(&f.data)))
+            .map(|(p, f)| format!("{p}:{:o}:{}", f.mode, String::from_utf8_lossy(f.data.expose())))
             .collect())
     }
 

@@ -17,7 +17,7 @@ const DEFAULT_EXPIRATION_S: i64 = 3600;
 /// Longest use of a token, in seconds. Longer-lived tokens are renewed then, too.
 const MAX_USE_S: i64 = 24 * 3600;
 
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 struct CachedToken {
     status: TokenRequestStatus,
     renew_at: Timestamp,

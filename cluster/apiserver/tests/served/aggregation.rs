@@ -421,7 +421,7 @@ async fn connect(cluster: &Cluster, identity: Option<&IssuedCertificate>) -> Tls
         Some(issued) => {
             let chain = CertificateDer::pem_slice_iter(issued.cert_pem.as_bytes());
             let chain = chain.collect::<Result<Vec<_>, _>>().unwrap();
-            let key = PrivateKeyDer::from_pem_slice(issued.key_pem.as_bytes()).unwrap();
+            let key = PrivateKeyDer::from_pem_slice(issued.key_pem.expose().as_bytes()).unwrap();
             builder.with_client_auth_cert(chain, key).unwrap()
         }
     };

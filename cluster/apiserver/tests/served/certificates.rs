@@ -218,7 +218,7 @@ async fn join_tokens_are_limited_to_their_role_and_lifetime() {
     assert_eq!(ask(&token, "by-node").await, 201);
     wait_for_status(&cluster.admin(), "by-node", is_signed).await;
     assert_eq!(refusal(join_server(&urls, &token, &path("thief")).await.err().unwrap()).0, 403);
-    let unknown = JoinToken { secret: "0".repeat(16), ..token.clone() };
+    let unknown = JoinToken { secret: "0".repeat(16).into(), ..token.clone() };
     assert_eq!(ask(&unknown, "unknown").await, 401);
     let foreign = JoinToken { ca_hash: [7; 32], ..token };
     assert!(matches!(pinned_ca(&urls, &foreign).await, Err(JoinError::WrongCa(_))));

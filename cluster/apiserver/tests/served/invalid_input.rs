@@ -26,7 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 async fn connect(cluster: &Cluster) -> TlsStream<TcpStream> {
     let issued = cluster.pki.issue_client("root", &["system:masters"]).unwrap();
     let certificates = CertificateDer::pem_slice_iter(issued.cert_pem.as_bytes()).collect::<Result<_, _>>();
-    let key = PrivateKeyDer::from_pem_slice(issued.key_pem.as_bytes()).unwrap();
+    let key = PrivateKeyDer::from_pem_slice(issued.key_pem.expose().as_bytes()).unwrap();
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(cluster.pki.ca_pem().as_bytes()).unwrap()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());

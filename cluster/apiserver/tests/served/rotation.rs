@@ -31,7 +31,7 @@ const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 fn chain(issued: &IssuedCertificate) -> (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>) {
     let chain = CertificateDer::pem_slice_iter(issued.cert_pem.as_bytes()).map(Result::unwrap).collect();
-    (chain, PrivateKeyDer::from_pem_slice(issued.key_pem.as_bytes()).unwrap())
+    (chain, PrivateKeyDer::from_pem_slice(issued.key_pem.expose().as_bytes()).unwrap())
 }
 
 /// Returns the TLS configuration of a client that trusts `bundle` and presents `identity`.
@@ -216,7 +216,7 @@ fn issued_by(ca: &str, key: &str, common_name: &str, days: std::ops::Range<i64>)
     (params.not_before, params.not_after) = (day(days.start).into(), day(days.end).into());
     let own = rcgen::KeyPair::generate().unwrap();
     let certificate = params.signed_by(&own, &issuer).unwrap();
-    IssuedCertificate { cert_pem: certificate.pem(), key_pem: own.serialize_pem() }
+    IssuedCertificate { cert_pem: certificate.pem(), key_pem: own.serialize_pem().into() }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -19,7 +19,7 @@ fn provider() -> Arc<rustls::crypto::CryptoProvider> {
 
 fn chain(issued: &pki::IssuedCertificate) -> (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>) {
     let chain = CertificateDer::pem_slice_iter(issued.cert_pem.as_bytes()).map(Result::unwrap).collect();
-    (chain, PrivateKeyDer::from_pem_slice(issued.key_pem.as_bytes()).unwrap())
+    (chain, PrivateKeyDer::from_pem_slice(issued.key_pem.expose().as_bytes()).unwrap())
 }
 
 pub async fn head(stream: &mut (impl AsyncRead + Unpin)) -> String {

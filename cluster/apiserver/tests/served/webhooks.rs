@@ -578,7 +578,7 @@ async fn webhooks_are_called_with_configured_credentials() {
         let issued = config.pki.issue_client("apiserver", &[]).unwrap();
         let encoded = |text: &str| STANDARD.encode(text);
         let user = json!({
-            "client-certificate-data": encoded(&issued.cert_pem), "client-key-data": encoded(&issued.key_pem),
+            "client-certificate-data": encoded(&issued.cert_pem), "client-key-data": encoded(issued.key_pem.expose()),
             "token": "secret",
         });
         let file = json!({"apiVersion": "v1", "kind": "Config", "users": [{"name": "*", "user": user}]});

@@ -25,7 +25,7 @@ pub fn kubeconfig(
     let (cluster, user) = (serde_json::Value::from(cluster), serde_json::Value::from(user));
     let ca = STANDARD.encode(ca_pem);
     let cert = STANDARD.encode(&identity.cert_pem);
-    let key = STANDARD.encode(&identity.key_pem);
+    let key = STANDARD.encode(identity.key_pem.expose());
     format!(
         "apiVersion: v1
 kind: Config

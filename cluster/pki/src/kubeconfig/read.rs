@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use api::byte_string;
+use base::Secret;
 use serde::Deserialize;
 
 use https::{host_and_port, redact_password};
@@ -25,8 +26,8 @@ pub struct Access {
     /// Name in the server's certificate, if it is not the host of the URL.
     pub server_name: Option<String>,
     /// Client certificate and its key, as PEM.
-    pub client: Option<(String, String)>,
-    pub token: Option<String>,
+    pub client: Option<(String, Secret)>,
+    pub token: Option<Secret>,
     /// Fields in use that have no effect here.
     pub unsupported: Vec<&'static str>,
 }
@@ -67,7 +68,7 @@ struct Cluster {
     certificate_authority_data: String,
     tls_server_name: Option<String>,
     insecure_skip_tls_verify: bool,
-    proxy_url: Option<String>,
+    proxy_url: Option<Secret>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -83,8 +84,8 @@ struct AuthInfo {
     client_certificate: String,
     client_certificate_data: String,
     client_key: String,
-    client_key_data: String,
-    token: Option<String>,
+    client_key_data: Secret,
+    token: Option<Secret>,
     #[serde(rename = "tokenFile")]
     token_file: Option<String>,
     username: Option<String>,
@@ -143,8 +144,8 @@ impl Access {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Credentials {
     /// Client certificate and its key, as PEM.
-    pub client: Option<(String, String)>,
-    pub token: Option<String>,
+    pub client: Option<(String, Secret)>,
+    pub token: Option<Secret>,
 }
 
 /// Reads the credentials of all users of a file, by name. The empty name is that of the current context's user.
@@ -171,17 +172,17 @@ pub fn read_users(path: &Path) -> Result<BTreeMap<String, Credentials>, Kubeconf
 fn credentials(path: &Path, user: &AuthInfo) -> Result<Credentials, KubeconfigError> {
     let certificate =
         pem(path, "client-certificate", &user.client_certificate_data, &user.client_certificate)?;
-    let key = pem(path, "client-key", &user.client_key_data, &user.client_key)?;
+    let key = pem(path, "client-key", user.client_key_data.expose(), &user.client_key)?;
     if certificate.is_some() != key.is_some() {
         let why = "client certificate and client key must both be given".to_owned();
         return Err(KubeconfigError::Content { path: path.to_owned(), why });
     }
     let token = match (&user.token, &user.token_file) {
-        (Some(token), _) if !token.is_empty() => Some(token.clone()),
-        (_, Some(file)) => Some(read(&beside(path, file))?.trim().to_owned()),
+        (Some(token), _) if !token.expose().is_empty() => Some(token.clone()),
+        (_, Some(file)) => Some(read(&beside(path, file))?.trim().into()),
         _ => None,
     };
-    Ok(Credentials { client: certificate.zip(key), token })
+    Ok(Credentials { client: certificate.zip(key.map(Secret::new)), token })
 }
 
 /// Returns the PEM text in a field `NAME-data`, or in the file that the field `NAME` names.
@@ -247,8 +248,8 @@ mod tests {
         assert_eq!(access.server, "https://hook:8443/x");
         assert_eq!(access.ca_pem.as_deref(), Some("PEM"));
         assert_eq!(access.server_name.as_deref(), Some("hook.svc"));
-        assert_eq!(access.token.as_deref(), Some("secret"));
-        assert_eq!(access.client, Some(("A".to_owned(), "B".to_owned())));
+        assert_eq!(access.token, Some("secret".into()));
+        assert_eq!(access.client, Some(("A".to_owned(), "B".into())));
         assert!(access.unsupported.is_empty());
     }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use api::json::Value;
 use base::Backoff;
+use base::Secret;
 use bytes::Bytes;
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderValue, USER_AGENT};
 use http::{HeaderMap, Method, Request, Response};
@@ -57,11 +58,11 @@ pub struct Trust {
     /// PEM; `None`: the machine's CAs.
     pub roots: Option<String>,
     /// Certificate chain and key, PEM.
-    pub client: Option<(String, String)>,
+    pub client: Option<(String, Secret)>,
     /// Expected name in the service's certificate, if it is not the URL's host.
     pub server_name: Option<String>,
     /// Bearer token of each request.
-    pub bearer: Option<String>,
+    pub bearer: Option<Secret>,
 }
 
 /// Reason why certificates or keys cannot be used.
@@ -94,7 +95,7 @@ impl OutboundClient {
         headers.insert(USER_AGENT, HeaderValue::from_static(AGENT));
         headers.insert(ACCEPT, HeaderValue::from_static("application/json"));
         if let Some(token) = &trust.bearer {
-            headers.insert(AUTHORIZATION, bearer(token)?);
+            headers.insert(AUTHORIZATION, bearer(token.expose())?);
         }
         let client = match &trust.server_name {
             Some(name) => Client::with_server_name(client_config(trust)?, name.clone(), CONNECT_TIMEOUT),
@@ -212,8 +213,8 @@ fn client_config(trust: &Trust) -> Result<ClientConfig, TrustError> {
 /// Completes a TLS configuration with a client certificate and its key, as PEM.
 pub(crate) fn with_client_certificate(
     builder: https::ClientBuilder,
-    client: Option<&(String, String)>,
+    client: Option<&(String, Secret)>,
 ) -> Result<ClientConfig, TrustError> {
-    https::with_identity(builder, client.map(|(chain, key)| (chain.as_bytes(), key.as_bytes())))
+    https::with_identity(builder, client.map(|(chain, key)| (chain.as_bytes(), key.expose().as_bytes())))
         .map_err(TrustError::Client)
 }

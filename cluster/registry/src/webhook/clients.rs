@@ -71,7 +71,7 @@ impl Clients {
     ) -> Result<Client, String> {
         let bundle = config["caBundle"].as_str().unwrap_or_default();
         let identity = credentials.and_then(|credentials| credentials.client.as_ref());
-        let (chain, key) = identity.map_or(("", ""), |(chain, key)| (chain, key));
+        let (chain, key) = identity.map_or(("", ""), |(chain, key)| (chain, key.expose()));
         let route = self.route(target)?;
         // No certificate contains a line with a zero.
         let cache_key = (Sha256::digest([bundle, chain, key].join("\0")).into(), route);

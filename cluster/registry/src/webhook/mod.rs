@@ -104,7 +104,9 @@ impl Webhooks {
         };
         let start = Instant::now();
         // Boxed, so that the futures of writes stay small.
-        let token = credentials.and_then(|credentials| credentials.token.as_deref());
+        let token = credentials
+            .and_then(|credentials| credentials.token.as_ref())
+            .map(|token| token.expose().as_str());
         let exchange = Box::pin(post(&client, &target, token, body));
         let outcome = tokio::time::timeout(caller.limit(limit), exchange).await;
         permit.leave(match &outcome {

@@ -36,6 +36,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 
+use base::Secret;
 use serde::{Deserialize, Serialize};
 
 pub use capability::resolve as resolve_capabilities;
@@ -65,7 +66,7 @@ pub struct Launch {
     /// Program and arguments.
     pub args: Vec<String>,
     /// Environment variables, without duplicates.
-    pub env: Vec<(String, String)>,
+    pub env: Secret<Vec<(String, String)>>,
     /// Working directory.
     pub cwd: String,
     /// The image's user, `user[:group]`.

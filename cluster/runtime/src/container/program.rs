@@ -13,13 +13,13 @@ pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bi
 
 /// Returns the program's environment: the container's variables, then `more`, then defaults such as `PATH`.
 pub fn environment(launch: &Launch, identity: &Identity, more: &[(String, String)]) -> Vec<(String, String)> {
-    let mut env: Vec<(String, String)> = Vec::with_capacity(launch.env.len() + more.len() + 3);
+    let mut env: Vec<(String, String)> = Vec::with_capacity(launch.env.expose().len() + more.len() + 3);
     let mut put = |key: &str, value: &str, replace: bool| match env.iter_mut().find(|(k, _)| k == key) {
         Some(entry) if replace => entry.1 = value.to_owned(),
         Some(_) => {}
         None => env.push((key.to_owned(), value.to_owned())),
     };
-    for (key, value) in launch.env.iter().chain(more) {
+    for (key, value) in launch.env.expose().iter().chain(more) {
         put(key, value, true);
     }
     put("PATH", DEFAULT_PATH, false);

@@ -136,7 +136,7 @@ pub fn plan_launch(
         dir: dir_name(&id).to_owned(),
         layers: layers(&record),
         args,
-        env,
+        env: env.into(),
         cwd: if spec.working_dir.is_empty() { image.working_dir.clone() } else { spec.working_dir },
         image_user: image.user.clone(),
         capabilities,
@@ -284,7 +284,7 @@ fn environment(spec: &ContainerSpec, image: &ImageConfig, hostname: &str) -> Vec
         let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
         put(key, value);
     }
-    spec.env.iter().for_each(|(key, value)| put(key, value));
+    spec.env.expose().iter().for_each(|(key, value)| put(key, value));
     env
 }
 
@@ -368,7 +368,7 @@ mod tests {
     fn environments_are_merged() {
         let image = ImageConfig { env: vec!["A=1".into(), "B".into()], ..ImageConfig::default() };
         let env = vec![("A".to_owned(), "2".to_owned())];
-        let spec = ContainerSpec { env, ..ContainerSpec::default() };
+        let spec = ContainerSpec { env: base::Secret::new(env), ..ContainerSpec::default() };
         let pair = |k: &str, v: &str| (k.to_owned(), v.to_owned());
         assert_eq!(environment(&spec, &image, "h"), [pair("HOSTNAME", "h"), pair("A", "2"), pair("B", "")]);
     }

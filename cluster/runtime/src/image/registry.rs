@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
+use base::Secret;
 use parking_lot::Mutex;
 use reqwest::header::{
     ACCEPT, AUTHORIZATION, CONTENT_RANGE, HeaderMap, RANGE, RETRY_AFTER, WWW_AUTHENTICATE,
@@ -279,7 +280,7 @@ impl Registries {
     ) -> Result<(String, Duration), RegistryError> {
         let challenges = headers.get_all(WWW_AUTHENTICATE).iter().filter_map(|v| v.to_str().ok());
         let challenges: Vec<Challenge> = challenges.filter_map(Challenge::parse).collect();
-        if let Some(token) = auth.and_then(|a| a.token.as_ref()) {
+        if let Some(token) = auth.and_then(|a| a.token.as_ref()).map(Secret::expose) {
             return Ok((format!("Bearer {token}"), MAX_LIFETIME));
         }
         if let Some(bearer) = challenges.iter().find(|c| c.scheme == "bearer") {
@@ -319,9 +320,9 @@ impl Registries {
         let request = match auth {
             // An identity token represents its user; it is exchanged for an access token with an OAuth 2
             // refresh request.
-            Some(auth) if auth.username.is_empty() && !auth.password.is_empty() => {
+            Some(auth) if auth.username.is_empty() && !auth.password.expose().is_empty() => {
                 parameters.extend([("grant_type", "refresh_token"), ("client_id", CLIENT_ID)]);
-                parameters.push(("refresh_token", &auth.password));
+                parameters.push(("refresh_token", auth.password.expose()));
                 client
                     .post(url)
                     .header("Content-Type", "application/x-www-form-urlencoded")
@@ -361,8 +362,9 @@ impl Registries {
 /// with a wrong secret.
 fn token_key(endpoint: &Endpoint, auth: Option<&RegistryAuth>) -> String {
     let mut hash = Sha256::new();
-    let parts =
-        |a: &&RegistryAuth| [a.username.clone(), a.password.clone(), a.token.clone().unwrap_or_default()];
+    let parts = |a: &&RegistryAuth| {
+        [a.username.clone(), a.password.expose().clone(), a.token.clone().unwrap_or_default().into_exposed()]
+    };
     for part in auth.iter().flat_map(parts) {
         hash.update((part.len() as u64).to_be_bytes());
         hash.update(part);
@@ -372,9 +374,14 @@ fn token_key(endpoint: &Endpoint, auth: Option<&RegistryAuth>) -> String {
 
 /// Returns the secrets of a credential, plain and in the encodings in which they are sent.
 fn secrets(auth: &RegistryAuth) -> Vec<String> {
-    let pairs = [("", auth.password.as_str())];
+    let pairs = [("", auth.password.expose().as_str())];
     let encoded = form(&pairs).trim_start_matches('=').to_owned();
-    vec![auth.password.clone(), encoded, auth.token.clone().unwrap_or_default(), without_scheme(&basic(auth))]
+    vec![
+        auth.password.expose().clone(),
+        encoded,
+        auth.token.clone().unwrap_or_default().into_exposed(),
+        without_scheme(&basic(auth)),
+    ]
 }
 
 /// Returns the value of an `Authorization` header without its scheme.
@@ -394,7 +401,7 @@ fn form(pairs: &[(&str, &str)]) -> String {
 
 fn basic(auth: &RegistryAuth) -> String {
     use base64::Engine;
-    let pair = format!("{}:{}", auth.username, auth.password);
+    let pair = format!("{}:{}", auth.username, auth.password.expose());
     format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(pair))
 }
 
@@ -469,7 +476,7 @@ mod tests {
         let auth = |username: &str, password: &str, token: Option<&str>| RegistryAuth {
             username: username.into(),
             password: password.into(),
-            token: token.map(str::to_owned),
+            token: token.map(Secret::from),
         };
         let all = [
             None,

@@ -28,7 +28,8 @@ pub fn check_registries(cfg: &RegistryConfig) -> Result<(), String> {
 
 /// Creates a client; the error contains the path of an unusable file.
 pub fn client(cfg: &RegistryConfig, host: Option<&HostConfig>) -> Result<reqwest::Client, String> {
-    let proxies = https::Proxies::from_environment(cfg.proxy.as_deref()).map_err(|e| e.to_string())?;
+    let proxy = cfg.proxy.as_ref().map(|url| url.expose().as_str());
+    let proxies = https::Proxies::from_environment(proxy).map_err(|e| e.to_string())?;
     let builder = reqwest::Client::builder()
         .proxy(proxies.into_reqwest())
         .connect_timeout(CONNECT_TIMEOUT)

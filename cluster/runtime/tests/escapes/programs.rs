@@ -55,7 +55,7 @@ async fn cve_2019_5736_interpreter_is_the_runtime() {
     let library = compile_library();
     let mut spec = f.spec("c", "");
     spec.command = vec!["/script".into()];
-    spec.env = vec![("LD_PRELOAD".into(), "/library.so".into())];
+    spec.env = vec![("LD_PRELOAD".into(), "/library.so".into())].into();
     spec.mounts =
         vec![mount(&script, "/script"), mount(&library, "/library.so"), mount(attacker(), "/attacker")];
     for dir in ["/lib", "/lib64", "/usr/lib"] {
@@ -65,7 +65,8 @@ async fn cve_2019_5736_interpreter_is_the_runtime() {
     }
     let (text, _) = f.run("p", spec.clone()).await;
     assert!(text.starts_with("refused"), "{text}");
-    let victim = ContainerSpec { command: vec!["/bin/sleep".into(), "1000".into()], env: Vec::new(), ..spec };
+    let victim =
+        ContainerSpec { command: vec!["/bin/sleep".into(), "1000".into()], env: Vec::new().into(), ..spec };
     let id = f.start("p", victim).await;
     let env = vec![("LD_PRELOAD".to_owned(), "/library.so".to_owned())];
     let entering = ExecSpec { cmd: vec!["/script".into()], env, ..ExecSpec::default() };

@@ -92,6 +92,7 @@ pub enum Mode {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
+#[prost(skip_debug)]
 pub struct NodeStageVolumeRequest {
     #[prost(string, tag = "1")]
     pub volume_id: String,
@@ -116,6 +117,7 @@ pub struct NodeUnstageVolumeRequest {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
+#[prost(skip_debug)]
 pub struct NodePublishVolumeRequest {
     #[prost(string, tag = "1")]
     pub volume_id: String,
@@ -144,6 +146,7 @@ pub struct NodeUnpublishVolumeRequest {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
+#[prost(skip_debug)]
 pub struct NodeExpandVolumeRequest {
     #[prost(string, tag = "1")]
     pub volume_id: String,

@@ -65,7 +65,7 @@ pub struct VolumeCapability {
 }
 
 /// Parameters that all calls for a volume have in common.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq)]
 pub struct VolumeParameters {
     pub volume_id: String,
     /// Result of attaching the volume.

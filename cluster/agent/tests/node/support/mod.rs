@@ -395,7 +395,7 @@ impl Authority {
     /// Returns the identities of an agent's server, and of the API server as its client.
     fn identities(&self) -> (ServingIdentity, (String, String)) {
         let (cert_pem, key_pem) = self.issue("system:node:n1", "system:nodes", &["127.0.0.1"]);
-        let serving = ServingIdentity { cert_pem, key_pem, client_ca_pem: self.pem.clone() };
+        let serving = ServingIdentity { cert_pem, key_pem: key_pem.into(), client_ca_pem: self.pem.clone() };
         (serving, self.issue("kube-apiserver-kubelet-client", "kubeadm:cluster-admins", &[]))
     }
 }
@@ -410,7 +410,8 @@ pub fn neighbour(port: u16) -> Value {
 
 /// Returns API server endpoints with the credentials of a node.
 pub fn endpoints(urls: &[String]) -> watch::Receiver<client::Endpoints> {
-    let identity = Some(AUTHORITY.issue("system:node:n1", "system:nodes", &[]));
+    let (certificate, key) = AUTHORITY.issue("system:node:n1", "system:nodes", &[]);
+    let identity = Some((certificate, key.into()));
     let (urls, ca_pem) = (urls.to_vec(), AUTHORITY.pem.clone());
     watch::channel(client::Endpoints { urls, ca_pem, identity, token: None, ..Default::default() }).1
 }

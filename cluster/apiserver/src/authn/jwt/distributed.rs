@@ -2,13 +2,14 @@
 //! returns it in another token. Issuers use them for long lists of groups.
 
 use api::json::Map;
+use base::Secret;
 
 /// Endpoint that has a claim.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ClaimSource {
     pub endpoint: String,
     /// Bearer token for the endpoint.
-    pub access_token: Option<String>,
+    pub access_token: Option<Secret>,
 }
 
 /// Returns the endpoint of `claim` in verified claims; `None` if the claim is not distributed.
@@ -25,7 +26,8 @@ pub(super) fn source_of(claims: &Map, claim: &str) -> Result<Option<ClaimSource>
     })?;
     let text = |field: &str| source[field].as_str().filter(|text| !text.is_empty()).map(str::to_owned);
     // A source without an endpoint is an aggregated claim, which Kubernetes ignores.
-    Ok(text("endpoint").map(|endpoint| ClaimSource { endpoint, access_token: text("access_token") }))
+    Ok(text("endpoint")
+        .map(|endpoint| ClaimSource { endpoint, access_token: text("access_token").map(Secret::new) }))
 }
 
 #[cfg(test)]

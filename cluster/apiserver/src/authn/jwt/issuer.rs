@@ -165,7 +165,7 @@ impl Issuer {
         if !source.endpoint.starts_with("https://") {
             return Err(failed(&"the endpoint is not an https URL"));
         }
-        let client = source.access_token.as_deref().map(|token| self.outbound.with_bearer(token));
+        let client = source.access_token.as_ref().map(|token| self.outbound.with_bearer(token.expose()));
         let client = client.transpose().map_err(|error| failed(&error))?;
         let body = client.as_ref().unwrap_or(&self.outbound).get_bytes(&source.endpoint, FETCH_TIMEOUT).await;
         let token = String::from_utf8_lossy(&body.map_err(|error| failed(&error))?).trim().to_owned();

@@ -3,6 +3,7 @@
 //! Only the asymmetric algorithms that Kubernetes supports are accepted; `none` and HMAC are rejected.
 
 use api::json::{Map, Value};
+use base::Secret;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use p521::ecdsa::signature::Verifier;
@@ -90,7 +91,7 @@ pub(crate) struct Token<'t> {
     /// `kid` header; empty if the token has none.
     pub key_id: String,
     signed: &'t str,
-    signature: Vec<u8>,
+    signature: Secret<Vec<u8>>,
     payload: &'t str,
 }
 
@@ -106,7 +107,7 @@ impl<'t> Token<'t> {
         let algorithm = Algorithm::parse(name).ok_or_else(|| JoseError::Algorithm(name.to_owned()))?;
         let signature = URL_SAFE_NO_PAD.decode(signature);
         let signature = signature.map_err(|_| JoseError::Malformed("the signature is not base64url"))?;
-        Ok(Self { algorithm, key_id: text("kid").to_owned(), signed, signature, payload })
+        Ok(Self { algorithm, key_id: text("kid").to_owned(), signed, signature: signature.into(), payload })
     }
 
     /// Verifies the signature with the matching keys and returns the claims.
@@ -115,7 +116,8 @@ impl<'t> Token<'t> {
         if known.peek().is_none() {
             return Err(JoseError::UnknownKey(self.key_id.clone(), self.algorithm.name()));
         }
-        let signed = |key: &Key| key.verifies(self.algorithm, self.signed.as_bytes(), &self.signature);
+        let signed =
+            |key: &Key| key.verifies(self.algorithm, self.signed.as_bytes(), self.signature.expose());
         match known.any(signed) {
             true => object(self.payload, "payload"),
             false => Err(JoseError::Signature),

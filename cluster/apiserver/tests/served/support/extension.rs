@@ -179,7 +179,7 @@ pub async fn endpoints(cluster: &Cluster, service: &str, port: Option<u16>) {
 fn tls(own: &Pki, cluster: &Pki, service: &str) -> ServerConfig {
     let issued = own.issue_server(service, &[format!("{service}.default.svc")]).unwrap();
     let chain = CertificateDer::pem_slice_iter(issued.cert_pem.as_bytes()).map(Result::unwrap).collect();
-    let key = PrivateKeyDer::from_pem_slice(issued.key_pem.as_bytes()).unwrap();
+    let key = PrivateKeyDer::from_pem_slice(issued.key_pem.expose().as_bytes()).unwrap();
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(cluster.front_proxy_ca_pem().as_bytes()).unwrap()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());

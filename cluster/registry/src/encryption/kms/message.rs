@@ -17,6 +17,7 @@ pub(super) struct StatusResponse {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
+#[prost(skip_debug)]
 pub(super) struct EncryptRequest {
     #[prost(bytes = "vec", tag = "1")]
     pub plaintext: Vec<u8>,
@@ -47,6 +48,7 @@ pub(super) struct DecryptRequest {
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
+#[prost(skip_debug)]
 pub(super) struct DecryptResponse {
     #[prost(bytes = "vec", tag = "1")]
     pub plaintext: Vec<u8>,

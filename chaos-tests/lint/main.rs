@@ -3,6 +3,7 @@
 //!
 //! The tests read `cargo metadata` and the sources, so that new crates, files and functions are covered automatically.
 
+mod base_parts;
 mod cycles;
 mod docs;
 mod features;

@@ -109,7 +109,7 @@ async fn watch(dir: &Path, handlers: Vec<Arc<dyn PluginHandler>>) -> io::Result<
         tokio::select! {
             changed = watch.changed() => changed?,
             Some(_) = tasks.join_next() => {}
-            () = tokio::time::sleep(LONGEST_RETRY), if !is_complete => {}
+            () = tokio::time::sleep(BACKOFF.longest()), if !is_complete => {}
         }
     }
 }

@@ -127,7 +127,7 @@ async fn request_certificate(client: &kube::Client, options: &Options) -> Result
     let waiting = wait_for_object(api, &name, |request| decision(request.status.as_ref()?));
     let decided = tokio::time::timeout(SIGNATURE_TIMEOUT, waiting).await.with_context(pending)?;
     match decided.with_context(pending)? {
-        Ok(cert_pem) => Ok(IssuedCertificate { cert_pem, key_pem }),
+        Ok(cert_pem) => Ok(IssuedCertificate { cert_pem, key_pem: key_pem.into() }),
         Err(reason) => bail!("the certificate signing request {name} failed: {reason}"),
     }
 }

@@ -17,6 +17,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use base::{Backoff, Secret};
 use client::{Cache, Changes, Endpoints};
 use futures::StreamExt;
 use futures::future::BoxFuture;
@@ -147,7 +148,7 @@ impl CertificateManager {
         let maps: Api<ConfigMap> = Api::namespaced(self.client.clone(), "kube-system");
         let root_ca = Cache::builder(maps).fields(&format!("metadata.name={ROOT_CA}")).consistent().start();
         let mut changes = root_ca.changes();
-        let mut pause = FIRST_PAUSE;
+        let mut backoff = BACKOFF;
         loop {
             let sleep = match self.renew_due().await {
                 Ok(next) => {

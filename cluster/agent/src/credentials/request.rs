@@ -103,7 +103,7 @@ pub(super) async fn obtain(
         Ok(Ok(decision)) => decision,
     };
     match decision {
-        Ok(cert_pem) => Ok(Identity { cert_pem, key_pem }),
+        Ok(cert_pem) => Ok(Identity { cert_pem, key_pem: key_pem.into() }),
         Err((outcome, message)) => Err(RequestError::Rejected { name, signer, outcome, message }),
     }
 }

@@ -6,6 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use base::atomic_file::{self, Durability, FileMode};
 use k8s_openapi::api::core::v1::{Container, ContainerExtendedResourceRequest, ResourceClaim};
 use parking_lot::Mutex;
 use rules::resource_claims::is_request;

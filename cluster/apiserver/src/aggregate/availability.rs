@@ -40,7 +40,7 @@ pub(super) async fn task(aggregator: Arc<Aggregator>) {
 /// Probes one backend until the task is aborted.
 async fn probe_periodically(aggregator: Arc<Aggregator>, backend: Arc<Backend>, changed: Arc<Notify>) {
     let max_interval = aggregator.backend_check;
-    let mut backoff = INITIAL_BACKOFF;
+    let mut backoff = Backoff::jittered(INITIAL_BACKOFF, max_interval);
     loop {
         let mut wait = max_interval;
         match aggregator.writer.store.local_view().await {

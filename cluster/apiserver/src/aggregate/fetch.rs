@@ -29,7 +29,7 @@ pub(super) async fn task(aggregator: Arc<Aggregator>) {
 /// Keeps the documents of one backend up to date.
 async fn refresh_periodically(aggregator: Arc<Aggregator>, backend: Arc<Backend>, changed: Arc<Notify>) {
     let max_interval = aggregator.backend_refresh;
-    let mut backoff = INITIAL_BACKOFF;
+    let mut backoff = Backoff::jittered(INITIAL_BACKOFF, max_interval);
     loop {
         let discovered = fetch_resources(&aggregator, &backend).await;
         let wait = match &discovered {

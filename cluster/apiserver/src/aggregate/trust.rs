@@ -41,7 +41,7 @@ const CLOCK_SKEW_SECONDS: i64 = 300;
 pub(crate) async fn task(aggregator: Arc<Aggregator>, startup: Startup) {
     startup.wait_for(&[Step::Bootstrap]).await;
     startup.finish(Step::AuthenticationInfo);
-    let mut backoff = Backoff::new();
+    let mut backoff = STORE_BACKOFF;
     loop {
         if let Err(status) = write(&aggregator).await {
             tracing::warn!("{NAMESPACE}/{NAME}: {status}");

@@ -24,7 +24,7 @@ use crate::health::{Startup, Step};
 use crate::peers::running_servers::{Disk, KEY_PREFIX, key_of, running_servers};
 use api::User;
 use registry::pipeline::{Writer, server_write};
-use registry::storage::{Backoff, Object, Revision, Store, View, WatchItem, WatchRequest, WriteError};
+use registry::storage::{STORE_BACKOFF, Object, Revision, Store, View, WatchItem, WatchRequest, WriteError};
 
 /// TTL of a server's key: a server that is unreachable for this long is no longer an endpoint.
 const REGISTRATION_TTL: Duration = Duration::from_secs(6);
@@ -137,10 +137,10 @@ async fn remove_stale_registrations(store: &Store) {
 }
 
 async fn reconcile_loop(writer: &Writer, service_ip: IpAddr) {
-    let mut backoff = Backoff::new();
+    let mut backoff = STORE_BACKOFF;
     loop {
         let Ok(view) = writer.store.local_view().await else {
-            backoff.pause().await;
+            tokio::time::sleep(backoff.next_delay()).await;
             continue;
         };
         let request = WatchRequest { prefix: KEY_PREFIX.to_owned(), from: view.revision(), field: None };

@@ -110,7 +110,7 @@ pub(super) async fn handle(
     let audited = stages.audit.as_ref().map(|audit| (audit.clone(), audit::begin(&request, &audit_id)));
     let disconnect_guard = audit::DisconnectRecorder::new(&audited, &record, &stage_results);
     // A panic must not affect the other requests of this process.
-    let caught = api::panics::catch_future(run_with_timeout(&stages, &audited, request)).await;
+    let caught = base::panics::catch_future(run_with_timeout(&stages, &audited, request)).await;
     let panicked = caught.as_ref().err().map(|panic| audit::panic_message(&**panic));
     let outcome = caught.unwrap_or_else(|_| Err(Status::internal(PANIC_MESSAGE)));
     let mut reply = match outcome {

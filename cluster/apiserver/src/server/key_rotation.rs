@@ -18,7 +18,7 @@ use api::User;
 use pki::rotation::{Phase, REPORT_PREFIX, Report, STATE_CONFIG_MAP, State, conforms, state_to_restore};
 use pki::{KeyUpdate, PendingKeyRequest, Pki, PkiError, describe, seal};
 use registry::pipeline::{ObjectRef, Writer, server_write};
-use registry::storage::{Backoff, View, WatchItem, WatchRequest, WatchStream};
+use registry::storage::{STORE_BACKOFF, View, WatchItem, WatchRequest, WatchStream};
 use registry::write::Stored;
 
 const NAMESPACE: &str = "kube-system";
@@ -38,12 +38,12 @@ pub(super) async fn follow(
     let last = pki.load_rotation_state();
     let mut follower =
         KeyFollower { server_name, pki: pki.clone(), writer: writer.clone(), authn, asking: None, last };
-    let mut backoff = Backoff::new();
+    let mut backoff = STORE_BACKOFF;
     let mut leadership = writer.store.leadership();
     let mut changes = pki.changes();
     loop {
         let Ok(view) = writer.store.local_view().await else {
-            backoff.pause().await;
+            tokio::time::sleep(backoff.next_delay()).await;
             continue;
         };
         let prefix = format!("{CONFIG_MAPS}trireme-");

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use registry::keys::KeyManager;
 use registry::pipeline::Writer;
-use registry::storage::Backoff;
+use registry::storage::STORE_BACKOFF;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -46,7 +46,7 @@ pub(super) async fn create_bootstrap_objects(
     keys: Arc<KeyManager>,
     startup: Startup,
 ) {
-    let mut backoff = Backoff::new();
+    let mut backoff = STORE_BACKOFF;
     loop {
         match bootstrap::run(&cfg, &writer, &startup).await {
             Ok(()) => break,
@@ -56,7 +56,7 @@ pub(super) async fn create_bootstrap_objects(
             }
             Err(status) => tracing::warn!("cannot create the bootstrap objects: {status}"),
         }
-        backoff.pause().await;
+        tokio::time::sleep(backoff.next_delay()).await;
     }
     keys.wait_until_ready().await;
     startup.finish(Step::Bootstrap);

@@ -44,5 +44,5 @@ if [ "$1" != "$(dpkg --print-architecture)" ]; then
 fi
 # shellcheck disable=SC2086
 SOURCE_DATE_EPOCH=0 CFLAGS="-ffile-prefix-map=$cargo_home=/cargo" RUSTFLAGS="$flags" \
-    cargo rustc --profile distribution --locked --target "$target" --bin trireme -- $link_flags
+    cargo rustc --profile distribution --locked --target "$target" --package trireme --bin trireme -- $link_flags
 echo "$target_dir/$target/distribution/trireme"

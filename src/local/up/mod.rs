@@ -93,6 +93,9 @@ pub fn run(options: &Options) -> Result<()> {
         "`trireme status{option}` shows the servers and nodes. `trireme local down{option}` stops the cluster; --purge also \
          deletes its data."
     );
+    if cfg!(debug_assertions) {
+        println!("This is a debug build. Installations and measurements need `cargo build --release`.");
+    }
     Ok(())
 }
 

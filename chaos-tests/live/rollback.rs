@@ -1,4 +1,5 @@
-//! History and delete protection across a rollback: the previous release ignores their keys in the store, and damages none.
+//! History and delete protection across a rollback: release 0.3 continues both. Release 0.2 ignores their keys in the
+//! store, and damages none.
 //!
 //! | namespace | content |
 //! |---|---|
@@ -37,15 +38,24 @@ pub enum Stage {
 }
 
 /// Performs the requests of a stage, and checks that no server has stored a Secret's value in plain text.
-pub fn check(stage: Stage, cluster: &LiveCluster, endpoints: &ClusterEndpoints) -> Result<(), String> {
+///
+/// `has_history`: the earlier release records the history and protects objects.
+pub fn check(
+    stage: Stage,
+    has_history: bool,
+    cluster: &LiveCluster,
+    endpoints: &ClusterEndpoints,
+) -> Result<(), String> {
     endpoints.run(move |endpoints| async move {
         let server = *endpoints.servers.last().expect("a server");
         let mut client = Client(ApiConnection::new(&endpoints.credentials, server));
         client.0.user = Some(USER);
         match stage {
             Stage::Upgraded => prepare(&mut client).await,
-            Stage::Back => use_previous_release(&mut client).await,
-            Stage::UpgradedAgain => check_protection(&mut client).await.and(check_undo(&mut client).await),
+            Stage::Back => use_previous_release(&mut client, has_history).await,
+            Stage::UpgradedAgain => {
+                check_protection(&mut client).await.and(check_undo(&mut client, has_history).await)
+            }
         }
     })??;
     let disks: Vec<PathBuf> = (1..=SERVERS).map(|server| cluster.disk(server)).collect();
@@ -97,7 +107,7 @@ async fn prepare(client: &mut Client) -> Result<(), String> {
     Ok(())
 }
 
-async fn use_previous_release(client: &mut Client) -> Result<(), String> {
+async fn use_previous_release(client: &mut Client, has_history: bool) -> Result<(), String> {
     let groups = client.get("/apis").await?;
     let versions = items(&groups["groups"])
         .map(|group| format!("/apis/{}", text(&group["preferredVersion"]["groupVersion"])));
@@ -112,8 +122,12 @@ async fn use_previous_release(client: &mut Client) -> Result<(), String> {
     expect("the Secret", client.get(SECRET).await?["data"]["word"].take(), NEW)?;
     client.patch(SECRET, json!({"data": {"added": ""}})).await?;
     client.patch(&ledger("annotated"), protection()).await?;
+    if has_history {
+        client.delete(&ledger("emptied"), 403).await?;
+        client.patch(&ledger("emptied"), json!({"metadata": {"annotations": null}})).await?;
+    }
     client.delete(&ledger("emptied"), 200).await?;
-    // After a rotation, the storage migration visits all keys of the store. Entries must keep their old key.
+    // After a rotation, the storage migration visits all keys of the store. Entries must stay readable.
     let before = client.get(ENCRYPTION).await?;
     client.send("POST", &format!("{ENCRYPTION}/rotate"), None, &[200]).await?;
     let active = |status: &Value| {
@@ -135,16 +149,17 @@ async fn check_protection(client: &mut Client) -> Result<(), String> {
     client.delete(&format!("{NAMESPACES}/emptied"), 200).await
 }
 
-async fn check_undo(client: &mut Client) -> Result<(), String> {
+async fn check_undo(client: &mut Client, has_history: bool) -> Result<(), String> {
     let history = client.get(&format!("{SECRET_VIEWS}/history")).await?;
     let entries =
         items(&history["items"]).map(|entry| json!([entry["verb"], entry["user"], entry["before"]["data"]]));
-    expect(
-        "the history",
-        Vec::from_iter(entries),
-        json!([["update", USER, {"word": OLD}], ["create", USER, null]]),
-    )?;
-    let request = json!({"revision": history["items"][0]["revision"]});
+    let mut expected = vec![json!(["update", USER, {"word": OLD}]), json!(["create", USER, null])];
+    if has_history {
+        expected.insert(0, json!(["update", USER, {"word": NEW}]));
+    }
+    expect("the history", Vec::from_iter(entries), expected.clone())?;
+    let first_update = &history["items"][expected.len() - 2];
+    let request = json!({"revision": first_update["revision"]});
     client.send("POST", &format!("{SECRET_VIEWS}/undo"), Some(request), &[200]).await?;
     expect(
         "the Secret after the undo",
@@ -152,7 +167,7 @@ async fn check_undo(client: &mut Client) -> Result<(), String> {
         json!({"word": OLD, "added": ""}),
     )?;
     let history = client.get(&format!("{SECRET_VIEWS}/history")).await?;
-    expect("entries after the undo", items(&history["items"]).count(), 3)?;
+    expect("entries after the undo", items(&history["items"]).count(), expected.len() + 1)?;
     let mut outcome =
         client.send("POST", "/trireme/v1/namespaces/deleted/undo", Some(json!({})), &[200]).await?;
     expect("objects that were not restored", outcome["failed"].take(), json!([]))?;

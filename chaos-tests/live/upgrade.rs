@@ -2,11 +2,13 @@
 //! release, and upgrades again.
 
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use rustix::process::Signal;
+use store::Version;
 
 use super::cluster::{LiveCluster, SERVERS};
 use super::rollback;
@@ -18,6 +20,8 @@ use faults::StopRequest;
 
 /// Time between the stop of a server and the start of the other program.
 const DOWN: Duration = Duration::from_millis(500);
+/// The first release with the history of objects and delete protection.
+const FIRST_WITH_HISTORY: Version = Version { major: 0, minor: 3 };
 
 /// Replacement of one server's program.
 struct Step<'a> {
@@ -38,6 +42,8 @@ pub fn replace_programs(
     previous: &Path,
     program: &Path,
 ) -> Result<(), String> {
+    let version = test_support::run(Command::new(previous).arg("--version"));
+    let has_history = version.split_whitespace().find_map(Version::parse) >= Some(FIRST_WITH_HISTORY);
     let rounds = [
         ("upgrade", program, rollback::Stage::Upgraded),
         ("back", previous, rollback::Stage::Back),
@@ -57,7 +63,8 @@ pub fn replace_programs(
             // Clients and watchers work with this combination of releases.
             stop.wait(DOWN);
         }
-        rollback::check(stage, cluster, endpoints).map_err(|error| format!("after {round}: {error}"))?;
+        rollback::check(stage, has_history, cluster, endpoints)
+            .map_err(|error| format!("after {round}: {error}"))?;
     }
     Ok(())
 }

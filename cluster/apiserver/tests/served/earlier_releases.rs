@@ -56,7 +56,7 @@ fn digest(mut object: Value) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_data_of_every_earlier_release_opens_whole() {
-    for release in ["0.1", "0.2"] {
+    for release in ["0.1", "0.2", "0.3"] {
         let unpacked = tempfile::tempdir().unwrap();
         let (dir, archive) =
             (unpacked.path(), format!("{}/tests/releases/{release}.tar.gz", env!("CARGO_MANIFEST_DIR")));

@@ -12,6 +12,9 @@ mod local;
 mod reference;
 mod support;
 
+#[cfg(test)]
+test_support::sandbox!();
+
 use std::process::ExitCode;
 
 use anyhow::{Result, anyhow};

@@ -17,11 +17,22 @@ const ALLOWED: &[&str] = &[
     "chaos-tests",
 ];
 
+/// Returns the committed entries of a clone, or all entries of an unpacked archive except cargo's output and logs.
+fn entries() -> Vec<String> {
+    if root().join(".git").exists() {
+        let mut git = Command::new("git");
+        // Root may test the clone of another user.
+        git.args(["--git-dir=.git", "ls-tree", "--name-only", "HEAD"]).current_dir(root());
+        return test_support::run(&mut git).lines().map(str::to_owned).collect();
+    }
+    let names =
+        std::fs::read_dir(root()).unwrap().map(|entry| entry.unwrap().file_name().display().to_string());
+    names.filter(|name| name != "target" && !name.ends_with(".log")).collect()
+}
+
 #[test]
 fn the_root_directory_has_only_allowed_entries() {
-    let listing =
-        test_support::run(Command::new("git").args(["ls-tree", "--name-only", "HEAD"]).current_dir(root()));
-    let wrong: Vec<&str> =
-        listing.lines().filter(|name| !name.starts_with('.') && !ALLOWED.contains(name)).collect();
+    let mut wrong = entries();
+    wrong.retain(|name| !name.starts_with('.') && !ALLOWED.contains(&name.as_str()));
     assert!(wrong.is_empty(), "not allowed at the top level: {wrong:?}");
 }

@@ -1,60 +1,125 @@
-//! Programs that tests need on the machine. Missing ones are installed from Debian packages.
+//! Programs that tests need. Missing ones come from Debian packages.
+//!
+//! `cargo test` only unpacks packages into the cache. Higher tiers install those that work only at their real paths, such as
+//! Python, Chromium and QEMU.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-/// Serializes installations: tests of one program run concurrently.
-static INSTALLING: Mutex<()> = Mutex::new(());
+use crate::{cache_dir, lock_cache, run};
 
-/// Returns the path of a statically linked busybox, which runs in a container without libraries.
-pub fn busybox() -> PathBuf {
-    let _installing = INSTALLING.lock().expect("no installation panicked");
-    // The package `busybox` is dynamically linked and may be installed already.
-    let path = PathBuf::from("/bin/busybox");
-    let is_static = std::fs::read(&path).is_ok_and(|bytes| !contains(&bytes, b"/lib64/ld-linux"));
-    if !is_static {
-        install("busybox-static");
-    }
-    path
-}
+static MAY_INSTALL: AtomicBool = AtomicBool::new(true);
 
-fn contains(bytes: &[u8], part: &[u8]) -> bool {
-    bytes.windows(part.len()).any(|window| window == part)
-}
-
-/// Returns the path of `program`. Installs `package` if it is missing.
-pub fn installed(program: &str, package: &str) -> PathBuf {
-    let _installing = INSTALLING.lock().expect("no installation panicked");
-    on_path(program).unwrap_or_else(|| {
-        install(package);
-        on_path(program).unwrap_or_else(|| panic!("package {package} does not contain {program}"))
+/// Returns the machine's `program`, or else that of the unpacked `package`. In the sandbox, it is then also on the PATH.
+pub fn program(program: &str, package: &str) -> PathBuf {
+    on_machine(program).unwrap_or_else(|| {
+        unpack(package);
+        let path = cache_dir().join("bin").join(program);
+        assert!(path.exists(), "package {package} does not contain {program}");
+        path
     })
 }
 
-/// Installs `package` unless `file` exists.
-pub fn brought(file: &Path, package: &str) {
-    let _installing = INSTALLING.lock().expect("no installation panicked");
-    if !file.exists() {
-        install(package);
-        assert!(file.exists(), "package {package} does not contain {}", file.display());
+/// Returns the absolute `path` if the machine has it, or else its counterpart in the unpacked `package`.
+pub fn file(path: &str, package: &str) -> PathBuf {
+    if Path::new(path).exists() {
+        return path.into();
     }
+    let unpacked = unpack(package).join(path.trim_start_matches('/'));
+    assert!(unpacked.exists(), "package {package} does not contain {path}");
+    unpacked
 }
 
-fn on_path(program: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH")?;
-    std::env::split_paths(&path).map(|dir| dir.join(program)).find(|file| file.exists())
+/// Returns a statically linked busybox, which runs in a container without libraries.
+pub fn busybox() -> PathBuf {
+    let is_static =
+        |path: &PathBuf| !Command::new("ldd").arg(path).output().expect("ldd runs").status.success();
+    on_machine("busybox").filter(is_static).unwrap_or_else(|| {
+        unpack("busybox-static");
+        cache_dir().join("bin/busybox")
+    })
 }
 
-/// Installs a Debian package. apt-get waits up to 300 s for the lock of another process.
-fn install(package: &str) {
-    let apt = |arguments: &[&str]| {
-        let mut command = Command::new("apt-get");
-        command.args(["-o", "DPkg::Lock::Timeout=300"]).args(arguments);
-        command.env("DEBIAN_FRONTEND", "noninteractive").output().expect("apt-get runs")
-    };
-    println!("installing {package}");
-    apt(&["update", "-qq"]);
-    let output = apt(&["install", "-y", "-qq", "--no-install-recommends", package]);
-    assert!(output.status.success(), "install {package}: {}", String::from_utf8_lossy(&output.stderr));
+/// Returns a PATH that ends with the unpacked programs.
+pub fn search_path() -> OsString {
+    let mut directories = machine_path();
+    directories.push(cache_dir().join("bin"));
+    std::env::join_paths(directories).expect("a cache directory without a colon")
+}
+
+/// Returns the URL of the Debian mirror that this machine uses, if it uses one.
+pub fn mirror() -> Option<String> {
+    let arguments =
+        ["indextargets", "--no-release-info", "--format=$(REPO_URI)", "Release: bookworm", "Component: main"];
+    let sources = run(Command::new("apt-get").args(arguments));
+    sources.lines().find(|url| url.starts_with("http") && url.ends_with("/debian/")).map(str::to_owned)
+}
+
+/// Makes [`installed`] and [`installed_file`] panic, also on a machine that has the package.
+pub fn forbid_installations() {
+    MAY_INSTALL.store(false, Ordering::Relaxed);
+}
+
+/// Returns the machine's `program`. Installs `package` if it is missing. Not for the tests of `cargo test`.
+pub fn installed(program: &str, package: &str) -> PathBuf {
+    find_or_install(package, || on_machine(program))
+}
+
+/// Installs `package` unless `path` exists. Not for the tests of `cargo test`.
+pub fn installed_file(path: &str, package: &str) -> PathBuf {
+    find_or_install(package, || Some(PathBuf::from(path)).filter(|path| path.exists()))
+}
+
+/// Returns the directories of the machine's programs. The PATH of other users than root lacks `sbin`.
+fn machine_path() -> Vec<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let unpacked = cache_dir().join("bin");
+    let directories = std::env::split_paths(&path).filter(|dir| *dir != unpacked);
+    directories.chain(["/usr/sbin".into(), "/sbin".into()]).collect()
+}
+
+fn on_machine(program: &str) -> Option<PathBuf> {
+    machine_path().into_iter().map(|dir| dir.join(program)).find(|file| file.exists())
+}
+
+/// Returns the directory with the files of a package.
+fn unpack(package: &str) -> PathBuf {
+    let root = cache_dir().join("packages").join(package);
+    let is_complete = || root.join(".complete").exists();
+    if !is_complete() {
+        let _lock = lock_cache("unpack");
+        if !is_complete() {
+            let script = crate::root().join("chaos-tests/support/unpack.sh");
+            run(on_machine_network("sh").arg(script).arg(cache_dir()).arg(package));
+        }
+    }
+    root
+}
+
+/// Returns a command that runs in the network namespace of the main thread. The thread of a test may have left it.
+fn on_machine_network(program: &str) -> Command {
+    let main = format!("/proc/{}/ns/net", std::process::id());
+    if std::fs::read_link(&main).ok() == std::fs::read_link("/proc/thread-self/ns/net").ok() {
+        return Command::new(program);
+    }
+    let mut command = Command::new("nsenter");
+    command.arg(format!("--net={main}")).arg(program);
+    command
+}
+
+fn find_or_install(package: &str, find: impl Fn() -> Option<PathBuf>) -> PathBuf {
+    assert!(
+        MAY_INSTALL.load(Ordering::Relaxed),
+        "this test may install {package}: move it to the tier of CI"
+    );
+    let _lock = lock_cache("install");
+    find().unwrap_or_else(|| {
+        println!("installing {package}");
+        let script = r#"apt-get -o DPkg::Lock::Timeout=300 update -qq
+            apt-get -o DPkg::Lock::Timeout=300 install -y -qq --no-install-recommends "$0""#;
+        run(on_machine_network("sh").args(["-c", script, package]).env("DEBIAN_FRONTEND", "noninteractive"));
+        find().unwrap_or_else(|| panic!("package {package} does not contain the file that the test needs"))
+    })
 }

@@ -1,11 +1,11 @@
-//! Helpers for the tests of several crates: waiting, ports, Debian packages, certificates, the previous release,
-//! records of slow suites.
+//! Helpers for the tests of several crates: waiting, ports, Debian packages, certificates, earlier releases,
+//! and the sandbox in which test programs run.
 
 pub mod debian;
 pub mod openssl;
 pub mod ports;
-pub mod previous_release;
-pub mod slow;
+pub mod releases;
+pub mod sandbox;
 pub mod termination;
 pub mod traces;
 pub mod wait;
@@ -22,9 +22,19 @@ pub fn root() -> &'static Path {
 /// Returns the directory for files that outlive a checkout. It can be deleted at any time.
 pub fn cache_dir() -> PathBuf {
     let in_home = || std::env::home_dir().expect("a home directory").join(".cache");
-    let dir = std::env::var_os("XDG_CACHE_HOME").map_or_else(in_home, PathBuf::from).join("trireme-tests");
-    std::fs::create_dir_all(&dir).unwrap_or_else(|error| panic!("cannot create {}: {error}", dir.display()));
-    dir
+    std::env::var_os("XDG_CACHE_HOME").map_or_else(in_home, PathBuf::from).join("trireme-tests")
+}
+
+/// Creates the cache directory, and waits until no other thread or process works on its `part`. The file holds the lock.
+pub fn lock_cache(part: &str) -> std::fs::File {
+    let dir = cache_dir();
+    let file =
+        std::fs::create_dir_all(&dir).and_then(|()| std::fs::File::create(dir.join(format!("{part}.lock"))));
+    let file = file.unwrap_or_else(|error| {
+        panic!("cannot write to {}: {error}. Set XDG_CACHE_HOME to another directory", dir.display())
+    });
+    file.lock().expect("a lock");
+    file
 }
 
 /// Runs a command and returns its standard output. Panics with all its output if it fails.
@@ -71,13 +81,21 @@ pub fn cargo() -> Command {
 
 /// Returns the `trireme` binary of today's source, for tests of other packages: cargo does not build it for them.
 pub fn program() -> PathBuf {
-    let release = (!cfg!(debug_assertions)).then_some("--release");
-    run(cargo().args(["build", "--package", "trireme", "--bin", "trireme"]).args(release));
-    profile_dir().join("trireme")
+    build("trireme")
 }
 
-/// Returns the directory of the running program's profile, such as `target/debug`. Tests are in its directory `deps`.
+/// Builds the program of a package, which has the name of the package. Returns its path.
+pub fn build(package: &str) -> PathBuf {
+    let release = (!cfg!(debug_assertions)).then_some("--release");
+    let mut cargo = cargo();
+    // The cargo that runs the tests may have been given `--target-dir`.
+    cargo.env("CARGO_TARGET_DIR", profile_dir().parent().expect("a target directory"));
+    run(cargo.args(["build", "--package", package, "--bin", package]).args(release));
+    profile_dir().join(package)
+}
+
+/// Returns the directory of the running program's profile, such as `target/debug`.
 fn profile_dir() -> PathBuf {
     let program = std::env::current_exe().expect("the path of this program");
-    program.ancestors().skip(1).find(|dir| !dir.ends_with("deps")).expect("a parent directory").to_owned()
+    program.ancestors().skip(1).find(|dir| !dir.ends_with("deps") && !dir.ends_with("examples")).expect("a parent directory").to_owned()
 }

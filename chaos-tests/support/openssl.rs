@@ -32,7 +32,7 @@ impl<'r> Request<'r> {
 
     /// Makes the certificate, with its files in `dir`. Without an issuer, it is self-signed.
     pub fn issue(&self, issuer: Option<&Issued>, dir: &Path) -> Issued {
-        let program = debian::installed("openssl", "openssl");
+        let program = debian::program("openssl", "openssl");
         let openssl = |words: &str, more: &[&str]| {
             crate::run(Command::new(&program).current_dir(dir).args(words.split_whitespace()).args(more))
         };

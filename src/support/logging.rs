@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "the other process of the test above"]
+    #[ignore = "no test: the other process of the test above"]
     fn log_an_error() {
         LogOptions::default().start();
         tracing::error!("written to a full disk");

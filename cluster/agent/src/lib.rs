@@ -82,6 +82,9 @@ mod status_writer;
 mod stop_pods;
 mod volumes;
 
+#[cfg(test)]
+test_support::sandbox!();
+
 pub use config::{AgentConfig, AgentError, Timings};
 pub use contact::neighbours::Neighbours;
 pub use contact::servers::{follow as follow_servers, slow_down_pings};

@@ -17,3 +17,6 @@ pub mod controller;
 mod plan;
 #[cfg(test)]
 mod tests;
+
+#[cfg(test)]
+test_support::sandbox!();

@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[tokio::test]
-    #[ignore = "the other process of the test above"]
+    #[ignore = "no test: the other process of the test above"]
     async fn request_with_the_environment() {
         let tls = crate::config_with_roots(crate::Roots::machine()).with_no_client_auth();
         let request = Request::get("https://issuer.invalid/keys").body(Bytes::new()).unwrap();

@@ -77,6 +77,9 @@ mod service_routes;
 mod sysctl;
 pub mod trace;
 
+#[cfg(test)]
+test_support::sandbox!();
+
 pub use announce::{VirtualIp, VirtualIpError};
 pub use bgp_config::{BgpConfig, BgpPassword, BgpPeer};
 pub use caches::Caches;

@@ -12,6 +12,8 @@ mod load_balancers;
 mod policies;
 mod repairs;
 
+test_support::sandbox!("" => "create network namespaces");
+
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::net::Ipv4Addr;

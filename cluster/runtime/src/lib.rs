@@ -41,6 +41,9 @@ mod trash;
 mod tree;
 mod wire;
 
+#[cfg(test)]
+test_support::sandbox!();
+
 pub use error::{ExecError, HandlerError, ImageError, OpenError, PullError, RuntimeError};
 pub use handle::{DirectSandbox, ExecSession, Runtime, stop_all};
 pub use handler::BUILT_IN_HANDLERS;

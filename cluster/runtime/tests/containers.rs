@@ -355,14 +355,14 @@ async fn the_builtin_images_work() {
 /// The agent may run in a chroot: repeats the tests above with a root that is not a mount point.
 #[test]
 fn all_tests_pass_inside_a_chroot() {
-    // Packages cannot be installed within the chroot.
+    // Packages cannot be unpacked within the chroot.
     debian::busybox();
     let dir = tempfile::tempdir().expect("tempdir");
     let program = std::env::current_exe().expect("exe");
     let script = r#"
         set -e
         mount --make-rprivate /
-        for d in /bin /sbin /usr /lib /lib64 /proc /sys /dev /etc "$3"; do
+        for d in /bin /sbin /usr /lib /lib64 /proc /sys /dev /etc "$3" "$4"; do
             [ -e "$d" ] || continue
             mkdir -p "$1$d"; mount --rbind "$d" "$1$d"
         done
@@ -374,6 +374,7 @@ fn all_tests_pass_inside_a_chroot() {
     assert!(program.starts_with(programs));
     let mut command = std::process::Command::new("unshare");
     command.args(["--mount", "sh", "-c", script, "sh"]).arg(dir.path()).arg(&program).arg(programs);
+    command.arg(test_support::cache_dir());
     let output = command.env("TMPDIR", "/tmp").output().expect("unshare");
     let text = String::from_utf8_lossy(&output.stdout);
     assert!(output.status.success(), "{text}{}", String::from_utf8_lossy(&output.stderr));

@@ -1,4 +1,4 @@
-//! Real containers, images and shims. Needs root; installs Debian's busybox-static and docker-registry.
+//! Real containers, images and shims.
 
 mod cgroup_v2;
 mod containers;
@@ -10,3 +10,5 @@ mod sessions;
 mod shims;
 mod support;
 mod survival;
+
+test_support::sandbox!("" => "run containers");

@@ -20,7 +20,7 @@ async fn wait_for_event(node: &Node, pod: &str, text: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pod_stays_in_gvisor_or_does_not_run() {
-    let definition = format!("runsc={},--network=none", debian::installed("runsc", "runsc").display());
+    let definition = format!("runsc={},--network=none", debian::program("runsc", "runsc").display());
     let handlers = Arc::new(Mutex::new(Handler::load_all(&[definition]).expect("handler")));
     let configured = handlers.clone();
     let mut node = Node::start_tuned("handlers", None, move |cfg| {

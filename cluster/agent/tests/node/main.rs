@@ -17,3 +17,5 @@ mod shutdown;
 mod support;
 mod survival;
 mod volumes;
+
+test_support::sandbox!("" => "run pods");

@@ -54,3 +54,5 @@ mod warnings;
 mod watches;
 mod webhooks;
 mod workloads;
+
+test_support::sandbox!();

@@ -301,7 +301,7 @@ ca="openssl ca -config conf -keyfile ca.key -cert ca.crt"; $ca -revoke revoked.c
 
 #[tokio::test]
 async fn client_certificates_protect_all_paths_of_the_host() {
-    test_support::debian::installed("openssl", "openssl");
+    test_support::debian::program("openssl", "openssl");
     let directory = tempfile::tempdir().unwrap();
     test_support::run(Command::new("sh").args(["-ec", OPENSSL]).current_dir(&directory));
     let file = |name: &str| std::fs::read_to_string(directory.path().join(name)).unwrap();

@@ -274,8 +274,7 @@ fn start_nginx(directory: &std::path::Path, listen: &str, backends: &[Backend], 
         servers.concat()
     );
     std::fs::write(directory.join("nginx.conf"), text).unwrap();
-    let program = std::path::Path::new("/usr/sbin/nginx");
-    test_support::debian::brought(program, "nginx-light");
+    let program = test_support::debian::program("nginx", "nginx");
     Nginx(
         Command::new(program)
             .args(["-p", ".", "-e", "stderr", "-c", "nginx.conf"])

@@ -208,7 +208,18 @@ fn with_old_and_new_features() -> Objects {
 }
 
 #[tokio::test]
+#[ignore = "ci: builds the previous release from the git history"]
 async fn proxies_of_the_previous_release_serve_a_downgraded_table() {
+    serves_a_downgraded_table(test_support::releases::PREVIOUS).await;
+}
+
+#[tokio::test]
+#[ignore = "release: builds another release from the git history"]
+async fn proxies_of_the_oldest_release_serve_a_downgraded_table() {
+    serves_a_downgraded_table(test_support::releases::OLDEST).await;
+}
+
+async fn serves_a_downgraded_table(release: test_support::releases::Release) {
     let (objects, _a, _b) = with_backends(with_old_and_new_features()).await;
     let mut plan = plan(&Snapshot { has_old_nodes: true, ..objects.snapshot() }, &objects.lookup());
     assert!(
@@ -219,7 +230,7 @@ async fn proxies_of_the_previous_release_serve_a_downgraded_table() {
     let (file, address) = (table_file(plan.workloads.remove(0).config), own_address());
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("routes"), &file).unwrap();
-    let mut command = Command::new(test_support::previous_release::program());
+    let mut command = Command::new(release.program());
     command.args(["gateway", "--routes=routes", "--access-log=false", &format!("--bind-address={address}")]);
     let _old = Running(command.current_dir(&directory).spawn().unwrap());
     let mut new = Proxy::start(&objects).await;

@@ -33,8 +33,10 @@ fn switch_to_cni(lab: &mut Lab) -> Result<(), NetworkError> {
 #[test]
 fn pods_of_the_reference_plugins_have_services_dns_and_host_ports() {
     let mut lab = Lab::new(1);
-    test_support::debian::brought("/usr/lib/cni/ptp".as_ref(), "containernetworking-plugins");
-    test_support::debian::installed("iptables", "iptables");
+    let ptp = test_support::debian::file("/usr/lib/cni/ptp", "containernetworking-plugins");
+    std::os::unix::fs::symlink(ptp.parent().unwrap(), lab.nodes[0].state.path().join("reference-plugins"))
+        .unwrap();
+    test_support::debian::program("iptables", "iptables");
     let (api, leases) = (lab.api.clone(), lab.nodes[0].state.path().join("ipam"));
     let ipam = json!({"type": "host-local", "dataDir": leases, "routes": [{"dst": "0.0.0.0/0"}]});
     let ptp = json!({"type": "ptp", "ipam": ipam, "capabilities": {"ipRanges": true}});

@@ -33,7 +33,7 @@ struct Router {
 
 impl Router {
     fn start(host: &Namespace) -> Self {
-        let [program, client] = ["bird", "birdc"].map(|name| debian::installed(name, "bird2"));
+        let [program, client] = ["bird", "birdc"].map(|name| debian::program(name, "bird2"));
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("bird.conf"), CONFIGURATION).unwrap();
         let mut command = Command::new(program);

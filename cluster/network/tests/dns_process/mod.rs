@@ -15,7 +15,7 @@ use crate::spec;
 const NAME: &str = "web.default.svc.cluster.local.";
 
 #[test]
-#[ignore = "the DNS process of the other tests"]
+#[ignore = "no test: the DNS process of the other tests"]
 fn main() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(network::run_dns_process()).unwrap();

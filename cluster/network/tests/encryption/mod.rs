@@ -51,7 +51,7 @@ fn reach_each_other(pods: &[Pod; 2]) {
 #[test]
 fn encryption_is_refused_only_by_a_kernel_without_wireguard() {
     let mut lab = Lab::new(1);
-    let mut probe = std::process::Command::new(test_support::debian::installed("ip", "iproute2"));
+    let mut probe = std::process::Command::new(test_support::debian::program("ip", "iproute2"));
     probe.args(["link", "add", "probe", "type", "wireguard"]);
     let has_wireguard = lab.client.run(|| probe.output().unwrap().status.success());
     lab.nodes[0].stop();
@@ -65,7 +65,7 @@ fn encryption_is_refused_only_by_a_kernel_without_wireguard() {
 }
 
 #[test]
-#[ignore = "needs a kernel with WireGuard; .ci/run runs it on such a kernel"]
+#[ignore = "release: needs a kernel with WireGuard, on which .ci/run runs it too"]
 fn encryption_is_enabled_and_disabled_node_by_node() {
     let mut lab = Lab::with_families(2, &[4, 6]);
     let pods = [0, 1].map(|node| lab.nodes[node].pod(&format!("pod{node}"), &[]));

@@ -74,7 +74,7 @@ impl Namespace {
 
     /// Runs a command of `nft`. Returns its output.
     pub fn nft(&self, command: &str) -> String {
-        let program = test_support::debian::installed("nft", "nftables");
+        let program = test_support::debian::program("nft", "nftables");
         let output = self.run(|| std::process::Command::new(program).arg(command).output().unwrap());
         assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
         String::from_utf8(output.stdout).unwrap()
@@ -82,8 +82,8 @@ impl Namespace {
 
     /// Runs a shell command, which may use `ip`, `bridge` and `nft`.
     pub fn sh(&self, command: &str) {
-        test_support::debian::installed("ip", "iproute2");
-        test_support::debian::installed("nft", "nftables");
+        test_support::debian::program("ip", "iproute2");
+        test_support::debian::program("nft", "nftables");
         let output = self.run(|| std::process::Command::new("sh").args(["-c", command]).output().unwrap());
         assert!(output.status.success(), "{command}: {}", String::from_utf8_lossy(&output.stderr));
     }
@@ -379,7 +379,7 @@ impl Node {
             uses_cni: false,
             cni: CniConfig {
                 conf_dir: dir("net.d"),
-                bin_dirs: vec![dir("bin"), "/usr/lib/cni".into()],
+                bin_dirs: vec![dir("bin"), dir("reference-plugins")],
                 netns_dir: dir("netns"),
             },
             encryption: network::Encryption::Off,

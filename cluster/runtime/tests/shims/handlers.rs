@@ -12,11 +12,11 @@ use crate::support::*;
 
 /// Debian's runsc cannot set up its own network stack on recent kernels, so it uses that of the pod's namespace.
 fn gvisor() -> Handler {
-    load(&format!("gvisor={},--network=host", debian::installed("runsc", "runsc").display()))
+    load(&format!("gvisor={},--network=host", debian::program("runsc", "runsc").display()))
 }
 
 fn runc() -> Handler {
-    load(&format!("external={}", debian::installed("runc", "runc").display()))
+    load(&format!("external={}", debian::program("runc", "runc").display()))
 }
 
 fn load(definition: &str) -> Handler {

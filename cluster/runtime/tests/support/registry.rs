@@ -44,7 +44,7 @@ impl Registry {
         let path = dir.path().join("config.yml");
         std::fs::write(&path, config).expect("write");
         let mut command =
-            std::process::Command::new(super::debian::installed("docker-registry", "docker-registry"));
+            std::process::Command::new(super::debian::program("docker-registry", "docker-registry"));
         let log = std::fs::File::create(dir.path().join("log")).expect("log");
         command.arg("serve").arg(&path).stdout(log.try_clone().expect("log")).stderr(log);
         let process = command.spawn().expect("the registry runs");

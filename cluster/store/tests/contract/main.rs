@@ -10,3 +10,5 @@ mod offline;
 mod partitions;
 mod releases;
 mod watching;
+
+test_support::sandbox!();

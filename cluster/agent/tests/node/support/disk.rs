@@ -20,7 +20,7 @@ pub struct Disk {
 
 impl Disk {
     pub fn blank() -> Disk {
-        debian::installed("mkfs.ext4", "e2fsprogs");
+        debian::program("mkfs.ext4", "e2fsprogs");
         let file = tempfile::NamedTempFile::new().unwrap();
         file.as_file().set_len(16 << 20).unwrap();
         let device = losetup(Command::new("losetup").args(["--find", "--show"]).arg(file.path()));

@@ -112,7 +112,7 @@ async fn the_responses_are_those_of_kubernetes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "rewrites the table; needs a kube-apiserver without controllers: see docs/contributing.md"]
+#[ignore = "no test: rewrites the table; needs a kube-apiserver without controllers: see docs/contributing.md"]
 async fn record() {
     let variable = |name| std::env::var(name).unwrap_or_else(|_| panic!("set {name}"));
     let (urls, token) = (vec![variable("REFERENCE_URL")], Some(variable("REFERENCE_TOKEN").into()));

@@ -5,6 +5,7 @@ use std::process::Command;
 const BENCHES: &str = env!("CARGO_BIN_EXE_trireme-benches");
 
 #[test]
+#[ignore = "ci: runs a benchmark"]
 fn updates_and_operators_run_over_http2_with_protobuf() {
     let mut command = Command::new(BENCHES);
     command.args(["api", "--http2", "--protobuf", "--seconds=1", "--clients=4"]);
@@ -20,6 +21,7 @@ fn updates_and_operators_run_over_http2_with_protobuf() {
 }
 
 #[test]
+#[ignore = "ci: runs a benchmark"]
 fn the_requests_of_charts_succeed() {
     let mut command = Command::new(BENCHES);
     command.args(["api", "--seconds=1", "--servers=1", "--listed-pods=100", "charts"]);

@@ -3,6 +3,7 @@
 use std::process::Command;
 
 #[test]
+#[ignore = "ci: runs a benchmark"]
 fn all_node_benchmarks_run() {
     let benches = env!("CARGO_BIN_EXE_trireme-benches");
     let mut command = Command::new(benches);

@@ -29,6 +29,7 @@ fn has_all_workloads(shown: &str) {
 }
 
 #[test]
+#[ignore = "ci: runs a benchmark"]
 fn decisions_are_those_of_kube_scheduler() {
     let recording = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/kube-scheduler-decisions.txt");
     let shown = run(Command::new(BENCHES).args(["scheduler", "compare", "--recording", recording]));
@@ -36,6 +37,7 @@ fn decisions_are_those_of_kube_scheduler() {
 }
 
 #[test]
+#[ignore = "ci: runs a benchmark"]
 fn all_workloads_are_decided() {
     has_all_workloads(&run(Command::new(BENCHES).args([
         "scheduler",
@@ -46,6 +48,7 @@ fn all_workloads_are_decided() {
 }
 
 #[test]
+#[ignore = "ci: runs a benchmark"]
 fn all_workloads_start_on_simulated_nodes() {
     let mut command = Command::new(BENCHES);
     command.args([

@@ -17,6 +17,7 @@ fn run(benchmark: &str, expected: &[&str]) {
 }
 
 #[test]
+#[ignore = "ci: runs a benchmark"]
 fn all_store_benchmarks_run() {
     run(
         "all",

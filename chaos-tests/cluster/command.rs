@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 use faults::fault::Fault;
 use faults::report::Report;
 use faults::{StopRequest, schedule};
-use test_support::{debian, previous_release};
+use test_support::{debian, releases};
 
 use crate::kinds::{self, UPGRADE};
 use crate::trial::{Outcome, Trial};
@@ -81,7 +81,7 @@ pub fn run(options: &Options) -> Result<bool> {
         .with_context(|| format!("create {}", options.report_dir.display()))?;
     let program = match &options.program {
         Some(path) => path.canonicalize().with_context(|| format!("open {}", path.display()))?,
-        None if options.previous_release => previous_release::program(),
+        None if options.previous_release => releases::PREVIOUS.program(),
         None => test_support::program(),
     };
     let batch = Batch { options, program, stop: StopRequest::on_signals()? };
@@ -133,7 +133,7 @@ impl Options {
 impl Batch<'_> {
     fn trial(&self, seed: u64, schedule: &[Fault], logs: &Path) -> Result<Outcome> {
         let upgrades = schedule.iter().any(|fault| fault.kind == UPGRADE);
-        let first_program = if upgrades { previous_release::program() } else { self.program.clone() };
+        let first_program = if upgrades { releases::PREVIOUS.program() } else { self.program.clone() };
         let (seed, shows_progress) =
             (self.options.schedule.is_none().then_some(seed), self.options.seeds == 1);
         Trial {

@@ -4,6 +4,7 @@ use clap::Parser;
 use cluster_chaos::Options;
 
 #[test]
+#[ignore = "ci: runs a cluster under faults"]
 fn a_short_schedule_breaks_no_invariant() {
     let reports = format!("--report-dir={}/chaos", env!("CARGO_TARGET_TMPDIR"));
     let options = Options::parse_from(["cluster", "--seed=1", "--for=40s", "--shrink=0", &reports]);

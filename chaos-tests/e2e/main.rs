@@ -1,29 +1,45 @@
-//! End-to-end tests: the real binary, the real kubectl, real containers. They need root, and install what is missing.
+//! End-to-end tests: the real binary, the real kubectl, real containers.
 //!
 //! - `cluster/`: local clusters, their features, and faults
 //! - `restore/`: backups of a deleted cluster
 //! - `envtest.rs`: single servers without root: for envtest, and with the options that it uses
+//! - `simulators.rs`: a short run of each simulator
 //! - `install/`: release files on Debian machines with systemd
-//! - `machine/`: the Debian package on a virtual machine with its own kernel; only with `--ignored`
+//! - `machine/`: the Debian package on a virtual machine with its own kernel
+//! - `tiers.rs`: which of them `cargo test` runs
 //!
-//! `cargo test --test e2e -- --list` lists the tests; `cargo test --test e2e NAME` runs those whose name contains NAME.
+//! `cargo test --test e2e -- --list` lists the tests.
 
 mod cluster;
 mod envtest;
 mod install;
 mod machine;
 mod restore;
+mod simulators;
 mod steps;
+mod tiers;
 
 use libtest_mimic::Arguments;
 
+test_support::sandbox!(
+    "cluster::" => "start a local cluster",
+    "dual_stack::" => "start a local cluster",
+    "faults::" => "start a local cluster",
+    "observability::" => "start a local cluster",
+    "sandbox::" => "start a local cluster",
+    "install::" => "create machines",
+    "kubelet::" => "create machines",
+    "machine::" => "create machines",
+);
+
 fn main() -> std::process::ExitCode {
-    // One at a time and in order: steps share a cluster, and two clusters would compete for the machine.
+    // One at a time and in order, because steps share a cluster.
     let arguments = Arguments { test_threads: Some(1), ..Arguments::from_args() };
     let mut tests = cluster::tests();
     tests.push(steps::test("backups::a_deleted_cluster_is_restored", restore::run));
     tests.extend(envtest::tests());
+    tests.extend(simulators::tests());
     tests.extend(install::tests());
     tests.extend(machine::tests());
-    libtest_mimic::run(&arguments, tests).exit_code()
+    libtest_mimic::run(&arguments, tiers::assign(tests, &arguments)).exit_code()
 }

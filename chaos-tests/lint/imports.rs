@@ -81,7 +81,7 @@ const BANNED_WITHOUT_IO: &[&str] =
 /// Crates that no dependency may pull in: second TLS backends, C++ code, and unsafe or unmaintained crates.
 const BANNED: &[&str] = &["aws-lc-sys", "aws-lc-rs", "openssl-sys", "native-tls", "rsa", "serde_yml", "im"];
 
-fn metadata() -> &'static serde_json::Value {
+pub fn metadata() -> &'static serde_json::Value {
     static READ: OnceLock<serde_json::Value> = OnceLock::new();
     READ.get_or_init(read_metadata)
 }
@@ -90,7 +90,7 @@ fn metadata() -> &'static serde_json::Value {
 fn read_metadata() -> serde_json::Value {
     let platform = format!("{}-unknown-linux-gnu", std::env::consts::ARCH);
     let output = Command::new(env!("CARGO"))
-        .args(["metadata", "--format-version", "1", "--offline", "--filter-platform", &platform])
+        .args(["metadata", "--format-version", "1", "--locked", "--filter-platform", &platform])
         .current_dir(super::root())
         .output()
         .expect("cargo metadata runs");

@@ -9,6 +9,7 @@ mod docs;
 mod features;
 mod imports;
 mod sizes;
+mod tiers;
 mod top_level;
 
 use std::path::PathBuf;

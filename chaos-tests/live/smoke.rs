@@ -5,14 +5,11 @@ use std::sync::{Mutex, PoisonError};
 
 use chaos::live::plan::Fault;
 use chaos::live::run::{self, Options};
-use test_support::{debian, previous_release, program, slow};
+use test_support::releases::{self, Release};
+use test_support::{debian, program};
 
 /// Held while a cluster runs: the tests would compete for the machine.
 static CLUSTER: Mutex<()> = Mutex::new(());
-
-/// The source of the binary and of this test.
-const INPUTS: &[&str] =
-    &["src", "cluster", "deploy", "chaos-tests/history.rs", "chaos-tests/invariants", "chaos-tests/live"];
 
 /// Duration of fault injection in seconds.
 const SECONDS: u64 = 10;
@@ -20,19 +17,26 @@ const SECONDS: u64 = 10;
 /// Servers of the previous release are replaced one after the other, and put back, without a lost write or event. History and
 /// delete protection survive that.
 #[test]
+#[ignore = "ci: builds the previous release from the git history"]
 fn servers_are_upgraded_one_after_the_other() {
-    let _cluster = CLUSTER.lock().unwrap_or_else(PoisonError::into_inner);
-    slow::unless_passed("live_upgrade", INPUTS, upgrade);
+    upgrade(releases::PREVIOUS);
 }
 
-fn upgrade() {
+#[test]
+#[ignore = "release: builds another release from the git history"]
+fn servers_of_the_oldest_release_are_upgraded() {
+    upgrade(releases::OLDEST);
+}
+
+fn upgrade(from: Release) {
+    let _cluster = CLUSTER.lock().unwrap_or_else(PoisonError::into_inner);
     debian::installed("ip", "iproute2");
     let options = Options {
         seconds: 0,
         faults: Vec::new(),
         seed: 1,
         program: program(),
-        upgrade_from: Some(previous_release::program()),
+        upgrade_from: Some(from.program()),
         disks: false,
         history: None,
     };
@@ -42,6 +46,7 @@ fn upgrade() {
 }
 
 #[test]
+#[ignore = "ci: runs a cluster under faults"]
 fn kills_and_partitions_violate_no_invariant() {
     let _cluster = CLUSTER.lock().unwrap_or_else(PoisonError::into_inner);
     // Partitions need `ip`.

@@ -40,7 +40,7 @@ pub fn members_and_snapshots(cluster: &Cluster) {
     assert!(table.contains("leader") && table.matches("voter").count() == 2, "{table}");
     let refused = admin(cluster, &["member", "remove", "10.200.0.99"]);
     assert!(!refused.status.success() && text(&refused).contains("10.200.0.11:2380"), "{}", text(&refused));
-    let folder = tempfile::tempdir_in("/var/tmp").expect("a folder");
+    let folder = tempfile::tempdir().expect("a folder");
     let [file, into] = ["saved.snap", "restored"].map(|name| folder.path().join(name).display().to_string());
     succeeded(&admin(cluster, &["snapshot", "save", &file]));
     assert!(succeeded(&admin(cluster, &["snapshot", "verify", &file])).contains("is valid"));

@@ -11,10 +11,7 @@ use crate::cluster::local::{Cluster, program, text};
 use crate::cluster::{hello, tools};
 
 pub fn all() {
-    // Installations need the machine's network.
     let ip = tools::iproute("ip");
-    tools::kubectl();
-    tools::busybox();
     // SAFETY: only this thread and its children use the new namespace.
     unsafe { unshare_unsafe(UnshareFlags::NEWNET) }.expect("a network namespace");
     let ip =

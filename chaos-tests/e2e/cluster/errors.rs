@@ -29,7 +29,7 @@ pub fn invalid_arguments(cluster: &Cluster) {
 fn port_in_use(refused: &dyn Fn(&[&str]) -> String) {
     let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
     let port = taken.local_addr().expect("an address").port().to_string();
-    let dir = tempfile::tempdir_in("/var/tmp").expect("a directory");
+    let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().display().to_string();
     let error = refused(&["up", "--data-dir", &path, "--port", &port]);
     assert!(error.contains(&port) && error.contains("--port"), "{error}");
@@ -38,7 +38,7 @@ fn port_in_use(refused: &dyn Fn(&[&str]) -> String) {
 }
 
 fn unreachable_server(refused: &dyn Fn(&[&str]) -> String) {
-    let dir = tempfile::tempdir_in("/var/tmp").expect("a directory");
+    let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().display().to_string();
     let token = format!("T1{}::abcdef.0123456789abcdef", "0".repeat(64));
     let common = [
@@ -59,7 +59,7 @@ fn unreachable_server(refused: &dyn Fn(&[&str]) -> String) {
 }
 
 fn damaged_data_dir(refused: &dyn Fn(&[&str]) -> String) {
-    let dir = tempfile::tempdir_in("/var/tmp").expect("a directory");
+    let dir = tempfile::tempdir().expect("a directory");
     std::fs::write(dir.path().join("member.json"), "{").expect("a file");
     let path = dir.path().display().to_string();
     let error = refused(&["server", "--name", "x", "--advertise-address", "127.0.0.1", "--data-dir", &path]);

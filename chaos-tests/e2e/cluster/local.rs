@@ -1,6 +1,6 @@
 //! Cluster under test, started by `trireme local up` and removed at the end, also after a failure.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Instant;
 
@@ -24,7 +24,7 @@ pub fn program() -> Command {
 impl Cluster {
     /// Runs `trireme local up` with these options, which later calls of `up` keep.
     pub fn up_with(options: &[&str]) -> Cluster {
-        let dir = tempfile::tempdir_in("/var/tmp").expect("a directory");
+        let dir = tempfile::tempdir().expect("a directory");
         let cluster = Cluster { dir, port: free_port() };
         let begun = Instant::now();
         let output = cluster.run_up_with(options);
@@ -130,24 +130,39 @@ impl Cluster {
         let id = self.id();
         let output = self.trireme(&["down", "--purge", "--grace-period=0"]);
         assert!(output.status.success(), "down failed: {}", text(&output));
-        let mounts = std::fs::read_to_string("/proc/self/mountinfo").expect("the mount table");
-        let folder = self.data_dir().display().to_string();
-        let left: Vec<&str> =
-            mounts.lines().filter(|line| line.contains(&folder) || line.contains(&id)).collect();
-        assert!(left.is_empty(), "mounts left: {left:#?}");
-        let cgroups: Vec<_> = find_cgroups(&id);
-        assert!(cgroups.is_empty(), "cgroups left: {cgroups:#?}");
-        let processes = processes_that_mention(&folder);
-        assert!(processes.is_empty(), "processes left: {processes:#?}");
-        assert!(!self.data_dir().exists(), "the data directory still exists");
+        let left = traces(&self.data_dir(), &id);
+        assert!(left.is_empty(), "left on the machine: {left:#?}");
     }
 
     /// The name that its network namespaces and control groups begin with.
     pub fn id(&self) -> String {
-        let known = std::fs::read(self.data_dir().join("cluster.json")).expect("cluster.json");
-        let known: serde_json::Value = serde_json::from_slice(&known).expect("JSON");
-        format!("trireme-{}", known["id"].as_str().expect("an id"))
+        cluster_id(&self.data_dir())
     }
+}
+
+/// Returns [`Cluster::id`] of the cluster in this directory.
+pub fn cluster_id(data_dir: &Path) -> String {
+    let known = std::fs::read(data_dir.join("cluster.json")).expect("cluster.json");
+    let known: serde_json::Value = serde_json::from_slice(&known).expect("JSON");
+    format!("trireme-{}", known["id"].as_str().expect("an id"))
+}
+
+/// Returns the mounts, cgroups, processes and files that a cluster has on the machine.
+pub fn traces(data_dir: &Path, id: &str) -> Vec<String> {
+    let directory = data_dir.display().to_string();
+    let mut found = processes_that_mention(&directory);
+    let mounts = std::fs::read_to_string("/proc/self/mountinfo").expect("the mount table");
+    found.extend(
+        mounts.lines().filter(|line| line.contains(&directory) || line.contains(id)).map(str::to_owned),
+    );
+    let mut paths = find_cgroups(id);
+    paths.extend([
+        data_dir.to_owned(),
+        format!("/run/{id}").into(),
+        format!("/run/netns/{id}-switch").into(),
+    ]);
+    found.extend(paths.iter().filter(|path| path.exists()).map(|path| path.display().to_string()));
+    found
 }
 
 impl Drop for Cluster {

@@ -21,6 +21,7 @@ mod governance;
 mod hello;
 mod identity;
 mod images;
+mod interruption;
 mod kubectl;
 mod kubelet;
 mod load;
@@ -112,8 +113,9 @@ fn start(options: &[&str]) -> Cluster {
 pub fn tests() -> Vec<Trial> {
     let group = Group::new("cluster", || start(&[]));
     let mut tests: Vec<_> = STEPS.iter().map(|(name, step)| group.step(name, step)).collect();
-    tests.extend(rollouts::SLOW_STEPS.map(|(name, step)| group.step(name, step).with_ignored_flag(true)));
+    tests.extend(rollouts::SLOW_STEPS.map(|(name, step)| group.step(name, step)));
     tests.push(group.end("down_leaves_no_trace", Cluster::down_leaves_no_trace));
+    tests.push(steps::test("sandbox::an_interrupted_run_leaves_no_trace", interruption::leaves_no_trace));
     tests.extend(outages::tests());
     // In a thread of its own, which enters another network namespace.
     let dual_stack = || std::thread::spawn(dual_stack::all).join().expect("the test passes");

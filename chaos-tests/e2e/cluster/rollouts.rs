@@ -12,7 +12,7 @@ const UNGUARDED_ROLLOUTS: usize = 30;
 /// Limit of a wait with the default grace period.
 const LONGEST_WAIT_S: f64 = 10.0;
 
-/// Steps that run only with `--ignored`.
+/// Steps that only `.ci/release` runs.
 pub const SLOW_STEPS: [(&str, Step); 2] = [
     ("rollouts_fail_requests_without_the_wait", fail_requests_without_the_wait),
     ("rollouts_stay_bounded_with_faults", stay_bounded_with_faults),

@@ -51,7 +51,7 @@ pub fn all(cluster: &Cluster) {
     // Data directories and logs of all servers and agents, and the state of `up`.
     let found = files_with(folder, HIDDEN);
     assert!(found.is_empty(), "plaintext of a Secret in {found:#?}");
-    let folder = tempfile::tempdir_in("/var/tmp").expect("a folder");
+    let folder = tempfile::tempdir().expect("a folder");
     let snapshot = folder.path().join("planted.snap").display().to_string();
     succeeded(&admin(cluster, &["snapshot", "save", &snapshot]));
     let unpacked = unpacked(Path::new(&snapshot));
@@ -117,7 +117,7 @@ struct RestoredServer {
 impl RestoredServer {
     /// Restores a snapshot with these key options and starts a server on it, with an audit log.
     fn start(snapshot: &str, keys: &[&str]) -> RestoredServer {
-        let folder = tempfile::tempdir_in("/var/tmp").expect("a folder");
+        let folder = tempfile::tempdir().expect("a folder");
         let data = folder.path().join("data").display().to_string();
         let arguments = ["admin", "snapshot", "restore", snapshot, "--data-dir", &data];
         succeeded(

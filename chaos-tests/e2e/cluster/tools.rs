@@ -12,46 +12,45 @@ pub fn kubectl() -> &'static Path {
     static FOUND: OnceLock<PathBuf> = OnceLock::new();
     FOUND.get_or_init(|| match std::env::var_os("KUBECTL") {
         Some(given) => given.into(),
-        None => debian::installed("kubectl", "kubernetes-client"),
+        None => debian::program("kubectl", "kubernetes-client"),
     })
 }
 
 /// Debian's Python with the package of the official Kubernetes client.
 pub fn python_with_client() -> PathBuf {
-    let module = Path::new("/usr/lib/python3/dist-packages/kubernetes/__init__.py");
-    debian::brought(module, "python3-kubernetes");
+    debian::installed_file("/usr/lib/python3/dist-packages/kubernetes/__init__.py", "python3-kubernetes");
     PathBuf::from("/usr/bin/python3")
 }
 
 /// Debian's image registry.
 pub fn docker_registry() -> PathBuf {
-    debian::installed("docker-registry", "docker-registry")
+    debian::program("docker-registry", "docker-registry")
 }
 
 /// `ip` or `bridge`.
 pub fn iproute(program: &str) -> PathBuf {
-    debian::installed(program, "iproute2")
+    debian::program(program, "iproute2")
 }
 
 pub fn nft() -> PathBuf {
-    debian::installed("nft", "nftables")
+    debian::program("nft", "nftables")
 }
 
 pub fn prometheus() -> PathBuf {
-    debian::installed("prometheus", "prometheus")
+    debian::file("/usr/bin/prometheus", "prometheus")
 }
 
 pub fn promtool() -> PathBuf {
-    debian::installed("promtool", "prometheus")
+    debian::program("promtool", "prometheus")
 }
 
 /// Chromium, with a font and the Python that drives it.
 pub fn chromium() -> PathBuf {
-    debian::brought(Path::new("/usr/share/fonts/truetype/dejavu/DejaVuSans.ttf"), "fonts-dejavu-core");
-    debian::brought(Path::new("/usr/bin/python3"), "python3");
+    debian::installed_file("/usr/share/fonts/truetype/dejavu/DejaVuSans.ttf", "fonts-dejavu-core");
+    debian::installed_file("/usr/bin/python3", "python3");
     debian::installed("chromium", "chromium")
 }
 
 pub fn openssl() -> PathBuf {
-    debian::installed("openssl", "openssl")
+    debian::program("openssl", "openssl")
 }

@@ -10,15 +10,11 @@ mod workload;
 
 use libtest_mimic::Trial;
 
-/// The source of the binary, the release scripts, and these tests.
-const INPUTS: &[&str] = &["src", "cluster", "deploy", "LICENSE", "chaos-tests/e2e/install"];
+use crate::steps;
 
 pub fn tests() -> Vec<Trial> {
-    let test = |name: &'static str, run: fn()| {
-        crate::steps::test(&format!("install::{name}"), move || match std::env::var_os("TRIREME_DIST") {
-            Some(_) => run(),
-            None => test_support::slow::unless_passed(name, INPUTS, run),
-        })
-    };
-    vec![test("package", package::run), test("upgrade_from_the_archive", archive::run)]
+    vec![
+        steps::test("install::package", package::run),
+        steps::test("install::upgrade_from_the_archive", archive::run),
+    ]
 }

@@ -31,10 +31,12 @@ const SETUP: &str = "
 pub fn debian() -> PathBuf {
     let content = BuildHasherDefault::<DefaultHasher>::new().hash_one((PACKAGES, SETUP));
     let root = test_support::cache_dir().join(format!("debian-root-{content:x}"));
+    let _lock = test_support::lock_cache("debian-root");
     if !root.join("complete").exists() {
         run(Command::new("rm").args(["-rf", "--one-file-system"]).arg(&root));
         let mut bootstrap = Command::new(debian::installed("debootstrap", "debootstrap"));
-        run(bootstrap.args(["--variant=minbase", &format!("--include={PACKAGES}"), "bookworm"]).arg(&root));
+        bootstrap.args(["--variant=minbase", &format!("--include={PACKAGES}"), "bookworm"]);
+        run(bootstrap.arg(&root).args(debian::mirror()));
         run(Command::new("chroot").arg(&root).args(["sh", "-ec", SETUP]));
     }
     root

@@ -59,9 +59,5 @@ pub fn tests() -> Vec<Trial> {
         crate::steps::test(&format!("machine::{name}"), move || run(&install::resume()))
     };
     let installation = crate::steps::test("machine::installation", install::run);
-    [installation]
-        .into_iter()
-        .chain(STEPS.iter().map(step))
-        .map(|test| test.with_ignored_flag(true))
-        .collect()
+    [installation].into_iter().chain(STEPS.iter().map(step)).collect()
 }

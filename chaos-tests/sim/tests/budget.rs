@@ -6,24 +6,12 @@ use chaos::sim::batch::Batch;
 use chaos::sim::observe::OTHER_OBJECTS;
 use chaos::sim::scenario::Scenario;
 use clap::ValueEnum;
-use test_support::slow;
 
 /// Default number of seeds; `CHAOS_SEEDS` overrides it.
 const SEEDS: u64 = 2_000;
 
 /// Number of seeds within which each sabotage must be detected.
 const SABOTAGE_SEEDS: u64 = 300;
-
-/// The source of the store, of the simulator and of this test.
-const INPUTS: &[&str] = &[
-    "cluster/store",
-    "chaos-tests/history.rs",
-    "chaos-tests/invariants",
-    "chaos-tests/lib.rs",
-    "chaos-tests/main.rs",
-    "chaos-tests/sim",
-    "chaos-tests/sim/tests",
-];
 
 fn program() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_chaos-tests"))
@@ -52,28 +40,26 @@ fn runs_are_deterministic() {
 }
 
 #[test]
+#[ignore = "ci: takes minutes"]
 fn long_simulation_of_seeds_violates_no_invariant() {
     let seeds = std::env::var("CHAOS_SEEDS").ok().and_then(|text| text.parse().ok()).unwrap_or(SEEDS);
-    slow::unless_passed(&format!("simulated_seeds_{seeds}"), INPUTS, || {
-        let summary = batch(1, seeds).run_with(program()).expect("runs");
-        assert_eq!(summary.runs, seeds);
-        assert!(summary.operations > seeds * 100, "too few client operations: {}", summary.operations);
-        assert!(summary.failed.is_empty(), "{:#?}", summary.failed);
-    });
+    let summary = batch(1, seeds).run_with(program()).expect("runs");
+    assert_eq!(summary.runs, seeds);
+    assert!(summary.operations > seeds * 100, "too few client operations: {}", summary.operations);
+    assert!(summary.failed.is_empty(), "{:#?}", summary.failed);
 }
 
 #[test]
+#[ignore = "ci: takes minutes"]
 fn long_simulation_of_scenarios_violates_no_invariant() {
-    slow::unless_passed("simulated_scenarios", INPUTS, || {
-        for scenario in
-            Scenario::value_variants().iter().copied().filter(|scenario| *scenario != Scenario::Random)
-        {
-            let seeds = (1_800 / scenario.seconds()).clamp(1, 20);
-            let summary = Batch { scenario, ..batch(1, seeds) }.run_with(program()).expect("runs");
-            assert!(summary.operations > seeds * 100, "{scenario:?}: too few client operations");
-            assert!(summary.failed.is_empty(), "{scenario:?}: {:#?}", summary.failed);
-        }
-    });
+    for scenario in
+        Scenario::value_variants().iter().copied().filter(|scenario| *scenario != Scenario::Random)
+    {
+        let seeds = (1_800 / scenario.seconds()).clamp(1, 20);
+        let summary = Batch { scenario, ..batch(1, seeds) }.run_with(program()).expect("runs");
+        assert!(summary.operations > seeds * 100, "{scenario:?}: too few client operations");
+        assert!(summary.failed.is_empty(), "{scenario:?}: {:#?}", summary.failed);
+    }
 }
 
 /// A member that applies other changes finds it out itself.
@@ -86,21 +72,20 @@ fn members_compare_their_objects() {
 }
 
 #[test]
+#[ignore = "ci: takes minutes"]
 fn long_simulation_detects_every_sabotage() {
-    slow::unless_passed("simulated_sabotages", INPUTS, || {
-        let mut missed = Vec::new();
-        for (name, fault) in store::SABOTAGES {
-            let sabotage = Some((*name).to_owned());
-            let batch = Batch {
-                sabotage,
-                scenario: Scenario::of_sabotage(*fault),
-                stop_early: true,
-                ..batch(1, SABOTAGE_SEEDS)
-            };
-            if batch.run_with(program()).expect("runs").failed.is_empty() {
-                missed.push(*name);
-            }
+    let mut missed = Vec::new();
+    for (name, fault) in store::SABOTAGES {
+        let sabotage = Some((*name).to_owned());
+        let batch = Batch {
+            sabotage,
+            scenario: Scenario::of_sabotage(*fault),
+            stop_early: true,
+            ..batch(1, SABOTAGE_SEEDS)
+        };
+        if batch.run_with(program()).expect("runs").failed.is_empty() {
+            missed.push(*name);
         }
-        assert!(missed.is_empty(), "not detected: {missed:?}");
-    });
+    }
+    assert!(missed.is_empty(), "not detected: {missed:?}");
 }

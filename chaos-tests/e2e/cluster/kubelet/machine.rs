@@ -30,7 +30,7 @@ impl Machine {
         {
             debian::installed(program, package);
         }
-        debian::brought(Path::new("/usr/lib/cni/loopback"), "containernetworking-plugins");
+        debian::installed_file("/usr/lib/cni/loopback", "containernetworking-plugins");
         let name = format!("kubelet-{number}");
         let (dir, cgroup) = (cluster.scratch(&name), format!("{}-{name}", cluster.id()));
         let mut command = Command::new("unshare");

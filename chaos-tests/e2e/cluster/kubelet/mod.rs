@@ -23,7 +23,7 @@ struct Mixed {
 
 pub fn tests() -> Vec<Trial> {
     let group = Group::new("kubelet", start);
-    let tests = [
+    vec![
         group.step("logs_exec_and_usage", |mixed| streams_and_usage(&mixed.cluster)),
         group.step("pods_services_and_dns", |mixed| all_reach_each_other(&mixed.cluster)),
         group.step("network_policies", |mixed| policies(&mixed.cluster)),
@@ -31,8 +31,7 @@ pub fn tests() -> Vec<Trial> {
         group.step("local_volumes", |mixed| local_volume(&mixed.cluster)),
         group.step("kill_leader_and_agent", survives_kills),
         group.end("reset", |mixed| reset_leaves_the_kubelet(&mixed.machines[1])),
-    ];
-    tests.map(|test| test.with_ignored_flag(true)).into()
+    ]
 }
 
 /// Starts the cluster, with a web server and its Service for each of [`NODES`], named like the node.

@@ -28,7 +28,7 @@ pub fn tests() -> Vec<Trial> {
 }
 
 fn start() -> (Cluster, TempDir) {
-    let dir = tempfile::tempdir_in("/var/tmp").expect("a directory");
+    let dir = tempfile::tempdir().expect("a directory");
     let archive = format!("--log-archive={}", dir.path().join("archive").display());
     std::fs::create_dir(dir.path().join("archive")).expect("a directory");
     let common = [archive, format!("--tracing-endpoint=http://{}", traces::RECEIVER)];

@@ -138,7 +138,7 @@ impl Workload {
     /// Starts the applications and waits until they are ready and served.
     pub fn start(cluster: &Cluster) -> Workload {
         images::import(cluster, &crate::cluster::oci::busybox());
-        let shared = tempfile::tempdir_in("/var/tmp").expect("a directory");
+        let shared = tempfile::tempdir().expect("a directory");
         let path = shared.path().display().to_string();
         cluster.apply(&MANIFEST.replace("SHARED", &path).replace("BUSYBOX", BUSYBOX));
         let address = cluster.field("service/web -n outage", ".spec.clusterIP");

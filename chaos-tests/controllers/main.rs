@@ -8,11 +8,10 @@
 //! |---|---|
 //! | `nodes/` | random faults of machines, network and servers, against the decisions that can stop or double a pod |
 //! | `faults/`, `scenarios/` | every controller with a crash after each write, missed events and stale caches |
-//! | `api/` | the API in memory |
+//! | `store.rs` | settings of the API in memory, which is in `../fake-api` |
 //! | `server.rs`, `process.rs`, `clock.rs` | the controllers in a process; simulated processes; simulated clocks |
 //! | `isolation.rs` | one child process for each run |
 
-mod api;
 mod clock;
 #[path = "../sim/entropy.rs"]
 mod entropy;
@@ -24,6 +23,7 @@ mod process;
 mod rng;
 mod sabotages;
 mod server;
+mod store;
 
 use std::process::ExitCode;
 

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use controllers::{Environment, NodeMonitoring, Options, ServerNames, SharedCaches};
+use fake_api::{Connection, Store, connect};
 use pki::Pki;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::api::{Connection, Store, connect};
 use crate::process::Process;
 
 /// Number of terminated pods that are kept.

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use fake_api::{Author, Change};
 use serde::{Deserialize, Serialize};
 
-use crate::api::{Author, Change};
 use crate::process::TICK;
 
 /// Time without controllers in [`Kind::Downtime`], and without events in [`Kind::Gap`].

@@ -8,10 +8,10 @@ use api::Status;
 use api::json::{Value, json};
 use api::value::{has, set};
 use async_trait::async_trait;
+use fake_api::{Author, Change, Connection, Delivery, Store};
 use http::Method;
 
 use super::fault::{Fault, Kind, LAG, LATE_EVENT, PAUSE};
-use crate::api::{Author, Change, Connection, Delivery, Store};
 use crate::clock;
 
 /// Time of a request.

@@ -7,9 +7,9 @@ use api::delete::DeleteOptions;
 use api::json::{Value, json};
 use api::meta;
 use api::value::{get, has, int, items, set, set_default};
+use fake_api::{Author, Object, Store};
 use jiff::Timestamp;
 
-use crate::api::{Author, Object, Store};
 use crate::clock;
 
 /// Time for which a pod is pending, runs until its outcome, or terminates.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use api::value::get;
 use controllers::Environment;
+use fake_api::{Author, Store, timeline};
 use pki::Pki;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -15,11 +16,11 @@ use super::injector::Injector;
 use super::nodes::Nodes;
 use super::scenario::{Rule, Scenario};
 use super::state;
-use crate::api::{Author, Store, timeline};
 use crate::clock;
 use crate::isolation::{Batch, Outcome};
 use crate::process::{Process, TICK};
 use crate::server::{self, ServerConfig};
+use crate::store::simulated_store;
 
 /// Time limit of a step, and of the way to the end state.
 const TIMEOUT: Duration = Duration::from_secs(400);
@@ -68,7 +69,7 @@ pub fn run(
         scenario,
         fault: disturbed.map(|(fault, _)| fault),
         pki: if rotates { own_keys() } else { batch.pki.clone() },
-        store: Store::new(300),
+        store: simulated_store(300),
         nodes: Nodes::default(),
         controllers: None,
         restart_at: None,

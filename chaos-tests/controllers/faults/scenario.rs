@@ -7,10 +7,9 @@ use api::json::{Value, json};
 use api::pipeline::PatchKind;
 use api::value::{copy, has};
 use api::{meta, patch};
+use fake_api::{Author, Store, Target};
 use jiff::{SignedDuration, Timestamp};
 use serde::Deserialize;
-
-use crate::api::{Author, Store, Target};
 
 /// Fields that users cannot write, but scenarios can.
 const FORCED: [&str; 2] = ["status", "metadata.creationTimestamp"];

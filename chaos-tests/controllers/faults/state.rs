@@ -6,8 +6,7 @@ use std::sync::Arc;
 use api::json::Value;
 use api::meta;
 use api::value::remove;
-
-use crate::api::{Change, Object, Store};
+use fake_api::{Change, Object, Store};
 
 /// Returns one sorted line for each field of each object. `ignored`: `PLURAL` or `PLURAL:PATH`.
 pub fn lines(store: &Store, ignored: &[String]) -> Vec<String> {

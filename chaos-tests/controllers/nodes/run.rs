@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use fake_api::{Author, timeline};
 use pki::Pki;
 use tokio::sync::watch;
 
@@ -16,7 +17,6 @@ use super::machine::Machine;
 use super::plan::{Host, Kind, Plan, SERVERS};
 use super::world::World;
 use super::{servers, workload};
-use crate::api::{Author, timeline};
 use crate::clock;
 use crate::isolation::Outcome;
 use crate::process::{Process, TICK};

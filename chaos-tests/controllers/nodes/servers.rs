@@ -8,6 +8,7 @@ use api::json::Value;
 use async_trait::async_trait;
 use client::machine_probe::PROBE_TIMEOUT;
 use controllers::Environment;
+use fake_api::{Author, Change, Connection, Delivery};
 use http::Method;
 use pki::Pki;
 use tokio::sync::watch;
@@ -15,7 +16,6 @@ use tokio::time::sleep;
 
 use super::plan::{Host, Kind};
 use super::world::{WATCH_BACKOFF, World, node_at, node_named};
-use crate::api::{Author, Change, Connection, Delivery};
 use crate::clock;
 use crate::process::{Process, TICK};
 use crate::server::{self, ServerConfig};

@@ -5,10 +5,10 @@ use api::json::{Value, json};
 use api::meta;
 use api::value::{items, set};
 use rules::fencing::UNREACHABLE;
+use fake_api::{Author, Store, condition};
 
 use super::plan::{Kind, Plan};
 use super::world::node_name;
-use crate::api::{Author, Store, condition};
 
 /// Pods of the StatefulSet.
 pub const MEMBERS: [&str; 2] = ["db-0", "db-1"];

@@ -7,14 +7,15 @@ use std::time::Duration;
 
 use agent::Neighbours;
 use agent::contact::ContactRecord;
+use fake_api::Store;
 use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use super::conditions::Conditions;
 use super::plan::{Host, Plan};
-use crate::api::Store;
 use crate::clock;
 use crate::rng::SimRng;
+use crate::store::simulated_store;
 
 /// Time after which a lost SYN is sent again.
 const SYN_RETRY: Duration = Duration::from_secs(1);
@@ -46,7 +47,7 @@ impl World {
     pub fn new(seed: u64, plan: Plan) -> Arc<World> {
         Arc::new(World {
             seed,
-            store: Store::new(plan.default_toleration_s),
+            store: simulated_store(plan.default_toleration_s),
             conditions: Mutex::default(),
             listeners: Mutex::new(vec![None; plan.nodes]),
             acknowledged: Mutex::new(vec![Duration::ZERO; plan.nodes]),

@@ -1,170 +1,30 @@
-//! Caches and leader election, with a minimal API in the same process.
+//! Caches and leader election, with a fake API in the same process.
 
-use bytes::Bytes;
-use client::{Cache, Elector, ElectorConfig, Leadership, in_process, wait_for_object};
+use std::time::Duration;
+
+use api::Status;
+use client::{Cache, Elector, ElectorConfig, Leadership, wait_for_object};
+use fake_api::FakeApi;
 use futures::StreamExt;
-use http::{Method, Request, Response, StatusCode};
-use http_body_util::{BodyExt, Full, StreamBody, combinators::UnsyncBoxBody};
-use hyper::body::Frame;
 use k8s_openapi::api::coordination::v1::Lease;
-use kube::{
-    Api,
-    api::{DeleteParams, PostParams},
-    client::Body,
-};
-use serde_json::{Value, json};
-use std::{
-    collections::BTreeMap,
-    convert::Infallible,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use kube::Api;
+use kube::api::{DeleteParams, PostParams};
+use serde_json::Value;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// Collection of objects with optimistic concurrency and watches.
-#[derive(Clone, Default)]
-struct Server(Arc<Mutex<Store>>);
+const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
 
-#[derive(Default)]
-struct Store {
-    objects: BTreeMap<String, Value>,
-    history: Vec<Value>,
-    changed: watch::Sender<u64>,
-    /// Watches from earlier revisions get 410 Gone.
-    compacted: u64,
-    /// Status of all requests for a streaming list.
-    streaming_refusal: Option<StatusCode>,
-    /// Updates with this holder of a Lease fail.
-    refused_holder: Option<&'static str>,
+/// Makes the updates fail that give a Lease this holder. With `None`, all updates succeed again.
+fn refuse_holder(server: &FakeApi, holder: Option<&'static str>) {
+    server.intercept(move |request| {
+        let is_refused = request.method == "PUT" && request.body["spec"]["holderIdentity"] == holder?;
+        is_refused.then(|| Err(Status::service_unavailable("refused")))
+    });
 }
 
-impl Store {
-    fn revision(&self) -> u64 {
-        *self.changed.borrow()
-    }
-
-    fn write(&mut self, kind: &str, mut object: Value) -> Value {
-        let revision = self.revision() + 1;
-        object["metadata"]["resourceVersion"] = json!(revision.to_string());
-        object["metadata"]["namespace"] = json!("kube-system");
-        let name = object["metadata"]["name"].as_str().unwrap().to_owned();
-        match kind {
-            "DELETED" => self.objects.remove(&name),
-            _ => self.objects.insert(name, object.clone()),
-        };
-        self.history.push(json!({ "type": kind, "object": object }));
-        self.changed.send_replace(revision);
-        object
-    }
-}
-
-type Reply = Response<UnsyncBoxBody<Bytes, Infallible>>;
-
-fn reply(code: StatusCode, body: &Value) -> Reply {
-    let body = Full::new(Bytes::from(body.to_string())).boxed_unsync();
-    Response::builder().status(code).body(body).unwrap()
-}
-
-fn status(code: StatusCode) -> (StatusCode, Value) {
-    let body = json!({ "kind": "Status", "apiVersion": "v1", "status": "Failure", "code": code.as_u16(),
-        "reason": code.canonical_reason(), "message": "no" });
-    (code, body)
-}
-
-impl Server {
-    fn client(&self) -> kube::Client {
-        let server = self.clone();
-        in_process(tower::service_fn(move |request| server.clone().answer(request)))
-    }
-
-    async fn answer(self, request: Request<Body>) -> Result<Reply, Infallible> {
-        let (parts, body) = request.into_parts();
-        let query = parts.uri.query().unwrap_or("").to_owned();
-        if query.contains("watch=true") {
-            return Ok(self.watch(&query));
-        }
-        let body = body.collect_bytes().await.unwrap();
-        let name = parts.uri.path().rsplit('/').next().unwrap().to_owned();
-        let object = || serde_json::from_slice::<Value>(&body).unwrap();
-        let mut store = self.0.lock().unwrap();
-        let (code, answer) = match parts.method {
-            Method::GET if name == "leases" => {
-                let metadata = json!({ "resourceVersion": store.revision().to_string() });
-                let items: Vec<_> = store.objects.values().collect();
-                (StatusCode::OK, json!({ "metadata": metadata, "items": items }))
-            }
-            Method::GET => match store.objects.get(&name) {
-                Some(object) => (StatusCode::OK, object.clone()),
-                None => status(StatusCode::NOT_FOUND),
-            },
-            Method::POST => {
-                let object = object();
-                if store.objects.contains_key(object["metadata"]["name"].as_str().unwrap()) {
-                    status(StatusCode::CONFLICT)
-                } else {
-                    (StatusCode::CREATED, store.write("ADDED", object))
-                }
-            }
-            Method::PUT
-                if store
-                    .refused_holder
-                    .is_some_and(|holder| object()["spec"]["holderIdentity"] == holder) =>
-            {
-                status(StatusCode::SERVICE_UNAVAILABLE)
-            }
-            Method::PUT => {
-                let object = object();
-                let current = store.objects.get(&name).map(|o| o["metadata"]["resourceVersion"].clone());
-                if current == Some(object["metadata"]["resourceVersion"].clone()) {
-                    (StatusCode::OK, store.write("MODIFIED", object))
-                } else {
-                    status(StatusCode::CONFLICT)
-                }
-            }
-            _ => match store.objects.get(&name).cloned() {
-                Some(object) => (StatusCode::OK, store.write("DELETED", object)),
-                None => status(StatusCode::NOT_FOUND),
-            },
-        };
-        Ok(reply(code, &answer))
-    }
-
-    fn watch(&self, query: &str) -> Reply {
-        let store = self.0.lock().unwrap();
-        let revision = store.revision();
-        let initial = query.contains("sendInitialEvents=true");
-        if let Some((code, body)) = store.streaming_refusal.filter(|_| initial).map(status) {
-            return reply(code, &body);
-        }
-        let requested =
-            query.split('&').find_map(|p| p.strip_prefix("resourceVersion=")?.parse().ok()).unwrap_or(0);
-        if !initial && requested < store.compacted {
-            let (code, body) = status(StatusCode::GONE);
-            return reply(code, &body);
-        }
-        let mut lines: Vec<Value> = Vec::new();
-        if initial {
-            lines.extend(store.objects.values().map(|object| json!({ "type": "ADDED", "object": object })));
-            lines.push(json!({ "type": "BOOKMARK", "object": { "apiVersion": "v1", "kind": "Lease", "metadata": {
-                "resourceVersion": revision.to_string(), "annotations": { "k8s.io/initial-events-end": "true" } } } }));
-        }
-        let from = if initial { revision } else { requested };
-        let receiver = store.changed.subscribe();
-        let server = self.clone();
-        let live = futures::stream::unfold((receiver, from), move |(mut receiver, from)| {
-            let server = server.clone();
-            async move {
-                receiver.wait_for(|r| *r > from).await.ok()?;
-                let store = server.0.lock().unwrap();
-                let events = store.history[from as usize..].to_vec();
-                Some((events, (receiver, store.revision())))
-            }
-        });
-        let lines = futures::stream::iter(lines).chain(live.flat_map(futures::stream::iter));
-        let frames = lines.map(|line| Ok::<_, Infallible>(Frame::data(Bytes::from(line.to_string() + "\n"))));
-        Response::new(BodyExt::boxed_unsync(StreamBody::new(frames)))
-    }
+fn lease_duration(server: &FakeApi) -> Value {
+    server.get(&format!("{LEASES}/kube-scheduler")).unwrap()["spec"]["leaseDurationSeconds"].take()
 }
 
 fn lease(name: &str) -> Lease {
@@ -179,7 +39,7 @@ fn names(cache: &Cache<Lease>) -> Vec<String> {
 
 #[tokio::test]
 async fn a_cache_follows_the_server_and_stores_own_writes_at_once() {
-    let server = Server::default();
+    let server = FakeApi::default();
     let api: Api<Lease> = Api::namespaced(server.client(), "kube-system");
     api.create(&PostParams::default(), &lease("a")).await.unwrap();
     let cache =
@@ -205,7 +65,7 @@ async fn a_cache_follows_the_server_and_stores_own_writes_at_once() {
 
 #[tokio::test]
 async fn a_lazy_packed_cache_starts_when_it_is_awaited() {
-    let server = Server::default();
+    let server = FakeApi::default();
     let api: Api<Lease> = Api::namespaced(server.client(), "kube-system");
     for name in ["a", "b", "c"] {
         api.create(&PostParams::default(), &lease(name)).await.unwrap();
@@ -229,7 +89,7 @@ async fn a_lazy_packed_cache_starts_when_it_is_awaited() {
 
 #[tokio::test]
 async fn a_cache_whose_revision_expired_lists_again() {
-    let server = Server::default();
+    let server = FakeApi::default();
     let api: Api<Lease> = Api::namespaced(server.client(), "kube-system");
     for name in ["a", "b"] {
         api.create(&PostParams::default(), &lease(name)).await.unwrap();
@@ -238,14 +98,14 @@ async fn a_cache_whose_revision_expired_lists_again() {
     cache.synced().await;
     let mut changes = cache.changes();
     // All watches end, `a` is deleted while no watch is open, and the history is compacted.
-    {
-        let mut store = server.0.lock().unwrap();
-        let revision = store.revision();
-        store.changed = watch::Sender::new(revision);
-        let a = store.objects["a"].clone();
-        store.write("DELETED", a);
-        store.compacted = store.revision();
-    }
+    server.end_watches();
+    server.remove(&format!("{LEASES}/a"));
+    let compacted = server.store().revision();
+    server.intercept(move |request| {
+        let revision: u64 = request.query.get("resourceVersion")?.parse().ok()?;
+        let continues_watch = request.is_watch() && !request.query.contains_key("sendInitialEvents");
+        (continues_watch && revision < compacted).then(|| Err(Status::expired("too old")))
+    });
     cache.reached(3).await;
     assert_eq!(names(&cache), ["b"]);
     let received = [changes.next().await.unwrap(), changes.next().await.unwrap()];
@@ -254,9 +114,12 @@ async fn a_cache_whose_revision_expired_lists_again() {
 
 #[tokio::test]
 async fn a_cache_follows_a_server_without_streaming_lists() {
-    for code in [StatusCode::UNPROCESSABLE_ENTITY, StatusCode::INTERNAL_SERVER_ERROR] {
-        let server = Server::default();
-        server.0.lock().unwrap().streaming_refusal = Some(code);
+    for code in [422, 500] {
+        let server = FakeApi::default();
+        server.intercept(move |request| {
+            let is_streaming = request.query.contains_key("sendInitialEvents");
+            is_streaming.then(|| Err(Status::failure(code, "", "no streaming lists")))
+        });
         let api: Api<Lease> = Api::namespaced(server.client(), "kube-system");
         api.create(&PostParams::default(), &lease("a")).await.unwrap();
         let cache = Cache::start(api.clone());
@@ -315,7 +178,7 @@ async fn leads(elector: &Elector) -> Leadership {
 
 #[tokio::test(start_paused = true)]
 async fn a_released_lease_is_acquired_at_once() {
-    let server = Server::default();
+    let server = FakeApi::default();
     let stop = [CancellationToken::new(), CancellationToken::new()];
     let first = Elector::start(server.client(), config("one"), stop[0].clone());
     assert_eq!(leads(&first).await.epoch, "one/0");
@@ -349,7 +212,7 @@ async fn a_released_lease_is_acquired_at_once() {
 
 #[tokio::test]
 async fn the_lease_of_a_failed_holder_is_acquired_before_it_expires() {
-    let server = Server::default();
+    let server = FakeApi::default();
     let api: Api<Lease> = Api::namespaced(server.client(), "kube-system");
     let mut held = lease("kube-scheduler");
     let spec = held.spec.get_or_insert_default();
@@ -367,7 +230,7 @@ async fn the_lease_of_a_failed_holder_is_acquired_before_it_expires() {
 
 #[tokio::test(start_paused = true)]
 async fn a_lease_is_renewed_rarely_during_quiescence_and_expires_soon_after_it() {
-    let server = Server::default();
+    let server = FakeApi::default();
     let start = |identity| {
         let (sender, quiescent) = watch::channel(true);
         let config =
@@ -382,20 +245,18 @@ async fn a_lease_is_renewed_rarely_during_quiescence_and_expires_soon_after_it()
         let mut leadership = standby.leadership();
         tokio::time::timeout(Duration::from_secs(60), leadership.wait_for(Option::is_some)).await.is_err()
     };
-    let duration =
-        || server.0.lock().unwrap().objects["kube-scheduler"]["spec"]["leaseDurationSeconds"].clone();
     assert!(stays_standby().await);
-    assert_eq!(duration(), 15);
+    assert_eq!(lease_duration(&server), 15);
 
     holder_quiescent.send_replace(false);
     standby_quiescent.send_replace(false);
     assert!(stays_standby().await);
-    assert_eq!(duration(), 2);
+    assert_eq!(lease_duration(&server), 2);
 
     holder_quiescent.send_replace(true);
     standby_quiescent.send_replace(true);
     assert!(stays_standby().await);
-    server.0.lock().unwrap().refused_holder = Some("server-1_77");
+    refuse_holder(&server, Some("server-1_77"));
     let woken = tokio::time::Instant::now();
     standby_quiescent.send_replace(false);
     holder_quiescent.send_replace(false);
@@ -408,7 +269,7 @@ async fn a_lease_is_renewed_rarely_during_quiescence_and_expires_soon_after_it()
 
 #[tokio::test(start_paused = true)]
 async fn a_late_renewal_does_not_end_the_term() {
-    let server = Server::default();
+    let server = FakeApi::default();
     let holder = Elector::start(
         server.client(),
         ElectorConfig::new("kube-scheduler", "one"),
@@ -416,9 +277,7 @@ async fn a_late_renewal_does_not_end_the_term() {
     );
     let held = leads(&holder).await;
     let (mut leadership, mut confirmed) = (holder.leadership(), holder.confirmed());
-    let refuse = |holder| server.0.lock().unwrap().refused_holder = holder;
-    let duration =
-        || server.0.lock().unwrap().objects["kube-scheduler"]["spec"]["leaseDurationSeconds"].clone();
+    let refuse = |holder| refuse_holder(&server, holder);
     for expected in [4, 8] {
         refuse(Some("one"));
         confirmed.wait_for(Option::is_none).await.unwrap();
@@ -431,7 +290,7 @@ async fn a_late_renewal_does_not_end_the_term() {
         refuse(None);
         assert!(stays(2).await);
         assert!(confirmed.borrow().as_ref().is_some_and(|now| now.since_revision > held.since_revision));
-        assert_eq!(duration(), expected);
+        assert_eq!(lease_duration(&server), expected);
     }
     refuse(Some("one"));
     leadership.wait_for(Option::is_none).await.unwrap();

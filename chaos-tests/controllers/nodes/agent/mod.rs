@@ -15,6 +15,7 @@ use agent::contact::neighbours::MONITOR_GRACE;
 use agent::contact::{Boot, Contact, ContactMonitor, ContactRecord, MonitorGrace};
 use agent::pod::spec;
 use agent::{Fencing, Layout, Neighbours};
+use fake_api::connect;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use tokio::sync::watch;
 
@@ -24,7 +25,6 @@ use self::uplink::{HEARTBEAT, Uplink};
 use super::machine::Machine;
 use super::plan::{Host, Kind};
 use super::world::{Listener, World, node_name};
-use crate::api::connect;
 use crate::clock;
 use crate::process::Process;
 

@@ -10,13 +10,13 @@ use agent::pod::spec;
 use agent::pod::state::Stage;
 use api::delete::DeleteOptions;
 use api::json::json;
+use fake_api::{Author, Store, condition};
 use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::worker::{Worker, initial_state};
-use crate::api::{Author, Store, condition};
 use crate::nodes::machine::Machine;
 
 pub struct PodManager {

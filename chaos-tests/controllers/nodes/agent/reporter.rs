@@ -7,11 +7,11 @@ use agent::contact::neighbours::MONITOR_GRACE;
 use api::json::{Value, json};
 use api::meta;
 use api::value::{ensure, get, set};
+use fake_api::{Author, Store, condition};
 use k8s_openapi::api::core::v1::Node;
 use rules::fencing::{FENCES, fences};
 use tokio::sync::watch;
 
-use crate::api::{Author, Store, condition};
 use crate::nodes::world::{node_ip, node_name};
 
 pub struct NodeReporter {

@@ -14,10 +14,10 @@ use api::meta::micro_time;
 use api::value::set;
 use async_trait::async_trait;
 use client::{Detour, Stream};
+use fake_api::{Author, Connection};
 use parking_lot::Mutex;
 use tokio::time::{Instant, MissedTickBehavior, sleep, timeout};
 
-use crate::api::{Author, Connection};
 use crate::clock;
 use crate::nodes::conditions::Conditions;
 use crate::nodes::plan::{Host, SERVERS};

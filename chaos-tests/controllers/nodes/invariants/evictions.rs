@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use api::value::items;
+use fake_api::{Author, Change, condition};
 
 use super::{EARLY_REPLACEMENT, KUBERNETES_GRACE, SILENT_GRACE, TOLERANCE, Tick};
-use crate::api::{Author, Change, condition};
 use crate::nodes::plan::{Kind, SERVERS};
 use crate::nodes::servers::is_stale;
 use crate::nodes::workload::OUT_OF_SERVICE;

@@ -14,9 +14,10 @@ mod runs_once;
 use std::sync::Arc;
 use std::time::Duration;
 
+use fake_api::Change;
+
 use super::machine::Machine;
 use super::world::World;
-use crate::api::Change;
 
 /// Grace period of a silent machine.
 const SILENT_GRACE: Duration = Duration::from_secs(5);

@@ -5,9 +5,9 @@ use std::time::Duration;
 use api::meta;
 use api::value::items;
 use rules::fencing::FENCES;
+use fake_api::condition;
 
 use super::{EARLY_REPLACEMENT, SILENT_GRACE, Tick};
-use crate::api::condition;
 use crate::nodes::plan::Kind;
 use crate::nodes::workload::MEMBERS;
 use crate::nodes::world::{node_name, node_named};

@@ -7,14 +7,15 @@ use std::time::Duration;
 
 use agent::Timings;
 use client::Route;
+use fake_api::FakeApi;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use runtime::ContainerState;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::{Value, json};
+use test_support::wait;
 
 use crate::serving::ask;
-use crate::support::api::FakeApi;
 use crate::support::{
     Node, container_id, endpoints, eventually, follow_neighbours, free_port, is_true, neighbour,
     server_identity, shell,
@@ -57,12 +58,11 @@ fn with_local_volume(node: &Node, mut spec: Value) -> Value {
 }
 
 fn bind(node: &Node, name: &str, mut spec: Value) -> String {
-    let owner = spec["owner"].take();
+    let owner = spec.as_object_mut().unwrap().remove("owner");
     let path = node.bind(name, spec);
-    let mut pod = node.api.get(&path).unwrap();
-    pod["metadata"]["ownerReferences"] =
+    let owners =
         json!([{"apiVersion": "apps/v1", "kind": owner, "name": "o", "uid": "o", "controller": true}]);
-    node.api.put(&path, pod);
+    node.api.edit(&path, |pod| pod["metadata"]["ownerReferences"] = owners);
     path
 }
 
@@ -79,17 +79,12 @@ fn restarts(node: &Node) -> BTreeMap<String, u32> {
 
 /// Waits until the node has had no response from any server for `seconds`.
 async fn silent(node: &Node, seconds: u64) {
-    let waiting = async {
-        loop {
-            let (code, report) = ask(node, "GET", "/contact", true).await;
-            let report: Value =
-                serde_json::from_str(&report).unwrap_or_else(|e| panic!("{code} {report}: {e}"));
-            if report["silenceMs"].as_u64().unwrap() > 1000 * seconds {
-                return;
-            }
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), waiting).await.expect("not silent");
+    wait::until_async("the node reports the silence", async || {
+        let (code, report) = ask(node, "GET", "/contact", true).await;
+        let report: Value = serde_json::from_str(&report).unwrap_or_else(|e| panic!("{code} {report}: {e}"));
+        wait::check(report, |report| report["silenceMs"].as_u64().unwrap() > 1000 * seconds)
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -117,7 +112,7 @@ async fn an_isolated_node_stops_only_pods_that_must_not_run_twice() {
         runs(&node, &local) && !node.dir.join("agent/pods/uid-db-2/fenced").exists(),
         "it cannot run elsewhere"
     );
-    node.api.take(&replaced);
+    node.api.remove(&replaced);
     node.api.set_down(false);
     let again = |p: Option<&Value>| {
         p.is_some_and(|p| is_true(p, "Ready") && p["status"]["containerStatuses"][0]["restartCount"] == 1)
@@ -219,8 +214,8 @@ async fn a_second_machine_gets_a_name_only_when_no_pod_can_run_twice() {
     }
     // The same cluster, without heartbeats of the first machine.
     let without_heartbeats = |paths: &[&str]| {
-        let api = FakeApi::new();
-        paths.iter().for_each(|path| drop(api.put(path, node.api.get(path).unwrap())));
+        let api = FakeApi::default();
+        paths.iter().for_each(|path| api.put(path, node.api.get(path).unwrap()));
         claim(&api)
     };
     let all = [LEASE, "/api/v1/nodes/n1", &path];
@@ -293,7 +288,7 @@ async fn a_node_reaches_the_api_servers_through_another_node() {
     let node = Node::start_tuned("relay", None, move |cfg| cfg.servers = Some(servers.clone())).await;
     assert_eq!(ask(&node, "GET", "/relay", false).await.0, 401);
 
-    let known = FakeApi::new();
+    let known = FakeApi::default();
     let neighbours = follow_neighbours(&known);
     known.put("/api/v1/nodes/n2", neighbour(node.port));
     eventually("the neighbour is known", || format!("{neighbours:?}").contains(&node.port.to_string())).await;

@@ -102,7 +102,7 @@ async fn waits(node: &Node, path: &str, reason: &str) {
 }
 
 async fn delete(node: &Node, path: &str) {
-    node.delete(path).await;
+    node.delete(path);
     node.api.wait(path, |pod| pod.is_none()).await;
 }
 

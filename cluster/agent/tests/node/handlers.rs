@@ -61,6 +61,6 @@ async fn a_pod_stays_in_gvisor_or_does_not_run() {
     rustix::process::kill_process(gvisor, rustix::process::Signal::KILL).unwrap();
     wait_for_event(&node, "in-gvisor", "no runtime for \"runsc\" is configured").await;
     assert!(!node.runtime.as_ref().unwrap().is_sandbox_busy("uid-in-gvisor"));
-    node.delete(&path).await;
+    node.delete(&path);
     node.api.wait(&path, |pod| pod.is_none()).await;
 }

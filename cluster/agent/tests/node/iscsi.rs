@@ -144,7 +144,7 @@ async fn a_disk_waits_for_other_nodes_and_is_mounted_again_after_a_reboot() {
 
     // The pod stays while its file system is mounted anywhere.
     let held = fs::File::open(&file).unwrap();
-    node.delete(&path).await;
+    node.delete(&path);
     let is_busy = |event: &Value| event["reason"] == "FailedKillPod";
     eventually("the removal fails", || node.api.list("/api/v1/events").iter().any(is_busy)).await;
     assert!(target.has_session() && node.api.get(&path).is_some());

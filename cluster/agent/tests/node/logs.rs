@@ -41,7 +41,7 @@ async fn logs_are_linked_and_found_after_their_directory_has_changed() {
         assert_eq!(served, (200, "first\n".into()), "{name}");
     }
     assert!(dir.join("new-logs/ns_new_uid-new/a/0.log").is_file());
-    node.delete(&new).await;
+    node.delete(&new);
     node.api.wait(&new, |pod| pod.is_none()).await;
     // The container restarts although its pod's logs are in the former directory.
     std::fs::write(signals.path().join("end"), "").expect("written");
@@ -50,7 +50,7 @@ async fn logs_are_linked_and_found_after_their_directory_has_changed() {
         status["restartCount"] == 1 && status["ready"] == true
     };
     node.api.wait(&old, |pod| pod.is_some_and(has_restarted)).await;
-    node.delete(&old).await;
+    node.delete(&old);
     node.api.wait(&old, |pod| pod.is_none()).await;
     let count = |name: &str| std::fs::read_dir(dir.join(name)).expect("directory").count();
     eventually("no log is left", || ["logs", "new-logs", "log-links"].map(count) == [0, 0, 0]).await;

@@ -181,7 +181,7 @@ async fn a_hung_server_blocks_only_its_own_pods() {
     bind_user(&node, "other", server.volume("b"));
     has_all_starts(&node, "other", 0).await;
     for path in &paths {
-        node.delete(path).await;
+        node.delete(path);
     }
     reports_failed_mount(&node, "p0", "NFS server 127.0.0.1 does not respond").await;
     for path in &paths {

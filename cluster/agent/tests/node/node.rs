@@ -29,7 +29,7 @@ async fn pods_that_do_not_fit_are_rejected_with_the_reason() {
     node.api.put("/api/v1/nodes/n1", object);
     let here = node.bind("here", json!({"containers": [sleeper()], "nodeSelector": {"zone": "c"}}));
     node.ready(&here).await;
-    node.delete(&path).await;
+    node.delete(&path);
     node.api.wait(&path, |p| p.is_none()).await;
 }
 

@@ -41,7 +41,8 @@ async fn a_pod_gets_its_configuration_and_is_removed_completely() {
     let script =
         "echo $BOTH; cat /c/k /sub /t/p /t/token /t/labels /e/init; echo; hostname; cat /etc/resolv.conf";
     let seen = node.exec(&pod, script).await;
-    let expected = "one-10.244.0.5\noneonehunter2a.b.capp=\"p\"made\n\nhost\nsearch ns.svc.cluster.local";
+    let expected =
+        "one-10.244.0.5\noneonehunter2token for the APIapp=\"p\"made\n\nhost\nsearch ns.svc.cluster.local";
     assert!(seen.starts_with(expected), "{seen}");
     let seen = node.exec(&pod, "stat -f -c %T /m /t; cat /etc/hosts").await;
     assert!(seen.starts_with("tmpfs\ntmpfs\n") && seen.contains("10.244.0.5\thost"), "{seen}");
@@ -52,7 +53,7 @@ async fn a_pod_gets_its_configuration_and_is_removed_completely() {
     let current = node.exec(&pod, "for i in 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20; do test $(cat /c/k) = two && break; sleep 0.1; done; cat /c/k").await;
     assert_eq!(current, "two");
 
-    node.delete(&path).await;
+    node.delete(&path);
     node.api.wait(&path, |p| p.is_none()).await;
     let runtime = node.runtime.clone().unwrap();
     eventually("everything of the pod is removed", || {
@@ -70,11 +71,7 @@ async fn running_containers_survive_the_agent() {
     let gone = node.bind("gone", soon);
     let before = node.ready(&path).await;
     node.ready(&gone).await;
-    let stop = |api: &support::api::FakeApi| {
-        let api: kube::Api<k8s_openapi::api::core::v1::Pod> = kube::Api::namespaced(api.client(), "ns");
-        api
-    };
-    let api = stop(&node.api);
+    let api: kube::Api<k8s_openapi::api::core::v1::Pod> = kube::Api::namespaced(node.api.client(), "ns");
     node.restart().await;
     // Force deletion, as if the agent had been unreachable: the object is removed immediately.
     api.delete("gone", &kube::api::DeleteParams { grace_period_seconds: Some(0), ..Default::default() })
@@ -282,7 +279,7 @@ async fn sidecar_pre_stop_hooks_run_at_once_and_sidecars_stop_last() {
     for name in ["s1", "s2", "main"] {
         node.script_is_up("p", name, 0).await;
     }
-    node.delete(&path).await;
+    node.delete(&path);
     node.api.wait(&path, |p| p.is_none()).await;
     let log = std::fs::read_to_string(trail.join("log")).unwrap();
     let ends: Vec<&str> = log.lines().filter(|line| line.ends_with("ends")).collect();

@@ -21,7 +21,7 @@ async fn pods_and_their_volumes_survive_a_reboot() {
     node.api.put("/api/v1/namespaces/ns/secrets/s", secret);
     let first = node.bind("first", json!({"containers": [shell("a", POLITE)]}));
     node.ready(&first).await;
-    node.delete(&first).await;
+    node.delete(&first);
     node.api.wait(&first, |p| p.is_none()).await;
     let runtime = node.runtime.clone().unwrap();
     eventually("nothing of it is left", || runtime.sandboxes().is_empty()).await;
@@ -48,14 +48,14 @@ async fn pods_and_their_volumes_survive_a_reboot() {
     let seen = node.exec(&pod, "cat /disk/file /memory/file /secret/k").await;
     assert_eq!(seen, "x\nx\nx\none", "what was in memory is gone, what was on the disk is not");
     node.api.wait(&once, |p| phase(p) == "Failed").await;
-    node.delete(&once).await;
+    node.delete(&once);
     node.api.wait(&once, |p| p.is_none()).await;
     eventually("one pod less than before", || {
         let (now, before) = (node.traces().counts(), running.counts());
         now[2] + 2 == before[2] && now[3] + 1 == before[3]
     })
     .await;
-    node.delete(&path).await;
+    node.delete(&path);
     node.api.wait(&path, |p| p.is_none()).await;
     eventually("as if nothing had run", || node.traces().counts() == idle.counts()).await;
 }
@@ -152,7 +152,7 @@ async fn a_completed_pod_does_not_run_again_when_a_power_cut_has_erased_its_reco
     .await;
     eventually("the other pod starts from the copy", || starts("witness") == 2).await;
     node.api.set_down(false);
-    node.delete(&witness).await;
-    node.delete(&once).await;
+    node.delete(&witness);
+    node.delete(&once);
     assert_eq!(starts("once"), 1);
 }

@@ -55,7 +55,7 @@ async fn claimed_volumes_keep_their_files() {
     node.api.wait(&path, |p| crate::support::phase(p) == "Succeeded").await;
     let file = fs::metadata(dir.join("file")).unwrap();
     assert_eq!((file.gid(), fs::read_to_string(dir.join("file")).unwrap().as_str()), (4242, "kept\n"));
-    node.delete(&path).await;
+    node.delete(&path);
     node.api.wait(&path, |p| p.is_none()).await;
 
     let path = node.bind("late", user("cat /v/file && ! touch /v/other", true));
@@ -110,7 +110,7 @@ async fn local_volumes_are_not_removed_while_in_use() {
     assert_eq!(volume["pvcRef"], json!({"name": "c", "namespace": "ns"}), "{summary}");
     assert!(volume["capacityBytes"].as_u64() > Some(0), "{volume}");
     // The pod's object can be removed before its containers.
-    node.delete(&path).await;
+    node.delete(&path);
     node.api.wait(&path, |p| p.is_none()).await;
     assert!(dir.join("file").exists());
     assert_eq!(ask(&node, "DELETE", PATH, true).await.0, 200);
@@ -207,7 +207,7 @@ async fn block_volumes_are_devices_in_the_container() {
         node.api.list("/api/v1/events").iter().any(is_expected)
     })
     .await;
-    node.delete(&path).await;
+    node.delete(&path);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,7 +1,7 @@
 //! Test network of namespaces: a switch, nodes connected to it, pods on the nodes, and an API with
 //! objects defined by the test. The namespaces have no names and end with the test.
 
-pub mod api;
+pub mod objects;
 
 use std::collections::HashSet;
 use std::fs::File;
@@ -13,10 +13,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::Api;
 use hickory_proto::op::{Message, Query};
 use hickory_proto::rr::{Name, RecordType};
 use network::{CniConfig, HostPort, NetworkConfig, NetworkError, PodAttributes, PodNetwork, PodRef, Stack};
+use objects::Api;
 use rtnetlink::packet_route::link::{InfoData, InfoVeth};
 use rtnetlink::{LinkBridge, LinkMessageBuilder, LinkUnspec, LinkVeth};
 use rustix::process::{Pid, Signal, kill_process};

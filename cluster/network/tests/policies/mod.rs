@@ -144,6 +144,9 @@ fn cluster_policies_apply_once_their_kind_is_defined() {
             ("DNS", &client.namespace, "dns a.default.svc.cluster.local.".to_owned(), true),
         ]
     };
+    let name = "clusternetworkpolicies.policy.networking.k8s.io";
+    let definition = crate::lab::objects::definition(name, "v1alpha2", "ClusterNetworkPolicy", "Cluster");
+    api.define(definition.clone());
     let put = |name: &str, tier: &str, priority: u8, ingress, egress| {
         let spec = json!({"tier": tier, "priority": priority, "subject": {"namespaces": team("shop")},
             "ingress": ingress, "egress": egress});
@@ -157,12 +160,7 @@ fn cluster_policies_apply_once_their_kind_is_defined() {
     put("b", "Admin", 1, json!([{"action": "Accept", "from": [monitors]}, web]), json!([]));
     converges(&probes(&server, [true; 3]));
     assert!(!api.was_watched("clusternetworkpolicies"));
-    api.put(
-        "customresourcedefinitions",
-        json!({"metadata": {"name": "clusternetworkpolicies.policy.networking.k8s.io"},
-            "spec": {"versions": [{"name": "v1alpha2", "served": true}]},
-            "status": {"conditions": [{"type": "Established", "status": "True"}]}}),
-    );
+    api.put("customresourcedefinitions", definition);
     converges(&probes(&server, [true, false, false]));
     put("last", "Baseline", 0, json!([from_all("Deny")]), json!([]));
     converges(&probes(&server, [false; 3]));
@@ -188,7 +186,7 @@ fn cluster_policies_apply_once_their_kind_is_defined() {
     let late = pod(&lab, 0, "default", "late", "server");
     converges(&[probes(&server, [true, false, false]), probes(&late, [true, false, false])].concat());
     api.set_down(false);
-    api.delete("customresourcedefinitions", "clusternetworkpolicies.policy.networking.k8s.io");
+    api.delete("customresourcedefinitions", name);
     converges(&probes(&server, [true; 3]));
 }
 

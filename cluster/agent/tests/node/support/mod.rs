@@ -1,7 +1,6 @@
 //! Node in a temporary directory: real container runtime with a busybox image, in-memory API, pod network without
 //! links.
 
-pub mod api;
 pub use test_support::debian;
 pub mod disk;
 use test_support::ports;
@@ -16,6 +15,7 @@ use std::time::Duration;
 
 use agent::{AgentConfig, AgentError, PodImages, ServingIdentity, Timings};
 use async_trait::async_trait;
+use fake_api::FakeApi;
 use network::{DnsSettings, HostPort, NetworkError, PodAddress, PodNetwork, PodRef};
 use runtime::{Runtime, RuntimeConfig};
 use rustix::mount::{MountFlags, UnmountFlags};
@@ -25,7 +25,6 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use self::api::FakeApi;
 pub use self::traces::Traces;
 
 /// Second address of every pod: on loopback, where the agent reaches servers of the test.
@@ -120,7 +119,7 @@ impl Node {
             rustix::mount::mount("disk", temporary.path(), "tmpfs", flags, size.as_c_str()).expect("mount");
         }
         let (serving, client_pem) = AUTHORITY.identities();
-        let api = FakeApi::new();
+        let api = FakeApi::default();
         let mut node = Node {
             neighbours: follow_neighbours(&api),
             api,
@@ -308,9 +307,14 @@ impl Node {
         eventually("the script has printed up", has_line).await;
     }
 
-    pub async fn delete(&self, path: &str) {
-        let api: kube::Api<k8s_openapi::api::core::v1::Pod> = kube::Api::namespaced(self.api.client(), "ns");
-        api.delete(path.rsplit('/').next().unwrap(), &Default::default()).await.expect("delete");
+    /// Begins the deletion of a pod, with a grace period of 30 s. Even a pod that has ended stays until the agent removes
+    /// it, so that its removal shows that the agent has cleaned up.
+    pub fn delete(&self, path: &str) {
+        let now = jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
+        self.api.edit(path, |pod| {
+            pod["metadata"]["deletionTimestamp"] = json!(now);
+            pod["metadata"]["deletionGracePeriodSeconds"] = json!(30);
+        });
     }
 
     /// Kills the main process of the pod's first container from outside.

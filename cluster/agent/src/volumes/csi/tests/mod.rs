@@ -2,80 +2,14 @@
 
 mod host_path;
 
-use http::{Method, Request, Response};
-use http_body_util::{BodyExt, Full};
-use hyper::body::Bytes;
+use fake_api::FakeApi;
+use http::Method;
 use serde_json::json;
 use test_support::wait;
 
 use super::node_service::{Driver, capabilities};
 use super::*;
 use host_path::{HostPath, NAME, Silence};
-
-/// Fake API server: objects by path, modified by patches. Tokens are issued on request.
-#[derive(Clone, Default)]
-struct FakeApi {
-    objects: Arc<Mutex<BTreeMap<String, Value>>>,
-    writes: Arc<Mutex<Vec<String>>>,
-}
-
-impl FakeApi {
-    fn put(&self, path: &str, object: Value) {
-        self.objects.lock().insert(path.to_owned(), object);
-    }
-
-    fn get(&self, path: &str) -> Value {
-        self.objects.lock().get(path).cloned().unwrap_or_default()
-    }
-
-    fn answer(&self, method: &Method, path: &str, sent: &[u8]) -> Option<Value> {
-        let sent: Value = serde_json::from_slice(sent).unwrap_or_default();
-        let path = path.trim_end_matches("/status");
-        if method != Method::GET && !path.ends_with("/events") {
-            self.writes.lock().push(format!("{method} {path}"));
-        }
-        let mut objects = self.objects.lock();
-        match *method {
-            Method::POST if path.ends_with("/token") => {
-                let mut answer = sent;
-                let token =
-                    format!("token for {}", answer["spec"]["audiences"][0].as_str().unwrap_or("the API"));
-                answer["status"] = json!({"token": token, "expirationTimestamp": "2100-01-01T00:00:00Z"});
-                Some(answer)
-            }
-            Method::POST | Method::PUT => {
-                let name = sent["metadata"]["name"].as_str().unwrap_or_default();
-                let own = if *method == Method::POST { format!("{path}/{name}") } else { path.to_owned() };
-                objects.insert(own, sent.clone());
-                Some(sent)
-            }
-            Method::PATCH => {
-                let object = objects.get_mut(path)?;
-                json_patch::merge(object, &sent);
-                Some(object.clone())
-            }
-            _ => objects.get(path).cloned(),
-        }
-    }
-
-    fn client(&self) -> kube::Client {
-        let api = self.clone();
-        let service = tower::service_fn(move |request: Request<kube::client::Body>| {
-            let api = api.clone();
-            async move {
-                let (parts, body) = request.into_parts();
-                let sent = body.collect().await?.to_bytes();
-                let found = api.answer(&parts.method, parts.uri.path(), &sent);
-                let status = if found.is_some() { 200 } else { 404 };
-                let missing = json!({"kind": "Status", "status": "Failure", "message": "", "reason": "NotFound", "code": 404});
-                let bytes = serde_json::to_vec(&found.unwrap_or(missing))?;
-                let response = Response::builder().status(status).body(Full::new(Bytes::from(bytes)))?;
-                Ok::<_, Box<dyn std::error::Error + Send + Sync>>(response)
-            }
-        });
-        kube::Client::new(service, "default")
-    }
-}
 
 /// A node with the driver. Its agent can be restarted.
 struct TestNode {
@@ -101,6 +35,13 @@ impl TestNode {
         api.put("/api/v1/nodes/n1", json!({"metadata": {"name": "n1", "uid": "n"}}));
         driver.listen(&layout.registry().join("d.sock"));
         TestNode { dir, api, driver, node: watch::Sender::new(None) }
+    }
+
+    /// Returns method and path of the agent's writes, except those of Events.
+    fn writes(&self) -> Vec<String> {
+        let mut requests = self.api.requests();
+        requests.retain(|request| request.method != Method::GET && !request.path.contains("/events"));
+        requests.iter().map(|request| format!("{} {}", request.method, request.path)).collect()
     }
 
     fn layout(&self) -> Layout {
@@ -149,7 +90,7 @@ async fn drivers_register_with_their_sockets() {
     };
     until("the driver is registered", || registrations() == 1).await;
     let expected = ["PATCH /api/v1/nodes/n1", "POST /apis/storage.k8s.io/v1/csinodes"];
-    assert_eq!(*test.api.writes.lock(), expected);
+    assert_eq!(test.writes(), expected);
     assert!(csi.drivers.get(NAME).is_some_and(|driver| driver.can.stage && driver.can.expand));
 
     let (fresh, socket) = (test.dir.path().join("fresh.sock"), test.layout().registry().join("d.sock"));
@@ -157,9 +98,9 @@ async fn drivers_register_with_their_sockets() {
     fs::rename(&fresh, &socket).unwrap();
     until("it started anew and is registered again", || registrations() == 2).await;
     fs::remove_file(&socket).unwrap();
-    let ids = || test.api.get("/api/v1/nodes/n1")["metadata"]["annotations"].clone();
+    let ids = || test.api.get("/api/v1/nodes/n1").unwrap()["metadata"]["annotations"].clone();
     until("the cluster forgets a driver that is gone", || ids() == json!({})).await;
-    assert_eq!(test.api.get("/apis/storage.k8s.io/v1/csinodes/n1")["spec"]["drivers"], json!([]));
+    assert_eq!(test.api.get("/apis/storage.k8s.io/v1/csinodes/n1").unwrap()["spec"]["drivers"], json!([]));
     assert!(csi.drivers.get(NAME).is_some(), "its volumes are still to be unmounted");
 }
 
@@ -238,7 +179,7 @@ async fn volumes_are_mounted_after_they_are_reported_in_use_and_attached() {
     let attachment =
         format!("/apis/storage.k8s.io/v1/volumeattachments/{}", attachment_name(NAME, "h", "n1"));
     let attached = |leaving: bool| {
-        let mut metadata = json!({"name": "a"});
+        let mut metadata = json!({});
         if leaving {
             metadata["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
         }
@@ -290,7 +231,7 @@ async fn volumes_are_expanded_while_in_use() {
     let mount = |size: &str| {
         let mut mount = persistent(false);
         mount.volume.size = size.into();
-        mount.volume.claim = Some(serde_json::from_value(test.api.get(CLAIM)).unwrap());
+        mount.volume.claim = Some(serde_json::from_value(test.api.get(CLAIM).unwrap()).unwrap());
         mount
     };
     test.api.put(
@@ -303,7 +244,7 @@ async fn volumes_are_expanded_while_in_use() {
     csi.maintain(&pod("a"), &mount("1Gi"), tokens).await.unwrap();
     assert_eq!(test.driver.since(), ["NodeStageVolume h", "NodePublishVolume h"]);
     let grown = |size: &str| {
-        let mut claim = test.api.get(CLAIM);
+        let mut claim = test.api.get(CLAIM).unwrap();
         claim["status"]["allocatedResources"] = json!({"storage": size});
         claim["status"]["allocatedResourceStatuses"] = json!({"storage": "NodeResizePending"});
         claim["status"]["conditions"] = json!([{"type": "FileSystemResizePending", "status": "True"}]);
@@ -313,7 +254,7 @@ async fn volumes_are_expanded_while_in_use() {
     csi.maintain(&pod("a"), &mount("2Gi"), tokens).await.unwrap();
     assert_eq!(test.driver.state.lock().sizes["h"], 2 << 30);
     assert_eq!(
-        test.api.get(CLAIM)["status"],
+        test.api.get(CLAIM).unwrap()["status"],
         json!({"capacity": {"storage": "2Gi"}, "conditions": [],
         "allocatedResources": {"storage": "2Gi"}, "allocatedResourceStatuses": {}})
     );
@@ -322,7 +263,7 @@ async fn volumes_are_expanded_while_in_use() {
     assert!(test.driver.since().is_empty(), "once is enough");
     grown("9Gi");
     assert!(csi.maintain(&pod("a"), &mount("9Gi"), tokens).await.is_err());
-    let status = &test.api.get(CLAIM)["status"];
+    let status = &test.api.get(CLAIM).unwrap()["status"];
     assert_eq!(status["allocatedResourceStatuses"]["storage"], "NodeResizeInfeasible");
     assert_eq!(status["conditions"][1]["type"], "NodeResizeError");
 }
@@ -352,6 +293,6 @@ async fn drivers_get_tokens_and_are_called_again_if_they_require_republishing() 
         test.driver.since();
         csi.maintain(&pod("a"), &persistent(false), tokens).await.unwrap();
         assert_eq!(test.driver.since(), ["NodePublishVolume h"]);
-        assert_eq!(test.api.writes.lock().len(), 2, "valid tokens are not requested again");
+        assert_eq!(test.writes().len(), 2, "valid tokens are not requested again");
     }
 }

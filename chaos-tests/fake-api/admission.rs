@@ -7,7 +7,7 @@ use api::value::{items, set};
 use api::{Status, meta};
 use rules::fencing::UNREACHABLE;
 
-use super::store::{Store, Target};
+use crate::store::{Store, Target};
 
 /// Refuses objects in terminating namespaces, adds the default toleration to pods, and establishes definitions.
 pub fn admit(store: &Store, target: &Target, object: &mut Value) -> Result<(), Status> {
@@ -24,7 +24,7 @@ pub fn admit(store: &Store, target: &Target, object: &mut Value) -> Result<(), S
             let mut tolerations = items(object, "spec.tolerations").to_vec();
             if !tolerations.iter().any(|toleration| toleration["key"] == UNREACHABLE) {
                 tolerations.push(json!({"key": UNREACHABLE, "operator": "Exists", "effect": "NoExecute",
-                    "tolerationSeconds": store.default_toleration_s}));
+                    "tolerationSeconds": store.settings.default_toleration_s}));
             }
             set(object, "spec.tolerations", tolerations);
         }

@@ -7,7 +7,7 @@ use api::json::Value;
 use async_trait::async_trait;
 use http::Method;
 
-use super::store::{Author, Change};
+use crate::store::{Author, Change};
 
 /// Decision about an event of a watch.
 pub enum Delivery {

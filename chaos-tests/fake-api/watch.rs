@@ -7,8 +7,8 @@ use api::value::set;
 use api::{Status, meta};
 use futures::stream::{self, BoxStream, StreamExt};
 
-use super::connection::{Connection, Delivery};
-use super::store::{Change, Object, Store, Target};
+use crate::connection::{Connection, Delivery};
+use crate::store::{Change, Object, Store, Target};
 
 /// Objects that a list or a watch asks for.
 pub struct Selection {
@@ -98,10 +98,12 @@ pub fn watch(
 impl Watch {
     async fn next(&mut self) -> String {
         loop {
+            // Read first, so that a bookmark cannot skip a change that another thread makes now.
+            let revision = self.store.revision();
             let Some(change) = self.store.next_change(&self.selection.target.resource.plural, self.sent)
             else {
                 if std::mem::take(&mut self.owes_bookmark) {
-                    return self.selection.bookmark(self.store.revision(), false);
+                    return self.selection.bookmark(revision, false);
                 }
                 self.changed.changed().await.expect("the store outlives its watches");
                 continue;

@@ -2,17 +2,16 @@
 
 use std::any::Any;
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, LazyLock, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use api::json::Value;
 use api::value::{items, set, text};
 use api::{Registry, Resource, meta};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, ReentrantMutex, ReentrantMutexGuard};
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
-
-use crate::clock;
 
 static BUILTIN: LazyLock<Registry> = LazyLock::new(Registry::builtin);
 
@@ -110,16 +109,51 @@ struct State {
     log: Vec<Arc<Change>>,
 }
 
-pub struct Store {
-    state: Mutex<State>,
+/// Properties in which the API of a simulation differs from that of a test.
+pub struct Settings {
     /// Toleration of pods that set none for unreachable nodes, in seconds.
     pub default_toleration_s: u64,
+    /// If false, writes of Events succeed at once and have no effect.
+    pub stores_events: bool,
+    /// Returns the time of a change, for [`Change::at`].
+    pub clock: fn() -> Duration,
+    /// Returns the random bits of the name that is generated at a revision.
+    pub random: fn(u64) -> u64,
+}
+
+impl Default for Settings {
+    fn default() -> Settings {
+        static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+        Settings {
+            default_toleration_s: 300,
+            stores_events: true,
+            clock: || START.elapsed(),
+            random: |revision| RandomState::new().hash_one(revision),
+        }
+    }
+}
+
+pub struct Store {
+    state: Mutex<State>,
+    writing: ReentrantMutex<()>,
+    pub(crate) settings: Settings,
 }
 
 impl Store {
-    pub fn new(default_toleration_s: u64) -> Arc<Store> {
+    pub fn new(settings: Settings) -> Arc<Store> {
         let state = State { registry: BUILTIN.clone(), collections: BTreeMap::new(), log: Vec::new() };
-        Arc::new(Store { state: Mutex::new(state), default_toleration_s })
+        Arc::new(Store { state: Mutex::new(state), writing: ReentrantMutex::new(()), settings })
+    }
+
+    /// Keeps other threads from writing. A write holds this lock from reading an object until it has stored the new version.
+    pub(crate) fn lock_writes(&self) -> ReentrantMutexGuard<'_, ()> {
+        self.writing.lock()
+    }
+
+    /// Serves the resources of a CustomResourceDefinition, without storing the definition.
+    pub fn define(&self, definition: &Value) {
+        let mut state = self.state.lock();
+        state.registry = state.registry.with_crd(definition);
     }
 
     /// Calls `read` with the served resources.
@@ -191,6 +225,7 @@ impl Store {
 
     /// Stores an object without any check.
     pub fn put(&self, author: Author, resource: &Arc<Resource>, mut value: Value) -> Arc<Object> {
+        let _writing = self.lock_writes();
         set(&mut value, "metadata.resourceVersion", (self.revision() + 1).to_string());
         let object = Arc::new(Object { value, json: OnceLock::new(), typed: OnceLock::new() });
         self.commit(author, resource, &object, true);
@@ -199,6 +234,7 @@ impl Store {
 
     /// Removes an object without any check.
     pub fn remove(&self, author: Author, resource: &Arc<Resource>, object: &Arc<Object>) {
+        let _writing = self.lock_writes();
         self.commit(author, resource, object, false);
     }
 
@@ -209,6 +245,7 @@ impl Store {
         target: &Target,
         change: &mut dyn FnMut(&mut Value),
     ) -> Option<Arc<Object>> {
+        let _writing = self.lock_writes();
         let old = self.get(&target.resource.plural, &target.namespace, &target.name)?;
         let mut value = old.value.clone();
         change(&mut value);
@@ -216,7 +253,8 @@ impl Store {
     }
 
     fn commit(&self, author: Author, resource: &Arc<Resource>, object: &Arc<Object>, exists: bool) {
-        let (state, at) = (&mut *self.state.lock(), clock::now());
+        let state = &mut *self.state.lock();
+        let at = (self.settings.clock)();
         if resource.plural == "customresourcedefinitions" {
             state.registry = match exists {
                 true => state.registry.with_crd(&object.value),

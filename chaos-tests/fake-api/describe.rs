@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use api::json::Value;
 
-use super::store::{Author, Change, Store};
+use crate::store::{Author, Change, Store};
 
 /// Fields that are not shown, besides times.
 const HIDDEN: [&str; 6] =

@@ -7,9 +7,8 @@ use api::json::Value;
 use api::pipeline::{self, FieldValidation, PatchKind};
 use api::{Ctx, Resource, Status, User, meta};
 
-use super::admission::admit;
-use super::store::{Author, Object, Store, Target};
-use crate::rng::SimRng;
+use crate::admission::admit;
+use crate::store::{Author, Object, Store, Target};
 
 impl Store {
     /// Returns the object, or a 404.
@@ -20,6 +19,7 @@ impl Store {
     }
 
     pub fn create(&self, author: Author, target: &Target, body: &[u8]) -> Result<Arc<Object>, Status> {
+        let _writing = self.lock_writes();
         let resource = &target.resource;
         let (mut object, ctx) = (decode(resource, body)?, self.context(target));
         pipeline::identify(resource, &mut object, true, &ctx)?;
@@ -34,6 +34,7 @@ impl Store {
     }
 
     pub fn update(&self, author: Author, target: &Target, body: &[u8]) -> Result<Arc<Object>, Status> {
+        let _writing = self.lock_writes();
         let (resource, subresource) = (&target.resource, target.subresource.as_deref());
         let (old, mut new) = (self.read(target)?, decode(resource, body)?);
         pipeline::prepare_update(resource, subresource, &mut new, &old.value, &self.context(target))?;
@@ -52,6 +53,7 @@ impl Store {
         kind: PatchKind,
         patch: &[u8],
     ) -> Result<Arc<Object>, Status> {
+        let _writing = self.lock_writes();
         let patched = pipeline::apply_patch(&target.resource, kind, &self.read(target)?.value, patch)?;
         self.update(author, target, patched.to_string().as_bytes())
     }
@@ -63,6 +65,7 @@ impl Store {
         target: &Target,
         options: &DeleteOptions,
     ) -> Result<Option<Arc<Object>>, Status> {
+        let _writing = self.lock_writes();
         let old = self.read(target)?;
         Ok(match before_delete(&target.resource, &old.value, options, &self.context(target))? {
             Deletion::Remove => {
@@ -76,7 +79,7 @@ impl Store {
 
     fn context(&self, target: &Target) -> Ctx {
         let revision = self.revision() + 1;
-        let [random @ .., _, _, _] = SimRng::new(revision, "name").next_u64().to_le_bytes();
+        let [random @ .., _, _, _] = (self.settings.random)(revision).to_le_bytes();
         Ctx {
             now: jiff::Timestamp::now(),
             uid: format!("00000000-0000-4000-8000-{revision:012}"),

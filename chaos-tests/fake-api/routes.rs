@@ -8,7 +8,7 @@ use api::delete::DeleteOptions;
 use api::json::Value;
 use api::pipeline::PatchKind;
 use api::selector::{FieldSelector, LabelSelector};
-use api::value::{int, set};
+use api::value::{int, items, set};
 use api::{Registry, Status, discovery, scale};
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt};
@@ -17,47 +17,57 @@ use http::{Method, Request, Response};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 
-use super::connection::Connection;
-use super::store::{Object, Store, Target};
-use super::watch::{Selection, Start, watch};
+use crate::connection::Connection;
+use crate::store::{Object, Store, Target};
+use crate::watch::{Selection, Start, watch};
 
-enum Reply {
+pub type HttpResponse = Response<StreamBody<BoxStream<'static, Result<Frame<Bytes>, Infallible>>>>;
+
+pub enum Reply {
     Json(String),
     Lines(BoxStream<'static, String>),
 }
 
 /// Returns a client whose requests pass `connection`.
 pub fn connect(store: Arc<Store>, connection: Arc<dyn Connection>) -> kube::Client {
-    client::in_process(tower::service_fn(move |request: Request<kube::client::Body>| {
-        let (store, connection) = (store.clone(), connection.clone());
-        async move {
-            let (head, body) = request.into_parts();
-            let body = body.collect().await.expect("a body in memory").to_bytes();
-            let call = Call { store, connection, head, body };
-            let once = |json| stream::iter([json]).boxed();
-            let (code, lines) = match call.run().await {
-                Ok(Reply::Json(json)) => (200, once(json)),
-                Ok(Reply::Lines(lines)) => (200, lines),
-                Err(status) => (status.code, once(status.to_json().to_string())),
-            };
-            let frames = lines.map(|line| Ok::<_, Infallible>(Frame::data(Bytes::from(line))));
-            Response::builder().status(code).body(StreamBody::new(frames))
-        }
+    client::in_process(tower::service_fn(move |request| {
+        let call = Call::receive(store.clone(), connection.clone(), request);
+        async move { http_response(call.await.run().await) }
     }))
 }
 
-struct Call {
+pub fn http_response(result: Result<Reply, Status>) -> http::Result<HttpResponse> {
+    let once = |json| stream::iter([json]).boxed();
+    let (code, lines) = match result {
+        Ok(Reply::Json(json)) => (200, once(json)),
+        Ok(Reply::Lines(lines)) => (200, lines),
+        Err(status) => (status.code, once(status.to_json().to_string())),
+    };
+    let frames = lines.map(|line| Ok(Frame::data(Bytes::from(line))));
+    Response::builder().status(code).body(StreamBody::new(frames.boxed()))
+}
+
+pub struct Call {
     store: Arc<Store>,
     connection: Arc<dyn Connection>,
-    head: Parts,
-    body: Bytes,
+    pub head: Parts,
+    pub body: Bytes,
 }
 
 impl Call {
-    async fn run(&self) -> Result<Reply, Status> {
+    pub async fn receive(
+        store: Arc<Store>,
+        connection: Arc<dyn Connection>,
+        request: Request<kube::client::Body>,
+    ) -> Call {
+        let (head, body) = request.into_parts();
+        let body = body.collect().await.expect("a body in memory").to_bytes();
+        Call { store, connection, head, body }
+    }
+
+    pub async fn run(&self) -> Result<Reply, Status> {
         let path = self.head.uri.path();
-        // Events are dropped: nothing depends on them.
-        if path.contains("/events") && self.head.method != Method::GET {
+        if !self.store.settings.stores_events && path.contains("/events") && self.head.method != Method::GET {
             return Ok(Reply::Json("{}".to_owned()));
         }
         self.connection.send().await?;
@@ -81,7 +91,7 @@ impl Call {
         Ok(Reply::Json(written))
     }
 
-    fn query(&self) -> BTreeMap<String, String> {
+    pub fn query(&self) -> BTreeMap<String, String> {
         form_urlencoded::parse(self.head.uri.query().unwrap_or_default().as_bytes()).into_owned().collect()
     }
 
@@ -104,6 +114,7 @@ impl Call {
             Some(0) => {
                 Start::List(self.connection.first_list(&selection.target.resource.plural).unwrap_or(current))
             }
+            Some(_) if query.contains_key("sendInitialEvents") => Start::List(current),
             Some(revision) => Start::After(revision),
         };
         let wants_bookmark = self.header(client::EARLY_BOOKMARK_HEADER).is_some();
@@ -126,12 +137,14 @@ impl Call {
 
     fn write(&self, target: Target) -> Result<String, Status> {
         let (store, author, body) = (&self.store, self.connection.author(), &self.body);
+        let _writing = store.lock_writes();
         let json = || serde_json::from_slice(body).unwrap_or(Value::Null);
         let written = match self.head.method {
             // Without disruption budgets.
             Method::POST if target.subresource.as_deref() == Some("eviction") => {
                 return self.delete(target, &DeleteOptions::parse(&json()["deleteOptions"])?);
             }
+            Method::POST if target.subresource.as_deref() == Some("token") => return Ok(issue_token(json())),
             Method::POST => store.create(author, &target, body)?,
             Method::PUT if target.subresource.as_deref() == Some("scale") => {
                 let scaled = scale::write(&target.resource, &store.read(&target)?.value, &json())?;
@@ -181,6 +194,15 @@ impl Call {
     }
 }
 
+/// Answers a TokenRequest for any ServiceAccount. The token is a text that names its first audience.
+fn issue_token(mut request: Value) -> String {
+    let audience = items(&request, "spec.audiences").first().and_then(Value::as_str);
+    let token = format!("token for {}", audience.unwrap_or("the API"));
+    set(&mut request, "status.token", token);
+    set(&mut request, "status.expirationTimestamp", "2100-01-01T00:00:00Z");
+    request.to_string()
+}
+
 /// Returns the discovery document at `path`.
 fn discover(registry: &Registry, path: &str) -> Option<Value> {
     match path {
@@ -191,7 +213,7 @@ fn discover(registry: &Registry, path: &str) -> Option<Value> {
 }
 
 /// Returns the stored object or the collection at `path`.
-fn parse(registry: &Registry, path: &str) -> Option<Target> {
+pub fn parse(registry: &Registry, path: &str) -> Option<Target> {
     let segments: Vec<&str> = path.split('/').skip(1).collect();
     let (group, version, rest) = match &segments[..] {
         ["api", version, rest @ ..] => ("", *version, rest),

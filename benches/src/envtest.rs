@@ -10,8 +10,8 @@ use http::Method;
 use serde_json::json;
 use test_support::ports::free_address;
 
-use crate::api::client::ApiClient;
-use crate::api::target::Target;
+use crate::connection::client::ApiClient;
+use crate::connection::target::Target;
 use crate::control_plane::{START_TIMEOUT, spawn, terminate};
 use crate::measure::{median, proportional};
 use crate::tls::TlsFiles;

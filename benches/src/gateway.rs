@@ -45,7 +45,7 @@ pub struct Args {
 }
 
 pub fn run(args: &Args) -> Result<()> {
-    let program = crate::node::program(args.program.clone())?;
+    let program = crate::program::locate(args.program.clone())?;
     let dir = tempfile::tempdir()?;
     // Its own loopback address, so that the ports are free.
     let [.., high, low] = std::process::id().to_be_bytes();

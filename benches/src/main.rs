@@ -17,6 +17,7 @@
 //! | `gateway.rs` | benchmark of the proxy of Ingresses and Gateways |
 //! | `load.rs`, `grpc.rs`, `frames.rs`, `wire.rs`, `values.rs` | load generator for the store and etcd |
 //! | `cluster.rs`, `member.rs`, `tls.rs` | clusters of the store and of etcd |
+//! | `connection/`, `program.rs` | connections to API servers; the program under test |
 //! | `measure.rs` | percentiles, CPU time and memory |
 
 #[path = "../../src/support/allocator.rs"]
@@ -24,6 +25,7 @@
 mod allocator;
 mod api;
 mod cluster;
+mod connection;
 mod control_plane;
 mod envtest;
 mod frames;
@@ -35,6 +37,7 @@ mod measure;
 mod member;
 mod node;
 mod pairs;
+mod program;
 mod scale;
 mod scheduling;
 mod soak;

@@ -8,8 +8,8 @@ use anyhow::Result;
 
 use crate::api::loops::{self, Measurement, PREPARED_OBJECTS, Work};
 use crate::api::objects::{config_map, config_maps, fill, make_namespace};
-use crate::api::target::Target;
-use crate::api::{Protocol, charts};
+use crate::api::{Protocol, chart_load, charts};
+use crate::connection::target::Target;
 use crate::control_plane::{AuditLevel, ControlPlane};
 use crate::measure::{anonymous, cpu_seconds, median, proportional, resident};
 
@@ -84,21 +84,21 @@ pub async fn run(args: Args) -> Result<()> {
 
 async fn compare_charts(args: &Args, planes: &[ControlPlane; 2]) -> Result<()> {
     for plane in planes {
-        charts::prepare(&plane.target, args.size).await?;
+        chart_load::prepare(&plane.target, args.size).await?;
     }
     tokio::time::sleep(SETTLE_TIME).await;
     compare_memory(planes, "the objects for these requests")?;
     for (name, request) in charts::STEADY.into_iter().chain(charts::GROWING) {
         let time = Duration::from_secs(args.seconds);
         let measure = async |plane: &ControlPlane| {
-            charts::measure(&plane.target, &plane.pids(), request, args.size, time).await
+            chart_load::measure(&plane.target, &plane.pids(), request, args.size, time).await
         };
         compare(args, planes, name, measure).await?;
     }
     let mut growth = [0.0; 2];
     for (plane, growth) in planes.iter().zip(&mut growth) {
         let before = plane.megabytes(anonymous)?;
-        charts::add_definitions(&plane.target, args.size).await?;
+        chart_load::add_definitions(&plane.target, args.size).await?;
         tokio::time::sleep(SETTLE_TIME).await;
         *growth = plane.megabytes(anonymous)? - before;
     }

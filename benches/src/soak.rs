@@ -6,7 +6,7 @@ use anyhow::Result;
 
 use crate::api::loops::{self, Work};
 use crate::api::operator;
-use crate::api::target::Target;
+use crate::connection::target::Target;
 use crate::control_plane::{AuditLevel, ControlPlane};
 use crate::measure::{anonymous, resident};
 use crate::pairs::{Programs, fill_for_memory};

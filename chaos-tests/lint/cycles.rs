@@ -4,7 +4,8 @@
 //! crate's root file defines counts as an import of that file, which imports all modules.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 use regex::Regex;
 
@@ -23,14 +24,17 @@ struct Imports {
     paths: Vec<Vec<String>>,
     /// Re-exported names and their paths.
     exports: BTreeMap<String, Vec<String>>,
+    /// Children whose files are elsewhere (`#[path]`).
+    included: BTreeSet<String>,
 }
 
-/// Removes comments, string contents and the tests module.
+/// Removes comments, strings and the tests module.
 fn code_only(text: &str) -> String {
     let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-    let comments = Regex::new(r"//[^\n]*").unwrap();
-    let strings = Regex::new(r#"(?s)"(?:[^"\\]|\\.)*""#).unwrap();
-    strings.replace_all(&comments.replace_all(text, ""), "\"\"").into_owned()
+    // One pass, since a string may contain `//`, and a comment or a character may be a quote.
+    static TEXTS: LazyLock<Regex> =
+        LazyLock::new(|| Regex::new(r##"(?s)//[^\n]*|'\\?"'|r#".*?"#|"(?:[^"\\]|\\.)*""##).unwrap());
+    TEXTS.replace_all(text, " ").into_owned()
 }
 
 /// Returns the path and the visible name of each leaf of a use tree such as `a::{b, c::{d as e}}`.
@@ -73,10 +77,14 @@ fn leaves(prefix: &[String], tree: &str, found: &mut Vec<(Vec<String>, String)>)
 
 fn imports(text: &str) -> Imports {
     let code = code_only(text);
-    let uses = Regex::new(r"(?s)(pub(?:\([^)]*\))?\s+)?\buse\s+([^;]+);").unwrap();
-    let inline = Regex::new(r"\b(?:crate|self|super)(?:::\w+)+").unwrap();
-    let mut imports = Imports::default();
-    for item in uses.captures_iter(&code) {
+    static USES: LazyLock<Regex> =
+        LazyLock::new(|| Regex::new(r"(?s)(pub(?:\([^)]*\))?\s+)?\buse\s+([^;]+);").unwrap());
+    static INLINE: LazyLock<Regex> =
+        LazyLock::new(|| Regex::new(r"\b(?:crate|self|super)(?:::\w+)+").unwrap());
+    static INCLUDED: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"#\[path [^;]*mod (\w+);").unwrap());
+    let included = INCLUDED.captures_iter(&code).map(|module| module[1].to_owned()).collect();
+    let mut imports = Imports { included, ..Imports::default() };
+    for item in USES.captures_iter(&code) {
         let mut found = Vec::new();
         leaves(&[], &item[2], &mut found);
         for (path, name) in found {
@@ -86,24 +94,39 @@ fn imports(text: &str) -> Imports {
             imports.paths.push(path);
         }
     }
-    let paths = inline.find_iter(&code).map(|path| path.as_str().split("::").map(str::to_owned).collect());
+    let paths = INLINE.find_iter(&code).map(|path| path.as_str().split("::").map(str::to_owned).collect());
     imports.paths.extend(paths);
     imports
 }
 
-/// Returns the modules below a crate's `src`, without those for tests.
-fn modules(src: &Path) -> BTreeMap<Module, Imports> {
-    let files = super::sources().into_iter().filter(|path| path.starts_with(src));
-    let module = |path: std::path::PathBuf| {
+/// Returns the files of each crate, by the directory of its `lib.rs` or `main.rs`. Crates in `cluster/*/tests` are left out.
+fn crates() -> BTreeMap<PathBuf, Vec<PathBuf>> {
+    let mut crates = BTreeMap::<_, Vec<_>>::new();
+    let is_root = |dir: &&Path| dir.join("lib.rs").exists() || dir.join("main.rs").exists();
+    for path in super::sources() {
+        let Some(dir) = path.ancestors().find(is_root) else { continue };
+        // A program beside a library is a crate of one file.
+        let is_program = path.ends_with("main.rs") && dir.join("lib.rs").exists();
+        let is_left_out = dir.starts_with(super::root().join("cluster")) && !dir.ends_with("src");
+        if !is_program && !is_left_out {
+            crates.entry(dir.to_owned()).or_default().push(path);
+        }
+    }
+    crates
+}
+
+/// Returns the modules of the crate in `src`, without those for unit tests.
+fn modules(src: &Path, files: &[PathBuf]) -> BTreeMap<Module, Imports> {
+    let module = |path: &PathBuf| {
         let relative = path.strip_prefix(src).unwrap().with_extension("");
         let mut module: Module = relative.iter().map(|part| part.to_string_lossy().into_owned()).collect();
         if module.last().is_some_and(|last| last == "mod" || last == "lib" || last == "main") {
             module.pop();
         }
         let is_test = module.iter().any(|part| part == "tests" || part == "testing");
-        (!is_test).then(|| (module, imports(&std::fs::read_to_string(&path).expect("readable source"))))
+        (!is_test).then(|| (module, imports(&std::fs::read_to_string(path).expect("readable source"))))
     };
-    files.filter_map(module).collect()
+    files.iter().filter_map(module).collect()
 }
 
 /// Returns the module that defines the item at a path, seen from `from`; `None` if it is in another crate.
@@ -132,6 +155,9 @@ fn definer(
     while let Some(segment) = rest.first() {
         let child: Module = at.iter().cloned().chain([segment.clone()]).collect();
         if !modules.contains_key(&child) {
+            if modules[&at].included.contains(segment) {
+                return Some(child);
+            }
             let export = modules[&at].exports.get(segment).filter(|_| hops < 8);
             return export.and_then(|path| definer(modules, &at, path, hops + 1)).or(Some(at));
         }
@@ -176,9 +202,9 @@ fn reachable<'e>(edges: &'e BTreeSet<(String, String)>, start: &'e str) -> BTree
 }
 
 /// Returns the modules in cycles, as `parent: a b c`.
-fn cycles(src: &Path) -> Vec<String> {
+fn cycles(src: &Path, files: &[PathBuf]) -> Vec<String> {
     let mut cycles = BTreeSet::new();
-    for (parent, edges) in edges(&modules(src)) {
+    for (parent, edges) in edges(&modules(src, files)) {
         let names: BTreeSet<&str> = edges.iter().map(|(from, _)| from.as_str()).collect();
         let reach: BTreeMap<&str, BTreeSet<&str>> =
             names.iter().map(|name| (*name, reachable(&edges, name))).collect();
@@ -194,15 +220,33 @@ fn cycles(src: &Path) -> Vec<String> {
 
 #[test]
 fn modules_do_not_import_each_other_in_cycles() {
-    let mut sources = vec![super::root().join("src")];
-    let crates = std::fs::read_dir(super::root().join("cluster")).expect("readable directory");
-    sources.extend(crates.map(|entry| entry.expect("readable directory").path().join("src")));
     let mut found = Vec::new();
-    for src in sources {
+    for (src, files) in crates() {
         let shown = src.strip_prefix(super::root()).unwrap().display().to_string();
-        found.extend(cycles(&src).into_iter().map(|cycle| format!("{shown} {cycle}")));
+        found.extend(cycles(&src, &files).into_iter().map(|cycle| format!("{shown} {cycle}")));
     }
     assert!(found.is_empty(), "modules that import each other; move what they share:\n{}", found.join("\n"));
+}
+
+#[test]
+fn tests_and_benchmarks_are_covered() {
+    let crates = crates();
+    for (dir, file) in [
+        ("src", "main.rs"),
+        ("cluster/api/src", "lib.rs"),
+        ("benches/src", "api/mod.rs"),
+        ("chaos-tests", "sim/mod.rs"),
+        ("chaos-tests/e2e", "cluster/mod.rs"),
+    ] {
+        let dir = super::root().join(dir);
+        assert!(crates[&dir].contains(&dir.join(file)), "{} lacks {file}", dir.display());
+    }
+}
+
+#[test]
+fn a_url_or_a_quote_hides_no_import() {
+    let found = imports("f(\"http://a\"); crate::a::f('\"'); crate::b::f(\"crate::c\");");
+    assert_eq!(found.paths, [["crate", "a", "f"], ["crate", "b", "f"]]);
 }
 
 #[test]

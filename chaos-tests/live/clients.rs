@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::connection::ApiConnection;
 use super::objects::{self, NAMES};
-use super::workload::WorkloadState;
+use super::state::WorkloadState;
 use crate::history::{Call, Guard, Op, Outcome, Seen, Token, What};
 use crate::sim::rng::SimRng;
 

@@ -9,9 +9,9 @@
 //! | `plan.rs` | order of the faults, from the seed |
 //! | `upgrade.rs` | rolling upgrade from the previous release, back, and again |
 //! | `rollback.rs` | history and delete protection across these three steps |
-//! | `inject.rs` | starts and heals each fault |
+//! | `inject.rs`, `recovery.rs` | starts and heals each fault; waits until the servers are ready |
 //! | `cluster.rs` | the cluster: starts it with `trireme local up`, accesses its processes, links and disks |
-//! | `workload.rs` | starts clients and watchers in the cluster's network |
+//! | `workload.rs`, `state.rs` | starts clients and watchers in the cluster's network; their shared state |
 //! | `clients.rs`, `watchers.rs` | one client, one watcher |
 //! | `objects.rs` | translates calls into API requests, and responses into outcomes |
 //! | `connection.rs` | HTTPS connection to one server |
@@ -24,8 +24,10 @@ mod inject;
 mod objects;
 pub mod plan;
 mod recorder;
+mod recovery;
 mod rollback;
 pub mod run;
+mod state;
 pub mod summary;
 mod upgrade;
 mod watchers;

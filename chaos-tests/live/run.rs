@@ -10,16 +10,16 @@ use std::time::{Duration, Instant};
 use super::cluster::{LiveCluster, SERVERS};
 use super::inject;
 use super::plan::{Fault, Plan, Step, Victim};
+use super::recovery::{RECOVERY_TIMEOUT, wait_until_ready};
+use super::state::WorkloadState;
 use super::summary::{BEGINS, Summary};
 use super::upgrade;
-use super::workload::{self, ClusterEndpoints, WorkloadState};
+use super::workload::{self, ClusterEndpoints};
 use crate::history::{self, Record, What};
 use crate::invariants::{self, Violation};
 use crate::sim::rng::SimRng;
 use faults::StopRequest;
 
-/// Maximum time until every server is ready after a fault was healed.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause before the first fault and between two faults.
 const PAUSE: Duration = Duration::from_millis(1_000);
 /// Maximum number of faults in a run.
@@ -169,20 +169,4 @@ fn leader(endpoints: &ClusterEndpoints, stop: &StopRequest) -> Result<u64, Strin
             None => stop.wait(Duration::from_millis(100)),
         }
     }
-}
-
-/// Waits until every server is ready.
-pub(super) fn wait_until_ready(endpoints: &ClusterEndpoints, stop: &StopRequest) -> Result<(), String> {
-    let deadline = Instant::now() + RECOVERY_TIMEOUT;
-    for at in 0..SERVERS as usize {
-        while let Err(error) =
-            endpoints.run(move |endpoints| async move { workload::check_ready(&endpoints, at).await })?
-        {
-            if Instant::now() > deadline {
-                return Err(format!("not recovered within {} s: {error}", RECOVERY_TIMEOUT.as_secs()));
-            }
-            stop.wait(Duration::from_millis(100));
-        }
-    }
-    Ok(())
 }

@@ -11,10 +11,11 @@ use rustix::process::Signal;
 use store::Version;
 
 use super::cluster::{LiveCluster, SERVERS};
+use super::recovery::wait_until_ready;
 use super::rollback;
-use super::run::wait_until_ready;
+use super::state::WorkloadState;
 use super::summary::BEGINS;
-use super::workload::{ClusterEndpoints, WorkloadState};
+use super::workload::ClusterEndpoints;
 use crate::history::What;
 use faults::StopRequest;
 

@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use super::connection::{ApiConnection, ApiRequest, ApiResult, Credentials};
 use super::objects::{self, COLLECTION};
-use super::workload::WorkloadState;
+use super::state::WorkloadState;
 use crate::history::{Event, What};
 use crate::sim::rng::SimRng;
 

@@ -6,7 +6,6 @@ use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
@@ -15,7 +14,7 @@ use serde_json::json;
 use super::clients::LiveClient;
 use super::connection::{ApiConnection, ApiRequest, ApiResult, Credentials};
 use super::objects::{self, COLLECTION, NAMESPACE};
-use super::recorder::Recorder;
+use super::state::WorkloadState;
 use super::watchers::{LiveWatcher, Selection};
 use crate::history::{Call, Op, Outcome, What};
 use crate::sim::rng::SimRng;
@@ -24,41 +23,8 @@ use crate::sim::rng::SimRng;
 const CLIENTS_PER_SERVER: u64 = 3;
 /// Number of watchers; a third of them for each [`Selection`].
 const WATCHERS: u64 = 6;
-/// Maximum length of a history. Clients stop when it is reached, after about two hours.
-const MAX_RECORDS: usize = 8_000_000;
 /// Timeout for preparing the cluster, for the last write, and for its delivery to all watchers.
 const WORKLOAD_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// State shared by all clients and watchers of a run.
-#[derive(Default)]
-pub struct WorkloadState {
-    pub recorder: Recorder,
-    /// Selects the keys in use; incremented with every fault.
-    pub round: AtomicU64,
-    over: AtomicBool,
-    /// Revision of the last write of the run; 0 until it is known.
-    last: AtomicU64,
-}
-
-impl WorkloadState {
-    /// Returns whether clients must stop sending requests.
-    #[must_use]
-    pub fn is_over(&self) -> bool {
-        self.over.load(Ordering::Relaxed) || self.recorder.count() > MAX_RECORDS
-    }
-
-    pub fn stop(&self) {
-        self.over.store(true, Ordering::Relaxed);
-    }
-
-    /// Returns whether a watcher that received all events up to `from` is finished. `selective` watchers may not
-    /// receive the last write.
-    #[must_use]
-    pub fn has_all(&self, from: Option<u64>, selective: bool) -> bool {
-        let last = self.last.load(Ordering::Relaxed);
-        last > 0 && (selective || from.is_some_and(|from| from >= last))
-    }
-}
 
 /// API endpoints of the cluster, and its network namespace.
 #[derive(Clone)]
@@ -155,7 +121,7 @@ pub async fn run(endpoints: ClusterEndpoints, seed: u64, shared: Arc<WorkloadSta
     let problem = match last_write(&endpoints, &shared).await {
         None => Some("the last write of the run was not applied"),
         Some(revision) => {
-            shared.last.store(revision, Ordering::Relaxed);
+            shared.set_last_write(revision);
             let all = async { while watchers.join_next().await.is_some() {} };
             let late = tokio::time::timeout(WORKLOAD_TIMEOUT, all).await.is_err();
             late.then_some("a watch did not deliver the last write in time")

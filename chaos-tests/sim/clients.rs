@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use store::{Consistency, Object, ReadError, Rejection, Txn, WriteError};
 
-use super::cluster::{RunningMember, SimCluster};
+use super::cluster::SimCluster;
 use super::observe::token_of;
+use super::process::RunningMember;
 use super::rng::SimRng;
 use super::world::World;
 use crate::history::{Call, Guard, Op, Outcome, Seen, Token, What, node_of};

@@ -17,9 +17,9 @@ use store::{
 };
 
 use super::disk::SimDisk;
-use super::net::SimNetwork;
+use super::net::{SimNetwork, addr_of};
 use super::observe;
-use super::process::SimProcess;
+use super::process::{RunningMember, SimProcess};
 use super::world::{EPOCH_MS, World};
 
 /// Store directory on each disk.
@@ -28,12 +28,6 @@ pub const DATA_DIR: &str = "/data";
 const MIN_HISTORY_CHANGES: u64 = 1000;
 /// Maximum number of changes of one revision.
 const MAX_TXN_CHANGES: u64 = 3;
-
-/// Peer address of a member.
-#[must_use]
-pub fn addr_of(member: MemberId) -> String {
-    format!("member-{member}:1")
-}
 
 pub struct SimCluster {
     pub world: Arc<World>,
@@ -66,12 +60,6 @@ enum MemberState {
     Running(RunningMember),
     /// Removed from the cluster, or its data is damaged. Never started again.
     Excluded,
-}
-
-#[derive(Clone)]
-pub struct RunningMember {
-    pub store: Store,
-    pub process: Arc<SimProcess>,
 }
 
 /// Provides no certificate: the simulated network does not use TLS.

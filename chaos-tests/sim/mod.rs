@@ -13,7 +13,7 @@
 //! | `scenario.rs`, `restore.rs` | long faults with an expected outcome; power failures in restore and recovery |
 //! | `quiescence.rs` | single faults in a quiescent cluster |
 //! | `observe.rs` | records leaders, states, logs and events of every member |
-//! | `net.rs`, `socket.rs` | simulated network |
+//! | `net.rs`, `connection.rs`, `socket.rs` | simulated network |
 //! | `disk.rs` | simulated disk |
 //! | `world.rs` | shared by a run: time, checksum, history |
 //! | `rng.rs`, `entropy.rs` | randomness from the seed; `getrandom` for all libraries |
@@ -21,6 +21,7 @@
 pub mod batch;
 pub mod clients;
 pub mod cluster;
+mod connection;
 pub mod disk;
 pub mod entropy;
 pub mod nemesis;

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use store::{MemberId, OpenError};
 
-use super::cluster::{Crash, RunningMember, SimCluster};
+use super::cluster::{Crash, SimCluster};
 use super::disk::DiskConditions;
 use super::net::NetworkConditions;
+use super::process::RunningMember;
 use super::rng::SimRng;
 use super::world::World;
 
@@ -272,7 +273,7 @@ impl Nemesis {
         for _ in 0..3 {
             let contacted = self.random_member();
             let Some(running) = self.cluster.running(contacted) else { continue };
-            let adding = running.store.add_member(id, super::cluster::addr_of(id));
+            let adding = running.store.add_member(id, super::net::addr_of(id));
             let added = running.process.end.run_until_cancelled(adding).await;
             self.world.fault(format!("adding {id} by {contacted}: {added:?}"));
             if added.is_some_and(|added| added.is_ok()) {

@@ -4,7 +4,7 @@
 //! unacknowledged for too long breaks the connection. Beyond TCP, independent requests may be duplicated or
 //! reordered: the store's peer protocol must tolerate it.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Weak};
 use std::task::Waker;
@@ -17,6 +17,7 @@ use store::{Incoming, Listener, MemberId, Network, Socket};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use super::connection::Conn;
 use super::process::SimProcess;
 use super::rng::SimRng;
 use super::socket::SimSocket;
@@ -26,6 +27,12 @@ use super::world::{TraceStep, World};
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(2);
 /// A connection attempt without a response fails after this time (the store's `TCP_CONNECT_TIMEOUT`).
 const TCP_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Peer address of a member.
+#[must_use]
+pub fn addr_of(member: MemberId) -> String {
+    format!("member-{member}:1")
+}
 
 /// Current behavior of the network.
 #[derive(Debug, Clone, Copy)]
@@ -49,7 +56,7 @@ impl NetworkConditions {
 
 /// Network of one cluster.
 pub struct SimNetwork {
-    pub(super) world: Arc<World>,
+    world: Arc<World>,
     inner: Mutex<Inner>,
 }
 
@@ -63,50 +70,6 @@ struct Inner {
     conns: Vec<Weak<Conn>>,
     /// Members whose host has no power: connection attempts time out instead of being refused.
     powered_off: BTreeSet<MemberId>,
-}
-
-/// Connection with two ends and two directions.
-pub(super) struct Conn {
-    pub members: [MemberId; 2],
-    pub state: Mutex<ConnState>,
-}
-
-#[derive(Default)]
-pub(super) struct ConnState {
-    /// Data from each end to the other.
-    pub directions: [Direction; 2],
-    /// Ends at which the connection was reset.
-    pub broken: [bool; 2],
-    pub readers: [Option<Waker>; 2],
-}
-
-/// Data in one direction of a connection.
-#[derive(Default)]
-pub(super) struct Direction {
-    pub chunks: VecDeque<Chunk>,
-    /// The first chunk was read in part.
-    pub partly_read: bool,
-    pub closed: bool,
-    last: Option<Instant>,
-}
-
-pub(super) struct Chunk {
-    /// Time of arrival; `None` while the link is cut.
-    pub at: Option<Instant>,
-    pub bytes: Bytes,
-}
-
-impl Conn {
-    /// Resets the connection at one end.
-    fn reset(&self, end: usize) {
-        let mut state = self.state.lock();
-        state.broken[end] = true;
-        let waker = state.readers[end].take();
-        drop(state);
-        if let Some(waker) = waker {
-            waker.wake();
-        }
-    }
 }
 
 /// Frame types of independent requests: Append, Vote, PreVote, Forward, ReadIndex, LeaderFailure (the store's
@@ -227,7 +190,7 @@ impl SimNetwork {
     }
 
     /// Sends the bytes that one end wrote.
-    pub(super) fn send(&self, conn: &Conn, end: usize, bytes: &[u8]) {
+    fn send(&self, conn: &Conn, end: usize, bytes: &[u8]) {
         let (from, to) = (conn.members[end], conn.members[1 - end]);
         let bytes = Bytes::copy_from_slice(bytes);
         self.world.step(TraceStep::Sent, from << 32 | to, u64::from(crc32fast::hash(&bytes)));
@@ -287,7 +250,7 @@ impl SimNetwork {
         let delay_ms = self.inner.lock().conditions.delay_ms.0;
         tokio::time::sleep(Duration::from_millis(1 + 4 * delay_ms)).await;
         let Some((peer, listener)) = listener else {
-            if self.inner.lock().powered_off.iter().any(|member| addr == super::cluster::addr_of(*member)) {
+            if self.inner.lock().powered_off.iter().any(|member| addr == addr_of(*member)) {
                 return no_response.await;
             }
             return Err(io::ErrorKind::ConnectionRefused.into());
@@ -298,23 +261,14 @@ impl SimNetwork {
         self.world.step(TraceStep::Connected, me.member, peer);
         let conn = Arc::new(Conn { members: [me.member, peer], state: Mutex::default() });
         self.inner.lock().conns.push(Arc::downgrade(&conn));
-        let theirs = SimSocket::new(self.clone(), conn.clone(), 1);
+        let theirs = self.clone().socket(conn.clone(), 1);
         listener.send(theirs).map_err(|_| io::ErrorKind::ConnectionRefused)?;
-        Ok(Box::new(SimSocket::new(self, conn, 0)))
+        Ok(Box::new(self.socket(conn, 0)))
     }
-}
 
-impl Direction {
-    /// Inserts a chunk in the order of arrival, but not before a chunk that was read in part.
-    fn insert(&mut self, at: Option<Instant>, bytes: Bytes) {
-        let mut place = self.chunks.len();
-        let first = usize::from(self.partly_read);
-        if let Some(at) = at {
-            while place > first && self.chunks[place - 1].at.is_some_and(|before| before > at) {
-                place -= 1;
-            }
-        }
-        self.chunks.insert(place, Chunk { at, bytes });
+    fn socket(self: Arc<Self>, conn: Arc<Conn>, end: usize) -> SimSocket {
+        let world = self.world.clone();
+        SimSocket::new(world, conn, end, Box::new(move |conn, bytes| self.send(conn, end, bytes)))
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use store::{Consistency, EventKind, Object, View, WatchError, WatchItem, WatchRequest};
 
-use super::cluster::RunningMember;
+use super::process::RunningMember;
 use super::world::World;
 use crate::history::{self, Token, What};
 

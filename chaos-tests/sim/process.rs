@@ -1,8 +1,9 @@
 //! Simulated process: one start of a member.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use store::MemberId;
+use store::{MemberId, Store};
 use tokio_util::sync::CancellationToken;
 
 /// Simulated process. After it was killed, its disk and network operations have no effect.
@@ -28,4 +29,11 @@ impl SimProcess {
     pub fn is_killed(&self) -> bool {
         self.killed.load(Ordering::SeqCst)
     }
+}
+
+/// Process whose store is open.
+#[derive(Clone)]
+pub struct RunningMember {
+    pub store: Store,
+    pub process: Arc<SimProcess>,
 }

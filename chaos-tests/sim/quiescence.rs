@@ -6,8 +6,9 @@ use std::time::Duration;
 use store::{Consistency, MemberId, Op, Put, Txn};
 use tokio::time::{Instant, sleep};
 
-use super::cluster::{Crash, RunningMember, SimCluster};
+use super::cluster::{Crash, SimCluster};
 use super::disk::DiskConditions;
+use super::process::RunningMember;
 use super::rng::SimRng;
 
 /// Longest wait of a request for a new leader: that of a busy cluster.

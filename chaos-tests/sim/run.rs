@@ -8,9 +8,11 @@ use store::{Consistency, Limits, MemberId, WatchError, WatchItem, WatchRequest};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::clients::SimClient;
-use super::cluster::{RunningMember, SimCluster, addr_of};
+use super::cluster::SimCluster;
 use super::nemesis::Nemesis;
+use super::net::addr_of;
 use super::observe::{record_item, token_of};
+use super::process::RunningMember;
 use super::rng::SimRng;
 use super::scenario::{NEW_RELEASE, Scenario};
 use super::watchers::SimWatcher;

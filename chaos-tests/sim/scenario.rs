@@ -8,9 +8,10 @@ use clap::ValueEnum;
 use store::{Consistency, Limits, MemberId, Rejection, Sabotage, Version, WriteError};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::cluster::{Crash, RunningMember, SimCluster, addr_of};
+use super::cluster::{Crash, SimCluster};
 use super::disk::{DiskConditions, SimDisk};
-use super::net::NetworkConditions;
+use super::net::{NetworkConditions, addr_of};
+use super::process::RunningMember;
 use super::rng::SimRng;
 
 /// Log that a member retains in the scenarios with slow members, in bytes: about a minute of writes.

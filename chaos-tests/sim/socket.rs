@@ -9,19 +9,23 @@ use bytes::Buf;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
-use super::net::{Conn, SimNetwork};
-use super::world::TraceStep;
+use super::connection::Conn;
+use super::world::{TraceStep, World};
+
+/// Passes written bytes to the network.
+type Transmit = Box<dyn Fn(&Conn, &[u8]) + Send + Sync>;
 
 pub(super) struct SimSocket {
-    net: Arc<SimNetwork>,
+    world: Arc<World>,
     conn: Arc<Conn>,
     end: usize,
+    transmit: Transmit,
     timer: Pin<Box<Sleep>>,
 }
 
 impl SimSocket {
-    pub(super) fn new(net: Arc<SimNetwork>, conn: Arc<Conn>, end: usize) -> SimSocket {
-        SimSocket { net, conn, end, timer: Box::pin(tokio::time::sleep_until(Instant::now())) }
+    pub(super) fn new(world: Arc<World>, conn: Arc<Conn>, end: usize, transmit: Transmit) -> SimSocket {
+        SimSocket { world, conn, end, transmit, timer: Box::pin(tokio::time::sleep_until(Instant::now())) }
     }
 }
 
@@ -51,7 +55,7 @@ impl AsyncRead for SimSocket {
         if !direction.partly_read {
             direction.chunks.pop_front();
             let [a, b] = this.conn.members;
-            this.net.world.step(TraceStep::Received, a << 32 | b, len as u64);
+            this.world.step(TraceStep::Received, a << 32 | b, len as u64);
         }
         Poll::Ready(Ok(()))
     }
@@ -62,7 +66,7 @@ impl AsyncWrite for SimSocket {
         if self.conn.state.lock().broken[self.end] {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
-        self.net.send(&self.conn, self.end, bytes);
+        (self.transmit)(&self.conn, bytes);
         Poll::Ready(Ok(bytes.len()))
     }
 

@@ -6,8 +6,9 @@ use std::time::Duration;
 use futures::{FutureExt, StreamExt};
 use store::{Consistency, WatchError, WatchItem, WatchRequest, WatchStream};
 
-use super::cluster::{RunningMember, SimCluster};
+use super::cluster::SimCluster;
 use super::observe::record_item;
+use super::process::RunningMember;
 use super::rng::SimRng;
 use super::world::World;
 use crate::history::What;

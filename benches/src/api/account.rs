@@ -7,9 +7,9 @@ use bytes::Bytes;
 use http::Method;
 use serde_json::{Value, json};
 
-use super::client::{ApiClient, JSON};
 use super::objects::{NAMESPACE, config_maps};
-use super::target::Target;
+use crate::connection::client::{ApiClient, JSON};
+use crate::connection::target::Target;
 use crate::control_plane::{POLL_INTERVAL, START_TIMEOUT};
 
 /// Creates a service account with a ClusterRole in the namespace. Returns the target with its token.

@@ -18,9 +18,9 @@ use rand::RngExt;
 
 use super::Bench;
 use super::account::account;
-use super::client::ApiClient;
 use super::objects::{config_map, config_maps, fill};
-use super::target::Target;
+use crate::connection::client::ApiClient;
+use crate::connection::target::Target;
 use crate::measure::{Latencies, median};
 
 /// Number of measured clients, with one connection each.

@@ -9,10 +9,10 @@ use bytes::Bytes;
 use http::Method;
 use serde_json::Value;
 
-use super::client::{ApiClient, JSON, PROTOBUF};
 use super::objects::{config_map, config_maps, fill};
-use super::target::Target;
 use super::{Bench, charts, operator};
+use crate::connection::client::{ApiClient, JSON, PROTOBUF};
+use crate::connection::target::Target;
 use crate::measure::{Latencies, cpu_seconds};
 
 /// Number of objects for `get` and `update`.
@@ -230,7 +230,7 @@ async fn read_modify_write(client: &mut ApiClient, shared: &LoopState, n: usize)
         let read = client.expect(Method::GET, &path, Bytes::new(), &[]).await?;
         let (content_type, body) = with_new_note(&read, n)?;
         let answer = client.open_as(Method::PUT, &path, [content_type; 2], body).await?;
-        let (code, answer) = super::client::read(answer).await?;
+        let (code, answer) = crate::connection::client::read(answer).await?;
         match code.as_u16() {
             200 => return Ok(()),
             409 => drop(shared.conflicts.fetch_add(1, Ordering::Relaxed)),

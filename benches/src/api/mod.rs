@@ -2,26 +2,24 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `target.rs` | servers and credentials of a kubeconfig |
-//! | `client.rs` | one connection (HTTP/1.1 or HTTP/2 over TLS) |
 //! | `account.rs` | service accounts for clients |
 //! | `objects.rs` | generated objects |
 //! | `loops.rs` | closed-loop clients: create, get, read-modify-write, list |
 //! | `operator.rs` | requests of an operator: custom resources, server-side apply, patches |
 //! | `charts` | pods, Deployments and custom resources as real clients send them |
+//! | `chart_load.rs` | preparation and measurement of these requests |
 //! | `flood.rs` | latency of other clients while one floods the servers |
 //! | `watch.rs` | delivery time of watch events |
 //! | `pods.rs` | a large list of pods, and the servers' memory during it |
 
 mod account;
+pub mod chart_load;
 pub mod charts;
-pub mod client;
 mod flood;
 pub mod loops;
 pub mod objects;
 pub mod operator;
 mod pods;
-pub mod target;
 pub mod watch;
 
 use std::path::PathBuf;
@@ -30,7 +28,8 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 
 use self::loops::Work;
-use self::target::Target;
+use crate::connection::client;
+use crate::connection::target::Target;
 use crate::control_plane::{AuditLevel, ControlPlane};
 use crate::measure::resident;
 
@@ -184,10 +183,10 @@ pub async fn run(mut args: Args) -> Result<()> {
 
 async fn run_charts(bench: &Bench) -> Result<()> {
     let (target, Args { pids, size, .. }) = (bench.target.with_accept(client::JSON), &bench.args);
-    charts::prepare(&target, *size).await?;
+    chart_load::prepare(&target, *size).await?;
     for requests in [&charts::STEADY[..], &charts::GROWING] {
         for (name, request) in requests {
-            let measured = charts::measure(&target, pids, *request, *size, bench.time()).await?;
+            let measured = chart_load::measure(&target, pids, *request, *size, bench.time()).await?;
             println!(
                 "{name}: {:.0}/s, {:.0} us CPU of the servers each",
                 measured.per_second, measured.cpu_us

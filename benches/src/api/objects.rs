@@ -6,8 +6,8 @@ use anyhow::Result;
 use bytes::Bytes;
 use http::Method;
 
-use super::client::{ApiClient, JSON};
-use super::target::Target;
+use crate::connection::client::{ApiClient, JSON};
+use crate::connection::target::Target;
 use crate::values::random;
 
 pub const NAMESPACE: &str = "trireme-benches";

@@ -8,9 +8,9 @@ use http::Method;
 use serde_json::{Value, json};
 
 use super::account::account;
-use super::client::{APPLY, ApiClient, JSON, PROTOBUF, TABLE};
 use super::objects::NAMESPACE;
-use super::target::Target;
+use crate::connection::client::{APPLY, ApiClient, JSON, PROTOBUF, TABLE};
+use crate::connection::target::Target;
 use crate::control_plane::{POLL_INTERVAL, START_TIMEOUT};
 use crate::values::random;
 

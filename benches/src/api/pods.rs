@@ -10,8 +10,8 @@ use http::Method;
 use http_body_util::BodyExt;
 
 use super::Bench;
-use super::client::ApiClient;
 use super::objects::{fill, pod, pods};
+use crate::connection::client::ApiClient;
 use crate::measure::resident;
 
 /// Interval between two measurements of the memory.

@@ -11,8 +11,8 @@ use tokio::sync::Barrier;
 use tokio::task::JoinSet;
 
 use super::Bench;
-use super::client::ApiClient;
 use super::objects::{config_map, config_maps, fill};
+use crate::connection::client::ApiClient;
 use crate::measure::{Latencies, cpu_seconds};
 
 /// Number of objects that are updated in turn.

@@ -11,8 +11,8 @@ use http::Method;
 use serde_json::json;
 
 use super::{AuditLevel, ControlPlane, POLL_INTERVAL, Process, START_TIMEOUT, spawn};
-use crate::api::client::ApiClient;
-use crate::api::target::Target;
+use crate::connection::client::ApiClient;
+use crate::connection::target::Target;
 use crate::tls::TlsFiles;
 use test_support::ports::free_address;
 

@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
 pub use self::audit::AuditLevel;
-use crate::api::target::Target;
+use crate::connection::target::Target;
 use test_support::ports::free_address;
 
 pub const START_TIMEOUT: Duration = Duration::from_secs(120);
@@ -153,7 +153,7 @@ impl ControlPlane {
         options: Vec<String>,
         audit: AuditLevel,
     ) -> Result<ControlPlane> {
-        let (program, dir) = (crate::node::program(program)?, tempfile::tempdir()?);
+        let (program, dir) = (crate::program::locate(program)?, tempfile::tempdir()?);
         let mut launcher =
             Launcher { program, options, audit, dir: dir.path().to_owned(), ports: Vec::new() };
         let processes = (0..count).map(|number| launcher.start(number)).collect::<Result<_>>()?;

@@ -1,4 +1,4 @@
-//! Program under test, the cluster that it runs, and the processes and directories of the measured node.
+//! Cluster under test, and the processes and directories of the measured node.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -7,35 +7,10 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
 use super::Args;
-use crate::api::target::Target;
+use crate::connection::target::Target;
 
 /// Name of the measured node, as assigned by `trireme local up`.
 const NODE: &str = "node-1";
-
-/// Returns the path of the program under test. Builds it first under `cargo run`, so that it is up to date.
-pub fn program(given: Option<PathBuf>) -> Result<PathBuf> {
-    if let Some(given) = given {
-        return given.canonicalize().with_context(|| given.display().to_string());
-    }
-    let own = std::env::current_exe().context("path of this program")?;
-    if let Some(cargo) = std::env::var_os("CARGO") {
-        let mut build = Command::new(cargo);
-        build.current_dir(env!("CARGO_MANIFEST_DIR")).args([
-            "build",
-            "--package",
-            "trireme",
-            "--bin",
-            "trireme",
-        ]);
-        if !cfg!(debug_assertions) {
-            build.arg("--release");
-        }
-        ensure!(build.status()?.success(), "building the program under test failed");
-    }
-    let program = own.with_file_name("trireme");
-    ensure!(program.exists(), "{} does not exist: build it, or set --program", program.display());
-    Ok(program)
-}
 
 /// Cluster with the measured node. Removed when dropped if it was started by this program.
 pub struct NodeCluster {

@@ -9,9 +9,9 @@ use tokio_tungstenite::client_async;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::{self, Message};
 
-use crate::api::client::connect_tls;
 use crate::api::objects;
-use crate::api::target::Target;
+use crate::connection::client::connect_tls;
+use crate::connection::target::Target;
 
 /// WebSocket channel of the exit status.
 const STATUS_CHANNEL: u8 = 3;

@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 
 use super::Args;
 use super::cluster::{LocalNode, NodeCluster, command_line, processes};
-use crate::api::client::{ApiClient, JSON};
 use crate::api::objects::{self, NAMESPACE};
+use crate::connection::client::{ApiClient, JSON};
 use crate::measure::{Latencies, cpu_seconds, resident};
 
 const PODS: [&str; 2] = ["first-backend", "second-backend"];

@@ -6,7 +6,7 @@
 //! | file | content |
 //! |---|---|
 //! | `table.rs` | metrics with their targets, and the result table |
-//! | `cluster.rs` | the program under test, its cluster, processes and directories of the node |
+//! | `cluster.rs` | the cluster under test; processes and directories of the node |
 //! | `pods.rs` | creates, deletes and watches pods |
 //! | `pod_benchmarks.rs` | benchmarks that need a cluster |
 //! | `exec.rs` | `exec` through the API |
@@ -36,7 +36,6 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 
 use self::cluster::NodeCluster;
-pub use self::cluster::program;
 use self::table::Table;
 use crate::api::objects;
 
@@ -117,7 +116,7 @@ impl Args {
 /// Runs the benchmarks and prints the result table.
 pub async fn run(args: Args) -> Result<()> {
     println!("{}", crate::store_bench::machine());
-    let program = program(args.program.clone())?;
+    let program = crate::program::locate(args.program.clone())?;
     let (with_cluster, without_cluster): (Vec<NodeBenchmark>, Vec<NodeBenchmark>) =
         if args.benchmarks.is_empty() { &ALL[..] } else { &args.benchmarks }.iter().partition(|benchmark| {
             !matches!(

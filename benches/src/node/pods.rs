@@ -13,9 +13,9 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
 use super::Args;
-use crate::api::client::ApiClient;
 use crate::api::objects;
-use crate::api::target::Target;
+use crate::connection::client::ApiClient;
+use crate::connection::target::Target;
 
 /// Number of connections for creating and deleting pods.
 const CONNECTIONS: usize = 10;

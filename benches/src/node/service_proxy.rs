@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use super::Args;
 use super::cluster::NodeCluster;
-use crate::api::client::ApiClient;
+use crate::connection::client::ApiClient;
 use crate::measure::{Latencies, resident};
 
 const SERVICES: &str = "/api/v1/namespaces/default/services";

@@ -7,8 +7,8 @@ use anyhow::{Context, Result};
 use bytes::Bytes;
 use http::Method;
 
-use crate::api::client::ApiClient;
 use crate::api::objects::{config_maps, fill_with, make_namespace, seeded_config_map};
+use crate::connection::client::ApiClient;
 use crate::control_plane::{AuditLevel, ControlPlane, POLL_INTERVAL};
 use crate::measure::{Latencies, anonymous, disk_bytes, unnamed_file_bytes};
 

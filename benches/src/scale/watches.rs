@@ -12,10 +12,10 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use crate::api::client::{ApiClient, connect_tls};
 use crate::api::objects::{config_map, config_maps, fill, make_namespace};
-use crate::api::target::Target;
 use crate::api::watch::note;
+use crate::connection::client::{ApiClient, connect_tls};
+use crate::connection::target::Target;
 use crate::control_plane::ControlPlane;
 use crate::measure::{Latencies, anonymous, cpu_seconds};
 

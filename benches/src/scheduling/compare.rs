@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::objects::{self, collection_path, object};
 use super::random::{self, Case, NAMESPACES};
 use super::servers::{Programs, create_namespace, poll, scheduler_config, wait_for_claims, wait_for_nodes};
-use crate::api::client::ApiClient;
+use crate::connection::client::ApiClient;
 use crate::control_plane::ControlPlane;
 
 /// Time for kube-scheduler's watches to deliver the objects of a case.

@@ -18,8 +18,8 @@ use super::agents::Agents;
 use super::objects::{self, collection_path, object};
 use super::servers::wait_for_nodes;
 use super::workloads::{self, NAMESPACE, VOLUME_LIMIT};
-use crate::api::client::ApiClient;
-use crate::api::target::Target;
+use crate::connection::client::ApiClient;
+use crate::connection::target::Target;
 
 /// Connections for registrations, and for the status of pods.
 const CONNECTIONS: usize = 32;

@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use super::objects::{self, collection_path, object};
-use crate::api::client::ApiClient;
+use crate::connection::client::ApiClient;
 use crate::control_plane::{ControlPlane, POLL_INTERVAL, Process, START_TIMEOUT, spawn};
 
 /// Options of the benchmarks that start servers.

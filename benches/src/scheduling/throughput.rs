@@ -14,8 +14,8 @@ use super::fleet::{Fleet, Progress};
 use super::objects::{self, Creation, object};
 use super::servers::{Programs, create_namespace, poll, wait_for_claims};
 use super::workloads::{self, HIGH_PRIORITY, NAMESPACE, Workload};
-use crate::api::client::ApiClient;
-use crate::api::target::Target;
+use crate::connection::client::ApiClient;
+use crate::connection::target::Target;
 use crate::control_plane::{ControlPlane, Process};
 use crate::measure::{Latencies, cpu_seconds, resident, written_bytes};
 

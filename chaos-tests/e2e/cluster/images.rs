@@ -6,15 +6,9 @@ use std::process::{Child, Command, Stdio};
 
 use test_support::wait;
 
-use crate::cluster::local::{Cluster, text};
+use crate::cluster::local::{Cluster, PRIVATE_REGISTRY_PORT, REGISTRY_PORT, text};
 use crate::cluster::oci;
 use crate::cluster::tools;
-
-/// Port of the test's registry on the host's loopback address.
-pub const REGISTRY_PORT: u16 = 15000;
-
-/// Port of a registry with the same images that requires a password.
-pub const PRIVATE_REGISTRY_PORT: u16 = 15001;
 
 /// htpasswd file with the user `captain` and the password `oar`.
 const PASSWORDS: &str = "captain:$2b$04$XJKFep1R9sjwos0FmZG0N.cfiHKUDERHOOdYYnyonb7mNaAKQHj86\n";

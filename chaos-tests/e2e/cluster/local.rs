@@ -16,6 +16,12 @@ pub struct Cluster {
     pub port: u16,
 }
 
+/// Port of the test's registry on the host's loopback address.
+pub const REGISTRY_PORT: u16 = 15000;
+
+/// Port of a registry with the same images that requires a password.
+pub const PRIVATE_REGISTRY_PORT: u16 = 15001;
+
 /// The program under test.
 pub fn program() -> Command {
     Command::new(env!("CARGO_BIN_EXE_trireme"))
@@ -40,9 +46,8 @@ impl Cluster {
 
     fn run_up_with(&self, options: &[&str]) -> Output {
         let port = format!("--port={}", self.port);
-        let [open, private] =
-            [crate::cluster::images::REGISTRY_PORT, crate::cluster::images::PRIVATE_REGISTRY_PORT]
-                .map(|port| format!("--insecure-registry=127.0.0.1:{port}"));
+        let [open, private] = [REGISTRY_PORT, PRIVATE_REGISTRY_PORT]
+            .map(|port| format!("--insecure-registry=127.0.0.1:{port}"));
         self.trireme(&[&["up", &port, &open, &private], options].concat())
     }
 

@@ -3,23 +3,19 @@
 mod objects;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use http::Method;
 use http_body_util::BodyExt;
 use serde_json::Value;
-use tokio::task::JoinSet;
 
-use super::client::{APPLY, ApiClient, JSON, PROTOBUF, TABLE};
-use super::loops::{self, Measurement, Work};
 use super::objects::{NAMESPACE, pods};
-use super::target::Target;
+use crate::connection::client::{APPLY, ApiClient, JSON, PROTOBUF, TABLE};
+use crate::connection::target::Target;
 use crate::control_plane::{POLL_INTERVAL, START_TIMEOUT};
 
-const CLIENTS: usize = 16;
-const WATCHERS: usize = 20;
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const METADATA: &str = "application/vnd.kubernetes.protobuf;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";
 const STRATEGIC: &str = "application/strategic-merge-patch+json";
@@ -39,11 +35,11 @@ pub struct Size {
 }
 
 impl Size {
-    fn pods(self) -> usize {
+    pub fn pods(self) -> usize {
         self.listed_pods.into()
     }
 
-    fn deployments(self) -> usize {
+    pub fn deployments(self) -> usize {
         self.pods() * 3 / 5
     }
 
@@ -91,7 +87,7 @@ pub const GROWING: [(&str, Request); 3] = [
     ("apply a new Deployment", Request::ApplyNew),
 ];
 
-/// Returns the name of the definition that [`prepare`] creates.
+/// Returns the name of the definition that [`define_routes`] creates.
 pub fn definition_name() -> String {
     format!("routes.{}", objects::GROUP)
 }
@@ -100,56 +96,19 @@ fn routes() -> String {
     format!("/apis/{}/v1/namespaces/{NAMESPACE}/routes", objects::GROUP)
 }
 
-/// Creates the objects for all requests.
-pub async fn prepare(target: &Target, size: Size) -> Result<()> {
-    let (target, began) = (target.with_http2(), Instant::now());
-    let mut admin = ApiClient::connect(&target, 0).await?;
+/// Creates the definition of the custom resources, and waits until every server serves them.
+pub async fn define_routes(target: &Target) -> Result<()> {
+    let began = Instant::now();
+    let mut admin = ApiClient::connect(target, 0).await?;
     admin.expect(Method::POST, DEFINITIONS, json(&objects::route_definition()), &[]).await?;
     for n in 0..target.servers.len() {
-        let mut client = ApiClient::connect(&target, n).await?;
+        let mut client = ApiClient::connect(target, n).await?;
         while !client.request(Method::GET, &routes(), Bytes::new()).await?.0.is_success() {
             ensure!(began.elapsed() < START_TIMEOUT, "{} is not served", routes());
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
-    for (request, count) in [
-        (Request::CreateListedPod, size.pods()),
-        (Request::CreatePod, size.pods()),
-        (Request::ApplyUnchanged, size.deployments()),
-        (Request::CreateCustom, 2 * size.pods()),
-    ] {
-        loops::repeat(&target, Work::Chart(request, size), CLIENTS, count).await?;
-    }
     Ok(())
-}
-
-/// Creates large definitions of custom resources.
-pub async fn add_definitions(target: &Target, size: Size) -> Result<()> {
-    loops::repeat(target, Work::Chart(Request::CreateLargeDefinition, size), 2, size.definitions()).await
-}
-
-/// Repeats a request for `time`.
-pub async fn measure(
-    target: &Target,
-    pids: &[u32],
-    request: Request,
-    size: Size,
-    time: Duration,
-) -> Result<Measurement> {
-    let (target, mut watchers) = (target.with_http2().with_accept(PROTOBUF), JoinSet::new());
-    for n in (0..WATCHERS).filter(|_| request == Request::WatchedPatchStatus) {
-        let mut client = ApiClient::connect(&target, n).await?;
-        let path = format!("{}?watch=1&sendInitialEvents=false&resourceVersionMatch=NotOlderThan", pods());
-        let response = client.open(Method::GET, &path, Bytes::new()).await?;
-        ensure!(response.status().is_success(), "{path}: {}", response.status());
-        watchers.spawn(async move {
-            let (_connection, mut events) = (client, response.into_body());
-            while events.frame().await.is_some() {}
-        });
-    }
-    let measured = loops::measure(&target, pids, Work::Chart(request, size), CLIENTS, time).await;
-    ensure!(watchers.try_join_next().is_none(), "a watch has ended");
-    measured
 }
 
 fn json(object: &Value) -> Bytes {

@@ -1,0 +1,62 @@
+//! Preparation and measurement of the requests in `charts`.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use bytes::Bytes;
+use http::Method;
+use http_body_util::BodyExt;
+use tokio::task::JoinSet;
+
+use super::charts::{self, Request, Size};
+use super::loops::{self, Measurement, Work};
+use super::objects::pods;
+use crate::connection::client::{ApiClient, PROTOBUF};
+use crate::connection::target::Target;
+
+const CLIENTS: usize = 16;
+const WATCHERS: usize = 20;
+
+/// Creates the objects for all requests.
+pub async fn prepare(target: &Target, size: Size) -> Result<()> {
+    let target = target.with_http2();
+    charts::define_routes(&target).await?;
+    for (request, count) in [
+        (Request::CreateListedPod, size.pods()),
+        (Request::CreatePod, size.pods()),
+        (Request::ApplyUnchanged, size.deployments()),
+        (Request::CreateCustom, 2 * size.pods()),
+    ] {
+        loops::repeat(&target, Work::Chart(request, size), CLIENTS, count).await?;
+    }
+    Ok(())
+}
+
+/// Creates large definitions of custom resources.
+pub async fn add_definitions(target: &Target, size: Size) -> Result<()> {
+    loops::repeat(target, Work::Chart(Request::CreateLargeDefinition, size), 2, size.definitions()).await
+}
+
+/// Repeats a request for `time`.
+pub async fn measure(
+    target: &Target,
+    pids: &[u32],
+    request: Request,
+    size: Size,
+    time: Duration,
+) -> Result<Measurement> {
+    let (target, mut watchers) = (target.with_http2().with_accept(PROTOBUF), JoinSet::new());
+    for n in (0..WATCHERS).filter(|_| request == Request::WatchedPatchStatus) {
+        let mut client = ApiClient::connect(&target, n).await?;
+        let path = format!("{}?watch=1&sendInitialEvents=false&resourceVersionMatch=NotOlderThan", pods());
+        let response = client.open(Method::GET, &path, Bytes::new()).await?;
+        ensure!(response.status().is_success(), "{path}: {}", response.status());
+        watchers.spawn(async move {
+            let (_connection, mut events) = (client, response.into_body());
+            while events.frame().await.is_some() {}
+        });
+    }
+    let measured = loops::measure(&target, pids, Work::Chart(request, size), CLIENTS, time).await;
+    ensure!(watchers.try_join_next().is_none(), "a watch has ended");
+    measured
+}

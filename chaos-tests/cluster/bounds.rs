@@ -1,4 +1,4 @@
-//! The times in which the injected faults may disturb the cluster, by docs/failures.md. Pure.
+//! The times in which the injected faults may disturb the cluster, by docs/operate/failures.md. Pure.
 //!
 //! Overlapping faults need no cases of their own: a reaction that takes some seconds is due when these have passed without a
 //! disturbance of the parts that it needs.

@@ -1,5 +1,5 @@
 //! Chaos tests of the whole cluster: real servers, agents and containers under a seeded schedule of faults. The applications in the
-//! cluster record what they observe, and invariants judge that by docs/failures.md.
+//! cluster record what they observe, and invariants judge that by docs/operate/failures.md.
 //!
 //! | path | content |
 //! |---|---|

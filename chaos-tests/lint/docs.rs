@@ -1,13 +1,33 @@
 //! References from the documentation to the code: files exist and contain the named functions.
 
-use regex::Regex;
+use std::path::{Path, PathBuf};
 
-/// Documentation that names source files.
-fn pages() -> Vec<std::path::PathBuf> {
-    let docs = std::fs::read_dir(super::root().join("docs")).expect("readable directory");
-    let mut pages: Vec<_> = docs.map(|entry| entry.expect("readable directory").path()).collect();
-    pages.retain(|path| path.extension().is_some_and(|extension| extension == "md"));
-    pages.push(super::root().join("README.md"));
+use regex::Regex;
+use test_support::root;
+
+/// Returns all files below a directory, except the output of builds.
+pub fn files_below(directory: &Path) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for entry in std::fs::read_dir(directory).expect("readable directory") {
+        let path = entry.expect("readable directory").path();
+        if !path.is_dir() {
+            files.push(path);
+        } else if !path.ends_with("target") {
+            files.extend(files_below(&path));
+        }
+    }
+    files
+}
+
+pub fn is_markdown(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension == "md")
+}
+
+/// Returns the README and all pages in `docs`.
+pub fn pages() -> Vec<PathBuf> {
+    let mut pages = files_below(&root().join("docs"));
+    pages.retain(|path| is_markdown(path));
+    pages.push(root().join("README.md"));
     pages
 }
 
@@ -32,11 +52,11 @@ fn documentation_names_existing_files_and_functions() {
     let mut checked = 0;
     for page in pages() {
         let text = std::fs::read_to_string(&page).expect("readable page");
-        let shown = page.strip_prefix(super::root()).unwrap().display();
+        let shown = page.strip_prefix(root()).unwrap().display();
         for (number, line) in text.lines().enumerate() {
             for found in file.captures_iter(line) {
                 checked += 1;
-                let Ok(source) = std::fs::read_to_string(super::root().join(&found[1])) else {
+                let Ok(source) = std::fs::read_to_string(root().join(&found[1])) else {
                     wrong.push(format!("{shown}:{}: {} does not exist", number + 1, &found[1]));
                     continue;
                 };

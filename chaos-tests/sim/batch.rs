@@ -117,7 +117,7 @@ pub fn run_seed(
     })
 }
 
-/// Returns whether this is openraft's panic after Raft has stopped (`docs/limits.md`, "Known faults"): if the first caller
+/// Returns whether this is openraft's panic after Raft has stopped (`docs/reference/limits.md`, "Known faults"): if the first caller
 /// that waits for the end of its task is cancelled, the next one panics, and poisons the lock for all later ones.
 fn is_known_fault(panic: &std::panic::PanicHookInfo) -> bool {
     let message = panic.payload_as_str().unwrap_or_default();

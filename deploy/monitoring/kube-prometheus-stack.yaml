@@ -1,4 +1,4 @@
-# Values for the Helm chart kube-prometheus-stack; docs/monitoring.md has the commands. The chart keeps its rules and
+# Values for the Helm chart kube-prometheus-stack; docs/operate/monitoring.md has the commands. The chart keeps its rules and
 # dashboards. The jobs of prometheus.yml replace its ServiceMonitors for Kubernetes components.
 kubeStateMetrics: {enabled: false}
 kubeEtcd: {enabled: false}

@@ -1,4 +1,4 @@
-//! `docs/reference-commands.md`: all commands and options, from the definitions of the command line.
+//! `docs/reference/commands.md`: all commands and options, from the definitions of the command line.
 
 use clap::{Arg, Command, CommandFactory};
 
@@ -8,8 +8,8 @@ use crate::command_line::Arguments;
 const INTRODUCTION: &str = "# Commands
 
 All commands and options of `trireme`. Every command has `--help`, and `trireme --version` prints the version. Every
-command also has the [options of the log](configure.md#log). The options of
-`trireme server` and `trireme agent` can also be set in a [configuration file](reference-configuration.md).
+command also has the [options of the log](../start/configure.md#log). The options of
+`trireme server` and `trireme agent` can also be set in a [configuration file](configuration.md).
 
 ";
 

@@ -1,4 +1,4 @@
-//! `docs/reference-configuration.md`: all keys of the configuration files, from the definitions of the options.
+//! `docs/reference/configuration.md`: all keys of the configuration files, from the definitions of the options.
 
 use std::any::TypeId;
 
@@ -12,7 +12,7 @@ use crate::support::config;
 const INTRODUCTION: &str = "# Configuration files
 
 All keys of the YAML files for `trireme server --config FILE` and `trireme agent --config FILE`. Options on the command line
-override the file. See [Configure](configure.md).
+override the file. See [Configure](../start/configure.md).
 ";
 
 pub fn page() -> String {

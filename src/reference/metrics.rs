@@ -1,4 +1,4 @@
-//! `docs/reference-metrics.md`: all metrics, from their definitions in the sources.
+//! `docs/reference/metrics.md`: all metrics, from their definitions in the sources.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,7 +9,7 @@ use super::page::{header, row};
 const INTRODUCTION: &str = "# Metrics
 
 All metrics of servers, nodes and gateways. Metrics that Kubernetes, etcd or cAdvisor have, too, have the same names and labels.
-A metric appears with its first sample. [Paths and permissions](monitoring.md#paths)
+A metric appears with its first sample. [Paths and permissions](../operate/monitoring.md#paths)
 ";
 
 /// Headings of the page, and the source files whose metrics are below them. The first match applies.

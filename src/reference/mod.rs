@@ -15,9 +15,9 @@ const WRITE: &str = "TRIREME_WRITE_REFERENCE";
 fn reference_pages_match_the_code() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let pages = [
-        ("docs/reference-commands.md", commands::page()),
-        ("docs/reference-configuration.md", configuration::page()),
-        ("docs/reference-metrics.md", metrics::page(root)),
+        ("docs/reference/commands.md", commands::page()),
+        ("docs/reference/configuration.md", configuration::page()),
+        ("docs/reference/metrics.md", metrics::page(root)),
     ];
     for (name, text) in pages {
         let path = root.join(name);

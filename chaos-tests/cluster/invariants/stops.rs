@@ -1,4 +1,4 @@
-//! No container is stopped unless docs/failures.md allows it.
+//! No container is stopped unless docs/operate/failures.md allows it.
 
 use faults::fault::Condition::*;
 

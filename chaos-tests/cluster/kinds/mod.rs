@@ -47,9 +47,10 @@ mod tests {
     #[test]
     fn the_manuals_name_every_kind() {
         let read = |path| std::fs::read_to_string(test_support::root().join(path)).unwrap();
-        for (manual, kinds) in
-            [(read("docs/chaos.md"), faults::inject::KINDS), (read("chaos-tests/README.md"), super::KINDS)]
-        {
+        for (manual, kinds) in [
+            (read("docs/operate/chaos.md"), faults::inject::KINDS),
+            (read("chaos-tests/README.md"), super::KINDS),
+        ] {
             let missing: Vec<_> = kinds
                 .iter()
                 .map(|kind| kind.name)

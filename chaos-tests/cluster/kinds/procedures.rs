@@ -96,7 +96,7 @@ pub fn replace_stolen_keys(injection: &Injection) -> Result<()> {
     admin(cluster, &["encryption", "rotate"]).map(drop)
 }
 
-/// Restarts the servers, then the agents, with the program under test, as docs/upgrade.md says.
+/// Restarts the servers, then the agents, with the program under test, as docs/operate/upgrade.md says.
 pub fn upgrade(injection: &Injection) -> Result<()> {
     let cluster = &injection.cluster;
     raise_tolerations(cluster)?;

@@ -1,10 +1,10 @@
-//! The example of `docs/configuration-changes.md`: a changed ConfigMap rolls its Deployment once, without drift.
+//! The example of `docs/workloads/configuration-changes.md`: a changed ConfigMap rolls its Deployment once, without drift.
 
 use crate::cluster::examples;
 use crate::cluster::local::Cluster;
 
 pub fn roll_once(cluster: &Cluster) {
-    let example = examples::block("configuration-changes", "yaml", 0);
+    let example = examples::block("workloads/configuration-changes", "yaml", 0);
     let (deployment, pods) = ("-n configured deploy/web", "-n configured get pods -o name");
     cluster.k("create namespace configured");
     cluster.k_with_input("-n configured apply -f -", &example);

@@ -1,6 +1,6 @@
 //! Examples in the manual, which the steps run.
 
-/// Returns the code block with this position among those of its language in `docs/PAGE.md`.
+/// Returns the code block with this position among those of its language in a page, such as `workloads/undo`.
 pub fn block(page: &str, language: &str, position: usize) -> String {
     let text =
         std::fs::read_to_string(test_support::root().join(format!("docs/{page}.md"))).expect("the page");

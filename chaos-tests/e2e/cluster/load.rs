@@ -1,4 +1,4 @@
-//! The application of `docs/rollouts.md`, whose server exits at once at SIGTERM, and requests to it that are counted.
+//! The application of `docs/workloads/rollouts.md`, whose server exits at once at SIGTERM, and requests to it that are counted.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -38,7 +38,10 @@ impl<'c> Application<'c> {
     /// Creates the namespace and the objects. Returns when both gateway pods are available, and a node announces their address.
     pub fn deploy(cluster: &'c Cluster, namespace: &'static str) -> Self {
         cluster.k(&format!("create namespace {namespace}"));
-        cluster.k_with_input(&format!("-n {namespace} apply -f -"), &examples::block("rollouts", "yaml", 0));
+        cluster.k_with_input(
+            &format!("-n {namespace} apply -f -"),
+            &examples::block("workloads/rollouts", "yaml", 0),
+        );
         cluster.k(&format!("-n {namespace} rollout status deploy/web --timeout=120s"));
         let address = |object: &str, path: &str| {
             let line = format!("-n {namespace} get {object} web -o jsonpath={{{path}}}");

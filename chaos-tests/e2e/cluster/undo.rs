@@ -1,4 +1,4 @@
-//! `trireme history` and `trireme undo`, with the examples of docs/undo.md.
+//! `trireme history` and `trireme undo`, with the examples of docs/workloads/undo.md.
 
 use std::path::Path;
 use std::process::Command;
@@ -83,7 +83,7 @@ fn trireme(cluster: &Cluster, line: &str) -> (bool, String) {
 fn run_example(cluster: &Cluster, position: usize) -> String {
     let script = format!(
         "kubectl() {{ \"$0\" \"$@\"; }}; trireme() {{ \"$TRIREME\" \"$@\"; }}\n{}",
-        examples::block("undo", "sh", position)
+        examples::block("workloads/undo", "sh", position)
     );
     let mut shell = Command::new("sh");
     shell.args(["-ec", &script]).arg(tools::kubectl()).env("TRIREME", program().get_program());

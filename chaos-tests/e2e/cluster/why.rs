@@ -90,7 +90,7 @@ pub fn why(kubeconfig: &Path, arguments: &str) -> Result<String, String> {
 
 /// Returns the arguments and the output of the example in the documentation that has this option.
 pub fn example(option: &str) -> (&'static str, Vec<&'static str>) {
-    let page = include_str!("../../../docs/troubleshooting.md");
+    let page = include_str!("../../../docs/operate/troubleshooting.md");
     let mut blocks =
         page.split("```console\n$ trireme why ").skip(1).filter_map(|rest| rest.split("```").next());
     let mut lines = blocks.find(|block| block.contains(option)).expect("an example").lines();

@@ -1,4 +1,4 @@
-//! Installs the package as `docs/install.md` says, starts two pods, and saves the machine for the other tests.
+//! Installs the package as `docs/start/install.md` says, starts two pods, and saves the machine for the other tests.
 
 use std::path::{Path, PathBuf};
 

@@ -1,5 +1,5 @@
 //! Limits of lists that Kubernetes limits only by the size of the object, but whose length multiplies the work of
-//! controllers, the scheduler or nodes. `docs/tenants.md` has them all.
+//! controllers, the scheduler or nodes. `docs/security/tenants.md` has them all.
 //!
 //! A stored object above a limit can be updated as long as that part does not grow.
 

@@ -7,7 +7,7 @@ use rand::{RngExt, SeedableRng};
 
 use crate::fault::{Fault, Kind, LEADER, Length, Resource, Target};
 
-/// Ranges of durations in seconds, with their weights. They lie around the times of docs/failures.md: 5 s, 10 s, 50 s, 350 s.
+/// Ranges of durations in seconds, with their weights. They lie around the times of docs/operate/failures.md: 5 s, 10 s, 50 s, 350 s.
 const DURATIONS: [((u64, u64), u32); 5] =
     [((1, 4), 20), ((5, 9), 20), ((12, 25), 45), ((55, 70), 12), ((360, 380), 3)];
 /// Number of those for [`Length::Short`].

@@ -1,4 +1,4 @@
-//! Invariants of `docs/failures.md`, checked at the end of each tick. They use the true state of the simulation, and none of
+//! Invariants of `docs/operate/failures.md`, checked at the end of each tick. They use the true state of the simulation, and none of
 //! the decisions of the code under test.
 //!
 //! - `runs_once`: no pod of the StatefulSet runs twice

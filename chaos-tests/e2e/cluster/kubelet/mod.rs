@@ -38,7 +38,7 @@ pub fn tests() -> Vec<Trial> {
 fn start() -> Mixed {
     for program in ["kubeadm", "kubelet", "kube-proxy"] {
         let found = std::process::Command::new(program).arg("--help").output();
-        assert!(found.is_ok(), "{program} is not on the PATH: see docs/contributing.md");
+        assert!(found.is_ok(), "{program} is not on the PATH: see docs/develop/contributing.md");
     }
     let cluster = super::start(&[]);
     let mixed = Mixed { machines: [1, 2].map(|number| Machine::boot(&cluster, number)), cluster };

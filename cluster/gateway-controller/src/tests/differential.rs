@@ -157,7 +157,7 @@ impl Given {
             _ if has_exact => vec![("", below)],
             _ => vec![("", below), ("=", path)],
         };
-        // The deliberate difference that docs/gateways.md describes for this type.
+        // The deliberate difference that docs/network/gateways.md describes for this type.
         let covers = |other: &&Given| {
             let is_text = other.kind == "ImplementationSpecific" && other.is_restricted;
             let rest =

@@ -15,7 +15,7 @@ const ENABLING: usize = 10;
 
 /// Returns the names in the tables of a section, each with the effect in its first column.
 fn documented(heading: &str) -> Vec<(String, Effect)> {
-    let manual = std::fs::read_to_string(test_support::root().join("docs/gateways.md")).unwrap();
+    let manual = std::fs::read_to_string(test_support::root().join("docs/network/gateways.md")).unwrap();
     let section = manual.split_once(heading).unwrap().1.split("\n#").next().unwrap();
     let rows = section
         .lines()

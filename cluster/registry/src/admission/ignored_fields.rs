@@ -282,7 +282,7 @@ mod tests {
 
     #[test]
     fn the_documentation_names_all_ignored_fields() {
-        let page = include_str!("../../../../docs/limits.md");
+        let page = include_str!("../../../../docs/reference/limits.md");
         let fields = IGNORED.iter().flat_map(|row| row.fields).chain(&BANDWIDTH_ANNOTATIONS);
         let missing: Vec<_> = fields.filter(|field| !page.contains(&format!("`{field}`"))).collect();
         assert_eq!(missing, Vec::<&&str>::new());

@@ -1,4 +1,4 @@
-//! Comparison with the recorded responses of kube-apiserver 1.36.2. The table leaves out the differences that docs/limits.md
+//! Comparison with the recorded responses of kube-apiserver 1.36.2. The table leaves out the differences that docs/reference/limits.md
 //! lists. The rows of kinds and volumes that are stable in 1.37 are from their beta versions.
 
 mod stored;
@@ -112,7 +112,7 @@ async fn the_responses_are_those_of_kubernetes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "no test: rewrites the table; needs a kube-apiserver without controllers: see docs/contributing.md"]
+#[ignore = "no test: rewrites the table; needs a kube-apiserver without controllers: see docs/develop/contributing.md"]
 async fn record() {
     let variable = |name| std::env::var(name).unwrap_or_else(|_| panic!("set {name}"));
     let (urls, token) = (vec![variable("REFERENCE_URL")], Some(variable("REFERENCE_TOKEN").into()));

@@ -8,6 +8,7 @@ mod cycles;
 mod docs;
 mod features;
 mod imports;
+mod links;
 mod sizes;
 mod tiers;
 mod top_level;

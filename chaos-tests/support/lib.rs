@@ -97,5 +97,10 @@ pub fn build(package: &str) -> PathBuf {
 /// Returns the directory of the running program's profile, such as `target/debug`.
 fn profile_dir() -> PathBuf {
     let program = std::env::current_exe().expect("the path of this program");
-    program.ancestors().skip(1).find(|dir| !dir.ends_with("deps") && !dir.ends_with("examples")).expect("a parent directory").to_owned()
+    program
+        .ancestors()
+        .skip(1)
+        .find(|dir| !dir.ends_with("deps") && !dir.ends_with("examples"))
+        .expect("a parent directory")
+        .to_owned()
 }

@@ -4,8 +4,8 @@ use api::delete::DeleteOptions;
 use api::json::{Value, json};
 use api::meta;
 use api::value::{items, set};
-use rules::fencing::UNREACHABLE;
 use fake_api::{Author, Store, condition};
+use rules::fencing::UNREACHABLE;
 
 use super::plan::{Kind, Plan};
 use super::world::node_name;

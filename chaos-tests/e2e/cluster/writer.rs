@@ -5,11 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use client::Cache;
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
-use kube::api::{ListParams, ObjectMeta, PostParams};
+use kube::api::{ListParams, ObjectMeta, PostParams, WatchEvent, WatchParams};
 
 use crate::cluster::local::Cluster;
 
@@ -62,7 +61,8 @@ pub fn write_through(cluster: &Cluster, count: usize, disturb: impl FnOnce() + S
         let (writing, reading) =
             (Api::namespaced(client.clone(), NAMESPACE), Api::namespaced(client, NAMESPACE));
         let (done, seen) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
-        let watching = tokio::spawn(watch(reading.clone(), done.clone(), seen.clone()));
+        let start = reading.list(&ListParams::default()).await.expect("a list").metadata.resource_version;
+        let watching = tokio::spawn(watch(reading.clone(), start, done.clone(), seen.clone()));
         let (acknowledged, longest_gap) = write(&writing, count, disturb).await;
         done.store(true, Ordering::SeqCst);
         let last = ConfigMap { metadata: named(&format!("{PREFIX}last")), ..ConfigMap::default() };
@@ -114,21 +114,34 @@ async fn write(
 }
 
 /// Watches until the last object is created. Returns the names of all created objects.
-async fn watch(api: Api<ConfigMap>, done: Arc<AtomicBool>, seen: Arc<AtomicUsize>) -> BTreeSet<String> {
-    let cache = Cache::builder(api).consistent().start();
-    let mut changes = cache.changes();
+///
+/// It resumes from the last event and never lists again, because a list would hide lost events.
+async fn watch(
+    api: Api<ConfigMap>,
+    mut version: Option<String>,
+    done: Arc<AtomicBool>,
+    seen: Arc<AtomicUsize>,
+) -> BTreeSet<String> {
+    let parameters = WatchParams::default();
     let mut names = BTreeSet::new();
     loop {
-        let change = changes.next().await.expect("the cache is running");
-        if change.new.is_none() {
+        let from = version.clone().expect("a resource version");
+        // The caller limits the time of all attempts.
+        let Ok(events) = api.watch(&parameters, &from).await else {
+            tokio::time::sleep(Duration::from_millis(20)).await;
             continue;
-        }
-        let name = change.key.name.to_string();
-        let ended = name == format!("{PREFIX}last") && done.load(Ordering::SeqCst);
-        names.insert(name);
-        seen.fetch_add(1, Ordering::SeqCst);
-        if ended {
-            return names;
+        };
+        let mut events = events.boxed();
+        while let Some(Ok(event)) = events.next().await {
+            let WatchEvent::Added(map) = event else { continue };
+            version = map.metadata.resource_version;
+            let name = map.metadata.name.unwrap_or_default();
+            let ended = name == format!("{PREFIX}last") && done.load(Ordering::SeqCst);
+            names.insert(name);
+            seen.fetch_add(1, Ordering::SeqCst);
+            if ended {
+                return names;
+            }
         }
     }
 }

@@ -133,7 +133,7 @@ async fn a_cache_follows_a_server_without_streaming_lists() {
 
 #[tokio::test]
 async fn waiting_for_an_object_ends_with_the_wanted_state() {
-    let server = Server::default();
+    let server = FakeApi::default();
     let api: Api<Lease> = Api::namespaced(server.client(), "kube-system");
     let mut created = api.create(&PostParams::default(), &lease("a")).await.unwrap();
     let was_read = tokio::sync::Notify::new();
@@ -152,8 +152,8 @@ async fn waiting_for_an_object_ends_with_the_wanted_state() {
 
 #[tokio::test]
 async fn waiting_for_an_object_fails_if_the_watch_is_refused() {
-    let server = Server::default();
-    server.0.lock().unwrap().streaming_refusal = Some(StatusCode::FORBIDDEN);
+    let server = FakeApi::default();
+    server.intercept(|_| Some(Err(Status::failure(403, "Forbidden", "refused"))));
     let api: Api<Lease> = Api::namespaced(server.client(), "kube-system");
     let error = wait_for_object(api, "a", |_| Some(())).await.unwrap_err();
     assert!(matches!(&*error, kube::Error::Api(status) if status.code == 403), "{error}");

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use api::meta;
 use api::value::items;
-use rules::fencing::FENCES;
 use fake_api::condition;
+use rules::fencing::FENCES;
 
 use super::{EARLY_REPLACEMENT, SILENT_GRACE, Tick};
 use crate::nodes::plan::Kind;

@@ -24,7 +24,7 @@ use crate::health::{Startup, Step};
 use crate::peers::running_servers::{Disk, KEY_PREFIX, key_of, running_servers};
 use api::User;
 use registry::pipeline::{Writer, server_write};
-use registry::storage::{STORE_BACKOFF, Object, Revision, Store, View, WatchItem, WatchRequest, WriteError};
+use registry::storage::{Object, Revision, STORE_BACKOFF, Store, View, WatchItem, WatchRequest, WriteError};
 
 /// TTL of a server's key: a server that is unreachable for this long is no longer an endpoint.
 const REGISTRATION_TTL: Duration = Duration::from_secs(6);

@@ -114,7 +114,6 @@ impl Call {
             Some(0) => {
                 Start::List(self.connection.first_list(&selection.target.resource.plural).unwrap_or(current))
             }
-            Some(_) if query.contains_key("sendInitialEvents") => Start::List(current),
             Some(revision) => Start::After(revision),
         };
         let wants_bookmark = self.header(client::EARLY_BOOKMARK_HEADER).is_some();

@@ -114,7 +114,7 @@ async fn pods_share_a_disk_until_the_last_one_logs_out() {
     assert_eq!((target.has_session(), target.disk.is_mounted()), (false, false));
     let records = fs::read_dir(target.path("records")).unwrap().map(|entry| entry.unwrap().file_name());
     assert_eq!(records.filter(|name| !name.to_string_lossy().starts_with("discoverydb")).count(), 0);
-    reports_in_use(&node, json!([])).await;
+    reports_in_use(&node, Value::Null).await;
     let later = node.bind("later", user(WAIT, source));
     assert_eq!(node.exec(&node.ready(&later).await, read).await, expected);
 }

@@ -37,15 +37,14 @@ async fn a_pod_gets_its_configuration_and_is_removed_completely() {
     );
     let pod = node.ready(&path).await;
     eprintln!("bound to ready, with an init container: {:?}", begun.elapsed());
-    assert_eq!((phase(Some(&pod)), pod["status"]["podIP"].as_str()), ("Running", Some("10.244.0.5")));
+    assert_eq!((phase(Some(&pod)), pod["status"]["podIP"].as_str()), ("Running", Some("fd00:10:244::5")));
     let script =
         "echo $BOTH; cat /c/k /sub /t/p /t/token /t/labels /e/init; echo; hostname; cat /etc/resolv.conf";
     let seen = node.exec(&pod, script).await;
-    let expected =
-        "one-10.244.0.5\noneonehunter2token for the APIapp=\"p\"made\n\nhost\nsearch ns.svc.cluster.local";
+    let expected = "one-fd00:10:244::5\noneonehunter2token for the APIapp=\"p\"made\n\nhost\nsearch ns.svc.cluster.local";
     assert!(seen.starts_with(expected), "{seen}");
     let seen = node.exec(&pod, "stat -f -c %T /m /t; cat /etc/hosts").await;
-    assert!(seen.starts_with("tmpfs\ntmpfs\n") && seen.contains("10.244.0.5\thost"), "{seen}");
+    assert!(seen.starts_with("tmpfs\ntmpfs\n") && seen.contains("fd00:10:244::5\thost"), "{seen}");
 
     let mut changed = config;
     changed["data"]["k"] = json!("two");

@@ -59,6 +59,6 @@ pub async fn waits(node: &Node, path: &str, reason: &str) {
 
 /// Deletes a pod and waits until it is gone.
 pub async fn delete(node: &Node, path: &str) {
-    node.delete(path).await;
+    node.delete(path);
     node.api.wait(path, |pod| pod.is_none()).await;
 }

@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::traces::Traces;
 
-/// Second address of every pod: on loopback, where the agent reaches servers of the test.
+/// Second address of every pod, after one of IPv6: on loopback, where the agent reaches servers of the test.
 pub const POD_IP: &str = "127.0.0.5";
 
 /// Uids of the pods of all nodes, once for each time that they were attached to the network.
@@ -39,7 +39,7 @@ struct NoNetwork;
 impl PodNetwork for NoNetwork {
     async fn attach(&self, pod: &PodRef, _: &Path, _: &[HostPort]) -> Result<PodAddress, NetworkError> {
         ATTACHED.lock().expect("lock").push(pod.uid.clone());
-        Ok(PodAddress { ips: vec!["10.244.0.5".parse().unwrap(), POD_IP.parse().unwrap()] })
+        Ok(PodAddress { ips: vec!["fd00:10:244::5".parse().unwrap(), POD_IP.parse().unwrap()] })
     }
     async fn detach(&self, _: &str) -> Result<(), NetworkError> {
         Ok(())

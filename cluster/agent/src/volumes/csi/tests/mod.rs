@@ -99,8 +99,8 @@ async fn drivers_register_with_their_sockets() {
     until("it started anew and is registered again", || registrations() == 2).await;
     fs::remove_file(&socket).unwrap();
     let ids = || test.api.get("/api/v1/nodes/n1").unwrap()["metadata"]["annotations"].clone();
-    until("the cluster forgets a driver that is gone", || ids() == json!({})).await;
-    assert_eq!(test.api.get("/apis/storage.k8s.io/v1/csinodes/n1").unwrap()["spec"]["drivers"], json!([]));
+    until("the cluster forgets a driver that is gone", || ids().is_null()).await;
+    assert_eq!(test.api.get("/apis/storage.k8s.io/v1/csinodes/n1").unwrap()["spec"]["drivers"], Value::Null);
     assert!(csi.drivers.get(NAME).is_some(), "its volumes are still to be unmounted");
 }
 
@@ -237,7 +237,7 @@ async fn volumes_are_expanded_while_in_use() {
     test.api.put(
         CLAIM,
         json!({"metadata": {"name": "c", "namespace": "ns", "resourceVersion": "1"},
-        "spec": {"accessModes": ["ReadWriteOnce"]}, "status": {"capacity": {"storage": "1Gi"}}}),
+        "spec": {"accessModes": ["ReadWriteOnce"]}, "status": {"phase": "Bound", "capacity": {"storage": "1Gi"}}}),
     );
     let tokens = &mut Tokens::default();
     csi.mount(&pod("a"), &mount("1Gi"), tokens).await.unwrap();
@@ -255,8 +255,7 @@ async fn volumes_are_expanded_while_in_use() {
     assert_eq!(test.driver.state.lock().sizes["h"], 2 << 30);
     assert_eq!(
         test.api.get(CLAIM).unwrap()["status"],
-        json!({"capacity": {"storage": "2Gi"}, "conditions": [],
-        "allocatedResources": {"storage": "2Gi"}, "allocatedResourceStatuses": {}})
+        json!({"capacity": {"storage": "2Gi"}, "allocatedResources": {"storage": "2Gi"}, "phase": "Bound"})
     );
     test.driver.since();
     csi.maintain(&pod("a"), &mount("2Gi"), tokens).await.unwrap();

@@ -130,16 +130,7 @@ impl<'a> Forward<'a> {
                     (may_reuse, pinned) = (false, self.endpoint);
                     continue;
                 }
-                Err(Failure::Request(..)) => false,
-                Err(Failure::Connect(_) | Failure::NoEndpoint) => {
-                    only.is_none_or(|only| only.errors || only.timeouts)
-                }
-                _ if !is_repeatable => false,
-                Err(Failure::Timeout) => only.is_none_or(|only| only.timeouts),
-                Err(_) => only.is_none_or(|only| only.errors),
-                Ok(response) => {
-                    self.retry.is_some_and(|retry| retry.codes.contains(&response.status().as_u16()))
-                }
+                outcome => self.allows_retry(outcome, is_repeatable),
             };
             let has_time = || last_start.is_none_or(|last| Instant::now() < last);
             let Some(retry) = self.retry.filter(|_| is_retried && retries > 0 && has_time()) else {
@@ -151,6 +142,21 @@ impl<'a> Forward<'a> {
             drop(result);
             retries -= 1;
             sleep(Duration::from_millis(retry.backoff_ms)).await;
+        }
+    }
+
+    /// Returns whether the conditions of the retry policy cover the outcome of an attempt.
+    fn allows_retry(&self, outcome: Result<&Response, &Failure>, is_repeatable: bool) -> bool {
+        let only = self.retry.and_then(|retry| retry.only);
+        match outcome {
+            Err(Failure::Request(..)) => false,
+            Err(Failure::Connect(_) | Failure::NoEndpoint) => {
+                only.is_none_or(|only| only.errors || only.timeouts)
+            }
+            _ if !is_repeatable => false,
+            Err(Failure::Timeout) => only.is_none_or(|only| only.timeouts),
+            Err(_) => only.is_none_or(|only| only.errors),
+            Ok(response) => self.retry.is_some_and(|retry| retry.codes.contains(&response.status().as_u16())),
         }
     }
 

@@ -316,9 +316,8 @@ fn add_family(
         }
         let cost = endpoints.cluster.len() + addresses.sources.len();
         let fitting = external_budget.take(addresses.external_ips.len(), cost);
-        let external = addresses.external_ips.iter().take(fitting);
-        let external = external.map(|&address| Frontend { address, protocol, port: port.port as u16 });
-        let mut frontends: Vec<_> = external.filter(|f| !context.reserved.frontends.contains(f)).collect();
+        let external = addresses.external_ips.iter().copied().take(fitting);
+        let mut frontends = unreserved_frontends(external, protocol, port.port as u16, context);
         frontends.extend(
             node_port(port, protocol, family).filter(|_| own_budget.take(1, endpoints.cluster.len()) == 1),
         );
@@ -338,6 +337,17 @@ fn add_family(
         }
     }
     rules.omitted += own_budget.omitted + external_budget.omitted;
+}
+
+/// Returns the frontends of a port on external addresses, except those that the cluster itself uses.
+fn unreserved_frontends(
+    addresses: impl Iterator<Item = IpAddr>,
+    protocol: Protocol,
+    port: u16,
+    context: &NodeContext,
+) -> Vec<Frontend> {
+    let frontends = addresses.map(|address| Frontend { address, protocol, port });
+    frontends.filter(|frontend| !context.reserved.frontends.contains(frontend)).collect()
 }
 
 /// Computes the rules for a pod's host ports.

@@ -11,7 +11,7 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     // Replaces a dependency of openraft.
     ("base2histogram", &[]),
     ("trireme-test-support", &[]),
-    ("trireme-fake-api", &["trireme-api", "trireme-client"]),
+    ("trireme-fake-api", &["trireme-rules", "trireme-api", "trireme-client"]),
     ("trireme-features", &[]),
     ("trireme-base", &[]),
     ("trireme-https", &[]),

@@ -1,5 +1,5 @@
 //! Rules for the source tree: allowed imports between crates and modules, sizes of files and functions, top-level
-//! files, and references from the documentation.
+//! files, types of errors, and references from the documentation.
 //!
 //! The tests read `cargo metadata` and the sources, so that new crates, files and functions are covered automatically.
 
@@ -11,6 +11,9 @@ mod imports;
 mod links;
 mod sizes;
 mod tiers;
+mod statements;
+mod string_errors;
+mod tokens;
 mod top_level;
 
 use std::path::PathBuf;

@@ -235,7 +235,9 @@ fn live(args: LiveArgs) -> Result<bool, String> {
     let now =
         std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).map_err(|e| e.to_string())?;
     let seed = args.seed.unwrap_or(now.as_secs());
-    let (seconds, faults, history) = (args.seconds, args.fault.into_iter().collect(), args.history);
+    let seconds = args.seconds;
+    let faults = args.fault.into_iter().collect();
+    let history = args.history;
     let upgrade_from = args.upgrade_from;
     let disks = upgrade_from.is_none();
     let options = run::Options { seconds, faults, seed, program, upgrade_from, disks, history };

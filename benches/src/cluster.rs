@@ -113,7 +113,8 @@ impl StoreCluster {
     /// Starts another process of the store. Only the first is a member already.
     pub async fn add_process(&mut self) -> Result<usize> {
         let index = self.members.len();
-        let (client_addr, peer) = (free_address(), free_address());
+        let client_addr = free_address();
+        let peer = free_address();
         self.members.push(MemberProcess { id: index as u64 + 1, client_addr, peer, process: None });
         self.restart(index).await?;
         Ok(index)
@@ -152,7 +153,8 @@ impl StoreCluster {
 
     fn start_etcd(&mut self) -> Result<()> {
         for id in 1..=MEMBERS as u64 {
-            let (client_addr, peer) = (free_address(), free_address());
+            let client_addr = free_address();
+            let peer = free_address();
             self.members.push(MemberProcess { id, client_addr, peer, process: None });
         }
         for index in 0..MEMBERS {

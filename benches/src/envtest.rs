@@ -52,7 +52,9 @@ pub async fn run(args: Args) -> Result<()> {
 /// Returns the columns of one run.
 async fn measure(assets: &Path) -> Result<[f64; 4]> {
     let dir = tempfile::tempdir()?;
-    let (store, peer, server) = (free_address(), free_address(), free_address());
+    let store = free_address();
+    let peer = free_address();
+    let server = free_address();
     let target = write_credentials(dir.path(), &format!("https://{server}"))?;
     let mut etcd = Command::new(assets.join("etcd"));
     etcd.args(["listen", "advertise"].map(|kind| format!("--{kind}-client-urls=http://{store}")));
@@ -89,7 +91,8 @@ async fn measure(assets: &Path) -> Result<[f64; 4]> {
 }
 
 fn write_credentials(dir: &Path, url: &str) -> Result<Target> {
-    let (tls, token) = (TlsFiles::create(dir)?, format!("{:032x}", rand::random::<u128>()));
+    let tls = TlsFiles::create(dir)?;
+    let token = format!("{:032x}", rand::random::<u128>());
     std::fs::write(dir.join("tokens.csv"), format!("{token},admin,admin,system:masters\n"))?;
     let config = json!({"apiVersion": "v1", "kind": "Config", "current-context": "bench",
         "clusters": [{"name": "bench", "cluster": {"server": url, "certificate-authority": tls.authority}}],

@@ -167,7 +167,8 @@ impl<R: AsyncRead + Unpin> Reader<R> {
             let len = usize::from(self.buffer[0]) << 16
                 | usize::from(self.buffer[1]) << 8
                 | usize::from(self.buffer[2]);
-            let (kind, flags) = (self.buffer[3], self.buffer[4]);
+            let kind = self.buffer[3];
+            let flags = self.buffer[4];
             let word = |bytes: &[u8]| u32::from_be_bytes([bytes[0], bytes[1], bytes[2], bytes[3]]);
             let stream = word(&self.buffer[5..]) & STREAM_WINDOW;
             if !self.fill(HEADER_BYTES + len).await? {

@@ -53,7 +53,8 @@ pub fn run(args: &Args) -> Result<()> {
     write_files(dir.path(), address, args.ingress)?;
     let start =
         |program: &Path, arguments: &str, port| start(program, arguments, dir.path(), (address, port));
-    let (nginx, haproxy) = (Path::new("/usr/sbin/nginx"), Path::new("/usr/sbin/haproxy"));
+    let nginx = Path::new("/usr/sbin/nginx");
+    let haproxy = Path::new("/usr/sbin/haproxy");
     let _backend = start(nginx, "-p . -e stderr -c backend.conf", BACKEND_PORT)?;
     let own = format!("gateway --routes routes.json --threads 1 --access-log false --bind-address {address}");
     let mut servers = [
@@ -67,8 +68,8 @@ pub fn run(args: &Args) -> Result<()> {
     for (workload, path, has_tls, keeps_connections) in WORKLOADS {
         let mut results: [Vec<(f64, f64)>; 3] = Default::default();
         for index in (0..PROXIES.len()).cycle().take(PROXIES.len() * args.rounds) {
-            let (scheme, port) =
-                (if has_tls { "https" } else { "http" }, PROXIES[index].1 + u16::from(has_tls));
+            let scheme = if has_tls { "https" } else { "http" };
+            let port = PROXIES[index].1 + u16::from(has_tls);
             let pids = [servers[index].id()];
             let before = cpu_seconds(&pids)?;
             let requests = wrk(args, &format!("{scheme}://{address}:{port}/{path}"), keeps_connections)?;
@@ -76,7 +77,8 @@ pub fn run(args: &Args) -> Result<()> {
                 .push((requests / f64::from(args.seconds), requests / (cpu_seconds(&pids)? - before)));
         }
         for (((name, _), results), server) in PROXIES.iter().zip(results).zip(&servers) {
-            let (rate, per_cpu) = (median(results.iter().map(|r| r.0)), median(results.iter().map(|r| r.1)));
+            let rate = median(results.iter().map(|r| r.0));
+            let per_cpu = median(results.iter().map(|r| r.1));
             let megabytes = resident(server.id())? as f64 / 1e6;
             println!("| {workload} | {name} | {rate:.0} | {per_cpu:.0} | {megabytes:.0} MB |");
         }
@@ -89,7 +91,8 @@ fn start(program: &Path, arguments: &str, dir: &Path, address: (Ipv4Addr, u16)) 
     let child =
         Command::new(program).args(arguments.split(' ')).current_dir(dir).stdout(Stdio::null()).spawn();
     let hint = || format!("start {} (apt-get install nginx-light haproxy wrk)", program.display());
-    let (mut server, deadline) = (Process::from(child.with_context(hint)?), Instant::now() + START_TIMEOUT);
+    let mut server = Process::from(child.with_context(hint)?);
+    let deadline = Instant::now() + START_TIMEOUT;
     while TcpStream::connect(address).is_err() {
         ensure!(server.is_running() && Instant::now() < deadline, "{} does not listen", program.display());
         std::thread::sleep(Duration::from_millis(10));
@@ -121,7 +124,8 @@ fn wrk(args: &Args, url: &str, keeps_connections: bool) -> Result<f64> {
 
 fn write_files(dir: &Path, address: Ipv4Addr, is_ingress: bool) -> Result<()> {
     let made = rcgen::generate_simple_self_signed(["bench.test".to_owned()])?;
-    let (chain, key) = (made.cert.pem(), made.signing_key.serialize_pem());
+    let chain = made.cert.pem();
+    let key = made.signing_key.serialize_pem();
     let [own, nginx, haproxy] = PROXIES.map(|(_, port)| port);
     let backend = format!("{address}:{BACKEND_PORT}");
     let routes = json!({

@@ -56,7 +56,8 @@ impl GrpcChannel {
         frames::put_initial_settings(&mut settings);
         writer.write_all(&settings).await?;
         let (queue, outgoing) = mpsc::unbounded_channel();
-        let (pending, window) = (Arc::new(Pending::default()), Arc::new(SendWindow::new()));
+        let pending = Arc::new(Pending::default());
+        let window = Arc::new(SendWindow::new());
         tokio::spawn(write(writer, outgoing, pending.clone(), window.clone()));
         let weak_queue = queue.downgrade();
         tokio::spawn(async move {
@@ -126,7 +127,8 @@ async fn write(
 ) -> Result<()> {
     let blocks: HashMap<&str, Vec<u8>> = METHODS.iter().map(|path| (*path, request_block(path))).collect();
     let mut next_stream = 1;
-    let (mut batch, mut out) = (Vec::new(), Vec::new());
+    let mut batch = Vec::new();
+    let mut out = Vec::new();
     while outgoing.recv_many(&mut batch, BATCH).await > 0 {
         for request in batch.drain(..) {
             match request {

@@ -74,8 +74,9 @@ pub async fn closed_loop_on(
     let cpu = cpu_seconds(pids)?;
     let started = Instant::now();
     let running = (0..clients).map(|client| {
-        let (channel, value, counter) =
-            (channels[client % channels.len()].clone(), value.clone(), counter.clone());
+        let channel = channels[client % channels.len()].clone();
+        let value = value.clone();
+        let counter = counter.clone();
         tokio::spawn(async move {
             let mut latencies = Latencies::default();
             while started.elapsed() < time {
@@ -111,7 +112,8 @@ pub async fn warm_up(cluster: &StoreCluster, times: u64) -> Result<()> {
     let channels = connect(&cluster.client_addrs(), 2).await?;
     let value = values::random(7, values::VALUE_BYTES);
     let writers = (0..WRITERS).map(|first| {
-        let (channel, value) = (channels[first as usize % channels.len()].clone(), value.clone());
+        let channel = channels[first as usize % channels.len()].clone();
+        let value = value.clone();
         tokio::spawn(async move {
             for n in (first..KEYS * times).step_by(WRITERS as usize) {
                 channel.call(wire::PUT, wire::put_request(&key(n), &value, None)).await?;
@@ -153,7 +155,8 @@ pub async fn open_loop_until(
     while sent < count && !end.is_cancelled() {
         let due = (started.elapsed().as_secs_f64() * per_second as f64) as u64;
         while sent < due.min(count) {
-            let (channel, message) = (channels[sent as usize % channels.len()].clone(), request(sent));
+            let channel = channels[sent as usize % channels.len()].clone();
+            let message = request(sent);
             let at = started + Duration::from_secs_f64(sent as f64 / per_second as f64);
             running.spawn(async move {
                 channel.call(wire::PUT, message).await?;

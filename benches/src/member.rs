@@ -107,7 +107,8 @@ impl ClientApi {
         let writing = tokio::spawn(write(writer, outgoing));
         let blocks: HashMap<Vec<u8>, &str> =
             wire::METHODS.iter().map(|path| (grpc::request_block(path), *path)).collect();
-        let (mut reader, window) = (Reader::new(reader), SendWindow::new());
+        let mut reader = Reader::new(reader);
+        let window = SendWindow::new();
         reader.preface().await?;
         let mut in_flight: HashMap<u32, &str> = HashMap::new();
         let send = |bytes| drop(responses.try_send(bytes));
@@ -120,7 +121,8 @@ impl ClientApi {
                 frames::DATA => {
                     let path =
                         in_flight.remove(&frame.stream).context("request split into several frames")?;
-                    let (api, responses) = (self.clone(), responses.clone());
+                    let api = self.clone();
+                    let responses = responses.clone();
                     tokio::spawn(async move { api.respond(path, &frame, &responses).await });
                 }
                 _ => {}

@@ -116,7 +116,8 @@ async fn compare_config_maps(args: &Args, planes: &[ControlPlane; 2]) -> Result<
             loops::prepare(&plane.target, work).await?;
         }
         let measure = async |plane: &ControlPlane| {
-            let (target, time) = (args.protocol.apply(&plane.target), Duration::from_secs(args.seconds));
+            let target = args.protocol.apply(&plane.target);
+            let time = Duration::from_secs(args.seconds);
             loops::measure(&target, &plane.pids(), work, work.clients(args.clients), time).await
         };
         compare(args, planes, name, measure).await
@@ -145,9 +146,11 @@ async fn compare_idle(planes: &[ControlPlane; 2]) -> Result<()> {
         planes.iter().flat_map(ControlPlane::pids).map(|pid| cpu_seconds(&[pid])).collect()
     };
     tokio::time::sleep(SETTLE_TIME).await;
-    let (before, started) = (used()?, Instant::now());
+    let before = used()?;
+    let started = Instant::now();
     tokio::time::sleep(IDLE_TIME).await;
-    let (after, seconds) = (used()?, started.elapsed().as_secs_f64());
+    let after = used()?;
+    let seconds = started.elapsed().as_secs_f64();
     let percents: Vec<f64> =
         after.iter().zip(before).map(|(after, before)| (after - before) / seconds * 100.0).collect();
     let (own, theirs) = percents.split_at(SERVERS);
@@ -162,7 +165,8 @@ async fn compare_idle(planes: &[ControlPlane; 2]) -> Result<()> {
 
 fn compare_memory(planes: &[ControlPlane; 2], objects: &str) -> Result<()> {
     let row = |name: &str, measure: fn(u32) -> Result<u64>| -> Result<()> {
-        let (own, theirs) = (planes[0].megabytes(measure)?, planes[1].megabytes(measure)?);
+        let own = planes[0].megabytes(measure)?;
+        let theirs = planes[1].megabytes(measure)?;
         println!("| {objects} | {name}, MB | {own:.0} | {theirs:.0} | 1/{:.1} |", theirs / own);
         Ok(())
     };

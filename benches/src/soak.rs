@@ -61,6 +61,7 @@ async fn prepare(target: &Target) -> Result<()> {
 
 /// Returns the memory of both sides and its ratio, as cells of a table.
 fn memory_cells(planes: &[ControlPlane; 2], measure: fn(u32) -> Result<u64>) -> Result<String> {
-    let (own, theirs) = (planes[0].megabytes(measure)?, planes[1].megabytes(measure)?);
+    let own = planes[0].megabytes(measure)?;
+    let theirs = planes[1].megabytes(measure)?;
     Ok(format!("{own:.0} | {theirs:.0} | 1/{:.1}", theirs / own))
 }

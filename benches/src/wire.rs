@@ -174,7 +174,8 @@ pub fn watch_request(prefix: &str, node: Option<&str>) -> Bytes {
 /// Decodes prefix and node of a `WatchRequest`.
 pub fn read_watch(message: &[u8]) -> (String, Option<String>) {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let (mut prefix, mut node) = (String::new(), None);
+    let mut prefix = String::new();
+    let mut node = None;
     for field in Fields(message) {
         let (1, Value::Bytes(create)) = field else { continue };
         for field in Fields(create) {
@@ -260,7 +261,8 @@ pub fn read_range(message: &[u8]) -> Option<&[u8]> {
 
 /// Decodes the ids of member and leader in a `StatusResponse`; 0 for no leader.
 pub fn read_status(message: &[u8]) -> (u64, u64) {
-    let (mut member, mut leader) = (0, 0);
+    let mut member = 0;
+    let mut leader = 0;
     for field in Fields(message) {
         match field {
             (1, Value::Bytes(header)) => {

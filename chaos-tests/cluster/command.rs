@@ -85,7 +85,8 @@ pub fn run(options: &Options) -> Result<bool> {
         None => test_support::program(),
     };
     let batch = Batch { options, program, stop: StopRequest::on_signals()? };
-    let (next, passed) = (AtomicU64::new(0), AtomicU64::new(0));
+    let next = AtomicU64::new(0);
+    let passed = AtomicU64::new(0);
     let work = || {
         while let index = next.fetch_add(1, Ordering::Relaxed)
             && let Some(schedule) = schedules.get(index as usize).filter(|_| !batch.stop.is_set())
@@ -105,7 +106,8 @@ pub fn run(options: &Options) -> Result<bool> {
 
 impl Options {
     fn schedule_of(&self, seed: u64) -> Result<Vec<Fault>> {
-        let (all, hosts) = (kinds::all(), lab::hosts());
+        let all = kinds::all();
+        let hosts = lab::hosts();
         if let Some(path) = &self.schedule {
             let read =
                 || Ok::<Vec<Fault>, anyhow::Error>(serde_saphyr::from_str(&std::fs::read_to_string(path)?)?);
@@ -134,8 +136,8 @@ impl Batch<'_> {
     fn trial(&self, seed: u64, schedule: &[Fault], logs: &Path) -> Result<Outcome> {
         let upgrades = schedule.iter().any(|fault| fault.kind == UPGRADE);
         let first_program = if upgrades { releases::PREVIOUS.program() } else { self.program.clone() };
-        let (seed, shows_progress) =
-            (self.options.schedule.is_none().then_some(seed), self.options.seeds == 1);
+        let seed = self.options.schedule.is_none().then_some(seed);
+        let shows_progress = self.options.seeds == 1;
         Trial {
             program: &self.program,
             first_program,
@@ -150,7 +152,8 @@ impl Batch<'_> {
     }
 
     fn run_seed(&self, seed: u64, schedule: &[Fault]) -> Result<bool> {
-        let (dir, name) = (&self.options.report_dir, format!("seed-{seed}"));
+        let dir = &self.options.report_dir;
+        let name = format!("seed-{seed}");
         let Outcome { report, required_share, rounds } = self.trial(seed, schedule, &dir.join(&name))?;
         report.save(dir, &name)?;
         if !report.passed || self.options.seeds == 1 {
@@ -176,7 +179,8 @@ impl Batch<'_> {
                 matches!(outcome, Some(Ok(outcome)) if outcome.report.problems.iter().any(|problem| problem.rule == first.rule))
             },
         );
-        let (path, text) = (dir.join(format!("{name}.yaml")), as_yaml(&smallest));
+        let path = dir.join(format!("{name}.yaml"));
+        let text = as_yaml(&smallest);
         std::fs::write(&path, &text)?;
         println!(
             "seed {seed}: the smallest schedule found that breaks {} (--schedule {}):\n{text}",

@@ -37,7 +37,8 @@ pub fn check(cluster: &LocalCluster, shared: &Path, clock: Clock) -> Result<()> 
             .any(|found| found["type"] == "Complete" || found["type"] == "Failed");
         ensure!(has_ended, "the Job {} has not ended: {}", job["metadata"]["name"], job["status"]);
     }
-    let (pods, runs) = (api.list(APPLICATIONS)?, records::read(shared, clock)?);
+    let pods = api.list(APPLICATIONS)?;
+    let runs = records::read(shared, clock)?;
     check_pods(&pods, &runs)?;
     check_endpoints(api, &pods)?;
     check_calls(&runs, clock.now(), &cluster.hosts.nodes)?;

@@ -13,7 +13,8 @@ pub fn shrink(
     attempts: usize,
     mut fails: impl FnMut(&[Fault]) -> bool,
 ) -> Vec<Fault> {
-    let (mut best, mut tried) = (schedule.to_vec(), Vec::new());
+    let mut best = schedule.to_vec();
+    let mut tried = Vec::new();
     let mut attempt = |best: &mut Vec<Fault>, candidate: Vec<Fault>| {
         let is_new = !candidate.is_empty()
             && candidate != *best
@@ -42,7 +43,8 @@ pub fn shrink(
 
 /// Shortens the times without a fault. Overlaps stay as they are.
 fn without_pauses(schedule: &[Fault]) -> Vec<Fault> {
-    let (mut removed, mut latest) = (0, 1);
+    let mut removed = 0;
+    let mut latest = 1;
     let shift = |fault: &Fault| {
         removed += (fault.at - removed).saturating_sub(latest);
         let at = fault.at - removed;

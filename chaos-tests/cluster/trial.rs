@@ -56,7 +56,8 @@ impl Trial<'_> {
     }
 
     fn run_in(&self, lab: &Lab) -> Result<Outcome> {
-        let (cluster, shared) = (lab.start(&self.first_program)?, lab.shared());
+        let cluster = lab.start(&self.first_program)?;
+        let shared = lab.shared();
         let workload = Workload::new(&shared);
         workload.create(&cluster.api, &lab.device)?;
         if self.has_user {
@@ -70,8 +71,8 @@ impl Trial<'_> {
         };
         until_healthy(START_TIMEOUT, Clock::start()).context("the applications do not start")?;
 
-        let (journal, clock) =
-            (Journal::new("Cluster chaos test", self.seed, self.shows_progress), Clock::start());
+        let journal = Journal::new("Cluster chaos test", self.seed, self.shows_progress);
+        let clock = Clock::start();
         let _supervisor = cluster.supervise(&journal, clock);
         let changes = journal.follow_changes(cluster.connect()?, clock)?;
         let writer = Writer::start(cluster.connect()?, "chaos", clock)?;
@@ -94,7 +95,8 @@ impl Trial<'_> {
         let healed = until_healthy(HEALING_TIMEOUT, clock);
         changes.finish();
 
-        let (runs, writes) = (records::read(&shared, clock)?, writer.writes());
+        let runs = records::read(&shared, clock)?;
+        let writes = writer.writes();
         let Report { faults, changes, .. } = journal.current();
         let history = History {
             bounds: Bounds { faults: &faults, hosts: &cluster.hosts },
@@ -104,7 +106,8 @@ impl Trial<'_> {
             rounds: &rounds,
         };
         invariants::check(&history).into_iter().for_each(|problem| journal.problem(problem));
-        let (seconds, required_share) = (clock.now(), invariants::required_share(&history));
+        let seconds = clock.now();
+        let required_share = invariants::required_share(&history);
         let was_restored = faults.iter().any(|fault| has(fault, &[Restored]));
         for (rule, error) in self.check_end(&cluster, healed, was_restored) {
             journal.problem(Problem::new(seconds, rule, format!("{error:#}")));

@@ -58,7 +58,8 @@ pub unsafe extern "C" fn clock_gettime(clock: libc::clockid_t, time: *mut libc::
         // SAFETY: the caller's arguments are passed on unchanged.
         _ => return unsafe { libc::syscall(libc::SYS_clock_gettime, clock, time) } as libc::c_int,
     };
-    let (tv_sec, tv_nsec) = (start_s + elapsed.as_secs() as i64, elapsed.subsec_nanos().into());
+    let tv_sec = start_s + elapsed.as_secs() as i64;
+    let tv_nsec = elapsed.subsec_nanos().into();
     // SAFETY: guaranteed by the caller.
     unsafe { time.write(libc::timespec { tv_sec, tv_nsec }) };
     0

@@ -112,7 +112,8 @@ impl Child {
     }
 
     fn finish(mut self) -> Outcome {
-        let (mut json, mut status) = (String::new(), 0);
+        let mut json = String::new();
+        let mut status = 0;
         self.output.read_to_string(&mut json).expect("a readable pipe");
         // SAFETY: the pointer is valid.
         unsafe { libc::waitpid(self.pid, &raw mut status, 0) };

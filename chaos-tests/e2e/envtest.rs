@@ -66,7 +66,8 @@ fn simulated_nodes() {
     let setup = Setup::new();
     let (_etcd, url) = setup.start_etcd();
     let (_server, api) = setup.start_api(&url, "nodes=2");
-    let (labels, path) = (json!({"app": "a"}), "/apis/apps/v1/namespaces/a/deployments");
+    let labels = json!({"app": "a"});
+    let path = "/apis/apps/v1/namespaces/a/deployments";
     api.create("/api/v1/namespaces", json!({"metadata": {"name": "a"}}));
     let template = json!({"metadata": {"labels": labels}, "spec": pod_spec()});
     let spec = json!({"replicas": 3, "selector": {"matchLabels": labels}, "template": template});
@@ -81,7 +82,8 @@ fn simulated_nodes() {
 }
 
 fn server_options() {
-    let (setup, address) = (Setup::new(), free_address());
+    let setup = Setup::new();
+    let address = free_address();
     std::fs::write(setup.path("tokens.csv"), "secret,jane,7,system:masters\n").unwrap();
     let config = format!(
         "name: a\ndataDir: data\nmemberRecordDir: members\nadvertiseAddress: 127.0.0.1\nlisten: {address}\npeerListen: {}\n\
@@ -152,8 +154,8 @@ impl Setup {
         let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
         std::fs::write(self.path("ca.crt"), ca.pem()).unwrap();
         for name in ["apiserver", "admin"] {
-            let (mut params, key) =
-                (CertificateParams::new(["127.0.0.1".to_owned()]).unwrap(), KeyPair::generate().unwrap());
+            let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+            let key = KeyPair::generate().unwrap();
             params.distinguished_name.push(DnType::CommonName, name);
             params.distinguished_name.push(DnType::OrganizationName, "system:masters");
             std::fs::write(self.path(&format!("{name}.crt")), params.signed_by(&key, &ca).unwrap().pem())
@@ -194,8 +196,8 @@ impl Setup {
 
     fn endpoints(&self, port: u16) -> client::Endpoints {
         let read = |name: &str| std::fs::read_to_string(self.path(name)).unwrap();
-        let (urls, identity) =
-            (vec![format!("https://127.0.0.1:{port}")], Some((read("admin.crt"), read("admin.key").into())));
+        let urls = vec![format!("https://127.0.0.1:{port}")];
+        let identity = Some((read("admin.crt"), read("admin.key").into()));
         client::Endpoints { urls, ca_pem: read("ca.crt"), identity, ..Default::default() }
     }
 

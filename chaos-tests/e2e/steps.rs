@@ -40,7 +40,8 @@ impl<F: Send + 'static> Group<F> {
 
     /// Returns a step that consumes the fixture.
     pub fn end(&self, name: &str, run: impl FnOnce(F) + Send + 'static) -> Trial {
-        let (slot, start) = (self.fixture.clone(), self.start);
+        let slot = self.fixture.clone();
+        let start = self.start;
         test(&format!("{}::{name}", self.name), move || {
             let running = slot.lock().expect("no panic under the lock").take();
             run(running.unwrap_or_else(start));

@@ -104,7 +104,8 @@ impl Call {
             let object = self.store.read(&target)?;
             return encode(&target, &object).map(Reply::Json);
         }
-        let (query, current) = (self.query(), self.store.revision());
+        let query = self.query();
+        let current = self.store.revision();
         let selection = select(target, &query)?;
         if !query.contains_key("watch") {
             return Ok(Reply::Json(list(&selection.list_at(&self.store, current), current)));
@@ -135,7 +136,9 @@ impl Call {
     }
 
     fn write(&self, target: Target) -> Result<String, Status> {
-        let (store, author, body) = (&self.store, self.connection.author(), &self.body);
+        let store = &self.store;
+        let author = self.connection.author();
+        let body = &self.body;
         let _writing = store.lock_writes();
         let json = || serde_json::from_slice(body).unwrap_or(Value::Null);
         let written = match self.head.method {
@@ -165,7 +168,8 @@ impl Call {
     }
 
     fn delete(&self, target: Target, options: &DeleteOptions) -> Result<String, Status> {
-        let (store, author) = (&self.store, self.connection.author());
+        let store = &self.store;
+        let author = self.connection.author();
         if target.name.is_empty() {
             let objects = select(target.clone(), &self.query())?.list_at(store, store.revision());
             for object in &objects {
@@ -177,7 +181,8 @@ impl Call {
             }
             return Ok(list(&objects, store.revision()));
         }
-        let (old, resource) = (store.read(&target)?, &target.resource);
+        let old = store.read(&target)?;
+        let resource = &target.resource;
         Ok(match store.delete(author, &target, options)? {
             Some(terminating) => terminating.json().to_owned(),
             None if resource.plural == "pods" => {

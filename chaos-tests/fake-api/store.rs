@@ -267,7 +267,8 @@ impl Store {
             true => collection.objects.insert(key, object.clone()),
             false => collection.objects.remove(&key),
         };
-        let (revision, new) = (state.log.len() as u64 + 1, exists.then(|| object.clone()));
+        let revision = state.log.len() as u64 + 1;
+        let new = exists.then(|| object.clone());
         let change = Arc::new(Change { revision, at, author, resource: resource.clone(), old, new });
         collection.changes.push(change.clone());
         collection.changed.send_replace(());

@@ -21,7 +21,8 @@ impl Store {
     pub fn create(&self, author: Author, target: &Target, body: &[u8]) -> Result<Arc<Object>, Status> {
         let _writing = self.lock_writes();
         let resource = &target.resource;
-        let (mut object, ctx) = (decode(resource, body)?, self.context(target));
+        let mut object = decode(resource, body)?;
+        let ctx = self.context(target);
         pipeline::identify(resource, &mut object, true, &ctx)?;
         pipeline::prepare_create(resource, &mut object, &ctx)?;
         admit(self, target, &mut object)?;
@@ -35,8 +36,10 @@ impl Store {
 
     pub fn update(&self, author: Author, target: &Target, body: &[u8]) -> Result<Arc<Object>, Status> {
         let _writing = self.lock_writes();
-        let (resource, subresource) = (&target.resource, target.subresource.as_deref());
-        let (old, mut new) = (self.read(target)?, decode(resource, body)?);
+        let resource = &target.resource;
+        let subresource = target.subresource.as_deref();
+        let old = self.read(target)?;
+        let mut new = decode(resource, body)?;
         pipeline::prepare_update(resource, subresource, &mut new, &old.value, &self.context(target))?;
         pipeline::validate_update(resource, subresource, &new, &old.value)?;
         if finished_by_update(resource, &new, &old.value) {

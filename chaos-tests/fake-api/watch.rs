@@ -47,7 +47,8 @@ impl Selection {
     }
 
     fn bookmark(&self, revision: u64, ends_list: bool) -> String {
-        let (kind, version) = (&self.target.resource.kind, self.target.resource.api_version());
+        let kind = &self.target.resource.kind;
+        let version = self.target.resource.api_version();
         let annotations = if ends_list { r#""k8s.io/initial-events-end":"true""# } else { "" };
         let metadata = format!(r#"{{"resourceVersion":"{revision}","annotations":{{{annotations}}}}}"#);
         event("BOOKMARK", &format!(r#"{{"kind":"{kind}","apiVersion":"{version}","metadata":{metadata}}}"#))

@@ -80,8 +80,11 @@ impl<'a> Facts<'a> {
             match &record.what {
                 What::Invoke { op, client, member, call } => {
                     by_id.insert(*op, self.operations.len());
-                    let (id, client, member) = (*op, *client, *member);
-                    let (returned, outcome) = (None, None);
+                    let id = *op;
+                    let client = *client;
+                    let member = *member;
+                    let returned = None;
+                    let outcome = None;
                     self.operations.push(Operation {
                         id,
                         client,
@@ -100,7 +103,10 @@ impl<'a> Facts<'a> {
                 }
                 What::Watch { watch, member, prefix, from, node } => {
                     watch_by_id.insert(*watch, self.watches.len());
-                    let (id, member, from, node) = (*watch, *member, *from, *node);
+                    let id = *watch;
+                    let member = *member;
+                    let from = *from;
+                    let node = *node;
                     let items = Vec::new();
                     self.watches.push(Watch { id, member, prefix, from, node, items, whole: false });
                 }
@@ -131,7 +137,8 @@ impl<'a> Facts<'a> {
         let same =
             (known.delete, known.token, known.previous) == (change.delete, change.token, change.previous);
         if !same {
-            let (revision, key) = (event.revision, &event.key);
+            let revision = event.revision;
+            let key = &event.key;
             self.contradictions.push(format!(
                 "{key} at revision {revision}: {known:?}, but watch {}: {change:?}",
                 event.watch
@@ -191,7 +198,8 @@ impl<'a> Facts<'a> {
         after: u64,
         upto: u64,
     ) -> impl Iterator<Item = (u64, &'a str)> {
-        let (prefix, node) = (watch.prefix, watch.node);
+        let prefix = watch.prefix;
+        let node = watch.node;
         let changes = self.changes.range((after + 1, "")..(upto.max(after) + 1, ""));
         changes
             .filter(move |((_, key), change)| {

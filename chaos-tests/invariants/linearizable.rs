@@ -59,7 +59,9 @@ fn real_time(facts: &Facts) -> Vec<String> {
     let mut by_invoke: Vec<&Operation> = by_return.clone();
     by_invoke.sort_by_key(|operation| operation.invoked);
     let mut broken = Vec::new();
-    let (mut newest, mut newest_id, mut next) = (0, 0, 0);
+    let mut newest = 0;
+    let mut newest_id = 0;
+    let mut next = 0;
     for operation in by_invoke {
         while next < by_return.len() && by_return[next].returned < Some(operation.invoked) {
             if let Some((revision, _)) = revision_of(by_return[next])

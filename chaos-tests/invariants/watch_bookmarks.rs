@@ -14,7 +14,8 @@ pub fn check(facts: &Facts) -> Vec<String> {
                 }
                 Item::Progress(revision) => notified = *revision,
                 Item::Event(event) if event.revision <= notified => {
-                    let (name, revision) = (watch.name(), event.revision);
+                    let name = watch.name();
+                    let revision = event.revision;
                     broken.push(format!("{name}: event of {revision} after the progress notice {notified}"));
                 }
                 Item::Event(_) => {}

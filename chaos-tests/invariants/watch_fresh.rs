@@ -15,7 +15,8 @@ pub fn check(facts: &Facts) -> Vec<String> {
     let mut acknowledged: BTreeMap<u64, u64> = BTreeMap::new();
     let mut newest = 0;
     let names: BTreeMap<u64, String> = facts.watches.iter().map(|watch| (watch.id, watch.name())).collect();
-    let (mut opened, mut broken) = (BTreeMap::new(), BTreeMap::new());
+    let mut opened = BTreeMap::new();
+    let mut broken = BTreeMap::new();
     for record in facts.records {
         match &record.what {
             What::Return { outcome: Outcome::Applied { revision }, .. } if *revision > newest => {

@@ -39,7 +39,8 @@ fn code_only(text: &str) -> String {
 
 /// Returns the path and the visible name of each leaf of a use tree such as `a::{b, c::{d as e}}`.
 fn leaves(prefix: &[String], tree: &str, found: &mut Vec<(Vec<String>, String)>) {
-    let (mut depth, mut start) = (0, 0);
+    let mut depth = 0;
+    let mut start = 0;
     let mut parts = Vec::new();
     for (at, c) in tree.char_indices() {
         match c {
@@ -172,7 +173,9 @@ fn edges(modules: &BTreeMap<Module, Imports>) -> Edges {
         for path in &imports.paths {
             let Some(to) = definer(modules, from, path, 0) else { continue };
             let shared = from.iter().zip(&to).take_while(|(a, b)| a == b).count();
-            let (parent, a, b) = (from[..shared].to_vec(), from.get(shared), to.get(shared));
+            let parent = from[..shared].to_vec();
+            let a = from.get(shared);
+            let b = to.get(shared);
             let (Some(a), b) = (a.map(String::as_str), b.map(String::as_str)) else {
                 if let (None, Some(b), 0) = (a, b, shared) {
                     edges.entry(parent).or_default().insert((ROOT_FILE.to_owned(), b.to_owned()));

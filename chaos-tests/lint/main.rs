@@ -10,9 +10,9 @@ mod features;
 mod imports;
 mod links;
 mod sizes;
-mod tiers;
 mod statements;
 mod string_errors;
+mod tiers;
 mod tokens;
 mod top_level;
 

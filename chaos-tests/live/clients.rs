@@ -69,7 +69,9 @@ impl LiveClient {
     }
 
     async fn call(&mut self, call: Call) {
-        let (op, client, member) = (self.shared.recorder.id(), self.id, self.member);
+        let op = self.shared.recorder.id();
+        let client = self.id;
+        let member = self.member;
         self.shared.recorder.record(What::Invoke { op, client, member, call: call.clone() });
         let result = self.connection.send(objects::request(&call)).await;
         let outcome = objects::outcome(&call, result);

@@ -37,7 +37,8 @@ impl LiveCluster {
     /// A command failed; contains its output.
     pub fn start(program: &Path, folder: &Path, disks: bool) -> Result<LiveCluster, String> {
         let port = test_support::ports::free_address();
-        let (program, folder) = (Mutex::new(program.to_owned()), folder.to_owned());
+        let program = Mutex::new(program.to_owned());
+        let folder = folder.to_owned();
         let mut cluster = LiveCluster { program, folder, port: port.port(), id: String::new() };
         if disks {
             for server in 1..=SERVERS {
@@ -67,7 +68,8 @@ impl LiveCluster {
     }
 
     fn make_disk(&self, server: u64) -> Result<(), String> {
-        let (image, target) = (self.folder.join(format!("disk-{server}")), self.disk(server));
+        let image = self.folder.join(format!("disk-{server}"));
+        let target = self.disk(server);
         let text = |e: std::io::Error| format!("{}: {e}", image.display());
         std::fs::create_dir_all(&target).map_err(text)?;
         File::create(&image).and_then(|file| file.set_len(DISK_BYTES)).map_err(text)?;
@@ -138,7 +140,8 @@ impl LiveCluster {
     pub fn drop_packets(&self, from: u64, to: u64, enable: bool) -> Result<(), String> {
         // Not `ip -n`: it remounts the root directory, which fails if that is not a mount point.
         let mut command = Command::new("nsenter");
-        let (netns, to) = (self.netns(&format!("server-{from}")), address(to).to_string());
+        let netns = self.netns(&format!("server-{from}"));
+        let to = address(to).to_string();
         command.arg(format!("--net=/run/netns/{netns}"));
         command.args(["ip", "neigh", if enable { "replace" } else { "del" }, &to, "dev", "eth0"]);
         if enable {
@@ -157,7 +160,8 @@ impl LiveCluster {
             return std::fs::remove_file(&path).map_err(|e| format!("{}: {e}", path.display()));
         }
         let file = File::create(&path).map_err(|e| format!("{}: {e}", path.display()))?;
-        let (mut at, mut size) = (0, libc::off_t::from(1 << 27));
+        let mut at = 0;
+        let mut size = libc::off_t::from(1 << 27);
         while size >= 4096 {
             // SAFETY: the descriptor is open.
             match unsafe { libc::fallocate(file.as_raw_fd(), 0, at, size) } {

@@ -70,7 +70,8 @@ impl Credentials {
             let text = value.as_str().ok_or_else(|| say(&"no certificate data"))?;
             STANDARD.decode(text).map_err(|e| say(&e))
         };
-        let (cluster, user) = (&config["clusters"][0]["cluster"], &config["users"][0]["user"]);
+        let cluster = &config["clusters"][0]["cluster"];
+        let user = &config["users"][0]["user"];
         let mut roots = rustls::RootCertStore::empty();
         let ca = CertificateDer::from_pem_slice(&pem(&cluster["certificate-authority-data"])?);
         roots.add(ca.map_err(|e| say(&e))?).map_err(|e| say(&e))?;

@@ -74,7 +74,8 @@ pub fn check(
 }
 
 fn expect(what: &str, found: impl Into<Value>, expected: impl Into<Value>) -> Result<(), String> {
-    let (found, expected) = (found.into(), expected.into());
+    let found = found.into();
+    let expected = expected.into();
     if found == expected { Ok(()) } else { Err(format!("{what}: {found} instead of {expected}")) }
 }
 

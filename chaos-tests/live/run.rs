@@ -105,7 +105,8 @@ fn run_workload(
 ) -> Result<(), String> {
     let endpoints = cluster.endpoints()?;
     endpoints.run(workload::prepare)??;
-    let (working, seed) = (shared.clone(), options.seed);
+    let working = shared.clone();
+    let seed = options.seed;
     let work = endpoints.spawn(move |endpoints| workload::run(endpoints, seed, working));
     let faults = match &options.upgrade_from {
         Some(previous) => {

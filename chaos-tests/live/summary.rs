@@ -61,7 +61,8 @@ impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let outcomes: Vec<String> = self.outcomes.iter().map(|(name, n)| format!("{n} {name}")).collect();
         let longest = self.gaps.iter().map(|(_, gap)| *gap).max().unwrap_or(0);
-        let (operations, faults) = (self.operations, self.gaps.len());
+        let operations = self.operations;
+        let faults = self.gaps.len();
         write!(
             f,
             "{operations} operations ({}), {} watch events, {faults} faults, longest gap {longest} ms",

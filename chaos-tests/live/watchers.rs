@@ -142,7 +142,8 @@ impl LiveWatcher {
     /// Records one line of the stream.
     fn handle(&self, watch: u64, line: &[u8], position: &mut WatchPosition) -> Result<(), String> {
         let line: Value = serde_json::from_slice(line).map_err(|e| e.to_string())?;
-        let (kind, object) = (line["type"].as_str().unwrap_or_default(), &line["object"]);
+        let kind = line["type"].as_str().unwrap_or_default();
+        let object = &line["object"];
         if kind == "ERROR" {
             // Usually 410 Gone: the next watch starts with a list.
             position.from = None;

@@ -103,8 +103,9 @@ pub async fn run(endpoints: ClusterEndpoints, seed: u64, shared: Arc<WorkloadSta
     let mut watchers = tokio::task::JoinSet::new();
     for id in 0..WATCHERS {
         let rng = SimRng::new(seed, &format!("live watcher {id}"));
-        let (credentials, servers, shared) =
-            (endpoints.credentials.clone(), endpoints.servers.clone(), shared.clone());
+        let credentials = endpoints.credentials.clone();
+        let servers = endpoints.servers.clone();
+        let shared = shared.clone();
         let selection = [Selection::All, Selection::Label, Selection::Field][id as usize % 3];
         watchers.spawn(LiveWatcher { credentials, servers, rng, shared, selection }.run());
     }
@@ -137,7 +138,8 @@ async fn last_write(endpoints: &ClusterEndpoints, shared: &WorkloadState) -> Opt
     let deadline = Instant::now() + WORKLOAD_TIMEOUT;
     let mut connection = ApiConnection::new(&endpoints.credentials, endpoints.servers[0]);
     while Instant::now() < deadline {
-        let (op, token) = (shared.recorder.id(), shared.recorder.id());
+        let op = shared.recorder.id();
+        let token = shared.recorder.id();
         let put = Op::Put { key: "z-last".to_owned(), token, epoch: None, expires: false };
         let call = Call::Txn { guards: vec![], ops: vec![put] };
         let client = u64::MAX;

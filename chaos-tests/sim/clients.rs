@@ -39,7 +39,9 @@ impl SimClient {
     pub fn new(id: u64, cluster: &Arc<SimCluster>) -> SimClient {
         let world = cluster.world.clone();
         let rng = world.rng(&format!("client {id}"));
-        let (seen, member, epoch) = (BTreeMap::new(), None, None);
+        let seen = BTreeMap::new();
+        let member = None;
+        let epoch = None;
         SimClient { id, world, cluster: cluster.clone(), rng, seen, member, epoch }
     }
 
@@ -133,7 +135,8 @@ impl SimClient {
 
     async fn call(&mut self, running: &RunningMember, call: Call) {
         let op = self.world.id();
-        let (client, member) = (self.id, running.process.member);
+        let client = self.id;
+        let member = running.process.member;
         self.world.record(What::Invoke { op, client, member, call: call.clone() });
         let work = async {
             match &call {

@@ -102,7 +102,8 @@ impl SimCluster {
     #[must_use]
     pub fn new(world: Arc<World>, limits: Limits, history: Duration) -> Arc<SimCluster> {
         let net = SimNetwork::new(world.clone());
-        let (tls, members) = (TlsConfigs::new(), Mutex::default());
+        let tls = TlsConfigs::new();
+        let members = Mutex::default();
         Arc::new(SimCluster { world, net, limits, history, tls, members, releases: Mutex::default() })
     }
 

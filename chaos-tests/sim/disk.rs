@@ -135,7 +135,8 @@ impl FileBytes {
             _ => sectors.retain(|_| rng.per_mille(500)),
         }
         for sector in sectors {
-            let (from, to) = (sector * SECTOR, ((sector + 1) * SECTOR).min(self.current.len()));
+            let from = sector * SECTOR;
+            let to = ((sector + 1) * SECTOR).min(self.current.len());
             if from < to {
                 let len = self.synced.len().max(to);
                 self.synced.resize(len, 0);
@@ -405,7 +406,8 @@ impl DiskFile for OpenFile {
             return begun.and(Err(eio()));
         }
         let mut file = self.file.lock();
-        let (from, to) = (position as usize, position as usize + bytes.len());
+        let from = position as usize;
+        let to = position as usize + bytes.len();
         if self.disk.disk.inner.lock().conditions.full && to > file.current.len() {
             return Err(io::ErrorKind::StorageFull.into());
         }

@@ -89,7 +89,8 @@ impl Nemesis {
             faults.push(SimFault::PowerFailureOfAll);
         }
         let pause_ms = (rng.between(50, 500), rng.between(1_000, 6_000));
-        let (next_member, damaged) = (members + 1, Vec::new());
+        let next_member = members + 1;
+        let damaged = Vec::new();
         Nemesis { world, cluster: cluster.clone(), rng, faults, pause_ms, next_member, damaged }
     }
 
@@ -146,7 +147,8 @@ impl Nemesis {
                 self.degrade_disk(fault).await
             }
             SimFault::ClockJump => {
-                let (id, ahead) = (self.random_member(), self.rng.between(0, 240_000) as i64 - 120_000);
+                let id = self.random_member();
+                let ahead = self.rng.between(0, 240_000) as i64 - 120_000;
                 self.cluster.set_clock(id, ahead);
             }
             SimFault::Transfer => {
@@ -177,7 +179,8 @@ impl Nemesis {
     }
 
     async fn kill_in_disk_operation(&mut self) {
-        let (id, operations) = (self.victim(), self.rng.between(1, 60));
+        let id = self.victim();
+        let operations = self.rng.between(1, 60);
         if let Some(disk) = self.cluster.disk(id) {
             disk.kill_after_operations(operations);
             self.wait((500, 3_000)).await;

@@ -191,7 +191,8 @@ impl SimNetwork {
 
     /// Sends the bytes that one end wrote.
     fn send(&self, conn: &Conn, end: usize, bytes: &[u8]) {
-        let (from, to) = (conn.members[end], conn.members[1 - end]);
+        let from = conn.members[end];
+        let to = conn.members[1 - end];
         let bytes = Bytes::copy_from_slice(bytes);
         self.world.step(TraceStep::Sent, from << 32 | to, u64::from(crc32fast::hash(&bytes)));
         let mut inner = self.inner.lock();

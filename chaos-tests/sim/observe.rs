@@ -69,7 +69,8 @@ fn hash_of(view: &View) -> u64 {
 /// than the majority.
 async fn follow_state(world: Arc<World>, running: RunningMember) {
     let member = running.process.member;
-    let (mut seen, mut was_wrong) = (0, false);
+    let mut seen = 0;
+    let mut was_wrong = false;
     loop {
         let is_wrong = running.store.status().healthy.is_err_and(|problem| problem.contains(OTHER_OBJECTS));
         if is_wrong && !std::mem::replace(&mut was_wrong, true) {
@@ -104,7 +105,9 @@ async fn follow_log(world: Arc<World>, running: RunningMember) {
             && let Ok(records) = running.store.log(seen + 1, applied + 1).await
         {
             for record in records {
-                let (index, term, check) = (record.index, record.term, u64::from(record.check));
+                let index = record.index;
+                let term = record.term;
+                let check = u64::from(record.check);
                 world.record(What::Log { member, index, term, check });
             }
             seen = applied;

@@ -70,8 +70,9 @@ async fn inject(
     leader: &RunningMember,
     follower: &RunningMember,
 ) -> Result<(), String> {
-    let (leader_id, follower_id, term) =
-        (leader.process.member, follower.process.member, leader.store.status().term);
+    let leader_id = leader.process.member;
+    let follower_id = follower.process.member;
+    let term = leader.store.status().term;
     let all_wake = || within(DETECTION_TIME, "the wake-up", || count_quiescent(cluster) == 0);
     match fault {
         Fault::None => {

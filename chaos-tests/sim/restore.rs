@@ -33,8 +33,8 @@ pub(super) async fn check(cluster: &SimCluster) -> Result<(), String> {
         offline::restore_on(disk, Path::new("backup"), &mut snapshot.as_slice(), dir, id, EPOCH_MS).map(drop)
     };
     let recover = |disk, id| offline::recover(offline::inspect_on(disk, dir)?, id, EPOCH_MS).map(drop);
-    let (empty, remains) =
-        (SimDisk::new(&cluster.world, 0), cluster.disk(leader.process.member).ok_or("no disk")?);
+    let empty = SimDisk::new(&cluster.world, 0);
+    let remains = cluster.disk(leader.process.member).ok_or("no disk")?;
     for (name, image, command) in
         [("restore", empty, &restore as Command<'_>), ("recovery", remains, &recover)]
     {

@@ -220,7 +220,8 @@ async fn long_distance(cluster: &Arc<SimCluster>, duration: Duration) -> Result<
     for _ in 0..2 {
         sleep(Duration::from_secs(10)).await;
         let leader = cluster.leader().ok_or("no leader")?;
-        let (term, end) = (leader.store.status().term, Instant::now() + duration / 2);
+        let term = leader.store.status().term;
+        let end = Instant::now() + duration / 2;
         while Instant::now() < end {
             for member in cluster.all_running() {
                 let read = member.store.view(Consistency::Linearizable).await;
@@ -250,7 +251,8 @@ async fn releases(cluster: &Arc<SimCluster>, rng: &mut SimRng, duration: Duratio
         let version = Version::parse(release);
         cluster.all_running().iter().all(|running| Some(running.store.status().cluster_version) == version)
     };
-    let (end, last) = (Instant::now() + duration, rng.choose(&cluster.ids()));
+    let end = Instant::now() + duration;
+    let last = rng.choose(&cluster.ids());
     while Instant::now() < end {
         let member = rng.choose(&cluster.ids()).ok_or("no member")?;
         let release = if Some(member) != last && rng.per_mille(600) { NEW_RELEASE } else { OLD_RELEASE };

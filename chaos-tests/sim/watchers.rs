@@ -47,7 +47,9 @@ impl SimWatcher {
     }
 
     async fn watch(&mut self, running: &RunningMember) {
-        let (prefix, from, node) = (self.prefix.clone(), self.from, self.node);
+        let prefix = self.prefix.clone();
+        let from = self.from;
+        let node = self.node;
         let field = node.map(|node| ("node".to_owned(), node.to_string()));
         let stream = match running.store.watch(WatchRequest { prefix: prefix.clone(), from, field }) {
             Ok(stream) => stream,

@@ -54,7 +54,8 @@ pub fn check<T: Debug>(state: T, is_wanted: impl FnOnce(&T) -> bool) -> Result<T
 /// Repeats `attempt` until it succeeds, and returns its value. Panics after [`TIMEOUT`].
 #[track_caller]
 pub fn until<A: Attempt>(what: &str, mut attempt: impl FnMut() -> A) -> A::Value {
-    let (start, caller) = (Instant::now(), Location::caller());
+    let start = Instant::now();
+    let caller = Location::caller();
     loop {
         match attempt().into_result() {
             Ok(value) => return value,

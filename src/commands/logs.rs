@@ -80,7 +80,8 @@ async fn print(client: &kube::Client, options: &Options, path: &str) -> Result<O
         kube::Error::Api(status) => anyhow!("{}", status.message),
         error => error.into(),
     })?;
-    let (mut lines, mut newest) = (std::pin::pin!(body.lines()), None);
+    let mut lines = std::pin::pin!(body.lines());
+    let mut newest = None;
     while let Some(text) = lines.try_next().await.context("the connection to the server broke")? {
         let entry = match serde_json::from_str(&text).context("unexpected response")? {
             Line::Warning { warning } => {

@@ -76,7 +76,8 @@ fn beside_agent<T>(
         server_dir: settings.data_dir.clone(),
         ready: CancellationToken::new(),
     };
-    let (ready, stop) = (supervisor.ready.clone(), CancellationToken::new());
+    let ready = supervisor.ready.clone();
+    let stop = CancellationToken::new();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let supervise = stop.clone().run_until_cancelled_owned(supervisor.run());
     let thread =

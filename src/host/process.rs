@@ -235,7 +235,8 @@ mod tests {
     #[test]
     fn other_users_cannot_read_logs() {
         let dir = tempfile::tempdir().unwrap();
-        let (old, new) = (dir.path().join("old"), dir.path().join("new"));
+        let old = dir.path().join("old");
+        let new = dir.path().join("new");
         std::fs::write(&old, "kept").unwrap();
         std::fs::set_permissions(&old, std::fs::Permissions::from_mode(0o644)).unwrap();
         for path in [&old, &new] {

@@ -7,7 +7,8 @@ use tokio_util::sync::CancellationToken;
 /// Returns a token that the first SIGTERM or SIGINT cancels. A second signal ends the process immediately.
 pub fn cancel_on_termination() -> Result<CancellationToken> {
     let token = CancellationToken::new();
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
     let cancel = token.clone();
     tokio::spawn(async move {
         for received in 0.. {

@@ -33,7 +33,8 @@ pub async fn account(target: &Target, name: &str, role: &str) -> Result<Target> 
     let answer = admin.expect(Method::POST, &path, request.to_string().into(), &[]).await?;
     let answer: Value = serde_json::from_slice(&answer)?;
     let token = answer["status"]["token"].as_str().context("TokenRequest without a token")?;
-    let (known, began) = (target.with_token(token), Instant::now());
+    let known = target.with_token(token);
+    let began = Instant::now();
     // Wait until every server has received the role binding.
     for n in 0..known.servers.len() {
         let mut client = ApiClient::connect(&known, n).await?;

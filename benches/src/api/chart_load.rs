@@ -45,14 +45,16 @@ pub async fn measure(
     size: Size,
     time: Duration,
 ) -> Result<Measurement> {
-    let (target, mut watchers) = (target.with_http2().with_accept(PROTOBUF), JoinSet::new());
+    let target = target.with_http2().with_accept(PROTOBUF);
+    let mut watchers = JoinSet::new();
     for n in (0..WATCHERS).filter(|_| request == Request::WatchedPatchStatus) {
         let mut client = ApiClient::connect(&target, n).await?;
         let path = format!("{}?watch=1&sendInitialEvents=false&resourceVersionMatch=NotOlderThan", pods());
         let response = client.open(Method::GET, &path, Bytes::new()).await?;
         ensure!(response.status().is_success(), "{path}: {}", response.status());
         watchers.spawn(async move {
-            let (_connection, mut events) = (client, response.into_body());
+            let _connection = client;
+            let mut events = response.into_body();
             while events.frame().await.is_some() {}
         });
     }

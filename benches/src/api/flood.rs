@@ -56,7 +56,8 @@ pub async fn run(bench: &Bench) -> Result<()> {
             let background = BackgroundLoad::start();
             let baseline = measure_peers(&peers, time).await?;
             drop(background);
-            let (target, clients) = (flooder.clone(), bench.args.clients);
+            let target = flooder.clone();
+            let clients = bench.args.clients;
             let stop = Arc::new(AtomicBool::new(false));
             let ended = stop.clone();
             let flooding = std::thread::spawn(move || flood_with(flood, &target, clients, pair, &ended));
@@ -176,7 +177,8 @@ fn flood_with(
         let mut running = Vec::new();
         for n in 0..clients {
             let mut client = ApiClient::connect(target, n).await?;
-            let (stop, done) = (stop.clone(), done.clone());
+            let stop = stop.clone();
+            let done = done.clone();
             running.push(tokio::spawn(async move {
                 for turn in 0_usize.. {
                     if stop.load(Ordering::Relaxed) {

@@ -84,7 +84,8 @@ pub async fn fill_with(
     make: fn(usize) -> Bytes,
 ) -> Result<()> {
     let clients = (0..clients).map(|first| {
-        let (target, path) = (target.clone(), path.clone());
+        let target = target.clone();
+        let path = path.clone();
         tokio::spawn(async move {
             let mut client = ApiClient::connect(&target, first).await?;
             for n in (first..count).step_by(clients) {

@@ -32,7 +32,8 @@ fn applications() -> String {
 pub async fn prepare(target: &Target) -> Result<Target> {
     let mut admin = ApiClient::connect(target, 0).await?;
     admin.expect(Method::POST, DEFINITIONS, definition().to_string().into(), &[409]).await?;
-    let (operator, began) = (account(target, "operator", "cluster-admin").await?, Instant::now());
+    let operator = account(target, "operator", "cluster-admin").await?;
+    let began = Instant::now();
     for n in 0..target.servers.len() {
         let mut client = ApiClient::connect(&operator.with_accept(JSON), n).await?;
         while !client.request(Method::GET, &applications(), Bytes::new()).await?.0.is_success() {
@@ -51,7 +52,8 @@ pub async fn clean_up(target: &Target) -> Result<()> {
 /// Deletes a CustomResourceDefinition, and waits until it is gone.
 pub async fn delete_definition(target: &Target, name: &str) -> Result<()> {
     let path = format!("{DEFINITIONS}/{name}");
-    let (mut admin, began) = (ApiClient::connect(target, 0).await?, Instant::now());
+    let mut admin = ApiClient::connect(target, 0).await?;
+    let began = Instant::now();
     admin.expect(Method::DELETE, &path, Bytes::new(), &[]).await?;
     while admin.request(Method::GET, &path, Bytes::new()).await?.0 != 404 {
         ensure!(began.elapsed() < START_TIMEOUT, "{path} is not removed");
@@ -78,7 +80,8 @@ async fn reconcile(client: &mut ApiClient, name: &str, generation: usize, uid: &
     let owner = json!({"apiVersion": format!("{GROUP}/v1"), "kind": "Application", "name": name, "uid": uid});
     let metadata =
         json!({"name": name, "labels": {"app.kubernetes.io/name": name}, "ownerReferences": [owner]});
-    let (deployments, secrets) = (collection("apis/apps/v1", "deployments"), collection("api/v1", "secrets"));
+    let deployments = collection("apis/apps/v1", "deployments");
+    let secrets = collection("api/v1", "secrets");
     let text = String::from_utf8_lossy(&random(generation as u64, 600)).into_owned();
     let secret =
         json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": {"key": text}});
@@ -133,7 +136,8 @@ async fn send(
 }
 
 fn definition() -> Value {
-    let (text, integer) = (json!({"type": "string", "maxLength": 200}), json!({"type": "integer"}));
+    let text = json!({"type": "string", "maxLength": 200});
+    let integer = json!({"type": "integer"});
     let port = json!({"type": "object", "required": ["name"], "properties": {"name": text, "port": integer}});
     let spec = json!({"type": "object", "required": ["image"],
         "x-kubernetes-validations": [{"rule": "self.replicas <= self.maxReplicas"}, {"rule": "self.image.contains(':')"}],

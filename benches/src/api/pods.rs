@@ -23,7 +23,8 @@ pub async fn run(bench: &Bench) -> Result<()> {
     println!("{} pods created in {:.1} s", bench.args.pods, begun.elapsed().as_secs_f64());
     let done = Arc::new(AtomicBool::new(false));
     let before = resident_memory(&bench.args.pids)?;
-    let (pids, ended) = (bench.args.pids.clone(), done.clone());
+    let pids = bench.args.pids.clone();
+    let ended = done.clone();
     let sampling = std::thread::spawn(move || {
         let mut most = vec![0; pids.len()];
         while !ended.load(Ordering::Relaxed) {
@@ -38,7 +39,8 @@ pub async fn run(bench: &Bench) -> Result<()> {
     let begun = Instant::now();
     let answer = client.open(Method::GET, &pods(), Bytes::new()).await?;
     ensure!(answer.status().is_success(), "{}", answer.status());
-    let (mut body, mut bytes) = (answer.into_body(), 0);
+    let mut body = answer.into_body();
+    let mut bytes = 0;
     while let Some(frame) = body.frame().await {
         bytes += frame?.into_data().map_or(0, |data| data.len());
     }

@@ -22,7 +22,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(bench: &Bench) -> Result<()> {
     fill(&bench.target, config_maps(), OBJECTS, |n| config_map(&format!("w-{n}"), "watch", "0")).await?;
-    let (watchers, rate) = (bench.args.watchers, bench.args.rate);
+    let watchers = bench.args.watchers;
+    let rate = bench.args.rate;
     let epoch = Instant::now();
     let ready = Arc::new(Barrier::new(watchers + 1));
     let end = epoch + Duration::from_secs(3600);
@@ -37,7 +38,8 @@ pub(super) async fn run(bench: &Bench) -> Result<()> {
     let (writes, mut late) = write(bench, epoch).await?;
     let cpu = cpu_seconds(&bench.args.pids)? - cpu;
     stop.send(Instant::now() + DRAIN_TIMEOUT)?;
-    let (mut latencies, expected) = (Latencies::default(), writes * watchers as u64);
+    let mut latencies = Latencies::default();
+    let expected = writes * watchers as u64;
     while let Some(done) = watching.join_next().await {
         latencies.join(done??);
     }

@@ -99,7 +99,8 @@ impl ApiClient {
             // The server has closed the idle connection. The request was not sent yet.
             *self = ApiClient::connect_to(&self.target, self.server.clone()).await?;
         }
-        let (server, body) = (self.server.as_str(), Full::new(body));
+        let server = self.server.as_str();
+        let body = Full::new(body);
         Ok(match &mut self.sender {
             Sender::Http1(sender) => {
                 sender.send_request(request.uri(path).header(HOST, server).body(body)?).await?

@@ -37,7 +37,9 @@ impl ControlPlane {
         let token = format!("{:032x}", rand::random::<u128>());
         std::fs::write(dir.path().join("tokens.csv"), format!("{token},admin,admin,system:masters\n"))?;
         let addresses = || (0..count).map(|_| free_address()).collect::<Vec<_>>();
-        let (peers, stores, servers) = (addresses(), addresses(), addresses());
+        let peers = addresses();
+        let stores = addresses();
+        let servers = addresses();
         let mut processes = Vec::new();
         for number in 0..count {
             processes.push(layout.etcd(number, &peers, stores[number])?);
@@ -69,7 +71,8 @@ impl ControlPlane {
 impl Layout<'_> {
     fn etcd(&self, number: usize, peers: &[SocketAddr], client: SocketAddr) -> Result<Process> {
         let all: Vec<_> = peers.iter().enumerate().map(|(n, peer)| format!("m{n}=https://{peer}")).collect();
-        let (client, peer) = (format!("https://{client}"), format!("https://{}", peers[number]));
+        let client = format!("https://{client}");
+        let peer = format!("https://{}", peers[number]);
         let mut command = Command::new(self.programs.join("etcd"));
         command.args(["--name", &format!("m{number}"), "--initial-cluster", &all.join(",")]);
         command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);

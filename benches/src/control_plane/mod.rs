@@ -120,7 +120,8 @@ impl Launcher {
         command.args([format!("--listen=127.0.0.1:{port}"), format!("--peer-listen=127.0.0.1:{peer_port}")]);
         command.arg("--data-dir").arg(self.dir.join(number.to_string()));
         command.arg("--member-record-dir").arg(self.dir.join(format!("members-{number}")));
-        let (socket, log) = (self.dir.join("notify"), self.dir.join(format!("server-{number}.log")));
+        let socket = self.dir.join("notify");
+        let log = self.dir.join(format!("server-{number}.log"));
         let notify = UnixDatagram::bind(&socket)?;
         notify.set_read_timeout(Some(Duration::from_secs(1)))?;
         let mut process = spawn(command.env("NOTIFY_SOCKET", &socket), &log)?;
@@ -153,7 +154,8 @@ impl ControlPlane {
         options: Vec<String>,
         audit: AuditLevel,
     ) -> Result<ControlPlane> {
-        let (program, dir) = (crate::program::locate(program)?, tempfile::tempdir()?);
+        let program = crate::program::locate(program)?;
+        let dir = tempfile::tempdir()?;
         let mut launcher =
             Launcher { program, options, audit, dir: dir.path().to_owned(), ports: Vec::new() };
         let processes = (0..count).map(|number| launcher.start(number)).collect::<Result<_>>()?;

@@ -48,7 +48,8 @@ impl OwnedCluster {
         let dir = tempfile::tempdir_in(&args.dir).with_context(|| args.dir.display().to_string())?;
         let own = OwnedCluster { program: program.to_owned(), dir };
         let port = test_support::ports::free_address().port();
-        let (port, servers) = (port.to_string(), args.servers.to_string());
+        let port = port.to_string();
+        let servers = args.servers.to_string();
         let begun = std::time::Instant::now();
         own.trireme(&["up", "--nodes", "1", "--servers", &servers, "--port", &port])?;
         println!("up with {servers} servers and a node: {:.1} s", begun.elapsed().as_secs_f64());

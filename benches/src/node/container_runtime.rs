@@ -23,7 +23,9 @@ pub async fn run(args: &Args, program: &Path, table: &mut Table) -> Result<()> {
     let sandbox = RuntimeSandbox::new(&args.dir, program).await?;
     let reference = OciRuntime::find(sandbox.dir.path(), sandbox.shim_pid())?;
     let mut steps: [Latencies; 4] = Default::default();
-    let (mut ours, mut theirs, mut ratios) = (Latencies::default(), Latencies::default(), Vec::new());
+    let mut ours = Latencies::default();
+    let mut theirs = Latencies::default();
+    let mut ratios = Vec::new();
     for _ in 0..pairs {
         let took = sandbox.run_true().await?;
         steps.iter_mut().zip(took).for_each(|(step, took)| step.add(took));

@@ -13,7 +13,8 @@ pub fn average_rss_mb(what: &str, pids: &[u32]) -> Result<f64> {
         let sum: u64 = pids.iter().map(|pid| read(*pid)).sum::<Result<_>>()?;
         Ok(sum as f64 / pids.len() as f64 / 1e6)
     };
-    let (resident, proportional) = (mean(resident)?, mean(proportional)?);
+    let resident = mean(resident)?;
+    let proportional = mean(proportional)?;
     println!(
         "  {what}: resident {resident:.2} MB, proportional {proportional:.2} MB ({} processes)",
         pids.len()

@@ -40,8 +40,8 @@ fn body(value: &Value) -> Bytes {
 
 /// Each Ingress has its own host and Service, and every second one its own certificate.
 fn ingress(n: usize) -> Bytes {
-    let (host, backend) =
-        (format!("h{n}.test"), json!({"service": {"name": format!("s{n}"), "port": {"number": 80}}}));
+    let host = format!("h{n}.test");
+    let backend = json!({"service": {"name": format!("s{n}"), "port": {"number": 80}}});
     let tls = (n % 2 == 1).then(|| json!([{"hosts": [host], "secretName": format!("c{}", n / 2)}]));
     let paths = json!([{"path": "/", "pathType": "Prefix", "backend": backend}]);
     body(&json!({
@@ -163,9 +163,11 @@ impl Bench<'_> {
         // The plans that follow a new Ingress.
         tokio::time::sleep(3 * new_ingress).await;
         let (all, proxy) = self.processes()?;
-        let (before, mut latencies) = (cpu_seconds(&all)?, Latencies::default());
+        let before = cpu_seconds(&all)?;
+        let mut latencies = Latencies::default();
         for change in 0..changes {
-            let (n, pod) = (change / 2 * count / changes, (change + 1) % 2);
+            let n = change / 2 * count / changes;
+            let pod = (change + 1) % 2;
             let started = Instant::now();
             self.api
                 .expect(Method::PUT, &format!("{}/s{n}", slices()), slice(n, &self.addresses[pod]), &[])
@@ -200,15 +202,16 @@ impl Bench<'_> {
 
     /// Sends requests from the node until all proxies lead the host of an Ingress to this pod.
     async fn until_served(&self, proxies: &[IpAddr], n: usize, pod: &'static str) -> Result<()> {
-        let (proxies, namespace) =
-            (proxies.to_vec(), std::fs::File::open(format!("/proc/{}/ns/net", self.node.agent))?);
+        let proxies = proxies.to_vec();
+        let namespace = std::fs::File::open(format!("/proc/{}/ns/net", self.node.agent))?;
         // A thread of its own stays in the node's network.
         let poll = std::thread::spawn(move || {
             rustix::thread::move_into_link_name_space(namespace.as_fd(), None)?;
             let started = Instant::now();
             for proxy in proxies {
                 loop {
-                    let (mut stream, mut response) = (TcpStream::connect((proxy, 80))?, String::new());
+                    let mut stream = TcpStream::connect((proxy, 80))?;
+                    let mut response = String::new();
                     write!(stream, "GET / HTTP/1.1\r\nHost: h{n}.test\r\nConnection: close\r\n\r\n")?;
                     stream.read_to_string(&mut response)?;
                     if response.contains(pod) {

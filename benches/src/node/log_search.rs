@@ -29,7 +29,8 @@ pub fn run(args: &Args) -> Result<()> {
         let query = Query::parse([("pattern", pattern)]).map_err(anyhow::Error::msg)?;
         let began = Instant::now();
         let own = logs.search(&query).into_lines(true);
-        let (own_seconds, began) = (began.elapsed().as_secs_f64(), Instant::now());
+        let own_seconds = began.elapsed().as_secs_f64();
+        let began = Instant::now();
         let (options, expression) =
             pattern.strip_prefix("(?i)").map_or(("-E", pattern), |rest| ("-Ei", rest));
         let peer =
@@ -47,7 +48,8 @@ fn write_log(base: &Path, pod: usize, bytes: usize) -> Result<PathBuf> {
     let dir = base.join(format!("default_web-{pod}_{pod}/web"));
     std::fs::create_dir_all(&dir)?;
     let mut file = BufWriter::new(std::fs::File::create(dir.join("0.log"))?);
-    let (mut written, mut number) = (0, 0_u64);
+    let mut written = 0;
+    let mut number = 0_u64;
     while written < bytes {
         let outcome = if number == 0 { "failed: connection refused" } else { "served status=200 method=GET" };
         let id = number * 7919 % 100_003;

@@ -59,7 +59,9 @@ fn write_lines(path: &Path, lines: u64) -> Result<u64> {
 /// Checks that the rotated log files together contain exactly the lines of `output`.
 fn compare(log: &Path, output: &Path) -> Result<()> {
     let mut output = BufReader::new(File::open(output)?);
-    let (mut expected, mut line, mut count) = (Vec::new(), Vec::new(), 0_u64);
+    let mut expected = Vec::new();
+    let mut line = Vec::new();
+    let mut count = 0_u64;
     let older = (1..).map(|n| log.with_extension(format!("log.{n}"))).take_while(|path| path.exists());
     let files: Vec<_> = std::iter::once(log.to_path_buf()).chain(older).collect();
     for path in files.iter().rev() {

@@ -49,7 +49,8 @@ pub async fn run(
 async fn pod_latency(args: &Args, pods: &mut PodDriver, table: &mut Table) -> Result<()> {
     let count = args.size(200, 3);
     println!("\none pod at a time, {count} pods");
-    let (mut up, mut down) = (Latencies::default(), Latencies::default());
+    let mut up = Latencies::default();
+    let mut down = Latencies::default();
     for name in names("one", count) {
         up.add(pods.run(std::slice::from_ref(&name)).await?);
         down.add(pods.remove(&[name]).await?);

@@ -69,7 +69,8 @@ impl PodDriver {
 
     /// Creates pods. Returns when all requests were accepted.
     pub async fn create(&mut self, names: &[String]) -> Result<()> {
-        let (node, image) = (self.node.clone(), self.image.clone());
+        let node = self.node.clone();
+        let image = self.image.clone();
         self.send_for_each(names, |name| (Method::POST, objects::pods(), pod(name, &node, &image))).await
     }
 
@@ -84,7 +85,8 @@ impl PodDriver {
         names: &[String],
         request: impl Fn(&str) -> (Method, String, Bytes),
     ) -> Result<()> {
-        let (request, count) = (&request, self.connections.len());
+        let request = &request;
+        let count = self.connections.len();
         let clients = self.connections.iter_mut().enumerate();
         try_join_all(clients.map(|(first, client)| async move {
             for name in names.iter().skip(first).step_by(count) {

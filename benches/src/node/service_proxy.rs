@@ -97,8 +97,9 @@ pub async fn run(args: &Args, program: &Path) -> Result<()> {
     for (i, proxy) in proxies.iter().enumerate() {
         let [p50, p99] = [0.5, 0.99].map(|part| latencies[i].percentile_ms(part));
         let cpu_ms = (after[i].0 - before[i].0) * 1000.0 / changes as f64;
-        let (name, memory, rates) =
-            (proxy.name, [before[i].1 >> 20, after[i].1 >> 20], [rates_before[i], rate(proxy)?]);
+        let name = proxy.name;
+        let memory = [before[i].1 >> 20, after[i].1 >> 20];
+        let rates = [rates_before[i], rate(proxy)?];
         println!(
             "| {name} | {p50:.1} ms | {p99:.1} ms | {cpu_ms:.1} ms | {}, {} MiB | {:.0}, {:.0} |",
             memory[0], memory[1], rates[0], rates[1]
@@ -178,7 +179,8 @@ async fn change(client: &mut ApiClient, proxies: &[Proxy], port: u16) -> Result<
 
 /// Connects to the Service. Returns the port of its endpoint.
 fn connect() -> std::io::Result<u16> {
-    let (timeout, mut port) = (Duration::from_secs(1), [0; 2]);
+    let timeout = Duration::from_secs(1);
+    let mut port = [0; 2];
     let mut stream = TcpStream::connect_timeout(&SocketAddr::from((PROBE, 80)), timeout)?;
     stream.set_read_timeout(Some(timeout))?;
     // Closes with a reset. Sockets in TIME_WAIT would use up the source ports, and the search for one would be measured.
@@ -189,7 +191,8 @@ fn connect() -> std::io::Result<u16> {
 
 /// Returns the number of connections per second of one client.
 fn connection_rate(window: Duration) -> Result<f64> {
-    let (begun, mut count) = (Instant::now(), 0);
+    let begun = Instant::now();
+    let mut count = 0;
     while begun.elapsed() < window {
         count += u32::from(connect().is_ok());
     }

@@ -84,7 +84,8 @@ async fn random_requests(plane: &ControlPlane, args: &Args, method: &Method) -> 
         let mut client = ApiClient::connect(&plane.target, number).await?;
         let mut latencies = Latencies::default();
         while began.elapsed() < Duration::from_secs(args.seconds) {
-            let (n, sent) = (rand::random_range(0..args.objects), Instant::now());
+            let n = rand::random_range(0..args.objects);
+            let sent = Instant::now();
             let note = began.elapsed().as_nanos().to_string();
             let body = if method == Method::PUT { object(n, &note) } else { Bytes::new() };
             client.expect(method.clone(), &format!("{}/{}", config_maps(), name(n)), body, &[]).await?;

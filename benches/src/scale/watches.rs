@@ -51,7 +51,8 @@ pub async fn run(args: Args) -> Result<()> {
     measure(&plane, "none", args.writes, objects, epoch).await?;
 
     let (sender, mut delivered) = mpsc::unbounded_channel();
-    let (mut readers, began) = (JoinSet::new(), Instant::now());
+    let mut readers = JoinSet::new();
+    let began = Instant::now();
     for connection in 0..args.connections {
         for body in open(&plane.target, connection, objects).await? {
             readers.spawn(read(body, epoch, sender.clone()));
@@ -67,7 +68,8 @@ pub async fn run(args: Args) -> Result<()> {
     ensure!(readers.try_join_next().is_none(), "a watch has ended");
     readers.abort_all();
     measure(&plane, "while all of them close", args.writes / 10, objects, epoch).await?;
-    let (p50, p99) = (latencies.percentile_ms(0.5), latencies.percentile_ms(0.99));
+    let p50 = latencies.percentile_ms(0.5);
+    let p99 = latencies.percentile_ms(0.99);
     println!(
         "\nopened in {opened_s:.1} s; all {} events delivered, p50 {p50:.1} ms, p99 {p99:.1} ms",
         latencies.len()
@@ -84,8 +86,10 @@ async fn measure(
     epoch: Instant,
 ) -> Result<()> {
     let mut client = ApiClient::connect(&plane.target, 0).await?;
-    let (mut ticks, mut latencies) = (tokio::time::interval(WRITE_INTERVAL), Latencies::default());
-    let (cpu, began) = (cpu_seconds(&plane.pids())?, Instant::now());
+    let mut ticks = tokio::time::interval(WRITE_INTERVAL);
+    let mut latencies = Latencies::default();
+    let cpu = cpu_seconds(&plane.pids())?;
+    let began = Instant::now();
     for n in 0..writes {
         // From the planned time, so that a stall counts for all writes that it delays.
         let due = ticks.tick().await.into_std();

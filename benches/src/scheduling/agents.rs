@@ -93,7 +93,8 @@ impl Agents {
         };
         let counter =
             || Arc::new(Counter { events: self.events.clone(), is_listed: watch::Sender::default() });
-        let (of_nodes, other) = (counter(), counter());
+        let of_nodes = counter();
+        let other = counter();
         let mut is_listed = of_nodes.is_listed.subscribe();
         let watches = async {
             // After the first status of all nodes, because permits are granted in order.
@@ -140,7 +141,8 @@ impl Agents {
 
 /// Repeats the request until it succeeds: the node's server may have been killed.
 async fn patch_status(nodes: &Api<Node>, number: usize, patch: Value) -> Node {
-    let (name, patch) = (workloads::node_name(number), Patch::Strategic(patch));
+    let name = workloads::node_name(number);
+    let patch = Patch::Strategic(patch);
     loop {
         match nodes.patch_status(&name, &PatchParams::default(), &patch).await {
             Ok(node) => return node,

@@ -38,7 +38,8 @@ pub async fn run(args: &Args) -> Result<()> {
     let recording =
         std::fs::read_to_string(&args.recording).with_context(|| args.recording.display().to_string())?;
     let lines: Vec<&str> = recording.lines().filter(|line| !line.starts_with('#')).collect();
-    let (mut counts, mut differences) = (BTreeMap::<&str, usize>::new(), 0);
+    let mut counts = BTreeMap::<&str, usize>::new();
+    let mut differences = 0;
     for (seed, decisions) in lines.chunks(random::PODS).enumerate() {
         differences += replay(seed as u64, decisions)?;
         decisions

@@ -56,14 +56,16 @@ pub fn run(args: &Args) -> Result<()> {
 }
 
 fn measure(simulator: &mut Simulator, workload: Workload, args: &Args) -> Result<()> {
-    let (mut pods, mut uids) = (Vec::new(), Vec::new());
+    let mut pods = Vec::new();
+    let mut uids = Vec::new();
     for number in 0..args.pods {
         let (pod, others) = workload.pod(&workload.name(), number, args.nodes);
         others.into_iter().try_for_each(|object| simulator.put(object))?;
         uids.push(objects::name(&pod).to_owned());
         pods.push(Arc::new(serde_json::from_value(pod)?));
     }
-    let (mut latencies, mut total) = (Latencies::default(), Duration::ZERO);
+    let mut latencies = Latencies::default();
+    let mut total = Duration::ZERO;
     let cpu_before = cpu_seconds(&[std::process::id()])?;
     for (number, pod) in pods.iter().enumerate() {
         let began = Instant::now();
@@ -80,8 +82,10 @@ fn measure(simulator: &mut Simulator, workload: Workload, args: &Args) -> Result
         latencies.add(began.elapsed());
         total += began.elapsed();
     }
-    let (count, cpu) = (args.pods as f64, cpu_seconds(&[std::process::id()])? - cpu_before);
-    let (p50, p99) = (latencies.percentile_ms(0.5), latencies.percentile_ms(0.99));
+    let count = args.pods as f64;
+    let cpu = cpu_seconds(&[std::process::id()])? - cpu_before;
+    let p50 = latencies.percentile_ms(0.5);
+    let p99 = latencies.percentile_ms(0.99);
     println!(
         "| {} | {:.0} | {:.0} | {p50:.3} | {p99:.3} |",
         workload.name(),

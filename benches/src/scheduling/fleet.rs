@@ -70,13 +70,14 @@ impl Fleet {
         for number in 0..SLICES {
             objects::create(&mut client, &slice(number, true)).await?;
         }
-        let (target, mut ticks) =
-            (target.clone(), tokio::time::interval(Duration::from_secs_f64(1.0 / rate)));
+        let target = target.clone();
+        let mut ticks = tokio::time::interval(Duration::from_secs_f64(1.0 / rate));
         self.tasks.spawn(async move {
             for change in 0.. {
                 ticks.tick().await;
                 let slice = slice(change % SLICES, change / SLICES % 2 == 1);
-                let (path, patch) = (objects::path(&slice), json!({"endpoints": slice["endpoints"]}));
+                let path = objects::path(&slice);
+                let patch = json!({"endpoints": slice["endpoints"]});
                 if let Err(error) = client.expect(Method::PATCH, &path, patch.to_string().into(), &[]).await {
                     // Its server may have been killed.
                     eprintln!("{path}: {error:#}");

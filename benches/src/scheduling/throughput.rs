@@ -126,7 +126,8 @@ async fn fail_over(servers: &mut ControlPlane) -> Result<()> {
     let leader = (0..servers.processes.len()).find(|number| holder.starts_with(&format!("server-{number}_")));
     let leader = leader.with_context(|| format!("unexpected holder of the scheduler's Lease: {holder:?}"))?;
     let mut client = ApiClient::connect(&servers.target, leader + 1).await?;
-    let (pod, began) = (Workload::Basic.pod("failover", 0, 1).0, Instant::now());
+    let pod = Workload::Basic.pod("failover", 0, 1).0;
+    let began = Instant::now();
     drop(servers.processes.remove(leader));
     objects::create(&mut client, &pod).await?;
     poll(&mut client, &objects::path(&pod), |pod| pod["spec"]["nodeName"].is_string()).await?;
@@ -147,13 +148,15 @@ struct Placed {
 impl Run<'_> {
     /// Starts the agents, and prints their steady load.
     async fn start_agents(&mut self) -> Result<()> {
-        let (agents, began) = (Agents::new(&self.servers, self.args.nodes)?, Instant::now());
+        let agents = Agents::new(&self.servers, self.args.nodes)?;
+        let began = Instant::now();
         self.fleet.start_agents(&agents, self.args.nodes).await?;
         let start = began.elapsed().as_secs_f64();
         if self.args.endpoint_changes > 0.0 {
             self.fleet.change_endpoints(&self.servers.target, self.args.endpoint_changes).await?;
         }
-        let (mut client, pids) = (ApiClient::connect(&self.servers.target, 0).await?, self.servers.pids());
+        let mut client = ApiClient::connect(&self.servers.target, 0).await?;
+        let pids = self.servers.pids();
         let mut totals = async || {
             let list = objects::get(&mut client, "/api/v1/namespaces").await?;
             let revision: f64 = list["metadata"]["resourceVersion"].as_str().unwrap_or_default().parse()?;
@@ -162,9 +165,11 @@ impl Run<'_> {
         };
         let duration = Duration::try_from_secs_f64(self.args.steady_seconds).context("--steady-seconds")?;
         tokio::time::sleep(duration.min(rules::nodes::LEASE_INTERVAL)).await;
-        let (before, began) = (totals().await?, Instant::now());
+        let before = totals().await?;
+        let began = Instant::now();
         tokio::time::sleep(duration).await;
-        let (after, seconds) = (totals().await?, began.elapsed().as_secs_f64());
+        let after = totals().await?;
+        let seconds = began.elapsed().as_secs_f64();
         let [cores, writes, events, bytes] = std::array::from_fn(|n| (after[n] - before[n]) / seconds);
         println!(
             "agents started in {start:.0} s. Without new pods: {cores:.3} cores of the servers, {writes:.1} writes/s,"
@@ -200,7 +205,8 @@ impl Run<'_> {
             cpu_seconds(pids).map(|after| (after - before) * 1000.0 / self.args.pods as f64)
         };
         let rate = self.args.pods as f64 / placed.duration.as_secs_f64();
-        let (own_cpu, peer_cpu) = (per_pod(&servers, before.0)?, per_pod(&peers, before.1)?);
+        let own_cpu = per_pod(&servers, before.0)?;
+        let peer_cpu = per_pod(&peers, before.1)?;
         let (events, last_event) = self.wait_for_events(events_before + self.args.pods as u64).await?;
         let events = events - events_before;
         let with_events = self.args.pods as f64 / (last_event - placed.began).as_secs_f64();
@@ -218,7 +224,8 @@ impl Run<'_> {
     /// Waits until the namespace has `wanted` events, or no more arrive: schedulers drop those for which they have no room.
     /// Returns their number, and the time at which it was reached.
     async fn wait_for_events(&self, wanted: u64) -> Result<(u64, Instant)> {
-        let (mut count, mut changed) = (self.count_events().await?, Instant::now());
+        let mut count = self.count_events().await?;
+        let mut changed = Instant::now();
         while count < wanted && changed.elapsed() < Duration::from_secs(3) {
             tokio::time::sleep(Duration::from_millis(200)).await;
             let now = self.count_events().await?;
@@ -279,7 +286,8 @@ async fn create_all(
     clients: usize,
     rate: Option<f64>,
 ) -> Result<(HashMap<String, Instant>, Latencies)> {
-    let (began, clients) = (Instant::now(), clients.min(objects.len()));
+    let began = Instant::now();
+    let clients = clients.min(objects.len());
     let create = async |first: usize| {
         let mut client = ApiClient::connect(target, first).await?;
         let mut times = Vec::new();
@@ -295,7 +303,8 @@ async fn create_all(
         }
         anyhow::Ok(times)
     };
-    let (mut requested, mut latencies) = (HashMap::new(), Latencies::default());
+    let mut requested = HashMap::new();
+    let mut latencies = Latencies::default();
     for (name, at, latency) in try_join_all((0..clients).map(create)).await?.into_iter().flatten() {
         requested.insert(name, at);
         latencies.add(latency);

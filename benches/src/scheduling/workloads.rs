@@ -87,7 +87,8 @@ impl Workload {
             json!({"app": application}),
             json!({"cpu": "100m", "memory": "500Mi"}),
         );
-        let (spec, mut others) = (&mut pod["spec"], Vec::new());
+        let spec = &mut pod["spec"];
+        let mut others = Vec::new();
         match self {
             Basic => {}
             Applications => {
@@ -121,7 +122,8 @@ impl Workload {
             }
             Churn => {
                 let mixed = [Applications, Basic, Affinity, AntiAffinity, Spreading, CsiLimits, DaemonSet];
-                let (own, turn) = (mixed[number % mixed.len()], number / mixed.len());
+                let own = mixed[number % mixed.len()];
+                let turn = number / mixed.len();
                 return own.pod(&format!("{prefix}-{}", own.name()), turn, nodes);
             }
         }

@@ -88,7 +88,8 @@ async fn first_write(members: &[GrpcChannel], request: Bytes) {
     let mut attempts = JoinSet::new();
     loop {
         for member in members {
-            let (member, request) = (member.clone(), request.clone());
+            let member = member.clone();
+            let request = request.clone();
             attempts.spawn(async move { member.call(wire::PUT, request).await });
         }
         let next = tokio::time::sleep(RETRY_INTERVAL);

@@ -90,7 +90,9 @@ async fn one(
 ) -> Result<()> {
     println!("\n{}", comparison.title);
     let time = options.size(SLICE, TOY_SLICE);
-    let (mut our_slices, mut etcd_slices, mut fsync_ms) = (Vec::new(), Vec::new(), Vec::new());
+    let mut our_slices = Vec::new();
+    let mut etcd_slices = Vec::new();
+    let mut fsync_ms = Vec::new();
     let single = comparison.clients == 1;
     for _ in 0..options.pairs {
         if single {

@@ -45,12 +45,14 @@ pub async fn run(options: &SteadyOptions) -> Result<()> {
         written
     };
     let (samples, written) = tokio::join!(sampling, writing);
-    let (samples, mut written) = (samples?, written?);
+    let samples = samples?;
+    let mut written = written?;
     println!("  writes p50 {:.2} ms, p99 {:.2} ms", written.percentile_ms(0.5), written.percentile_ms(0.99));
     let (first, second) = samples.split_at(samples.len() / 2);
     let peak = |part: &[Usage], of: fn(&Usage) -> f64| part.iter().map(of).fold(0.0, f64::max);
     for (name, of) in [("memory", (|s| s.memory) as fn(&Usage) -> f64), ("disk", |s| s.disk)] {
-        let (was, is) = (peak(first, of), peak(second, of));
+        let was = peak(first, of);
+        let is = peak(second, of);
         let day = (is - was) / (count as f64 / 2.0) * DAY_WRITES;
         println!(
             "  {name} of the three members: peak {:.1} MiB in the first half, {:.1} MiB in the second; \
@@ -90,7 +92,8 @@ pub async fn heartbeats(options: &Options) -> Result<()> {
         let node = format!("node-{:05}", n % nodes);
         wire::put_request(&format!("/coordination/leases/kube-node-lease/{node}"), &value, None)
     };
-    let (cpu, started) = (cpu_seconds(&ours.pids())?, std::time::Instant::now());
+    let cpu = cpu_seconds(&ours.pids())?;
+    let started = std::time::Instant::now();
     let mut renewals = load::open_loop(&channels, nodes, nodes * seconds, request).await?;
     let time = started.elapsed().as_secs_f64();
     let cpu = (cpu_seconds(&ours.pids())? - cpu) / time;

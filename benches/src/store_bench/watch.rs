@@ -112,7 +112,8 @@ async fn measure(cluster: &StoreCluster, parameters: WatchLoad) -> Result<Delive
     let each = if parameters.by_node { None } else { Some(writes) };
     let watching = streams.into_iter().enumerate().map(|(watcher, stream)| {
         let expected = each.unwrap_or_else(|| {
-            let (watcher, watchers) = (watcher as u64, parameters.watchers as u64);
+            let watcher = watcher as u64;
+            let watchers = parameters.watchers as u64;
             writes / watchers + u64::from(watcher < writes % watchers)
         });
         tokio::spawn(follow(stream, expected))

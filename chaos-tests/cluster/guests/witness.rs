@@ -95,7 +95,8 @@ fn perform(duty: &[&str]) -> io::Result<()> {
         ["identity"] => hold_identity()?,
         ["volume"] => count_up()?,
         ["call", name, address, interval] => loop {
-            let (name, address) = (name.to_owned(), address.to_owned());
+            let name = name.to_owned();
+            let address = address.to_owned();
             spawn(move || record_call(&name, &address));
             park_timeout(Duration::from_millis(number(interval)?));
         },

@@ -23,7 +23,9 @@ pub fn check(history: &History<'_>) -> Vec<(f64, String)> {
     let of_destination = |name: &&str| {
         let groups = calls::failures(&required(history, name)).into_iter();
         let describe = |group: calls::Failures| {
-            let (count, seconds, sources) = (group.count, group.to - group.from, group.sources.join(", "));
+            let count = group.count;
+            let seconds = group.to - group.from;
+            let sources = group.sources.join(", ");
             (
                 group.from,
                 format!("{count} calls to {name} failed in {seconds:.1} s, from {sources}: {}", group.error),
@@ -104,7 +106,8 @@ fn through_ingress(history: &History<'_>, source: &str) -> Times {
 
 /// Returns the time in which a container that has stopped may still be an endpoint.
 fn stale_endpoint(bounds: &Bounds<'_>, run: &Run, late: &Times) -> Option<Times> {
-    let (node, at) = (&run.identity.node, run.stopped()?);
+    let node = &run.identity.node;
+    let at = run.stopped()?;
     // The servers remove the endpoints of a silent node without its help.
     let is_lost = bounds.during(node, &[Off, Silent]).overlaps(at, at + TOLERANCE);
     (!is_lost).then(|| {

@@ -14,7 +14,8 @@ pub fn check(history: &History<'_>) -> Vec<(f64, String)> {
             .max_by(|a, b| a.last.total_cmp(&b.last));
         // The documented limit of fencing: the agent is away while its machine does not answer.
         let cannot_fence = other.is_some_and(|other| {
-            let (bounds, node) = (&history.bounds, &other.identity.node);
+            let bounds = &history.bounds;
+            let node = &other.identity.node;
             let away = bounds.during(node, &[DaemonAway]).touching(&bounds.unanswering(node));
             away.longer(crate::bounds::RECOVERY + 5.0).contains(at)
         });

@@ -21,7 +21,8 @@ pub fn check(history: &History<'_>) -> Vec<(f64, String)> {
 }
 
 fn judge(history: &History<'_>, run: &Run, earlier: &[&Run]) -> Option<String> {
-    let (bounds, previous) = (&history.bounds, *earlier.last()?);
+    let bounds = &history.bounds;
+    let previous = *earlier.last()?;
     if bounds.anywhere(&[Restored]).overlaps(earlier[0].start - REPORTING, run.start) {
         return None;
     }

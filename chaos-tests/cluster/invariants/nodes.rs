@@ -13,7 +13,8 @@ const DELAY: f64 = 8.0;
 pub fn check(history: &History<'_>) -> Vec<(f64, String)> {
     let bounds = &history.bounds;
     let is_needless = |(at, change): &&(f64, Change)| {
-        let (node, missing) = (&change.node, bounds.no_heartbeats(&change.node));
+        let node = &change.node;
+        let missing = bounds.no_heartbeats(&change.node);
         let silent = missing.touching(&bounds.unanswering(node)).after(SILENT_GRACE - TOLERANCE);
         let new = bounds.during(node, &[Off, NodeDeleted]) | bounds.anywhere(&[Restored]);
         let allowed = (silent | missing.after(GRACE - TOLERANCE) | new)

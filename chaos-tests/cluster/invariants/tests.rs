@@ -224,7 +224,8 @@ fn the_user_finds_what_the_manual_promises() {
     let evicted = |at_once| Observation::Evicted { node: "node-1".into(), at_once };
     let incomplete = || Observation::Restored { missing: vec!["a Secret".into()], is_admitted: false };
     let stuck = || Observation::Unfinished("cannot wait".into());
-    let (full, killed) = (("fill-disk", "server-1", 1, 5), ("kill-server", "server-1", 10, 25));
+    let full = ("fill-disk", "server-1", 1, 5);
+    let killed = ("kill-server", "server-1", 10, 25);
     let cases = [
         (killed, "history", changed(Some("jane"), "old"), true),
         (killed, "history", changed(Some("john"), "old"), false),
@@ -257,7 +258,8 @@ fn the_user_finds_what_the_manual_promises() {
 
 #[test]
 fn rows_are_lost_only_with_a_cause_and_a_message() {
-    let (cut, full) = (("power-cut", "node-1", 22, 24), ("fill-disk", "node-1", 22, 24));
+    let cut = ("power-cut", "node-1", 22, 24);
+    let full = ("fill-disk", "node-1", 22, 24);
     // The fault, the start of the next run, the write that it finds, and whether `undo` has admitted a loss.
     for (fault, start, count, is_admitted, is_allowed) in [
         (cut, 28.0, 7, false, true),

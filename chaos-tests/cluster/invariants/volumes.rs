@@ -17,7 +17,8 @@ pub fn losses(runs: &[Run]) -> impl Iterator<Item = (&Run, String)> {
         let has_written = |other: &&Run| {
             other.identity.pod == run.identity.pod && other.last <= run.start && other.synced > 0
         };
-        let (synced, found) = (runs[..index].iter().rfind(has_written)?.synced, run.found.as_ref()?.count);
+        let synced = runs[..index].iter().rfind(has_written)?.synced;
+        let found = run.found.as_ref()?.count;
         (found < synced)
             .then(|| (run, format!("{run} found write {found} in its volume, but write {synced} was synced")))
     })

@@ -51,8 +51,8 @@ pub fn cut_power(injection: &Injection) -> Result<()> {
 fn boot(cluster: &LocalCluster, host: &str) -> Result<()> {
     unmount(cluster.dir(host), UnmountFlags::DETACH)?;
     // A copy: the mount namespaces of other nodes can keep the old file system.
-    let (image, copy) =
-        (lab::beside(cluster, &format!("{host}.img")), lab::beside(cluster, &format!("{host}.new")));
+    let image = lab::beside(cluster, &format!("{host}.img"));
+    let copy = lab::beside(cluster, &format!("{host}.new"));
     output(Command::new("cp").arg("--sparse=always").arg(&image).arg(&copy))?;
     std::fs::rename(copy, image)?;
     lab::mount_disk(&cluster.root, host)?;
@@ -66,7 +66,8 @@ fn boot(cluster: &LocalCluster, host: &str) -> Result<()> {
 pub fn fill_disk(injection: &Injection) -> Result<()> {
     let path = injection.cluster.dir(injection.host()).join("chaos-ballast");
     let file = File::create(&path).with_context(|| format!("create {}", path.display()))?;
-    let (mut length, mut step) = (0, 1 << 28);
+    let mut length = 0;
+    let mut step = 1 << 28;
     while step >= 4096 {
         match rustix::fs::fallocate(&file, FallocateFlags::empty(), length, step) {
             Ok(()) => length += step,
@@ -98,7 +99,8 @@ pub fn slow_disk(injection: &Injection) -> Result<()> {
 
 /// Steps the wall clock of a daemon by as many seconds as the fault's value says, and back.
 pub fn step_clock(injection: &Injection) -> Result<()> {
-    let (cluster, host) = (&injection.cluster, injection.host());
+    let cluster = &injection.cluster;
+    let host = injection.host();
     let path = cluster.config(host).with_extension("yaml.clock");
     let maps = cluster
         .daemon(host)

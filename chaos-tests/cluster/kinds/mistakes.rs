@@ -22,7 +22,8 @@ const SYSTEM_OBJECTS: [&str; 8] = [
 
 /// Deletes the Node of a running agent, and restarts the agent at the end.
 pub fn delete_node(injection: &Injection) -> Result<()> {
-    let (cluster, node) = (&injection.cluster, injection.host());
+    let cluster = &injection.cluster;
+    let node = injection.host();
     let path = format!("/api/v1/nodes/{node}");
     injection.retry_until_available(|| cluster.api.delete(&path))?;
     injection.hold();
@@ -39,7 +40,8 @@ pub fn delete_system_object(injection: &Injection) -> Result<()> {
 
 /// Registers a webhook for all resources whose Service does not exist.
 pub fn broken_webhook(injection: &Injection) -> Result<()> {
-    let (api, name) = (&injection.cluster.api, format!("broken-{}", injection.number));
+    let api = &injection.cluster.api;
+    let name = format!("broken-{}", injection.number);
     let webhook = json!({
         "name": "broken.chaos.example",
         "admissionReviewVersions": ["v1"],

@@ -33,11 +33,14 @@ fn until_healthy(cluster: &LocalCluster) -> Result<()> {
 
 /// Saves a snapshot, breaks a Service and deletes a pod, and undoes that with a restore.
 pub fn restore(injection: &Injection) -> Result<()> {
-    let (cluster, api) = (&injection.cluster, &injection.cluster.api);
+    let cluster = &injection.cluster;
+    let api = &injection.cluster.api;
     until_healthy(cluster)?;
     let path =
         |name: &str| lab::beside(cluster, &format!("{name}-{}", injection.number)).display().to_string();
-    let (snapshot, keys, pod) = (path("snapshot"), path("keys"), format!("{PODS}/member-0"));
+    let snapshot = path("snapshot");
+    let keys = path("keys");
+    let pod = format!("{PODS}/member-0");
     admin(cluster, &["snapshot", "save", &snapshot])?;
     api.send(
         "PATCH",

@@ -53,7 +53,8 @@ pub(super) fn reconfigure(user: &mut User<'_>) -> Result<Observation> {
         );
         Ok(())
     })?;
-    let (path, value) = (format!("{HOME}/configmaps/settings"), format!("round-{}", user.number));
+    let path = format!("{HOME}/configmaps/settings");
+    let value = format!("round-{}", user.number);
     for value in ["draft", &value] {
         user.until("change the ConfigMap", || user.patch(&path, &json!({"data": {"TASK": value}})))?;
     }
@@ -74,7 +75,8 @@ pub(super) fn evict(user: &mut User<'_>) -> Result<Observation> {
         );
         Ok(pod)
     })?;
-    let (name, mut attempts) = (text(&pod, "/metadata/name"), 0);
+    let name = text(&pod, "/metadata/name");
+    let mut attempts = 0;
     let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}});
     user.until(&format!("evict {name}"), || {
         attempts += 1;

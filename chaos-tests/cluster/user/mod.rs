@@ -149,7 +149,8 @@ pub fn summary(rounds: &[Round]) -> String {
 impl User<'_> {
     /// Performs at least one round, and one after the last restore.
     fn repeat(&mut self, (rule, activity, pause): (&'static str, Activity, f64)) -> Vec<Round> {
-        let (mut rounds, clock) = (Vec::new(), self.setting.clock);
+        let mut rounds = Vec::new();
+        let clock = self.setting.clock;
         loop {
             let from = clock.now();
             let observation =
@@ -187,7 +188,8 @@ impl User<'_> {
 
     /// Changes an object, and returns it before and after. A request that arrives late has no effect.
     fn patch(&self, path: &str, patch: &Value) -> Result<(Value, Value)> {
-        let (before, mut patch) = (self.api.get(path)?, patch.clone());
+        let before = self.api.get(path)?;
+        let mut patch = patch.clone();
         patch["metadata"]["resourceVersion"] = before["metadata"]["resourceVersion"].clone();
         Ok((before, self.api.send("PATCH", path, &patch)?))
     }

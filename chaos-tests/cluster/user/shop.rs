@@ -21,7 +21,8 @@ const FINAL_ERRORS: [&str; 3] = ["its history has no", "nothing can be restored"
 pub(super) fn delete_and_restore(user: &mut User<'_>) -> Result<Observation> {
     // After a round that has left the namespace incomplete, the next one has a new namespace.
     let name = user.shop.take().map_or_else(|| replace_namespace(user), Ok)?;
-    let (api, path) = (&user.api, format!("/api/v1/namespaces/{name}"));
+    let api = &user.api;
+    let path = format!("/api/v1/namespaces/{name}");
     let uid = user.until("read the namespace", || api.get(&path))?["metadata"]["uid"].take();
     let options = json!({"preconditions": {"uid": uid}});
     user.until("delete the namespace", || except(&[404, 409], api.send("DELETE", &path, &options)))?;
@@ -29,7 +30,8 @@ pub(super) fn delete_and_restore(user: &mut User<'_>) -> Result<Observation> {
         let found = except(&[404], api.get(&path))?.filter(|found| found["metadata"]["uid"] == uid);
         found.map_or(Ok(()), |found| Err(anyhow::anyhow!("{}", found["status"])))
     })?;
-    let (printed, mut missing) = (undo(user, &name)?, Vec::new());
+    let printed = undo(user, &name)?;
+    let mut missing = Vec::new();
     for path in contents(&name) {
         if user.until("read the restored objects", || except(&[404], api.get(&path)))?.is_none() {
             missing.push(path);
@@ -58,7 +60,8 @@ fn contents(name: &str) -> [String; 4] {
 
 /// Deletes the earlier namespaces, creates one, and waits for its first write. Returns its name.
 fn replace_namespace(user: &User<'_>) -> Result<String> {
-    let (api, name) = (&user.api, format!("{SHOP}-{}", user.number));
+    let api = &user.api;
+    let name = format!("{SHOP}-{}", user.number);
     user.until("delete the earlier namespaces", || {
         let earlier = api.list(&format!("{NAMESPACES},user!%3Duser"))?;
         earlier.iter().try_for_each(|found| api.delete(&namespace_path(found)))
@@ -92,7 +95,8 @@ fn check_writes(user: &User<'_>, name: &str) -> Result<()> {
 /// Runs `trireme undo` until it succeeds, or a repetition cannot help. Returns the output of the attempts that have failed.
 fn undo(user: &User<'_>, name: &str) -> Result<String> {
     let Setting { cluster, journal, clock, .. } = user.setting;
-    let (mut servers, mut printed) = (cluster.hosts.servers.iter().cycle(), String::new());
+    let mut servers = cluster.hosts.servers.iter().cycle();
+    let mut printed = String::new();
     user.until("undo the deletion", || {
         let mut command = Command::new("timeout");
         command.arg(PATIENCE.to_string()).arg(cluster.program.lock().path.clone());

@@ -63,7 +63,9 @@ impl Fault {
 /// Returns the faults for the changes of an undisturbed run. Of the changes that one author makes to one resource within a
 /// tick, only the first begins a gap or a stale cache.
 pub fn enumerate(changes: &[Arc<Change>]) -> Vec<Fault> {
-    let (mut faults, mut resources, mut bursts) = (Vec::new(), BTreeSet::new(), Vec::new());
+    let mut faults = Vec::new();
+    let mut resources = BTreeSet::new();
+    let mut bursts = Vec::new();
     for change in changes.iter().filter(|change| change.resource.plural != "leases") {
         let plural = &change.resource.plural;
         let mut add = |kinds: &[Kind]| {

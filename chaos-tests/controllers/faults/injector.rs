@@ -53,8 +53,8 @@ impl Injector {
             changed.changed().await.expect("the store outlives its clients");
             return Ok(json!({"pending": false}));
         };
-        let (before, target) =
-            (self.store.revision(), self.store.target("secrets", "default", secret.name()));
+        let before = self.store.revision();
+        let target = self.store.target("secrets", "default", secret.name());
         self.store
             .edit(self.author(), &target, &mut |secret| set(secret, "metadata.labels.migrated", "true"));
         self.respond(&self.store.changes_after(before)).await?;

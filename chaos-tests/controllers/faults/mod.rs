@@ -31,7 +31,8 @@ pub fn check(
     only: Option<&str>,
     wants_timeline: bool,
 ) -> Result<bool, String> {
-    let (mut runs, mut failed) = (BTreeMap::<&str, usize>::new(), 0);
+    let mut runs = BTreeMap::<&str, usize>::new();
+    let mut failed = 0;
     for scenario in select(names)? {
         let failed_before = failed;
         run_scenario(batch, &scenario, only, wants_timeline, &mut |fault, outcome| {
@@ -39,7 +40,8 @@ pub fn check(
             if wants_timeline || failed == failed_before {
                 outcome.timeline.iter().for_each(|line| println!("{line}"));
             }
-            let (scenario, fault) = (&scenario.name, fault.map_or(NO_FAULT.to_owned(), Fault::name));
+            let scenario = &scenario.name;
+            let fault = fault.map_or(NO_FAULT.to_owned(), Fault::name);
             for violation in &outcome.violations {
                 println!("{scenario}, {fault}: {violation}");
                 println!(

@@ -93,7 +93,8 @@ fn start(pod: &mut Value) {
 }
 
 fn set_phase(pod: &mut Value, phase: &str) {
-    let (now, ready) = (meta::time(Timestamp::now()), if phase == "Running" { "True" } else { "False" });
+    let now = meta::time(Timestamp::now());
+    let ready = if phase == "Running" { "True" } else { "False" };
     let mut conditions = items(pod, "status.conditions").to_vec();
     conditions.retain(|condition| condition["type"] != "Ready");
     conditions.push(json!({"type": "Ready", "status": ready, "lastTransitionTime": now}));

@@ -78,7 +78,8 @@ pub fn run(
         notes: Vec::new(),
     };
     let ended = cluster.run();
-    let (store, notes) = (cluster.store.clone(), std::mem::take(&mut cluster.notes));
+    let store = cluster.store.clone();
+    let notes = std::mem::take(&mut cluster.notes);
     // The process ends soon.
     std::mem::forget(cluster);
     let faults = if disturbed.is_none() { fault::enumerate(&store.changes_after(0)) } else { Vec::new() };
@@ -156,7 +157,8 @@ impl Cluster<'_> {
             machine_answers: Arc::new(|_| Box::pin(std::future::ready(true))),
         };
         // A process with the identity of the last holder acquires the Lease at once.
-        let (identity, quiescent) = ("s0_0".to_owned(), watch::channel(true).1);
+        let identity = "s0_0".to_owned();
+        let quiescent = watch::channel(true).1;
         let config = ServerConfig { identity, environment, pki: self.pki.clone(), quiescent };
         self.controllers = Some((server::start(&self.store, injector.clone(), config), injector));
         self.active_at = clock::now();
@@ -196,7 +198,8 @@ fn check_rule(rule: &Rule, store: &Store, revision: u64) -> Result<(), String> {
         let all = objects.iter().filter_map(|object| Some(get(&object.value, path.as_deref()?)));
         all.filter(|value| !value.is_null()).map(ToString::to_string).collect()
     };
-    let (unique, uniform) = (values(&rule.unique), values(&rule.uniform));
+    let unique = values(&rule.unique);
+    let uniform = values(&rule.uniform);
     match () {
         () if rule.most.is_some_and(|most| objects.len() > most) => {
             Err(format!("{} {}", objects.len(), rule.of))

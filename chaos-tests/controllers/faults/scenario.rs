@@ -70,7 +70,8 @@ pub fn load() -> Result<Vec<Scenario>, String> {
     let entries = std::fs::read_dir(&dir).map_err(|error| format!("{}: {error}", dir.display()))?;
     let mut paths: Vec<_> = entries.flatten().map(|entry| entry.path()).collect();
     paths.sort();
-    let (defaults, mut scenarios) = (read(&dir.join("defaults.yaml"))?, Vec::<Scenario>::new());
+    let defaults = read(&dir.join("defaults.yaml"))?;
+    let mut scenarios = Vec::<Scenario>::new();
     for path in paths.iter().filter(|path| !path.ends_with("defaults.yaml")) {
         let parsed: Result<Vec<Scenario>, _> = api::json::from_value(read(path)?["scenarios"].take());
         scenarios.extend(parsed.map_err(|error| format!("{}: {error}", path.display()))?);
@@ -94,7 +95,8 @@ impl Step {
         else {
             return Ok(());
         };
-        let (target, with) = (target(store, object), resolve(store, &self.with));
+        let target = target(store, object);
+        let with = resolve(store, &self.with);
         let done = match self.expect {
             Some(_) => expect(store, &target, &with, self.count.unwrap_or(1)),
             None => self.write(store, target, with).map_err(|status| status.message),

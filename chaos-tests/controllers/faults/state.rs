@@ -41,7 +41,8 @@ pub fn lines(store: &Store, ignored: &[String]) -> Vec<String> {
 
 /// Returns the lines that only one of the states has.
 pub fn differences(expected: &[String], found: &[String]) -> Vec<String> {
-    let (mut missing, mut surplus) = (expected.to_vec(), Vec::new());
+    let mut missing = expected.to_vec();
+    let mut surplus = Vec::new();
     for line in found {
         match missing.iter().position(|other| other == line) {
             Some(position) => drop(missing.remove(position)),
@@ -53,9 +54,11 @@ pub fn differences(expected: &[String], found: &[String]) -> Vec<String> {
 
 /// Returns the replacements of uids, then those of generated names.
 fn stable_names(store: &Store, changes: &[Arc<Change>]) -> Vec<(String, String)> {
-    let (mut uids, mut names) = (Vec::new(), Vec::new());
+    let mut uids = Vec::new();
+    let mut names = Vec::new();
     for change in changes.iter().filter(|change| change.old.is_none()) {
-        let (object, plural) = (change.latest(), &change.resource.plural);
+        let object = change.latest();
+        let plural = &change.resource.plural;
         let uid = |object: &Object| object.text("metadata.uid").to_owned();
         let current = store.get(plural, meta::namespace(&object.value), object.name());
         let state =

@@ -32,7 +32,9 @@ pub fn warm_up(batch: &Batch<'_>) {
 
 /// Runs the seeds and prints their violations. Returns whether there are none.
 pub fn check(batch: &Batch<'_>, seeds: Range<u64>, wants_timeline: bool) -> bool {
-    let (mut failed, mut checksum, mut counts) = (0, 0_u64, BTreeMap::<String, u64>::new());
+    let mut failed = 0;
+    let mut checksum = 0_u64;
+    let mut counts = BTreeMap::<String, u64>::new();
     run_seeds(batch, seeds.clone(), wants_timeline, &mut |seed, outcome| {
         failed += usize::from(!outcome.violations.is_empty());
         if wants_timeline || failed <= TIMELINES {

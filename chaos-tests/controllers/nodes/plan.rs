@@ -203,7 +203,9 @@ impl Plan {
     }
 
     fn further_fault(&self, rng: &mut SimRng) -> Fault {
-        let (other, kind, duration) = (pick(rng, &self.faults), self.random_kind(rng), random_duration(rng));
+        let other = pick(rng, &self.faults);
+        let kind = self.random_kind(rng);
+        let duration = random_duration(rng);
         let jitter = seconds(rng, 0, 4);
         let near = |time: Duration| (time + jitter).saturating_sub(Duration::from_secs(2));
         let start = match rng.below(6) {
@@ -222,7 +224,8 @@ impl Plan {
         let node = if rng.per_mille(400) { 0 } else { rng.below(nodes) as usize };
         let other = (node + rng.between(1, nodes - 1) as usize) % self.nodes;
         let server = usize::from(rng.per_mille(250));
-        let (this, that) = (Host::Node(node), pick(rng, &[Host::Server(server), Host::Node(other)]));
+        let this = Host::Node(node);
+        let that = pick(rng, &[Host::Server(server), Host::Node(other)]);
         match rng.below(28) {
             0..=2 => Kind::Isolated(node),
             3 => Kind::IsolatedPair(node, other),

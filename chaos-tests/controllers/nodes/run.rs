@@ -41,7 +41,8 @@ struct Cluster<'a> {
 /// Runs a plan. The machines keep their files below `dir`. The result is a checksum of all changes.
 pub fn run(seed: u64, plan: Plan, pki: &Pki, dir: &Path, wants_timeline: bool) -> Outcome {
     let world = World::new(seed, plan);
-    let (plan, store) = (&world.plan, &world.store);
+    let plan = &world.plan;
+    let store = &world.store;
     world.note(plan.to_string());
     workload::create(store, plan);
     let machine = |node| Machine { data_dir: dir.join(format!("{seed}/{node}")), ..Machine::default() };
@@ -60,7 +61,8 @@ pub fn run(seed: u64, plan: Plan, pki: &Pki, dir: &Path, wants_timeline: bool) -
     let violations = Vec::from_iter(cluster.run().err());
     // The directory does not exist if no pod was started.
     drop(std::fs::remove_dir_all(dir.join(seed.to_string())));
-    let (mut checksum, notes) = (DefaultHasher::new(), world.notes.lock().clone());
+    let mut checksum = DefaultHasher::new();
+    let notes = world.notes.lock().clone();
     notes.hash(&mut checksum);
     store.changes_after(0).iter().for_each(|change| (change.at, change.latest().name()).hash(&mut checksum));
     let timeline = if wants_timeline || !violations.is_empty() { timeline(store, notes) } else { Vec::new() };
@@ -73,8 +75,10 @@ pub fn run(seed: u64, plan: Plan, pki: &Pki, dir: &Path, wants_timeline: bool) -
 impl Cluster<'_> {
     fn run(&mut self) -> Result<(), String> {
         let world = self.world.clone();
-        let (healed_at, mut invariants) = (world.plan.healed_at(), Invariants::new(world.plan.nodes));
-        let (mut now, mut converged_at) = (Duration::ZERO, None);
+        let healed_at = world.plan.healed_at();
+        let mut invariants = Invariants::new(world.plan.nodes);
+        let mut now = Duration::ZERO;
+        let mut converged_at = None;
         while converged_at.is_none_or(|at| now < at + STABLE) {
             let revision = world.store.revision();
             clock::set_tick(now);
@@ -112,7 +116,8 @@ impl Cluster<'_> {
     }
 
     fn inject_faults(&mut self, now: Duration) {
-        let (world, faults) = (&self.world, &self.world.plan.faults);
+        let world = &self.world;
+        let faults = &self.world.plan.faults;
         for fault in faults.iter().filter(|fault| now == fault.start || now == fault.end) {
             world.note(format!("{} {:?}", if now == fault.start { "BEGIN" } else { "END" }, fault.kind));
             workload::act(&world.store, fault.kind, now == fault.start);
@@ -126,7 +131,8 @@ impl Cluster<'_> {
     }
 
     fn run_tick(&mut self) {
-        let (world, conditions) = (&self.world, self.world.conditions.lock().clone());
+        let world = &self.world;
+        let conditions = self.world.conditions.lock().clone();
         for (node, (agent, machine)) in self.agents.iter_mut().zip(&mut self.machines).enumerate() {
             if conditions.is_off(node) {
                 machine.stay_off();

@@ -33,7 +33,8 @@ pub fn start(world: &Arc<World>, server: usize, pki: &Pki, quiescent: watch::Rec
     let environment = Environment {
         only: Some(CONTROLLERS.map(str::to_owned).to_vec()),
         machine_answers: Arc::new(move |address| {
-            let (network, node) = (network.clone(), Host::Node(node_at(address)));
+            let network = network.clone();
+            let node = Host::Node(node_at(address));
             Box::pin(async move { network.connect(Host::Server(server), node, PROBE_TIMEOUT).await })
         }),
     };
@@ -97,7 +98,8 @@ impl Connection for LocalApi {
         let route =
             path.strip_prefix("/api/v1/nodes/").and_then(|rest| rest.split_once("/proxy/machineProbes/"));
         let (asked, probed) = route.ok_or_else(Status::no_such_path)?;
-        let (world, asked) = (&self.world, node_named(asked).expect("a node"));
+        let world = &self.world;
+        let asked = node_named(asked).expect("a node");
         let is_connected = world.connect(Host::Server(self.server), Host::Node(asked), PROBE_TIMEOUT).await;
         let agent = world.listener(asked).filter(|_| is_connected);
         let agent = agent.ok_or_else(|| Status::service_unavailable("the agent does not respond"))?;

@@ -45,7 +45,8 @@ pub fn create(store: &Store, plan: &Plan) {
 /// Binds each pending pod to the first ready node without taints that has the fewest pods of its application.
 pub fn schedule(store: &Store) {
     for pod in store.list("pods").iter().filter(|pod| pod.text("spec.nodeName").is_empty()) {
-        let (mut nodes, mut siblings) = (store.list("nodes"), store.list("pods"));
+        let mut nodes = store.list("nodes");
+        let mut siblings = store.list("pods");
         nodes.retain(|node| {
             condition(&node.value, "Ready") == "True" && items(&node.value, "spec.taints").is_empty()
         });

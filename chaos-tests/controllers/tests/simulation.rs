@@ -36,7 +36,8 @@ fn every_controller_has_a_scenario_that_passes_without_faults() {
 #[ignore = "ci: takes minutes"]
 fn long_simulation_of_nodes_violates_no_invariant() {
     let seeds = std::env::var("CHAOS_SEEDS").unwrap_or_else(|_| SEEDS.to_owned());
-    let (output, seeds) = (simulate(&["nodes", "--seeds", &seeds]), seeds.parse::<u64>().expect("a number"));
+    let output = simulate(&["nodes", "--seeds", &seeds]);
+    let seeds = seeds.parse::<u64>().expect("a number");
     for event in ["fenced pods", "evicted pods", "released pods"] {
         assert!(count(&output, event) > seeds / 10, "too few {event}: {output}");
     }

@@ -5,7 +5,8 @@ use crate::cluster::local::Cluster;
 
 pub fn roll_once(cluster: &Cluster) {
     let example = examples::block("workloads/configuration-changes", "yaml", 0);
-    let (deployment, pods) = ("-n configured deploy/web", "-n configured get pods -o name");
+    let deployment = "-n configured deploy/web";
+    let pods = "-n configured get pods -o name";
     cluster.k("create namespace configured");
     cluster.k_with_input("-n configured apply -f -", &example);
     cluster.k(&format!("rollout status {deployment} --timeout=120s"));

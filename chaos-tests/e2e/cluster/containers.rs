@@ -56,7 +56,8 @@ fn logs(cluster: &Cluster) {
 
 fn copy(cluster: &Cluster) {
     let dir = tempfile::tempdir().expect("a directory");
-    let (there, back) = (dir.path().join("there"), dir.path().join("back"));
+    let there = dir.path().join("there");
+    let back = dir.path().join("back");
     let content: Vec<u8> = (0..300_000_u32).map(|n| (n % 251) as u8).collect();
     std::fs::write(&there, &content).expect("a file");
     cluster.k(&format!("-n box cp {} box:/tmp/copied", there.display()));

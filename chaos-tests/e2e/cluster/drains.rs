@@ -19,7 +19,8 @@ pub fn fail_no_request(cluster: &Cluster) {
     let spec = json!({"minAvailable": 1, "selector": {"matchLabels": {"app": "web"}}});
     let budget = json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": "web"}, "spec": spec});
     cluster.k_create("-n drains", &budget);
-    let (load, begun) = (application.load(), Instant::now());
+    let load = application.load();
+    let begun = Instant::now();
     for _ in 0..drains {
         let nodes = "-n drains get pods -o jsonpath={.items[*].spec.nodeName}";
         let node = cluster.k(nodes);

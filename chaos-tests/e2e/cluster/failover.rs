@@ -60,7 +60,8 @@ pub fn agent(cluster: &Cluster) {
     drop(log);
     cluster.kill("node-1");
     let at_death = last_number(cluster);
-    let (busybox, name) = (crate::cluster::tools::busybox(), "kubernetes.default.svc.cluster.local");
+    let busybox = crate::cluster::tools::busybox();
+    let name = "kubernetes.default.svc.cluster.local";
     let resolved = text(&cluster.on("node-1", &[&busybox.to_string_lossy(), "nslookup", name, "10.96.0.10"]));
     assert!(resolved.contains("Address: 10.96.0.1\n"), "no cluster DNS without the agent: {resolved}");
     let output = cluster.run_up();

@@ -48,8 +48,8 @@ impl<'c> Application<'c> {
             let ip = cluster.k_until(&line, |shown| shown.starts_with("10."));
             SocketAddr::new(ip.trim().parse().expect("an address"), 80)
         };
-        let (service, ingress) =
-            (address("service", ".spec.clusterIP"), address("ingress", ".status.loadBalancer.ingress[0].ip"));
+        let service = address("service", ".spec.clusterIP");
+        let ingress = address("ingress", ".status.loadBalancer.ingress[0].ip");
         cluster.k_until(
             "-n kube-system get deploy trireme-ingress -o jsonpath={.status.availableReplicas}",
             |n| n == "2",
@@ -105,7 +105,8 @@ impl Load {
     pub fn start(cluster: &Cluster, clients: &[(&'static str, SocketAddr)]) -> Self {
         let counts = Arc::new(Counts::default());
         let start = |&(host, target): &(&'static str, SocketAddr)| {
-            let (network, counts) = (File::open(cluster.netns(host)).expect("a network"), counts.clone());
+            let network = File::open(cluster.netns(host)).expect("a network");
+            let counts = counts.clone();
             std::thread::spawn(move || {
                 move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network))
                     .expect("the thread enters the host's network");

@@ -73,7 +73,8 @@ pub fn data_comes_back(cluster: &Cluster) {
 
 /// Creates a deleted volume again, and returns the answer to its request for the data.
 fn request_data(cluster: &Cluster, deleted: &Value) -> String {
-    let (mut annotations, mut spec) = (deleted["metadata"]["annotations"].clone(), deleted["spec"].clone());
+    let mut annotations = deleted["metadata"]["annotations"].clone();
+    let mut spec = deleted["spec"].clone();
     annotations[RESTORE_DATA] = "requested".into();
     spec["claimRef"] = json!({"namespace": spec["claimRef"]["namespace"], "name": spec["claimRef"]["name"]});
     let metadata = json!({"name": name(deleted), "annotations": annotations});

@@ -24,10 +24,12 @@ pub fn fail_no_request(cluster: &Cluster) {
     let rollouts = std::env::var("TRIREME_ROLLOUTS")
         .map_or(ROLLOUTS, |count| count.parse().expect("TRIREME_ROLLOUTS is a number"));
     let application = Application::deploy(cluster, "rollouts");
-    let (load, before) = (application.load(), waits(cluster, &NODES, "confirmed"));
+    let load = application.load();
+    let before = waits(cluster, &NODES, "confirmed");
     (0..rollouts).for_each(|_| roll(cluster));
     let ((requests, failures), after) = (load.stop(), waits(cluster, &NODES, "confirmed"));
-    let (confirmed, seconds) = (after.0 - before.0, after.1 - before.1);
+    let confirmed = after.0 - before.0;
+    let seconds = after.1 - before.1;
     println!(
         "    {rollouts} rollouts, {requests} requests, {} failed; {confirmed} confirmed waits of {:.0} ms on average",
         failures.len(),
@@ -42,7 +44,8 @@ pub fn fail_no_request(cluster: &Cluster) {
 fn fail_requests_without_the_wait(cluster: &Cluster) {
     let application = Application::deploy(cluster, "rollouts");
     patch_template(cluster, r#"{"metadata":{"annotations":{"trireme.io/wait-for-proxies":"false"}}}"#);
-    let (load, before) = (application.load(), waits(cluster, &NODES, "confirmed"));
+    let load = application.load();
+    let before = waits(cluster, &NODES, "confirmed");
     (0..UNGUARDED_ROLLOUTS).for_each(|_| roll(cluster));
     let (requests, failures) = load.stop();
     println!("    {UNGUARDED_ROLLOUTS} rollouts, {requests} requests, {} failed", failures.len());

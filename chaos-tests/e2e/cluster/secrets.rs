@@ -172,10 +172,8 @@ impl Drop for RestoredServer {
 fn restore_with_and_without_keys(cluster: &Cluster, snapshot: &str) {
     let begun = Instant::now();
     let keys = data_path(cluster, "server-1/pki");
-    let (with, without) = (
-        RestoredServer::start(snapshot, &["--pki", &keys]),
-        RestoredServer::start(snapshot, &["--new-keys"]),
-    );
+    let with = RestoredServer::start(snapshot, &["--pki", &keys]);
+    let without = RestoredServer::start(snapshot, &["--new-keys"]);
 
     // The old cluster's kubeconfig is valid for the cluster with the same keys.
     let secret = format!("--server {} get secret planted -o jsonpath={{.data.word}}", with.url);

@@ -59,8 +59,8 @@ pub fn keeps_data(cluster: &Cluster) {
 
 /// Velero mounts the node's directory `pods`, and looks for `UID/volumes/*/PERSISTENT-VOLUME`.
 fn assert_backup_programs_find(cluster: &Cluster, node: &str, volume: &str) {
-    let (uid, pods) =
-        (cluster.field("pod/db-0 -n disks", ".metadata.uid"), cluster.host_dir(node).join("pods"));
+    let uid = cluster.field("pod/db-0 -n disks", ".metadata.uid");
+    let pods = cluster.host_dir(node).join("pods");
     let container = json!({
         "name": "main", "image": BUSYBOX, "command": ["sh", "-c", format!("cat /host_pods/{uid}/volumes/*/{volume}/starts")],
         "volumeMounts": [{"name": "pods", "mountPath": "/host_pods", "mountPropagation": "HostToContainer"}],

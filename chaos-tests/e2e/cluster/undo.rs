@@ -134,7 +134,8 @@ pub fn deletions(cluster: &Cluster) {
     cluster.k("-n shop delete job migration");
     let addresses =
         || ["db", "web"].map(|name| cluster.field(&format!("-n shop service/{name}"), ".spec.clusterIP"));
-    let (before, port) = (addresses(), cluster.field("-n shop service/web", ".spec.ports[0].nodePort"));
+    let before = addresses();
+    let port = cluster.field("-n shop service/web", ".spec.ports[0].nodePort");
 
     let shown = run_example(cluster, 1);
     assert!(shown.contains("namespaces/shop") && !shown.contains("migration"), "{shown}");

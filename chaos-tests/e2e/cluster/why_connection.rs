@@ -178,7 +178,8 @@ fn pod(name: &str, node: &str) -> Value {
 }
 
 fn services() -> Vec<Value> {
-    let (both, app) = (json!({"serves": "true"}), |name: &str| json!({"app": name}));
+    let both = json!({"serves": "true"});
+    let app = |name: &str| json!({"app": name});
     let all = [
         ("web", "http", json!({"selector": both})),
         ("local", "http", json!({"selector": both, "internalTrafficPolicy": "Local"})),

@@ -100,7 +100,8 @@ fn deploy(cluster: &Cluster) {
     let memory = api::quantity::Quantity::parse(&memory).expect("a quantity").value();
     let share =
         |percent: i64| json!({"resources": {"requests": {"memory": (memory / 100 * percent).to_string()}}});
-    let (port, none) = (json!({"ports": [{"containerPort": 80, "hostPort": 9381}]}), || json!({}));
+    let port = json!({"ports": [{"containerPort": 80, "hostPort": 9381}]});
+    let none = || json!({});
     let on = |node: &str| json!({"nodeName": node});
     let mut scratch = bare("scratch", on("node-1"), none());
     scratch["spec"]["volumes"] = json!([{"name": "tmp", "emptyDir": {}}]);

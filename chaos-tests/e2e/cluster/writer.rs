@@ -36,7 +36,8 @@ fn connect(cluster: &Cluster) -> kube::Client {
             base64::engine::general_purpose::STANDARD.decode(value.as_str().expect("data")).expect("base64");
         String::from_utf8(bytes).expect("PEM")
     };
-    let (inside, user) = (&config["clusters"][0]["cluster"], &config["users"][0]["user"]);
+    let inside = &config["clusters"][0]["cluster"];
+    let user = &config["users"][0]["user"];
     let endpoints = client::Endpoints {
         urls: vec![inside["server"].as_str().expect("a server").to_owned()],
         ca_pem: decode(&inside["certificate-authority-data"]),
@@ -58,9 +59,10 @@ pub fn write_through(cluster: &Cluster, count: usize, disturb: impl FnOnce() + S
         .expect("a runtime");
     runtime.block_on(async {
         let client = connect(cluster);
-        let (writing, reading) =
-            (Api::namespaced(client.clone(), NAMESPACE), Api::namespaced(client, NAMESPACE));
-        let (done, seen) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicUsize::new(0)));
+        let writing = Api::namespaced(client.clone(), NAMESPACE);
+        let reading = Api::namespaced(client, NAMESPACE);
+        let done = Arc::new(AtomicBool::new(false));
+        let seen = Arc::new(AtomicUsize::new(0));
         let start = reading.list(&ListParams::default()).await.expect("a list").metadata.resource_version;
         let watching = tokio::spawn(watch(reading.clone(), start, done.clone(), seen.clone()));
         let (acknowledged, longest_gap) = write(&writing, count, disturb).await;
@@ -85,7 +87,8 @@ async fn write(
     disturb: impl FnOnce() + Send + 'static,
 ) -> (BTreeSet<String>, Duration) {
     let mut acknowledged = BTreeSet::new();
-    let (mut longest, mut last) = (Duration::ZERO, Instant::now());
+    let mut longest = Duration::ZERO;
+    let mut last = Instant::now();
     let deadline = Instant::now() + test_support::wait::TIMEOUT;
     let mut disturb = Some(disturb);
     for number in 0.. {

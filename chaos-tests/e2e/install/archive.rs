@@ -15,8 +15,8 @@ pub fn run() {
     workstation.copy(&previous, "/root/previous");
     install_previous(workstation, &machines);
 
-    let (containers, clients) =
-        (workload::containers(workstation), Client::of_example(workstation, &machines));
+    let containers = workload::containers(workstation);
+    let clients = Client::of_example(workstation, &machines);
     let api = "--cacert /root/ca.crt --cert /root/admin.crt --key /root/admin.key https://127.0.0.1:6443/api/v1/namespaces/hello";
     let api = Client::start(workstation, "api", api);
     workstation.sh(UPGRADE);

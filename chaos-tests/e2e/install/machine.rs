@@ -43,7 +43,8 @@ impl Machine {
     /// Boots the machine `mNUMBER`, connected to this workstation.
     pub fn add(&self, number: u8) -> Machine {
         let machine = Machine::boot(&format!("m{number}"), &format!("192.0.2.1{number}"));
-        let (name, address) = (&machine.name, &machine.address);
+        let name = &machine.name;
+        let address = &machine.address;
         // Only a process in the host's PID namespace can name the other machine.
         let mut ip = Command::new("nsenter");
         ip.args(["--target", &self.pid.to_string(), "--net", "--mount", "--root", "ip", "link", "add", name]);

@@ -20,7 +20,8 @@ pub fn run() {
 
     println!("a machine loses its power, and is replaced");
     lead(workstation, &machines[2]);
-    let (lost, start) = (machines.pop().expect("three machines"), Instant::now());
+    let lost = machines.pop().expect("three machines");
+    let start = Instant::now();
     lost.sh("ip link delete eth0");
     wait_for_virtual_ip(workstation);
     println!("the virtual IP moves from a lost machine in {:.1?}", start.elapsed());
@@ -66,7 +67,8 @@ fn join(workstation: &Machine, machine: &Machine) {
 }
 
 fn install(workstation: &Machine, machines: &[Machine]) {
-    let (first, start) = (&machines[0], Instant::now());
+    let first = &machines[0];
+    let start = Instant::now();
     workstation.sh("cd dist && sha256sum --check --ignore-missing SHA256SUMS");
     install_package(workstation, first);
     first.sh("sed s/192.0.2.100/192.0.2.1/ /etc/trireme/server.yaml >other.yaml");
@@ -145,7 +147,8 @@ fn wait_for_virtual_ip(workstation: &Machine) {
 
 fn kill_the_leader(workstation: &Machine, machines: &[Machine]) {
     workload::wait_until_served(workstation, machines);
-    let (leader, containers) = (&machines[0], workload::containers(workstation));
+    let leader = &machines[0];
+    let containers = workload::containers(workstation);
     lead(workstation, leader);
     // systemd must not start it again before another server has the address.
     let server = leader.sh("systemctl show --value --property=MainPID trireme-server");
@@ -163,8 +166,8 @@ fn kill_the_leader(workstation: &Machine, machines: &[Machine]) {
 
 fn upgrade(workstation: &Machine, machines: &[Machine]) {
     println!("the machines are upgraded");
-    let (containers, clients) =
-        (workload::containers(workstation), Client::of_example(workstation, machines));
+    let containers = workload::containers(workstation);
+    let clients = Client::of_example(workstation, machines);
     for machine in machines {
         // A later package: the same program, but not the same bytes.
         machine.sh("cp /usr/bin/trireme next && echo >>next && cp next /usr/bin/next && mv /usr/bin/next /usr/bin/trireme");

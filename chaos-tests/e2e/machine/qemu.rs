@@ -52,7 +52,8 @@ impl Machine {
 
     fn without_disk() -> Machine {
         let dir = tempfile::tempdir().expect("a directory");
-        let (api, ssh) = (ports::free_address(), ports::free_address());
+        let api = ports::free_address();
+        let ssh = ports::free_address();
         Machine { api, ssh, image: files::image(), dir, qemu: Mutex::default() }
     }
 
@@ -71,7 +72,8 @@ impl Machine {
             "arm64" => ("qemu-system-arm", "virt", "neoverse-n1", "ttyAMA0"),
             _ => ("qemu-system-x86", "q35", "Westmere", "ttyS0"),
         };
-        let (api, ssh) = (self.api, self.ssh);
+        let api = self.api;
+        let ssh = self.ssh;
         let mut qemu = Command::new("setpriv");
         qemu.arg("--pdeathsig=KILL")
             .arg(debian::installed(&format!("qemu-system-{}", files::processor()), package));

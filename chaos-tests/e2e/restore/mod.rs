@@ -33,7 +33,8 @@ pub async fn run() {
     ];
     let mut host = Host::new(dir.path(), environment);
     let path = |name: &str| dir.path().join(name).display().to_string();
-    let (data_dir, key_file) = (host.data_dir().display().to_string(), path("backup.key"));
+    let data_dir = host.data_dir().display().to_string();
+    let key_file = path("backup.key");
 
     // The default: a file in the data directory.
     let server = host.start(&[]);

@@ -18,7 +18,8 @@ const SECRETS: usize = 16;
 /// Returns a client with the credentials of a kubeconfig.
 pub fn connect(kubeconfig: &str) -> kube::Client {
     let config: Value = serde_saphyr::from_str(kubeconfig).expect("a kubeconfig");
-    let (cluster, user) = (&config["clusters"][0]["cluster"], &config["users"][0]["user"]);
+    let cluster = &config["clusters"][0]["cluster"];
+    let user = &config["users"][0]["user"];
     let decoded = |value: &Value| {
         let bytes = STANDARD.decode(value.as_str().expect("text")).expect("base64");
         String::from_utf8(bytes).expect("PEM")
@@ -76,7 +77,8 @@ pub async fn all(client: &kube::Client) -> BTreeMap<String, Value> {
             for object in list["items"].as_array().expect("items") {
                 let [namespace, object_name] =
                     ["namespace", "name"].map(|field| object["metadata"][field].as_str());
-                let (namespace, object_name) = (namespace.unwrap_or_default(), object_name.expect("a name"));
+                let namespace = namespace.unwrap_or_default();
+                let object_name = object_name.expect("a name");
                 if !OF_SERVERS.iter().any(|name| object_name.starts_with(name)) {
                     objects.insert(format!("{group}/{name}/{namespace}/{object_name}"), object.clone());
                 }

@@ -188,7 +188,8 @@ pub fn check(operations: &[TimedAction], keys: usize) -> Linearizability {
     let mut done = vec![0u64; operations.len().div_ceil(64)];
     let mut visited: HashSet<(Vec<u64>, State)> = HashSet::new();
     let mut stack: Vec<(usize, State)> = Vec::new();
-    let (mut deepest, mut stuck_at) = (0, 0);
+    let mut deepest = 0;
+    let mut stuck_at = 0;
     let mut place = list.entries[0].after;
     while place != END {
         let Entry { operation, is_call, after, .. } = list.entries[place];

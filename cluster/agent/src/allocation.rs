@@ -120,7 +120,8 @@ fn decide(new: Amount, current: Amount, others: &[Amount], capacity: Amount) -> 
     type Getter = fn(&Amount) -> i64;
     let resources: [(&str, Getter); 2] = [("cpu", |a| a.cpu_milli), ("memory", |a| a.memory_bytes)];
     for (name, amount) in resources {
-        let (requested, capacity) = (amount(&new), amount(&capacity));
+        let requested = amount(&new);
+        let capacity = amount(&capacity);
         let used: i64 = others.iter().map(amount).sum();
         if requested > amount(&current) && requested + used > capacity {
             return Err(format!(

@@ -41,8 +41,10 @@ impl CgroupManager {
         }
         let mut checks = tokio::time::interval(CHECK_INTERVAL);
         checks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        let (mut unchecked, mut has_failed) = (Vec::new(), false);
-        let (mut burstable_milli, mut applied_milli) = (self.burstable_milli(), None);
+        let mut unchecked = Vec::new();
+        let mut has_failed = false;
+        let mut burstable_milli = self.burstable_milli();
+        let mut applied_milli = None;
         loop {
             let is_expected = applied_milli.replace(burstable_milli) != Some(burstable_milli);
             match self.apply(burstable_milli) {

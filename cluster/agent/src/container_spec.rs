@@ -129,7 +129,8 @@ pub fn sandbox(
 
 /// Requests and limits of the pod's cgroup. A resource is limited only if the pod as a whole is.
 pub fn pod_resources(pod: &Pod) -> Resources {
-    let (requests, limits) = (total::requests(pod), total::limits(pod));
+    let requests = total::requests(pod);
+    let limits = total::limits(pod);
     let limit = |name: &str| limits.get(name).filter(|_| total::is_limited(pod, name));
     let cpu = limit("cpu").map(|q| qos::cpu_quota(q.milli_value()));
     // The overhead of a BestEffort pod gives it no weight.
@@ -186,7 +187,8 @@ fn commands(
 
 /// Configuration of a container.
 pub fn container(input: ContainerInput<'_>) -> Result<ContainerSpec, SpecError> {
-    let (pod, c) = (input.pod, input.container);
+    let pod = input.pod;
+    let c = input.container;
     let none = SecurityContext::default();
     let own = c.security_context.as_ref().unwrap_or(&none);
     let no_pod_context = PodSecurityContext::default();
@@ -246,7 +248,8 @@ fn check_non_root(
     if own.run_as_non_root.or(shared.run_as_non_root) != Some(true) {
         return Ok(());
     }
-    let (pod, container) = (spec::display(input.pod), input.container.name.clone());
+    let pod = spec::display(input.pod);
+    let container = input.container.name.clone();
     match own.run_as_user.or(shared.run_as_user) {
         Some(0) => Err(SpecError::RunsAsRoot { pod, container }),
         Some(_) => Ok(()),
@@ -313,7 +316,8 @@ fn mounts(
     input: &ContainerInput<'_>,
     lookup: impl Fn(&str) -> Option<String>,
 ) -> Result<Vec<Mount>, SpecError> {
-    let (pod, c) = (input.pod, input.container);
+    let pod = input.pod;
+    let c = input.container;
     let uid = spec::uid(pod);
     let mut mounts = Vec::new();
     for m in c.volume_mounts.iter().flatten() {

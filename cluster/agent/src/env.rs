@@ -377,7 +377,8 @@ pub fn resource(
 
 /// Removes the fields of a Service that neither its variables nor the wait for proxies need: every node caches all Services of the cluster.
 pub fn trim_service(service: &mut Service) {
-    let (metadata, spec) = (std::mem::take(&mut service.metadata), service.spec.take());
+    let metadata = std::mem::take(&mut service.metadata);
+    let spec = service.spec.take();
     service.metadata = ObjectMeta {
         name: metadata.name,
         namespace: metadata.namespace,
@@ -569,7 +570,9 @@ mod tests {
 
     #[test]
     fn expansion_takes_linear_time() {
-        let (start, limit, lookups) = (test_support::cpu_time(), ExpansionLimit::default(), Cell::new(0));
+        let start = test_support::cpu_time();
+        let limit = ExpansionLimit::default();
+        let lookups = Cell::new(0);
         let unclosed = "$(".repeat(500_000);
         assert!(expand(&unclosed, |_| None) == unclosed);
         assert!(test_support::cpu_time() - start < std::time::Duration::from_secs(2));

@@ -50,7 +50,9 @@ impl OrphanCleanup {
         let mut deleted: HashSet<String> = known.into_iter().collect();
         deleted.extend(self.pods.devices.pods());
         deleted.retain(|uid| !live.contains(uid) && !running.contains(uid));
-        let (log_dir, uids, history) = (self.log_dir.clone(), deleted.clone(), self.pods.log_history.clone());
+        let log_dir = self.log_dir.clone();
+        let uids = deleted.clone();
+        let history = self.pods.log_history.clone();
         let removed = move || {
             logs::files::remove_orphans(
                 &log_dir,

@@ -102,7 +102,8 @@ async fn watch(dir: &Path, handlers: Vec<Arc<dyn PluginHandler>>) -> io::Result<
                 );
             }
         }
-        let (found, mut is_complete) = (found.into_keys().collect(), true);
+        let found = found.into_keys().collect();
+        let mut is_complete = true;
         for handler in &handlers {
             is_complete &= handler.retain(&found).await;
         }

@@ -34,14 +34,16 @@ impl PodCleanup {
         stopped.map_err(|e| e.to_string())?;
         self.network.detach(uid).await.map_err(|e| e.to_string())?;
         self.release(uid).await?;
-        let (layout, uid) = (self.layout.clone(), uid.to_owned());
+        let layout = self.layout.clone();
+        let uid = uid.to_owned();
         // The last unmount of a file system waits for its storage.
         blocking::run_apart(move || layout.remove_volumes(&uid)).await.flatten().map_err(|e| e.to_string())
     }
 
     /// Returns a pod's volumes and devices to their drivers. The failure of one driver does not delay the others.
     pub async fn release(&self, uid: &str) -> Result<(), String> {
-        let (layout, id) = (self.layout.clone(), uid.to_owned());
+        let layout = self.layout.clone();
+        let id = uid.to_owned();
         blocking::run_apart(move || layout.hide_by_claim(&id)).await.flatten().map_err(|e| e.to_string())?;
         let (csi, iscsi, devices) =
             tokio::join!(self.csi.unmount_all(uid), self.iscsi.unmount_all(uid), self.devices.release(uid));
@@ -52,7 +54,8 @@ impl PodCleanup {
     pub async fn remove_container(&self, id: &str) -> Result<(), String> {
         let log_path = self.runtime.container(id).map(|c| c.log_path);
         self.runtime.remove_container(id).await.map_err(|e| e.to_string())?;
-        let (links, history) = (self.log_links.clone(), self.log_history.clone());
+        let links = self.log_links.clone();
+        let history = self.log_history.clone();
         blocking::run(move || {
             if let Some((path, pod_dir)) =
                 log_path.as_deref().and_then(|path| Some((path, path.ancestors().nth(2)?)))
@@ -70,8 +73,11 @@ impl PodCleanup {
         if let Err(error) = self.runtime.remove_sandbox(uid).await {
             tracing::warn!(uid, %error, "sandbox not removed");
         }
-        let (layout, log_dir, id) = (self.layout.clone(), log_dir.to_owned(), uid.to_owned());
-        let (links, history) = (self.log_links.clone(), self.log_history.clone());
+        let layout = self.layout.clone();
+        let log_dir = log_dir.to_owned();
+        let id = uid.to_owned();
+        let links = self.log_links.clone();
+        let history = self.log_history.clone();
         let removed = blocking::run(move || {
             history.retain(&log_dir, |_| true);
             // The logs first: those of pods without a directory are never removed.

@@ -165,18 +165,21 @@ impl Agent {
     }
 
     async fn run(self, requests: mpsc::UnboundedReceiver<AllocationRequest>) -> Result<(), AgentError> {
-        let (cfg, shutdown) = (&self.cfg, &self.shutdown);
+        let cfg = &self.cfg;
+        let shutdown = &self.shutdown;
         let serving = server::start(self.server(), cfg.listen, cfg.tls.clone(), shutdown.clone()).await?;
         let (contact_tx, contact) = watch::channel(Contact::None);
         let (deleted_tx, is_deleted) = watch::channel(false);
         let (static_pods_tx, static_pods) = watch::channel(None);
-        let (static_pod_dir, node_name) = (cfg.static_pod_dir.clone(), cfg.node_name.clone());
+        let static_pod_dir = cfg.static_pod_dir.clone();
+        let node_name = cfg.node_name.clone();
         let capacity = Amount {
             cpu_milli: self.resources.allocatable("cpu"),
             memory_bytes: self.resources.allocatable("memory"),
         };
         let plugins = [self.devices.registrations(), vec![self.csi.registration()]].concat();
-        let (archive, archived_until) = (cfg.log_archive.as_deref(), &self.metrics.archived_until);
+        let archive = cfg.log_archive.as_deref();
+        let archived_until = &self.metrics.archived_until;
         let manager = self.pod_manager(static_pods);
         tokio::select! {
             () = self.node_reporter(deleted_tx).run() => ended(shutdown, "node status"),
@@ -211,7 +214,9 @@ impl Agent {
     }
 
     fn cri_server(&self) -> CriServer {
-        let (runtime, network, workers) = (self.runtime.clone(), self.network.clone(), self.workers.clone());
+        let runtime = self.runtime.clone();
+        let network = self.network.clone();
+        let workers = self.workers.clone();
         CriServer {
             runtime,
             network,
@@ -433,7 +438,9 @@ impl Agent {
     }
 
     fn effect_executor(&self, cleanup: Arc<PodCleanup>) -> EffectExecutor {
-        let (runtime, layout, events) = (&self.runtime, &self.layout, &self.events);
+        let runtime = &self.runtime;
+        let layout = &self.layout;
+        let events = &self.events;
         EffectExecutor {
             runtime: runtime.clone(),
             sandboxes: SandboxManager {

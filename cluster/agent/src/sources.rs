@@ -322,7 +322,8 @@ mod tests {
         };
         let watches =
             || Vec::from_iter(sources.connections.lock().iter().map(|client| Arc::strong_count(client) - 1));
-        let (greedy, _neighbour) = (open("greedy", 1000), open("neighbour", 1));
+        let greedy = open("greedy", 1000);
+        let _neighbour = open("neighbour", 1);
         assert_eq!(watches(), [500, 500, 1]);
         drop(greedy);
         let _later = open("later", 2);

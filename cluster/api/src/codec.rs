@@ -183,7 +183,8 @@ pub fn decode(
         )),
         _ => status,
     })?;
-    let (kind, version) = (&resource.kind, &resource.version);
+    let kind = &resource.kind;
+    let version = &resource.version;
     let refuse = |why: String| {
         Status::bad_request(format!("{kind} in version {version:?} cannot be handled as a {kind}: {why}"))
     };
@@ -373,7 +374,8 @@ fn check_kind(object: &mut Value, r: &Resource) -> Result<(), Status> {
             map.insert(field.to_owned(), value.into());
         }
     }
-    let (given, kind) = (text(object, "apiVersion"), text(object, "kind"));
+    let given = text(object, "apiVersion");
+    let kind = text(object, "kind");
     if given != expected {
         return Err(Status::bad_request(format!(
             "the API version in the data ({given}) does not match the expected API version ({expected})"

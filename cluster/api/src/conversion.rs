@@ -90,13 +90,15 @@ pub fn converted(review: &Value, returned: &Value, originals: &[Value]) -> Resul
 fn check_response(review: &Value, returned: &Value) -> Result<(), String> {
     let response = &returned["response"];
     if text(review, "apiVersion") == "apiextensions.k8s.io/v1" {
-        let (version, kind) = (text(returned, "apiVersion"), text(returned, "kind"));
+        let version = text(returned, "apiVersion");
+        let kind = text(returned, "kind");
         if version != "apiextensions.k8s.io/v1" || kind != "ConversionReview" {
             return Err(format!(
                 "expected webhook response of apiextensions.k8s.io/v1, Kind=ConversionReview, got {version}, Kind={kind}"
             ));
         }
-        let (expected, got) = (text(review, "request.uid"), text(response, "uid"));
+        let expected = text(review, "request.uid");
+        let got = text(response, "uid");
         if response.is_object() && expected != got {
             return Err(format!("expected response.uid={expected:?}, got {got:?}"));
         }
@@ -117,13 +119,15 @@ fn check_object(original: &Value, object: &Value, wanted: &str) -> Result<(), St
     if version != wanted {
         return Err(format!("invalid groupVersion (expected {wanted}, received {version})"));
     }
-    let (expected, kind) = (text(original, "kind"), text(object, "kind"));
+    let expected = text(original, "kind");
+    let kind = text(object, "kind");
     if kind != expected {
         return Err(format!("invalid kind (expected {expected}, received {kind})"));
     }
     for (field, word) in [("name", "name"), ("namespace", "namespace"), ("uid", "UID")] {
         let path = format!("metadata.{field}");
-        let (before, after) = (text(original, &path), text(object, &path));
+        let before = text(original, &path);
+        let after = text(object, &path);
         if before != after {
             return Err(format!("must have the same {word}: {before} != {after}"));
         }

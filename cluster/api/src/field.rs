@@ -89,7 +89,9 @@ impl FieldError {
         value: impl Into<Value>,
         detail: impl Into<String>,
     ) -> Self {
-        let (path, value, detail) = (path.into(), value.into(), detail.into());
+        let path = path.into();
+        let value = value.into();
+        let detail = detail.into();
         Self { kind, path, value, detail }
     }
 

@@ -72,7 +72,8 @@ pub fn find_member<'j>(json: &'j str, name: &str) -> Result<Option<&'j str>, Inv
 
 /// Returns the JSON of each element of an array.
 pub fn elements(array: &str) -> Result<Vec<&str>, InvalidJson> {
-    let (mut reader, mut elements) = (JsonReader::after_opening_bracket(array, &Token::Array)?, Vec::new());
+    let mut reader = JsonReader::after_opening_bracket(array, &Token::Array)?;
+    let mut elements = Vec::new();
     while reader.has_element()? {
         elements.push(reader.raw()?);
     }
@@ -229,7 +230,8 @@ impl<'j> JsonReader<'j> {
 
     /// Reads null, a boolean or a number.
     fn literal(&mut self) -> Result<Token<'j>, InvalidJson> {
-        let (start, rest) = (self.at, &self.json[self.at..]);
+        let start = self.at;
+        let rest = &self.json[self.at..];
         let is_part = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'+' | b'.');
         let word = &rest[..rest.bytes().take_while(is_part).count()];
         self.at += word.len();
@@ -251,7 +253,9 @@ fn unescape(quoted: &str) -> Option<String> {
 /// Examines 64 bytes at a time, with one bit for each.
 fn end_of_container(json: &[u8], mut at: usize) -> Result<(usize, usize), InvalidJson> {
     let mut depth = 1;
-    let (mut open, mut begins_in_string, mut begins_escaped) = (1_usize, false, false);
+    let mut open = 1_usize;
+    let mut begins_in_string = false;
+    let mut begins_escaped = false;
     while at < json.len() {
         let mut padded = [b' '; 64];
         let block = json[at..].first_chunk().unwrap_or_else(|| {
@@ -294,7 +298,8 @@ fn end_of_container(json: &[u8], mut at: usize) -> Result<(usize, usize), Invali
 fn classify(block: &[u8; 64]) -> [u64; 5] {
     let mut all = [0; 5];
     for (index, chunk) in block.as_chunks().0.iter().enumerate() {
-        let (bytes, splat) = (u8x16::new(*chunk), u8x16::splat);
+        let bytes = u8x16::new(*chunk);
+        let splat = u8x16::splat;
         // This bit makes square brackets curly.
         let curly = bytes | splat(0x20);
         let found = [

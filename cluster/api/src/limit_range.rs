@@ -13,7 +13,8 @@ const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 
 /// Sets missing requests and limits of the pod's containers to the defaults.
 pub fn fill(range: &Value, pod: &mut Value) {
-    let (mut requests, mut limits) = (crate::json::Map::new(), crate::json::Map::new());
+    let mut requests = crate::json::Map::new();
+    let mut limits = crate::json::Map::new();
     for limit in items(range, "spec.limits").iter().filter(|limit| text(limit, "type") == "Container") {
         requests.extend(limit["defaultRequest"].as_object().cloned().unwrap_or_default());
         limits.extend(limit["default"].as_object().cloned().unwrap_or_default());
@@ -90,7 +91,8 @@ struct Rule<'r> {
 impl Rule<'_> {
     fn check(&self, requests: &Amounts, limits: &Amounts, reasons: &mut Vec<String>) {
         for (name, least) in amounts(&self.limit["min"]) {
-            let (request, limit) = (requests.get(&name), limits.get(&name));
+            let request = requests.get(&name);
+            let limit = limits.get(&name);
             let usage = format!("minimum {name} usage per {} is {least}", self.kind);
             reasons.extend(match (request, limit) {
                 (None, _) => Some(format!("{usage}.  No request is specified")),
@@ -100,7 +102,8 @@ impl Rule<'_> {
             });
         }
         for (name, most) in amounts(&self.limit["max"]) {
-            let (request, limit) = (requests.get(&name), limits.get(&name));
+            let request = requests.get(&name);
+            let limit = limits.get(&name);
             let usage = format!("maximum {name} usage per {} is {most}", self.kind);
             reasons.extend(match (request, limit) {
                 (_, None) => Some(format!("{usage}.  No limit is specified")),

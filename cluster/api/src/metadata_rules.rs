@@ -78,7 +78,8 @@ pub fn set_system_fields(object: &mut Value, ctx: &Ctx) {
 pub fn keep_on_update(r: &Resource, new: &mut Value, old: &Value) -> Result<(), Status> {
     ensure(new, "metadata");
     let (new, old, is_deleting) = (&mut new["metadata"], get(old, "metadata"), is_deleting(old));
-    let (name, given) = (text(old, "name"), text(new, "name"));
+    let name = text(old, "name");
+    let given = text(new, "name");
     if given.is_empty() {
         let message =
             format!("the name of the object ({name} based on URL) was undeterminable: name must be provided");
@@ -174,7 +175,8 @@ fn validate_owners(owners: &[Value], errors: &mut Vec<FieldError>) {
     let mut controller: Option<String> = None;
     let mut is_reported = false;
     for owner in owners {
-        let (api_version, kind) = (text(owner, "apiVersion"), text(owner, "kind"));
+        let api_version = text(owner, "apiVersion");
+        let kind = text(owner, "kind");
         let version = api_version.rsplit('/').next().unwrap_or_default();
         let checks = [
             (version, "apiVersion", "version must not be empty"),

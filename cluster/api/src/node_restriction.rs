@@ -33,7 +33,8 @@ const OWN_DOMAINS: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io"];
 /// # Errors
 /// The reason for the rejection.
 pub fn create_pod(node: &str, uid: &str, pod: &Value) -> Result<(), String> {
-    let (metadata, spec) = (&pod["metadata"], &pod["spec"]);
+    let metadata = &pod["metadata"];
+    let spec = &pod["spec"];
     if !metadata["annotations"][MIRROR].is_string() {
         return Err(format!(
             "pod does not have {MIRROR:?} annotation, node {node:?} can only create mirror pods"
@@ -115,7 +116,8 @@ const PROJECTED: [(&str, &str); 5] = [
 /// Returns the first kind of object that the pod refers to: the node could read such objects through its own mirror
 /// pods.
 fn references(pod: &Value) -> Result<Option<&'static str>, String> {
-    let (spec, named) = (&pod["spec"], pod_references::of(pod));
+    let spec = &pod["spec"];
+    let named = pod_references::of(pod);
     if spec["serviceAccountName"].as_str().is_some_and(|name| !name.is_empty()) {
         return Ok(Some("serviceaccounts"));
     }
@@ -197,7 +199,8 @@ pub fn update_claim_status(node: &str, new: &Value, old: &Value) -> Result<(), S
         }
         claim
     };
-    let (new, old) = (rest(new), rest(old));
+    let new = rest(new);
+    let old = rest(old);
     if new == old {
         return Ok(());
     }
@@ -264,7 +267,8 @@ pub fn write_node(node: &str, name: &str, new: &Value, old: Option<&Value>) -> R
 /// Returns the changed labels that a node may not set, sorted.
 fn forbidden_labels(new: &Value, old: &Value) -> Vec<String> {
     let none = Map::new();
-    let (new, old) = (new.as_object().unwrap_or(&none), old.as_object().unwrap_or(&none));
+    let new = new.as_object().unwrap_or(&none);
+    let old = old.as_object().unwrap_or(&none);
     let keys: BTreeSet<&String> =
         new.keys().chain(old.keys()).filter(|k| new.get(*k) != old.get(*k)).collect();
     keys.into_iter().filter(|key| !may_set_label(key)).cloned().collect()
@@ -353,7 +357,8 @@ pub fn request_pod_certificate(
         let object = find(plural, name).ok_or_else(|| {
             format!("the PodCertificateRequest names {plural} {name:?}, which was not found")
         })?;
-        let (given, actual) = (&spec[format!("{subject}UID")], &object["metadata"]["uid"]);
+        let given = &spec[format!("{subject}UID")];
+        let actual = &object["metadata"]["uid"];
         match given == actual {
             true => Ok(object),
             false => Err(format!(
@@ -372,7 +377,8 @@ pub fn request_pod_certificate(
     if !pod["metadata"]["annotations"]["kubernetes.io/config.mirror"].is_null() {
         return Err(format!("pod {name:?} is a mirror pod"));
     }
-    let (given, actual) = (&spec["serviceAccountName"], &pod["spec"]["serviceAccountName"]);
+    let given = &spec["serviceAccountName"];
+    let actual = &pod["spec"]["serviceAccountName"];
     if given != actual {
         return Err(format!(
             "PodCertificateRequest for pod {name:?} contains serviceAccountName ({given}) that differs from running pod ({actual})"
@@ -476,7 +482,8 @@ mod tests {
     #[test]
     fn nodes_cannot_set_their_pod_cidrs() {
         let node = |spec: Value| json!({"metadata": {"name": "n1"}, "spec": spec});
-        let (bare, given) = (json!({}), json!({"podCIDR": "10.244.1.0/24", "podCIDRs": ["10.244.1.0/24"]}));
+        let bare = json!({});
+        let given = json!({"podCIDR": "10.244.1.0/24", "podCIDRs": ["10.244.1.0/24"]});
         let refused = "is not allowed to set its pod addresses";
         let table = [
             (json!({"podCIDR": "10.244.2.0/24"}), None, false),

@@ -206,7 +206,8 @@ pub fn validate_update(
     let mut errors = update_errors(resource, subresource, new, old);
     let mut existing = Vec::new();
     if !errors.is_empty() {
-        let (new, old) = (with_defaults(resource, new), with_defaults(resource, old));
+        let new = with_defaults(resource, new);
+        let old = with_defaults(resource, old);
         errors = update_errors(resource, subresource, &new, &old);
         existing = ratchet::take_existing(&mut errors, &update_errors(resource, subresource, &old, &old));
         // Some kinds skip unchanged parts in an update, and validate a whole part again when some of it changes.
@@ -255,7 +256,8 @@ pub fn validate_requested(requested: &Resource, object: &Value, old: Option<&Val
     let errors = match old {
         None => requested.strategy.validate_create(requested, object),
         Some(old) => {
-            let (mut old, storage) = (old.clone(), &requested.storage);
+            let mut old = old.clone();
+            let storage = &requested.storage;
             if let Some(schema) = schema::builtin(&storage.group, &storage.version, &storage.kind) {
                 schema::default(&schema, &mut old);
             }

@@ -37,7 +37,8 @@ pub fn is_mirror(pod: &Value) -> bool {
 
 /// Returns the references in the pod's spec, and the claims generated for it.
 pub fn of(pod: &Value) -> References<'_> {
-    let (spec, name) = (&pod["spec"], text(&pod["metadata"]["name"]));
+    let spec = &pod["spec"];
+    let name = text(&pod["metadata"]["name"]);
     let mut found =
         References { service_account: text(&spec["serviceAccountName"]), ..References::default() };
     for secret in list(&spec["imagePullSecrets"]) {
@@ -149,7 +150,8 @@ pub fn forbidden_to_mirrors(pod: &Value) -> Option<&'static str> {
 /// check the ephemeral containers.
 pub fn unlisted_secret(account: &Value, pod: &Value, debugged: bool) -> Option<String> {
     let names = |field: &str| -> BTreeSet<&str> { list(&account[field]).map(|s| text(&s["name"])).collect() };
-    let (name, mountable) = (text(&account["metadata"]["name"]), names("secrets"));
+    let name = text(&account["metadata"]["name"]);
+    let mountable = names("secrets");
     let why = |what: String| {
         Some(format!("{what} is not allowed because service account {name} does not reference that secret"))
     };
@@ -183,7 +185,8 @@ fn in_containers(spec: &Value, field: &str, what: &str, mountable: &BTreeSet<&st
         for variable in list(&container["env"]) {
             let secret = &variable["valueFrom"]["secretKeyRef"];
             if secret.is_object() && !mountable.contains(text(&secret["name"])) {
-                let (variable, secret) = (text(&variable["name"]), text(&secret["name"]));
+                let variable = text(&variable["name"]);
+                let secret = text(&secret["name"]);
                 return Some(format!(
                     "{what} {name} with envVar {variable} referencing secret.secretName=\"{secret}\""
                 ));

@@ -180,7 +180,8 @@ impl PodResources {
         for container in &self.containers {
             add(&mut total, kind(&container.spec));
         }
-        let (mut sidecars, mut peak) = (Amounts::new(), Amounts::new());
+        let mut sidecars = Amounts::new();
+        let mut peak = Amounts::new();
         for (is_sidecar, container) in &self.init_containers {
             let mut running = sidecars.clone();
             add(&mut running, kind(&container.spec));
@@ -342,7 +343,8 @@ mod tests {
     /// Reads a pod in both forms, and checks that the results are the same.
     fn read(pod: Value, view: impl Fn(PodResources) -> PodResources) -> PodResources {
         let typed: Pod = crate::json::from_value(pod.clone()).unwrap();
-        let (typed, json) = (view(PodResources::from(&typed)), view(PodResources::from(&pod)));
+        let typed = view(PodResources::from(&typed));
+        let json = view(PodResources::from(&pod));
         assert_eq!(format!("{typed:?}"), format!("{json:?}"));
         json
     }

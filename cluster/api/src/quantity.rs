@@ -220,7 +220,8 @@ fn shift(whole: &str, fraction: &str, power: i64) -> i128 {
 
 /// Returns `whole.fraction * unit`, rounded up.
 fn multiply(whole: &str, fraction: &str, unit: i128) -> i128 {
-    let (mut part, mut rounds_up) = (0, false);
+    let mut part = 0;
+    let mut rounds_up = false;
     for digit in fraction.bytes().rev() {
         let sum = part + i128::from(digit - b'0') * unit;
         rounds_up |= sum % 10 != 0;

@@ -120,7 +120,8 @@ impl Part<'_> {
 
 /// Checks a pod or a pod template.
 fn pod(pod: &mut Part) {
-    let (whole, spec) = (pod.value, &pod.value["spec"]);
+    let whole = pod.value;
+    let spec = &pod.value["spec"];
     pod.limit("metadata.labels", scalars(&whole["metadata"]["labels"]), MAX_LABELS, "items");
     let containers = ["initContainers", "containers", "ephemeralContainers"].map(|list| items(spec, list));
     let containers = || containers.iter().copied().flatten();
@@ -134,7 +135,8 @@ fn pod(pod: &mut Part) {
     let referenced = pod_references::of(whole);
     let referenced = referenced.config_maps.len() + referenced.secrets.len();
     pod.limit("spec", referenced, MAX_REFERENCED_OBJECTS, "ConfigMaps and Secrets");
-    let (affinity, spread) = (&spec["affinity"], &spec["topologySpreadConstraints"]);
+    let affinity = &spec["affinity"];
+    let spread = &spec["topologySpreadConstraints"];
     let lists = ["podAffinity", "podAntiAffinity"].into_iter().filter_map(|kind| affinity[kind].as_object());
     let lists = lists.flat_map(|lists| lists.values()).chain([spread]);
     let terms = lists.filter_map(Value::as_array).map(Vec::len).sum();
@@ -175,7 +177,8 @@ fn service(spec: &mut Part) {
 
 fn network_policy(spec: &mut Part) {
     let value = spec.value;
-    let (ingress, egress) = (items(value, "ingress"), items(value, "egress"));
+    let ingress = items(value, "ingress");
+    let egress = items(value, "egress");
     spec.limit("", ingress.len() + egress.len(), MAX_POLICY_RULES, "rules");
     spec.limit("podSelector", scalars(&value["podSelector"]), MAX_SELECTOR_VALUES, "values");
     let peers =

@@ -206,7 +206,8 @@ mod tests {
     #[test]
     fn behaves_like_a_btree_map_below_and_above_the_limit() {
         for keys in [3, MAX_FEW, MAX_FEW + 1, 4 * MAX_FEW] {
-            let (mut map, mut expected) = (SortedMap::new(), BTreeMap::new());
+            let mut map = SortedMap::new();
+            let mut expected = BTreeMap::new();
             for step in 0..2000 {
                 let key = step * 7919 % 1009 % keys;
                 match step % 7 {

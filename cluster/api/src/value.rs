@@ -12,7 +12,8 @@ static NULL: Value = Value::Null;
 /// Nearly all validation reads objects through this function, so it also enforces the request's time limit.
 pub fn get<'a>(object: &'a Value, path: &str) -> &'a Value {
     base::deadline::check();
-    let (mut at, mut rest) = (object, path);
+    let mut at = object;
+    let mut rest = path;
     // `split` takes longer than the lookups.
     while let Value::Object(map) = at {
         let Some(dot) = rest.bytes().position(|byte| byte == b'.') else {

@@ -70,7 +70,9 @@ static SCHEMAS: LazyLock<Schemas> = LazyLock::new(|| {
     let subresources =
         [("autoscaling", "Scale"), ("policy", "Eviction"), ("authentication.k8s.io", "TokenRequest")];
     kinds.extend(subresources.map(|(group, kind)| api::schema::builtin(group, "v1", kind).expect(kind)));
-    let (mut all, mut open, mut seen) = (Vec::new(), kinds.clone(), HashSet::new());
+    let mut all = Vec::new();
+    let mut open = kinds.clone();
+    let mut seen = HashSet::new();
     while let Some(schema) = open.pop() {
         if seen.insert(Arc::as_ptr(&schema)) {
             let links = schema
@@ -133,7 +135,8 @@ fn sources(dir: &Path, found: &mut Vec<(String, String)>) {
 fn string_paths_exist_in_the_schemas() {
     let mut files = Vec::new();
     ["cluster", "src"].iter().for_each(|dir| sources(&test_support::root().join(dir), &mut files));
-    let (mut checked, mut unknown) = (0, std::collections::BTreeSet::new());
+    let mut checked = 0;
+    let mut unknown = std::collections::BTreeSet::new();
     for (file, source) in &files {
         let allowed = EXCEPTIONS.iter().filter(|(end, _)| file.ends_with(end)).flat_map(|(_, paths)| *paths);
         let allowed: Vec<&str> = allowed.copied().collect();

@@ -198,7 +198,8 @@ mod tests {
 
     #[tokio::test]
     async fn changes_truncation_and_other_keys_are_detected() {
-        let (key, plain) = (PrivateKey::generate(), vec![5; 2 * CHUNK_BYTES + 100]);
+        let key = PrivateKey::generate();
+        let plain = vec![5; 2 * CHUNK_BYTES + 100];
         let mut encryptor = Encryptor::new(&key.public()).unwrap();
         let file = [encryptor.push(&plain).unwrap(), encryptor.finish().unwrap()].concat();
         assert!(open(&file, &key).await == Ok(plain));

@@ -38,8 +38,10 @@ impl BackupName {
             Some(rest) => (rest, true),
             None => (rest.strip_suffix(PLAIN)?, false),
         };
-        let (cluster, rest) = (rest.get(..CLUSTER_LENGTH)?, rest.get(CLUSTER_LENGTH..)?.strip_prefix('-')?);
-        let (time, server) = (rest.get(..TIME_LENGTH)?, rest.get(TIME_LENGTH..)?.strip_prefix('-')?);
+        let cluster = rest.get(..CLUSTER_LENGTH)?;
+        let rest = rest.get(CLUSTER_LENGTH..)?.strip_prefix('-')?;
+        let time = rest.get(..TIME_LENGTH)?;
+        let server = rest.get(TIME_LENGTH..)?.strip_prefix('-')?;
         let time = jiff::civil::DateTime::strptime(TIME_FORMAT, time).ok()?;
         let time = time.to_zoned(jiff::tz::TimeZone::UTC).ok()?.timestamp();
         Some(BackupName { cluster: cluster.to_owned(), time, server: server.to_owned(), is_encrypted })

@@ -156,7 +156,8 @@ pub async fn request(client: &kube::Client, id: &str) -> kube::Result<()> {
 }
 
 async fn replace(client: &kube::Client, change: impl Fn(&mut ConfigMap)) -> kube::Result<ConfigMap> {
-    let (api, params) = (api(client), PostParams::default());
+    let api = api(client);
+    let params = PostParams::default();
     let mut attempts = 1;
     loop {
         let current = api.get_opt(CONFIG_MAP).await?;

@@ -109,7 +109,8 @@ impl Runner {
         let cache = Cache::builder(maps).fields(&format!("metadata.name={}", record::CONFIG_MAP)).start();
         cache.synced().await;
         let cluster = self.cluster().await;
-        let (mut changes, mut leadership) = (cache.changes(), self.store.leadership());
+        let mut changes = cache.changes();
+        let mut leadership = self.store.leadership();
         let mut leading_since: Option<Timestamp> = None;
         loop {
             let map = cache.get(record::NAMESPACE, record::CONFIG_MAP);
@@ -215,7 +216,8 @@ impl Runner {
     /// Makes a backup and deletes expired ones.
     async fn back_up(&self, cluster_uid: &str, record: &Record) -> Result<Finished, BackupError> {
         let Options { server, target, public_key, .. } = &self.options;
-        let (at, begun) = (Timestamp::now(), Instant::now());
+        let at = Timestamp::now();
+        let begun = Instant::now();
         let name = BackupName::new(cluster_uid, at, server, public_key.is_some()).to_string();
         let storage = target.open()?;
         let snapshot = self.store.snapshot().await?;

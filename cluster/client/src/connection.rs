@@ -97,7 +97,8 @@ pub(crate) async fn race<T, F>(
 where
     F: Future<Output = Result<T, String>>,
 {
-    let (mut attempts, mut reasons) = (FuturesUnordered::new(), Vec::new());
+    let mut attempts = FuturesUnordered::new();
+    let mut reasons = Vec::new();
     let mut waiting = servers.into_iter();
     loop {
         attempts.extend(waiting.next().map(&connect));

@@ -100,7 +100,9 @@ pub(crate) async fn maintain(copy: DiskCopy, cache: Weak<Store>) {
             continue;
         };
         let items: Vec<_> = items.iter().map(Entry::object).collect();
-        let (path, encode, began) = (copy.path.clone(), copy.encode, Instant::now());
+        let path = copy.path.clone();
+        let encode = copy.encode;
+        let began = Instant::now();
         let written = tokio::task::spawn_blocking(move || write(&path, |out| encode(&items, out))).await;
         if let Ok(Err(error)) = written {
             tracing::warn!(path = %copy.path.display(), %error, "cannot write the copy of a cache");
@@ -115,7 +117,8 @@ async fn restore(copy: &DiskCopy, cache: Weak<Store>) {
     if !store.has_no_server(SERVER_TIMEOUT).await {
         return;
     }
-    let (path, decode) = (copy.path.clone(), copy.decode);
+    let path = copy.path.clone();
+    let decode = copy.decode;
     let found = tokio::task::spawn_blocking(move || read(&path, decode)).await;
     match found {
         Ok(Ok(Some(objects))) => {

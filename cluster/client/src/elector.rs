@@ -104,7 +104,8 @@ impl Elector {
     /// Starts the election; on `shutdown` a held lease is released.
     pub fn start(client: kube::Client, cfg: ElectorConfig, shutdown: CancellationToken) -> Elector {
         let candidate = Candidate::new(client, cfg);
-        let (leadership, confirmed) = (candidate.sender.subscribe(), candidate.confirmed.subscribe());
+        let leadership = candidate.sender.subscribe();
+        let confirmed = candidate.confirmed.subscribe();
         Elector { leadership, confirmed, task: tokio::spawn(candidate.run(shutdown)) }
     }
 

@@ -38,7 +38,8 @@ impl Entry {
         index_values: Box<[IndexValue]>,
         packer: Option<Arc<Packer>>,
     ) -> Arc<Self> {
-        let (key, revision) = (ObjectKey::from_metadata(object.metadata()), revision_of(object.metadata()));
+        let key = ObjectKey::from_metadata(object.metadata());
+        let revision = revision_of(object.metadata());
         let forms = Mutex::new(Forms { decoded: Some(object), text: text.map(String::into_boxed_str) });
         let entry = Arc::new(Self { key, revision, index_values, forms, packer });
         entry.count_as_decoded();

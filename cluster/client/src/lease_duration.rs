@@ -48,7 +48,8 @@ mod tests {
 
     #[test]
     fn slow_renewals_lengthen_the_lease_for_a_while() {
-        let (start, mut duration) = (Instant::now(), LeaseDuration::new(Duration::from_secs(2)));
+        let start = Instant::now();
+        let mut duration = LeaseDuration::new(Duration::from_secs(2));
         // Second at which a renewal is due, its milliseconds, and the seconds of the lease afterwards.
         for (due, took_ms, expected) in [
             (0, 900, 2),

@@ -107,8 +107,10 @@ impl Recorder {
             message.truncate(message.floor_char_boundary(MESSAGE_LIMIT - 3));
             message.push_str("...");
         }
-        let (at, since) = (Timestamp::now(), Instant::now());
-        let (object, action) = (object.clone(), self.action);
+        let at = Timestamp::now();
+        let since = Instant::now();
+        let object = object.clone();
+        let action = self.action;
         let event = PendingEvent { object, kind, reason: reason.into(), message, action, at, since };
         if self.sender.try_send(event).is_err() {
             let dropped = self.dropped.fetch_add(1, Ordering::Relaxed) + 1;

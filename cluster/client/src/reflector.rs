@@ -88,7 +88,8 @@ impl Reflector {
     pub async fn run(mut self) {
         let mut backoff = BACKOFF;
         let mut resume: Option<u64> = None;
-        let (mut newest, mut wants_bookmark) = (None, false);
+        let mut newest = None;
+        let mut wants_bookmark = false;
         loop {
             let end = tokio::select! {
                 end = self.watch(&mut resume, wants_bookmark) => end,

@@ -180,7 +180,8 @@ impl Store {
     /// Stores `object` and notifies the subscribers, unless the stored one is as new. Returns its revision.
     pub fn update(&self, object: Arc<dyn AnyObject>, text: Option<String>) -> u64 {
         let entry = self.entry(object, text);
-        let (mut contents, key) = (self.contents.write(), &entry.key);
+        let mut contents = self.contents.write();
+        let key = &entry.key;
         if contents.get(&key.namespace, &key.name).is_none_or(|old| old.revision < entry.revision) {
             let old = contents.insert(&entry);
             self.notify(key, old.as_ref(), Some(&entry));
@@ -261,7 +262,8 @@ impl WatchHandler for Store {
 
     fn delete(&self, object: &str) -> Option<u64> {
         let (object, _) = (self.decode)(object)?;
-        let (key, revision) = (ObjectKey::from_metadata(object.metadata()), revision_of(object.metadata()));
+        let key = ObjectKey::from_metadata(object.metadata());
+        let revision = revision_of(object.metadata());
         if let Some(list) = &mut *self.list.lock() {
             list.remove(&key);
             return None;

@@ -169,8 +169,8 @@ impl Inner {
                     match unsent.or(again) {
                         Some(next) if attempt < ATTEMPTS => request = next,
                         _ => {
-                            let (server, source) =
-                                (connection.server.authority.to_string(), error.into_error());
+                            let server = connection.server.authority.to_string();
+                            let source = error.into_error();
                             return Err(TransportError::Broken { server, source });
                         }
                     }

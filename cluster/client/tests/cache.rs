@@ -78,7 +78,8 @@ async fn a_lazy_packed_cache_starts_when_it_is_awaited() {
     cache.synced().await;
     assert_eq!(names(&cache), ["a", "b", "c"]);
 
-    let (mut indexed, mut later) = (cache.changes_from_index("b"), cache.later_changes());
+    let mut indexed = cache.changes_from_index("b");
+    let mut later = cache.later_changes();
     api.delete("a", &DeleteParams::default()).await.unwrap();
     assert_eq!(indexed.next().await.unwrap().stored.unwrap().get().metadata.name.as_deref(), Some("b"));
     for changes in [&mut indexed, &mut later] {
@@ -276,7 +277,8 @@ async fn a_late_renewal_does_not_end_the_term() {
         CancellationToken::new(),
     );
     let held = leads(&holder).await;
-    let (mut leadership, mut confirmed) = (holder.leadership(), holder.confirmed());
+    let mut leadership = holder.leadership();
+    let mut confirmed = holder.confirmed();
     let refuse = |holder| refuse_holder(&server, holder);
     for expected in [4, 8] {
         refuse(Some("one"));

@@ -83,7 +83,8 @@ async fn serve_at(
         let mut connections = JoinSet::new();
         loop {
             let (tcp, _) = listener.accept().await.unwrap();
-            let (acceptor, log) = (acceptor.clone(), log.clone());
+            let acceptor = acceptor.clone();
+            let log = log.clone();
             connections.spawn(async move {
                 // Clients that disconnect during the handshake do not matter for the test.
                 let Ok(tls) = acceptor.accept(tcp).await else { return };
@@ -183,7 +184,8 @@ async fn fails_over_to_another_server_and_resumes_watches() {
 #[tokio::test]
 async fn a_list_after_a_restore_replaces_newer_objects() {
     for (restored, revision) in [("restored at 1000000007", 1_000_000_007), ("restored at 3", 3)] {
-        let (authority, log) = (authority(), Log::default());
+        let authority = authority();
+        let log = Log::default();
         let (first, first_tasks) = serve("one", acceptor(&authority), log.clone()).await;
         let (second, _second_tasks) = serve(restored, acceptor(&authority), log.clone()).await;
         let urls = [first, second].map(|address| format!("https://{address}")).to_vec();
@@ -245,7 +247,8 @@ async fn a_distant_server_is_reached() {
 /// A task can be blocked while its request is in progress.
 #[tokio::test]
 async fn a_request_that_is_not_polled_blocks_no_other() {
-    let (authority, log) = (authority(), Log::default());
+    let authority = authority();
+    let log = Log::default();
     let (server, _tasks) = serve("one", acceptor(&authority), log).await;
     let urls = vec![format!("https://{server}")];
     let client =
@@ -266,7 +269,8 @@ async fn a_request_that_is_not_polled_blocks_no_other() {
 /// Servers without a quorum respond like this.
 #[tokio::test]
 async fn fails_over_from_a_server_that_refuses_watches() {
-    let (authority, log) = (authority(), Log::default());
+    let authority = authority();
+    let log = Log::default();
     let (first, _first_tasks) = serve("no quorum", acceptor(&authority), log.clone()).await;
     let (second, _second_tasks) = serve("two", acceptor(&authority), log.clone()).await;
     let urls = [first, second].map(|address| format!("https://{address}")).to_vec();
@@ -280,7 +284,8 @@ async fn fails_over_from_a_server_that_refuses_watches() {
 
 #[tokio::test]
 async fn new_credentials_are_used_and_watches_continue() {
-    let (old, new) = (authority(), authority());
+    let old = authority();
+    let new = authority();
     let log = Log::default();
     let (first, _first_tasks) = serve("one", acceptor(&old), log.clone()).await;
     let (second, _second_tasks) = serve("two", acceptor(&new), log.clone()).await;

@@ -57,7 +57,8 @@ pub(crate) fn backends(service: &Service, pods: &[Arc<Pod>]) -> Vec<Backend> {
     let selected =
         pods.iter().filter(|pod| selector.matches_labels(labels(&pod.metadata)) && !is_terminal(pod));
     let backend = |pod: &Arc<Pod>| {
-        let (serving, terminating) = (is_ready(pod), is_deleting(pod));
+        let serving = is_ready(pod);
+        let terminating = is_deleting(pod);
         Some(Backend {
             ready: publishes_all || (serving && !terminating),
             serving,
@@ -71,7 +72,8 @@ pub(crate) fn backends(service: &Service, pods: &[Arc<Pod>]) -> Vec<Backend> {
     let port_count = service.spec.iter().flat_map(|spec| spec.ports.iter().flatten()).count();
     let max_pods = MAX_POD_PORTS / port_count.max(1);
     if selected.len() > max_pods {
-        let (service, omitted) = (ObjectKey::from_object(service), selected.len() - max_pods);
+        let service = ObjectKey::from_object(service);
+        let omitted = selected.len() - max_pods;
         tracing::warn!(%service, omitted, "ports times pods of a service exceed {MAX_POD_PORTS}: some pods are not endpoints");
         selected.sort_by_key(|pod| (!is_ready(pod), name(&pod.metadata)));
         selected.truncate(max_pods);

@@ -6,7 +6,8 @@ pub(crate) async fn slow_start_batch<F>(number: usize, create: impl Fn(usize) ->
 where
     F: Future<Output = Result<(), kube::Error>>,
 {
-    let (mut done, mut batch) = (0, 1);
+    let mut done = 0;
+    let mut batch = 1;
     while done < number {
         let end = number.min(done + batch);
         wait_for_all((done..end).map(&create)).await?;

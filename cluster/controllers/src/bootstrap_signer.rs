@@ -189,7 +189,8 @@ fn signature(content: &str, id: &str, secret: &str) -> String {
 /// Returns ID and secret of a valid token that signs.
 fn signing_token(token: &Secret, now: Timestamp) -> Option<(String, String)> {
     let text = |name: &str| field(token, name).filter(|text| !text.is_empty());
-    let (id, secret) = (text("token-id")?, text("token-secret")?);
+    let id = text("token-id")?;
+    let secret = text("token-secret")?;
     let signs = text("usage-bootstrap-signing")? == "true";
     let is_valid = token.type_.as_deref() == Some(SECRET_TYPE)
         && token.metadata.deletion_timestamp.is_none()

@@ -171,7 +171,8 @@ impl CertificateAuthorityController {
         state: Option<&State>,
         ends_order: bool,
     ) -> Result<(), kube::Error> {
-        let (api, parameters) = (self.config_maps(), PostParams::default());
+        let api = self.config_maps();
+        let parameters = PostParams::default();
         let mut next = stored.map.cloned().unwrap_or_else(|| ConfigMap {
             metadata: ObjectMeta { name: Some(STATE_CONFIG_MAP.to_owned()), ..ObjectMeta::default() },
             ..ConfigMap::default()

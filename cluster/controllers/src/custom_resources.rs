@@ -165,7 +165,8 @@ fn plan(definition: &DynamicObject) -> Task {
     }
     let spec = &definition.data["spec"];
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let (group, plural) = (text(&spec["group"]), text(&spec["names"]["plural"]));
+    let group = text(&spec["group"]);
+    let plural = text(&spec["names"]["plural"]);
     // The objects of this name belong to a built-in resource.
     let is_builtin = BUILTIN.preferred(&group, &plural).is_some();
     if is_builtin || !is_served(&definition.data.clone().into()) {

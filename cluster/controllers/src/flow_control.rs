@@ -55,7 +55,8 @@ impl Controller for FlowControlController {
 
     async fn reconcile(&self, _: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
         let caches = &self.context.caches;
-        let (schemas, levels) = (values(&caches.flow_schemas), values(&caches.priority_levels));
+        let schemas = values(&caches.flow_schemas);
+        let levels = values(&caches.priority_levels);
         let (writes, conditions) = plan(&schemas, &levels, Timestamp::now());
         // Levels are created before the schemas that refer to them.
         for write in writes {
@@ -70,7 +71,8 @@ impl Controller for FlowControlController {
 
 impl FlowControlController {
     async fn write(&self, write: Write) -> Result<(), kube::Error> {
-        let (client, caches) = (&self.context.client, &self.context.caches);
+        let client = &self.context.client;
+        let caches = &self.context.caches;
         match write.plural() {
             SCHEMAS => write.send(Api::all(client.clone()), &caches.flow_schemas).await,
             _ => write.send(Api::all(client.clone()), &caches.priority_levels).await,

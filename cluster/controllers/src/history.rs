@@ -68,7 +68,8 @@ pub(crate) async fn revisions_of<K: Resource<DynamicType = ()>>(
     owner: &K,
     by: &LabelSelector,
 ) -> Result<Vec<Arc<ControllerRevision>>, kube::Error> {
-    let (cache, meta) = (&context.caches.revisions, owner.meta());
+    let cache = &context.caches.revisions;
+    let meta = owner.meta();
     if let Some(selector) = selector(by).filter(|selector| !selector.is_empty()) {
         let orphans = claim_objects(meta, &selector, &cache.by_index(ORPHANS, namespace(meta)));
         let api = api_in(&context.client, namespace(meta));

@@ -55,7 +55,8 @@ impl Controller for LegacyTokenCleaner {
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
-        let (caches, today) = (&self.context.caches, date_of(Timestamp::now()));
+        let caches = &self.context.caches;
+        let today = date_of(Timestamp::now());
         let Some(tracking) = caches.system_config_maps.get(&key.namespace, &key.name) else {
             let metadata = ObjectMeta { name: Some(TRACKING.into()), ..ObjectMeta::default() };
             let data = Some([("since".to_owned(), today.to_string())].into());
@@ -152,7 +153,8 @@ mod tests {
 
     #[test]
     fn generated_tokens_are_invalidated_after_a_year_and_deleted_after_another() {
-        let (old, recent) = ("2024-12-31", "2025-01-01");
+        let old = "2024-12-31";
+        let recent = "2025-01-01";
         let account = object(json!({"metadata": {"uid": "u"}, "secrets": [{"name": "generated"}]}));
         // Name, creation, start of tracking, labels.
         for (name, created, tracked, labels, expected) in [

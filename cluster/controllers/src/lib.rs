@@ -322,8 +322,8 @@ async fn monitor_nodes(term: ControllerContext, inputs: Inputs) {
         if !sabotage::is(Sabotage::NoFreshStart) {
             heartbeats.begin_term(tokio::time::Instant::now());
         }
-        let (context, probe) =
-            (ControllerContext { stop, ..term.clone() }, environment.machine_answers.clone());
+        let context = ControllerContext { stop, ..term.clone() };
+        let probe = environment.machine_answers.clone();
         node::lifecycle::run(context, heartbeats.clone(), options.node_monitoring.clone(), probe)
     })
     .await;

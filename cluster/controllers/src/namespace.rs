@@ -200,7 +200,8 @@ impl NamespaceController {
                         .filter(|object| undeleted(object))
                         .map(|object| name(&object.metadata).to_owned())
                         .collect();
-                    let (every, delete) = (&every, &delete);
+                    let every = &every;
+                    let delete = &delete;
                     let deleted = stream::iter(names)
                         .map(|name| async move { ignore_not_found(every.delete(&name, delete).await) });
                     deleted.buffer_unordered(CONCURRENT_DELETIONS).try_collect::<Vec<_>>().await?;

@@ -88,7 +88,8 @@ pub(crate) fn selector_text(selector: &v1::LabelSelector) -> String {
     let labels = selector.match_labels.iter().flatten().map(|(key, value)| format!("{key}: {value},"));
     let expressions = selector.match_expressions.iter().flatten().map(|expression| {
         let values = expression.values.as_deref().unwrap_or(&[]).join(" ");
-        let (key, operator) = (&expression.key, &expression.operator);
+        let key = &expression.key;
+        let operator = &expression.operator;
         format!("LabelSelectorRequirement{{Key:{key},Operator:{operator},Values:[{values}],}},")
     });
     format!(

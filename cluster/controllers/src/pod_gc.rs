@@ -194,7 +194,8 @@ impl PodGcController {
 
     /// Deletes the oldest terminated pods beyond the limit.
     async fn delete_terminated(&self) -> Result<Option<Duration>, kube::Error> {
-        let (pods, limit) = (&self.context.caches.pods, self.terminated_pod_threshold);
+        let pods = &self.context.caches.pods;
+        let limit = self.terminated_pod_threshold;
         if limit == 0 || pods.count_by_index(BY_ENDING, TERMINATED) <= limit {
             return Ok(None);
         }
@@ -251,7 +252,8 @@ mod tests {
 
     #[test]
     fn pods_of_a_deleted_node_are_quarantined() {
-        let (missing, start) = (MissingNodes::default(), Instant::now());
+        let missing = MissingNodes::default();
+        let start = Instant::now();
         let left = |second| {
             let left = missing.quarantine("n1", start + Duration::from_secs(second));
             left.map(|left| left.as_secs())

@@ -122,7 +122,8 @@ fn completed(secret: &Secret, account: &ServiceAccount, ca_pem: &str) -> Option<
 }
 
 fn claims(account: &ServiceAccount, secret: &ObjectKey) -> serde_json::Value {
-    let (namespace, account_name) = (&secret.namespace, name(&account.metadata));
+    let namespace = &secret.namespace;
+    let account_name = name(&account.metadata);
     json!({
         "iss": ISSUER,
         "sub": format!("system:serviceaccount:{namespace}:{account_name}"),

@@ -279,7 +279,8 @@ mod tests {
             json!({ "metadata": { "name": "10.0.0.9", "labels": { MANAGED_BY.0: MANAGED_BY.1 } } }),
         ));
         let deleted = range("a", "10.0.0.0/24", true);
-        let (larger, other) = (range("b", "10.0.0.0/16", false), range("b", "10.1.0.0/16", false));
+        let larger = range("b", "10.0.0.0/16", false);
+        let other = range("b", "10.1.0.0/16", false);
         let unready = Arc::new(ServiceCIDR { status: None, ..(*larger).clone() });
         // Seconds since the deletion, other range, whether a Service has an address; whether the range is still needed,
         // whether the finalizer is removed.

@@ -23,7 +23,9 @@ impl SlowResources {
         if resource.is_built_in() {
             return work.await;
         }
-        let (name, started, mut work) = (resource.name(), Instant::now(), std::pin::pin!(work));
+        let name = resource.name();
+        let started = Instant::now();
+        let mut work = std::pin::pin!(work);
         if !self.0.lock().contains_key(&name)
             && let Ok(result) = timeout(SLOW, &mut work).await
         {

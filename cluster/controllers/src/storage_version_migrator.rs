@@ -138,8 +138,8 @@ impl Migrator {
 
 /// Lists all objects before the first is written: the list's revision would expire during a long migration.
 async fn list_keys(client: &Client, resource: &ApiResource) -> Result<Vec<ObjectKey>, kube::Error> {
-    let (api, mut params) =
-        (Api::<Meta>::all_with(client.clone(), resource), ListParams::default().limit(PAGE));
+    let api = Api::<Meta>::all_with(client.clone(), resource);
+    let mut params = ListParams::default().limit(PAGE);
     let mut keys = Vec::new();
     loop {
         let page = api.list(&params).await?;

@@ -39,8 +39,10 @@ impl Controller for Publisher {
 
     /// Deletes earlier bundles only after the new one exists, so that pods always find one.
     async fn reconcile(&self, _key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
-        let (cache, api) = (&self.context.caches.serving_bundles, Api::all(self.context.client.clone()));
-        let (certificates, params) = (self.pki.ca_pem().to_string(), PostParams::default());
+        let cache = &self.context.caches.serving_bundles;
+        let api = Api::all(self.context.client.clone());
+        let certificates = self.pki.ca_pem().to_string();
+        let params = PostParams::default();
         let hash = hex::encode(&Sha256::digest(&certificates)[..12]);
         let current = format!("{}:{hash}", SERVING_SIGNER.replace('/', ":"));
         let stored = cache.get("", &current);

@@ -110,7 +110,8 @@ impl Importer<'_> {
                 .is_some_and(|rest| !rest.contains('/')),
             None => key == pattern,
         };
-        let (mut lines, mut is_found) = (Vec::new(), false);
+        let mut lines = Vec::new();
+        let mut is_found = false;
         self.bytes += self.files.len();
         for (key, text) in self.files.iter().filter(|(key, _)| is_match(key)) {
             self.bytes += text.len();

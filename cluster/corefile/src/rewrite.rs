@@ -59,7 +59,8 @@ impl Rewrite {
 
     /// Returns the new name; `None` if the rule does not match.
     pub fn apply(&self, name: &Domain) -> Option<Domain> {
-        let (text, to) = (name.as_str(), &self.to);
+        let text = name.as_str();
+        let to = &self.to;
         let new = match &self.from {
             Pattern::Exact(from) => (from == name).then(|| to.clone())?,
             Pattern::Prefix(from) => format!("{to}{}", text.strip_prefix(from)?),

@@ -93,7 +93,8 @@ fn block(
 ) -> Result<Vec<Directive>, Problem> {
     let error =
         |line, message: &str| Err(Problem { file: file.to_string(), line, message: message.to_owned() });
-    let (mut all, mut is_in_line) = (Vec::<Directive>::new(), false);
+    let mut all = Vec::<Directive>::new();
+    let mut is_in_line = false;
     while let Some((line, token)) = tokens.next() {
         match (token, all.last_mut()) {
             (Token::Word(word), Some(last)) if is_in_line => last.words.push(word),

@@ -61,7 +61,8 @@ impl Api {
     /// Returns the items of a list. `path` may have a query.
     pub fn list(&self, path: &str) -> Result<Vec<Value>> {
         let first = format!("{path}{}limit={PAGE}", if path.contains('?') { '&' } else { '?' });
-        let (mut items, mut next) = (Vec::new(), first.clone());
+        let mut items = Vec::new();
+        let mut next = first.clone();
         loop {
             let mut page = self.request("GET", &next, &Value::Null, LIST_TIMEOUT)?;
             items.extend(page["items"].as_array_mut().map(std::mem::take).unwrap_or_default());

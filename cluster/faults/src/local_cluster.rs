@@ -142,7 +142,8 @@ impl LocalCluster {
 
     /// Starts daemons that exit by themselves again, as systemd does, and records that.
     pub fn supervise(&self, journal: &Journal, clock: Clock) -> Background<()> {
-        let (cluster, journal) = (self.clone(), journal.clone());
+        let cluster = self.clone();
+        let journal = journal.clone();
         Background::start(move |stop| {
             while stop.pause(RESTART_DELAY) {
                 for host in cluster.hosts.all() {

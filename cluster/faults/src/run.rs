@@ -26,7 +26,8 @@ type Claims = Mutex<Vec<(usize, String, Resource)>>;
 
 /// Injects the faults of a valid schedule, and records them in the journal. Returns when all are undone.
 pub fn execute(executor: &Executor<'_>, schedule: &[Fault]) {
-    let (claims, clock) = (Claims::default(), executor.clock);
+    let claims = Claims::default();
+    let clock = executor.clock;
     let mut start = clock.now();
     std::thread::scope(|scope| {
         let mut running = Vec::new();
@@ -52,13 +53,15 @@ pub fn execute(executor: &Executor<'_>, schedule: &[Fault]) {
 
 impl Executor<'_> {
     fn inject(&self, kind: &Kind<Injection>, fault: &Fault, number: usize, claims: &Claims) {
-        let (mut fault, mut detail) = (fault.clone(), String::new());
+        let mut fault = fault.clone();
+        let mut detail = String::new();
         if let Some(host) = fault.hosts.iter_mut().find(|host| *host == LEADER) {
             let leader = self.leader();
             detail = if leader.is_some() { "the leader" } else { "no leader is known" }.to_owned();
             *host = leader.unwrap_or_else(|| self.cluster.hosts.servers[0].clone());
         }
-        let (hosts, from) = (fault.hosts.clone(), self.clock.now());
+        let hosts = fault.hosts.clone();
+        let from = self.clock.now();
         let record = Injected {
             kind: fault.kind.clone(),
             hosts,
@@ -68,7 +71,8 @@ impl Executor<'_> {
             ..Default::default()
         };
         self.journal.announce(&record, fault.seconds);
-        let (cluster, stop) = (self.cluster.clone(), self.stop.clone());
+        let cluster = self.cluster.clone();
+        let stop = self.stop.clone();
         let injection =
             Injection { cluster, fault, number, clock: self.clock, stop, record: Mutex::new(record) };
         let result =

@@ -85,7 +85,9 @@ pub fn validate<I>(schedule: &[Fault], kinds: &[&Kind<I>], hosts: &Hosts) -> Res
 /// Draws faults that end within `seconds`. Each kind occurs once before any is repeated.
 pub fn draw<I>(seed: u64, seconds: u64, kinds: &[&Kind<I>], hosts: &Hosts) -> Vec<Fault> {
     let mut rng = Xoshiro256PlusPlus::seed_from_u64(seed);
-    let (mut schedule, mut round, mut at) = (Vec::<Fault>::new(), Vec::new(), 1);
+    let mut schedule = Vec::<Fault>::new();
+    let mut round = Vec::new();
+    let mut at = 1;
     while at < seconds {
         if round.is_empty() {
             round.extend(kinds.iter().filter(|kind| !hosts.candidates(kind.target).is_empty()));

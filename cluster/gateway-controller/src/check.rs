@@ -105,7 +105,8 @@ impl Objects {
     /// # Errors
     /// That ConfigMap is missing.
     pub fn check(&self, settings: Option<(&str, &str)>) -> Result<(Vec<Report>, BTreeSet<Missing>), String> {
-        let (mut reports, mut missing) = (Vec::new(), BTreeSet::new());
+        let mut reports = Vec::new();
+        let mut missing = BTreeSet::new();
         let mut class = ingress::read_class(&BTreeMap::new(), "", self).0;
         if let Some((namespace, name)) = settings {
             let map = self
@@ -128,7 +129,8 @@ impl Objects {
             .for_each(|ingress| classes.entry(ingress::class_name(ingress)).or_default().push(ingress));
         for mut ingresses in classes.into_values() {
             ingresses.sort_by_key(|ingress| precedence(&ingress.metadata));
-            let (cluster, owners) = (&Cluster::default(), &BTreeMap::new());
+            let cluster = &Cluster::default();
+            let owners = &BTreeMap::new();
             let (_, outcomes) = ingress::convert(&Input {
                 ingresses: &ingresses,
                 class: &class,

@@ -45,7 +45,8 @@ impl KeyPair {
 impl Certificate {
     /// Checks the contents of a TLS Secret, and keeps only the certificates and the key. Slow for RSA.
     pub fn parse(chain: &str, key: &str) -> Result<Self, String> {
-        let (chain, key) = (certificates(chain)?, private_key(key)?);
+        let chain = certificates(chain)?;
+        let key = private_key(key)?;
         let label = match key {
             PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
             PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",

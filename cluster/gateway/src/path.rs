@@ -8,7 +8,8 @@ pub const ACME_CHALLENGES: &str = "/.well-known/acme-challenge/";
 
 /// Bytes that a path cannot contain as they are (RFC 3986, section 3.3).
 pub const ENCODED: &AsciiSet = &{
-    let (mut set, plain) = (NON_ALPHANUMERIC.union(AsciiSet::EMPTY), b"/-._~!$&'()*+,;=:@");
+    let mut set = NON_ALPHANUMERIC.union(AsciiSet::EMPTY);
+    let plain = b"/-._~!$&'()*+,;=:@";
     let mut index = 0;
     while index < plain.len() {
         set = set.remove(plain[index]);

@@ -150,7 +150,8 @@ fn location(text: &str) -> Result<Matcher, String> {
 
 /// Writes the bytes beyond ASCII, and those that are percent-encoded, as `\xNN`.
 fn byte_escapes(text: &str) -> String {
-    let (mut escaped, bytes) = (String::new(), text.as_bytes());
+    let mut escaped = String::new();
+    let bytes = text.as_bytes();
     for (index, byte) in bytes.iter().enumerate() {
         let digits = bytes.get(index + 1..index + 3);
         let is_encoded = *byte == b'%' && digits.is_some_and(|two| two.iter().all(u8::is_ascii_hexdigit));
@@ -208,7 +209,8 @@ pub fn literal_start(pattern: &str) -> &str {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "/-_".contains(c);
     let end = pattern.find(|c| !is_plain(c)).unwrap_or(pattern.len()).min(LENGTH);
     // Escaped parentheses, and those in classes, would hide the depth of an alternative.
-    let (mut depth, is_ambiguous) = (0, pattern.contains(['\\', '[']));
+    let mut depth = 0;
+    let is_ambiguous = pattern.contains(['\\', '[']);
     let has_alternatives = pattern.chars().any(|c| {
         depth += i32::from(c == '(') - i32::from(c == ')');
         c == '|' && (depth <= 0 || is_ambiguous)

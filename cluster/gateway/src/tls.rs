@@ -107,7 +107,8 @@ pub fn client(settings: &UpstreamTls, identity: Option<&KeyPair>) -> Result<Clie
 
 /// Accepts a backend that has one of the names or URIs of `settings`; without any, its server name.
 fn verifying(roots: Roots, settings: &UpstreamTls) -> https::ClientBuilder {
-    let (mut names, uris) = (settings.names.clone(), settings.uris.clone());
+    let mut names = settings.names.clone();
+    let uris = settings.uris.clone();
     if names.is_empty() && uris.is_empty() {
         names.push(settings.server_name.clone());
     }

@@ -22,7 +22,8 @@ pub(crate) async fn rewrite(
     let mut preface = [0; PREFACE_BYTES];
     client.read_exact(&mut preface).await?;
     server.write_all(&preface).await?;
-    let (mut decoder, mut encoder) = (loona_hpack::Decoder::new(), loona_hpack::Encoder::new());
+    let mut decoder = loona_hpack::Decoder::new();
+    let mut encoder = loona_hpack::Encoder::new();
     loop {
         let mut head = [0; 9];
         client.read_exact(&mut head).await?;

@@ -72,7 +72,8 @@ pub fn serve(listener: UnixListener, handler: Handler) -> BoxFuture<'static, Inf
 
 async fn serve_connection(stream: UnixStream, handler: Handler) {
     let service = hyper::service::service_fn(move |request: http::Request<Incoming>| {
-        let (handler, method) = (handler.clone(), request.uri().path().to_owned());
+        let handler = handler.clone();
+        let method = request.uri().path().to_owned();
         let call = tower::service_fn(move |message: tonic::Request<Bytes>| {
             let responses = handler(&method, message.into_inner()).map_err(status);
             std::future::ready(

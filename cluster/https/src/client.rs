@@ -100,9 +100,11 @@ impl Client {
         connect_timeout: Duration,
         dial: impl Fn(String, u16) -> BoxFuture<'static, Result<Connection, HttpsError>> + Send + Sync + 'static,
     ) -> Client {
-        let (tls, dial) = (TlsConnector::from(Arc::new(tls)), Arc::new(dial));
+        let tls = TlsConnector::from(Arc::new(tls));
+        let dial = Arc::new(dial);
         let connector = tower::service_fn(move |uri: Uri| {
-            let (tls, dial) = (tls.clone(), dial.clone());
+            let tls = tls.clone();
+            let dial = dial.clone();
             let connecting = tokio::time::timeout(connect_timeout, async move {
                 let (host, port) = host_and_port(&uri).map_err(|why| HttpsError::Invalid(why.to_owned()))?;
                 let Connection { stream, name } = dial(host.to_owned(), port).await?;

@@ -58,7 +58,8 @@ impl Proxies {
     /// Returns the proxy for a URL; `None` for a direct connection.
     pub fn for_url(&self, url: &Url) -> Option<&Url> {
         let proxy = if url.scheme() == "https" { self.https.as_ref() } else { self.http.as_ref() }?.expose();
-        let (host, port) = (url.host_str()?.trim_matches(['[', ']']), url.port_or_known_default()?);
+        let host = url.host_str()?.trim_matches(['[', ']']);
+        let port = url.port_or_known_default()?;
         // A proxy would reach its own machine at such an address.
         let is_local = match host.parse::<IpAddr>().map(|ip| ip.to_canonical()) {
             Ok(IpAddr::V4(ip)) => ip.is_loopback() || ip.is_link_local(),

@@ -98,7 +98,9 @@ impl Database {
                 LEAF => {
                     let [flags, start, key, value] =
                         [u32_at(element, 0)?, u32_at(element, 4)?, u32_at(element, 8)?, u32_at(element, 12)?];
-                    let (start, key, value) = (start as usize, key as usize, value as usize);
+                    let start = start as usize;
+                    let key = key as usize;
+                    let value = value as usize;
                     let both = element.get(start..start + key + value).context(damaged)?;
                     visit(flags, &both[..key], &both[key..])?;
                 }

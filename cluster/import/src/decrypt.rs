@@ -95,7 +95,9 @@ impl OldKeys {
         let Some(rest) = value.strip_prefix(PREFIX) else { return Ok(value) };
         let mut parts = rest.splitn(4, |byte| *byte == b':');
         let mut text = || String::from_utf8_lossy(parts.next().unwrap_or_default()).into_owned();
-        let (provider, _version, name) = (text(), text(), text());
+        let provider = text();
+        let _version = text();
+        let name = text();
         if provider == "kms" {
             bail!(
                 "it is encrypted by the KMS plugin {name}: before the snapshot, make `identity` the first provider and \

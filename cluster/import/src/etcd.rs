@@ -48,7 +48,8 @@ pub fn read(mut file: File) -> Result<Rows> {
         verify_hash(&mut file, length)?;
     }
     let database = Database::open(file, length)?;
-    let (mut newest, mut revision) = (BTreeMap::new(), 0);
+    let mut newest = BTreeMap::new();
+    let mut revision = 0;
     database.for_each(b"key", &mut |at, value| {
         let transaction = at.first_chunk().context("a revision is damaged")?;
         revision = revision.max(u64::from_be_bytes(*transaction));

@@ -16,7 +16,8 @@ use super::sqlite::Database;
 /// The file is damaged, or is not a database of k3s.
 pub fn read(file: File, path: &Path) -> Result<Rows> {
     let database = Database::open(file, path)?;
-    let (mut newest, mut newest_revision) = (BTreeMap::new(), 0);
+    let mut newest = BTreeMap::new();
+    let mut newest_revision = 0;
     database.for_each("kine", &mut |id, cells| {
         let [_, name, created, deleted, create_revision, _, _, value, ..] = cells else {
             bail!("the table kine has other columns than k3s creates");

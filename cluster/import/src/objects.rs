@@ -204,8 +204,10 @@ impl Converter {
     /// Returns the stored form of an object.
     fn put(&mut self, object: Value) -> Result<Put, Status> {
         let text = |path: &str| object.pointer(path).and_then(Value::as_str).unwrap_or_default().to_owned();
-        let (version, kind) = (text("/apiVersion"), text("/kind"));
-        let (namespace, name) = (text("/metadata/namespace"), text("/metadata/name"));
+        let version = text("/apiVersion");
+        let kind = text("/kind");
+        let namespace = text("/metadata/namespace");
+        let name = text("/metadata/name");
         let (group, short) = version.split_once('/').unwrap_or(("", &version));
         let resource = self.registry.by_kind(group, short, &kind).or_else(|| {
             let mut custom = self.registry.iter().filter(|resource| resource.custom.is_some());

@@ -112,7 +112,8 @@ impl Database {
         ensure!(depth < MAX_DEPTH, damaged());
         let page = self.page(number).with_context(damaged)?;
         let tree = &page[if number == SCHEMA { FILE_HEADER } else { 0 }..];
-        let (kind, cells) = (tree[0], usize::from(u16::from_be_bytes([tree[3], tree[4]])));
+        let kind = tree[0];
+        let cells = usize::from(u16::from_be_bytes([tree[3], tree[4]]));
         let pointers = match kind {
             INTERIOR => 12,
             LEAF => 8,
@@ -174,7 +175,8 @@ pub type Visit<'v> = dyn FnMut(i64, &[Cell<'_>]) -> Result<()> + 'v;
 
 /// Returns how many bytes of a row are on its own page.
 fn local_length(length: usize, usable: usize) -> usize {
-    let (most, least) = (usable - 35, (usable - 12) * 32 / 255 - 23);
+    let most = usable - 35;
+    let least = (usable - 12) * 32 / 255 - 23;
     if length <= most {
         return length;
     }
@@ -218,7 +220,8 @@ fn cells(record: &[u8]) -> Result<Vec<Cell<'_>>> {
 /// Returns the newest version of each page in a write-ahead log. Frames after the last commit, and those left over from
 /// earlier use of the file, are ignored: their checksums do not continue those before them.
 fn committed_pages(log: &[u8], page_size: usize) -> HashMap<u32, Vec<u8>> {
-    let (mut pages, mut pending) = (HashMap::new(), Vec::new());
+    let mut pages = HashMap::new();
+    let mut pending = Vec::new();
     let Some((header, frames)) = log.split_at_checked(WAL_HEADER) else { return pages };
     let number = |bytes: &[u8], at| u32_at(bytes, at).unwrap_or_default();
     let magic = number(header, 0);

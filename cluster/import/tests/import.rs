@@ -44,7 +44,8 @@ fn objects_are_those_that_the_old_api_server_returned() {
         let imported = convert(dir.path(), file);
         let objects: BTreeMap<String, Value> =
             imported.objects.iter().filter_map(served).map(|object| (identity(&object), object)).collect();
-        let (mut missing, mut different) = (BTreeSet::new(), Vec::new());
+        let mut missing = BTreeSet::new();
+        let mut different = Vec::new();
         for object in &expected {
             match objects.get(&identity(object)) {
                 Some(found) if found == object => {}
@@ -69,12 +70,14 @@ fn objects_are_those_that_the_old_api_server_returned() {
 #[test]
 fn an_imported_cluster_has_the_old_keys_and_encrypted_secrets() {
     let dir = fixtures();
-    let (pki_dir, store) = (dir.path().join("new/pki"), dir.path().join("new/store"));
+    let pki_dir = dir.path().join("new/pki");
+    let store = dir.path().join("new/store");
     let pki = ImportedKeys::read(&dir.path().join("kubeadm")).unwrap().store(&pki_dir).unwrap();
     let token = std::fs::read_to_string(dir.path().join("app.token")).unwrap();
     assert_eq!(pki.signer().verify(token.trim()), Ok(()));
     let imported = convert(dir.path(), "snapshot.db");
-    let (old_revision, now_ms) = (imported.revision, imported.newest_ms + 1000);
+    let old_revision = imported.revision;
+    let now_ms = imported.newest_ms + 1000;
     let count = import::write(imported, &pki_dir, &store, 7, now_ms).unwrap();
     assert!(count > 250, "{count}");
     let replica = offline::inspect(&store).unwrap().replica;

@@ -47,7 +47,8 @@ pub async fn start(
         node_services::start(cfg, (caches, &kernel, &monitor), overlay::INTERFACE, host_ports, &shutdown)
             .await?;
 
-    let (leases, node_name) = (Arc::new(Mutex::new(leases)), cfg.node_name.clone());
+    let leases = Arc::new(Mutex::new(leases));
+    let node_name = cfg.node_name.clone();
     let metrics = PolicyMetrics::register(&cfg.registry)?;
     let config = PolicyConfig {
         node_name: node_name.clone(),
@@ -219,7 +220,8 @@ impl PodNetwork for BuiltInNetwork {
     }
 
     async fn ready_changed(&self, known: &Result<(), String>) {
-        let (mut pod_cidr, mut synced) = (self.pod_cidrs.clone(), self.proxy.synced());
+        let mut pod_cidr = self.pod_cidrs.clone();
+        let mut synced = self.proxy.synced();
         while self.ready() == *known {
             // A closed channel does not change any more; the other one may.
             tokio::select! {

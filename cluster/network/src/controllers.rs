@@ -71,7 +71,8 @@ impl ProxyController {
         let mut context = self.node_context();
         let mut dirty: BTreeSet<ObjectKey> =
             self.services.list().iter().map(|s| ObjectKey::from_object(&**s)).collect();
-        let (mut loaded, mut revision) = (false, None);
+        let mut loaded = false;
+        let mut revision = None;
         let mut backoff = BACKOFF;
         loop {
             let changes = dirty.iter().map(|key| self.sync_service(key, &context)).collect();
@@ -136,7 +137,8 @@ impl ProxyController {
         service_ranges.retain(|_| self.is_enabled);
         let api_servers = self.slices.get("default", "kubernetes");
         let reserved = Reserved::new(api_servers.as_deref(), &self.nodes.list(), &self.pod_cidrs);
-        let (node_ips, dns_ip) = (self.node_ips.clone(), self.dns_ip);
+        let node_ips = self.node_ips.clone();
+        let dns_ip = self.dns_ip;
         NodeContext { node_name: self.node_name.clone(), node_ips, zone, dns_ip, service_ranges, reserved }
     }
 

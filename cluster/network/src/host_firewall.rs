@@ -59,7 +59,8 @@ pub async fn run(cluster_cidr: IpNet, monitor: Monitor) {
 /// Adds the rules if the policy is to drop and they are missing. Returns the warnings about other firewalls.
 fn check(cluster_cidr: IpNet) -> Result<BTreeSet<String>, RequestError> {
     let socket = Socket::open()?;
-    let (family, chains) = (cluster_cidr.family(), chains(&socket, cluster_cidr)?);
+    let family = cluster_cidr.family();
+    let chains = chains(&socket, cluster_cidr)?;
     let drops = chains.iter().any(|chain| is_of_iptables(chain) && chain.drops);
     let fields = [Field::SourceAddress, Field::DestinationAddress];
     let own = if drops { Some(own_rules(&socket, family)?) } else { None };

@@ -155,7 +155,8 @@ impl Kernel {
         drop(dump);
         let mut interfaces = Vec::new();
         for message in all {
-            let (index, prefix_len) = (message.header.index, message.header.prefix_len);
+            let index = message.header.index;
+            let prefix_len = message.header.prefix_len;
             let Some(address) = address_of(&message).and_then(|ip| IpNet::new(ip, prefix_len).ok()) else {
                 continue;
             };
@@ -348,7 +349,8 @@ impl Kernel {
 
 /// Returns the bytes of a `struct sockaddr_in` or `struct sockaddr_in6`.
 pub fn socket_address(address: SocketAddr) -> Vec<u8> {
-    let (ip, port) = (address.ip(), address.port().to_be_bytes());
+    let ip = address.ip();
+    let port = address.port().to_be_bytes();
     let family = u16::from(ip.family().number()).to_ne_bytes();
     match ip.family() {
         Family::V4 => [&family[..], &port, &ip.bytes(), &[0; 8]].concat(),

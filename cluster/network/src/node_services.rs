@@ -57,7 +57,8 @@ pub async fn start(
     start_announcements(cfg, (caches, kernel), &proxy, shutdown)?;
 
     let Caches { nodes, services, slices, service_cidrs, .. } = caches.clone();
-    let (node_cache, node_name) = (nodes.clone(), cfg.node_name.clone());
+    let node_cache = nodes.clone();
+    let node_name = cfg.node_name.clone();
     let has_ipv6 = node_ips.iter().any(IpAddr::is_ipv6);
     let healthz = cfg.healthz_address.filter(|_| cfg.has_service_proxy);
     let controller = ProxyController {

@@ -40,7 +40,8 @@ fn spec(fields: Value) -> Value {
 #[test]
 fn pods_reach_each_other_and_keep_their_addresses() {
     let mut lab = Lab::new(2);
-    let (a, b) = (lab.nodes[0].pod("a", &[]), lab.nodes[0].pod("b", &[]));
+    let a = lab.nodes[0].pod("a", &[]);
+    let b = lab.nodes[0].pod("b", &[]);
     let c = lab.nodes[1].pod("c", &[]);
     assert_eq!((a.ip, c.ip), (Ipv4Addr::new(10, 244, 1, 1), Ipv4Addr::new(10, 244, 2, 1)));
     for pod in [&a, &b, &c] {
@@ -103,7 +104,9 @@ fn vxlan_frame(via: Ipv4Addr, to: Ipv4Addr, text: &str) -> Vec<u8> {
 #[test]
 fn only_nodes_can_send_vxlan_frames_to_nodes() {
     let lab = Lab::new(3);
-    let (a, b, c) = (lab.nodes[0].pod("a", &[]), lab.nodes[0].pod("b", &[]), lab.nodes[1].pod("c", &[]));
+    let a = lab.nodes[0].pod("a", &[]);
+    let b = lab.nodes[0].pod("b", &[]);
+    let c = lab.nodes[1].pod("c", &[]);
     c.namespace.serve("c", 8080);
     eventually("the overlay is up", || a.namespace.tcp(&format!("{}:8080", c.ip)));
     let listen = |pod: &lab::Pod| {
@@ -117,7 +120,8 @@ fn only_nodes_can_send_vxlan_frames_to_nodes() {
         Ok(String::from_utf8_lossy(&buffer[..len]).into_owned())
     };
     let overlay_ips = [Ipv4Addr::new(10, 244, 1, 0), Ipv4Addr::new(10, 244, 2, 0)];
-    let (at_b, at_c) = (listen(&b), listen(&c));
+    let at_b = listen(&b);
+    let at_c = listen(&c);
     let node = lab.nodes[2].namespace.udp_client("192.0.2.2:8472");
     let node_to_first = lab.nodes[2].namespace.udp_client("192.0.2.1:8472");
     eventually("a frame of a node arrives", || {
@@ -142,7 +146,8 @@ fn only_nodes_can_send_vxlan_frames_to_nodes() {
 fn pods_are_connected_although_the_machine_drops_forwarded_packets() {
     let mut lab = Lab::new(2);
     let nft = |lab: &Lab, command: &str| lab.nodes[0].namespace.nft(command);
-    let (a, b) = (lab.nodes[0].pod("a", &[]), lab.nodes[1].pod("b", &[]));
+    let a = lab.nodes[0].pod("a", &[]);
+    let b = lab.nodes[1].pod("b", &[]);
     b.namespace.serve("b", 8080);
     let to = format!("{}:8080", b.ip);
     eventually("the overlay is up", || a.namespace.tcp(&to));
@@ -162,7 +167,9 @@ fn pods_are_connected_although_the_machine_drops_forwarded_packets() {
 #[test]
 fn services_balance_over_their_current_endpoints() {
     let lab = Lab::new(2);
-    let (a, b, c) = (lab.nodes[0].pod("a", &[]), lab.nodes[0].pod("b", &[]), lab.nodes[1].pod("c", &[]));
+    let a = lab.nodes[0].pod("a", &[]);
+    let b = lab.nodes[0].pod("b", &[]);
+    let c = lab.nodes[1].pod("c", &[]);
     for pod in [&b, &c] {
         pod.namespace.serve(&pod.reference.name, 8080);
     }
@@ -222,7 +229,9 @@ fn a_node_confirms_endpoints_after_it_has_applied_them() {
 #[test]
 fn udp_clients_reach_new_endpoints_from_the_same_port() {
     let lab = Lab::new(1);
-    let (a, b, c) = (lab.nodes[0].pod("a", &[]), lab.nodes[0].pod("b", &[]), lab.nodes[0].pod("c", &[]));
+    let a = lab.nodes[0].pod("a", &[]);
+    let b = lab.nodes[0].pod("b", &[]);
+    let c = lab.nodes[0].pod("c", &[]);
     for pod in [&b, &c] {
         pod.namespace.serve(&pod.reference.name, 8080);
     }
@@ -293,7 +302,8 @@ fn local_traffic_policy_keeps_the_client_address() {
 #[test]
 fn source_ranges_protect_load_balancer_addresses() {
     let lab = Lab::new(2);
-    let (a, b) = (lab.nodes[0].pod("a", &[]), lab.nodes[0].pod("b", &[]));
+    let a = lab.nodes[0].pod("a", &[]);
+    let b = lab.nodes[0].pod("b", &[]);
     b.namespace.serve("b", 8080);
     lab.api.endpoints("web", &[(b.ip, "n1")]);
     let limit = |ranges: Value| {
@@ -301,7 +311,8 @@ fn source_ranges_protect_load_balancer_addresses() {
         lab.api.balanced_service("web", spec(balancer), "198.51.100.1");
     };
     lab.client.route(Ipv4Addr::new(198, 51, 100, 1), lab.nodes[0].ip);
-    let (client, service) = (&lab.client, "198.51.100.1:80");
+    let client = &lab.client;
+    let service = "198.51.100.1:80";
     limit(json!(["192.0.2.100/32", "203.0.113.0/24"]));
     eventually("an allowed client is served", || client.tcp(service));
     assert!(a.namespace.tcp(service).is_err(), "a pod outside the ranges");
@@ -397,7 +408,8 @@ fn pods_resolve_names() {
 #[test]
 fn nodes_keep_the_last_valid_corefile() {
     let mut lab = Lab::new(1);
-    let (a, api) = (lab.nodes[0].pod("a", &[]), lab.api.clone());
+    let a = lab.nodes[0].pod("a", &[]);
+    let api = lab.api.clone();
     let put = |text: &str| {
         let metadata = json!({"name": "coredns", "namespace": "kube-system"});
         api.put("configmaps", json!({"metadata": metadata, "data": {"Corefile": text}}));
@@ -435,7 +447,8 @@ fn nodes_keep_the_last_valid_corefile() {
 #[test]
 fn the_cluster_dns_runs_beside_a_dns_server_of_the_machine() {
     let mut lab = Lab::new(1);
-    let (a, api) = (lab.nodes[0].pod("a", &[]), lab.api.clone());
+    let a = lab.nodes[0].pod("a", &[]);
+    let api = lab.api.clone();
     api.service("web", spec(json!({})));
     lab.nodes[0].dns_process();
     lab.nodes[0].stop();
@@ -457,7 +470,9 @@ fn the_cluster_dns_runs_beside_a_dns_server_of_the_machine() {
 #[test]
 fn services_of_further_ranges_are_reachable_from_everywhere() {
     let mut lab = Lab::new(2);
-    let (a, b, api) = (lab.nodes[0].pod("a", &[]), lab.nodes[1].pod("b", &[]), lab.api.clone());
+    let a = lab.nodes[0].pod("a", &[]);
+    let b = lab.nodes[1].pod("b", &[]);
+    let api = lab.api.clone();
     b.namespace.serve("b", 8080);
     let ready = json!({"type": "Ready", "status": "True", "reason": "", "message": "",
         "lastTransitionTime": "2026-01-01T00:00:00Z"});

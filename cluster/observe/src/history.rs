@@ -85,7 +85,8 @@ mod tests {
     use super::*;
 
     fn reading(step: u32, cpu_seconds: f64) -> Reading {
-        let (time, bytes) = (f64::from(step * INTERVAL_SECONDS), u64::from(step));
+        let time = f64::from(step * INTERVAL_SECONDS);
+        let bytes = u64::from(step);
         Reading { time, cpu_seconds, memory_bytes: bytes, received_bytes: bytes * 300, sent_bytes: 0 }
     }
 

@@ -40,10 +40,8 @@ impl Pki {
         trusted.or(Err("its certificate is not trusted"))?;
         let (_, parsed) = X509Certificate::from_der(&certificate).or(Err("its certificate is malformed"))?;
         let key: &[u8] = &parsed.public_key().subject_public_key.data;
-        let (ecdsa, rsa) = (
-            UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, key),
-            UnparsedPublicKey::new(&RSA_PKCS1_2048_8192_SHA256, key),
-        );
+        let ecdsa = UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, key);
+        let rsa = UnparsedPublicKey::new(&RSA_PKCS1_2048_8192_SHA256, key);
         let verified = ecdsa
             .verify(signed.as_bytes(), &signature)
             .or_else(|_| rsa.verify(signed.as_bytes(), &signature));
@@ -63,10 +61,8 @@ mod tests {
     use crate::IssuedCertificate;
 
     fn token(owner: &IssuedCertificate, signer: &IssuedCertificate, expiry: u64) -> String {
-        let (random, key) = (
-            SystemRandom::new(),
-            PrivatePkcs8KeyDer::from_pem_slice(signer.key_pem.expose().as_bytes()).unwrap(),
-        );
+        let random = SystemRandom::new();
+        let key = PrivatePkcs8KeyDer::from_pem_slice(signer.key_pem.expose().as_bytes()).unwrap();
         let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, key.secret_pkcs8_der(), &random)
             .unwrap();
         let certificate = CertificateDer::from_pem_slice(owner.cert_pem.as_bytes()).unwrap();

@@ -227,7 +227,8 @@ mod tests {
         let pki = Pki::create(dir.path()).unwrap();
         let clone = pki.clone();
         let token = pki.signer().sign(&serde_json::json!({"sub": "x"})).unwrap();
-        let (old, old_ca) = (pki.fingerprints(), pki.ca_hash());
+        let old = pki.fingerprints();
+        let old_ca = pki.ca_hash();
         let both = pki.add(&[Kind::Ca, Kind::PeerCa, Kind::ServiceAccount, Kind::FrontProxyCa]).unwrap();
         assert!(both.values().all(|list| list.len() == 2));
         assert_eq!(pki.ca_hash(), old_ca, "the old one issues on");
@@ -271,7 +272,8 @@ mod tests {
 
     #[test]
     fn missing_keys_are_received_from_another_server() {
-        let (a, b) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let a = tempfile::tempdir().unwrap();
+        let b = tempfile::tempdir().unwrap();
         let first = Pki::create(a.path()).unwrap();
         let second = Pki::adopt(first.files(), b.path()).unwrap();
         let old = first.fingerprints();

@@ -54,7 +54,8 @@ impl ImportedKeys {
         let layout = if dir.join(K3S.authorities[0]).exists() { K3S } else { KUBEADM };
         let mut without_key = Vec::new();
         let mut pair = |name: &str| read_authorities(&dir.join(name), &mut without_key);
-        let (mut ca_cert, mut ca_key) = (String::new(), String::new());
+        let mut ca_cert = String::new();
+        let mut ca_key = String::new();
         for name in layout.authorities {
             let (certificates, keys) = pair(name)?;
             ca_cert += &certificates;
@@ -86,7 +87,8 @@ impl ImportedKeys {
         let pki = Pki::adopt(self.files, dir)?;
         let fingerprints = pki.fingerprints();
         if fingerprints.values().any(|list| list.len() > 1) {
-            let (phase, since) = (Phase::Overlapping, Timestamp::now());
+            let phase = Phase::Overlapping;
+            let since = Timestamp::now();
             let state = State { phase, since, number: 1, fingerprints, ..State::default() };
             pki.save_rotation_state(&State { grace_seconds: GRACE_SECONDS, ..state })?;
         }
@@ -100,7 +102,8 @@ fn read_authorities(path: &Path, without_key: &mut Vec<String>) -> Result<(Strin
     let key_path = path.with_extension("key");
     let keys = private_keys(&key_path)?;
     let name = path.display().to_string();
-    let (mut certificates, mut pem_keys) = (String::new(), String::new());
+    let mut certificates = String::new();
+    let mut pem_keys = String::new();
     for certificate in CertificateDer::pem_slice_iter(&read(path)?) {
         let certificate = certificate.map_err(|source| PkiError::Pem { what: name.clone(), source })?;
         let (_, parsed) = X509Certificate::from_der(&certificate)
@@ -257,7 +260,8 @@ mod tests {
 
     #[test]
     fn kubeadm_keys_continue_to_issue_and_sign() {
-        let (old, new) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let old = tempfile::tempdir().unwrap();
+        let new = tempfile::tempdir().unwrap();
         let client = write_ca(old.path(), "ca", RSA);
         write(old.path(), "sa.key", RSA);
         let pki = ImportedKeys::read(old.path()).unwrap().store(new.path()).unwrap();
@@ -293,7 +297,8 @@ mod tests {
 
     #[test]
     fn both_cas_of_k3s_are_trusted_until_their_certificates_have_expired() {
-        let (old, new) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let old = tempfile::tempdir().unwrap();
+        let new = tempfile::tempdir().unwrap();
         write_ca(old.path(), "server-ca", EC);
         let client = write_ca(old.path(), "client-ca", &KeyPair::generate().unwrap().serialize_pem());
         write_ca(old.path(), "request-header-ca", EC);

@@ -93,7 +93,8 @@ impl Pki {
         if FILES.iter().all(|f| dir.join(f).exists()) {
             return Self::load(dir);
         }
-        let (ca, peer) = (Authority::create("kubernetes")?, Authority::create("trireme-peers")?);
+        let ca = Authority::create("kubernetes")?;
+        let peer = Authority::create("trireme-peers")?;
         let files = KeyFiles {
             ca_cert: ca.pem().to_owned(),
             ca_key: ca.key_pem().to_owned(),

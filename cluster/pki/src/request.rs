@@ -147,7 +147,8 @@ pub fn has_valid_signature(encoded: &str) -> bool {
 }
 
 fn verify(request: &X509CertificationRequest<'_>) -> Result<(), CsrError> {
-    let (info, signature) = (&request.certification_request_info, &request.signature_value.data);
+    let info = &request.certification_request_info;
+    let signature = &request.signature_value.data;
     https::verify_signature(&request.signature_algorithm, &info.subject_pki, info.raw, signature)
         .map_err(|why| CsrError::Unusable(https::certificate_problem(&why)))
 }

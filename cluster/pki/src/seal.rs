@@ -175,7 +175,8 @@ mod tests {
 
     #[test]
     fn sealed_keys_open_only_for_the_requesting_member() {
-        let (shared_secret, other) = (SharedSecret::of(&["k1", "k2"]), SharedSecret::of(&["k1", "k3"]));
+        let shared_secret = SharedSecret::of(&["k1", "k2"]);
+        let other = SharedSecret::of(&["k1", "k3"]);
         let pending = PendingKeyRequest::new(&shared_secret, 7, 1).unwrap();
         let sealed = seal(&files(), &shared_secret, &pending.request, 7, 1).unwrap();
         let stored = serde_json::to_string(&sealed).unwrap();

@@ -87,7 +87,8 @@ fn certificates_have_subject_usages_and_alternative_names() {
 fn peer_certificates_have_a_separate_ca() {
     let (_dir, pki) = pki();
     let peer = pki.issue_peer("p", "peer.trireme.internal").unwrap();
-    let (peer, ca) = (der(&peer.cert_pem), der(&pki.ca_pem()));
+    let peer = der(&peer.cert_pem);
+    let ca = der(&pki.ca_pem());
     let (_, peer) = X509Certificate::from_der(&peer).unwrap();
     let (_, ca) = X509Certificate::from_der(&ca).unwrap();
     assert!(peer.verify_signature(Some(ca.public_key())).is_err());

@@ -57,7 +57,8 @@ impl CurrentRoots {
     }
 
     pub(super) fn get(&self) -> Roots {
-        let (keys, parsed) = (self.pki.keys(), self.parsed.load());
+        let keys = self.pki.keys();
+        let parsed = self.parsed.load();
         if Arc::ptr_eq(&keys, &parsed.0) {
             return parsed.1.clone();
         }

@@ -119,7 +119,8 @@ pub async fn convert(
 /// Splits objects, in order, into batches that fit into one review. Each has at least one object.
 fn batches(objects: &[Value], max_bytes: usize) -> Vec<&[Value]> {
     let mut batches = Vec::new();
-    let (mut start, mut size) = (0, 0);
+    let mut start = 0;
+    let mut size = 0;
     for (i, object) in objects.iter().enumerate() {
         let own = size_of(object);
         if i > start && size + own > max_bytes {

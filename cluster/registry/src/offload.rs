@@ -119,7 +119,8 @@ mod tests {
     /// The runtime has one worker, which a heavy poll must not block.
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn heavy_polls_do_not_block_other_tasks() {
-        let (load, permits) = (Arc::new(Load::default()), heavy_poll_permits());
+        let load = Arc::new(Load::default());
+        let permits = heavy_poll_permits();
         let (done, waits) = std::sync::mpsc::channel();
         let waits = std::sync::Mutex::new(waits);
         let heavy = tokio::spawn(async move {
@@ -137,7 +138,8 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn heavy_polls_end_at_the_deadline() {
-        let (load, permits) = (Load::default(), heavy_poll_permits());
+        let load = Load::default();
+        let permits = heavy_poll_permits();
         let spins = async {
             load.record_size(HEAVY_BYTES).await;
             loop {

@@ -83,7 +83,8 @@ impl ReloadStatus {
         match std::fs::read(&self.path).and_then(base::config_file::decode) {
             Ok(text) => Some(text).filter(|text| *text != self.seen),
             Err(error) => {
-                let (what, path) = (self.what, self.path.display());
+                let what = self.what;
+                let path = self.path.display();
                 tracing::error!(what, %path, %error, "cannot read a configuration file; the previous configuration stays in use");
                 count.with_label_values(&["failure"]).inc();
                 None
@@ -99,7 +100,8 @@ impl ReloadStatus {
 
     /// Logs a rejected change. `retry`: retry the same text at the next check, because it may be valid then.
     pub fn record_failure(&mut self, text: String, why: &str, retry: bool, count: &IntCounterVec) {
-        let (what, path) = (self.what, self.path.display());
+        let what = self.what;
+        let path = self.path.display();
         tracing::error!(what, %path, why, "a changed configuration file is invalid; the previous configuration stays in use");
         count.with_label_values(&["failure"]).inc();
         if !retry {

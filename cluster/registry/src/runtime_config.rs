@@ -121,7 +121,8 @@ fn parse_entry(builtin: &Registry, entry: &str) -> Result<(String, bool), String
         return Ok((key, is_enabled));
     }
     let mut parts = key.split('/');
-    let (group, version) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
+    let group = parts.next().unwrap_or_default();
+    let version = parts.next().unwrap_or_default();
     let versions: BTreeSet<_> =
         builtin.iter().filter(|r| r.group == group).map(|r| r.version.as_str()).collect();
     if versions.is_empty() || version.is_empty() {

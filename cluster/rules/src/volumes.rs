@@ -119,8 +119,8 @@ pub fn mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Opt
 
 /// Like [`mismatch`]; a volume `chosen` for the claim need not match its class and access modes.
 fn differs(volume: &PersistentVolume, claim: &PersistentVolumeClaim, chosen: bool) -> Option<String> {
-    let (offered, claimed) =
-        (volume.spec.as_ref().cloned().unwrap_or_default(), claim.spec.as_ref().cloned().unwrap_or_default());
+    let offered = volume.spec.as_ref().cloned().unwrap_or_default();
+    let claimed = claim.spec.as_ref().cloned().unwrap_or_default();
     if volume.metadata.deletion_timestamp.is_some() {
         let name = volume.metadata.name.as_deref().unwrap_or("");
         return Some(format!("the volume is marked for deletion \"{name}\""));
@@ -291,7 +291,8 @@ mod tests {
         let node = |zone: &str| -> Node {
             from_json(json!({ "metadata": { "name": "n", "labels": { "zone": zone } } }))
         };
-        let (a, b) = (node("a"), node("b"));
+        let a = node("a");
+        let b = node("b");
         for (spec, node, expected) in [
             (json!({}), Some(&a), Some("near")),
             (json!({}), Some(&b), Some("fits")),

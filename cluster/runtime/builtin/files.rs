@@ -31,7 +31,8 @@ pub fn ls(args: &[String]) -> io::Result<()> {
     if paths.is_empty() {
         paths.push(".");
     }
-    let (long, all) = (flags.contains('l'), flags.contains(['a', 'A']));
+    let long = flags.contains('l');
+    let all = flags.contains(['a', 'A']);
     let mut out = io::stdout().lock();
     for path in &paths {
         let named = |e: io::Error| io::Error::new(e.kind(), format!("{path}: {e}"));
@@ -75,6 +76,8 @@ fn line(out: &mut impl Write, path: &Path, name: &str, meta: &Metadata, long: bo
         |index: u32| if meta.mode() & (1 << index) != 0 { b"xwr"[index as usize % 3] as char } else { '-' };
     let mode: String = (0..9).rev().map(bit).collect();
     let link = std::fs::read_link(path).map(|t| format!(" -> {}", t.display())).unwrap_or_default();
-    let (links, uid, gid) = (meta.nlink(), meta.uid(), meta.gid());
+    let links = meta.nlink();
+    let uid = meta.uid();
+    let gid = meta.gid();
     writeln!(out, "{letter}{mode} {links:>3} {uid:>5} {gid:>5} {:>10} {name}{link}", meta.len())
 }

@@ -45,7 +45,8 @@ fn answer(stream: TcpStream) -> io::Result<()> {
     loop {
         let Some(line) = read_line(&mut reader)? else { return Ok(()) };
         let mut words = line.split(' ');
-        let (method, target) = (words.next().unwrap_or(""), words.next().unwrap_or("/"));
+        let method = words.next().unwrap_or("");
+        let target = words.next().unwrap_or("/");
         let mut close = words.next() != Some("HTTP/1.1");
         for count in 0.. {
             match read_line(&mut reader)? {

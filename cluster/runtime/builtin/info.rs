@@ -29,7 +29,8 @@ pub fn hostname() -> io::Result<()> {
 pub fn id() -> io::Result<()> {
     let (uid, gid, groups) = sys::identity();
     let groups: Vec<String> = groups.iter().map(|g| named("/etc/group", *g)).collect();
-    let (user, group) = (named("/etc/passwd", uid), named("/etc/group", gid));
+    let user = named("/etc/passwd", uid);
+    let group = named("/etc/group", gid);
     let groups = if groups.is_empty() { String::new() } else { format!(" groups={}", groups.join(",")) };
     writeln!(io::stdout(), "uid={user} gid={group}{groups}")
 }

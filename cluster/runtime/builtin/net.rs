@@ -44,7 +44,8 @@ impl Resolver {
             return vec![absolute.to_owned()];
         }
         let searched = self.search.iter().map(|domain| format!("{name}.{}", domain.trim_end_matches('.')));
-        let (mut names, bare) = (searched.collect::<Vec<_>>(), name.to_owned());
+        let mut names = searched.collect::<Vec<_>>();
+        let bare = name.to_owned();
         let at = if name.matches('.').count() >= self.ndots { 0 } else { names.len() };
         names.insert(at, bare);
         names
@@ -130,7 +131,8 @@ fn parse_answer(bytes: &[u8], kind: u16) -> Option<io::Result<Vec<String>>> {
     let mut found = Vec::new();
     for _ in 0..word(6)? {
         at = read_name(bytes, at)?.1;
-        let (record, length) = (word(at)?, word(at + 8)? as usize);
+        let record = word(at)?;
+        let length = word(at + 8)? as usize;
         at += 10;
         let data = bytes.get(at..at + length)?;
         match record {
@@ -150,7 +152,8 @@ fn parse_answer(bytes: &[u8], kind: u16) -> Option<io::Result<Vec<String>>> {
 
 /// Reads a DNS name, which may be compressed; returns it with the offset after it.
 fn read_name(bytes: &[u8], mut at: usize) -> Option<(String, usize)> {
-    let (mut name, mut end) = (String::new(), None);
+    let mut name = String::new();
+    let mut end = None;
     for _ in 0..128 {
         match *bytes.get(at)? as usize {
             0 => return Some((name, end.unwrap_or(at + 1))),
@@ -207,7 +210,9 @@ pub fn nslookup(args: &[String]) -> io::Result<()> {
 
 /// `wget [-q] [-S] [-T SECONDS] [-O FILE] URL`: writes to standard output by default.
 pub fn wget(args: &[String]) -> io::Result<()> {
-    let (mut target, mut url, mut timeout) = (String::from("-"), None, 30);
+    let mut target = String::from("-");
+    let mut url = None;
+    let mut timeout = 30;
     let mut words = args.iter();
     while let Some(word) = words.next() {
         match word.as_str() {
@@ -264,7 +269,8 @@ fn fetch(url: &str, target: &str, timeout: Duration) -> io::Result<Option<String
         format!("GET {path} HTTP/1.0\r\nHost: {authority}\r\nUser-Agent: wget\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes())?;
     let mut reader = BufReader::new(stream);
-    let (mut status, mut location) = (String::new(), None);
+    let mut status = String::new();
+    let mut location = None;
     reader.read_line(&mut status)?;
     loop {
         let mut header = String::new();

@@ -106,7 +106,8 @@ impl Shell {
     fn pipeline(&mut self, tokens: &[Token], background: bool) {
         let parts: Vec<&[Token]> = tokens.split(|t| *t == Token::Operator("|")).collect();
         let count = parts.len();
-        let (mut input, mut children) = (None, Vec::new());
+        let mut input = None;
+        let mut children = Vec::new();
         for (index, part) in parts.into_iter().enumerate() {
             match self.command(part, input.take(), index + 1 < count, count == 1 && !background) {
                 Ok(Some(mut child)) => {
@@ -139,7 +140,10 @@ impl Shell {
         piped: bool,
         alone: bool,
     ) -> io::Result<Option<Child>> {
-        let (mut words, mut stdin, mut stdout, mut stderr) = (Vec::new(), input, None, None);
+        let mut words = Vec::new();
+        let mut stdin = input;
+        let mut stdout = None;
+        let mut stderr = None;
         let mut tokens = tokens.iter();
         while let Some(token) = tokens.next() {
             let operator = match token {
@@ -243,7 +247,9 @@ impl Shell {
 
     fn tokens(&self, line: &str) -> Result<Vec<Token>, String> {
         let letters: Vec<char> = line.chars().collect();
-        let (mut tokens, mut word, mut at) = (Vec::new(), None::<String>, 0);
+        let mut tokens = Vec::new();
+        let mut word = None::<String>;
+        let mut at = 0;
         while at < letters.len() {
             let rest: String = letters[at..].iter().take(4).collect();
             let operator = OPERATORS.into_iter().find(|o| rest.starts_with(o));
@@ -348,7 +354,10 @@ fn explain(name: &str, error: io::Error) -> io::Error {
 /// Splits a line at the separators outside quotes: each command with the separator after it.
 fn split_list(line: &str) -> Vec<(String, &'static str)> {
     let letters: Vec<char> = line.chars().collect();
-    let (mut parts, mut part, mut quote, mut at) = (Vec::new(), String::new(), None, 0);
+    let mut parts = Vec::new();
+    let mut part = String::new();
+    let mut quote = None;
+    let mut at = 0;
     while at < letters.len() {
         let letter = letters[at];
         let rest: String = letters[at..].iter().take(2).collect();

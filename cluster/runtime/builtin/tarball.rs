@@ -12,7 +12,9 @@ const BLOCK: usize = 512;
 
 pub fn tar(args: &[String]) -> io::Result<()> {
     sys::reset_sigpipe();
-    let (mut mode, mut file, mut paths) = (None, String::from("-"), Vec::new());
+    let mut mode = None;
+    let mut file = String::from("-");
+    let mut paths = Vec::new();
     let mut words = args.iter().peekable();
     let mut first = true;
     while let Some(word) = words.next() {
@@ -168,10 +170,12 @@ fn read_head(input: &mut impl Read) -> io::Result<Option<Head>> {
     if block.iter().all(|b| *b == 0) {
         return Ok(None);
     }
-    let (name, prefix) = (text(&block[..100]), text(&block[345..500]));
+    let name = text(&block[..100]);
+    let prefix = text(&block[345..500]);
     let posix = &block[257..263] == b"ustar\0";
     let name = if posix && !prefix.is_empty() { format!("{prefix}/{name}") } else { name };
-    let (size, mode) = (number(&block[124..136]), number(&block[100..108]) as u32 & 0o7777);
+    let size = number(&block[124..136]);
+    let mode = number(&block[100..108]) as u32 & 0o7777;
     Ok(Some(Head { name, link: text(&block[157..257]), kind: block[156], size, mode }))
 }
 
@@ -183,7 +187,8 @@ fn read_data(input: &mut impl Read, size: u64) -> io::Result<Vec<u8>> {
 }
 
 fn read_all(input: &mut impl Read, extract: bool) -> io::Result<()> {
-    let (mut long_name, mut long_link) = (None, None);
+    let mut long_name = None;
+    let mut long_link = None;
     while let Some(mut head) = read_head(input)? {
         match head.kind {
             b'L' => long_name = Some(text(&read_data(input, head.size)?)),

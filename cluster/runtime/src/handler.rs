@@ -165,7 +165,8 @@ mod tests {
 
     #[test]
     fn missing_features_are_rejected() {
-        let (pod, plain) = (SandboxSpec::default, ContainerSpec::default);
+        let pod = SandboxSpec::default;
+        let plain = ContainerSpec::default;
         let mounted = |propagation| ContainerSpec {
             mounts: vec![Mount { propagation, ..Mount::default() }],
             ..plain()

@@ -191,13 +191,15 @@ mod tests {
     fn mounted_files_are_not_removed() {
         for point in ["tree/a", "tree/a/b/c"] {
             let dir = tempfile::tempdir().expect("tempdir");
-            let (data, point) = (dir.path().join("data"), dir.path().join(point));
+            let data = dir.path().join("data");
+            let point = dir.path().join(point);
             for path in [&data, &point] {
                 std::fs::create_dir_all(path).expect("mkdir");
             }
             std::fs::write(data.join("file"), "").expect("write");
             rustix::mount::mount_bind(&data, &point).expect("mount");
-            let (removed, is_kept) = (remove_tree(&dir.path().join("tree")), data.join("file").exists());
+            let removed = remove_tree(&dir.path().join("tree"));
+            let is_kept = data.join("file").exists();
             crate::purge::unmount_below(dir.path()).expect("unmount");
             assert!(removed.is_err() && is_kept, "{point:?}: {removed:?}");
         }

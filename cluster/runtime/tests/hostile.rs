@@ -21,7 +21,8 @@ impl Hostile {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
         let address = listener.local_addr().expect("address");
         let heads = Arc::<Mutex<Vec<String>>>::default();
-        let (requests, respond) = (heads.clone(), Arc::new(respond));
+        let requests = heads.clone();
+        let respond = Arc::new(respond);
         tokio::spawn(async move {
             while let Ok((mut stream, _)) = listener.accept().await {
                 let head = head(&mut stream).await;

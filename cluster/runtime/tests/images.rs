@@ -21,7 +21,8 @@ fn gzip(bytes: &[u8]) -> Vec<u8> {
 
 /// Three layers with three compressions; the second one hides parts of the first.
 fn layers() -> Vec<(&'static str, Vec<u8>, String)> {
-    let (file, dir) = (tar::EntryType::Regular, tar::EntryType::Directory);
+    let file = tar::EntryType::Regular;
+    let dir = tar::EntryType::Directory;
     let base = busybox_layer();
     let second = tar_of(&[
         ("etc/.wh.group", file, 0o644, "", b""),
@@ -276,7 +277,8 @@ async fn archives_of_both_formats_are_imported() {
     let images = runtime.import_archive(&path).await.expect("docker");
     assert_eq!(images[0].names, ["registry.k8s.io/e2e-test-images/busybox:1.37"]);
     assert_eq!(images[0].config.cmd, ["sh"]);
-    let (config, packed) = (image_config(&layer), gzip(&layer));
+    let config = image_config(&layer);
+    let packed = gzip(&layer);
     let manifest = serde_json::to_vec(&serde_json::json!({"schemaVersion": 2,
         "config": {"digest": format!("sha256:{}", sha256(&config)), "size": config.len()},
         "layers": [{"digest": format!("sha256:{}", sha256(&packed)), "size": packed.len()}]}))
@@ -286,7 +288,9 @@ async fn archives_of_both_formats_are_imported() {
         "annotations": {"io.containerd.image.name": "docker.io/library/oci:1"}}]}))
     .expect("json");
     let blob = |bytes: &[u8]| format!("blobs/sha256/{}", sha256(bytes));
-    let (c, l, m) = (blob(&config), blob(&packed), blob(&manifest));
+    let c = blob(&config);
+    let l = blob(&packed);
+    let m = blob(&manifest);
     let file = tar::EntryType::Regular;
     let oci = |manifest: &[u8]| {
         tar_of(&[
@@ -325,7 +329,9 @@ async fn archives_of_both_formats_are_imported() {
 #[tokio::test(flavor = "multi_thread")]
 async fn images_are_mounted_as_volumes() {
     let f = Fixture::with_busybox("volume").await;
-    let (file, dir, link) = (tar::EntryType::Regular, tar::EntryType::Directory, tar::EntryType::Symlink);
+    let file = tar::EntryType::Regular;
+    let dir = tar::EntryType::Directory;
+    let link = tar::EntryType::Symlink;
     let lower = tar_of(&[("data/", dir, 0o755, "", b""), ("data/gone", file, 0o644, "", b"x")]);
     let script: &[u8] = b"#!/bin/sh\necho ran\n";
     let upper = tar_of(&[

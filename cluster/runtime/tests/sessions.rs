@@ -75,7 +75,8 @@ async fn exec_with_a_terminal() {
     let mut session = f.runtime().exec(&id, spec).await.expect("exec");
     assert!(session.stderr.is_none());
     session.resize(33, 101).await.expect("resize");
-    let (mut stdin, mut stdout) = (session.stdin.take().expect("in"), session.stdout.take().expect("out"));
+    let mut stdin = session.stdin.take().expect("in");
+    let mut stdout = session.stdout.take().expect("out");
     stdin.write_all(b"tty; stty size; echo $TERM\n").await.expect("write");
     let seen = read_until(&mut stdout, "xterm").await;
     assert!(seen.contains("/dev/pts/0") && seen.contains("33 101"), "{seen}");
@@ -93,7 +94,8 @@ async fn attach_to_streams() {
     let id = f.start("p", spec).await;
     let mut session = f.runtime().attach(&id, true).await.expect("attach");
     let mut stdin = session.stdin.take().expect("stdin");
-    let (mut out, mut err) = (session.stdout.take().expect("out"), session.stderr.take().expect("err"));
+    let mut out = session.stdout.take().expect("out");
+    let mut err = session.stderr.take().expect("err");
     stdin.write_all(b"one\n").await.expect("write");
     assert_eq!(read_until(&mut out, "\n").await, "got one\n");
     assert_eq!(read_until(&mut err, "\n").await, "err one\n");

@@ -71,7 +71,8 @@ mod tests {
                 "observedGeneration": generation, "lastTransitionTime": "2026-01-01T00:00:00Z" })
         };
         let now = "2026-01-01T00:01:00.5Z".parse().unwrap();
-        let (old, new) = ("2026-01-01T00:00:00Z", "2026-01-01T00:01:00Z");
+        let old = "2026-01-01T00:00:00Z";
+        let new = "2026-01-01T00:01:00Z";
         // Existing condition, and transition time of the one to write.
         for (existing, expected) in [
             (json!([]), Some(new)),

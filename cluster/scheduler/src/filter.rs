@@ -71,8 +71,8 @@ impl<'a> Filters<'a> {
         } else {
             Ok(None)
         };
-        let (taints, selection) =
-            (Taints::new(pod.spec(), cluster), NodeSelection::new(pod.spec(), profile, cluster));
+        let taints = Taints::new(pod.spec(), cluster);
+        let selection = NodeSelection::new(pod.spec(), profile, cluster);
         let spreading = Spreading { pod, profile, cluster, taints: &taints, selection: &selection };
         let has = |plugin| profile.has(plugin);
         let mut filters = Self {
@@ -113,11 +113,13 @@ impl<'a> Filters<'a> {
 
     /// Filters all nodes.
     pub fn run(&self) -> Fit<'_> {
-        let (nodes, named) = (&self.attempt.cluster.nodes, self.selection.named());
+        let nodes = &self.attempt.cluster.nodes;
+        let named = self.selection.named();
         let candidates = named.as_ref().unwrap_or(&nodes.registered);
         let by_extenders =
             self.attempt.answers.nodes.as_ref().map(|own| &own.rejected).filter(|own| !own.is_empty());
-        let (mut fit, none) = (Fit::default(), Change::default());
+        let mut fit = Fit::default();
+        let none = Change::default();
         fit.feasible.reserve(candidates.len());
         for &node in candidates {
             let mut reason = self.check(node, &none);
@@ -166,7 +168,8 @@ impl<'a> Filters<'a> {
             (Plugin::Extender, false),
             (Plugin::DynamicResources, self.devices.is_some()),
         ];
-        let (mut left, mut evaluations) = (fit.feasible.len() + fit.rejected.len(), Vec::new());
+        let mut left = fit.feasible.len() + fit.rejected.len();
+        let mut evaluations = Vec::new();
         for (plugin, applies) in in_order {
             if applies && profile.has(plugin) {
                 evaluations.push((plugin, left));

@@ -126,7 +126,8 @@ async fn run_elector(client: kube::Client, options: Options, shutdown: Cancellat
         loop {
             let mut scheduling =
                 SchedulingLoop::new(client.clone(), config.borrow().clone(), metrics.clone());
-            let (mut sources, mut leadership) = (None, elector.leadership());
+            let mut sources = None;
+            let mut leadership = elector.leadership();
             let elected = async {
                 let held = leadership.wait_for(Option::is_some).await.ok()?.clone()?;
                 tokio::select! {

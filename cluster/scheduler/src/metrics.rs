@@ -69,7 +69,9 @@ impl Metrics {
         let histograms = |name, help, buckets, labels: &[&str]| {
             register(registry, HistogramVec::new(options(name, help, buckets), labels))
         };
-        let (result, queue, short) = (&["result", "profile"], &["queue"], (0.0001, 16));
+        let result = &["result", "profile"];
+        let queue = &["queue"];
+        let short = (0.0001, 16);
         let valid = "1 if the last content of the scheduler's configuration file was valid, else 0.";
         let preemptions =
             IntCounter::new("scheduler_preemption_attempts_total", "Preemptions that selected victims.");

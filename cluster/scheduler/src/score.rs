@@ -18,8 +18,10 @@ use crate::{
 /// Returns the position of the feasible node with the highest score. A hash of pod and node breaks ties, so that pods do not
 /// all go to the first node.
 pub(crate) fn select(filters: &Filters, fit: &Fit) -> usize {
-    let (totals, own) = (totals(filters, fit), hash(filters.attempt.pod.uid()));
-    let (highest, hashes) = (totals.iter().max(), &filters.attempt.cluster.nodes.name_hashes);
+    let totals = totals(filters, fit);
+    let own = hash(filters.attempt.pod.uid());
+    let highest = totals.iter().max();
+    let hashes = &filters.attempt.cluster.nodes.name_hashes;
     let best = (0..totals.len()).filter(|position| Some(&totals[*position]) == highest);
     best.max_by_key(|position| tie_breaker(own, hashes[fit.feasible[*position]])).unwrap_or(0)
 }
@@ -67,6 +69,7 @@ fn reversed(scores: Vec<i64>) -> Vec<i64> {
 /// Prefers the nodes that satisfy earlier subrequests.
 fn by_devices(devices: &[NodeDevices]) -> Option<Vec<i64>> {
     let skipped: Vec<i64> = devices.iter().map(NodeDevices::skipped_alternatives).collect();
-    let (min, max) = (*skipped.iter().min()?, *skipped.iter().max()?);
+    let min = *skipped.iter().min()?;
+    let max = *skipped.iter().max()?;
     (max > min).then(|| skipped.iter().map(|count| (max - count) * MAX_SCORE / (max - min)).collect())
 }

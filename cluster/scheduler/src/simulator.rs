@@ -50,7 +50,8 @@ impl Simulator {
     /// Adds or updates an object. A pod must have a node. Kinds that decisions do not depend on are ignored.
     pub fn put(&mut self, object: Value) -> Result<(), serde_json::Error> {
         let text = |field: &str| object["metadata"][field].as_str().unwrap_or("").to_owned();
-        let (key, uid) = (ObjectKey::new(text("namespace"), text("name")), text("uid"));
+        let key = ObjectKey::new(text("namespace"), text("name"));
+        let uid = text("uid");
         let ClusterState { nodes, pods, storage, workloads, devices, groups, .. } = &mut self.cluster;
         match object["kind"].as_str().unwrap_or("") {
             "Node" => _ = self.cluster.put_node(decode(&object)?),

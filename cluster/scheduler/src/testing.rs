@@ -75,7 +75,8 @@ pub(crate) fn filter_message(message: &str) -> String {
 
 /// Adds a claim, a volume or a StorageClass.
 pub(crate) fn put_storage(cluster: &mut ClusterState, kind: &str, value: Value) {
-    let (name, nodes) = (value["metadata"]["name"].as_str().unwrap().to_owned(), &mut cluster.nodes);
+    let name = value["metadata"]["name"].as_str().unwrap().to_owned();
+    let nodes = &mut cluster.nodes;
     match kind {
         "claim" => cluster.storage.set_claim(&client::ObjectKey::new("ns", name), Some(object(value)), nodes),
         "volume" => cluster.storage.set_volume(&name, Some(object(value)), nodes),

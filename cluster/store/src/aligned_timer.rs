@@ -55,7 +55,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn ticks_are_at_multiples_of_their_interval() {
-        let (timer, started) = (AlignedTimer::new(5_030), Instant::now());
+        let timer = AlignedTimer::new(5_030);
+        let started = Instant::now();
         // Work before the tick, its interval, and the clock after it. In milliseconds.
         for (work, interval, clock) in [
             (0, 100, 5_100),
@@ -76,7 +77,8 @@ mod tests {
         let interval = Duration::from_millis(100);
         for (scheduled_ms, is_on_time, next_ms) in [(140, true, 200), (160, false, 300), (999, false, 1_100)]
         {
-            let (timer, started) = (AlignedTimer::new(0), Instant::now());
+            let timer = AlignedTimer::new(0);
+            let started = Instant::now();
             let mut step = std::pin::pin!(timer.timeout_step(interval));
             assert!(futures::poll!(&mut step).is_pending());
             tokio::time::advance(Duration::from_millis(scheduled_ms)).await;

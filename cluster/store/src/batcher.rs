@@ -142,7 +142,8 @@ fn send_outcome(reply: oneshot::Sender<ForwardOutcome>, outcome: ForwardOutcome)
 
 /// Takes as many submissions as fit into one entry, at least one.
 fn take_entry(waiting: &mut Vec<Submission>) -> Vec<Submission> {
-    let (mut proposals, mut bytes) = (0, 0);
+    let mut proposals = 0;
+    let mut bytes = 0;
     let fitting = waiting
         .iter()
         .take_while(|submission| {

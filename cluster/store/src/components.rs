@@ -106,7 +106,8 @@ pub(crate) fn start(
     let leadership = publisher.reported.subscribe();
     let (read_index, reads) = start_reads(&cfg.timings, &core, leadership.clone(), &cancel);
     let server = create_peer_server(&cfg.timings, &core, &publisher, read_index, clock.clone());
-    let (disk, snapshots) = (core.disk.clone(), core.snapshots.clone());
+    let disk = core.disk.clone();
+    let snapshots = core.snapshots.clone();
     let components = Arc::new(Components {
         hub: start_hub(&cfg, &core),
         proposer: start_proposer(&cfg, &core, server.batcher.clone(), leadership.clone(), stopped),
@@ -217,7 +218,9 @@ fn start_reads(
     leadership: watch::Receiver<Leadership>,
     cancel: &CancellationToken,
 ) -> (LeaderReadIndex, LinearizableReads) {
-    let (raft, peers, metrics) = (core.raft.clone(), core.peers.clone(), core.metrics.clone());
+    let raft = core.raft.clone();
+    let peers = core.peers.clone();
+    let metrics = core.metrics.clone();
     let leader = LeaderReadIndex::start(raft, peers, contact_timeout(timings), metrics, cancel.child_token());
     let round = ReadRound {
         leader: leader.clone(),
@@ -291,7 +294,9 @@ impl Components {
 
     /// Starts the tasks that send heartbeats, and that begin and end quiescence.
     fn start_heartbeats(&self, raft_timer: Arc<RaftTimer>, timer: AlignedTimer) {
-        let (raft, quiescence, timings) = (&self.raft, &self.quiescence, &self.cfg.timings);
+        let raft = &self.raft;
+        let quiescence = &self.quiescence;
+        let timings = &self.cfg.timings;
         self.spawn(raft_timer.run(raft.clone(), quiescence.clone(), timings.clone(), timer));
         let monitor = QuiescenceMonitor {
             raft: raft.clone(),
@@ -322,7 +327,8 @@ impl Components {
         };
         // The task holds the components: the data directory stays locked until the store is stopped, even if all
         // handles of the store were dropped before.
-        let (components, cancel) = (self.clone(), self.cancel.child_token());
+        let components = self.clone();
+        let cancel = self.cancel.child_token();
         self.tasks.spawn(async move {
             cancel.run_until_cancelled(publisher.run()).await;
             publisher.finish();
@@ -353,7 +359,8 @@ impl Components {
             cancel: self.cancel.clone(),
         };
         self.spawn(faults.run());
-        let (membership, advertise) = (self.membership.clone(), self.cfg.peer_advertise.clone());
+        let membership = self.membership.clone();
+        let advertise = self.cfg.peer_advertise.clone();
         self.spawn(async move { membership.keep_address_current(&advertise).await });
     }
 

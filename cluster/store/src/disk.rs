@@ -371,7 +371,8 @@ mod tests {
     #[test]
     fn only_the_owner_can_access_files_and_directories() {
         let root = tempfile::tempdir().expect("a directory");
-        let (dir, file) = (root.path().join("store"), root.path().join("store/file"));
+        let dir = root.path().join("store");
+        let file = root.path().join("store/file");
         let mode = |path: &Path| fs::metadata(path).expect("it is there").permissions().mode() & 0o777;
         for before in [None, Some((0o755, 0o644))] {
             if let Some((of_dir, of_file)) = before {

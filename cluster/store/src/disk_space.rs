@@ -234,7 +234,8 @@ mod tests {
     fn a_write_waits_for_the_space_that_a_failing_snapshot_has_taken() {
         let metrics = Metrics::new(&prometheus::Registry::new()).expect("metrics");
         let monitor = DiskSpaceMonitor::open(Arc::new(HostDisk), std::env::temp_dir(), 0, metrics);
-        let (is_taken, step) = (AtomicBool::new(false), std::sync::Barrier::new(2));
+        let is_taken = AtomicBool::new(false);
+        let step = std::sync::Barrier::new(2);
         let full = || Err::<(), _>(io::Error::from(io::ErrorKind::StorageFull));
         let snapshot = || {
             is_taken.store(true, Ordering::SeqCst);

@@ -177,7 +177,8 @@ impl LeaderHealth {
 
     /// Returns the disks of all voters, as far as this member knows them while it leads.
     pub(crate) fn voter_disks(&self) -> Vec<(MemberId, VoterDisk)> {
-        let (voters, own) = (self.voters(), self.disk_space.low_space().into());
+        let voters = self.voters();
+        let own = self.disk_space.low_space().into();
         let lifetime = self.timings.heartbeats_in(DISK_REPORT_LIFETIME);
         let received = self.received.lock();
         let disk = |id: MemberId| match received.last.get(&id) {
@@ -442,7 +443,8 @@ mod tests {
 
     #[test]
     fn a_leader_counts_checks_in_heartbeats_during_which_it_was_scheduled() {
-        let (voters, five) = (BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 2, 3, 4, 5]));
+        let voters = BTreeSet::from([1, 2, 3]);
+        let five = BTreeSet::from([1, 2, 3, 4, 5]);
         // Heartbeats of the leader, members with the heartbeat of their last check, whether these are a quorum of
         // three, and of five.
         let table = [

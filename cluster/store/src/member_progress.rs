@@ -92,7 +92,8 @@ mod tests {
 
     #[test]
     fn a_response_just_before_a_check_does_not_count() {
-        let (started, moment) = (Types::now(), Duration::from_nanos(1));
+        let started = Types::now();
+        let moment = Duration::from_nanos(1);
         let responses = [Some(started - moment), Some(started), Some(started + moment), None];
         let mut metrics = Metrics::new_initial(9);
         metrics.heartbeat = Some((1..).zip(responses.map(|at| at.map(Into::into))).collect());

@@ -231,7 +231,8 @@ impl MembershipManager {
         members: &BTreeSet<MemberId>,
         enough: impl Fn(&BTreeSet<MemberId>) -> bool + Send + Sync,
     ) -> BTreeSet<MemberId> {
-        let (started, me) = (Types::now(), self.peers.me());
+        let started = Types::now();
+        let me = self.peers.me();
         // Earlier responses do not count: a member may have died since.
         let responded = |metrics: &Metrics, id| id == me || responded_after(metrics, id, started);
         let unresponsive = |metrics: &Metrics| -> BTreeSet<MemberId> {

@@ -51,7 +51,9 @@ pub(crate) async fn open(cfg: StoreConfig, env: Environment) -> Result<Arc<Compo
     let metrics = Metrics::new(&cfg.registry).map_err(|e| OpenError::Config { problem: e.to_string() })?;
     metrics.max_bytes.set(cfg.limits.total_bytes.try_into().unwrap_or(i64::MAX));
     let files = {
-        let (cfg, env, metrics) = (cfg.clone(), env.clone(), metrics.clone());
+        let cfg = cfg.clone();
+        let env = env.clone();
+        let metrics = metrics.clone();
         let blocking = env.blocking.clone();
         let opened = blocking.run(move || open_files(&cfg, &env, metrics));
         opened.await.map_err(|e| OpenError::Raft { problem: e.to_string() })??
@@ -210,7 +212,8 @@ fn open_files(cfg: &StoreConfig, env: &Environment, metrics: Arc<Metrics>) -> Re
     let mut values = ValueMover::new(ValueFiles::new(disk.clone(), layout.root.clone(), limits, size));
     let (snapshots, state) =
         SnapshotFiles::open(disk.clone(), layout.snapshots(), disk_space.clone(), Some(&mut values))?;
-    let (found, supported) = (state.root.cluster_version(), version_of(cfg)?);
+    let found = state.root.cluster_version();
+    let supported = version_of(cfg)?;
     if found > supported {
         return Err(OpenError::ClusterVersion { path: layout.root, found, supported });
     }

@@ -178,7 +178,9 @@ impl Worker {
             codec::encode_into(&ticket, &mut bytes);
             bytes.extend_from_slice(&body);
             let bytes = Bytes::from(bytes);
-            let (possibly_logged, committed, queued) = (0, false, true);
+            let possibly_logged = 0;
+            let committed = false;
+            let queued = true;
             let proposal = PendingProposal { caller, bytes, deadline, possibly_logged, committed, queued };
             pending.insert(seq, proposal);
             self.ready.push_back(seq);
@@ -279,8 +281,10 @@ impl Worker {
                 return;
             }
             self.requests_in_flight += 1;
-            let (round, results) = (self.round, self.results.clone());
-            let (batcher, peers) = (self.config.batcher.clone(), self.config.peers.clone());
+            let round = self.round;
+            let results = self.results.clone();
+            let batcher = self.config.batcher.clone();
+            let peers = self.config.peers.clone();
             tokio::spawn(async move {
                 let outcome = if leader == peers.me() {
                     batcher.submit(proposals).await
@@ -294,7 +298,9 @@ impl Worker {
     }
 
     fn take_ready(&mut self) -> (Vec<u64>, Vec<Bytes>) {
-        let (mut seqs, mut proposals, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut seqs = Vec::new();
+        let mut proposals = Vec::new();
+        let mut bytes = 0;
         let mut pending = self.config.pending.lock();
         while seqs.len() < MAX_REQUEST_PROPOSALS && bytes < MAX_REQUEST_BYTES {
             let Some(seq) = self.ready.pop_front() else { break };

@@ -54,7 +54,8 @@ impl RaftTimer {
         // The last of these checks after the leader's last request starts openraft's timer, within the minimum election timeout.
         // An election is due earlier only after a failed transfer of leadership.
         let checks = timings.heartbeats_in(timings.election_min);
-        let (mut checks_left, mut appends) = (0, 0);
+        let mut checks_left = 0;
+        let mut appends = 0;
         loop {
             if quiescence.is_quiescent() {
                 raft.runtime_config().tick(false);

@@ -88,7 +88,8 @@ struct Commit {
 
 impl Commit {
     fn of(state: &RaftState<Types>) -> Option<Commit> {
-        let (leader, committed) = (state.vote_ref().leader_id, state.local_committed()?);
+        let leader = state.vote_ref().leader_id;
+        let committed = state.local_committed()?;
         let membership = state.membership_state.effective();
         let is_settled = state.server_state == ServerState::Leader
             && committed.leader_id == leader
@@ -183,7 +184,10 @@ mod tests {
 
     #[test]
     fn only_voters_that_follow_the_leader_confirm() {
-        let (own, later, same_term, earlier) = (Some((5, 1)), Some((6, 1)), Some((5, 3)), Some((4, 1)));
+        let own = Some((5, 1));
+        let later = Some((6, 1));
+        let same_term = Some((5, 3));
+        let earlier = Some((4, 1));
         // Voters, the term and leader in the last votes of members, and the result. Member 1 leads in term 5.
         let table = [
             (vec![1], vec![], true),

@@ -25,7 +25,8 @@ impl<T: Clone + Send + 'static> SharedRequest<T> {
         let (queue, mut callers) = mpsc::unbounded_channel::<oneshot::Sender<T>>();
         tokio::spawn(async move {
             let work = async {
-                let (mut waiting, mut last_len) = (Vec::new(), 0);
+                let mut waiting = Vec::new();
+                let mut last_len = 0;
                 while callers.recv_many(&mut waiting, usize::MAX).await > 0 {
                     let_batch_fill(last_len).await;
                     waiting.extend(std::iter::from_fn(|| callers.try_recv().ok()));

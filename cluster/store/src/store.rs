@@ -185,7 +185,8 @@ impl Store {
     fn check_space(&self, growth: u64, root: &Root, priority: Priority) -> Result<(), Rejection> {
         // Every member must hold all objects.
         let others = self.inner.peers.address_book().lowest_total_bytes();
-        let (used, limit) = (root.bytes, self.inner.cfg.limits.total_bytes.min(others.unwrap_or(u64::MAX)));
+        let used = root.bytes;
+        let limit = self.inner.cfg.limits.total_bytes.min(others.unwrap_or(u64::MAX));
         let uses_reserve = priority == Priority::High && growth <= VITAL_GROWTH;
         let reserve = if uses_reserve { limit / RESERVE_DIVISOR } else { 0 };
         if used.saturating_add(growth) > limit.saturating_add(reserve) {

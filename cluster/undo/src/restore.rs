@@ -51,7 +51,8 @@ pub async fn restore(
 ) -> Result<(), Status> {
     let mut objects: Vec<_> = deleted.objects.iter().filter(|(name, old)| !is_automatic(name, old)).collect();
     objects.sort_by_key(|(name, old)| (stage(name, old), &name.resource, &name.namespace, &name.name));
-    let (mut created, mut existing) = (Vec::new(), Vec::new());
+    let mut created = Vec::new();
+    let mut existing = Vec::new();
     for group in objects.chunk_by(|a, b| stage(&a.0, &a.1) == stage(&b.0, &b.1)) {
         let steps: Vec<_> =
             group.iter().map(|(name, old)| start(cluster, name, old, deleted, dry_run)).collect();
@@ -222,7 +223,8 @@ async fn finish(
     old: &Value,
     dry_run: bool,
 ) -> Result<Vec<String>, Status> {
-    let (mut owners, mut notes) = (Vec::new(), Vec::new());
+    let mut owners = Vec::new();
+    let mut notes = Vec::new();
     if dry_run {
         return Ok(notes);
     }

@@ -42,7 +42,8 @@ impl Reader {
 
     /// Lists a namespace, or all if it is empty. A resource that the servers do not serve has no objects.
     pub fn list(&self, resource: Resource, namespace: &str) -> Result<Access> {
-        let (mut objects, mut params) = (Vec::new(), ListParams::default().limit(PAGE_SIZE));
+        let mut objects = Vec::new();
+        let mut params = ListParams::default().limit(PAGE_SIZE);
         loop {
             let mut page = match self
                 .send(kube::core::Request::new(path(resource, namespace)).list(&params)?)?
@@ -107,7 +108,8 @@ impl Reader {
 
 /// Returns the objects of all results, or all missing permissions.
 pub fn join(results: impl IntoIterator<Item = Result<Access>>) -> Result<Access> {
-    let (mut objects, mut missing) = (Vec::new(), Vec::new());
+    let mut objects = Vec::new();
+    let mut missing = Vec::new();
     for result in results {
         match result? {
             Access::Granted(more) => objects.extend(more),

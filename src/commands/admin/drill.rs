@@ -80,7 +80,8 @@ pub fn run(options: &Options) -> Result<()> {
         );
         confirm::ask("drill")?;
     }
-    let (journal, clock) = (Journal::new("Drill", None, true), Clock::start());
+    let journal = Journal::new("Drill", None, true);
+    let clock = Clock::start();
     let drill =
         Drill { options, api: connect(&endpoints)?, journal, clock, stop: StopRequest::on_signals()? };
     let calls = drill.run(&endpoints).unwrap_or_else(|error| {

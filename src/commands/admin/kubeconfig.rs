@@ -50,7 +50,8 @@ pub struct Options {
 pub fn run(options: &Options) -> Result<()> {
     check(options)?;
     let endpoints = options.target.endpoints()?;
-    let (url, ca_pem) = (options.target.public_url(&endpoints), endpoints.ca_pem.clone());
+    let url = options.target.public_url(&endpoints);
+    let ca_pem = endpoints.ca_pem.clone();
     let issued = match options.target.pki()? {
         Some(pki) => pki.issue_client_for(&options.user, options.group.as_deref().as_slice(), options.ttl)?,
         None if options.group.as_deref() == Some(MASTERS) => {

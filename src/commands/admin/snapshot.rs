@@ -175,7 +175,8 @@ async fn restore(backup: &str, data_dir: &Path, key_file: Option<&PathBuf>, keys
         Some(header) if keys.is_default() => NewCluster::with_keys(data_dir, &header.pki)?,
         _ => NewCluster::prepare(data_dir, keys)?,
     };
-    let (store, id) = (new.store(), new.id);
+    let store = new.store();
+    let id = new.id;
     let restore = move |path: &Path| offline::restore(path, &store, id, now_ms());
     let summary = backup::read_snapshot(reader, backup, restore).await.inspect_err(|_| new.remove_keys())?;
     new.finish()?;

@@ -86,7 +86,8 @@ async fn execute(action: &Action) -> Result<()> {
             if endpoints.trust != client::Trust::Ca {
                 bail!("a join token pins the cluster's CA: use a kubeconfig with certificate-authority-data");
             }
-            let (hash, server) = (ca_hash(&endpoints.ca_pem)?, target.public_url(&endpoints));
+            let hash = ca_hash(&endpoints.ca_pem)?;
+            let server = target.public_url(&endpoints);
             let key_hash = pki::ca_key_hash(&endpoints.ca_pem)?;
             let token = create_token(&client::connect(endpoints)?, hash, &terms).await?;
             println!("{}", token.expose());

@@ -24,7 +24,8 @@ const VXLAN_PORT: u16 = 8472;
 const MAX_CLOCK_OFFSET_SECONDS: u64 = 30;
 
 pub async fn check(installation: &Installation) -> Vec<Finding> {
-    let (mut findings, mut ports) = (Vec::new(), Vec::new());
+    let mut findings = Vec::new();
+    let mut ports = Vec::new();
     if let Some(server) = &installation.server {
         ports.extend([server.listen, server.peer_listen].map(|address| format!("{}/tcp", address.port())));
         findings.extend(check_server(server).await);
@@ -122,7 +123,8 @@ fn is_running(data_dir: &Path) -> bool {
 }
 
 fn port(address: SocketAddr, protocol: &str, alternative: &str) -> Finding {
-    let (name, number) = (format!("port {}/{protocol}", address.port()), address.port());
+    let name = format!("port {}/{protocol}", address.port());
+    let number = address.port();
     let bound = if protocol == "udp" {
         UdpSocket::bind(address).map(drop)
     } else {

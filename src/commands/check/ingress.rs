@@ -43,7 +43,8 @@ pub fn run(options: &Options) -> Result<()> {
         .configmap
         .as_ref()
         .map(|name| name.split_once('/').context("--configmap must be NAMESPACE/NAME"));
-    let (mut objects, settings) = (Objects::default(), settings.transpose()?);
+    let mut objects = Objects::default();
+    let settings = settings.transpose()?;
     if options.files.is_empty() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(read_cluster(options, settings, &mut objects))?;
@@ -132,7 +133,8 @@ async fn read_cluster(
             }
         }
     }
-    let (secrets, config_maps) = (ApiResource::erase::<Secret>(&()), ApiResource::erase::<ConfigMap>(&()));
+    let secrets = ApiResource::erase::<Secret>(&());
+    let config_maps = ApiResource::erase::<ConfigMap>(&());
     if let Some((namespace, name)) = settings {
         let map = api(&config_maps, Some(namespace)).get(name).await;
         add(objects, &config_maps, map.with_context(|| format!("read ConfigMap {namespace}/{name}"))?)?;

@@ -95,8 +95,8 @@ fn apparmor(default_profile: Option<Result<(), String>>) -> Finding {
 }
 
 fn disk(check: &str, data_dir: &Path, has_containers: bool) -> Finding {
-    let (dir, name) =
-        (data_dir.ancestors().find(|dir| dir.exists()).unwrap_or(Path::new(".")), data_dir.display());
+    let dir = data_dir.ancestors().find(|dir| dir.exists()).unwrap_or(Path::new("."));
+    let name = data_dir.display();
     let other_disk = "Mount a local disk (ext4, XFS, Btrfs) there, or set dataDir";
     let stats = match rustix::fs::statvfs(dir) {
         Ok(stats) if !stats.f_flag.contains(rustix::fs::StatVfsMountFlags::RDONLY) => stats,

@@ -25,7 +25,8 @@ pub(super) async fn read_namespace(
     if view.get(&format!("/core/namespaces/{namespace}")).is_none() {
         bail!("{path} has no namespace {namespace}");
     }
-    let (mut deleted, mut unreadable) = (Deleted::default(), Vec::new());
+    let mut deleted = Deleted::default();
+    let mut unreadable = Vec::new();
     for object in view.range("/", None) {
         let Some(name) = name_in(&object.key, namespace) else { continue };
         match object.parse_value() {
@@ -72,7 +73,8 @@ fn open_vault(header: Option<&::backup::Header>) -> Result<Arc<Vault>> {
     let text = header.and_then(|header| header.encryption_provider_config.as_ref());
     let path = dir.path().join("encryption-provider-config.yaml");
     text.map(|text| private_files::write(&path, text.as_bytes())).transpose()?;
-    let (configuration, registry) = (text.map(|_| path.as_path()), prometheus::Registry::new());
+    let configuration = text.map(|_| path.as_path());
+    let registry = prometheus::Registry::new();
     let config =
         VaultConfig { key_dir: dir.path(), seed: rand::random(), configuration, registry: &registry };
     Vault::load(&config).context("load the encryption keys of the backup")

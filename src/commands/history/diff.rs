@@ -25,7 +25,8 @@ pub(super) fn unified(before: &Value, after: &Value, shows_secrets: bool) -> Res
         hide_values(&mut sides[1], before, "*** (after)");
     }
     let yaml = |side: &Value| if side.is_null() { Ok(String::new()) } else { serde_saphyr::to_string(side) };
-    let (before, after) = (yaml(&sides[0])?, yaml(&sides[1])?);
+    let before = yaml(&sides[0])?;
+    let after = yaml(&sides[1])?;
     let diff = similar::TextDiff::configure().timeout(TIME_LIMIT).diff_lines(&before, &after);
     Ok(printable(&diff.unified_diff().context_radius(5).to_string()))
 }

@@ -121,7 +121,8 @@ fn password() -> std::io::Result<String> {
 
 /// Returns the data directory of the selected local cluster or agent.
 fn directory(target: &Target, defaults: &Defaults) -> PathBuf {
-    let (local, agent) = (defaults.local(), defaults.agent());
+    let local = defaults.local();
+    let agent = defaults.agent();
     let is_running = || {
         local_cluster::load(&local).is_ok_and(|(files, cluster)| local_cluster::is_running(&files, &cluster))
     };
@@ -267,7 +268,8 @@ mod tests {
         std::fs::write(defaults.agent().join(AGENT_SOCKET), "").unwrap();
         assert_eq!(directory(&target, &defaults), defaults.agent());
         // A running local cluster takes precedence.
-        let (files, cluster) = (Files { root: defaults.local() }, Cluster::sample());
+        let files = Files { root: defaults.local() };
+        let cluster = Cluster::sample();
         std::fs::create_dir_all(defaults.local().join("run")).unwrap();
         std::fs::write(files.cluster(), serde_json::to_vec(&cluster).unwrap()).unwrap();
         assert_eq!(directory(&target, &defaults), defaults.agent(), "it is stopped");

@@ -41,8 +41,8 @@ pub fn run(options: &Options) -> Result<()> {
     privilege::check()?;
     check_units(&options.files)?;
     let (server, agent) = options.files.directories()?;
-    let (server_dir, agent_dir) =
-        (own_directory(&server.data_dir, Kind::Server)?, own_directory(&agent.data_dir, Kind::Agent)?);
+    let server_dir = own_directory(&server.data_dir, Kind::Server)?;
+    let agent_dir = own_directory(&agent.data_dir, Kind::Agent)?;
     println!("{}", plan(server_dir.as_deref(), agent_dir.as_deref(), options.purge));
     if !options.yes {
         confirm::ask("reset")?;

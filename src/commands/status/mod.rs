@@ -210,6 +210,8 @@ fn row(record: &Path, name: &str, address: &str, state: &State) -> Row {
         Err(_) => "stopping".to_owned(),
     };
     let memory_bytes = process.ok().flatten().and_then(|process| process.resident_bytes());
-    let (name, address, release) = (name.to_owned(), address.to_owned(), state.release.clone());
+    let name = name.to_owned();
+    let address = address.to_owned();
+    let release = state.release.clone();
     Row { name, process: pid, address, state: state.state, memory_bytes, release }
 }

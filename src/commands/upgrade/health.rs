@@ -78,7 +78,8 @@ async fn server_members(settings: &server::Settings) -> Result<Value> {
 async fn check_node(settings: &agent::Settings, since: Timestamp) -> Result<()> {
     let urls =
         ProcessRecord::read(&settings.data_dir).map_or_else(|| settings.join.clone(), |record| record.urls);
-    let (client, name) = (agent::node_client(&settings.data_dir, urls)?, &settings.name);
+    let client = agent::node_client(&settings.data_dir, urls)?;
+    let name = &settings.name;
     if settings.add_ons.is_network_only {
         // The heartbeats are the kubelet's.
         let answers = ::agent::answers_cni(&settings.data_dir).await;

@@ -74,7 +74,8 @@ impl Service {
 
     /// Returns an error unless the service is healthy, and with a server all other servers.
     pub fn check(&self) -> Result<()> {
-        let (start, mut healthy_since) = (Instant::now(), None);
+        let start = Instant::now();
+        let mut healthy_since = None;
         // A server that has just stopped still counts as healthy for this long.
         let required =
             Duration::from_millis(if self.unit == Unit::Server { health::MAX_SILENCE_MS } else { 0 });
@@ -93,10 +94,12 @@ impl Service {
     /// Restarts the service and waits until it is healthy. Containers keep running.
     pub fn restart(&self, timeout: Duration) -> Result<()> {
         progress::step(self.unit.name(), || {
-            let (start, before) = (Instant::now(), self.pid());
+            let start = Instant::now();
+            let before = self.pid();
             // systemctl would wait without a limit for a server that does not become ready.
             self.unit.systemctl(&["restart", "--no-block"])?;
-            let (mut process, mut healthy_since) = ((before, Timestamp::now()), None);
+            let mut process = (before, Timestamp::now());
+            let mut healthy_since = None;
             loop {
                 let pid = self.pid();
                 if pid != process.0 {
@@ -113,8 +116,9 @@ impl Service {
                     }
                     Ok(()) => {}
                     Err(error) if start.elapsed() >= timeout => {
-                        let (name, time, reason) =
-                            (self.unit.name(), duration::format(timeout), errors::with_causes(&error));
+                        let name = self.unit.name();
+                        let time = duration::format(timeout);
+                        let reason = errors::with_causes(&error);
                         bail!("{name} is not healthy after {time}: {reason}. See `journalctl -u {name}`");
                     }
                     Err(_) => healthy_since = None,
@@ -128,7 +132,8 @@ impl Service {
 /// Returns the SHA-256 digest of a file.
 pub fn digest(program: &Path) -> Result<Vec<u8>> {
     let mut file = File::open(program).with_context(|| format!("open {}", program.display()))?;
-    let (mut hash, mut block) = (Sha256::new(), vec![0; 1 << 16]);
+    let mut hash = Sha256::new();
+    let mut block = vec![0; 1 << 16];
     loop {
         match file.read(&mut block).with_context(|| format!("read {}", program.display()))? {
             0 => return Ok(hash.finalize().to_vec()),

@@ -125,7 +125,8 @@ mod tests {
         let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
         let [own, other] = dirs.each_ref().map(|dir| Pki::create(dir.path()).unwrap());
         let bundle = own.ca_pem() + &other.ca_pem();
-        let (first, second) = (JoinToken::generate(own.ca_hash()), JoinToken::generate(other.ca_hash()));
+        let first = JoinToken::generate(own.ca_hash());
+        let second = JoinToken::generate(other.ca_hash());
         for (bundle, token, expected) in
             [(&own.ca_pem(), &first, true), (&own.ca_pem(), &second, false), (&bundle, &second, true)]
         {

@@ -76,7 +76,8 @@ pub fn link(link: &Path, data_dir: &Path) -> Result<(), String> {
 }
 
 fn replace(link: &Path, data_dir: &Path) -> io::Result<()> {
-    let (target, staged) = (target(link, data_dir), link.with_extension("new-link"));
+    let target = target(link, data_dir);
+    let staged = link.with_extension("new-link");
     let leads_there =
         link.canonicalize().is_ok_and(|real| data_dir.canonicalize().is_ok_and(|own| own == real));
     if leads_there && fs::read_link(link).ok().is_none_or(|found| found == target || found != data_dir) {
@@ -109,7 +110,8 @@ mod tests {
     #[test]
     fn the_directory_of_a_kubelet_is_moved_aside_and_back() {
         let root = tempfile::tempdir().unwrap();
-        let (kubelet, data) = (root.path().join("kubelet"), root.path().join("trireme/agent"));
+        let kubelet = root.path().join("kubelet");
+        let data = root.path().join("trireme/agent");
         fs::create_dir_all(&data).unwrap();
         fs::create_dir_all(kubelet.join("pki")).unwrap();
         for _ in 0..2 {

@@ -45,7 +45,8 @@ impl Member {
         let caches = network::Caches::start(&client, &settings.data_dir.join("cluster"));
         let others = neighbours.clone().follow(settings.name.clone(), caches.nodes.clone());
         tokio::spawn(stop.clone().run_until_cancelled_owned(others));
-        let (slices, join) = (caches.slices.clone(), settings.join.clone());
+        let slices = caches.slices.clone();
+        let join = settings.join.clone();
         let published = agent::follow_servers(settings.name.clone(), slices, join, endpoints.clone());
         tokio::spawn(stop.clone().run_until_cancelled_owned(published));
         let pings = agent::slow_down_pings(caches.nodes.clone(), endpoints.clone());

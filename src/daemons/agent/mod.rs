@@ -116,7 +116,8 @@ async fn run_node(settings: Settings, log: &LogOptions) -> Result<()> {
     let containers = open_runtime(&settings).await?;
     let Member { client, servers, neighbours, caches, tls, registry, renewer } =
         Member::connect(&settings, &stop).await?;
-    let (node_name, address) = (settings.name.clone(), settings.stacks[0].node_ip);
+    let node_name = settings.name.clone();
+    let address = settings.stacks[0].node_ip;
     let claim = agent::NameClaim { client: client.clone(), node_name, address };
     let Some(claimed) = stop.run_until_cancelled(claim.at_start(is_new)).await else { return Ok(()) };
     claimed?;

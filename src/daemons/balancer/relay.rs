@@ -56,7 +56,8 @@ async fn forward(mut client: TcpStream, namespace: Arc<Namespace>, servers: Arc<
 /// A server that stops closes the connections that it has not accepted yet. Those bytes are only the start of the TLS
 /// handshake, so they are kept in `hello` for the next server.
 async fn greet(client: &mut TcpStream, server: &mut TcpStream, hello: &mut Vec<u8>) -> std::io::Result<bool> {
-    let (mut sent, mut first_byte) = (0, [0]);
+    let mut sent = 0;
+    let mut first_byte = [0];
     loop {
         server.write_all(&hello[sent..]).await?;
         sent = hello.len();
@@ -83,7 +84,9 @@ mod tests {
     #[tokio::test]
     async fn a_connection_that_a_server_closes_without_a_response_goes_to_the_next() {
         let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (balancer, stopping, healthy) = (bind().await, bind().await, bind().await);
+        let balancer = bind().await;
+        let stopping = bind().await;
+        let healthy = bind().await;
         let mut client = TcpStream::connect(balancer.local_addr().unwrap()).await.unwrap();
         let servers = vec![stopping.local_addr().unwrap(), healthy.local_addr().unwrap()];
         tokio::spawn(serve(balancer, Arc::new(Namespace::enter(None).unwrap()), servers));

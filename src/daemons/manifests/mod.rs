@@ -41,7 +41,8 @@ struct Tracked {
 pub async fn run(client: kube::Client, dir: PathBuf, server: String) {
     let events = Recorder::new(client.clone(), FIELD_MANAGER, &server);
     let mut tracked: BTreeMap<String, Tracked> = BTreeMap::new();
-    let (mut is_readable, mut ignored) = (true, BTreeSet::new());
+    let mut is_readable = true;
+    let mut ignored = BTreeSet::new();
     loop {
         let listed = files::scan(&dir);
         if let Err(error) = &listed
@@ -118,7 +119,8 @@ async fn apply_file(
 
 /// Applies objects on the server side, also after one has failed.
 pub async fn apply_all(client: &kube::Client, objects: &[Value], manager: &str) -> Result<()> {
-    let (mut kinds, mut failures) = (Vec::new(), Vec::new());
+    let mut kinds = Vec::new();
+    let mut failures = Vec::new();
     for object in objects {
         if let Err(error) = apply(client, object, manager, &mut kinds).await {
             let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
@@ -140,7 +142,8 @@ async fn apply(
     kinds: &mut Vec<(ApiResource, Scope)>,
 ) -> Result<()> {
     let text = |path: &str| object.pointer(path).and_then(Value::as_str).unwrap_or_default();
-    let (api_version, kind) = (text("/apiVersion"), text("/kind"));
+    let api_version = text("/apiVersion");
+    let kind = text("/kind");
     let known =
         kinds.iter().find(|(resource, _)| resource.api_version == api_version && resource.kind == kind);
     let (resource, scope) = match known {

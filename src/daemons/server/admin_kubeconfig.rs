@@ -101,7 +101,8 @@ mod tests {
     #[test]
     fn the_file_exists_before_the_task_runs() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, pki) = (dir.path().join(KUBECONFIG_FILE), Pki::create(&dir.path().join("pki")).unwrap());
+        let path = dir.path().join(KUBECONFIG_FILE);
+        let pki = Pki::create(&dir.path().join("pki")).unwrap();
         let _task = keep(path.clone(), URL.to_owned(), pki, CancellationToken::new());
         assert!(path.exists());
     }
@@ -110,7 +111,8 @@ mod tests {
     fn a_certificate_is_renewed_after_a_third_of_its_lifetime() {
         let dir = tempfile::tempdir().unwrap();
         let pki = Pki::create(dir.path()).unwrap();
-        let (text, ca) = (pki.admin_kubeconfig(URL).unwrap(), pki.ca_pem());
+        let text = pki.admin_kubeconfig(URL).unwrap();
+        let ca = pki.ca_pem();
         let day = Duration::from_secs(86_400);
         for (days, expected) in [(0, true), (121, true), (122, false), (400, false)] {
             let left = time_to_renewal(&text, URL, &ca, SystemTime::now() + day * days);

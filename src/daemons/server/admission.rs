@@ -129,7 +129,8 @@ fn without_kind(mut value: Value, kinds: &[(&str, &str)]) -> Result<Value, Strin
         let removed = value.as_object_mut().and_then(|fields| fields.remove(field));
         removed.and_then(|text| text.as_str().map(str::to_owned)).unwrap_or_default()
     };
-    let (version, kind) = (take("apiVersion"), take("kind"));
+    let version = take("apiVersion");
+    let kind = take("kind");
     match kinds.contains(&(version.as_str(), kind.as_str())) {
         true => Ok(value),
         false => Err(format!("no kind {kind:?} is registered for version {version:?}")),

@@ -92,7 +92,8 @@ mod tests {
     #[test]
     fn a_member_without_its_store_does_not_start() {
         let dir = tempfile::tempdir().unwrap();
-        let (data_dir, store) = (dir.path(), dir.path().join(STORE_DIR));
+        let data_dir = dir.path();
+        let store = dir.path().join(STORE_DIR);
         assert!(!load(data_dir).unwrap().joined);
         assert!(!data_dir.join(MEMBER_FILE).exists(), "the ID is recorded only after joining");
         record_member(data_dir, 7, true).unwrap();

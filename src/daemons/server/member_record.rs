@@ -120,7 +120,8 @@ mod tests {
     #[test]
     fn no_second_cluster_is_created_in_an_emptied_data_directory() {
         let dir = tempfile::tempdir().unwrap();
-        let (records, data_dir) = (dir.path().join("etc/members"), dir.path().join("server"));
+        let records = dir.path().join("etc/members");
+        let data_dir = dir.path().join("server");
         refuse_second_cluster(&records, &data_dir).expect("a new server creates a cluster");
         make_member(&data_dir);
         update(&records, &data_dir, 7);

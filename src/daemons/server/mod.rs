@@ -74,7 +74,8 @@ pub fn run(settings: &Settings, ready: &CancellationToken, check: OptionsCheck<'
     let mut is_restart = false;
     loop {
         // Tenants choose how long a step of a controller or the scheduler takes. It must not delay Raft or the API.
-        let (runtime, controllers) = (new_runtime("server")?, new_runtime("controllers")?);
+        let runtime = new_runtime("server")?;
+        let controllers = new_runtime("controllers")?;
         let result = runtime.block_on(serve(settings, controllers.handle(), ready, &stop, check));
         // Ends all tasks of the failed server before it restarts.
         controllers.shutdown_timeout(SHUTDOWN_TIMEOUT);
@@ -149,7 +150,9 @@ async fn serve(
     };
     load_balancer::check_outside(&settings.load_balancer_addresses, &service_cidrs, "--service-cidr")?;
     let api = start_api(settings, &service_cidrs, &pki, &registry, &store).await?;
-    let (id, pki, registry) = (member.id, &pki, &registry);
+    let id = member.id;
+    let pki = &pki;
+    let registry = &registry;
     let store = &store;
     let serving =
         Serving { settings, controllers, service_cidrs, id, pki, registry, store, api, ready, stop, check };
@@ -164,7 +167,8 @@ async fn serve(
 
 /// Runs the components until the server is stopped or its store fails, then stops all parts.
 async fn serve_api(serving: Serving<'_>) -> Result<()> {
-    let (store, mut components) = (serving.store, Components::default());
+    let store = serving.store;
+    let mut components = Components::default();
     let result = tokio::select! {
         result = run_until_stopped(&serving, &mut components) => result,
         reason = store.stopped() => Err(anyhow::Error::new(reason).context("the store stopped")),
@@ -332,7 +336,8 @@ fn start_components(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<toki
 /// Returns the tasks of the enabled controllers and of the scheduler.
 fn run_controllers(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<BoxFuture<'static, ()>> {
     let Serving { settings, service_cidrs, id, pki, registry, store, api, .. } = serving;
-    let (selection, is_standalone) = (&settings.switches.controllers, settings.standalone.is_some());
+    let selection = &settings.switches.controllers;
+    let is_standalone = settings.standalone.is_some();
     // A standalone server has no roles for the additions of Trireme's controllers.
     let group = if is_standalone { "system:masters" } else { "system:authenticated" };
     let connect = |user| client::in_process(api.in_process(user, &[group]));

@@ -14,7 +14,8 @@ pub(super) fn configuration(flags: &Options, file: &Options) -> Result<Option<St
         true => &file.oidc_required_claim,
         false => &flags.oidc_required_claim,
     };
-    let (url, client) = (merged(|o| &o.oidc_issuer_url), merged(|o| &o.oidc_client_id));
+    let url = merged(|o| &o.oidc_issuer_url);
+    let client = merged(|o| &o.oidc_client_id);
     let no_lists = required.is_empty() && given_algorithms(flags, file).is_empty();
     let others: [fn(&Options) -> &Option<String>; 5] = [
         |o| &o.oidc_username_claim,

@@ -76,8 +76,10 @@ impl Settings {
     pub fn resolve(flags: &Options) -> Result<Settings> {
         let file: Options = config::read(flags.config.as_deref())?;
         let options = set_options(flags, &file)?;
-        let (identity, switches) = (Identity::resolve(flags, &file)?, Switches::resolve(flags, &file)?);
-        let (audit, max_requests) = (audit::config(flags, &file)?, max_requests(flags, &file));
+        let identity = Identity::resolve(flags, &file)?;
+        let switches = Switches::resolve(flags, &file)?;
+        let audit = audit::config(flags, &file)?;
+        let max_requests = max_requests(flags, &file);
         let cluster_cidrs = cluster_cidrs(flags, &file)?;
         let pods: Vec<IpNet> = cluster_cidrs.iter().map(|(cidr, _)| *cidr).collect();
         let any_address = |port: u16| SocketAddr::new(unspecified(pods[0]), port);

@@ -32,8 +32,8 @@ pub async fn run(client: kube::Client, count: u8, stop: CancellationToken) {
     };
     stop.run_until_cancelled(async {
         for number in 1..=count {
-            let (nodes, node) =
-                (Api::<Node>::all(simulation.client.clone()), status::new_node(number, ANNOTATION));
+            let nodes = Api::<Node>::all(simulation.client.clone());
+            let node = status::new_node(number, ANNOTATION);
             let name = node["metadata"]["name"].as_str().unwrap_or_default();
             if let Err(error) = nodes.patch(name, &PatchParams::apply(ANNOTATION), &Patch::Apply(&node)).await
             {
@@ -60,7 +60,8 @@ struct Simulation {
 
 impl Simulation {
     async fn queue_changes(&self) {
-        let (mut nodes, mut pods) = (self.nodes.changes(), self.pods.changes());
+        let mut nodes = self.nodes.changes();
+        let mut pods = self.pods.changes();
         loop {
             tokio::select! {
                 Some(change) = nodes.next() => {

@@ -46,7 +46,8 @@ pub(super) fn of_node(node: &Node, now: Timestamp) -> Option<Value> {
 
 /// Returns the change of a pod's status. Pods run until they are deleted, or until a test writes another phase.
 pub(super) fn of_pod(pod: &Pod, node: &Node, neighbours: &[Arc<Pod>], now: Timestamp) -> Option<Value> {
-    let (spec, current) = (pod.spec.as_ref()?, pod.status.clone().unwrap_or_default());
+    let spec = pod.spec.as_ref()?;
+    let current = pod.status.clone().unwrap_or_default();
     let is_true = |kind: &str| {
         current.conditions.iter().flatten().any(|found| found.type_ == kind && found.status == "True")
     };

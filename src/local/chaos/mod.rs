@@ -110,14 +110,16 @@ fn test(
     schedule: &[faults::fault::Fault],
     seed: u64,
 ) -> Result<Report> {
-    let (stop, timeout) = (StopRequest::on_signals()?, options.timeout.as_secs_f64());
+    let stop = StopRequest::on_signals()?;
+    let timeout = options.timeout.as_secs_f64();
     let probes =
         probes::when_ready(cluster, &options.probe, &stop, timeout).context("no fault was injected")?;
     eprintln!(
         "Injecting faults for {}, with --seed {seed}. Ctrl-C undoes them.",
         duration::format(Duration::from_secs(options.seconds))
     );
-    let (journal, clock) = (Journal::new("Chaos test", Some(seed), true), Clock::start());
+    let journal = Journal::new("Chaos test", Some(seed), true);
+    let clock = Clock::start();
     let _supervisor = cluster.supervise(&journal, clock);
     let changes = journal.follow_changes(cluster.connect()?, clock)?;
     let writer = Writer::start(cluster.connect()?, "trireme-chaos", clock)?;
@@ -140,7 +142,8 @@ fn test(
         }
     }
     changes.finish();
-    let (writes, faults) = (writer.writes(), journal.current().faults);
+    let writes = writer.writes();
+    let faults = journal.current().faults;
     let mut calls: Vec<CallSummary> = running.iter().map(|probes| probes::summary(probes, &faults)).collect();
     let gaps = calls.iter().filter_map(|calls| calls.gap_above(options.max_gap.as_secs_f64()));
     gaps.chain(writes.lost).for_each(|problem| journal.problem(problem));

@@ -20,7 +20,8 @@ const IP_FORWARD: &str = "/proc/sys/net/ipv4/ip_forward";
 /// Creates the missing parts of the egress path.
 pub fn ensure(files: &Files, cluster: &Cluster) -> Result<()> {
     let switch = cluster.netns_path("switch");
-    let (name, target) = (host_interface(cluster), switch.clone());
+    let name = host_interface(cluster);
+    let target = switch.clone();
     let [host_end, switch_end] = addresses(cluster);
     on_host(move |links| async move {
         links.ensure_veth(&name, SWITCH_INTERFACE, &target).await?;
@@ -32,7 +33,8 @@ pub fn ensure(files: &Files, cluster: &Cluster) -> Result<()> {
         links.address(index, switch_end, 30).await?;
         links.default_route(host_end).await
     })?;
-    let (table, hosts) = (table(cluster), Ipv4Net::new(switch_address(), PREFIX_LENGTH)?.trunc());
+    let table = table(cluster);
+    let hosts = Ipv4Net::new(switch_address(), PREFIX_LENGTH)?.trunc();
     netns::run_in(&switch, move || {
         std::fs::write(IP_FORWARD, "1").context("enable IP forwarding in the switch")?;
         nat::masquerade(table, hosts).context("set up NAT in the switch")

@@ -14,7 +14,8 @@ const HOST_NAMESPACE: &str = "/proc/self/ns/net";
 
 /// Checks that the host has no other route into the cluster's network, whose traffic the link would take.
 pub fn check(cluster: &Cluster) -> Result<()> {
-    let (name, network) = (interface(cluster), Ipv4Net::new(host_address(), PREFIX_LENGTH)?.trunc());
+    let name = interface(cluster);
+    let network = Ipv4Net::new(host_address(), PREFIX_LENGTH)?.trunc();
     in_namespace(Path::new(HOST_NAMESPACE), move |links| async move {
         let overlaps =
             |route: &IpNet| route.contains(&IpNet::V4(network)) || IpNet::V4(network).contains(route);
@@ -33,7 +34,9 @@ pub fn check(cluster: &Cluster) -> Result<()> {
 /// Creates the missing parts of the link.
 pub fn ensure(cluster: &Cluster) -> Result<()> {
     let switch = cluster.netns_path("switch");
-    let (name, target, has_ipv6) = (interface(cluster), switch.clone(), cluster.ip_family != IpFamily::Ipv4);
+    let name = interface(cluster);
+    let target = switch.clone();
+    let has_ipv6 = cluster.ip_family != IpFamily::Ipv4;
     in_namespace(Path::new(HOST_NAMESPACE), move |links| async move {
         links.ensure_veth(&name, SWITCH_INTERFACE, &target).await?;
         let index = links.up(&name).await?;

@@ -45,7 +45,8 @@ pub fn ensure(cluster: &Cluster) -> Result<()> {
 fn ensure_host(cluster: &Cluster, switch: &Path, host: &Host) -> Result<()> {
     let path = cluster.netns_path(&host.name);
     netns::ensure(&path)?;
-    let (name, target) = (host.name.clone(), path.clone());
+    let name = host.name.clone();
+    let target = path.clone();
     in_namespace(switch, |links| async move { links.connect_host(&name, &target).await })?;
     let address = host.address;
     let egress = cluster.egress;

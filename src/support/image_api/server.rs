@@ -37,7 +37,8 @@ pub fn serve(path: &Path, runtime: Arc<Runtime>, pods: Arc<PodImages>) -> Result
     Ok(tokio::spawn(async move {
         loop {
             let Ok((stream, _)) = listener.accept().await else { continue };
-            let (runtime, pods) = (runtime.clone(), pods.clone());
+            let runtime = runtime.clone();
+            let pods = pods.clone();
             tokio::spawn(async move {
                 if let Err(error) = handle(stream, &runtime, &pods).await {
                     tracing::debug!("image request failed: {error:#}");

@@ -160,7 +160,8 @@ async fn streamed_list(client: &mut ApiClient) -> Result<()> {
     // The bookmark is short, and nothing follows it.
     const TAIL: usize = 512;
     let response = client.open(Method::GET, &format!("{}?{LISTED}&{OPTIONS}", pods()), Bytes::new()).await?;
-    let (mut events, mut tail) = (response.into_body(), Vec::new());
+    let mut events = response.into_body();
+    let mut tail = Vec::new();
     while !tail.windows(END_OF_LIST.len()).any(|window| window == END_OF_LIST) {
         let frame = events.frame().await.context("the watch ended before the list")??;
         let data = frame.into_data().unwrap_or_default();

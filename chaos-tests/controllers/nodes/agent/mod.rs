@@ -131,7 +131,9 @@ impl Parts {
     }
 
     fn run(&mut self, machine: &mut Machine) {
-        let (world, node, is_connected) = (self.world.clone(), self.node, self.uplink.is_connected());
+        let world = self.world.clone();
+        let node = self.node;
+        let is_connected = self.uplink.is_connected();
         if self.contact.has_changed().expect("the monitor runs") {
             world.note(match *self.contact.borrow_and_update() {
                 Contact::Isolated(since) => {
@@ -152,7 +154,8 @@ impl Parts {
         }
         if let Some(source) = self.refresh("pods", is_connected) {
             if let Source::Server = source {
-                let (all, name) = (world.store.list("pods"), node_name(node));
+                let all = world.store.list("pods");
+                let name = node_name(node);
                 let own = all.iter().filter(|pod| pod.text("spec.nodeName") == name);
                 machine.pods = Some(own.map(|pod| pod.typed::<Pod>()).collect());
             }

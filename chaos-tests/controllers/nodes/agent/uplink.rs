@@ -79,7 +79,8 @@ impl Uplink {
     /// Returns whether the renewal was acknowledged. Does not return if a packet is lost.
     async fn renew(&self, neighbours: &Neighbours) -> bool {
         let Some(route) = self.connect(neighbours).await else { return false };
-        let (world, renewed) = (&self.world, micro_time(jiff::Timestamp::now()));
+        let world = &self.world;
+        let renewed = micro_time(jiff::Timestamp::now());
         let delay = world
             .conditions
             .lock()
@@ -122,7 +123,8 @@ impl Uplink {
         route: Route,
         works: fn(&Conditions, Host, Host) -> bool,
     ) -> bool {
-        let (node, server) = (Host::Node(self.node), Host::Server(route.server));
+        let node = Host::Node(self.node);
+        let server = Host::Server(route.server);
         match route.relay {
             None => works(conditions, node, server),
             Some(relay) => {

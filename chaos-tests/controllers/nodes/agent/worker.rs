@@ -49,7 +49,8 @@ impl Worker {
         let (inbox, messages) = Inbox::new();
         let (view, viewer) =
             watch::channel(PodView { state: Arc::new(state.clone()), status: Arc::default() });
-        let (inputs, clock) = (VecDeque::from([Input::Wake]), Clock::new(Timestamp::now(), Instant::now()));
+        let inputs = VecDeque::from([Input::Wake]);
+        let clock = Clock::new(Timestamp::now(), Instant::now());
         (
             Worker { state, must_delete: false, inputs, messages, view, clock },
             WorkerHandle { inbox, view: viewer },
@@ -93,7 +94,8 @@ impl Worker {
     }
 
     fn execute(&mut self, effect: Effect, machine: &mut Machine, note: &dyn Fn(&Pod, &str)) -> Option<Input> {
-        let (pod, uid) = (&self.state.pod, self.state.uid());
+        let pod = &self.state.pod;
+        let uid = self.state.uid();
         match effect {
             Effect::PrepareVolumes => Some(Input::VolumesReady(Ok(()))),
             Effect::CreateSandbox { .. } => Some(Input::SandboxReady(Ok(vec![[10, 244, 0, 2].into()]))),
@@ -133,7 +135,9 @@ fn instance(attempt: u32) -> Instance {
 }
 
 fn killed(attempt: u32) -> Terminated {
-    let (id, reason, now) = (attempt.to_string(), "Error".to_owned(), Some(Timestamp::now()));
+    let id = attempt.to_string();
+    let reason = "Error".to_owned();
+    let now = Some(Timestamp::now());
     Terminated {
         id,
         exit_code: 137,

@@ -61,7 +61,8 @@ impl Evictions {
     }
 
     fn observe(&mut self, tick: &Tick<'_>) {
-        let (now, conditions) = (tick.now, tick.world.conditions.lock());
+        let now = tick.now;
+        let conditions = tick.world.conditions.lock();
         for (number, node) in self.nodes.iter_mut().enumerate() {
             node.unanswered_at = (!conditions.answers(number)).then_some(now).or(node.unanswered_at);
             node.silent_since = conditions.is_silent(number).then(|| node.silent_since.unwrap_or(now));
@@ -77,7 +78,8 @@ impl Evictions {
     }
 
     fn check_node(&mut self, tick: &Tick<'_>, change: &Change, number: usize) -> Result<(), String> {
-        let (node, at) = (&mut self.nodes[number], change.at);
+        let node = &mut self.nodes[number];
+        let at = change.at;
         node.deleted_at = change.new.is_none().then_some(at);
         let mut taints =
             change.old.iter().chain(&change.new).flat_map(|node| items(&node.value, "spec.taints"));
@@ -110,9 +112,11 @@ impl Evictions {
     }
 
     fn check_deletion(&self, tick: &Tick<'_>, change: &Change) -> Result<(), String> {
-        let (pod, plan) = (change.latest(), &tick.world.plan);
+        let pod = change.latest();
+        let plan = &tick.world.plan;
         let Some(number) = node_named(pod.text("spec.nodeName")) else { return Ok(()) };
-        let (node, name) = (&self.nodes[number], pod.name());
+        let node = &self.nodes[number];
+        let name = pod.name();
         let is_out_of_service = tick.world.conditions.lock().has(Kind::OutOfService(number))
             || node.out_of_service_at.is_some_and(|at| change.at <= at + TOLERANCE);
         // A pod that was marked as failed has been judged before.

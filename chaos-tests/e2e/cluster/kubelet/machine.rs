@@ -32,7 +32,8 @@ impl Machine {
         }
         debian::installed_file("/usr/lib/cni/loopback", "containernetworking-plugins");
         let name = format!("kubelet-{number}");
-        let (dir, cgroup) = (cluster.scratch(&name), format!("{}-{name}", cluster.id()));
+        let dir = cluster.scratch(&name);
+        let cgroup = format!("{}-{name}", cluster.id());
         let mut command = Command::new("unshare");
         command.args([
             "--pid",
@@ -67,7 +68,8 @@ impl Machine {
     }
 
     fn connect(&self, cluster: &Cluster, number: u8) {
-        let (switch, name) = (format!("{}-switch", cluster.id()), &self.name);
+        let switch = format!("{}-switch", cluster.id());
+        let name = &self.name;
         let link =
             format!("-n {switch} link add {name} up master switch type veth peer eth0 netns {}", self.pid);
         run(Command::new(tools::iproute("ip")).args(link.split(' ')));

@@ -109,7 +109,8 @@ fn all_reach_each_other(cluster: &Cluster) {
                 cluster.k_until(&get(from, &host), |page| page.trim() == to);
             }
         }
-        let (address, dns) = (cluster.field("-n hello service/hello", ".spec.clusterIP"), "10.96.0.10");
+        let address = cluster.field("-n hello service/hello", ".spec.clusterIP");
+        let dns = "10.96.0.10";
         cluster.k_until(
             &format!("-n box exec {from} -- busybox nslookup hello.hello.svc.cluster.local"),
             |shown| shown.contains(&address) && shown.contains(dns),

@@ -23,7 +23,8 @@ pub fn rules_pass_their_tests() {
         .output();
     let output = output.expect("promtool runs");
     assert!(output.status.success(), "{}", text(&output));
-    let (rules, tests) = (read("alerts.yml"), read("alerts-test.yml"));
+    let rules = read("alerts.yml");
+    let tests = read("alerts-test.yml");
     for name in rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {
         assert!(tests.contains(&format!("\"{name}\"")), "{name} has no test");
     }

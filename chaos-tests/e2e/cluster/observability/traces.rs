@@ -54,7 +54,9 @@ fn create_deployment(cluster: &Cluster) {
     let body = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "traced"},
         "spec": {"selector": {"matchLabels": {"app": "traced"}}, "template": template}})
     .to_string();
-    let (trace, span, length) = ("ab".repeat(16), "cd".repeat(8), body.len());
+    let trace = "ab".repeat(16);
+    let span = "cd".repeat(8);
+    let length = body.len();
     let mut stream =
         TcpStream::connect(line.rsplit(' ').next().expect("an address")).expect("the proxy listens");
     write!(
@@ -85,7 +87,8 @@ pub fn from_request_to_container(cluster: &Cluster) {
         "EnsureImage",
         "StartContainer",
     ];
-    let (deadline, mut found) = (Instant::now() + TIMEOUT, BTreeMap::new());
+    let deadline = Instant::now() + TIMEOUT;
+    let mut found = BTreeMap::new();
     while !children.iter().chain(&["create deployments"]).all(|name| found.contains_key(*name)) {
         let span = spans.recv_timeout(deadline.saturating_duration_since(Instant::now()));
         let span = span.unwrap_or_else(|_| panic!("only these spans: {:?}", found.keys()));

@@ -73,7 +73,8 @@ pub fn drill(cluster: &Cluster, _: &Workload) {
 
 /// The user's application is applied and probed, and does not notice the fault of a server.
 pub fn local_chaos(cluster: &Cluster, _: &Workload) {
-    let (manifest, dir) = (cluster.scratch("lonely.yaml"), cluster.scratch("chaos"));
+    let manifest = cluster.scratch("lonely.yaml");
+    let dir = cluster.scratch("chaos");
     std::fs::write(&manifest, LONELY).unwrap();
     let chaos = |options: &[&str]| {
         let mut command = program();

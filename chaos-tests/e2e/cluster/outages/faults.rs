@@ -31,7 +31,8 @@ impl Fault {
     /// Cuts machines off from all others.
     pub fn unplug(cluster: &Cluster, hosts: &[&str]) -> Fault {
         let heal = hosts.iter().map(|host| {
-            let (switch, host) = (cluster.netns("switch"), (*host).to_owned());
+            let switch = cluster.netns("switch");
+            let host = (*host).to_owned();
             let port = move |state| run_in(&switch, "bridge", &["link", "set", "dev", &host, "state", state]);
             port(PORT_DISABLED);
             Box::new(move || port(PORT_FORWARDING)) as Box<dyn Fn()>
@@ -43,7 +44,8 @@ impl Fault {
     pub fn part(cluster: &Cluster, host: &str, others: &[&str]) -> Fault {
         let ways = others.iter().flat_map(|other| [(host, *other), (*other, host)]);
         let heal = ways.map(|(from, to)| {
-            let (namespace, to) = (cluster.netns(from), address(to));
+            let namespace = cluster.netns(from);
+            let to = address(to);
             let lose = ["neigh", "replace", &to, "lladdr", NO_MACHINE, "dev", "eth0", "nud", "permanent"];
             run_in(&namespace, "ip", &lose);
             Box::new(move || run_in(&namespace, "ip", &["neigh", "del", &to, "dev", "eth0"])) as Box<dyn Fn()>
@@ -92,7 +94,8 @@ fn processes_of(places: &[String]) -> Vec<Pid> {
         let pid = Pid::from_raw(path.file_name()?.to_str()?.parse().ok()?)?;
         let read =
             |file| String::from_utf8_lossy(&std::fs::read(path.join(file)).unwrap_or_default()).into_owned();
-        let (status, told) = (read("status"), read("cgroup") + &read("cmdline"));
+        let status = read("status");
+        let told = read("cgroup") + &read("cmdline");
         let is_zombie = status.contains("State:\tZ");
         (!is_zombie && places.iter().any(|place| told.contains(place))).then_some(pid)
     };

@@ -41,7 +41,8 @@ pub fn restore(cluster: &Cluster, workload: &Workload) {
         file
     };
     let uid = || cluster.field("pod/db-0 -n outage", ".metadata.uid");
-    let (original, older) = (uid(), save("older.snap"));
+    let original = uid();
+    let older = save("older.snap");
     cluster.k(
         r#"-n outage patch service web --type=merge -p '{"spec":{"ports":[{"port":80,"targetPort":9}]}}'"#,
     );

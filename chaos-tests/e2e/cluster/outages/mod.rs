@@ -165,7 +165,8 @@ fn unnoticed<F>(cluster: &Cluster, workload: &Workload, cause: impl FnOnce() -> 
         });
         shown
     };
-    let (before, requests) = (ready_since(), workload.requests(&NODES));
+    let before = ready_since();
+    let requests = workload.requests(&NODES);
     let fault = cause();
     hold(Duration::from_secs(15), workload);
     heal(fault);

@@ -27,7 +27,8 @@ impl Connection {
     /// Connects from the network of `node` to port 80 of `address`. A lost connection is counted and opened again.
     pub fn open(cluster: &Cluster, node: &str, address: &str) -> Connection {
         let namespace = std::fs::File::open(cluster.netns(node)).expect("the node has a network");
-        let (stop, address) = (Arc::new(AtomicBool::new(false)), format!("{address}:80"));
+        let stop = Arc::new(AtomicBool::new(false));
+        let address = format!("{address}:80");
         let asked = stop.clone();
         let worker = std::thread::spawn(move || {
             move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))

@@ -73,7 +73,8 @@ impl AdmissionHandler {
 
     /// Resources held by all pods except `uid`, those included that have not started yet.
     fn other_pods(&self, uid: &str) -> Vec<Arc<AdmittedPod>> {
-        let (views, admitted) = (self.workers.views(), self.workers.admitted());
+        let views = self.workers.views();
+        let admitted = self.workers.admitted();
         let running = views.iter().filter(|v| holds_resources(v)).map(|v| &v.state.pod);
         let mut cache = self.cache.lock();
         let mut current = HashMap::new();

@@ -206,7 +206,8 @@ fn shortages(own: &AdmittedPod, allocatable: &Amounts, pods: &[Arc<AdmittedPod>]
     const FIRST: [&str; 4] = ["pods", "cpu", "memory", "ephemeral-storage"];
     let others = own.requests.keys().map(String::as_str).filter(|name| !FIRST.contains(name));
     let one = |resource: &str| {
-        let (requested, capacity) = (own.request(resource), *allocatable.get(resource)?);
+        let requested = own.request(resource);
+        let capacity = *allocatable.get(resource)?;
         let used = pods.iter().map(|p| p.request(resource)).sum();
         let shortage = Shortage { resource: resource.to_owned(), requested, used, capacity };
         (requested > 0 && shortage.missing() > 0).then_some(shortage)

@@ -19,8 +19,9 @@ pub fn victims(
     let of = |class: Class| -> Vec<&AdmittedPod> {
         pods.iter().map(|p| &**p).filter(|p| p.class == class && can_preempt(own, p)).collect()
     };
-    let (best_effort, burstable, guaranteed) =
-        (of(Class::BestEffort), of(Class::Burstable), of(Class::Guaranteed));
+    let best_effort = of(Class::BestEffort);
+    let burstable = of(Class::Burstable);
+    let guaranteed = of(Class::Guaranteed);
     let all = [best_effort.clone(), burstable.clone(), guaranteed.clone()].concat();
     let left = remaining(&needs, &all);
     if !left.is_empty() {

@@ -89,7 +89,8 @@ mod tests {
         ] {
             let reports: Vec<Report> =
                 reports.into_iter().map(|s| Report { silence_ms: s * 1000, is_direct: true }).collect();
-            let (silence, grace) = (Duration::from_secs(silence_s), Duration::from_secs(5));
+            let silence = Duration::from_secs(silence_s);
+            let grace = Duration::from_secs(5);
             assert_eq!(decide(silence, others, &reports, grace), expected, "{why}");
         }
     }

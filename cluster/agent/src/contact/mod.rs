@@ -79,7 +79,8 @@ impl ContactMonitor {
     pub async fn run(self, contact: watch::Sender<Contact>) {
         let mut ticks = tokio::time::interval(self.heartbeat);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let (mut isolated, mut previous) = (0, None);
+        let mut isolated = 0;
+        let mut previous = None;
         loop {
             ticks.tick().await;
             let started = Instant::now();
@@ -115,7 +116,8 @@ impl ContactMonitor {
     /// Decides why heartbeats are not acknowledged; `None` while the other nodes are unknown.
     fn diagnose(&self, round: &Round) -> Option<Diagnosis> {
         let reports: Vec<_> = round.reports.iter().map(|(_, report)| *report).collect();
-        let (silence, grace) = (self.record.silence(), self.grace.get());
+        let silence = self.record.silence();
+        let grace = self.grace.get();
         round.others.map(|others| decide::decide(silence, others, &reports, grace))
     }
 }
@@ -165,7 +167,8 @@ mod tests {
             "addresses": [{"type": "InternalIP", "address": "10.0.0.7"}]}});
         let neighbours = Arc::new(Neighbours::with_transport(Arc::new(Silence)));
         neighbours.update("own", &[Arc::new(serde_json::from_value(other).unwrap())]);
-        let (record, last) = (Arc::new(ContactRecord::resume("", Boot::current())), Instant::now());
+        let record = Arc::new(ContactRecord::resume("", Boot::current()));
+        let last = Instant::now();
         record.acknowledged(last);
         let grace = MonitorGrace { node: watch::channel(None).1, minimum: neighbours::MONITOR_GRACE };
         let (publish, mut contact) = watch::channel(Contact::Good);

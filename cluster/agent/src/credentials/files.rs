@@ -164,7 +164,8 @@ mod tests {
         use std::os::unix::fs::PermissionsExt;
         let dir = tempfile::tempdir().unwrap();
         assert!(load(dir.path()).unwrap().is_none());
-        let (client, serving) = (identity("c"), identity("s"));
+        let client = identity("c");
+        let serving = identity("s");
         let mut whole = Credentials { ca_pem: identity("ca").cert_pem, client, serving: None };
         whole.store(dir.path()).unwrap();
         assert!(load(dir.path()).unwrap().unwrap().serving.is_none());

@@ -279,7 +279,8 @@ mod tests {
             });
             std::future::ready(response.ok_or_else(|| std::io::Error::other("unreachable")))
         });
-        let (client, dir) = (kube::Client::new(service, "default"), tempfile::tempdir().unwrap());
+        let client = kube::Client::new(service, "default");
+        let dir = tempfile::tempdir().unwrap();
         let error = join(&client, "", "n1", dir.path()).await.expect_err("refused");
         assert!(error.to_string().contains("code 403"), "{error}");
     }

@@ -138,7 +138,8 @@ impl Methods {
     }
 
     fn sandbox_stats(&self, filter: m::SandboxStatsFilter) -> Responses {
-        let (usage, mut found) = (self.usage.clone(), self.objects.sandboxes(&m::SandboxFilter::default()));
+        let usage = self.usage.clone();
+        let mut found = self.objects.sandboxes(&m::SandboxFilter::default());
         found.items.retain(|sandbox| {
             sandbox.id.starts_with(&filter.id) && has_labels(&sandbox.labels, &filter.labels)
         });

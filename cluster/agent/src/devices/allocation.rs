@@ -48,7 +48,9 @@ impl Allocator {
     /// Allocates a resource to all containers of a pod. They keep the healthy devices that they had before a reboot.
     pub async fn allocate(&self, pod: &Pod, resource: &str) -> Result<(), String> {
         let _lock = self.locks.lock(resource.to_owned()).await;
-        let (plugin, state, uid) = (self.plugin(resource)?, self.checkpoint.state(), spec::uid(pod));
+        let plugin = self.plugin(resource)?;
+        let state = self.checkpoint.state();
+        let uid = spec::uid(pod);
         let mut free: BTreeSet<String> =
             self.resources.borrow()[resource].allocatable().map(|device| device.id.clone()).collect();
         for other in state.allocations.iter().filter(|held| held.resource == resource && held.pod_uid != uid)
@@ -88,7 +90,8 @@ impl Allocator {
                 pre_start: plugin.options.pre_start_required,
             });
         }
-        let (uid, resource) = (uid.to_owned(), resource.to_owned());
+        let uid = uid.to_owned();
+        let resource = resource.to_owned();
         self.checkpoint
             .update(move |state| {
                 state.allocations.retain(|held| held.pod_uid != uid || held.resource != resource);
@@ -102,7 +105,8 @@ impl Allocator {
         if !allocation.pre_start {
             return Ok(());
         }
-        let (plugin, ids) = (self.plugin(&allocation.resource)?, DeviceIds { ids: allocation.ids.clone() });
+        let plugin = self.plugin(&allocation.resource)?;
+        let ids = DeviceIds { ids: allocation.ids.clone() };
         let started = plugin.client.call("/v1beta1.DevicePlugin/PreStartContainer", ids, CALL_TIMEOUT).await;
         started.map_err(|error| format!("PreStartContainer of {}: {error}", allocation.resource))
     }
@@ -126,7 +130,8 @@ async fn select(
 ) -> Result<Vec<String>, String> {
     let mut preferred = DeviceIdsByContainer::default();
     if reused.len() < count && plugin.options.get_preferred_allocation_available {
-        let (available, must_include) = (free.iter().cloned().collect(), reused.clone());
+        let available = free.iter().cloned().collect();
+        let must_include = reused.clone();
         let containers =
             vec![ContainerPreferredAllocationRequest { available, must_include, size: count as i32 }];
         let method = "/v1beta1.DevicePlugin/GetPreferredAllocation";

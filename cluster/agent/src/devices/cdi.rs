@@ -77,7 +77,8 @@ struct HookEdit {
 /// Returns the edits for devices such as `example.com/gpu=0`. Later directories override earlier ones. Blocking.
 pub fn resolve(dirs: &[PathBuf], mut names: BTreeSet<String>) -> Result<Vec<Edits>, String> {
     let files = dirs.iter().rev().flat_map(std::fs::read_dir).flatten().flatten().map(|entry| entry.path());
-    let (mut edits, mut unreadable) = (Vec::new(), String::new());
+    let mut edits = Vec::new();
+    let mut unreadable = String::new();
     for path in files
         .filter(|path| path.extension().is_some_and(|extension| extension == "json" || extension == "yaml"))
     {

@@ -110,7 +110,8 @@ impl DraDrivers {
     /// Deletes the ResourceSlices of drivers that are not registered, so that no pod is scheduled for their devices.
     /// Never returns.
     pub async fn delete_stale_slices(&self, client: kube::Client, node: &str) {
-        let (api, mut changes) = (Api::all(client), self.instances.subscribe());
+        let api = Api::all(client);
+        let mut changes = self.instances.subscribe();
         loop {
             while tokio::time::timeout(RESTART_TIME, changes.changed()).await.is_ok() {}
             match self.delete_slices(&api, node).await {
@@ -150,7 +151,8 @@ impl PluginHandler for DraDrivers {
             );
             return Err(RegistrationError::Refused(reason));
         };
-        let (driver, endpoint) = (plugin.name.clone(), PathBuf::from(&plugin.endpoint));
+        let driver = plugin.name.clone();
+        let endpoint = PathBuf::from(&plugin.endpoint);
         self.instances.send_modify(|instances| {
             instances.retain(|instance| instance.registration != socket);
             instances.push(Instance { driver, registration: socket.to_owned(), endpoint, service });

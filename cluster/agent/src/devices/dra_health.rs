@@ -124,7 +124,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn reports_time_out() {
-        let (health, start) = (DraHealth::default(), Instant::now());
+        let health = DraHealth::default();
+        let start = Instant::now();
         let devices = [("a", 5), ("b", 0), ("c", -1), ("d", i64::MAX)];
         let devices = devices.map(|(name, timeout_s)| device(name, timeout_s, String::new()));
         health.reports.send_modify(|reports| record(reports, "d", 0, devices.into(), start));

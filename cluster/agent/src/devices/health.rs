@@ -71,7 +71,8 @@ impl HealthSnapshot<'_> {
     }
 
     fn of_dra_device(&self, driver: &str, device: &PreparedDevice) -> ResourceHealth {
-        let (pool_name, device_name) = (device.pool_name.clone(), device.device_name.clone());
+        let pool_name = device.pool_name.clone();
+        let device_name = device.device_name.clone();
         let path = format!("{driver}/{pool_name}/{device_name}");
         let report = self.reports.get(&(driver.to_owned(), DeviceIdentifier { pool_name, device_name }));
         ResourceHealth {

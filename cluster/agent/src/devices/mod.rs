@@ -85,7 +85,8 @@ impl DeviceManager {
             checkpoint: checkpoint.clone(),
             locks: Default::default(),
         };
-        let (data_dir, cdi_dirs) = (data_dir.to_owned(), cdi_dirs.to_vec());
+        let data_dir = data_dir.to_owned();
+        let cdi_dirs = cdi_dirs.to_vec();
         Ok(Arc::new(DeviceManager { data_dir, cdi_dirs, node, checkpoint, plugins, allocator, claims }))
     }
 
@@ -138,7 +139,8 @@ impl DeviceManager {
 
     /// Makes the pods that hold devices update their status when a plugin or driver reports. Never returns.
     async fn wake_on_health_changes(&self, workers: &PodWorkers) {
-        let (mut plugins, mut reports) = (self.resources(), self.claims.drivers.health.reports.subscribe());
+        let mut plugins = self.resources();
+        let mut reports = self.claims.drivers.health.reports.subscribe();
         loop {
             // The senders are parts of `self`.
             tokio::select! {
@@ -154,8 +156,8 @@ impl DeviceManager {
     /// `previous` remains: it may be the reason why the pod has failed.
     pub fn add_health(&self, pod: &PodState, previous: &PodStatus, status: &mut PodStatus) {
         let held = self.checkpoint.state();
-        let (plugins, reports) =
-            (self.plugins.resources.borrow(), self.claims.drivers.health.reports.borrow());
+        let plugins = self.plugins.resources.borrow();
+        let reports = self.claims.drivers.health.reports.borrow();
         let snapshot = HealthSnapshot { held: &held, plugins: &plugins, reports: &reports };
         for container in
             status.init_container_statuses.iter_mut().chain(&mut status.container_statuses).flatten()
@@ -219,7 +221,8 @@ impl DeviceManager {
         container: &Container,
         spec: &mut ContainerSpec,
     ) -> Result<(), String> {
-        let (state, mut names) = (self.checkpoint.state(), BTreeSet::new());
+        let state = self.checkpoint.state();
+        let mut names = BTreeSet::new();
         for allocation in state.allocations_of(uid, &container.name) {
             self.allocator.pre_start(allocation).await?;
             names.extend(cdi_devices(&allocation.response));
@@ -231,7 +234,8 @@ impl DeviceManager {
         if names.is_empty() {
             return Ok(());
         }
-        let (dirs, nodes) = (self.cdi_dirs.clone(), pod_dir.join("devices"));
+        let dirs = self.cdi_dirs.clone();
+        let nodes = pod_dir.join("devices");
         let edits = blocking::run(move || {
             let mut all = cdi::resolve(&dirs, names).map_err(io::Error::other)?;
             all.iter_mut().try_for_each(|edits| edits.create_nodes(&nodes))?;
@@ -266,7 +270,8 @@ fn apply(response: ContainerAllocateResponse, spec: &mut ContainerSpec) {
         cdi::add_mount(spec, mount.host_path.into(), mount.container_path.into(), mount.read_only);
     }
     for device in response.devices {
-        let (host_path, container_path) = (device.host_path.into(), device.container_path.into());
+        let host_path = device.host_path.into();
+        let container_path = device.container_path.into();
         cdi::add_device(spec, Device { host_path, container_path, permissions: device.permissions });
     }
 }

@@ -81,7 +81,8 @@ impl DevicePlugins {
             tokio::select! {
                 never = &mut server => match never {},
                 Some(RegisterRequest { resource_name, endpoint, .. }) = registrations.recv() => {
-                    let (this, socket) = (self.clone(), dir.join(endpoint));
+                    let this = self.clone();
+                    let socket = dir.join(endpoint);
                     plugins.spawn(async move { this.follow_devices(&resource_name, &socket).await });
                 }
                 Some(_) = plugins.join_next() => {}
@@ -140,7 +141,8 @@ impl Drop for Connection<'_> {
 }
 
 async fn connect(socket: &Path) -> Result<Plugin, RpcError> {
-    let (client, mut attempts) = (grpc::Client::new(socket), 1..CONNECT_ATTEMPTS);
+    let client = grpc::Client::new(socket);
+    let mut attempts = 1..CONNECT_ATTEMPTS;
     loop {
         match client.call("/v1beta1.DevicePlugin/GetDevicePluginOptions", (), CALL_TIMEOUT).await {
             Err(error) if error.code == Code::Unavailable && attempts.next().is_some() => {

@@ -52,7 +52,8 @@ impl PodResourcesLister {
     }
 
     fn pod(&self, pod: &Pod) -> PodResources {
-        let (state, uid) = (self.checkpoint.state(), spec::uid(pod));
+        let state = self.checkpoint.state();
+        let uid = spec::uid(pod);
         let running = spec::all_containers(pod).into_iter().filter(|(role, _)| role.is_service());
         let containers = running.map(|(_, container)| {
             let allocations = state.allocations_of(uid, &container.name);
@@ -88,7 +89,8 @@ fn dynamic_resource(held: &PreparedClaim, container: &Container) -> Option<Dynam
         device_name: device.device_name.clone(),
         share_id: device.share_id.clone(),
     });
-    let (claim_name, claim_namespace) = (held.claim.name.clone(), held.claim.namespace.clone());
+    let claim_name = held.claim.name.clone();
+    let claim_namespace = held.claim.namespace.clone();
     (devices.len() > 0).then(|| DynamicResource {
         claim_name,
         claim_namespace,

@@ -126,7 +126,8 @@ impl ImageUse {
 
     /// Updates the records of all images. Returns those that seem to be unused.
     fn update(&mut self, images: &ImageManager, now: Timestamp) -> Vec<Unused> {
-        let (present, used) = (images.runtime.images(), in_use(images));
+        let present = images.runtime.images();
+        let used = in_use(images);
         self.seen.retain(|id, _| present.iter().any(|image| image.id == *id));
         let mut unused = Vec::new();
         for image in present.into_iter().filter(|image| !is_built_in(image)) {
@@ -135,7 +136,8 @@ impl ImageUse {
                 *last_used = Some(now);
                 continue;
             }
-            let (first_seen, last_used) = (*first_seen, *last_used);
+            let first_seen = *first_seen;
+            let last_used = *last_used;
             unused.push(Unused { last_used, first_seen, id: image.id, size: image.size });
         }
         unused

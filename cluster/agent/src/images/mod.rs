@@ -173,7 +173,8 @@ impl ImageManager {
             None => Providers::none(client.clone()),
         };
         let node_credentials = read_node_credentials(&data_dir.join("config.json"))?;
-        let (metrics, pulled) = (Metrics::register(registry)?, Notify::new());
+        let metrics = Metrics::register(registry)?;
+        let pulled = Notify::new();
         Ok(ImageManager { runtime, events, pods, records, providers, node_credentials, metrics, pulled })
     }
 
@@ -282,7 +283,8 @@ impl ImageManager {
         match outcome {
             Ok(Pulled { image: info, .. }) => {
                 let took = started.elapsed();
-                let (text, size) = (go_duration(took), info.size);
+                let text = go_duration(took);
+                let size = info.size;
                 let message = format!(
                     "Successfully pulled image \"{image}\" in {text} ({text} including waiting). Image size: {size} \
                      bytes."
@@ -346,7 +348,8 @@ fn go_duration(d: Duration) -> String {
     if ms < 1000 {
         return format!("{ms}ms");
     }
-    let (minutes, ms) = (ms / 60_000, ms % 60_000);
+    let minutes = ms / 60_000;
+    let ms = ms % 60_000;
     let seconds = format!("{}.{:03}", ms / 1000, ms % 1000);
     let seconds = seconds.trim_end_matches('0').trim_end_matches('.');
     match (minutes / 60, minutes % 60) {

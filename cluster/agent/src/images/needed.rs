@@ -72,7 +72,8 @@ impl PodImages {
         let mut needed = self.known();
         needed.extend(self.listed.lock().clone().unwrap_or_default());
         if let Some(dir) = self.static_pod_dir.clone() {
-            let (path, node) = (dir.display().to_string(), self.node_name.clone());
+            let path = dir.display().to_string();
+            let node = self.node_name.clone();
             let read = tokio::task::spawn_blocking(move || static_pods::read_now(&dir, &node)).await;
             let pods = read.map_err(std::io::Error::other).flatten();
             let pods = pods.map_err(|error| PodsUnknown(format!("{path}: {error}")))?;

@@ -101,7 +101,8 @@ impl Providers {
             match plugin.credentials(&self.client, pod, repository).await {
                 Ok(credentials) => found.extend(credentials),
                 Err(error) => {
-                    let (provider, pod) = (&plugin.cfg.name, spec::display(pod));
+                    let provider = &plugin.cfg.name;
+                    let pod = spec::display(pod);
                     tracing::warn!(provider, image = repository, pod, "credential provider failed: {error}");
                 }
             }
@@ -252,7 +253,9 @@ async fn execute(
     let name = program.display();
     let work = async {
         let mut child = command.spawn().map_err(|e| format!("{name}: {e}"))?;
-        let (mut stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
+        let mut stdin = child.stdin.take();
+        let stdout = child.stdout.take();
+        let stderr = child.stderr.take();
         let write = async {
             if let Some(mut stdin) = stdin.take() {
                 // A program that does not read its input may have closed it.

@@ -116,10 +116,8 @@ impl Provider {
             None => return Err("defaultCacheDuration is missing".into()),
         }
         let Some(token) = &self.token_attributes else { return Ok(()) };
-        let (required, optional) = (
-            &token.required_service_account_annotation_keys,
-            &token.optional_service_account_annotation_keys,
-        );
+        let required = &token.required_service_account_annotation_keys;
+        let optional = &token.optional_service_account_annotation_keys;
         if self.api_version != PROTOCOLS[0] {
             return Err(format!("tokenAttributes require apiVersion {}", PROTOCOLS[0]));
         }

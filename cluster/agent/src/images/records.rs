@@ -68,7 +68,8 @@ pub struct ImageRef {
 impl ImageRef {
     /// Returns `None` if the name is invalid.
     pub fn parse(image: &str) -> Option<ImageRef> {
-        let (name, repository) = (runtime::image::normalize(image), runtime::image::repository(image));
+        let name = runtime::image::normalize(image);
+        let repository = runtime::image::repository(image);
         Some(ImageRef { name: name.ok()?, repository: repository.ok()? })
     }
 
@@ -248,7 +249,8 @@ mod tests {
         records.begin(&image_ref("r.io/cut:1")).unwrap();
         let records = ImageRecords::open(&path, Verification::default()).unwrap();
         let private = image("private", &["r.io/a:1", "r.io/imported:1"]);
-        let (public, cut) = (image("public", &["r.io/b:latest"]), image("cut", &["r.io/cut:1"]));
+        let public = image("public", &["r.io/b:latest"]);
+        let cut = image("cut", &["r.io/cut:1"]);
         records.recover(&[private.clone(), public.clone(), cut.clone()]).unwrap();
         let account =
             |uid: &str| Source::ServiceAccount { namespace: "ns".into(), name: "sa".into(), uid: uid.into() };

@@ -95,7 +95,8 @@ mod tests {
     #[test]
     fn logs_in_a_former_directory_are_found_and_removed() {
         let dir = tempfile::tempdir().unwrap();
-        let (old, new) = (dir.path().join("old"), dir.path().join("new"));
+        let old = dir.path().join("old");
+        let new = dir.path().join("new");
         std::fs::create_dir_all(&new).unwrap();
         for pod in [old.join("ns_a_1"), old.join("ns_b_2"), new.join("ns_c_3")] {
             std::fs::create_dir_all(pod.join("c")).unwrap();

@@ -93,7 +93,8 @@ fn numbered(path: &Path, number: u32) -> PathBuf {
 
 /// Files of the log, newest first. During rotation, one number at a time is missing.
 fn log_files(path: &Path) -> Vec<(u32, Metadata)> {
-    let (mut found, mut missing) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut missing = 0;
     for number in 0.. {
         match fs::metadata(numbered(path, number)) {
             Ok(meta) => {
@@ -301,7 +302,8 @@ mod tests {
     #[tokio::test]
     async fn a_log_that_is_a_link_or_a_pipe_is_not_read() {
         let dir = tempfile::tempdir().unwrap();
-        let (secret, path) = (dir.path().join("secret"), dir.path().join("0.log"));
+        let secret = dir.path().join("secret");
+        let path = dir.path().join("0.log");
         std::fs::write(&secret, line("secret")).unwrap();
         let kinds: [fn(&Path, &Path); 3] = [
             |secret, path| std::os::unix::fs::symlink(secret, path).unwrap(),
@@ -352,7 +354,8 @@ mod tests {
         rotate("1");
         let mut reader = Reader::open(&path, None, None).unwrap();
         let rest = |reader: &mut Reader| {
-            let (mut filter, mut out) = (Filter::new(Options::default()), Vec::new());
+            let mut filter = Filter::new(Options::default());
+            let mut out = Vec::new();
             loop {
                 while reader.read(&mut filter, &mut out).unwrap() {}
                 if !reader.advance().unwrap() {

@@ -131,7 +131,8 @@ impl LogHistory {
     async fn keep_archive(&self, archive: &dyn Archive, data_dir: &Path, archived_until: &IntGauge) {
         let path = data_dir.join(PROGRESS_FILE);
         let recorded = std::fs::read_to_string(&path).ok().and_then(|text| text.parse().ok());
-        let (mut since, mut last_error) = (recorded.unwrap_or_else(Timestamp::now), None);
+        let mut since = recorded.unwrap_or_else(Timestamp::now);
+        let mut last_error = None;
         archived_until.set(since.as_second());
         self.pods_known.cancelled().await;
         loop {

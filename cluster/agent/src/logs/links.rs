@@ -55,7 +55,9 @@ impl LogLinks {
 
 fn file_name(container: &ContainerStatus) -> String {
     let label = |name: &str| container.labels.get(name).map_or("", String::as_str);
-    let (pod, namespace, name) = (label(LABEL_POD), label(LABEL_NAMESPACE), label(LABEL_CONTAINER));
+    let pod = label(LABEL_POD);
+    let namespace = label(LABEL_NAMESPACE);
+    let name = label(LABEL_CONTAINER);
     let mut file_name = format!("{pod}_{namespace}_{name}-{}", container.id);
     file_name.truncate(NAME_BYTES - ".log".len());
     file_name + ".log"

@@ -83,7 +83,9 @@ impl PodManager {
         let _ = static_pods.wait_for(Option::is_some).await;
         self.sync_static_pods(&notices).await;
         let mut changes = self.cache.changes();
-        let (mut listed, mut is_clean, mut deferred) = (false, false, Vec::new());
+        let mut listed = false;
+        let mut is_clean = false;
+        let mut deferred = Vec::new();
         let mut fence_queries = JoinSet::new();
         loop {
             // A copy: while fencing waits for the disk, the contact monitor must be able to publish.
@@ -162,7 +164,8 @@ impl PodManager {
     /// Adds those of the pods that still exist, and have not changed.
     async fn add_deferred(&self, pods: Vec<Arc<Pod>>, notices: &Notices) {
         for old in pods {
-            let (uid, current) = (spec::uid(&old), self.cache.get(spec::namespace(&old), spec::name(&old)));
+            let uid = spec::uid(&old);
+            let current = self.cache.get(spec::namespace(&old), spec::name(&old));
             if let Some(pod) =
                 current.filter(|pod| spec::uid(pod) == uid && static_pods::mirrored_hash(pod).is_none())
                 && self.workers.get(uid).is_none()
@@ -200,7 +203,8 @@ impl PodManager {
                 Decision::Reject(rejection) => state.failure = Some(self.admission.reject(&pod, rejection)),
                 Decision::AdmitAfterPreemption { victims, shortage } => {
                     let preemption = self.admission.preempt(&victims, &shortage);
-                    let (uid, preempted) = (spec::uid(&pod).to_owned(), notices.preempted.clone());
+                    let uid = spec::uid(&pod).to_owned();
+                    let preempted = notices.preempted.clone();
                     self.workers.reserve(pod);
                     tokio::spawn(async move {
                         preemption.await;
@@ -227,7 +231,8 @@ impl PodManager {
         let was_running = self.runtime.sandbox(state.uid()).is_some_and(|sandbox| sandbox.ready);
         state.fenced |=
             self.fencing.may_run_elsewhere(&state.pod, self.cache.is_current(), was_running) || must_wait;
-        let (uid, is_static) = (state.uid().to_owned(), spec::is_static(&state.pod));
+        let uid = state.uid().to_owned();
+        let is_static = spec::is_static(&state.pod);
         let worker = self.starter.start(state, notices.finished.clone());
         if must_wait {
             let pod = worker.pod();

@@ -59,7 +59,8 @@ impl RestoredPods {
     /// Lifts the fence of `worker` when its successor has ended. If that is not on this node, another one stops it
     /// within the grace period.
     pub fn hold(&self, worker: WorkerHandle, successor: Option<WorkerHandle>) {
-        let (pod, state) = (worker.pod(), self.0.clone());
+        let pod = worker.pod();
+        let state = self.0.clone();
         tracing::info!(pod = %spec::display(&pod), "restored pod waits for the end of the pod that had replaced it");
         state.lock().held.insert(spec::uid(&pod).to_owned());
         tokio::spawn(async move {

@@ -25,7 +25,8 @@ pub struct Watchdog {
 impl Watchdog {
     /// Runs the monitor, which publishes in `contact`, and enforces the deadlines. Returns only if its thread fails.
     pub async fn run(self, monitor: ContactMonitor, contact: watch::Sender<Contact>) {
-        let (observed, record) = (contact.subscribe(), monitor.record.clone());
+        let observed = contact.subscribe();
+        let record = monitor.record.clone();
         let work =
             async move { tokio::join!(monitor.run(contact), self.enforce(observed, move || record.last())) };
         if let Err(error) = crate::blocking::run_on_own_runtime("contact", work).await {

@@ -24,7 +24,8 @@ pub fn install(cni: &CniConfig, data_dir: &Path, socket: &Path) -> Result<(), Ag
         move |source| AgentError::File { path, source }
     };
     let link = cni.bin_dirs.first().cloned().unwrap_or_default().join(CNI_PLUGIN);
-    let (file, record) = (cni.conf_dir.join(CONFIGURATION), data_dir.join(RECORD));
+    let file = cni.conf_dir.join(CONFIGURATION);
+    let record = data_dir.join(RECORD);
     write(&record, &format!("{}\n{}\n", link.display(), file.display())).map_err(at(&record))?;
     link_program(&link).map_err(at(&link))?;
     let network = json!({"cniVersion": "1.0.0", "name": "trireme", "plugins": [{"type": CNI_PLUGIN, "socket": socket}]});

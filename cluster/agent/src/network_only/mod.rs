@@ -63,8 +63,8 @@ impl NetworkOnly {
         Box::pin(async move {
             let failed = |path: PathBuf| move |source| AgentError::File { path, source };
             self.data_dir = std::path::absolute(&self.data_dir).map_err(failed(self.data_dir.clone()))?;
-            let (layout, pods) =
-                (Layout::new(&self.data_dir), follow_pods(&self.client, &self.node_name, &self.data_dir));
+            let layout = Layout::new(&self.data_dir);
+            let pods = follow_pods(&self.client, &self.node_name, &self.data_dir);
             layout.prepare_local_volumes().map_err(failed(self.data_dir.clone()))?;
             let socket = self.data_dir.join(SOCKET);
             let listener = grpc::listen(&socket).map_err(failed(socket.clone()))?;
@@ -87,7 +87,8 @@ impl NetworkOnly {
 
     /// Keeps the port of this agent in an annotation of the Node, as soon as the kubelet has registered it.
     async fn publish_port(&self) {
-        let (name, port) = (&self.node_name, self.listen.port().to_string());
+        let name = &self.node_name;
+        let port = self.listen.port().to_string();
         let patch = Patch::Merge(json!({"metadata": {"annotations": {NETWORK_AGENT_PORT: port}}}));
         let api = Api::<Node>::all(self.client.clone());
         let mut changes =

@@ -102,7 +102,8 @@ impl Plugin {
         if uid.is_empty() || !uid.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
             return Err(format!("invalid pod uid {uid:?}"));
         }
-        let (record, _guard) = (self.records.join(uid), self.locks.lock(uid.to_owned()).await);
+        let record = self.records.join(uid);
+        let _guard = self.locks.lock(uid.to_owned()).await;
         let failed = |error: io::Error| format!("{}: {error}", record.display());
         let recorded = match tokio::fs::read_to_string(&record).await {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
@@ -140,7 +141,8 @@ impl Plugin {
                 request.interface
             ));
         }
-        let (namespace, name) = (request.argument("K8S_POD_NAMESPACE")?, request.argument("K8S_POD_NAME")?);
+        let namespace = request.argument("K8S_POD_NAMESPACE")?;
+        let name = request.argument("K8S_POD_NAME")?;
         let pod = tokio::time::timeout(POD_TIMEOUT, self.find_pod(namespace, name, uid)).await.ok().flatten();
         let pod =
             pod.ok_or_else(|| format!("no API server has sent the pod {namespace}/{name} for this node"))?;

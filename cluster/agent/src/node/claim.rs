@@ -103,7 +103,8 @@ impl NameClaim {
     }
 
     async fn claim(&self, is_new: bool) -> Result<(), ClaimError> {
-        let (leases, name) = (self.leases(), self.node_name.clone());
+        let leases = self.leases();
+        let name = self.node_name.clone();
         let lease = leases.get_opt(&name).await?;
         let node = Api::<Node>::all(self.client.clone()).get_opt(&name).await?;
         // Kubelets and earlier releases do not annotate the Lease.

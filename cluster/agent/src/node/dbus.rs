@@ -88,7 +88,9 @@ impl Bus {
             }
             stream.write_all(next.as_bytes()).await?;
         }
-        let (unread, fds, signals) = (Vec::new(), Vec::new(), VecDeque::new());
+        let unread = Vec::new();
+        let fds = Vec::new();
+        let signals = VecDeque::new();
         let mut bus = Bus { stream, serial: 0, unread, fds, signals };
         bus.call(BUS, "Hello", &[]).await?;
         Ok(bus)
@@ -152,7 +154,8 @@ impl Bus {
                 message.fds = std::mem::take(&mut self.fds);
                 return Ok(message);
             }
-            let (stream, mut block) = (&self.stream, [0u8; 4096]);
+            let stream = &self.stream;
+            let mut block = [0u8; 4096];
             let read = || receive_some(stream, &mut block);
             let (count, fds) = stream.async_io(Interest::READABLE, read).await?;
             if count == 0 {
@@ -264,7 +267,8 @@ fn decode(bytes: &[u8]) -> io::Result<Option<(Message, usize)>> {
     while at < 16 + fields {
         at = at.next_multiple_of(8);
         let head = bytes.get(at..at + 4).ok_or_else(|| invalid("incomplete header"))?;
-        let (code, kind) = (head[0], head[2]);
+        let code = head[0];
+        let kind = head[2];
         at += 4;
         if kind == b'g' {
             at += 2 + usize::from(*bytes.get(at).ok_or_else(|| invalid("incomplete signature"))?);

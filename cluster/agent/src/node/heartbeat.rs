@@ -69,7 +69,8 @@ impl Heartbeat {
         let mut ticks = tokio::time::interval(self.interval);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let shortest = self.interval * 2;
-        let (mut limit, mut has_owner) = (shortest, false);
+        let mut limit = shortest;
+        let mut has_owner = false;
         let mut written: Option<Instant> = None;
         loop {
             ticks.tick().await;
@@ -110,7 +111,8 @@ impl Heartbeat {
     /// Renews the Lease. Returns whether it exists and names this machine. `has_owner`: it has an owner reference to
     /// the Node, which is added as soon as the Node is registered.
     async fn renew(&self, has_owner: &mut bool, must_write: bool) -> kube::Result<bool> {
-        let (name, now) = (&self.claim.node_name, MicroTime(jiff::Timestamp::now()));
+        let name = &self.claim.node_name;
+        let now = MicroTime(jiff::Timestamp::now());
         let owner = self.owner();
         let mut patch =
             json!({"spec": {"renewTime": now, "holderIdentity": name, "leaseDurationSeconds": LEASE_S}});

@@ -79,7 +79,8 @@ impl NodeReporter {
         // Last written status, its time and the resulting revision.
         let mut written = NodeStatus::default();
         let mut written_at: Option<(Instant, u64)> = None;
-        let (mut address_warning, mut watched) = (None, 0);
+        let mut address_warning = None;
+        let mut watched = 0;
         loop {
             if self.follow(&api, &own, &mut node, &mut watched).await {
                 written_at = None;
@@ -154,7 +155,8 @@ impl NodeReporter {
         node: &mut Arc<Node>,
         watched: &mut u64,
     ) -> bool {
-        let (before, known) = (std::mem::replace(watched, own.revision()), status::revision(node));
+        let before = std::mem::replace(watched, own.revision());
+        let known = status::revision(node);
         if before > 0 && !(before..before + RESTORE_GAP).contains(watched) {
             tracing::warn!("the cluster was restored: registering the node again");
         } else if let Some(cached) = own.get("", &self.object.name) {

@@ -110,8 +110,8 @@ impl NodeObject {
             shutting_down: *self.shutting_down.borrow(),
             pressures: *self.pressures.borrow(),
         };
-        let (mut capacity, mut allocatable) =
-            (quantities(&self.resources.capacity), allocatable(&self.resources, known));
+        let mut capacity = quantities(&self.resources.capacity);
+        let mut allocatable = allocatable(&self.resources, known);
         for (name, resource) in self.devices.borrow().iter() {
             capacity.insert(name.clone(), count(resource.devices.len()));
             allocatable.insert(name.clone(), count(resource.allocatable().count()));

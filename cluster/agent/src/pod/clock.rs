@@ -67,7 +67,8 @@ mod tests {
 
     #[test]
     fn clock_changes_are_detected() {
-        let (wall, start) = (Timestamp::UNIX_EPOCH, Instant::now());
+        let wall = Timestamp::UNIX_EPOCH;
+        let start = Instant::now();
         let mut clock = Clock::new(wall, start);
         let mut moved = |wall_s: i64, elapsed_s: u64| {
             let wall = wall.checked_add(SignedDuration::from_secs(wall_s)).unwrap();

@@ -229,7 +229,8 @@ pub fn applied(
 /// Returns whether `resizePolicy` requires a restart for a resource that changed, also by a limit that the container
 /// inherits from its pod.
 fn requires_restart(pod: &Pod, c: &ContainerState) -> bool {
-    let (new, old) = (&*c.spec, Container { resources: Some(c.enacted.clone()), ..Container::default() });
+    let new = &*c.spec;
+    let old = Container { resources: Some(c.enacted.clone()), ..Container::default() };
     let policies = new.resize_policy.iter().flatten().filter(|p| p.restart_policy == "RestartContainer");
     let differs = |name: &str| {
         qos::request_milli(new, name) != qos::request_milli(&old, name)

@@ -68,7 +68,8 @@ fn resources(pod: &Pod) -> Option<ResourceRequirements> {
     let mut limits = total::limits(pod);
     limits.retain(|name, _| of.contains(&name.as_str()) && total::is_limited(pod, name));
     let list = |amounts: &total::Amounts| Some(total::texts(amounts)).filter(|l| !l.is_empty());
-    let (requests, limits) = (list(&requests), list(&limits));
+    let requests = list(&requests);
+    let limits = list(&limits);
     let any = requests.is_some() || limits.is_some();
     any.then_some(ResourceRequirements { claims: None, limits, requests })
 }

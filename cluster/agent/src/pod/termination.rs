@@ -39,7 +39,8 @@ pub fn begin(state: &mut PodState, now: Timestamp, fx: &mut Vec<Effect>) {
 }
 
 fn needs_proxy_wait(state: &PodState) -> bool {
-    let (metadata, status) = (&state.pod.metadata, state.pod.status.as_ref());
+    let metadata = &state.pod.metadata;
+    let status = state.pod.status.as_ref();
     let choice = metadata.annotations.as_ref().and_then(|all| all.get(WAIT_FOR_PROXIES));
     metadata.deletion_grace_period_seconds.is_some_and(|grace_s| grace_s > 0)
         && choice.is_none_or(|choice| choice != "false")

@@ -90,7 +90,8 @@ impl ContainerManager {
         attempt: u32,
         instance: &Instance,
     ) -> Result<(), StartFailure> {
-        let (c, id) = (&state.containers[i], &instance.id);
+        let c = &state.containers[i];
+        let id = &instance.id;
         let hook = c.spec.lifecycle.as_ref().and_then(|l| l.post_start.as_ref());
         let Some(hook) = hook.filter(|_| c.role.is_service()) else { return Ok(()) };
         let instance = instance.clone();
@@ -186,7 +187,8 @@ impl ContainerManager {
         if !env_files::is_needed(&container) {
             return Files::new();
         }
-        let (layout, pod) = (self.layout.clone(), state.pod.clone());
+        let layout = self.layout.clone();
+        let pod = state.pod.clone();
         let volume_dir = move |name: &str| {
             let volume = spec::spec(&pod).volumes.iter().flatten().find(|v| v.name == name)?;
             layout.volume(spec::uid(&pod), volume)
@@ -206,7 +208,8 @@ fn create_error(message: String) -> StartFailure {
 
 /// Container whose processes are visible to an ephemeral one (`kubectl debug --target`).
 fn debug_target(state: &PodState, i: usize) -> Result<Option<String>, Box<StartFailure>> {
-    let (c, s) = (&state.containers[i], spec::spec(&state.pod));
+    let c = &state.containers[i];
+    let s = spec::spec(&state.pod);
     let mut ephemeral = s.ephemeral_containers.iter().flatten();
     let own = ephemeral.find(|e| c.role == Role::Ephemeral && e.name == c.name());
     let target = own.and_then(|e| e.target_container_name.as_ref()).filter(|name| !name.is_empty());

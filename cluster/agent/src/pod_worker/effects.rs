@@ -99,7 +99,8 @@ impl EffectExecutor {
     }
 
     async fn prepare_volumes(&self, context: &PodContext, state: &PodState) -> Result<(), String> {
-        let (pod, volumes) = (&state.pod, &context.volumes);
+        let pod = &state.pod;
+        let volumes = &context.volumes;
         let (objects, ()) = tokio::join!(context.sources.objects(), volumes.request_credentials(pod));
         let result = match objects {
             Ok(objects) => volumes.prepare(pod, &objects, &self.node).await,
@@ -124,7 +125,8 @@ impl EffectExecutor {
         i: usize,
     ) -> Result<ImageInfo, PullFailure> {
         let failed = |message: String| PullFailure { reason: "ErrImagePull", message };
-        let (pod, container) = (&state.pod, &state.containers[i].spec);
+        let pod = &state.pod;
+        let container = &state.containers[i].spec;
         let pull_secrets = spec::spec(pod).image_pull_secrets.iter().flatten();
         let names: Vec<&String> = pull_secrets.map(|r| &r.name).collect();
         let mut secrets = Vec::new();

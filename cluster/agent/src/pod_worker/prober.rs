@@ -32,8 +32,10 @@ impl Prober {
         instance: Instance,
         kind: ProbeKind,
     ) -> impl Future<Output = ()> + Send + 'static {
-        let (events, counters) = (self.events.clone(), self.counters.clone());
-        let (pod, container) = (state.pod.clone(), state.containers[i].spec.clone());
+        let events = self.events.clone();
+        let counters = self.counters.clone();
+        let pod = state.pod.clone();
+        let container = state.containers[i].spec.clone();
         let target = probe::Target {
             runtime: self.runtime.clone(),
             container: container.clone(),

@@ -53,7 +53,8 @@ impl ProxyWaiter {
             return;
         }
         let services = Vec::from_iter(services.iter().take(MAX_SERVICES).map(|service| service.name_any()));
-        let (start, deadline) = (Instant::now(), Instant::now() + limit);
+        let start = Instant::now();
+        let deadline = Instant::now() + limit;
         let response = timeout_at(deadline, self.ask(pod, &services, deadline)).await;
         let Response { withdrawn, ports, missing } = response
             .unwrap_or_else(|_| Response { missing: vec!["API server".to_owned()], ..Response::default() });

@@ -110,7 +110,8 @@ impl SandboxManager {
     /// Attaches a sandbox whose handler takes the addresses away from its network namespace, unless that was done
     /// before the agent restarted. With the addresses restored, the kernel would reset the pod's connections.
     async fn attach_once(&self, pod: &Pod, sandbox: &Sandbox) -> Result<Vec<IpAddr>, String> {
-        let (dir, created_at) = (self.layout.pod(&sandbox.id), sandbox.created_at.to_string());
+        let dir = self.layout.pod(&sandbox.id);
+        let created_at = sandbox.created_at.to_string();
         let path = dir.join(ADDRESSES);
         let record = blocking::run(move || Ok(std::fs::read(path).unwrap_or_default())).await?;
         if let Ok((of_sandbox, ips)) = serde_json::from_slice::<(String, Vec<IpAddr>)>(&record)
@@ -131,7 +132,8 @@ impl SandboxManager {
         let dir = self.layout.pod(spec::uid(pod));
         let ips: Vec<String> = ips.iter().map(ToString::to_string).collect();
         let dns = self.network.dns();
-        let (own, resolv) = (pod.clone(), self.resolv_conf.clone());
+        let own = pod.clone();
+        let resolv = self.resolv_conf.clone();
         let warnings = blocking::run(move || {
             std::fs::create_dir_all(&dir)?;
             let node_hosts = std::fs::read_to_string("/etc/hosts").unwrap_or_default();

@@ -50,7 +50,8 @@ impl ContainerStopper {
     /// Runs the preStop hook of a container, if it has one. The hook may run as long as the container lives.
     pub async fn run_pre_stop_hook(&self, state: &PodState, i: usize, id: &str) {
         let Some(hook) = pre_stop_hook(state, i) else { return };
-        let (container, ip) = (&state.containers[i].spec, state.ips.first().copied());
+        let container = &state.containers[i].spec;
+        let ip = state.ips.first().copied();
         if let Err(error) = hooks::run(&self.runtime, hook, container, id, ip, hooks::NO_TIMEOUT).await {
             self.hook_failed(state, i, &error);
         }

@@ -125,7 +125,8 @@ impl Worker {
         let shutdown = self.shared.shutdown.clone();
         let (gone_tx, mut gone) = mpsc::unbounded_channel();
         if !spec::is_static(&self.state.pod) {
-            let (client, pod) = (self.shared.client.clone(), self.state.pod.clone());
+            let client = self.shared.client.clone();
+            let pod = self.state.pod.clone();
             self.status_writer = Some(StatusWriter::start(client, pod, gone_tx));
         }
         let mut changes = self.context.sources.changes();
@@ -231,7 +232,8 @@ impl Worker {
             match effect {
                 Effect::DeleteFromApi => {}
                 Effect::RequestResize => {
-                    let (inbox, view) = (self.context.inbox.clone(), self.view.subscribe());
+                    let inbox = self.context.inbox.clone();
+                    let view = self.view.subscribe();
                     self.request_allocation(AllocationRequest::Resize(WorkerHandle { inbox, view }));
                 }
                 Effect::ResourcesReleased => self.request_allocation(AllocationRequest::Released),
@@ -254,7 +256,8 @@ impl Worker {
                     self.shared.events.pod(&self.state.pod, c.as_deref(), warning, reason, message);
                 }
                 other => {
-                    let (shared, context) = (self.shared.clone(), self.context.clone());
+                    let shared = self.shared.clone();
+                    let context = self.context.clone();
                     let state = self.state.clone();
                     self.tasks.spawn(async move {
                         let work = super::trace::begin(&state, &other);
@@ -302,7 +305,8 @@ impl Worker {
         if !self.state.is_live() || self.state.volumes != SetupStep::Ready {
             return;
         }
-        let (context, pod) = (self.context.clone(), self.state.pod.clone());
+        let context = self.context.clone();
+        let pod = self.state.pod.clone();
         let node = self.shared.node.for_pod(&self.state.ips);
         self.tasks.spawn(async move {
             let updated = match context.sources.objects().await {
@@ -330,7 +334,8 @@ impl Worker {
     }
 
     fn collect_exit(&mut self, id: String) {
-        let (shared, context) = (self.shared.clone(), self.context.clone());
+        let shared = self.shared.clone();
+        let context = self.context.clone();
         let container = self.state.by_id(&id).map(|i| self.state.containers[i].spec.clone());
         self.tasks.spawn(async move { shared.executor.report_exit(&context, container, &id).await });
     }

@@ -89,7 +89,8 @@ impl EvictionManager {
     pub async fn run(self) {
         let mut history = History::default();
         // Uses a monotonic clock, so that setting the machine's clock does not change any interval.
-        let (started, running) = (Timestamp::now(), Instant::now());
+        let started = Timestamp::now();
+        let running = Instant::now();
         let now = || {
             let elapsed = SignedDuration::try_from(running.elapsed()).unwrap_or(SignedDuration::MAX);
             started.checked_add(elapsed).unwrap_or(Timestamp::MAX)

@@ -27,7 +27,8 @@ pub fn observe(runtime: &Runtime, data_dir: &Path) -> Observations {
     put(Signal::MemoryAvailable, memory(&read("/proc/meminfo")));
     if let Ok(disk) = statvfs(data_dir) {
         let bytes = |blocks: u64| blocks * disk.f_frsize;
-        let (available, capacity) = (bytes(disk.f_bavail), bytes(disk.f_blocks));
+        let available = bytes(disk.f_bavail);
+        let capacity = bytes(disk.f_blocks);
         put(Signal::NodeFsAvailable, Some(Observed { available, capacity }));
         let inodes = Observed { available: disk.f_favail, capacity: disk.f_files };
         put(Signal::NodeFsInodesFree, Some(inodes));

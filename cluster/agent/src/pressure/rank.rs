@@ -77,7 +77,8 @@ pub fn message(threshold: &Threshold, seen: Observed, pod: &Usage) -> String {
             _ => continue,
         };
         if let Some(used) = amounts.used.filter(|used| *used > amounts.requested) {
-            let (used, requested) = (quantity(used, true), quantity(amounts.requested, true));
+            let used = quantity(used, true);
+            let requested = quantity(amounts.requested, true);
             text.push_str(&format!(
                 "Container {} was using {used}, request is {requested}, has larger consumption of {resource}. ",
                 c.name

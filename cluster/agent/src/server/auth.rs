@@ -158,7 +158,8 @@ impl Auth {
             Caller::Unknown => self.authenticate_token(request).await?,
         };
         let path = request.uri.path();
-        let (verb, subresources) = (verb(&request.method, path), subresources(path));
+        let verb = verb(&request.method, path);
+        let subresources = subresources(path);
         for subresource in subresources {
             if self.allowed(&user, verb, subresource).await? {
                 return Ok(());

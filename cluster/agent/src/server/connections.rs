@@ -137,9 +137,12 @@ impl Gate {
             slot.set_authenticated();
         }
         let builder = builder(session.alpn_protocol() == Some(b"h2"));
-        let (is_rejected, invalid) = (slot.is_rejected, certificate.clone().invalid());
+        let is_rejected = slot.is_rejected;
+        let invalid = certificate.clone().invalid();
         let service = service_fn(move |request: Request<Incoming>| {
-            let (server, router, caller) = (self.clone(), router.clone(), caller.clone());
+            let server = self.clone();
+            let router = router.clone();
+            let caller = caller.clone();
             let mut request = request.map(Body::new);
             request.extensions_mut().insert(certificate.clone());
             async move {

@@ -66,7 +66,8 @@ pub async fn serve(
     // With stdinOnce, the end of the input is passed on to the container, which then ends the session.
     let closes_input = container.stdin_once == Some(true) && !container_tty;
     let ends_with_input = !is_exec && requested.stdin && !closes_input;
-    let (runtime, metrics) = (server.runtime.clone(), server.metrics.clone());
+    let runtime = server.runtime.clone();
+    let metrics = server.metrics.clone();
     let command = ContainerCommand { runtime, metrics, id, command, requested, ends_with_input };
     if ws::is_upgrade(&request) {
         ws::run_command(request, requested, guard, move |client| command.run(client))

@@ -70,7 +70,8 @@ impl AnonymousConnections {
             oldest.cancel();
             self.remove_if_empty(busiest);
         }
-        let (number, replaced) = (self.next, CancellationToken::new());
+        let number = self.next;
+        let replaced = CancellationToken::new();
         self.next += 1;
         self.by_address.entry(address).or_default().insert(number, replaced.clone());
         Some((number, replaced))

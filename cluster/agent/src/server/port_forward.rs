@@ -79,7 +79,8 @@ pub async fn serve(
         return spdy::accept(request, PROTOCOL, guard, move |session| forward_streams(session, target));
     }
     if ws::is_upgrade(&request) {
-        let (ports, offered) = (ports(query), ws::offered(&request));
+        let ports = ports(query);
+        let offered = ws::offered(&request);
         if let Some(protocol) = ws::Protocol::of_port_forward(&offered).filter(|_| !ports.is_empty()) {
             return ws::accept(request, protocol.name(), guard, move |socket| {
                 forward_channels(socket, protocol, ports, target)
@@ -232,7 +233,8 @@ async fn forward_streams(mut session: Session, target: Target) {
 async fn forward_connection(mut data: Stream, target: &Target) -> Result<(), String> {
     let port = data.header("port").unwrap_or_default().to_owned();
     let number: u16 = port.parse().map_err(|_| format!("unable to parse \"{port}\" as a port"))?;
-    let (sender, gone) = (data.sender(), data.sender());
+    let sender = data.sender();
+    let gone = data.sender();
     let socket = match connect(target, number).await {
         Ok(socket) => socket,
         Err(error) => {
@@ -348,7 +350,8 @@ mod tests {
         let port = listener.local_addr().unwrap().port();
         let target = target(1);
         let permit = target.connecting[0].clone().acquire_owned().await.unwrap();
-        let (first, second) = (connect(&target, port), connect(&target, port));
+        let first = connect(&target, port);
+        let second = connect(&target, port);
         let mut both = std::pin::pin!(futures::future::join(first, second));
         assert!(futures::poll!(&mut both).is_pending());
         drop(permit);
@@ -366,7 +369,8 @@ mod tests {
         let target = target(MAX_CONNECTING);
         tokio::spawn(forward_streams(Session::serve(server), target));
         let started = Instant::now();
-        let (mut codec, mut buf) = (Codec::default(), BytesMut::new());
+        let mut codec = Codec::default();
+        let mut buf = BytesMut::new();
         let headers = vec![("streamtype".to_owned(), "error".to_owned())];
         codec.encode(&Frame::SynStream { stream: 1, fin: true, headers }, &mut buf);
         client.write_all_buf(&mut buf).await.unwrap();

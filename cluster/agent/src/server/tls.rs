@@ -124,13 +124,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn certificates_become_invalid_when_they_expire_or_their_ca_is_removed() {
-        let (old, new) = (ca(), ca());
+        let old = ca();
+        let new = ca();
         let client = |year| {
             let mut params = CertificateParams::default();
             params.not_after = date_time_ymd(year, 1, 1);
             params.signed_by(&KeyPair::generate().unwrap(), &old).unwrap()
         };
-        let (good, expired) = (client(4000), client(2001));
+        let good = client(4000);
+        let expired = client(2001);
         let sender = watch::Sender::new(tls(&old));
         let certificate = |chain: &[&rcgen::Certificate]| {
             let chain: Vec<_> = chain.iter().map(|certificate| certificate.der().clone()).collect();
@@ -139,7 +141,8 @@ mod tests {
         assert!(becomes_invalid(certificate(&[&expired])).await);
         assert!(!becomes_invalid(certificate(&[&good])).await);
         assert!(!becomes_invalid(certificate(&[])).await);
-        let (known, anonymous) = (certificate(&[&good]), certificate(&[]));
+        let known = certificate(&[&good]);
+        let anonymous = certificate(&[]);
         sender.send_replace(tls(&old));
         assert!(!becomes_invalid(known.clone()).await, "a new serving certificate does not affect clients");
         sender.send_replace(tls(&new));

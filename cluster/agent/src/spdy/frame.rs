@@ -259,13 +259,15 @@ mod tests {
     }
 
     fn round_trip(frames: &[Frame]) {
-        let (mut enc, mut dec) = (Codec::default(), Codec::default());
+        let mut enc = Codec::default();
+        let mut dec = Codec::default();
         let mut wire = BytesMut::new();
         for f in frames {
             enc.encode(f, &mut wire);
         }
         // Byte by byte, to test every possible split.
-        let (mut buf, mut got) = (BytesMut::new(), Vec::new());
+        let mut buf = BytesMut::new();
+        let mut got = Vec::new();
         for byte in wire.iter() {
             buf.put_u8(*byte);
             while let Some(f) = dec.decode(&mut buf).unwrap() {

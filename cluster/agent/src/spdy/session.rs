@@ -245,7 +245,8 @@ mod tests {
         let (client, server) = tokio::io::duplex(4096);
         let mut session = Session::serve(server);
         let (mut read, mut write) = tokio::io::split(client);
-        let (mut enc, mut dec) = (Codec::default(), Codec::default());
+        let mut enc = Codec::default();
+        let mut dec = Codec::default();
         let mut wire = BytesMut::new();
         let headers = vec![("streamtype".to_string(), "data".to_string())];
         enc.encode(&Frame::SynStream { stream: 1, fin: false, headers }, &mut wire);
@@ -280,7 +281,8 @@ mod tests {
         let (client, server) = tokio::io::duplex(1 << 20);
         let mut session = Session::serve(server);
         let (mut read, mut write) = tokio::io::split(client);
-        let (mut enc, mut dec) = (Codec::default(), Codec::default());
+        let mut enc = Codec::default();
+        let mut dec = Codec::default();
         let mut open = |numbers: std::ops::Range<usize>| {
             let mut wire = BytesMut::new();
             for number in numbers {
@@ -297,7 +299,8 @@ mod tests {
         while held.len() < MAX_STREAMS {
             held.push(session.accept().await.unwrap());
         }
-        let (mut buf, mut refused) = (BytesMut::new(), None);
+        let mut buf = BytesMut::new();
+        let mut refused = None;
         while refused.is_none() {
             match dec.decode(&mut buf).unwrap() {
                 Some(Frame::RstStream { stream, status }) => refused = Some((stream, status)),

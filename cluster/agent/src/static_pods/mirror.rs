@@ -54,9 +54,11 @@ impl MirrorPods {
     /// Maintains the mirror pod of the static pod `worker` while that runs.
     pub async fn maintain(mut self, worker: WorkerHandle) {
         let pod = worker.pod();
-        let (namespace, name) = (spec::namespace(&pod).to_owned(), spec::name(&pod).to_owned());
+        let namespace = spec::namespace(&pod).to_owned();
+        let name = spec::name(&pod).to_owned();
         let api: Api<Pod> = Api::namespaced(self.client.clone(), &namespace);
-        let (mut view, mut changes) = (worker.view, self.cache.changes());
+        let mut view = worker.view;
+        let mut changes = self.cache.changes();
         // An error means that the agent is ending.
         let _ = self.node.wait_for(Option::is_some).await;
         self.cache.synced().await;

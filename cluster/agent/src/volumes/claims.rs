@@ -116,8 +116,8 @@ pub async fn resolve(
     check_mode(pod, &volume.name, is_block(&found))?;
     let used_read_only = volume.persistent_volume_claim.as_ref().and_then(|c| c.read_only) == Some(true);
     let backing = backing(&found, &claim)?;
-    let (read_only, is_exclusive) =
-        (used_read_only || is_read_only(&backing), !own && is_exclusive(&claim, &backing));
+    let read_only = used_read_only || is_read_only(&backing);
+    let is_exclusive = !own && is_exclusive(&claim, &backing);
     let is_node_local = rules::fencing::is_node_local(&found, node);
     Ok(Some(ClaimedVolume {
         name: volume_name(&claim).to_owned(),

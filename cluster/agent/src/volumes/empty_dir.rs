@@ -167,7 +167,8 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             set_up(dir.path(), &serde_json::from_value(json!({"spec": spec})).unwrap(), &source, 1 << 30)
                 .unwrap();
-            let (found, size) = (fs::metadata(dir.path()), rustix::fs::statvfs(dir.path()));
+            let found = fs::metadata(dir.path());
+            let size = rustix::fs::statvfs(dir.path());
             super::super::layout::unmount_below(dir.path()).unwrap();
             assert_eq!(found.unwrap().permissions().mode() & 0o7777, expected);
             assert_eq!(size.map(|size| size.f_blocks * size.f_frsize), Ok(1 << 20));

@@ -96,7 +96,8 @@ pub fn mount(
         return Err(FileSystemError::InvalidType(name.to_owned()));
     }
     let unusable = |reason| FileSystemError::Unusable { device: device.to_owned(), reason };
-    let (content, source) = (probe(programs, device)?, device.to_string_lossy());
+    let content = probe(programs, device)?;
+    let source = device.to_string_lossy();
     let fs_type = match plan(&content, wanted.fs_type, wanted.read_only).map_err(unusable)? {
         Plan::Format(fs_type) => {
             tracing::info!(device = %source, fs_type, "formatting a blank device");
@@ -145,7 +146,8 @@ fn run_mount(
     let mode = if wanted.read_only { "ro" } else { "rw" };
     let options: Vec<&str> = wanted.mount_options.iter().map(String::as_str).chain([mode]).collect();
     fs::create_dir_all(dir).map_err(at(dir))?;
-    let (source, target) = (device.to_string_lossy(), dir.to_string_lossy());
+    let source = device.to_string_lossy();
+    let target = dir.to_string_lossy();
     programs.run("mount", &["-t", fs_type, "-o", &options.join(","), "--", &source, &target])?;
     Ok(())
 }

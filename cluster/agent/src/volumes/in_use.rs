@@ -104,7 +104,8 @@ mod tests {
 
     #[test]
     fn csi_and_iscsi_volumes_do_not_replace_each_other() {
-        let (in_use, disk) = (VolumesInUse::default(), format!("{ISCSI_PREFIX}d"));
+        let in_use = VolumesInUse::default();
+        let disk = format!("{ISCSI_PREFIX}d");
         assert_eq!((in_use.set_iscsi(vec![disk.clone()]), in_use.current().names), (None, None));
         in_use.set(vec!["a".into()]);
         assert_eq!(in_use.current().names, Some(vec!["a".into(), disk]));

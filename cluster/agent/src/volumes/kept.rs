@@ -89,7 +89,8 @@ impl KeptVolumes {
             drop(self.removal.lock().await);
             return true;
         };
-        let (kept, path) = (self.clone(), path.to_owned());
+        let kept = self.clone();
+        let path = path.to_owned();
         let evict = move || {
             let _removal = removal;
             Ok(kept.is_on_disk_of(&path)? && kept.evict_one()?)
@@ -102,7 +103,8 @@ impl KeptVolumes {
     /// the latter. Never returns.
     pub async fn run(&self, monitored: Option<&Path>) {
         loop {
-            let (kept, removal) = (self.clone(), self.removal.clone().lock_owned().await);
+            let kept = self.clone();
+            let removal = self.removal.clone().lock_owned().await;
             let monitored = monitored.map(Path::to_owned);
             let clean = move || {
                 let _removal = removal;
@@ -125,7 +127,8 @@ impl KeptVolumes {
         volume: &str,
         work: fn(&Self, &str) -> io::Result<T>,
     ) -> io::Result<T> {
-        let (kept, volume) = (self.clone(), volume.to_owned());
+        let kept = self.clone();
+        let volume = volume.to_owned();
         let work = move || work(&kept, &volume).inspect(|_| kept.changed.notify_one());
         tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
     }
@@ -225,7 +228,8 @@ impl KeptVolumes {
 
     /// Replaces the data of a marked entry by an empty file. A failure is only logged: it must not keep other data.
     fn remove_data(&self, entry: &Entry) {
-        let (path, volume) = (self.path(entry), &entry.volume);
+        let path = self.path(entry);
+        let volume = &entry.volume;
         match remove_tree(&path).and_then(|()| File::create(&path)) {
             Ok(_) => tracing::info!(volume, reason = ?entry.state, "data of a deleted volume removed"),
             Err(error) => {

@@ -35,7 +35,9 @@ impl Entry {
     /// Parses the name of an entry; `None` for other files.
     pub fn parse(name: &str, has_data: bool) -> Option<Entry> {
         let mut parts = name.splitn(3, '-');
-        let (state, deleted_ms, volume) = (parts.next()?, parts.next()?.parse().ok()?, parts.next()?);
+        let state = parts.next()?;
+        let deleted_ms = parts.next()?.parse().ok()?;
+        let volume = parts.next()?;
         let (state, _) = STATES.into_iter().find(|(_, text)| *text == state)?;
         Some(Entry { deleted_ms, volume: volume.to_owned(), state, has_data })
     }

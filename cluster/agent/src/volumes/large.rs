@@ -62,7 +62,8 @@ mod tests {
             (json!([secret, {"serviceAccountToken": {"path": "token"}}]), LARGE_BYTES, "1", false),
         ] {
             let volume = from_value(json!({"name": "v", "projected": {"sources": sources}})).unwrap();
-            let (mut large, mut used) = (LargeVolumes::default(), 0);
+            let mut large = LargeVolumes::default();
+            let mut used = 0;
             large.note(&objects("1"), &volume, bytes);
             assert_eq!(
                 (large.is_unchanged(&objects(version), &volume, &mut used), used > 0),

@@ -261,7 +261,8 @@ pub fn mounts_below(dir: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// Returns the mount point of the file system that contains `path`.
 pub fn mount_point_of(path: &Path) -> io::Result<PathBuf> {
-    let (path, all) = (real(path)?, mounts_below(Path::new("/"))?);
+    let path = real(path)?;
+    let all = mounts_below(Path::new("/"))?;
     Ok(all.into_iter().find(|point| path.starts_with(point)).unwrap_or_else(|| "/".into()))
 }
 
@@ -310,7 +311,8 @@ mod tests {
 
     #[test]
     fn secrets_are_not_swapped_if_the_kernel_has_the_option() {
-        let (dir, probe) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let probe = tempfile::tempdir().unwrap();
         let has_option =
             rustix::mount::mount("tmpfs", probe.path(), "tmpfs", MountFlags::empty(), c"noswap").is_ok();
         let layout = Layout::new(dir.path());

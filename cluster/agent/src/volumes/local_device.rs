@@ -83,7 +83,8 @@ struct Mount<'a> {
 fn mounts(mountinfo: &str) -> impl Iterator<Item = Mount<'_>> {
     mountinfo.lines().filter_map(|line| {
         let (mount, file_system) = line.split_once(" - ")?;
-        let (mut mount, mut file_system) = (mount.split(' '), file_system.split(' '));
+        let mut mount = mount.split(' ');
+        let mut file_system = file_system.split(' ');
         Some(Mount {
             number: mount.nth(2)?,
             point: unescaped(mount.nth(1)?),

@@ -95,13 +95,14 @@ impl LocalVolume {
     ) -> Result<(), LocalVolumeError> {
         let Some((size, report)) = self.pending_expansion() else { return Ok(()) };
         let claims: Api<PersistentVolumeClaim> = Api::namespaced(client.clone(), spec::namespace(pod));
-        let (claim_name, params) =
-            (self.claim.metadata.name.as_deref().unwrap_or_default(), PatchParams::default());
+        let claim_name = self.claim.metadata.name.as_deref().unwrap_or_default();
+        let params = PatchParams::default();
         let mut claim = PersistentVolumeClaim::clone(&self.claim);
         if report == StatusReport::All {
             claim = claims.patch_status(claim_name, &params, &Patch::Merge(expand::started(&claim))).await?;
         }
-        let (volume, dir) = (self.clone(), layout.local_devices(spec::uid(pod)).join(name));
+        let volume = self.clone();
+        let dir = layout.local_devices(spec::uid(pod)).join(name);
         let grow = move || if volume.has_own_file_system() { local_device::grow(&dir) } else { Ok(()) };
         blocking::run_apart(grow).await.map_err(at(&self.path))??;
         claims.patch_status(claim_name, &params, &Patch::Merge(expand::done(&claim, &size))).await?;

@@ -175,7 +175,8 @@ pub struct PodVolumes {
 impl PodVolumes {
     pub fn new(manager: VolumeManager) -> Self {
         let work = || Work { tokens: Tokens::new(manager.signing_key.clone()), ..Work::default() }.into();
-        let (files, drivers) = (work(), work());
+        let files = work();
+        let drivers = work();
         PodVolumes {
             certificates: PodCertificates::new(manager.certificate_requests.clone(), manager.events.clone()),
             manager,
@@ -230,7 +231,8 @@ impl PodVolumes {
         if work.closed || persistent.is_empty() {
             return;
         }
-        let (layout, uid) = (self.manager.layout.clone(), spec::uid(pod).to_owned());
+        let layout = self.manager.layout.clone();
+        let uid = spec::uid(pod).to_owned();
         let show = move || {
             let mut all = persistent.iter().filter_map(|(volume, name)| Some((name, paths.get(volume)?)));
             all.try_for_each(|(name, volume)| layout.show_by_claim(&uid, name, &volume.path))
@@ -372,7 +374,8 @@ impl PodVolumes {
     /// Takes over the volumes of a running pod as a previous agent prepared them, for when the API cannot be queried.
     /// Returns whether they are on record, and still there.
     pub async fn restore(&self, pod: &Pod) -> bool {
-        let (layout, uid) = (self.manager.layout.clone(), spec::uid(pod).to_owned());
+        let layout = self.manager.layout.clone();
+        let uid = spec::uid(pod).to_owned();
         let read = move || {
             layout
                 .volume_record(&uid)
@@ -390,7 +393,8 @@ impl PodVolumes {
     pub async fn check(&self, pod: &Pod, container: &Container) -> Result<(), String> {
         let mounts = container.volume_mounts.iter().flatten().map(|mount| &mount.name);
         let devices = container.volume_devices.iter().flatten().map(|device| &device.name);
-        let (names, paths) = (mounts.chain(devices).cloned().collect::<Vec<_>>(), self.paths());
+        let names = mounts.chain(devices).cloned().collect::<Vec<_>>();
+        let paths = self.paths();
         let check = move || {
             let mut used = paths.iter().filter(|(name, _)| names.contains(name));
             used.try_for_each(|(name, volume)| volume.check().map_err(|e| set_up_failed(name, &e.into())))
@@ -427,11 +431,14 @@ impl PodVolumes {
             let volume = volumes().find(|v| content::token_projections(v).next().is_some());
             return Err(set_up_failed(volume.map_or("", |v| &v.name), &e.into()));
         }
-        let (tokens, certificates) = (work.tokens.values(), self.certificates.current());
+        let tokens = work.tokens.values();
+        let certificates = self.certificates.current();
         let layout = self.manager.layout.clone();
         let has_local_volume = self.has_local_volume.load(Ordering::Relaxed);
         let may_hang = resolved.is_some() && may_hang(pod);
-        let (pod, objects, node) = (pod.clone(), objects.clone(), node.clone());
+        let pod = pod.clone();
+        let objects = objects.clone();
+        let node = node.clone();
         let mut large = std::mem::take(&mut work.large);
         let write = move || {
             let input = ContentInput {
@@ -441,7 +448,8 @@ impl PodVolumes {
                 tokens: &tokens,
                 certificates: &certificates,
             };
-            let (mut paths, mut used_bytes) = (VolumePaths::new(), 0);
+            let mut paths = VolumePaths::new();
+            let mut used_bytes = 0;
             for volume in spec::spec(&pod).volumes.iter().flatten() {
                 let path = match &resolved {
                     // The runtime mounts the image's content itself.

@@ -94,7 +94,8 @@ impl NfsVolume {
         if blocking::run(create).await.map_err(io::Error::other)? {
             return Ok(());
         }
-        let (mut program, arguments) = (Command::new("mount"), self.arguments());
+        let mut program = Command::new("mount");
+        let arguments = self.arguments();
         program.envs(search_path.map(|path| ("PATH", path)));
         tokio::select! {
             mounted = run(program, &arguments, dir) => mounted,
@@ -105,7 +106,8 @@ impl NfsVolume {
     /// Returns when a mount is not worth waiting for any longer.
     async fn give_up(&self, patience: Duration) -> NfsError {
         let port = self.options().filter_map(|option| option.strip_prefix("port=")?.parse().ok()).next_back();
-        let (port, since) = (port.filter(|port| *port > 0).unwrap_or(PORT), Instant::now());
+        let port = port.filter(|port| *port > 0).unwrap_or(PORT);
+        let since = Instant::now();
         while since.elapsed() < TIMEOUT {
             tokio::time::sleep(patience).await;
             let answered = timeout(PING_TIMEOUT, ping(self.server.trim_matches(['[', ']']), port)).await;

@@ -60,7 +60,8 @@ pub fn set_group(pod: &Pod, volume: &Path) -> io::Result<()> {
 
 /// Runs [`set_group`] on a thread of its own.
 pub async fn set_group_apart(pod: &Pod, volume: &Path) -> io::Result<()> {
-    let (pod, volume) = (pod.clone(), volume.to_owned());
+    let pod = pod.clone();
+    let volume = volume.to_owned();
     blocking::run_apart(move || set_group(&pod, &volume)).await?
 }
 
@@ -106,7 +107,8 @@ mod tests {
     #[test]
     fn files_get_the_group_and_links_are_not_followed() {
         let dir = tempfile::tempdir().unwrap();
-        let (volume, outside) = (dir.path().join("v"), dir.path().join("outside"));
+        let volume = dir.path().join("v");
+        let outside = dir.path().join("outside");
         fs::create_dir_all(volume.join("d")).unwrap();
         for file in [&outside, &volume.join("d/f")] {
             fs::write(file, "").unwrap();

@@ -68,7 +68,8 @@ impl VolumeStatsProvider {
 
     async fn measure(&self, pod: &Pod) -> Vec<VolumeStats> {
         let of_drivers = self.csi.usage(spec::uid(pod)).await;
-        let (layout, pod) = (self.layout.clone(), pod.clone());
+        let layout = self.layout.clone();
+        let pod = pod.clone();
         let measured = async {
             let guard = self.measuring.lock(spec::uid(&pod).to_owned()).await;
             let may_hang = super::may_hang(&pod);
@@ -96,7 +97,8 @@ fn usage_of_volumes(
         match mounts.iter().find(|dir| is_mount_point(dir).unwrap_or(false)) {
             Some(dir) => fs_usage(dir),
             None => {
-                let (local, iscsi) = (layout.local_links(uid), layout.iscsi_links(uid));
+                let local = layout.local_links(uid);
+                let iscsi = layout.iscsi_links(uid);
                 // `by_claim` renames a link with the name of a PersistentVolume.
                 [local.join(name), local.join(format!(".{name}")), iscsi.join(name)]
                     .iter()
@@ -132,7 +134,8 @@ fn fs_usage(path: &Path) -> Option<VolumeUsage> {
 
 /// Usage of the files in `dir`, with the capacity of its file system.
 fn dir_usage(dir: &Path) -> Option<VolumeUsage> {
-    let (own, mut usage) = (tree_usage(dir), fs_usage(dir)?);
+    let own = tree_usage(dir);
+    let mut usage = fs_usage(dir)?;
     (usage.bytes[2], usage.inodes[2]) = (own.used_bytes, own.inodes);
     Some(usage)
 }
@@ -145,7 +148,8 @@ mod tests {
     fn usage_of_directories_and_file_systems() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("f"), vec![1; 10_000]).unwrap();
-        let (all, own) = (fs_usage(dir.path()).unwrap(), dir_usage(dir.path()).unwrap());
+        let all = fs_usage(dir.path()).unwrap();
+        let own = dir_usage(dir.path()).unwrap();
         assert_eq!((own.inodes[2], own.bytes[1]), (2, all.bytes[1]));
         assert!((10_000..100_000).contains(&own.bytes[2]) && all.bytes[2] <= all.bytes[1], "{own:?} {all:?}");
         assert_eq!(fs_usage(&dir.path().join("none")), None);

@@ -90,12 +90,13 @@ async fn silent(node: &Node, seconds: u64) {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_isolated_node_stops_only_pods_that_must_not_run_twice() {
     let node = Node::start_with("isolated", quick()).await;
-    let (replaced, kept) =
-        (bind(&node, "db-0", stubborn("StatefulSet")), bind(&node, "db-1", stubborn("StatefulSet")));
+    let replaced = bind(&node, "db-0", stubborn("StatefulSet"));
+    let kept = bind(&node, "db-1", stubborn("StatefulSet"));
     let web = bind(&node, "web", stubborn("ReplicaSet"));
     let local = bind(&node, "db-2", with_local_volume(&node, stubborn("StatefulSet")));
     let local = node.ready(&local).await;
-    let (first, own) = (node.ready(&replaced).await, node.ready(&web).await);
+    let first = node.ready(&replaced).await;
+    let own = node.ready(&web).await;
     node.ready(&kept).await;
     // The neighbour's agent does not respond.
     node.add_neighbour(free_port()).await;

@@ -50,7 +50,8 @@ async fn containers_are_listed_and_cannot_be_changed() {
         json!({"initContainers": [shell("first", "true")], "containers": [shell("main", "sleep 1000")]});
     let pod = node.ready(&node.bind("p", spec)).await;
     let id = |list: &str| pod["status"][list][0]["containerID"].as_str().unwrap().replace("trireme://", "");
-    let (ended, running) = (id("initContainerStatuses"), id("containerStatuses"));
+    let ended = id("initContainerStatuses");
+    let running = id("containerStatuses");
     let client = Client::new(&node.dir.join("agent/cri/cri.sock"));
 
     let sandboxes: Vec<Id> = call(&client, "/runtime.v1.RuntimeService/ListPodSandbox", "").await.unwrap();
@@ -62,8 +63,8 @@ async fn containers_are_listed_and_cannot_be_changed() {
     );
     let status =
         async |id: &str| call::<Status>(&client, "/runtime.v1.RuntimeService/ContainerStatus", id).await;
-    let (first, main) =
-        (status(&ended).await.unwrap().remove(0), status(&running[..13]).await.unwrap().remove(0));
+    let first = status(&ended).await.unwrap().remove(0);
+    let main = status(&running[..13]).await.unwrap().remove(0);
     assert_eq!((first.state, first.exit_code, &first.reason[..], main.state), (2, 0, "Completed", 1));
     assert_eq!(
         (&main.labels["io.kubernetes.pod.name"][..], &main.labels["io.kubernetes.container.name"][..]),

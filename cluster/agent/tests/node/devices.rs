@@ -211,7 +211,8 @@ fn dra_driver(node: &Node, unprepared: Arc<AtomicUsize>, health: IsHealthy) -> A
                 version: "v1.DRAPlugin".into(),
             }),
             Some("NodePrepareResources") => {
-                let (cdi_device_ids, request_names) = (vec![format!("{GPU}=0")], vec!["r".to_owned()]);
+                let cdi_device_ids = vec![format!("{GPU}=0")];
+                let request_names = vec!["r".to_owned()];
                 let devices = vec![PreparedDevice { cdi_device_ids, request_names, ..Default::default() }];
                 grpc::respond(&PrepareResponse {
                     claims: [("c".into(), PrepareResult { devices, error: String::new() })].into(),
@@ -313,7 +314,8 @@ async fn a_claim_provides_extended_resources_to_the_containers_that_request_them
         node.api.put(&path, pod);
         path
     };
-    let (path, greedy) = (bind("p", "1"), bind("greedy", "2"));
+    let path = bind("p", "1");
+    let greedy = bind("greedy", "2");
     let unscheduled = node.bind("unscheduled", spec(OF_CLASS, "1"));
     waits(&node, &path, "DRA driver example.com is not registered").await;
     let unprepared = Arc::new(AtomicUsize::new(0));

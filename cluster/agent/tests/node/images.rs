@@ -59,7 +59,8 @@ async fn reasons_of_failed_pulls() {
 #[tokio::test(flavor = "multi_thread")]
 async fn images_needed_by_pods_are_kept_while_nothing_runs() {
     let mut node = Node::start("needed").await;
-    let (path, pulls) = ("127.0.0.1:1/no/such", "Always");
+    let path = "127.0.0.1:1/no/such";
+    let pulls = "Always";
     let mut waits = shell("a", "sleep 1000");
     (waits["image"], waits["imagePullPolicy"]) = (json!(path), json!(pulls));
     node.ready(&node.bind("runs", json!({"containers": [shell("a", "sleep 1000")]}))).await;

@@ -178,7 +178,9 @@ async fn unknown_data_is_not_formatted_and_sessions_of_other_devices_remain() {
     let path = node.bind("raw", json!({"containers": [main], "volumes": volumes}));
     assert_eq!(node.exec(&node.ready(&path).await, "busybox head -c 8 /dev/own").await, "precious");
     // A new agent that does not find the device leaves the session of the running pod alone.
-    let (sys, hidden, calls) = (target.path("sys"), target.path("hidden"), target.calls(""));
+    let sys = target.path("sys");
+    let hidden = target.path("hidden");
+    let calls = target.calls("");
     fs::rename(&sys, &hidden).unwrap();
     node.restart().await;
     let pod = node.ready(&path).await;

@@ -98,7 +98,8 @@ fn unmount(path: &Path) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn after_a_reboot_pods_wait_for_late_servers_and_disks() {
-    let (server, disk) = (Server::new(), Disk::blank());
+    let server = Server::new();
+    let disk = Disk::blank();
     let mut node = server.start_node("late-volumes").await;
     let mounted = node.dir.join("mnt");
     fs::create_dir(&mounted).unwrap();
@@ -141,8 +142,8 @@ async fn lost_mounts_are_restored_before_a_container_restarts() {
     let mut node = server.start_node("lost-mounts").await;
     let path = bind_user(&node, "p", server.volume("a"));
     let pod = has_all_starts(&node, "p", 0).await;
-    let (point, memory) =
-        (node.dir.join("agent/pods/uid-p/volumes/kubernetes.io~nfs/v"), node.dir.join("agent/memory"));
+    let point = node.dir.join("agent/pods/uid-p/volumes/kubernetes.io~nfs/v");
+    let memory = node.dir.join("agent/memory");
     let (_, metrics) = ask(&node, "GET", "/metrics", true).await;
     assert!(metrics.contains(r#"kubelet_volume_stats_used_bytes{namespace="ns",persistentvolumeclaim="p"}"#));
 

@@ -95,7 +95,8 @@ async fn with_retention(name: &str) -> (Node, PathBuf) {
 
 /// Moves a new file into `dir`, unless the last one is still there.
 fn retain(node: &Node, dir: &Path, bytes: usize) -> bool {
-    let (new, log) = (node.dir.join("new.log"), dir.join("0.log"));
+    let new = node.dir.join("new.log");
+    let log = dir.join("0.log");
     let write = || std::fs::write(&new, vec![1; bytes]).and_then(|()| std::fs::create_dir_all(dir));
     !log.exists() && write().and_then(|()| std::fs::rename(&new, &log)).is_ok()
 }
@@ -120,7 +121,8 @@ async fn retained_logs_are_removed_before_any_pod_is_evicted() {
 async fn retained_logs_delay_no_eviction() {
     let (node, dir) = with_retention("restarts").await;
     let large = shell("a", "busybox head -c 110000000 /dev/zero > /file; sleep 1000");
-    let (large, checks) = (node.bind("large", json!({"containers": [large]})), Cell::new(0));
+    let large = node.bind("large", json!({"containers": [large]}));
+    let checks = Cell::new(0);
     eventually("the pod is evicted", || {
         checks.update(|count| count + u32::from(retain(&node, &dir, 1)));
         assert!(checks.get() <= 10, "the removal of logs delays the eviction");
@@ -167,7 +169,8 @@ async fn checks_are_less_frequent_when_no_pod_can_be_evicted() {
     node.ready(&vital).await;
     node.api.wait(NODE, |n| n.is_some_and(|n| is_true(n, "MemoryPressure"))).await;
     eventually("it looked", || threshold_events(&node).0 > 0).await;
-    let (begun, before) = (Instant::now(), threshold_events(&node).0);
+    let begun = Instant::now();
+    let before = threshold_events(&node).0;
     eventually("it looked again and again", || threshold_events(&node).0 >= before + 6).await;
     // Observations made while the first event was written do not count: five intervals remain.
     assert!(begun.elapsed() >= CHECK_INTERVAL * 4, "six looks in {:?}", begun.elapsed());

@@ -28,7 +28,9 @@ impl Logind {
             let mut head = [0; 16];
             self.stream.read_exact(&mut head).unwrap();
             let word = |at: usize| u32::from_le_bytes(head[at..at + 4].try_into().unwrap());
-            let (body, serial, fields) = (word(4) as usize, word(8), word(12) as usize);
+            let body = word(4) as usize;
+            let serial = word(8);
+            let fields = word(12) as usize;
             let mut rest = vec![0; fields.next_multiple_of(8) + body];
             self.stream.read_exact(&mut rest).unwrap();
             let is =
@@ -98,7 +100,8 @@ impl Logind {
 #[tokio::test(flavor = "multi_thread")]
 async fn machine_shutdown_waits_for_pods_and_stops_critical_ones_last() {
     let dir = tempfile::tempdir().unwrap();
-    let (bus, logind_dir) = (dir.path().join("bus"), dir.path().join("logind.conf.d"));
+    let bus = dir.path().join("bus");
+    let logind_dir = dir.path().join("logind.conf.d");
     let listener = UnixListener::bind(&bus).unwrap();
     let settings = logind_dir.join("99-trireme.conf");
     let (orders, to_do) = mpsc::channel::<bool>();

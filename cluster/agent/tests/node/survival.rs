@@ -51,7 +51,8 @@ async fn pods_and_their_volumes_survive_a_reboot() {
     node.delete(&once);
     node.api.wait(&once, |p| p.is_none()).await;
     eventually("one pod less than before", || {
-        let (now, before) = (node.traces().counts(), running.counts());
+        let now = node.traces().counts();
+        let before = running.counts();
         now[2] + 2 == before[2] && now[3] + 1 == before[3]
     })
     .await;
@@ -122,7 +123,8 @@ async fn running_pods_survive_a_full_disk() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_completed_pod_does_not_run_again_when_a_power_cut_has_erased_its_records() {
     let mut node = Node::start("erased").await;
-    let (dir, copy) = (node.dir.clone(), node.dir.join("agent/cluster/pods.json"));
+    let dir = node.dir.clone();
+    let copy = node.dir.join("agent/cluster/pods.json");
     let bind = |name: &str, policy: &str, then: &str| {
         let mut main = shell("a", &format!("echo started >>/h/{name}; {then}"));
         main["volumeMounts"] = json!([{"name": "h", "mountPath": "/h"}]);
@@ -133,7 +135,8 @@ async fn a_completed_pod_does_not_run_again_when_a_power_cut_has_erased_its_reco
     let starts = |name: &str| {
         std::fs::read_to_string(dir.join("starts").join(name)).map_or(0, |text| text.lines().count())
     };
-    let (once, witness) = (bind("once", "Never", "true"), bind("witness", "Always", POLITE));
+    let once = bind("once", "Never", "true");
+    let witness = bind("witness", "Always", POLITE);
     node.api.wait(&once, |pod| phase(pod) == "Succeeded").await;
     node.ready(&witness).await;
     let has_both = |text: String| text.contains("uid-once") && text.contains("uid-witness");

@@ -139,7 +139,8 @@ fn free_mib(node: &Node) -> usize {
 
 /// Fills the disk until `mib` MiB are free, in one step.
 fn fill_disk(node: &Node, mib: usize) {
-    let (file, bytes) = (fs::File::create(node.dir.join("ballast")).unwrap(), (free_mib(node) - mib) << 20);
+    let file = fs::File::create(node.dir.join("ballast")).unwrap();
+    let bytes = (free_mib(node) - mib) << 20;
     rustix::fs::fallocate(file, rustix::fs::FallocateFlags::empty(), 0, bytes as u64).unwrap();
 }
 
@@ -217,7 +218,8 @@ async fn blank_local_devices_are_formatted_and_shared() {
     let link = node.dir.join("by-id");
     std::os::unix::fs::symlink(&disk.device, &link).unwrap();
     claim_volume(&node, json!({"local": {"path": link, "fsType": "ext3"}, "mountOptions": ["noatime"]}));
-    let (first, second) = (node.bind("first", user(WAIT, false)), node.bind("second", user(WAIT, false)));
+    let first = node.bind("first", user(WAIT, false));
+    let second = node.bind("second", user(WAIT, false));
     let mount = node.exec(&node.ready(&second).await, "grep ' /v ' /proc/mounts").await;
     assert!(mount.contains(" ext3 rw,") && mount.contains("noatime"), "{mount}");
     node.exec(&node.ready(&first).await, "echo kept > /v/file; chmod 600 /v/file").await;

@@ -112,7 +112,8 @@ pub(super) fn method(
         if resource.trim().is_empty() {
             return Some(Err(EvalError::failed("resource must not be empty")));
         }
-        let (principal, group) = (principal.clone(), group.clone());
+        let principal = principal.clone();
+        let group = group.clone();
         let resource = resource.to_string();
         return Some(Ok(opaque(ResourceCheck { principal, group, resource, ..ResourceCheck::default() })));
     }
@@ -149,7 +150,8 @@ fn of_authorizer(authorizer: &Authorizer, function: &str, args: &[Val]) -> Optio
             if !names::label(namespace).is_empty() {
                 return Some(Err(EvalError::failed("Invalid service account namespace")));
             }
-            let (namespace, name) = (namespace.to_string(), name.to_string());
+            let namespace = namespace.to_string();
+            let name = name.to_string();
             Ok(opaque(Authorizer(Principal::ServiceAccount { namespace, name })))
         }
         _ => return None,
@@ -163,7 +165,8 @@ fn of_resource(
     args: &[Val],
 ) -> Option<Result<Val, EvalError>> {
     let [Val::String(word)] = args else { return None };
-    let (mut check, word) = (check.clone(), word.to_string());
+    let mut check = check.clone();
+    let word = word.to_string();
     match function {
         "check" => return Some(decided(env, Check::Resource { resource: check, verb: word })),
         "subresource" => check.subresource = word,

@@ -72,7 +72,8 @@ impl<'a> Eval<'a> {
     /// Charges the cost of a call: most functions traverse their arguments.
     fn charge_call(&mut self, name: &str, target: Option<&Val>, args: &[Val]) -> Result<(), EvalError> {
         let size = |value: Option<&Val>| value.map_or(0, |v| self.traversal(v));
-        let (of, first) = (size(target), size(args.first()));
+        let of = size(target);
+        let first = size(args.first());
         let length = |value: Option<&Val>| match value {
             Some(Val::String(s)) => s.len() as u64,
             _ => 0,

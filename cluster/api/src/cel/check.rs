@@ -110,7 +110,8 @@ impl Checker<'_> {
                 Ok(Type::list(item))
             }
             Expr::Map(map) => {
-                let (mut key, mut value) = (Type::Free, Type::Free);
+                let mut key = Type::Free;
+                let mut value = Type::Free;
                 for entry in &map.entries {
                     let EntryExpr::MapEntry(entry) = &entry.expr else { continue };
                     key = joined(&key, &self.visit(&entry.key)?)?;

@@ -349,7 +349,9 @@ fn opening(text: &str) -> usize {
 }
 
 fn split(args: &str) -> Vec<&str> {
-    let (mut depth, mut from, mut parts) = (0, 0, Vec::new());
+    let mut depth = 0;
+    let mut from = 0;
+    let mut parts = Vec::new();
     for (i, letter) in args.char_indices() {
         match letter {
             '(' => depth += 1,

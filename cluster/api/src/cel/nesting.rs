@@ -10,7 +10,8 @@ const BRACKET: usize = 30;
 /// never lower than the depth that a parser reaches which continues after errors.
 pub(super) fn nesting(source: &str) -> usize {
     let mut open = vec![(' ', 0)];
-    let (mut deepest, mut rest) = (0, source);
+    let mut deepest = 0;
+    let mut rest = source;
     while let Some(letter) = rest.chars().next() {
         let after = &rest[letter.len_utf8()..];
         let raw = source[..source.len() - rest.len()].ends_with(['r', 'R']);

@@ -83,7 +83,8 @@ impl<'a> Eval<'a> {
 
     /// Evaluates both sides and charges the traversal of the smaller one.
     fn both(&mut self, a: &'a IdedExpr, b: &'a IdedExpr) -> Result<(Val, Val), EvalError> {
-        let (a, b) = (self.eval(a)?, self.eval(b)?);
+        let a = self.eval(a)?;
+        let b = self.eval(b)?;
         let least = self.traversal(&a).min(self.traversal(&b));
         self.charge(least.max(1))?;
         Ok((a, b))
@@ -113,7 +114,8 @@ impl<'a> Eval<'a> {
     }
 
     fn contained(&mut self, item: &'a IdedExpr, container: &'a IdedExpr) -> Step {
-        let (item, container) = (self.eval(item)?, self.eval(container)?);
+        let item = self.eval(item)?;
+        let container = self.eval(container)?;
         match &container {
             Val::List(items) => {
                 let each = self.traversal(&container).max(items.len() as u64);
@@ -129,7 +131,8 @@ impl<'a> Eval<'a> {
     }
 
     fn arithmetic(&mut self, name: &str, a: &'a IdedExpr, b: &'a IdedExpr) -> Step {
-        let (a, b) = (self.eval(a)?, self.eval(b)?);
+        let a = self.eval(a)?;
+        let b = self.eval(b)?;
         let cost = match (&a, &b) {
             (Val::String(a), Val::String(b)) => (a.len() + b.len()).div_ceil(10) as u64,
             (Val::Bytes(a), Val::Bytes(b)) => (a.len() + b.len()).div_ceil(10) as u64,

@@ -184,7 +184,8 @@ fn measure(expression: &mut IdedExpr, composed: &mut BTreeSet<String>) -> usize 
 /// Returns [`Depth::value`] without composed variables. It can exceed the depth of the tree, because each part of a
 /// comprehension gets the values of the parts before it.
 fn value_depth(expression: &mut IdedExpr) -> usize {
-    let (mut deepest, mut sum) = (0, 0);
+    let mut deepest = 0;
+    let mut sum = 0;
     children(expression, &mut |child| {
         let depth = value_depth(child);
         (deepest, sum) = (deepest.max(depth), sum + depth);
@@ -207,7 +208,8 @@ fn number_nodes(expression: &mut IdedExpr, next: &mut u64) {
 
 /// Compiles the constant patterns. Invalid ones are left to the type checker and the interpreter.
 fn compile_patterns(root: &mut IdedExpr, max_cost: u64) -> Result<HashMap<String, Regex>, PatternError> {
-    let (mut sources, mut cost) = (Vec::new(), 0_u64);
+    let mut sources = Vec::new();
+    let mut cost = 0_u64;
     constant_patterns(root, &mut sources);
     for source in &sources {
         match pattern::estimate(source) {
@@ -323,7 +325,8 @@ fn bound(name: String, init: IdedExpr, result: IdedExpr) -> Expr {
 
 fn bind(call: &mut CallExpr) -> Result<Expr, String> {
     let name = word(&call.args[0])?;
-    let (init, result) = (std::mem::take(&mut call.args[1]), std::mem::take(&mut call.args[2]));
+    let init = std::mem::take(&mut call.args[1]);
+    let result = std::mem::take(&mut call.args[2]);
     Ok(bound(name, init, result))
 }
 
@@ -364,7 +367,8 @@ fn sorted_by(of: &mut CallExpr) -> Result<Expr, String> {
 }
 
 fn two_variables(of: &mut CallExpr) -> Result<Expr, String> {
-    let (first, second) = (word(&of.args[0])?, word(&of.args[1])?);
+    let first = word(&of.args[0])?;
+    let second = word(&of.args[1])?;
     if first == second {
         return Err(format!("ERROR: <input>: duplicate variable name: {first}"));
     }

@@ -23,12 +23,14 @@ fn written(value: &Value) -> serde_json::Value {
 
 #[test]
 fn changes_of_a_copy_have_the_usual_result_and_leave_the_original() {
-    let (reference, mut all) = (serde_json::from_str(DOCUMENT).unwrap(), Vec::new());
+    let reference = serde_json::from_str(DOCUMENT).unwrap();
+    let mut all = Vec::new();
     pointers(&reference, String::new(), &mut all);
     all.extend(["a", "/a/b/01", "/a/b/+1", "/a/b/3", "/x/y"].map(str::to_owned));
     for (first, second) in all.iter().flat_map(|first| all.iter().map(move |second| (first, second))) {
         let original = parse_lazily(DOCUMENT.as_bytes()).unwrap();
-        let (mut copy, mut expected) = (original.clone(), reference.clone());
+        let mut copy = original.clone();
+        let mut expected = reference.clone();
         let taken = copy.pointer_mut(first).map(Value::take);
         let expected_taken = expected.pointer_mut(first).map(serde_json::Value::take);
         if let (Some(slot), Some(expected)) = (copy.pointer_mut(second), expected.pointer_mut(second)) {
@@ -70,7 +72,8 @@ fn lazy_parsing_refuses_broken_and_too_deep_documents() {
 
 #[test]
 fn literals_have_the_syntax_of_serde_json() {
-    let (key, shared) = (String::from("k"), json!({"s": 1}));
+    let key = String::from("k");
+    let shared = json!({"s": 1});
     macro_rules! both {
         ($($literal:tt)*) => { assert_eq!(json!($($literal)*).to_string(), serde_json::json!($($literal)*).to_string()) };
     }

@@ -56,8 +56,10 @@ impl Strategy for ApiService {
     fn validate(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
         let spec = get(object, "spec");
-        let (group, version) = (text(spec, "group"), text(spec, "version"));
-        let (name, wanted) = (crate::meta::name(object), format!("{version}.{group}"));
+        let group = text(spec, "group");
+        let version = text(spec, "version");
+        let name = crate::meta::name(object);
+        let wanted = format!("{version}.{group}");
         if !name.is_empty() && name != wanted {
             let detail = format!("must be `spec.version+\".\"+spec.group`: {wanted:?}");
             errors.invalid("metadata.name", name, detail);
@@ -84,7 +86,8 @@ impl Strategy for ApiService {
     fn validate_subresource(&self, _r: &Resource, _s: &str, new: &Value, _old: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
         for (i, condition) in items(new, "status.conditions").iter().enumerate() {
-            let (status, known) = (text(condition, "status"), ["True", "False", "Unknown"]);
+            let status = text(condition, "status");
+            let known = ["True", "False", "Unknown"];
             if !known.contains(&status) {
                 let at = format!("status.conditions[{i}].status");
                 errors.push(FieldError::not_supported(at, status, known));
@@ -111,7 +114,8 @@ impl Strategy for ApiService {
 
 /// Validates the aggregated API server's service; without one, the group is served locally.
 fn backend(spec: &Value, errors: &mut Errors) {
-    let (service, bundle) = (get(spec, "service"), text(spec, "caBundle"));
+    let service = get(spec, "service");
+    let bundle = text(spec, "caBundle");
     let insecure = flag(spec, "insecureSkipTLSVerify");
     const INSECURE: &str = "spec.insecureSkipTLSVerify";
     if service.is_null() {

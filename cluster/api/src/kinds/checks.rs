@@ -241,7 +241,8 @@ impl Errors {
     pub fn standard_conditions(&mut self, conditions: &[Value], path: &str) {
         let mut seen: HashSet<&str> = HashSet::new();
         for (i, condition) in conditions.iter().enumerate() {
-            let (at, kind) = (format!("{path}[{i}]"), text(condition, "type"));
+            let at = format!("{path}[{i}]");
+            let kind = text(condition, "type");
             if !seen.insert(kind) {
                 self.duplicate(format!("{at}.type"), kind);
             }

@@ -58,7 +58,9 @@ fn custom_resource(crd: &Value, version: &Value, family: Arc<Family>) -> Resourc
     let names = names(crd);
     let named = |field| text(names, field).to_owned();
     let list = |field| texts(names, field).map(str::to_owned).collect::<Vec<_>>();
-    let (group, kind, plural) = (owned("spec.group"), named("kind"), named("plural"));
+    let group = owned("spec.group");
+    let kind = named("kind");
+    let plural = named("plural");
     let stored = items(crd, "spec.versions").iter().find(|v| flag(v, "storage")).unwrap_or(version);
     let or = |value: String, other: String| if value.is_empty() { other } else { value };
     Resource {

@@ -135,8 +135,8 @@ fn validate_strategy(strategy: &Value, errors: &mut Errors) {
         "OnDelete" => {}
         "RollingUpdate" if !has(strategy, "rollingUpdate") => errors.required(PATH, ""),
         "RollingUpdate" => {
-            let (unavailable, surge) =
-                (get(strategy, "rollingUpdate.maxUnavailable"), get(strategy, "rollingUpdate.maxSurge"));
+            let unavailable = get(strategy, "rollingUpdate.maxUnavailable");
+            let surge = get(strategy, "rollingUpdate.maxSurge");
             errors.count_or_percent(unavailable, &format!("{PATH}.maxUnavailable"));
             errors.count_or_percent(surge, &format!("{PATH}.maxSurge"));
             match (is_zero(unavailable), is_zero(surge)) {

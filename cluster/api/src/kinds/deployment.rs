@@ -132,7 +132,8 @@ fn validate_strategy(strategy: &Value, errors: &mut Errors) {
                 errors.required(PATH, "this should be defaulted and never be nil");
                 return;
             }
-            let (unavailable, surge) = (get(rolling, "maxUnavailable"), get(rolling, "maxSurge"));
+            let unavailable = get(rolling, "maxUnavailable");
+            let surge = get(rolling, "maxSurge");
             errors.count_or_percent(unavailable, &format!("{PATH}.maxUnavailable"));
             if let Value::String(text) = surge {
                 if super::checks::percent(text).is_none() {

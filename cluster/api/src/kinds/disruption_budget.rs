@@ -47,7 +47,8 @@ impl Strategy for Budget {
 
     fn validate(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
-        let (least, most) = (get(object, "spec.minAvailable"), get(object, "spec.maxUnavailable"));
+        let least = get(object, "spec.minAvailable");
+        let most = get(object, "spec.maxUnavailable");
         if !least.is_null() && !most.is_null() {
             let detail = "minAvailable and maxUnavailable cannot be both set";
             errors.invalid("spec", get(object, "spec").clone(), detail);

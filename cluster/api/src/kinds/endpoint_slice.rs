@@ -74,7 +74,8 @@ impl Strategy for EndpointSlice {
 
     fn validate_create(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
-        let (kind, endpoints) = (text(object, "addressType"), items(object, "endpoints"));
+        let kind = text(object, "addressType");
+        let endpoints = items(object, "endpoints");
         if endpoints.len() > MAX_ENDPOINTS {
             errors.push(FieldError::too_many("endpoints", endpoints.len(), MAX_ENDPOINTS));
             return errors.0;
@@ -187,7 +188,8 @@ fn hints(
         return errors.push(FieldError::too_many(path, list.len(), MAX_HINTS));
     }
     for (i, hint) in list.iter().enumerate() {
-        let (at, name) = (format!("{path}[{i}].name"), text(hint, "name"));
+        let at = format!("{path}[{i}].name");
+        let name = text(hint, "name");
         if list[..i].iter().any(|other| text(other, "name") == name) {
             errors.duplicate(at.as_str(), name);
         }

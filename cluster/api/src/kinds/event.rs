@@ -106,7 +106,8 @@ impl Strategy for CoreEvent {
 
 /// Validates the rules of both versions. `reporter_path` is the version's name for `reportingComponent`.
 fn validate(object: &Value, reporter_path: &str, errors: &mut Errors) {
-    let (own, about) = (meta::namespace(object), text(object, "involvedObject.namespace"));
+    let own = meta::namespace(object);
+    let about = text(object, "involvedObject.namespace");
     let is_new = has(object, "eventTime");
     let agrees = match about {
         "" => own == "default" || is_new && own == "kube-system",

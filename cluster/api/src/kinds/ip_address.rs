@@ -93,7 +93,8 @@ impl Strategy for Cidr {
 
     fn validate_update(&self, _r: &Resource, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
-        let (is, was) = (items(new, "spec.cidrs"), items(old, "spec.cidrs"));
+        let is = items(new, "spec.cidrs");
+        let was = items(old, "spec.cidrs");
         // The only allowed change is adding a second address family.
         if is.len() != was.len() && (was.len(), is.len()) != (1, 2) {
             errors.invalid("spec.cidrs", is.to_vec(), IMMUTABLE);

@@ -130,7 +130,8 @@ fn validate_port(port: &Value, path: &str, errors: &mut Errors) {
 }
 
 fn validate_peer(peer: &Value, path: &str, errors: &mut Errors) {
-    let (pods, namespaces) = (has(peer, "podSelector"), has(peer, "namespaceSelector"));
+    let pods = has(peer, "podSelector");
+    let namespaces = has(peer, "namespaceSelector");
     errors.label_selector(get(peer, "podSelector"), &format!("{path}.podSelector"));
     errors.label_selector(get(peer, "namespaceSelector"), &format!("{path}.namespaceSelector"));
     let block = get(peer, "ipBlock");

@@ -269,7 +269,9 @@ fn validate_taints(taints: &[Value], path: &str, errors: &mut Errors) {
     let mut seen: HashSet<(&str, &str)> = HashSet::new();
     for (i, taint) in taints.iter().enumerate() {
         let path = format!("{path}[{i}]");
-        let (key, value, effect) = (text(taint, "key"), text(taint, "value"), text(taint, "effect"));
+        let key = text(taint, "key");
+        let value = text(taint, "value");
+        let effect = text(taint, "effect");
         errors.reasons(&format!("{path}.key"), key, names::qualified(key));
         let reasons = names::label_value(value);
         if !reasons.is_empty() {

@@ -124,7 +124,8 @@ impl Strategy for Workload {
 
 /// Validates the fields that groups and their templates have in common.
 fn validate_group(group: &Value, path: &str, errors: &mut Errors) {
-    let (policy, at) = (get(group, "schedulingPolicy"), format!("{path}.schedulingPolicy"));
+    let policy = get(group, "schedulingPolicy");
+    let at = format!("{path}.schedulingPolicy");
     match (has(policy, "basic"), has(policy, "gang"), int(policy, "gang.minCount").unwrap_or(0)) {
         (false, false, _) => errors.invalid(at, "", "must specify one of: `basic`, `gang`"),
         (true, true, _) => {

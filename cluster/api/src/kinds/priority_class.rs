@@ -48,7 +48,8 @@ impl Strategy for PriorityClass {
 
     fn validate_create(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
-        let (name, value) = (meta::name(object), int(object, "value").unwrap_or_default());
+        let name = meta::name(object);
+        let value = int(object, "value").unwrap_or_default();
         if name.starts_with(SYSTEM_PREFIX) {
             let known = [("system-node-critical", 2_000_001_000), ("system-cluster-critical", 2_000_000_000)];
             let problem = match known.iter().find(|(known, _)| *known == name) {

@@ -191,7 +191,8 @@ impl Strategy for Binding {
 }
 
 fn validate_subject(subject: &Value, namespaced: bool, path: &str, errors: &mut Errors) {
-    let (name, group) = (text(subject, "name"), text(subject, "apiGroup"));
+    let name = text(subject, "name");
+    let group = text(subject, "apiGroup");
     if name.is_empty() {
         errors.required(format!("{path}.name"), "");
     }

@@ -107,7 +107,8 @@ pub fn overhead(amounts: &Value, path: &str, errors: &mut Errors) {
 }
 
 fn requirements(resources: &Value, path: &str, name_rule: fn(&str, &str, &mut Errors), errors: &mut Errors) {
-    let (mut has_huge_pages, mut has_cpu_or_memory) = (false, false);
+    let mut has_huge_pages = false;
+    let mut has_cpu_or_memory = false;
     for list in ["limits", "requests"] {
         for (name, value) in members(resources, list) {
             let at = format!("{path}.{list}[{name}]");
@@ -158,10 +159,12 @@ fn within_limit(name: &str, request: &Quantity, resources: &Value, path: &str, e
 fn claim_references(references: &[Value], path: &str, claims: &Claims<'_>, errors: &mut Errors) {
     /// Maximum names in a message.
     const SHOWN: usize = 32;
-    let (mut seen, mut used) = (HashSet::new(), HashSet::new());
+    let mut seen = HashSet::new();
+    let mut used = HashSet::new();
     for (i, reference) in references.iter().enumerate() {
-        let (at, name, request) =
-            (format!("{path}.claims[{i}]"), text(reference, "name"), text(reference, "request"));
+        let at = format!("{path}.claims[{i}]");
+        let name = text(reference, "name");
+        let request = text(reference, "request");
         if name.is_empty() {
             errors.required(at, "");
             continue;
@@ -189,7 +192,8 @@ fn claim_references(references: &[Value], path: &str, claims: &Claims<'_>, error
 
 /// Validates the pod-level `resources` of the pod spec at `path`, which must cover those of the containers.
 pub fn of_pod(spec: &Value, path: &str, claims: &Claims<'_>, errors: &mut Errors) {
-    let (resources, path) = (get(spec, "resources"), &format!("{path}.resources"));
+    let resources = get(spec, "resources");
+    let path = &format!("{path}.resources");
     if resources.is_null() {
         return;
     }

@@ -66,7 +66,8 @@ pub fn bundle_name(name: &str, signer: &str, is_prefix: bool) -> Vec<String> {
 
 /// Validates the annotations that a pod passes to a signer.
 pub fn validate_user_annotations(parent: &Value, path: &str, field: &str, errors: &mut Errors) {
-    let (at, mut bytes) = (format!("{path}.{field}"), 0);
+    let at = format!("{path}.{field}");
+    let mut bytes = 0;
     for (key, value) in members(parent, field) {
         bytes += key.len() + value.as_str().map_or(0, str::len);
         let key = key.to_lowercase();

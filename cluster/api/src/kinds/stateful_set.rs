@@ -188,7 +188,8 @@ fn validate_strategy(strategy: &Value, errors: &mut Errors) {
         "RollingUpdate" => {
             let at = format!("{PATH}.rollingUpdate");
             errors.non_negative(rolling, &at, "partition");
-            let (unavailable, at) = (get(rolling, "maxUnavailable"), format!("{at}.maxUnavailable"));
+            let unavailable = get(rolling, "maxUnavailable");
+            let at = format!("{at}.maxUnavailable");
             errors.count_or_percent(unavailable, &at);
             if is_zero(unavailable) {
                 errors.invalid(at, unavailable.clone(), "cannot be 0");

@@ -130,7 +130,8 @@ fn topologies(terms: &[Value], errors: &mut Errors) {
         let path = format!("allowedTopologies[{i}].matchLabelExpressions");
         let mut keys = BTreeMap::new();
         for (i, requirement) in items(term, "matchLabelExpressions").iter().enumerate() {
-            let (at, key) = (format!("{path}[{i}]"), text(requirement, "key"));
+            let at = format!("{path}[{i}]");
+            let key = text(requirement, "key");
             let mut values = BTreeSet::new();
             if items(requirement, "values").is_empty() {
                 errors.required(format!("{at}.values"), "");

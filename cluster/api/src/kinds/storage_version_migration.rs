@@ -34,7 +34,8 @@ struct Migration;
 impl Strategy for Migration {
     fn validate(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {
         let mut errors = Errors::default();
-        let (group, resource) = (text(object, GROUP), text(object, RESOURCE));
+        let group = text(object, GROUP);
+        let resource = text(object, RESOURCE);
         if resource.is_empty() {
             errors.required(RESOURCE, "resource is required to be set");
         }
@@ -55,7 +56,8 @@ impl Strategy for Migration {
     }
 
     fn validate_subresource(&self, _r: &Resource, _s: &str, new: &Value, old: &Value) -> Vec<FieldError> {
-        let (mut errors, revision) = (Errors::default(), text(new, REVISION));
+        let mut errors = Errors::default();
+        let revision = text(new, REVISION);
         if revision.starts_with('0') || !revision.bytes().all(|byte| byte.is_ascii_digit()) {
             errors.invalid(REVISION, revision, format!("resource version is not well formed: {revision}"));
         }

@@ -31,7 +31,8 @@ struct Bundle;
 
 impl Strategy for Bundle {
     fn validate(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {
-        let (mut errors, signer_name) = (Errors::default(), text(object, SIGNER));
+        let mut errors = Errors::default();
+        let signer_name = text(object, SIGNER);
         for (path, is_prefix) in [("metadata.generateName", true), ("metadata.name", false)] {
             let name = text(object, path);
             if !name.is_empty() {
@@ -71,7 +72,8 @@ fn problems(bundle: &str) -> Vec<String> {
         Ok(blocks) => blocks,
         Err(error) => return vec![error.to_string()],
     };
-    let (mut problems, mut indices) = (Vec::new(), BTreeMap::<&[u8], Vec<String>>::new());
+    let mut problems = Vec::new();
+    let mut indices = BTreeMap::<&[u8], Vec<String>>::new();
     for (i, block) in blocks.iter().enumerate() {
         match block.certificate() {
             _ if block.label != "CERTIFICATE" => {

@@ -190,7 +190,8 @@ fn claim_changes(new: &Value, old: &Value, errors: &mut Errors) {
         copy(old, &mut compared, "spec.volumeName");
     }
     let annotation = |o: &Value| get(o, "metadata.annotations").get(STORAGE_CLASS.0).cloned();
-    let (was, is) = (annotation(old), annotation(new));
+    let was = annotation(old);
+    let is = annotation(new);
     let named = get(new, CLASS);
     let fits = was.as_ref().is_none_or(|was| was == named);
     if !has(old, CLASS) && has(new, CLASS) && fits {
@@ -216,7 +217,8 @@ fn claim_changes(new: &Value, old: &Value, errors: &mut Errors) {
 fn claim_sizes(new: &Value, old: &Value, errors: &mut Errors) {
     const REQUEST: &str = "spec.resources.requests.storage";
     let size = |object: &Value, path: &str| Quantity::from_json(get(object, path)).ok();
-    let (is, was) = (size(new, REQUEST), size(old, REQUEST));
+    let is = size(new, REQUEST);
+    let was = size(old, REQUEST);
     if is < was && is <= size(old, "status.capacity.storage") {
         errors.forbidden(REQUEST, "field can not be less than status.capacity");
     }

@@ -173,7 +173,8 @@ fn iscsi(source: &Value, path: &str, owner: Owner, errors: &mut Errors) {
 
 fn fibre_channel(source: &Value, path: &str, errors: &mut Errors) {
     let at = format!("{path}.targetWWNs");
-    let (targets, ids) = (items(source, "targetWWNs"), items(source, "wwids"));
+    let targets = items(source, "targetWWNs");
+    let ids = items(source, "wwids");
     match (targets.is_empty(), ids.is_empty()) {
         (true, true) => errors.required(at, "must specify either targetWWNs or wwids, but not both"),
         (false, false) => {

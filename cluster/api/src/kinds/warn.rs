@@ -41,7 +41,8 @@ pub fn node_label(key: &str) -> Option<&'static str> {
 /// Warns about deprecated keys in requirements; if `values` is set, also about invalid label values.
 pub fn requirements(list: &[Value], path: &str, values: bool, found: &mut Vec<String>) {
     for (i, requirement) in list.iter().enumerate() {
-        let (at, key) = (format!("{path}[{i}]"), text(requirement, "key"));
+        let at = format!("{path}[{i}]");
+        let key = text(requirement, "key");
         if let Some(words) = node_label(key) {
             found.push(format!("{at}.key: {key} is {words}"));
         }
@@ -114,7 +115,8 @@ pub fn ip(path: &str, value: &str, found: &mut Vec<String>) {
 pub fn cidr(path: &str, value: &str, found: &mut Vec<String>) {
     let Ok(network) = value.parse::<IpNet>() else { return };
     let before = found.len();
-    let (address, whole) = (network.addr(), network.trunc());
+    let address = network.addr();
+    let whole = network.trunc();
     if network.network() != address {
         found.push(format!(
             "{path}: CIDR value {value:?} is ambiguous in this context (should be \"{whole}\" or \"{address}/{}\"?)",

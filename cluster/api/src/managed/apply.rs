@@ -310,7 +310,9 @@ mod tests {
             json!({"name": "b", "ports": [{"containerPort": 80, "protocol": "TCP", "name": "http"}], "args": []}),
         ];
         let pods = containers.map(|container| json!({"spec": {"containers": [container]}}));
-        let (place, id, mut skipped) = (Place::root(&schema), Identity::new("m", true, "", ""), 0);
+        let place = Place::root(&schema);
+        let id = Identity::new("m", true, "", "");
+        let mut skipped = 0;
         for live in &pods {
             let applier = Applier {
                 schema: &schema,
@@ -322,8 +324,9 @@ mod tests {
                 id: id.clone(),
             };
             for (last, config) in pods.iter().flat_map(|last| pods.iter().map(move |config| (last, config))) {
-                let (last, set, merged) =
-                    (to_set(place, last), to_set(place, config), merge(place, live, config));
+                let last = to_set(place, last);
+                let set = to_set(place, config);
+                let merged = merge(place, live, config);
                 if last.is_subset(&set) && keeps_empty_values(place, config, &merged) {
                     let entries =
                         Entries(vec![Entry { id: id.clone(), api_version: "v1".into(), time: None, set }]);

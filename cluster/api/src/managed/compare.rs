@@ -99,9 +99,11 @@ fn maps(place: Place<'_>, old: &Map, new: &Map, changes: &mut Changes) {
 
 /// Merges both lists in the order of their items' identities.
 fn lists(place: Place<'_>, list: &Schema, old: &[Value], new: &[Value], changes: &mut Changes) {
-    let (old, new) = (by_identity(list, old), by_identity(list, new));
+    let old = by_identity(list, old);
+    let new = by_identity(list, new);
     let same = |a: &Identified<'_>, b: &Identified<'_>| a.0 == b.0;
-    let (mut old, mut new) = (old.chunk_by(same).peekable(), new.chunk_by(same).peekable());
+    let mut old = old.chunk_by(same).peekable();
+    let mut new = new.chunk_by(same).peekable();
     loop {
         let order = match (old.peek(), new.peek()) {
             (Some(old), Some(new)) => old[0].0.cmp(&new[0].0),

@@ -48,7 +48,8 @@ fn merge_lists(place: Place<'_>, list: &Schema, live: &[Value], config: &[Value]
         config_ids.iter().copied().filter(|id| !matches!(places[*id].live, Occurs::Never)).peekable();
     let mut merged = vec![false; places.len()];
     let mut out = Vec::with_capacity(live.len().max(config.len()));
-    let (mut l, mut r) = (0, 0);
+    let mut l = 0;
+    let mut r = 0;
     while l < live.len() || r < config.len() {
         deadline::check();
         if l < live.len() && r < config.len() {

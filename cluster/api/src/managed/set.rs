@@ -197,7 +197,8 @@ impl Node {
 
     /// Reads a part of a FieldsV1 document. Other values than objects have no fields.
     fn read(reader: &mut JsonReader<'_>) -> Result<Self, BadFields> {
-        let (token, mut node) = (reader.token()?, Node::default());
+        let token = reader.token()?;
+        let mut node = Node::default();
         if token == Token::Array {
             reader.skip_rest(&token)?;
         }

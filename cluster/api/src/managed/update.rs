@@ -210,7 +210,8 @@ fn same_but_managers(old: &Value, new: &Value) -> bool {
         metadata.into_iter().flatten().filter(|(k, _)| *k != "managedFields").count()
     };
     let same_metadata = || {
-        let (a, b) = (old.get("metadata"), new.get("metadata"));
+        let a = old.get("metadata");
+        let b = new.get("metadata");
         let (Some(a), Some(b)) = (a.and_then(Value::as_object), b.and_then(Value::as_object)) else {
             return false;
         };

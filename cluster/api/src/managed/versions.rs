@@ -33,7 +33,9 @@ pub(super) struct Change<'a> {
 pub(super) fn yield_in(change: &Change<'_>, old: &Value, object: &mut Value) -> Option<ApplyError> {
     let changes = compare(Place::root(change.schema), &without_list(change.old), &without_list(change.new));
     let taken = changes.modified.clone().union(&changes.added);
-    let (before, mut entries, mut conflicts) = (read(old), read(object), Vec::new());
+    let before = read(old);
+    let mut entries = read(object);
+    let mut conflicts = Vec::new();
     let known = before.by_identity();
     for entry in entries.0.iter_mut().filter(|e| e.api_version == change.version) {
         let Some(was) = find(&known, entry) else { continue };

@@ -30,7 +30,9 @@ fn find(group: &str, version: &str, kind: &str) -> Option<&'static Kind> {
 
 /// Returns the definition's name of a served resource: `io.k8s.api.core.v1.Pod`, `com.example.v1.Foo`.
 pub(super) fn name(resource: &Served) -> String {
-    let (group, version, kind) = (&resource.group, &resource.version, &resource.kind);
+    let group = &resource.group;
+    let version = &resource.version;
+    let kind = &resource.kind;
     match name_of(group, version, kind) {
         Some(name) if resource.custom.is_none() => name.to_string(),
         _ => {

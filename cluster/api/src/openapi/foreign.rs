@@ -39,7 +39,8 @@ impl Foreign {
     fn add(&mut self, prefix: &str, document: &Value, known: &mut BTreeMap<String, [u8; 32]>) {
         let none = Map::new();
         let members = |name: &str| document[name].as_object().unwrap_or(&none);
-        let (definitions, parameters) = (members("definitions"), members("parameters"));
+        let definitions = members("definitions");
+        let parameters = members("parameters");
         let taken = members("paths").iter().filter(|(path, item)| {
             path.starts_with(prefix) && item.is_object() && !self.paths.contains_key(*path)
         });

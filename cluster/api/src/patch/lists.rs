@@ -85,7 +85,8 @@ impl Items<'_> {
         server_order: &[Value],
     ) -> Result<Vec<Value>, PatchError> {
         self.check_maps(&merged)?;
-        let (order, server_order) = (self.places(order), self.places(server_order));
+        let order = self.places(order);
+        let server_order = self.places(server_order);
         let (mut ordered, mut server_only): (Vec<Value>, Vec<Value>) =
             merged.into_iter().partition(|item| self.place(&order, item).is_some());
         ordered.sort_by_cached_key(|item| self.place(&order, item).unwrap_or(usize::MAX));

@@ -122,14 +122,16 @@ pub(super) fn host_ports(pod: &Pod<'_>) -> Option<Violation> {
         return None;
     }
     let verb = if containers.len() == 1 { "uses" } else { "use" };
-    let (subject, what) = (listed("container", &containers), counted("hostPort", ports.len()));
+    let subject = listed("container", &containers);
+    let what = counted("hostPort", ports.len());
     let ports: Vec<String> = ports.into_iter().collect();
     Violation::new("hostPort", format!("{subject} {verb} {what} {}", ports.join(", ")))
 }
 
 /// Forbids probes and lifecycle hooks that the kubelet would send to another host.
 pub(super) fn probe_hosts(pod: &Pod<'_>) -> Option<Violation> {
-    let (mut hosts, mut containers) = (Words::new(), Words::new());
+    let mut hosts = Words::new();
+    let mut containers = Words::new();
     for container in pod.containers() {
         let lifecycle = &container["lifecycle"];
         let handlers = [
@@ -196,7 +198,9 @@ pub(super) fn selinux_1_31(pod: &Pod<'_>) -> Option<Violation> {
 
 /// Forbids SELinux types other than those of containers, and any user or role.
 fn selinux(pod: &Pod<'_>, allowed: &[&str]) -> Option<Violation> {
-    let (mut types, mut user, mut role) = (Words::new(), false, false);
+    let mut types = Words::new();
+    let mut user = false;
+    let mut role = false;
     let mut take = |options: &'_ Value| {
         let given = |field: &str| !text(&options[field]).is_empty();
         let bad_type = !allowed.contains(&text(&options["type"]));

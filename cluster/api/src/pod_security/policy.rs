@@ -90,7 +90,8 @@ impl Policy {
     /// Returns the policy from a namespace's labels, and their errors. An invalid `enforce` level means `restricted`;
     /// invalid `audit` and `warn` levels mean `privileged`.
     pub fn of_labels(labels: &Value, defaults: &Policy) -> (Policy, Vec<FieldError>) {
-        let (mut policy, mut errors) = (*defaults, Vec::new());
+        let mut policy = *defaults;
+        let mut errors = Vec::new();
         let Some(labels) = labels.as_object().filter(|l| !l.is_empty()) else { return (policy, errors) };
         let given =
             |name: &str| labels.get(&format!("{PREFIX}{name}")).map(|v| v.as_str().unwrap_or_default());

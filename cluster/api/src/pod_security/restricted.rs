@@ -87,7 +87,8 @@ const OTHER_VOLUMES: [&str; 21] = [
 ];
 
 pub(super) fn volumes(pod: &Pod<'_>) -> Option<Violation> {
-    let (mut names, mut types) = (Vec::new(), Words::new());
+    let mut names = Vec::new();
+    let mut types = Words::new();
     for volume in pod.spec["volumes"].as_array().into_iter().flatten() {
         if VOLUMES.iter().any(|source| volume[source].is_object()) {
             continue;
@@ -100,7 +101,8 @@ pub(super) fn volumes(pod: &Pod<'_>) -> Option<Violation> {
         return None;
     }
     let verb = if names.len() == 1 { "uses" } else { "use" };
-    let (subject, noun) = (listed("volume", &names), counted("restricted volume type", types.len()));
+    let subject = listed("volume", &names);
+    let noun = counted("restricted volume type", types.len());
     Violation::new("restricted volume types", format!("{subject} {verb} {noun} {}", quoted(types)))
 }
 

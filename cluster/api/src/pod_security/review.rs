@@ -103,7 +103,8 @@ pub fn template_of<'v>(group: &str, plural: &str, object: &'v Value) -> Option<P
 /// Returns whether an update changes containers or images; other updates of a pod are not reviewed.
 pub fn changes_security(new: &Value, old: &Value) -> bool {
     let list = |spec: &'_ Value, field: &str| spec[field].as_array().map_or(0, Vec::len);
-    let (new, old) = (&new["spec"], &old["spec"]);
+    let new = &new["spec"];
+    let old = &old["spec"];
     for field in ["containers", "initContainers"] {
         let images = |spec: &Value| -> Vec<Value> {
             spec[field].as_array().into_iter().flatten().map(|c| c["image"].clone()).collect()
@@ -153,7 +154,8 @@ pub fn review_namespace(
     if !errors.is_empty() && errors != old_errors {
         return NamespaceReview::Invalid(errors);
     }
-    let (new, old) = (policy.enforce, before.enforce);
+    let new = policy.enforce;
+    let old = before.enforce;
     if new == old || new.level == Level::Privileged || (new.version == old.version && new.level <= old.level)
     {
         return NamespaceReview::Fine;
@@ -201,7 +203,8 @@ pub fn review_pods(
     mut may_continue: impl FnMut() -> bool,
 ) -> Vec<String> {
     let mut found = Found::default();
-    let (mut controllers, mut later) = (BTreeSet::new(), Vec::new());
+    let mut controllers = BTreeSet::new();
+    let mut later = Vec::new();
     let mut open = true;
     for pod in pods {
         if configuration.exempts_class(&pod["spec"]) {

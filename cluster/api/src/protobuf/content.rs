@@ -142,7 +142,8 @@ impl Out {
                 return Ok(self.omit(format_args!("expected an object of type {}", message.name)));
             }
         }
-        let (start, first) = (self.bytes.len(), self.spans.len());
+        let start = self.bytes.len();
+        let first = self.spans.len();
         while let Some(name) = reader.key()? {
             match message.leaf(&name) {
                 Some(leaf) => self.member(reader, leaf)?,

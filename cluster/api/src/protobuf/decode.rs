@@ -288,7 +288,8 @@ fn is_zero(kind: Kind, wire: Wire<'_>) -> Result<bool, Malformed> {
 
 /// Returns key and value of a map's entry.
 fn entry(bytes: &[u8]) -> Result<(&str, Wire<'_>), Malformed> {
-    let (mut key, mut value) = ("", Wire::Bytes(&[]));
+    let mut key = "";
+    let mut value = Wire::Bytes(&[]);
     for field in Fields(bytes) {
         match field? {
             (1, Wire::Bytes(text)) => key = text_of(text)?,

@@ -148,7 +148,8 @@ impl Message {
     /// Returns the encoding of the fields with these indexes, if all are absent in JSON.
     pub(super) fn zeros(&self, fields: Range<usize>) -> &[u8] {
         let (bytes, offsets) = self.zeros.get_or_init(|| {
-            let (mut bytes, mut offsets) = (Vec::new(), vec![0]);
+            let mut bytes = Vec::new();
+            let mut offsets = vec![0];
             for field in &self.fields {
                 field.write_zero(&mut bytes);
                 offsets.push(bytes.len());

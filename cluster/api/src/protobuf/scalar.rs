@@ -22,7 +22,8 @@ pub(super) fn put_json(out: &mut Vec<u8>, scalar: impl Serialize) {
 
 /// Decodes seconds and nanoseconds. An empty message is the zero time, which is null in JSON.
 pub(super) fn read_time(bytes: &[u8], micro: bool) -> Result<Value, Malformed> {
-    let (mut seconds, mut nanos) = (0, 0);
+    let mut seconds = 0;
+    let mut nanos = 0;
     for field in Fields(bytes) {
         match field? {
             (1, wire) => seconds = wire.varint()? as i64,
@@ -42,7 +43,8 @@ pub(super) fn read_time(bytes: &[u8], micro: bool) -> Result<Value, Malformed> {
 /// Encodes a time. Kubernetes keeps whole seconds (Time) or microseconds (MicroTime).
 pub(super) fn write_time(out: &mut Vec<u8>, text: &str, micro: bool) -> Result<(), jiff::Error> {
     let at: Timestamp = text.parse()?;
-    let (mut seconds, mut nanos) = (at.as_second(), at.subsec_nanosecond());
+    let mut seconds = at.as_second();
+    let mut nanos = at.subsec_nanosecond();
     if nanos < 0 {
         (seconds, nanos) = (seconds - 1, nanos + 1_000_000_000);
     }
@@ -72,7 +74,9 @@ pub(super) fn write_quantity(out: &mut Vec<u8>, text: &str) {
 
 /// Decodes an IntOrString. Field 1: type (0 number, 1 string), 2: number, 3: string.
 pub(super) fn read_int_or_string(bytes: &[u8]) -> Result<Value, Malformed> {
-    let (mut is_text, mut number, mut text) = (false, 0, "");
+    let mut is_text = false;
+    let mut number = 0;
+    let mut text = "";
     for field in Fields(bytes) {
         match field? {
             (1, wire) => is_text = wire.varint()? == 1,

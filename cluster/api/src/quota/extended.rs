@@ -46,7 +46,8 @@ pub fn owner(claim: &Value) -> Option<(&str, &str)> {
 /// Returns whether the pod's requests cover this claim. They cover at most one: the claim in the pod's status, or until
 /// then the only one that the pod owns with its [`claim_prefix`]. `claims` includes all existing claims with that prefix.
 pub fn is_covered(claim: &Value, pod: &Value, claims: &[Value]) -> bool {
-    let (name, pod_name) = (text(claim, "metadata.name"), text(pod, "metadata.name"));
+    let name = text(claim, "metadata.name");
+    let pod_name = text(pod, "metadata.name");
     let is_owned = |claim: &Value| owner(claim) == Some((pod_name, text(pod, "metadata.uid")));
     match text(pod, "status.extendedResourceClaimStatus.resourceClaimName") {
         "" => {
@@ -93,7 +94,8 @@ mod tests {
                 json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": uid, "controller": true});
             json!({"metadata": {"name": name, "annotations": {CLAIM_ANNOTATION: "true"}, "ownerReferences": [owner]}})
         };
-        let (a, b) = ("p-extended-resources-a", "p-extended-resources-b");
+        let a = "p-extended-resources-a";
+        let b = "p-extended-resources-b";
         // Claim, the claim in the pod's status, existing claims.
         for (own, named, claims, expected) in [
             (claim(a, "u"), "", vec![], true),

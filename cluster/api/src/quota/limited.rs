@@ -77,8 +77,8 @@ mod tests {
         let pod = |class: &str| json!({"spec": {"priorityClassName": class}});
         let claim =
             json!({"spec": {"storageClassName": "gold", "resources": {"requests": {"storage": "1Gi"}}}});
-        let (pods, claims) =
-            (GroupResource::new("", "pods"), GroupResource::new("", "persistentvolumeclaims"));
+        let pods = GroupResource::new("", "pods");
+        let claims = GroupResource::new("", "persistentvolumeclaims");
         let gold = "gold.storageclass.storage.k8s.io/requests.storage";
         let table = [
             (pods, pod("other"), vec![], None),

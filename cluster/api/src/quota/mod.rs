@@ -160,7 +160,8 @@ pub fn charge_with(
     let exceeds = |name: &&String| !delta[*name].is_negative() && after[*name] > hard[*name];
     let over: Vec<&String> = delta.keys().filter(exceeds).collect();
     if !over.is_empty() {
-        let (requested, used) = (list(&over, &delta), list(&over, &used));
+        let requested = list(&over, &delta);
+        let used = list(&over, &used);
         return Err(Refusal::Exceeded { quota: name(), requested, used, limited: list(&over, &hard) });
     }
     used.extend(after);

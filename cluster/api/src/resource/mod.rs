@@ -139,7 +139,8 @@ impl Resource {
 
     /// Returns the store key of an object. `namespace` is ignored for cluster-scoped kinds.
     pub fn key(&self, namespace: &str, name: &str) -> String {
-        let (group, plural) = (self.key_group(), self.storage.plural.as_str());
+        let group = self.key_group();
+        let plural = self.storage.plural.as_str();
         match self.namespaced {
             true => ["", group, plural, namespace, name].join("/"),
             false => ["", group, plural, name].join("/"),

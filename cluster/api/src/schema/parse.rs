@@ -210,7 +210,8 @@ impl<'de, N: Name> Visitor<'de> for Node<'_, N> {
             // JSON fields are reported once each.
             if is_duplicate && (line.is_some() || tracker.reported.insert(brief(&tracker.path).into_owned()))
             {
-                let (path, name) = (brief(&tracker.path).into_owned(), brief(&name).into_owned());
+                let path = brief(&tracker.path).into_owned();
+                let name = brief(&name).into_owned();
                 tracker.duplicates.push(Duplicate { path, name, line });
             }
             let value = fields.next_value_seed(Node::<N>::new(tracker))?;

@@ -295,7 +295,8 @@ impl Checker {
         }
         for (name, property) in properties(node) {
             let known = object(outside, "properties").and_then(|p| object(p, name));
-            let (at, path) = (key(at, "properties", name), key(path, "properties", name));
+            let at = key(at, "properties", name);
+            let path = key(path, "properties", name);
             self.complete(property, known, &at, &path, depth + 1);
         }
     }

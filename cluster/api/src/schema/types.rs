@@ -78,7 +78,8 @@ impl<'a> Checker<'a> {
     }
 
     fn mismatch(&self, found: &str, schema: &Schema) -> String {
-        let (owner, path) = (short_name(self.owner), self.path.join("."));
+        let owner = short_name(self.owner);
+        let path = self.path.join(".");
         let wanted = go_type(schema);
         match path.is_empty() {
             true => format!("json: cannot unmarshal {found} into Go value of type {wanted}"),
@@ -108,7 +109,8 @@ fn json_word(value: &Value) -> &'static str {
 fn go_type(schema: &Schema) -> String {
     if !schema.name.is_empty() {
         let mut parts = schema.name.rsplit('.');
-        let (name, package) = (parts.next().unwrap_or(""), parts.next().unwrap_or(""));
+        let name = parts.next().unwrap_or("");
+        let package = parts.next().unwrap_or("");
         return format!("{package}.{name}");
     }
     match schema.kind {

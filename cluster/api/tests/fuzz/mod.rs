@@ -91,7 +91,8 @@ fn hex(bytes: &[u8]) -> String {
 
 /// Returns the result without the parts that depend on the individual input: numbers and quotations.
 fn signature(answer: &str) -> String {
-    let (mut out, mut quoted) = (String::new(), false);
+    let mut out = String::new();
+    let mut quoted = false;
     for letter in answer.chars().take(300) {
         match letter {
             '"' | '\'' | '`' => quoted = !quoted,
@@ -113,7 +114,9 @@ fn short(target: &'static Target) {
 fn long(target: &'static Target, time: Duration) {
     let seed = std::env::var("FUZZ_SEED").map_or(11, |seed| seed.parse().unwrap());
     let mut fuzzer = Fuzzer::new(target, seed);
-    let (begun, mut count, mut kept) = (Instant::now(), 0_u64, 0);
+    let begun = Instant::now();
+    let mut count = 0_u64;
+    let mut kept = 0;
     std::fs::create_dir_all(folder(target)).unwrap();
     let before = std::fs::read_dir(folder(target)).unwrap().count();
     while begun.elapsed() < time {
@@ -125,7 +128,8 @@ fn long(target: &'static Target, time: Duration) {
             std::fs::write(folder(target).join(name), input).unwrap();
         }
     }
-    let (answers, seconds) = (fuzzer.seen.len(), begun.elapsed().as_secs());
+    let answers = fuzzer.seen.len();
+    let seconds = begun.elapsed().as_secs();
     println!("{}: {count} inputs in {seconds} s, {answers} answers, {kept} new ones kept", target.name);
 }
 

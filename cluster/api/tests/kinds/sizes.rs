@@ -136,7 +136,8 @@ const LIMITS: &[Row] = &[
 #[test]
 fn objects_are_accepted_up_to_their_limits_and_refused_at_once_above() {
     for (path, limit, unit, of_size) in LIMITS {
-        let (r, start) = (resource(path), cpu_time());
+        let r = resource(path);
+        let start = cpu_time();
         create_in(&r, &of_size(*limit))
             .unwrap_or_else(|status| panic!("{path} {unit}: {:.300}", status.message));
         assert!(cpu_time() - start < Duration::from_secs(3), "{path} {unit}: {:?}", cpu_time() - start);
@@ -188,7 +189,8 @@ fn a_stored_pattern_above_the_limits_stays_but_accepts_no_new_value() {
         new["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["description"] = json!("d")
     })
     .unwrap();
-    let (schema, value) = (api::schema::from_crd(&schema(&costly)), json!({"name": "a"}));
+    let schema = api::schema::from_crd(&schema(&costly));
+    let value = json!({"name": "a"});
     assert!(api::schema::validate(&schema, &value, None)[0].detail.contains("exceeds the limit"));
     assert_eq!(api::schema::validate(&schema, &value, Some(&value)), []);
 }
@@ -197,8 +199,8 @@ fn a_stored_pattern_above_the_limits_stays_but_accepts_no_new_value() {
 fn json_that_is_sent_as_yaml_has_the_limits_of_yaml() {
     let parse =
         |list: String| api::codec::parse_body(format!(r#"{{"a":{list}}}"#).as_bytes(), "application/yaml");
-    let (long, deep) =
-        (|n: usize| format!("[{}0]", "0,".repeat(n)), |n: usize| "[".repeat(n) + &"]".repeat(n));
+    let long = |n: usize| format!("[{}0]", "0,".repeat(n));
+    let deep = |n: usize| "[".repeat(n) + &"]".repeat(n);
     assert!(parse(long(1000)).is_ok() && parse(deep(40)).is_ok());
     assert!(parse(long(260_000)).is_err() && parse(deep(100)).is_err());
 }

@@ -7,9 +7,12 @@ use super::{NOW, resource, yaml};
 
 fn cells(path: &str, object: &str) -> Value {
     let object = yaml(object);
-    let (resource, json, now) = (resource(path), object.to_string(), NOW.parse().unwrap());
+    let resource = resource(path);
+    let json = object.to_string();
+    let now = NOW.parse().unwrap();
     let table = table(&resource, &[object], json!({}), IncludeObject::Metadata, true, now);
-    let (row, mut written) = (&table["rows"][0], Vec::new());
+    let row = &table["rows"][0];
+    let mut written = Vec::new();
     write_row(&mut written, &resource, json.as_bytes(), (IncludeObject::Metadata, "meta.k8s.io/v1"), now)
         .unwrap();
     assert_eq!(

@@ -199,7 +199,8 @@ fn warnings_about_new_objects() {
 #[test]
 fn warnings_about_updates() {
     let warned = |path: &str, body: &str, change: fn(&mut api::json::Value)| {
-        let (r, old) = (resource(path), create(path, body).unwrap());
+        let r = resource(path);
+        let old = create(path, body).unwrap();
         let mut new = old.clone();
         change(&mut new);
         pipeline::prepare_update(&r, None, &mut new, &old, &super::ctx(&r)).unwrap();

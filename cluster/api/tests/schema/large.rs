@@ -48,7 +48,8 @@ fn owners_of_list_items() {
             json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "c", field: items}});
         let mut backwards = object.clone();
         backwards["metadata"][field].as_array_mut().unwrap().reverse();
-        let (mut created, mut updated) = (object.clone(), backwards.clone());
+        let mut created = object.clone();
+        let mut updated = backwards.clone();
         measured(&format!("create: {field}"), || managed::update(&schema, None, &mut created, &writer("a")));
         measured(&format!("update: {field}"), || {
             managed::update(&schema, Some(&created), &mut updated, &writer("b"));

@@ -58,7 +58,8 @@ where
                 None => {
                     let changed = Arc::new(Notify::new());
                     let task = tokio::spawn(work(aggregator.clone(), backend.clone(), changed.clone()));
-                    let (backend, service) = (backend.clone(), service.clone());
+                    let backend = backend.clone();
+                    let service = service.clone();
                     let task = BackendTask { backend, service, changed, _task: AbortOnDrop(task) };
                     tasks.insert(name.to_owned(), task);
                 }

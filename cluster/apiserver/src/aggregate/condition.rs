@@ -35,7 +35,9 @@ impl Availability {
 
 /// Returns a verdict if the backend is unavailable without probing it.
 pub(super) fn unreachable_reason(view: &View, at: &ServiceRef) -> Option<Availability> {
-    let (name, namespace, port) = (&at.name, &at.namespace, at.port);
+    let name = &at.name;
+    let namespace = &at.namespace;
+    let port = at.port;
     let service = view.get(&format!("/core/services/{namespace}/{name}"));
     let service = service.and_then(|o| o.parse_value().ok());
     let Some(service) = service else {

@@ -71,7 +71,8 @@ pub(super) fn aggregated(served: Arc<ServedResources>, aggregator: &Aggregator, 
 fn all(served: &ServedResources, table: &Table) -> Vec<Group> {
     let mut places: BTreeMap<(&str, &str), (i64, i64)> = BTreeMap::new();
     for resource in served.enabled().filter(|r| !r.group.is_empty()) {
-        let (group, version) = (resource.group.as_str(), resource.version.as_str());
+        let group = resource.group.as_str();
+        let version = resource.version.as_str();
         places.entry((group, version)).or_insert_with(|| match group {
             OWN_GROUP => OWN_PRIORITIES,
             _ => match table.service(group, version) {

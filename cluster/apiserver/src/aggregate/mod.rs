@@ -79,7 +79,9 @@ impl Aggregation {
             return self.aggregator.backend(&info.group, &info.version);
         }
         let mut segments = info.path.split('/').filter(|s| !s.is_empty());
-        let (apis, group, version) = (segments.next()?, segments.next()?, segments.next()?);
+        let apis = segments.next()?;
+        let group = segments.next()?;
+        let version = segments.next()?;
         match (apis, segments.next()) {
             ("apis", None) => self.aggregator.backend(group, version),
             ("openapi", Some(_)) => {

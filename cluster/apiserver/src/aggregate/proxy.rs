@@ -210,7 +210,8 @@ fn join_upgraded(
     *reply.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     *reply.headers_mut() = headers::incoming(response.headers(), true);
     let open = (aggregator.request_metrics.long_running(&request.info), request.permit.lock().take());
-    let (stop, peer) = (aggregator.stop.clone(), request.peer.clone());
+    let stop = aggregator.stop.clone();
+    let peer = request.peer.clone();
     tokio::spawn(async move {
         let _open = open;
         let both = async {

@@ -113,7 +113,8 @@ fn desired_api_services<'r>(
 ) -> BTreeMap<String, DesiredApiService> {
     let mut wanted = BTreeMap::new();
     for resource in resources.filter(|r| r.group != OWN_GROUP) {
-        let (group, version) = (&resource.group, &resource.version);
+        let group = &resource.group;
+        let version = &resource.version;
         let (managed, place) = match (&resource.custom, builtin(group, version)) {
             (_, Some(place)) => (ON_START, place),
             (Some(_), None) => (ALWAYS, CUSTOM_RESOURCE_PRIORITIES),
@@ -189,7 +190,8 @@ async fn apply(aggregator: &Arc<Aggregator>, action: Action) -> Result<(), Statu
             other => other.map(|_| ()),
         },
         Action::Update { name, spec } => {
-            let (name, spec) = (&name, &spec);
+            let name = &name;
+            let spec = &spec;
             aggregator
                 .writer
                 .attempt(|view| async move {
@@ -264,7 +266,8 @@ mod tests {
 
     #[test]
     fn actions_match_the_autoregister_controller() {
-        let (start, always) = (Some(ON_START), Some(ALWAYS));
+        let start = Some(ON_START);
+        let always = Some(ALWAYS);
         let of = |managed, priority| Some(object(managed, priority, true));
         let none: [&str; 0] = [];
         // Desired, existing, existed at the start of the term, was in the desired state: resulting actions.

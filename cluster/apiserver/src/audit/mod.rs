@@ -450,7 +450,8 @@ struct ResponseCompleteRecorder {
 
 impl Drop for ResponseCompleteRecorder {
     fn drop(&mut self) {
-        let (audit, record) = (&self.audit, &self.record);
+        let audit = &self.audit;
+        let record = &self.record;
         let Some(decision) = record.decision.get() else { return };
         let event = event_at_stage(record, decision, &self.stage_results, Stage::ResponseComplete);
         write_later(audit.encode(decision, &event));

@@ -297,7 +297,8 @@ pub(super) fn webhook(config: &WebhookConfig, counters: Counters) -> Result<(Sin
         backoff: config.initial_backoff,
         counters: counters.clone(),
     });
-    let (mode, truncation) = (config.mode, config.truncation);
+    let mode = config.mode;
+    let truncation = config.truncation;
     let sink = Sink { name: "webhook", mode, queue, writer: None, truncation, counters };
     Ok((sink, Backend { entries, client, config: config.clone() }))
 }
@@ -315,7 +316,8 @@ impl Backend {
                 throttle.wait().await;
                 // The semaphore is never closed.
                 let Ok(permit) = concurrent_batches.clone().acquire_owned().await else { return };
-                let (client, stop) = (self.client.clone(), stop.clone());
+                let client = self.client.clone();
+                let stop = stop.clone();
                 tokio::spawn(async move {
                     client.send(batch, &stop).await;
                     drop(permit);

@@ -40,7 +40,8 @@ impl Truncation {
 
 /// Splits items into lists of at most `most` total size, in order. A single larger item gets a list of its own.
 pub(super) fn split_by_size<T>(items: Vec<T>, most: usize, size: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
-    let (mut parts, mut total) = (vec![Vec::new()], 0_usize);
+    let mut parts = vec![Vec::new()];
+    let mut total = 0_usize;
     for item in items {
         let more = size(&item);
         if let Some(part) = parts.last_mut().filter(|part| part.is_empty() || total + more <= most) {

@@ -195,7 +195,8 @@ fn bound_token_user(view: &View, claims: &Value) -> Result<User, BoundObjectErro
         }
         let text = |field: &str| bound[kind][field].as_str().ok_or_else(|| missing(kind));
         // The node reference has only a name if the Node did not exist when the pod's token was issued.
-        let (name, uid) = (text("name")?, if must_exist { text("uid")? } else { text("uid").unwrap_or("") });
+        let name = text("name")?;
+        let uid = if must_exist { text("uid")? } else { text("uid").unwrap_or("") };
         if must_exist {
             check_object_exists(view, kind, &format!("{prefix}{name}"), uid)?;
         }
@@ -242,8 +243,10 @@ fn legacy_token_user(
         let value = claims[format!("kubernetes.io/serviceaccount/{name}")].as_str().filter(|v| !v.is_empty());
         value.ok_or_else(|| BoundObjectError::Invalid(format!("{name} claim is missing")))
     };
-    let (namespace, secret) = (claim("namespace")?, claim("secret.name")?);
-    let (name, uid) = (claim("service-account.name")?, claim("service-account.uid")?);
+    let namespace = claim("namespace")?;
+    let secret = claim("secret.name")?;
+    let name = claim("service-account.name")?;
+    let uid = claim("service-account.uid")?;
     if claims["sub"] != format!("system:serviceaccount:{namespace}:{name}") {
         return Err(wrong("sub claim is invalid"));
     }

@@ -43,7 +43,9 @@ impl StaticTokens {
 
 /// Splits a line of CSV (RFC 4180). Returns `None` if it ends inside quotation marks.
 fn fields(line: &str) -> Option<Vec<String>> {
-    let (mut fields, mut field, mut is_quoted) = (Vec::new(), String::new(), false);
+    let mut fields = Vec::new();
+    let mut field = String::new();
+    let mut is_quoted = false;
     let mut letters = line.chars().peekable();
     while let Some(letter) = letters.next() {
         match letter {

@@ -156,7 +156,8 @@ fn build(configs: Vec<AuthorizerConfig>, metrics: &Metrics) -> Result<Vec<ChainE
         let count = |decision: &str| {
             metrics.decisions.with_label_values(&[authorizer_type.kind(), name.as_str(), decision])
         };
-        let (allowed, denied) = (count("allowed"), count("denied"));
+        let allowed = count("allowed");
+        let denied = count("denied");
         let authorizer = match authorizer_type {
             AuthorizerType::AlwaysAllow => ChainAuthorizer::AlwaysAllow,
             AuthorizerType::AlwaysDeny => ChainAuthorizer::AlwaysDeny,

@@ -153,7 +153,8 @@ pub(super) fn read(text: &str, required: &BTreeSet<&str>) -> Result<Vec<Authoriz
     let config: Configuration = base::config_file::read(text).map_err(|e| e.to_string())?;
     let versions = ["v1", "v1beta1", "v1alpha1"].map(|v| format!("apiserver.config.k8s.io/{v}"));
     if config.kind != "AuthorizationConfiguration" || !versions.contains(&config.api_version) {
-        let (kind, version) = (config.kind, config.api_version);
+        let kind = config.kind;
+        let version = config.api_version;
         return Err(format!("no kind {kind:?} is registered for version {version:?}"));
     }
     let mut errors = Vec::new();
@@ -172,7 +173,8 @@ pub(super) fn read(text: &str, required: &BTreeSet<&str>) -> Result<Vec<Authoriz
 fn check_names_and_types(authorizers: &[AuthorizerConfig], required: &BTreeSet<&str>) -> Vec<String> {
     let mut wrong = Vec::new();
     for one in authorizers.iter().filter(|one| !matches!(one.authorizer_type, AuthorizerType::Webhook(_))) {
-        let (kind, name) = (one.authorizer_type.kind(), &one.name);
+        let kind = one.authorizer_type.kind();
+        let name = &one.name;
         let expected = kind.to_lowercase();
         if *name != expected {
             wrong.push(format!("expected name {expected} for authorizer {kind} instead of {name}"));
@@ -195,7 +197,8 @@ impl Configuration {
             let why = "at least one authorization mode must be defined";
             errors.push(FieldError::required("authorizers", why));
         }
-        let (mut types, mut seen) = (HashSet::new(), HashSet::new());
+        let mut types = HashSet::new();
+        let mut seen = HashSet::new();
         let mut authorizers = Vec::new();
         for (i, authorizer) in self.authorizers.into_iter().enumerate() {
             let path = format!("authorizers[{i}]");

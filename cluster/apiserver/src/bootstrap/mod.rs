@@ -131,7 +131,8 @@ async fn ensure(writer: &Writer, plural: &'static str, object: &Value) -> Result
         return Err(Status::internal(format!("{group}/{version} {plural} is not served")));
     };
     let text = |field: &str| object["metadata"][field].as_str().unwrap_or_default().to_owned();
-    let (namespace, name) = (text("namespace"), text("name"));
+    let namespace = text("namespace");
+    let name = text("name");
     let user = User::server();
     let write = server_write(resource, &namespace, &user);
     if writer.store.local_view().await?.get(&write.key(&name)).is_some() {

@@ -86,7 +86,8 @@ fn add_missing(old: &Value, wanted: &Value) -> Option<Value> {
     if wanted["rules"].is_array() && !aggregates {
         let rules =
             |v: &Value| api::json::from_value::<Vec<PolicyRule>>(v["rules"].clone()).unwrap_or_default();
-        let (mut current, wanted) = (rules(old), rules(wanted));
+        let mut current = rules(old);
+        let wanted = rules(wanted);
         let missing: Vec<PolicyRule> =
             wanted.into_iter().filter(|r| !uncovered(&current, std::slice::from_ref(r)).is_empty()).collect();
         if !missing.is_empty() {

@@ -101,8 +101,9 @@ fn container(call: &Call, pod: &Value, named: &str) -> Result<String, Status> {
         let list = pod["spec"][field].as_array().into_iter().flatten();
         list.filter_map(|c| c["name"].as_str()).map(str::to_owned).collect()
     };
-    let (containers, init, ephemeral) =
-        (names("containers"), names("initContainers"), names("ephemeralContainers"));
+    let containers = names("containers");
+    let init = names("initContainers");
+    let ephemeral = names("ephemeralContainers");
     if !named.is_empty() {
         let known = containers.iter().chain(&init).chain(&ephemeral).any(|n| n == named);
         return match known {

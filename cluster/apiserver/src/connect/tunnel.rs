@@ -180,7 +180,8 @@ fn join_upgraded(
     *reply.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     copy_headers(response.headers(), reply.headers_mut(), &[CONNECTION, UPGRADE]);
     let open = (tunnels.metrics.long_running(&call.request.info), call.request.permit.lock().take());
-    let (stop, peer) = (tunnels.stop.clone(), call.request.peer.clone());
+    let stop = tunnels.stop.clone();
+    let peer = call.request.peer.clone();
     tokio::spawn(async move {
         let _open = open;
         let (client, agent) = match tokio::try_join!(client_upgrade, hyper::upgrade::on(response)) {

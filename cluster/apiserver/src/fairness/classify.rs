@@ -157,7 +157,8 @@ mod tests {
             ("ada", &known, Method::GET, pods, "global-default"),
         ];
         for (name, groups, method, path, expected) in table {
-            let (info, user) = (info(&method, path), User::new(name, groups));
+            let info = info(&method, path);
+            let user = User::new(name, groups);
             let found = schemas.iter().find(|s| matches(&s.spec.rules, &info, &user));
             let found = found.map(|s| s.metadata.name.as_str());
             assert_eq!(found, Some(expected), "{name} {method} {path}");

@@ -83,7 +83,8 @@ impl Seat {
         work: WorkEstimate,
         arrived: Nanos,
     ) -> Self {
-        let (write, watch) = (info.is_write(), info.verb == "watch");
+        let write = info.is_write();
+        let watch = info.verb == "watch";
         flow.metrics.estimated_seats.observe(f64::from(work.seats()));
         let seats = i64::from(work.seats());
         Self { counts, flow, ticket: Some(ticket), seats, write, watch, arrived, state: State::New }

@@ -175,8 +175,8 @@ impl Simulation {
         let mut begun = Vec::new();
         match event {
             Event::Arrives(client) => {
-                let (user, work) =
-                    (&self.clients[client].user, self.clients[client].kind.work(self.max_seats));
+                let user = &self.clients[client].user;
+                let work = self.clients[client].kind.work(self.max_seats);
                 // Fixed keys, so that the simulation is reproducible.
                 let keys = std::hash::BuildHasherDefault::<std::hash::DefaultHasher>::default();
                 let hash = classify::flow_hash(&keys, "global-default", user);
@@ -326,7 +326,8 @@ fn flood_at_most_doubles_p99_of_other_users() {
         [("reads", &[RequestKind::Read]), ("writes", &[RequestKind::Write]), ("lists", &[RequestKind::List])];
     for seed in 1..=2 {
         for limit in seats(MIN_SEATS) {
-            let (limit_policy, max_seats) = (LimitPolicy::Queue(QUEUING), work::max_seats_per_request(limit));
+            let limit_policy = LimitPolicy::Queue(QUEUING);
+            let max_seats = work::max_seats_per_request(limit);
             let (without_flood, ..) = simulate(seed, None, limit_policy, limit, max_seats);
             for (what, mix) in floods {
                 let (during_flood, flood, rejected) =

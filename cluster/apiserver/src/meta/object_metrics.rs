@@ -61,7 +61,8 @@ impl Cursor {
         let Some(kind) = KINDS.get(self.kind) else {
             return self.gzip.take().map(|gzip| gzip.finish().map(Bytes::from)).transpose();
         };
-        let (mut text, after) = (String::new(), self.last_key.take());
+        let mut text = String::new();
+        let after = self.last_key.take();
         if after.is_none() {
             kind.write_headers(&mut text);
         }

@@ -209,7 +209,8 @@ impl Metrics {
         }
         let reply = reply.map(|body| match body.is_stream() {
             true => {
-                let (aborts, request) = (metrics.aborts.clone(), request.clone());
+                let aborts = metrics.aborts.clone();
+                let request = request.clone();
                 body.on_error(move || aborts.with_label_values(&request.values()).inc())
             }
             false => body,

@@ -13,7 +13,8 @@ pub(crate) const CONFIG_MAPS: &str = "/core/configmaps/kube-system/";
 /// Returns whether all servers have reported the same keys as this one: then no server issues or presents
 /// certificates of other CAs.
 pub(crate) fn all_servers_have_same_keys(pki: &Pki, store: &Store, view: &View) -> bool {
-    let (own, reports) = (pki.fingerprints(), reports(view));
+    let own = pki.fingerprints();
+    let reports = reports(view);
     let mut members = store.status().members.into_iter();
     members.all(|member| reports.get(&member.id).is_some_and(|report| report.fingerprints == own))
 }

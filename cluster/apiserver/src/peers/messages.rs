@@ -31,10 +31,8 @@ impl PeerSender {
             }
             self.retry_at = Some(Instant::now() + RETRY_DELAY);
         }
-        let (key, value) = (
-            format!("{KEY_PREFIX}{}", store.status().id),
-            api::json::Value::from(message).to_string().into(),
-        );
+        let key = format!("{KEY_PREFIX}{}", store.status().id);
+        let value = api::json::Value::from(message).to_string().into();
         let put = Put { key, value, ttl: Some(KEY_TTL), ..Put::default() };
         let outcome = store.propose(Txn { guards: Vec::new(), ops: vec![Op::Put(put)] }).await;
         outcome.inspect_err(|error| tracing::debug!(%error, "cannot commit a message to the servers")).is_ok()

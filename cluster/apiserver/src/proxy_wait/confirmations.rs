@@ -51,7 +51,8 @@ impl Confirmations {
 
     /// Waits until all nodes have applied a revision. Returns those that have not confirmed in time.
     pub(super) async fn wait(&self, store: &Store, revision: Revision, deadline: Instant) -> Vec<String> {
-        let (status, start) = (store.status(), Instant::now());
+        let status = store.status();
+        let start = Instant::now();
         let others =
             Vec::from_iter(status.members.iter().map(|member| member.id).filter(|id| *id != status.id));
         self.change(|ledger| {
@@ -81,7 +82,8 @@ impl Confirmations {
     }
 
     async fn receive_reports(&self, store: &Store) {
-        let (mut messages, own_id) = (store.broadcasts().subscribe(), store.status().id);
+        let mut messages = store.broadcasts().subscribe();
+        let own_id = store.status().id;
         loop {
             let report = match messages.recv().await {
                 // Fails for heartbeats.
@@ -121,7 +123,8 @@ impl Confirmations {
     }
 
     async fn send_reports(&self, store: &Store) {
-        let (mut sender, own_id) = (PeerSender::default(), store.status().id);
+        let mut sender = PeerSender::default();
+        let own_id = store.status().id;
         loop {
             self.may_report.notified().await;
             let Some(report) = self.ledger.lock().take_report(own_id) else { continue };

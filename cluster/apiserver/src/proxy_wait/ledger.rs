@@ -129,7 +129,8 @@ impl Ledger {
             let old = self.asks.iter().take_while(|(_, at)| *at + patience <= now);
             old.last().map_or(0, |(revision, _)| *revision)
         };
-        let (for_nodes, for_servers) = (overdue(NODE_PATIENCE), overdue(PATIENCE));
+        let for_nodes = overdue(NODE_PATIENCE);
+        let for_servers = overdue(PATIENCE);
         let mut late = Vec::from_iter(self.nodes_behind(for_nodes));
         if !late.is_empty() {
             self.unreported.late.clone_from(&late);
@@ -210,7 +211,8 @@ mod tests {
 
     #[test]
     fn a_wait_needs_each_node_until_it_is_late_or_gone() {
-        let (mut ledger, start) = (with_nodes(&["a", "hangs", "leaves"]), Instant::now());
+        let mut ledger = with_nodes(&["a", "hangs", "leaves"]);
+        let start = Instant::now();
         ledger.ask(20, &[], start);
         for (node, revision, is_awaited) in [("a", 20, true), ("a", 15, false), ("stranger", 99, false)] {
             assert_eq!(ledger.confirm(node, revision), is_awaited, "{node} {revision}");
@@ -234,7 +236,8 @@ mod tests {
 
     #[test]
     fn a_node_counts_while_it_renews_its_watch() {
-        let (mut ledger, start) = (with_nodes(&["a"]), Instant::now());
+        let mut ledger = with_nodes(&["a"]);
+        let start = Instant::now();
         ledger.ask(20, &[], start);
         ledger.close_watch("a", start);
         ledger.expire(start + RECONNECT_TIME / 2);
@@ -246,7 +249,9 @@ mod tests {
 
     #[test]
     fn servers_report_once_for_all_their_nodes() {
-        let (mut first, mut second, start) = (with_nodes(&[]), with_nodes(&["a", "b"]), Instant::now());
+        let mut first = with_nodes(&[]);
+        let mut second = with_nodes(&["a", "b"]);
+        let start = Instant::now();
         first.ask(20, &[2], start);
         second.receive(first.take_report(1).unwrap(), start);
         first.receive(second.take_report(2).unwrap(), start);
@@ -265,7 +270,9 @@ mod tests {
 
     #[test]
     fn late_nodes_of_other_servers_are_named_and_silent_servers_are_ignored() {
-        let (mut first, mut second, start) = (with_nodes(&[]), with_nodes(&["hangs"]), Instant::now());
+        let mut first = with_nodes(&[]);
+        let mut second = with_nodes(&["hangs"]);
+        let start = Instant::now();
         first.ask(20, &[2, 3], start);
         second.receive(first.take_report(1).unwrap(), start);
         assert!(first.expire(start + NODE_PATIENCE).is_empty());

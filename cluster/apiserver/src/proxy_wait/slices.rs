@@ -69,7 +69,9 @@ impl Backend<'_> {
 
     /// Reads only the slices of this Service, and parses only those with the pod.
     pub(super) fn listing(&self, view: &View) -> Result<Listing, Status> {
-        let (prefix, mut with_pod, mut has_ready) = (self.key_prefix(), Vec::new(), false);
+        let prefix = self.key_prefix();
+        let mut with_pod = Vec::new();
+        let mut has_ready = false;
         for slice in view.range(&prefix, None).filter(|slice| self.owns(slice)) {
             has_ready = has_ready || slice.contains_text(r#""ready":true"#)?;
             if slice.contains_text(self.pod_uid)? {
@@ -93,7 +95,8 @@ impl Backend<'_> {
 
 /// `has_ready`: the Service has a ready endpoint. Without one, proxies use those that terminate.
 fn decide(pod_uid: &str, slices: &[(Revision, Value)], has_ready: bool) -> Listing {
-    let (mut withdrawal, mut is_published) = (Withdrawal::default(), false);
+    let mut withdrawal = Withdrawal::default();
+    let mut is_published = false;
     for (revision, slice) in slices {
         for endpoint in items(slice, "endpoints").iter().filter(|e| text(e, "targetRef.uid") == pod_uid) {
             if !flag(endpoint, "conditions.terminating") {

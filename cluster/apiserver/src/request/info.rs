@@ -119,7 +119,9 @@ impl RequestInfo {
         let Some((view, namespace, object)) = view::parse(self.verb, segments) else { return self };
         let [group, resource, name, subresource] = object.map(decoded);
         let version = if view == View::Usage { "v1beta1" } else { "v1" }.to_owned();
-        let (verb, namespace, view) = (view.verb(&name), decoded(namespace), Some(view));
+        let verb = view.verb(&name);
+        let namespace = decoded(namespace);
+        let view = Some(view);
         Self { is_resource: true, verb, group, version, namespace, resource, subresource, name, view, ..self }
     }
 
@@ -209,8 +211,12 @@ mod tests {
 
     #[test]
     fn paths_are_parsed_like_kubernetes() {
-        let (get, put, post) = (Method::GET, Method::PUT, Method::POST);
-        let (patch, delete, head) = (Method::PATCH, Method::DELETE, Method::HEAD);
+        let get = Method::GET;
+        let put = Method::PUT;
+        let post = Method::POST;
+        let patch = Method::PATCH;
+        let delete = Method::DELETE;
+        let head = Method::HEAD;
         let table = [
             (&get, "/api/v1/namespaces", "list||v1||namespaces|||"),
             (&get, "/api/v1/namespaces/other", "get||v1|other|namespaces|other||"),

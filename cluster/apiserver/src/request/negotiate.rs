@@ -177,7 +177,9 @@ impl<'h> Clause<'h> {
 
     fn accepts(&self, media_type: MediaType, response_kind: ResponseKind) -> Option<Negotiated> {
         let mut found = Negotiated { media_type, ..Negotiated::JSON };
-        let (mut kind, mut group, mut version) = (None, "", "");
+        let mut kind = None;
+        let mut group = "";
+        let mut version = "";
         for (key, value) in &self.parameters {
             match (*key, *value) {
                 ("as", value) => kind = Some(value),

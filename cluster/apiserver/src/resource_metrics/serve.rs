@@ -98,7 +98,8 @@ fn prefix(resource: &Resource, request: &Request) -> String {
 
 /// Returns the nodes or running pods that the request selects.
 fn select(view: &View, resource: &Resource, request: &Request) -> Result<Vec<Subject>, Status> {
-    let (info, prefix) = (&request.info, prefix(resource, request));
+    let info = &request.info;
+    let prefix = prefix(resource, request);
     let selector = |name| if info.verb == "list" { request.query.get(name) } else { "" };
     let labels = LabelSelector::parse(selector("labelSelector"))?;
     let fields = FieldSelector::parse(selector("fieldSelector"))?;
@@ -127,7 +128,8 @@ fn select(view: &View, resource: &Resource, request: &Request) -> Result<Vec<Sub
 
 /// Returns the agents of the subjects' nodes, and the reasons for nodes that are not asked.
 fn agents_of(view: &View, subjects: &[Subject]) -> (Vec<(String, Endpoint)>, BTreeMap<String, Measured>) {
-    let (mut agents, mut unreachable) = (Vec::new(), BTreeMap::new());
+    let mut agents = Vec::new();
+    let mut unreachable = BTreeMap::new();
     for name in subjects.iter().map(|subject| &subject.node).collect::<BTreeSet<_>>() {
         match reachable_agent(view, name) {
             Ok(agent) => agents.push((name.clone(), agent)),

@@ -49,7 +49,8 @@ pub(crate) async fn dispatch(routes: &Routes, permitted: AuthorizedRequest) -> R
     if !skips_aggregation && let Some(backend) = aggregation.backend_of(&permitted.request.info) {
         return Ok(aggregation.proxy(&backend, &permitted.request, &permitted.user).await);
     }
-    let (request, info) = (&permitted.request, &permitted.request.info);
+    let request = &permitted.request;
+    let info = &permitted.request.info;
     if resource_metrics::is_built_in(&writer.served.get(), &info.group, &info.version) {
         let view = writer.store.fresh_view().await?;
         let served = writer.served.get();

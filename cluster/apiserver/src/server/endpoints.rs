@@ -82,7 +82,8 @@ async fn renew_registration(
         pool: cfg.load_balancer_pool.iter().copied().collect(),
     };
     let value = || {
-        let (address, disk) = (&cfg.advertise, *disk.lock());
+        let address = &cfg.advertise;
+        let disk = *disk.lock();
         let value =
             json!({"address": address, "machine": machine.trim(), "reserved": reserved, "disk": disk});
         Bytes::from(value.to_string())

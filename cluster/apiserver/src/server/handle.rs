@@ -49,17 +49,16 @@ pub(super) struct RequestStages {
 
 /// Returns an in-process client with this identity.
 pub(super) fn service_for(stages: &Arc<RequestStages>, user: User) -> ApiService {
-    let (stages, user) = (stages.clone(), Arc::new(user.authenticated()));
+    let stages = stages.clone();
+    let user = Arc::new(user.authenticated());
     ApiService(Arc::new(move |parts, body| {
-        let (stages, peer) = (
-            stages.clone(),
-            Arc::new(Peer {
-                address: None,
-                user: Some(user.clone()),
-                front_proxy: None,
-                client_certificate: None,
-            }),
-        );
+        let stages = stages.clone();
+        let peer = Arc::new(Peer {
+            address: None,
+            user: Some(user.clone()),
+            front_proxy: None,
+            client_certificate: None,
+        });
         Box::pin(async move {
             let metrics = stages.routes.metrics.clone();
             let method = parts.method.clone();
@@ -90,7 +89,8 @@ pub(super) async fn handle(
     let labels = metric_labels(&stages.routes.writer.served, &parts, &info, &query);
     let record = info.clone();
     let header = |name| parts.headers.get(name).cloned();
-    let (accept, encodings) = (header(ACCEPT), header(ACCEPT_ENCODING));
+    let accept = header(ACCEPT);
+    let encodings = header(ACCEPT_ENCODING);
     let audit_id = audit::audit_id(&parts.headers);
     let context = new_context(&parts, &info, &query);
     let request = Request {

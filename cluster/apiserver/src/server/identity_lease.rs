@@ -35,7 +35,9 @@ pub(super) async fn run(server_name: String, writer: Arc<Writer>, startup: Start
 }
 
 async fn renew(writer: &Writer, server_name: &str, name: &str, holder: &str) -> Result<(), Status> {
-    let (served, user, now) = (writer.served.get(), User::server(), Timestamp::now());
+    let served = writer.served.get();
+    let user = User::server();
+    let now = Timestamp::now();
     let resource =
         served.registry.get("coordination.k8s.io", "v1", "leases").ok_or_else(Status::no_such_path)?;
     let write = &server_write(resource, "kube-system", &user);

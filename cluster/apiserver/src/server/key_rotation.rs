@@ -267,7 +267,8 @@ impl KeyFollower {
         if from == Some(to) {
             return Ok(());
         }
-        let (before, text) = (from.map(json), json(to));
+        let before = from.map(json);
+        let text = json(to);
         update_config_map(&self.writer, STATE_CONFIG_MAP, |data| {
             if data["state"].as_str() != before.as_deref() {
                 return false;

@@ -65,7 +65,8 @@ fn validate(review: &Value, has_subject: bool, local: Option<&str>) -> Vec<Field
         errors.push(FieldError::invalid(path, value.clone(), why));
     };
     let spec = &review["spec"];
-    let (resource, url) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
+    let resource = &spec["resourceAttributes"];
+    let url = &spec["nonResourceAttributes"];
     match (resource.is_null(), url.is_null()) {
         (false, false) => invalid(
             "spec.nonResourceAttributes",
@@ -208,7 +209,8 @@ fn from_requirements(selector: &Value, write: impl Fn(&str, &str, &[String]) -> 
 }
 
 async fn decide(authorizers: &Authorizers, user: &User, spec: &Value) -> Result<Value, Status> {
-    let (resource, url) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
+    let resource = &spec["resourceAttributes"];
+    let url = &spec["nonResourceAttributes"];
     let fields = field_selector(&resource["fieldSelector"]);
     let labels = label_selector(&resource["labelSelector"]);
     let attributes = match url.is_null() {

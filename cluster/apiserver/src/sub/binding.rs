@@ -35,7 +35,8 @@ pub(crate) async fn bind_pod(call: &Call) -> Result<Reply, Status> {
     let mut write = call.write(&manager, None)?;
     (write.resource, write.storage) = (pods, pods);
     write.namespace = &call.request.info.namespace;
-    let (write, binding) = (&write, &binding);
+    let write = &write;
+    let binding = &binding;
     let writer = call.writer();
     writer
         .attempt(|view| async move {

@@ -43,7 +43,8 @@ pub(crate) async fn evict(call: &Call, replaces_by_default: bool) -> Result<Repl
     let manager = call.field_manager();
     let mut write = call.write(&manager, None)?;
     write.dry_run |= options.dry_run;
-    let (write, options) = (&write, &options);
+    let write = &write;
+    let options = &options;
     let decision =
         call.writer().attempt(|view| try_eviction(call, replaces_by_default, write, options, view)).await?;
     let name = call.name();
@@ -73,7 +74,9 @@ async fn try_eviction(
     options: &DeleteOptions,
     view: View,
 ) -> Result<Decision, Failure> {
-    let (writer, name, ctx) = (call.writer(), call.name(), write.ctx());
+    let writer = call.writer();
+    let name = call.name();
+    let ctx = write.ctx();
     let pod = Stored::read(&view, &write.key(name))?.ok_or_else(|| write.not_found(name))?;
     let decision = replacement::decide(&view, &pod.value, replaces_by_default, ctx.now)?;
     let mut updated = pod.value.clone();

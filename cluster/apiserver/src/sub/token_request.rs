@@ -112,7 +112,8 @@ fn check_names(call: &Call, metadata: &Value) -> Result<(), Status> {
 
 /// Checks that the requested uid is that of the account, not of another one with the same name.
 fn check_uid(call: &Call, given: &Value, uid: &Value) -> Result<(), Status> {
-    let (given, uid) = (given.as_str().unwrap_or_default(), uid.as_str().unwrap_or_default());
+    let given = given.as_str().unwrap_or_default();
+    let uid = uid.as_str().unwrap_or_default();
     if given.is_empty() || given == uid {
         return Ok(());
     }

@@ -33,7 +33,8 @@ impl<'u> Apply<'u> {
         unchanged: &'u UnchangedApplies,
         body: Bytes,
     ) -> Result<Self, Status> {
-        let (request, force) = (&call.request, call.request.query.flag("force"));
+        let request = &call.request;
+        let force = call.request.query.flag("force");
         let definition = call.resource.custom.as_ref().map(|custom| custom.family.revision);
         let options = (call.field_manager(), force, call.field_validation()? as u8);
         let hash = unchanged.hash((&request.info.path, definition, options, &body));

@@ -82,7 +82,8 @@ pub(crate) async fn delete_collection(call: &Call) -> Result<Reply, Status> {
             })
         })
         .collect();
-    let (manager, options) = (&manager, &options);
+    let manager = &manager;
+    let options = &options;
     let objects: Vec<Option<Value>> = stream::iter(names)
         .map(|(namespace, name)| async move {
             let mut write = call.write(manager, None)?;

@@ -19,7 +19,9 @@ const VERB: &str = "unsafe-delete-ignore-read-errors";
 const OPTION: &str = "ignoreStoreReadErrorWithClusterBreakingPotential";
 
 pub(super) async fn delete(call: &Call, authorizers: &Authorizers) -> Result<Reply, Status> {
-    let (group, plural, name) = (&call.resource.group, &call.resource.plural, call.name());
+    let group = &call.resource.group;
+    let plural = &call.resource.plural;
+    let name = call.name();
     let target = Target::resource(group, plural, call.namespace(), name);
     authorizers.require(&call.user, &Attributes { verb: VERB, target }).await?;
     let view = call.store().fresh_view().await?;

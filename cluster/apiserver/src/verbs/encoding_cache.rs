@@ -121,7 +121,8 @@ mod tests {
 
     #[test]
     fn entries_have_one_revision_a_limit_and_an_end() {
-        let (mut entries, half) = (Entries::default(), Bytes::from(vec![0; MAX_BYTES / 2]));
+        let mut entries = Entries::default();
+        let half = Bytes::from(vec![0; MAX_BYTES / 2]);
         let (a, b): (Key, Key) = (("a".into(), Form::Protobuf), ("a".into(), Form::Network));
         for (key, revision) in [(&a, 1), (&a, 2), (&b, 2)] {
             entries.insert(key, revision, &half);

@@ -61,7 +61,8 @@ async fn select_page(
     page: &Page,
 ) -> Result<(Vec<Object>, Option<String>, usize), DecryptError> {
     let limit = page.limit.unwrap_or(usize::MAX);
-    let (mut objects, mut more) = (Vec::new(), false);
+    let mut objects = Vec::new();
+    let mut more = false;
     for (index, object) in page.view.range(&selection.prefix, page.after.as_deref()).enumerate() {
         if index % OBJECTS_PER_YIELD == OBJECTS_PER_YIELD - 1 {
             tokio::task::yield_now().await;
@@ -88,7 +89,8 @@ fn json_list(call: &Call, meta: &Value, objects: Vec<Object>) -> Result<Reply, S
 
 /// Returns the beginning of a JSON list, before its items.
 fn list_head(kind: &str, api_version: &str, meta: &Value) -> String {
-    let (kind, api_version) = (Value::from(kind), Value::from(api_version));
+    let kind = Value::from(kind);
+    let api_version = Value::from(api_version);
     format!("{{\"kind\":{kind},\"apiVersion\":{api_version},\"metadata\":{meta},\"items\":[")
 }
 

@@ -79,7 +79,8 @@ impl ItemConverter {
             converted = serde_json::to_vec(&object)?;
             json = &converted;
         }
-        let (out, version) = (&mut self.written, self.accept.metadata_version());
+        let out = &mut self.written;
+        let version = self.accept.metadata_version();
         out.clear();
         let written = match self.accept.representation {
             Representation::Table => {

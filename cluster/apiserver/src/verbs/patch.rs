@@ -64,7 +64,9 @@ pub(crate) async fn patch(
     }
     let manager = call.field_manager();
     let write = call.write(&manager, subresource)?;
-    let (write, patch, name) = (&write, &patch, call.name());
+    let write = &write;
+    let patch = &patch;
+    let name = call.name();
     let committed = call
         .writer()
         .attempt_write(write, |view| async move {

@@ -73,7 +73,8 @@ fn identity(stored: &[u8]) -> Value {
         tracing::error!(%error, "cannot read the identity of a stored pod");
         Pod::default()
     });
-    let (spec, status) = (spec.unwrap_or_default(), status.unwrap_or_default());
+    let spec = spec.unwrap_or_default();
+    let status = status.unwrap_or_default();
     let has_ended = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
     let owned = |ip: Option<String>| {
         ip?.parse::<IpAddr>().ok().filter(|_| !has_ended && spec.host_network != Some(true))
@@ -83,7 +84,8 @@ fn identity(stored: &[u8]) -> Value {
     let sidecars = init.filter(|container| container.restart_policy.as_deref() == Some("Always"));
     let ports = spec.containers.iter().flatten().chain(sidecars).flat_map(|c| c.ports.iter().flatten());
     let ports = ports.filter_map(|port| {
-        let (name, number) = (port.name.as_deref()?, u16::try_from(port.container_port?).ok()?);
+        let name = port.name.as_deref()?;
+        let number = u16::try_from(port.container_port?).ok()?;
         Some(json!({"name": name, "protocol": port.protocol.as_deref().unwrap_or("TCP"), "port": number}))
     });
     let Metadata { name, namespace, uid, labels } = metadata;

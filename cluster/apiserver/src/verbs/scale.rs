@@ -36,7 +36,10 @@ pub(crate) async fn scale(call: &Call) -> Result<Reply, Status> {
     };
     let manager = call.field_manager();
     let write = call.write(&manager, Some("scale"))?;
-    let (write, given, body, name) = (&write, &given, &body, call.name());
+    let write = &write;
+    let given = &given;
+    let body = &body;
+    let name = call.name();
     let committed = call
         .writer()
         .attempt_write(write, |view| async move {
@@ -88,7 +91,9 @@ async fn apply(call: &Call) -> Result<Reply, Status> {
     check_as(&applied, KIND)?;
     let manager = call.field_manager();
     let write = call.write(&manager, Some("scale"))?;
-    let (write, applied, force) = (&write, &applied, query.flag("force"));
+    let write = &write;
+    let applied = &applied;
+    let force = query.flag("force");
     let committed = call
         .writer()
         .attempt_write(write, |view| async move {
@@ -126,7 +131,8 @@ const SCALE_VERSION: &str = "autoscaling/v1";
 
 /// Reports conflicts with managers of the replicas in the Scale's version.
 fn with_scale_version(mut status: Status, parent: &str) -> Status {
-    let (from, to) = (format!(" using {parent}"), format!(" using {SCALE_VERSION}"));
+    let from = format!(" using {parent}");
+    let to = format!(" using {SCALE_VERSION}");
     status.message = status.message.replace(&from, &to);
     if let Some(details) = &mut status.details {
         for cause in &mut details.causes {

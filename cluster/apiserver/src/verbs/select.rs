@@ -30,7 +30,8 @@ impl Selection {
         // Authorization for one object covers only that object, whichever form of the path names it.
         let authorized_name = call.name();
         if !authorized_name.is_empty() && fields.required("metadata.name") != Some(authorized_name) {
-            let (field, value) = ("metadata.name".to_owned(), authorized_name.to_owned());
+            let field = "metadata.name".to_owned();
+            let value = authorized_name.to_owned();
             fields.requirements.push(FieldRequirement { field, value, negated: false });
         }
         call.resource.check_field_selector(&fields)?;

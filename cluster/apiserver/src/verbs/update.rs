@@ -21,7 +21,9 @@ pub(crate) async fn update(
     let sent = SentObject::read(call).await?;
     let manager = call.field_manager();
     let write = call.write(&manager, subresource)?;
-    let (write, source, name) = (&write, &sent, call.name());
+    let write = &write;
+    let source = &sent;
+    let name = call.name();
     let mut committed = call
         .writer()
         .attempt_write(write, |view| async move {

@@ -325,7 +325,8 @@ impl WatchState {
             self.events.start_queueing();
             self.listing_since.get_or_insert_with(Instant::now);
         } else if let Some(since) = self.listing_since.take().filter(|_| self.bookmarks) {
-            let (now, deadline) = (Instant::now(), self.deadline.deadline());
+            let now = Instant::now();
+            let deadline = self.deadline.deadline();
             if deadline <= now || now - since > BOOKMARK_INTERVAL {
                 self.deadline.as_mut().reset(deadline.max(now + 2 * BOOKMARK_INTERVAL));
             }

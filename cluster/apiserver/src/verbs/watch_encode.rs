@@ -139,8 +139,10 @@ impl Encoder {
         if self.accept.media_type != MediaType::Protobuf || !self.sends_stored_object() {
             return None;
         }
-        let (version, kind) = (self.resource.api_version(), &self.resource.kind);
-        let (writer, cache) = (ListWriter::new(&version, kind).ok()?, self.encodings.clone());
+        let version = self.resource.api_version();
+        let kind = &self.resource.kind;
+        let writer = ListWriter::new(&version, kind).ok()?;
+        let cache = self.encodings.clone();
         let item = ProtobufItems { writer, cache, form: Form::Protobuf }.item(object).ok()?;
         Some(protobuf::watch_frame("ADDED", &ListWriter::body_of_item(&version, kind, &item)))
     }
@@ -272,7 +274,8 @@ impl Encoder {
                 } else {
                     self.include
                 };
-                let (meta, now) = (json!({"resourceVersion": revision.to_string()}), jiff::Timestamp::now());
+                let meta = json!({"resourceVersion": revision.to_string()});
+                let now = jiff::Timestamp::now();
                 api::table::table(&self.resource, &[object], meta, include, self.with_columns, now)
             }
         };

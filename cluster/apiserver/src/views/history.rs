@@ -61,7 +61,8 @@ pub(super) async fn deletion(views: &HistoryViews, permitted: &AuthorizedRequest
     if !access.allows("get", &root).await? {
         return Err(missing());
     }
-    let (mut items, mut withheld) = (Vec::new(), BTreeMap::<String, u64>::new());
+    let mut items = Vec::new();
+    let mut withheld = BTreeMap::<String, u64>::new();
     for entry in offload::run(SEARCH_BYTES, || entries::cascade(&view, &root)) {
         let key = entry.key();
         if access.allows("get", &entry).await? {
@@ -92,7 +93,8 @@ pub(super) async fn deleted(views: &HistoryViews, permitted: &AuthorizedRequest)
 
 /// Deletes the history of an object; of a namespace, also that of its contents.
 pub(super) async fn purge(views: &HistoryViews, permitted: &AuthorizedRequest) -> Result<Reply, Status> {
-    let (view, info) = (views.writer.store.fresh_view().await?, &permitted.request.info);
+    let view = views.writer.store.fresh_view().await?;
+    let info = &permitted.request.info;
     if permitted.request.query.dry_run()? {
         return Err(Status::bad_request("a purge has no dry run"));
     }

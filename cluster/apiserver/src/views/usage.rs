@@ -18,7 +18,8 @@ pub(super) async fn history(store: &Store, agents: &Agents, info: &RequestInfo) 
     let (agent, path) = if info.resource == "pods" {
         let pod = view.get(&format!("/core/pods/{}/{}", info.namespace, info.name));
         let pod: api::json::Value = pod.ok_or_else(|| Status::not_found("", "pods", &info.name))?.parse()?;
-        let (namespace, name) = (&info.namespace, &info.name);
+        let namespace = &info.namespace;
+        let name = &info.name;
         (agent_of_pod(&view, &pod)?, format!("/stats/history?namespace={namespace}&pod={name}"))
     } else {
         (agent_of_node(&view, &info.name)?, "/stats/history".to_owned())

@@ -319,13 +319,15 @@ async fn unavailable_backends_do_not_affect_other_groups() {
 #[tokio::test(flavor = "multi_thread")]
 async fn garbage_collection_and_quotas_continue_while_a_backend_cannot_list() {
     let (cluster, extension) = cluster_with_backend().await;
-    let (admin, base) = (cluster.admin(), "/api/v1/namespaces/default");
+    let admin = cluster.admin();
+    let base = "/api/v1/namespaces/default";
     wait_for_discovery(&admin, |version| version["resources"][0]["resource"] == "flunders").await;
     extension.set("no database");
     let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "gone", "uid": "1"});
     let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a", "ownerReferences": [owner]}});
     admin.post(&format!("{base}/configmaps"), &map).await.expect(201);
-    let (flunders, quotas) = (format!("count/flunders.{GROUP}"), format!("{base}/resourcequotas"));
+    let flunders = format!("count/flunders.{GROUP}");
+    let quotas = format!("{base}/resourcequotas");
     // More than the controller has workers.
     for number in 0..8 {
         let quota = json!({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": format!("q{number}")},

@@ -124,7 +124,8 @@ async fn audit_events_of_rejections_impersonation_and_watches() {
     let folder = tempfile::tempdir().unwrap();
     let all = "apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: [{level: Metadata}]\n";
     let (cluster, log) = cluster_with_audit_log(folder.path(), all).await;
-    let (admin, foo) = (cluster.admin(), cluster.user("foo", &[]));
+    let admin = cluster.admin();
+    let foo = cluster.user("foo", &[]);
     let refused = foo.get("/api/v1/nodes").await;
     let found = events(&log, refused.headers["audit-id"].to_str().unwrap());
     assert_eq!(stages(&found), ["RequestReceived", "ResponseComplete"]);
@@ -157,7 +158,8 @@ async fn audit_events_of_rejections_impersonation_and_watches() {
 #[tokio::test(flavor = "multi_thread")]
 async fn audit_webhook_batches_are_retried() {
     let folder = tempfile::tempdir().unwrap();
-    let (calls, mut receiver) = (AtomicUsize::new(0), None);
+    let calls = AtomicUsize::new(0);
+    let mut receiver = None;
     let cluster = Cluster::start_with(|config| {
         let pki = config.pki.clone();
         // The first batch is rejected with a temporary error.
@@ -175,7 +177,8 @@ async fn audit_webhook_batches_are_retried() {
         receiver = Some(started);
     })
     .await;
-    let (receiver, ada) = (receiver.unwrap(), cluster.user("ada", &[]));
+    let receiver = receiver.unwrap();
+    let ada = cluster.user("ada", &[]);
     let mut ids = Vec::new();
     for _ in 0..3 {
         ids.push(id(&ada.get("/version").await));
@@ -238,11 +241,13 @@ async fn heartbeats_do_not_wait_for_a_blocking_log_that_hangs() {
     let log = Some(LogConfig::new(&path));
     let audit = AuditConfig { policy_file: policy(folder.path(), rules), log, webhook: None };
     let cluster = Cluster::start_with(|config| config.audit = Some(audit)).await;
-    let (admin, leases) = (cluster.admin(), "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases");
+    let admin = cluster.admin();
+    let leases = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
     let metadata = json!({"name": "n1", "annotations": {"a": "x".repeat(80_000)}});
     admin.post(leases, &json!({"metadata": metadata})).await.expect(201);
     for count in 0..20 {
-        let (path, patch) = (format!("{leases}/n1"), json!({"spec": {"leaseTransitions": count}}));
+        let path = format!("{leases}/n1");
+        let patch = json!({"spec": {"leaseTransitions": count}});
         tokio::time::timeout(Duration::from_secs(30), admin.merge(&path, &patch)).await.unwrap().expect(200);
     }
     drop(pipe);

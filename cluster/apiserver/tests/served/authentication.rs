@@ -23,7 +23,8 @@ impl Issuer {
     async fn start(pki: &Pki) -> Issuer {
         let keys = Arc::new(Mutex::new(Vec::new()));
         let https = HttpsServer::start(pki, |_, _| (503, Value::Null)).await;
-        let (url, published) = (https.url.clone(), keys.clone());
+        let url = https.url.clone();
+        let published = keys.clone();
         https.set_handler(move |path, _| match path {
             "/.well-known/openid-configuration" => {
                 (200, json!({"issuer": url, "jwks_uri": format!("{url}/keys")}))
@@ -97,7 +98,8 @@ async fn wait_until_accepted(client: &mut BearerClient, token: &str) -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn token_algorithms_can_be_restricted() {
     let place = TestDir::new();
-    let (issuer, key) = (Issuer::start(&place.pki).await, SigningKey::new("k1"));
+    let issuer = Issuer::start(&place.pki).await;
+    let key = SigningKey::new("k1");
     issuer.publish(&[&key]);
     let text =
         file(&[issuer.entry(&place.pki, json!({"username": {"claim": "sub", "prefix": ""}}))], json!({}));
@@ -124,8 +126,10 @@ async fn token_algorithms_can_be_restricted() {
 #[tokio::test(flavor = "multi_thread")]
 async fn tokens_of_configured_issuers_are_accepted() {
     let place = TestDir::new();
-    let (one, two) = (Issuer::start(&place.pki).await, Issuer::start(&place.pki).await);
-    let (key, other) = (SigningKey::new("k1"), SigningKey::new("k2"));
+    let one = Issuer::start(&place.pki).await;
+    let two = Issuer::start(&place.pki).await;
+    let key = SigningKey::new("k1");
+    let other = SigningKey::new("k2");
     one.publish(&[&key]);
     two.publish(&[&other]);
     let by_claim =
@@ -317,8 +321,10 @@ async fn invalid_configuration_files_prevent_the_start() {
 #[tokio::test(flavor = "multi_thread")]
 async fn distributed_groups_are_fetched_and_verified() {
     let place = TestDir::new();
-    let (issuer, other) = (Issuer::start(&place.pki).await, Issuer::start(&place.pki).await);
-    let (key, other_key) = (SigningKey::new("k1"), SigningKey::new("k2"));
+    let issuer = Issuer::start(&place.pki).await;
+    let other = Issuer::start(&place.pki).await;
+    let key = SigningKey::new("k1");
+    let other_key = SigningKey::new("k2");
     issuer.publish(&[&key]);
     other.publish(&[&other_key]);
     let mut expired = issuer.claims("ada");

@@ -136,7 +136,8 @@ async fn authorization_webhooks_run_in_configured_order() {
     let dir = tempfile::tempdir().unwrap();
     let pki = Pki::create(&dir.path().join("keys")).unwrap();
     let hook = HttpsServer::start(&pki, webhook_decision).await;
-    let (kubeconfig, file) = (dir.path().join("hook.kubeconfig"), dir.path().join("authz.yaml"));
+    let kubeconfig = dir.path().join("hook.kubeconfig");
+    let file = dir.path().join("authz.yaml");
     std::fs::write(&kubeconfig, hook.kubeconfig(&pki, "/authorize")).unwrap();
     // The webhook is not called for the cluster's own users.
     let people = "!request.user.startsWith('system:')";
@@ -183,13 +184,15 @@ async fn unavailable_authorization_webhooks_follow_the_failure_policy() {
     let dir = tempfile::tempdir().unwrap();
     let pki = Pki::create(&dir.path().join("keys")).unwrap();
     let hook = HttpsServer::start(&pki, |_, _| (403, json!({}))).await;
-    let (kubeconfig, file) = (dir.path().join("hook.kubeconfig"), dir.path().join("authz.yaml"));
+    let kubeconfig = dir.path().join("hook.kubeconfig");
+    let file = dir.path().join("authz.yaml");
     std::fs::write(&kubeconfig, hook.kubeconfig(&pki, "/authorize")).unwrap();
     let people = "!request.user.startsWith('system:')";
     std::fs::write(&file, authorization_file(&kubeconfig, "NoOpinion", people)).unwrap();
     let config = file.clone();
     let cluster = Cluster::start_with(|c| c.authorization_config = Some(config)).await;
-    let (tom, admin) = (cluster.user("tom", &[]), cluster.admin());
+    let tom = cluster.user("tom", &[]);
+    let admin = cluster.admin();
     tom.get("/version").await.expect(200);
     let broken = tom.get("/api/v1/nodes").await.expect(500);
     assert!(broken["message"].as_str().unwrap().contains("answered with status 403"), "{broken}");

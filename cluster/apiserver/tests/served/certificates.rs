@@ -184,7 +184,8 @@ async fn join_tokens_are_limited_to_their_role_and_lifetime() {
             http::Request::post(REQUESTS).header("host", "k").header("content-type", "application/json");
         let request = request.header("authorization", format!("Bearer {}", token.bearer()));
         let request = request.body(Full::new(Bytes::from(body))).unwrap();
-        let (config, server) = (tls(&cluster.pki.ca_pem(), None), cluster.api.local_addr());
+        let config = tls(&cluster.pki.ca_pem(), None);
+        let server = cluster.api.local_addr();
         async move {
             match send_once(config, server, request).await {
                 Ok(code) => code,

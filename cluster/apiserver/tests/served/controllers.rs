@@ -30,7 +30,8 @@ async fn wait_since(admin: &Client, path: &str, since: &str, is_expected: impl F
 
 /// Waits for the deletion of `object` from the collection `path`.
 async fn wait_for_deletion(admin: &Client, path: &str, object: &Value) {
-    let (uid, since) = (&object["metadata"]["uid"], object["metadata"]["resourceVersion"].as_str().unwrap());
+    let uid = &object["metadata"]["uid"];
+    let since = object["metadata"]["resourceVersion"].as_str().unwrap();
     let is_deleted = |event: &Value| event["type"] == "DELETED" && event["object"]["metadata"]["uid"] == *uid;
     assert!(!wait_since(admin, path, since, is_deleted).await.is_null(), "the watch ended");
 }
@@ -439,8 +440,8 @@ async fn unused_generated_tokens_are_invalidated() {
     admin.post(PODS, &pod).await.expect(201);
     for name in ["mounted", "unused"] {
         // Written to the store, because the API sets the creation time.
-        let (kind, annotations) =
-            ("kubernetes.io/service-account-token", json!({"kubernetes.io/service-account.name": "old"}));
+        let kind = "kubernetes.io/service-account-token";
+        let annotations = json!({"kubernetes.io/service-account.name": "old"});
         let secret = json!({"kind": "Secret", "apiVersion": "v1", "type": kind, "metadata": {"name": name,
             "namespace": "default", "uid": name, "creationTimestamp": "2020-01-01T00:00:00Z", "annotations": annotations}});
         let resource = api::Registry::builtin().get("", "v1", "secrets").unwrap().clone();

@@ -92,7 +92,8 @@ async fn changed_definitions_close_watches() {
     admin.post(&boats, &object("v1", "Boat", "one", json!({}))).await.expect(201);
     let (tell, open_now) = tokio::sync::oneshot::channel();
     let watching = {
-        let (admin, path) = (admin.clone(), format!("{boats}?watch=1"));
+        let admin = admin.clone();
+        let path = format!("{boats}?watch=1");
         let mut tell = Some(tell);
         // The condition is never met: the watch must end by itself.
         let enough = move |events: &[Value]| {
@@ -164,12 +165,14 @@ async fn conversion_webhooks_convert_between_versions() {
     let cluster = Cluster::start().await;
     let admin = cluster.admin();
     let _converter = define_hosts(&cluster).await;
-    let (v1, v2) = (path("v1", "hosts"), path("v2", "hosts"));
+    let v1 = path("v1", "hosts");
+    let v2 = path("v2", "hosts");
     let made = object("v2", "Host", "one", json!({"host": "a", "port": "80"}));
     let made = admin.post(&v2, &made).await.expect(201);
     let (tell, first) = tokio::sync::oneshot::channel();
     let watching = {
-        let (admin, mut tell) = (admin.clone(), Some(tell));
+        let admin = admin.clone();
+        let mut tell = Some(tell);
         let watch = format!("{v2}?watch=1&fieldSelector=spec.host%3Da");
         let enough = move |events: &[Value]| {
             if let Some(tell) = tell.take_if(|_| !events.is_empty()) {
@@ -416,8 +419,8 @@ async fn events_can_be_selected_by_regarding_object() {
             "reportingInstance": "one", "eventTime": "2026-01-01T00:00:00.000000Z",
         })
     };
-    let (new, core) =
-        ("/apis/events.k8s.io/v1/namespaces/default/events", "/api/v1/namespaces/default/events");
+    let new = "/apis/events.k8s.io/v1/namespaces/default/events";
+    let core = "/api/v1/namespaces/default/events";
     admin.post(new, &event("e", "p")).await.expect(201);
     admin.post(new, &event("f", "q")).await.expect(201);
     let found = admin

@@ -108,7 +108,8 @@ async fn owners_definitions_and_claims_cannot_take_protected_objects() {
         "spec": {"group": "example.com", "scope": "Cluster", "names": {"plural": "dbs", "kind": "Db"}, "versions": [version]},
     });
     admin.post(definitions, &definition).await.expect(201);
-    let (definition, db) = (format!("{definitions}/dbs.example.com"), "/apis/example.com/v1/dbs/db");
+    let definition = format!("{definitions}/dbs.example.com");
+    let db = "/apis/example.com/v1/dbs/db";
     let top = protected(json!({"apiVersion": "example.com/v1", "kind": "Db", "metadata": {"name": "db"}}));
     let top = admin.post("/apis/example.com/v1/dbs", &top).await.expect(201);
     for path in [&definition, db] {
@@ -154,7 +155,8 @@ async fn protected_pods_and_copied_annotations_stop_no_rollout() {
         "spec": {"revisionHistoryLimit": 0, "strategy": {"type": "Recreate"}, "replicas": 1,
             "selector": {"matchLabels": {"app": "web"}}, "template": template},
     }));
-    let (apps, web) = ("/apis/apps/v1/namespaces/shop", "/apis/apps/v1/namespaces/shop/deployments/web");
+    let apps = "/apis/apps/v1/namespaces/shop";
+    let web = "/apis/apps/v1/namespaces/shop/deployments/web";
     admin.post(&format!("{apps}/deployments"), &deployment).await.expect(201);
     let pods = until(|| admin.get(PODS), |list| list.body["items"][0].is_object()).await.body;
     let name = pods["items"][0]["metadata"]["name"].as_str().unwrap();
@@ -235,7 +237,8 @@ async fn an_acknowledged_protection_holds_on_every_server() {
     let dir = tempfile::tempdir().unwrap();
     let replicas = start_three_replicas(dir.path()).await;
     for round in 0..12 {
-        let (writer, deleter) = (replicas[round % 3].admin(), replicas[(round + 1) % 3].admin());
+        let writer = replicas[round % 3].admin();
+        let deleter = replicas[(round + 1) % 3].admin();
         let namespace = format!("/api/v1/namespaces/n{round}");
         deleter.post("/api/v1/namespaces", &object("Namespace", &format!("n{round}"), &[])).await.expect(201);
         let maps = format!("{namespace}/configmaps");

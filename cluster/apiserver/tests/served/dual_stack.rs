@@ -48,7 +48,8 @@ async fn services_get_and_release_an_address_for_each_family() {
             Err(part) => assert!(answer.code == 422 && answer.text.contains(part), "{name}: {}", answer.text),
         }
     }
-    let (path, second) = (format!("{SERVICES}/d"), format!("{ADDRESSES}/fd00:96::20"));
+    let path = format!("{SERVICES}/d");
+    let second = format!("{ADDRESSES}/fd00:96::20");
     let policy = |name: &str| json!({"spec": {"ipFamilyPolicy": name}});
     assert_eq!(families(&admin.put(&path, &service("d", json!({}))).await.expect(200)), "46");
     admin.merge(&path, &json!({"spec": {"clusterIPs": ["10.96.0.20", "fd00:96::21"]}})).await.expect(422);

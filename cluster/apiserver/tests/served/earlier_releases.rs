@@ -58,8 +58,8 @@ fn digest(mut object: Value) -> String {
 async fn the_data_of_every_earlier_release_opens_whole() {
     for release in ["0.1", "0.2", "0.3"] {
         let unpacked = tempfile::tempdir().unwrap();
-        let (dir, archive) =
-            (unpacked.path(), format!("{}/tests/releases/{release}.tar.gz", env!("CARGO_MANIFEST_DIR")));
+        let dir = unpacked.path();
+        let archive = format!("{}/tests/releases/{release}.tar.gz", env!("CARGO_MANIFEST_DIR"));
         assert!(Command::new("tar").args(["-xzf", &archive]).current_dir(dir).status().unwrap().success());
         let read = |name: &str| std::fs::read_to_string(dir.join(name)).unwrap();
         let id = serde_json::from_str::<Value>(&read("member.json")).unwrap()["id"].as_u64().unwrap();

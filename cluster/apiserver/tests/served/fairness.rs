@@ -78,7 +78,8 @@ async fn responses_have_headers_with_flow_schema_and_priority_level() {
     let admin = cluster.admin();
     let level = admin.post(LEVELS, &level_without_seats("gold", 10)).await.expect(201);
     let schema = admin.post(SCHEMAS, &schema_for("gold", "gold", "noxu")).await.expect(201);
-    let (noxu, foo) = (cluster.user("noxu", &[]), cluster.user("foo", &[]));
+    let noxu = cluster.user("noxu", &[]);
+    let foo = cluster.user("foo", &[]);
     let found = until(&noxu, "/version", "classified", |a| header(a, FLOW_SCHEMA) == uid(&schema)).await;
     assert_eq!(header(&found, PRIORITY_LEVEL), uid(&level));
     // The status code does not matter.

@@ -34,8 +34,10 @@ async fn create_namespace_for_jane(admin: &Client, namespace: &str, resources: &
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_are_recorded_with_their_user_and_without_noise() {
     let cluster = Cluster::start().await;
-    let (admin, jane) = (cluster.admin(), cluster.user("jane", &["system:masters"]));
-    let (sets, labels) = ("/apis/apps/v1/namespaces/default/deployments", json!({"a": "b"}));
+    let admin = cluster.admin();
+    let jane = cluster.user("jane", &["system:masters"]);
+    let sets = "/apis/apps/v1/namespaces/default/deployments";
+    let labels = json!({"a": "b"});
     let template =
         json!({"metadata": {"labels": labels}, "spec": {"containers": [{"name": "a", "image": "a"}]}});
     let web = json!({"metadata": {"name": "web"}, "spec": {"selector": {"matchLabels": labels}, "template": template}});
@@ -72,7 +74,8 @@ async fn changes_are_recorded_with_their_user_and_without_noise() {
 async fn a_history_needs_the_right_to_its_object_also_in_a_namespace_with_an_old_name() {
     let cluster = Cluster::start().await;
     let _controllers = cluster.start_controllers();
-    let (admin, jane) = (cluster.admin(), cluster.user("jane", &[]));
+    let admin = cluster.admin();
+    let jane = cluster.user("jane", &[]);
     let secrets = "/api/v1/namespaces/shop/secrets";
     create_namespace_for_jane(&admin, "shop", &["configmaps", "namespaces", "nodes"]).await;
     admin.post(secrets, &secret("old", "of the first tenant", "a")).await.expect(201);
@@ -107,7 +110,8 @@ async fn a_history_needs_the_right_to_its_object_also_in_a_namespace_with_an_old
 async fn old_secrets_stay_encrypted_through_a_rotation_and_can_be_purged() {
     let cluster = Cluster::start().await;
     let _controllers = cluster.start_controllers();
-    let (admin, secrets) = (cluster.admin(), "/api/v1/namespaces/default/secrets");
+    let admin = cluster.admin();
+    let secrets = "/api/v1/namespaces/default/secrets";
     let values = ["the first password", "the second password"];
     let versions = values.map(|value| secret("db", value, "a"));
     admin.post(secrets, &versions[0]).await.expect(201);
@@ -154,7 +158,8 @@ async fn the_history_stays_within_its_size_and_age() {
 
     let cluster =
         Cluster::start_with(|config| config.history.retention = std::time::Duration::from_secs(1)).await;
-    let (admin, path) = (cluster.admin(), format!("{VIEWS}/default/configmaps/a/history"));
+    let admin = cluster.admin();
+    let path = format!("{VIEWS}/default/configmaps/a/history");
     admin.post(MAPS, &json!({"metadata": {"name": "a"}})).await.expect(201);
     until(|| admin.get(&path), |response| response.body["items"] == json!([])).await;
     cluster.stop().await;

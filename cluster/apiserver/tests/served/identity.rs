@@ -18,7 +18,8 @@ async fn bind(admin: &Client, namespace: &str, role: &str, user: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn rbac_roles_authorize_and_prevent_escalation() {
     let cluster = Cluster::start().await;
-    let (admin, ada) = (cluster.admin(), cluster.user("ada", &[]));
+    let admin = cluster.admin();
+    let ada = cluster.user("ada", &[]);
     let pods = "/api/v1/namespaces/default/pods";
     let refused = ada.get(pods).await.expect(403);
     assert_eq!(
@@ -55,7 +56,8 @@ async fn rbac_roles_authorize_and_prevent_escalation() {
 #[tokio::test(flavor = "multi_thread")]
 async fn impersonation_requires_a_permission() {
     let cluster = Cluster::start().await;
-    let (admin, ada) = (cluster.admin(), cluster.user("ada", &[]));
+    let admin = cluster.admin();
+    let ada = cluster.user("ada", &[]);
     let self_review =
         json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"}).to_string();
     let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
@@ -73,7 +75,8 @@ async fn impersonation_requires_a_permission() {
 #[tokio::test(flavor = "multi_thread")]
 async fn impersonation_can_be_limited_to_some_requests() {
     let cluster = Cluster::start().await;
-    let (admin, ada) = (cluster.admin(), cluster.user("ada", &[]));
+    let admin = cluster.admin();
+    let ada = cluster.user("ada", &[]);
     let role = json!({
         "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole", "metadata": {"name": "as-bob"},
         "rules": [

@@ -394,11 +394,13 @@ async fn large_writes_do_not_block_other_requests() {
     let begun = Instant::now();
     let writes: Vec<_> = (0..WRITES)
         .map(|_| {
-            let (admin, map) = (admin.clone(), map.clone());
+            let admin = admin.clone();
+            let map = map.clone();
             tokio::spawn(async move { admin.post(MAPS, &map).await })
         })
         .collect();
-    let (mut answers, mut slowest) = (0, Duration::ZERO);
+    let mut answers = 0;
+    let mut slowest = Duration::ZERO;
     while !writes.iter().all(tokio::task::JoinHandle::is_finished) {
         let start = Instant::now();
         admin.get("/readyz").await.expect(200);

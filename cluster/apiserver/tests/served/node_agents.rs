@@ -32,7 +32,9 @@ async fn heartbeats_reach_all_servers_and_use_the_log_only_if_one_is_away() {
     let node = |name: &str| Client {
         service: servers[0].api.in_process(&format!("system:node:{name}"), &["system:nodes"]),
     };
-    let (admin, n1, n2) = (servers[0].admin(), node("n1"), node("n2"));
+    let admin = servers[0].admin();
+    let n1 = node("n1");
+    let n2 = node("n2");
     heartbeat(&n1, "n1").await.expect(404);
     let lease = n1.post(LEASES, &json!({"metadata": {"name": "n1"}})).await.expect(201);
     let other = n2.post(LEASES, &json!({"metadata": {"name": "n2"}})).await.expect(201);

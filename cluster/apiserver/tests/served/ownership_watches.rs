@@ -29,7 +29,8 @@ async fn only_changes_of_owners_finalizers_and_deletion_are_sent() {
     let created = admin.post(SECRETS, &secret).await.expect(201);
     assert_eq!(watch("", 1).await, [event("ADDED", &created)]);
 
-    let (path, mut expected) = (format!("{SECRETS}/s"), Vec::new());
+    let path = format!("{SECRETS}/s");
+    let mut expected = Vec::new();
     let owner = |uid: &str| json!([{"apiVersion": "v1", "kind": "ConfigMap", "name": "c", "uid": uid}]);
     for (patch, is_sent) in [
         (json!({"stringData": {"key": "2"}}), false),

@@ -102,7 +102,8 @@ async fn bind(admin: &Client, name: &str, node: &str, spec: Value) -> Value {
 async fn nodes_can_read_only_objects_that_their_pods_use() {
     let cluster = Cluster::start().await;
     let admin = cluster.admin();
-    let (n1, n2) = (node(&cluster, "n1").await, node(&cluster, "n2").await);
+    let n1 = node(&cluster, "n1").await;
+    let n2 = node(&cluster, "n2").await;
     let secrets = "/api/v1/namespaces/default/secrets";
     for name in ["s", "other"] {
         let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}});
@@ -144,7 +145,8 @@ async fn expect_forbidden(client: &Client, path: &str, patch: Value, why: &str) 
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_can_modify_only_their_own_objects() {
     let cluster = Cluster::start().await;
-    let (n1, n2) = (node(&cluster, "n1").await, node(&cluster, "n2").await);
+    let n1 = node(&cluster, "n1").await;
+    let n2 = node(&cluster, "n2").await;
     let own = "/api/v1/nodes/n1";
     n1.merge(own, &json!({"metadata": {"labels": {"mine": "1"}}})).await.expect(200);
     n1.merge(&format!("{own}/status"), &json!({"status": {"phase": "Running"}})).await.expect(200);
@@ -185,7 +187,8 @@ async fn nodes_can_modify_only_their_own_objects() {
 async fn nodes_can_modify_only_their_own_pods() {
     let cluster = Cluster::start().await;
     let admin = cluster.admin();
-    let (n1, n2) = (node(&cluster, "n1").await, node(&cluster, "n2").await);
+    let n1 = node(&cluster, "n1").await;
+    let n2 = node(&cluster, "n2").await;
     let bound = bind(&admin, "p", "n1", json!({})).await;
     let status = format!("{PODS}/p/status");
     n1.merge(&status, &json!({"status": {"phase": "Running"}})).await.expect(200);
@@ -323,7 +326,8 @@ async fn admission_plugins_can_be_enabled_and_disabled() {
 #[tokio::test(flavor = "multi_thread")]
 async fn aggregated_roles_require_all_permissions() {
     let cluster = Cluster::start().await;
-    let (admin, ada) = (cluster.admin(), cluster.user("ada", &["system:authenticated", "devs"]));
+    let admin = cluster.admin();
+    let ada = cluster.user("ada", &["system:authenticated", "devs"]);
     let rbac = "/apis/rbac.authorization.k8s.io/v1";
     let role = |name: &str, rules: Value| {
         json!({
@@ -339,7 +343,8 @@ async fn aggregated_roles_require_all_permissions() {
         "subjects": [{"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": "ada"}],
     });
     admin.post(&format!("{rbac}/clusterrolebindings"), &binding).await.expect(201);
-    let (roles, own) = (format!("{rbac}/clusterroles"), role("own", clerk));
+    let roles = format!("{rbac}/clusterroles");
+    let own = role("own", clerk);
     crate::support::until(|| ada.post(&roles, &own), |response| response.code != 403).await;
     let mut greedy = role("greedy", json!([]));
     greedy["aggregationRule"] =

@@ -48,7 +48,9 @@ fn self_signed(key: &KeyPair, change: impl FnOnce(&mut CertificateParams)) -> St
 async fn a_bundle_has_only_cas_and_belongs_to_its_signer() {
     let cluster = Cluster::start().await;
     let _controllers = cluster.start_controllers();
-    let (admin, signer, key) = (cluster.admin(), cluster.user("signer", &[]), KeyPair::generate().unwrap());
+    let admin = cluster.admin();
+    let signer = cluster.user("signer", &[]);
+    let key = KeyPair::generate().unwrap();
     let ca = self_signed(&key, |params| params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained));
     let bundle = |name: &str, signer: &str, pem: &str| json!({"metadata": {"name": name}, "spec": {"signerName": signer, "trustBundle": pem}});
     for (name, signer, pem, expected) in [
@@ -139,7 +141,9 @@ fn issued(key: &KeyPair, [start, refresh, end]: [i64; 3]) -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_signer_issues_one_certificate_that_fits_the_request() {
     let cluster = Cluster::start().await;
-    let (admin, signer, key) = (cluster.admin(), cluster.user("signer", &[]), KeyPair::generate().unwrap());
+    let admin = cluster.admin();
+    let signer = cluster.user("signer", &[]);
+    let key = KeyPair::generate().unwrap();
     admin.post(REQUESTS, &request_for_new_pod(&admin, &key).await).await.expect(201);
     let status = format!("{REQUESTS}/r/status");
     for (key, times, expected) in [

@@ -10,7 +10,8 @@ const PODS: &str = "/api/v1/namespaces/default/pods";
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_see_only_labels_addresses_and_ports_of_other_pods() {
     let cluster = Cluster::start().await;
-    let (admin, node) = (cluster.admin(), cluster.user("system:node:n1", &["system:nodes"]));
+    let admin = cluster.admin();
+    let node = cluster.user("system:node:n1", &["system:nodes"]);
     let container = json!({"name": "c", "image": "i", "env": [{"name": "PASSWORD", "value": "secret"}],
         "ports": [{"name": "web", "containerPort": 80}, {"containerPort": 81}]});
     let pod = json!({"apiVersion": "v1", "kind": "Pod",

@@ -10,7 +10,8 @@ const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const DIGESTS: &str = "trireme.io/configuration-digests";
 
 fn deployment(name: &str, annotations: Value) -> Value {
-    let (labels, sources) = (json!({"app": name}), json!([{"secretRef": {"name": "db"}}]));
+    let labels = json!({"app": name});
+    let sources = json!([{"secretRef": {"name": "db"}}]);
     json!({
         "apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name, "annotations": annotations},
         "spec": {"selector": {"matchLabels": labels}, "template": {
@@ -52,7 +53,8 @@ fn warning(response: &ApiResponse) -> &str {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_eviction_waits_for_the_replacement_and_respects_the_budget() {
     let cluster = Cluster::start().await;
-    let (admin, _controllers) = (cluster.admin(), cluster.start_controllers());
+    let admin = cluster.admin();
+    let _controllers = cluster.start_controllers();
     annotate(&admin, CORE, REPLACE_BEFORE_EVICTION, "true".into()).await;
     let mut web = deployment("web", json!({}));
     // As in a template that was copied from a pod.
@@ -83,8 +85,8 @@ async fn an_eviction_waits_for_the_replacement_and_respects_the_budget() {
     assert_eq!(pods(&admin, 1).await, [second.as_str()]);
 
     // One that does not, and a budget that the replacement does not satisfy.
-    let (budget, spec) =
-        (format!("{budgets}/web"), |least| json!({"spec": {"maxUnavailable": null, "minAvailable": least}}));
+    let budget = format!("{budgets}/web");
+    let spec = |least| json!({"spec": {"maxUnavailable": null, "minAvailable": least}});
     admin.merge(&budget, &spec(2)).await.expect(200);
     evict(&admin, &second, json!({})).await.expect(429);
     let third = pods(&admin, 2).await.into_iter().find(|pod| *pod != second).unwrap();
@@ -101,7 +103,8 @@ async fn an_eviction_waits_for_the_replacement_and_respects_the_budget() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_ordinary_eviction_applies_after_the_time_limit_or_an_opt_out() {
     let cluster = Cluster::start_with(|config| config.replaces_before_eviction = true).await;
-    let (admin, _controllers) = (cluster.admin(), cluster.start_controllers());
+    let admin = cluster.admin();
+    let _controllers = cluster.start_controllers();
     admin.post(DEPLOYMENTS, &deployment("web", json!({}))).await.expect(201);
     let unready = pods(&admin, 1).await.remove(0);
     evict(&admin, &unready, json!({})).await.expect(201);
@@ -136,7 +139,8 @@ async fn with_other_digests(admin: &Client, name: &str, old: &Value) -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_reloader_with_permissions_takes_over_its_annotations() {
     let cluster = Cluster::start().await;
-    let (admin, _controllers) = (cluster.admin(), cluster.start_controllers());
+    let admin = cluster.admin();
+    let _controllers = cluster.start_controllers();
     let secret =
         json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "db"}, "stringData": {"a": "1"}});
     admin.post(&format!("{CORE}/secrets"), &secret).await.expect(201);

@@ -257,7 +257,8 @@ async fn policy_expressions_can_call_the_authorizer() {
         ],
     });
     validate(&admin, "glass", spec, json!({})).await;
-    let (jane, joe) = (cluster.user("jane", &[]), cluster.user("joe", &[]));
+    let jane = cluster.user("jane", &[]);
+    let joe = cluster.user("joe", &[]);
     let refused = jane.post(MAPS, &map("m", json!({}))).await.expect(422);
     assert!(message(&refused).ends_with("denied request: glass"), "{refused}");
     joe.post(MAPS, &map("m", json!({}))).await.expect(201);
@@ -494,7 +495,8 @@ fn policy_with_parameters(name: &str, kind: &str) -> Value {
 #[tokio::test(flavor = "multi_thread")]
 async fn writing_a_policy_requires_read_access_to_its_params() {
     let cluster = Cluster::start().await;
-    let (admin, author) = (cluster.admin(), cluster.user("author", &["system:authenticated"]));
+    let admin = cluster.admin();
+    let author = cluster.user("author", &["system:authenticated"]);
     let rbac = "rbac.authorization.k8s.io";
     let role = json!({
         "apiVersion": format!("{rbac}/v1"), "kind": "ClusterRole", "metadata": {"name": "author"},

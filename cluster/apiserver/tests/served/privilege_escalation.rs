@@ -17,7 +17,8 @@ const APPLY: &[(&str, &str)] = &[("content-type", "application/apply-patch+yaml"
 /// Creates a user with these cluster-wide rules, and waits until the server applies them. The first rule names a
 /// resource.
 async fn user_with_rules(cluster: &Cluster, user: &str, rules: &Value) -> Client {
-    let (admin, client) = (cluster.admin(), cluster.user(user, &["system:authenticated"]));
+    let admin = cluster.admin();
+    let client = cluster.user(user, &["system:authenticated"]);
     let group = "rbac.authorization.k8s.io";
     let role = json!({
         "apiVersion": format!("{group}/v1"), "kind": "ClusterRole", "metadata": {"name": user}, "rules": rules,
@@ -246,7 +247,8 @@ async fn the_parts_of_a_claims_status_need_their_own_permissions() {
     const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
     const CLAIMS: &str = "/apis/resource.k8s.io/v1/namespaces/default/resourceclaims";
     let cluster = Cluster::start().await;
-    let (admin, status) = (cluster.admin(), format!("{CLAIMS}/c/status"));
+    let admin = cluster.admin();
+    let status = format!("{CLAIMS}/c/status");
     let rule = |resource: &str, verb: &str, names: &[&str]| json!({"apiGroups": ["resource.k8s.io"], "resources": [resource], "verbs": [verb], "resourceNames": names});
     for (user, rule_of_part) in [
         ("allocator", rule("resourceclaims/binding", "patch", &[])),
@@ -275,7 +277,8 @@ async fn the_parts_of_a_claims_status_need_their_own_permissions() {
         ("driver", &devices("a.example.com"), None),
         ("allocator", &json!({"allocation": null, "devices": null}), None),
     ] {
-        let (client, patch) = (cluster.user(user, &[]), json!({"status": change}));
+        let client = cluster.user(user, &[]);
+        let patch = json!({"status": change});
         let response =
             crate::support::until(|| client.merge(&status, &patch), |response| response.code != 403).await;
         let body = response.expect(if needed.is_some() { 422 } else { 200 });

@@ -40,7 +40,9 @@ async fn delete_pod(admin: &Client, name: &str, terminating: usize) -> u64 {
 async fn a_deleted_pod_waits_for_the_nodes_of_other_servers() {
     let dir = tempfile::tempdir().unwrap();
     let servers = start_three_replicas(dir.path()).await;
-    let (admin, n1, n2) = (servers[0].admin(), node(&servers[0], "n1"), node(&servers[1], "n2"));
+    let admin = servers[0].admin();
+    let n1 = node(&servers[0], "n1");
+    let n2 = node(&servers[1], "n2");
     admin.post("/api/v1/nodes", &json!({"metadata": {"name": "n1"}})).await.expect(201);
     let spec = json!({"selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": 8080}]});
     let service = json!({"metadata": {"name": "web"}, "spec": spec});

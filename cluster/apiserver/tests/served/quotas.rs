@@ -44,7 +44,8 @@ async fn resource_quotas_count_usage_and_reject_excess() {
     // Concurrent requests never exceed the quota, and clients need no retries.
     let maps = "/api/v1/namespaces/default/configmaps";
     let asks = (0..64).map(|n| {
-        let (admin, name) = (admin.clone(), format!("m{n}"));
+        let admin = admin.clone();
+        let name = format!("m{n}");
         async move {
             let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}});
             admin.post(maps, &map).await.code.as_u16()

@@ -23,7 +23,8 @@ async fn apply(client: &Client, query: &str, object: &Value) -> ApiResponse {
 #[tokio::test(flavor = "multi_thread")]
 async fn other_requests_objects_and_admission_are_noticed() {
     let cluster = Cluster::start().await;
-    let (admin, object) = (cluster.admin(), deployment(1));
+    let admin = cluster.admin();
+    let object = deployment(1);
     let repeat = async |object: &Value| {
         let first = apply(&admin, "fieldManager=a&force=true", object).await.body;
         for _ in 0..3 {

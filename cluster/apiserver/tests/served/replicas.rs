@@ -12,7 +12,9 @@ async fn three_servers_bootstrap_and_allocate_concurrently() {
     store.init_cluster().await.unwrap();
     let names = ["s1", "s2", "s3"];
     let starting = names.iter().enumerate().map(|(n, name)| {
-        let (pki, store, dir) = (pki.clone(), store.clone(), dir.path().to_owned());
+        let pki = pki.clone();
+        let store = store.clone();
+        let dir = dir.path().to_owned();
         async move {
             let advertise = format!("10.0.0.{}:6443", n + 1);
             serve(name, &advertise, &dir, &pki, prometheus::Registry::new(), &store).await

@@ -91,7 +91,9 @@ async fn frames(client: &Client, path: &str, accept: &str, enough: usize) -> Vec
     let request = http::Request::get(path).header("accept", accept).body(Full::new(Bytes::new())).unwrap();
     let response = client.send(request).await;
     assert_eq!(response.headers()["content-type"], "application/vnd.kubernetes.protobuf;stream=watch");
-    let (mut body, mut buffer, mut found) = (response.into_body(), Vec::new(), Vec::new());
+    let mut body = response.into_body();
+    let mut buffer = Vec::new();
+    let mut found = Vec::new();
     let reading = async {
         while found.len() < enough {
             let Some(frame) = body.frame().await else { break };
@@ -434,7 +436,8 @@ async fn manifests_are_read_as_yaml_1_1() {
     let apply = admin.request(Method::PATCH, &path, &apply, &other).await;
     for answer in [create, apply] {
         let template = answer.expect(201)["spec"]["template"].clone();
-        let (pod, labels) = (&template["spec"], &template["metadata"]["labels"]);
+        let pod = &template["spec"];
+        let labels = &template["metadata"]["labels"];
         assert_eq!(labels, &json!({"app": "chart", "tier": "back"}));
         assert_eq!(pod["securityContext"]["runAsUser"], 1_000_640_000);
         assert_eq!(pod["volumes"][0]["secret"]["defaultMode"], 256);

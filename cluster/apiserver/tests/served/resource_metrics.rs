@@ -17,8 +17,10 @@ const METRICS: &str = "/apis/metrics.k8s.io/v1beta1";
 /// Starts the agent of `n1`, which uses two cores. Each container of its pods uses a quarter. Returns its port and the
 /// number of its requests.
 async fn agent(cluster: &Cluster) -> (u16, Arc<AtomicUsize>) {
-    let (acceptor, listener) = (agent_acceptor(cluster), TcpListener::bind(loopback()).await.unwrap());
-    let (port, requests) = (listener.local_addr().unwrap().port(), Arc::new(AtomicUsize::new(0)));
+    let acceptor = agent_acceptor(cluster);
+    let listener = TcpListener::bind(loopback()).await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let requests = Arc::new(AtomicUsize::new(0));
     let counted = requests.clone();
     tokio::spawn(async move {
         loop {
@@ -84,7 +86,8 @@ async fn usage_is_read_on_demand_and_dead_nodes_are_left_out() {
     }
     assert_eq!(requests.load(Ordering::Relaxed), 0);
 
-    let (nodes, pods) = (format!("{METRICS}/nodes"), format!("{METRICS}/namespaces/default/pods"));
+    let nodes = format!("{METRICS}/nodes");
+    let pods = format!("{METRICS}/namespaces/default/pods");
     let listed = until(|| admin.get(&nodes), |response| names(response) == ["n1"]).await;
     let warnings: Vec<_> = listed.headers.get_all("warning").iter().map(|w| w.to_str().unwrap()).collect();
     assert!(warnings[0].contains("no metrics of node silent: "), "{warnings:?}");
@@ -125,7 +128,8 @@ async fn usage_is_read_on_demand_and_dead_nodes_are_left_out() {
 async fn the_role_view_includes_the_usage_of_pods() {
     let cluster = Cluster::start().await;
     let _controllers = cluster.start_controllers();
-    let (ada, pods) = (cluster.user("ada", &[]), format!("{METRICS}/namespaces/default/pods"));
+    let ada = cluster.user("ada", &[]);
+    let pods = format!("{METRICS}/namespaces/default/pods");
     ada.get(&pods).await.expect(403);
     let binding = json!({"metadata": {"name": "ada"}, "subjects": [{"kind": "User", "name": "ada"}],
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "view"}});
@@ -141,7 +145,8 @@ async fn the_role_view_includes_the_usage_of_pods() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_metrics_server_takes_over_until_it_is_removed() {
     let cluster = Cluster::start().await;
-    let (admin, nodes) = (cluster.admin(), format!("{METRICS}/nodes"));
+    let admin = cluster.admin();
+    let nodes = format!("{METRICS}/nodes");
     let is_discovered = async || {
         let accept = [("accept", "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList")];
         let groups = admin.request(Method::GET, "/apis", &accept, "").await.expect(200);

@@ -114,7 +114,8 @@ impl Load {
     where
         F: Future<Output = Result<u16, String>> + Send,
     {
-        let (stop, done) = (self.stop.clone(), self.done.clone());
+        let stop = self.stop.clone();
+        let done = self.done.clone();
         self.tasks.push(tokio::spawn(async move {
             let mut failures = Vec::new();
             let mut n = 0;
@@ -234,15 +235,20 @@ async fn ca_rotation_under_load_fails_no_request() {
     phase(&admin, "Stable", 0).await;
 
     // Clients that do not follow the rotation, and one that does. Each request uses a new connection.
-    let (mut unaware, mut aware) = (Load::new(), Load::new());
-    let (to, bundle, identity) = (addresses.clone(), old_bundle.clone(), old_admin.clone());
+    let mut unaware = Load::new();
+    let mut aware = Load::new();
+    let to = addresses.clone();
+    let bundle = old_bundle.clone();
+    let identity = old_admin.clone();
     unaware.add(move |n| {
         send_once(tls(&bundle, Some(&identity)), to[n % 3], get("/api/v1/namespaces/default", None))
     });
-    let (to, bundle) = (addresses.clone(), old_bundle.clone());
+    let to = addresses.clone();
+    let bundle = old_bundle.clone();
     let review = "/apis/authentication.k8s.io/v1";
     unaware.add(move |n| send_once(tls(&bundle, None), to[n % 3], get(review, Some(&token))));
-    let (to, live) = (addresses.clone(), pki.clone());
+    let to = addresses.clone();
+    let live = pki.clone();
     aware.add(move |n| {
         let identity = live.issue_client("writer", &["system:masters"]).unwrap();
         let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"generateName": "m"}});
@@ -294,8 +300,10 @@ async fn ports_reject_invalid_certificates() {
     let dir = tempfile::tempdir().unwrap();
     let pki = Pki::create(&dir.path().join("s1/pki")).unwrap();
     let server = Replica::open(1, &dir.path().join("s1"), pki, &[]).await;
-    let (ca, ca_key) = (file(dir.path(), "ca.crt"), file(dir.path(), "ca.key"));
-    let (peer_ca, peer_key) = (file(dir.path(), "peer-ca.crt"), file(dir.path(), "peer-ca.key"));
+    let ca = file(dir.path(), "ca.crt");
+    let ca_key = file(dir.path(), "ca.key");
+    let peer_ca = file(dir.path(), "peer-ca.crt");
+    let peer_key = file(dir.path(), "peer-ca.key");
     let other = tempfile::tempdir().unwrap();
     let other = Pki::create(other.path()).unwrap();
 
@@ -352,7 +360,8 @@ async fn client_connections_close_when_their_ca_is_removed() {
     let admin = cluster.admin();
     let token = account_token(&admin).await;
     phase(&admin, "Stable", 0).await;
-    let (bundle, address) = (cluster.pki.ca_pem(), cluster.api.local_addr());
+    let bundle = cluster.pki.ca_pem();
+    let address = cluster.api.local_addr();
     let identity = cluster.pki.issue_client("kubernetes-admin", &["system:masters"]).unwrap();
     let known = || get("/api/v1/namespaces/default", None);
     let by_token = || get("/apis/authentication.k8s.io/v1", Some(&token));
@@ -387,7 +396,8 @@ async fn peer_connections_close_when_their_ca_is_removed() {
     let server = Replica::open(1, &dir.path().join("s1"), pki, &[]).await;
     let admin = server.admin();
     phase(&admin, "Stable", 0).await;
-    let (ca, key) = (file(dir.path(), "peer-ca.crt"), file(dir.path(), "peer-ca.key"));
+    let ca = file(dir.path(), "peer-ca.crt");
+    let key = file(dir.path(), "peer-ca.key");
     let stolen = issued_by(&ca, &key, "trireme:peer:s9", -1..300);
     let tcp = TcpStream::connect(server.peer).await.unwrap();
     let connector = tokio_rustls::TlsConnector::from(Arc::new(tls(&ca, Some(&stolen))));

@@ -210,10 +210,12 @@ async fn a_permission_allows_only_its_own_route() {
     for number in [0, routes.len() / 2, routes.len() - 1] {
         wait_for_rbac_index(&cluster, number).await;
     }
-    let (cluster_ref, routes_ref) = (&cluster, &routes);
+    let cluster_ref = &cluster;
+    let routes_ref = &routes;
     let answers = stream::iter(0..routes.len()).map(|n| async move {
         let walker = cluster_ref.user(&format!("walker-{n}"), &["system:authenticated"]);
-        let (own, other) = (&routes_ref[n], &routes_ref[(n + 7) % routes_ref.len()]);
+        let own = &routes_ref[n];
+        let other = &routes_ref[(n + 7) % routes_ref.len()];
         let mut wrong = BTreeSet::new();
         let answer = code(&walker, own).await;
         let more_is_asked = FOR_SERVERS.contains(&own.path.as_str());

@@ -27,7 +27,8 @@ fn definition() -> Value {
 
 /// Creates a user with all permissions in the namespace `mine`, a common setup for tenants.
 async fn tenant(cluster: &Cluster) -> Client {
-    let (admin, tenant) = (cluster.admin(), cluster.user("tenant", &["system:authenticated"]));
+    let admin = cluster.admin();
+    let tenant = cluster.user("tenant", &["system:authenticated"]);
     let group = "rbac.authorization.k8s.io";
     let binding = json!({
         "apiVersion": format!("{group}/v1"), "kind": "RoleBinding", "metadata": {"name": "tenant"},

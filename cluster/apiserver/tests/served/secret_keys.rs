@@ -155,8 +155,8 @@ async fn encryption_configuration_is_applied_and_reloaded() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("encryption.yaml");
     let key = |byte: u8| {
-        let (provider, secret) =
-            (["aescbc", "secretbox"][usize::from(byte) - 1], STANDARD.encode([byte; 32]));
+        let provider = ["aescbc", "secretbox"][usize::from(byte) - 1];
+        let secret = STANDARD.encode([byte; 32]);
         format!("{{{provider}: {{keys: [{{name: k{byte}, secret: {secret}}}]}}}}")
     };
     std::fs::write(&file, configuration("[configmaps]", &format!("[{}]", key(1)))).unwrap();

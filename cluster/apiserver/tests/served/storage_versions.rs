@@ -30,7 +30,8 @@ async fn a_version_can_be_removed_only_after_all_objects_were_migrated() {
     const ADMISSION: &str = "/apis/admissionregistration.k8s.io/v1";
     let cluster = Cluster::start().await;
     let _controllers = cluster.start_controllers();
-    let (admin, definition) = (cluster.admin(), format!("{DEFINITIONS}/boats.example.com"));
+    let admin = cluster.admin();
+    let definition = format!("{DEFINITIONS}/boats.example.com");
     let spec = json!({"group": "example.com", "scope": "Namespaced", "names": {"plural": "boats", "kind": "Boat"},
         "versions": versions("v1")});
     admin

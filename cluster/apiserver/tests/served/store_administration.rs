@@ -37,7 +37,8 @@ async fn unsafe_membership_changes_are_rejected() {
 async fn the_reply_to_a_transfer_names_the_new_leader() {
     let dir = tempfile::tempdir().unwrap();
     let servers = start_three_replicas(dir.path()).await;
-    let (mut transfers, mut outdated) = (0, Vec::new());
+    let mut transfers = 0;
+    let mut outdated = Vec::new();
     let deadline = Instant::now() + Duration::from_secs(120);
     for member in ["2", "3", "any", "1", "3", "2", "any", "1"].into_iter().cycle() {
         let reply = servers[0].admin().post(&format!("{MEMBERS}/{member}/lead"), &json!({})).await;

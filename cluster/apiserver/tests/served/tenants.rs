@@ -37,7 +37,8 @@ async fn the_addresses_of_pods_load_balancers_and_servers_are_reserved() {
         config.virtual_address = "192.0.2.100:6443".parse().ok();
     })
     .await;
-    let (admin, path) = (cluster.admin(), format!("{SERVICES}/older"));
+    let admin = cluster.admin();
+    let path = format!("{SERVICES}/older");
     let spec = json!({"type": "LoadBalancer", "loadBalancerIP": "192.0.2.201", "ports": [{"port": 80}]});
     admin.post(SERVICES, &json!({"metadata": {"name": "older"}, "spec": spec})).await.expect(201);
     let claim = async |ip: &str| admin.merge(&path, &json!({"spec": {"externalIPs": [ip]}})).await;
@@ -111,7 +112,8 @@ async fn the_ninth_examination_of_a_user_is_refused_also_after_disconnecting() {
         });
     })
     .await;
-    let (ada, bob) = (viewer(&cluster, "ada").await, viewer(&cluster, "bob").await);
+    let ada = viewer(&cluster, "ada").await;
+    let bob = viewer(&cluster, "bob").await;
     let [slow, quick] =
         ["slow", "quick"].map(|name| format!("/trireme/v1/namespaces/default/pods/{name}/why"));
     tokio::select! {
@@ -128,7 +130,8 @@ async fn the_ninth_examination_of_a_user_is_refused_also_after_disconnecting() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_user_has_a_limited_number_of_watches() {
     let cluster = Cluster::start().await;
-    let (ada, bob) = (viewer(&cluster, "ada").await, viewer(&cluster, "bob").await);
+    let ada = viewer(&cluster, "ada").await;
+    let bob = viewer(&cluster, "bob").await;
     let request = || {
         Request::get("/api/v1/namespaces/default/pods?watch=1&resourceVersion=0")
             .body(Default::default())

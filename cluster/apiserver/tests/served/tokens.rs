@@ -79,7 +79,8 @@ fn tokens_with_invalid_signature(
     key: &SigningKey,
     good: &Value,
 ) -> Vec<(&'static str, String, &'static str)> {
-    let (foreign, same_name) = (SigningKey::new("foreign"), SigningKey::new(&key.id));
+    let foreign = SigningKey::new("foreign");
+    let same_name = SigningKey::new(&key.id);
     let claims = part(good);
     let none = |alg: &str| format!("{}.{claims}.", part(&json!({"alg": alg, "kid": key.id})));
     let hmac = {

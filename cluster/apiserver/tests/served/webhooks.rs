@@ -294,7 +294,8 @@ async fn unresponsive_webhooks_do_not_block_the_control_plane() {
         );
         assert_eq!(message(&failed), expected);
     }
-    let (probe, count) = (admin.clone(), hooks.paths().len());
+    let probe = admin.clone();
+    let count = hooks.paths().len();
     let probing = tokio::spawn(async move { probe.post(MAPS, &labelled("probe", "long-fail")).await.code });
     wait::until_async("the webhook is called", async || hooks.paths().len() > count).await;
     let failed = admin.post(MAPS, &map("m", json!({}))).await.expect(500);

@@ -134,10 +134,12 @@ async fn read(path: &Path) -> Result<Content, StorageError> {
 /// Checks that `bytes` more leave enough free space.
 fn check_space(dir: &Path, bytes: u64, state_bytes: u64) -> Result<(), StorageError> {
     let space = rustix::fs::statvfs(dir).map_err(|error| StorageError::file("read", dir)(error.into()))?;
-    let (free, total) = (space.f_bavail * space.f_frsize, space.f_blocks * space.f_frsize);
+    let free = space.f_bavail * space.f_frsize;
+    let total = space.f_blocks * space.f_frsize;
     let reserve = reserve(total, state_bytes);
     if free < reserve + bytes {
-        let (free_mb, reserve_mb) = (free / 1_000_000, reserve / 1_000_000);
+        let free_mb = free / 1_000_000;
+        let reserve_mb = reserve / 1_000_000;
         return Err(StorageError::DiskSpace { dir: dir.to_owned(), free_mb, reserve_mb });
     }
     Ok(())

@@ -80,7 +80,8 @@ fn json_starts(text: &str) -> Option<Vec<usize>> {
 }
 
 fn yaml_starts(text: &str) -> Vec<usize> {
-    let (mut starts, mut offset) = (vec![0], 0);
+    let mut starts = vec![0];
+    let mut offset = 0;
     for line in text.split_inclusive('\n') {
         if line
             .strip_prefix("---")

@@ -164,7 +164,9 @@ impl<'t, I: Iterator<Item = Result<(Event<'t>, Span), ScanError>>> Builder<I> {
 
 /// Pairs keys with their values, and adds those of merge keys (`<<`) that the map does not have itself.
 fn entries(children: Vec<Node>) -> Result<Vec<Entry>, Unusable> {
-    let (mut own, mut merged, mut keys) = (Vec::new(), Vec::new(), HashSet::new());
+    let mut own = Vec::new();
+    let mut merged = Vec::new();
+    let mut keys = HashSet::new();
     let mut children = children.into_iter();
     while let (Some(Node { line, content }), Some(value)) = (children.next(), children.next()) {
         match (content, value.content) {

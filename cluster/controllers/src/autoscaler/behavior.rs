@@ -77,8 +77,8 @@ impl History {
             let recent = self.recommendations.iter().filter(move |(at, _)| is_within(*at, seconds, now));
             recent.map(|(_, replicas)| *replicas)
         };
-        let (lowest, highest) =
-            (within(up_s).fold(recommended, i32::min), within(down_s).fold(recommended, i32::max));
+        let lowest = within(up_s).fold(recommended, i32::min);
+        let highest = within(down_s).fold(recommended, i32::max);
         self.recommendations.push((now, recommended));
         let stable = if spec.behavior.is_some() { current.clamp(lowest, highest) } else { highest };
         let reason = if stable < recommended { UP_STABILIZED } else { DOWN_STABILIZED };
@@ -95,7 +95,8 @@ impl History {
         now: Timestamp,
     ) -> (i32, Option<Explanation>) {
         let (up, down) = rules(spec);
-        let (min, max) = (spec.min_replicas.unwrap_or(1), spec.max_replicas);
+        let min = spec.min_replicas.unwrap_or(1);
+        let max = spec.max_replicas;
         if desired > current {
             let most = match up {
                 Some(rules) => current.saturating_add(self.allowance(rules, current, 1, now)),
@@ -118,7 +119,8 @@ impl History {
             }
             let changes = self.changes.iter().filter(|(at, _)| is_within(*at, policy.period_seconds, now));
             let changed: i64 = changes.map(|(_, change)| i64::from(*change)).sum();
-            let (at_start, value) = ((i64::from(current) - changed).max(0), i64::from(policy.value));
+            let at_start = (i64::from(current) - changed).max(0);
+            let value = i64::from(policy.value);
             let whole = if policy.type_ == "Percent" {
                 at_start.saturating_mul(value).saturating_add(99) / 100
             } else {

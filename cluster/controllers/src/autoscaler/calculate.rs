@@ -147,7 +147,8 @@ impl Calculator<'_> {
 
     /// Calculates a metric with one value, of which each replica should have `target`.
     pub fn shared(&self, value: i64, target: i64) -> Calculated {
-        let (existing, needed) = (f64::from(self.replicas.status), value as f64 / target as f64);
+        let existing = f64::from(self.replicas.status);
+        let needed = value as f64 / target as f64;
         let replicas =
             if self.tolerance.covers(needed / existing) { self.replicas.status } else { ceil(needed) };
         Calculated { replicas, value: (value as f64 / existing.max(1.0)).ceil() as i64, utilization: None }
@@ -248,7 +249,8 @@ mod tests {
 
     /// Returns pods that request one CPU, and their samples. A word is `[STATE:]MILLICORES`; `-` has no sample.
     fn pods(words: &str) -> (Vec<Arc<Pod>>, Samples) {
-        let (mut pods, mut samples) = (Vec::new(), Samples::new());
+        let mut pods = Vec::new();
+        let mut samples = Samples::new();
         for (number, word) in words.split_whitespace().enumerate() {
             let (state, value) = word.split_once(':').unwrap_or(("", word));
             let (phase, started, ready, changed) = match state {

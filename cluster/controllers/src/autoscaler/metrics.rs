@@ -34,7 +34,8 @@ impl MetricsClient<'_> {
             let measured = self.pods(&source.metric).await;
             measured.map_err(|why| format!("unable to get metric {}: {why}", source.metric.name))
         } else if let Some(source) = &metric.object {
-            let (name, object) = (&source.metric.name, &source.described_object);
+            let name = &source.metric.name;
+            let object = &source.described_object;
             self.object(source).await.map_err(|why| {
                 format!(
                     "unable to get metric {name}: {} on {} {}/{why}",
@@ -42,7 +43,8 @@ impl MetricsClient<'_> {
                 )
             })
         } else if let Some(source) = &metric.external {
-            let (name, selector) = (&source.metric.name, selector_text(&source.metric));
+            let name = &source.metric.name;
+            let selector = selector_text(&source.metric);
             let measured = self.external(&source.metric).await;
             measured.map_err(|why| {
                 format!("unable to get external metric {}/{name}/{selector}: {why}", self.namespace)
@@ -53,7 +55,8 @@ impl MetricsClient<'_> {
     }
 
     async fn resource(&self, resource: &str, container: Option<&str>) -> Result<Measurement, String> {
-        let (namespace, selector) = (self.namespace, encoded(self.pod_selector));
+        let namespace = self.namespace;
+        let selector = encoded(self.pod_selector);
         let path =
             format!("/apis/metrics.k8s.io/v1beta1/namespaces/{namespace}/pods?labelSelector={selector}");
         let items = self.items("resource", &path).await;
@@ -94,7 +97,9 @@ impl MetricsClient<'_> {
     }
 
     async fn external(&self, metric: &MetricIdentifier) -> Result<Measurement, String> {
-        let (namespace, name, selector) = (self.namespace, encoded(&metric.name), metric_selector(metric)?);
+        let namespace = self.namespace;
+        let name = encoded(&metric.name);
+        let selector = metric_selector(metric)?;
         let path = format!(
             "/apis/external.metrics.k8s.io/v1beta1/namespaces/{namespace}/{name}?labelSelector={selector}"
         );
@@ -109,7 +114,8 @@ impl MetricsClient<'_> {
         let version = self.kinds.version(CUSTOM_GROUP, &["v1beta2", "v1beta1"]).await?.ok_or(
             "unable to fetch metrics from custom metrics API: no custom metrics API (custom.metrics.k8s.io) registered",
         )?;
-        let (namespace, selector) = (self.namespace, metric_selector(metric)?);
+        let namespace = self.namespace;
+        let selector = metric_selector(metric)?;
         Ok(format!(
             "/apis/{CUSTOM_GROUP}/{version}/namespaces/{namespace}/{rest}?metricLabelSelector={selector}"
         ))

@@ -134,7 +134,8 @@ impl AutoscalerController {
     /// Decides and changes the target. Failures become conditions and events; the next period retries.
     async fn scale(&self, autoscaler: &HorizontalPodAutoscaler, report: &mut Report) {
         let spec = &autoscaler.spec;
-        let (client, space) = (&self.context.client, namespace(&autoscaler.metadata));
+        let client = &self.context.client;
+        let space = namespace(&autoscaler.metadata);
         let target = Target::read(client, &self.kinds, space, &spec.scale_target_ref).await;
         let selector = target.as_ref().ok().and_then(|target| target.selector().ok());
         self.with_state(autoscaler, |state| state.selector = selector.filter(|s| !s.is_empty()));
@@ -239,7 +240,8 @@ impl AutoscalerController {
         let mut sharing: Vec<String> = sharing.map(|(name, _)| format!("{space}/{name}")).collect();
         if sharing.len() > 1 {
             sharing.sort();
-            let (selector, names) = (target.selector_text(), sharing.join(" "));
+            let selector = target.selector_text();
+            let names = sharing.join(" ");
             let why = format!("pods by selector {selector} are controlled by multiple HPAs: [{names}]");
             return Err(refuse(report, "AmbiguousSelector", why));
         }

@@ -69,7 +69,8 @@ pub(super) fn plan(
     report: &mut Report,
     now: Timestamp,
 ) -> Option<Rescale> {
-    let (spec, current) = (snapshot.spec, snapshot.replicas.spec);
+    let spec = snapshot.spec;
+    let current = snapshot.replicas.spec;
     let Proposal { replicas: recommended, description, .. } = highest_proposal(snapshot, report, now)?;
     let message = format!("the HPA was able to successfully calculate a replica count from {description}");
     report.condition(SCALING_ACTIVE, true, "ValidMetricFound", message);
@@ -97,7 +98,9 @@ pub(super) fn plan(
 fn highest_proposal(snapshot: Snapshot<'_>, report: &mut Report, now: Timestamp) -> Option<Proposal> {
     let Snapshot { spec, replicas, pods, measured } = snapshot;
     let calculator = Calculator { replicas, pods, tolerance: tolerance(spec), now };
-    let (mut highest, mut failures, mut statuses) = (None::<Proposal>, Vec::new(), Vec::new());
+    let mut highest = None::<Proposal>;
+    let mut failures = Vec::new();
+    let mut statuses = Vec::new();
     for (metric, measured) in spec.metrics.iter().flatten().zip(measured) {
         match propose(metric, measured, &calculator) {
             Ok(proposal) => {

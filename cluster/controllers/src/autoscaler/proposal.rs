@@ -48,12 +48,15 @@ pub(super) fn propose(
         })
     };
     let (replicas, description) = if let Some(source) = &metric.resource {
-        let (name, reason) = (&source.name, "FailedGetResourceMetric");
+        let name = &source.name;
+        let reason = "FailedGetResourceMetric";
         let (replicas, current) = calculate(&source.target, name, None, reason, format!("{name} resource"))?;
         status.resource = Some(ResourceMetricStatus { name: name.clone(), current });
         (replicas, describe_resource(name, "resource", &source.target))
     } else if let Some(source) = &metric.container_resource {
-        let (name, container, reason) = (&source.name, &source.container, "FailedGetContainerResourceMetric");
+        let name = &source.name;
+        let container = &source.container;
+        let reason = "FailedGetContainerResourceMetric";
         let (replicas, current) =
             calculate(&source.target, name, Some(container), reason, format!("{container} container"))?;
         status.container_resource =
@@ -66,7 +69,8 @@ pub(super) fn propose(
     } else if let Some(source) = &metric.object {
         let (replicas, current) =
             calculate(&source.target, "", None, "FailedGetObjectMetric", "object".into())?;
-        let (metric, described_object) = (source.metric.clone(), source.described_object.clone());
+        let metric = source.metric.clone();
+        let described_object = source.described_object.clone();
         let description = match current.value {
             Some(_) => format!("{} metric {}", described_object.kind, metric.name),
             None => describe_external(&metric),
@@ -100,7 +104,8 @@ fn calculate(
 ) -> Result<(i32, MetricValueStatus), String> {
     let positive =
         |quantity: &Option<QuantityText>| quantity.as_ref().and_then(thousandths).filter(|n| *n > 0);
-    let (average, total) = (positive(&target.average_value), positive(&target.value));
+    let average = positive(&target.average_value);
+    let total = positive(&target.value);
     let percent = target.average_utilization.filter(|percent| *percent > 0 && !resource.is_empty());
     let Calculated { replicas, value, utilization } = match (measured, average, total, percent) {
         (Measurement::PerPod(samples), Some(average), ..) => {

@@ -45,8 +45,8 @@ fn update_active_jobs(status: &mut CronJobStatus, jobs: &[Arc<Job>], plan: &mut 
     let active = status.active.get_or_insert_default();
     active.retain(|reference| !plan.delete.iter().any(|job| job.metadata.uid == reference.uid));
     for job in jobs {
-        let (name, position) =
-            (name(&job.metadata), active.iter().position(|reference| reference.uid == job.metadata.uid));
+        let name = name(&job.metadata);
+        let position = active.iter().position(|reference| reference.uid == job.metadata.uid);
         match (succeeded(job), position) {
             (None, None) => match scheduled_at(job) {
                 None => {
@@ -306,7 +306,9 @@ mod tests {
     #[test]
     fn a_clock_change_since_the_last_run_does_not_shift_the_schedule() {
         const DAY: i64 = 86_400;
-        let (winter, summer, next_winter) = (0, 200 * DAY - 3600, 400 * DAY);
+        let winter = 0;
+        let summer = 200 * DAY - 3600;
+        let next_winter = 400 * DAY;
         for (last_run, due, expected) in [
             (winter, summer, "2026-07-20T01:00:00+02:00"),
             (summer, next_winter, "2027-02-05T01:00:00+01:00"),

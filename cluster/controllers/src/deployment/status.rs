@@ -190,7 +190,8 @@ pub(crate) fn update_progress(
     match new.into_iter().chain(all).find_map(|set| failures(set)) {
         None => remove(status, "ReplicaFailure"),
         Some(failure) => {
-            let (reason, message) = (failure.reason.unwrap_or_default(), failure.message.unwrap_or_default());
+            let reason = failure.reason.unwrap_or_default();
+            let message = failure.message.unwrap_or_default();
             set(status, "ReplicaFailure", "True", &reason, &message, now);
         }
     }

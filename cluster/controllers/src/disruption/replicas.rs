@@ -46,7 +46,8 @@ pub(super) async fn expected_replicas(
     context: &ControllerContext,
     pods: &[Arc<Pod>],
 ) -> Result<ExpectedReplicas, ScaleError> {
-    let (mut scales, mut examined) = (BTreeMap::new(), BTreeSet::new());
+    let mut scales = BTreeMap::new();
+    let mut examined = BTreeSet::new();
     for pod in pods {
         let Some(owner) = controller_of(&pod.metadata).filter(|owner| examined.insert(&owner.uid)) else {
             continue;

@@ -51,7 +51,8 @@ struct Metadata {
 impl GraphUpdater {
     /// `watch` must differ from the numbers of all other watches.
     pub fn new(graph: Arc<Mutex<Graph>>, queue: Queue<String>, resource: Discovered, watch: u32) -> Self {
-        let (resource, is_loaded) = (Arc::new(resource), watch::Sender::new(false));
+        let resource = Arc::new(resource);
+        let is_loaded = watch::Sender::new(false);
         Self {
             graph,
             queue,

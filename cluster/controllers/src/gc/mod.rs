@@ -273,7 +273,8 @@ impl Collector {
         }
         let patch = serde_json::json!({ "metadata": { "uid": meta.uid, "resourceVersion": meta.resource_version,
             "ownerReferences": meta.owner_references, "finalizers": meta.finalizers } });
-        let (params, patch) = (PatchParams::default(), Patch::Merge(patch));
+        let params = PatchParams::default();
+        let patch = Patch::Merge(patch);
         ignore_not_found(self.slow.limit(&item.resource, api.patch(name(&meta), &params, &patch)).await)?;
         Ok(())
     }

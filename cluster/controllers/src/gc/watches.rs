@@ -130,7 +130,8 @@ impl Watches {
     fn watch(&mut self, resource: &Discovered) -> Watch {
         self.started += 1;
         let api: Api<Meta> = Api::all_with(self.collector.client.clone(), &resource.resource);
-        let (graph, queue) = (self.collector.graph.clone(), self.collector.queue.clone());
+        let graph = self.collector.graph.clone();
+        let queue = self.collector.queue.clone();
         let updater = Arc::new(GraphUpdater::new(graph, queue, resource.clone(), self.started));
         let stop = CancellationToken::new();
         tokio::spawn(stop.clone().run_until_cancelled_owned(

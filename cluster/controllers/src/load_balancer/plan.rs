@@ -174,7 +174,8 @@ mod tests {
 
     #[test]
     fn services_get_and_keep_addresses() {
-        let (full, class) = ("192.0.2.1", json!({ "loadBalancerClass": CLASS }));
+        let full = "192.0.2.1";
+        let class = json!({ "loadBalancerClass": CLASS });
         let pool = "192.0.2.0/30";
         let request = |ip: &str| json!({ "loadBalancerIP": ip });
         // Pool, in which 192.0.2.1 is taken; spec; last part of the address in the status and in the condition; outcome.

@@ -141,7 +141,8 @@ mod tests {
                 object(json!({ "metadata": { "generation": 3 }, "status": { "observedGeneration": 2 },
                 "spec": { "containers": [], "terminationGracePeriodSeconds": 10,
                     "tolerations": [{ "operator": "Exists", "tolerationSeconds": toleration }] } }));
-            let (default, now) = (NodeMonitoring::default(), second(now));
+            let default = NodeMonitoring::default();
+            let now = second(now);
             assert_eq!(release(&node, &pod, &default, now), expected, "{case}");
             // Agents may still use the default grace period.
             let shorter =

@@ -76,8 +76,9 @@ impl Heartbeats {
         stop: CancellationToken,
     ) -> Self {
         let heartbeats = Self::new(grace);
-        let (recorder, mut leases, mut nodes) =
-            (heartbeats.clone(), caches.node_leases.changes(), caches.nodes.changes());
+        let recorder = heartbeats.clone();
+        let mut leases = caches.node_leases.changes();
+        let mut nodes = caches.nodes.changes();
         let known = caches.nodes.clone();
         let listen = async move {
             loop {
@@ -162,7 +163,8 @@ impl Heartbeats {
     }
 
     fn record_change(&self, change: &Change<Node>, now: Instant) {
-        let (name, old) = (&change.key.name, change.old.as_deref());
+        let name = &change.key.name;
+        let old = change.old.as_deref();
         let Some(node) = &change.new else { return self.remove_node(name, has_agent(change.latest()), now) };
         // The grace period of a new node begins now.
         if old.map(posted) != Some(posted(node)) {
@@ -261,7 +263,8 @@ mod tests {
 
     #[test]
     fn the_time_restarts_with_each_heartbeat() {
-        let (heartbeats, start) = (Heartbeats::new(Duration::from_secs(5)), Instant::now());
+        let heartbeats = Heartbeats::new(Duration::from_secs(5));
+        let start = Instant::now();
         let second = |second| start + Duration::from_secs(second);
         let since_heartbeat = |at| heartbeats.time_since_heartbeat("n", second(at)).as_secs();
         assert_eq!([since_heartbeat(1), since_heartbeat(4)], [0, 3], "counted from the first call on");
@@ -280,7 +283,8 @@ mod tests {
 
     #[test]
     fn relayed_heartbeats_count_and_date_the_lease() {
-        let (heartbeats, start) = (Heartbeats::new(Duration::from_secs(5)), Instant::now());
+        let heartbeats = Heartbeats::new(Duration::from_secs(5));
+        let start = Instant::now();
         let second = |second| start + Duration::from_secs(second);
         heartbeats.record_renewal("a", true, second(0));
         for (at, after_renewal) in [(1, 1), (4, 4), (30, 10)] {
@@ -295,7 +299,8 @@ mod tests {
 
     #[test]
     fn a_deleted_node_may_have_been_isolated_together_with_others() {
-        let (heartbeats, start) = (Heartbeats::new(Duration::from_secs(5)), Instant::now());
+        let heartbeats = Heartbeats::new(Duration::from_secs(5));
+        let start = Instant::now();
         let second = |second| start + Duration::from_secs(second);
         for node in ["unreachable", "alive"] {
             heartbeats.record(node, true, second(0));
@@ -316,11 +321,13 @@ mod tests {
 
     #[test]
     fn the_return_of_a_node_takes_time_to_reach_the_agents() {
-        let (heartbeats, start) = (Heartbeats::new(Duration::from_secs(5)), Instant::now());
+        let heartbeats = Heartbeats::new(Duration::from_secs(5));
+        let start = Instant::now();
         let second = |second| start + Duration::from_secs(second);
         let tainted =
             serde_json::json!({ "spec": { "taints": [{ "key": UNREACHABLE, "effect": "NoSchedule" }] } });
-        let (old, new) = (Some(Arc::new(crate::testing::object(tainted))), Some(Arc::default()));
+        let old = Some(Arc::new(crate::testing::object(tainted)));
+        let new = Some(Arc::default());
         heartbeats.record_change(
             &Change { key: client::ObjectKey::new("", "n"), old, new, stored: None },
             second(20),
@@ -333,7 +340,8 @@ mod tests {
 
     #[test]
     fn the_pauses_of_a_kubelet_are_no_returns() {
-        let (heartbeats, start) = (Heartbeats::new(Duration::from_secs(5)), Instant::now());
+        let heartbeats = Heartbeats::new(Duration::from_secs(5));
+        let start = Instant::now();
         let later = start + Duration::from_secs(10);
         heartbeats.record("kubelet", false, start);
         heartbeats.record("kubelet", false, later);
@@ -343,7 +351,8 @@ mod tests {
 
     #[test]
     fn a_node_returns_after_its_grace_period() {
-        let (heartbeats, start) = (Heartbeats::new(Duration::from_secs(5)), Instant::now());
+        let heartbeats = Heartbeats::new(Duration::from_secs(5));
+        let start = Instant::now();
         let second = |second| start + Duration::from_secs(second);
         for (at, returned) in [(0, None), (4, None), (9, Some(9)), (10, Some(9))] {
             heartbeats.record("a", true, second(at));

@@ -155,7 +155,8 @@ impl Controller for NodeLifecycleController {
 impl NodeLifecycleController {
     /// Determines the nodes whose pods may be evicted now.
     fn review_zones(&self) -> Option<Duration> {
-        let (options, now) = (&self.options, Instant::now());
+        let options = &self.options;
+        let now = Instant::now();
         let member = |node: &Arc<Node>| {
             let since_heartbeat = self.heartbeats.time_since_heartbeat(name(&node.metadata), now);
             let grace = if has_agent(node) { options.silent_grace() } else { options.longest_grace() };
@@ -258,7 +259,8 @@ impl NodeLifecycleController {
         let Some(silent_for) = machine.silent_for.filter(|_| !pods.is_empty()) else { return Ok(None) };
         let heartbeats = self.unreachable_node(node, machine);
         let silent = SilentNode { silent_for, is_tainted: has_eviction_taint(node), heartbeats };
-        let (mut next, now) = (None, Instant::now());
+        let mut next = None;
+        let now = Instant::now();
         for pod in pods {
             // The writes for the other pods take time.
             if self.heartbeats.is_connected(name(&node.metadata), Instant::now()) {
@@ -282,7 +284,8 @@ impl NodeLifecycleController {
     }
 
     fn class(&self, pod: &Pod) -> Class {
-        let (caches, namespace) = (&self.context.caches, namespace(&pod.metadata));
+        let caches = &self.context.caches;
+        let namespace = namespace(&pod.metadata);
         let claim = |name: &str| caches.claims.get(namespace, name);
         let mut volumes =
             claims_of(pod).filter_map(|name| caches.volumes.get("", volume_name(&*claim(&name)?)));
@@ -304,7 +307,8 @@ impl NodeLifecycleController {
 
     /// Collects the information about the node's missing heartbeats.
     fn unreachable_node(&self, node: &Node, machine: Machine) -> UnreachableNode {
-        let (caches, node_name) = (&self.context.caches, name(&node.metadata));
+        let caches = &self.context.caches;
+        let node_name = name(&node.metadata);
         let heartbeats = self.heartbeats.last_heartbeats(
             node_name,
             |name| caches.nodes.get("", name).is_some_and(|node| has_agent(&node)),

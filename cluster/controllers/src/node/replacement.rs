@@ -160,7 +160,8 @@ mod tests {
 
     #[test]
     fn what_happens_to_each_class_and_when() {
-        let (start, seconds) = (Instant::now(), Duration::from_secs);
+        let start = Instant::now();
+        let seconds = Duration::from_secs;
         for (class, is_terminating, silent_s, circumstance, expected) in [
             (Interchangeable, false, 6, "", CheckAfter(seconds(4))),
             (Interchangeable, false, 10, "", Evict),

@@ -237,7 +237,8 @@ mod tests {
 
     /// The nodes that are allowed after reviews at these seconds.
     fn allowed(nodes: &str, seconds: &[u64]) -> Vec<String> {
-        let (mut zones, start) = (Zones::default(), Instant::now());
+        let mut zones = Zones::default();
+        let start = Instant::now();
         for second in seconds {
             let now = start + Duration::from_secs(*second);
             zones.review(&members(nodes), &NodeMonitoring::default(), now);
@@ -286,7 +287,8 @@ mod tests {
 
     #[test]
     fn evictions_are_suspended_while_all_nodes_are_unreachable() {
-        let (mut zones, start) = (Zones::default(), Instant::now());
+        let mut zones = Zones::default();
+        let start = Instant::now();
         let options = NodeMonitoring::default();
         let mut review = |nodes: &str, second: u64| {
             let review = zones.review(&members(nodes), &options, start + Duration::from_secs(second));

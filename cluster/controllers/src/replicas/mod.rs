@@ -194,7 +194,8 @@ impl<K: ReplicaOwner> ReplicaController<K> {
             self.context.caches.pods.record_write(unmarked);
         }
         for pod in &plan.evict {
-            let (pod_name, params) = (name(&pod.metadata), PostParams::default());
+            let pod_name = name(&pod.metadata);
+            let params = PostParams::default();
             let eviction = json!({ "apiVersion": "policy/v1", "kind": "Eviction", "metadata": { "name": pod_name },
                 "deleteOptions": uid_precondition(&pod.metadata) });
             match ignore_not_found(

@@ -107,7 +107,8 @@ impl ClaimCreation {
     /// Returns the name of the entry's claim; `None` if it has no template.
     async fn create(&self, pod: &Pod, entry: &PodResourceClaim) -> Result<Option<String>, kube::Error> {
         let Some(template) = &entry.resource_claim_template_name else { return Ok(None) };
-        let (caches, namespace) = (&self.context.caches, namespace(&pod.metadata));
+        let caches = &self.context.caches;
+        let namespace = namespace(&pod.metadata);
         // The write of the pod's status may have failed.
         let owned = caches.resource_claims.by_index(BY_CONTROLLER, uid(&pod.metadata));
         let mut owned =

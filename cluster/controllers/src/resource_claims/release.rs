@@ -88,7 +88,8 @@ impl Controller for ClaimRelease {
                 ended.push(consumer.uid.as_str());
             }
         }
-        let (meta, mut changed) = (&claim.metadata, ResourceClaim::clone(&claim));
+        let meta = &claim.metadata;
+        let mut changed = ResourceClaim::clone(&claim);
         if let Some(status) = released(&claim, &ended) {
             changed.status = Some(status);
             update_status(&api, cache, &changed).await?;

@@ -59,7 +59,8 @@ pub(super) async fn run(context: ControllerContext, evicted: EvictedPods) {
     });
     let claims = context.caches.resource_claims.clone();
     let of_rules = mapped_keys(&context.caches.device_taint_rules, move |change| {
-        let (rule, mut claims) = (&change.latest().spec, claims.list());
+        let rule = &change.latest().spec;
+        let mut claims = claims.list();
         claims.retain(|claim| time_left_by_rule(claim, rule, Timestamp::now()).is_some());
         claims.into_iter().map(|claim| ObjectKey::from_object(&*claim))
     });
@@ -139,7 +140,8 @@ impl Controller for TaintEviction {
     }
 
     async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error> {
-        let (caches, now) = (&self.context.caches, Timestamp::now());
+        let caches = &self.context.caches;
+        let now = Timestamp::now();
         let Some(claim) = caches.resource_claims.get(&key.namespace, &key.name) else { return Ok(None) };
         let devices = allocated_devices(&claim).iter();
         let rules = caches.device_taint_rules.list();

@@ -40,8 +40,9 @@ struct Affected {
 }
 
 fn affected(caches: &Caches, rule: &DeviceTaintRule) -> Affected {
-    let (mut rule, claims, slices) =
-        (rule.spec.clone(), caches.resource_claims.list(), caches.resource_slices.list());
+    let mut rule = rule.spec.clone();
+    let claims = caches.resource_claims.list();
+    let slices = caches.resource_slices.list();
     "NoExecute".clone_into(&mut rule.taint.effect);
     let tainted = claims.iter().filter(|claim| time_left_by_rule(claim, &rule, Timestamp::now()).is_some());
     let pods: BTreeSet<_> =
@@ -114,7 +115,8 @@ impl Controller for Reporter {
             self.evicted.forget(&key.name);
             return Ok(None);
         };
-        let (effect, generation) = (rule.spec.taint.effect.as_str(), rule.metadata.generation);
+        let effect = rule.spec.taint.effect.as_str();
+        let generation = rule.metadata.generation;
         let mut conditions = rule.status.conditions.iter().flatten();
         if effect != "NoExecute"
             && conditions.any(|old| old.type_ == CONDITION && old.observed_generation == generation)

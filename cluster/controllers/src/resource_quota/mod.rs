@@ -47,7 +47,8 @@ pub(crate) async fn run(context: ControllerContext) {
     let (wake, woken) = mpsc::channel(WAITING_LIMIT);
     let woken = futures::stream::unfold(woken, async |mut woken| Some((woken.recv().await?, woken))).boxed();
     let pod_usage = Arc::new(PodUsage::new(&caches.pods));
-    let (recording, quotas) = (pod_usage.clone(), caches.quotas.clone());
+    let recording = pod_usage.clone();
+    let quotas = caches.quotas.clone();
     let sources = vec![
         changed_keys(&caches.quotas),
         in_namespace(&caches.quotas, caches.pods.later_changes(), move |change| {
@@ -111,14 +112,16 @@ impl Controller for ResourceQuotaController {
             return Ok(None);
         };
         let current = value(&*quota);
-        let (mut resources, mut used) = (counted(&current), Vec::new());
+        let mut resources = counted(&current);
+        let mut used = Vec::new();
         if resources.remove(&(String::new(), "pods".to_owned())) {
             catch_up(&self.context.caches.pods, &quota).await;
             used.push(self.pod_usage.used(key, &current));
         } else {
             self.pod_usage.forget(key);
         }
-        let (hard, mut unknown) = (amounts(&current["spec"]["hard"]), Vec::new());
+        let hard = amounts(&current["spec"]["hard"]);
+        let mut unknown = Vec::new();
         for (group, plural) in resources {
             let of = GroupResource::new(&group, &plural);
             match self.objects(of, &key.namespace, &quota).await? {
@@ -268,7 +271,8 @@ impl MetadataCaches {
             );
         }
         let mut changed = in_namespace(&self.context.caches.quotas, cache.changes(), is_created_or_deleted);
-        let (wake, stop) = (self.wake.clone(), self.context.stop.clone());
+        let wake = self.wake.clone();
+        let stop = self.context.stop.clone();
         tokio::spawn(async move {
             let forward = async {
                 while let Some(key) = changed.next().await {

@@ -48,7 +48,8 @@ const MAX_SOURCES: usize = 256;
 const LIST_WAIT: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(context: ControllerContext, pki: Pki) {
-    let (caches, sources) = (&context.caches, Sources::new(&context.client));
+    let caches = &context.caches;
+    let sources = Sources::new(&context.client);
     tokio::join!(
         run_for(&context, &caches.deployments, &sources, &pki),
         run_for(&context, &caches.stateful_sets, &sources, &pki),
@@ -201,7 +202,8 @@ impl<K: Workload> RollController<K> {
     }
 
     fn followed(&self, workload: &K, rules: &Rules) -> Vec<Followed> {
-        let (space, mut followed) = (namespace(workload.meta()), Vec::new());
+        let space = namespace(workload.meta());
+        let mut followed = Vec::new();
         for kind in KINDS {
             let rules = rules.of_kind(kind);
             let mut names = rules.names.clone();
@@ -252,7 +254,8 @@ impl<K: Workload> RollController<K> {
         digests: Option<&Digests>,
         roll: Option<&Roll>,
     ) -> Result<(), kube::Error> {
-        let (meta, digests) = (workload.meta(), digests.map(|digests| json!(digests).to_string()));
+        let meta = workload.meta();
+        let digests = digests.map(|digests| json!(digests).to_string());
         let mut patch = json!({ "metadata": {
             "resourceVersion": meta.resource_version, "annotations": { CONFIGURATION_DIGESTS: digests },
         } });
@@ -285,7 +288,8 @@ fn track<K: Workload>(tracked: &mut BTreeMap<ObjectKey, Tracked>, change: &Chang
         tracked.remove(&change.key);
         return None;
     };
-    let (entry, meta) = (tracked.entry(change.key.clone()).or_default(), new.meta());
+    let entry = tracked.entry(change.key.clone()).or_default();
+    let meta = new.meta();
     if let Some(old) = &change.old {
         if (old.meta().generation, &old.meta().annotations) == (meta.generation, &meta.annotations) {
             return None;

@@ -88,7 +88,8 @@ pub(super) fn plan(snapshot: &Snapshot, now: Instant) -> Plan {
     let key_id = snapshot.key.digest(KEY, "");
     // Digests that were copied from another object, or made before the cluster's keys changed, cannot be compared.
     let is_comparable = snapshot.recorded.get(KEY) == Some(&key_id);
-    let (mut digests, mut changed) = (Digests::from([(KEY.to_owned(), key_id)]), Digests::new());
+    let mut digests = Digests::from([(KEY.to_owned(), key_id)]);
+    let mut changed = Digests::new();
     let mut newest = (0, String::new());
     for Followed { kind, name, interest, source } in snapshot.followed {
         let name = kind.qualify(name);
@@ -148,12 +149,17 @@ mod tests {
     /// Returns the rolls, as `SECONDS=STAMP`, for states `SECONDS:DATA` of the Secret. Its revision is the time. The data `-`
     /// deletes it, `ignored` and `match` set these annotations.
     fn rolls(workload: Workload, states: &str) -> String {
-        let (key, start) = (DigestKey::new(b"seed", "uid"), Instant::now());
-        let (mut recorded, mut burst, mut source, mut rolls) = (Digests::new(), None, None, Vec::new());
+        let key = DigestKey::new(b"seed", "uid");
+        let start = Instant::now();
+        let mut recorded = Digests::new();
+        let mut burst = None;
+        let mut source = None;
+        let mut rolls = Vec::new();
         for second in 0..200 {
             if let Some(data) = states.split(' ').find_map(|state| state.strip_prefix(&format!("{second}:")))
             {
-                let (is_ignored, is_match) = (data.contains("ignored"), data.contains("match"));
+                let is_ignored = data.contains("ignored");
+                let is_match = data.contains("match");
                 source = (data != "-").then(|| Source {
                     hash: data.into(),
                     revision: second,

@@ -145,7 +145,8 @@ impl KindRules {
 
     /// Adds the names and regular expressions of an annotation. Returns the problem with the first invalid one.
     fn add_named(&mut self, meta: &ObjectMeta, key: &str) -> Option<String> {
-        let (mut problem, mut patterns) = (None, 0);
+        let mut problem = None;
+        let mut patterns = 0;
         for entry in list(meta, key) {
             if is_object_name(entry) {
                 self.names.insert(entry.to_owned(), Interest::default());

@@ -65,7 +65,8 @@ fn services_of<'a>(
 
 /// Returns the Services of the pods of a Node that was added or deleted.
 fn on_added_and_deleted_nodes(context: &ControllerContext) -> Keys {
-    let (services, pods) = (context.caches.services.clone(), context.caches.pods.clone());
+    let services = context.caches.services.clone();
+    let pods = context.caches.pods.clone();
     keys_of_changes(context.caches.nodes.later_changes(), move |change| {
         let is_update = change.old.is_some() && change.new.is_some();
         let pods = if is_update { Vec::new() } else { pods.by_index(BY_NODE, &change.key.name) };

@@ -76,7 +76,8 @@ pub(super) fn assign<'a>(endpoints: impl Iterator<Item = &'a mut Endpoint>, size
 
 /// Returns the number of endpoints for each zone; `None` if there are too few endpoints or zones.
 fn shares<'a>(own_zones: &[String], sizes: &'a ZoneSizes) -> Option<BTreeMap<&'a str, usize>> {
-    let (count, total) = (own_zones.len(), sizes.values().sum::<u128>());
+    let count = own_zones.len();
+    let total = sizes.values().sum::<u128>();
     let minimum = |size: u128| (size * count as u128 * 100).div_ceil(total * MAX_LOAD_PERCENT) as usize;
     let mut shares: BTreeMap<&str, usize> =
         sizes.iter().map(|(zone, size)| (&**zone, minimum(*size))).collect();

@@ -154,7 +154,8 @@ mod tests {
             ("Delete", "Delete", true, "old-set", "old-set"),
             ("Delete", "Delete", false, "old-pod", "old-pod"),
         ] {
-            let (set, claim) = (set(deleted, scaled), claim(before));
+            let set = set(deleted, scaled);
+            let claim = claim(before);
             let updated = RetentionPolicy::new(&set).update_owners(&claim, &set, &pod, is_surplus);
             let expected = (before != after).then(|| after.to_owned());
             assert_eq!(updated.as_ref().map(owners), expected, "{deleted} {scaled} {is_surplus} {before}");

@@ -143,7 +143,8 @@ impl StatefulSetController {
             if let Some(deleted) = deleted.and_then(|d| d.left()).filter(is_deleting) {
                 caches.pods.record_write(deleted);
             }
-            let (pod, set_name) = (name(&pod.metadata), name(&set.metadata));
+            let pod = name(&pod.metadata);
+            let set_name = name(&set.metadata);
             let message = format!("Delete Pod {pod} in StatefulSet {set_name} successful");
             self.recorder.event_for(set, EventType::Normal, "SuccessfulDelete", message);
         }
@@ -151,7 +152,8 @@ impl StatefulSetController {
     }
 
     async fn create(&self, set: &StatefulSet, pods: &Api<Pod>, pod: &Pod) -> Result<(), kube::Error> {
-        let (pod_name, set_name) = (name(&pod.metadata), name(&set.metadata));
+        let pod_name = name(&pod.metadata);
+        let set_name = name(&set.metadata);
         match pods.create(&PostParams::default(), pod).await {
             Ok(created) => {
                 let message = format!("Create Pod {pod_name} in StatefulSet {set_name} successful");
@@ -177,7 +179,8 @@ impl StatefulSetController {
         pod_name: &str,
     ) -> Result<(), kube::Error> {
         let api: Api<PersistentVolumeClaim> = api_in(&self.context.client, namespace(&claim.metadata));
-        let (claim_name, set_name) = (name(&claim.metadata), name(&set.metadata));
+        let claim_name = name(&claim.metadata);
+        let set_name = name(&set.metadata);
         match api.create(&PostParams::default(), claim).await {
             Ok(created) => {
                 let message =

@@ -70,8 +70,10 @@ pub(crate) fn plan(snapshot: &Snapshot, now: Timestamp) -> Option<Plan> {
     let step = Step::new(snapshot, by_ordinal, now);
     let status = step.status();
     let again_after = next_available(claimed.owned.iter().map(|pod| &**pod), step.min_ready, now);
-    let (mut create, mut delete) = (Vec::new(), Vec::new());
-    let (mut volumes, mut updated_volumes) = (Vec::new(), Vec::new());
+    let mut create = Vec::new();
+    let mut delete = Vec::new();
+    let mut volumes = Vec::new();
+    let mut updated_volumes = Vec::new();
     if set.metadata.deletion_timestamp.is_none() {
         step.plan_pods(&mut create, &mut delete);
         create.retain(|number| !step.has_terminating_claim(*number));

@@ -87,7 +87,8 @@ impl EphemeralVolumeController {
         claim: &PersistentVolumeClaim,
     ) -> Result<(), kube::Error> {
         let known = &self.context.caches.claims;
-        let (space, claim_name) = (namespace(&claim.metadata), name(&claim.metadata));
+        let space = namespace(&claim.metadata);
+        let claim_name = name(&claim.metadata);
         let report = |why: String| {
             let message = format!("ephemeral volume {volume}: {why}");
             self.recorder.event_for(pod, EventType::Warning, "FailedBinding", message);

@@ -21,7 +21,8 @@ const KILL_TIMEOUT: f64 = 30.0;
 const MOUNTING: [&str; 4] = ["pods", "plugins", "memory", "runtime/sandboxes"];
 
 pub fn reboot(injection: &Injection) -> Result<()> {
-    let (cluster, host) = (&injection.cluster, injection.host());
+    let cluster = &injection.cluster;
+    let host = injection.host();
     let result = network::unplugged(injection, || {
         turn_off(cluster, &injection.fault.hosts, |_| Ok(()))?;
         injection.hold();

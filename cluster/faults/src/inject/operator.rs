@@ -48,7 +48,8 @@ pub fn delete_pod(injection: &Injection) -> Result<()> {
 
 /// Cordons the node, and evicts its pods as far as their disruption budgets allow.
 pub fn drain(injection: &Injection) -> Result<()> {
-    let (api, node) = (&injection.cluster.api, format!("/api/v1/nodes/{}", injection.host()));
+    let api = &injection.cluster.api;
+    let node = format!("/api/v1/nodes/{}", injection.host());
     let pods = controlled_pods(injection)?;
     if api.get(&node).map_err(without_api)?["spec"]["unschedulable"] == true {
         return Err(NotApplicable("the node is cordoned".to_owned()).into());

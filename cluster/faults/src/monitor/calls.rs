@@ -82,7 +82,8 @@ fn in_order(calls: &[Call]) -> Vec<&Call> {
 
 /// Returns the times in which all calls of one source failed.
 pub fn gaps(calls: &[Call]) -> Vec<Gap> {
-    let (mut gaps, mut open) = (Vec::new(), BTreeMap::<&str, Gap>::new());
+    let mut gaps = Vec::new();
+    let mut open = BTreeMap::<&str, Gap>::new();
     for call in in_order(calls) {
         let mut gap = open.remove(call.source.as_str());
         // A time without calls is not part of a gap.

@@ -87,7 +87,8 @@ impl State {
     pub fn changes(&self, later: &State) -> Vec<Change> {
         let mut changes = Vec::new();
         for (uid, old) in self.pods.iter().filter(|(_, pod)| !pod.has_ended && !pod.node.is_empty()) {
-            let (new, pod) = (later.pods.get(uid), format!("pod {} on {}", old.name, old.node));
+            let new = later.pods.get(uid);
+            let pod = format!("pod {} on {}", old.name, old.node);
             let restarts = new.map_or(0, |new| new.restarts.saturating_sub(old.restarts));
             let restart = Change {
                 kind: ChangeKind::Restart,
@@ -162,7 +163,9 @@ mod tests {
 
     #[test]
     fn changes_between_two_lists() {
-        let (long_ago, just_now, ready) = ("2030-01-01T11:00:00Z", "2030-01-01T11:59:00Z", ("True", "1"));
+        let long_ago = "2030-01-01T11:00:00Z";
+        let just_now = "2030-01-01T11:59:00Z";
+        let ready = ("True", "1");
         for ((restarts, started), (later_restarts, node), expected) in [
             ((0, just_now), (Some(0), ready), None),
             ((0, just_now), (Some(1), ready), Some(("pod a/b on n has restarted", true))),

@@ -43,7 +43,8 @@ pub fn check_members(list: &Value, members: Members) -> Result<()> {
 pub fn servers(api: &Api) -> Result<()> {
     let list = api.get(MEMBERS)?;
     check_members(&list, Members::All)?;
-    let (members, serving) = (items(&list, "/members").len(), items(&api.get(SERVERS)?, "").len());
+    let members = items(&list, "/members").len();
+    let serving = items(&api.get(SERVERS)?, "").len();
     ensure!(serving >= members, "only {serving} of {members} servers serve the API");
     Ok(())
 }
@@ -84,7 +85,9 @@ pub fn workloads(api: &Api) -> Result<()> {
     ] {
         for object in api.list(&format!("/apis/apps/v1/{resource}"))? {
             let number = |pointer| object.pointer(pointer).and_then(Value::as_u64).unwrap_or(0);
-            let (name, wanted, ready) = (full_name(&object), number(wanted), number(ready));
+            let name = full_name(&object);
+            let wanted = number(wanted);
+            let ready = number(ready);
             let is_current = number("/status/observedGeneration") >= number("/metadata/generation");
             ensure!(is_current, "the controller has not seen the last change of {kind} {name}");
             ensure!(ready == wanted, "{kind} {name} has {ready} ready pods instead of {wanted}");

@@ -31,7 +31,8 @@ fn row(tag: &str, class: &str, cells: &[impl AsRef<str>]) -> String {
 fn chart(report: &Report) -> String {
     let percent = |seconds: f64| 100.0 * seconds.max(0.0) / report.seconds.max(1.0);
     let bar = |from: f64, to: f64, title: &str| {
-        let (left, width) = (percent(from), percent(to - from));
+        let left = percent(from);
+        let width = percent(to - from);
         format!(
             "<i style=\"left:{left:.2}%;width:{width:.2}%\" title=\"{} {}\"></i>",
             time(from),
@@ -71,8 +72,9 @@ fn chart(report: &Report) -> String {
 }
 
 pub fn render(report: &Report) -> String {
-    let (heading, verdict, totals) =
-        (escape(&text::heading(report)), text::verdict(report), text::totals(report));
+    let heading = escape(&text::heading(report));
+    let verdict = text::verdict(report);
+    let totals = text::totals(report);
     let class = if report.passed { "passed" } else { "PROBLEM" };
     let problems: String = report
         .problems

@@ -100,7 +100,8 @@ impl Table {
                 changes.insert(name.clone(), current)
             };
         }
-        let (count, limit) = (changes.len(), if self.is_downgraded { 0 } else { ENDPOINTS });
+        let count = changes.len();
+        let limit = if self.is_downgraded { 0 } else { ENDPOINTS };
         let mut sizes: Vec<_> =
             changes.iter().map(|(name, endpoints)| (endpoints.len() + 8, name.clone())).collect();
         sizes.sort();
@@ -115,7 +116,8 @@ impl Table {
 
 impl Endpoints {
     pub fn start(client: kube::Client, caches: SharedCaches) -> Self {
-        let (proxies, mut changes) = (Arc::new(Mutex::new(Proxies::new())), caches.slices.later_changes());
+        let proxies = Arc::new(Mutex::new(Proxies::new()));
+        let mut changes = caches.slices.later_changes();
         let all = Arc::clone(&proxies);
         let dispatcher = tokio::spawn(async move {
             while let Some(change) = changes.next().await {
@@ -171,13 +173,16 @@ impl Proxy {
 }
 
 async fn run(proxy: Arc<Proxy>, client: kube::Client, caches: SharedCaches, needs_plan: Arc<Notify>) {
-    let (mut upstreams, mut written, mut has_failed) = (Upstreams::new(), Vec::new(), false);
+    let mut upstreams = Upstreams::new();
+    let mut written = Vec::new();
+    let mut has_failed = false;
     loop {
         let (table, services) = {
             let (table, services) = &mut *proxy.pending.lock();
             (table.clone(), services.replace(HashSet::new()))
         };
-        let (metadata, lookup) = (table.metadata.clone(), CacheLookup::new(caches.clone()));
+        let metadata = table.metadata.clone();
+        let lookup = CacheLookup::new(caches.clone());
         let work = move || {
             let is_due = table.compare(&lookup, services, &mut upstreams);
             let changes = EndpointChanges { table: table.digest.clone(), upstreams };

@@ -167,8 +167,8 @@ impl Controller {
     async fn execute(&mut self, (plan, tables): &Planned) -> bool {
         self.endpoints
             .retain(&plan.workloads.iter().map(|w| (w.namespace.clone(), w.name.clone())).collect());
-        let (writer, endpoints) =
-            (&workloads::Writer { client: &self.client, watches: &self.watches }, &self.endpoints);
+        let writer = &workloads::Writer { client: &self.client, watches: &self.watches };
+        let endpoints = &self.endpoints;
         let writes =
             plan.workloads.iter().zip(&plan.files).zip(tables).map(|((workload, files), table)| async move {
                 let files = files.as_ref()?;
@@ -222,7 +222,8 @@ fn read_table(
     secret: &Secret,
     all: &[Arc<Secret>],
 ) -> Option<(String, BTreeMap<String, String>, Arc<Table>)> {
-    let (file, name) = (&data(Some(secret)).get(ROUTES_KEY)?.0, secret.name_any());
+    let file = &data(Some(secret)).get(ROUTES_KEY)?.0;
+    let name = secret.name_any();
     let part =
         |name: &str| all.iter().find_map(|secret| data(Some(secret)).get(name)).map(|part| part.0.clone());
     let stored = files::assemble::<Stored>(file, |name| part(name).ok_or(io::ErrorKind::NotFound.into()));

@@ -22,7 +22,8 @@ pub async fn put(
     let stored = api.get_opt(name).await.map_err(|error| failed(message(&error)))?;
     let resource_version = stored.as_ref().and_then(|stored| stored.metadata.resource_version.clone());
     let metadata = ObjectMeta { name: Some(name.into()), resource_version, ..metadata.clone() };
-    let (is_empty, secret) = (data.is_empty(), Secret { metadata, data: Some(data), ..Secret::default() });
+    let is_empty = data.is_empty();
+    let secret = Secret { metadata, data: Some(data), ..Secret::default() };
     let result = match stored {
         Some(stored) if !is_managed(&stored.metadata) => {
             return Err(failed("it exists and belongs to someone else. Delete it".into()));

@@ -157,8 +157,8 @@ mod tests {
     #[test]
     fn proxies_have_requests_unless_users_have_set_resources() {
         let workload = Workload::new("ns", "proxy".into(), Default::default(), Default::default());
-        let (own, default) =
-            (json!({"requests": {"cpu": "2"}}), json!({"requests": {"cpu": "100m", "memory": "64Mi"}}));
+        let own = json!({"requests": {"cpu": "2"}});
+        let default = json!({"requests": {"cpu": "100m", "memory": "64Mi"}});
         for (resources, expected) in
             [(json!({}), default), (own.clone(), own), (json!({"limits": {"cpu": "50m"}}), json!({}))]
         {

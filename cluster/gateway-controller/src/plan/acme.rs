@@ -61,7 +61,8 @@ pub fn plan(
     plan: &mut Plan,
 ) {
     let mut orders = BTreeMap::<(String, String), Order>::new();
-    let (mut owners, mut warnings) = (BTreeMap::new(), BTreeMap::<_, usize>::new());
+    let mut owners = BTreeMap::new();
+    let mut warnings = BTreeMap::<_, usize>::new();
     for request in requests {
         match check(&request, workload, lookup, &mut owners) {
             Ok(order) => {
@@ -107,7 +108,8 @@ fn check(
     owners: &mut BTreeMap<String, String>,
 ) -> Result<Order, String> {
     let namespace = request.object.namespace.clone().unwrap_or_default();
-    let (map, none) = (lookup.config_map(SETTINGS.0, SETTINGS.1), BTreeMap::new());
+    let map = lookup.config_map(SETTINGS.0, SETTINGS.1);
+    let none = BTreeMap::new();
     let settings = map.as_ref().and_then(|map| map.data.as_ref()).unwrap_or(&none);
     let directory = settings.get("directory").filter(|url| url.starts_with("https://"));
     let Some(directory) =

@@ -50,7 +50,8 @@ impl<'a> Policies<'a> {
         service: &ObjectMeta,
         port: Option<&str>,
     ) -> Result<Option<UpstreamTls>, ()> {
-        let (mut for_port, mut for_service) = (None, None);
+        let mut for_port = None;
+        let mut for_service = None;
         let policies =
             self.0.iter_mut().filter(|policy| namespace(&policy.object.metadata) == namespace(service));
         for Policy { targets, tls, gateways, .. } in policies {

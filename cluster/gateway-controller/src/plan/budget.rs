@@ -55,7 +55,8 @@ impl Budget {
         }
         let mut queues: BinaryHeap<_> =
             queues.into_values().map(|queue| Reverse((0, queue[0], queue))).collect();
-        let (mut results, mut free) = (Vec::from_iter(oldest_first.iter().map(|_| None)), TABLE_BYTES);
+        let mut results = Vec::from_iter(oldest_first.iter().map(|_| None));
+        let mut free = TABLE_BYTES;
         while let Some(Reverse((used, index, mut queue))) = queues.pop() {
             let object = &oldest_first[index];
             if free == 0 || self.is_used_up(namespace(object)) {

@@ -54,7 +54,8 @@ fn has_proxy(gateway: &DynamicObject, lookup: &dyn Lookup) -> bool {
 pub fn plan(snapshot: &Snapshot, lookup: &dyn Lookup, plan: &mut Plan) {
     plan.new_class = classes::missing(snapshot);
     plan.statuses.extend(classes::statuses(snapshot));
-    let (mut routes, mut policies) = (routes::all(snapshot), Policies::new(snapshot, lookup));
+    let mut routes = routes::all(snapshot);
+    let mut policies = Policies::new(snapshot, lookup);
     let mut budget = Budget::default();
     for gateway in served(snapshot, lookup) {
         let namespace = namespace(&gateway.metadata);

@@ -127,7 +127,9 @@ impl<'a> Listener<'a> {
     }
 
     fn conflict_with(&self, other: &Listener<'_>) -> Option<Problem> {
-        let (own, theirs, port) = (self.protocol?, other.protocol?, self.spec.port);
+        let own = self.protocol?;
+        let theirs = other.protocol?;
+        let port = self.spec.port;
         if port != other.spec.port || (own == Protocol::Udp) != (theirs == Protocol::Udp) {
             return None;
         }

@@ -53,7 +53,8 @@ impl<'a> Referrer<'a> {
         {
             return Ok(target);
         }
-        let (from, source) = (self.kind.name(), self.namespace);
+        let from = self.kind.name();
+        let source = self.namespace;
         let message = format!(
             "No ReferenceGrant in namespace {target} allows {from}s of {source} to use {kind} {name}"
         );
@@ -77,7 +78,8 @@ impl<'a> Referrer<'a> {
 
     /// Returns the PEM of all usable CA certificates, and the first problem.
     pub fn cas(&self, references: &'a [Reference], wrong_kind: &'static str) -> (String, Option<Problem>) {
-        let (mut pem, mut first) = (String::new(), None);
+        let mut pem = String::new();
+        let mut first = None;
         for reference in references {
             match self.ca(reference, wrong_kind) {
                 Ok(ca) if pem.len() + ca.len() > BUNDLE_BYTES => {

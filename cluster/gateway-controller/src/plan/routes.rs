@@ -157,7 +157,8 @@ impl<'a> Route<'a> {
                     && reference["port"].as_u64().is_none_or(|port| port == u64::from(listener.spec.port))
             },
         )?;
-        let (kind, namespace) = (self.kind.name(), namespace(&self.object.metadata));
+        let kind = self.kind.name();
+        let namespace = namespace(&self.object.metadata);
         let message =
             format!("No listener allows {kind}s of namespace {namespace}: see protocol and allowedRoutes");
         keep("NotAllowedByListeners", &message, &|listener| {

@@ -195,8 +195,8 @@ impl<'a> Converter<'a, '_> {
                 "has the type ExternalName, which would bypass ReferenceGrants",
             ));
         }
-        let (number, protocol) =
-            (backend.port.unwrap_or(0), if traffic == Kind::Udp { "UDP" } else { "TCP" });
+        let number = backend.port.unwrap_or(0);
+        let protocol = if traffic == Kind::Udp { "UDP" } else { "TCP" };
         let port = builder::ports(&service)
             .find(|p| p.port == i32::from(number) && builder::protocol(p) == protocol);
         let port =

@@ -45,7 +45,8 @@ pub fn encode(
     has_old_nodes: bool,
     lookup: &dyn Lookup,
 ) -> Result<(Files, Vec<String>), String> {
-    let (namespace, name) = (&workload.namespace, &workload.name);
+    let namespace = &workload.namespace;
+    let name = &workload.name;
     let secret = lookup.secret(namespace, name).filter(|secret| is_managed(&secret.metadata));
     let deployment = lookup.deployment(namespace, name).filter(|deployment| is_managed(&deployment.metadata));
     let was_downgraded = secret.as_ref().is_some_and(|secret| annotation(&secret.metadata, FORMAT).is_none());
@@ -137,7 +138,9 @@ mod tests {
     #[test]
     fn parts_go_where_there_is_room_and_outdated_ones_are_dropped() {
         let full = |name: &str| Data::from([(name.to_owned(), ByteString(vec![0; SECRET_BYTES]))]);
-        let (kept, in_use, outdated) = (full("kept"), full("in use"), full("outdated"));
+        let kept = full("kept");
+        let in_use = full("in use");
+        let outdated = full("outdated");
         let wanted = ["kept", "new"].map(|name| (name.to_owned(), &b"{}"[..]));
         let place = |stored: &[(&str, &Data)]| {
             let changed = place(&wanted, &["in use".into()], stored)?.into_iter();

@@ -253,10 +253,8 @@ async fn only_trusted_proxies_name_the_client() {
     ]);
     let (objects, _a, _b) = with_backends(objects).await;
     let trusting = |mode, range| objects.clone().settings(&[(mode, "true"), ("proxy-real-ip-cidr", range)]);
-    let (forwarded, https) = (
-        "GET office.test/|x-forwarded-for: 192.0.2.7, 10.0.0.1",
-        "GET secure.test/|x-forwarded-proto: https",
-    );
+    let forwarded = "GET office.test/|x-forwarded-for: 192.0.2.7, 10.0.0.1";
+    let https = "GET secure.test/|x-forwarded-proto: https";
     let mut proxy = Proxy::start(&trusting("use-forwarded-headers", "10.0.0.0/8")).await;
     proxy.check(&[(forwarded, &["403"]), (https, &["308"])]).await;
     proxy.load(&trusting("use-forwarded-headers", "10.0.0.0/8,127.0.0.0/8")).await;

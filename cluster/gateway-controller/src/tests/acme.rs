@@ -27,7 +27,9 @@ fn certificates_are_ordered_when_they_are_missing_or_outdated() {
         objects
     };
     // The certificates are valid from 1975 to 4096.
-    let (early, late, own) = ("3380", "3400", Some("https://ca.test/"));
+    let early = "3380";
+    let late = "3400";
+    let own = Some("https://ca.test/");
     for (objects, host, year, orders, refusal) in [
         (Objects::new(SETTINGS), "a.test", early, 1, None),
         (issued("a.test", own), "a.test", early, 0, None),
@@ -61,7 +63,8 @@ fn certificates_are_ordered_when_they_are_missing_or_outdated() {
 
 #[tokio::test]
 async fn challenges_are_answered_only_for_the_hosts_of_the_account() {
-    let (mut objects, thumbprint) = (with_ingress(Objects::new(SETTINGS), "app", "a.test"), "t".repeat(43));
+    let mut objects = with_ingress(Objects::new(SETTINGS), "app", "a.test");
+    let thumbprint = "t".repeat(43);
     let data = json!({"thumbprint": ByteString(thumbprint.clone().into())});
     objects.add(json!({"kind": "Secret", "name": "trireme-acme-account", "data": data}));
     let proxy = Proxy::start(&objects).await;

@@ -170,7 +170,8 @@ async fn responses_get_headers_and_are_compressed() {
         &read_until(&mut stream, "\r\n\r\n").await,
         &["Content-Encoding: gzip", "W/\"1\"", "!ength"],
     );
-    let (mut compressed, mut text) = (Vec::new(), String::new());
+    let mut compressed = Vec::new();
+    let mut text = String::new();
     tokio::io::copy(&mut stream, &mut compressed).await.unwrap();
     flate2::read::GzDecoder::new(&compressed[..]).read_to_string(&mut text).unwrap();
     assert!(text.starts_with("a HTTP") && text.ends_with("body=."), "{text}");
@@ -225,7 +226,8 @@ async fn external_names_reach_neither_the_proxy_nor_other_namespaces() {
     ];
     let (mut objects, _a, b) = with_backends(Objects::new("")).await;
     for (index, name) in names.iter().enumerate() {
-        let (service, number) = (format!("s{index}"), if index < 4 { port } else { 80 });
+        let service = format!("s{index}");
+        let number = if index < 4 { port } else { 80 };
         objects.add(json!({"kind": "Service", "name": service, "spec": {"type": "ExternalName", "externalName": name}}));
         let backend = json!({"name": service, "port": {"number": number}});
         objects.add(with(site(&service, &[]), "/spec/rules/0/http/paths/0/backend/service", backend));

@@ -69,7 +69,8 @@ struct Given {
 }
 
 fn generate(random: &mut StdRng) -> Vec<Given> {
-    let (mut set, has_regex) = (Vec::<Given>::new(), random.random_bool(0.5));
+    let mut set = Vec::<Given>::new();
+    let has_regex = random.random_bool(0.5);
     for backend in 0..random.random_range(2..=6) {
         let is_expression = has_regex && random.random_bool(0.4);
         let given = Given {
@@ -107,7 +108,8 @@ impl Given {
     }
 
     fn add_to(&self, objects: &mut Objects, set: usize) {
-        let (name, host) = (format!("s{set}-{}", self.backend), format!("{}.s{set}.test", self.host));
+        let name = format!("s{set}-{}", self.backend);
+        let host = format!("{}.s{set}.test", self.host);
         let annotations = [
             self.uses_regex.then_some(("use-regex", "true")),
             self.target.map(|target| ("rewrite-target", target)),
@@ -150,7 +152,8 @@ impl Given {
     fn locations(&self, host: &[&Given]) -> Vec<String> {
         let is_regex = host.iter().any(|given| given.uses_regex || given.is_rewritten());
         let has_exact = host.iter().any(|given| given.kind == "Exact" && given.path == self.path);
-        let (path, below) = (self.path.to_owned(), format!("{}/", self.path.trim_end_matches('/')));
+        let path = self.path.to_owned();
+        let below = format!("{}/", self.path.trim_end_matches('/'));
         let mut paths = match self.kind {
             "Exact" => vec![("=", path)],
             _ if path == "/" || self.uses_regex || self.is_rewritten() => vec![("", path)],
@@ -214,7 +217,8 @@ fn request(random: &mut StdRng, set: &[Given], number: usize) -> String {
         .choose(random)
         .map(|given| given.path)
         .filter(|path| PATHS.contains(path) && random.random_bool(0.7));
-    let (mut path, mode) = (String::new(), random.random_range(0..6));
+    let mut path = String::new();
+    let mode = random.random_range(0..6);
     for (index, byte) in near.unwrap_or_else(|| PATHS.choose(random).unwrap()).bytes().enumerate() {
         let is_changed = random.random_bool(0.3);
         match (byte, mode) {
@@ -287,8 +291,9 @@ fn start_nginx(directory: &std::path::Path, listen: &str, backends: &[Backend], 
 #[tokio::test]
 async fn requests_go_where_nginx_sends_them() {
     let seed = std::env::var("TRIREME_SEED").map_or(1, |seed| seed.parse().unwrap());
-    let (mut random, mut objects, mut backends) =
-        (StdRng::seed_from_u64(seed), Objects::new("").service("empty", "TCP", &[]), Vec::new());
+    let mut random = StdRng::seed_from_u64(seed);
+    let mut objects = Objects::new("").service("empty", "TCP", &[]);
+    let mut backends = Vec::new();
     for name in BACKENDS {
         backends.push(Backend::start(name, None).await);
         objects = objects.service(name, "TCP", &[backends.last().unwrap().address]);
@@ -298,7 +303,8 @@ async fn requests_go_where_nginx_sends_them() {
         .enumerate()
         .for_each(|(number, set)| set.iter().for_each(|given| given.add_to(&mut objects, number)));
     assert_eq!(objects.warnings(), [""; 0]);
-    let (address, directory) = (format!("{}:{PORT_OFFSET}", own_address()), tempfile::tempdir().unwrap());
+    let address = format!("{}:{PORT_OFFSET}", own_address());
+    let directory = tempfile::tempdir().unwrap();
     let servers: Vec<_> =
         sets.iter().enumerate().map(|(number, set)| servers(set, number, &address)).collect();
     let mut nginx = start_nginx(directory.path(), &address, &backends, &servers);
@@ -310,10 +316,12 @@ async fn requests_go_where_nginx_sends_them() {
     let ask_nginx = async |request: &str| {
         outcome(&send(Box::new(TcpStream::connect(&address).await.unwrap()), request, "").await)
     };
-    let (proxy, mut statuses) = (Proxy::start(&objects).await, BTreeMap::<String, usize>::new());
+    let proxy = Proxy::start(&objects).await;
+    let mut statuses = BTreeMap::<String, usize>::new();
     for (number, set) in sets.iter().enumerate() {
         for request in (0..REQUESTS).map(|_| request(&mut random, set, number)) {
-            let (mut expected, found) = (ask_nginx(&request).await, outcome(&proxy.get(&request).await));
+            let mut expected = ask_nginx(&request).await;
+            let found = outcome(&proxy.get(&request).await);
             *statuses.entry(expected[..3].to_owned()).or_default() += 1;
             // nginx redirects `/a` to a location `/a/`. Kubernetes does not, but the restriction must hold.
             if expected == "301" {

@@ -45,7 +45,8 @@ fn only_ingresses_of_own_classes_are_served() {
 
 #[test]
 fn unsupported_restrictions_close_an_ingress_and_other_annotations_are_reported() {
-    let (closed, ignored) = (Some("RequestsRefused"), Some("AnnotationIgnored"));
+    let closed = Some("RequestsRefused");
+    let ignored = Some("AnnotationIgnored");
     for (name, value, expected) in [
         ("proxy-body-size", "8m", None),
         ("cert-manager.io/cluster-issuer", "x", None),

@@ -60,7 +60,8 @@ pub struct Proxy {
 impl Proxy {
     pub async fn start(objects: &Objects) -> Self {
         let address = own_address();
-        let (directory, stop) = (tempfile::tempdir().unwrap(), CancellationToken::new());
+        let directory = tempfile::tempdir().unwrap();
+        let stop = CancellationToken::new();
         let routes = directory.path().join("routes");
         std::fs::write(&routes, "{}").unwrap();
         let options = Options {
@@ -153,7 +154,8 @@ pub fn assert_parts(request: &str, response: &str, parts: &[&str]) {
 
 /// Returns the objects with the Services `a`, `b`, and `both`.
 pub async fn with_backends(objects: Objects) -> (Objects, Backend, Backend) {
-    let (a, b) = (Backend::start("a", None).await, Backend::start("b", None).await);
+    let a = Backend::start("a", None).await;
+    let b = Backend::start("b", None).await;
     let objects = objects.service("a", "TCP", &[a.address]).service("b", "TCP", &[b.address]);
     (objects.service("both", "TCP", &[a.address, b.address]), a, b)
 }
@@ -214,7 +216,8 @@ pub struct Backend {
 impl Backend {
     pub async fn start(name: &'static str, certificate: Option<KeyPair>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (address, release) = (listener.local_addr().unwrap(), Arc::new(Notify::new()));
+        let address = listener.local_addr().unwrap();
+        let release = Arc::new(Notify::new());
         let (log, requests) = mpsc::unbounded_channel();
         let termination = |pair| Termination { certificates: vec![pair], clients: None, is_http: true };
         let acceptor =
@@ -223,7 +226,8 @@ impl Backend {
         let service = service_fn(move |request| respond(name, request, log.clone(), for_requests.clone()));
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (service, acceptor) = (service.clone(), acceptor.clone());
+                let service = service.clone();
+                let acceptor = acceptor.clone();
                 tokio::spawn(async move {
                     let stream: Stream = match acceptor {
                         Some(acceptor) => Box::new(acceptor.accept(stream).await?),

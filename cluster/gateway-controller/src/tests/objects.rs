@@ -39,7 +39,8 @@ impl Objects {
 
     pub fn add(&mut self, object: Value) {
         self.push(object);
-        let (new, key) = (self.0.pop().unwrap(), |object: &Value| key(object).map(str::to_owned));
+        let new = self.0.pop().unwrap();
+        let key = |object: &Value| key(object).map(str::to_owned);
         self.0.retain(|old| key(old) != key(&new));
         self.0.push(new);
     }

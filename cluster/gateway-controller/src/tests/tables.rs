@@ -21,8 +21,8 @@ fn files_of(objects: &Objects) -> Files {
 }
 
 fn write_secret(objects: &mut Objects, name: &str, data: serde_json::Value) {
-    let (labels, annotations) =
-        (json!({"trireme.io/gateway": PROXY}), json!({"trireme.io/table-format": "2"}));
+    let labels = json!({"trireme.io/gateway": PROXY});
+    let annotations = json!({"trireme.io/table-format": "2"});
     objects.add(json!({"kind": "Secret", "namespace": "kube-system", "name": name, "labels": labels, "annotations": annotations, "data": data}));
 }
 
@@ -51,7 +51,8 @@ fn a_large_table_is_stored_in_parts_and_is_complete_after_each_write() {
         ));
         objects
     };
-    let (mut objects, mut stored) = ((0..2500).fold(Objects::new(""), add), 0);
+    let mut objects = (0..2500).fold(Objects::new(""), add);
+    let mut stored = 0;
     for hosts in [2500, 2501, 2501] {
         let files = files_of(&objects);
         assert!(files.needs_parts_volume);
@@ -83,7 +84,8 @@ async fn changed_endpoints_apply_until_the_table_that_contains_them_is_loaded() 
     let (objects, a, b) = with_backends(Objects::new("").and([site("shop", &[])])).await;
     let mut proxy = Proxy::start(&objects).await;
     let table = |objects: Objects| table_file(objects.plan().workloads.remove(0).config);
-    let (first, second) = (table(objects.clone()), table(objects.clone().service("a", "TCP", &[b.address])));
+    let first = table(objects.clone());
+    let second = table(objects.clone().service("a", "TCP", &[b.address]));
     let change = |proxy: &Proxy, table: &[u8], upstreams: &[(&str, std::net::SocketAddr)]| {
         let upstreams = upstreams
             .iter()
@@ -227,7 +229,8 @@ async fn serves_a_downgraded_table(release: test_support::releases::Release) {
             .iter()
             .any(|warning| warning.message.contains("Ingress/app/header gets 503 (routes affected: 2)"))
     );
-    let (file, address) = (table_file(plan.workloads.remove(0).config), own_address());
+    let file = table_file(plan.workloads.remove(0).config);
+    let address = own_address();
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("routes"), &file).unwrap();
     let mut command = Command::new(release.program());

@@ -99,7 +99,9 @@ fn with_paths(count: usize, path: impl Fn(usize) -> String, annotations: &[(&str
 
 /// Returns the CPU time of a plan, and the bytes of its table.
 fn cost(objects: &Objects) -> (Duration, usize) {
-    let (snapshot, lookup, start) = (objects.snapshot(), objects.lookup(), cpu_time());
+    let snapshot = objects.snapshot();
+    let lookup = objects.lookup();
+    let start = cpu_time();
     let plan = plan(&snapshot, &lookup);
     (cpu_time() - start, json_bytes(&plan.workloads[0].config))
 }
@@ -107,7 +109,8 @@ fn cost(objects: &Objects) -> (Duration, usize) {
 #[tokio::test]
 async fn objects_past_a_limit_are_refused_alone() {
     let (base, _a, _b) = with_backends(Objects::new("").and([site("shop", &[])])).await;
-    let (plain, regex) = (|n| format!("/p{n}"), [("use-regex", "true")]);
+    let plain = |n| format!("/p{n}");
+    let regex = [("use-regex", "true")];
     let url = format!("https://new.test/{}", "x".repeat(100_000));
     let sessions = [
         ("affinity", "cookie"),
@@ -152,7 +155,8 @@ async fn a_wildcard_of_another_namespace_does_not_replace_the_default_certificat
 #[tokio::test]
 async fn the_variables_of_a_request_are_limited() {
     let snippet = |value: &str| (0..100).map(|n| format!("add_header h{n} {value};")).collect::<String>();
-    let (groups, cookies) = (snippet("$2"), snippet(&"$cookie_a".repeat(100)));
+    let groups = snippet("$2");
+    let cookies = snippet(&"$cookie_a".repeat(100));
     let path = ("ImplementationSpecific", "/(.*a){20}(b)");
     let objects = Objects::new("").and([
         ingress(
@@ -165,7 +169,8 @@ async fn the_variables_of_a_request_are_limited() {
         site("cookies", &[("configuration-snippet", &cookies)]),
     ]);
     let (objects, _a, _b) = with_backends(objects).await;
-    let (proxy, request) = (Proxy::start(&objects).await, format!("GET groups.test/{}b", "a".repeat(8000)));
+    let proxy = Proxy::start(&objects).await;
+    let request = format!("GET groups.test/{}b", "a".repeat(8000));
     let start = cpu_time();
     proxy.check(&[(&request, &["h99: b"]), ("GET cookies.test/", &["400"])]).await;
     assert!(cpu_time() - start < Duration::from_secs(1), "{:?}", cpu_time() - start);

@@ -211,7 +211,8 @@ async fn requests_are_retried_mirrored_and_pinned() {
 async fn connections_survive_new_tables_and_are_drained() {
     let (objects, _a, mut b) = with_backends(Objects::new(GATEWAY)).await;
     let mut proxy = Proxy::start(&objects.clone().with(&route("r", "rules: [{backendRefs: [{@a}]}]"))).await;
-    let (mut plain, mut upgraded) = (proxy.connect(80).await, proxy.connect(80).await);
+    let mut plain = proxy.connect(80).await;
+    let mut upgraded = proxy.connect(80).await;
     upgraded.write_all(head("GET h/|connection: Upgrade|upgrade: websocket").as_bytes()).await.unwrap();
     assert!(read_until(&mut upgraded, "\r\n\r\n").await.contains("101"));
     let mut get = async || {
@@ -264,8 +265,8 @@ async fn grpc_tls_tcp_and_udp_are_routed() {
         objects = objects.certificate("app", name, &format!("{name}.test"));
     }
     let pair = |name| key_pair(&objects, name);
-    let (secure, udp) =
-        (Backend::start("secure", pair("back")).await, UdpSocket::bind("127.0.0.1:0").await.unwrap());
+    let secure = Backend::start("secure", pair("back")).await;
+    let udp = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let served = objects.clone().service("secure", "TCP", &[secure.address]);
     let (served, _a, _b) = with_backends(served.service("udp", "UDP", &[udp.local_addr().unwrap()])).await;
     let mut proxy = Proxy::start(&served).await;
@@ -292,7 +293,8 @@ async fn grpc_tls_tcp_and_udp_are_routed() {
     );
     assert!(proxy.tls("unknown.example", None, None, false).await.is_none());
     proxy.check(&[("GET h/", &["b HTTP", "!x-forwarded-for"])]).await;
-    let (client, mut buffer) = (UdpSocket::bind("127.0.0.1:0").await.unwrap(), [0; 4]);
+    let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let mut buffer = [0; 4];
     client.send_to(b"ping", (proxy.address, 80 + PORT_OFFSET)).await.unwrap();
     let (_, flow) = udp.recv_from(&mut buffer).await.unwrap();
     udp.send_to(&buffer.map(|byte| byte.to_ascii_uppercase()), flow).await.unwrap();

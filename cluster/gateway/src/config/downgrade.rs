@@ -18,7 +18,8 @@ const COPIED_BYTES: usize = 32 << 20;
 pub fn downgrade(config: &mut Config) -> Vec<String> {
     let shared = std::mem::take(&mut config.shared_filters);
     let shared: Vec<_> = shared.into_iter().map(|filter| (json_bytes(&filter), filter)).collect();
-    let (mut copied, mut refused) = (0, Vec::new());
+    let mut copied = 0;
+    let mut refused = Vec::new();
     for rule in &mut config.rules {
         let lists = rule.backends.iter_mut().map(|backend| &mut backend.filters).chain([&mut rule.filters]);
         for filters in lists {

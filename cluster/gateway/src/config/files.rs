@@ -89,7 +89,9 @@ pub fn json_bytes(value: &impl Serialize) -> usize {
 /// Cuts JSON where a rolling hash of the last 64 bytes has a rare value.
 pub fn split(mut json: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
-        let (mut hash, mut end, last) = (0_u64, SMALLEST_PART.min(json.len()), LARGEST_PART.min(json.len()));
+        let mut hash = 0_u64;
+        let mut end = SMALLEST_PART.min(json.len());
+        let last = LARGEST_PART.min(json.len());
         while end < last {
             let mixed = u64::from(json[end]).wrapping_mul(0x9e37_79b9_7f4a_7c15);
             hash = (hash << 1).wrapping_add(mixed ^ (mixed >> 29));

@@ -52,7 +52,8 @@ async fn endpoints_in_use(state: Arc<State>, body: Bytes) -> Result<String, (Sta
     let deadline = Instant::now() + RELEASE_WAIT;
     loop {
         let changed = state.routing_changed.notified();
-        let (routing, mut by_service) = (state.routing.load_full(), HashMap::new());
+        let routing = state.routing.load_full();
+        let mut by_service = HashMap::new();
         let in_use = Vec::from_iter(backends.iter().map(|(service, address)| {
             by_service.entry(service).or_insert_with(|| routing.addresses_of(service)).contains(address)
         }));

@@ -48,7 +48,8 @@ pub async fn check(
     let mut answer =
         Forward::within(TIMEOUT, &pool, &context.client.state.metrics).send(&mut question).await?;
     remove_hop_by_hop(answer.headers_mut());
-    let (status, headers) = (answer.status(), answer.headers());
+    let status = answer.status();
+    let headers = answer.headers();
     match &auth.request {
         AuthRequest::Prefixed { .. } if status == StatusCode::OK => {}
         AuthRequest::Prefixed { .. } => return Ok(Some(answer)),

@@ -122,7 +122,8 @@ async fn accept_tls(state: &State, mut stream: TcpStream, port: u16) -> io::Resu
 
 /// Returns the server name of the ClientHello, and all bytes that were read.
 async fn read_hello(stream: &mut TcpStream) -> io::Result<(String, Vec<u8>)> {
-    let (mut acceptor, mut bytes) = (Acceptor::default(), Vec::with_capacity(2048));
+    let mut acceptor = Acceptor::default();
+    let mut bytes = Vec::with_capacity(2048);
     while bytes.len() < CLIENT_HELLO_BYTES {
         let start = bytes.len();
         if stream.read_buf(&mut bytes).await? == 0 {
@@ -158,7 +159,8 @@ async fn serve_http(client: Arc<Client>, stream: Stream, close: CancellationToke
     let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(stream), service));
     let mut closed = pin!(close.cancelled());
     let mut checks = interval_at(Instant::now() + IDLE_INTERVAL, IDLE_INTERVAL);
-    let (mut ended_before, mut is_closing) = (0, false);
+    let mut ended_before = 0;
+    let mut is_closing = false;
     loop {
         tokio::select! {
             biased;

@@ -66,7 +66,9 @@ async fn send(
         set_upgrade(&mut request.headers, protocol.clone());
     }
     let hashed = || pool.choose_by_key(&context.expand(rule.hash_by.as_ref()?, request)?);
-    let (metrics, timeouts, retry) = (&client.state.metrics, rule.timeouts, rule.retry.as_ref());
+    let metrics = &client.state.metrics;
+    let timeouts = rule.timeouts;
+    let retry = rule.retry.as_ref();
     let mut forward =
         Forward { pool: &pool, metrics, timeouts, retry, endpoint: pinned.as_ref().or_else(hashed) };
     let result = forward.send(request).await;

@@ -114,7 +114,8 @@ pub fn on_response(context: &Context<'_>, filters: &[Filter], headers: &mut Head
 }
 
 fn check_limit(context: &mut Context<'_>, limit: &Limit) -> Option<Response> {
-    let (limiter, client) = (&context.client.state.limiter, context.target.origin.address);
+    let limiter = &context.client.state.limiter;
+    let client = context.target.origin.address;
     let code = limiter
         .admit(limit, &context.rule.route, client, Instant::now())
         .map(|permit| context.permit = permit)
@@ -182,7 +183,8 @@ fn changed_target(context: &Context<'_>, change: &PathChange, request: &Outgoing
 }
 
 fn mirror(context: &Context<'_>, upstream: usize, request: &mut Outgoing) {
-    let (state, pool) = (context.client.state.clone(), context.routing.pool(upstream));
+    let state = context.client.state.clone();
+    let pool = context.routing.pool(upstream);
     let Ok(permit) = state.mirrors.clone().try_acquire_owned() else {
         return state.metrics.failures.with_label_values(&["too_many_mirrors"]).inc();
     };

@@ -106,10 +106,11 @@ impl<'a> Forward<'a> {
             request.body = RequestBody::Whole(Some(body.to_bytes()));
         }
         let is_repeatable = has_method && request.body.is_repeatable();
-        let (mut retries, last_start) =
-            (self.retry.map_or(0, |retry| retry.attempts), after(only.and_then(|o| o.within_ms)));
+        let mut retries = self.retry.map_or(0, |retry| retry.attempts);
+        let last_start = after(only.and_then(|o| o.within_ms));
         let mut failovers = if only.is_none() && self.pool.endpoints.len() > 1 { FAILOVERS } else { 0 };
-        let (mut pinned, mut may_reuse) = (self.endpoint.take(), true);
+        let mut pinned = self.endpoint.take();
+        let mut may_reuse = true;
         loop {
             self.endpoint = pinned.take().or_else(|| self.pool.choose_after(self.endpoint));
             let deadline = after(self.timeouts.backend_ms).into_iter().chain(deadline).min();
@@ -215,7 +216,8 @@ impl<'a> Forward<'a> {
     }
 
     fn message(&self, request: &mut Outgoing, is_http2: bool) -> Result<Request<RequestBody>, Failure> {
-        let (mut headers, mut uri) = (request.headers.clone(), request.target.clone());
+        let mut headers = request.headers.clone();
+        let mut uri = request.target.clone();
         if is_http2 {
             let invalid = |error: http::Error| Failure::Request(StatusCode::BAD_REQUEST, error.to_string());
             let host = headers.remove(header::HOST);

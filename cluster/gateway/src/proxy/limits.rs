@@ -108,7 +108,8 @@ mod tests {
             exempt: vec![],
             statuses: [503, 429],
         };
-        let (limiter, start) = (Limiter::new(), Instant::now());
+        let limiter = Limiter::new();
+        let start = Instant::now();
         let admitted = |route, client: u8, seconds| {
             let now = start + Duration::from_secs(seconds);
             (0..100).filter(|_| limiter.admit(&limit, route, [10, 0, 0, client].into(), now).is_ok()).count()

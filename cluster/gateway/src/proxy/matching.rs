@@ -71,7 +71,8 @@ impl Compared<'_> {
     }
 
     fn has_path(&mut self, wanted: &PathMatch) -> Result<bool, TooCostly> {
-        let (path, sent) = (self.comparable, self.target.path.as_str());
+        let path = self.comparable;
+        let sent = self.target.path.as_str();
         Ok(match wanted {
             PathMatch::Exact(exact) => path == exact,
             PathMatch::Prefix(prefix) => path::strip_segments(path, prefix).is_some(),

@@ -89,7 +89,8 @@ impl Metrics {
     }
 
     pub fn observe(&self, route: &RouteMetrics, status: StatusCode, duration: Duration) {
-        let (name, class) = (route.name.as_str(), usize::from(status.as_u16() / 100).min(CLASSES.len()) - 1);
+        let name = route.name.as_str();
+        let class = usize::from(status.as_u16() / 100).min(CLASSES.len()) - 1;
         route.requests[class].get_or_init(|| self.requests.with_label_values(&[name, CLASSES[class]])).inc();
         route
             .duration

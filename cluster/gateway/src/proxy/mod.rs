@@ -90,7 +90,9 @@ pub async fn run(options: Options, stop: CancellationToken) -> Result<(), StartE
     }
     let routes_error = |source| StartError::Routes { path: options.routes.clone(), source };
     let state = Arc::new(State::new(options.access_log)?);
-    let (routes, parts, endpoints) = (options.routes.clone(), options.parts, options.endpoints);
+    let routes = options.routes.clone();
+    let parts = options.parts;
+    let endpoints = options.endpoints;
     let table_files = parts.iter().map(|directory| directory.join("*")).chain([routes.clone()]);
     let mut changes = Changes::watch(table_files).map_err(routes_error)?;
     let mut endpoint_changes = Changes::watch(endpoints.clone()).map_err(routes_error)?;

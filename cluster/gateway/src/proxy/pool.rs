@@ -89,7 +89,8 @@ impl Pool {
         let tls = upstream.tls.as_ref().map(|settings| tls::client(settings, identity)).transpose()?;
         let endpoints =
             upstream.endpoints.iter().map(|address| Endpoint::new(address, &upstream.salt).into());
-        let (is_http2, external) = (upstream.is_http2, upstream.external.clone());
+        let is_http2 = upstream.is_http2;
+        let external = upstream.external.clone();
         Ok(Self { endpoints: endpoints.collect(), is_http2, tls, keeps_case, external, next: 0.into() })
     }
 
@@ -101,7 +102,9 @@ impl Pool {
             Some(endpoint) => Arc::clone(endpoint),
             None => Arc::new(Endpoint::new(address, salt)),
         });
-        let (tls, external, next) = (self.tls.clone(), self.external.clone(), self.next.load(Relaxed).into());
+        let tls = self.tls.clone();
+        let external = self.external.clone();
+        let next = self.next.load(Relaxed).into();
         Self { endpoints: endpoints.collect(), tls, external, next, ..*self }
     }
 

@@ -41,7 +41,8 @@ impl Ports {
     }
 
     fn listen(&mut self, port: u16, protocol: Protocol) -> io::Result<()> {
-        let (state, close) = (self.state.clone(), self.state.closing.child_token());
+        let state = self.state.clone();
+        let close = self.state.closing.child_token();
         let task = match protocol {
             Protocol::Udp => {
                 tokio::spawn(udp::serve(state, socket::listen_udp(self.address, port)?, port, close.clone()))

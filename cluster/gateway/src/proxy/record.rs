@@ -96,9 +96,14 @@ pub struct Record {
 impl Record {
     pub fn new(client: Arc<Client>, method: Method, uri: Uri) -> Self {
         client.started_requests.fetch_add(1, Relaxed);
-        let (started, bytes_sent) = (Instant::now(), 0);
+        let started = Instant::now();
+        let bytes_sent = 0;
         let address = client.proxied.map_or(client.peer, |(address, _)| address);
-        let (authority, route, endpoint, status, error) = (None, None, None, None, None);
+        let authority = None;
+        let route = None;
+        let endpoint = None;
+        let status = None;
+        let error = None;
         Self {
             client,
             started,
@@ -118,7 +123,8 @@ impl Record {
 
 impl Drop for Record {
     fn drop(&mut self) {
-        let (state, duration) = (&self.client.state, self.started.elapsed());
+        let state = &self.client.state;
+        let duration = self.started.elapsed();
         self.client.ended_requests.fetch_add(1, Relaxed);
         let route = self.route.as_ref().unwrap_or(&state.metrics.unrouted);
         state.metrics.observe(route, self.status.unwrap_or(StatusCode::BAD_REQUEST), duration);

@@ -74,7 +74,8 @@ impl Loader {
     }
 
     fn load_table(&self) -> io::Result<bool> {
-        let (file, previous) = (read(&self.routes)?, self.state.routing.load_full());
+        let file = read(&self.routes)?;
+        let previous = self.state.routing.load_full();
         let digest = files::digest(&file);
         if digest == previous.digest {
             return Ok(true);

@@ -41,7 +41,8 @@ impl Routing {
         let old = old.filter(|_| identity == previous.config.client_certificate.as_ref());
         let old: HashMap<_, _> =
             old.map(|(u, pool)| ((&u.name, &u.salt, u.is_http2, &u.tls, &u.external), pool)).collect();
-        let (mut pools, mut upstreams) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+        let mut pools = Vec::new();
+        let mut upstreams = BTreeMap::<_, Vec<_>>::new();
         for u in &config.upstreams {
             let pool = match old.get(&(&u.name, &u.salt, u.is_http2, &u.tls, &u.external)) {
                 Some(pool) => pool.load().with_endpoints(&u.endpoints, &u.salt),
@@ -63,7 +64,8 @@ impl Routing {
     /// Replaces the endpoints of the upstreams with this name; `None` restores those of the table.
     pub fn set_endpoints(&self, name: &str, endpoints: Option<&Vec<Address>>) {
         for index in self.upstreams.get(name).into_iter().flatten() {
-            let (upstream, pool) = (&self.config.upstreams[*index], self.pool(*index));
+            let upstream = &self.config.upstreams[*index];
+            let pool = self.pool(*index);
             let endpoints = endpoints.unwrap_or(&upstream.endpoints);
             if pool.endpoints.iter().map(|endpoint| &endpoint.address).ne(endpoints) {
                 self.pools[*index].store(pool.with_endpoints(endpoints, &upstream.salt).into());
@@ -73,7 +75,8 @@ impl Routing {
 
     /// Returns the addresses to which new requests for the Service `NAMESPACE/NAME` go.
     pub fn addresses_of(&self, service: &str) -> HashSet<IpAddr> {
-        let (prefix, mut addresses) = (format!("{service}:"), HashSet::new());
+        let prefix = format!("{service}:");
+        let mut addresses = HashSet::new();
         let upstreams =
             self.upstreams.range(prefix.clone()..).take_while(|(name, _)| name.starts_with(&prefix));
         for index in upstreams.flat_map(|(_, indexes)| indexes) {

@@ -31,8 +31,10 @@ struct Flow {
 }
 
 pub async fn serve(state: Arc<State>, socket: UdpSocket, port: u16, close: CancellationToken) {
-    let (socket, mut flows) = (Arc::new(socket), HashMap::<SocketAddr, Flow>::new());
-    let (mut buffer, mut checks) = (vec![0; DATAGRAM_BYTES], interval(IDLE_TIME / 4));
+    let socket = Arc::new(socket);
+    let mut flows = HashMap::<SocketAddr, Flow>::new();
+    let mut buffer = vec![0; DATAGRAM_BYTES];
+    let mut checks = interval(IDLE_TIME / 4);
     loop {
         let (length, client) = tokio::select! {
             () = close.cancelled() => return,
@@ -73,7 +75,8 @@ fn make_room(flows: &mut HashMap<SocketAddr, Flow>) {
 }
 
 async fn open(state: &State, listener: &Arc<UdpSocket>, port: u16, client: SocketAddr) -> Option<Flow> {
-    let (protocol, host) = (Protocol::Udp, String::new());
+    let protocol = Protocol::Udp;
+    let host = String::new();
     let tunnel =
         Tunnel { state, client: client.ip().to_canonical(), port, protocol, host, is_terminated: false };
     let pool = tunnel.find(&state.routing.load())?.1?;

@@ -107,7 +107,8 @@ fn check_signature(
     signed: &X509Certificate<'_>,
     issuer: &X509Certificate<'_>,
 ) -> Result<(), CertificateError> {
-    let (message, value) = (signed.tbs_certificate.as_ref(), &signed.signature_value.data);
+    let message = signed.tbs_certificate.as_ref();
+    let value = &signed.signature_value.data;
     match signature::verify_signature(&signed.signature_algorithm, issuer.public_key(), message, value) {
         // Another CA of the same name has issued it.
         Err(CertificateError::BadSignature) => Err(CertificateError::UnknownIssuer),

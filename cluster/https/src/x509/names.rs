@@ -139,7 +139,8 @@ fn is_in_domain(name: &str, domain: &str) -> Option<bool> {
     if name.split('.').any(str::is_empty) {
         return None;
     }
-    let (name, domain) = (name.to_ascii_lowercase(), domain.to_ascii_lowercase());
+    let name = name.to_ascii_lowercase();
+    let domain = domain.to_ascii_lowercase();
     let is_at_label = |rest: &str| rest.is_empty() || rest.ends_with('.') || domain.starts_with('.');
     Some(domain.is_empty() || name.strip_suffix(&domain).is_some_and(is_at_label))
 }

@@ -104,8 +104,8 @@ fn certificates_that_go_accepts_are_valid() {
 fn issuers_need_the_right_to_issue() {
     let middle = |extensions| Request { extensions, ..MIDDLE };
     let constrained = |constraint| format!("basicConstraints=CA:TRUE\nnameConstraints=critical,{constraint}");
-    let (other_domain, excluded) =
-        (constrained("permitted;DNS:op.svc"), constrained("excluded;DNS:hook.shop.svc"));
+    let other_domain = constrained("permitted;DNS:op.svc");
+    let excluded = constrained("excluded;DNS:hook.shop.svc");
     let other_range = constrained("permitted;IP:10.0.0.0/255.0.0.0");
     assert_verdicts(&[
         (&[ca("basicConstraints=CA:FALSE"), LEAF], "not authorized"),
@@ -190,7 +190,8 @@ fn another_key_under_a_trusted_name_is_refused() {
 #[test]
 fn no_changed_byte_leaves_a_certificate_valid() {
     let chain = issue(&[CA, LEAF]);
-    let (roots, whole) = (roots(&chain[0]), der(&chain[1]).to_vec());
+    let roots = roots(&chain[0]);
+    let whole = der(&chain[1]).to_vec();
     let signed = super::parse(&whole).unwrap().tbs_certificate.as_ref().len();
     for at in (4..4 + signed).chain(whole.len() - 64..whole.len()) {
         let mut changed = whole.clone();

@@ -60,7 +60,9 @@ impl AnnouncementController {
         let mut changes = futures::stream::select(services.changes().map(drop), others);
         let mut ticks = tokio::time::interval(INTERFACES_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (mut announcers, mut interfaces, mut last_error) = (Announcers::new(), Vec::new(), None);
+        let mut announcers = Announcers::new();
+        let mut interfaces = Vec::new();
+        let mut last_error = None;
         while !services.by_index(SERVICES_TO_ANNOUNCE, "").is_empty() {
             let read = tokio::select! {
                 _ = ticks.tick() => self.kernel.ethernet_interfaces().await.map(|found| interfaces = found),

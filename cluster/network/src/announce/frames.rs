@@ -96,7 +96,9 @@ impl Arp {
         let ([_, _, _, _, _, _, ICMPV6, 255, ..], [kind, 0, ..]) = (bytes, bytes.get(40..)?) else {
             return None;
         };
-        let (from, to, subject) = (address(bytes, 8, 16)?, address(bytes, 24, 16)?, address(bytes, 48, 16)?);
+        let from = address(bytes, 8, 16)?;
+        let to = address(bytes, 24, 16)?;
+        let subject = address(bytes, 48, 16)?;
         let mac = match bytes[64..] {
             [1 | 2, 1, a, b, c, d, e, f, ..] => [a, b, c, d, e, f],
             _ => source,
@@ -121,7 +123,8 @@ impl Arp {
         };
         let mut message =
             [&[kind, 0, 0, 0, flags, 0, 0, 0][..], &subject.bytes(), &[option, 1], &mac].concat();
-        let (addresses, len) = ([from.bytes(), to.bytes()].concat(), message.len() as u8);
+        let addresses = [from.bytes(), to.bytes()].concat();
+        let len = message.len() as u8;
         let checksum = checksum(&[&addresses[..], &[0, len, 0, ICMPV6], &message].concat());
         message[2..4].copy_from_slice(&checksum.to_be_bytes());
         [&[0x60, 0, 0, 0, 0, len, ICMPV6, 255][..], &addresses, &message].concat()

@@ -40,7 +40,8 @@ impl PacketSocket {
 
     /// Sends a frame without waiting for room in the send buffer.
     pub fn send(&self, to: Mac, payload: &[u8]) -> io::Result<()> {
-        let (fd, address) = (self.fd.as_raw_fd(), self.address(to));
+        let fd = self.fd.as_raw_fd();
+        let address = self.address(to);
         // SAFETY: the payload and the address have the given lengths and outlive the call.
         let sent = unsafe {
             libc::sendto(
@@ -62,8 +63,11 @@ impl PacketSocket {
 
     /// Like [`Self::receive`], but fails with `WouldBlock` instead of waiting.
     pub fn try_receive(&self) -> io::Result<Option<(Mac, Payload)>> {
-        let (mut buffer, mut from, mut from_len) = ([0u8; 1500], self.address([0; 6]), ADDRESS_LEN);
-        let (fd, bytes) = (self.fd.as_raw_fd(), buffer.as_mut_ptr().cast());
+        let mut buffer = [0u8; 1500];
+        let mut from = self.address([0; 6]);
+        let mut from_len = ADDRESS_LEN;
+        let fd = self.fd.as_raw_fd();
+        let bytes = buffer.as_mut_ptr().cast();
         // SAFETY: the buffer and the address have the given lengths and outlive the call.
         let len = check(unsafe {
             libc::recvfrom(fd, bytes, buffer.len(), 0, (&raw mut from).cast(), &raw mut from_len)
@@ -95,7 +99,8 @@ impl PacketSocket {
             step(BPF_RET, 0, 0, 0),
         ];
         let program = libc::sock_fprog { len: steps.len() as u16, filter: steps.as_mut_ptr() };
-        let (fd, len) = (self.fd.as_raw_fd(), size_of::<libc::sock_fprog>() as libc::socklen_t);
+        let fd = self.fd.as_raw_fd();
+        let len = size_of::<libc::sock_fprog>() as libc::socklen_t;
         // SAFETY: the program and its steps have the given lengths and outlive the call.
         let result = unsafe {
             libc::setsockopt(fd, libc::SOL_SOCKET, libc::SO_ATTACH_FILTER, (&raw const program).cast(), len)

@@ -165,7 +165,8 @@ fn an_address_leaves_an_unreachable_node_whose_cache_is_outdated() {
 
 #[test]
 fn frames_have_fixed_bytes() {
-    let (node, address) = (station(0), IpAddr::V4(Ipv4Addr::new(192, 0, 2, 200)));
+    let node = station(0);
+    let address = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 200));
     let arp = Payload::Arp(Arp { is_reply: true, sender: (node.mac, address), target: CLIENT });
     let advertisement = Payload::Advertisement(Advertisement {
         is_release: true,

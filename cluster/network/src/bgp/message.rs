@@ -188,7 +188,8 @@ impl Speaker {
         ];
         let parameters = option(CAPABILITIES, &capabilities.concat());
         let asn = u16::try_from(self.asn).unwrap_or(AS_TRANS).to_be_bytes();
-        let (hold, id) = (self.hold_seconds.to_be_bytes(), self.router_id.octets());
+        let hold = self.hold_seconds.to_be_bytes();
+        let id = self.router_id.octets();
         frame(OPEN, &[&[VERSION][..], &asn, &hold, &id, &[parameters.len() as u8], &parameters].concat())
     }
 
@@ -317,8 +318,10 @@ mod tests {
 
     #[test]
     fn the_path_depends_on_the_peer() {
-        let (next_hop, address) = ("192.0.2.1".parse().unwrap(), "198.51.100.7".parse().unwrap());
-        let (origin, hop) = ([0x40, 1, 1, 0], [0x40, 3, 4, 192, 0, 2, 1]);
+        let next_hop = "192.0.2.1".parse().unwrap();
+        let address = "198.51.100.7".parse().unwrap();
+        let origin = [0x40, 1, 1, 0];
+        let hop = [0x40, 3, 4, 192, 0, 2, 1];
         for (peer, path, preference) in [
             (peer(64500, true), &[0x40, 2, 6, 2, 1, 0, 0, 0xfc, 0][..], &[][..]),
             (peer(64500, false), &[0x40, 2, 4, 2, 1, 0xfc, 0], &[]),

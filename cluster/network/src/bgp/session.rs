@@ -119,7 +119,8 @@ impl Session {
         let next_expiry = || hold_time.map(|time| Instant::now() + time);
         let mut keepalives = tokio::time::interval(hold_time.unwrap_or(TIMEOUT) / 3);
         keepalives.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let (next_hop, mut announced) = (connection.stream.local_addr()?.ip(), BTreeSet::new());
+        let next_hop = connection.stream.local_addr()?.ip();
+        let mut announced = BTreeSet::new();
         let first = self.updates(open, next_hop, &mut announced);
         connection.send(&[first, message::end_of_routes(next_hop.family())].concat()).await?;
         self.up.set(1);
@@ -219,7 +220,8 @@ fn set_password(socket: &TcpSocket, peer: IpAddr, password: &BgpPassword) -> io:
     option.extend([0; 4]);
     option.extend(key);
     option.resize(136 + BgpPassword::MAX_LEN, 0);
-    let (value, len) = (option.as_ptr().cast(), option.len() as libc::socklen_t);
+    let value = option.as_ptr().cast();
+    let len = option.len() as libc::socklen_t;
     // SAFETY: the descriptor is open, and the value outlives the call.
     match unsafe { libc::setsockopt(socket.as_raw_fd(), libc::IPPROTO_TCP, libc::TCP_MD5SIG, value, len) } {
         0 => Ok(()),

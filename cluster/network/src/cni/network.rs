@@ -205,7 +205,8 @@ impl PodNetwork for CniNetwork {
     }
 
     async fn ready_changed(&self, known: &Result<(), String>) {
-        let (mut usable, mut synced) = (self.usable.subscribe(), self.proxy_synced.clone());
+        let mut usable = self.usable.subscribe();
+        let mut synced = self.proxy_synced.clone();
         while self.ready() == *known {
             tokio::select! {
                 _ = usable.changed() => {}

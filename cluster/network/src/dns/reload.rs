@@ -83,7 +83,8 @@ impl Reloader {
             }
         };
         corefile.warnings.iter().for_each(|warning| tracing::warn!("cluster DNS: {warning}"));
-        let (path, data) = (self.path.clone(), self.seen.clone());
+        let path = self.path.clone();
+        let data = self.seen.clone();
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || write(&path, &data)).await {
             tracing::warn!(path = %self.path.display(), %error, "cluster DNS: cannot write the copy of the Corefile");
         }

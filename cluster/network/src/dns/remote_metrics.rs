@@ -157,7 +157,8 @@ mod tests {
     #[test]
     fn all_metrics_of_the_process_keep_their_text() {
         let registry = Registry::new();
-        let (metrics, duration) = (DnsMetrics::register(&registry).unwrap(), Duration::from_millis(250));
+        let metrics = DnsMetrics::register(&registry).unwrap();
+        let duration = Duration::from_millis(250);
         metrics.observe(true, None, ResponseCode::NoError, duration);
         metrics.observe_upstream("192.0.2.1:53".parse().unwrap(), None, duration);
         let sent = serde_json::to_vec(&registry.gather().iter().map(encode).collect::<Vec<_>>()).unwrap();

@@ -79,7 +79,8 @@ impl Routes {
     pub fn route(&self, name: &Name, kind: RecordType) -> Option<Route> {
         let asked = Domain::new(&name.to_ascii());
         let Some((index, zone)) = self.corefile.server_for(&asked) else {
-            let (name, forward) = (name.clone(), Some((self.default.clone(), DEFAULT_CACHE_SECONDS)));
+            let name = name.clone();
+            let forward = Some((self.default.clone(), DEFAULT_CACHE_SECONDS));
             return Some(Route {
                 name,
                 fixed: None,

@@ -79,7 +79,9 @@ async fn serve_udp(socket: Arc<UdpSocket>, handler: &Handler, tasks: &TaskTracke
                 continue;
             }
         };
-        let (socket, handler, query) = (socket.clone(), handler.clone(), buffer[..len].to_vec());
+        let socket = socket.clone();
+        let handler = handler.clone();
+        let query = buffer[..len].to_vec();
         tasks.spawn(async move {
             let Some(response) = respond(&handler, query, client).await else { return };
             if let Err(error) = socket.send_to(&response, client).await {

@@ -28,7 +28,8 @@ pub async fn start(
     (caches, kernel, monitor): (&Caches, &Kernel, &Monitor),
     shutdown: &CancellationToken,
 ) -> Result<SocketAddr, NetworkError> {
-    let (dns_ip, state_dir) = (cfg.dns_ip, &cfg.state_dir);
+    let dns_ip = cfg.dns_ip;
+    let state_dir = &cfg.state_dir;
     if recorded_address(state_dir) != Some(dns_ip) {
         remove_address(kernel, state_dir).await?;
         let path = state_dir.join(ADDRESS_FILE);
@@ -124,7 +125,8 @@ async fn keep_address(kernel: Kernel, address: IpAddr, mut guard: Guard) {
 
 async fn repair_address(kernel: &Kernel, address: IpAddr, guard: &mut Guard) -> Result<(), KernelError> {
     let loopback = kernel.link("lo").await?.ok_or(KernelError::NoInterface("lo".into()))?;
-    let (link, mut facts) = (loopback.header.index, Facts::default());
+    let link = loopback.header.index;
+    let mut facts = Facts::default();
     facts.read_addresses(kernel, link).await?;
     let drift =
         link_drift("lo", Some(&loopback), &[]).or_else(|| facts.drift([Fact::Address { link, address }]));

@@ -43,7 +43,8 @@ pub async fn serve(
             }
         };
         let Some(permit) = limiter.try_acquire(client.ip()) else { continue };
-        let (handler, shutdown) = (handler.clone(), shutdown.clone());
+        let handler = handler.clone();
+        let shutdown = shutdown.clone();
         tasks.spawn(async move {
             let _permit = permit;
             if let Err(error) = serve_connection(stream, client, &handler, &shutdown).await {

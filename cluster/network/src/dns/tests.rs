@@ -189,7 +189,9 @@ async fn serve_zone(
         let listen = probe.local_addr().unwrap();
         drop(probe);
         let metrics = DnsMetrics::register(&prometheus::Registry::new()).unwrap();
-        let (zone, loaded, upstream) = (zone.clone(), loaded.clone(), upstream.clone());
+        let zone = zone.clone();
+        let loaded = loaded.clone();
+        let upstream = upstream.clone();
         let corefile =
             corefile::Corefile::parse(&[("Corefile".to_owned(), corefile.to_owned())].into()).unwrap();
         let node = NodeDns { upstream, own_ip: "10.96.0.10".parse().unwrap(), metrics: metrics.clone() };
@@ -251,7 +253,8 @@ async fn unknown_names_wait_until_all_services_are_loaded() {
         dns_ip: "10.96.0.10".parse().unwrap(),
         own_networks: vec!["10.96.0.0/16".parse().unwrap()],
     };
-    let (empty, loaded) = (Arc::new(RwLock::new(Zone::new(config))), watch::Sender::new(false));
+    let empty = Arc::new(RwLock::new(Zone::new(config)));
+    let loaded = watch::Sender::new(false);
     let (server, shutdown) = serve_zone(empty.clone(), loaded.subscribe(), vec![], "").await;
     let web = query("web.shop.svc.cluster.local.", RecordType::A);
     let (answer, ()) = tokio::join!(query_udp(server, &web), async {
@@ -286,7 +289,8 @@ async fn upstream(last: u8) -> SocketAddr {
 #[tokio::test]
 async fn a_corefile_chooses_the_source_of_answers() {
     use RecordType::{A, AAAA, PTR};
-    let (node, stub) = (upstream(1).await, upstream(2).await);
+    let node = upstream(1).await;
+    let stub = upstream(2).await;
     let text = format!(
         r#"org {{
             rewrite name suffix .shop.org .shop.svc.cluster.local
@@ -348,7 +352,8 @@ async fn a_corefile_chooses_the_source_of_answers() {
 async fn a_query_that_comes_back_is_not_forwarded_again() {
     let relay = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let (server, shutdown) = serve(vec![relay.local_addr().unwrap()]).await;
-    let (looping, mut rounds) = (query("example.org.", RecordType::A), 0);
+    let looping = query("example.org.", RecordType::A);
+    let mut rounds = 0;
     let send_back = async {
         let mut buffer = [0; 4096];
         while let Ok((len, from)) = relay.recv_from(&mut buffer).await {

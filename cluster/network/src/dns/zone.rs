@@ -117,8 +117,8 @@ impl Zone {
     /// Returns the SOA record that accompanies a negative answer.
     pub fn soa(&self) -> Record {
         let apex = fqdn(&self.config.domain);
-        let (server, mail) =
-            (format!("ns.dns.{}", self.config.domain), format!("hostmaster.{}", self.config.domain));
+        let server = format!("ns.dns.{}", self.config.domain);
+        let mail = format!("hostmaster.{}", self.config.domain);
         let soa = SOA::new(fqdn(&server), fqdn(&mail), self.serial, 7200, 1800, 86_400, TTL_SECONDS);
         record(apex, RData::SOA(soa))
     }

@@ -66,7 +66,8 @@ impl Events {
             // The tokio runtime is shutting down.
             return std::future::pending().await;
         };
-        let (mut buffer, mut is_complete) = (Vec::with_capacity(DATAGRAM_BYTES), true);
+        let mut buffer = Vec::with_capacity(DATAGRAM_BYTES);
+        let mut is_complete = true;
         loop {
             buffer.clear();
             match self.0.get_ref().recv(&mut buffer, libc::MSG_DONTWAIT) {

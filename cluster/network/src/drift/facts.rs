@@ -26,7 +26,9 @@ impl Fact {
             RouteAddress::Inet6(address) => Some(IpAddr::V6(*address)),
             _ => None,
         };
-        let (mut link, mut gateway, mut source) = (None, None, None);
+        let mut link = None;
+        let mut gateway = None;
+        let mut source = None;
         for attribute in &route.attributes {
             match attribute {
                 RouteAttribute::Oif(index) => link = Some(*index),
@@ -64,7 +66,8 @@ impl Facts {
     /// Reads all permanent neighbours.
     pub async fn read_neighbours(&mut self, kernel: &Kernel) -> Result<(), KernelError> {
         self.0.extend(kernel.neighbours().await?.iter().filter_map(|entry| {
-            let (address, mac) = (kernel::neighbour_ip(entry)?, kernel::neighbour_mac(entry)?);
+            let address = kernel::neighbour_ip(entry)?;
+            let mac = kernel::neighbour_mac(entry)?;
             Some(Fact::Neighbour { link: entry.header.ifindex, address, mac })
         }));
         Ok(())

@@ -68,8 +68,8 @@ impl Monitor {
             damaged: Mutex::default(),
             repairs,
         }));
-        let (tables, routing) =
-            (monitor.clone().follow_tables(), monitor.clone().follow_routing(Events::of_routing()?));
+        let tables = monitor.clone().follow_tables();
+        let routing = monitor.clone().follow_routing(Events::of_routing()?);
         tokio::spawn(shutdown.clone().run_until_cancelled_owned(futures::future::join(tables, routing)));
         Ok(monitor)
     }

@@ -114,8 +114,10 @@ mod tests {
         let slice = |endpoints: Value| -> EndpointSlice {
             from_json(json!({"addressType": "IPv4", "endpoints": endpoints}))
         };
-        let (a, b) = (endpoint("10.0.0.1", "n1", true), endpoint("10.0.0.2", "n1", true));
-        let (ending, other) = (endpoint("10.0.0.3", "n1", false), endpoint("10.0.0.4", "n2", true));
+        let a = endpoint("10.0.0.1", "n1", true);
+        let b = endpoint("10.0.0.2", "n1", true);
+        let ending = endpoint("10.0.0.3", "n1", false);
+        let other = endpoint("10.0.0.4", "n2", true);
         for (type_, policy, port, endpoints, expected) in [
             ("LoadBalancer", "Local", 31000, json!([a, b, a, ending, other]), Some(2)),
             // kube-proxy reports endpoints that only terminate as unhealthy.

@@ -60,7 +60,8 @@ impl HealthServer {
         shutdown: &CancellationToken,
     ) -> HealthServer {
         if let Some(address) = address {
-            let (proxy, node) = (proxy.clone(), Arc::new(node));
+            let proxy = proxy.clone();
+            let node = Arc::new(node);
             let respond =
                 move |is_eligible| ready(proxy_response(&proxy.status(), is_eligible, Timestamp::now()));
             let live = respond.clone();

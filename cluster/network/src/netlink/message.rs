@@ -101,7 +101,8 @@ pub fn messages(mut datagram: &[u8]) -> impl Iterator<Item = (Header, &[u8])> {
         if len < HEADER_LEN || len > datagram.len() {
             return None;
         }
-        let (message, rest) = (&datagram[..len], &datagram[len.next_multiple_of(4).min(datagram.len())..]);
+        let message = &datagram[..len];
+        let rest = &datagram[len.next_multiple_of(4).min(datagram.len())..];
         datagram = rest;
         let header = Header {
             kind: u16::from_ne_bytes([message[4], message[5]]),

@@ -175,7 +175,8 @@ impl Batch {
 
     /// Appends a rule to a chain.
     pub fn add_rule(&mut self, chain: &str, expressions: &[Expression]) {
-        let (table, family) = (&self.table.clone(), self.family);
+        let table = &self.table.clone();
+        let family = self.family;
         self.push(n::message::NEW_RULE, NLM_F_CREATE | NLM_F_APPEND, |m| {
             m.string(n::rule::TABLE, table);
             m.string(n::rule::CHAIN, chain);
@@ -185,7 +186,8 @@ impl Batch {
 
     /// Appends a rule with a comment to a chain.
     pub fn append_rule(&mut self, chain: &str, expressions: &[Expression], comment: &str) {
-        let (table, family) = (&self.table.clone(), self.family);
+        let table = &self.table.clone();
+        let family = self.family;
         self.push(n::message::NEW_RULE, NLM_F_CREATE | NLM_F_APPEND, |m| {
             m.string(n::rule::TABLE, table);
             m.string(n::rule::CHAIN, chain);
@@ -207,7 +209,8 @@ impl Batch {
     pub fn add_set(&mut self, name: &str, key: &[Part], kind: SetKind) {
         let table = &self.table.clone();
         self.sets += 1;
-        let (id, family) = (self.sets, self.family);
+        let id = self.sets;
+        let family = self.family;
         let (flags, data) = match kind {
             SetKind::Set => (0, None),
             SetKind::Ranges => (n::set::FLAG_INTERVAL | n::set::FLAG_CONCATENATION, None),

@@ -291,7 +291,8 @@ impl Verdict {
 
 fn encode_payload(m: &mut Message, family: Family, field: Field, into: Register) {
     // The destination follows the source.
-    let (source, address_len) = (if family == Family::V4 { 12 } else { 8 }, u32::from(family.address_len()));
+    let source = if family == Family::V4 { 12 } else { 8 };
+    let address_len = u32::from(family.address_len());
     let (base, offset, len) = match field {
         Field::SourceAddress => (n::payload::NETWORK_HEADER, source, address_len),
         Field::DestinationAddress => (n::payload::NETWORK_HEADER, source + address_len, address_len),
@@ -433,7 +434,8 @@ impl Expression {
 
     /// Matches an address inside (or outside) a network. Uses the last registers.
     pub fn within(field: Field, network: ipnet::IpNet, comparison: Comparison) -> [Self; 3] {
-        let (r, mask) = (Register(16 - network.family().words()), network.netmask().bytes());
+        let r = Register(16 - network.family().words());
+        let mask = network.netmask().bytes();
         [
             Expression::Payload { field, into: r },
             Expression::Bitwise { from: r, into: r, xor: vec![0; mask.len()], mask },

@@ -52,7 +52,9 @@ impl OverlayController {
 
     async fn sync(&self, mut overlay: Overlay, mut guard: Guard) {
         let mut changes = self.nodes.changes();
-        let (mut desired, mut applied, mut is_damaged) = (Plan::default(), None, false);
+        let mut desired = Plan::default();
+        let mut applied = None;
+        let mut is_damaged = false;
         let mut polls = tokio::time::interval(POLL_INTERVAL);
         polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
         self.nodes.synced().await;
@@ -135,7 +137,8 @@ impl OverlayController {
 
     /// Keeps the annotation of this node equal to its key; removes it without encryption. Never returns.
     async fn publish_key(&self) {
-        let (name, key) = (&self.local.name, self.local.key.map(|key| key.to_string()));
+        let name = &self.local.name;
+        let key = self.local.key.map(|key| key.to_string());
         let patch = Patch::Merge(json!({"metadata": {"annotations": {KEY_ANNOTATION: key}}}));
         let differs = |node: &Node| node.annotations().get(KEY_ANNOTATION) != key.as_ref();
         let mut changes = self.nodes.changes().filter(|change| std::future::ready(&*change.key.name == name));

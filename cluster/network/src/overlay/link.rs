@@ -64,7 +64,9 @@ type Routes = BTreeMap<IpNet, u32>;
 impl Overlay {
     /// Creates the link, or reuses an existing one with the same configuration.
     pub async fn open(kernel: Kernel, config: Arc<OverlayConfig>) -> Result<Self, KernelError> {
-        let (stacks, interface, key) = (&config.stacks, config.interface.as_deref(), config.key.as_ref());
+        let stacks = &config.stacks;
+        let interface = config.interface.as_deref();
+        let key = config.key.as_ref();
         let (Stack { node_ip, cluster_cidr, .. }, has_ipv6) = (stacks[0], config.has_ipv6());
         let underlay = match interface {
             Some(name) => {
@@ -77,7 +79,8 @@ impl Overlay {
             let mtu = kernel::link_mtu(&underlay).unwrap_or(1500).saturating_sub(overhead);
             mtu.clamp(if has_ipv6 { 1280 } else { 576 }, 65_000)
         };
-        let (mtu, encrypted_mtu) = (inner_mtu(OVERHEAD_BYTES), inner_mtu(wireguard::OVERHEAD_BYTES));
+        let mtu = inner_mtu(OVERHEAD_BYTES);
+        let encrypted_mtu = inner_mtu(wireguard::OVERHEAD_BYTES);
         let wireguard = match key {
             Some(key) => Some(WireGuard::open(&kernel, key, encrypted_mtu, has_ipv6).await?),
             None => wireguard::remove(&kernel).await.map(|()| None)?,
@@ -111,7 +114,8 @@ impl Overlay {
         Sysctls::overlay_link(INTERFACE, has_ipv6).write()?;
         kernel.set_link(LinkUnspec::new_with_index(index).mtu(mtu).up().build()).await?;
         let firewall = Arc::new(Mutex::new(Firewall::open(cluster_cidr)?));
-        let (vxlan_mtu, mtu) = (mtu, if key.is_some() { encrypted_mtu } else { mtu });
+        let vxlan_mtu = mtu;
+        let mtu = if key.is_some() { encrypted_mtu } else { mtu };
         let wireguard = wireguard.map(|link| Arc::new(Mutex::new(link)));
         Ok(Self {
             kernel,
@@ -142,7 +146,8 @@ impl Overlay {
             self.wireguard_index()
                 .map(|index| (wireguard::INTERFACE, index, vec![LinkAttribute::Mtu(self.mtu)])),
         );
-        let (mut facts, mut desired) = (Facts::default(), Vec::new());
+        let mut facts = Facts::default();
+        let mut desired = Vec::new();
         for (name, link, attributes) in links {
             let found = self.kernel.link(name).await?.filter(|found| found.header.index == link);
             if let Some(drift) = link_drift(name, found.as_ref(), &attributes) {
@@ -182,7 +187,8 @@ impl Overlay {
         let own: Vec<IpAddr> = pod_cidrs.iter().map(IpNet::network).collect();
         // A new MAC address removes the neighbours, and routes have the old addresses as their source.
         (self.peers, self.routes) = (None, None);
-        let (mac, link) = (kernel::mac_for(own[0]).to_vec(), self.kernel.link(INTERFACE).await?);
+        let mac = kernel::mac_for(own[0]).to_vec();
+        let link = self.kernel.link(INTERFACE).await?;
         if !link.is_some_and(|link| link.attributes.contains(&LinkAttribute::Address(mac.clone()))) {
             self.kernel.set_link(LinkUnspec::new_with_index(self.index).address(mac).build()).await?;
         }
@@ -204,9 +210,11 @@ impl Overlay {
 
     /// Configures exactly the peers of a plan on both links.
     pub async fn accept_peers(&mut self, plan: &Plan) -> Result<(), KernelError> {
-        let (desired, tunnels) = (&plan.vxlan, plan.tunnels.clone());
+        let desired = &plan.vxlan;
+        let tunnels = plan.tunnels.clone();
         let nodes = desired.iter().map(|peer| peer.node_ip).collect();
-        let (firewall, wireguard) = (self.firewall.clone(), self.wireguard.clone());
+        let firewall = self.firewall.clone();
+        let wireguard = self.wireguard.clone();
         let configure = move || {
             firewall.lock().set_nodes(nodes)?;
             wireguard.map_or(Ok(()), |link| link.lock().set_tunnels(&tunnels)).map_err(KernelError::WireGuard)

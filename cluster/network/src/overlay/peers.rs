@@ -69,8 +69,10 @@ mod tests {
         let full = node(serde_json::json!({
             "metadata": {"name": "n7"}, "spec": {"podCIDR": "10.244.7.0/24"}, "status": addresses.clone(),
         }));
-        let (v4, v6) = (Family::V4, Family::V6);
-        let (pod_cidr, node_ip) = ("10.244.7.0/24".parse().unwrap(), "192.0.2.7".parse().unwrap());
+        let v4 = Family::V4;
+        let v6 = Family::V6;
+        let pod_cidr = "10.244.7.0/24".parse().unwrap();
+        let node_ip = "192.0.2.7".parse().unwrap();
         let expected = Peer { pod_cidr, node_ip, mac: [0x0a, 0x58, 10, 244, 7, 0] };
         assert_eq!((peers(&full, &[v4]), peers(&full, &[v4, v6])), (vec![expected], vec![expected]));
         assert_eq!(peers(&full, &[v6, v4]), []);
@@ -79,7 +81,8 @@ mod tests {
             serde_json::json!({"spec": {"podCIDRs": ["fd01:0:0:7::/64", "10.244.7.0/24"]}, "status": addresses}),
         );
         assert_eq!(peers(&dual, &[v4]), [expected]);
-        let (node_ip, mac) = ("fd00::7".parse().unwrap(), mac_for("fd01:0:0:7::".parse().unwrap()));
+        let node_ip = "fd00::7".parse().unwrap();
+        let mac = mac_for("fd01:0:0:7::".parse().unwrap());
         assert_eq!(peers(&dual, &[v6, v4])[1], Peer { pod_cidr, node_ip, mac });
         assert_ne!(mac, mac_for("fd01:0:0:8::".parse().unwrap()));
     }

@@ -166,7 +166,8 @@ pub async fn remove(kernel: &Kernel) -> Result<(), KernelError> {
 
 /// Returns the number of a family of generic netlink, if the kernel has it.
 fn family_number(socket: &Socket, name: &[u8]) -> Result<Option<u16>, RequestError> {
-    let (mut request, mut found) = (Message::default(), None);
+    let mut request = Message::default();
+    let mut found = None;
     request.push(libc::GENL_ID_CTRL as u16, DUMP, 1, |body| {
         body.raw(&[libc::CTRL_CMD_GETFAMILY as u8, 1, 0, 0])
     });

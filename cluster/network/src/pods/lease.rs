@@ -151,7 +151,8 @@ impl Leases {
     /// node's own, the last is the broadcast address. Only the lower 32 bits vary, since they name the pod's link.
     fn next_free_address(&self, network: IpNet) -> Option<IpAddr> {
         let family = network.family();
-        let (first, last) = (network.bits() + 1, network.broadcast().bits().checked_sub(1)?);
+        let first = network.bits() + 1;
+        let last = network.broadcast().bits().checked_sub(1)?;
         let last = last.min(network.bits() | u128::from(u32::MAX));
         let start = match self.last.get(&family).map(|address| address.bits()) {
             Some(last_assigned) if (first..last).contains(&last_assigned) => last_assigned + 1,
@@ -172,7 +173,8 @@ impl Leases {
             let is_any = |ip: Option<std::net::IpAddr>| ip.is_none_or(|ip| ip.is_unspecified());
             let conflicts = |ip| ip == port.host_ip || is_any(ip) || is_any(port.host_ip);
             if let Some((_, by)) = others.into_iter().find(|(ip, _)| conflicts(*ip)) {
-                let (uid, by) = (uid.to_owned(), (*by).clone());
+                let uid = uid.to_owned();
+                let by = (*by).clone();
                 return Err(NetworkError::HostPortTaken { uid, port: port.host_port, by });
             }
         }

@@ -193,8 +193,8 @@ async fn configure_pod(namespace: &File, config: &PodLinkConfig) -> Result<(), K
         let index = link.header.index;
         pod.set_link(LinkUnspec::new_with_index(index).up().build()).await?;
         for address in addresses {
-            let (gateway, all) =
-                (gateway(address.family()), IpNet::new_assert(address.family().unspecified(), 0));
+            let gateway = gateway(address.family());
+            let all = IpNet::new_assert(address.family().unspecified(), 0);
             pod.add_address(index, address, false).await?;
             pod.add_neighbour(index, gateway, NODE_MAC).await?;
             for mut route in [

@@ -109,7 +109,8 @@ async fn damaged(kernel: &Kernel, pods: Vec<Arc<AttachedPod>>) -> Result<Vec<Dam
     if pods.is_empty() {
         return Ok(Vec::new());
     }
-    let (mut facts, links) = (Facts::default(), kernel.links().await?);
+    let mut facts = Facts::default();
+    let links = kernel.links().await?;
     facts.read_routes(kernel).await?;
     facts.read_neighbours(kernel).await?;
     let links: HashMap<_, _> =

@@ -55,7 +55,8 @@ impl ClusterPolicy {
             // An unknown subject stands for all pods, which must not gain access by it.
             all.filter(|rule| subject.is_some() || rule.action == Action::Deny).collect()
         };
-        let (ingress, egress) = (rules("ingress"), rules("egress"));
+        let ingress = rules("ingress");
+        let egress = rules("egress");
         let is_baseline = kind == "BaselineAdminNetworkPolicy" || spec["tier"] == "Baseline";
         ClusterPolicy {
             name: format!("{kind}/{name}"),
@@ -186,7 +187,8 @@ impl RuleFields {
 }
 
 fn ports(all: Vec<Port>) -> Ports {
-    let (mut numbers, mut names) = (Vec::new(), PortNames::new());
+    let mut numbers = Vec::new();
+    let mut names = PortNames::new();
     let bounds = |destination: Destination| match destination.destination_port {
         None => (0, u16::MAX),
         Some(Numbers::Number(port)) => (port, port),

@@ -121,7 +121,8 @@ fn report_changes(
 ) -> DropGuard {
     let stop = CancellationToken::new();
     tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
-        let (mut changes, mut is_current) = (cache.changes(), false);
+        let mut changes = cache.changes();
+        let mut is_current = false;
         loop {
             tokio::select! {
                 () = cache.current(), if !is_current => is_current = true,

@@ -88,7 +88,8 @@ impl Enforcer {
     fn write_main(&mut self, snapshot: &Snapshot) -> Result<(), RequestError> {
         let has_policies = !snapshot.policies.is_empty() || !snapshot.cluster_policies.is_empty();
         let families = if has_policies { self.families(snapshot) } else { Vec::new() };
-        let (mut isolated, mut result) = (0, Ok(()));
+        let mut isolated = 0;
+        let mut result = Ok(());
         for &family in &families {
             let plan = self.plan(snapshot, family);
             isolated =

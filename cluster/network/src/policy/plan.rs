@@ -246,11 +246,13 @@ fn filters(rule: &Rule, direction: Direction, has_aliases: bool, inputs: &Inputs
 
 /// `has_aliases`: the address of a node also stands for those that pods see of it.
 fn peer_sets(peers: &Peers, has_aliases: bool, inputs: &Inputs) -> Vec<Option<Set>> {
-    let (family, mut sets) = (inputs.family, Vec::new());
+    let family = inputs.family;
+    let mut sets = Vec::new();
     if !peers.pods.is_empty() {
         sets.push(Some(Set::Pods(Group { family, selectors: peers.pods.clone(), port_names: None })));
     }
-    let (blocks, mut more) = (peers.addresses(family), Vec::<IpAddr>::new());
+    let blocks = peers.addresses(family);
+    let mut more = Vec::<IpAddr>::new();
     for node in inputs.nodes {
         if peers.nodes.iter().any(|selector| selector.matches_labels(&node.labels)) {
             more.extend(node.addresses.iter().chain(&node.aliases));

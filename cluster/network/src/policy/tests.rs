@@ -101,7 +101,8 @@ fn plan_for(specs: &[Value], directory: &mut Directory, subjects: Option<&BTreeS
 
 /// Evaluates a plan for a connection between the pod `xa` and a peer.
 fn allows(plan: &Plan, direction: Direction, peer: &str, port: (Protocol, u16)) -> bool {
-    let (own, peer) = (address("xa"), address(peer));
+    let own = address("xa");
+    let peer = address(peer);
     let (client, server) = if direction == Direction::Ingress { (peer, own) } else { (own, peer) };
     plan.ruling(direction, client, (server, port.1).into(), port.0).allows()
 }
@@ -309,7 +310,8 @@ fn to(action: &str, namespace: &str) -> Value {
 fn tiers_come_before_and_after_network_policies() {
     let admin = |rules: &[Value]| tier("Admin", json!(rules));
     let deny_all = json!({"action": "Deny", "to": [{"networks": ["0.0.0.0/0", "::/0"]}]});
-    let (baseline, isolated) = (tier("Baseline", json!([deny_all])), policy(Direction::Egress, json!([])));
+    let baseline = tier("Baseline", json!([deny_all]));
+    let isolated = policy(Direction::Egress, json!([]));
     let unknown = |action: &str| json!({"action": action, "to": [{"serviceAccounts": {}}]});
     let domains =
         json!({"action": "Accept", "to": [{"domainNames": ["a.org"]}, {"namespaces": is("ns", "z")}]});

@@ -51,14 +51,17 @@ impl Changes {
 
     /// Adds the changes that replace the target of a frontend.
     pub fn slot(&mut self, slot: Slot, old: Option<&InstalledTarget>, new: Option<&InstalledTarget>) {
-        let (old_entry, new_entry) = (entry(slot, old), entry(slot, new));
+        let old_entry = entry(slot, old);
+        let new_entry = entry(slot, new);
         if old_entry != new_entry {
             self.replace(frontend_bytes(slot.frontend), old_entry, new_entry);
         }
         self.sources(slot, sources(slot, old), sources(slot, new));
-        let (before, after) = (endpoint_values(old), endpoint_values(new));
+        let before = endpoint_values(old);
+        let after = endpoint_values(new);
         for index in 0..before.len().max(after.len()) {
-            let (old, new) = (before.get(index), after.get(index));
+            let old = before.get(index);
+            let new = after.get(index);
             if old != new {
                 let element = |value: &EndpointValue| value.element(sets(slot.scope));
                 self.replace(endpoint_key_bytes(slot, index), old.map(element), new.map(element));
@@ -67,7 +70,8 @@ impl Changes {
         let ids = |installed: Option<&InstalledTarget>| {
             installed.map(|p| p.endpoint_ids.clone()).unwrap_or_default()
         };
-        let (old_ids, new_ids) = (ids(old), ids(new));
+        let old_ids = ids(old);
+        let new_ids = ids(new);
         for id in old_ids.iter().filter(|id| !new_ids.contains(id)) {
             self.delete("sticky-endpoints", number(*id));
         }

@@ -91,7 +91,8 @@ impl StaleFlowFilter<'_> {
         {
             return false;
         }
-        let (address, port) = (flow.original.destination.ip(), flow.original.destination.port());
+        let address = flow.original.destination.ip();
+        let port = flow.original.destination.port();
         let endpoint = flow.reply.source;
         let is_translated = endpoint != flow.original.destination;
         let is_node_address =
@@ -158,7 +159,8 @@ fn decode(body: &[u8]) -> Option<Flow> {
 }
 
 fn decode_tuple(attributes: Attributes) -> Option<Tuple> {
-    let (ip, protocol) = (attributes.nested(cta::TUPLE_IP)?, attributes.nested(cta::TUPLE_PROTOCOL)?);
+    let ip = attributes.nested(cta::TUPLE_IP)?;
+    let protocol = attributes.nested(cta::TUPLE_PROTOCOL)?;
     let address = |side: usize| match ip.find(cta::IPV4[side]) {
         Some(bytes) => <[u8; 4]>::try_from(bytes).ok().map(IpAddr::from),
         None => <[u8; 16]>::try_from(ip.find(cta::IPV6[side])?).ok().map(IpAddr::from),

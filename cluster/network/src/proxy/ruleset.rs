@@ -139,7 +139,8 @@ fn service_rules(batch: &mut Batch, config: &RulesetConfig) {
             E::VerdictMap { map: "classes", key: MARK },
         ]
     };
-    let (inside, outside) = (dispatch(Scope::Inside), dispatch(Scope::Outside));
+    let inside = dispatch(Scope::Inside);
+    let outside = dispatch(Scope::Outside);
     let host_ports = dispatch(Scope::HostPort);
     let from_outside = E::within(Field::SourceAddress, config.cluster_cidr, Comparison::NotEqual);
 
@@ -294,7 +295,8 @@ fn raw_rules(batch: &mut Batch, config: &RulesetConfig) {
 
 /// Writes the changes that apply `delta` to the table of the batch's family.
 pub fn apply_delta(batch: &mut Batch, delta: &Delta) {
-    let (family, mut changes) = (batch.family, Changes::default());
+    let family = batch.family;
+    let mut changes = Changes::default();
     let old_classes = || delta.old_classes.iter().filter(|(class, _)| class.family == family);
     for (class, id) in delta.new_classes.iter().filter(|(class, _)| class.family == family) {
         add_class(batch, *class);
@@ -355,7 +357,8 @@ fn balancing_rules(class: Class, mark: u32) -> Vec<Vec<E>> {
 /// Returns the rules for session affinity: use the remembered endpoint if it still exists; else choose a random
 /// one and remember it; else (if @affinity is full) choose a random one. The mark is the number of an endpoint.
 fn affinity_rules(class: Class, mark: u32, timeout_ms: u64) -> Vec<Vec<E>> {
-    let (key, translate) = (frontend_key(class.family, class.any_address), translate(class.family, mark));
+    let key = frontend_key(class.family, class.any_address);
+    let translate = translate(class.family, mark);
     let client_key =
         join([&key, &[E::Payload { field: Field::SourceAddress, into: after_frontend(class.family) }]]);
     let by_mark = [E::Mark { into: MARK }, E::Lookup { map: "sticky-endpoints", key: MARK, into: CHOSEN }];

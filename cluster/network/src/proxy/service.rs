@@ -291,7 +291,8 @@ fn add_family(
         (!backend.endpoints.is_empty()).then_some(Target::Balance(backend))
     };
     // Separate budgets: too many external addresses do not displace the cluster IPs.
-    let (mut own_budget, mut external_budget) = (Budget::new(), Budget::new());
+    let mut own_budget = Budget::new();
+    let mut external_budget = Budget::new();
     let mut readable = MAX_READ_ENDPOINTS;
     for port in spec.ports.iter().flatten() {
         let Some(protocol) = Protocol::from_api(port.protocol.as_deref()) else { continue };

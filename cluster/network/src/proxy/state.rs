@@ -225,7 +225,8 @@ impl State {
         classes_before: &mut BTreeMap<Class, Option<u32>>,
     ) {
         let Some(claims) = self.slots.get_mut(&slot) else { return };
-        let (old, is_unclaimed) = (claims.effective.take(), claims.targets.is_empty());
+        let old = claims.effective.take();
+        let is_unclaimed = claims.targets.is_empty();
         let new_target =
             self.winner(slot).map(|target| with_stable_order(old.as_ref().map(|o| &o.target), target));
         if is_unclaimed {
@@ -320,7 +321,8 @@ pub fn class_of(slot: Slot, target: &Target) -> Option<Class> {
 fn slots(rules: &ServiceRules) -> impl Iterator<Item = (Slot, &Target)> {
     let scoped =
         |scope| move |(frontend, target): (&Frontend, _)| (Slot { scope, frontend: *frontend }, target);
-    let (inside, outside) = (rules.inside.iter(), rules.outside.iter());
+    let inside = rules.inside.iter();
+    let outside = rules.outside.iter();
     let services = inside.map(scoped(Scope::Inside)).chain(outside.map(scoped(Scope::Outside)));
     services.chain(rules.host_ports.iter().map(scoped(Scope::HostPort)))
 }

@@ -59,10 +59,12 @@ pub fn trace<'a>(
     destination: SocketAddr,
     protocol: Protocol,
 ) -> Result<Vec<Path<'a>>, (&'a Service, Obstacle)> {
-    let (node, is_host) = (node_of(source), uses_host_network(source));
+    let node = node_of(source);
+    let is_host = uses_host_network(source);
     let is_dns = objects.dns(node).is_some_and(|(ip, _)| SocketAddr::new(ip, DNS_PORT) == destination);
     if is_dns && protocol != Protocol::Sctp {
-        let (egress, server) = (dns_ruling(objects, source, protocol), Server::ClusterDns);
+        let egress = dns_ruling(objects, source, protocol);
+        let server = Server::ClusterDns;
         return Ok(vec![Path { service: None, address: destination, server, client, egress, ingress: None }]);
     }
     let routes = routes(objects, Client { node, address: client, is_host }, destination, protocol)?;

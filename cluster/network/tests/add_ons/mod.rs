@@ -37,7 +37,8 @@ fn pods_of_the_reference_plugins_have_services_dns_and_host_ports() {
     std::os::unix::fs::symlink(ptp.parent().unwrap(), lab.nodes[0].state.path().join("reference-plugins"))
         .unwrap();
     test_support::debian::program("iptables", "iptables");
-    let (api, leases) = (lab.api.clone(), lab.nodes[0].state.path().join("ipam"));
+    let api = lab.api.clone();
+    let leases = lab.nodes[0].state.path().join("ipam");
     let ipam = json!({"type": "host-local", "dataDir": leases, "routes": [{"dst": "0.0.0.0/0"}]});
     let ptp = json!({"type": "ptp", "ipam": ipam, "capabilities": {"ipRanges": true}});
     write_configuration(
@@ -56,7 +57,8 @@ fn pods_of_the_reference_plugins_have_services_dns_and_host_ports() {
     assert!(!lab.nodes[0].link_names().iter().any(|name| name.starts_with("tr")));
 
     let ports = [HostPort { protocol: Protocol::Tcp, host_ip: None, host_port: 4000, container_port: 8080 }];
-    let (a, b) = (lab.nodes[0].pod("a", &[]), lab.nodes[0].pod("b", &ports));
+    let a = lab.nodes[0].pod("a", &[]);
+    let b = lab.nodes[0].pod("b", &ports);
     b.namespace.serve("b", 8080);
     api.service("web", spec(json!({})));
     api.endpoints("web", &[(b.ip, "n1")]);
@@ -118,7 +120,8 @@ fn a_failing_plugin_affects_only_new_pods() {
     symlink("calls", bin.join("broken")).unwrap();
     lab.nodes[0].restart(&lab.api);
     assert_eq!(lab.nodes[0].attach(&pod, &[]), pod.ip);
-    let (network, path) = (lab.nodes[0].network(), lab.client.path());
+    let network = lab.nodes[0].network();
+    let path = lab.client.path();
     let other = PodRef { uid: "uid-b".into(), ..pod.reference.clone() };
     let error = lab.nodes[0].block_on(async move { network.attach(&other, &path, &[]).await }).unwrap_err();
     assert!(error.to_string().contains("the daemon is down"), "{error}");
@@ -137,7 +140,9 @@ fn a_failing_plugin_affects_only_new_pods() {
 #[test]
 fn the_cluster_dns_and_the_service_proxy_can_be_replaced() {
     let mut lab = Lab::new(1);
-    let (a, b, api) = (lab.nodes[0].pod("a", &[]), lab.nodes[0].pod("b", &[]), lab.api.clone());
+    let a = lab.nodes[0].pod("a", &[]);
+    let b = lab.nodes[0].pod("b", &[]);
+    let api = lab.api.clone();
     b.namespace.serve("b", 8080);
     lab.client.serve("outside", 9000);
     api.service("dns", json!({"clusterIP": "10.96.0.10", "ports": [{"name": "tcp", "port": 53}]}));

@@ -86,7 +86,8 @@ fn configure(config: &mut NetworkConfig) {
 #[test]
 fn a_router_gets_the_routes_of_nodes_with_endpoints_and_keeps_them_during_a_restart() {
     let mut lab = Lab::with_families(2, &[4, 6]);
-    let (router, api) = (Router::start(&lab.client), lab.api.clone());
+    let router = Router::start(&lab.client);
+    let api = lab.api.clone();
     for node in &mut lab.nodes {
         node.configure = configure;
         node.restart(&api);

@@ -26,7 +26,8 @@ fn resolve_over_tcp(client: &Namespace, name: &str) -> Message {
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut query = Message::query();
     query.add_query(Query::query(Name::from_ascii(name).unwrap(), RecordType::A));
-    let (query, mut len) = (query.to_vec().unwrap(), [0; 2]);
+    let query = query.to_vec().unwrap();
+    let mut len = [0; 2];
     stream.write_all(&[&(query.len() as u16).to_be_bytes(), &query[..]].concat()).unwrap();
     stream.read_exact(&mut len).unwrap();
     let mut response = vec![0; u16::from_be_bytes(len).into()];
@@ -52,7 +53,8 @@ impl Drop for SetOnDrop<'_> {
 #[test]
 fn no_query_is_lost_while_agents_come_and_go() {
     let mut lab = Lab::new(1);
-    let (a, api) = (lab.nodes[0].pod("a", &[]), lab.api.clone());
+    let a = lab.nodes[0].pod("a", &[]);
+    let api = lab.api.clone();
     api.service("web", spec(json!({})));
     eventually("the name is known", || a.namespace.resolve(NAME, TIMEOUT).unwrap().answers.pop());
     for (file, part) in [("services", "web"), ("nodes", "n1"), ("endpointslices", "items")] {
@@ -62,7 +64,8 @@ fn no_query_is_lost_while_agents_come_and_go() {
     upstream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let node = &mut lab.nodes[0];
     node.configure = |config| config.upstream_dns = vec!["192.0.2.100:53".parse().unwrap()];
-    let (is_done, rounds) = (AtomicBool::new(false), AtomicUsize::new(0));
+    let is_done = AtomicBool::new(false);
+    let rounds = AtomicUsize::new(0);
     std::thread::scope(|scope| {
         let _done = SetOnDrop(&is_done);
         scope.spawn(|| {
@@ -72,7 +75,8 @@ fn no_query_is_lost_while_agents_come_and_go() {
             }
         });
         for has_server in [true, true, false] {
-            let (before, seen) = (node.dns_process(), rounds.load(Relaxed));
+            let before = node.dns_process();
+            let seen = rounds.load(Relaxed);
             node.stop();
             eventually("queries are answered without an agent", || {
                 (rounds.load(Relaxed) > seen + 5).then_some(())
@@ -97,7 +101,9 @@ fn no_query_is_lost_while_agents_come_and_go() {
 #[test]
 fn a_dead_or_frozen_process_is_replaced() {
     let mut lab = Lab::new(1);
-    let (a, api, node) = (lab.nodes[0].pod("a", &[]), lab.api.clone(), &mut lab.nodes[0]);
+    let a = lab.nodes[0].pod("a", &[]);
+    let api = lab.api.clone();
+    let node = &mut lab.nodes[0];
     api.service("web", spec(json!({})));
     eventually("the name is known", || a.namespace.resolve(NAME, TIMEOUT).unwrap().answers.pop());
     for (signal, restarts) in [(Signal::KILL, false), (Signal::STOP, false), (Signal::STOP, true)] {

@@ -39,8 +39,8 @@ fn wait_for_links(lab: &Lab, link: &str) {
 fn reach_each_other(pods: &[Pod; 2]) {
     for (from, to) in [(&pods[0], &pods[1]), (&pods[1], &pods[0])] {
         for (source, target) in from.ips.iter().zip(&to.ips) {
-            let (address, expected) =
-                (std::net::SocketAddr::new(*target, 8080), format!("{} {source}", to.reference.name));
+            let address = std::net::SocketAddr::new(*target, 8080);
+            let expected = format!("{} {source}", to.reference.name);
             eventually(&expected, || {
                 from.namespace.tcp(&address.to_string()).ok().filter(|text| *text == expected)
             });

@@ -32,7 +32,8 @@ fn every_packet_gets_an_endpoint_while_the_endpoints_change() {
         "table ip test { chain output { type filter hook output priority -50; \
          ip daddr 10.96.0.20 counter drop comment \"missed\"; udp dport 8080 counter drop comment \"translated\"; }; }",
     );
-    let (socket, is_done) = (node.udp_client(SERVICE), AtomicBool::new(false));
+    let socket = node.udp_client(SERVICE);
+    let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
             while !is_done.load(Relaxed) {

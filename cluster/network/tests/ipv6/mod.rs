@@ -60,7 +60,9 @@ fn expose(lab: &Lab, fields: Value, (pod, node): (&Pod, &str)) {
 fn pods_and_services(families: &[u8]) {
     let mut lab = Lab::with_families(2, families);
     let ports = [HostPort { protocol: Protocol::Tcp, host_ip: None, host_port: 4000, container_port: 8080 }];
-    let (a, b, c) = (pod(&lab, 0, "a", &[]), pod(&lab, 1, "b", &ports), pod(&lab, 1, "c", &[]));
+    let a = pod(&lab, 0, "a", &[]);
+    let b = pod(&lab, 1, "b", &ports);
+    let c = pod(&lab, 1, "c", &[]);
     assert_eq!((ipv6(&b).to_string().as_str(), b.ips.len()), ("fd00:244:0:2::1", families.len()));
     lab.client.serve_on("outside", "[::]:9000".parse().unwrap());
     expose(&lab, json!({}), (&b, "n2"));
@@ -120,8 +122,9 @@ fn pods_and_services_work_without_ipv4() {
 #[test]
 fn policies_apply_to_both_families() {
     let lab = Lab::with_families(2, &[6, 4]);
-    let (server, friend, stranger) =
-        (pod(&lab, 0, "server", &[]), pod(&lab, 1, "friend", &[]), pod(&lab, 0, "stranger", &[]));
+    let server = pod(&lab, 0, "server", &[]);
+    let friend = pod(&lab, 1, "friend", &[]);
+    let stranger = pod(&lab, 0, "stranger", &[]);
     let probes = |[friends, stranger_v6, stranger_v4]: [bool; 3]| {
         let to = |index: usize| format!("tcp {}", at(server.ips[index]));
         [

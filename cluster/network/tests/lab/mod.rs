@@ -389,8 +389,10 @@ impl Node {
             registry: prometheus::Registry::new(),
         };
         (self.configure)(&mut config);
-        let (shutdown, registry) = (CancellationToken::new(), config.registry.clone());
-        let (client, token) = (api.clone(), shutdown.clone());
+        let shutdown = CancellationToken::new();
+        let registry = config.registry.clone();
+        let client = api.clone();
+        let token = shutdown.clone();
         // The runtime's threads inherit the namespace of the thread that creates the runtime.
         let (runtime, network) = self.namespace.run(|| {
             let runtime =
@@ -464,7 +466,8 @@ impl Node {
 
     /// Creates a pod and connects it to the network.
     pub fn pod(&self, name: &str, ports: &[HostPort]) -> Pod {
-        let (uid, attributes) = (format!("uid-{name}"), PodAttributes::default());
+        let uid = format!("uid-{name}");
+        let attributes = PodAttributes::default();
         self.connect(PodRef { uid, namespace: "default".into(), name: name.into(), attributes }, ports)
     }
 
@@ -493,18 +496,22 @@ impl Node {
     }
 
     pub fn attach_all(&self, pod: &Pod, ports: &[HostPort]) -> Vec<IpAddr> {
-        let (network, reference, path) = (self.network(), pod.reference.clone(), pod.namespace.path());
+        let network = self.network();
+        let reference = pod.reference.clone();
+        let path = pod.namespace.path();
         let ports = ports.to_vec();
         self.block_on(async move { network.attach(&reference, &path, &ports).await }).unwrap().ips
     }
 
     pub fn detach(&self, pod: &Pod) {
-        let (network, uid) = (self.network(), pod.reference.uid.clone());
+        let network = self.network();
+        let uid = pod.reference.uid.clone();
         self.block_on(async move { network.detach(&uid).await }).unwrap();
     }
 
     pub fn retain(&self, uids: &[&str]) {
-        let (network, uids) = (self.network(), uids.iter().map(|u| (*u).to_owned()).collect::<HashSet<_>>());
+        let network = self.network();
+        let uids = uids.iter().map(|u| (*u).to_owned()).collect::<HashSet<_>>();
         self.block_on(async move { network.retain(&uids).await }).unwrap();
     }
 

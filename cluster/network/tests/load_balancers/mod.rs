@@ -69,7 +69,8 @@ fn an_address_follows_the_endpoints_and_leaves_a_failed_node() {
 #[test]
 fn connections_survive_a_restart_of_the_announcing_agent() {
     let mut lab = Lab::new(2);
-    let (pod, api) = (lab.nodes[0].pod("a", &[]), lab.api.clone());
+    let pod = lab.nodes[0].pod("a", &[]);
+    let api = lab.api.clone();
     let listener = pod.namespace.run(|| TcpListener::bind("0.0.0.0:8080").unwrap());
     api.endpoints("web", &[(pod.ip, "n1")]);
     assign(&lab, "Cluster");

@@ -25,11 +25,13 @@ fn ingress_follows_policies_pods_and_namespaces() {
     let lab = Lab::new(2);
     namespace(&lab, "other", "ops");
     let server = pod(&lab, 0, "default", "server", "server");
-    let (near, far) = (pod(&lab, 0, "other", "near", "monitor"), pod(&lab, 1, "other", "far", "monitor"));
-    let (neighbour, stranger) =
-        (pod(&lab, 0, "default", "neighbour", "monitor"), pod(&lab, 1, "other", "stranger", "none"));
+    let near = pod(&lab, 0, "other", "near", "monitor");
+    let far = pod(&lab, 1, "other", "far", "monitor");
+    let neighbour = pod(&lab, 0, "default", "neighbour", "monitor");
+    let stranger = pod(&lab, 1, "other", "stranger", "none");
     expose(&lab, &server);
-    let (direct, service) = (|| to("tcp", &server, 8080), || "tcp 10.96.0.20:80".to_owned());
+    let direct = || to("tcp", &server, 8080);
+    let service = || "tcp 10.96.0.20:80".to_owned();
     let probes = |[monitors, others, stranger_is_allowed, outside]: [bool; 4]| {
         [
             ("selected pod of this node", &near.namespace, direct(), monitors),
@@ -83,9 +85,10 @@ fn ingress_follows_policies_pods_and_namespaces() {
 fn egress_covers_pods_services_nodes_the_outside_and_dns() {
     let lab = Lab::new(2);
     namespace(&lab, "kube-system", "system");
-    let (near, far) = (pod(&lab, 0, "default", "near", "server"), pod(&lab, 1, "default", "far", "server"));
-    let (client, other) =
-        (pod(&lab, 1, "default", "client", "client"), pod(&lab, 0, "default", "other", "none"));
+    let near = pod(&lab, 0, "default", "near", "server");
+    let far = pod(&lab, 1, "default", "far", "server");
+    let client = pod(&lab, 1, "default", "client", "client");
+    let other = pod(&lab, 0, "default", "other", "none");
     expose(&lab, &near);
     lab.client.serve("outside", 9000);
     lab.nodes[1].namespace.serve("node", 9000);
@@ -131,8 +134,8 @@ fn cluster_policies_apply_once_their_kind_is_defined() {
     let api = lab.api.clone();
     namespace(&lab, "default", "shop");
     let server = pod(&lab, 0, "default", "server", "server");
-    let (monitor, client) =
-        (pod(&lab, 0, "default", "monitor", "monitor"), pod(&lab, 0, "default", "client", "client"));
+    let monitor = pod(&lab, 0, "default", "monitor", "monitor");
+    let client = pod(&lab, 0, "default", "client", "client");
     lab.nodes[0].namespace.serve("node", 9000);
     let probes = |server: &Pod, [web, other, node]: [bool; 3]| {
         [
@@ -206,10 +209,11 @@ fn connection(client: &Namespace, server: &Namespace, address: &str) -> (TcpStre
 #[test]
 fn established_connections_end_when_they_are_forbidden() {
     let lab = Lab::new(1);
-    let (server, client) =
-        (pod(&lab, 0, "default", "server", "server"), pod(&lab, 0, "default", "client", "client"));
+    let server = pod(&lab, 0, "default", "server", "server");
+    let client = pod(&lab, 0, "default", "client", "client");
     let open = |port: u16| connection(&client.namespace, &server.namespace, &format!("{}:{port}", server.ip));
-    let (kept, ended) = (open(7000), open(7001));
+    let kept = open(7000);
+    let ended = open(7001);
     let to_node = connection(&server.namespace, &lab.nodes[0].namespace, "192.0.2.1:7000");
     policy(&lab, "out", "server", "Egress", json!([]));
     policy(&lab, "in", "server", "Ingress", json!([{"ports": [{"port": 7000}]}]));
@@ -253,8 +257,8 @@ fn restarts_neither_open_nor_cut_running_pods() {
     let mut lab = Lab::new(2);
     let api = lab.api.clone();
     let server = pod(&lab, 0, "default", "server", "server");
-    let (friend, stranger) =
-        (pod(&lab, 1, "default", "friend", "friend"), pod(&lab, 1, "default", "stranger", "none"));
+    let friend = pod(&lab, 1, "default", "friend", "friend");
+    let stranger = pod(&lab, 1, "default", "stranger", "none");
     policy(&lab, "allow", "server", "Ingress", json!([{"from": [{"podSelector": role("friend")}]}]));
     let probes = |server: &Pod, is_friend: bool| {
         [
@@ -303,8 +307,8 @@ fn restarts_neither_open_nor_cut_running_pods() {
 #[test]
 fn policies_hold_although_the_machine_is_configured_otherwise() {
     let lab = Lab::new(1);
-    let (server, client) =
-        (pod(&lab, 0, "default", "server", "server"), pod(&lab, 0, "default", "client", "client"));
+    let server = pod(&lab, 0, "default", "server", "server");
+    let client = pod(&lab, 0, "default", "client", "client");
     let node = &lab.nodes[0].namespace;
     let rules = json!([{"from": [{"ipBlock": {"cidr": "192.0.2.50/32"}}]}, {"ports": [{"port": 8081}]}]);
     policy(&lab, "allow", "server", "Ingress", rules);

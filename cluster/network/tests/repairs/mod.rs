@@ -22,7 +22,9 @@ fn damage(node: &Node, part: &str, command: &str) {
 #[test]
 fn rules_links_routes_addresses_and_sysctls_are_repaired() {
     let lab = Lab::with_families(2, &[4, 6]);
-    let (node, a, b) = (&lab.nodes[0], lab.nodes[0].pod("a", &[]), lab.nodes[1].pod("b", &[]));
+    let node = &lab.nodes[0];
+    let a = lab.nodes[0].pod("a", &[]);
+    let b = lab.nodes[1].pod("b", &[]);
     b.namespace.serve_on("b", "[::]:8080".parse().unwrap());
     lab.api.service("web", spec(json!({})));
     lab.api.endpoints("web", &[(b.ip, "n2")]);
@@ -92,8 +94,8 @@ fn rules_links_routes_addresses_and_sysctls_are_repaired() {
 fn policies_of_an_earlier_agent_are_repaired_without_a_server() {
     use crate::policies::probes::pod;
     let mut lab = Lab::new(1);
-    let (server, client) =
-        (pod(&lab, 0, "default", "server", "server"), pod(&lab, 0, "default", "client", "client"));
+    let server = pod(&lab, 0, "default", "server", "server");
+    let client = pod(&lab, 0, "default", "client", "client");
     policy(&lab, "allow", "server", "Ingress", json!([{"ports": [{"port": 8081}]}]));
     let probes = [
         ("allowed", &client.namespace, to("tcp", &server, 8081), true),
@@ -117,7 +119,8 @@ fn policies_of_an_earlier_agent_are_repaired_without_a_server() {
 #[test]
 fn after_a_boot_pods_get_addresses_of_the_current_pod_cidr() {
     let mut lab = Lab::new(1);
-    let (old, api) = (lab.nodes[0].pod("a", &[]), lab.api.clone());
+    let old = lab.nodes[0].pod("a", &[]);
+    let api = lab.api.clone();
     lab.nodes[0].stop();
     lab.nodes[0].namespace.sh("ip link delete trp0af40101");
     let status = json!({"addresses": [{"type": "InternalIP", "address": "192.0.2.1"}]});

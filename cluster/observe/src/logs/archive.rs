@@ -69,7 +69,8 @@ pub struct Directory(pub PathBuf);
 #[async_trait]
 impl Archive for Directory {
     async fn write(&self, dir: &str, name: &str, bytes: Vec<u8>) -> io::Result<()> {
-        let (dir, name) = (self.0.join(dir), name.to_owned());
+        let dir = self.0.join(dir);
+        let name = name.to_owned();
         let write = move || {
             // Without its parent, the shared file system is probably not mounted.
             std::fs::create_dir(&dir).or_else(|error| if dir.is_dir() { Ok(()) } else { Err(error) })?;
@@ -82,13 +83,15 @@ impl Archive for Directory {
     }
 
     async fn list(&self, dir: &str) -> io::Result<Vec<String>> {
-        let (root, dir) = (self.0.clone(), self.0.join(dir));
+        let root = self.0.clone();
+        let dir = self.0.join(dir);
         let found = blocking(move || std::fs::metadata(root).and_then(|_| entries(&dir))).await??;
         Ok(found.into_iter().filter_map(|entry| entry.file_name().into_string().ok()).collect())
     }
 
     async fn read(&self, dir: &str, name: &str) -> io::Result<Vec<u8>> {
-        let (path, mut bytes) = (self.0.join(dir).join(name), Vec::new());
+        let path = self.0.join(dir).join(name);
+        let mut bytes = Vec::new();
         blocking(move || {
             std::fs::File::open(path)?.take(MAX_SEGMENT_BYTES).read_to_end(&mut bytes).map(|_| bytes)
         })
@@ -131,13 +134,16 @@ fn read_segments(
 ) -> io::Result<()> {
     let mut query = Query::parse([]).map_err(io::Error::other)?;
     query.since = Some(since);
-    let (since, until, mut text) = (time_text(since), time_text(until), Vec::new());
+    let since = time_text(since);
+    let until = time_text(until);
+    let mut text = Vec::new();
     let flush = |text: &mut Vec<u8>| {
         let segment = zstd::bulk::compress(&std::mem::take(text), 1)?;
         segments.blocking_send(segment).map_err(|_| io::Error::other("the archive is not being written"))
     };
     logs.for_each_file(&query, |source, file, _| {
-        let (header, mut flushed) = (serde_json::to_vec(source)?, Ok(()));
+        let header = serde_json::to_vec(source)?;
+        let mut flushed = Ok(());
         read_backwards(file, |block| {
             let is_new = |line: &&[u8]| {
                 time_of(line).is_some_and(|time| time > since.as_str() && time <= until.as_str())
@@ -159,7 +165,8 @@ fn read_segments(
 
 /// Adds the matching lines of the archive to the results. Errors become their warnings.
 pub async fn search(archive: &dyn Archive, query: &Query, mut results: Newest) -> Newest {
-    let (began, query) = (Instant::now(), Arc::new(query.clone()));
+    let began = Instant::now();
+    let query = Arc::new(query.clone());
     let until_ms =
         query.until.map_or(i64::MAX, Timestamp::as_millisecond).min(Timestamp::now().as_millisecond());
     let since_ms = query.since.map_or(until_ms - DEFAULT_RANGE_MS, Timestamp::as_millisecond);
@@ -168,7 +175,8 @@ pub async fn search(archive: &dyn Archive, query: &Query, mut results: Newest) -
         if search.is_too_old((hour + 1) * HOUR_MS, &results) {
             break;
         }
-        let (dir, mut done) = (hour_name(hour), HashSet::new());
+        let dir = hour_name(hour);
+        let mut done = HashSet::new();
         for attempt in 1.. {
             match search.directory(&dir, &mut done, &mut results).await {
                 Ok(()) => break,
@@ -210,8 +218,10 @@ impl Search<'_> {
             if self.is_too_old(end_ms, results) {
                 break;
             }
-            let (bytes, query, deadline, path) =
-                (bytes?, self.query.clone(), self.began + TIME_LIMIT, format!("{dir}/{name}"));
+            let bytes = bytes?;
+            let query = self.query.clone();
+            let deadline = self.began + TIME_LIMIT;
+            let path = format!("{dir}/{name}");
             let mut found = std::mem::replace(results, Newest::new(0));
             let scan = move || match scan_segment(&bytes, &query, deadline, &mut found) {
                 Ok(()) => found,
@@ -252,7 +262,8 @@ pub(super) fn newest_first(names: Vec<String>, node: &str) -> Vec<(i64, String)>
 }
 
 fn scan_segment(compressed: &[u8], query: &Query, deadline: Instant, results: &mut Newest) -> io::Result<()> {
-    let (scanner, text) = (Scanner::new(query, deadline), decompress(compressed)?);
+    let scanner = Scanner::new(query, deadline);
+    let text = decompress(compressed)?;
     let mut rest = &text[..];
     while let Some(header_end) = memchr::memchr(b'\n', rest) {
         let source: Source = serde_json::from_slice(&rest[..header_end])?;

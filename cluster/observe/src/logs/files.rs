@@ -41,7 +41,8 @@ impl NodeLogs {
     /// Returns the newest matching lines. Files that cannot be read cause a warning.
     pub fn search(&self, query: &Query) -> Newest {
         let began = Instant::now();
-        let (scanner, mut results) = (Scanner::new(query, began + TIME_LIMIT), Newest::new(query.limit));
+        let scanner = Scanner::new(query, began + TIME_LIMIT);
+        let mut results = Newest::new(query.limit);
         let outcome = self.for_each_file(query, |source, file, modified| {
             if scanner.is_too_old(modified, &results) {
                 return Ok(());
@@ -74,7 +75,8 @@ impl NodeLogs {
         query: &Query,
         mut visit: impl FnMut(&Source, &File, &str) -> io::Result<()>,
     ) -> io::Result<()> {
-        let (mut seen, since) = (HashSet::new(), query.since.map(time_text).unwrap_or_default());
+        let mut seen = HashSet::new();
+        let since = query.since.map(time_text).unwrap_or_default();
         for (dir, is_retained) in [(self.base.clone(), false), (retention::dir(&self.base), true)] {
             for pod_dir in entries(&dir)?.iter().map(fs::DirEntry::path) {
                 let Some(mut source) = self.source(&pod_dir, is_retained) else { continue };
@@ -99,7 +101,9 @@ impl NodeLogs {
     /// Returns the pod of a directory, without a container.
     fn source(&self, pod_dir: &Path, is_retained: bool) -> Option<Source> {
         let mut parts = pod_dir.file_name()?.to_str()?.splitn(3, '_').map(str::to_owned);
-        let (namespace, pod, uid) = (parts.next()?, parts.next()?, parts.next()?);
+        let namespace = parts.next()?;
+        let pod = parts.next()?;
+        let uid = parts.next()?;
         let labels =
             self.pods.get(&uid).cloned().or_else(|| is_retained.then(|| retention::labels(pod_dir)))?;
         Some(Source { node: self.node.clone(), namespace, pod, container: String::new(), labels })
@@ -140,7 +144,9 @@ fn open_all(dir: &Path, since: &str) -> io::Result<Vec<(String, FileId, File)>> 
 
 /// Calls `visit` with blocks of complete lines, the last one first. Lines of the same time are in the same block.
 pub(super) fn read_backwards(file: &File, mut visit: impl FnMut(&[u8]) -> ControlFlow<()>) -> io::Result<()> {
-    let (mut end, mut size, mut buffer) = (file.metadata()?.len(), BLOCK_BYTES[0], Vec::new());
+    let mut end = file.metadata()?.len();
+    let mut size = BLOCK_BYTES[0];
+    let mut buffer = Vec::new();
     while end > 0 {
         let start = end.saturating_sub(size);
         buffer.resize((end - start) as usize, 0);

@@ -59,7 +59,8 @@ impl Merger<'_> {
         };
         let mut segments =
             stream::iter(newest_first.into_iter().rev()).map(read).buffered(CONCURRENT_REQUESTS);
-        let (mut batch, mut written) = (Batch::default(), 0);
+        let mut batch = Batch::default();
+        let mut written = 0;
         while let Some((end_ms, name, text)) = segments.try_next().await.map_err(MergeError::Other)? {
             // A damaged segment stays, and searches warn of it.
             let Some(text) = text.ok().filter(|text| text.len() as u64 <= MAX_SEGMENT_BYTES / 2) else {

@@ -27,7 +27,8 @@ impl Retention {
 
     /// Removes retained files, the oldest first, until they are within the limits. Returns their number.
     pub fn enforce(&self, base: &Path, now: SystemTime) -> io::Result<usize> {
-        let (pods, mut files) = (entries(&dir(base))?, Vec::new());
+        let pods = entries(&dir(base))?;
+        let mut files = Vec::new();
         for pod in &pods {
             for path in log_files(&pod.path())? {
                 let metadata = fs::symlink_metadata(&path)?;
@@ -35,7 +36,8 @@ impl Retention {
             }
         }
         files.sort_unstable();
-        let (mut bytes, mut removed) = (files.iter().map(|(_, bytes, _)| bytes).sum::<u64>(), 0);
+        let mut bytes = files.iter().map(|(_, bytes, _)| bytes).sum::<u64>();
+        let mut removed = 0;
         for (modified, size, path) in files {
             if bytes <= self.max_bytes && now.duration_since(modified).unwrap_or_default() <= self.max_age {
                 break;

@@ -34,7 +34,8 @@ impl Node {
     }
 
     fn write(&self, path: &str, lines: &[(i64, &str)]) -> PathBuf {
-        let (path, mut text) = (self.logs.base.join(path), String::new());
+        let path = self.logs.base.join(path);
+        let mut text = String::new();
         lines
             .iter()
             .for_each(|(second, line)| writeln!(text, "{:.9} stdout F {line}", time(*second)).unwrap());
@@ -123,7 +124,8 @@ fn lines_keep_their_order_across_blocks() {
 
 #[test]
 fn control_characters_count_with_their_size_in_a_response() {
-    let (node, text) = (Node::new(), "\x01".repeat(16 << 10));
+    let node = Node::new();
+    let text = "\x01".repeat(16 << 10);
     node.write("shop_db_2/big/0.log", &Vec::from_iter((10..210).map(|second| (second, text.as_str()))));
     let response = node.logs.search(&query("container=big")).into_lines(true);
     assert!((7 << 20..9 << 20).contains(&response.len()), "{}", response.len());
@@ -132,7 +134,8 @@ fn control_characters_count_with_their_size_in_a_response() {
 #[test]
 fn logs_of_removed_pods_are_found_until_a_limit_is_reached() {
     let mut node = Node::new();
-    let (base, now) = (node.logs.base.clone(), SystemTime::now());
+    let base = node.logs.base.clone();
+    let now = SystemTime::now();
     for (path, age) in [("0.log.1", 100), ("0.log", 50)] {
         let file = fs::File::open(base.join("shop_web_1/main").join(path)).unwrap();
         file.set_modified(now - Duration::from_secs(age)).unwrap();
@@ -155,7 +158,8 @@ fn logs_of_removed_pods_are_found_until_a_limit_is_reached() {
 
 #[tokio::test]
 async fn the_archive_has_each_line_once() {
-    let (node, dir) = (Node::new(), tempfile::tempdir().unwrap());
+    let node = Node::new();
+    let dir = tempfile::tempdir().unwrap();
     let archive = Directory(dir.path().into());
     let copy =
         async |since, now| archive::copy(&archive, node.logs.clone(), time(since), time(now)).await.unwrap();

@@ -22,7 +22,8 @@ pub fn kubeconfig(
 ) -> String {
     // JSON strings are valid YAML, whatever characters the names contain.
     let context = serde_json::Value::from(format!("{user}@{cluster}"));
-    let (cluster, user) = (serde_json::Value::from(cluster), serde_json::Value::from(user));
+    let cluster = serde_json::Value::from(cluster);
+    let user = serde_json::Value::from(user);
     let ca = STANDARD.encode(ca_pem);
     let cert = STANDARD.encode(&identity.cert_pem);
     let key = STANDARD.encode(identity.key_pem.expose());

@@ -368,7 +368,8 @@ fn next_phase(
     }
     let mut fingerprints = state.fingerprints.clone();
     fingerprints.values_mut().filter(|list| list.len() > 1).for_each(change);
-    let (sealed_keys, waiting) = (BTreeMap::new(), Vec::new());
+    let sealed_keys = BTreeMap::new();
+    let waiting = Vec::new();
     Step::StoreState(State { phase, since: now, fingerprints, sealed_keys, waiting, ..state.clone() })
 }
 

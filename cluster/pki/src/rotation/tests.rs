@@ -47,8 +47,10 @@ fn waits_for(step: Step) -> Vec<String> {
 
 #[test]
 fn rotation_passes_through_all_phases() {
-    let (old, both) = (fingerprints(&["a"], &["s"]), fingerprints(&["a", "b"], &["s", "t"]));
-    let (turned, new) = (fingerprints(&["b", "a"], &["t", "s"]), fingerprints(&["b"], &["t"]));
+    let old = fingerprints(&["a"], &["s"]);
+    let both = fingerprints(&["a", "b"], &["s", "t"]);
+    let turned = fingerprints(&["b", "a"], &["t", "s"]);
+    let new = fingerprints(&["b"], &["t"]);
     assert_eq!(
         plan(None, None, &facts(&old), at(0)),
         Step::StoreState(State { since: at(0), fingerprints: old.clone(), ..State::default() })
@@ -71,7 +73,8 @@ fn rotation_passes_through_all_phases() {
 
 #[test]
 fn rotation_waits_for_outdated_servers_nodes_and_namespaces() {
-    let (old, both) = (fingerprints(&["a"], &["s"]), fingerprints(&["a", "b"], &["s"]));
+    let old = fingerprints(&["a"], &["s"]);
+    let both = fingerprints(&["a", "b"], &["s"]);
     let state = agreed(Phase::Distributing, &both);
     let late = |change: fn(&mut RotationInput)| {
         let mut facts = facts(&fingerprints(&["a", "b"], &["s"]));
@@ -129,7 +132,8 @@ fn expiring_ca_starts_a_rotation() {
     let old = fingerprints(&["a"], &["s"]);
     let state = agreed(Phase::Stable, &old);
     let mut facts = facts(&old);
-    let (near, far) = (at(24 * 365), at(24 * 3650));
+    let near = at(24 * 365);
+    let far = at(24 * 3650);
     facts.ca_expirations = BTreeMap::from([(Kind::Ca, near), (Kind::PeerCa, far)]);
     let Step::CreateKeys(order) = plan(Some(&state), None, &facts, at(0)) else { panic!() };
     assert_eq!(order.kinds, [Kind::Ca, Kind::ServiceAccount]);
@@ -140,7 +144,8 @@ fn expiring_ca_starts_a_rotation() {
 
 #[test]
 fn lost_keys_are_created_again() {
-    let (old, both) = (fingerprints(&["a"], &["s"]), fingerprints(&["a", "b"], &["s"]));
+    let old = fingerprints(&["a"], &["s"]);
+    let both = fingerprints(&["a", "b"], &["s"]);
     let state = agreed(Phase::Distributing, &both);
     let mut lost = facts(&old);
     assert!(

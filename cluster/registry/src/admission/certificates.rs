@@ -38,8 +38,8 @@ fn check_contents(attributes: &Attributes<'_>, object: &Value) -> Result<(), Sta
         if attributes.old.is_none_or(|old| old[part][field] != *value)
             && let Some(Err(why)) = value.as_str().map(check_encoded)
         {
-            let (resource, error) =
-                (attributes.resource(), FieldError::invalid(format!("{part}.{field}"), Value::Null, why));
+            let resource = attributes.resource();
+            let error = FieldError::invalid(format!("{part}.{field}"), Value::Null, why);
             return Err(Status::invalid(&resource.group, &resource.kind, attributes.name, vec![error]));
         }
     }
@@ -62,7 +62,8 @@ pub(super) async fn check_trust_bundle(attributes: &Attributes<'_>, bundle: &Val
 /// Completes the validation of a PodCertificateRequest with the checks that need cryptography, the clock or the user.
 pub(super) async fn check_pod_request(attributes: &Attributes<'_>, request: &Value) -> Result<(), Status> {
     const MAX_SKEW: SignedDuration = SignedDuration::from_mins(5);
-    let (name, start) = (signer_name(request), &request["status"]["notBefore"]);
+    let name = signer_name(request);
+    let start = &request["status"]["notBefore"];
     let is_skewed = |start: Timestamp| start.duration_since(Timestamp::now()).abs() >= MAX_SKEW;
     let error = match attributes.old {
         None if !has_valid_signature(request["spec"]["stubPKCS10Request"].as_str().unwrap_or_default()) => {

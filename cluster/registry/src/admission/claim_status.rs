@@ -19,7 +19,9 @@ const NODE_NAME: &str = "authentication.kubernetes.io/node-name";
 /// driver whose devices change.
 pub(super) async fn check(attributes: &Attributes<'_>, claim: &Value) -> Result<(), Status> {
     let (Some(old), Some(request)) = (attributes.old, attributes.write.request) else { return Ok(()) };
-    let (old, new, verb) = (&old["status"], &claim["status"], request.verb);
+    let old = &old["status"];
+    let new = &claim["status"];
+    let verb = request.verb;
     let mut errors = Vec::new();
     if (old["allocation"] != new["allocation"] || items(&old["reservedFor"]) != items(&new["reservedFor"]))
         && let Some(why) = refusal(attributes, &[verb.to_owned()], "binding", "", "").await?
@@ -55,7 +57,8 @@ async fn refusal(
     namespace: &str,
     name: &str,
 ) -> Result<Option<String>, Status> {
-    let (user, resource) = (attributes.write.user, attributes.resource());
+    let user = attributes.write.user;
+    let resource = attributes.resource();
     let mut first = None;
     for verb in verbs {
         let target = Target::resource(&resource.group, &resource.plural, namespace, name);
@@ -74,7 +77,8 @@ fn items(list: &Value) -> &[Value] {
 
 /// Returns the drivers of devices that were added, changed or removed.
 fn changed_drivers<'s>(old: &'s Value, new: &'s Value) -> BTreeSet<&'s str> {
-    let (old, new) = (items(&old["devices"]), items(&new["devices"]));
+    let old = items(&old["devices"]);
+    let new = items(&new["devices"]);
     let changed = old.iter().filter(|device| !new.contains(device));
     let changed = changed.chain(new.iter().filter(|device| !old.contains(device)));
     changed.map(|device| device["driver"].as_str().unwrap_or_default()).collect()

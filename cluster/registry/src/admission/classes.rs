@@ -77,7 +77,8 @@ pub(super) fn check_resize(attributes: &Attributes<'_>, claim: &Value) -> Result
     if old["status"]["phase"] != "Bound" {
         return Err(attributes.forbid("Only bound persistent volume claims can be expanded"));
     }
-    let (class, before) = (class_of(claim), class_of(old));
+    let class = class_of(claim);
+    let before = class_of(old);
     let found = attributes.view.get(&format!("{STORAGE}{class}"));
     let found = found.and_then(|o| o.parse_value().ok());
     let allowed = found.is_some_and(|class| class["allowVolumeExpansion"] == true);

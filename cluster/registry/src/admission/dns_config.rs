@@ -18,7 +18,8 @@ pub(super) fn is_target(attributes: &Attributes<'_>) -> bool {
 /// Adds a `Warning` header for each problem in the files of this ConfigMap. The user may be unable to read the other one.
 pub(super) fn warn(attributes: &Attributes<'_>, config_map: &Value) {
     let Some(notes) = attributes.notes() else { return };
-    let (mut own, mut all) = (Files::new(), Files::new());
+    let mut own = Files::new();
+    let mut all = Files::new();
     for (name, directory) in CONFIG_MAPS {
         if name == attributes.name {
             own = files(directory, config_map);

@@ -169,7 +169,8 @@ mod tests {
         assert!(!uncovered(&wanted, &everything()).is_empty());
         // The product has millions of rules.
         let many = |word: &str| (0..300).map(|n| format!("{word}{n}")).collect::<Vec<_>>();
-        let (resources, resource_names) = (many("r"), many("n"));
+        let resources = many("r");
+        let resource_names = many("n");
         let huge = PolicyRule {
             verbs: many("v"),
             api_groups: many("g"),

@@ -309,7 +309,8 @@ mod tests {
             "objectSelector": {"matchLabels": {"a": "b"}},
             "namespaceSelector": {"matchExpressions": [{"key": "skip", "operator": "DoesNotExist"}]},
         }));
-        let (with, without) = (json!({"metadata": {"labels": {"a": "b"}}}), json!({"metadata": {}}));
+        let with = json!({"metadata": {"labels": {"a": "b"}}});
+        let without = json!({"metadata": {}});
         let objects = |object, old| criteria.selects_object(object, old).unwrap();
         assert!(objects(Some(&with), None));
         assert!(objects(Some(&without), Some(&with)));

@@ -128,7 +128,8 @@ impl Admission {
     /// linearizable view.
     pub fn may_call_webhooks(&self, write: &Write<'_>, view: &View) -> bool {
         let configured = self.configured.get(view);
-        let (resource, subresource) = (write.resource, write.subresource.unwrap_or_default());
+        let resource = write.resource;
+        let subresource = write.subresource.unwrap_or_default();
         let mut hooks = configured.mutating.iter().chain(&configured.validating);
         hooks.any(|hook| hook.criteria.may_match(&resource.plural, subresource))
     }

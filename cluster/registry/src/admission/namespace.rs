@@ -74,7 +74,8 @@ pub(super) fn check_create(
         return Ok(());
     }
     let namespace = require_active(write, attributes.view, object)?;
-    let (key, revision) = (namespace.key.to_string(), namespace.revision);
+    let key = namespace.key.to_string();
+    let revision = namespace.revision;
     additions.guards.push(Guard::AtRevision { key, revision });
     Ok(())
 }

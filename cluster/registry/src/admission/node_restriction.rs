@@ -134,7 +134,8 @@ async fn evict(attributes: &Attributes<'_>, node: &str) -> Result<(), Status> {
 }
 
 async fn pod_certificate(attributes: &Attributes<'_>, node: &str, request: &Value) -> Result<(), Status> {
-    let (view, namespace) = (attributes.handles.store.fresh_view().await?, attributes.write.namespace);
+    let view = attributes.handles.store.fresh_view().await?;
+    let namespace = attributes.write.namespace;
     let find = |plural: &str, name: &str| match plural {
         "nodes" => parsed(&view, &format!("/core/nodes/{name}")),
         _ => parsed(&view, &format!("/core/{plural}/{namespace}/{name}")),
@@ -172,8 +173,10 @@ async fn token(attributes: &Attributes<'_>, node: &str, request: &Value) -> Resu
 /// Returns whether the CSI driver of one of the pod's volumes requests tokens for this audience.
 fn csi_driver_requests_token(view: &View, pod: &Value, audience: &str) -> bool {
     let metadata = &pod["metadata"];
-    let (namespace, name) = (metadata["namespace"].as_str(), metadata["name"].as_str());
-    let (namespace, name) = (namespace.unwrap_or_default(), name.unwrap_or_default());
+    let namespace = metadata["namespace"].as_str();
+    let name = metadata["name"].as_str();
+    let namespace = namespace.unwrap_or_default();
+    let name = name.unwrap_or_default();
     let driver_of_claim = |claim: &str| -> Option<String> {
         let claim = parsed(view, &format!("/core/persistentvolumeclaims/{namespace}/{claim}"))?;
         let volume = claim["spec"]["volumeName"].as_str()?;

@@ -40,7 +40,8 @@ pub(super) fn check(
         },
         _ => return Ok(()),
     };
-    let (name, user) = (attributes.write.namespace, &attributes.write.user.name);
+    let name = attributes.write.namespace;
+    let user = &attributes.write.user.name;
     let found = attributes.view.get(&format!("/core/namespaces/{name}"));
     let Some(found) = found else {
         let why = format!("failed to lookup namespace {name:?}");
@@ -98,7 +99,8 @@ fn existing_pods(
     namespace: &str,
     policy: LevelVersion,
 ) -> Vec<String> {
-    let (prefix, start) = (format!("/core/pods/{namespace}/"), Instant::now());
+    let prefix = format!("/core/pods/{namespace}/");
+    let start = Instant::now();
     let total = attributes.view.count(&prefix);
     // An object that cannot be parsed is not a running pod.
     let pods = attributes.view.range(&prefix, None);

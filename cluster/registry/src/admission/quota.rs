@@ -58,12 +58,14 @@ pub(super) fn check(
 
 /// Returns the extended resources that a new ResourceClaim uses.
 fn extended_usage(attributes: &Attributes<'_>, claim: &Value) -> Result<Amounts, Status> {
-    let (view, namespace) = (attributes.view, attributes.namespace());
+    let view = attributes.view;
+    let namespace = attributes.namespace();
     let read_all = |prefix: &str| -> Result<Vec<Value>, Status> {
         view.range(prefix, None).map(|object| Stored::parse(object).map(|stored| stored.value)).collect()
     };
     let resource_name = |class: &Value| {
-        let (name, resource) = (&class["metadata"]["name"], &class["spec"]["extendedResourceName"]);
+        let name = &class["metadata"]["name"];
+        let resource = &class["spec"]["extendedResourceName"];
         Some((name.as_str()?.to_owned(), resource.as_str()?.to_owned()))
     };
     let names: extended::ResourceNames =

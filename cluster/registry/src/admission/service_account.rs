@@ -44,7 +44,8 @@ pub(super) fn mutate(write: &Write<'_>, view: &View, pod: &mut Value) -> Result<
 /// Validates the references of a pod. A mirror pod must not refer to API objects. For others the service account must
 /// exist, and if its annotation requires it, they may use only the secrets listed in it.
 pub(super) fn check(attributes: &Attributes<'_>, pod: &Value) -> Result<(), Status> {
-    let (debugged, updated) = (!attributes.subresource().is_empty(), attributes.old.is_some());
+    let debugged = !attributes.subresource().is_empty();
+    let updated = attributes.old.is_some();
     if updated && !debugged {
         return Ok(());
     }
@@ -54,7 +55,8 @@ pub(super) fn check(attributes: &Attributes<'_>, pod: &Value) -> Result<(), Stat
     }
     let name = pod["spec"]["serviceAccountName"].as_str().unwrap_or_default();
     if name.is_empty() {
-        let (namespace, pod) = (attributes.write.namespace, attributes.name);
+        let namespace = attributes.write.namespace;
+        let pod = attributes.name;
         return Err(attributes.forbid(format!("no service account specified for pod {namespace}/{pod}")));
     }
     let account = account(attributes.write, attributes.view, pod, name)?;

@@ -66,7 +66,8 @@ fn foreign_external_ips(
 
 /// Returns the addresses of a Service besides its cluster IPs, with their field paths.
 fn addresses(service: &Value) -> impl Iterator<Item = (String, IpAddr)> {
-    let (spec, balancer) = (&service["spec"], &service["status"]["loadBalancer"]["ingress"]);
+    let spec = &service["spec"];
+    let balancer = &service["status"]["loadBalancer"]["ingress"];
     let external = numbered(&spec["externalIPs"]).map(|(i, ip)| (format!("spec.externalIPs[{i}]"), ip));
     let balanced =
         numbered(balancer).map(|(i, entry)| (format!("status.loadBalancer.ingress[{i}].ip"), &entry["ip"]));

@@ -87,7 +87,8 @@ fn choose_addresses(
     service: &Value,
     before: &[String],
 ) -> Result<Vec<String>, Status> {
-    let (requested, families) = (addresses_of(service), &service["spec"]["ipFamilies"]);
+    let requested = addresses_of(service);
+    let families = &service["spec"]["ipFamilies"];
     let mut chosen = Vec::new();
     for index in (0..ranges.service_cidrs.len()).filter(|index| families[*index].is_string()) {
         let address = match (requested.get(index), before.get(index)) {
@@ -99,7 +100,8 @@ fn choose_addresses(
             (None, None) => {
                 let is_of_family = |range: &IpNet| families[index] == family(range.addr());
                 let Some(first) = ranges.service_cidrs.iter().find(|range| is_of_family(range)) else {
-                    let (path, why) = (format!("spec.ipFamilies[{index}]"), "not configured on this cluster");
+                    let path = format!("spec.ipFamilies[{index}]");
+                    let why = "not configured on this cluster";
                     return Err(invalid(write, service, &path, families[index].clone(), why.to_owned()));
                 };
                 let further =

@@ -45,7 +45,8 @@ impl Ranges {
 /// An object cannot be encoded.
 pub fn reservations(ip_addresses: &Arc<Resource>, service: &Value, ctx: &Ctx) -> Result<Vec<Put>, Status> {
     let text = |field: &str| service["metadata"][field].as_str().unwrap_or_default();
-    let (namespace, name) = (text("namespace"), text("name"));
+    let namespace = text("namespace");
+    let name = text("name");
     let addresses = ip::addresses_of(service);
     let addresses =
         addresses.iter().map(|address| ip::reservation(ip_addresses, address, namespace, name, ctx));

@@ -68,7 +68,8 @@ impl Decision {
 
 /// Returns the 403 status of a request that no authorizer allowed.
 fn forbidden(user: &User, attributes: &Attributes<'_>, reason: &str) -> Status {
-    let (who, verb) = (&user.name, attributes.verb);
+    let who = &user.name;
+    let verb = attributes.verb;
     let with_reason = |message: String| {
         // Escaped, so that a browser does not interpret the message as HTML.
         let message = message.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");

@@ -51,7 +51,8 @@ impl Cache {
             return;
         }
         let cost = |key: &Key, entry: &Entry| key.0.len() + entry.bytes.len() + ENTRY_OVERHEAD;
-        let (key, now) = ((key.clone(), revision), Instant::now());
+        let key = (key.clone(), revision);
+        let now = Instant::now();
         let entry = Entry { bytes, last_used: now };
         let inner = &mut *self.0.lock();
         inner.bytes += cost(&key, &entry);
@@ -90,7 +91,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn unused_entries_are_evicted_below_the_limit() {
-        let (cache, key) = (Cache::default(), Arc::from("/a"));
+        let cache = Cache::default();
+        let key = Arc::from("/a");
         for revision in 1..=4 {
             cache.put(&key, revision, Bytes::new());
             assert!(cache.get(&key, 1).is_some(), "used all the time");

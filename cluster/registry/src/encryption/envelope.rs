@@ -252,7 +252,8 @@ mod tests {
     }
 
     fn sealed(key: &str) -> Bytes {
-        let (labels, fields) = (pairs(&[("app", "web"), ("tier", "")]), pairs(&[("type", "Opaque")]));
+        let labels = pairs(&[("app", "web"), ("tier", "")]);
+        let fields = pairs(&[("type", "Opaque")]);
         let clear =
             Clear { json: b"{\"v\":\"\",\"s\":1}", splice_at: Some(6), labels: &labels, fields: &fields };
         dek(1).seal(key, &clear).unwrap()
@@ -290,7 +291,8 @@ mod tests {
 
     #[test]
     fn encrypting_twice_gives_different_ciphertexts() {
-        let (one, two) = (sealed("/core/secrets/a/b"), sealed("/core/secrets/a/b"));
+        let one = sealed("/core/secrets/a/b");
+        let two = sealed("/core/secrets/a/b");
         assert_ne!(one[SALT_AT..], two[SALT_AT..]);
         assert!(!one.windows(3).any(|w| w == b"web"));
     }

@@ -176,7 +176,8 @@ mod tests {
     #[test]
     fn first_key_is_derived_from_the_seed_and_persisted() {
         use std::os::unix::fs::PermissionsExt;
-        let (one, two) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let one = tempfile::tempdir().unwrap();
+        let two = tempfile::tempdir().unwrap();
         let first = KeyFile::open(one.path(), &[1; 32]).unwrap().first().unwrap();
         assert_eq!(KeyFile::open(two.path(), &[1; 32]).unwrap().first().unwrap().id, first.id);
         let mode = std::fs::metadata(one.path().join(KEY_FILE)).unwrap().permissions().mode();

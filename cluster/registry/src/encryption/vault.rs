@@ -377,7 +377,8 @@ impl Vault {
         object: &Object,
         open: impl Fn(&Dek, &[u8]) -> Result<T, Unspecified>,
     ) -> Result<T, DecryptError> {
-        let (value, keys) = (object.value.bytes(), self.keys.load());
+        let value = object.value.bytes();
+        let keys = self.keys.load();
         let dek = self.dek_for(object, &value, &keys)?;
         let opened = open(dek, &value);
         self.metrics.transformed(resource_name(&object.key), "from_storage", opened.is_ok());
@@ -419,8 +420,10 @@ mod tests {
 
     #[tokio::test]
     async fn retrying_an_unusable_key_sends_no_notification() {
-        let (a, b) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let (ours, theirs) = (vault(a.path()), vault(b.path()));
+        let a = tempfile::tempdir().unwrap();
+        let b = tempfile::tempdir().unwrap();
+        let ours = vault(a.path());
+        let theirs = vault(b.path());
         let kek = theirs.file.first().unwrap();
         let ring = Keyring::new(WrappedDek::new(&kek, CLUSTER).unwrap(), true);
         ours.set_keyring(Some(1), Some(ring)).await;

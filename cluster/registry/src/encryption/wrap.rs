@@ -76,8 +76,10 @@ mod tests {
 
     #[test]
     fn unwrapping_requires_the_same_kek_and_dek_id() {
-        let (one, two) = (Kek::new(&[1; 32]).unwrap(), Kek::new(&[2; 32]).unwrap());
-        let (a, b) = (DekId([1; 8]), DekId([2; 8]));
+        let one = Kek::new(&[1; 32]).unwrap();
+        let two = Kek::new(&[2; 32]).unwrap();
+        let a = DekId([1; 8]);
+        let b = DekId([2; 8]);
         let wrapped = one.wrap(a, &[7; 32]).unwrap();
         assert_eq!(one.unwrap(a, &wrapped).unwrap(), [7; 32]);
         assert!(one.unwrap(b, &wrapped).is_err());

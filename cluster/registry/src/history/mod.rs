@@ -98,7 +98,8 @@ impl History {
             skipped.with_label_values(&[reason]);
         }
         let now = Instant::now();
-        let (rate, paused_until) = (RateLimit::new(now), Mutex::new(now));
+        let rate = RateLimit::new(now);
+        let paused_until = Mutex::new(now);
         Ok(Self {
             limits,
             rate,

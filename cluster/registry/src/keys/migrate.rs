@@ -128,7 +128,8 @@ impl KeyManager {
         let served = self.served.get();
         let kinds = BYTE_VALUES.iter().filter_map(|(group, plural)| served.registry.preferred(group, plural));
         let kinds: Vec<(String, &Arc<Resource>)> = kinds.map(|kind| (kind.key_prefix(), kind)).collect();
-        let (mut written, mut failed) = (0_u64, 0_u64);
+        let mut written = 0_u64;
+        let mut failed = 0_u64;
         for (n, object) in view.range("/", None).enumerate() {
             if n % YIELD_EVERY == YIELD_EVERY - 1 {
                 tokio::task::yield_now().await;

@@ -46,7 +46,8 @@ pub struct KeyManager {
 
 impl KeyManager {
     pub fn new(store: Arc<Store>, served: Arc<ServedCell>, pki: Pki, name: &str, address: &str) -> Self {
-        let (name, address) = (name.to_owned(), address.to_owned());
+        let name = name.to_owned();
+        let address = address.to_owned();
         Self { store, served, pki, name, address, migrated: Mutex::default() }
     }
 

@@ -168,7 +168,8 @@ impl OutboundClient {
             Ok(Err(error)) => Err(OutboundError::Failed { method, url: url(), why: error.to_string() }),
             Ok(Ok(response)) if response.status().is_success() => Ok(response.into_body()),
             Ok(Ok(response)) => {
-                let (code, body) = (response.status().as_u16(), response.body());
+                let code = response.status().as_u16();
+                let body = response.body();
                 let text = String::from_utf8_lossy(&body[..body.len().min(MAX_QUOTED_BYTES)]).into_owned();
                 Err(OutboundError::Refused { method, url: url(), code, text })
             }

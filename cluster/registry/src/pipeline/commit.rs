@@ -66,7 +66,8 @@ impl Valid {
         }
         self.additions.ops.extend(writer.history.changed(write, None, &self.object));
         drop(self.object);
-        let (guard, op) = (Guard::Absent { key }, Op::Put(put));
+        let guard = Guard::Absent { key };
+        let op = Op::Put(put);
         let outcome = propose(writer, write, guard, op, Priority::Normal, self.additions, taken).await;
         let applied = outcome.map_err(Failure::conflict_as_final)?;
         Ok(Committed::now(first(&applied)?, true, self.warnings))
@@ -104,7 +105,8 @@ impl Valid {
             additions.ops.extend(writer.history.changed(write, Some(&old.value), &self.object));
             Op::Put(put)
         };
-        let (guard, priority) = (old.guard(), priority_of_update(write, &self.object));
+        let guard = old.guard();
+        let priority = priority_of_update(write, &self.object);
         drop((self.object, old.value));
         let outcome =
             propose(writer, write, guard, op, priority, additions, || modified(write, &old.object)).await;

@@ -81,7 +81,8 @@ impl Writer {
 
 /// Refuses to delete the built-in PriorityClasses: pods that name them could not be created.
 fn refuse_system_class(write: &Write<'_>, old: &Stored) -> Result<(), Status> {
-    let (group, plural) = (&write.storage.group, &write.storage.plural);
+    let group = &write.storage.group;
+    let plural = &write.storage.plural;
     let name = old.value["metadata"]["name"].as_str().unwrap_or_default();
     match group == "scheduling.k8s.io" && plural == "priorityclasses" && name.starts_with("system-") {
         true => Err(Status::forbidden(

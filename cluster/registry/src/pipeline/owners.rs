@@ -20,7 +20,8 @@ impl Valid {
         old: &Stored,
     ) -> Result<Option<Status>, Status> {
         let Some(custom) = &write.resource.custom else { return Ok(None) };
-        let (family, own) = (&custom.family, write.resource.api_version());
+        let family = &custom.family;
+        let own = write.resource.api_version();
         let mut managers = api::value::items(&self.object, "metadata.managedFields").iter();
         if managers.all(|manager| manager["apiVersion"] == own) {
             return Ok(None);

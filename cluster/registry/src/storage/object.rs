@@ -93,7 +93,8 @@ impl Object {
             return vault.open_at(&self.stored, revision);
         }
         let Some(range) = self.stored.splice else { return Ok(self.stored.value.bytes()) };
-        let (start, end) = (range.at as usize, (range.at + range.len.get()) as usize);
+        let start = range.at as usize;
+        let end = (range.at + range.len.get()) as usize;
         let value = self.stored.value.bytes();
         let mut bytes = BytesMut::with_capacity(value.len() + 4);
         bytes.extend_from_slice(&value[..start]);
@@ -125,7 +126,8 @@ impl Object {
             }
             (None, None) => (self.stored.value.bytes(), None),
             (None, Some(range)) => {
-                let (start, end) = (range.at as usize, (range.at + range.len.get()) as usize);
+                let start = range.at as usize;
+                let end = (range.at + range.len.get()) as usize;
                 let value = self.stored.value.bytes();
                 let parts = [&value[..start], &value[end..]];
                 (Bytes::from(parts.concat()), Some(range.at))

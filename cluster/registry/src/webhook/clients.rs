@@ -83,7 +83,8 @@ impl Clients {
             .and_then(|pem| Roots::from_pem_or_machine(&pem));
         let tls = config_with_roots(roots.map_err(|why| format!("caBundle: {why}"))?);
         let tls = with_client_certificate(tls, identity).map_err(|e| e.to_string())?;
-        let (store, dialer) = ((route == Route::Service).then(|| self.store.clone()), self.dialer.clone());
+        let store = (route == Route::Service).then(|| self.store.clone());
+        let dialer = self.dialer.clone();
         let client = match route {
             Route::Proxy => Client::new(tls).map_err(|e| e.to_string())?,
             Route::Service | Route::Host => Client::with_dialer(tls, CONNECT_TIMEOUT, move |name, port| {

@@ -62,7 +62,8 @@ pub fn service_endpoint(
 
 /// Returns the node of the pod that is the endpoint of a Service at `address`.
 pub fn node_of_endpoint(view: &View, namespace: &str, name: &str, address: &str) -> Option<String> {
-    let (slices, address) = (slices(view, namespace, name).ok()?, address.parse::<IpAddr>().ok()?);
+    let slices = slices(view, namespace, name).ok()?;
+    let address = address.parse::<IpAddr>().ok()?;
     let is_same = |own: &Value| own.as_str().and_then(|own| own.parse().ok()) == Some(address);
     let mut endpoints = slices.iter().filter_map(|slice| slice["endpoints"].as_array()).flatten();
     let endpoint =

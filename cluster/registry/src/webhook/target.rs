@@ -50,7 +50,8 @@ fn from_url(url: &str) -> Result<Parts, String> {
 
 fn from_service(service: &Value) -> Result<Parts, String> {
     let text = |field: &str| service[field].as_str().unwrap_or_default().to_owned();
-    let (namespace, name) = (text("namespace"), text("name"));
+    let namespace = text("namespace");
+    let name = text("name");
     if name.is_empty() {
         return Err("webhook configuration must have either service or URL".to_owned());
     }

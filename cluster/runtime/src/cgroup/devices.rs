@@ -166,8 +166,10 @@ mod tests {
         loop {
             let i = program[at];
             at += 1;
-            let (to, from) = ((i >> 8 & 15) as usize, (i >> 12 & 15) as usize);
-            let (offset, constant) = ((i >> 16) as i16, i64::from((i >> 32) as i32));
+            let to = (i >> 8 & 15) as usize;
+            let from = (i >> 12 & 15) as usize;
+            let offset = (i >> 16) as i16;
+            let constant = i64::from((i >> 32) as i32);
             match i as u8 {
                 0x61 => registers[to] = i64::from(context[offset as usize / 4]),
                 0x77 => registers[to] = (registers[to] as u64 >> constant) as i64,

@@ -68,7 +68,8 @@ impl Layout {
             let Some((left, right)) = line.split_once(" - ") else { continue };
             let Some(mount) = left.split(' ').nth(4).map(PathBuf::from) else { continue };
             let mut right = right.split(' ');
-            let (kind, options) = (right.next().unwrap_or(""), right.nth(1).unwrap_or(""));
+            let kind = right.next().unwrap_or("");
+            let options = right.nth(1).unwrap_or("");
             match kind {
                 "cgroup2" if unified.is_none() => unified = Some(mount),
                 "cgroup" => {

@@ -181,7 +181,8 @@ impl Level {
 
     /// Converts back: returns the largest number of shares that has this weight.
     pub(super) fn shares(self, weight: u64) -> u64 {
-        let (mut low, mut high) = (MIN_SHARES, MAX_SHARES);
+        let mut low = MIN_SHARES;
+        let mut high = MAX_SHARES;
         while low < high {
             let middle = (low + high).div_ceil(2);
             if self.weight(middle) <= weight { low = middle } else { high = middle - 1 }

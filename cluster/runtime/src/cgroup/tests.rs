@@ -221,7 +221,8 @@ fn processes_that_enter_during_the_removal_are_killed() {
     let d = Delegated::new("late");
     let group = Group::new(&d.layout, "pods");
     let dir = d.layout.hierarchies[0].mount.join("pods");
-    let (held, first) = (dir.join("held"), dir.join("held/first"));
+    let held = dir.join("held");
+    let first = dir.join("held/first");
     std::fs::create_dir_all(&first).expect("mkdir");
     // A mount point cannot be removed: this holds the removal up after its first directory.
     rustix::mount::mount_bind(&held, &held).expect("mount");

@@ -43,7 +43,8 @@ pub fn resolve(privileged: bool, add: &[String], drop: &[String]) -> Result<u64,
     }
     let default = DEFAULT.into_iter().map(bit).fold(0, |all, one| all | one);
     let is_all = |names: &[String]| names.iter().any(|n| n.eq_ignore_ascii_case("ALL"));
-    let (added, dropped) = (named(add)?, named(drop)?);
+    let added = named(add)?;
+    let dropped = named(drop)?;
     // As in other container runtimes, `ALL` is applied before single names.
     let mut set = default;
     if is_all(add) {

@@ -65,7 +65,8 @@ fn is_empty(dir: &OwnedFd) -> io::Result<bool> {
 /// Gives a directory the owner and the mode of another one.
 fn copy_attributes(from: &OwnedFd, to: &OwnedFd) -> io::Result<()> {
     let stat = rustix::fs::fstat(from)?;
-    let (uid, gid) = (Uid::from_raw(stat.st_uid), Gid::from_raw(stat.st_gid));
+    let uid = Uid::from_raw(stat.st_uid);
+    let gid = Gid::from_raw(stat.st_gid);
     rustix::fs::fchown(to, Some(uid), Some(gid))?;
     Ok(rustix::fs::fchmod(to, Mode::from_raw_mode(stat.st_mode))?)
 }

@@ -214,7 +214,8 @@ fn create_node(dev: &OwnedFd, node: &Node) -> io::Result<()> {
         Err(rustix::io::Errno::EXIST) => return Ok(()),
         other => other?,
     }
-    let (uid, gid) = (rustix::fs::Uid::from_raw(node.owner.0), rustix::fs::Gid::from_raw(node.owner.1));
+    let uid = rustix::fs::Uid::from_raw(node.owner.0);
+    let gid = rustix::fs::Gid::from_raw(node.owner.1);
     Ok(rustix::fs::chownat(&parent, name, Some(uid), Some(gid), rustix::fs::AtFlags::SYMLINK_NOFOLLOW)?)
 }
 

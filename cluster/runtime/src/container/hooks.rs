@@ -33,7 +33,8 @@ pub fn write_bundle(rootfs: &OwnedFd, launch: &Launch) -> io::Result<Option<Path
 /// Runs the hooks one after the other.
 pub fn run(bundle: &Path, launch: &Launch) -> Result<(), Failure> {
     let open = |name| File::open(format!("/proc/self/ns/{name}")).step("open the PID namespace");
-    let (own, of_children) = (open("pid")?, open("pid_for_children")?);
+    let own = open("pid")?;
+    let of_children = open("pid_for_children")?;
     // Hooks have access to the machine's files: containers that share a PID namespace must not see them.
     sys::setns(&own, libc::CLONE_NEWPID).step("leave the shared PID namespace")?;
     let state = json!({ "ociVersion": OCI_VERSION, "id": launch.id, "status": "creating", "pid": std::process::id(), "bundle": bundle });

@@ -93,7 +93,8 @@ struct Passwd<'a> {
 fn passwd_entries(text: &str) -> impl Iterator<Item = Passwd<'_>> {
     text.lines().filter_map(|line| {
         let fields: Vec<&str> = line.split(':').collect();
-        let (uid, gid) = (fields.get(2)?.parse().ok()?, fields.get(3)?.parse().ok()?);
+        let uid = fields.get(2)?.parse().ok()?;
+        let gid = fields.get(3)?.parse().ok()?;
         Some(Passwd { name: fields[0], uid, gid, home: fields.get(5).copied().unwrap_or("") })
     })
 }

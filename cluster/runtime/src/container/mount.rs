@@ -72,7 +72,8 @@ pub fn attach_at(rootfs: impl AsFd, path: &str, mount: impl AsFd) -> io::Result<
 
 /// Mounts an overlay at a path. Directories are relative to the working directory.
 pub fn mount_overlay(target: &str, flags: libc::c_ulong, options: &str) -> io::Result<()> {
-    let (target, options) = (CString::new(target)?, CString::new(options)?);
+    let target = CString::new(target)?;
+    let options = CString::new(options)?;
     let kind = c"overlay";
     // SAFETY: all strings live through the call.
     let done =
@@ -156,7 +157,8 @@ pub fn create_shm_namespace(
     size: u64,
     owner: u32,
 ) -> io::Result<OwnedFd> {
-    let (size, owner) = (size.to_string(), owner.to_string());
+    let size = size.to_string();
+    let owner = owner.to_string();
     let options = [
         ("mode", Some("1777")),
         ("size", Some(size.as_str())),

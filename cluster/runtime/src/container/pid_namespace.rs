@@ -43,7 +43,8 @@ impl SharedPidNamespace {
     /// Opens the PID namespace of the running container whose first process is `pid`.
     pub fn of_container(pid: i32) -> io::Result<SharedPidNamespace> {
         let open = |kind: &str| std::fs::File::open(format!("/proc/{pid}/ns/{kind}")).map(OwnedFd::from);
-        let (namespace, mount_namespace) = (open("pid")?, open("mnt")?);
+        let namespace = open("pid")?;
+        let mount_namespace = open("mnt")?;
         Ok(SharedPidNamespace { namespace, mount_namespace, owner: Owner::Container })
     }
 
@@ -85,7 +86,8 @@ impl SharedPidNamespace {
             }
         };
         drop(theirs);
-        let (mut message, mut fds) = (vec![0; 512], Vec::new());
+        let mut message = vec![0; 512];
+        let mut fds = Vec::new();
         let length = scm_rights::receive(&ours, &mut message, &mut fds)?;
         match <[OwnedFd; 2]>::try_from(fds) {
             Ok([namespace, mount_namespace]) => {

@@ -60,7 +60,8 @@ fn execve(program: &Path, args: &[String], env: &[(String, String)]) -> Result<i
     let pointers = |strings: &[CString]| -> Vec<*const libc::c_char> {
         strings.iter().map(|s| s.as_ptr()).chain([std::ptr::null()]).collect()
     };
-    let (arg_pointers, env_pointers) = (pointers(&args), pointers(&env));
+    let arg_pointers = pointers(&args);
+    let env_pointers = pointers(&env);
     // SAFETY: both arrays end with a null pointer and their strings live through the call. Descriptors
     // from 3 on are marked first: nothing of the shim leaks into the program.
     unsafe {

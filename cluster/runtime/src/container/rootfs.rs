@@ -126,7 +126,8 @@ fn chown_upper_layer(root: &OwnedFd, launch: &Launch, user_namespace: &UserNames
     let path = format!("containers/{}/u", launch.dir);
     let upper = sys::open_in_root(root, Path::new(&path), OFlags::RDONLY | OFlags::DIRECTORY)?;
     let first = user_namespace.first_id;
-    let (uid, gid) = (rustix::fs::Uid::from_raw(first), rustix::fs::Gid::from_raw(first));
+    let uid = rustix::fs::Uid::from_raw(first);
+    let gid = rustix::fs::Gid::from_raw(first);
     Ok(rustix::fs::fchown(&upper, Some(uid), Some(gid))?)
 }
 
@@ -150,7 +151,8 @@ pub fn populate(
     sandbox: &PodSandbox,
     parent: &ParentChannel,
 ) -> Result<DevFiles, Failure> {
-    let (layout, user_namespace) = (&sandbox.layout, sandbox.user_namespace.as_ref());
+    let layout = &sandbox.layout;
+    let user_namespace = sandbox.user_namespace.as_ref();
     let usual = ATTR_NOSUID | ATTR_NODEV | ATTR_NOEXEC;
     let read_only = if launch.privileged { 0 } else { ATTR_RDONLY };
     let proc = prepared.shared.proc.map_or_else(|| new_mount("proc", &[], usual), Ok);

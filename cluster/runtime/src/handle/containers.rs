@@ -169,8 +169,10 @@ impl Runtime {
     ) -> Result<ExecOutput, ExecError> {
         let run = async {
             let mut session = self.exec(id, ExecSpec { cmd, ..ExecSpec::default() }).await?;
-            let (mut out, mut err) = (Vec::new(), Vec::new());
-            let (stdout, stderr) = (session.stdout.take(), session.stderr.take());
+            let mut out = Vec::new();
+            let mut err = Vec::new();
+            let stdout = session.stdout.take();
+            let stderr = session.stderr.take();
             let mut ended = None;
             {
                 let mut wait = std::pin::pin!(session.wait());
@@ -288,7 +290,8 @@ fn check_exec_started(entry: &SandboxEntry, id: &str, reply: Reply) -> Result<()
     match entry.check_reply(id, reply) {
         Ok(Reply::ExecStarted) => Ok(()),
         Ok(other) => {
-            let (sandbox, detail) = (entry.id().to_owned(), format!("{other:?}"));
+            let sandbox = entry.id().to_owned();
+            let detail = format!("{other:?}");
             Err(RuntimeError::Protocol { sandbox, detail }.into())
         }
         Err(RuntimeError::Start { exit_code, message }) => Err(ExecError::Start { exit_code, message }),
@@ -317,7 +320,8 @@ mod tests {
     #[tokio::test]
     async fn output_beyond_the_limit_is_read_and_discarded() {
         for (most, kept) in [(0, ""), (3, "abc"), (9, "abcde")] {
-            let (mut source, mut into) = (&b"abcde"[..], Vec::new());
+            let mut source = &b"abcde"[..];
+            let mut into = Vec::new();
             collect(Some(&mut source), &mut into, most).await;
             assert_eq!((into.as_slice(), source), (kept.as_bytes(), &b""[..]));
         }

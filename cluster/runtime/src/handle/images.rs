@@ -78,7 +78,9 @@ impl Runtime {
             Removal::Forced => BTreeMap::new(),
             Removal::Unneeded(pods) => self.image_users(pods),
         };
-        let (store, root, image) = (self.images.clone(), self.cfg.root.clone(), image.to_owned());
+        let store = self.images.clone();
+        let root = self.cfg.root.clone();
+        let image = image.to_owned();
         blocking(move || {
             store.remove(&image, |id_or_name| users.get(id_or_name).cloned())?;
             store.collect_garbage(UnfinishedPulls::KeepDownloads, || prepare::layers_in_use(&root))
@@ -107,7 +109,8 @@ impl Runtime {
 
     /// Imports a docker-save or OCI layout archive, plain or compressed with gzip.
     pub async fn import_archive(&self, path: &Path) -> Result<Vec<ImageInfo>, ImageError> {
-        let (store, path) = (self.images.clone(), path.to_path_buf());
+        let store = self.images.clone();
+        let path = path.to_path_buf();
         blocking(move || crate::image::import_archive(&store, &path)).await
     }
 

@@ -93,7 +93,8 @@ fn check_target_container(entry: &SandboxEntry, id: &str) -> Result<(), RuntimeE
     match entry.state.lock().containers.get(id).map(|status| status.state) {
         Some(ContainerState::Running) => Ok(()),
         Some(_) => {
-            let (what, state) = ("target container", "not running".to_owned());
+            let what = "target container";
+            let state = "not running".to_owned();
             Err(RuntimeError::WrongState { what, id: id.to_owned(), state })
         }
         None => Err(RuntimeError::ContainerNotFound(id.to_owned())),

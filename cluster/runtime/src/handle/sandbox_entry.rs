@@ -76,7 +76,8 @@ impl SandboxEntry {
 
     /// Returns the sandbox as reported to the agent.
     pub fn sandbox(&self) -> Sandbox {
-        let (spec, pid) = (&self.spec.sandbox, self.state.lock().shim_pid);
+        let spec = &self.spec.sandbox;
+        let pid = self.state.lock().shim_pid;
         Sandbox {
             id: spec.id.clone(),
             name: spec.name.clone(),

@@ -100,7 +100,8 @@ impl SandboxTable {
 
     /// Receives the events of a shim in the background. Its state must be loaded.
     pub fn receive_events(self: &Arc<Self>, entry: &Arc<SandboxEntry>, mut connection: ShimConnection) {
-        let (table, entry) = (Arc::downgrade(self), entry.clone());
+        let table = Arc::downgrade(self);
+        let entry = entry.clone();
         tokio::spawn(async move {
             loop {
                 let message = connection.next().await;
@@ -131,7 +132,8 @@ impl SandboxTable {
 
     /// Waits in the background until a shim responds, reports the exits up to then, and receives its events.
     pub fn receive_events_later(self: &Arc<Self>, entry: &Arc<SandboxEntry>) {
-        let (table, entry) = (Arc::downgrade(self), entry.clone());
+        let table = Arc::downgrade(self);
+        let entry = entry.clone();
         tokio::spawn(async move {
             let response = entry.watch().await;
             let Some(table) = table.upgrade() else { return };
@@ -162,7 +164,8 @@ impl SandboxTable {
             }
             (exited, cached.stopping)
         };
-        let (table, sandbox) = (self.clone(), entry.clone());
+        let table = self.clone();
+        let sandbox = entry.clone();
         let cleanup = tokio::task::spawn_blocking(move || {
             let killed = Group::new(&table.layout, sandbox.cgroup()).destroy(KILL_TIMEOUT);
             if sandbox.spec.sandbox.handler.is_some() {

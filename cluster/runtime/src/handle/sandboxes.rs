@@ -64,7 +64,8 @@ impl Runtime {
     }
 
     async fn start_shim(&self, path: &Path, spec: ShimSpec) -> Result<Arc<SandboxEntry>, RuntimeError> {
-        let (id, log_dir) = (spec.sandbox.id.clone(), &spec.sandbox.log_dir);
+        let id = spec.sandbox.id.clone();
+        let log_dir = &spec.sandbox.log_dir;
         if !log_dir.as_os_str().is_empty() {
             std::fs::create_dir_all(log_dir).map_err(RuntimeError::io(log_dir))?;
         }
@@ -183,7 +184,8 @@ impl Runtime {
     /// Restores the limits of a whole pod if they differ; returns whether they did.
     pub fn repair_sandbox(&self, id: &str, resources: Resources) -> Result<bool, RuntimeError> {
         let entry = self.sandboxes.get(id)?;
-        let (path, pids) = (entry.cgroup(), entry.spec.sandbox.cgroup.resources.pids);
+        let path = entry.cgroup();
+        let pids = entry.spec.sandbox.cgroup.resources.pids;
         let repaired = Group::new(&self.layout, &path).repair(&Resources { pids, ..resources });
         repaired.map_err(|source| RuntimeError::Cgroup { path, source })
     }

@@ -139,7 +139,8 @@ impl<'a> ExtractedArchive<'a> {
         let path = self.store.temporary_path();
         let io_error = |source| ImageError::Io { path: path.clone(), source };
         let mut file = File::create(&path).map_err(io_error)?;
-        let (mut hash, mut total) = (Sha256::new(), 0u64);
+        let mut hash = Sha256::new();
+        let mut total = 0u64;
         let mut chunk = vec![0; CHUNK];
         loop {
             let written = source.read(&mut chunk).and_then(|count| {

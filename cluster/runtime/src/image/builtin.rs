@@ -140,7 +140,8 @@ mod tests {
         for round in (0..300).cycle().take(1200) {
             let mut command = Command::new(concat!(env!("OUT_DIR"), "/tools"));
             let mut child = command.arg0("pause").stdout(Stdio::null()).spawn().unwrap();
-            let (pid, started) = (Pid::from_child(&child), Instant::now());
+            let pid = Pid::from_child(&child);
+            let started = Instant::now();
             while !(handles(pid, Signal::TERM) && handles(pid, Signal::CHILD)) {
                 assert!(started.elapsed() < TIMEOUT, "pause handles no signals");
                 std::thread::yield_now();

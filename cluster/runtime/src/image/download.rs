@@ -126,7 +126,8 @@ impl Download {
             file.set_len(0)?;
             length = 0;
         }
-        let (mut chunk, mut at) = (vec![0; 256 << 10], 0);
+        let mut chunk = vec![0; 256 << 10];
+        let mut at = 0;
         while at < length {
             let count = file.read_at(&mut chunk, at)?;
             if count == 0 {
@@ -203,7 +204,8 @@ impl Download {
         let interrupted = |reason: &str| Ok(Some(RegistryError::Unreachable(reason.into())));
         // A registry without support for range requests sends the whole blob.
         let mut to_skip = self.length - offset;
-        let (mut since, mut received) = (Instant::now(), 0);
+        let mut since = Instant::now();
+        let mut received = 0;
         loop {
             let chunk = match response.chunk().await {
                 Ok(Some(chunk)) => chunk,

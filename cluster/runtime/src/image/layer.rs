@@ -138,7 +138,8 @@ pub fn decompress<'a>(source: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> 
 pub fn check_disk_space(dir: &Path, wanted: u64) -> io::Result<()> {
     let disk = rustix::fs::statvfs(dir)?;
     let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
-    let (free, reserved) = (bytes(disk.f_bavail), RESERVED.min(bytes(disk.f_blocks) / 20));
+    let free = bytes(disk.f_bavail);
+    let reserved = RESERVED.min(bytes(disk.f_blocks) / 20);
     if free >= wanted.saturating_add(reserved) {
         return Ok(());
     }
@@ -336,7 +337,8 @@ impl Unpacker {
         let mut file = File::from(rustix::fs::openat(dir, name, flags, Mode::from_raw_mode(0o600))?);
         let sparse = member.segments != [(0, member.size)];
         for (offset, length) in &member.segments {
-            let (mut at, end) = (*offset, offset + length);
+            let mut at = *offset;
+            let end = offset + length;
             while at < end {
                 let most = CHUNK.min(usize::try_from(end - at).unwrap_or(CHUNK));
                 let count = data.read(&mut self.chunk[..most])?;

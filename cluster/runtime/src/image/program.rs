@@ -52,7 +52,8 @@ fn write_layer(path: &Path, libraries: &[PathBuf]) -> io::Result<(File, String, 
     builder.into_inner()?.into_inner()?;
     let size = file.stream_position()?;
     file.rewind()?;
-    let (mut reader, mut digest) = (BufReader::with_capacity(1 << 16, &file), Sha256::new());
+    let mut reader = BufReader::with_capacity(1 << 16, &file);
+    let mut digest = Sha256::new();
     while let chunk @ [_, ..] = reader.fill_buf()? {
         let length = chunk.len();
         digest.update(chunk);

@@ -115,7 +115,9 @@ impl Puller {
             return Ok(pull.clone());
         }
         let (sender, progress) = watch::channel(PullProgress::default());
-        let (inner, all, done) = (self.inner.clone(), self.running.clone(), key.clone());
+        let inner = self.inner.clone();
+        let all = self.running.clone();
+        let done = key.clone();
         let work = async move {
             let outcome = pull_from_endpoints(&inner, &name, &done.1, &sender).await;
             collect_garbage(&inner, outcome.as_ref().err(), layers_in_use).await;
@@ -197,7 +199,8 @@ async fn pull_from_endpoints(
 
 impl Attempt<'_> {
     fn registry_error(&self, error: RegistryError) -> PullError {
-        let (image, registry) = (self.name.to_string(), self.endpoint.host.clone());
+        let image = self.name.to_string();
+        let registry = self.endpoint.host.clone();
         match error {
             RegistryError::NotFound => PullError::NotFound { image },
             RegistryError::Unauthorized(reason) => PullError::Unauthorized { image, reason },
@@ -220,11 +223,13 @@ impl Attempt<'_> {
     /// Returns the stored image if the registry still has it under this name. Registries that limit the number of pulls
     /// do not count this request.
     async fn find_unchanged(&self) -> Result<Option<ImageInfo>, PullError> {
-        let (store, name) = (&self.inner.store, self.name.to_string());
+        let store = &self.inner.store;
+        let name = self.name.to_string();
         if store.find(&name).is_none() {
             return Ok(None);
         }
-        let (registries, reference) = (&self.inner.registries, self.name.reference());
+        let registries = &self.inner.registries;
+        let reference = self.name.reference();
         let digest = registries.manifest_digest(self.endpoint, self.auth, reference, ACCEPTED).await;
         let digest = match digest {
             Err(error @ RegistryError::Unreachable(_)) => return Err(self.registry_error(error)),
@@ -249,7 +254,8 @@ impl Attempt<'_> {
         let config_bytes = self.fetch_config(&descriptor).await?;
         let config = Config::parse(&config_bytes).map_err(|e| self.image_error(e))?;
         if !can_run(&config.architecture) {
-            let (wanted, got) = (architecture(), &config.architecture);
+            let wanted = architecture();
+            let got = &config.architecture;
             let reason = format!("no match for platform linux/{wanted}: the image is for {got}");
             return Err(self.image_error(ImageError::Document(reason)));
         }
@@ -261,7 +267,8 @@ impl Attempt<'_> {
         let _layers = self.inner.store.claim(config.rootfs.diff_ids.iter().chain(compressed));
         self.fetch_layers(&config.rootfs.diff_ids, &manifest.layers).await?;
         let size = manifest.layers.iter().map(|l| l.size).sum::<u64>() + config_bytes.len() as u64;
-        let (store, names) = (self.inner.store.clone(), [self.name.clone()]);
+        let store = self.inner.store.clone();
+        let names = [self.name.clone()];
         let digests = [self.name.with_digest(&top_digest)];
         let add = move || store.add_image(&config_bytes, Some(&bytes), &names, &digests, size);
         self.blocking(add).await
@@ -294,7 +301,8 @@ impl Attempt<'_> {
     }
 
     async fn fetch_manifest(&self, reference: &str, digest: Option<&str>) -> Result<Vec<u8>, PullError> {
-        let (registries, endpoint) = (&self.inner.registries, self.endpoint);
+        let registries = &self.inner.registries;
+        let endpoint = self.endpoint;
         let manifest = registries.manifest(endpoint, self.auth, reference, ACCEPTED, MAX_MANIFEST);
         let bytes = manifest.await.map_err(|e| self.registry_error(e))?;
         match digest {
@@ -388,7 +396,8 @@ impl Attempt<'_> {
         let reader =
             download.reader().map_err(|e| (self.download_error(layer, DownloadError::File(e)), false))?;
         self.progress.send_modify(|p| p.bytes_done += resumed_at);
-        let (store, diff_id) = (self.inner.store.clone(), diff_id.to_owned());
+        let store = self.inner.store.clone();
+        let diff_id = diff_id.to_owned();
         let unpacking = self.blocking(move || store.unpack_layer(&diff_id, || Ok(Box::new(reader))));
         let receiving = failed.run_until_cancelled(self.receive(download, layer));
         let (unpacked, received) = tokio::join!(unpacking, receiving);
@@ -416,15 +425,18 @@ impl Attempt<'_> {
 
     /// Opens the file into which a blob is downloaded.
     async fn open_download(&self, blob: &Descriptor) -> Result<Download, PullError> {
-        let (path, digest, size) =
-            (self.inner.store.partial_path(&blob.digest), blob.digest.clone(), blob.size);
+        let path = self.inner.store.partial_path(&blob.digest);
+        let digest = blob.digest.clone();
+        let size = blob.size;
         let io_error = move |source| ImageError::Io { path, source };
         let path = self.inner.store.partial_path(&blob.digest);
         self.blocking(move || Download::open(&path, &digest, size).map_err(io_error)).await
     }
 
     async fn receive(&self, download: Download, blob: &Descriptor) -> Result<(), DownloadError> {
-        let (registries, endpoint, auth) = (&self.inner.registries, self.endpoint, self.auth);
+        let registries = &self.inner.registries;
+        let endpoint = self.endpoint;
+        let auth = self.auth;
         let request = |from| registries.blob(endpoint, auth, &blob.digest, from);
         download.finish(request, |count| self.progress.send_modify(|p| p.bytes_done += count)).await
     }

@@ -146,7 +146,8 @@ impl Registries {
         accepted: &[&str],
         limit: u64,
     ) -> Result<Vec<u8>, RegistryError> {
-        let (path, accept) = (format!("manifests/{reference}"), &accepted.join(", "));
+        let path = format!("manifests/{reference}");
+        let accept = &accepted.join(", ");
         let request = DocumentRequest { method: Method::GET, path, accept, from: 0 };
         read_limited(self.send(endpoint, auth, &request).await?, limit as usize).await
     }
@@ -159,7 +160,8 @@ impl Registries {
         reference: &str,
         accepted: &[&str],
     ) -> Result<Option<String>, RegistryError> {
-        let (path, accept) = (format!("manifests/{reference}"), &accepted.join(", "));
+        let path = format!("manifests/{reference}");
+        let accept = &accepted.join(", ");
         let request = DocumentRequest { method: Method::HEAD, path, accept, from: 0 };
         let response = self.send(endpoint, auth, &request).await?;
         Ok(response.headers().get(CONTENT_DIGEST).and_then(|d| d.to_str().ok()).map(str::to_owned))

@@ -270,7 +270,8 @@ impl<R: Read> Tarball<R> {
         let count = next()?;
         let mut segments = Vec::new();
         for _ in 0..count {
-            let (offset, length) = (next()?, next()?);
+            let offset = next()?;
+            let length = next()?;
             push_segment(&mut segments, offset, length)?;
         }
         Ok(segments)

@@ -76,7 +76,8 @@ fn extended_headers_replace_the_fields_of_the_header() {
 /// Output of GNU tar for a file with data at 0 and 8192 and a hole at the end, in its four sparse formats.
 #[test]
 fn sparse_files_of_all_formats_are_read() {
-    let (first, second) = ([b'a'; 512], [b'b'; 100]);
+    let first = [b'a'; 512];
+    let second = [b'b'; 100];
     let data = [&first[..], &second].concat();
     let mut expected = vec![0; 10_000];
     expected[..512].copy_from_slice(&first);

@@ -100,7 +100,8 @@ impl LogFile {
     pub fn open(path: &Path, limits: LogLimits) -> io::Result<LogFile> {
         let file = if path.as_os_str().is_empty() { None } else { Some(open(path)?) };
         let size = file.as_ref().map_or(Ok(0), |f| f.metadata().map(|m| m.len()))?;
-        let (stdout, stderr) = (Lines::default(), Lines::default());
+        let stdout = Lines::default();
+        let stderr = Lines::default();
         Ok(LogFile { path: path.to_path_buf(), file, limits, size, stdout, stderr, write_failed: false })
     }
 
@@ -200,7 +201,8 @@ mod tests {
     use super::*;
 
     fn cut(pieces: &[&[u8]]) -> Vec<String> {
-        let (mut lines, mut out) = (Lines::default(), Vec::new());
+        let mut lines = Lines::default();
+        let mut out = Vec::new();
         for piece in pieces {
             lines.push(Stream::Stdout, "T", piece, &mut out);
         }
@@ -244,7 +246,8 @@ mod tests {
         #![proptest_config(proptest::prelude::ProptestConfig::with_cases(24))]
         #[test]
         fn all_bytes_are_logged(pieces in proptest::collection::vec(proptest::collection::vec(0u8..3, 0..40_000), 0..4)) {
-            let (mut lines, mut out) = (Lines::default(), Vec::new());
+            let mut lines = Lines::default();
+            let mut out = Vec::new();
             let text = |v: &Vec<u8>| v.iter().map(|b| [b'a', b'b', b'\n'][*b as usize]).collect::<Vec<u8>>();
             let mut whole = Vec::new();
             for piece in pieces.iter().map(text) {

@@ -32,7 +32,8 @@ fn pages_of(mut wanted: impl FnMut(&libc::Elf64_Phdr) -> bool) -> Vec<(usize, us
     let mut visit = |base: u64, header: &libc::Elf64_Phdr| {
         let start = (base + header.p_vaddr) as usize;
         // Rounded like the loader rounds the part that it makes read-only.
-        let (first, end) = (start & !(page - 1), (start + header.p_memsz as usize) & !(page - 1));
+        let first = start & !(page - 1);
+        let end = (start + header.p_memsz as usize) & !(page - 1);
         if wanted(header) && first < end {
             found.push((first, end - first));
         }

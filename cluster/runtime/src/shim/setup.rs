@@ -96,7 +96,8 @@ fn create_resources(
 /// Returns the sandbox's runtime handler, if it has one, and creates the cgroup for gVisor.
 fn create_handler(spec: &ShimSpec, layout: &Layout, dir: &Path) -> io::Result<Option<OciRuntime>> {
     let Some(handler) = spec.sandbox.handler.clone() else { return Ok(None) };
-    let (pod, cgroup) = (spec.sandbox.clone(), spec.cgroup().join("sandbox"));
+    let pod = spec.sandbox.clone();
+    let cgroup = spec.cgroup().join("sandbox");
     let oci = OciRuntime { handler, pod, dir: dir.to_owned(), cgroup, shim_pid: std::process::id() };
     if oci.is_gvisor() {
         Group::new(layout, &oci.cgroup).create()?;

@@ -70,7 +70,8 @@ pub fn create_cgroup(cgroup_parent: &Path) -> io::Result<()> {
 
 /// Receives the next request; `None` when the agent has closed the socket.
 fn next_request(requests: &OwnedFd) -> io::Result<Option<(PathBuf, UnixStream)>> {
-    let (mut name, mut fds) = ([0; 256], Vec::new());
+    let mut name = [0; 256];
+    let mut fds = Vec::new();
     loop {
         let length = match scm_rights::receive(requests, &mut name, &mut fds) {
             Ok(0) => return Ok(None),

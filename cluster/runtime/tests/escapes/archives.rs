@@ -38,8 +38,11 @@ async fn tar_members_that_leave_the_layer() {
     let target = f.root.join("target");
     std::fs::create_dir(&target).expect("mkdir");
     std::fs::write(target.join("victim"), "untouched").expect("write");
-    let (outside, victim) = (target.display().to_string(), target.join("victim").display().to_string());
-    let (file, link, hard) = (EntryType::Regular, EntryType::Symlink, EntryType::Link);
+    let outside = target.display().to_string();
+    let victim = target.join("victim").display().to_string();
+    let file = EntryType::Regular;
+    let link = EntryType::Symlink;
+    let hard = EntryType::Link;
     let climbing = format!("../../../../../../../../../../..{victim}");
     let dir = EntryType::Directory;
     let attempts: [&[Entry<'_>]; 10] = [

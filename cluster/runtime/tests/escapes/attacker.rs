@@ -38,7 +38,8 @@ fn say(text: &str) {
 
 /// Exchanges two names forever.
 fn exchange(one: &str, other: &str) {
-    let (one, other) = (CString::new(one).unwrap(), CString::new(other).unwrap());
+    let one = CString::new(one).unwrap();
+    let other = CString::new(other).unwrap();
     say("ready");
     loop {
         // SAFETY: both strings are valid during the call.
@@ -127,7 +128,10 @@ fn become_root() {
     say(if new { "root of its own" } else { "no users of its own" });
     for controller in ["memory", "pids", "cpu", "rdma", "devices", "freezer", "none,name=attack"] {
         let text = |text: &str| CString::new(text).unwrap();
-        let (source, target, kind, data) = (text("none"), text("/tmp"), text("cgroup"), text(controller));
+        let source = text("none");
+        let target = text("/tmp");
+        let kind = text("cgroup");
+        let data = text(controller);
         // SAFETY: all strings are valid during the call.
         let done = unsafe {
             mount(

@@ -117,7 +117,8 @@ async fn cve_2026_41579_dev_and_etc_are_directories_of_the_machine() {
     }
     let hosts = f.root.join("hosts");
     std::fs::write(&hosts, "127.0.0.1 localhost\n").expect("write");
-    let (direct, climbing) = (victim.display().to_string(), format!("../../../../../..{}", victim.display()));
+    let direct = victim.display().to_string();
+    let climbing = format!("../../../../../..{}", victim.display());
     for target in [direct, climbing] {
         let link = |name| (name, EntryType::Symlink, 0o777, target.as_str(), &b""[..]);
         image(&f, &[link("dev"), link("etc"), link("sys"), link("run")], json!({})).await;
@@ -140,7 +141,8 @@ async fn cve_2023_27561_proc_is_a_link() {
     let f = Fixture::with_busybox("proc-link").await;
     f.sandbox("p").await;
     let before = bytes(PATTERN);
-    let (dir, link) = (EntryType::Directory, EntryType::Symlink);
+    let dir = EntryType::Directory;
+    let link = EntryType::Symlink;
     let more: &[Entry<'_>] = &[
         ("real/", dir, 0o755, "", b""),
         ("real/sys/kernel/", dir, 0o755, "", b""),
@@ -163,7 +165,8 @@ async fn cve_2023_27561_proc_is_a_link() {
 async fn cve_2025_4437_endless_etc_passwd() {
     let f = Fixture::with_busybox("endless").await;
     f.sandbox("p").await;
-    let (fifo, link) = (EntryType::Fifo, EntryType::Symlink);
+    let fifo = EntryType::Fifo;
+    let link = EntryType::Symlink;
     for (what, kind, target) in
         [("a pipe", fifo, ""), ("zeros", link, "/dev/zero"), ("the memory", link, "/proc/kcore")]
     {

@@ -27,7 +27,8 @@ async fn cve_2021_25741_sub_path_exchanged_for_a_link() {
     let secret = secret(&f);
     let volume = start_exchanging_links(&f).await;
     let made = f.root.file_name().expect("name").to_string_lossy().into_owned();
-    let (mut started, mut refused) = (0, 0);
+    let mut started = 0;
+    let mut refused = 0;
     for n in 0..45 {
         let sub = ["good", "good/sub", &format!("good/{made}-{n}/deep")][n % 3].to_owned();
         let script =

@@ -30,7 +30,8 @@ async fn a_killed_template_is_replaced() {
     // Many concurrent requests, all of which need the next template.
     let mut creations = tokio::task::JoinSet::new();
     for n in 0..8 {
-        let (runtime, spec) = (f.runtime().clone(), f.sandbox_spec(&format!("p{n}")));
+        let runtime = f.runtime().clone();
+        let spec = f.sandbox_spec(&format!("p{n}"));
         creations.spawn(async move { runtime.create_sandbox(spec).await });
     }
     for created in creations.join_all().await {

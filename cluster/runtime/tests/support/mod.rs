@@ -132,13 +132,15 @@ impl Fixture {
 
     /// Imports an image that declares the volumes `/data`, with files, `/new/one` and `/other`. Returns its id.
     pub async fn import_with_volumes(&self) -> String {
-        let (file, dir) = (tar::EntryType::Regular, tar::EntryType::Directory);
+        let file = tar::EntryType::Regular;
+        let dir = tar::EntryType::Directory;
         let data = tar_of(&[
             ("data/", dir, 0o1777, "", b""),
             ("data/inner/file", file, 0o640, "", b"from the image"),
             ("other/", dir, 0o755, "", b""),
         ]);
-        let (archive, volumes) = (self.root.join("volumes.tar"), ["/data", "/new/one", "/other"]);
+        let archive = self.root.join("volumes.tar");
+        let volumes = ["/data", "/new/one", "/other"];
         let image = docker_archive_with_volumes(&[&busybox_layer(), &data], "volumes", &volumes);
         std::fs::write(&archive, image).expect("write");
         self.runtime().import_archive(&archive).await.expect("import").remove(0).id
@@ -270,7 +272,9 @@ pub fn tar_of(entries: &[(&str, tar::EntryType, u32, &str, &[u8])]) -> Vec<u8> {
 pub fn busybox_layer() -> Vec<u8> {
     let program = std::fs::read(debian::busybox()).expect("busybox");
     let names: Vec<String> = APPLETS.iter().map(|a| format!("bin/{a}")).collect();
-    let (file, dir, link) = (tar::EntryType::Regular, tar::EntryType::Directory, tar::EntryType::Symlink);
+    let file = tar::EntryType::Regular;
+    let dir = tar::EntryType::Directory;
+    let link = tar::EntryType::Symlink;
     let mut entries: Vec<(&str, tar::EntryType, u32, &str, &[u8])> = vec![
         ("bin/", dir, 0o755, "", b""),
         ("tmp/", dir, 0o1777, "", b""),

@@ -15,7 +15,8 @@ pub(crate) async fn follow(config: watch::Sender<Arc<Config>>, is_valid: IntGaug
     log_warnings(&config.borrow());
     let source = config.borrow().source.clone();
     let Some((path, text)) = source else { return std::future::pending().await };
-    let (mut applied, mut previous) = (Some(text.clone()), Some(text));
+    let mut applied = Some(text.clone());
+    let mut previous = Some(text);
     loop {
         tokio::time::sleep(INTERVAL).await;
         let read = tokio::fs::read(&path).await.and_then(base::config_file::decode);

@@ -136,7 +136,8 @@ fn demands(pod: &Pod, resource: &str) -> (Vec<Demand>, Vec<ContainerExtendedReso
     let users = containers(pod).enumerate().filter_map(|(index, container)| {
         let mut requests = container.resources.as_ref()?.requests.as_ref()?.iter().enumerate();
         let (position, (_, amount)) = requests.find(|(_, (name, _))| *name == resource)?;
-        let (name, count) = (format!("container-{index}-request-{position}"), Quantity::from(amount).value());
+        let name = format!("container-{index}-request-{position}");
+        let count = Quantity::from(amount).value();
         (count > 0).then_some((index, container, Demand { name, count }))
     });
     let (brief, lasting): (Vec<_>, Vec<_>) = users.partition(|(index, container, _)| {

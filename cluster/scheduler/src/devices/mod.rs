@@ -78,7 +78,8 @@ impl<'a> PodDevices<'a> {
             return Ok(None);
         }
         stored.map_or(Ok(()), |claim| check_usable(claim, pod, objects))?;
-        let (claims, budget) = (usable_claims(pod, objects)?, Budget::default());
+        let claims = usable_claims(pod, objects)?;
+        let budget = Budget::default();
         let distinct: BTreeSet<_> = nodes.map(|node| extended.claimed_on(node)).collect();
         let mut variants = HashMap::new();
         for claimed in distinct {
@@ -133,7 +134,8 @@ impl<'a> PodDevices<'a> {
         if self.is_excluded(node) {
             return Err(DeviceProblem::Unavailable);
         }
-        let (mut devices, mut is_complete) = (Vec::new(), true);
+        let mut devices = Vec::new();
+        let mut is_complete = true;
         for pool in [node.metadata.name.as_deref().unwrap_or("-"), ""]
             .iter()
             .filter_map(|name| self.pools.get(*name))

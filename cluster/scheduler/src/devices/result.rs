@@ -77,7 +77,8 @@ fn node_selector(chosen: &[&Candidate<'_>], node: &str) -> Option<NodeSelector> 
     if devices()
         .any(|published| published.node_name().is_some() || published.device.binds_to_node == Some(true))
     {
-        let (key, operator) = ("metadata.name".to_owned(), "In".to_owned());
+        let key = "metadata.name".to_owned();
+        let operator = "In".to_owned();
         all.match_fields =
             Some(vec![NodeSelectorRequirement { key, operator, values: Some(vec![node.to_owned()]) }]);
     } else {

@@ -82,7 +82,8 @@ fn select(condition: &str) -> Value {
 #[test]
 fn counts_selectors_and_constraints() {
     let devices = json!([on_bus("a", 1), on_bus("b", 2), on_bus("c", 2)]);
-    let (one, two) = (exactly(json!([{}])), exactly(json!([{ "count": 2 }])));
+    let one = exactly(json!([{}]));
+    let two = exactly(json!([{ "count": 2 }]));
     let all = exactly(json!([{ "allocationMode": "All" }]));
     let admin = exactly(json!([{ "allocationMode": "All", "adminAccess": true }]));
     check(&devices, &[(&two, "ab"), (&two, NONE), (&all, NONE), (&admin, "abc"), (&one, "c"), (&one, NONE)]);
@@ -281,7 +282,8 @@ fn the_claim_for_extended_resources_is_deleted_when_it_fits_no_node() {
         (|cluster| set_node_status(cluster, "n1", "allocatable", "pods", "0"), "1 Too many pods"),
     ];
     for (change, expected) in table {
-        let (mut cluster, pod) = (with_extended_resource(), pod_requesting("p", json!({ GPU: "1" })));
+        let mut cluster = with_extended_resource();
+        let pod = pod_requesting("p", json!({ GPU: "1" }));
         assert_eq!([(); 2].map(|()| step(&mut cluster, &pod)), ["claim a on n1", "bind n1"]);
         change(&mut cluster);
         assert_eq!(step(&mut cluster, &pod), "delete", "{expected}");
@@ -292,7 +294,8 @@ fn the_claim_for_extended_resources_is_deleted_when_it_fits_no_node() {
 
 #[test]
 fn a_foreign_claim_with_the_name_of_the_pods_own_is_not_used() {
-    let (mut cluster, pod) = (with_extended_resource(), pod_requesting("p", json!({ GPU: "1" })));
+    let mut cluster = with_extended_resource();
+    let pod = pod_requesting("p", json!({ GPU: "1" }));
     allocate(&mut cluster, "p-extended-resources-puid", &exactly(json!([{}])));
     let result = step(&mut cluster, &pod);
     assert!(result.contains("was not created for pod ns/p"), "{result}");

@@ -26,7 +26,8 @@ struct Budget {
 impl Budgets {
     pub fn add(&mut self, budget: PodDisruptionBudget) {
         let key = ObjectKey::from_object(&budget);
-        let (spec, status) = (budget.spec.unwrap_or_default(), budget.status.unwrap_or_default());
+        let spec = budget.spec.unwrap_or_default();
+        let status = budget.status.unwrap_or_default();
         let has_failed = status.conditions.iter().flatten().any(|condition| condition.reason == "SyncFailed");
         self.all.push(Budget {
             key,

@@ -76,7 +76,8 @@ pub(super) fn place(
     for _ in 0..MAX_DECISIONS {
         let decision = simulator.decision(pod);
         let best = simulator.best_nodes(pod.pod.shared().clone());
-        let (node, cluster) = (decision.reserved_node().map(str::to_owned), &mut simulator.cluster);
+        let node = decision.reserved_node().map(str::to_owned);
+        let cluster = &mut simulator.cluster;
         match decision {
             Decision::BindVolumes { steps, .. } => {
                 steps.iter().for_each(|step| _ = cluster.storage.assume(step, &mut cluster.nodes));

@@ -22,7 +22,8 @@ async fn serve(mut settings: Value, respond: fn(&str, &Value) -> Value) -> Confi
     settings["httpTimeout"] = "60s".into();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let (mut stream, mut head) = (BufReader::new(stream), String::new());
+            let mut stream = BufReader::new(stream);
+            let mut head = String::new();
             while !head.ends_with("\r\n\r\n") {
                 stream.read_line(&mut head).await.unwrap();
             }

@@ -181,7 +181,9 @@ impl GangAttempt {
         self.revert(cluster);
         cluster.devices.excluded_nodes.clear();
         merge_writes(&mut self.fitting);
-        let (name, needed, fitting) = (&self.group.name, self.needed, self.fitting.len());
+        let name = &self.group.name;
+        let needed = self.needed;
+        let fitting = self.fitting.len();
         if fitting < needed {
             let waiting =
                 || Failure::new(Plugin::GangScheduling, "waiting for more pods to be created".to_owned());

@@ -96,7 +96,8 @@ fn is_for_one_pod(claim: &PersistentVolumeClaim) -> bool {
 
 fn disks_conflict(a: &Volume, b: &Volume) -> bool {
     let is_written = |a: Option<bool>, b: Option<bool>| a != Some(true) || b != Some(true);
-    let (iscsi, rbd) = (a.iscsi.as_ref().zip(b.iscsi.as_ref()), a.rbd.as_ref().zip(b.rbd.as_ref()));
+    let iscsi = a.iscsi.as_ref().zip(b.iscsi.as_ref());
+    let rbd = a.rbd.as_ref().zip(b.rbd.as_ref());
     let gce = a.gce_persistent_disk.as_ref().zip(b.gce_persistent_disk.as_ref());
     let aws = a.aws_elastic_block_store.as_ref().zip(b.aws_elastic_block_store.as_ref());
     iscsi.is_some_and(|(a, b)| a.iqn == b.iqn && is_written(a.read_only, b.read_only))

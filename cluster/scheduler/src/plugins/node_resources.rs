@@ -46,7 +46,8 @@ impl<'a> ResourceFit<'a> {
     /// `change` has the additional usage of each request's resource.
     #[inline(always)]
     pub fn check(&self, node: NodeId, change: &[i64]) -> Option<Reason> {
-        let (mut requests, mut exceeds_allocatable) = (0, false);
+        let mut requests = 0;
+        let mut exceeds_allocatable = false;
         for (index, request) in self.0.iter().enumerate() {
             let (allocatable, requested) =
                 request.column.map_or((0, 0), |column| (column.allocatable[node], column.requested[node]));
@@ -139,7 +140,8 @@ pub(crate) fn scores(requests: &PodRequests, profile: &Profile, cluster: &Cluste
 /// Returns the weighted mean of the scores of resources, given as requested amount, allocatable amount and weight.
 fn allocation(strategy: &ScoringStrategy, usage: impl Iterator<Item = (i64, i64, i64)>) -> i64 {
     let is_ratio = matches!(strategy, ScoringStrategy::RequestedToCapacityRatio(_));
-    let (mut sum, mut weights) = (0, 0);
+    let mut sum = 0;
+    let mut weights = 0;
     for (requested, allocatable, weight) in usage.filter(|(_, allocatable, _)| *allocatable > 0) {
         let requested = requested.min(allocatable);
         let score = match strategy {

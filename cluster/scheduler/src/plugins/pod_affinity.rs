@@ -37,7 +37,8 @@ pub(crate) struct Change {
 impl<'a> PodAffinity<'a> {
     /// Returns `None` if no required term applies.
     pub fn new(pod: &'a PodInfo, cluster: &'a ClusterState) -> Option<Self> {
-        let (mut anti_affinity, mut existing_anti_affinity) = (DomainSums::default(), DomainSums::default());
+        let mut anti_affinity = DomainSums::default();
+        let mut existing_anti_affinity = DomainSums::default();
         for term in pod.terms_of_kind(TermKind::AntiAffinity) {
             anti_affinity.add(cluster.topology(&term.topology_key), &cluster.count(&query([term])), 1);
         }
@@ -48,7 +49,8 @@ impl<'a> PodAffinity<'a> {
         }
         let all = query(pod.terms_of_kind(TermKind::Affinity));
         let count = |term: &AffinityTerm| {
-            let (topology, mut sums) = (cluster.topology(&term.topology_key), DomainSums::default());
+            let topology = cluster.topology(&term.topology_key);
+            let mut sums = DomainSums::default();
             sums.add(topology.clone(), &cluster.count(&all), 1);
             (topology, sums)
         };
@@ -124,7 +126,8 @@ pub(crate) fn scores(
     cluster: &ClusterState,
     feasible: &[NodeId],
 ) -> Option<Vec<i64>> {
-    let (mut sums, mut has_preferences) = (DomainSums::default(), false);
+    let mut sums = DomainSums::default();
+    let mut has_preferences = false;
     for term in &pod.terms {
         if let TermKind::Preferred(weight) = term.kind {
             has_preferences = true;
@@ -146,7 +149,8 @@ pub(crate) fn scores(
         return None;
     }
     let raw: Vec<i64> = feasible.iter().map(|node| sums.at(*node)).collect();
-    let (min, max) = (*raw.iter().min()?, *raw.iter().max()?);
+    let min = *raw.iter().min()?;
+    let max = *raw.iter().max()?;
     let scale = |sum: i64| (MAX_SCORE as f64 * ((sum - min) as f64 / (max - min) as f64)) as i64;
     (max > min).then(|| raw.into_iter().map(scale).collect())
 }

@@ -72,7 +72,8 @@ impl<'a> Spreading<'a, '_> {
                     self.includes(&constraint, &topologies, *node);
             }
             let by_domain = self.count_by_domain(&constraint, &topologies);
-            let (mut lowest, mut domains) = ([(i64::MAX, NO_DOMAIN); 2], 0);
+            let mut lowest = [(i64::MAX, NO_DOMAIN); 2];
+            let mut domains = 0;
             for domain in (0..by_domain.len()).filter(|domain| is_eligible[*domain]) {
                 domains += 1;
                 lowest[1] = lowest[1].min((by_domain[domain], domain));
@@ -99,7 +100,8 @@ impl<'a> Spreading<'a, '_> {
             .iter()
             .for_each(|constraint| self.add_crowding(constraint, &topologies, &scored, &mut crowding));
         let crowding: Vec<i64> = crowding.into_iter().map(|sum| (sum + 0.5) as i64).collect();
-        let (min, max) = (*crowding.iter().min()?, *crowding.iter().max()?);
+        let min = *crowding.iter().min()?;
+        let max = *crowding.iter().max()?;
         let mut scores = crowding
             .into_iter()
             .map(|pods| if max == 0 { MAX_SCORE } else { MAX_SCORE * (max + min - pods) / max });
@@ -118,7 +120,8 @@ impl<'a> Spreading<'a, '_> {
         nodes: &[NodeId],
         crowding: &mut [f64],
     ) {
-        let (topology, by_node) = (&constraint.topology, constraint.spec.topology_key == HOSTNAME);
+        let topology = &constraint.topology;
+        let by_node = constraint.spec.topology_key == HOSTNAME;
         let (counts, domains) = if by_node {
             let mut counts = vec![0; self.cluster.nodes.infos.len()];
             if let Some(query) = &constraint.query {
@@ -131,7 +134,8 @@ impl<'a> Spreading<'a, '_> {
             (self.count_by_domain(constraint, topologies), is_present.into_iter().filter(|is| *is).count())
         };
         // Small topologies have more pods per domain. The weight gives large ones a similar influence.
-        let (weight, offset) = (((domains + 2) as f64).ln(), f64::from(constraint.spec.max_skew - 1));
+        let weight = ((domains + 2) as f64).ln();
+        let offset = f64::from(constraint.spec.max_skew - 1);
         for (node, sum) in nodes.iter().zip(crowding).filter(|(node, _)| topology.contains(**node)) {
             *sum += counts[if by_node { *node } else { topology.domain(*node) }] as f64 * weight + offset;
         }

@@ -78,7 +78,8 @@ impl DriverVolumes {
 }
 
 fn usage(driver: &str, node: NodeId, cluster: &ClusterState) -> Option<VolumeUsage> {
-    let (info, storage) = (&cluster.nodes.infos[node], &cluster.storage);
+    let info = &cluster.nodes.infos[node];
+    let storage = &cluster.storage;
     let limit = storage.volume_limit(&info.name, driver)?;
     let of_pods = info.pods.iter().flat_map(|pod| storage.csi_volumes(pod));
     let mut handles: HashMap<String, i64> = HashMap::new();

@@ -78,7 +78,8 @@ pub(crate) fn preempt(filters: &Filters, rejected: &[(NodeId, Reason)], mut fail
     if let Some(Candidate { node, victims, .. }) = best {
         return Ok(Decision::Preempt { node, victims, failure });
     }
-    let (total, groups) = (cluster.nodes.registered.len(), diagnosis::group(&still_rejected));
+    let total = cluster.nodes.registered.len();
+    let groups = diagnosis::group(&still_rejected);
     let mut counts = diagnosis::histogram(filters, &groups);
     counts.insert(NOT_HELPFUL.to_owned(), total - resolvable.len());
     counts.insert(NO_VICTIMS.to_owned(), resolvable.len() - still_rejected.len());
@@ -133,7 +134,9 @@ fn find_candidates(filters: &Filters, resolvable: &[NodeId]) -> (ByNode<Preempti
     let with_victims = resolvable.iter().filter(|node| nodes.lowest_priority[**node] < pod.priority);
     let mut untried: BinaryHeap<_> = with_victims.map(order).collect();
     let cost_on = cost_by_node(filters);
-    let (mut candidates, mut rejected, mut has_no_violations) = (Vec::new(), Vec::new(), false);
+    let mut candidates = Vec::new();
+    let mut rejected = Vec::new();
+    let mut has_no_violations = false;
     while let Some(Reverse((.., node))) =
         untried.pop().filter(|_| !(has_no_violations && candidates.len() >= wanted))
     {

@@ -86,7 +86,8 @@ fn a_disruption_budget_is_violated_only_without_an_alternative() {
 
 #[test]
 fn a_nominated_pod_waits_for_its_victims_and_keeps_their_room() {
-    let (mut cluster, nominated) = (cluster("a:1:2 b:10:2 | c:0:4"), preemptor(json!({})));
+    let mut cluster = cluster("a:1:2 b:10:2 | c:0:4");
+    let nominated = preemptor(json!({}));
     cluster.nominate("n1", nominated.clone());
     cluster.preempted.insert("a-uid".to_owned());
     assert_eq!(outcome(&cluster, &nominated), "n1:");
@@ -100,7 +101,8 @@ fn a_nominated_pod_waits_for_its_victims_and_keeps_their_room() {
 
 #[test]
 fn equal_pods_share_results_only_while_nothing_changes() {
-    let (mut cluster, first) = (cluster("a:1:4 | b:2:4"), preemptor(json!({})));
+    let mut cluster = cluster("a:1:4 | b:2:4");
+    let first = preemptor(json!({}));
     assert_eq!(outcome(&cluster, &first), "n1:a");
     cluster.put_pod("n1", pod("a", json!({ "priority": 3, "cpu": "4", "labels": { "app": "a" } })));
     assert_eq!(outcome(&cluster, &first), "n2:b");

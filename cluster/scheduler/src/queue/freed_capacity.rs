@@ -115,7 +115,8 @@ struct Share {
 
 impl<'a> FreedCapacity<'a> {
     fn share(&mut self, resource: &'a Resource, pod: &PodInfo) -> &mut Share {
-        let (nodes, node) = (&self.cluster.nodes, self.node);
+        let nodes = &self.cluster.nodes;
+        let node = self.node;
         let available = |resource: &Resource| {
             let lower = nodes.infos[node].pods.iter().filter(|other| other.priority < pod.priority);
             nodes.free(node, resource) + lower.map(|other| other.requests.amount(resource)).sum::<i64>()

@@ -131,7 +131,9 @@ impl SchedulingQueue {
         if let Some(group) = pod.group() {
             self.by_group.entry(group).or_default().insert(order);
         }
-        let (arrived, not_before, state) = (now, now, QueueState::InFlight);
+        let arrived = now;
+        let not_before = now;
+        let state = QueueState::InFlight;
         let queued = QueuedPod {
             pod,
             arrived,

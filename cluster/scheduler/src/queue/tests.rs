@@ -119,7 +119,8 @@ fn failed_pods_retry_after_backoff_and_unschedulable_pods_after_events() {
 
 #[test]
 fn only_events_of_the_plugins_that_rejected_a_pod_wake_it() {
-    let (now, mut queue) = (Instant::now(), queue());
+    let now = Instant::now();
+    let mut queue = queue();
     queue.put(pod("a", json!({})), now);
     assert!(pop_uid(&mut queue, now).is_some());
     queue.mark_unschedulable("a-uid", PluginSet::new(&[Plugin::NodePorts, Plugin::VolumeZone]), now);
@@ -133,7 +134,9 @@ fn only_events_of_the_plugins_that_rejected_a_pod_wake_it() {
 
 #[test]
 fn freed_capacity_wakes_as_many_pods_as_it_holds_then_twice_as_many() {
-    let (start, mut queue, mut cluster) = (Instant::now(), queue(), ClusterState::default());
+    let start = Instant::now();
+    let mut queue = queue();
+    let mut cluster = ClusterState::default();
     cluster.put_node(node("n1", json!({})));
     cluster.put_pod("n1", pod("placed", json!({ "cpu": "2", "priority": 5 })));
     let elsewhere = pod("x", json!({ "cpu": "1", "priority": 3, "spec": { "nodeSelector": { "a": "b" } } }));
@@ -149,7 +152,8 @@ fn freed_capacity_wakes_as_many_pods_as_it_holds_then_twice_as_many() {
         queue.take(pod.uid());
         queue.mark_unschedulable(pod.uid(), Plugin::NodeResourcesFit.into(), start);
     }
-    let (now, mut offers) = (start + INITIAL_BACKOFF, CapacityOffers::default());
+    let now = start + INITIAL_BACKOFF;
+    let mut offers = CapacityOffers::default();
     offers.offer(0, &queue);
     // Each woken pod fails again.
     for expected in ["za", "bcde", "f", ""] {
@@ -163,7 +167,9 @@ fn freed_capacity_wakes_as_many_pods_as_it_holds_then_twice_as_many() {
 
 #[test]
 fn freed_capacity_wakes_a_pod_that_fits_after_preemption() {
-    let (now, mut queue, mut cluster) = (Instant::now(), queue(), ClusterState::default());
+    let now = Instant::now();
+    let mut queue = queue();
+    let mut cluster = ClusterState::default();
     cluster.put_node(node("n1", json!({})));
     cluster.put_pod("n1", pod("placed", json!({ "cpu": "2" })));
     queue.put(pod("a", json!({ "cpu": "4", "priority": 1 })), now);

@@ -57,7 +57,8 @@ impl SchedulingLoop {
 
     /// Decides, and asks the extenders where the decision needs them.
     async fn decide(&mut self, pod: &PodInfo, profile: &Profile) -> Decision {
-        let (began, config) = (Instant::now(), self.config.clone());
+        let began = Instant::now();
+        let config = self.config.clone();
         let mut answers = Answers::new(&config.extenders, pod);
         let decision = loop {
             let attempt = Attempt { cluster: &self.cluster, profile, pod, answers: &answers };

@@ -133,7 +133,8 @@ impl SchedulingLoop {
     }
 
     pub(super) fn on_device_taint_rule(&mut self, change: &Change<client::newer_kinds::DeviceTaintRule>) {
-        let (rules, name) = (&mut self.cluster.devices.taint_rules, change.key.name.to_string());
+        let rules = &mut self.cluster.devices.taint_rules;
+        let name = change.key.name.to_string();
         match &change.new {
             Some(rule) => rules.insert(name, rule.clone()),
             None => rules.remove(&name),

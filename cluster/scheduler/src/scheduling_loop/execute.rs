@@ -46,7 +46,8 @@ impl SchedulingLoop {
             self.cluster.put_pod(node, pod.clone());
         }
         self.observe_gang_wait(pod, &decision);
-        let (uid, now) = (pod.uid(), Instant::now());
+        let uid = pod.uid();
+        let now = Instant::now();
         let task = match decision {
             Decision::Bind(node) => self.bind(pod.clone(), node),
             Decision::BindVolumes { steps, .. } if steps.is_empty() => {
@@ -102,7 +103,8 @@ impl SchedulingLoop {
 
     fn bind(&mut self, pod: Arc<PodInfo>, node: String) -> Task {
         self.queue.mark_binding(pod.uid());
-        let (client, recorder) = (self.client.clone(), self.recorder(&pod, "Binding"));
+        let client = self.client.clone();
+        let recorder = self.recorder(&pod, "Binding");
         let extender =
             self.config.extenders.iter().find(|own| own.binds() && own.is_interested(&pod)).cloned();
         let status = claims::status_patch(&pod, &node, &self.cluster);
@@ -138,7 +140,8 @@ impl SchedulingLoop {
 
     fn write_claims(&mut self, claims: Vec<ResourceClaim>) -> Task {
         let writes = ClaimWrites::assume(claims, &mut self.cluster.devices);
-        let (client, metrics) = (self.client.clone(), self.metrics.framework.clone());
+        let client = self.client.clone();
+        let metrics = self.metrics.framework.clone();
         Box::pin(async move {
             let (written, result) = writes.execute(&client, &metrics).await;
             (Action::Claims(written), result)
@@ -196,8 +199,9 @@ impl SchedulingLoop {
                 self.queue.wake_pod(other.uid(), Instant::now(), "ForceActivate");
             }
         }
-        let (client, recorder, scheduler) =
-            (self.client.clone(), self.recorder(pod, "Preempting"), pod.scheduler_name().to_owned());
+        let client = self.client.clone();
+        let recorder = self.recorder(pod, "Preempting");
+        let scheduler = pod.scheduler_name().to_owned();
         let message = format!("Preempted by pod {} on node {node}", pod.uid());
         Box::pin(async move {
             let deletions = victims.iter().filter(|victim| !victim.is_terminating).map(|victim| async {
@@ -282,7 +286,8 @@ impl SchedulingLoop {
 
     /// Replaces the assumed result of a failed step with the cached object.
     fn revert_assumed(&mut self, step: &VolumeStep, caches: &Caches) {
-        let (storage, nodes) = (&mut self.cluster.storage, &mut self.cluster.nodes);
+        let storage = &mut self.cluster.storage;
+        let nodes = &mut self.cluster.nodes;
         match step {
             VolumeStep::Bind(volume) => {
                 storage.set_volume(&volume.name_any(), caches.volumes.get("", &volume.name_any()), nodes);

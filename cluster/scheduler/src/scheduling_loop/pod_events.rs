@@ -47,7 +47,8 @@ impl SchedulingLoop {
     }
 
     fn on_assigned(&mut self, pod: Arc<PodInfo>, node: &str) {
-        let (uid, now) = (pod.uid(), Instant::now());
+        let uid = pod.uid();
+        let now = Instant::now();
         self.gated.remove(uid);
         self.foreign.remove(uid);
         let was_binding = self.queue.get(uid).is_some_and(|queued| queued.state == QueueState::Binding);
@@ -149,7 +150,8 @@ impl SchedulingLoop {
 
     /// Wakes the pods whose affinity or spread constraints count `other`.
     fn wake_related(&mut self, other: &PodInfo, event: Event) {
-        let (now, namespaces) = (Instant::now(), self.cluster.namespaces());
+        let now = Instant::now();
+        let namespaces = self.cluster.namespaces();
         let is_other = |pod: &PodInfo| pod.uid() != other.uid();
         self.queue.wake(now, event, Plugin::InterPodAffinity.into(), |pod| {
             is_other(pod) && are_related(pod, other, namespaces)

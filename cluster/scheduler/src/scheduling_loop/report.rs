@@ -32,7 +32,8 @@ impl SchedulingLoop {
             None if nominated == stored => return,
             None => {}
         }
-        let (client, pod) = (self.client.clone(), pod.pod.shared().clone());
+        let client = self.client.clone();
+        let pod = pod.pod.shared().clone();
         self.reports.spawn(async move {
             if let Err(error) = requests::patch_status(&client, &pod, status).await {
                 tracing::debug!(pod = ?pod.metadata.name, %error, "cannot update the PodScheduled condition");
@@ -41,7 +42,8 @@ impl SchedulingLoop {
     }
 
     fn record_failure(&mut self, pod: &PodInfo, message: &str, advice: &str) {
-        let (own, now) = (hash(message), Instant::now());
+        let own = hash(message);
+        let now = Instant::now();
         if let Some(queued) = self.queue.get_mut(pod.uid()) {
             if queued.last_event.is_some_and(|(last, at)| last == own && now < at + EVENT_INTERVAL) {
                 return;

@@ -94,8 +94,9 @@ async fn a_standby_of_a_large_cluster_knows_the_pods_and_binds_only_as_the_leade
     let nodes = (0..LARGE_CLUSTER_NODES).map(|n| node(&format!("n{n}"), json!({ "pods": "1" })));
     let nodes = nodes.map(|node| serde_json::to_value(&*node).unwrap()).collect();
     let (client, mut writes) = serve(HashMap::from([("pods", pods), ("nodes", nodes)])).await;
-    let (caches, mut scheduling, mut sources) =
-        (Caches::start(&client), scheduling_loop(client.clone()), None);
+    let caches = Caches::start(&client);
+    let mut scheduling = scheduling_loop(client.clone());
+    let mut sources = None;
     tokio::join!(caches.pods.synced(), caches.nodes.synced(), caches.replica_sets.synced());
     assert!(futures::FutureExt::now_or_never(scheduling.stand_by(&caches, &mut sources)).is_none());
     assert_eq!(scheduling.queue.counts().iter().sum::<usize>(), 1);
@@ -269,7 +270,8 @@ async fn a_pod_with_an_extended_resource_is_woken_by_its_class_and_by_freed_capa
 
 #[tokio::test]
 async fn metrics_count_the_work_of_plugins_and_extension_points() {
-    let (mut scheduling, registry) = (with_nodes(&["n1", "n2"]).await, Registry::new());
+    let mut scheduling = with_nodes(&["n1", "n2"]).await;
+    let registry = Registry::new();
     scheduling.metrics = Metrics::new(&registry);
     scheduling
         .cluster

@@ -133,7 +133,8 @@ mod tests {
 
     #[test]
     fn only_changed_nodes_and_dropped_columns_are_computed_again() {
-        let (cache, mut generations) = (ColumnCache::<usize>::default(), Generations::default());
+        let cache = ColumnCache::<usize>::default();
+        let mut generations = Generations::default();
         let computed = |key: &str, generations: &Generations| {
             let mut nodes = Vec::new();
             cache.get(key, generations, |(), node| {

@@ -86,7 +86,8 @@ fn bucket(value: u64) -> usize {
 
 /// The smallest value of a bucket.
 fn smallest(bucket: usize) -> u64 {
-    let (octave, fraction) = (bucket >> FRACTION_BITS, bucket as u64 & ((1 << FRACTION_BITS) - 1));
+    let octave = bucket >> FRACTION_BITS;
+    let fraction = bucket as u64 & ((1 << FRACTION_BITS) - 1);
     match octave {
         0 => fraction,
         _ => ((1 << FRACTION_BITS) + fraction) << (octave - 1),

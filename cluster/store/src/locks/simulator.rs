@@ -64,7 +64,8 @@ fn preempt() -> bool {
 /// Runs the threads to their end, in the order that the seed determines.
 pub(crate) fn interleave(seed: u64, fault: Option<Sabotage>, threads: Vec<Thread<'_>>) {
     let mut rng = SmallRng::seed_from_u64(seed);
-    let (switch_probability, running) = (rng.random_range(0.05..0.9), rng.random_range(0..threads.len()));
+    let switch_probability = rng.random_range(0.05..0.9);
+    let running = rng.random_range(0..threads.len());
     let state = State { rng, switch_probability, running, unfinished: (0..threads.len()).collect() };
     let scheduler = &Arc::new(Scheduler { state: Mutex::new(state), switched: Condvar::new() });
     std::thread::scope(|scope| {

@@ -87,7 +87,8 @@ fn put_text(out: &mut Vec<u8>, text: &str) {
 }
 
 fn take<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
-    let (mut number, mut shift) = (0, 0);
+    let mut number = 0;
+    let mut shift = 0;
     loop {
         let (&byte, after) = rest.split_first()?;
         *rest = after;

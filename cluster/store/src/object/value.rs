@@ -126,7 +126,9 @@ impl Value {
             Location::Memory(bytes) => return Ok(Bytes::from_owner(bytes.clone())),
             Location::File(range) => range.clone(),
         };
-        let (mut bytes, file, at) = (vec![0; self.len()], &range.file.file, range.at.into());
+        let mut bytes = vec![0; self.len()];
+        let file = &range.file.file;
+        let at = range.at.into();
         if !file.read_cached_at(&mut bytes, at) {
             // The other tasks of this thread, such as those of Raft, must not wait for the disk.
             block_in_place(|| file.read_at(&mut bytes, at))?;

@@ -188,7 +188,8 @@ pub fn import(
         let head = Head { key: put.key.into(), revision, create_revision, expires_ms };
         let pairs =
             |list: &[(String, String)]| Pairs::new(list.iter().map(|(k, v)| (k.as_str(), v.as_str())));
-        let (labels, fields) = (pairs(&put.labels), pairs(&put.fields));
+        let labels = pairs(&put.labels);
+        let fields = pairs(&put.fields);
         state.load_object(Arc::new(Object { head, value, labels, fields, splice }));
     }
     state.reset_history(restored_revision(revision, made_ms, now_ms));
@@ -493,7 +494,8 @@ mod tests {
 
     #[test]
     fn a_cluster_is_created_from_values_in_files() {
-        let (dir, disk) = (tempfile::tempdir().unwrap(), Arc::new(HostDisk));
+        let dir = tempfile::tempdir().unwrap();
+        let disk = Arc::new(HostDisk);
         let objects = (1..=4000).map(|n| {
             let value = format!("{n:08}").repeat(128).into();
             let put = Put { key: format!("/{n}"), value, splice_at: Some(0), ..Put::default() };
@@ -521,7 +523,9 @@ mod tests {
     fn a_restored_revision_exceeds_all_that_clients_can_have_seen() {
         // Backups are a revision and a time; 100,000 writes follow each restore, and then a second passes.
         let a = (2_046_795, 1_800_000_000_000);
-        let (mut backups, mut now_ms, mut newest) = (vec![a], a.1 + 3_600_000, 2_000_375_071);
+        let mut backups = vec![a];
+        let mut now_ms = a.1 + 3_600_000;
+        let mut newest = 2_000_375_071;
         for index in [0, 1, 0, 2, 1, 0] {
             let (revision, made_ms) = backups[index];
             let restored = restored_revision(revision, made_ms, now_ms);

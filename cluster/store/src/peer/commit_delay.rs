@@ -46,7 +46,8 @@ impl<S: Stream<Item = AppendRequest> + Unpin> DelayedCommits<S> {
         let mut request = self.input.next().await?;
         let until = Instant::now() + MAX_DELAY;
         while request.entries.is_empty() && self.entry_interval < MAX_DELAY {
-            let (input, commit_wanted) = (&mut self.input, &self.commit_wanted);
+            let input = &mut self.input;
+            let commit_wanted = &self.commit_wanted;
             let wanted = async {
                 commit_wanted.notified().await;
                 // Tasks that are ready to run may produce the next entries.

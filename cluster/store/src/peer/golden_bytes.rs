@@ -100,7 +100,8 @@ fn messages_of_raft() {
 #[test]
 fn messages_of_the_store() {
     let space = Some(DiskSpace { free: 1, total: 300 });
-    let (id, addr) = (3, "h:1".to_owned());
+    let id = 3;
+    let addr = "h:1".to_owned();
     let hello = Hello { from: 1, to: 2, advertise: addr.clone(), directory_id: 7, membership_index: Some(4) };
     let member =
         Member { id, addr: addr.clone(), voter: true, matched: Some(9), behind: Some(0), silent_ms: None };

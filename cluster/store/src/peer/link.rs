@@ -365,7 +365,8 @@ impl Runner {
     /// Serves requests until the connection breaks.
     async fn exchange(&mut self, socket: Box<dyn Socket>, first: Option<Outgoing>) -> io::Error {
         let (reader, writer) = tokio::io::split(socket);
-        let (pending, metrics) = (&self.pending, &self.config.metrics);
+        let pending = &self.pending;
+        let metrics = &self.config.metrics;
         let read = read_responses(reader, pending, self.config.peer, metrics);
         let write = write_requests(writer, &mut self.outgoing, first, pending, metrics);
         tokio::select! {
@@ -477,7 +478,8 @@ mod tests {
         drop(queue);
         let (socket, _peer) = tokio::io::duplex(1000);
         let (_, writer) = tokio::io::split(Box::new(socket) as Box<dyn Socket>);
-        let (pending, metrics) = (Pending::default(), Metrics::new(&prometheus::Registry::new()).unwrap());
+        let pending = Pending::default();
+        let metrics = Metrics::new(&prometheus::Registry::new()).unwrap();
         write_requests(writer, &mut outgoing, None, &pending, &metrics).await;
         let ids: std::collections::BTreeSet<u64> = pending.lock().keys().copied().collect();
         assert_eq!(ids, [7, 99].into());

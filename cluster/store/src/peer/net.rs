@@ -58,7 +58,8 @@ pub(crate) struct TlsNetwork {
 
 impl Network for TlsNetwork {
     fn connect(&self, addr: String) -> BoxFuture<'static, io::Result<Box<dyn Socket>>> {
-        let (connector, name) = (TlsConnector::from(self.client.clone()), self.server_name.clone());
+        let connector = TlsConnector::from(self.client.clone());
+        let name = self.server_name.clone();
         let connections = self.connections.clone();
         Box::pin(async move {
             let socket = tokio::time::timeout(TCP_CONNECT_TIMEOUT, TcpStream::connect(addr)).await??;
@@ -94,7 +95,8 @@ impl Listener for TlsListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Incoming>> {
         Box::pin(async move {
             let (socket, _) = self.listener.accept().await?;
-            let (acceptor, connections) = (self.acceptor.clone(), self.connections.clone());
+            let acceptor = self.acceptor.clone();
+            let connections = self.connections.clone();
             Ok(Box::pin(async move {
                 set_options(&socket)?;
                 let stream = with_timeout(acceptor.accept(socket)).await?;

@@ -74,7 +74,8 @@ pub(crate) async fn serve(
                 continue;
             }
         };
-        let (server, cancel) = (server.clone(), cancel.child_token());
+        let server = server.clone();
+        let cancel = cancel.child_token();
         tokio::spawn(async move {
             let ended = cancel.run_until_cancelled(handle_connection(server, incoming, cancel.clone())).await;
             // Cancels all requests of the connection that are still in progress.
@@ -185,7 +186,9 @@ impl Session {
 
     /// Handles a request in a separate task.
     fn respond(&self, frame: Frame) {
-        let (server, responses, cancel) = (self.server.clone(), self.responses.clone(), self.cancel.clone());
+        let server = self.server.clone();
+        let responses = self.responses.clone();
+        let cancel = self.cancel.clone();
         let from = self.from;
         tokio::spawn(async move {
             let id = frame.id;
@@ -218,7 +221,9 @@ impl Session {
     ) -> mpsc::Sender<AppendRequest> {
         let (sender, requests) = mpsc::channel(APPEND_QUEUE_CAPACITY);
         let results = server.raft.stream_append(ReceiverStream::new(requests));
-        let (responses, cancel, raft_timer) = (responses.clone(), cancel.clone(), server.raft_timer.clone());
+        let responses = responses.clone();
+        let cancel = cancel.clone();
+        let raft_timer = server.raft_timer.clone();
         tokio::spawn(async move {
             let work = async {
                 let mut results = std::pin::pin!(results);
@@ -261,9 +266,12 @@ impl Session {
 
     fn snapshot_end(&mut self) {
         let Some(transfer) = self.snapshot.take() else { return };
-        let (server, responses) = (self.server.clone(), self.responses.clone());
+        let server = self.server.clone();
+        let responses = self.responses.clone();
         tokio::spawn(async move {
-            let (id, start, bytes) = (transfer.id, transfer.start.clone(), transfer.received_bytes());
+            let id = transfer.id;
+            let start = transfer.start.clone();
+            let bytes = transfer.received_bytes();
             let bytes = match transfer.finish().await {
                 Ok(snapshot) => {
                     let meta = start.meta();

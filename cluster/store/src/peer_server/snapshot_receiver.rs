@@ -86,7 +86,8 @@ impl SnapshotReceiver {
                     self.files.discard(&other.file)?;
                 }
                 let file = self.files.create_temporary()?;
-                let (received_bytes, writer) = (AtomicU64::new(0), AtomicU64::new(0));
+                let received_bytes = AtomicU64::new(0);
+                let writer = AtomicU64::new(0);
                 let busy = Arc::new(Semaphore::new(1));
                 Arc::new(PartialSnapshot { identity, file, received_bytes, writer, busy })
             }
@@ -113,7 +114,8 @@ impl SnapshotTransfer {
     /// Stores the next bytes.
     pub(super) async fn append(&mut self, bytes: Bytes) -> io::Result<()> {
         self.check_writer()?;
-        let (at, len) = (self.received_bytes(), bytes.len() as u64);
+        let at = self.received_bytes();
+        let len = bytes.len() as u64;
         let file = self.snapshot.file.file.clone();
         // If another connection has resumed meanwhile, it writes the same bytes to the same position.
         self.receiver.blocking.run(move || file.write_at(&bytes, at)).await??;
@@ -139,7 +141,8 @@ impl SnapshotTransfer {
     pub(super) async fn finish(self) -> io::Result<SnapshotFile> {
         self.check_writer()?;
         let file = self.snapshot.file.clone();
-        let (received, len) = (self.received_bytes(), self.snapshot.identity.len);
+        let received = self.received_bytes();
+        let len = self.snapshot.identity.len;
         let verified = if received != len {
             let problem = format!("received {received} of {len} bytes");
             Err(io::Error::new(io::ErrorKind::UnexpectedEof, problem))

@@ -325,7 +325,9 @@ impl<'a> Reader<'a> {
 
     /// Returns the next compressed block and its uncompressed length.
     fn next_compressed(&mut self) -> io::Result<Option<(Vec<u8>, usize)>> {
-        let (len, uncompressed, last) = (self.word()? as usize, self.word()? as usize, self.word()?);
+        let len = self.word()? as usize;
+        let uncompressed = self.word()? as usize;
+        let last = self.word()?;
         if len == 0 && uncompressed == 0 {
             self.expected_items = last;
             return Ok(None);

@@ -39,7 +39,8 @@ impl Member {
     /// Applies a transaction. The history keeps 10 changes.
     fn apply(&mut self, ops: Vec<Op>) {
         let seq = self.state.root.applied_index() + 1;
-        let (ticket, txn) = (Ticket { member: 1, boot: 1, seq, floor: seq }, Txn { guards: vec![], ops });
+        let ticket = Ticket { member: 1, boot: 1, seq, floor: seq };
+        let txn = Txn { guards: vec![], ops };
         self.state.apply(seq, &Proposal { ticket, body: Body::Txn(TxnRef::of(&txn)) });
         self.state.root.applied = Some(LogId::new(LeaderId::new(1, 1), seq));
         self.state.trim_history(&HistoryLimits {
@@ -67,7 +68,8 @@ impl Member {
 
     /// Makes a snapshot; returns the number of bytes written.
     fn snapshot(&mut self) -> u64 {
-        let (changed, root) = (self.take_changed(), &self.state.root);
+        let changed = self.take_changed();
+        let root = &self.state.root;
         let meta = SnapshotMeta { last_log_id: root.applied, last_membership: root.membership.clone() };
         self.files.write_incremental(root, &self.state.sessions, &meta, changed).unwrap().1
     }
@@ -167,7 +169,8 @@ fn garbage_is_limited_by_writing_all_objects_again() {
 fn a_snapshot_that_is_being_sent_stays_the_same() {
     let mut member = Member::with_objects(100, 1);
     member.snapshot();
-    let (expected, mut reader) = (member.sent(), member.files.current().unwrap().1.reader());
+    let expected = member.sent();
+    let mut reader = member.files.current().unwrap().1.reader();
     // Appends, and then replaces the objects file.
     for _ in 0..2 {
         (0..50).for_each(|key| member.update(key));
@@ -229,7 +232,8 @@ fn only_large_stores_of_upgraded_clusters_have_incremental_snapshots() {
         value: "0.2".into(),
         ..Put::default()
     })]);
-    let (files, root) = (&member.files, &member.state.root);
+    let files = &member.files;
+    let root = &member.state.root;
     assert!(files.next_is_incremental(root, root.bytes));
     assert!(!files.next_is_incremental(root, root.bytes + 1));
     files.record_refusal();

@@ -95,7 +95,8 @@ impl State {
         boot: u64,
         mut done: impl FnMut(Ticket, Outcome),
     ) -> io::Result<()> {
-        let (applied, next) = (self.root.applied, entry.log_id);
+        let applied = self.root.applied;
+        let next = entry.log_id;
         invariant!(
             applied.is_none_or(|id| id.index + 1 == next.index),
             "entry {next} is applied after {applied:?}"
@@ -135,7 +136,8 @@ impl State {
     /// Compares the sizes and indexes with the objects and the history.
     fn assert_consistent(&self) {
         let root = &self.root;
-        let (objects, history) = (|| root.objects.values(), || root.history.iter());
+        let objects = || root.objects.values();
+        let history = || root.history.iter();
         invariant!(
             root.bytes == objects().map(|object| object.memory_bytes()).sum::<u64>(),
             "wrong size of the objects"

@@ -38,7 +38,8 @@ pub(crate) struct Published {
 
 impl Published {
     pub(crate) fn new() -> Arc<Published> {
-        let (applied, expiry) = (watch::Sender::new(0), watch::Sender::new(None));
+        let applied = watch::Sender::new(0);
+        let expiry = watch::Sender::new(None);
         Arc::new(Published {
             log_time: Mutex::default(),
             root: ArcSwap::default(),
@@ -95,7 +96,8 @@ impl Published {
 
     /// Replaces the newest state.
     pub(crate) fn publish(&self, root: &Root) {
-        let (before, revision) = (self.root.load().revision, root.revision);
+        let before = self.root.load().revision;
+        let revision = root.revision;
         invariant!(revision >= before, "revision {revision} is published after {before}");
         let newest = root.history.back().map_or(root.oldest_revision, |change| change.revision);
         invariant!(

@@ -153,7 +153,8 @@ impl Root {
 
     /// Returns the index in the history of the first change after `revision`.
     pub(crate) fn position_after(&self, revision: Revision) -> usize {
-        let (len, is_before) = (self.history.len(), |index: usize| self.history[index].revision <= revision);
+        let len = self.history.len();
+        let is_before = |index: usize| self.history[index].revision <= revision;
         // Most revisions have one change.
         let guess = len.saturating_sub(self.revision.saturating_sub(revision) as usize);
         if (guess == 0 || is_before(guess - 1)) && (guess == len || !is_before(guess)) {
@@ -165,7 +166,8 @@ impl Root {
 
 /// Returns the number of leading indexes for which `before` holds, by binary search.
 fn position_after(len: usize, before: impl Fn(usize) -> bool) -> usize {
-    let (mut low, mut high) = (0, len);
+    let mut low = 0;
+    let mut high = len;
     while low < high {
         let middle = low + (high - low) / 2;
         if before(middle) {

@@ -235,7 +235,8 @@ fn a_snapshot_contains_state_history_and_sessions() {
     let mut bytes = Vec::new();
     snapshot::write(&sim.state.root, &sim.state.sessions, &mut bytes).expect("written");
     let read = snapshot::read(&mut bytes.as_slice(), None).expect("read");
-    let (old, new) = (&sim.state.root, &read.root);
+    let old = &sim.state.root;
+    let new = &read.root;
     assert_eq!((&new.objects, &new.history), (&old.objects, &old.history));
     assert_eq!(
         (new.revision, new.oldest_revision, new.clock_ms),
@@ -283,7 +284,8 @@ fn history_survives_a_jump_of_the_clock() {
 
 #[test]
 fn a_published_view_is_reconstructed_once_and_dropped_with_its_history() {
-    let (mut sim, published) = (Sim::default(), Published::new());
+    let mut sim = Sim::default();
+    let published = Published::new();
     for _ in 0..20 {
         sim.put("a", "()");
     }

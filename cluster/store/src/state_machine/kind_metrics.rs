@@ -37,7 +37,8 @@ impl KindMetrics {
                 let first = root.position_after(counted_revision);
                 for change in root.history.focus().narrow(first..) {
                     let put = change.kind == EventKind::Put;
-                    let (mut bytes, mut objects) = (0, 0);
+                    let mut bytes = 0;
+                    let mut objects = 0;
                     if put {
                         (bytes, objects) = (change.object.memory_bytes() as i64, 1);
                     }

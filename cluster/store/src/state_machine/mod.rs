@@ -71,7 +71,8 @@ impl StateMachine {
 
     /// Checks that this release may serve the state.
     fn check_version(&self) -> io::Result<()> {
-        let (found, supported) = (self.state.root.cluster_version(), self.version);
+        let found = self.state.root.cluster_version();
+        let supported = self.version;
         if found <= supported {
             return Ok(());
         }
@@ -82,7 +83,8 @@ impl StateMachine {
     }
 
     fn apply_entry(&mut self, entry: &Entry, applied: &mut Vec<(Ticket, Outcome)>) -> io::Result<()> {
-        let (id, boot) = (self.id, self.boot);
+        let id = self.id;
+        let boot = self.boot;
         if sabotage::is(Sabotage::EntrySkipped) && id == 2 && entry.log_id.index.is_multiple_of(64) {
             self.state.root.applied = Some(entry.log_id);
             return Ok(());
@@ -194,10 +196,13 @@ impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let started = Instant::now();
-        let (root, sessions, files) = (self.root.clone(), self.sessions.clone(), self.files.clone());
+        let root = self.root.clone();
+        let sessions = self.sessions.clone();
+        let files = self.files.clone();
         let meta = SnapshotMeta { last_log_id: root.applied, last_membership: root.membership.clone() };
         let written_meta = meta.clone();
-        let (is_incremental, changed_keys) = (self.is_incremental, self.changed_keys.take());
+        let is_incremental = self.is_incremental;
+        let changed_keys = self.changed_keys.take();
         let write = move || match is_incremental {
             true => files.write_incremental(&root, &sessions, &written_meta, changed_keys),
             false => {

@@ -56,7 +56,8 @@ impl FaultMonitor {
         if self.lost_log.clone().wait_for(|lost| *lost).await.is_err() {
             std::future::pending::<()>().await;
         }
-        let (disk, path) = (self.disk.clone(), self.layout.outdated());
+        let disk = self.disk.clone();
+        let path = self.layout.outdated();
         let error = OpenError::Outdated { path: self.layout.root.clone() };
         let written = self.blocking.run(move || disk::replace(disk.as_ref(), &path, b"1")).await;
         match written.map_err(io::Error::other).flatten() {

@@ -28,7 +28,9 @@ impl KnownPeersWriter {
             let is_last = tokio::time::timeout(INTERVAL, self.cancel.cancelled()).await.is_ok();
             let known = self.peers.address_book().known_peers();
             if known != written {
-                let (disk, layout, content) = (self.disk.clone(), self.layout.clone(), known.clone());
+                let disk = self.disk.clone();
+                let layout = self.layout.clone();
+                let content = known.clone();
                 let write = move || known_peers::write(disk.as_ref(), &layout, &content);
                 match self.blocking.run(write).await.flatten() {
                     Ok(()) => written = known,

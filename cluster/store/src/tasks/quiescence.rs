@@ -29,7 +29,8 @@ impl QuiescenceMonitor {
     pub(crate) async fn run(mut self, timer: AlignedTimer) {
         let Some(interval) = self.timings.quiescent_heartbeat else { return };
         while self.leadership.wait_for(|now| now.is_self).await.is_ok() {
-            let (wake_ups, first_index) = (self.quiescence.wake_ups(), self.last_index());
+            let wake_ups = self.quiescence.wake_ups();
+            let first_index = self.last_index();
             timer.timeout_step(interval).await;
             match self.check(first_index, interval).await {
                 Ok(()) => self.quiescence.quiesce(wake_ups),
@@ -50,7 +51,8 @@ impl QuiescenceMonitor {
         }
         let mut metrics = self.raft.metrics();
         let membership = metrics.borrow_watched().membership_config.clone();
-        let (me, heartbeat) = (self.peers.me(), self.timings.heartbeat);
+        let me = self.peers.me();
+        let heartbeat = self.timings.heartbeat;
         let members = || membership.nodes().map(|(id, _)| *id);
         if !members().all(|id| id == me || self.peers.can_quiesce(id)) {
             return Err("a member is disconnected, or does not allow quiescence");

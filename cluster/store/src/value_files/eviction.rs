@@ -41,7 +41,8 @@ impl Eviction {
             self.started = Some(Instant::now());
         }
         let start = cursor.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        let (mut unused, mut moved_bytes) = (Vec::new(), 0);
+        let mut unused = Vec::new();
+        let mut moved_bytes = 0;
         for (number, (key, object)) in root.objects.range::<_, str>((start, Bound::Unbounded)).enumerate() {
             let value = &object.value;
             match value.take_uses() {

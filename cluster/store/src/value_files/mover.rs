@@ -125,7 +125,9 @@ impl ValueMover {
         self.started_ms = root.clock_ms;
         // One step of the compaction for each batch, so that it keeps up with the writes.
         let steps = (self.selected_bytes / BATCH_BYTES).max(1);
-        let (files, root, objects) = (self.files.clone(), root.clone(), self.take_selected());
+        let files = self.files.clone();
+        let root = root.clone();
+        let objects = self.take_selected();
         let eviction = self.eviction.clone();
         let work = move || {
             files.write(&root, &objects);

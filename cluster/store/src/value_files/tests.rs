@@ -72,7 +72,8 @@ struct Sim {
 
 impl Sim {
     fn new(seed: u64, limits: ValueLimits) -> Sim {
-        let (dir, size) = (tempfile::tempdir().unwrap(), IntGauge::new("size", "size").unwrap());
+        let dir = tempfile::tempdir().unwrap();
+        let size = IntGauge::new("size", "size").unwrap();
         let disk = Arc::new(SmallDisk(u64::MAX.into()));
         let mover = ValueMover::new(ValueFiles::new(disk.clone(), dir.path().into(), limits, size.clone()));
         let rng = StdRng::seed_from_u64(seed);
@@ -115,7 +116,8 @@ impl Sim {
     /// Writes or deletes random keys; a few of them often, so that files keep some values for long.
     async fn churn(&mut self, keys: u32, count: usize) {
         for _ in 0..count {
-            let (bound, is_delete) = (self.rng.random_range(1..=keys), self.rng.random_ratio(1, 10));
+            let bound = self.rng.random_range(1..=keys);
+            let is_delete = self.rng.random_ratio(1, 10);
             match self.rng.random_range(0..bound) {
                 key if is_delete => self.apply(Op::Delete { key: key.to_string() }).await,
                 key => self.put(key).await,
@@ -156,7 +158,8 @@ async fn values_stay_the_same_and_within_the_limits_of_memory_and_disk() {
             sim.assert_equals_model(root);
             let (current, replaced) = in_memory(root);
             assert!(root.bytes > 10 * MIB && current < 3 * MIB && replaced < 2 * MIB, "{current} {replaced}");
-            let (files, live) = (sim.size.get() as u64, root.bytes + root.history_bytes);
+            let files = sim.size.get() as u64;
+            let live = root.bytes + root.history_bytes;
             assert!(files < live * 3 / 2 + 32 * MIB, "seed {seed}: {files} bytes of files for {live}");
         }
         assert_eq!(std::fs::read_dir(sim.dir.path()).unwrap().count(), 0, "the files have no names");

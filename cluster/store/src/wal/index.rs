@@ -172,7 +172,8 @@ impl Index {
         entries: impl Iterator<Item = Entry>,
         done: Completion,
     ) -> Result<Vec<Job>, io::Error> {
-        let (mut jobs, mut bytes) = (Vec::new(), Vec::new());
+        let mut jobs = Vec::new();
+        let mut bytes = Vec::new();
         let mut from = self.write_committed(&mut bytes, &mut jobs);
         for entry in entries {
             if entry.log_id.index != self.next_index() {

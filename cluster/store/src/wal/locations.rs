@@ -118,8 +118,11 @@ mod tests {
     fn locations_equal_those_of_a_plain_list() {
         for seed in 0..200 {
             let mut random = StdRng::seed_from_u64(seed);
-            let (mut locations, mut model) = (Locations::default(), Vec::<EntryLocation>::new());
-            let (mut term, mut segment, mut at) = (1, 1, 0);
+            let mut locations = Locations::default();
+            let mut model = Vec::<EntryLocation>::new();
+            let mut term = 1;
+            let mut segment = 1;
+            let mut at = 0;
             for _ in 0..200 {
                 let next = model.last().map_or_else(|| random.random_range(0..50), |last| last.id.index + 1);
                 let near = (next + 2).saturating_sub(random.random_range(0..20));

@@ -149,7 +149,8 @@ impl Wal {
     /// Writes and syncs the remaining data and stops the writer; blocking.
     pub(crate) fn close(&self) {
         let mut index = self.index.lock();
-        let (mut bytes, mut jobs) = (Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut jobs = Vec::new();
         let at = index.write_committed(&mut bytes, &mut jobs);
         jobs.push(Job::Write { segment: index.current, at, bytes, sync: true, done: Completion::None });
         self.writer.submit(jobs);

@@ -24,7 +24,9 @@ pub(crate) struct OfflineLog {
 pub(crate) fn read(config: WalConfig, applied: Option<LogId>) -> Result<OfflineLog, OpenError> {
     let dir = config.dir.clone();
     let index = recover(config, applied)?;
-    let (vote, committed, last) = (index.vote, index.committed, index.last_id());
+    let vote = index.vote;
+    let committed = index.committed;
+    let last = index.last_id();
     let mut log = OfflineLog { vote, committed, last, membership: None, index };
     let mut newest = None;
     let replayed = log.replay(None, |entry| {
@@ -60,7 +62,8 @@ impl OfflineLog {
 
 /// Creates a log in an empty directory, as if all entries up to `purged` had been in it; blocking.
 pub(crate) fn create(config: WalConfig, vote: Vote, purged: LogId) -> Result<(), OpenError> {
-    let (disk, dir) = (config.disk.clone(), config.dir.clone());
+    let disk = config.disk.clone();
+    let dir = config.dir.clone();
     disk.create_dir(&dir).map_err(OpenError::io("create", &dir))?;
     let mut index = Index::new(config);
     index.vote = Some(vote);

@@ -188,7 +188,8 @@ mod tests {
 
     #[test]
     fn stored_bytes_stay_what_they_are() {
-        let (id, vote) = (LogId::new(LeaderId::new(5, 2), 1000), Vote::new(5, 2));
+        let id = LogId::new(LeaderId::new(5, 2), 1000);
+        let vote = Vote::new(5, 2);
         let start = Start { segment: 3, member: 7, vote: Some(vote), committed: Some(id), purged: None };
         let records = [
             Record::Start(start),

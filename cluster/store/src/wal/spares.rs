@@ -61,7 +61,9 @@ impl Spares {
         let spare = self.config.dir.join(format!("{PREFIX}{}", self.last_number));
         self.config.disk.rename(&self.config.segment_path(segment), &spare)?;
         let file = self.config.disk.open(&spare)?;
-        let (config, ready, filling) = (self.config.clone(), self.ready.clone(), self.filling.clone());
+        let config = self.config.clone();
+        let ready = self.ready.clone();
+        let filling = self.filling.clone();
         runtime.spawn(async move {
             match write_zeros(&config, file).await {
                 Ok(()) => ready.lock().push(spare),
@@ -98,14 +100,16 @@ impl Spares {
 
 /// Fills a spare file with zeros.
 async fn write_zeros(config: &WalConfig, file: Arc<dyn DiskFile>) -> io::Result<()> {
-    let (disk, dir) = (config.disk.clone(), config.dir.clone());
+    let disk = config.disk.clone();
+    let dir = config.dir.clone();
     if !sabotage::is(Sabotage::SpareNameNotSynced) {
         config.blocking.run(move || disk.sync_dir(&dir)).await??;
     }
     let file_len = config.segment_bytes;
     let mut at = 0;
     while at < file_len && !sabotage::is(Sabotage::SpareNotZeroed) {
-        let (file, len) = (file.clone(), SYNC_INTERVAL_BYTES.min(file_len - at));
+        let file = file.clone();
+        let len = SYNC_INTERVAL_BYTES.min(file_len - at);
         let write = move || {
             file.write_zeros(at, len)?;
             file.sync()

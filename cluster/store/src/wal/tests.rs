@@ -74,7 +74,8 @@ async fn a_snapshot_is_due_after_half_the_size_of_the_state() {
         (0, 8_000, 2_000, 7),
         (0, 400_000, 2_000, 10),
     ] {
-        let (dir, mut count) = (TempDir::new().expect("a directory"), 0);
+        let dir = TempDir::new().expect("a directory");
+        let mut count = 0;
         let mut is_due = false;
         while !is_due {
             // Entries from before a restart count, too.
@@ -148,7 +149,8 @@ async fn files_of_purged_segments_are_recycled() {
     let old = inodes(dir.path());
     // A reader has the file open: it must not be recycled.
     let read = wal.index.lock().segments.values().next().and_then(|segment| segment.file.clone());
-    let (mut reader, mut before) = (vec![0; 512], vec![0; 512]);
+    let mut reader = vec![0; 512];
+    let mut before = vec![0; 512];
     read.as_ref().expect("an open file").read_at(&mut before, 0).expect("readable");
     wal.purge(id(1, 55)).await.expect("purged");
     let reused = async {
@@ -487,7 +489,9 @@ proptest! {
             let dir = TempDir::new().expect("a directory");
             let mut wal = open(dir.path()).expect("opens");
             let mut model: Vec<Entry> = Vec::new();
-            let (mut first, mut term, mut vote) = (0, 1, None);
+            let mut first = 0;
+            let mut term = 1;
+            let mut vote = None;
             for step in steps {
                 let next = first + model.len() as u64;
                 match step {

@@ -65,9 +65,11 @@ impl Writer {
         };
         let blocking = config.blocking.clone();
         let guard = blocking.guard().map_err(OpenError::io("lock", &path))?;
-        let (failed, synced) = (None, (0, 0));
+        let failed = None;
+        let synced = (0, 0);
         let spares = Spares::new(config.clone());
-        let (submitted, completed) = (AtomicU64::new(0), Arc::new(AtomicU64::new(0)));
+        let submitted = AtomicU64::new(0);
+        let completed = Arc::new(AtomicU64::new(0));
         let thread = WriterThread {
             completed: completed.clone(),
             index,
@@ -238,7 +240,8 @@ impl WriterThread {
             _ if self.failed.is_some() => self.check_failed(),
             Job::Write { segment, at, bytes, sync, done } => {
                 // The end is 0 until the first write after the start.
-                let (current, end) = (self.current, self.end);
+                let current = self.current;
+                let end = self.end;
                 invariant!(
                     segment == current && (at == end || end == 0),
                     "log write at {segment}:{at}, not {current}:{end}"

@@ -98,7 +98,8 @@ impl WatchStream {
     /// Delivers the events of the start revision again, except the first: for a client that may have received only
     /// some of them before its connection broke. Does nothing if that revision has only one matching event.
     pub fn repeat_start_revision(&mut self) {
-        let (root, from) = (self.hub.root(), self.watcher.request.from);
+        let root = self.hub.root();
+        let from = self.watcher.request.from;
         if from <= root.oldest_revision || !self.ready.is_empty() {
             return;
         }
@@ -212,8 +213,9 @@ impl futures::Stream for WatchStream {
                 return Poll::Ready(Some(Ok(WatchItem::Progress(revision))));
             }
             if let Some(event) = this.ready.pop_front() {
-                let (from, delivered, announced) =
-                    (this.watcher.request.from, this.delivered, this.announced);
+                let from = this.watcher.request.from;
+                let delivered = this.delivered;
+                let announced = this.announced;
                 invariant!(
                     event.revision >= from.max(delivered) && event.revision > announced,
                     "event {} of a watch from {from} follows event {delivered} and progress {announced}",

@@ -188,7 +188,8 @@ async fn a_field_selects_objects_that_have_the_value_or_had_it_before() {
 #[tokio::test]
 async fn a_slow_watcher_continues_from_the_history_and_does_not_delay_others() {
     let mut sim = Sim::new(3);
-    let (mut slow, mut other) = (sim.watch("/k/", 0), sim.watch("/other/", 0));
+    let mut slow = sim.watch("/k/", 0);
+    let mut other = sim.watch("/other/", 0);
     assert_eq!([available(&mut slow), available(&mut other)], [["=0"], ["=0"]]);
     for _ in 0..4 {
         sim.put("/k/a");
@@ -312,10 +313,8 @@ async fn a_revision_older_than_the_history_is_refused() {
 #[tokio::test]
 async fn an_isolated_member_ends_watches_except_local_ones() {
     let mut sim = Sim::new(100);
-    let (mut client, mut own) = (
-        sim.watch("/k", 0),
-        WatchStream::start_local(&sim.hub, request("/k", 0), PROGRESS).expect("retained"),
-    );
+    let mut client = sim.watch("/k", 0);
+    let mut own = WatchStream::start_local(&sim.hub, request("/k", 0), PROGRESS).expect("retained");
     sim.put("/k");
     sim.dispatch();
     sim.hub.isolate(Some("alone")).await;
@@ -397,7 +396,8 @@ async fn closing_ends_all_watches() {
 fn readers_receive_whole_transactions(seed: u64, fault: Option<Sabotage>) -> bool {
     const REVISIONS: usize = 6;
     let mut sim = Sim::new(if seed.is_multiple_of(2) { 4 } else { 100 });
-    let (hub, to_deliver) = (sim.hub.clone(), crate::locks::Mutex::new(Vec::<Arc<Collection>>::new()));
+    let hub = sim.hub.clone();
+    let to_deliver = crate::locks::Mutex::new(Vec::<Arc<Collection>>::new());
     let deliver = || {
         let collections = std::mem::take(&mut *to_deliver.lock());
         collections.iter().for_each(|collection| while hub.deliver(collection) {});

@@ -105,7 +105,8 @@ async fn no_acknowledged_write_is_lost_when_leaders_die() {
 /// number.
 async fn counting(open: Open, writer: usize) -> (String, u64, u64) {
     let key = format!("/counter/{writer}");
-    let (mut acknowledged, mut tried) = (0, 0);
+    let mut acknowledged = 0;
+    let mut tried = 0;
     for turn in 0.. {
         let stores = open.borrow().clone();
         if stores.is_empty() {
@@ -297,7 +298,8 @@ async fn a_member_that_lost_its_directory_is_refused_until_it_is_added_again() {
     std::fs::remove_dir_all(cluster.data_dir(lost)).expect("removed");
     cluster.open(lost).await;
     let leader = cluster.leader_without(lost).await;
-    let (id, addr) = (lost as u64 + 1, cluster.addrs[lost].to_string());
+    let id = lost as u64 + 1;
+    let addr = cluster.addrs[lost].to_string();
     let error = cluster.store(leader).add_member(id, addr.clone()).await.expect_err("it lost its data");
     assert!(matches!(error, MembershipError::Unsafe { .. }), "{error}");
     assert!(cluster.store(lost).status().healthy.is_err());
@@ -311,7 +313,8 @@ fn copy(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).expect("a directory");
     for entry in std::fs::read_dir(from).expect("a directory") {
         let entry = entry.expect("a name");
-        let (path, to) = (entry.path(), to.join(entry.file_name()));
+        let path = entry.path();
+        let to = to.join(entry.file_name());
         if path.is_dir() {
             copy(&path, &to);
         } else {
@@ -326,8 +329,10 @@ fn copy(from: &Path, to: &Path) {
 async fn a_member_whose_directory_was_restored_is_refused_until_it_joins_again() {
     let mut cluster = Cluster::of(3).await;
     let old = cluster.follower().await;
-    let (id, addr) = (old as u64 + 1, cluster.addrs[old].to_string());
-    let (dir, kept) = (cluster.data_dir(old), cluster.dir.path().join("kept"));
+    let id = old as u64 + 1;
+    let addr = cluster.addrs[old].to_string();
+    let dir = cluster.data_dir(old);
+    let kept = cluster.dir.path().join("kept");
     apply(cluster.store(old), create("/k", "v")).await.expect("written");
     cluster.kill(old).await;
     copy(&dir, &kept);
@@ -361,7 +366,8 @@ async fn a_member_whose_directory_was_restored_is_refused_until_it_joins_again()
 async fn a_member_restored_to_an_image_of_its_last_run_is_stopped_permanently() {
     let mut cluster = Cluster::of(3).await;
     let old = cluster.follower().await;
-    let (dir, kept) = (cluster.data_dir(old), cluster.dir.path().join("kept"));
+    let dir = cluster.data_dir(old);
+    let kept = cluster.dir.path().join("kept");
     copy(&dir, &kept);
     write_until_acknowledged(&cluster, old).await;
     cluster.kill(old).await;
@@ -381,7 +387,8 @@ async fn a_member_restored_to_an_image_of_its_last_run_is_stopped_permanently() 
 async fn a_restored_member_is_noticed_after_all_members_restarted() {
     let mut cluster = Cluster::of(3).await;
     let old = cluster.follower().await;
-    let (dir, kept) = (cluster.data_dir(old), cluster.dir.path().join("kept"));
+    let dir = cluster.data_dir(old);
+    let kept = cluster.dir.path().join("kept");
     copy(&dir, &kept);
     write_until_acknowledged(&cluster, old).await;
     for member in 0..3 {
@@ -429,7 +436,8 @@ async fn a_member_whose_log_ends_before_its_snapshot_continues() {
     let mut cluster = cluster.grown(3).await;
     let crashed = cluster.follower().await;
     cluster.kill(crashed).await;
-    let (log, kept) = (cluster.data_dir(crashed).join("wal"), cluster.dir.path().join("kept"));
+    let log = cluster.data_dir(crashed).join("wal");
+    let kept = cluster.dir.path().join("kept");
     copy(&log, &kept);
     // An election adds an entry, which the member then has to keep: try again.
     while !installs_only_a_snapshot(&mut cluster, crashed).await {}
@@ -444,7 +452,8 @@ async fn a_member_whose_log_ends_before_its_snapshot_continues() {
 /// member has the snapshot, and the member has acknowledged no log entries after it.
 async fn installs_only_a_snapshot(cluster: &mut Cluster, member: usize) -> bool {
     let leader = cluster.leader().await;
-    let (dir, store) = (cluster.data_dir(leader), cluster.store(leader).clone());
+    let dir = cluster.data_dir(leader);
+    let store = cluster.store(leader).clone();
     // Until the newest snapshot contains the whole log.
     for index in 0.. {
         let before = snapshot_index(&dir);

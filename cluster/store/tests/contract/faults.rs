@@ -75,7 +75,8 @@ async fn a_leadership_transfer_fails_if_another_member_wins() {
     let cluster = with_gates(3).grown(3).await;
     until("the third member wins", async || {
         let leader = cluster.leader().await;
-        let (wanted, third) = ((leader + 1) % 3, (leader + 2) % 3);
+        let wanted = (leader + 1) % 3;
+        let third = (leader + 2) % 3;
         // It cannot store its own vote.
         cluster.gates[wanted].set_closed(true);
         let result = cluster.store(leader).transfer_leadership_to(Some(wanted as u64 + 1)).await;

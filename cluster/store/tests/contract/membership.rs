@@ -28,7 +28,8 @@ async fn a_learner_receives_everything_and_votes_once_promoted() {
         apply(cluster.store(0), create(&format!("/k/{index}"), "v")).await.expect("written");
     }
     let learner = waiting_member(&mut cluster).await;
-    let (id, addr) = (learner as MemberId + 1, cluster.addrs[learner].to_string());
+    let id = learner as MemberId + 1;
+    let addr = cluster.addrs[learner].to_string();
     let unknown = cluster.store(0).promote_member(id).await.expect_err("it does not belong");
     assert!(unknown.to_string().contains("add it first"), "{unknown}");
     cluster.store(0).add_learner(id, addr.clone()).await.expect("added");
@@ -178,8 +179,10 @@ async fn members_that_join_together_write_without_delay() {
         let mut cluster = cluster.grown(1).await;
         let joining = [waiting_member(&mut cluster).await, waiting_member(&mut cluster).await];
         let joins = joining.map(|index| {
-            let (first, store) = (cluster.store(0).clone(), cluster.store(index).clone());
-            let (id, addr) = (index as MemberId + 1, cluster.addrs[index].to_string());
+            let first = cluster.store(0).clone();
+            let store = cluster.store(index).clone();
+            let id = index as MemberId + 1;
+            let addr = cluster.addrs[index].to_string();
             tokio::spawn(tokio::time::timeout(DEADLINE, async move {
                 while first.add_member(id, addr.clone()).await.is_err() {
                     tokio::time::sleep(std::time::Duration::from_millis(2)).await;

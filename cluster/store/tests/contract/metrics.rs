@@ -34,10 +34,8 @@ async fn bytes_are_counted_by_kind_also_after_a_restart() {
         let kind = |name: &str, kind: &str| value(&registry, name, Some(kind)).expect(kind);
         assert_eq!(kind("trireme_store_kind_objects", "core/pods"), 1.0);
         assert_eq!(kind("trireme_store_kind_objects", "apps/deployments"), 1.0);
-        let (pods, deployments) = (
-            kind("trireme_store_kind_bytes", "core/pods"),
-            kind("trireme_store_kind_bytes", "apps/deployments"),
-        );
+        let pods = kind("trireme_store_kind_bytes", "core/pods");
+        let deployments = kind("trireme_store_kind_bytes", "apps/deployments");
         assert!(pods > 1_000.0 && deployments < 1_000.0, "{pods} {deployments}");
         let all = value(&registry, "etcd_mvcc_db_total_size_in_use_in_bytes", None).expect("a sum");
         assert_eq!(pods + deployments, all);

@@ -147,7 +147,8 @@ async fn watches_end_without_a_quorum_but_survive_an_election() {
     let net = MemNet::new();
     let cluster = cluster_on(&net).await;
     let all = || WatchRequest { prefix: "/".to_owned(), ..WatchRequest::default() };
-    let (old, away) = (cluster.leader().await, cluster.follower().await);
+    let old = cluster.leader().await;
+    let away = cluster.follower().await;
     let mut watches: Vec<WatchStream> =
         cluster.open_members().map(|store| store.watch(all()).expect("accepted")).collect();
     let mut own = cluster.store(away).follow(all()).expect("accepted");

@@ -61,8 +61,10 @@ struct Container<'a> {
 
 impl Container<'_> {
     fn start_failure(&self) -> Option<Answer> {
-        let (pod, waiting) = (self.pod, &self.status["state"]["waiting"]);
-        let (message, image) = (text(&waiting["message"]), text(&self.status["image"]));
+        let pod = self.pod;
+        let waiting = &self.status["state"]["waiting"];
+        let message = text(&waiting["message"]);
+        let image = text(&self.status["image"]);
         let (cause, help) = match text(&waiting["reason"]) {
             "ErrImagePull" | "ImagePullBackOff" | "InvalidImageName" | "ErrImageNeverPull" => {
                 let command = match pod["metadata"]["ownerReferences"].is_array() {
@@ -82,7 +84,8 @@ impl Container<'_> {
     }
 
     fn exit(&self, objects: &Objects, terminated: &Value, log_options: &str) -> Result<Answer> {
-        let (pod, label) = (self.pod, &self.label);
+        let pod = self.pod;
+        let label = &self.label;
         let describe = pod.kubectl("describe", "");
         let (cause, help) = match text(&terminated["reason"]) {
             "OOMKilled" => {
@@ -98,7 +101,8 @@ impl Container<'_> {
             {
                 Some(failure) => (format!("{label} is killed by its probe: {failure}"), self.probe_help()),
                 None => {
-                    let (code, restarts) = (&terminated["exitCode"], &self.status["restartCount"]);
+                    let code = &terminated["exitCode"];
+                    let restarts = &self.status["restartCount"];
                     let cause = format!("{label} exited with code {code} (restarts: {restarts})");
                     (cause, format!("Read its log: {}", self.logs(log_options)))
                 }

@@ -127,7 +127,8 @@ impl Question<'_> {
                 (all, *protocol)
             }
         };
-        let (own, mut findings) = (addresses(pod), Vec::new());
+        let own = addresses(pod);
+        let mut findings = Vec::new();
         for &destination in destinations {
             let Some(&client) = own.iter().find(|ip| ip.is_ipv4() == destination.is_ipv4()) else { continue };
             match trace(self.objects, (pod, client), destination, protocol) {
@@ -228,7 +229,8 @@ impl Question<'_> {
     }
 
     fn lack_of_endpoints(&self, service: &Service) -> String {
-        let (slices, spec) = (self.objects.slices(service), service.spec.clone().unwrap_or_default());
+        let slices = self.objects.slices(service);
+        let spec = service.spec.clone().unwrap_or_default();
         let endpoints: Vec<_> = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten()).collect();
         if !endpoints.is_empty() && !endpoints.iter().any(|own| is_ready(own)) {
             return "has no ready endpoint".to_owned();
@@ -267,7 +269,9 @@ impl Question<'_> {
     }
 
     fn notes(&self, source: &Pod, path: &Path, protocol: Protocol) -> Vec<String> {
-        let (mut notes, node, port) = (Vec::new(), node_of(source), path.address.port());
+        let mut notes = Vec::new();
+        let node = node_of(source);
+        let port = path.address.port();
         if let Server::Pod(pod) = path.server
             && !container_ports(pod).any(|own| {
                 own.container_port == i32::from(port) && protocol_of(&own.protocol) == Some(protocol)

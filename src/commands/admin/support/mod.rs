@@ -91,7 +91,8 @@ pub fn run(options: &Options) -> Result<()> {
         runtime.block_on(futures::future::join(machine(&options.files), cluster(&options.target)));
     let mut archive = tar::Builder::new(flate2::write::GzEncoder::new(file, flate2::Compression::default()));
     let mut add = |file: &str, text: &str| {
-        let (mut header, text) = (tar::Header::new_gnu(), redact::text(text));
+        let mut header = tar::Header::new_gnu();
+        let text = redact::text(text);
         header.set_mode(0o600);
         header.set_mtime(time.as_second().unsigned_abs());
         header.set_size(text.len() as u64);

@@ -101,7 +101,8 @@ impl TestPod {
                     }
                     Effect::Resize { containers } => {
                         let allocated = Box::new(AllocatedResources::of_pod(&self.state.pod));
-                        let (containers, result) = (containers.clone(), self.cgroup_update.clone());
+                        let containers = containers.clone();
+                        let result = self.cgroup_update.clone();
                         todo.insert(0, Input::Resized { allocated, containers, result });
                     }
                     Effect::CleanUp => todo.insert(0, Input::CleanedUp(Ok(()))),

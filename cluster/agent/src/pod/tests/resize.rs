@@ -146,7 +146,8 @@ fn deferred_resizes_keep_the_current_resources() {
 fn an_undecided_resize_is_not_observed_yet() {
     let w = TestPod::new(spec("1", Value::Null));
     let newer = resized(&w, spec("2", Value::Null), 2);
-    let (mut state, before) = (w.state.clone(), w.status());
+    let mut state = w.state.clone();
+    let before = w.status();
     assert_eq!(step(&mut state, Input::Updated(newer), at(1)), [Effect::RequestResize]);
     let s = status::generate(&state, &[], &before, at(1));
     assert_eq!(s.observed_generation, Some(1));

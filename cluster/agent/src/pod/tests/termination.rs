@@ -226,7 +226,8 @@ fn the_wait_for_proxies_ends_and_counts_towards_the_grace_period() {
         (4, Input::Exited(ended("a0", 1, 4)), &[]),
     ];
     for (now, input, expected) in table {
-        let (mut w, case) = (waiting(), format!("{input:?}"));
+        let mut w = waiting();
+        let case = format!("{input:?}");
         let has_exited = matches!(input, Input::Exited(_));
         w.now = now;
         w.input(input);

@@ -247,7 +247,8 @@ async fn add_pod(
     let Ok(total) = provider.runtime.sandbox_counters(spec::uid(pod)) else { return };
     let sandbox = provider.runtime.sandbox(spec::uid(pod)).filter(|s| s.ready && !s.host_network);
     if let Some(sandbox) = sandbox {
-        let (image, name) = (SANDBOX_IMAGE.to_owned(), spec::uid(pod).to_owned());
+        let image = SANDBOX_IMAGE.to_owned();
+        let name = spec::uid(pod).to_owned();
         let counters = Counters { cgroup: total.cgroup.clone(), ..Counters::default() };
         networks.push((Entry { image, name, counters, ..entry() }, interfaces(&sandbox.pid.to_string())));
     }

@@ -26,7 +26,8 @@ impl UsageHistory {
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
-            let (machine, mut links) = (MachineStats::read(), interfaces("self"));
+            let machine = MachineStats::read();
+            let mut links = interfaces("self");
             links.retain(|link| !INNER_LINKS.iter().any(|prefix| link.name.starts_with(prefix)));
             self.add("", machine.cpu_ns, machine.working_set(), &links);
             for view in workers.views().iter().filter(|view| view.is_running()) {

@@ -72,7 +72,8 @@ fn samples<'v>(runtime: &Runtime, view: &'v PodView) -> Vec<Sample<'v>> {
         let instance = c.run.instance()?;
         // A container that has just ended has no counters any more.
         let stats = runtime.stats(&instance.id).ok()?;
-        let (id, started_at) = (instance.id.as_str(), instance.started_at);
+        let id = instance.id.as_str();
+        let started_at = instance.started_at;
         Some(Sample { pod: view, container: c.name(), id, started_at, stats })
     });
     running.collect()

@@ -56,7 +56,8 @@ impl Disk {
 
 /// Summary of the node and its pods.
 pub async fn summary(provider: &StatsProvider, cpu_and_memory_only: bool) -> Value {
-    let (disk, machine) = (Disk::read(&provider.data_dir), MachineStats::read());
+    let disk = Disk::read(&provider.data_dir);
+    let machine = MachineStats::read();
     let snapshot = Snapshot { provider, at: Timestamp::now(), disk, machine, cpu_and_memory_only };
     let views = provider.workers.views();
     let running = || views.iter().filter(|v| v.is_running());

@@ -119,7 +119,8 @@ mod tests {
             (generate_rsa::<{ U2048::LIMBS / 2 }>().unwrap(), 270),
         ] {
             let (rest, request) = X509CertificationRequest::from_der(&key.request).unwrap();
-            let (info, signature) = (&request.certification_request_info, &request.signature_value.data);
+            let info = &request.certification_request_info;
+            let signature = &request.signature_value.data;
             assert_eq!((rest.len(), info.subject_pki.subject_public_key.data.len()), (0, public_key_bytes));
             https::verify_signature(&request.signature_algorithm, &info.subject_pki, info.raw, signature)
                 .unwrap();

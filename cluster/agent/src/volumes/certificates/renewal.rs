@@ -41,7 +41,8 @@ impl Renewal {
     pub async fn run(self, mut state: State, stop: CancellationToken) {
         let cache = self.requests.watch();
         let mut changes = cache.later_changes();
-        let (mut written, mut unused_key) = (state.saved.clone(), None);
+        let mut written = state.saved.clone();
+        let mut unused_key = None;
         while !stop.is_cancelled() {
             // The revision is read first: the cache then has at least the requests up to it.
             let revision = cache.is_current().then(|| cache.revision());
@@ -53,7 +54,8 @@ impl Renewal {
                 self.events.pod(&self.pod, None, true, reason, message);
             }
             if state.saved != written {
-                let (file, saved) = (self.file.clone(), state.saved.clone());
+                let file = self.file.clone();
+                let saved = state.saved.clone();
                 match blocking::run(move || file.write(&saved)).await {
                     Ok(()) => written = state.saved.clone(),
                     Err(error) => {

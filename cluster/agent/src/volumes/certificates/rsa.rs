@@ -21,12 +21,15 @@ pub fn generate<const LIMBS: usize>() -> Vec<u8> {
 
 /// Encodes the key of two primes; `None` if they are equal or do not suit the public exponent.
 fn private_key(one: U2048, other: U2048) -> Option<Vec<u8>> {
-    let (p, q) = (one.max(other), one.min(other));
-    let (p_1, q_1) = (p.wrapping_sub(&U2048::ONE), q.wrapping_sub(&U2048::ONE));
+    let p = one.max(other);
+    let q = one.min(other);
+    let p_1 = p.wrapping_sub(&U2048::ONE);
+    let q_1 = q.wrapping_sub(&U2048::ONE);
     let (n, lambda): (U4096, U4096) = (p.concatenating_mul(&q), p_1.lcm(&q_1));
     let e = U4096::from_u32(EXPONENT);
     let d = e.invert_mod(&lambda.to_nz().into_option()?).into_option()?;
-    let (d_p, d_q) = (d.rem(&p_1.to_nz().into_option()?), d.rem(&q_1.to_nz().into_option()?));
+    let d_p = d.rem(&p_1.to_nz().into_option()?);
+    let d_q = d.rem(&q_1.to_nz().into_option()?);
     let q_inverse = q.invert_mod(&p.to_nz().into_option()?).into_option()?;
     let numbers =
         [U4096::ZERO, n, e, d].into_iter().chain([p, q, d_p, d_q, q_inverse].map(|half| half.resize()));

@@ -19,7 +19,8 @@ pub struct SavedFile {
 
 impl SavedFile {
     pub fn new(layout: &Layout, uid: &str, volume: &str, index: usize) -> Self {
-        let (dir, name) = (layout.pod_memory(uid).join("certificates"), format!("{volume}.{index}.json"));
+        let dir = layout.pod_memory(uid).join("certificates");
+        let name = format!("{volume}.{index}.json");
         SavedFile { layout: layout.clone(), dir, name }
     }
 

@@ -156,7 +156,8 @@ impl State {
         let condition = |kind: &str| status.conditions.iter().flatten().find(|c| c.type_ == kind);
         if condition("Issued").is_some() {
             let chain = normalize(status.certificate_chain.as_deref()?);
-            let (begin, not_after) = (status.begin_refresh_at.as_ref()?.0, status.not_after.as_ref()?.0);
+            let begin = status.begin_refresh_at.as_ref()?.0;
+            let not_after = status.not_after.as_ref()?.0;
             let refresh_at = after(begin, jitter).max(now + MIN_USE);
             let credential = Credential { key: self.saved.pending.take()?.key, chain };
             *self = State::new(Saved {
@@ -169,7 +170,8 @@ impl State {
             [("Denied", "denied", "was denied"), ("Failed", "failed", "failed")]
                 .into_iter()
                 .find_map(|(kind, verdict, verb)| Some((kind, verdict, verb, condition(kind)?)))?;
-        let (reason, message) = (condition.reason.clone(), condition.message.clone());
+        let reason = condition.reason.clone();
+        let message = condition.message.clone();
         let name = client::ObjectKey::from_object(request);
         let warning = format!("PodCertificateRequest {name} {verb}, reason={reason:?}, message={message:?}");
         let is_new = self.error.replace(CertificateError::Refused { verdict, reason, message }).is_none();

@@ -83,7 +83,8 @@ impl<'a> DriverCall<'a> {
 
     /// Journal entry of the volume.
     pub fn entry(&self, layout: &Layout, mount: &CsiMount) -> JournalEntry {
-        let (volume, source) = (&mount.volume, &mount.volume.source);
+        let volume = &mount.volume;
+        let source = &mount.volume.source;
         let stages = self.driver.can.stage && !mount.is_ephemeral;
         let claim = volume.claim.as_ref().and_then(|claim| claim.status.as_ref());
         JournalEntry {
@@ -122,7 +123,8 @@ impl<'a> DriverCall<'a> {
     ) -> Result<BTreeMap<String, String>, CsiError> {
         let Some(reference) = reference else { return Ok(BTreeMap::new()) };
         let text = |field: &Option<String>| field.clone().unwrap_or_default();
-        let (namespace, name) = (text(&reference.namespace), text(&reference.name));
+        let namespace = text(&reference.namespace);
+        let name = text(&reference.name);
         let api: Api<Secret> = Api::namespaced(self.client.clone(), &namespace);
         let secret = api.get_opt(&name).await?;
         let data = secret.ok_or_else(|| CsiError::NoSecret(format!("{namespace}/{name}")))?.data;

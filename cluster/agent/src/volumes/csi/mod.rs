@@ -118,7 +118,9 @@ impl Csi {
         node: watch::Receiver<Option<Arc<Node>>>,
     ) -> Self {
         let (drivers, busy, updating, in_use) = Default::default();
-        let (layout, client, recorder) = (layout.clone(), client.clone(), recorder.clone());
+        let layout = layout.clone();
+        let client = client.clone();
+        let recorder = recorder.clone();
         let node_name = node_name.to_owned();
         let csi = Csi { layout, client, recorder, node_name, node, drivers, busy, updating, in_use };
         csi.update_in_use();
@@ -289,7 +291,8 @@ impl Csi {
             &BTreeMap::new(),
             call.secrets(mount.volume.source.node_expand_secret_ref.as_ref()).await?,
         );
-        let (staging, target) = (entry.staging.as_deref(), entry.target(dir));
+        let staging = entry.staging.as_deref();
+        let target = entry.target(dir);
         match call.driver.expand(&parameters, &call.capability, staging, &target, bytes).await {
             Ok(()) => {}
             // Expanded at the next mount. Until then the pod can use the volume in its current size.
@@ -406,7 +409,8 @@ pub fn mounted_dirs(layout: &Layout, uid: &str) -> io::Result<Vec<PathBuf>> {
 
 /// Writes the journal entry on a thread for blocking work, because it waits for the disk.
 async fn write_journal(dir: &Path, entry: &JournalEntry) -> Result<(), CsiError> {
-    let (own, entry) = (dir.to_owned(), entry.clone());
+    let own = dir.to_owned();
+    let entry = entry.clone();
     let written = tokio::task::spawn_blocking(move || journal::write(&own, &entry)).await;
     written.map_err(|e| io::Error::other(e.to_string())).flatten().map_err(at(dir))
 }

@@ -66,8 +66,8 @@ impl PluginHandler for Registration {
                 "plugin versions {versions:?} are not supported: version 1 is required"
             )));
         }
-        let (endpoint, refused) =
-            (PathBuf::from(&plugin.endpoint), |error: RpcError| Refused(error.to_string()));
+        let endpoint = PathBuf::from(&plugin.endpoint);
+        let refused = |error: RpcError| Refused(error.to_string());
         let node = info(&endpoint).await.map_err(refused)?;
         if node.node_id.is_empty() {
             return Err(Refused("the driver returned no node id".to_owned()));

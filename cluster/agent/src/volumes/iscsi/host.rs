@@ -67,7 +67,8 @@ impl IscsiHost {
 
     /// Returns the sessions through which a disk can be reached, in the order of its portals.
     pub(super) fn sessions(&self, disk: &Disk) -> Result<Vec<Session>, IscsiError> {
-        let (hosts, mut found) = (self.root.join("sys/class/iscsi_host"), Vec::new());
+        let hosts = self.root.join("sys/class/iscsi_host");
+        let mut found = Vec::new();
         for host in entries(&hosts, "host")? {
             let device = hosts.join(format!("host{host}/device"));
             for number in entries(&device, "session")? {

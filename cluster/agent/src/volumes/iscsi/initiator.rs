@@ -132,7 +132,8 @@ impl Initiator<'_> {
     }
 
     fn log_in(&self, portal: SocketAddr, credentials: &Credentials) -> Result<(), IscsiError> {
-        let (address, interface) = (portal.to_string(), &self.disk.interface);
+        let address = portal.to_string();
+        let interface = &self.disk.interface;
         let discovery =
             ["-m", "discoverydb", "-t", "sendtargets", "-p", &address, "-I", interface].map(str::to_owned);
         if let Err(error) = self.iscsiadm(&discovery, &["-o", "new"]) {

@@ -112,7 +112,8 @@ impl Iscsi {
         let credentials = self.credentials(pod, volume).await?;
         let mounted = async {
             self.reserve(&lock, &entry).await?;
-            let (entry, volume) = (entry.clone(), volume.clone());
+            let entry = entry.clone();
+            let volume = volume.clone();
             self.blocking(&lock, move |disks| disks.set_up(&entry, &volume, &credentials, read_only)).await
         };
         let mounted = mounted.await;
@@ -206,7 +207,8 @@ impl Iscsi {
         lock: &TargetLock,
         work: impl FnOnce(&Disks) -> Result<T, IscsiError> + Send + 'static,
     ) -> Result<T, IscsiError> {
-        let (lock, disks) = (lock.clone(), self.disks.clone());
+        let lock = lock.clone();
+        let disks = self.disks.clone();
         let locked = move || {
             let _lock = lock;
             work(&disks)

@@ -151,7 +151,8 @@ impl IscsiVolume {
     pub fn disk(&self, mut portals: Vec<SocketAddr>) -> Disk {
         portals.sort_unstable();
         portals.dedup();
-        let (iqn, lun) = (self.source.iqn.clone(), self.source.lun);
+        let iqn = self.source.iqn.clone();
+        let lun = self.source.lun;
         let own = self.initiator_name().map(|initiator| {
             let digest = Sha256::digest(format!("{} {initiator} {iqn}", self.interface()));
             format!("trireme-{}", hex::encode(&digest[..8]))

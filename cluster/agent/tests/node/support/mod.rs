@@ -416,7 +416,8 @@ pub fn neighbour(port: u16) -> Value {
 pub fn endpoints(urls: &[String]) -> watch::Receiver<client::Endpoints> {
     let (certificate, key) = AUTHORITY.issue("system:node:n1", "system:nodes", &[]);
     let identity = Some((certificate, key.into()));
-    let (urls, ca_pem) = (urls.to_vec(), AUTHORITY.pem.clone());
+    let urls = urls.to_vec();
+    let ca_pem = AUTHORITY.pem.clone();
     watch::channel(client::Endpoints { urls, ca_pem, identity, token: None, ..Default::default() }).1
 }
 

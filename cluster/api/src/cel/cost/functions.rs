@@ -173,7 +173,8 @@ fn each_item(target: &Argument<'_>) -> u64 {
 /// Returns the maximum length after `replace`: the shortest possible match is replaced as often as possible.
 fn replaced(args: &[Argument<'_>]) -> u64 {
     let length = |at: usize| args.get(at).map_or(0, |arg| arg.size.max);
-    let (text, new) = (length(0), length(2));
+    let text = length(0);
+    let new = length(2);
     // A match that is not a constant may be empty.
     let shortest = match args.get(1).map(|arg| &arg.expression.expr) {
         Some(Expr::Literal(LiteralValue::String(text))) => text.inner().chars().count() as u64,

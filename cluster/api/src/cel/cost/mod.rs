@@ -80,7 +80,8 @@ impl Estimator<'_> {
             }
             Expr::Call(call) => self.call(call)?,
             Expr::List(list) => {
-                let (mut cost, mut item) = (10_u64, Size::empty());
+                let mut cost = 10_u64;
+                let mut item = Size::empty();
                 for element in &list.elements {
                     let element = self.visit(element)?;
                     cost = cost.saturating_add(element.cost);
@@ -89,10 +90,12 @@ impl Estimator<'_> {
                 Estimate { size: Size::of_items(list.elements.len() as u64, item), cost }
             }
             Expr::Map(map) => {
-                let (mut cost, mut item) = (30_u64, Size::empty());
+                let mut cost = 30_u64;
+                let mut item = Size::empty();
                 for entry in &map.entries {
                     let EntryExpr::MapEntry(entry) = &entry.expr else { continue };
-                    let (key, value) = (self.visit(&entry.key)?, self.visit(&entry.value)?);
+                    let key = self.visit(&entry.key)?;
+                    let value = self.visit(&entry.value)?;
                     cost = cost.saturating_add(key.cost).saturating_add(value.cost);
                     item = item.or(&value.size);
                 }

@@ -71,7 +71,8 @@ fn expression(
     returns: Returns,
     errors: &mut Errors,
 ) -> Option<Composed> {
-    let (at, source) = (format!("{path}.{field}"), text(of, field));
+    let at = format!("{path}.{field}");
+    let source = text(of, field);
     if source.trim().is_empty() {
         errors.required(at, format!("{field} is not specified"));
         return None;
@@ -90,7 +91,8 @@ fn is_identifier(name: &str) -> bool {
 }
 
 fn validations(object: &Value, spec: &Value, environment: &Environment, errors: &mut Errors) {
-    let (rules, annotations) = (items(spec, "validations"), items(spec, "auditAnnotations"));
+    let rules = items(spec, "validations");
+    let annotations = items(spec, "auditAnnotations");
     if rules.is_empty() && annotations.is_empty() {
         let detail = "validations or auditAnnotations must contain at least one item";
         errors.required("spec.validations", detail);
@@ -126,8 +128,10 @@ fn audit_annotations(annotations: &[Value], name: &str, environment: &Environmen
     }
     let mut seen: HashSet<&str> = HashSet::new();
     for (i, annotation) in annotations.iter().enumerate() {
-        let (path, key) = (format!("{PATH}[{i}]"), text(annotation, "key"));
-        let (at, whole) = (format!("{path}.key"), format!("{name}/{key}"));
+        let path = format!("{PATH}[{i}]");
+        let key = text(annotation, "key");
+        let at = format!("{path}.key");
+        let whole = format!("{name}/{key}");
         match name {
             "" => errors.invalid(&at, key, "requires metadata.name be non-empty"),
             _ => errors.reasons(&at, &whole, names::qualified(&whole)),
@@ -250,7 +254,8 @@ pub fn status(object: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
     for (i, warning) in items(object, WARNINGS).iter().enumerate() {
         errors.present(warning, &format!("{WARNINGS}[{i}]"), "warning");
-        let (at, reference) = (format!("{WARNINGS}[{i}].fieldRef"), text(warning, "fieldRef").trim());
+        let at = format!("{WARNINGS}[{i}].fieldRef");
+        let reference = text(warning, "fieldRef").trim();
         if reference.is_empty() {
             errors.required(at, "");
         } else if let Some(problem) = json_path_problem(reference) {
@@ -318,7 +323,8 @@ pub fn binding(object: &Value, mutating: bool) -> Vec<FieldError> {
 fn param_ref(param: &Value, errors: &mut Errors) {
     const PATH: &str = "spec.paramRef";
     const EXCLUSIVE: &str = "name and selector are mutually exclusive";
-    let (name, selector) = (text(param, "name"), get(param, "selector"));
+    let name = text(param, "name");
+    let selector = get(param, "selector");
     if !name.is_empty() {
         errors.reasons(&format!("{PATH}.name"), name, names::path_segment(name));
     }

@@ -144,7 +144,8 @@ fn metric(spec: &Value, status: Option<&Value>) -> String {
     let Some((kind, field)) = SOURCES.iter().find(|(k, _)| *k == text(spec, "type")) else {
         return "<unknown type>".into();
     };
-    let (source, target) = (get(spec, field), get(spec, &format!("{field}.target")));
+    let source = get(spec, field);
+    let target = get(spec, &format!("{field}.target"));
     let now = status.map_or(&Value::Null, |s| get(s, &format!("{field}.current")));
     let amount = |v: &Value| v.as_str().map(str::to_owned);
     let or_unknown = |v: Option<String>| v.unwrap_or_else(|| "<unknown>".into());

@@ -110,7 +110,8 @@ fn parse(annotation: &str, path: &str) -> Option<Value> {
         BEHAVIOR => change_initials(&mut value, str::make_ascii_lowercase),
         _ => {}
     }
-    let (schema, mut alone) = (schema::builtin("autoscaling", "v2", "HorizontalPodAutoscaler")?, json!({}));
+    let schema = schema::builtin("autoscaling", "v2", "HorizontalPodAutoscaler")?;
+    let mut alone = json!({});
     set(&mut alone, path, value);
     schema::check_types(&schema, &alone).ok()?;
     schema::prune(&schema, &mut alone);

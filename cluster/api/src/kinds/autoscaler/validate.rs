@@ -61,7 +61,8 @@ pub fn spec(object: &Value, old: Option<&Value>) -> Vec<FieldError> {
 }
 
 fn replicas(spec: &Value, old: Option<&Value>, errors: &mut Errors) {
-    let (low, high) = (int(spec, "minReplicas"), int(spec, "maxReplicas").unwrap_or_default());
+    let low = int(spec, "minReplicas");
+    let high = int(spec, "maxReplicas").unwrap_or_default();
     let scaled_to_zero = old.is_some_and(|o| int(o, "spec.minReplicas") == Some(0));
     let least = if scaled_to_zero { 0 } else { 1 };
     if let Some(low) = low.filter(|low| *low < least) {
@@ -164,7 +165,8 @@ fn source(field: &str, source: &Value, path: &str, group: Group, errors: &mut Er
     let target = get(source, "target");
     let path = format!("{path}.target");
     metric_target(target, &path, errors);
-    let (value, average) = (has(target, "value"), has(target, "averageValue"));
+    let value = has(target, "value");
+    let average = has(target, "averageValue");
     let utilization = has(target, "averageUtilization");
     let (missing, detail) = match field {
         "object" if !value && !average => ("averageValue", "must set either a target value or averageValue"),

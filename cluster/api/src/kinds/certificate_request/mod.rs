@@ -71,7 +71,8 @@ impl Strategy for Request {
             copy(old, new, "spec");
             copy(old, new, "status.certificate");
         }
-        let (now, stored) = (Value::from(meta::time(ctx.now)), items(old, "status.conditions"));
+        let now = Value::from(meta::time(ctx.now));
+        let stored = items(old, "status.conditions");
         for condition in crate::value::items_mut(new, "status.conditions") {
             let before = stored.iter().find(|before| before["type"] == condition["type"]);
             // Only the subresource `approval` changes an approval or denial.

@@ -85,7 +85,8 @@ pub fn conditions(new: &Value, old: &Value, may_decide: bool) -> Vec<FieldError>
         |object: &Value, kind: &str| items(object, CONDITIONS).iter().filter(|c| c["type"] == kind).count();
     let mut decided: Vec<&str> = Vec::new();
     for (i, condition) in conditions.iter().enumerate() {
-        let (path, kind) = (format!("{CONDITIONS}[{i}]"), text(condition, "type"));
+        let path = format!("{CONDITIONS}[{i}]");
+        let kind = text(condition, "type");
         errors.present(condition, &path, "type");
         let known: &[&str] = match kind {
             "Approved" | "Denied" | "Failed" => &["True"],
@@ -132,7 +133,8 @@ fn certificates(value: &str) -> Result<(), String> {
 pub fn certificate(new: &Value, old: &Value) -> Vec<FieldError> {
     const AT: &str = "status.certificate";
     let mut errors = Errors::default();
-    let (is, was) = (text(new, AT), text(old, AT));
+    let is = text(new, AT);
+    let was = text(old, AT);
     if is == was {
         return errors.0;
     }

@@ -89,7 +89,8 @@ fn field(text: &str, low: u32, high: u32, names: &[&str]) -> Result<String, Stri
 /// Parses an item of a field, such as `5`, `mon`, `1-5`, `*/2`, `5/10` or `1-30/5`; `None` stands for all numbers.
 fn range(item: &str, low: u32, high: u32, names: &[&str]) -> Result<Option<Vec<u32>>, String> {
     let mut parts = item.split('/');
-    let (range, step) = (parts.next().unwrap_or(""), parts.next());
+    let range = parts.next().unwrap_or("");
+    let step = parts.next();
     if parts.next().is_some() {
         return Err(format!("too many slashes: {item}"));
     }

@@ -200,7 +200,8 @@ fn add_stored_version(object: &mut Value) {
 
 fn stored_versions(object: &Value, errors: &mut Errors) {
     const PATH: &str = "status.storedVersions";
-    let (value, current) = (get(object, PATH).clone(), storage_version(object));
+    let value = get(object, PATH).clone();
+    let current = storage_version(object);
     if items(object, PATH).is_empty() {
         errors.invalid(PATH, json!([]), "must have at least one stored version");
         return;
@@ -297,7 +298,8 @@ fn check_names(given: &Value, path: &str, errors: &mut Errors) {
             check(format!("{list}[{i}]"), name, "");
         }
     }
-    let (kind, list) = (text(given, "kind"), text(given, "listKind"));
+    let kind = text(given, "kind");
+    let list = text(given, "listKind");
     if !kind.is_empty() && kind == list {
         errors.invalid(format!("{path}.listKind"), list, "kind and listKind may not be the same");
     }
@@ -305,12 +307,14 @@ fn check_names(given: &Value, path: &str, errors: &mut Errors) {
 
 fn validate_conversion(spec: &Value, errors: &mut Errors) {
     const STRATEGY: &str = "spec.conversion.strategy";
-    let (strategy, webhook) = (text(spec, "conversion.strategy"), get(spec, "conversion.webhook"));
+    let strategy = text(spec, "conversion.strategy");
+    let webhook = get(spec, "conversion.webhook");
     if strategy != "None" && flag(spec, "preserveUnknownFields") {
         errors.invalid(STRATEGY, strategy, "must be None if spec.preserveUnknownFields is true");
     }
     errors.one_of(STRATEGY, strategy, &["None", "Webhook"]);
-    let (config, versions) = (get(webhook, "clientConfig"), items(webhook, "conversionReviewVersions"));
+    let config = get(webhook, "clientConfig");
+    let versions = items(webhook, "conversionReviewVersions");
     if strategy != "Webhook" {
         for (path, is_set) in [(CLIENT_CONFIG, !config.is_null()), (REVIEW_VERSIONS, !versions.is_empty())] {
             if is_set {

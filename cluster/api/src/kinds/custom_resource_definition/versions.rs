@@ -47,7 +47,8 @@ pub(super) fn validate(object: &Value, old: Option<&Value>, errors: &mut Errors)
     let versions = items(object, VERSIONS);
     let mut seen = HashSet::new();
     for (i, version) in versions.iter().enumerate() {
-        let (at, name) = (format!("{VERSIONS}[{i}]"), text(version, "name"));
+        let at = format!("{VERSIONS}[{i}]");
+        let name = text(version, "name");
         let reasons = names::label_1035(name).join(",");
         if !reasons.is_empty() {
             errors.invalid(format!("{at}.name"), name, &reasons);
@@ -106,7 +107,8 @@ fn validate_schemas(versions: &[Value], places: &[(&Value, String)], old: &[Valu
     let known: HashSet<&Value> = old.iter().map(|version| get(version, SCHEMA)).collect();
     let has_status = |version: &Value| has(version, "subresources.status");
     for (version, at) in places {
-        let (given, at) = (get(version, SCHEMA), format!("{at}.openAPIV3Schema"));
+        let given = get(version, SCHEMA);
+        let at = format!("{at}.openAPIV3Schema");
         let Some(root) = given.as_object() else { continue };
         let with_status =
             if places.len() == 1 { versions.iter().any(has_status) } else { has_status(version) };
@@ -131,7 +133,8 @@ fn validate_schemas(versions: &[Value], places: &[(&Value, String)], old: &[Valu
 fn validate_selectable(version: &Value, path: &str, errors: &mut Errors) {
     let mut seen = HashSet::new();
     for (i, field) in items(version, "selectableFields").iter().enumerate() {
-        let (at, json_path) = (format!("{path}[{i}].jsonPath"), text(field, "jsonPath"));
+        let at = format!("{path}[{i}].jsonPath");
+        let json_path = text(field, "jsonPath");
         if json_path.is_empty() {
             errors.required(at, "");
         } else if let Err(detail) = schema::check_selectable(get(version, SCHEMA), json_path) {
@@ -177,7 +180,8 @@ fn validate_scale(scale: &Value, path: &str, errors: &mut Errors) {
         ("labelSelectorPath", &[".spec.", ".status."], "either .spec or .status", false),
     ];
     for (field, prefixes, below, required) in fields {
-        let (value, at) = (text(scale, field), format!("{path}.scale.{field}"));
+        let value = text(scale, field);
+        let at = format!("{path}.scale.{field}");
         if value.is_empty() {
             if required {
                 errors.required(at, "");
@@ -204,7 +208,8 @@ fn validate_column(column: &Value, path: &str, errors: &mut Errors) {
     if !format.is_empty() && !COLUMN_FORMATS.contains(&format) {
         errors.invalid(format!("{path}.format"), format, one_of(&COLUMN_FORMATS));
     }
-    let (json_path, at) = (text(column, "jsonPath"), format!("{path}.JSONPath"));
+    let json_path = text(column, "jsonPath");
+    let at = format!("{path}.JSONPath");
     if json_path.is_empty() {
         errors.required(at, "");
     } else if !json_path.starts_with('.') {

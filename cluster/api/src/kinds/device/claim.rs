@@ -52,7 +52,8 @@ pub(super) fn distinct<'v>(
 /// Validates the spec of a claim or claim template.
 pub fn spec(object: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let (claim, path) = (get(get(object, path), "devices"), format!("{path}.devices"));
+    let claim = get(get(object, path), "devices");
+    let path = format!("{path}.devices");
     let requests = bounded(claim, &path, "requests", MAX_REQUESTS, &mut errors);
     for (i, of) in requests.iter().enumerate() {
         request(of, &format!("{path}.requests[{i}]"), &mut errors);
@@ -109,8 +110,8 @@ fn exact_request(exact_request: &Value, path: &str, errors: &mut Errors) {
         errors.reasons(&format!("{path}.deviceClassName"), class, names::subdomain(class));
     }
     selectors(exact_request, path, errors);
-    let (mode, count) =
-        (text(exact_request, "allocationMode"), int(exact_request, "count").unwrap_or_default());
+    let mode = text(exact_request, "allocationMode");
+    let count = int(exact_request, "count").unwrap_or_default();
     let at = format!("{path}.count");
     match mode {
         "All" if count != 0 => {
@@ -142,7 +143,8 @@ fn selectors(of: &Value, path: &str, errors: &mut Errors) {
 }
 
 fn toleration(toleration: &Value, path: &str, errors: &mut Errors) {
-    let (key, value) = (text(toleration, "key"), text(toleration, "value"));
+    let key = text(toleration, "key");
+    let value = text(toleration, "value");
     if !key.is_empty() {
         errors.reasons(&format!("{path}.key"), key, names::qualified(key));
     }

@@ -38,7 +38,8 @@ fn allocated_devices(claim: &Value) -> HashSet<String> {
 pub fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
     let requests = items(new, "spec.devices.requests");
-    let (is, was) = (get(new, "status"), get(old, "status"));
+    let is = get(new, "status");
+    let was = get(old, "status");
     let consumers = bounded(is, "status", "reservedFor", MAX_CONSUMERS, &mut errors);
     for (i, consumer) in consumers.iter().enumerate() {
         for field in ["resource", "name", "uid"] {
@@ -47,9 +48,11 @@ pub fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
     }
     distinct(consumers, |c| text(c, "uid"), "status.reservedFor", &mut errors);
     let allocation = get(is, "allocation");
-    let (known, mut seen) = (allocated_devices(new), HashSet::new());
+    let known = allocated_devices(new);
+    let mut seen = HashSet::new();
     for (i, device) in items(is, "devices").iter().enumerate() {
-        let (at, key) = (format!("status.devices[{i}]"), device_key(device));
+        let at = format!("status.devices[{i}]");
+        let key = device_key(device);
         device_status(device, &at, &mut errors);
         if !known.contains(&key) {
             errors.invalid(&at, key.as_str(), "must be an allocated device in the claim");
@@ -131,7 +134,8 @@ fn device_status(device: &Value, path: &str, errors: &mut Errors) {
     if has(device, "data") {
         any_object(get(device, "data"), &format!("{path}.data"), errors);
     }
-    let (network, at) = (get(device, "networkData"), format!("{path}.networkData"));
+    let network = get(device, "networkData");
+    let at = format!("{path}.networkData");
     for (field, longest) in [("interfaceName", 256), ("hardwareAddress", 128)] {
         if text(network, field).len() > longest {
             errors.push(FieldError::too_long(format!("{at}.{field}"), longest));

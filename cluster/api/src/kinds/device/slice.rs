@@ -44,7 +44,8 @@ pub fn validate(object: &Value) -> Vec<FieldError> {
     let spec = get(object, "spec");
     errors.driver_name(text(spec, "driver"), "spec.driver");
     pool_name(text(spec, "pool.name"), "spec.pool.name", &mut errors);
-    let (slices, generation) = (int(spec, "pool.resourceSliceCount"), int(spec, "pool.generation"));
+    let slices = int(spec, "pool.resourceSliceCount");
+    let generation = int(spec, "pool.generation");
     if slices.unwrap_or_default() <= 0 {
         let detail = "must be greater than zero";
         errors.invalid("spec.pool.resourceSliceCount", slices.unwrap_or_default(), detail);
@@ -107,7 +108,8 @@ fn devices(spec: &Value, errors: &mut Errors) {
 fn node_selection(of: &Value, path: &str, fields: &[&str], errors: &mut Errors) -> Vec<String> {
     let mut set = Vec::new();
     for field in fields.iter().filter(|field| has(of, field)) {
-        let (value, at) = (get(of, field), format!("{path}.{field}"));
+        let value = get(of, field);
+        let at = format!("{path}.{field}");
         match value {
             Value::String(name) if name.is_empty() => {
                 let detail = match path {

@@ -51,7 +51,8 @@ impl Strategy for Rule {
 
     fn validate(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {
         const AT: &str = "spec.deviceSelector";
-        let (mut errors, selector) = (Errors::default(), get(object, AT));
+        let mut errors = Errors::default();
+        let selector = get(object, AT);
         if let Some(driver) = selector["driver"].as_str() {
             errors.driver_name(driver, &format!("{AT}.driver"));
         }
@@ -79,7 +80,8 @@ impl Strategy for Rule {
 }
 
 pub(super) fn validate_taint(taint: &Value, at: &str, errors: &mut Errors) {
-    let (key, value) = (text(taint, "key"), text(taint, "value"));
+    let key = text(taint, "key");
+    let value = text(taint, "value");
     errors.reasons(&format!("{at}.key"), key, names::qualified(key));
     errors.reasons(&format!("{at}.value"), value, names::label_value(value));
     errors.present(taint, at, "effect");

@@ -53,7 +53,8 @@ fn rule_with_subjects(rule: &Value, path: &str, errors: &mut Errors) {
     for (i, of) in subjects.iter().enumerate() {
         subject(of, &format!("{path}.subjects[{i}]"), errors);
     }
-    let (resources, others) = (items(rule, "resourceRules"), items(rule, "nonResourceRules"));
+    let resources = items(rule, "resourceRules");
+    let others = items(rule, "nonResourceRules");
     if resources.is_empty() && others.is_empty() {
         let detail = "at least one of resourceRules and nonResourceRules has to be non-empty";
         errors.required(path, detail);
@@ -89,7 +90,8 @@ fn subject(subject: &Value, path: &str, errors: &mut Errors) {
         errors.push(FieldError::not_supported(format!("{path}.kind"), kind, kinds));
         return;
     };
-    let (named, at) = (get(subject, own), format!("{path}.{own}"));
+    let named = get(subject, own);
+    let at = format!("{path}.{own}");
     if named.is_null() {
         errors.required(at.as_str(), format!("{own} is required when subject kind is '{kind}'"));
     } else {
@@ -184,7 +186,8 @@ pub fn priority_level(object: &Value) -> Vec<FieldError> {
     if (meta::name(object) == "exempt") != (kind == "Exempt") {
         errors.invalid("spec.type", kind, "must be 'Exempt' if and only if `name` is 'exempt'");
     }
-    let (exempt, limited) = (get(spec, "exempt"), get(spec, "limited"));
+    let exempt = get(spec, "exempt");
+    let limited = get(spec, "limited");
     match kind {
         "Exempt" => {
             if !limited.is_null() {
@@ -252,7 +255,8 @@ fn limited_level(limited: &Value, errors: &mut Errors) {
     }
     const RESPONSE: &str = "spec.limited.limitResponse";
     let response = get(limited, "limitResponse");
-    let (queuing, at) = (get(response, "queuing"), format!("{RESPONSE}.queuing"));
+    let queuing = get(response, "queuing");
+    let at = format!("{RESPONSE}.queuing");
     match (text(response, "type"), queuing.is_null()) {
         ("Reject", true) => {}
         ("Reject", false) => {
@@ -271,7 +275,9 @@ fn limited_level(limited: &Value, errors: &mut Errors) {
 
 fn queues(queuing: &Value, path: &str, errors: &mut Errors) {
     let number = |field: &str| int(queuing, field).unwrap_or_default();
-    let (length, queues, hand) = (number("queueLengthLimit"), number("queues"), number("handSize"));
+    let length = number("queueLengthLimit");
+    let queues = number("queues");
+    let hand = number("handSize");
     if length <= 0 {
         errors.invalid(format!("{path}.queueLengthLimit"), length, "must be positive");
     }

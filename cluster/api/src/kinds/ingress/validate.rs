@@ -14,7 +14,8 @@ const BAD_ENDS: [&str; 2] = ["/..", "/."];
 
 pub fn ingress(object: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let (rules, default) = (items(object, "spec.rules"), get(object, "spec.defaultBackend"));
+    let rules = items(object, "spec.rules");
+    let default = get(object, "spec.defaultBackend");
     if rules.is_empty() && default.is_null() {
         let detail = "either `defaultBackend` or `rules` must be specified";
         errors.invalid("spec", rules.to_vec(), detail);
@@ -78,7 +79,8 @@ fn rule(rule: &Value, path: &str, errors: &mut Errors) {
 }
 
 fn http_path(of: &Value, path: &str, errors: &mut Errors) {
-    let (value, at) = (text(of, "path"), format!("{path}.path"));
+    let value = text(of, "path");
+    let at = format!("{path}.path");
     let absolute = value.starts_with('/');
     match text(of, "pathType") {
         "" if !has(of, "pathType") => {
@@ -108,7 +110,8 @@ fn http_path(of: &Value, path: &str, errors: &mut Errors) {
 }
 
 fn backend(backend: &Value, path: &str, errors: &mut Errors) {
-    let (service, resource) = (get(backend, "service"), get(backend, "resource"));
+    let service = get(backend, "service");
+    let resource = get(backend, "resource");
     match (service.is_null(), resource.is_null()) {
         (false, false) => errors.invalid(path, "", "cannot set both resource and service backends"),
         (true, true) => errors.invalid(path, "", "resource or service backend is required"),
@@ -119,8 +122,8 @@ fn backend(backend: &Value, path: &str, errors: &mut Errors) {
             if errors.present(service, &at, "name") {
                 errors.reasons(&format!("{at}.name"), name, names::label(name));
             }
-            let (number, named) =
-                (int(service, "port.number").unwrap_or_default(), text(service, "port.name"));
+            let number = int(service, "port.number").unwrap_or_default();
+            let named = text(service, "port.name");
             match (number, named) {
                 (0, "") => errors.required(path, "port name or number is required"),
                 (0, name) => errors.reasons(&format!("{at}.port.name"), name, names::port_name(name)),
@@ -151,7 +154,8 @@ pub fn status(object: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
     for (i, point) in items(object, "status.loadBalancer.ingress").iter().enumerate() {
         let path = format!("status.loadBalancer.ingress[{i}]");
-        let (address, name) = (text(point, "ip"), text(point, "hostname"));
+        let address = text(point, "ip");
+        let name = text(point, "hostname");
         if !address.is_empty() {
             errors.ip(&format!("{path}.ip"), address);
         }
@@ -175,7 +179,8 @@ pub fn class(spec: &Value) -> Vec<FieldError> {
         return errors.0;
     }
     reference(parameters, PARAMETERS, &mut errors);
-    let (scope, namespace) = (text(parameters, "scope"), get(parameters, "namespace").as_str());
+    let scope = text(parameters, "scope");
+    let namespace = get(parameters, "namespace").as_str();
     let at = format!("{PARAMETERS}.namespace");
     match (scope, namespace) {
         ("Namespace", None) => errors.required(at, "`parameters.scope` is set to 'Namespace'"),

@@ -159,7 +159,8 @@ fn validate_template_change(new: &Value, old: &Value, errors: &mut Errors) {
     if !is_stopped(old) {
         return errors.immutable(new, old, "spec.template");
     }
-    let (mut new, mut before) = (new.clone(), old.clone());
+    let mut new = new.clone();
+    let mut before = old.clone();
     for path in SCHEDULING {
         copy(&new, &mut before, &format!("spec.template.{path}"));
     }
@@ -207,7 +208,8 @@ const NAME_LABELS: [&str; 2] = ["job-name", "batch.kubernetes.io/job-name"];
 
 /// Generates the selector and labels: the job's uid identifies its pods.
 fn generate_selector(object: &mut Value) {
-    let (name, uid) = (meta::name(object).to_owned(), text(object, "metadata.uid").to_owned());
+    let name = meta::name(object).to_owned();
+    let uid = text(object, "metadata.uid").to_owned();
     let labels = ensure(object, "spec.template.metadata.labels");
     for key in NAME_LABELS {
         labels.entry(key).or_insert_with(|| name.clone().into());
@@ -224,7 +226,8 @@ fn validate_generated(object: &Value, errors: &mut Errors) {
         return;
     }
     let labels = get(object, "spec.template.metadata.labels");
-    let (name, uid) = (meta::name(object), text(object, "metadata.uid"));
+    let name = meta::name(object);
+    let uid = text(object, "metadata.uid");
     let expected = UID_LABELS.map(|key| (key, uid)).into_iter().chain(NAME_LABELS.map(|key| (key, name)));
     let expected: Vec<(&str, &str)> = expected.collect();
     for (key, value) in &expected {

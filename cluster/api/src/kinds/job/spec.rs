@@ -93,7 +93,8 @@ fn indexed(spec: &Value, path: &str, errors: &mut Errors) {
         at_most("maxFailedIndexes", MAX_INDEXES_OF_LARGE_JOB, &limit);
     }
     if let (true, Some(completions)) = (has(spec, "successPolicy"), completions) {
-        let (rules, at) = (items(spec, "successPolicy.rules"), format!("{path}.successPolicy.rules"));
+        let rules = items(spec, "successPolicy.rules");
+        let at = format!("{path}.successPolicy.rules");
         if rules.is_empty() {
             errors.required(&*at, "at least one rules must be specified when the successPolicy is specified");
         }
@@ -132,7 +133,8 @@ fn success_rule(rule: &Value, completions: i64, path: &str, errors: &mut Errors)
 }
 
 fn failure_rule(spec: &Value, rule: &Value, path: &str, errors: &mut Errors) {
-    let (action, at) = (text(rule, "action"), format!("{path}.action"));
+    let action = text(rule, "action");
+    let at = format!("{path}.action");
     errors.one_of(&at, action, &["Count", "FailIndex", "FailJob", "Ignore"]);
     if action == "FailIndex" && !has(spec, "backoffLimitPerIndex") {
         errors.invalid(at, action, "requires the backoffLimitPerIndex to be set");
@@ -143,7 +145,8 @@ fn failure_rule(spec: &Value, rule: &Value, path: &str, errors: &mut Errors) {
     let patterns = items(rule, "onPodConditions");
     errors.at_most(rule, path, "onPodConditions", MAX_RULES);
     for (i, pattern) in patterns.iter().enumerate() {
-        let (kind, at) = (text(pattern, "type"), format!("{path}.onPodConditions[{i}]"));
+        let kind = text(pattern, "type");
+        let at = format!("{path}.onPodConditions[{i}]");
         errors.reasons(&format!("{at}.type"), kind, names::qualified(kind));
         errors.one_of(&format!("{at}.status"), text(pattern, "status"), &["False", "True", "Unknown"]);
     }

@@ -69,7 +69,8 @@ fn counts(new: &Value, old: &Value, errors: &mut Errors) {
 
 fn conditions(new: &Value, old: &Value, errors: &mut Errors) {
     const MET: &str = "SuccessCriteriaMet";
-    let (is, was) = (|kind| has_condition(new, kind), |kind| has_condition(old, kind));
+    let is = |kind| has_condition(new, kind);
+    let was = |kind| has_condition(old, kind);
     let mut refuse = |detail: String| errors.invalid("status.conditions", Value::Null, detail);
     for success in ["Complete", MET] {
         for failure in ["Failed", "FailureTarget"].into_iter().filter(|failure| is(success) && is(failure)) {
@@ -92,7 +93,8 @@ fn conditions(new: &Value, old: &Value, errors: &mut Errors) {
 
 fn times(new: &Value, old: &Value, errors: &mut Errors) {
     let time = |job, path| meta::parse_time(text(job, path));
-    let (start, completion) = (time(new, START), time(new, COMPLETION));
+    let start = time(new, START);
+    let completion = time(new, COMPLETION);
     match (has_condition(new, "Complete"), completion) {
         (true, None) => errors.required(COMPLETION, "completionTime is required for Complete jobs"),
         (false, Some(_)) => {

@@ -104,8 +104,8 @@ impl Strategy for ResourceQuota {
         for name in ["cpu", "memory", "storage", "ephemeral-storage"].iter().filter(|_| old.is_none()) {
             let requests = format!("requests.{name}");
             let short = hard.get(&requests).is_none() && !name.ends_with("storage");
-            let (request, limit) =
-                (if short { (*name).to_owned() } else { requests }, format!("limits.{name}"));
+            let request = if short { (*name).to_owned() } else { requests };
+            let limit = format!("limits.{name}");
             let amount = |name: &str| Quantity::from_json(hard.get(name)?).ok();
             if let (Some(low), Some(high)) = (amount(&request), amount(&limit))
                 && low > high
@@ -117,7 +117,8 @@ impl Strategy for ResourceQuota {
     }
 
     fn row(&self, _r: &Resource, object: &Value, now: Timestamp) -> Vec<Value> {
-        let (mut requests, mut limits) = (Vec::new(), Vec::new());
+        let mut requests = Vec::new();
+        let mut limits = Vec::new();
         for (name, hard) in members(object, "status.hard") {
             let used = get(object, "status.used").get(name).and_then(Value::as_str).unwrap_or("0");
             let part = format!("{name}: {used}/{}", hard.as_str().unwrap_or_default());

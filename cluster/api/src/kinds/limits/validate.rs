@@ -119,7 +119,8 @@ fn ratio_of(
         true => q.milli_value() as f64,
         false => q.value() as f64,
     };
-    let (allowed, given) = (number(max) / number(min), number(ratio) / if fine { 1000.0 } else { 1.0 });
+    let allowed = number(max) / number(min);
+    let given = number(ratio) / if fine { 1000.0 } else { 1.0 };
     if given > allowed {
         let detail = format!("ratio {ratio} is greater than max/min = {allowed:.6}");
         errors.invalid(path, ratio.to_string(), detail);
@@ -200,7 +201,8 @@ fn scope_selector(selector: &Value, spec: &Value, errors: &mut Errors) {
     const PATH: &str = "spec.scopeSelector.matchExpressions";
     let mut scopes = Vec::new();
     for expression in items(selector, "matchExpressions") {
-        let (scope, operator) = (text(expression, "scopeName"), text(expression, "operator"));
+        let scope = text(expression, "scopeName");
+        let operator = text(expression, "operator");
         if !SCOPES.contains(&scope) {
             errors.invalid(format!("{PATH}.scopeName"), expression["scopeName"].clone(), UNSUPPORTED);
         }

@@ -14,7 +14,8 @@ const LISTS: [&str; 2] = ["containers", "initContainers"];
 pub fn take_resources(spec: &mut Value, given: &Value) {
     copy(given, spec, "resources");
     for list in LISTS {
-        let (stored, wanted) = (items(spec, list), items(given, list));
+        let stored = items(spec, list);
+        let wanted = items(given, list);
         if !stored.iter().map(|c| &c["name"]).eq(wanted.iter().map(|c| &c["name"])) {
             copy(given, spec, list);
         }
@@ -27,7 +28,8 @@ pub fn take_resources(spec: &mut Value, given: &Value) {
 
 /// Validates a resize: only CPU and memory may change, and the QoS class must remain the same.
 pub fn validate(new: &Value, old: &Value, errors: &mut Errors) {
-    let (spec, before) = (get(new, "spec"), get(old, "spec"));
+    let spec = get(new, "spec");
+    let before = get(old, "spec");
     if same(spec, before) {
         return;
     }
@@ -59,7 +61,8 @@ pub fn validate(new: &Value, old: &Value, errors: &mut Errors) {
 fn same_containers(spec: &Value, before: &Value, errors: &mut Errors) -> bool {
     let count = crate::field::count(&errors.0);
     for list in LISTS {
-        let (new, old) = (items(spec, list), items(before, list));
+        let new = items(spec, list);
+        let old = items(before, list);
         if new.len() != old.len() {
             errors.forbidden(format!("spec.{list}"), format!("{list} may not be added or removed on resize"));
             continue;
@@ -74,7 +77,8 @@ fn same_containers(spec: &Value, before: &Value, errors: &mut Errors) -> bool {
 
 fn containers(spec: &Value, before: &Value, list: &str, errors: &mut Errors) {
     for (i, (new, old)) in items(spec, list).iter().zip(items(before, list)).enumerate() {
-        let (at, is_init) = (format!("spec.{list}[{i}]"), list == "initContainers");
+        let at = format!("spec.{list}[{i}]");
+        let is_init = list == "initContainers";
         kept(new, old, &at, "", errors);
         let same_field = |field| same(get(new, field), get(old, field));
         if fixed_amounts(new) != fixed_amounts(old)

@@ -53,7 +53,8 @@ pub fn validate(new: &Value, old: &Value, errors: &mut Errors) {
         }
     };
     for (i, condition) in items(new, "status.conditions").iter().enumerate() {
-        let (at, kind) = (format!("status.conditions[{i}]"), text(condition, "type"));
+        let at = format!("status.conditions[{i}]");
+        let kind = text(condition, "type");
         generation(condition, &at, errors);
         errors.reasons(&format!("{at}.Type"), kind, names::qualified(kind));
     }
@@ -104,9 +105,11 @@ fn by_name<'p>(pod: &'p Value, list: &str) -> HashMap<&'p str, &'p Value> {
 }
 
 fn claims(pod: &Value, errors: &mut Errors) {
-    let (declared, mut seen) = (by_name(pod, "spec.resourceClaims"), HashSet::new());
+    let declared = by_name(pod, "spec.resourceClaims");
+    let mut seen = HashSet::new();
     for (i, status) in items(pod, "status.resourceClaimStatuses").iter().enumerate() {
-        let (at, name) = (format!("status.resourceClaimStatuses[{i}]"), text(status, "name"));
+        let at = format!("status.resourceClaimStatuses[{i}]");
+        let name = text(status, "name");
         if !declared.contains_key(name) {
             errors.invalid(
                 format!("{at}.name"),
@@ -169,12 +172,13 @@ fn terminated_containers(new: &Value, old: &Value, statuses: &str, list: &str, e
     if !is_ephemeral && rules.any(|rule| text(rule, "action") == "RestartAllContainers") {
         return;
     }
-    let (containers, now) = (by_name(old, list), by_name(new, statuses));
+    let containers = by_name(old, list);
+    let now = by_name(new, statuses);
     for (i, before) in
         items(old, statuses).iter().enumerate().filter(|(_, status)| has(status, "state.terminated"))
     {
-        let (name, code) =
-            (text(before, "name"), int(before, "state.terminated.exitCode").unwrap_or_default());
+        let name = text(before, "name");
+        let code = int(before, "state.terminated.exitCode").unwrap_or_default();
         let may_restart =
             !is_ephemeral && containers.get(name).is_some_and(|container| restarts(container, old, code));
         if !may_restart && now.get(name).is_some_and(|now| !has(now, "state.terminated")) {

@@ -145,7 +145,8 @@ fn gated_placement(new: &Value, old: &Value, munged: &mut Value, errors: &mut Er
 /// The required terms stay, and may only get more requirements at their end.
 fn gated_affinity(new: &Value, old: &Value, errors: &mut Errors) {
     let path = format!("spec.affinity.nodeAffinity.{REQUIRED}.nodeSelectorTerms");
-    let (terms, before) = (items(new, &path), items(old, &path));
+    let terms = items(new, &path);
+    let before = items(old, &path);
     if !before.is_empty() && terms.len() != before.len() {
         let detail = "no additions/deletions to non-empty NodeSelectorTerms list are allowed";
         return errors.invalid(path, terms.to_vec(), detail);

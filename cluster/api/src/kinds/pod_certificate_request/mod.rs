@@ -59,11 +59,13 @@ impl Strategy for Request {
     }
 
     fn validate_create(&self, _r: &Resource, object: &Value) -> Vec<FieldError> {
-        let (mut errors, spec) = (Errors::default(), get(object, "spec"));
+        let mut errors = Errors::default();
+        let spec = get(object, "spec");
         signer::validate_name(text(spec, "signerName"), "spec.signerName", &mut errors);
         signer::validate_user_annotations(spec, "spec", "unverifiedUserAnnotations", &mut errors);
         for subject in ["pod", "serviceAccount", "node"] {
-            let (name, uid) = (format!("spec.{subject}Name"), format!("spec.{subject}UID"));
+            let name = format!("spec.{subject}Name");
+            let uid = format!("spec.{subject}UID");
             errors.reasons(&name, text(object, &name), names::subdomain(text(object, &name)));
             match text(object, &uid).len() {
                 0 => errors.invalid(uid, "", "must not be empty"),
@@ -71,7 +73,8 @@ impl Strategy for Request {
                 _ => errors.push(FieldError::too_long(uid, MAX_UID_BYTES)),
             }
         }
-        let (min, max) = (signer::MIN_LIFETIME, signer::max_lifetime(text(spec, "signerName")));
+        let min = signer::MIN_LIFETIME;
+        let max = signer::max_lifetime(text(spec, "signerName"));
         if let Some(seconds) = int(object, LIFETIME).filter(|seconds| !(min..=max).contains(seconds)) {
             errors.invalid(LIFETIME, seconds, format!("must be in the range [{min}, {max}]"));
         }

@@ -41,9 +41,11 @@ pub fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
 }
 
 fn conditions(conditions: &[Value]) -> Errors {
-    let (mut errors, mut is_decided) = (Errors::default(), false);
+    let mut errors = Errors::default();
+    let mut is_decided = false;
     for (i, condition) in conditions.iter().enumerate() {
-        let (at, kind) = (format!("status.conditions.[{i}]"), text(condition, "type"));
+        let at = format!("status.conditions.[{i}]");
+        let kind = text(condition, "type");
         if !DECISIONS.contains(&kind) {
             errors.push(FieldError::not_supported(format!("{at}.type"), kind, DECISIONS));
             continue;
@@ -77,7 +79,8 @@ fn issued(object: &Value) -> Vec<FieldError> {
         return invalid("leaf certificate does not parse as valid X.509");
     };
     let mut errors = alternative_names(&leaf);
-    let (request, key) = (stub(object), leaf.public_key());
+    let request = stub(object);
+    let key = leaf.public_key();
     if requested_key(&request).is_none_or(|wanted| wanted.subject_public_key != key.subject_public_key) {
         errors.extend(invalid("leaf certificate was not issued to the requested public key"));
         return errors.0;
@@ -133,7 +136,8 @@ fn alternative_names(leaf: &X509Certificate<'_>) -> Errors {
 /// Returns the first time that does not fit the certificate or the request.
 fn time_error(object: &Value, leaf: &X509Certificate<'_>) -> Option<FieldError> {
     let seconds = |path| text(object, path).parse().map_or(0, |time: Timestamp| time.as_second());
-    let (start, end) = (leaf.validity().not_before.timestamp(), leaf.validity().not_after.timestamp());
+    let start = leaf.validity().not_before.timestamp();
+    let end = leaf.validity().not_after.timestamp();
     let max = int(object, LIFETIME).unwrap_or_default();
     let too_long = format!("leaf certificate lifetime must be <= spec.maxExpirationSeconds ({max})");
     let rules = [

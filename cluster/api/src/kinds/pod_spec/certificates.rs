@@ -10,7 +10,8 @@ const KEY_TYPES: [&str; 6] = ["RSA3072", "RSA4096", "ECDSAP256", "ECDSAP384", "E
 /// Validates the source at `path`, apart from the paths of its files. Returns those, each with its field.
 pub fn validate<'a>(source: &'a Value, path: &str, errors: &mut Errors) -> Vec<(&'a str, String)> {
     let mut files = Vec::new();
-    let (bundle, certificate) = (get(source, "clusterTrustBundle"), get(source, "podCertificate"));
+    let bundle = get(source, "clusterTrustBundle");
+    let certificate = get(source, "podCertificate");
     if !bundle.is_null() {
         let at = format!("{path}.clusterTrustBundle");
         trust_bundle(bundle, &at, errors);
@@ -18,7 +19,8 @@ pub fn validate<'a>(source: &'a Value, path: &str, errors: &mut Errors) -> Vec<(
         files.push((text(bundle, "path"), format!("{at}.path")));
     }
     if !certificate.is_null() {
-        let (at, before) = (format!("{path}.podCertificate"), files.len());
+        let at = format!("{path}.podCertificate");
+        let before = files.len();
         pod_certificate(certificate, &at, errors);
         let fields = ["credentialBundlePath", "keyPath", "certificateChainPath"];
         let all = fields.map(|field| (text(certificate, field), format!("{at}.{field}")));
@@ -34,7 +36,8 @@ pub fn validate<'a>(source: &'a Value, path: &str, errors: &mut Errors) -> Vec<(
 }
 
 fn trust_bundle(bundle: &Value, at: &str, errors: &mut Errors) {
-    let (selector, selector_at) = (get(bundle, "labelSelector"), format!("{at}.labelSelector"));
+    let selector = get(bundle, "labelSelector");
+    let selector_at = format!("{at}.labelSelector");
     match (bundle["name"].as_str(), bundle["signerName"].as_str()) {
         (Some(_), Some(_)) => {
             errors.invalid(at, bundle.clone(), "only one of name and signerName may be used")
@@ -73,7 +76,8 @@ fn pod_certificate(certificate: &Value, at: &str, errors: &mut Errors) {
     signer::validate_name(signer_name, &format!("{at}.signerName"), errors);
     signer::validate_user_annotations(certificate, at, "userAnnotations", errors);
     errors.supported(&format!("{at}.keyType"), text(certificate, "keyType"), &KEY_TYPES);
-    let (min, max) = (signer::MIN_LIFETIME, signer::max_lifetime(signer_name));
+    let min = signer::MIN_LIFETIME;
+    let max = signer::max_lifetime(signer_name);
     if let Some(seconds) =
         int(certificate, "maxExpirationSeconds").filter(|seconds| !(min..=max).contains(seconds))
     {

@@ -80,14 +80,16 @@ fn common(container: &Value, path: &str, pod: &PodFacts<'_>, errors: &mut Errors
     errors.one_of(&format!("{path}.imagePullPolicy"), policy, &["Always", "IfNotPresent", "Never"]);
     resources::of_container(get(container, "resources"), &format!("{path}.resources"), &pod.claims, errors);
     resize_policy(container, &format!("{path}.resizePolicy"), pod.spec, errors);
-    let (context, host_users) = (get(container, "securityContext"), get(pod.spec, "hostUsers") != false);
+    let context = get(container, "securityContext");
+    let host_users = get(pod.spec, "hostUsers") != false;
     container_security_context(context, &format!("{path}.securityContext"), host_users, errors);
 }
 
 fn resize_policy(container: &Value, path: &str, spec: &Value, errors: &mut Errors) {
     let mut seen = HashSet::new();
     for (i, policy) in items(container, "resizePolicy").iter().enumerate() {
-        let (resource, restart) = (text(policy, "resourceName"), text(policy, "restartPolicy"));
+        let resource = text(policy, "resourceName");
+        let restart = text(policy, "restartPolicy");
         if !seen.insert(resource) {
             errors.duplicate(format!("{path}[{i}]"), resource);
         }

@@ -77,7 +77,8 @@ fn file_reference(reference: &Value, path: &str, spec: &Value, errors: &mut Erro
     errors.required_name(reference, path, "volumeName", names::label);
     errors.present(reference, path, "path");
     no_backsteps(text(reference, "path"), &format!("{path}.path"), errors);
-    let (name, at) = (text(reference, "volumeName"), format!("{path}.volumeName"));
+    let name = text(reference, "volumeName");
+    let at = format!("{path}.volumeName");
     match items(spec, "volumes").iter().find(|volume| text(volume, "name") == name) {
         None => errors.not_found(at, name),
         Some(volume) if has(volume, "emptyDir") => {}

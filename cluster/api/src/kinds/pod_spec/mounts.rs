@@ -16,10 +16,13 @@ pub fn validate(container: &Value, path: &str, volumes: &Volumes<'_>, errors: &m
     ] {
         let of_other =
             |field| items(container, other).iter().map(|item| text(item, field)).collect::<HashSet<_>>();
-        let (other_names, other_paths) = (of_other("name"), of_other(other_field));
+        let other_names = of_other("name");
+        let other_paths = of_other(other_field);
         let mut paths = HashSet::new();
         for (i, item) in items(container, list).iter().enumerate() {
-            let (at, name, place) = (format!("{path}.{list}[{i}]"), text(item, "name"), text(item, field));
+            let at = format!("{path}.{list}[{i}]");
+            let name = text(item, "name");
+            let place = text(item, field);
             errors.present(item, &at, "name");
             if !volumes.contains_key(name) {
                 errors.not_found(format!("{at}.name"), name);
@@ -76,8 +79,9 @@ fn mount_options(container: &Value, mount: &Value, list: &str, index: usize, err
 fn devices(container: &Value, path: &str, volumes: &Volumes<'_>, errors: &mut Errors) {
     let mut names = HashSet::new();
     for (i, device) in items(container, "volumeDevices").iter().enumerate() {
-        let (at, name, place) =
-            (format!("{path}.volumeDevices[{i}]"), text(device, "name"), text(device, "devicePath"));
+        let at = format!("{path}.volumeDevices[{i}]");
+        let name = text(device, "name");
+        let place = text(device, "devicePath");
         if !name.is_empty() && !names.insert(name) {
             errors.invalid(format!("{at}.name"), name, "must be unique");
         }

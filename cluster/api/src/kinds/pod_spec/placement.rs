@@ -22,8 +22,10 @@ pub fn validate(spec: &Value, path: &str, errors: &mut Errors) {
 
 /// Validates a toleration.
 pub fn toleration(toleration: &Value, path: &str, errors: &mut Errors) {
-    let (key, operator) = (text(toleration, "key"), text(toleration, "operator"));
-    let (value, effect) = (text(toleration, "value"), text(toleration, "effect"));
+    let key = text(toleration, "key");
+    let operator = text(toleration, "operator");
+    let value = text(toleration, "value");
+    let effect = text(toleration, "effect");
     let at = format!("{path}.operator");
     if !key.is_empty() {
         errors.reasons(&format!("{path}.key"), key, names::qualified(key));
@@ -170,7 +172,8 @@ fn pod_affinity_term(term: &Value, path: &str, errors: &mut Errors) {
     for namespace in texts(term, "namespaces") {
         errors.reasons(&format!("{path}.namespace"), namespace, names::label(namespace));
     }
-    let (key, at) = (text(term, "topologyKey"), format!("{path}.topologyKey"));
+    let key = text(term, "topologyKey");
+    let at = format!("{path}.topologyKey");
     if key.is_empty() {
         errors.required(&at, "can not be empty");
     }

@@ -25,7 +25,8 @@ pub fn validate_fields(context: &Value, path: &str, errors: &mut Errors) {
         if profile.is_null() {
             continue;
         }
-        let (kind, at) = (text(profile, "type"), format!("{path}.{field}.localhostProfile"));
+        let kind = text(profile, "type");
+        let at = format!("{path}.{field}.localhostProfile");
         match kind {
             "" => errors
                 .required(format!("{path}.{field}.type"), format!("type is required when {field} is set")),
@@ -91,7 +92,8 @@ pub fn validate_annotations(pod: &Value, path: &str, errors: &mut Errors) {
 
 /// Checks that annotations and fields of a pod or template agree. Its spec is at `path`.
 pub fn validate_agreement(pod: &Value, path: &str, errors: &mut Errors) {
-    let (spec, annotations) = (get(pod, "spec"), get(pod, "metadata.annotations"));
+    let spec = get(pod, "spec");
+    let annotations = get(pod, "metadata.annotations");
     if annotations.is_null() {
         return;
     }

@@ -41,7 +41,8 @@ pub fn pod_security_context(spec: &Value, path: &str, errors: &mut Errors) {
 fn sysctls(spec: &Value, context: &Value, at: &str, errors: &mut Errors) {
     let mut seen = HashSet::new();
     for (i, sysctl) in items(context, "sysctls").iter().enumerate() {
-        let (name, at) = (text(sysctl, "name"), format!("{at}.sysctls[{i}].name"));
+        let name = text(sysctl, "name");
+        let at = format!("{at}.sysctls[{i}].name");
         let reasons = names::sysctl(name);
         match name {
             "" => errors.required(at.as_str(), ""),

@@ -95,7 +95,8 @@ fn resource_claims<'a>(spec: &'a Value, path: &str, errors: &mut Errors) -> Clai
     const FIELDS: [&str; 2] = ["resourceClaimName", "resourceClaimTemplateName"];
     let mut known = Claims::new();
     for (i, claim) in items(spec, "resourceClaims").iter().enumerate() {
-        let (at, name) = (format!("{path}.resourceClaims[{i}]"), text(claim, "name"));
+        let at = format!("{path}.resourceClaims[{i}]");
+        let name = text(claim, "name");
         match name.is_empty() || known.insert(name) {
             true => errors.required_name(claim, &at, "name", names::label),
             false => errors.duplicate(format!("{at}.name"), name),

@@ -90,7 +90,8 @@ const SOURCES: [&str; 30] = [
 ];
 
 fn source(volume: &Value, volume_path: &str, field: &str, holder: Holder<'_>, errors: &mut Errors) {
-    let (source, path) = (get(volume, field), &format!("{volume_path}.{field}"));
+    let source = get(volume, field);
+    let path = &format!("{volume_path}.{field}");
     mode(source, path, "defaultMode", errors);
     match field {
         "emptyDir" => {
@@ -307,12 +308,15 @@ pub fn access_modes(spec: &Value, path: &str, errors: &mut Errors) {
 
 /// Validates the source of a claim's initial data. If both fields are set, they must match.
 fn data_sources(spec: &Value, path: &str, errors: &mut Errors) {
-    let (source, reference) = (get(spec, "dataSource"), get(spec, "dataSourceRef"));
+    let source = get(spec, "dataSource");
+    let reference = get(spec, "dataSourceRef");
     for (field, of) in [("dataSource", source), ("dataSourceRef", reference)] {
         if of.is_null() {
             continue;
         }
-        let (at, group, kind) = (format!("{path}.{field}"), text(of, "apiGroup"), text(of, "kind"));
+        let at = format!("{path}.{field}");
+        let group = text(of, "apiGroup");
+        let kind = text(of, "kind");
         errors.present(of, &at, "name");
         errors.present(of, &at, "kind");
         if group.is_empty() && kind != "PersistentVolumeClaim" {

@@ -64,7 +64,8 @@ pub fn of_workload(object: &Value, old: Option<&Value>, path: &str) -> Vec<Strin
 /// Returns the warnings about a pod or template. `path` is its path: empty, or `spec.template.`.
 pub fn warnings(pod: &Value, path: &str) -> Vec<String> {
     let mut found = Vec::new();
-    let (spec, at) = (get(pod, "spec"), format!("{path}spec"));
+    let spec = get(pod, "spec");
+    let at = format!("{path}spec");
     labels_of_nodes(spec, &at, &mut found);
     warn::annotations(pod, path, &ANNOTATIONS, &mut found);
     for (i, volume) in items(spec, "volumes").iter().enumerate() {
@@ -123,7 +124,8 @@ fn labels_of_nodes(spec: &Value, path: &str, found: &mut Vec<String>) {
         warn::requirements(items(term, "preference.matchExpressions"), &at, true, found);
     }
     for (i, spread) in items(spec, "topologySpreadConstraints").iter().enumerate() {
-        let (at, key) = (format!("{path}.topologySpreadConstraints[{i}]"), text(spread, "topologyKey"));
+        let at = format!("{path}.topologySpreadConstraints[{i}]");
+        let key = text(spread, "topologyKey");
         if let Some(words) = warn::node_label(key) {
             found.push(format!("{at}.topologyKey: {key} is {words}"));
         }
@@ -169,7 +171,8 @@ fn repeated(spec: &Value, path: &str, found: &mut Vec<String>) {
 
 /// Warns about annotations that were replaced by fields, if the fields are not set.
 fn profiles(pod: &Value, path: &str, found: &mut Vec<String>) {
-    let (spec, annotations) = (get(pod, "spec"), get(pod, "metadata.annotations"));
+    let spec = get(pod, "spec");
+    let annotations = get(pod, "metadata.annotations");
     if annotations.is_null() {
         return;
     }
@@ -226,7 +229,8 @@ fn ports(containers: &[(&Value, String)], found: &mut Vec<String>) {
     for (container, path) in containers {
         for (i, port) in items(container, "ports").iter().enumerate() {
             let at = format!("{path}.ports[{i}]");
-            let (ip, number) = (text(port, "hostIP"), int(port, "hostPort").unwrap_or_default());
+            let ip = text(port, "hostIP");
+            let number = int(port, "hostPort").unwrap_or_default();
             let same = known.entry((int(port, "containerPort"), text(port, "protocol"))).or_default();
             for (other_ip, other_number, place) in same.iter() {
                 let how = if (ip, number) == (*other_ip, *other_number) {

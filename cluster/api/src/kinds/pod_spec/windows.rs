@@ -67,7 +67,8 @@ pub fn validate_os(spec: &Value, path: &str, errors: &mut Errors) {
 fn host_processes(spec: &Value, path: &str, errors: &mut Errors) {
     const FIELD: &str = "securityContext.windowsOptions.hostProcess";
     let of_pod = get(spec, FIELD).as_bool();
-    let (mut any, mut all) = (false, true);
+    let mut any = false;
+    let mut all = true;
     for (container, at) in with_paths(spec, path) {
         let own = get(container, FIELD).as_bool();
         if let (Some(own), Some(of_pod)) = (own, of_pod)

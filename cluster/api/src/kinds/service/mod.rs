@@ -197,7 +197,8 @@ fn drop_unused_policy(object: &mut Value) {
 
 /// Synchronizes `clusterIP` and `clusterIPs`: older clients only write the first one.
 fn keep_cluster_ips(new: &mut Value, old: &Value) {
-    let (before, now) = (text(old, "spec.clusterIP"), text(new, "spec.clusterIP").to_owned());
+    let before = text(old, "spec.clusterIP");
+    let now = text(new, "spec.clusterIP").to_owned();
     let same_list = same(get(new, "spec.clusterIPs"), get(old, "spec.clusterIPs"));
     if items(new, "spec.clusterIPs").is_empty() && before == now {
         copy(old, new, "spec.clusterIPs");

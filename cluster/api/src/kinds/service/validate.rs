@@ -75,7 +75,8 @@ fn of_type(object: &Value, kind: &str, errors: &mut Errors) {
 fn ports(object: &Value, kind: &str, errors: &mut Errors) {
     let list = items(object, "spec.ports");
     let mut names: HashSet<&str> = HashSet::new();
-    let (mut node_ports, mut numbers) = (HashSet::new(), HashSet::new());
+    let mut node_ports = HashSet::new();
+    let mut numbers = HashSet::new();
     for (i, port) in list.iter().enumerate() {
         let path = format!("spec.ports[{i}]");
         let name = text(port, "name");
@@ -208,7 +209,9 @@ pub fn status(object: &Value) -> Vec<FieldError> {
         return errors.0;
     }
     for (i, point) in items(object, PATH).iter().enumerate() {
-        let (ip, host, at) = (text(point, "ip"), text(point, "hostname"), format!("{PATH}[{i}]"));
+        let ip = text(point, "ip");
+        let host = text(point, "hostname");
+        let at = format!("{PATH}[{i}]");
         if !ip.is_empty() {
             errors.ip(&format!("{at}.ip"), ip);
             errors.supported_if_set(point, &at, "ipMode", &["Proxy", "VIP"]);
@@ -232,7 +235,8 @@ pub fn warnings(object: &Value) -> Vec<String> {
     if get(object, "metadata.annotations").get(HINTS).is_some() {
         found.push(format!("annotation {HINTS} is deprecated, please use {TOPOLOGY_MODE} instead"));
     }
-    let (kind, external) = (text(spec, "type"), items(spec, "externalIPs"));
+    let kind = text(spec, "type");
+    let external = items(spec, "externalIPs");
     let headless = kind == "ClusterIP" && text(spec, "clusterIP") == "None";
     for (i, address) in texts(spec, "clusterIPs").enumerate() {
         warn::ip(&format!("spec.clusterIPs[{i}]"), address, &mut found);

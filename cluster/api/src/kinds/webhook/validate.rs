@@ -152,7 +152,8 @@ fn service(service: &Value, path: &str, errors: &mut Errors) {
     if !reasons.is_empty() {
         errors.invalid(format!("{path}.port"), port, format!("port is not valid: {}", reasons.join(", ")));
     }
-    let (at, route) = (format!("{path}.path"), text(service, "path"));
+    let at = format!("{path}.path");
+    let route = text(service, "path");
     match route {
         "" | "/" => return,
         "//" => return errors.invalid(at, route, "segment[0] may not be empty"),
@@ -178,7 +179,8 @@ pub fn rule_with_operations(rule: &Value, path: &str, errors: &mut Errors) {
     for (field, words) in
         [("operations", "operations"), ("apiGroups", "API groups"), ("apiVersions", "API versions")]
     {
-        let (values, at) = (items(rule, field), format!("{path}.{field}"));
+        let values = items(rule, field);
+        let at = format!("{path}.{field}");
         if values.is_empty() {
             errors.required(at, "");
         } else if values.len() > 1 && values.iter().any(|v| v == "*") {
@@ -260,7 +262,8 @@ pub fn match_conditions(conditions: &[Value], path: &str, params: bool, errors: 
                 }
             }
         }
-        let (name, at) = (text(condition, "name"), format!("{path}.name"));
+        let name = text(condition, "name");
+        let at = format!("{path}.name");
         match name {
             "" => errors.required(at, ""),
             name => {

@@ -100,7 +100,8 @@ fn fields(node: &Map, is_root: bool) -> Declaration {
 }
 
 fn object_of(declared: BTreeMap<String, Declaration>, min_bytes: u64) -> Declaration {
-    let (mut fields, mut sizes) = (BTreeMap::new(), BTreeMap::new());
+    let mut fields = BTreeMap::new();
+    let mut sizes = BTreeMap::new();
     for (name, field) in declared {
         fields.insert(name.clone(), field.kind);
         sizes.insert(name, field.size);

@@ -149,7 +149,8 @@ impl Checker {
     fn rule_texts(&mut self, node: &Node, rule: &Value, at: &str) {
         let text = |name: &str| rule.get(name).and_then(Value::as_str).unwrap_or_default();
         let broken = |text: &str| text.contains(['\n', '\r']);
-        let (source, message) = (text("rule").trim(), text("message").trim());
+        let source = text("rule").trim();
+        let message = text("message").trim();
         if source.is_empty() {
             field::add(&mut self.errors, FieldError::required(child(at, "rule"), "rule is not specified"));
         } else if !text("message").is_empty() && message.is_empty() {

@@ -51,8 +51,10 @@ impl JwtAuthenticator {
     }
 
     fn claim_rules(&self, path: &str, errors: &mut Vec<FieldError>) -> (Vec<(String, String)>, Vec<Rule>) {
-        let (mut required, mut rules) = (Vec::new(), Vec::new());
-        let (mut claims, mut expressions) = (HashSet::new(), HashSet::new());
+        let mut required = Vec::new();
+        let mut rules = Vec::new();
+        let mut claims = HashSet::new();
+        let mut expressions = HashSet::new();
         for (i, rule) in self.claim_validation_rules.iter().enumerate() {
             let path = format!("{path}[{i}]");
             let invalid = |field: &str, value: &str, why: &str| {
@@ -213,7 +215,8 @@ impl ClaimMappings {
         let mut extras = Vec::new();
         let mut keys = HashSet::new();
         for (i, mapping) in self.extra.iter().enumerate() {
-            let (path, key) = (format!("{path}[{i}]"), mapping.key.as_str());
+            let path = format!("{path}[{i}]");
+            let key = mapping.key.as_str();
             check_key(key, &format!("{path}.key"), errors);
             let expression = mapping.value_expression.as_str();
             if !keys.insert(key) {

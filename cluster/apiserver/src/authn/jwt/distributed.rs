@@ -38,8 +38,8 @@ mod tests {
 
     #[test]
     fn the_source_of_a_claim_is_found() {
-        let (names, sources) =
-            (json!({"groups": "s"}), json!({"s": {"endpoint": "https://e", "access_token": "t"}}));
+        let names = json!({"groups": "s"});
+        let sources = json!({"s": {"endpoint": "https://e", "access_token": "t"}});
         let found = ClaimSource { endpoint: "https://e".into(), access_token: Some("t".into()) };
         for (claims, expected) in [
             (json!({"_claim_names": names, "_claim_sources": sources}), Ok(Some(found))),

@@ -78,13 +78,16 @@ impl Issuer {
             other => other.to_owned(),
         };
         let (publish, found) = watch::channel(FetchState::default());
-        let (refetch, stop) = (Arc::new(Notify::new()), CancellationToken::new());
+        let refetch = Arc::new(Notify::new());
+        let stop = CancellationToken::new();
         let source = KeySource { issuer: config.url.clone(), discovery, outbound: outbound.clone() };
-        let (task, refetch_signal) = (stop.clone(), refetch.clone());
+        let task = stop.clone();
+        let refetch_signal = refetch.clone();
         tokio::spawn(async move {
             task.run_until_cancelled(source.fetch_periodically(&publish, &refetch_signal)).await
         });
-        let (url, audiences) = (config.url.clone(), config.audiences.clone());
+        let url = config.url.clone();
+        let audiences = config.audiences.clone();
         let other_keys = ResponseCache::new(MAX_OTHER_ISSUERS);
         Ok(Self {
             url,

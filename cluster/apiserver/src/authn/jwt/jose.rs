@@ -205,7 +205,8 @@ impl Key {
         }
         let number = |name: &str| URL_SAFE_NO_PAD.decode(text(name)).ok().filter(|bytes| !bytes.is_empty());
         let point = |length: usize| {
-            let (x, y) = (number("x")?, number("y")?);
+            let x = number("x")?;
+            let y = number("y")?;
             (x.len() == length && y.len() == length).then(|| [&[4][..], &x, &y].concat())
         };
         let material = match (text("kty"), text("crv")) {

@@ -143,7 +143,8 @@ impl Graph {
         }
         let key = key.strip_prefix(PODS).unwrap_or_default();
         let namespace = key.split_once('/').map_or("", |(namespace, _)| namespace);
-        let (node, found) = (Arc::<str>::from(node), pod_references::of(&pod));
+        let node = Arc::<str>::from(node);
+        let found = pod_references::of(&pod);
         let mut uses = Vec::new();
         for (index, kind) in KINDS.iter().enumerate() {
             for name in names(&found, *kind) {

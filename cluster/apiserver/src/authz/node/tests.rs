@@ -149,7 +149,8 @@ fn change(graph: &mut Graph, old: Option<&Value>, new: Option<&Value>) {
 #[test]
 fn nodes_are_related_to_objects_of_their_pods() {
     let mut graph = Graph::default();
-    let (unbound, bound) = (pod("", "s"), pod("n1", "s"));
+    let unbound = pod("", "s");
+    let bound = pod("n1", "s");
     change(&mut graph, None, Some(&unbound));
     assert!(graph.is_empty());
     change(&mut graph, Some(&unbound), Some(&bound));
@@ -181,7 +182,8 @@ fn nodes_are_related_to_objects_of_their_pods() {
 
 #[test]
 fn pods_may_change_and_leave_before_their_node_asks() {
-    let (mut graph, bound) = (Graph::default(), pod("n1", "s"));
+    let mut graph = Graph::default();
+    let bound = pod("n1", "s");
     change(&mut graph, None, Some(&bound));
     change(&mut graph, Some(&bound), Some(&bound));
     assert!(graph.is_related("n1", Kind::Secret, "shop", "s"));

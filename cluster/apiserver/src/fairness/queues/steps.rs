@@ -152,13 +152,16 @@ impl<T> QueueSet<T> {
 
     /// Assigns seats to a request that is not or no longer queued.
     pub(super) fn start(&mut self, index: usize) {
-        let (limit, now) = (self.limit, self.now);
+        let limit = self.limit;
+        let now = self.now;
         let Some(request) = self.requests.get_mut(index).and_then(Option::as_mut) else { return };
         request.started = Some(now);
         if request.work.final_seats as usize > limit.max(1) && request.queue.is_some() {
             narrow(&mut request.work, limit);
         }
-        let (work, queue, flow) = (request.work, request.queue, request.flow);
+        let work = request.work;
+        let queue = request.queue;
+        let flow = request.flow;
         *self.seated_by_flow.entry(flow).or_default() += 1;
         self.executing += 1;
         self.heavy += usize::from(work.heavy);

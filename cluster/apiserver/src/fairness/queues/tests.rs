@@ -164,7 +164,8 @@ fn flows_with_long_requests_get_fewer_dispatches() {
         waiting.insert(id, level.add(id, 0, WorkEstimate::ONE).unwrap());
         waiting.insert(1000 + id, level.add(1000 + id, 1, WorkEstimate::ONE).unwrap());
     }
-    let (mut short, mut long) = (0, 0);
+    let mut short = 0;
+    let mut long = 0;
     for _ in 0..100 {
         let id = level.take_started().pop().unwrap();
         let is_long = id >= 1000;

@@ -115,7 +115,8 @@ async fn the_responses_are_those_of_kubernetes() {
 #[ignore = "no test: rewrites the table; needs a kube-apiserver without controllers: see docs/develop/contributing.md"]
 async fn record() {
     let variable = |name| std::env::var(name).unwrap_or_else(|_| panic!("set {name}"));
-    let (urls, token) = (vec![variable("REFERENCE_URL")], Some(variable("REFERENCE_TOKEN").into()));
+    let urls = vec![variable("REFERENCE_URL")];
+    let token = Some(variable("REFERENCE_TOKEN").into());
     let endpoints = client::Endpoints { urls, token, trust: client::Trust::Anyone, ..Default::default() };
     let server = Server(client::connect(endpoints).unwrap());
     let mut groups = table::read();

@@ -38,7 +38,8 @@ fn update(resource: &Resource, old: &Value, patch: &Value) -> Result<(), Status>
 
 #[test]
 fn objects_that_are_refused_today_can_be_labelled_and_finalized() {
-    let (registry, mut count) = (Registry::builtin(), 0);
+    let registry = Registry::builtin();
+    let mut count = 0;
     let patch = json!({"metadata": {"labels": {"example.com/new": "a"}, "finalizers": null}});
     for group in table::read() {
         let version = group.object["apiVersion"].as_str().unwrap();

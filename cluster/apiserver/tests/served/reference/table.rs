@@ -96,7 +96,8 @@ pub fn leaves(object: &Value) -> Leaves {
 /// Returns a response in the form of the table. `before` is what the unchanged object gives.
 pub fn summary((code, body): &(u16, Value), before: &Leaves) -> Value {
     if *code < 300 {
-        let (after, absent) = (leaves(body), json!("(absent)"));
+        let after = leaves(body);
+        let absent = json!("(absent)");
         let changed = after.keys().chain(before.keys()).filter(|path| after.get(*path) != before.get(*path));
         return changed.map(|path| (path, after.get(path).unwrap_or(&absent).clone())).collect();
     }

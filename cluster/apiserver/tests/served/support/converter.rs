@@ -41,7 +41,8 @@ impl Converter {
         tokio::spawn(async move {
             loop {
                 let (stream, _) = listener.accept().await.unwrap();
-                let (acceptor, mode) = (acceptor.clone(), shared.clone());
+                let acceptor = acceptor.clone();
+                let mode = shared.clone();
                 tokio::spawn(async move {
                     let Ok(stream) = acceptor.accept(stream).await else { return };
                     let answer = service_fn(|request: http::Request<hyper::body::Incoming>| {

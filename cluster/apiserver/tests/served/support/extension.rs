@@ -82,7 +82,8 @@ impl Extension {
             let mut connections = tokio::task::JoinSet::new();
             loop {
                 let (stream, _) = listener.accept().await.unwrap();
-                let (acceptor, state) = (acceptor.clone(), shared.clone());
+                let acceptor = acceptor.clone();
+                let state = shared.clone();
                 connections.spawn(async move {
                     let Ok(stream) = acceptor.accept(stream).await else { return };
                     let answer = service_fn(move |request| answer(state.clone(), request));
@@ -107,7 +108,8 @@ impl Extension {
 
     /// Registers this server for another group-version, and waits until requests reach it.
     pub async fn register(&self, cluster: &Cluster, service: &str, group: &str, version: &str) {
-        let (admin, path) = (cluster.admin(), format!("/apis/{group}/{version}"));
+        let admin = cluster.admin();
+        let path = format!("/apis/{group}/{version}");
         let resources =
             json!({"kind": "APIResourceList", "groupVersion": format!("{group}/{version}"), "resources": []});
         self.respond(&path, resources.clone());

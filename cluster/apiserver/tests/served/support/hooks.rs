@@ -106,7 +106,8 @@ impl Hooks {
         let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(config));
         let listener = TcpListener::bind(super::loopback()).await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let (received, released) = (ReceivedRequests::default(), watch::Sender::new(false));
+        let received = ReceivedRequests::default();
+        let released = watch::Sender::new(false);
         let connections = Arc::new(AtomicUsize::new(0));
         let callers = Arc::<Mutex<Vec<String>>>::default();
         let shared = Shared {
@@ -121,7 +122,8 @@ impl Hooks {
             loop {
                 let (stream, _) = listener.accept().await.unwrap();
                 counted.fetch_add(1, Ordering::Relaxed);
-                let (acceptor, mut shared) = (acceptor.clone(), shared.clone());
+                let acceptor = acceptor.clone();
+                let mut shared = shared.clone();
                 tokio::spawn(async move {
                     let Ok(stream) = acceptor.accept(stream).await else { return };
                     let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);

@@ -40,7 +40,8 @@ impl HttpsServer {
                 tokio::spawn(async move {
                     let Ok(stream) = acceptor.accept(stream).await else { return };
                     let service = service_fn(|request: http::Request<hyper::body::Incoming>| {
-                        let (requests, handler) = (requests.clone(), handler.lock().unwrap().clone());
+                        let requests = requests.clone();
+                        let handler = handler.lock().unwrap().clone();
                         async move {
                             let path = request.uri().path().to_owned();
                             let body = request.into_body().collect().await?.to_bytes();

@@ -25,7 +25,8 @@ impl SigningKey {
     /// Reads the key from PEM.
     pub fn read(id: &str, pem: &str) -> SigningKey {
         let key = PrivateKeyDer::from_pem_slice(pem.as_bytes()).unwrap();
-        let (algorithm, random) = (&ECDSA_P256_SHA256_FIXED_SIGNING, SystemRandom::new());
+        let algorithm = &ECDSA_P256_SHA256_FIXED_SIGNING;
+        let random = SystemRandom::new();
         let pair = EcdsaKeyPair::from_pkcs8(algorithm, key.secret_der(), &random).unwrap();
         SigningKey { id: id.to_owned(), pair }
     }

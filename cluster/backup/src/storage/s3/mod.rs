@@ -91,7 +91,8 @@ impl Bucket {
     }
 
     fn failed(&self, action: &'static str, name: &str) -> impl FnOnce(object_store::Error) -> StorageError {
-        let (object, hint) = (format!("s3://{}/{name}", self.url), self.hint);
+        let object = format!("s3://{}/{name}", self.url);
+        let hint = self.hint;
         move |error| StorageError::S3 { action, object, problem: https::describe(&error), hint }
     }
 }

@@ -38,7 +38,8 @@ impl<'a> NewObject<'a> {
     }
 
     async fn send_part(&mut self, part: Vec<u8>, is_last: bool) -> Result<(), StorageError> {
-        let (bucket, name) = (self.bucket, &self.name);
+        let bucket = self.bucket;
+        let name = &self.name;
         let parts = match &mut self.parts {
             Some(parts) => parts,
             none => none.insert(
@@ -57,7 +58,8 @@ impl<'a> NewObject<'a> {
     }
 
     pub(in crate::storage) async fn finish(mut self) -> Result<(), StorageError> {
-        let (bucket, rest) = (self.bucket, std::mem::take(&mut self.pending));
+        let bucket = self.bucket;
+        let rest = std::mem::take(&mut self.pending);
         if self.parts.is_none() {
             let written = bucket.store.put(&bucket.path(&self.name)?, rest.into()).await;
             return written.map(drop).map_err(bucket.failed("write", &self.name));

@@ -106,7 +106,8 @@ impl Step<'_> {
 
     /// Returns a reason and message if too many indexes have failed, or if some have and no others remain.
     fn failed_indexes(&self) -> Option<(&'static str, &'static str)> {
-        let (failed, completed) = (self.indexes.failed.len() as i32, self.indexes.completed.len() as i32);
+        let failed = self.indexes.failed.len() as i32;
+        let completed = self.indexes.completed.len() as i32;
         if self.spec.max_failed_indexes.is_some_and(|most| failed > most) {
             let message = "Job has exceeded the specified maximal number of failed indexes";
             return Some(("MaxFailedIndexesExceeded", message));
@@ -116,7 +117,8 @@ impl Step<'_> {
     }
 
     fn success(&self) -> Option<Conclusion> {
-        let (policy, completions) = (self.spec.success_policy.as_ref(), self.spec.completions);
+        let policy = self.spec.success_policy.as_ref();
+        let completions = self.spec.completions;
         if let Some(rule) = on_success(policy, &self.indexes.completed, completions.unwrap_or(0)) {
             let message = format!("Matched rules at index {rule}");
             return Some(Conclusion::new(Outcome::Success, "SuccessPolicy", &message));

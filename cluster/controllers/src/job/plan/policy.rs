@@ -59,7 +59,8 @@ fn exit(requirement: &PodFailurePolicyOnExitCodesRequirement, pod: &Pod) -> Opti
             _ => false,
         };
         (named && fits && code != 0).then(|| {
-            let (namespace, pod) = (namespace(&pod.metadata), name(&pod.metadata));
+            let namespace = namespace(&pod.metadata);
+            let pod = name(&pod.metadata);
             format!("Container {} for pod {namespace}/{pod} failed with exit code {code}", container.name)
         })
     })
@@ -72,7 +73,8 @@ fn condition(patterns: &[PodFailurePolicyOnPodConditionsPattern], pod: &Pod) -> 
         let mut patterns = patterns.iter().filter(|pattern| pattern.type_ == condition.type_);
         patterns.any(|pattern| pattern.status.as_deref().unwrap_or("True") == condition.status)
     })?;
-    let (namespace, pod) = (namespace(&pod.metadata), name(&pod.metadata));
+    let namespace = namespace(&pod.metadata);
+    let pod = name(&pod.metadata);
     Some(format!("Pod {namespace}/{pod} has condition {}", found.type_))
 }
 

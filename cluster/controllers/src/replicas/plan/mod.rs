@@ -174,7 +174,8 @@ pub(crate) fn plan(owner: &Owner, candidates: &[Arc<Pod>], related: &[Arc<Pod>],
     let is_own = |pod: &Pod| controller_of(&pod.metadata).is_some_and(|by| by.uid == owner.reference.uid);
     let backoffs: Vec<Duration> =
         candidates.iter().filter(|pod| is_own(pod)).filter_map(|pod| replacement_backoff(pod, now)).collect();
-    let (mut create, mut replacements) = (0, Replacements::default());
+    let mut create = 0;
+    let mut replacements = Replacements::default();
     if owner.meta.deletion_timestamp.is_none() {
         replacements = replacement::plan(owner, rank(active, related, now), now);
         create = desired.saturating_sub(replacements.counted + backoffs.len());

@@ -198,7 +198,8 @@ fn a_service_with_very_many_ports_keeps_a_limited_number_of_ready_pods() {
 
 #[test]
 fn a_new_pod_is_written_before_an_old_one_leaves_another_slice() {
-    let (service, old) = (service(json!({})), |has| backend("old", "10.244.0.1", 8080, has));
+    let service = service(json!({}));
+    let old = |has| backend("old", "10.244.0.1", 8080, has);
     let slices = [stored(&decide(&service, &[old(json!({}))], &[])[0], "web-1")];
     let pods = [old(json!({ "deleting": true })), backend("new", "10.244.0.2", 9090, json!({}))];
     let edits = decide(&service, &pods, &slices);

@@ -84,7 +84,8 @@ fn on_nodes(context: &ControllerContext) -> Keys {
     mapped_keys(&context.caches.nodes, move |change| {
         let state = |node: &Option<Arc<Node>>| {
             let relevant = |node: &Arc<Node>| {
-                let (used, attached) = (volumes_in_use(node).to_vec(), volumes_attached(node).to_vec());
+                let used = volumes_in_use(node).to_vec();
+                let attached = volumes_attached(node).to_vec();
                 (uid(&node.metadata).to_owned(), used, attached, is_ready(node), is_out_of_service(node))
             };
             node.as_ref().map(relevant)
@@ -100,7 +101,8 @@ fn on_nodes(context: &ControllerContext) -> Keys {
 
 /// Returns the volumes of pods whose node arrives in the cache after them.
 fn on_new_nodes(context: &ControllerContext) -> Keys {
-    let (pods, volumes) = (context.caches.pods.clone(), context.caches.volumes.clone());
+    let pods = context.caches.pods.clone();
+    let volumes = context.caches.volumes.clone();
     keys_of_changes(context.caches.nodes.later_changes(), move |change| {
         let pods = if change.old.is_none() { pods.by_index(BY_NODE, &change.key.name) } else { Vec::new() };
         pods.iter().flat_map(|pod| volumes_of(pod, &volumes)).collect::<Vec<_>>()

@@ -251,7 +251,8 @@ mod tests {
 
     #[test]
     fn a_volume_is_created_on_the_node_of_the_first_pod() {
-        let (late, now) = (class("WaitForFirstConsumer"), class("Immediate"));
+        let late = class("WaitForFirstConsumer");
+        let now = class("Immediate");
         let chosen = json!({ SELECTED_NODE: "n1" });
         let on_n1 = || ClaimStep::Create { node: "n1".into() };
         for (annotations, spec, class, expected) in [
@@ -324,10 +325,12 @@ mod tests {
 
     #[test]
     fn volumes_claims_and_classes_can_have_data_erased() {
-        let (keeping, mut erasing) = (class("WaitForFirstConsumer"), class("WaitForFirstConsumer"));
+        let keeping = class("WaitForFirstConsumer");
+        let mut erasing = class("WaitForFirstConsumer");
         annotate(&mut erasing.metadata, KEEP_DATA, "false");
         let with = |value: &str| a_claim(json!({ KEEP_DATA: value }), json!({}));
-        let (plain, mut ephemeral) = (a_claim(json!({}), json!({})), with("true"));
+        let plain = a_claim(json!({}), json!({}));
+        let mut ephemeral = with("true");
         ephemeral.metadata.owner_references = Some(object(
             json!([{ "apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "p", "controller": true }]),
         ));

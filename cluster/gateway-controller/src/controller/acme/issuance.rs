@@ -74,7 +74,8 @@ pub async fn store(order: &Order, secrets: &Api<Secret>, issued: Option<Issued>)
     };
     let values = issued.map_or_else(example, Ok)?.map(|pem| ByteString(pem.into()));
     let new = || Secret { type_: Some("kubernetes.io/tls".into()), ..Secret::default() };
-    let (exists, mut secret) = (stored.is_some(), stored.unwrap_or_else(new));
+    let exists = stored.is_some();
+    let mut secret = stored.unwrap_or_else(new);
     secret.metadata.name = Some(order.secret.clone());
     secret.metadata.labels.get_or_insert_default().insert(KEY.into(), issuer_label(&order.directory));
     secret

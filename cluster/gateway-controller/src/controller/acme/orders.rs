@@ -108,8 +108,8 @@ async fn wait_for_renewal(order: &Order, namespace: &Namespace) {
         };
         let left = window.start.duration_since(Timestamp::now())
             + window.end.duration_since(window.start).mul_f64(position);
-        let (left, pause) =
-            (Duration::try_from(left).unwrap_or_default(), pause.unwrap_or(usual).clamp(shortest, longest));
+        let left = Duration::try_from(left).unwrap_or_default();
+        let pause = pause.unwrap_or(usual).clamp(shortest, longest);
         sleep(left.min(pause)).await;
         if left <= pause {
             return;
@@ -118,7 +118,8 @@ async fn wait_for_renewal(order: &Order, namespace: &Namespace) {
 }
 
 async fn repeat(order: Order, namespace: Arc<Namespace>) {
-    let (secrets, secret) = (&namespace.secrets, &order.secret);
+    let secrets = &namespace.secrets;
+    let secret = &order.secret;
     // If it cannot be read, the attempt fails before it reaches the server.
     let (mut failures, end) = account::pause(&order, secrets).await.ok().flatten().unwrap_or_default();
     sleep(
@@ -172,7 +173,9 @@ async fn attempt(order: &Order, namespace: &Namespace) -> Result<Issued, (Failur
 /// Repeats the write until it succeeds.
 async fn store(order: &Order, namespace: &Arc<Namespace>, issued: Issued) {
     loop {
-        let (own_order, own_namespace, issued) = (order.clone(), namespace.clone(), issued.clone());
+        let own_order = order.clone();
+        let own_namespace = namespace.clone();
+        let issued = issued.clone();
         // In a task of its own: the write leads to a plan that aborts this one.
         let write = tokio::spawn(async move {
             let (order, Namespace { secrets, recorder, .. }) = (&own_order, &*own_namespace);

@@ -68,7 +68,8 @@ impl HttpClient for Server {
         &self,
         request: http::Request<BodyWrapper<Bytes>>,
     ) -> BoxFuture<'static, Result<BytesResponse, instant_acme::Error>> {
-        let (server, url) = (self.clone(), request.uri().clone());
+        let server = self.clone();
+        let url = request.uri().clone();
         let failed = move |error| instant_acme::Error::Other(format!("{url}: {error}").into());
         Box::pin(async move {
             let (head, body) = request.into_parts();

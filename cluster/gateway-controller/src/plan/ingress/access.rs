@@ -99,7 +99,8 @@ fn basic(a: &mut Annotations<'_>) -> Option<BasicAuth> {
 
 /// Returns the users with usable hashes, and the problem of the first other one. Messages never contain a hash.
 fn users(secret: &Secret, is_map: bool) -> Result<(BTreeMap<String, String>, Option<String>), String> {
-    let (mut users, mut problem) = (BTreeMap::new(), None);
+    let mut users = BTreeMap::new();
+    let mut problem = None;
     let mut add = |user: &str, hash: &str| match passwords::check(hash) {
         Ok(()) => _ = users.entry(user.to_owned()).or_insert_with(|| hash.to_owned()),
         Err(error) => {
@@ -149,7 +150,8 @@ fn certificate(a: &mut Annotations<'_>) -> Option<ClientCertificate> {
     let error_page = a.read("auth-tls-error-page", template);
     let is_passed = a.read("auth-tls-pass-certificate-to-upstream", boolean).unwrap_or(false);
     let authorities = a.secret("auth-tls-secret", Effect::Closes, |secret| {
-        let (certificates, revocations) = (bundle(&text(secret, CA_KEY)), text(secret, REVOCATIONS_KEY));
+        let certificates = bundle(&text(secret, CA_KEY));
+        let revocations = text(secret, REVOCATIONS_KEY);
         let certificates = certificates.map_err(|error| format!("{CA_KEY}: {error}"))?;
         if revocations.len() > BUNDLE_BYTES {
             return Err(format!(
@@ -244,8 +246,10 @@ impl ExternalAuth<'_> {
             .map_err(|_| invalid())?;
         let target = template(&format!("{}{target}", if target.starts_with(['/', '$']) { "" } else { "/" }))?;
         let Self { sign_in, method, headers, .. } = self;
-        let (host, sign_in, method, headers) =
-            (Value::new(authority.as_str())?, sign_in.clone(), method.clone(), headers.clone());
+        let host = Value::new(authority.as_str())?;
+        let sign_in = sign_in.clone();
+        let method = method.clone();
+        let headers = headers.clone();
         Ok(Server {
             host: authority.host().trim_matches(['[', ']']).to_owned(),
             port: url.port_u16().unwrap_or(if has_tls { 443 } else { 80 }),

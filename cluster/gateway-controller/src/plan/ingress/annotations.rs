@@ -203,7 +203,8 @@ impl<'a> Annotations<'a> {
         effect: Effect,
         parse: impl FnOnce(&Arc<Secret>) -> Result<T, String>,
     ) -> Option<T> {
-        let (lookup, mut bytes) = (self.scope.lookup, 0);
+        let lookup = self.scope.lookup;
+        let mut bytes = 0;
         let result = self.object(name, ("Secret", effect), |namespace, name| {
             let secret = lookup.secret(namespace, name)?;
             let values = secret.data.iter().flatten().map(|(_, value)| &value.0);
@@ -235,7 +236,8 @@ impl<'a> Annotations<'a> {
         (kind, effect): (&'static str, Effect),
         read: impl FnOnce(&str, &str) -> Option<Result<T, String>>,
     ) -> Option<T> {
-        let (scope, mut missing) = (self.scope, None);
+        let scope = self.scope;
+        let mut missing = None;
         let result = self.take(annotation, effect, |value| {
             let (namespace, name) = value.split_once('/').unwrap_or((scope.namespace, value));
             if namespace != scope.namespace && !scope.allows_other_namespaces {

@@ -93,7 +93,8 @@ impl Backends<'_> {
             return Ok(if self.allows_other_namespaces { &[] } else { &self.cluster.networks });
         };
         let mut allowed = list(annotation(&target.metadata, ALLOWED_NAMESPACES).unwrap_or_default());
-        let (namespace, name) = (namespace(&target.metadata), name(&target.metadata));
+        let namespace = namespace(&target.metadata);
+        let name = name(&target.metadata);
         if namespace == from || allowed.any(|allowed| allowed == "*" || allowed == from) {
             return Ok(&[]);
         }

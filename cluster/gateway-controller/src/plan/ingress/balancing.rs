@@ -47,8 +47,8 @@ pub fn session<'a>(a: &mut Annotations<'a>) -> Option<(Session, Option<&'a str>)
     a.read("affinity-canary-behavior", one_of(&[("sticky", ())]));
     a.flag("session-cookie-change-on-failure");
     let name = a.read("session-cookie-name", Name::new).or_else(|| Name::new("INGRESSCOOKIE").ok())?;
-    let (max_age, expires) =
-        (a.read("session-cookie-max-age", number), a.read("session-cookie-expires", number));
+    let max_age = a.read("session-cookie-max-age", number);
+    let expires = a.read("session-cookie-expires", number);
     let mut text = |name| a.read(name, |text| Value::new(text).map(|_| text));
     let path = text("session-cookie-path");
     let attributes = [

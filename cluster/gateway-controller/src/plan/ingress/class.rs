@@ -66,7 +66,8 @@ impl Class {
 
     /// Leaves the defaults of annotations unread.
     pub fn read(a: &mut Annotations<'_>, data: &Values) -> Self {
-        let (lookup, defaults) = (a.scope.lookup, data.iter().filter(|(key, _)| is_default(key)));
+        let lookup = a.scope.lookup;
+        let defaults = data.iter().filter(|(key, _)| is_default(key));
         let defaults = defaults.map(|(key, value)| (key.clone(), value.trim().to_owned()));
         let mut headers = HeaderTemplates {
             request: a.config_map("proxy-set-headers", snippets::from_values).unwrap_or_default(),

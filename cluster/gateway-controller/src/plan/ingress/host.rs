@@ -102,7 +102,8 @@ impl<'a, 'p> Host<'a, 'p> {
             let main = Backend { weight: shares.total - weight, ..rule.backends[0].clone() };
             builder.rule(Rule { backends: vec![main, Backend { weight, ..backend.clone() }], ..rule.clone() })
         };
-        let (only_canary, shared) = (with_weight(shares.total), with_weight(shares.weight));
+        let only_canary = with_weight(shares.total);
+        let shared = with_weight(shares.weight);
         let overrides = shares.overrides.iter().cloned();
         let overrides = overrides
             .map(|(name, value, to_canary)| (Some((name, value)), if to_canary { only_canary } else { own }));

@@ -52,14 +52,15 @@ pub fn all_below(text: &str) -> Location {
 
 impl<'a> Path<'a> {
     pub fn new(given: &'a HTTPIngressPath, is_regex: bool, patterns: &mut Patterns) -> Self {
-        let (text, is_exact) = (text(given), given.path_type == "Exact");
+        let text = text(given);
+        let is_exact = given.path_type == "Exact";
         let form = match (is_regex && !(is_exact && text == "/"), is_literal(text)) {
             (false, _) => path::of_rule(text).map(Form::Plain),
             (true, true) => Location::new(text).map(Form::Regex),
             (true, false) => patterns.add(|| Location::new(text)).map(Form::Regex),
         };
-        let (error, is_implementation_specific) =
-            (form.as_ref().err().cloned(), !is_exact && given.path_type != "Prefix");
+        let error = form.as_ref().err().cloned();
+        let is_implementation_specific = !is_exact && given.path_type != "Prefix";
         Self {
             text,
             is_exact,

@@ -70,7 +70,8 @@ impl<'a> Prepared<'a> {
 
 impl<'a> Preparer<'a, '_> {
     pub fn prepare(&mut self, position: usize, ingress: &'a Ingress) -> (Prepared<'a>, usize) {
-        let (class, namespace) = (self.class, namespace(&ingress.metadata));
+        let class = self.class;
+        let namespace = namespace(&ingress.metadata);
         let scope = Scope {
             lookup: self.backends.lookup,
             namespace,
@@ -90,8 +91,8 @@ impl<'a> Preparer<'a, '_> {
         let mut patterns = Patterns::default();
         for (host, rule) in owners::rules(ingress).filter(|(host, _)| self.owners.may_route(host, namespace))
         {
-            let (paths, is_regex) =
-                (rule.http.iter().flat_map(|http| &http.paths), self.regex_hosts.contains(host));
+            let paths = rule.http.iter().flat_map(|http| &http.paths);
+            let is_regex = self.regex_hosts.contains(host);
             prepared.rules.push((
                 host,
                 paths.map(|given| (Path::new(given, is_regex, &mut patterns), &given.backend)).collect(),
@@ -119,9 +120,12 @@ impl<'a> Preparer<'a, '_> {
 
     /// Returns the bytes of the certificates that are new in the table.
     fn add_certificates(&mut self, prepared: &mut Prepared<'a>, claims: &[String]) -> usize {
-        let (namespace, mut bytes) = (prepared.namespace(), 0);
+        let namespace = prepared.namespace();
+        let mut bytes = 0;
         // For hosts that no entry lists: by the names in certificates, and that of the first entry without hosts.
-        let (mut covering, mut seen, mut unlisted) = (HashMap::new(), HashSet::new(), None);
+        let mut covering = HashMap::new();
+        let mut seen = HashSet::new();
+        let mut unlisted = None;
         for tls in prepared.ingress.spec.iter().flat_map(|spec| spec.tls.iter().flatten()) {
             let secret = tls.secret_name.as_deref().unwrap_or_default();
             let found = match (secret, &self.class.certificate) {
@@ -166,8 +170,11 @@ impl<'a> Preparer<'a, '_> {
 
     /// Resolves all backends and authorization servers, without their endpoints. Each port that is read counts as a byte.
     fn upstream_bytes(&mut self, prepared: &Prepared<'a>) -> usize {
-        let (namespace, settings, backends) = (prepared.namespace(), &prepared.settings, self.backends);
-        let (mut builder, mut seen) = (Builder::new(Flavor::Ingress), HashSet::new());
+        let namespace = prepared.namespace();
+        let settings = &prepared.settings;
+        let backends = self.backends;
+        let mut builder = Builder::new(Flavor::Ingress);
+        let mut seen = HashSet::new();
         builder.has_endpoints = false;
         backends.ports_read.set(0);
         let has_room = || backends.ports_read.get() <= OBJECT_BYTES;

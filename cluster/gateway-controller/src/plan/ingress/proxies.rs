@@ -73,7 +73,8 @@ fn settings(class: &IngressClass, lookup: &dyn Lookup, warnings: &mut Vec<Warnin
         warn("FieldIgnored", "spec.parameters has no effect: it must name a ConfigMap".into());
         return defaults();
     }
-    let (namespace, name) = (given.namespace.as_deref().unwrap_or(NAMESPACE), &given.name);
+    let namespace = given.namespace.as_deref().unwrap_or(NAMESPACE);
+    let name = &given.name;
     let map = lookup.config_map(namespace, name);
     match map.as_deref().ok_or("it does not exist".to_owned()).and_then(values) {
         Ok(data) => {
@@ -122,7 +123,8 @@ pub fn plan(snapshot: &Snapshot, lookup: &dyn Lookup, plan: &mut Plan) {
             continue;
         }
         ingresses.sort_by_key(|ingress| precedence(&ingress.metadata));
-        let (settings, none) = (settings(class, lookup, &mut plan.warnings), Arc::default());
+        let settings = settings(class, lookup, &mut plan.warnings);
+        let none = Arc::default();
         let (config, outcomes) = table::convert(&Input {
             ingresses: &Vec::from_iter(ingresses.iter().map(|ingress| &***ingress)),
             class: &settings,

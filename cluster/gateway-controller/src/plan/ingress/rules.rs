@@ -56,7 +56,8 @@ impl<'a, 'p> Rules<'a, 'p> {
         backends: &'p Backends<'a>,
         builder: &mut Builder,
     ) -> Self {
-        let (settings, access) = (&prepared.settings, &prepared.settings.access);
+        let settings = &prepared.settings;
+        let access = &prepared.settings.access;
         let is_alternative = access.is_any && (access.basic.is_some() || access.external.is_some());
         let allowed = (!access.allowed.is_empty())
             .then(|| Filter::Sources { allow: access.allowed.clone(), deny: vec![] });
@@ -188,7 +189,8 @@ impl<'a, 'p> Rules<'a, 'p> {
                     builder.share(Filter::Auth(Auth { upstream, request, copied: Some(auth.copied.clone()) }))
                 }
                 Err(error) => {
-                    let (key, reason) = (format!("{NGINX}auth-url"), format!("is invalid: {error}"));
+                    let key = format!("{NGINX}auth-url");
+                    let reason = format!("is invalid: {error}");
                     self.closed_by = Some(Verdict { key, effect: Effect::Closes, reason, missing: None });
                     Filter::Refuse(503)
                 }

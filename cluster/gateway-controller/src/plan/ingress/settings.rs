@@ -138,8 +138,9 @@ impl<'a> Settings<'a> {
 /// Returns whether an Ingress makes all paths of a host regular expressions, given its own paths there.
 pub fn enforces_regex<'p>(annotations: Option<&Values>) -> impl Fn(&'p str) -> bool {
     let is_set = |name| peek(annotations, name).is_some_and(|value| boolean(value) == Ok(true));
-    let (is_canary, uses_regex, target) =
-        (is_set("canary"), is_set("use-regex"), peek(annotations, "rewrite-target"));
+    let is_canary = is_set("canary");
+    let uses_regex = is_set("use-regex");
+    let target = peek(annotations, "rewrite-target");
     move |path| !is_canary && (uses_regex || target.is_some_and(|target| target != path))
 }
 
@@ -242,7 +243,8 @@ fn rule(a: &mut Annotations<'_>, class: &Class, has_default_backend: bool) -> Ru
     }));
     let mut milliseconds =
         |name| a.read(name, number).map(|seconds| u64::from(seconds) * 1000).filter(|ms| *ms > 0);
-    let (connect_ms, read_ms) = (milliseconds("proxy-connect-timeout"), milliseconds("proxy-read-timeout"));
+    let connect_ms = milliseconds("proxy-connect-timeout");
+    let read_ms = milliseconds("proxy-read-timeout");
     let codes = |text| list(text).map(class::error_status).collect();
     Rule {
         filters,

@@ -25,7 +25,8 @@ static SPLIT_COOKIES: LazyLock<Regex> = LazyLock::new(|| {
 });
 
 pub fn parse(text: &str) -> Result<HeaderTemplates, String> {
-    let (mut headers, mut variables) = (HeaderTemplates::default(), HashMap::new());
+    let mut headers = HeaderTemplates::default();
+    let mut variables = HashMap::new();
     let directives = directives(&SPLIT_COOKIES.replace_all(text, ""))?;
     for words in &directives {
         if let [directive, name, source] = &words[..]
@@ -96,7 +97,9 @@ pub fn within_limit(headers: usize) -> Result<(), String> {
 
 /// Splits nginx's syntax into directives, and those into words.
 fn directives(text: &str) -> Result<Vec<Vec<String>>, String> {
-    let (mut all, mut words, mut characters) = (Vec::new(), Vec::new(), text.chars().peekable());
+    let mut all = Vec::new();
+    let mut words = Vec::new();
+    let mut characters = text.chars().peekable();
     while let Some(first) = characters.next() {
         match first {
             ';' => all.push(std::mem::take(&mut words)),

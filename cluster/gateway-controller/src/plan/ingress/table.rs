@@ -132,7 +132,8 @@ struct Converter<'a, 'p> {
 impl<'a, 'p> Converter<'a, 'p> {
     /// Notes what an Ingress means for other Ingresses.
     fn announce(&mut self, prepared: &'p Prepared<'a>) {
-        let (settings, outcome) = (&prepared.settings, &mut self.outcomes[prepared.position]);
+        let settings = &prepared.settings;
+        let outcome = &mut self.outcomes[prepared.position];
         (outcome.is_served, outcome.verdicts, outcome.warnings) =
             (true, settings.verdicts.clone(), prepared.warnings.clone());
         let foreign =
@@ -199,7 +200,8 @@ impl<'a, 'p> Converter<'a, 'p> {
                 self.add_host(&mut rules, &settings);
             }
         }
-        let (namespace, has_rules) = (prepared.namespace(), owners::rules(prepared.ingress).next().is_some());
+        let namespace = prepared.namespace();
+        let has_rules = owners::rules(prepared.ingress).next().is_some();
         let is_wanted = prepared.settings.canary.is_none() && self.owners.may_route("", namespace);
         if let Some(backend) = prepared.default_backend().filter(|_| is_wanted) {
             let settings = self.host_settings(prepared, "", certificate.as_ref());
@@ -266,7 +268,8 @@ impl<'a, 'p> Converter<'a, 'p> {
 
     /// Adds what an Ingress has for a host besides paths.
     fn add_host(&mut self, rules: &mut Rules<'a, 'p>, settings: &HostSettings<'a>) {
-        let (prepared, builder) = (rules.prepared, &mut self.builder);
+        let prepared = rules.prepared;
+        let builder = &mut self.builder;
         let host = self.hosts.entry(settings.host).or_default();
         let is_owner = self.owners.is_free_for(settings.host, prepared.namespace());
         let backend = prepared.default_backend();

@@ -14,7 +14,8 @@ pub(in crate::admission) async fn check(attributes: &Attributes<'_>, object: &Va
         return Ok(());
     }
     let list = |object: &Value| object["metadata"]["ownerReferences"].as_array().cloned().unwrap_or_default();
-    let (owners, before) = (list(object), attributes.old.map(list).unwrap_or_default());
+    let owners = list(object);
+    let before = attributes.old.map(list).unwrap_or_default();
     if owners == before {
         return Ok(());
     }

@@ -99,7 +99,8 @@ fn is_superset(wide: &Value, narrow: &Value) -> bool {
     if wide == narrow {
         return true;
     }
-    let (key, effect) = (text(wide, "key"), text(wide, "effect"));
+    let key = text(wide, "key");
+    let effect = text(wide, "effect");
     if !key.is_empty() && key != text(narrow, "key") {
         return false;
     }

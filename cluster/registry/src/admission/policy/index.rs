@@ -89,7 +89,8 @@ impl Stored {
 impl Policies {
     /// Combines policies with their bindings. Both must be sorted by name.
     pub fn of<'s>(stored: impl Iterator<Item = &'s Stored>) -> Self {
-        let (mut validating, mut mutating) = (Vec::new(), Vec::new());
+        let mut validating = Vec::new();
+        let mut mutating = Vec::new();
         let mut bindings: [BTreeMap<&str, Vec<Arc<Binding>>>; 2] = Default::default();
         for stored in stored {
             match stored {

@@ -241,7 +241,9 @@ fn schema(attributes: &Attributes<'_>, resource: &Resource) -> Result<Arc<Schema
     }
     let kind = kind_of(resource, attributes.subresource());
     builtin(kind.group, kind.version, kind.kind).ok_or_else(|| {
-        let (group, version, kind) = (kind.group, kind.version, kind.kind);
+        let group = kind.group;
+        let version = kind.version;
+        let kind = kind.kind;
         Status::service_unavailable(format!("Resource kind {group}/{version}, Kind={kind} not found."))
     })
 }

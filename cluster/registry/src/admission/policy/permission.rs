@@ -58,7 +58,8 @@ async fn binding(attributes: &Attributes<'_>, object: &Value, policies: &str) ->
     let policy: Value = policy.map(|policy| policy.parse_value()).transpose()?.unwrap_or_default();
     let resource = resource_of(attributes, &policy["spec"]["paramKind"]);
     let text = |field: &str| spec["paramRef"][field].as_str().unwrap_or_default();
-    let (name, namespace) = (text("name"), text("namespace"));
+    let name = text("name");
+    let namespace = text("namespace");
     let verb = if name.is_empty() { "list" } else { "get" };
     if may(attributes, verb, &resource, namespace, name).await? {
         return Ok(());

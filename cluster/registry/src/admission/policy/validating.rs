@@ -72,7 +72,8 @@ fn configuration_error(invalid: &InvalidPolicy<'_, ValidatingPolicy>) -> Option<
     if invalid.policy.ignores_failures {
         return None;
     }
-    let (policy, why) = (&invalid.policy.name, &invalid.why);
+    let policy = &invalid.policy.name;
+    let why = &invalid.why;
     let message = match invalid.binding {
         None => {
             format!("ValidatingAdmissionPolicy '{policy}' denied request: failed to configure policy: {why}")

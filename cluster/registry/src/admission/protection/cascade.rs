@@ -101,7 +101,8 @@ impl Cascade<'_> {
 
     /// Returns whether the deletion takes an owner of the object, and leaves no other.
     fn takes_owners(&mut self, key: &str, object: &Value, depth: usize) -> bool {
-        let (namespace, mut takes_one) = (KeyParts::parse(key).namespace, false);
+        let namespace = KeyParts::parse(key).namespace;
+        let mut takes_one = false;
         for owner in owners(object) {
             let group = text(owner, "apiVersion").rsplit_once('/').map_or("", |(group, _)| group);
             let resource = self.registry.iter().find(|r| r.group == group && r.kind == text(owner, "kind"));
@@ -163,8 +164,10 @@ mod tests {
 
     #[test]
     fn deletions_take_dependants_contents_and_volumes() {
-        let (all, registry) = (objects(), Registry::builtin());
-        let (a, b) = ("/core/configmaps/n/a", "/core/configmaps/n/b");
+        let all = objects();
+        let registry = Registry::builtin();
+        let a = "/core/configmaps/n/a";
+        let b = "/core/configmaps/n/b";
         let contents = "a b child claim cycle-1 cycle-2 of-earlier of-unknown orphan orphaning shared volume";
         for (targets, orphans, expected) in [
             (&[a][..], false, "child claim volume".to_owned()),

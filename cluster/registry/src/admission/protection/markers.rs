@@ -125,7 +125,8 @@ pub(in crate::admission) async fn rebuild(store: &Store) {
     };
     let mut backoff = REPAIR_BACKOFF;
     loop {
-        let (mut failed, mut reason) = (Vec::new(), None);
+        let mut failed = Vec::new();
+        let mut reason = None;
         for suspect in suspects {
             if let Err(status) = repair(store, &suspect).await {
                 failed.push(suspect);

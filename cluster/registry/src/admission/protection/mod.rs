@@ -45,7 +45,8 @@ pub(super) fn mark(attributes: &Attributes<'_>, object: &Value, additions: &mut 
     if !was_annotated && !rules::is_annotated(object) {
         return;
     }
-    let (view, key) = (attributes.view, attributes.write.key(meta::name(object)));
+    let view = attributes.view;
+    let key = attributes.write.key(meta::name(object));
     let old = attributes.old.and_then(|old| Marker::for_object(&key, old));
     markers::replace(view, old, Marker::for_object(&key, object), additions);
     let Some(notes) = attributes.notes().filter(|_| !was_annotated) else { return };
@@ -106,7 +107,8 @@ pub(super) async fn check_collection(
 pub(super) async fn check_eviction(attributes: &Attributes<'_>, eviction: &Value) -> Result<(), Status> {
     let Attributes { handles, write, name, .. } = *attributes;
     let options = &DeleteOptions::parse(&eviction["deleteOptions"])?;
-    let (request, key) = (DeleteRequest { handles, write, options, name }, write.key(name));
+    let request = DeleteRequest { handles, write, options, name };
+    let key = write.key(name);
     if !request.is_checked() {
         return Ok(());
     }
@@ -134,7 +136,8 @@ impl DeleteRequest<'_> {
 
     /// Like [`Self::check`], but reads the targets itself. One that cannot be read fails in its own deletion.
     async fn check_objects(&self, view: &View, targets: &BTreeSet<&str>) -> Result<(), Status> {
-        let (mut checked, mut protected) = (BTreeSet::new(), Vec::new());
+        let mut checked = BTreeSet::new();
+        let mut protected = Vec::new();
         offload::run(targets.len() * OBJECT_BYTES, || {
             for (key, object) in targets.iter().filter_map(|key| Some((*key, read(view, key)?))) {
                 if !rules::is_routine(self.write.user, key, &object) {
@@ -175,7 +178,8 @@ impl DeleteRequest<'_> {
         targets: &BTreeSet<&str>,
         candidates: &[Marker],
     ) -> Vec<String> {
-        let (served, user) = (self.handles.served.get(), self.write.user);
+        let served = self.handles.served.get();
+        let user = self.write.user;
         let orphans =
             |object: &Value| match before_delete(self.write.storage, object, self.options, &self.write.ctx())
             {
@@ -207,7 +211,8 @@ impl DeleteRequest<'_> {
 
     /// Returns the reason for a refusal. It names only objects that the user may read.
     async fn describe(&self, protected: &[String]) -> Result<String, Status> {
-        let (mut names, mut commands) = (Vec::new(), Vec::new());
+        let mut names = Vec::new();
+        let mut commands = Vec::new();
         for key in protected.iter().take(MAX_NAMED) {
             let parts = KeyParts::parse(key);
             let target = Target::resource(parts.group, parts.plural, parts.namespace, parts.name);
@@ -224,7 +229,8 @@ impl DeleteRequest<'_> {
             ));
         }
         let more = if names.len() < protected.len() { " and more" } else { "" };
-        let (names, commands) = (names.join(", "), commands.join("; "));
+        let names = names.join(", ");
+        let commands = commands.join("; ");
         Ok(format!("this would delete the protected {names}{more}. To lift the protection, run: {commands}"))
     }
 

@@ -97,8 +97,8 @@ mod tests {
 
     #[test]
     fn protection_and_routine_deletions() {
-        let (controllers, node) =
-            (User::new(COMPONENTS[0], &[]), User::new("system:node:n", &["system:nodes"]));
+        let controllers = User::new(COMPONENTS[0], &[]);
+        let node = User::new("system:node:n", &["system:nodes"]);
         for (key, value, has_controller, protected, routine) in [
             ("/core/configmaps/n/a", "true", true, true, false),
             ("/core/configmaps/n/a", "", false, true, false),

@@ -48,7 +48,8 @@ pub(super) async fn apply(
         PatchError::Malformed(why) => undecodable(&why),
         other => Failure::Internal(Status::internal(other.to_string())),
     })?;
-    let (resource, validation) = (&matched.resource, FieldValidation::Ignore);
+    let resource = &matched.resource;
+    let validation = FieldValidation::Ignore;
     let next = completed(attributes, resource, next, &seen, validation).await.map_err(broken)?;
     let changed = object.as_ref() != Some(&next);
     *object = Some(next);

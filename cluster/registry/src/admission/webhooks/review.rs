@@ -292,10 +292,8 @@ mod tests {
             options: &json!({"kind": "CreateOptions", "apiVersion": "meta.k8s.io/v1"}),
         };
         let body: Value = serde_json::from_slice(&question.body("7", "v1").unwrap()).unwrap();
-        let (kind, resource) = (
-            json!({"group": "", "version": "v1", "kind": "Eviction"}),
-            json!({"group": "", "version": "v1", "resource": "pods"}),
-        );
+        let kind = json!({"group": "", "version": "v1", "kind": "Eviction"});
+        let resource = json!({"group": "", "version": "v1", "resource": "pods"});
         assert_eq!(
             body,
             json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "request": {

@@ -55,7 +55,8 @@ pub(crate) struct Encrypted {
 
 impl Plugin {
     pub(crate) fn new(name: &str, socket: &str, timeout: Duration, metrics: &Metrics) -> Self {
-        let (name, metrics) = (name.to_owned(), metrics.clone());
+        let name = name.to_owned();
+        let metrics = metrics.clone();
         Self { name, client: Client::new(socket.as_ref()), timeout, metrics, last: Mutex::default() }
     }
 

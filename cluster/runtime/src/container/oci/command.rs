@@ -48,7 +48,8 @@ impl OciRuntime {
 
     /// Runs a command, which inherits the standard streams. `dir` is a directory for its log.
     pub(super) fn run(&self, dir: &Path, args: &[&str]) -> Result<(), Failure> {
-        let (log, verb) = (dir.join(LOG), args.first().copied().unwrap_or_default());
+        let log = dir.join(LOG);
+        let verb = args.first().copied().unwrap_or_default();
         let name = format!("runtime handler {:?}: {verb} failed", self.handler.name);
         let mut command = self.command();
         command.arg("--log").arg(&log).args(["--log-format", "json"]).args(args);

@@ -128,7 +128,8 @@ pub fn process(
 
 /// Returns the user of the first process in a container's configuration.
 pub fn identity(config: &Value) -> Option<Identity> {
-    let (process, id) = (&config["process"], |value: &Value| u32::try_from(value.as_u64()?).ok());
+    let process = &config["process"];
+    let id = |value: &Value| u32::try_from(value.as_u64()?).ok();
     let user = &process["user"];
     let home =
         process["env"].as_array()?.iter().find_map(|variable| variable.as_str()?.strip_prefix("HOME="));
@@ -239,7 +240,8 @@ mod tests {
         let oci = runtime(kind, SandboxSpec::default());
         let identity = Identity { uid, gid: 2, groups: vec![2, 3], home: "/h".into() };
         let flags = StatVfsMountFlags::RDONLY | StatVfsMountFlags::NODEV;
-        let (path, permissions) = ("/dev/x".into(), "r".into());
+        let path = "/dev/x".into();
+        let permissions = "r".into();
         let bundle = Bundle {
             rootfs: "/m".into(),
             process: process(&oci, &launch, &identity, &launch.args, &[("HOME".into(), "/h".into())], 5),
@@ -263,8 +265,10 @@ mod tests {
 
     #[test]
     fn the_configuration_has_the_settings_of_the_container() {
-        let (runc, gvisor) = (config(HandlerKind::Runc, 0, false), config(HandlerKind::Gvisor, 0, false));
-        let (user, privileged) = (config(HandlerKind::Runc, 1, false), config(HandlerKind::Runc, 0, true));
+        let runc = config(HandlerKind::Runc, 0, false);
+        let gvisor = config(HandlerKind::Gvisor, 0, false);
+        let user = config(HandlerKind::Runc, 1, false);
+        let privileged = config(HandlerKind::Runc, 0, true);
         let device = json!({"allow": true, "type": "c", "major": 1, "minor": 2, "access": "r"});
         for (config, pointer, expected) in [
             (&runc, "/root", json!({"path": "/m", "readonly": true})),

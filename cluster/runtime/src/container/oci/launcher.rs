@@ -71,7 +71,8 @@ impl Launcher {
     /// Reads its report, after it has exited.
     pub fn report(self) -> Result<Launched, Failure> {
         let mut process = SpawnedProcess { pid: 0, terminal_master: None, user: None, warnings: Vec::new() };
-        let (mut buffer, mut inner_pid) = (vec![0; 64 << 10], None);
+        let mut buffer = vec![0; 64 << 10];
+        let mut inner_pid = None;
         loop {
             let mut fds = Vec::new();
             let length = match scm_rights::receive(&self.socket, &mut buffer, &mut fds) {

@@ -136,7 +136,8 @@ fn verdict(rules: &[&Rule], default: u32) -> Vec<Instruction> {
 /// Code that continues at its end if the condition holds.
 fn test(condition: &Condition) -> Vec<Instruction> {
     let low_at = ARGUMENTS_AT + 8 * u32::from(condition.argument);
-    let (low, high) = (plain(LOAD, low_at), plain(LOAD, low_at + 4));
+    let low = plain(LOAD, low_at);
+    let high = plain(LOAD, low_at + 4);
     let halves = |value: u64| (value as u32, (value >> 32) as u32);
     let (value_low, value_high) = halves(condition.value);
     let ordered = |compare: u16, wanted: bool| {
@@ -208,7 +209,8 @@ mod tests {
     fn run(program: &[Instruction], architecture: Architecture, number: u32, arguments: [u64; 6]) -> u32 {
         let mut data = vec![number, audit_number(architecture), 0, 0];
         data.extend(arguments.iter().flat_map(|a| [*a as u32, (*a >> 32) as u32]));
-        let (mut at, mut accumulator) = (0, 0);
+        let mut at = 0;
+        let mut accumulator = 0;
         loop {
             let i = program[at];
             at += 1;

@@ -90,7 +90,8 @@ mod tests {
     #[test]
     fn the_default_profile_does_not_depend_on_the_order_of_rules() {
         let admin = caps::Capability::CAP_SYS_ADMIN.bitmask();
-        let (allow, refuse) = (libc::SECCOMP_RET_ALLOW, libc::SECCOMP_RET_ERRNO | libc::EPERM as u32);
+        let allow = libc::SECCOMP_RET_ALLOW;
+        let refuse = libc::SECCOMP_RET_ERRNO | libc::EPERM as u32;
         // The last column: action and number of conditions of each rule. `clone3` gets the default action.
         for (capabilities, call, expected) in [
             (0, "read", vec![(allow, 0)]),

@@ -69,7 +69,8 @@ impl Store {
     /// Removes a layer, unless it is claimed. It is renamed first, so that a partly removed layer never has a
     /// valid name.
     pub(super) fn remove_layer(&self, name: &str) -> Result<(), ImageError> {
-        let (path, temporary) = (self.dir.join("layers").join(name), self.temporary_path());
+        let path = self.dir.join("layers").join(name);
+        let temporary = self.temporary_path();
         {
             let claims = self.claims.lock();
             if claims.contains_key(name) {

@@ -57,7 +57,8 @@ impl Store {
         digest: &str,
         implied: &BTreeSet<PathBuf>,
     ) -> Result<(), ImageError> {
-        let (name, path) = (Store::layer_name(digest), self.layer_path(digest));
+        let name = Store::layer_name(digest);
+        let path = self.layer_path(digest);
         // Held to the end, so that no two layers get the same name.
         let mut unsynced = self.unsynced.lock();
         if path.exists() {

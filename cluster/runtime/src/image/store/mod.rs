@@ -130,7 +130,8 @@ impl Store {
     /// can continue, unless the machine was restarted: then some of their files may not have reached the
     /// disk.
     fn check_unreferenced_layers(&self) -> Result<(), ImageError> {
-        let (path, now) = (self.dir.join(BOOT_FILE), boot_id());
+        let path = self.dir.join(BOOT_FILE);
+        let now = boot_id();
         let before = std::fs::read_to_string(&path).unwrap_or_default();
         let of_images = self.layers_of_images();
         let layers = entries(&self.dir.join("layers"))?;
@@ -363,7 +364,8 @@ impl Store {
         let id = record.info.id.clone();
         let full = ImageName::parse(image).ok().map(|n| n.to_string()).unwrap_or_default();
         let others = |all: &[String]| all.iter().filter(|n| **n != full).cloned().collect::<Vec<_>>();
-        let (names, digests) = (others(&record.info.names), others(&record.info.digests));
+        let names = others(&record.info.names);
+        let digests = others(&record.info.digests);
         let last = by_id || names.is_empty();
         if let Some(user) = user(if last { &id } else { &full }) {
             return Err(ImageError::InUse { image: image.to_owned(), user });

@@ -34,7 +34,8 @@ impl Random {
         let mut term =
             json!({ "topologyKey": key, "labelSelector": { "matchLabels": { "app": self.name("a", 3) } } });
         let spread = |action: &str| json!([{ "topologyKey": key, "maxSkew": 1, "whenUnsatisfiable": action, "labelSelector": term["labelSelector"] }]);
-        let (hard, soft) = (spread("DoNotSchedule"), spread("ScheduleAnyway"));
+        let hard = spread("DoNotSchedule");
+        let soft = spread("ScheduleAnyway");
         if self.below(3) == 0 {
             term["namespaceSelector"] = json!({ "matchLabels": { "team": "t0" } });
         }
@@ -84,7 +85,9 @@ fn set_volume_limit(cluster: &mut ClusterState, node: &str, limit: usize) {
 
 impl Objects {
     fn change(&mut self, cluster: &mut ClusterState, random: &mut Random) {
-        let (node, pod, volume) = (random.name("n", 6), random.name("p", 15), random.name("v", 4));
+        let node = random.name("n", 6);
+        let pod = random.name("p", 15);
+        let volume = random.name("v", 4);
         match random.below(12) {
             0 | 1 => {
                 _ = cluster
@@ -138,8 +141,9 @@ impl Objects {
 fn decisions_do_not_depend_on_the_history_of_the_state() {
     let mut kinds = BTreeMap::<&str, usize>::new();
     for seed in 0..20 {
-        let (mut random, mut objects, mut cluster) =
-            (Random(seed, 0), Objects::default(), ClusterState::default());
+        let mut random = Random(seed, 0);
+        let mut objects = Objects::default();
+        let mut cluster = ClusterState::default();
         for step in 0..200 {
             objects.change(&mut cluster, &mut random);
             let pod = random.pod("new");

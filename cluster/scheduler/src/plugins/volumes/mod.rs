@@ -63,12 +63,13 @@ impl<'a> PodVolumes<'a> {
     /// # Errors
     /// The reason why the pod cannot run on any node.
     pub fn new(pod: &PodInfo, profile: &Profile, cluster: &'a ClusterState) -> Result<Option<Self>, String> {
-        let (checks_binding, checks_zone) =
-            (profile.has(Plugin::VolumeBinding), profile.has(Plugin::VolumeZone));
+        let checks_binding = profile.has(Plugin::VolumeBinding);
+        let checks_zone = profile.has(Plugin::VolumeZone);
         if pod.claims.is_empty() || !(checks_binding || checks_zone) {
             return Ok(None);
         }
-        let (bound, unbound) = (Vec::new(), Vec::new());
+        let bound = Vec::new();
+        let unbound = Vec::new();
         let mut volumes =
             Self { nodes: &cluster.nodes, bound, unbound, is_missing: false, checks_binding, checks_zone };
         for (name, own) in pod.spec().volumes.iter().flatten().filter_map(|volume| claim_of(&pod.pod, volume))
@@ -108,7 +109,8 @@ impl<'a> PodVolumes<'a> {
 
     pub fn check(&self, node: NodeId) -> Option<Reason> {
         let violates = |rule: usize| self.bound.iter().any(|column| column.values[node].violates[rule]);
-        let (violates_affinity, is_missing) = (violates(0), self.is_missing);
+        let violates_affinity = violates(0);
+        let is_missing = self.is_missing;
         let unbindable =
             self.has_unbound_claims().then(|| self.sources(self.nodes.object(node)).err()).flatten();
         if self.checks_binding && (violates_affinity || unbindable.is_some() || is_missing) {
@@ -138,14 +140,15 @@ impl<'a> PodVolumes<'a> {
 
 /// Returns the nodes' matches with a bound volume; `None` if it fits all. The volumes of one zone share their column.
 fn topology(volume: &PersistentVolume, cluster: &ClusterState) -> Option<Arc<Column<NodeMatch>>> {
-    let (affinity, zones) =
-        (volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref()), zone::labels(volume));
+    let affinity = volume.spec.as_ref().and_then(|spec| spec.node_affinity.as_ref());
+    let zones = zone::labels(volume);
     let evaluate = |node: &Node| NodeMatch {
         violates: [!fits_node(volume, node), !zone::contain(&zones, node)],
         score: 0,
     };
     (affinity.is_some() || !zones.is_empty()).then(|| {
-        let (key, nodes) = (format!("{affinity:?} {zones:?}"), &cluster.nodes);
+        let key = format!("{affinity:?} {zones:?}");
+        let nodes = &cluster.nodes;
         cluster.cached.volume_topology.get(&key, &nodes.placement_changes, |(), id| {
             nodes.infos[id].node.as_deref().map(evaluate).unwrap_or_default()
         })
@@ -165,7 +168,8 @@ fn validate_claim(claim: &PersistentVolumeClaim, name: &str, own: bool, pod: &Po
     }
     if own && !is_made_for(claim, pod) {
         let text = |field: &Option<String>| field.clone().unwrap_or_default();
-        let (namespace, pod) = (text(&pod.metadata.namespace), text(&pod.metadata.name));
+        let namespace = text(&pod.metadata.namespace);
+        let pod = text(&pod.metadata.name);
         return Err(format!(
             "PVC {namespace}/{name} was not created for pod {namespace}/{pod} (pod is not owner)"
         ));

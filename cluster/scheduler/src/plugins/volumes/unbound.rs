@@ -55,8 +55,8 @@ impl<'a> UnboundClaim<'a> {
         for (position, volume) in volumes.iter().enumerate() {
             by_host.entry(only_host(volume)).or_default().push(position);
         }
-        let (selected_node, segments) =
-            (claim.annotations().get(SELECTED_NODE), capacity::Segments::new(storage, class, claim));
+        let selected_node = claim.annotations().get(SELECTED_NODE);
+        let segments = capacity::Segments::new(storage, class, claim);
         Self { claim, class, selected_node, volumes, by_host, segments }
     }
 

@@ -117,7 +117,8 @@ struct Port {
 
 impl Network for Port {
     fn connect(&self, addr: String) -> BoxFuture<'static, io::Result<Box<dyn Socket>>> {
-        let (net, me) = (self.net.clone(), self.member);
+        let net = self.net.clone();
+        let me = self.member;
         Box::pin(async move {
             let (peer, listener) = net
                 .ports
@@ -165,7 +166,8 @@ async fn forward(
     listener: MemberId,
     net: Arc<MemNet>,
 ) {
-    let (mut cuts, carried) = (net.cuts.subscribe(), net.carried.clone());
+    let mut cuts = net.cuts.subscribe();
+    let carried = net.carried.clone();
     let mut bytes = vec![0; 1 << 14];
     let mut forwarded = 0;
     while let Ok(len) = from.read(&mut bytes).await {

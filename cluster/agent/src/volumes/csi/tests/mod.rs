@@ -27,7 +27,8 @@ impl TestNode {
         for dir in [layout.registry(), layout.pods(), dir.path().join("memory")] {
             fs::create_dir_all(dir).unwrap();
         }
-        let (api, driver) = (FakeApi::default(), HostPath::default());
+        let api = FakeApi::default();
+        let driver = HostPath::default();
         api.put(
             &format!("/apis/storage.k8s.io/v1/csidrivers/{NAME}"),
             json!({"metadata": {"name": NAME}, "spec": rules}),
@@ -93,7 +94,8 @@ async fn drivers_register_with_their_sockets() {
     assert_eq!(test.writes(), expected);
     assert!(csi.drivers.get(NAME).is_some_and(|driver| driver.can.stage && driver.can.expand));
 
-    let (fresh, socket) = (test.dir.path().join("fresh.sock"), test.layout().registry().join("d.sock"));
+    let fresh = test.dir.path().join("fresh.sock");
+    let socket = test.layout().registry().join("d.sock");
     test.driver.listen(&fresh);
     fs::rename(&fresh, &socket).unwrap();
     until("it started anew and is registered again", || registrations() == 2).await;
@@ -191,7 +193,9 @@ async fn volumes_are_mounted_after_they_are_reported_in_use_and_attached() {
     let node: Node = serde_json::from_value(node).unwrap();
     // The volume counts as attached only after the cluster was informed that it is in use.
     test.node.send_replace(Some(Arc::new(node)));
-    let (pod, mount, mut tokens) = (pod("a"), persistent(false), Tokens::default());
+    let pod = pod("a");
+    let mount = persistent(false);
+    let mut tokens = Tokens::default();
     let mut in_use = csi.in_use.subscribe();
     {
         let mut mounting = std::pin::pin!(csi.mount(&pod, &mount, &mut tokens));

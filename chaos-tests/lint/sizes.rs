@@ -6,9 +6,9 @@ use crate::statements::Size;
 use crate::tokens::{is_test_file, without_tests};
 
 /// Maximum statements of a file, without its tests module.
-const FILE_STATEMENTS_MAX: usize = 300;
+const FILE_STATEMENTS_MAX: usize = 270;
 /// Maximum statements of a function.
-const FUNCTION_STATEMENTS_MAX: usize = 55;
+const FUNCTION_STATEMENTS_MAX: usize = 50;
 /// Marks a file that consists of a data table. It is exempt from the limits.
 const TABLE_MARK: &str = "// A table of facts.";
 

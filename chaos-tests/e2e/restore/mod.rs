@@ -5,6 +5,7 @@ mod s3;
 mod server;
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use serde_json::Value;
 
@@ -78,13 +79,18 @@ pub async fn run() {
     compare(&kubeconfig, &expected).await;
     drop(server);
 
-    // Damaged files are refused, and leave nothing behind.
+    check_damaged_backup(&host, dir.path(), &content, &key_file);
+}
+
+/// Checks that a damaged file is refused, and leaves nothing behind.
+fn check_damaged_backup(host: &Host, dir: &Path, content: &[u8], key_file: &str) {
+    let path = |name: &str| dir.join(name).display().to_string();
     let truncated = path("truncated");
     std::fs::write(&truncated, &content[..content.len() / 2]).expect("written");
     let other = path("other");
     for arguments in [&["verify", truncated.as_str()][..], &["restore", &truncated, "--data-dir", &other]] {
-        let refused = host.snapshot(&[arguments, &["--key-file", &key_file]].concat());
+        let refused = host.snapshot(&[arguments, &["--key-file", key_file]].concat());
         assert!(String::from_utf8_lossy(&refused.stderr).contains("damaged or truncated"), "{refused:?}");
     }
-    assert!(!dir.path().join("other/pki").exists() && !dir.path().join("other/store").exists());
+    assert!(!dir.join("other/pki").exists() && !dir.join("other/store").exists());
 }

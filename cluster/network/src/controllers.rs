@@ -119,15 +119,18 @@ impl ProxyController {
             while let Some(Some(())) = context_changes.next().now_or_never() {}
             let new_context = self.node_context();
             if new_context != context {
-                // Most Services do not depend on the other nodes.
-                let affects_all =
-                    new_context != NodeContext { reserved: new_context.reserved.clone(), ..context };
+                dirty.extend(self.affected_by_context(context, &new_context));
                 context = new_context;
-                let affected =
-                    self.services.list().into_iter().filter(|s| affects_all || depends_on_reserved(s));
-                dirty.extend(affected.map(|s| ObjectKey::from_object(&*s)));
             }
         }
+    }
+
+    /// Returns the Services whose rules may change with the node's context.
+    fn affected_by_context(&self, old: NodeContext, new: &NodeContext) -> Vec<ObjectKey> {
+        // Most Services do not depend on the other nodes.
+        let affects_all = *new != NodeContext { reserved: new.reserved.clone(), ..old };
+        let affected = self.services.list().into_iter().filter(|s| affects_all || depends_on_reserved(s));
+        affected.map(|s| ObjectKey::from_object(&*s)).collect()
     }
 
     fn node_context(&self) -> NodeContext {

@@ -100,7 +100,7 @@
 //! | `broadcast.rs` | messages to all members outside of the log |
 //! | `aligned_timer.rs`, `raft_timer.rs` | shared wake-ups of periodic tasks; heartbeats and the timer of elections |
 //! | `leader_health.rs`, `failover.rs` | health checks of the leader; early elections |
-//! | `membership.rs`, `member_progress.rs` | membership changes and leadership transfers; how far each member is |
+//! | `membership/`, `member_progress.rs` | membership changes and leadership transfers; how far each member is |
 //! | `batch_delay.rs` | larger batches of proposals and reads under load |
 //! | `validation.rs`, `batcher.rs`, `proposer.rs` | validation, batching and forwarding of proposals |
 //! | `reads.rs`, `read_index.rs`, `shared_request.rs` | linearizable reads; their confirmation by a quorum; rounds that they share |

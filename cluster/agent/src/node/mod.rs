@@ -92,16 +92,10 @@ impl NodeReporter {
             let network = self.object.network.ready();
             let volumes_version = in_use.borrow_and_update().version;
             let status = self.object.status(&known, jiff::Timestamp::now());
-            // The cluster marked the node as unreachable in the meantime, or another client added a resource.
-            let contradicted = written_at.is_some_and(|(_, revision)| status::revision(&node) > revision)
-                && status::contradicts(&known, &status);
-            let old = written_at.is_none_or(|(at, _)| at.elapsed() >= self.status_refresh);
-            if old || contradicted || status::differs(&status, &written) {
+            if self.needs_refresh(&node, &known, &status, written_at) || status::differs(&status, &written) {
                 match self.write(&api, &status).await {
                     Ok(new) => {
-                        for (reason, message) in status::condition_events(name, &written, &status) {
-                            self.events.node(false, reason, message);
-                        }
+                        self.record_condition_events(&written, &status);
                         written = status;
                         written_at = Some((Instant::now(), status::revision(&new)));
                         node = Arc::new(new);
@@ -128,6 +122,28 @@ impl NodeReporter {
                 () = self.object.network.ready_changed(&network) => {}
             }
             tokio::time::sleep(SETTLE).await;
+        }
+    }
+
+    /// Returns whether even an unchanged status must be written. `written_at`: time and revision of the last write.
+    fn needs_refresh(
+        &self,
+        node: &Node,
+        known: &NodeStatus,
+        status: &NodeStatus,
+        written_at: Option<(Instant, u64)>,
+    ) -> bool {
+        // The cluster marked the node as unreachable in the meantime, or another client added a resource.
+        let contradicted = written_at.is_some_and(|(_, revision)| status::revision(node) > revision)
+            && status::contradicts(known, status);
+        let old = written_at.is_none_or(|(at, _)| at.elapsed() >= self.status_refresh);
+        old || contradicted
+    }
+
+    /// Records the events for changed conditions.
+    fn record_condition_events(&self, before: &NodeStatus, now: &NodeStatus) {
+        for (reason, message) in status::condition_events(&self.object.name, before, now) {
+            self.events.node(false, reason, message);
         }
     }
 

@@ -427,9 +427,7 @@ impl PodVolumes {
             return Err(CLOSED.to_owned());
         }
         if let Err(e) = work.tokens.renew(&self.manager.client, pod, Timestamp::now()).await {
-            let volumes = || spec::spec(pod).volumes.iter().flatten();
-            let volume = volumes().find(|v| content::token_projections(v).next().is_some());
-            return Err(set_up_failed(volume.map_or("", |v| &v.name), &e.into()));
+            return Err(token_failed(pod, e));
         }
         let tokens = work.tokens.values();
         let certificates = self.certificates.current();
@@ -493,4 +491,11 @@ fn may_hang(pod: &Pod) -> bool {
 
 fn set_up_failed(volume: &str, error: &VolumeError) -> String {
     format!("MountVolume.SetUp failed for volume \"{volume}\" : {error}")
+}
+
+/// Returns the message for a failed token request. It names the first volume with a token.
+fn token_failed(pod: &Pod, error: TokenError) -> String {
+    let mut volumes = spec::spec(pod).volumes.iter().flatten();
+    let volume = volumes.find(|v| content::token_projections(v).next().is_some());
+    set_up_failed(volume.map_or("", |v| &v.name), &error.into())
 }

@@ -106,21 +106,7 @@ async fn machine_shutdown_waits_for_pods_and_stops_critical_ones_last() {
     let settings = logind_dir.join("99-trireme.conf");
     let (orders, to_do) = mpsc::channel::<bool>();
     let (released, mut locks) = tokio::sync::mpsc::unbounded_channel();
-    let manager = std::thread::spawn(move || {
-        let mut logind = Logind::accept(&listener, settings);
-        let mut lock = std::fs::File::from(logind.serve());
-        for goes_down in to_do {
-            logind.signal(goes_down);
-            if goes_down {
-                // The read ends when the last holder has released the lock.
-                assert_eq!(lock.read(&mut [0]).unwrap(), 0);
-            } else {
-                lock = logind.serve().into();
-            }
-            released.send(goes_down).unwrap();
-        }
-        logind.inhibit_delay_us()
-    });
+    let manager = std::thread::spawn(move || run_logind(&listener, settings, to_do, released));
     let node = Node::start_tuned("shutdown", None, move |cfg| {
         cfg.systemd = Systemd { bus: bus.clone(), logind_dir: logind_dir.clone() };
         cfg.shutdown_grace =
@@ -161,4 +147,26 @@ async fn machine_shutdown_waits_for_pods_and_stops_critical_ones_last() {
     node.api.wait("/api/v1/nodes/n1", is_ready).await;
     drop(orders);
     assert_eq!(manager.join().unwrap(), 40_000_000, "logind's delay is the shutdown grace period");
+}
+
+/// Signals each start or cancellation of a shutdown, and reports the agent's reaction. Returns the inhibit delay in microseconds.
+fn run_logind(
+    listener: &UnixListener,
+    settings: std::path::PathBuf,
+    to_do: mpsc::Receiver<bool>,
+    released: tokio::sync::mpsc::UnboundedSender<bool>,
+) -> u64 {
+    let mut logind = Logind::accept(listener, settings);
+    let mut lock = std::fs::File::from(logind.serve());
+    for goes_down in to_do {
+        logind.signal(goes_down);
+        if goes_down {
+            // The read ends when the last holder has released the lock.
+            assert_eq!(lock.read(&mut [0]).unwrap(), 0);
+        } else {
+            lock = logind.serve().into();
+        }
+        released.send(goes_down).unwrap();
+    }
+    logind.inhibit_delay_us()
 }

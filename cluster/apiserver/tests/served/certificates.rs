@@ -178,12 +178,7 @@ async fn join_tokens_are_limited_to_their_role_and_lifetime() {
         other => panic!("{other}"),
     };
     let ask = |token: &JoinToken, name: &str| {
-        let pem = certificate_request("system:node:n1", &["system:nodes"], &[]);
-        let body = object(name, &pem, NODE_CLIENT, CLIENT).to_string();
-        let request =
-            http::Request::post(REQUESTS).header("host", "k").header("content-type", "application/json");
-        let request = request.header("authorization", format!("Bearer {}", token.bearer()));
-        let request = request.body(Full::new(Bytes::from(body))).unwrap();
+        let request = node_certificate_request(token, name);
         let config = tls(&cluster.pki.ca_pem(), None);
         let server = cluster.api.local_addr();
         async move {
@@ -233,4 +228,14 @@ async fn join_tokens_are_limited_to_their_role_and_lifetime() {
     let name = JoinToken::secret_name(&token.id);
     cluster.admin().until_code(&format!("{SECRETS}/{name}"), 404).await;
     cluster.stop().await;
+}
+
+/// Returns the HTTP request for a node's client certificate, authenticated with a join token.
+fn node_certificate_request(token: &JoinToken, name: &str) -> http::Request<Full<Bytes>> {
+    let pem = certificate_request("system:node:n1", &["system:nodes"], &[]);
+    let body = object(name, &pem, NODE_CLIENT, CLIENT).to_string();
+    let request =
+        http::Request::post(REQUESTS).header("host", "k").header("content-type", "application/json");
+    let request = request.header("authorization", format!("Bearer {}", token.bearer()));
+    request.body(Full::new(Bytes::from(body))).unwrap()
 }

@@ -235,27 +235,8 @@ async fn ca_rotation_under_load_fails_no_request() {
     phase(&admin, "Stable", 0).await;
 
     // Clients that do not follow the rotation, and one that does. Each request uses a new connection.
-    let mut unaware = Load::new();
-    let mut aware = Load::new();
-    let to = addresses.clone();
-    let bundle = old_bundle.clone();
-    let identity = old_admin.clone();
-    unaware.add(move |n| {
-        send_once(tls(&bundle, Some(&identity)), to[n % 3], get("/api/v1/namespaces/default", None))
-    });
-    let to = addresses.clone();
-    let bundle = old_bundle.clone();
-    let review = "/apis/authentication.k8s.io/v1";
-    unaware.add(move |n| send_once(tls(&bundle, None), to[n % 3], get(review, Some(&token))));
-    let to = addresses.clone();
-    let live = pki.clone();
-    aware.add(move |n| {
-        let identity = live.issue_client("writer", &["system:masters"]).unwrap();
-        let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"generateName": "m"}});
-        let request = Request::post(MAPS).header("host", "k").header("content-type", "application/json");
-        let request = request.body(Full::new(Bytes::from(map.to_string()))).unwrap();
-        send_once(tls(&live.ca_pem(), Some(&identity)), to[n % 3], request)
-    });
+    let unaware = load_with_old_credentials(&addresses, &old_bundle, &old_admin, token);
+    let aware = load_with_current_credentials(&addresses, &pki);
     aware.progress(10).await;
     let kinds = ["ca", "peer-ca", "service-account", "front-proxy-ca"];
     start_rotation(&admin, &json!({"kinds": kinds, "distributeSeconds": 0, "graceSeconds": 3600})).await;
@@ -293,6 +274,42 @@ async fn ca_rotation_under_load_fails_no_request() {
         server.api.shutdown().await;
         server.store.shutdown().await;
     }
+}
+
+/// Starts readers that keep their CA bundle, certificate and token.
+fn load_with_old_credentials(
+    addresses: &[SocketAddr],
+    old_bundle: &str,
+    old_admin: &IssuedCertificate,
+    token: String,
+) -> Load {
+    let mut load = Load::new();
+    let to = addresses.to_vec();
+    let bundle = old_bundle.to_owned();
+    let identity = old_admin.clone();
+    load.add(move |n| {
+        send_once(tls(&bundle, Some(&identity)), to[n % 3], get("/api/v1/namespaces/default", None))
+    });
+    let to = addresses.to_vec();
+    let bundle = old_bundle.to_owned();
+    let review = "/apis/authentication.k8s.io/v1";
+    load.add(move |n| send_once(tls(&bundle, None), to[n % 3], get(review, Some(&token))));
+    load
+}
+
+/// Starts a writer that uses the current CA for each request.
+fn load_with_current_credentials(addresses: &[SocketAddr], pki: &Pki) -> Load {
+    let mut load = Load::new();
+    let to = addresses.to_vec();
+    let live = pki.clone();
+    load.add(move |n| {
+        let identity = live.issue_client("writer", &["system:masters"]).unwrap();
+        let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"generateName": "m"}});
+        let request = Request::post(MAPS).header("host", "k").header("content-type", "application/json");
+        let request = request.body(Full::new(Bytes::from(map.to_string()))).unwrap();
+        send_once(tls(&live.ca_pem(), Some(&identity)), to[n % 3], request)
+    });
+    load
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -110,17 +110,7 @@ pub async fn run(options: Options, stop: CancellationToken) -> Result<(), StartE
     let admin = admin.map_err(|source| StartError::Listen { port: ADMIN_PORT, source })?;
     let drain = async {
         stop.cancelled().await;
-        tracing::info!("draining");
-        state.is_draining.store(true, Ordering::Relaxed);
-        sleep(options.shutdown_delay).await;
-        state.closing.cancel();
-        state.connections.close();
-        if timeout(Duration::from_secs(DRAIN_SECONDS), state.connections.wait()).await.is_err() {
-            tracing::warn!(
-                connections = state.connections.len(),
-                "closing connections that are still in use"
-            );
-        }
+        drain_connections(&state, options.shutdown_delay).await;
     };
     let follow = async {
         let mut maintenance = interval(MAINTENANCE);
@@ -148,4 +138,16 @@ pub async fn run(options: Options, stop: CancellationToken) -> Result<(), StartE
     }
     state.access_log.iter().for_each(access_log::AccessLog::flush);
     Ok(())
+}
+
+/// Starts draining, closes the connections after `shutdown_delay`, and waits a limited time for them.
+async fn drain_connections(state: &State, shutdown_delay: Duration) {
+    tracing::info!("draining");
+    state.is_draining.store(true, Ordering::Relaxed);
+    sleep(shutdown_delay).await;
+    state.closing.cancel();
+    state.connections.close();
+    if timeout(Duration::from_secs(DRAIN_SECONDS), state.connections.wait()).await.is_err() {
+        tracing::warn!(connections = state.connections.len(), "closing connections that are still in use");
+    }
 }

@@ -221,27 +221,17 @@ impl Expression {
             InputInterface { into } => encode_meta(m, n::meta::IIFNAME, *into),
             OutputInterface { into } => encode_meta(m, n::meta::OIFNAME, *into),
             Mark { into } => encode_meta(m, n::meta::MARK, *into),
-            SetMark { from } => {
-                m.be32(n::meta::KEY, n::meta::MARK);
-                m.be32(n::meta::SREG, from.number());
-            }
+            SetMark { from } => encode_set_mark(m, *from),
             ConntrackState { into } => encode_ct(m, n::ct::STATE, None, *into),
             OriginalDestination { into } => encode_ct(m, destination, Some(n::ct::ORIGINAL), *into),
             ClientAddress { into } => encode_ct(m, source, Some(n::ct::ORIGINAL), *into),
             ServerAddress { into } => encode_ct(m, source, Some(n::ct::REPLY), *into),
             ServerPort { into } => encode_ct(m, n::ct::SOURCE_PORT, Some(n::ct::REPLY), *into),
             ConnectionProtocol { into } => encode_ct(m, n::ct::PROTOCOL, None, *into),
-            ReversePath { into } => {
-                m.be32(n::fib::DREG, into.number());
-                m.be32(n::fib::RESULT, n::fib::OUTPUT_INTERFACE);
-                m.be32(n::fib::FLAGS, n::fib::SOURCE | n::fib::INPUT_INTERFACE);
-            }
+            ReversePath { into } => encode_reverse_path(m, *into),
             Compare { register, comparison, with } => encode_compare(m, *register, *comparison, with),
             Bitwise { from, into, mask, xor } => encode_bitwise(m, *from, *into, mask, xor),
-            Immediate { into, value } => {
-                m.be32(n::immediate::DREG, into.number());
-                m.nested(n::immediate::DATA, |m| m.attribute(n::data::VALUE, value));
-            }
+            Immediate { into, value } => encode_immediate(m, *into, value),
             Verdict(verdict) => {
                 m.be32(n::immediate::DREG, 0);
                 m.nested(n::immediate::DATA, |m| verdict.encode(m));
@@ -310,6 +300,11 @@ fn encode_meta(m: &mut Message, key: u32, into: Register) {
     m.be32(n::meta::DREG, into.number());
 }
 
+fn encode_set_mark(m: &mut Message, from: Register) {
+    m.be32(n::meta::KEY, n::meta::MARK);
+    m.be32(n::meta::SREG, from.number());
+}
+
 fn encode_ct(m: &mut Message, key: u32, direction: Option<u8>, into: Register) {
     m.be32(n::ct::DREG, into.number());
     m.be32(n::ct::KEY, key);
@@ -336,6 +331,11 @@ fn encode_bitwise(m: &mut Message, from: Register, into: Register, mask: &[u8], 
     m.be32(n::bitwise::LEN, mask.len() as u32);
     m.nested(n::bitwise::MASK, |m| m.attribute(n::data::VALUE, mask));
     m.nested(n::bitwise::XOR, |m| m.attribute(n::data::VALUE, xor));
+}
+
+fn encode_immediate(m: &mut Message, into: Register, value: &[u8]) {
+    m.be32(n::immediate::DREG, into.number());
+    m.nested(n::immediate::DATA, |m| m.attribute(n::data::VALUE, value));
 }
 
 fn encode_lookup(m: &mut Message, set: &str, key: Register, into: Option<u32>) {
@@ -377,6 +377,12 @@ fn encode_fib(m: &mut Message, side: FibSide, into: Register) {
             FibSide::Destination => n::fib::DESTINATION,
         },
     );
+}
+
+fn encode_reverse_path(m: &mut Message, into: Register) {
+    m.be32(n::fib::DREG, into.number());
+    m.be32(n::fib::RESULT, n::fib::OUTPUT_INTERFACE);
+    m.be32(n::fib::FLAGS, n::fib::SOURCE | n::fib::INPUT_INTERFACE);
 }
 
 fn encode_dnat(m: &mut Message, family: Family, address: Register, port: Register) {

@@ -85,20 +85,7 @@ impl Overlay {
             Some(key) => Some(WireGuard::open(&kernel, key, encrypted_mtu, has_ipv6).await?),
             None => wireguard::remove(&kernel).await.map(|()| None)?,
         };
-        let existing = kernel.link(INTERFACE).await?;
-        if let Some(link) = existing.as_ref().filter(|l| !matches_config(l, node_ip, &underlay)) {
-            kernel.delete_link(link.header.index).await?;
-        }
-        if !existing.is_some_and(|l| matches_config(&l, node_ip, &underlay)) {
-            let link =
-                LinkVxlan::new(INTERFACE, VNI).dev(underlay.header.index).port(VXLAN_PORT).learning(false);
-            let link = match node_ip {
-                IpAddr::V4(address) => link.local(address),
-                IpAddr::V6(address) => link.local6(address),
-            };
-            kernel.add_link(link.mtu(mtu).build()).await?;
-        }
-        let link = kernel.link(INTERFACE).await?.ok_or(KernelError::NoInterface(INTERFACE.into()))?;
+        let link = ensure_vxlan(&kernel, node_ip, &underlay, mtu).await?;
         let index = link.header.index;
         let mut uplinks = Vec::new();
         for stack in stacks {
@@ -321,4 +308,26 @@ fn matches_config(link: &LinkMessage, node_ip: IpAddr, underlay: &LinkMessage) -
         InfoVxlan::Learning(false),
     ];
     expected.iter().all(|info| data.contains(info))
+}
+
+/// Returns the VXLAN link. Creates it if it is missing, and replaces it if its configuration differs.
+async fn ensure_vxlan(
+    kernel: &Kernel,
+    node_ip: IpAddr,
+    underlay: &LinkMessage,
+    mtu: u32,
+) -> Result<LinkMessage, KernelError> {
+    let existing = kernel.link(INTERFACE).await?;
+    if let Some(link) = existing.as_ref().filter(|l| !matches_config(l, node_ip, underlay)) {
+        kernel.delete_link(link.header.index).await?;
+    }
+    if !existing.is_some_and(|l| matches_config(&l, node_ip, underlay)) {
+        let link = LinkVxlan::new(INTERFACE, VNI).dev(underlay.header.index).port(VXLAN_PORT).learning(false);
+        let link = match node_ip {
+            IpAddr::V4(address) => link.local(address),
+            IpAddr::V6(address) => link.local6(address),
+        };
+        kernel.add_link(link.mtu(mtu).build()).await?;
+    }
+    kernel.link(INTERFACE).await?.ok_or(KernelError::NoInterface(INTERFACE.into()))
 }

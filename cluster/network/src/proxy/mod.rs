@@ -1,6 +1,7 @@
 //! Service proxy: implements Services and EndpointSlices in one nftables table for each address family.
 //!
 //! - `service.rs` pure: computes the frontends of one Service and their targets from its EndpointSlices
+//! - `endpoints.rs` pure: selects the endpoints of a Service port
 //! - `state.rs` pure: all frontends; computes the delta for the kernel when an owner's rules change
 //! - `ruleset.rs` the table: its fixed chains, and the batch for a delta; `changes.rs` the changes of its sets;
 //!   `encoding.rs` encodes keys and values
@@ -15,6 +16,7 @@
 mod changes;
 mod conntrack;
 mod encoding;
+mod endpoints;
 mod ruleset;
 mod service;
 mod state;

@@ -8,9 +8,10 @@ use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
-use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::ResourceExt;
 
+use super::endpoints::{apply_topology_hints, candidates, count_endpoints, index_ports, usable};
 use crate::family::{Address, Family};
 use crate::{HostPort, Protocol};
 
@@ -127,13 +128,6 @@ pub struct Reserved {
     pub node_addresses: BTreeSet<IpAddr>,
 }
 
-#[derive(Clone, Debug)]
-struct Candidate<'a> {
-    address: SocketAddr,
-    endpoint: &'a Endpoint,
-    is_local: bool,
-}
-
 /// Remaining budget of a Service.
 struct Budget {
     remaining: usize,
@@ -243,13 +237,18 @@ impl PortEndpoints {
         slices: &[(&EndpointSlice, u16)],
         context: &NodeContext,
     ) -> PortEndpoints {
-        let mut candidates = candidates(slices, context);
+        let mut candidates = candidates(slices, &context.node_name);
         // Through a node port, other machines could send frames to the overlay of a node.
         candidates.retain(|_, c| {
             let frontend = Frontend { address: c.address.ip(), protocol, port: c.address.port() };
             protocol != Protocol::Udp || !context.reserved.frontends.contains(&frontend)
         });
-        let cluster = apply_topology_hints(&candidates, &usable(&candidates, |_| true), context);
+        let cluster = apply_topology_hints(
+            &candidates,
+            &usable(&candidates, |_| true),
+            &context.node_name,
+            context.zone.as_deref(),
+        );
         let local = usable(&candidates, |c| c.is_local);
         let is_internal_local = spec.internal_traffic_policy.as_deref() == Some("Local");
         let internal = if is_internal_local { local.clone() } else { cluster.clone() };
@@ -298,9 +297,7 @@ fn add_family(
         let Some(protocol) = Protocol::from_api(port.protocol.as_deref()) else { continue };
         let slices =
             slices.get(&(port.name.as_deref().unwrap_or(""), protocol)).map_or(&[][..], Vec::as_slice);
-        let listed: usize =
-            slices.iter().map(|(slice, _)| slice.endpoints.as_ref().map_or(0, Vec::len)).sum();
-        let Some(left) = readable.checked_sub(listed) else {
+        let Some(left) = readable.checked_sub(count_endpoints(slices)) else {
             rules.omitted += 1;
             continue;
         };
@@ -324,13 +321,7 @@ fn add_family(
         );
         for frontend in frontends {
             let sources = addresses.sources(frontend.address);
-            match balance(&endpoints.cluster, masquerade, sources) {
-                Some(target) => rules.inside.insert(frontend, target),
-                // Nothing listens on the node port, so that the kernel rejects. An external address may
-                // belong to another host.
-                None if frontend.address.is_unspecified() => None,
-                None => rules.inside.insert(frontend, Target::Reject),
-            };
+            add_external_frontend(rules, frontend, balance(&endpoints.cluster, masquerade, sources));
             if is_external_local && !endpoints.cluster.is_empty() {
                 let target = balance(&endpoints.local, Masquerade::Never, Vec::new()).unwrap_or(Target::Drop);
                 rules.outside.insert(frontend, target);
@@ -338,6 +329,17 @@ fn add_family(
         }
     }
     rules.omitted += own_budget.omitted + external_budget.omitted;
+}
+
+/// Adds a node port or an external address. `target` is `None` if it has no endpoints.
+fn add_external_frontend(rules: &mut ServiceRules, frontend: Frontend, target: Option<Target>) {
+    match target {
+        Some(target) => rules.inside.insert(frontend, target),
+        // Nothing listens on the node port, so that the kernel rejects. An external address may
+        // belong to another host.
+        None if frontend.address.is_unspecified() => None,
+        None => rules.inside.insert(frontend, Target::Reject),
+    };
 }
 
 /// Returns the frontends of a port on external addresses, except those that the cluster itself uses.
@@ -397,99 +399,4 @@ fn affinity_seconds(spec: &ServiceSpec) -> Option<u32> {
         .and_then(|c| c.client_ip.as_ref())
         .and_then(|c| c.timeout_seconds);
     Some(configured.and_then(|s| u32::try_from(s).ok()).unwrap_or(DEFAULT_AFFINITY_SECONDS))
-}
-
-/// Slices by the name and protocol of their ports, each with the number of that port.
-type SlicesByPort<'a> = BTreeMap<(&'a str, Protocol), Vec<(&'a EndpointSlice, u16)>>;
-
-fn index_ports<'a>(slices: &[&'a EndpointSlice]) -> SlicesByPort<'a> {
-    let mut index = SlicesByPort::new();
-    for &slice in slices {
-        for port in slice.ports.iter().flatten() {
-            let number = port.port.and_then(|number| u16::try_from(number).ok());
-            if let Some((protocol, number)) = Protocol::from_api(port.protocol.as_deref()).zip(number) {
-                index
-                    .entry((port.name.as_deref().unwrap_or(""), protocol))
-                    .or_default()
-                    .push((slice, number));
-            }
-        }
-    }
-    index
-}
-
-/// Returns all endpoints of a Service port, ready or not, by address.
-fn candidates<'a>(
-    slices: &[(&'a EndpointSlice, u16)],
-    context: &NodeContext,
-) -> BTreeMap<SocketAddr, Candidate<'a>> {
-    let mut found = BTreeMap::new();
-    for &(slice, number) in slices {
-        for endpoint in slice.endpoints.iter().flatten() {
-            let is_local = endpoint.node_name.as_deref() == Some(&context.node_name);
-            // The addresses of an endpoint are fungible; according to the API documentation, clients use the
-            // first.
-            let address = endpoint.addresses.first().and_then(|a| a.parse::<IpAddr>().ok());
-            let Some(address) = address.filter(|a| a.family().name() == slice.address_type) else { continue };
-            let address = SocketAddr::new(address, number);
-            let candidate = Candidate { address, endpoint, is_local };
-            // An address may be in two slices while it is moved between them: a ready entry takes precedence.
-            match found.get(&address) {
-                Some(known) if is_ready(known) || !is_ready(&candidate) => {}
-                _ => {
-                    found.insert(address, candidate);
-                }
-            }
-        }
-    }
-    found
-}
-
-fn is_ready(candidate: &Candidate) -> bool {
-    candidate.endpoint.conditions.as_ref().and_then(|c| c.ready).unwrap_or(true)
-}
-
-fn is_serving_while_terminating(candidate: &Candidate) -> bool {
-    let Some(conditions) = &candidate.endpoint.conditions else { return false };
-    let serving = conditions.serving.or(conditions.ready).unwrap_or(true);
-    serving && conditions.terminating == Some(true)
-}
-
-fn usable(
-    candidates: &BTreeMap<SocketAddr, Candidate>,
-    is_eligible: impl Fn(&Candidate) -> bool,
-) -> Vec<SocketAddr> {
-    let select = |condition: fn(&Candidate) -> bool| -> Vec<SocketAddr> {
-        candidates.values().filter(|c| is_eligible(c) && condition(c)).map(|c| c.address).collect()
-    };
-    let ready = select(is_ready);
-    if ready.is_empty() { select(is_serving_while_terminating) } else { ready }
-}
-
-/// Applies topology hints: returns the endpoints for this node, else for this zone, else all. Hints are
-/// ignored unless every ready endpoint has them.
-fn apply_topology_hints(
-    candidates: &BTreeMap<SocketAddr, Candidate>,
-    cluster_endpoints: &[SocketAddr],
-    context: &NodeContext,
-) -> Vec<SocketAddr> {
-    let ready: Vec<&Candidate> = candidates.values().filter(|c| is_ready(c)).collect();
-    let select = |is_hinted: &dyn Fn(&Candidate) -> Option<bool>| -> Option<Vec<SocketAddr>> {
-        let hinted: Option<Vec<bool>> = ready.iter().map(|c| is_hinted(c)).collect();
-        let selected = ready
-            .iter()
-            .zip(hinted?)
-            .filter_map(|(c, hinted)| hinted.then_some(c.address))
-            .collect::<Vec<_>>();
-        (!selected.is_empty()).then_some(selected)
-    };
-    let for_node = |c: &Candidate| {
-        let nodes = c.endpoint.hints.as_ref()?.for_nodes.as_ref().filter(|n| !n.is_empty())?;
-        Some(nodes.iter().any(|n| n.name == context.node_name))
-    };
-    let for_zone = |c: &Candidate| {
-        let zones = c.endpoint.hints.as_ref()?.for_zones.as_ref().filter(|z| !z.is_empty())?;
-        Some(zones.iter().any(|z| Some(&z.name) == context.zone.as_ref()))
-    };
-    select(&for_node).or_else(|| select(&for_zone)).unwrap_or_else(|| cluster_endpoints.to_vec())
 }

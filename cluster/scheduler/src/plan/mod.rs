@@ -104,12 +104,7 @@ fn place(attempt: Attempt, trace: &mut Trace) -> Step {
             fit.feasible.iter().map(|node| cluster.nodes.object(*node).clone()).collect(),
         ));
     }
-    let nominated =
-        cluster.nominated_node(pod.uid()).and_then(|own| fit.feasible.iter().position(|node| *node == own));
-    let position = nominated.or((fit.feasible.len() == 1).then_some(0)).unwrap_or_else(|| {
-        trace.scored = fit.feasible.len();
-        trace.time("Score", || score::select(&filters, &fit), |_| "Success")
-    });
+    let position = select_node(&filters, &fit, trace);
     let id = fit.feasible[position];
     let node = cluster.node_name(id).to_owned();
     let claims =
@@ -118,6 +113,17 @@ fn place(attempt: Attempt, trace: &mut Trace) -> Step {
         _ if !claims.is_empty() => Decision::WriteClaims { node: Some(node), claims },
         Some(volumes) => Decision::BindVolumes { node, steps: volumes.steps(cluster.nodes.object(id)) },
         None => Decision::Bind(node),
+    })
+}
+
+/// Returns a position in the feasible nodes: that of the nominated node, or else of the highest score.
+fn select_node(filters: &Filters, fit: &Fit, trace: &mut Trace) -> usize {
+    let Attempt { cluster, pod, .. } = filters.attempt;
+    let nominated =
+        cluster.nominated_node(pod.uid()).and_then(|own| fit.feasible.iter().position(|node| *node == own));
+    nominated.or((fit.feasible.len() == 1).then_some(0)).unwrap_or_else(|| {
+        trace.scored = fit.feasible.len();
+        trace.time("Score", || score::select(filters, fit), |_| "Success")
     })
 }
 

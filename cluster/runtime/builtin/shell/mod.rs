@@ -1,10 +1,15 @@
 //! `sh`: a simple interactive shell. Supports words, quotes, `$NAME`, `$?`, `;`, `&&`, `||`, pipes, `<`, `>`,
 //! `>>`, `2>&1`, and the builtins cd, exec, exit, export, pwd, unset, help, wait. No loops, no functions.
+//!
+//! `redirection.rs` opens the files of redirections.
 
-use std::fs::{File, OpenOptions};
+mod redirection;
+
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, Command, Stdio};
+
+use redirection::{Redirected, redirect};
 
 #[derive(Debug, Clone, PartialEq)]
 enum Token {
@@ -140,36 +145,7 @@ impl Shell {
         piped: bool,
         alone: bool,
     ) -> io::Result<Option<Child>> {
-        let mut words = Vec::new();
-        let mut stdin = input;
-        let mut stdout = None;
-        let mut stderr = None;
-        let mut tokens = tokens.iter();
-        while let Some(token) = tokens.next() {
-            let operator = match token {
-                Token::Word(word) => {
-                    words.push(word.clone());
-                    continue;
-                }
-                Token::Operator(operator) => *operator,
-            };
-            if operator == "2>&1" {
-                stderr = Some(match &stdout {
-                    Some(file) => File::try_clone(file)?.into(),
-                    None => Stdio::from(io::stdout()),
-                });
-                continue;
-            }
-            let Some(Token::Word(path)) = tokens.next() else { return crate::fail("syntax error") };
-            let named = |e: io::Error| io::Error::other(format!("{path}: {e}"));
-            let mut options = OpenOptions::new();
-            match operator {
-                "<" => stdin = Some(File::open(path).map_err(named)?.into()),
-                ">" => stdout = Some(File::create(path).map_err(named)?),
-                "2>" => stderr = Some(File::create(path).map_err(named)?.into()),
-                _ => stdout = Some(options.append(true).create(true).open(path).map_err(named)?),
-            }
-        }
+        let Redirected { mut words, stdin, stdout, stderr } = redirect(tokens, input)?;
         let mut variables = Vec::new();
         while let Some((key, value)) = words.first().and_then(|w| assignment(w)) {
             variables.push((key, value));

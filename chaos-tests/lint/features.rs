@@ -14,6 +14,7 @@ fn variants(selection: &[&str], edges: &str) -> BTreeSet<String> {
 }
 
 #[test]
+#[ignore = "ci: resolves the dependencies twice for each package"]
 fn every_package_uses_the_same_features() {
     let mut missing = BTreeSet::new();
     // The first pass has the crates of the binary, the second adds those that run at compile time.

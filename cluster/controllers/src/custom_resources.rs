@@ -17,11 +17,14 @@ use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
 use kube::{
     Api,
-    api::{ApiResource, DynamicObject, ListParams, Patch, PatchParams},
+    api::{ApiResource, DynamicObject, ListParams},
     core::GroupVersionKind,
 };
 use serde_json::{Value, json};
 use std::time::Duration;
+
+const JSON_PATCH: &str = "application/json-patch+json";
+const MERGE_PATCH: &str = "application/merge-patch+json";
 
 /// Page size of lists: there may be any number of custom resources.
 const PAGE: u32 = 500;
@@ -57,12 +60,11 @@ impl Controller for DefinitionController {
         match plan(&definition) {
             Task::Nothing => {}
             // The admission of every write decides on the names.
-            Task::CheckNames => self.patch(&key.name, &Patch::Merge(json!({}))).await?,
+            Task::CheckNames => self.patch(&key.name, MERGE_PATCH, json!({})).await?,
             Task::Serve { version } => {
                 let path = format!("/spec/versions/{version}/served");
                 let patch = json!([{"op": "replace", "path": path, "value": true}]);
-                let patch = serde_json::from_value(patch).map_err(kube::Error::SerdeError)?;
-                self.patch(&key.name, &Patch::<Value>::Json(patch)).await?;
+                self.patch(&key.name, JSON_PATCH, patch).await?;
             }
             Task::Delete(resource) => {
                 // The cache may be outdated: a new definition of this name may have new objects.
@@ -89,9 +91,14 @@ impl DefinitionController {
         }))
     }
 
-    async fn patch(&self, name: &str, patch: &Patch<Value>) -> Result<(), kube::Error> {
-        let api: Api<DynamicObject> = Api::all_with(self.context.client.clone(), &definitions());
-        if let Some(written) = ignore_not_found(api.patch(name, &PatchParams::default(), patch).await)? {
+    async fn patch(&self, name: &str, content_type: &str, patch: Value) -> Result<(), kube::Error> {
+        let request =
+            http::Request::patch(format!("/apis/apiextensions.k8s.io/v1/customresourcedefinitions/{name}"))
+                .header(http::header::CONTENT_TYPE, content_type)
+                .body(patch.to_string().into_bytes())
+                .map_err(kube::Error::HttpError)?;
+        if let Some(written) = ignore_not_found(self.context.client.request::<DynamicObject>(request).await)?
+        {
             self.context.caches.definitions.record_write(written);
         }
         Ok(())
@@ -101,7 +108,7 @@ impl DefinitionController {
         let metadata = &definition.metadata;
         let others: Vec<_> = metadata.finalizers.iter().flatten().filter(|f| *f != FINALIZER).collect();
         let patch = json!({"metadata": {"finalizers": others, "resourceVersion": metadata.resource_version}});
-        self.patch(crate::objects::name(metadata), &Patch::Merge(patch)).await
+        self.patch(crate::objects::name(metadata), MERGE_PATCH, patch).await
     }
 
     /// Deletes all objects of a custom resource. Returns whether none remains.

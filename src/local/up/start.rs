@@ -276,7 +276,7 @@ fn create_token(files: &Files, cluster: &Cluster, role: JoinRole, host: &str) ->
         let client = connect(files, cluster)?;
         requests::create_token(&client, ca_hash, &terms).await
     });
-    Ok(created.with_context(|| format!("create a join token for {host}"))?.to_string())
+    Ok(created.with_context(|| format!("create a join token for {host}"))?.expose())
 }
 
 /// Returns the last lines of a log file.

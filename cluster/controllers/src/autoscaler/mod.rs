@@ -22,7 +22,7 @@ use crate::{
     indexes::selectable,
     objects::{api_in, labels, namespace, uid, update_status},
 };
-use api::selector::{LabelSelector, Operator};
+use api::selector::LabelSelector;
 use async_trait::async_trait;
 use behavior::History;
 use client::{EventType, ObjectKey, Recorder};
@@ -33,7 +33,6 @@ use k8s_openapi::api::{
     core::v1::Pod,
 };
 use kinds::Kinds;
-use kube::core::Expression;
 use metrics::MetricsClient;
 use parking_lot::Mutex;
 use plan::{Bounds, Rescale};
@@ -228,10 +227,7 @@ impl AutoscalerController {
             return Err("selector is required".into());
         }
         let space = namespace(&autoscaler.metadata);
-        let listed =
-            selector.requirements.iter().filter(|r| matches!(r.operator, Operator::Equals | Operator::In));
-        let listed = listed.map(|r| Expression::In(r.key.clone(), r.values.iter().cloned().collect()));
-        let mut pods = selectable(&self.context.caches.pods, space, &listed.collect());
+        let mut pods = selectable(&self.context.caches.pods, space, &selector);
         pods.retain(|pod| selects(&selector, pod));
         let states = self.states.lock();
         let shares_pods =

@@ -13,7 +13,9 @@ mod reference;
 mod support;
 
 #[cfg(test)]
-test_support::sandbox!();
+test_support::sandbox!(
+    "host::netns::tests::" => "create namespaces",
+);
 
 use std::process::ExitCode;
 

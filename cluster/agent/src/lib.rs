@@ -83,7 +83,12 @@ mod stop_pods;
 mod volumes;
 
 #[cfg(test)]
-test_support::sandbox!();
+test_support::sandbox!(
+    "volumes::empty_dir::tests::memory_volumes_are_sticky" => "mount a file system",
+    "volumes::layout::tests::secrets_are_not_swapped" => "mount a file system",
+    "volumes::path::tests::another_device" => "create a device",
+    "volumes::path::tests::mount_points_need_a_mount" => "mount a file system",
+);
 
 pub use config::{AgentConfig, AgentError, Timings};
 pub use contact::neighbours::Neighbours;

@@ -42,7 +42,11 @@ mod tree;
 mod wire;
 
 #[cfg(test)]
-test_support::sandbox!();
+test_support::sandbox!(
+    "cgroup::tests::cgroups_work_with_only_cgroup_v2" => "create cgroups",
+    "cgroup::tests::processes_that_enter" => "create cgroups",
+    "tree::tests::mounted_files_are_not_removed" => "mount a file system",
+);
 
 pub use error::{ExecError, HandlerError, ImageError, OpenError, PullError, RuntimeError};
 pub use handle::{DirectSandbox, ExecSession, Runtime, stop_all};

@@ -145,8 +145,7 @@ fn free_processes() -> u64 {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pod_with_too_many_processes_is_evicted() {
     // Process IDs are shared by the whole machine: concurrent runs of this test would affect each other.
-    let turn = std::fs::File::create(std::env::temp_dir().join("trireme-test-processes")).unwrap();
-    turn.lock().unwrap();
+    let _turn = test_support::lock_cache("processes");
     // Margin for several hundred processes that others start and end meanwhile.
     let threshold = format!("pid.available<{}", free_processes() - 1000);
     let node = Node::start_tuned("pids", None, move |cfg| cfg.eviction = below(&threshold)).await;

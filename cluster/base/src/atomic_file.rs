@@ -159,7 +159,12 @@ fn exchange_and_remove(new: &Path, old: &Path) -> io::Result<()> {
 
 fn sync_parent(path: &Path) -> io::Result<()> {
     let parent = path.parent().filter(|dir| !dir.as_os_str().is_empty());
-    match File::open(parent.unwrap_or(Path::new(".")))?.sync_all() {
+    match File::open(parent.unwrap_or(Path::new("."))).and_then(|dir| dir.sync_all()) {
+        // A drop directory can be written but not opened.
+        Err(error) if error.kind() == ErrorKind::PermissionDenied => {
+            rustix::fs::sync();
+            Ok(())
+        }
         // Some network file systems have no such operation for directories, and return EINVAL.
         Err(error) if error.kind() == ErrorKind::InvalidInput => Ok(()),
         synced => synced,

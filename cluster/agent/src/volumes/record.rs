@@ -46,7 +46,12 @@ impl Layout {
             record.paths.values().any(|volume| matches!(volume.evidence, Some(Evidence::OnDisk(_))));
         let durability =
             if has_disk || record.owns_volume { Durability::Durable } else { Durability::BestEffort };
-        atomic_file::write(&dir.join(FILE), serde_json::to_vec(record)?, FileMode::Ordinary, durability)
+        atomic_file::write(&dir.join(FILE), serde_json::to_vec(record)?, FileMode::Ordinary, durability)?;
+        match dir.parent() {
+            // The directory of the pod is new, too.
+            Some(pods) if durability == Durability::Durable => fs::File::open(pods)?.sync_all(),
+            _ => Ok(()),
+        }
     }
 
     /// Reads the locations of a pod's volumes; `None` if it is missing or has an unsupported version. Blocking.

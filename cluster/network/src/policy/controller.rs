@@ -120,8 +120,10 @@ impl PolicyController {
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot update the rules of NetworkPolicies, retrying");
+                    // Only a delay that has run out makes the next one longer.
+                    let mut longer = backoff.clone();
                     tokio::select! {
-                        () = tokio::time::sleep(backoff.next_delay()) => {}
+                        () = tokio::time::sleep(longer.next_delay()) => backoff = longer,
                         Some(request) = self.requests.recv() => self.waiting.push(request),
                     }
                 }

@@ -7,7 +7,6 @@ use crate::{
     definitions::definitions,
 };
 use api::{Registry, kinds::custom_resource_definition::is_served, policy::expression_warnings};
-use async_trait::async_trait;
 use client::ObjectKey;
 use k8s_openapi::api::admissionregistration::v1::{TypeChecking, ValidatingAdmissionPolicy};
 use kube::{
@@ -28,7 +27,6 @@ struct PolicyStatusController {
     context: ControllerContext,
 }
 
-#[async_trait]
 impl Controller for PolicyStatusController {
     fn name(&self) -> &'static str {
         "validatingadmissionpolicy-status"

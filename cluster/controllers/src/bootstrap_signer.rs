@@ -15,7 +15,6 @@ use crate::{
     key_changes::on_key_change,
     objects::{api_in, name},
 };
-use async_trait::async_trait;
 use base64::{
     Engine,
     engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD},
@@ -68,7 +67,6 @@ struct BootstrapSigner {
     advertised: String,
 }
 
-#[async_trait]
 impl Controller for BootstrapSigner {
     fn name(&self) -> &'static str {
         "bootstrap_signer_queue"

@@ -10,7 +10,6 @@ use crate::{
     objects::{annotation, api_in, name},
     servers::members,
 };
-use async_trait::async_trait;
 use client::{Cache, Cacheable, ObjectKey};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Node};
@@ -69,7 +68,6 @@ struct CertificateAuthorityController {
     pki: Pki,
 }
 
-#[async_trait]
 impl Controller for CertificateAuthorityController {
     fn name(&self) -> &'static str {
         "certificate-authorities"

@@ -5,7 +5,6 @@ use crate::{
     controller::{Controller, mapped_keys, run_controller},
     objects::{labels, name, selector},
 };
-use async_trait::async_trait;
 use client::ObjectKey;
 use k8s_openapi::api::rbac::v1::{ClusterRole, PolicyRule};
 use kube::{
@@ -28,7 +27,6 @@ struct ClusterRoleAggregationController {
     context: ControllerContext,
 }
 
-#[async_trait]
 impl Controller for ClusterRoleAggregationController {
     fn name(&self) -> &'static str {
         "clusterrole-aggregation"

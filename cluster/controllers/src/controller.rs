@@ -5,9 +5,9 @@ use crate::{
     context::ControllerContext,
     sabotage::{self, Sabotage},
 };
-use async_trait::async_trait;
 use base::panics;
 use client::{Cache, Cacheable, Change, Changes, ObjectKey, Queue};
+use futures::future::BoxFuture;
 use futures::{StreamExt, stream::BoxStream};
 use k8s_openapi::api::core::v1::Pod;
 use std::{sync::Arc, time::Duration};
@@ -20,13 +20,39 @@ pub(crate) type Keys = BoxStream<'static, ObjectKey>;
 pub(crate) const WORKERS: usize = 5;
 
 /// Controller that reconciles one object at a time.
-#[async_trait]
 pub(crate) trait Controller: Send + Sync + 'static {
     /// Returns the name of its queue in the metrics.
     fn name(&self) -> &'static str;
 
     /// Reconciles one object, which may be deleted. Returns when to reconcile it again even if nothing changes.
-    async fn reconcile(&self, key: &ObjectKey) -> Result<Option<Duration>, kube::Error>;
+    fn reconcile(
+        &self,
+        key: &ObjectKey,
+    ) -> impl Future<Output = Result<Option<Duration>, kube::Error>> + Send;
+}
+
+/// A [`Controller`] as a trait object. With `async_trait` instead, the compiler would prove again for each controller that
+/// the Kubernetes types are `Send`, which takes it long.
+trait AnyController: Send + Sync {
+    fn queue_name(&self) -> &'static str;
+
+    fn reconcile_boxed<'a>(
+        &'a self,
+        key: &'a ObjectKey,
+    ) -> BoxFuture<'a, Result<Option<Duration>, kube::Error>>;
+}
+
+impl<C: Controller> AnyController for C {
+    fn queue_name(&self) -> &'static str {
+        self.name()
+    }
+
+    fn reconcile_boxed<'a>(
+        &'a self,
+        key: &'a ObjectKey,
+    ) -> BoxFuture<'a, Result<Option<Duration>, kube::Error>> {
+        Box::pin(self.reconcile(key))
+    }
 }
 
 /// Returns the keys that `keys` maps each change of `cache` to, starting with all its objects.
@@ -91,8 +117,8 @@ pub(crate) async fn run_controller(
 }
 
 /// Does not depend on the type of the controller, so that it is compiled once.
-async fn run(context: ControllerContext, controller: Arc<dyn Controller>, sources: Vec<Keys>) {
-    let queue = Queue::named(controller.name(), &context.metrics);
+async fn run(context: ControllerContext, controller: Arc<dyn AnyController>, sources: Vec<Keys>) {
+    let queue = Queue::named(controller.queue_name(), &context.metrics);
     let mut tasks = JoinSet::new();
     for _ in 0..WORKERS {
         tasks.spawn(run_worker(controller.clone(), queue.clone()));
@@ -110,10 +136,10 @@ async fn run(context: ControllerContext, controller: Arc<dyn Controller>, source
     tasks.shutdown().await;
 }
 
-async fn run_worker(controller: Arc<dyn Controller>, queue: Queue<ObjectKey>) {
-    let name = controller.name();
+async fn run_worker(controller: Arc<dyn AnyController>, queue: Queue<ObjectKey>) {
+    let name = controller.queue_name();
     while let Some(key) = queue.next().await {
-        match panics::catch_future(controller.reconcile(&key)).await {
+        match panics::catch_future(controller.reconcile_boxed(&key)).await {
             Ok(Ok(again)) => {
                 queue.forget(&key);
                 if let Some(delay) = again {

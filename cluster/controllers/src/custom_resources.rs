@@ -11,7 +11,6 @@ use crate::{
     objects::{namespace, uid_precondition},
 };
 use api::kinds::custom_resource_definition::{FINALIZER, is_served};
-use async_trait::async_trait;
 use client::ObjectKey;
 use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
@@ -49,7 +48,6 @@ struct DefinitionController {
     context: ControllerContext,
 }
 
-#[async_trait]
 impl Controller for DefinitionController {
     fn name(&self) -> &'static str {
         "crd_finalizer"

@@ -9,7 +9,6 @@ use crate::{
     objects::{api_in, labels, name, namespace, uid, uid_precondition},
     slices::selected_by,
 };
-use async_trait::async_trait;
 use client::ObjectKey;
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Pod, Service};
 use kube::{
@@ -42,7 +41,6 @@ struct EndpointsController {
     context: ControllerContext,
 }
 
-#[async_trait]
 impl Controller for EndpointsController {
     fn name(&self) -> &'static str {
         "endpoint"

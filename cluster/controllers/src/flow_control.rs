@@ -17,7 +17,6 @@ use api::{
     },
     pipeline::default,
 };
-use async_trait::async_trait;
 use client::{Cache, Cacheable, ObjectKey};
 use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
@@ -47,7 +46,6 @@ struct FlowControlController {
     context: ControllerContext,
 }
 
-#[async_trait]
 impl Controller for FlowControlController {
     fn name(&self) -> &'static str {
         "priority_and_fairness_config_queue"

@@ -8,7 +8,6 @@ use crate::{
     controller::{Controller, mapped_keys, run_controller},
     objects::{annotation, api_in, creation_time, labels, name, namespace, uid},
 };
-use async_trait::async_trait;
 use client::ObjectKey;
 use futures::StreamExt;
 use jiff::{Timestamp, civil::Date, tz::TimeZone};
@@ -48,7 +47,6 @@ enum Step {
     Delete,
 }
 
-#[async_trait]
 impl Controller for LegacyTokenCleaner {
     fn name(&self) -> &'static str {
         "legacy_service_account_token_cleaner"

@@ -8,7 +8,6 @@ use crate::{
     objects::{name, time},
     slow_resources::SlowResources,
 };
-use async_trait::async_trait;
 use client::ObjectKey;
 use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
@@ -96,7 +95,6 @@ impl Content {
     }
 }
 
-#[async_trait]
 impl Controller for NamespaceController {
     fn name(&self) -> &'static str {
         "namespace"

@@ -6,7 +6,6 @@ use crate::{
     controller::{Controller, changed_keys, run_controller},
     objects::{api_in, creation_time, remaining, uid_precondition},
 };
-use async_trait::async_trait;
 use client::{ObjectKey, newer_kinds::PodCertificateRequest};
 use jiff::Timestamp;
 use std::time::Duration;
@@ -22,7 +21,6 @@ struct Cleaner {
     context: ControllerContext,
 }
 
-#[async_trait]
 impl Controller for Cleaner {
     fn name(&self) -> &'static str {
         "podcertificaterequest_cleaner"

@@ -11,7 +11,6 @@ use crate::{
     pods::{is_deleting, is_terminal, node_name},
     sabotage::{self, Sabotage},
 };
-use async_trait::async_trait;
 use client::ObjectKey;
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Node, Pod};
@@ -125,7 +124,6 @@ struct PodGcController {
     missing: MissingNodes,
 }
 
-#[async_trait]
 impl Controller for PodGcController {
     fn name(&self) -> &'static str {
         "pod_gc"

@@ -9,7 +9,6 @@ use crate::{
     key_changes::on_key_change,
     objects::{annotation, api_in, name},
 };
-use async_trait::async_trait;
 use client::{Cache, Cacheable, ObjectKey};
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace, ServiceAccount};
 use kube::{
@@ -84,7 +83,6 @@ struct ServiceAccountController {
     context: ControllerContext,
 }
 
-#[async_trait]
 impl Controller for ServiceAccountController {
     fn name(&self) -> &'static str {
         "serviceaccount"
@@ -107,7 +105,6 @@ struct RootCaPublisher {
     pki: Pki,
 }
 
-#[async_trait]
 impl Controller for RootCaPublisher {
     fn name(&self) -> &'static str {
         "root-ca-certificate-publisher"

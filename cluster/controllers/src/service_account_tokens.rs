@@ -8,7 +8,6 @@ use crate::{
     key_changes::on_key_change,
     objects::{annotation, api_in, name, uid, uid_precondition},
 };
-use async_trait::async_trait;
 use client::ObjectKey;
 use k8s_openapi::{
     ByteString,
@@ -46,7 +45,6 @@ struct TokenController {
     pki: Pki,
 }
 
-#[async_trait]
 impl Controller for TokenController {
     fn name(&self) -> &'static str {
         "serviceaccount-token"

@@ -11,7 +11,6 @@ use crate::{
     objects::{labels, name, remaining, time},
     used_addresses::used_addresses,
 };
-use async_trait::async_trait;
 use client::ObjectKey;
 use ipnet::IpNet;
 use jiff::Timestamp;
@@ -65,7 +64,6 @@ struct ServiceCidrController {
     cluster_cidrs: Vec<IpNet>,
 }
 
-#[async_trait]
 impl Controller for ServiceCidrController {
     fn name(&self) -> &'static str {
         "service-cidr-controller"

@@ -9,7 +9,6 @@ use crate::{
     discovered::{Meta, discover},
     objects::{creation_time, name, remaining, set_condition, update_status},
 };
-use async_trait::async_trait;
 use client::{ObjectKey, newer_kinds::StorageVersionMigration};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
@@ -34,7 +33,6 @@ struct Migrator {
     context: ControllerContext,
 }
 
-#[async_trait]
 impl Controller for Migrator {
     fn name(&self) -> &'static str {
         "storage-version-migrator-controller"

@@ -7,7 +7,6 @@ use crate::{
     controller::{Controller, changed_keys, run_controller},
     objects::{api_in, version_precondition},
 };
-use async_trait::async_trait;
 use client::ObjectKey;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
@@ -23,7 +22,6 @@ struct TokenCleaner {
     context: ControllerContext,
 }
 
-#[async_trait]
 impl Controller for TokenCleaner {
     fn name(&self) -> &'static str {
         "token_cleaner"

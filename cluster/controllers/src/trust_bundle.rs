@@ -8,7 +8,6 @@ use crate::{
     key_changes::on_key_change,
     objects::{name, uid_precondition},
 };
-use async_trait::async_trait;
 use client::{ObjectKey, newer_kinds::ClusterTrustBundle};
 use futures::StreamExt;
 use kube::{Api, api::PostParams};
@@ -31,7 +30,6 @@ struct Publisher {
     pki: Pki,
 }
 
-#[async_trait]
 impl Controller for Publisher {
     fn name(&self) -> &'static str {
         "ca_cert_publisher_cluster_trust_bundles"

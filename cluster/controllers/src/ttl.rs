@@ -6,7 +6,6 @@ use crate::{
     controller::{Controller, changed_keys, run_controller},
     objects::{api_in, name, remaining, version_precondition},
 };
-use async_trait::async_trait;
 use client::ObjectKey;
 use jiff::Timestamp;
 use k8s_openapi::api::batch::v1::Job;
@@ -25,7 +24,6 @@ struct TtlAfterFinishedController {
     context: ControllerContext,
 }
 
-#[async_trait]
 impl Controller for TtlAfterFinishedController {
     fn name(&self) -> &'static str {
         "ttl-after-finished"

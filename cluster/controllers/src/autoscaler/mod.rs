@@ -23,7 +23,6 @@ use crate::{
     objects::{api_in, labels, namespace, uid, update_status},
 };
 use api::selector::LabelSelector;
-use async_trait::async_trait;
 use behavior::History;
 use client::{EventType, ObjectKey, Recorder};
 use futures::future::join_all;
@@ -79,7 +78,6 @@ struct State {
     history: History,
 }
 
-#[async_trait]
 impl Controller for AutoscalerController {
     fn name(&self) -> &'static str {
         "horizontalpodautoscaler"

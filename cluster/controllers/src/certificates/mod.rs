@@ -15,7 +15,6 @@ use crate::{
     selection::Selection,
     servers::ServerNames,
 };
-use async_trait::async_trait;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use client::{Cache, Change, ObjectKey};
 use jiff::Timestamp;
@@ -76,7 +75,6 @@ struct CertificateController {
     selection: Selection,
 }
 
-#[async_trait]
 impl Controller for CertificateController {
     fn name(&self) -> &'static str {
         "certificate"

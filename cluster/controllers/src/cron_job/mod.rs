@@ -10,7 +10,6 @@ use crate::{
     controller::{Controller, changed_keys, mapped_keys, run_controller},
     objects::{api_in, controller_key, controller_of, name, namespace, uid, uid_precondition, update_status},
 };
-use async_trait::async_trait;
 use client::{EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::{
@@ -38,7 +37,6 @@ struct CronJobController {
     recorder: Recorder,
 }
 
-#[async_trait]
 impl Controller for CronJobController {
     fn name(&self) -> &'static str {
         "cronjob"

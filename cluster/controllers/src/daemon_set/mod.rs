@@ -15,7 +15,6 @@ use crate::{
     },
     pods::is_deleting,
 };
-use async_trait::async_trait;
 use client::{EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::{
@@ -51,7 +50,6 @@ struct DaemonSetController {
     recorder: Recorder,
 }
 
-#[async_trait]
 impl Controller for DaemonSetController {
     fn name(&self) -> &'static str {
         "daemonset"

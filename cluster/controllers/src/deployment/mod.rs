@@ -16,7 +16,6 @@ use crate::{
         owner_reference, selector, uid, uid_precondition, update_status,
     },
 };
-use async_trait::async_trait;
 use client::{EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentStatus, ReplicaSet};
@@ -67,7 +66,6 @@ struct DeploymentController {
     recorder: Recorder,
 }
 
-#[async_trait]
 impl Controller for DeploymentController {
     fn name(&self) -> &'static str {
         "deployment"

@@ -10,7 +10,6 @@ use crate::{
     indexes::{selectable, selecting},
     objects::{api_in, labels, remaining, selector, update_status},
 };
-use async_trait::async_trait;
 use client::{EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -45,7 +44,6 @@ struct DisruptionController {
     recorder: Recorder,
 }
 
-#[async_trait]
 impl Controller for DisruptionController {
     fn name(&self) -> &'static str {
         "disruption"

@@ -9,7 +9,6 @@ use crate::{
     objects::{api_in, remaining, time},
     pods::{condition, is_active},
 };
-use async_trait::async_trait;
 use client::ObjectKey;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
@@ -36,7 +35,6 @@ struct StaleConditionController {
     context: ControllerContext,
 }
 
-#[async_trait]
 impl Controller for StaleConditionController {
     fn name(&self) -> &'static str {
         "stale-pod-disruption"

@@ -21,7 +21,6 @@ use crate::{
     pods::{TRACKING_FINALIZER, is_deleting, job_of},
     sabotage::{self, Sabotage},
 };
-use async_trait::async_trait;
 use client::{EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::{batch::v1::Job, core::v1::Pod};
@@ -48,7 +47,6 @@ struct JobController {
     recorder: Recorder,
 }
 
-#[async_trait]
 impl Controller for JobController {
     fn name(&self) -> &'static str {
         "job"

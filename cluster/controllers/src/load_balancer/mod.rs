@@ -17,7 +17,6 @@ use crate::{
     service_cidr::is_served_in,
     used_addresses::used_addresses,
 };
-use async_trait::async_trait;
 use client::{EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::{
@@ -65,7 +64,6 @@ struct LoadBalancerController {
     attempts: Mutex<HashMap<ObjectKey, Vec<IpAddr>>>,
 }
 
-#[async_trait]
 impl Controller for LoadBalancerController {
     fn name(&self) -> &'static str {
         "load-balancer"

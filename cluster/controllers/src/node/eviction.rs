@@ -11,7 +11,6 @@ use crate::{
     pods::{is_active, node_name},
     sabotage::{self, Sabotage},
 };
-use async_trait::async_trait;
 use client::{EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod, Taint};
@@ -107,7 +106,6 @@ fn plan(pod: &Pod, node: &Node, tainted_for: Duration) -> Decision {
     }
 }
 
-#[async_trait]
 impl Controller for TaintEvictionController {
     fn name(&self) -> &'static str {
         "taint-eviction"

@@ -5,7 +5,6 @@ use crate::{
     controller::{Controller, changed_keys, mapped_keys, run_controller},
     objects::name,
 };
-use async_trait::async_trait;
 use client::{EventType, ObjectKey, Recorder};
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Node, NodeSpec};
@@ -49,7 +48,6 @@ struct NodeIpamController {
     attempts: Mutex<HashMap<ObjectKey, Arc<Node>>>,
 }
 
-#[async_trait]
 impl Controller for NodeIpamController {
     fn name(&self) -> &'static str {
         "node-ipam"

@@ -7,7 +7,6 @@ use crate::{
     controller::{Controller, changed_keys, run_controller},
     objects::annotation,
 };
-use async_trait::async_trait;
 use client::ObjectKey;
 use k8s_openapi::api::core::v1::Node;
 use kube::{
@@ -33,7 +32,6 @@ struct TtlController {
     context: ControllerContext,
 }
 
-#[async_trait]
 impl Controller for TtlController {
     fn name(&self) -> &'static str {
         "ttlcontroller"

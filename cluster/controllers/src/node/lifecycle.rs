@@ -22,7 +22,6 @@ use crate::{
     pods::{is_deleting, is_ready, node_name},
     sabotage::{self, Sabotage},
 };
-use async_trait::async_trait;
 use client::{EventType, ObjectKey, Recorder};
 use futures::{
     StreamExt,
@@ -112,7 +111,6 @@ struct NodeLifecycleController {
     reconcile: UnboundedSender<ObjectKey>,
 }
 
-#[async_trait]
 impl Controller for NodeLifecycleController {
     fn name(&self) -> &'static str {
         "node_lifecycle"

@@ -22,7 +22,6 @@ use crate::{
     sabotage::{self, Sabotage},
 };
 use api::annotations::REPLACEMENT_REQUESTED;
-use async_trait::async_trait;
 use client::{Cache, EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::{
@@ -114,7 +113,6 @@ struct ReplicaController<K> {
     recorder: Recorder,
 }
 
-#[async_trait]
 impl<K: ReplicaOwner> Controller for ReplicaController<K> {
     fn name(&self) -> &'static str {
         self.name

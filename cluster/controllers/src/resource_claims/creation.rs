@@ -9,7 +9,6 @@ use crate::{
     objects::{annotation, api_in, name, namespace, owner_reference, uid, update_status},
     pods::{is_active, node_name},
 };
-use async_trait::async_trait;
 use client::{Cache, Cacheable, EventType, ObjectKey, Recorder};
 use k8s_openapi::api::{
     core::v1::{Pod, PodResourceClaim},
@@ -67,7 +66,6 @@ struct ClaimCreation {
     recorder: Recorder,
 }
 
-#[async_trait]
 impl Controller for ClaimCreation {
     fn name(&self) -> &'static str {
         "resource_claim"

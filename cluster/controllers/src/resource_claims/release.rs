@@ -11,7 +11,6 @@ use crate::{
     pods::{is_deleting, is_terminal, node_name},
 };
 use api::extended_resources;
-use async_trait::async_trait;
 use client::ObjectKey;
 use k8s_openapi::api::{
     core::v1::Pod,
@@ -69,7 +68,6 @@ struct ClaimRelease {
     context: ControllerContext,
 }
 
-#[async_trait]
 impl Controller for ClaimRelease {
     fn name(&self) -> &'static str {
         "resource_claim_release"

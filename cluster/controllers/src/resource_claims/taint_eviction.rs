@@ -9,7 +9,6 @@ use crate::{
     objects::{api_in, name, namespace, remaining, uid, uid_precondition},
     pods::is_active,
 };
-use async_trait::async_trait;
 use client::{
     EventType, ObjectKey, Recorder,
     newer_kinds::{DeviceTaintRule, DeviceTaintRuleSpec},
@@ -133,7 +132,6 @@ struct TaintEviction {
     evicted: EvictedPods,
 }
 
-#[async_trait]
 impl Controller for TaintEviction {
     fn name(&self) -> &'static str {
         "device-taint-eviction-controller"

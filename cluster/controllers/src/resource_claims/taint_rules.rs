@@ -7,7 +7,6 @@ use crate::{
     controller::{Controller, changed_keys, mapped_keys, run_controller},
     objects::{set_condition, update_status},
 };
-use async_trait::async_trait;
 use client::{ObjectKey, newer_kinds::DeviceTaintRule};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
@@ -103,7 +102,6 @@ struct Reporter {
     evicted: EvictedPods,
 }
 
-#[async_trait]
 impl Controller for Reporter {
     fn name(&self) -> &'static str {
         "device-taint-rule-status"

@@ -16,7 +16,6 @@ use api::{
     extended_resources::claim_status,
     quota::{GroupResource, counts, extended, total, usage},
 };
-use async_trait::async_trait;
 use client::{Cache, Cacheable, Change, Changes, ObjectKey};
 use futures::StreamExt;
 use k8s_openapi::api::core::v1::{Pod, ResourceQuota};
@@ -100,7 +99,6 @@ struct ResourceQuotaController {
     pod_usage: Arc<PodUsage>,
 }
 
-#[async_trait]
 impl Controller for ResourceQuotaController {
     fn name(&self) -> &'static str {
         "resource_quota"

@@ -20,7 +20,6 @@ use crate::{
     objects::{annotation, api_in, name, namespace, uid},
 };
 use api::annotations::{CONFIGURATION_DIGESTS, ROLLED_FOR};
-use async_trait::async_trait;
 use client::{Cache, Cacheable, Change, EventType, ObjectKey, Recorder};
 use k8s_openapi::api::{
     apps::v1::{DaemonSet, Deployment, StatefulSet},
@@ -120,7 +119,6 @@ struct RollController<K> {
     tracked: Arc<Mutex<BTreeMap<ObjectKey, Tracked>>>,
 }
 
-#[async_trait]
 impl<K: Workload> Controller for RollController<K> {
     fn name(&self) -> &'static str {
         K::QUEUE

@@ -8,7 +8,6 @@ use crate::{
     controller::{Controller, changed_keys, run_controller},
     objects::{annotation, labels, name, namespace, owner_reference, uid},
 };
-use async_trait::async_trait;
 use client::ObjectKey;
 use k8s_openapi::api::{
     core::v1::{EndpointAddress, EndpointSubset, Endpoints},
@@ -40,7 +39,6 @@ struct EndpointSliceMirroringController {
     context: ControllerContext,
 }
 
-#[async_trait]
 impl Controller for EndpointSliceMirroringController {
     fn name(&self) -> &'static str {
         "endpoint_slice_mirroring"

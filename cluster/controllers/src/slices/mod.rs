@@ -16,7 +16,6 @@ use crate::{
     objects::{api_in, labels, name, uid_precondition},
     pods::node_name,
 };
-use async_trait::async_trait;
 use client::{Cache, ObjectKey};
 use k8s_openapi::api::{
     core::v1::{Pod, Service},
@@ -99,7 +98,6 @@ struct EndpointSliceController {
     context: ControllerContext,
 }
 
-#[async_trait]
 impl Controller for EndpointSliceController {
     fn name(&self) -> &'static str {
         "endpoint_slice"

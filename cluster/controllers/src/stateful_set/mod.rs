@@ -16,7 +16,6 @@ use crate::{
     pods::is_deleting,
     sabotage::{self, Sabotage},
 };
-use async_trait::async_trait;
 use client::{EventType, ObjectKey, Recorder};
 use jiff::Timestamp;
 use k8s_openapi::api::{
@@ -53,7 +52,6 @@ struct StatefulSetController {
     recorder: Recorder,
 }
 
-#[async_trait]
 impl Controller for StatefulSetController {
     fn name(&self) -> &'static str {
         "statefulset"

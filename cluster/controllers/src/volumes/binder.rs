@@ -11,7 +11,6 @@ use crate::{
     controller::{Controller, Keys, mapped_keys, run_controller},
     objects::{api_in, name, namespace, uid},
 };
-use async_trait::async_trait;
 use client::{ObjectKey, Recorder};
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim};
 use kube::{Api, api::PostParams};
@@ -84,7 +83,6 @@ struct PersistentVolumeController {
     last_events: Mutex<HashMap<ObjectKey, (String, EventDetails)>>,
 }
 
-#[async_trait]
 impl Controller for PersistentVolumeController {
     fn name(&self) -> &'static str {
         "persistentvolume-binder"

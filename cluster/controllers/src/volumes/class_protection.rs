@@ -6,7 +6,6 @@ use crate::{
     context::ControllerContext,
     controller::{Controller, changed_keys, mapped_keys, run_controller},
 };
-use async_trait::async_trait;
 use client::ObjectKey;
 use k8s_openapi::api::{
     core::v1::{PersistentVolume, PersistentVolumeClaim},
@@ -35,7 +34,6 @@ struct ClassProtectionController {
     context: ControllerContext,
 }
 
-#[async_trait]
 impl Controller for ClassProtectionController {
     fn name(&self) -> &'static str {
         "volumeattributesclass-protection"

@@ -8,7 +8,6 @@ use crate::{
     objects::{api_in, name, namespace, owner_reference},
     pods::is_deleting,
 };
-use async_trait::async_trait;
 use client::{EventType, ObjectKey, Recorder};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::api::{Api, ObjectMeta, PostParams};
@@ -61,7 +60,6 @@ struct EphemeralVolumeController {
     recorder: Recorder,
 }
 
-#[async_trait]
 impl Controller for EphemeralVolumeController {
     fn name(&self) -> &'static str {
         "ephemeral_volume"

@@ -10,7 +10,6 @@ use crate::{
     pods::node_name,
     selection::Selection,
 };
-use async_trait::async_trait;
 use client::ObjectKey;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use kube::{
@@ -72,7 +71,6 @@ struct VolumeProtectionController {
     context: ControllerContext,
 }
 
-#[async_trait]
 impl Controller for VolumeProtectionController {
     fn name(&self) -> &'static str {
         "persistentvolume-protection"

@@ -12,7 +12,6 @@ use crate::{
     objects::{name, namespace, uid, uid_precondition},
     pods::{is_terminal, node_name},
 };
-use async_trait::async_trait;
 use client::{Cache, ObjectKey, Recorder};
 use k8s_openapi::api::{
     core::v1::{CSIPersistentVolumeSource, Node, PersistentVolume, Pod},
@@ -123,7 +122,6 @@ struct AttachDetachController {
     unused_since: Mutex<HashMap<ObjectKey, BTreeMap<String, Instant>>>,
 }
 
-#[async_trait]
 impl Controller for AttachDetachController {
     fn name(&self) -> &'static str {
         "attachdetach"

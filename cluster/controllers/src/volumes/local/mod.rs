@@ -19,7 +19,6 @@ use crate::{
     objects::{api_in, name, namespace, uid_precondition},
 };
 use api::annotations::{DATA_RESTORED, RESTORE_DATA};
-use async_trait::async_trait;
 use client::{EventType, ObjectKey, Recorder};
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use kube::api::{Api, PostParams};
@@ -64,7 +63,6 @@ struct LocalVolumeProvisioner {
     recorder: Recorder,
 }
 
-#[async_trait]
 impl Controller for LocalVolumeProvisioner {
     fn name(&self) -> &'static str {
         "local-path-provisioner"

@@ -10,7 +10,17 @@ const CI: &[&str] = &[
     "cluster::self_signed_webhook",
     "install::",
     "observability::",
-    // These are slow.
+    // These take ten seconds or more.
+    "backups::",
+    "cluster::autoscaler",
+    "cluster::drains",
+    "cluster::ingress_and_gateway",
+    "cluster::invalid_arguments",
+    "cluster::kubectl_commands",
+    "cluster::remove_node",
+    "cluster::rollouts_",
+    "cluster::undo_deletions",
+    "cluster::why",
     "faults::",
 ];
 

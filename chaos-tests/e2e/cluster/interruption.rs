@@ -13,8 +13,9 @@ pub fn leaves_no_trace() {
     for signal in [Signal::INT, Signal::KILL] {
         let dir = tempfile::tempdir().expect("a directory");
         // The shell stands for cargo, which leads the process group that a terminal signals.
-        let mut command = Command::new("sh");
-        command.args(["-c", r#""$0" --exact cluster::kill_leader; exit"#]);
+        let mut command = Command::new("env");
+        // A background job inherits that SIGINT is ignored.
+        command.args(["--default-signal=INT", "sh", "-c", r#""$0" --exact cluster::kill_leader; exit"#]);
         command.arg(std::env::current_exe().expect("this program")).stdout(Stdio::null());
         command.env_remove(sandbox::INSIDE).env_remove(sandbox::KEEP).env("TMPDIR", dir.path());
         let mut shell = command.process_group(0).spawn().expect("a shell");

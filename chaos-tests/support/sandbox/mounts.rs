@@ -1,10 +1,15 @@
 //! The mount namespace of a test program. Its mounts, and the namespaces that they hold, end with its last process.
 
+use std::fs::File;
 use std::io;
+use std::os::fd::AsFd;
 
+use rustix::fs::CWD;
 use rustix::io::Errno;
-use rustix::mount::{MountPropagationFlags, mount_bind_recursive, mount_change};
-use rustix::thread::{UnshareFlags, unshare_unsafe};
+use rustix::mount::{
+    MountPropagationFlags, MoveMountFlags, OpenTreeFlags, mount_change, move_mount, open_tree,
+};
+use rustix::thread::{LinkNameSpaceType, UnshareFlags, move_into_link_name_space, unshare_unsafe};
 
 const PRIVATE: MountPropagationFlags = MountPropagationFlags::PRIVATE.union(MountPropagationFlags::REC);
 
@@ -18,13 +23,19 @@ pub fn isolate() -> io::Result<()> {
     }
 }
 
-/// In a chroot, `/` need not be a mount point, and then its propagation cannot be changed. That of a copy can. The
-/// copy is attached over `/proc`, which is certainly a mount, so that attaching it does not propagate either.
+/// Makes the directory of a chroot the root of the new namespace. Otherwise the propagation of `/` could not be changed,
+/// and the kernel would refuse user namespaces. The tests see the same files as before.
 fn enter_copy_of_root() -> io::Result<()> {
     let directory = std::env::current_dir()?;
-    mount_change(c"/proc", PRIVATE)?;
-    mount_bind_recursive(c"/", c"/proc")?;
-    rustix::process::chroot(c"/proc")?;
+    let flags =
+        OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::AT_RECURSIVE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
+    let copy = open_tree(CWD, c"/", flags)?;
+    // Joining a namespace changes to its root, which the copy then covers.
+    move_into_link_name_space(File::open("/proc/self/ns/mnt")?.as_fd(), Some(LinkNameSpaceType::Mount))?;
+    mount_change(c"/", PRIVATE)?;
+    move_mount(&copy, c"", CWD, c"/", MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?;
+    rustix::process::fchdir(&copy)?;
+    rustix::process::chroot(c".")?;
     mount_change(c"/", PRIVATE)?;
     std::env::set_current_dir(directory)
 }

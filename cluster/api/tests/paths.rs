@@ -57,7 +57,6 @@ const EXCEPTIONS: &[(&str, &[&str])] = &[
     ("history/list.rs", &["client"]),
     // Not paths.
     ("backup/src/record.rs", &["status.json"]),
-    ("controllers/src/flow_control.rs", &["v1"]),
 ];
 
 struct Schemas {

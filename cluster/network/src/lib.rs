@@ -78,7 +78,10 @@ mod sysctl;
 pub mod trace;
 
 #[cfg(test)]
-test_support::sandbox!();
+test_support::sandbox!(
+    "drift::tests::a_part_is_damaged_from" => "use the kernel's netlink interfaces",
+    "overlay::wireguard::tests::families_of_generic_netlink" => "use the kernel's netlink interfaces",
+);
 
 pub use announce::{VirtualIp, VirtualIpError};
 pub use bgp_config::{BgpConfig, BgpPassword, BgpPeer};

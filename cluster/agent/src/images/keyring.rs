@@ -238,7 +238,10 @@ mod tests {
             }
         }
         let entry = Entry { username: "ada".into(), password: "s3cret".into(), auth: "s3cret".into() };
-        assert_eq!(format!("{entry:?}"), "Entry { username: \"ada\", .. }");
+        assert_eq!(
+            format!("{entry:?}"),
+            "Entry { username: \"ada\", password: <redacted>, auth: <redacted> }"
+        );
     }
 
     #[test]

@@ -165,7 +165,8 @@ async fn unknown_data_is_not_formatted_and_sessions_of_other_devices_remain() {
     assert!(!target.has_session());
 
     fs::write(target.path("targets/127.0.0.1/2"), "sdz").unwrap();
-    let volume = json!({"iscsi": {"targetPortal": "localhost", "iqn": IQN, "lun": 1}, "volumeMode": "Block",
+    // Only the resolver turns this into 127.0.0.1. Unlike `localhost`, it needs no /etc/hosts.
+    let volume = json!({"iscsi": {"targetPortal": "127.1", "iqn": IQN, "lun": 1}, "volumeMode": "Block",
         "accessModes": ["ReadWriteOnce"], "claimRef": {"namespace": "ns", "name": "c", "uid": "c-uid"}});
     node.api.put("/api/v1/persistentvolumes/v", json!({"metadata": {"name": "v"}, "spec": volume}));
     let metadata =

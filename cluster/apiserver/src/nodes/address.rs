@@ -28,7 +28,8 @@ mod tests {
 
     #[tokio::test]
     async fn resolved_addresses_are_checked() {
-        assert_eq!(resolve("localhost", 80).await.unwrap_err().code, 403);
+        // Only the resolver turns this into 127.0.0.1. Unlike `localhost`, it needs no /etc/hosts.
+        assert_eq!(resolve("127.1", 80).await.unwrap_err().code, 403);
         assert_eq!(resolve("::ffff:127.0.0.1", 80).await.unwrap_err().code, 403);
         assert_eq!(resolve("192.0.2.1", 80).await.unwrap().to_string(), "192.0.2.1");
     }

@@ -557,7 +557,8 @@ async fn webhooks_behind_an_external_name_are_called() {
     let hooks = Hooks::start_as(&cluster.pki, &[issued], |_, _| deny("asked")).await;
     let service = json!({
         "apiVersion": "v1", "kind": "Service", "metadata": {"name": "hook"},
-        "spec": {"type": "ExternalName", "externalName": "localhost"},
+        // Only the resolver turns this into 127.0.0.1. Unlike `localhost`, it needs no /etc/hosts.
+        "spec": {"type": "ExternalName", "externalName": "127.1"},
     });
     admin.post("/api/v1/namespaces/default/services", &service).await.expect(201);
     let mut webhook = hooks.webhook("check", &[rule("CREATE v1 configmaps")]);

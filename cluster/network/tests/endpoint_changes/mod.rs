@@ -22,7 +22,8 @@ fn every_packet_gets_an_endpoint_while_the_endpoints_change() {
         lab.api.endpoints("web", &endpoints[..count]);
         eventually("the kernel has the endpoints", || {
             wait::check(node.nft("list map ip trireme endpoints"), |map| {
-                map.matches("10.96.0.20 . udp").count() == count
+                // Without /etc/protocols, nft prints the number of the protocol.
+                map.replace(" . 17 . ", " . udp . ").matches("10.96.0.20 . udp").count() == count
             })
         });
     };

@@ -381,7 +381,8 @@ impl Parser {
             other => return Err(Self::found(&other, "identifier")),
         };
         check_key(&key)?;
-        if matches!(self.peek(), Token::End | Token::Symbol(",")) {
+        // `!key` is complete, so the caller rejects an operator after it.
+        if negated || matches!(self.peek(), Token::End | Token::Symbol(",")) {
             let operator = match negated {
                 true => Operator::DoesNotExist,
                 false => Operator::Exists,
@@ -474,6 +475,8 @@ mod tests {
             ("a in b", "unable to parse requirement: found 'b' expected: '('"),
             ("a,", "found '', expected: identifier after ','"),
             (",a", "found ',', expected: !, identifier, or 'end of string'"),
+            ("!a=b", "found '=', expected: ',' or 'end of string'"),
+            ("!a in (b)", "found 'in', expected: ',' or 'end of string'"),
             ("a=b=c", "found '=', expected: ',' or 'end of string'"),
         ];
         for (text, message) in cases {

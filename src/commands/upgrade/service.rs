@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail};
 use jiff::Timestamp;
-use sha2::{Digest, Sha256};
+use ring::digest::SHA256;
 
 use super::health;
 use crate::daemons::installation::{self, Installation};
@@ -130,13 +130,15 @@ impl Service {
 }
 
 /// Returns the SHA-256 digest of a file.
+///
+/// It uses ring, whose assembly is fast also in a debug build and on processors without SHA instructions.
 pub fn digest(program: &Path) -> Result<Vec<u8>> {
     let mut file = File::open(program).with_context(|| format!("open {}", program.display()))?;
-    let mut hash = Sha256::new();
+    let mut hash = ring::digest::Context::new(&SHA256);
     let mut block = vec![0; 1 << 16];
     loop {
         match file.read(&mut block).with_context(|| format!("read {}", program.display()))? {
-            0 => return Ok(hash.finalize().to_vec()),
+            0 => return Ok(hash.finish().as_ref().to_vec()),
             length => hash.update(&block[..length]),
         }
     }

@@ -156,7 +156,8 @@ async fn check_undo(client: &mut Client, has_history: bool) -> Result<(), String
         items(&history["items"]).map(|entry| json!([entry["verb"], entry["user"], entry["before"]["data"]]));
     let mut expected = vec![json!(["update", USER, {"word": OLD}]), json!(["create", USER, null])];
     if has_history {
-        expected.insert(0, json!(["update", USER, {"word": NEW}]));
+        // The earlier release has recorded the added key. An entry shows only the values that changed.
+        expected.insert(0, json!(["update", USER, {}]));
     }
     expect("the history", Vec::from_iter(entries), expected.clone())?;
     let first_update = &history["items"][expected.len() - 2];
@@ -165,7 +166,8 @@ async fn check_undo(client: &mut Client, has_history: bool) -> Result<(), String
     expect(
         "the Secret after the undo",
         client.get(SECRET).await?["data"].take(),
-        json!({"word": OLD, "added": ""}),
+        // The undo also takes back the later changes that were recorded.
+        if has_history { json!({"word": OLD}) } else { json!({"word": OLD, "added": ""}) },
     )?;
     let history = client.get(&format!("{SECRET_VIEWS}/history")).await?;
     expect("entries after the undo", items(&history["items"]).count(), expected.len() + 1)?;

@@ -50,7 +50,7 @@ fn long_simulation_of_seeds_violates_no_invariant() {
 }
 
 #[test]
-#[ignore = "ci: takes minutes"]
+#[ignore = "release: simulates hours"]
 fn long_simulation_of_scenarios_violates_no_invariant() {
     for scenario in
         Scenario::value_variants().iter().copied().filter(|scenario| *scenario != Scenario::Random)
@@ -72,8 +72,8 @@ fn members_compare_their_objects() {
 }
 
 #[test]
-#[ignore = "ci: takes minutes"]
-fn long_simulation_detects_every_sabotage() {
+#[ignore = "release: simulates hours"]
+fn long_simulation_detects_every_sabotage_of_the_store() {
     let mut missed = Vec::new();
     for (name, fault) in store::SABOTAGES {
         let sabotage = Some((*name).to_owned());

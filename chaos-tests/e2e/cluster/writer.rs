@@ -9,6 +9,7 @@ use futures::StreamExt;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::Api;
 use kube::api::{ListParams, ObjectMeta, PostParams, WatchEvent, WatchParams};
+use test_support::wait;
 
 use crate::cluster::local::Cluster;
 
@@ -125,16 +126,12 @@ async fn watch(
     done: Arc<AtomicBool>,
     seen: Arc<AtomicUsize>,
 ) -> BTreeSet<String> {
-    let parameters = WatchParams::default();
     let mut names = BTreeSet::new();
     loop {
         let from = version.clone().expect("a resource version");
-        // The caller limits the time of all attempts.
-        let Ok(events) = api.watch(&parameters, &from).await else {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-            continue;
-        };
-        let mut events = events.boxed();
+        let api = api.clone();
+        let open = async move || api.watch(&WatchParams::default(), &from).await.map(StreamExt::boxed);
+        let mut events = wait::until_async("the watch opens", open).await;
         while let Some(Ok(event)) = events.next().await {
             let WatchEvent::Added(map) = event else { continue };
             version = map.metadata.resource_version;

@@ -1,6 +1,7 @@
 //! The program's own log, on standard error.
 
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::fmt::writer::MakeWriterExt;
 
 /// Libraries that log routine events at a high level, and the level from which their messages matter.
 const QUIET_LIBRARIES: &str = "openraft=error,hickory_server=warn,object_store=warn";
@@ -37,7 +38,7 @@ impl LogOptions {
         let filter = filter(self.log_level.as_deref().unwrap_or_default());
         let log = tracing_subscriber::fmt()
             .with_env_filter(filter)
-            .with_writer(std::io::stderr)
+            .with_writer(std::io::stderr.with_filter(|_| may_wait_for_disk()))
             // When the log cannot be written (full disk), this report would go to the same place and panic.
             .log_internal_errors(false);
         match self.log_format {
@@ -53,6 +54,11 @@ impl LogOptions {
         let level = self.log_level.iter().map(|level| format!("--log-level={level}"));
         level.chain((self.log_format == Some(Format::Json)).then(|| "--log-format=json".to_owned())).collect()
     }
+}
+
+/// Returns whether the current thread may write the log, which blocks if that is on a hung disk.
+fn may_wait_for_disk() -> bool {
+    std::thread::current().name() != Some(agent::STALL_MONITOR_THREAD)
 }
 
 /// An invalid level is only reported: it must not keep a service from starting.

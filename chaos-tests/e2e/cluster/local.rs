@@ -30,8 +30,14 @@ pub fn program() -> Command {
 impl Cluster {
     /// Runs `trireme local up` with these options, which later calls of `up` keep.
     pub fn up_with(options: &[&str]) -> Cluster {
+        Cluster::up_after(options, |_| {})
+    }
+
+    /// Like [`Cluster::up_with`], and calls `prepare` before anything is started.
+    pub fn up_after(options: &[&str], prepare: impl FnOnce(&Cluster)) -> Cluster {
         let dir = tempfile::tempdir().expect("a directory");
         let cluster = Cluster { dir, port: free_port() };
+        prepare(&cluster);
         let begun = Instant::now();
         let output = cluster.run_up_with(options);
         assert!(output.status.success(), "up failed: {}{}", text(&output), cluster.logs());

@@ -36,6 +36,7 @@ use crate::pod_worker::{
 use crate::pressure::{EvictionManager, Pressures};
 use crate::server::{self, Auth, CpuRates, LogSearch, Relay, Server, StatsProvider, UsageHistory};
 use crate::sources::Sources;
+use crate::stall::{StallMonitor, StallState};
 use crate::static_pods::{self, MirrorPods, StaticPods};
 use crate::volumes::csi::Csi;
 use crate::volumes::iscsi::Iscsi;
@@ -86,6 +87,7 @@ struct Agent {
     /// The Node object as last read or written; `None` until it is registered.
     node: watch::Sender<Option<Arc<Node>>>,
     pressures: watch::Sender<Pressures>,
+    stall: StallState,
     /// The machine is shutting down: no new pod may start.
     shutting_down: watch::Sender<bool>,
     allocation: mpsc::UnboundedSender<AllocationRequest>,
@@ -148,6 +150,7 @@ impl Agent {
             devices: DeviceManager::open(&cfg.data_dir, &cfg.cdi_dirs, &client, node.subscribe())
                 .map_err(|source| AgentError::File { path: cfg.data_dir.join(CHECKPOINT_FILE), source })?,
             pressures: watch::Sender::new(Pressures::default()),
+            stall: StallState::default(),
             shutting_down: watch::Sender::new(false),
             cfg,
             client,
@@ -186,6 +189,7 @@ impl Agent {
             error = self.heartbeat(is_deleted).run() => Err(error.into()),
             () = manager.watchdog().run(self.contact_monitor(), contact_tx) => ended(shutdown, "contact"),
             () = self.record.clone().keep_on_disk(cfg.data_dir.clone()) => ended(shutdown, "contact record"),
+            () = self.stall_monitor(&manager).run() => ended(shutdown, "stall monitor"),
             () = self.shutdown_manager().run() => ended(shutdown, "shutdown manager"),
             () = allocation::run(self.workers.clone(), capacity, requests) => ended(shutdown, "resize"),
             () = self.cgroup_manager().run() => ended(shutdown, "cgroups"),
@@ -201,6 +205,19 @@ impl Agent {
             () = self.cri_server().run() => ended(shutdown, "CRI socket"),
             () = serving => ended(shutdown, "server"),
             () = shutdown.cancelled() => Ok(()),
+        }
+    }
+
+    fn stall_monitor(&self, manager: &PodManager) -> StallMonitor {
+        StallMonitor {
+            node_name: self.cfg.node_name.clone(),
+            client: self.client.clone(),
+            servers: self.cfg.servers.clone(),
+            dirs: vec![self.cfg.data_dir.clone(), self.runtime.root().to_owned(), self.cfg.log_dir.clone()],
+            runtime: self.runtime.clone(),
+            workers: self.workers.clone(),
+            pod_manager: manager.progress.clone(),
+            state: self.stall.clone(),
         }
     }
 
@@ -275,6 +292,7 @@ impl Agent {
             network: self.network.clone(),
             pressures: self.pressures.subscribe(),
             shutting_down: self.shutting_down.subscribe(),
+            stall: self.stall.node.subscribe(),
             volumes_in_use: self.csi.in_use.clone(),
             devices: self.devices.resources(),
         };
@@ -368,6 +386,7 @@ impl Agent {
             workers: self.workers.clone(),
             starter: Arc::new(self.worker_starter(cleanup.clone())),
             admission: self.admission_handler(),
+            progress: Default::default(),
             orphans: OrphanCleanup {
                 pods: cleanup,
                 sources: self.sources.clone(),
@@ -420,6 +439,7 @@ impl Agent {
                 search_path: self.cfg.iscsi.search_path.clone(),
             },
             devices: self.devices.clone(),
+            failed_containers: self.stall.containers.clone(),
             executor: self.effect_executor(cleanup),
             prober: Prober {
                 runtime: self.runtime.clone(),

@@ -1,6 +1,6 @@
-//! Agents of nodes: how to tell them from kubelets, their addresses and their intervals.
+//! Agents of nodes: how to tell them from kubelets, their addresses, their intervals and their stalls.
 
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, NodeCondition};
 use std::{
     net::{IpAddr, SocketAddr},
     time::Duration,
@@ -14,6 +14,18 @@ const AGENT_PORT: u16 = 10250;
 pub const LARGE_CLUSTER_NODES: usize = 100;
 /// Interval at which an agent writes its Lease, as a kubelet does. The heartbeats in between need not be stored.
 pub const LEASE_INTERVAL: Duration = Duration::from_secs(10);
+/// Reason of the condition Ready while the node's disk, agent or runtime does not work. The status is True at first.
+pub const STALLED: &str = "Stalled";
+
+/// Returns the node's condition Ready.
+pub fn ready_condition(node: &Node) -> Option<&NodeCondition> {
+    node.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == "Ready")
+}
+
+/// Returns whether the node reports that it cannot start pods.
+pub fn is_stalled(node: &Node) -> bool {
+    ready_condition(node).is_some_and(|ready| ready.reason.as_deref() == Some(STALLED))
+}
 
 /// Returns whether the node runs `trireme agent`, which sends a heartbeat every second and answers other agents.
 /// A kubelet does neither.

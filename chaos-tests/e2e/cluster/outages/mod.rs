@@ -6,9 +6,11 @@
 //! `workload.rs` is what runs in the cluster, `traffic.rs` holds connections to it from nodes, `faults.rs` breaks and
 //! heals machines and links, `pods.rs` compares the pods before and after. `mistakes.rs` has the scenarios of an
 //! operator's mistakes and their repair, `drills.rs` those of the commands with which users try faults.
+//! `hung_disk.rs` freezes the disk of a node.
 
 mod drills;
 mod faults;
+mod hung_disk;
 mod mistakes;
 mod pods;
 mod traffic;
@@ -62,7 +64,10 @@ pub fn tests() -> Vec<Trial> {
             workload.wait_until_ready(cluster);
         })
     });
-    steps.chain([group.end("down_leaves_no_trace", |(_, cluster)| cluster.down_leaves_no_trace())]).collect()
+    let hung_disk = crate::steps::test("faults::hung_disk", hung_disk::run);
+    steps
+        .chain([group.end("down_leaves_no_trace", |(_, cluster)| cluster.down_leaves_no_trace()), hung_disk])
+        .collect()
 }
 
 /// Nothing stops; crashed containers and failed probes are handled; Services and DNS work; an agent that restarts

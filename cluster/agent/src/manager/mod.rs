@@ -31,6 +31,7 @@ use crate::pod::spec;
 use crate::pod::state::PodState;
 use crate::pod::workers::PodWorkers;
 use crate::pod_worker::{self, WorkerStarter};
+use crate::stall::ProgressCheck;
 use crate::static_pods::{self, MirrorPods, StaticPods};
 use crate::volumes::Layout;
 pub use fencing::Fencing;
@@ -49,6 +50,7 @@ pub struct PodManager {
     pub workers: PodWorkers,
     pub starter: Arc<WorkerStarter>,
     pub admission: AdmissionHandler,
+    pub progress: ProgressCheck,
     pub orphans: OrphanCleanup,
     pub fencing: Fencing,
     pub restored: RestoredPods,
@@ -115,6 +117,7 @@ impl PodManager {
                     Err(broadcast::error::RecvError::Lagged(_)) => self.check_all_containers(),
                     Err(broadcast::error::RecvError::Closed) => return,
                 },
+                () = self.progress.respond() => {}
                 Some(uid) = finished.recv() => self.worker_finished(&uid, &notices).await,
                 Some(uid) = preempted.recv() => {
                     if let Some(pod) = self.workers.take_admitted(&uid) {

@@ -74,6 +74,7 @@ impl NodeReporter {
         let mut changes = own.changes();
         let mut pressures = self.object.pressures.clone();
         let mut shutting_down = self.object.shutting_down.clone();
+        let mut stall = self.object.stall.clone();
         let mut devices = self.object.devices.clone();
         let mut in_use = self.object.volumes_in_use.subscribe();
         // Last written status, its time and the resulting revision.
@@ -118,6 +119,7 @@ impl NodeReporter {
                 Ok(()) = devices.changed() => {}
                 Ok(()) = in_use.changed() => {}
                 Ok(()) = pressures.changed() => {}
+                Ok(()) = stall.changed() => {}
                 Ok(()) = shutting_down.changed() => {}
                 () = self.object.network.ready_changed(&network) => {}
             }

@@ -14,6 +14,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use network::PodNetwork;
 use rules::fencing::FENCES;
+use rules::nodes::STALLED;
 use runtime::{BUILT_IN_HANDLERS, Handler, Runtime, VersionInfo};
 use tokio::sync::watch;
 
@@ -21,6 +22,7 @@ use super::cloud::{CloudProvider, PROVIDED_NODE_IP};
 use super::resources::NodeResources;
 use crate::devices;
 use crate::pressure::Pressures;
+use crate::stall::Stall;
 use crate::volumes::VolumesInUse;
 
 /// Limits for images in the status, and for names of each; more would make the object large.
@@ -53,6 +55,7 @@ pub struct NodeObject {
     pub network: Arc<dyn PodNetwork>,
     pub pressures: watch::Receiver<Pressures>,
     pub shutting_down: watch::Receiver<bool>,
+    pub stall: watch::Receiver<Option<Stall>>,
     pub volumes_in_use: Arc<VolumesInUse>,
     /// Resources of device plugins.
     pub devices: watch::Receiver<devices::Resources>,
@@ -109,6 +112,7 @@ impl NodeObject {
             network: self.network.ready(),
             shutting_down: *self.shutting_down.borrow(),
             pressures: *self.pressures.borrow(),
+            stall: self.stall.borrow().clone(),
         };
         let mut capacity = quantities(&self.resources.capacity);
         let mut allocatable = allocatable(&self.resources, known);
@@ -215,6 +219,7 @@ struct Health {
     network: Result<(), String>,
     shutting_down: bool,
     pressures: Pressures,
+    stall: Option<Stall>,
 }
 
 fn conditions(health: &Health, known: &NodeStatus, now: Timestamp) -> Vec<NodeCondition> {
@@ -272,6 +277,12 @@ fn ready(health: &Health) -> (&'static str, &'static str, String) {
     if health.shutting_down {
         problems.push("node is shutting down".to_owned());
     }
+    if let Some(stall) = &health.stall {
+        if problems.is_empty() {
+            return (stall.status(), STALLED, stall.cause.clone());
+        }
+        problems.push(stall.cause.clone());
+    }
     match problems.as_slice() {
         [] => ("True", "KubeletReady", "kubelet is posting ready status".to_owned()),
         [one] => ("False", "KubeletNotReady", one.clone()),
@@ -308,13 +319,13 @@ pub fn differs(a: &NodeStatus, b: &NodeStatus) -> bool {
 }
 
 /// Returns whether the API's status needs a correction by the node: a condition that the node owns has another
-/// status, the node's address is missing, or a resource is not allocatable yet.
+/// status or reason, the node's address is missing, or a resource is not allocatable yet.
 pub fn contradicts(known: &NodeStatus, own: &NodeStatus) -> bool {
     let found = |kind: &str| {
         let same = |c: &&NodeCondition| c.type_ == kind;
-        known.conditions.iter().flatten().find(same).map(|c| c.status.as_str())
+        known.conditions.iter().flatten().find(same).map(|c| (&c.status, &c.reason))
     };
-    let overruled = own.conditions.iter().flatten().any(|c| found(&c.type_) != Some(c.status.as_str()));
+    let overruled = own.conditions.iter().flatten().any(|c| found(&c.type_) != Some((&c.status, &c.reason)));
     let allocatable = |name: &String| known.allocatable.as_ref().and_then(|a| a.get(name));
     let mut extended = known.capacity.iter().flatten().filter(|(name, _)| name.contains('/'));
     let address = own.addresses.iter().flatten().next();
@@ -343,7 +354,8 @@ mod tests {
 
     #[test]
     fn conditions_are_those_of_the_kubelet() {
-        let good = Health { network: Ok(()), shutting_down: false, pressures: Pressures::default() };
+        let good =
+            Health { network: Ok(()), shutting_down: false, pressures: Pressures::default(), stall: None };
         let first = status(&good, &NodeStatus::default(), 10);
         let reasons: Vec<&str> =
             condition_events("n1", &NodeStatus::default(), &first).into_iter().map(|(r, _)| r).collect();
@@ -353,6 +365,7 @@ mod tests {
         let bad = Health {
             network: Err("no address".to_owned()),
             shutting_down: true,
+            stall: None,
             pressures: Pressures { disk: true, ..Pressures::default() },
         };
         let second = status(&bad, &first, 20);
@@ -377,6 +390,18 @@ mod tests {
         );
         assert_eq!(events.len(), 2);
         assert!(differs(&first, &second) && !differs(&first, &status(&good, &first, 30)));
+    }
+
+    #[test]
+    fn a_stall_is_reported_in_ready_and_undone() {
+        let health =
+            |stall| Health { network: Ok(()), shutting_down: false, pressures: Pressures::default(), stall };
+        for (is_ready, expected) in [(true, "True"), (false, "False")] {
+            let stalled = health(Some(Stall { cause: "disk".to_owned(), is_ready }));
+            assert_eq!(ready(&stalled), (expected, STALLED, "disk".to_owned()));
+            let known = status(&stalled, &NodeStatus::default(), 10);
+            assert!(contradicts(&known, &status(&health(None), &known, 20)));
+        }
     }
 
     #[test]

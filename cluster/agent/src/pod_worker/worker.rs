@@ -27,6 +27,7 @@ use crate::pod::state::{ContainerState, PodState, SetupStep, Stage};
 use crate::pod::workers::{Inbox, Message, PodView, WorkerHandle};
 use crate::pod::{spec, state_machine, status};
 use crate::sources::Sources;
+use crate::stall::FailedContainers;
 use crate::status_writer::StatusWriter;
 use crate::volumes::{PodVolumes, VolumeManager, content};
 
@@ -41,6 +42,7 @@ pub struct WorkerStarter {
     pub sources: Sources,
     pub volumes: VolumeManager,
     pub devices: Arc<DeviceManager>,
+    pub failed_containers: FailedContainers,
     pub executor: EffectExecutor,
     pub prober: Prober,
     pub events: EventRecorder,
@@ -280,6 +282,9 @@ impl Worker {
         let host_ips = &self.shared.node.host_ips;
         let mut new = status::generate(&self.state, host_ips, &self.previous, Timestamp::now());
         self.shared.devices.add_health(&self.state, &self.previous, &mut new);
+        for condition in new.conditions.iter_mut().flatten() {
+            self.shared.failed_containers.apply(&self.state, condition);
+        }
         if !self.started && new.phase.as_deref() == Some("Running") {
             self.started = true;
             let took = Timestamp::now().duration_since(self.seen_at);

@@ -13,6 +13,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, ExecAction, HTTPGetAction, Probe};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use runtime::{ExecError, Runtime};
+use tokio::sync::watch;
 
 use crate::env::{EnvError, ExpansionLimit, expand};
 use crate::pod::input::ProbeKind;
@@ -57,7 +58,7 @@ pub async fn run(
     count: impl Fn(bool),
 ) {
     let Some(probe) = probe_of(&target) else { return };
-    let period = spec::seconds(probe.period_seconds.unwrap_or(10).max(1).into());
+    let period = period(&probe);
     let delay = spec::seconds(probe.initial_delay_seconds.unwrap_or(0).into());
     let running = Timestamp::now().duration_since(target.started_at);
     let first = if delay.is_zero() && target.kind == ProbeKind::Liveness { period } else { delay };
@@ -100,6 +101,27 @@ pub async fn run(
         }
         ticks.tick().await;
     }
+}
+
+/// Probes a container that is ready now, and publishes in `passes` whether it still is. Ends when that has no receiver.
+pub async fn follow_ready(target: Target, probe: Probe, passes: watch::Sender<bool>) {
+    let mut counter = Counter::new(Thresholds { initial: Some(true), ..Thresholds::of(&probe, target.kind) });
+    while !passes.is_closed() {
+        let next = tokio::time::sleep(period(&probe));
+        let changed = match attempt(&target, &probe).await {
+            Ok(_) => counter.record(true),
+            Err(Failure::Unhealthy(_)) => counter.record(false),
+            Err(Failure::Errored(_)) => None,
+        };
+        if let Some(healthy) = changed {
+            passes.send_replace(healthy);
+        }
+        next.await;
+    }
+}
+
+fn period(probe: &Probe) -> Duration {
+    spec::seconds(probe.period_seconds.unwrap_or(10).max(1).into())
 }
 
 fn probe_of(target: &Target) -> Option<Probe> {

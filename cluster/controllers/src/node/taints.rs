@@ -51,6 +51,10 @@ pub(crate) fn desired_taints(node: &Node, ready: &str, eviction: Eviction, now: 
             .filter(|(kind, _)| condition(node, kind) == Some("True"))
             .map(|(_, key)| (*key, NO_SCHEDULE)),
     );
+    // Unlike a taint with its own key, this one is also removed by the servers of earlier releases.
+    if cause.is_none() && rules::nodes::is_stalled(node) {
+        ours.push((NOT_READY, NO_SCHEDULE));
+    }
     if node.spec.as_ref().and_then(|spec| spec.unschedulable).unwrap_or(false) {
         ours.push((UNSCHEDULABLE, NO_SCHEDULE));
     }
@@ -79,4 +83,27 @@ fn is_managed(taint: &Taint) -> bool {
     let pressure = taint.key == UNSCHEDULABLE || PRESSURES.iter().any(|(_, key)| taint.key == *key);
     (is_about_readiness(taint) && matches!(taint.effect.as_str(), NO_SCHEDULE | NO_EXECUTE))
         || (pressure && taint.effect == NO_SCHEDULE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::{at, object};
+    use serde_json::json;
+
+    #[test]
+    fn a_stalled_node_gets_no_pods_and_keeps_its_own_while_it_is_ready() {
+        for (status, reason, expected) in [
+            ("True", "KubeletReady", vec![]),
+            ("True", "Stalled", vec![NO_SCHEDULE]),
+            ("False", "Stalled", vec![NO_SCHEDULE, NO_EXECUTE]),
+        ] {
+            let ready = json!({ "type": "Ready", "status": status, "reason": reason });
+            let node: Node =
+                object(json!({ "metadata": { "name": "n1" }, "status": { "conditions": [ready] } }));
+            let desired = desired_taints(&node, status, Eviction::Allowed, at(0));
+            let effects: Vec<&str> = desired.iter().map(|taint| taint.effect.as_str()).collect();
+            assert_eq!(effects, expected, "{status} {reason}");
+        }
+    }
 }

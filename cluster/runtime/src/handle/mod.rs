@@ -78,6 +78,11 @@ impl Runtime {
         self.sandboxes.subscribe()
     }
 
+    /// Waits while requests for new sandboxes are queued and none is taken up. Needs no disk, and works on any async runtime.
+    pub async fn wait_for_progress(&self) {
+        self.shim_spawner.wait_for_progress().await;
+    }
+
     /// Returns the capacity of the machine.
     pub fn capacity(&self) -> Capacity {
         machine::capacity(&self.cfg.root)

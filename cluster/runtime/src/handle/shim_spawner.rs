@@ -1,10 +1,11 @@
 //! Creation of shims, which are forked from a template process that is always running (`shim::template`).
 
 use std::io;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustix::net::{AddressFamily, SocketFlags, SocketType};
@@ -18,6 +19,7 @@ use crate::wire::{self, Reply};
 
 /// Maximum number of attempts to fork a shim: if the template has exited, another one is started.
 const MAX_ATTEMPTS: u32 = 3;
+const PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Creates shims.
 pub struct ShimSpawner {
@@ -74,6 +76,12 @@ impl ShimSpawner {
         Err(io::Error::other("the template process of shims exits immediately"))
     }
 
+    /// Waits until the template has read a request, or has none to read. Never blocks the thread.
+    pub async fn wait_for_progress(&self) {
+        // The lock is held while another template is started, which can wait for the disk.
+        wait_for_decrease(|| self.current.try_lock().map(|template| unread_bytes(&template.socket))).await;
+    }
+
     /// Starts another template, unless another task has done so.
     fn replace(&self, exited: &Arc<Template>) -> io::Result<()> {
         let mut current = self.current.lock();
@@ -107,5 +115,45 @@ impl Template {
     async fn send(&self, sandbox: &str, connection: &UnixStream) -> io::Result<()> {
         let write = || scm_rights::send(self.socket.as_fd(), sandbox.as_bytes(), &[connection.as_fd()]);
         self.socket.async_io(Interest::WRITABLE, write).await.map(drop)
+    }
+}
+
+/// Waits until the length of a queue falls or is zero. `length` returns `None` while it is unknown.
+async fn wait_for_decrease(length: impl Fn() -> Option<libc::c_int>) {
+    let mut before = 0;
+    loop {
+        match length() {
+            Some(now) if now == 0 || now < before => return,
+            Some(now) => before = now,
+            None => {}
+        }
+        tokio::time::sleep(PROGRESS_POLL_INTERVAL).await;
+    }
+}
+
+/// Returns the size of the buffers that the peer has not read yet.
+fn unread_bytes(socket: &impl AsRawFd) -> libc::c_int {
+    let mut bytes: libc::c_int = 0;
+    // SAFETY: the call writes one integer to `bytes`. Linux supports it for every Unix socket.
+    unsafe { libc::ioctl(socket.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
+    bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_peer_makes_progress_when_it_reads_a_request() {
+        let (ours, theirs) = std::os::unix::net::UnixDatagram::pair().unwrap();
+        let limit = Duration::from_secs(5);
+        let progress = || wait_for_decrease(|| Some(unread_bytes(&ours)));
+        assert!(tokio::time::timeout(limit, progress()).await.is_ok());
+        ours.send(b"a").unwrap();
+        ours.send(b"b").unwrap();
+        let mut waiting = std::pin::pin!(progress());
+        assert!(tokio::time::timeout(limit, &mut waiting).await.is_err());
+        theirs.recv(&mut [0]).unwrap();
+        assert!(tokio::time::timeout(limit, waiting).await.is_ok());
     }
 }

@@ -7,7 +7,7 @@ use super::answer::Answer;
 use super::objects::{BUDGET, Object, Objects, POD, text};
 
 pub fn examine(objects: &Objects, node: &Object) -> Result<Answer> {
-    if let Some(answer) = Answer::for_finalizers(node).or_else(|| not_ready(node)) {
+    if let Some(answer) = Answer::for_finalizers(node).or_else(|| not_ready(node)).or_else(|| stalled(node)) {
         return Ok(answer);
     }
     for (kind, help) in [
@@ -50,6 +50,13 @@ pub fn examine(objects: &Objects, node: &Object) -> Result<Answer> {
         "is cordoned: it gets no new pods",
         format!("When it is ready for them: kubectl uncordon {}", node.name()),
     ))
+}
+
+/// Returns the answer for a node that is still ready, but whose disk, agent or runtime does not work.
+pub fn stalled(node: &Object) -> Option<Answer> {
+    let ready = node.condition("Ready", "True").filter(|ready| ready["reason"] == rules::nodes::STALLED)?;
+    let cause = format!("cannot start or stop pods: {}", text(&ready["message"]));
+    Some(Answer::held_up(node, cause, "On its machine: dmesg; journalctl -u trireme-agent"))
 }
 
 /// Returns the answer for a node that is not ready.

@@ -62,7 +62,11 @@ pub fn examine(objects: &Objects, pod: &Object) -> Result<Answer> {
 
 fn unavailable_node(objects: &Objects, pod: &Object, name: &str) -> Result<Option<Answer>> {
     Ok(match objects.get(NODE, "", name)? {
-        Lookup::Found(node) => node::not_ready(&node).map(|answer| answer.via(pod)),
+        Lookup::Found(node) => {
+            let needs_agent = pod.is_deleting() || pod.condition("Ready", "True").is_none();
+            let stalled = node::stalled(&node).filter(|_| needs_agent);
+            node::not_ready(&node).or(stalled).map(|answer| answer.via(pod))
+        }
         Lookup::Missing => {
             let help = format!("A pod cannot change its node: {}", pod.kubectl("delete", "--force"));
             Some(Answer::held_up(pod, format!("its node {name} does not exist"), help))

@@ -101,12 +101,12 @@ pub async fn convert(
         }
         Some(config) => {
             let originals: Vec<Value> = others.iter().map(|i| objects[*i].clone()).collect();
-            let mut indices = others.iter();
+            let mut converted = Vec::with_capacity(originals.len());
             for batch in batches(&originals, MAX_REVIEW_BYTES) {
-                let converted = call_webhook(webhooks, config, wanted, batch).await?;
-                for (i, object) in indices.by_ref().zip(converted) {
-                    objects[*i] = object;
-                }
+                converted.extend(call_webhook(webhooks, config, wanted, batch).await?);
+            }
+            for (i, object) in others.iter().zip(converted) {
+                objects[*i] = object;
             }
         }
     }

@@ -212,6 +212,22 @@ async fn conversion_webhooks_convert_between_versions() {
     cluster.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn lists_that_need_several_reviews_are_converted_completely() {
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    let _converter = define_hosts(&cluster).await;
+    let created = ["a", "b", "c", "d", "e"];
+    for name in created {
+        let spec = json!({"hostPort": "x".repeat(1 << 20)});
+        admin.post(&path("v1", "hosts"), &object("v1", "Host", name, spec)).await.expect(201);
+    }
+    let list = admin.get(&path("v2", "hosts")).await.expect(200);
+    assert_eq!(names(&list), created);
+    assert!(list["items"].as_array().unwrap().iter().all(|item| item["apiVersion"] == "example.com/v2"));
+    cluster.stop().await;
+}
+
 /// Returns version and fields of a manager's entry in managedFields.
 fn managed_fields_of<'o>(object: &'o Value, manager: &str) -> Option<(&'o str, &'o Value)> {
     let list = object["metadata"]["managedFields"].as_array()?;

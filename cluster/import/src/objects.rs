@@ -72,7 +72,7 @@ pub fn convert(rows: Rows, keys: &OldKeys, now: Timestamp) -> Result<Imported> {
             Err(reason) => report.unreadable(&key, reason),
         }
     }
-    // Stored versions other than that of the definition are converted when they are read, if they are older than it.
+    // Release 0.3 converts objects of another version than the storage version only if they are older than their definition.
     for object in objects.iter_mut().filter(|object| converter.mixed.contains(&object.put.key)) {
         object.revision = newest_revision;
     }

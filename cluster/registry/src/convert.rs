@@ -31,7 +31,7 @@ pub async fn for_write(webhooks: &Webhooks, stored: Stored, write: &Write<'_>) -
         Some(_) => {
             let stale =
                 stored.value["apiVersion"] != conversion::storage_api_version(write.resource).as_str();
-            if !stale && write.resource.serves_stored(stored.object.revision) {
+            if write.resource.serves_stored(&stored.object.bytes()?) {
                 return Ok(stored);
             }
             let value = served(webhooks, write.resource, stored.value).await?;

@@ -20,8 +20,8 @@ pub struct Custom {
 
 /// Data shared by all versions of a CustomResourceDefinition.
 pub struct Family {
-    /// Store revision at which the definition got its current form. Objects written earlier may have been valid under
-    /// another schema.
+    /// Store revision at which the definition got its current form. It says nothing about the form of objects: encryption
+    /// and servers of release 0.3 store those of an earlier form at later revisions.
     pub revision: u64,
     /// `spec.conversion.webhook`, when the strategy is `Webhook`.
     pub webhook: Option<Value>,
@@ -40,27 +40,13 @@ pub struct Family {
 pub(crate) struct Member {
     pub name: String,
     pub given: Value,
-    /// With whether it contains a default.
-    pub schema: OnceLock<(Arc<Schema>, bool)>,
+    pub schema: OnceLock<Arc<Schema>>,
 }
 
 impl Family {
     /// Returns the schema of a version, built on first use.
     pub fn schema(&self, version: &str) -> Option<Arc<Schema>> {
-        self.built(version).map(|(schema, _)| schema.clone())
-    }
-
-    /// Returns whether the schema of a version contains a default.
-    pub(crate) fn has_defaults(&self, version: &str) -> bool {
-        self.built(version).is_some_and(|(_, has_defaults)| *has_defaults)
-    }
-
-    fn built(&self, version: &str) -> Option<&(Arc<Schema>, bool)> {
         let member = self.members.iter().find(|m| m.name == version)?;
-        Some(member.schema.get_or_init(|| {
-            let schema = schema::from_crd(&member.given.detached());
-            let has_defaults = schema.has_defaults();
-            (Arc::new(schema), has_defaults)
-        }))
+        Some(member.schema.get_or_init(|| Arc::new(schema::from_crd(&member.given.detached()))).clone())
     }
 }

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 
 use crate::columns::Column;
 use crate::json::Value;
+use crate::json_reader::find_member;
 use crate::meta::{self, NameRule};
 use crate::schema::{self, Schema};
 use crate::selector::FieldSelector;
@@ -161,16 +162,16 @@ impl Resource {
             && self.storage.kind == self.kind
     }
 
-    /// Returns whether an object stored at `revision` can be served without conversion.
-    pub fn serves_stored(&self, revision: u64) -> bool {
-        match &self.custom {
-            None => self.is_storage_version(),
-            Some(custom) => {
-                self.is_storage_version()
-                    && revision > custom.family.revision
-                    && !custom.family.has_defaults(&self.version)
-            }
+    /// Returns whether stored JSON can be served as it is. A custom resource must have this version, and need neither pruning nor
+    /// defaults. Returns false if it is invalid, which its conversion then reports.
+    pub fn serves_stored(&self, json: &[u8]) -> bool {
+        if self.custom.is_none() || !self.is_storage_version() {
+            return self.is_storage_version();
         }
+        let Ok(json) = str::from_utf8(json) else { return false };
+        let Ok(Some(quoted)) = find_member(json, "apiVersion") else { return false };
+        quoted.trim_matches('"').split_once('/') == Some((self.group.as_str(), self.version.as_str()))
+            && schema::is_settled(&self.schema(), json) == Ok(true)
     }
 
     /// Converts a stored object to this version (unchanged if [`Resource::converts`] is false).

@@ -17,6 +17,7 @@ mod promoted;
 mod rule_evaluation;
 mod scalar;
 mod scope;
+mod settled;
 mod structural;
 #[cfg(test)]
 mod tests;
@@ -33,6 +34,7 @@ use crate::field::FieldError;
 use crate::json::Value;
 pub use parse::Duplicate;
 pub(crate) use scope::Scope;
+pub(crate) use settled::is_settled;
 pub use tree::{Default, Field, ListType, MapType, PatchStrategy, Schema, Type};
 
 /// Returns the schema of a built-in kind; `None` if it does not exist in this version. Built on first use and never

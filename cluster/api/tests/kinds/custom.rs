@@ -89,12 +89,17 @@ fn custom_resources_are_registered() {
     assert!(!beta.is_storage_version() && v1.is_storage_version());
     // All stages use the version of the request.
     assert_eq!(registry.storage_of(beta).unwrap().version, "v1beta1");
-    assert!(!v1.serves_stored(u64::MAX), "defaults are filled in on reading");
+    assert!(
+        !v1.serves_stored(br#"{"apiVersion":"example.com/v1","spec":{}}"#),
+        "defaults are filled in on reading"
+    );
+    assert!(!v1.serves_stored(br#"{"apiVersion":"example.com/v1beta1","spec":{"rowers":3}}"#));
     assert_eq!(registry.groups().last().unwrap().versions, ["v1", "v1beta1"]);
     assert!(registry.without_crd("boats.example.com").get("example.com", "v1", "boats").is_none());
 
     let boat = create_in(v1, &yaml("{metadata: {name: b}, spec: {}, status: {rowers: 9}}")).unwrap();
     assert_eq!(boat["spec"], json!({"rowers": 3}));
+    assert!(v1.serves_stored(&api::codec::encode(v1, &boat).bytes));
     assert_eq!(boat.get("status"), None);
     assert_eq!(boat["metadata"]["generation"], 1);
     let error = create_in(v1, &yaml("{metadata: {name: b}, spec: {rowers: 0}}"));

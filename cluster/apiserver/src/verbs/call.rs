@@ -18,7 +18,7 @@ use api::User;
 use registry::admission::kind_of;
 use registry::convert;
 use registry::pipeline::{Committed, Writer};
-use registry::storage::{Revision, Store, View};
+use registry::storage::{Store, View};
 use registry::write::{Operation, Write};
 
 /// Header of a leader's write with the lease that fences it: `NAMESPACE/LEASE/EPOCH`.
@@ -214,13 +214,8 @@ impl Call {
     }
 
     /// Responds with a stored object in the requested version and media type.
-    pub(crate) async fn object_reply(
-        &self,
-        code: StatusCode,
-        stored: Bytes,
-        revision: Revision,
-    ) -> Result<Reply, Status> {
-        let serves = self.resource.serves_stored(revision);
+    pub(crate) async fn object_reply(&self, code: StatusCode, stored: Bytes) -> Result<Reply, Status> {
+        let serves = self.resource.serves_stored(&stored);
         let whole = self.accept.representation == Representation::Object && serves;
         if whole && self.accept.media_type != MediaType::Protobuf {
             return Ok(reply::json(code, self.accept, stored, self.pretty()));
@@ -315,7 +310,7 @@ impl Call {
 
     pub(crate) async fn committed_reply(&self, committed: Committed) -> Result<Reply, Status> {
         let code = if committed.created { StatusCode::CREATED } else { StatusCode::OK };
-        let mut reply = self.object_reply(code, committed.bytes, committed.revision).await?;
+        let mut reply = self.object_reply(code, committed.bytes).await?;
         reply::warn(&mut reply, &committed.warnings);
         Ok(reply)
     }

@@ -5,11 +5,35 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use api::json::{Value, parse_lazily};
 use api::{Resource, Status, json_value};
+use bytes::Bytes;
 use registry::convert;
 use registry::storage::Object;
 use registry::webhook::Webhooks;
 
 use super::encoding_cache::{EncodingCache, Form};
+
+/// Returns whether all objects can be served as they are stored. Readers share the check of each revision of a custom resource.
+pub(super) async fn are_served_as_stored(
+    cache: &EncodingCache,
+    resource: &Resource,
+    objects: &[Object],
+) -> Result<bool, Status> {
+    let Some(custom) = resource.custom.as_ref().filter(|_| resource.is_storage_version()) else {
+        return Ok(resource.is_storage_version() || objects.is_empty());
+    };
+    let form = Form::Settled(custom.family.revision);
+    for object in objects {
+        if cache.get(form, object).is_some() {
+            continue;
+        }
+        if !resource.serves_stored(&object.bytes()?) {
+            return Ok(false);
+        }
+        cache.insert(form, object, &Bytes::new());
+        tokio::task::coop::consume_budget().await;
+    }
+    Ok(true)
+}
 
 /// Returns the objects in the version of `resource`, in the same order.
 pub(super) async fn served_objects(

@@ -52,7 +52,7 @@ pub(crate) async fn delete(call: &Call, authorizers: &Authorizers) -> Result<Rep
     if !deleted.gone || RETURNS_DELETED_OBJECT.contains(&key) {
         let waits = !deleted.gone && options.orphan_dependents == Some(false);
         let code = if waits { StatusCode::ACCEPTED } else { StatusCode::OK };
-        return call.object_reply(code, deleted.object, 0).await;
+        return call.object_reply(code, deleted.object).await;
     }
     let object: Value = serde_json::from_slice(&deleted.object).unwrap_or_default();
     let uid = object["metadata"]["uid"].as_str().unwrap_or_default();

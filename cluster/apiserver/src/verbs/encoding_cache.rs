@@ -29,6 +29,8 @@ pub(crate) enum Form {
     Network,
     /// JSON of a custom resource as it is served, with a hash of the version and of its definition's revision.
     Served(u64),
+    /// An empty item, which records that a custom resource is served as it is stored under this revision of its definition.
+    Settled(Revision),
 }
 
 type Key = (Arc<str>, Form);

@@ -12,12 +12,13 @@ pub(crate) async fn get(call: &Call, encodings: &EncodingCache) -> Result<Reply,
     call.store().check_contact()?;
     let view = call.view().await?;
     let object = view.get(&call.key()).ok_or_else(|| call.not_found())?;
-    let is_whole =
-        call.accept.representation == Representation::Object && call.resource.serves_stored(object.revision);
+    let is_whole = call.accept.representation == Representation::Object
+        && call.resource.custom.is_none()
+        && call.resource.is_storage_version();
     if is_whole && call.accept.media_type == MediaType::Protobuf {
         let encode = || call.protobuf(&object.bytes()?);
         let body = encodings.get_or_encode(Form::ProtobufResponse, &object, encode)?;
         return Ok(reply::bytes(StatusCode::OK, call.accept.content_type(), body));
     }
-    call.object_reply(StatusCode::OK, object.bytes()?, object.revision).await
+    call.object_reply(StatusCode::OK, object.bytes()?).await
 }

@@ -8,7 +8,7 @@ use http::StatusCode;
 use registry::encryption::DecryptError;
 
 use super::call::Call;
-use super::converted::served_objects;
+use super::converted::{are_served_as_stored, served_objects};
 use super::encoding_cache::{EncodingCache, Form};
 use super::list_body::{ItemConverter, ItemEncoding, ListItems, ProtobufItems, body};
 use super::page::Page;
@@ -33,7 +33,7 @@ pub(crate) async fn list(call: &Call, encodings: &EncodingCache) -> Result<Reply
             meta["remainingItemCount"] = remaining.into();
         }
     }
-    let serves = objects.iter().all(|o| call.resource.serves_stored(o.revision));
+    let serves = are_served_as_stored(encodings, &call.resource, &objects).await?;
     let whole = call.accept.representation == Representation::Object && serves;
     let metadata = call.accept.is_metadata() && (serves || call.resource.custom.is_none());
     match call.accept.media_type {

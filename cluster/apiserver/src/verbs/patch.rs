@@ -60,7 +60,7 @@ pub(crate) async fn patch(
 ) -> Result<Reply, Status> {
     let patch = parse_request(call, &patches.unchanged_applies).await?;
     if let Some(lease) = relay_heartbeat(call, patches).await? {
-        return call.object_reply(StatusCode::OK, lease.bytes()?, lease.revision).await;
+        return call.object_reply(StatusCode::OK, lease.bytes()?).await;
     }
     let manager = call.field_manager();
     let write = call.write(&manager, subresource)?;

@@ -1,5 +1,7 @@
 //! Selection of objects by list, watch and deletecollection.
 
+use std::sync::Arc;
+
 use api::json::Value;
 use api::selector::{FieldRequirement, FieldSelector, LabelSelector, check_requirements};
 use api::{Resource, Status};
@@ -15,9 +17,9 @@ pub(super) struct Selection {
     pub labels: LabelSelector,
     pub fields: FieldSelector,
     pub prefix: String,
-    /// The selector uses fields of a requested version of a custom resource that is not the stored one: they can only
-    /// be checked after conversion.
-    after_conversion: bool,
+    /// The custom resource, if the selector uses its own fields. They are read from the served object, because the fields in the
+    /// store are those of the definition at the time of the write.
+    custom: Option<Arc<Resource>>,
 }
 
 impl Selection {
@@ -44,10 +46,9 @@ impl Selection {
         }
         let resource = &call.resource;
         let is_metadata_field = |r: &FieldRequirement| r.field.starts_with("metadata.");
-        let after_conversion = resource.custom.is_some()
-            && !fields.requirements.iter().all(is_metadata_field)
-            && !resource.is_storage_version();
-        Ok(Self { labels, fields, prefix, after_conversion })
+        let has_custom_fields =
+            resource.custom.is_some() && !fields.requirements.iter().all(is_metadata_field);
+        Ok(Self { labels, fields, prefix, custom: has_custom_fields.then(|| resource.clone()) })
     }
 
     pub(super) fn matches_all(&self) -> bool {
@@ -56,23 +57,28 @@ impl Selection {
 
     /// See [`Selection::matches_converted`].
     pub(super) fn needs_conversion(&self) -> bool {
-        self.after_conversion
+        self.custom.is_some()
     }
 
+    /// An object that needs conversion must also pass [`Selection::matches_converted`].
     pub(super) fn matches(&self, object: &Object) -> Result<bool, DecryptError> {
         if self.matches_all() {
             return Ok(true);
         }
         let pairs = object.selectable()?;
-        Ok((self.labels.is_empty() || self.labels.matches_by(|name| pairs.label(name)))
-            && (self.fields.is_empty()
-                || self.after_conversion
-                || self.fields.matches_by(|name| pairs.field(name))))
+        if !self.labels.is_empty() && !self.labels.matches_by(|name| pairs.label(name)) {
+            return Ok(false);
+        }
+        let Some(resource) = &self.custom else {
+            return Ok(self.fields.is_empty() || self.fields.matches_by(|name| pairs.field(name)));
+        };
+        Ok(!resource.serves_stored(&object.bytes()?)
+            || self.matches_converted(resource, &object.parse_value()?))
     }
 
     /// Returns whether a converted object matches the selectors that can only be checked after conversion.
     pub(super) fn matches_converted(&self, resource: &Resource, object: &Value) -> bool {
-        if !self.after_conversion {
+        if !self.needs_conversion() {
             return true;
         }
         let values = resource.fields(object);
@@ -85,7 +91,7 @@ impl Selection {
         call: &Call,
         objects: Vec<Object>,
     ) -> Result<Vec<Object>, Status> {
-        if !self.after_conversion {
+        if !self.needs_conversion() {
             return Ok(objects);
         }
         let served = convert::served_objects(&call.writer().webhooks, &call.resource, &objects).await?;
@@ -95,7 +101,7 @@ impl Selection {
 
     /// Returns an equality requirement that the store's watch index supports.
     pub(super) fn watch_index_field(&self) -> Option<(String, String)> {
-        if self.after_conversion {
+        if self.needs_conversion() {
             return None;
         }
         let equal = |r: &&FieldRequirement| {

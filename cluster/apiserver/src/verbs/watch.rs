@@ -18,7 +18,7 @@ use tokio::time::{Instant, Sleep};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 use super::call::Call;
-use super::converted::served_objects;
+use super::converted::{are_served_as_stored, served_objects};
 use super::encoding_cache::EncodingCache;
 use super::network_feed::{self, Pacer};
 use super::ownership;
@@ -261,7 +261,7 @@ async fn initial_events(
     objects: Vec<Object>,
 ) -> Result<VecDeque<Initial>, Status> {
     let resource = &call.resource;
-    if resource.custom.is_none() || objects.iter().all(|o| resource.serves_stored(o.revision)) {
+    if resource.custom.is_none() || are_served_as_stored(encodings, resource, &objects).await? {
         return Ok(objects.into_iter().map(Initial::Stored).collect());
     }
     let mut served = served_objects(&call.writer().webhooks, encodings, resource, &objects).await?;

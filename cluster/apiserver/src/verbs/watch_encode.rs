@@ -13,14 +13,14 @@ use bytes::{Bytes, BytesMut};
 use store::EventKind;
 
 use super::call::Call;
-use super::converted::served_objects;
+use super::converted::{are_served_as_stored, served_objects};
 use super::encoding_cache::{EncodingCache, Form};
 use super::list_body::ProtobufItems;
 use super::select::Selection;
 use super::{network_feed, ownership, pod_identities};
 use crate::reply::not_encodable;
 use crate::request::{MediaType, Negotiated, Representation};
-use registry::storage::{Event, Object, Revision};
+use registry::storage::{Event, Object};
 
 /// An object that existed when the watch started.
 pub(super) enum Initial {
@@ -154,13 +154,19 @@ impl Encoder {
         event: &Event,
     ) -> Result<Option<Bytes>, Status> {
         let previous = event.previous.as_ref();
-        let oldest = previous.map_or(event.object.revision, |p| p.revision);
-        if self.part == Part::Ownership || self.resource.serves_stored(oldest) {
+        if self.part == Part::Ownership {
             return Ok(self.event(selection, event)?);
         }
         let deleted = event.kind == EventKind::Delete;
         let mut before = previous.map_or(Ok(deleted), |p| selection.matches(p))?;
         let mut now = !deleted && selection.matches(&event.object)?;
+        if !before && !now {
+            return Ok(None);
+        }
+        let reads_previous = before && (selection.needs_conversion() || !(now || deleted));
+        if self.is_sent_as_stored(&event.object, previous.filter(|_| reads_previous)).await? {
+            return Ok(self.event(selection, event)?);
+        }
         if selection.needs_conversion() {
             if let Some(previous) = previous.filter(|_| before) {
                 let value = self.convert(previous).await?;
@@ -189,6 +195,16 @@ impl Encoder {
         Ok(Some(self.encode_converted(event_type, value)))
     }
 
+    async fn is_sent_as_stored(&self, object: &Object, previous: Option<&Object>) -> Result<bool, Status> {
+        // The cache has one revision of each object, which the previous one must not replace.
+        if let Some(previous) = previous
+            && !self.resource.serves_stored(&previous.bytes()?)
+        {
+            return Ok(false);
+        }
+        are_served_as_stored(&self.encodings, &self.resource, std::slice::from_ref(object)).await
+    }
+
     async fn convert(&self, object: &Object) -> Result<Value, Status> {
         let mut served =
             served_objects(&self.webhooks, &self.encodings, &self.resource, std::slice::from_ref(object))
@@ -201,9 +217,10 @@ impl Encoder {
         self.encode_value(event_type, &object)
     }
 
-    /// Returns whether stored objects are sent without conversion, as JSON or protobuf.
+    /// Returns whether stored objects are sent without conversion, as JSON or protobuf. Callers check the content of
+    /// custom resources first.
     fn sends_stored_object(&self) -> bool {
-        self.accept.representation == Representation::Object && self.resource.serves_stored(Revision::MAX)
+        self.accept.representation == Representation::Object && self.resource.is_storage_version()
     }
 
     fn encode_stored(&mut self, event_type: &str, stored: &[u8]) -> Bytes {

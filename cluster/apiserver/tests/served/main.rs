@@ -11,6 +11,7 @@ mod certificates;
 mod cluster_info;
 mod controllers;
 mod custom_resources;
+mod definition_changes;
 mod delete_protection;
 mod devices;
 mod dual_stack;

@@ -52,7 +52,10 @@ impl Writer {
                 let object = self.remove_with(write, view, old, additions).await?;
                 Ok(Deleted { object: object.bytes()?, gone: true })
             }
-            Deletion::Update(next) => {
+            Deletion::Update(mut next) => {
+                if let Some(custom) = &write.storage.custom {
+                    api::conversion::settle(&custom.family, &mut next);
+                }
                 let object = self.overwrite_with(write, &old.object, next, additions).await?;
                 Ok(Deleted { object, gone: false })
             }

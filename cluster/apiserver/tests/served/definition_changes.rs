@@ -1,0 +1,104 @@
+//! Custom resources that were stored under an earlier form of their definition, or are written while it changes.
+
+use serde_json::{Value, json};
+use store::{Op, Put, Txn};
+
+use crate::support::{Client, Cluster};
+
+const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+const BOATS: &str = "/apis/example.com/v2/namespaces/default/boats";
+const KEYS: &str = "/example.com/boats/default";
+
+/// Returns v1 and v2, whose specs have these selectable strings.
+fn versions(storage: &str, fields: &[&str]) -> Value {
+    let properties: Value = fields.iter().map(|name| (*name, json!({"type": "string"}))).collect();
+    let selectable: Value = fields.iter().map(|name| json!({"jsonPath": format!(".spec.{name}")})).collect();
+    let schema =
+        json!({"type": "object", "properties": {"spec": {"type": "object", "properties": properties}}});
+    let version = |name: &str| {
+        json!({"name": name, "served": true, "storage": name == storage, "selectableFields": selectable,
+            "schema": {"openAPIV3Schema": schema}})
+    };
+    ["v1", "v2"].map(version).into()
+}
+
+async fn define(admin: &Client, versions: Value) {
+    let spec = json!({"group": "example.com", "scope": "Namespaced", "names": {"plural": "boats", "kind": "Boat"},
+        "versions": versions});
+    admin
+        .post(DEFINITIONS, &json!({"metadata": {"name": "boats.example.com"}, "spec": spec}))
+        .await
+        .expect(201);
+}
+
+async fn redefine(admin: &Client, versions: Value) {
+    let patch = json!({"spec": {"versions": versions}});
+    admin.merge(&format!("{DEFINITIONS}/boats.example.com"), &patch).await.expect(200);
+}
+
+/// Writes without conversion, as encryption, an import and servers of release 0.3 do.
+async fn store_directly(cluster: &Cluster, version: &str, spec: &Value) {
+    let head =
+        format!(r#"{{"kind":"Boat","apiVersion":"example.com/{version}","metadata":{{"resourceVersion":""#);
+    let put = Put {
+        key: format!("{KEYS}/argo"),
+        value: format!(r#"{head}","name":"argo","namespace":"default"}},"spec":{spec}}}"#).into(),
+        splice_at: Some(head.len() as u32),
+        ..Put::default()
+    };
+    cluster.store.propose(Txn { guards: Vec::new(), ops: vec![Op::Put(put)] }).await.unwrap();
+}
+
+async fn stored(cluster: &Cluster) -> Value {
+    let view = cluster.store.view(store::Consistency::Linearizable).await.unwrap();
+    let object = view.get(&format!("{KEYS}/argo")).unwrap();
+    serde_json::from_slice(&object.value.bytes()).unwrap()
+}
+
+async fn first_event(admin: &Client, path: &str) -> Value {
+    admin.watch(path, |events| !events.is_empty()).await[0]["object"].clone()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn objects_that_are_newer_than_their_definition_are_converted_pruned_and_selected() {
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    define(&admin, versions("v2", &["a"])).await;
+    let pruned = json!({"a": "x"});
+    let unpruned = json!({"a": "x", "b": "y"});
+    for (version, spec) in [("v2", &pruned), ("v1", &pruned), ("v2", &unpruned)] {
+        let before = admin.get(BOATS).await.expect(200);
+        let revision = before["metadata"]["resourceVersion"].as_str().unwrap();
+        store_directly(&cluster, version, spec).await;
+        let mut served = vec![admin.get(&format!("{BOATS}/argo")).await.expect(200)];
+        for selector in ["", "spec.a%3Dx"] {
+            let list = format!("{BOATS}?fieldSelector={selector}");
+            served.push(admin.get(&list).await.expect(200)["items"][0].clone());
+            served.push(first_event(&admin, &format!("{list}&watch=1")).await);
+            served.push(first_event(&admin, &format!("{list}&watch=1&resourceVersion={revision}")).await);
+        }
+        for object in &served {
+            assert_eq!(object["apiVersion"], "example.com/v2", "{served:?}");
+            assert_eq!(object["spec"], pruned, "{served:?}");
+        }
+        let others = admin.get(&format!("{BOATS}?fieldSelector=spec.a%3Dz")).await.expect(200);
+        assert_eq!(others["items"], json!([]));
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deletion_with_a_finalizer_does_not_bring_back_dropped_fields() {
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    define(&admin, versions("v2", &["a", "b"])).await;
+    let boat =
+        json!({"metadata": {"name": "argo", "finalizers": ["example.com/f"]}, "spec": {"a": "x", "b": "y"}});
+    admin.post(BOATS, &boat).await.expect(201);
+    redefine(&admin, versions("v2", &["a"])).await;
+    let path = format!("{BOATS}/argo");
+    admin.delete(&path).await.expect(200);
+    assert_eq!(admin.get(&path).await.expect(200)["spec"], json!({"a": "x"}));
+    assert_eq!(stored(&cluster).await["spec"], json!({"a": "x"}));
+    cluster.stop().await;
+}

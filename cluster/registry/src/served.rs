@@ -2,12 +2,14 @@
 //! served unless `--runtime-config` disables them, custom resources according to their definitions in the store.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 use api::json::Value;
 use api::kinds::custom_resource_definition::is_served;
 use api::openapi::{self, Foreign, Served};
-use api::{Registry, Resource, discovery};
+use api::resource::Custom;
+use api::{Registry, Resource, Status, discovery};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures::StreamExt;
@@ -19,6 +21,18 @@ use crate::storage::{Revision, STORE_BACKOFF, Store, View, WatchItem, WatchReque
 
 /// Key prefix of custom resource definitions.
 pub const DEFINITIONS: &str = "/apiextensions.k8s.io/customresourcedefinitions/";
+
+const OUTDATED_DEFINITION: &str = "the CustomResourceDefinition has changed during the request; try again";
+
+/// Returns the store key of a custom resource's definition.
+pub fn definition_key(custom: &Custom) -> String {
+    [DEFINITIONS, custom.definition.as_str()].concat()
+}
+
+/// Returns whether this is the error of [`ServedCell::check_definition`].
+pub fn is_outdated_definition(status: &Status) -> bool {
+    status.message == OUTDATED_DEFINITION
+}
 
 /// Snapshot of the served resources. Documents are generated on the first request for them.
 pub struct ServedResources {
@@ -154,11 +168,18 @@ fn published(resource: &Resource, version: &Value) -> Value {
     schema
 }
 
+/// The definitions of the newest view that was read.
+#[derive(Default)]
+struct Included {
+    view_revision: Revision,
+    /// Revision of each definition; `None` if it could not be read, so that it is read again.
+    definitions: BTreeMap<Arc<str>, Option<Revision>>,
+}
+
 /// The current [`ServedResources`] and the definitions that it includes.
 pub struct ServedCell {
     current: ArcSwap<ServedResources>,
-    /// Revision of each included definition.
-    taken: Mutex<BTreeMap<Arc<str>, Revision>>,
+    included: Mutex<Included>,
     /// Incremented when `current` changes.
     changes: watch::Sender<u64>,
 }
@@ -170,7 +191,7 @@ impl ServedCell {
                 Registry::builtin(),
                 Arc::new(runtime_config),
             )),
-            taken: Mutex::default(),
+            included: Mutex::default(),
             changes: watch::Sender::new(0),
         }
     }
@@ -184,24 +205,41 @@ impl ServedCell {
         self.current.load_full()
     }
 
+    /// Fails if `view` has a later form of the definition of `resource`, or if that was deleted. An outdated schema would prune the
+    /// new fields of the view's objects. After an error, the served resources include the view.
+    pub fn check_definition(&self, resource: &Resource, view: &View) -> Result<(), Status> {
+        let Some(custom) = &resource.custom else { return Ok(()) };
+        let needed =
+            view.get(&definition_key(custom)).map_or(view.revision(), |definition| definition.revision);
+        let is_known = || needed <= custom.family.newest_revision.load(Ordering::Acquire);
+        if !is_known() {
+            self.refresh(view);
+        }
+        match is_known() {
+            true => Ok(()),
+            false => Err(Status::service_unavailable(OUTDATED_DEFINITION).with_retry_after(1)),
+        }
+    }
+
     /// Updates the served resources to the definitions in a view. Several tasks may pass views out of order: one that
-    /// is older than the included definitions is ignored.
+    /// is older than the last one is ignored.
     pub fn refresh(&self, view: &View) {
-        let mut taken = self.taken.lock();
-        let newest = taken.values().max().copied().unwrap_or(0);
-        if view.revision() < newest {
+        let mut included = self.included.lock();
+        if view.revision() < included.view_revision {
             return;
         }
         let found: BTreeMap<Arc<str>, _> =
             view.range(DEFINITIONS, None).map(|o| (o.key.clone(), o)).collect();
         let mut registry = None::<Registry>;
         let base = self.get();
-        for key in taken.keys().filter(|k| !found.contains_key(*k)) {
+        for key in included.definitions.keys().filter(|k| !found.contains_key(*k)) {
             let name = key.strip_prefix(DEFINITIONS).unwrap_or(key);
             registry = Some(registry.as_ref().unwrap_or(&base.registry).without_crd(name));
         }
+        let mut definitions = BTreeMap::new();
         for (key, object) in &found {
-            if taken.get(key) == Some(&object.revision) {
+            definitions.insert(key.clone(), Some(object.revision));
+            if included.definitions.get(key) == Some(&Some(object.revision)) {
                 continue;
             }
             match object.parse_value() {
@@ -218,11 +256,12 @@ impl ServedCell {
                     }
                 }
                 Err(error) => {
+                    definitions.insert(key.clone(), None);
                     tracing::error!(%key, %error, "cannot parse a CustomResourceDefinition; its resource is not served")
                 }
             }
         }
-        *taken = found.into_iter().map(|(key, object)| (key, object.revision)).collect();
+        *included = Included { view_revision: view.revision(), definitions };
         if let Some(registry) = registry {
             self.current.store(Arc::new(ServedResources::new(registry, base.runtime_config.clone())));
             self.changes.send_modify(|count| *count += 1);

@@ -1,6 +1,6 @@
 //! Custom resources: creates [`Resource`]s from CustomResourceDefinitions.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use base64::Engine;
@@ -30,7 +30,8 @@ fn family(crd: &Value) -> Family {
         schema: OnceLock::new(),
     };
     Family {
-        revision: text(crd, "metadata.resourceVersion").parse().unwrap_or(0),
+        revision: revision(crd),
+        newest_revision: AtomicU64::new(revision(crd)),
         webhook: webhook.then(|| get(crd, "spec.conversion.webhook").clone()),
         spec: get(crd, "spec").clone(),
         accepted_names: get(crd, "status.acceptedNames").clone(),
@@ -44,11 +45,16 @@ fn family(crd: &Value) -> Family {
     }
 }
 
-/// Returns whether a changed definition has the same resources. Also updates whether it is being deleted.
+fn revision(crd: &Value) -> u64 {
+    text(crd, "metadata.resourceVersion").parse().unwrap_or(0)
+}
+
+/// Returns whether a changed definition has the same resources. If so, records its revision and whether it is being deleted.
 pub(crate) fn has_same_resources(family: &Family, crd: &Value) -> bool {
     let same = family.spec == *get(crd, "spec") && family.accepted_names == *get(crd, "status.acceptedNames");
     if same {
         family.terminating.store(has(crd, "metadata.deletionTimestamp"), Ordering::Relaxed);
+        family.newest_revision.store(revision(crd), Ordering::Release);
     }
     same
 }

@@ -1,6 +1,6 @@
 //! Parts of a custom resource that come from its CustomResourceDefinition.
 
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
 use super::SelectableField;
@@ -23,6 +23,8 @@ pub struct Family {
     /// Store revision at which the definition got its current form. It says nothing about the form of objects: encryption
     /// and servers of release 0.3 store those of an earlier form at later revisions.
     pub revision: u64,
+    /// Newest known revision of the definition that has this form. It is set after `terminating`.
+    pub newest_revision: AtomicU64,
     /// `spec.conversion.webhook`, when the strategy is `Webhook`.
     pub webhook: Option<Value>,
     /// The definition's whole `spec`; `accepted_names` is its `status.acceptedNames`.

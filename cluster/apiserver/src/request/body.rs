@@ -1,4 +1,6 @@
-//! Request body, read at most once and up to a limit.
+//! Request body, received once and up to a limit.
+
+use std::sync::OnceLock;
 
 use api::Status;
 use bytes::{Bytes, BytesMut};
@@ -13,7 +15,10 @@ use super::RequestInfo;
 pub(crate) const MAX_BODY_BYTES: usize = 3 << 20;
 
 /// Request body, from a connection or from this process.
-pub(crate) struct RequestBody(Mutex<Option<UnsyncBoxBody<Bytes, BoxError>>>);
+pub(crate) struct RequestBody {
+    unread: Mutex<Option<UnsyncBoxBody<Bytes, BoxError>>>,
+    received: OnceLock<Result<Bytes, Status>>,
+}
 
 impl RequestBody {
     pub(crate) fn new<B>(body: B) -> Self
@@ -21,17 +26,25 @@ impl RequestBody {
         B: http_body::Body<Data = Bytes> + Send + 'static,
         B::Error: Into<BoxError>,
     {
-        Self(Mutex::new(Some(body.map_err(Into::into).boxed_unsync())))
+        Self { unread: Mutex::new(Some(body.map_err(Into::into).boxed_unsync())), received: OnceLock::new() }
     }
 
     /// Returns the unread body, for a proxy. Empty at the second call.
     pub(crate) fn take(&self) -> UnsyncBoxBody<Bytes, BoxError> {
-        let taken = self.0.lock().take();
+        let taken = self.unread.lock().take();
         taken.unwrap_or_else(|| Empty::new().map_err(|never| match never {}).boxed_unsync())
     }
 
-    /// Reads the whole body. Empty at the second call.
+    /// Reads the whole body. Later calls have the same result.
     pub(crate) async fn read(&self) -> Result<Bytes, Status> {
+        if let Some(received) = self.received.get() {
+            return received.clone();
+        }
+        let received = self.receive().await;
+        self.received.get_or_init(|| received).clone()
+    }
+
+    async fn receive(&self) -> Result<Bytes, Status> {
         let mut body = self.take();
         let mut first: Option<Bytes> = None;
         let mut more = BytesMut::new();

@@ -161,7 +161,7 @@ impl Request {
 
     fn record_body(&self, body: &bytes::Bytes) {
         if self.stage_results.keeps_body.load(Ordering::Relaxed) {
-            // The body is read only once.
+            // A repeated request has the same body.
             let _ = self.stage_results.body.set(body.clone());
         }
     }

@@ -57,8 +57,8 @@ pub(crate) async fn dispatch(routes: &Routes, permitted: AuthorizedRequest) -> R
         return Box::pin(resource_metrics::serve(&routes.resource_metrics, &served, view, request)).await;
     }
     if permitted.request.info.is_resource {
-        let call = Call::new(writer, permitted).await?;
-        let mut reply = resource::serve(&call, &routes.resource).await?;
+        let mut call = Call::new(writer, permitted).await?;
+        let mut reply = resource::serve(&mut call, &routes.resource).await?;
         if let Some(warning) = call.resource.deprecation() {
             // None of the deprecated resources has a release in which it will be removed.
             routes.metrics.deprecated(&call.request.info, "");

@@ -11,6 +11,9 @@ use crate::reply::Reply;
 use crate::verbs::Call;
 use crate::{connect, sub, verbs};
 
+/// Maximum number of times that a request is repeated because its CustomResourceDefinition has changed.
+const MAX_REPETITIONS: usize = 8;
+
 /// Handlers of subresources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Subresource {
@@ -66,7 +69,22 @@ fn find_subresource(resource: &str, name: &str) -> Result<Subresource, Status> {
         .ok_or_else(Status::no_such_path)
 }
 
-pub(super) async fn serve(call: &Call, routes: &ResourceRoutes) -> Result<Reply, Status> {
+/// Serves a request. It starts again, with the decoding of its body, if the definition of its custom resource has changed.
+pub(super) async fn serve(call: &mut Call, routes: &ResourceRoutes) -> Result<Reply, Status> {
+    let mut repetitions = 0;
+    loop {
+        let failure = match route_verb(call, routes).await {
+            Ok(reply) => return Ok(reply),
+            Err(failure) => failure,
+        };
+        if repetitions == MAX_REPETITIONS || !call.renew_definition(&failure).await? {
+            return Err(failure);
+        }
+        repetitions += 1;
+    }
+}
+
+async fn route_verb(call: &Call, routes: &ResourceRoutes) -> Result<Reply, Status> {
     let info = &call.request.info;
     if !info.subresource.is_empty() {
         return serve_subresource(call, routes).await;

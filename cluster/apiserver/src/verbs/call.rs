@@ -18,6 +18,7 @@ use api::User;
 use registry::admission::kind_of;
 use registry::convert;
 use registry::pipeline::{Committed, Writer};
+use registry::served::is_outdated_definition;
 use registry::storage::{Store, View};
 use registry::write::{Operation, Write};
 
@@ -72,6 +73,33 @@ impl Call {
         };
         let fence = fence_of(&request)?;
         Ok(Call { writer: writer.clone(), request, user, resource, storage, accept, fence })
+    }
+
+    /// Moves to the current definition of a custom resource after a failure. Returns whether the request must be repeated.
+    pub(crate) async fn renew_definition(&mut self, failure: &Status) -> Result<bool, Status> {
+        let may_have_written = failure.code >= 500 && !is_outdated_definition(failure);
+        if self.resource.custom.is_none() || may_have_written {
+            return Ok(false);
+        }
+        let view = self.store().local_view().await?;
+        if self.check_definition(&view).is_ok() {
+            return Ok(false);
+        }
+        let serving = self.writer.served.get();
+        let info = &self.request.info;
+        let resource = serving
+            .registry
+            .get(&info.group, &info.version, &info.resource)
+            .ok_or_else(Status::no_such_path)?;
+        check_scope(resource, info)?;
+        self.resource = resource.clone();
+        self.storage = resource.clone();
+        Ok(true)
+    }
+
+    /// See [`registry::served::ServedCell::check_definition`].
+    pub(super) fn check_definition(&self, view: &View) -> Result<(), Status> {
+        self.writer.served.check_definition(&self.resource, view)
     }
 
     /// Empty for cluster-scoped resources and for requests across all namespaces.
@@ -177,11 +205,13 @@ impl Call {
     /// Returns a view as fresh as `resourceVersion` requires: newest if unset, any for 0, otherwise at least that
     /// revision.
     pub(crate) async fn view(&self) -> Result<View, Status> {
-        match self.request.query.resource_version()? {
-            Some(0) => self.store().local_view().await,
-            None => self.store().fresh_view().await,
-            Some(wanted) => self.view_not_older(wanted).await,
-        }
+        let view = match self.request.query.resource_version()? {
+            Some(0) => self.store().local_view().await?,
+            None => self.store().fresh_view().await?,
+            Some(wanted) => self.view_not_older(wanted).await?,
+        };
+        self.check_definition(&view)?;
+        Ok(view)
     }
 
     pub(crate) async fn view_not_older(&self, wanted: u64) -> Result<View, Status> {

@@ -64,6 +64,7 @@ pub(crate) async fn delete_collection(call: &Call) -> Result<Reply, Status> {
     let options = options(call).await?;
     let selection = Selection::from_request(call)?;
     let view = call.store().fresh_view().await?;
+    call.check_definition(&view)?;
     let manager = call.field_manager();
     let objects: Vec<Object> = selection.objects(&view, None).collect::<Result<_, _>>()?;
     let mut objects = selection.filter_converted(call, objects).await?;

@@ -21,6 +21,7 @@ pub(crate) async fn list(call: &Call, encodings: &EncodingCache) -> Result<Reply
     call.store().check_contact()?;
     let selection = Selection::from_request(call)?;
     let page = Page::from_request(call).await?;
+    call.check_definition(&page.view)?;
     if call.accept.representation == Representation::Metadata {
         return Err(call.list_not_acceptable());
     }

@@ -2,7 +2,7 @@
 //! when the server stops, or with an ERROR event.
 
 use registry::pipeline::Writer;
-use registry::served::ServedCell;
+use registry::served::{ServedCell, is_outdated_definition};
 use registry::storage::read_error_status;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -395,7 +395,9 @@ impl WatchState {
 
     /// Sends the events that are already available.
     async fn send_available(&mut self, batch: &mut Batch) {
-        while let Some(Some(item)) = self.events.next().now_or_never() {
+        while !self.ended
+            && let Some(Some(item)) = self.events.next().now_or_never()
+        {
             self.handle_item(Some(item), batch).await;
         }
     }
@@ -416,6 +418,8 @@ impl WatchState {
                     }
                     // A long history may have only events that are filtered out.
                     Ok(None) => tokio::task::coop::consume_budget().await,
+                    // The client resumes, and gets this event by the new definition.
+                    Err(status) if is_outdated_definition(&status) => self.ended = true,
                     Err(status) => {
                         batch.push(error_event(self.encoder.accept.media_type, &status));
                         self.ended = true;

@@ -2,6 +2,7 @@
 //! protobuf.
 
 use registry::encryption::DecryptError;
+use registry::served::{ServedCell, definition_key};
 use registry::webhook::Webhooks;
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ use super::select::Selection;
 use super::{network_feed, ownership, pod_identities};
 use crate::reply::not_encodable;
 use crate::request::{MediaType, Negotiated, Representation};
-use registry::storage::{Event, Object};
+use registry::storage::{Event, Object, Store};
 
 /// An object that existed when the watch started.
 pub(super) enum Initial {
@@ -41,6 +42,8 @@ pub(super) enum Part {
 
 /// Encodes events in the form that one watch requests.
 pub(super) struct Encoder {
+    store: Arc<Store>,
+    served: Arc<ServedCell>,
     webhooks: Arc<Webhooks>,
     encodings: EncodingCache,
     pub resource: Arc<Resource>,
@@ -54,6 +57,8 @@ pub(super) struct Encoder {
 impl Encoder {
     pub(super) fn new(call: &Call, encodings: &EncodingCache, part: Part) -> Result<Self, Status> {
         Ok(Encoder {
+            store: call.writer().store.clone(),
+            served: call.writer().served.clone(),
             webhooks: call.writer().webhooks.clone(),
             encodings: encodings.clone(),
             resource: call.resource.clone(),
@@ -167,6 +172,7 @@ impl Encoder {
         if self.is_sent_as_stored(&event.object, previous.filter(|_| reads_previous)).await? {
             return Ok(self.event(selection, event)?);
         }
+        self.check_definition().await?;
         if selection.needs_conversion() {
             if let Some(previous) = previous.filter(|_| before) {
                 let value = self.convert(previous).await?;
@@ -203,6 +209,14 @@ impl Encoder {
             return Ok(false);
         }
         are_served_as_stored(&self.encodings, &self.resource, std::slice::from_ref(object)).await
+    }
+
+    /// Fails if the definition has changed. After its deletion, the remaining events are still sent.
+    async fn check_definition(&self) -> Result<(), Status> {
+        let view = self.store.local_view().await?;
+        let exists =
+            self.resource.custom.as_ref().is_some_and(|custom| view.get(&definition_key(custom)).is_some());
+        if exists { self.served.check_definition(&self.resource, &view) } else { Ok(()) }
     }
 
     async fn convert(&self, object: &Object) -> Result<Value, Status> {

@@ -1,9 +1,12 @@
 //! Custom resources that were stored under an earlier form of their definition, or are written while it changes.
 
+use http_body_util::{BodyExt, Full};
 use serde_json::{Value, json};
 use store::{Op, Put, Txn};
+use test_support::wait;
 
-use crate::support::{Client, Cluster};
+use crate::support::hooks::{HookResponse, Hooks};
+use crate::support::{ApiResponse, Client, Cluster};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const BOATS: &str = "/apis/example.com/v2/namespaces/default/boats";
@@ -100,5 +103,60 @@ async fn a_deletion_with_a_finalizer_does_not_bring_back_dropped_fields() {
     admin.delete(&path).await.expect(200);
     assert_eq!(admin.get(&path).await.expect(200)["spec"], json!({"a": "x"}));
     assert_eq!(stored(&cluster).await["spec"], json!({"a": "x"}));
+    cluster.stop().await;
+}
+
+/// Creates a boat, which a webhook delays until `change` has finished.
+async fn create_during(cluster: &Cluster, change: impl Future<Output = ()>) -> ApiResponse {
+    const WEBHOOKS: &str = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
+    let admin = cluster.admin();
+    let hooks = Hooks::start(&cluster.pki, |_, _| HookResponse::Delayed).await;
+    let rule = json!({"apiGroups": ["example.com"], "apiVersions": ["*"], "operations": ["CREATE"], "resources": ["boats"]});
+    let webhook = hooks.webhook("delay", &[rule]);
+    admin.post(WEBHOOKS, &json!({"metadata": {"name": "delay"}, "webhooks": [webhook]})).await.expect(201);
+    let boat = json!({"metadata": {"name": "argo"}, "spec": {"a": "x", "b": "y"}});
+    let changing = async {
+        wait::until_async("the webhook is called", async || !hooks.paths().is_empty()).await;
+        change.await;
+        hooks.release();
+    };
+    let (response, ()) = tokio::join!(admin.post(BOATS, &boat), changing);
+    response
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_is_repeated_with_the_changed_definition() {
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    define(&admin, versions("v1", &["a"])).await;
+    create_during(&cluster, redefine(&admin, versions("v2", &["b"]))).await.expect(201);
+    let boat = stored(&cluster).await;
+    assert_eq!(boat["apiVersion"], "example.com/v2");
+    assert_eq!(boat["spec"], json!({"b": "y"}));
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_object_is_created_after_the_deletion_of_its_definition_began() {
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    define(&admin, versions("v2", &["a"])).await;
+    let deletion = async {
+        admin.delete(&format!("{DEFINITIONS}/boats.example.com")).await.expect(200);
+    };
+    create_during(&cluster, deletion).await.expect(405);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_does_not_prune_by_an_outdated_schema() {
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    define(&admin, versions("v1", &["a"])).await;
+    let request = http::Request::get(format!("{BOATS}?watch=1&timeoutSeconds=30"));
+    let unread = admin.send(request.body(Full::default()).unwrap()).await;
+    redefine(&admin, versions("v1", &["a", "b"])).await;
+    admin.post(BOATS, &json!({"metadata": {"name": "argo"}, "spec": {"b": "y"}})).await.expect(201);
+    assert_eq!(unread.into_body().collect().await.unwrap().to_bytes(), "");
     cluster.stop().await;
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use api::Status;
+use api::{Resource, Status};
 
 use super::Writer;
 use crate::failure::Failure;
@@ -29,21 +29,26 @@ impl Writer {
         F: FnMut(View) -> Fut,
         Fut: Future<Output = Result<T, Failure>>,
     {
-        self.retry(false, decide).await
+        self.retry(None, false, decide).await
     }
 
     /// Like [`attempt`], for a client's write. If webhooks may be called, the first view is already linearizable, so that
-    /// they are not called twice for one response.
+    /// they are not called twice for one response. Fails if the definition of a custom resource has changed.
     pub async fn attempt_write<T, F, Fut>(&self, write: &Write<'_>, decide: F) -> Result<T, Status>
     where
         F: FnMut(View) -> Fut,
         Fut: Future<Output = Result<T, Failure>>,
     {
         let calls_webhooks = self.admission.may_call_webhooks(write, &self.store.local_view().await?);
-        self.retry(calls_webhooks, decide).await
+        self.retry(Some(write.resource.as_ref()), calls_webhooks, decide).await
     }
 
-    async fn retry<T, F, Fut>(&self, confirmed: bool, mut decide: F) -> Result<T, Status>
+    async fn retry<T, F, Fut>(
+        &self,
+        resource: Option<&Resource>,
+        confirmed: bool,
+        mut decide: F,
+    ) -> Result<T, Status>
     where
         F: FnMut(View) -> Fut,
         Fut: Future<Output = Result<T, Failure>>,
@@ -61,6 +66,9 @@ impl Writer {
             }
             let confirmed = confirmed || n > 0;
             let view = self.local_or_confirmed(confirmed).await?;
+            if let Some(resource) = resource {
+                self.served.check_definition(resource, &view)?;
+            }
             match decide(view).await {
                 Ok(done) => return Ok(done),
                 Err(Failure::Final(status)) if confirmed || is_proposal_error(&status) => {

@@ -9,6 +9,7 @@ use api::json::Value;
 use bytes::Bytes;
 use store::{Guard, Op, Priority, Put, Rejection, Txn};
 
+use super::definition::{definition_guard, refuse_terminating};
 use super::{Valid, Writer};
 use crate::alloc;
 use crate::convert;
@@ -189,7 +190,13 @@ async fn propose(
     additions: TxnAdditions,
     mine: impl FnOnce() -> Status,
 ) -> Result<Applied, Failure> {
+    let definition = definition_guard(write);
+    // This follows the guard, so that it sees a deletion that began at the guarded revision.
+    if matches!(own, Guard::Absent { .. }) {
+        refuse_terminating(write)?;
+    }
     let mut guards = vec![own];
+    guards.extend(definition);
     guards.extend(additions.guards);
     guards.extend(write.fence.cloned());
     let mut ops = vec![op];

@@ -1,10 +1,9 @@
 //! Creates an object.
 
-use std::sync::atomic::Ordering;
-
 use api::Status;
 use api::json::Value;
 
+use super::definition::refuse_terminating;
 use super::{Committed, Decoded, Writer};
 use crate::write::Write;
 
@@ -60,15 +59,4 @@ impl Writer {
 pub fn generates_name(object: &Value) -> bool {
     let is_set = |field: &str| object["metadata"][field].as_str().is_some_and(|name| !name.is_empty());
     !is_set("name") && is_set("generateName")
-}
-
-/// Refuses new objects of a definition that is being deleted.
-pub fn refuse_terminating(write: &Write<'_>) -> Result<(), Status> {
-    let custom = write.resource.custom.as_ref();
-    if !custom.is_some_and(|c| c.family.terminating.load(Ordering::Relaxed)) {
-        return Ok(());
-    }
-    let mut status = Status::method_not_allowed(&write.resource.group, &write.resource.plural, "create");
-    status.message = "create not allowed while custom resource definition is terminating".into();
-    Err(status)
 }

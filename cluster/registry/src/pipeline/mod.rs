@@ -2,12 +2,13 @@
 //! can be skipped.
 //!
 //! `stages`, `commit`: the stages; `attempt`: repeats them when the basis of the decision has changed; `create`,
-//! `delete`, `change`: whole writes; `owners`: field managers of other versions
+//! `delete`, `change`: whole writes; `owners`: field managers of other versions; `definition`: guards of custom resources
 
 mod attempt;
 mod change;
 mod commit;
 mod create;
+mod definition;
 mod delete;
 mod owners;
 mod stages;
@@ -15,7 +16,8 @@ mod trace;
 
 pub use change::{ObjectRef, server_write};
 pub use commit::Committed;
-pub use create::{generates_name, refuse_terminating};
+pub use create::generates_name;
+pub use definition::refuse_terminating;
 pub use delete::Deleted;
 pub use stages::{Decoded, Valid};
 pub use trace::join_trace;

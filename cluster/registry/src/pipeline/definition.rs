@@ -1,0 +1,27 @@
+//! Conditions that the definition of a custom resource sets for a write.
+
+use std::sync::atomic::Ordering;
+
+use api::Status;
+use store::Guard;
+
+use crate::served::definition_key;
+use crate::write::Write;
+
+/// Returns the guard that the definition still has the form that the write has used; `None` for built-in kinds.
+pub(super) fn definition_guard(write: &Write<'_>) -> Option<Guard> {
+    let custom = write.resource.custom.as_ref()?;
+    let revision = custom.family.newest_revision.load(Ordering::Acquire);
+    Some(Guard::AtRevision { key: definition_key(custom), revision })
+}
+
+/// Refuses new objects of a definition that is being deleted.
+pub fn refuse_terminating(write: &Write<'_>) -> Result<(), Status> {
+    let custom = write.resource.custom.as_ref();
+    if !custom.is_some_and(|c| c.family.terminating.load(Ordering::Relaxed)) {
+        return Ok(());
+    }
+    let mut status = Status::method_not_allowed(&write.resource.group, &write.resource.plural, "create");
+    status.message = "create not allowed while custom resource definition is terminating".into();
+    Err(status)
+}

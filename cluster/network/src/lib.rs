@@ -18,7 +18,7 @@
 //! Map:
 //! - `pod_network.rs` the interface for the agent
 //! - `node.rs` starts all parts: `built_in.rs` the pod network, or `cni/` plugins in its place (`cni_config.rs`);
-//!   `node_services.rs` the others
+//!   `node_services.rs` the others; `node_network.rs` the settings that agents publish
 //! - `caches.rs` the API objects they use, persisted on disk; `controllers.rs`
 //!   applies their changes; `reserved.rs` the addresses that no Service may use; `ports.rs` ports of pods
 //! - `confirmations.rs` reports the applied EndpointSlices to the API server
@@ -62,6 +62,7 @@ mod netlink;
 mod netns;
 mod nft;
 mod node;
+mod node_network;
 mod node_services;
 mod overlay;
 mod pod_network;
@@ -97,5 +98,5 @@ pub use node::{cleanup, start};
 pub use pod_network::{
     DnsCommand, DnsSettings, Encryption, NetworkConfig, NetworkError, PodAddress, PodNetwork, PodRef,
 };
-pub use ports::{HostPort, Protocol};
+pub use ports::{HEALTHZ_PORT, HostPort, Protocol};
 pub use proxy::SyncError;

@@ -4,6 +4,8 @@ use std::net::IpAddr;
 
 /// Port at which pods query the cluster DNS.
 pub const DNS_PORT: u16 = 53;
+/// Default port at which load balancers check the service proxy of a node.
+pub const HEALTHZ_PORT: u16 = 10256;
 
 /// The transport protocol of a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]

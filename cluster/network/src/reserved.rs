@@ -11,7 +11,9 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::ResourceExt;
 
 use crate::Protocol;
+use crate::node_network::NodeNetwork;
 use crate::overlay::{VXLAN_PORT, WIREGUARD_PORT};
+use crate::ports::HEALTHZ_PORT;
 use crate::proxy::{Frontend, Reserved};
 
 impl Reserved {
@@ -23,11 +25,11 @@ impl Reserved {
         frontends.extend(published.servers.iter().map(|server| tcp(server.ip(), server.port())));
         let mut node_addresses = BTreeSet::new();
         for node in nodes {
-            let agent = rules::nodes::agent_address(node);
+            let ports = tcp_ports(node);
             let addresses = node.status.iter().flat_map(|status| status.addresses.iter().flatten());
             for address in addresses.filter_map(|entry| entry.address.parse().ok()) {
                 node_addresses.insert(address);
-                frontends.extend(agent.map(|agent| tcp(address, agent.port())));
+                frontends.extend(ports.into_iter().flatten().map(|port| tcp(address, port)));
                 frontends.extend([VXLAN_PORT, WIREGUARD_PORT].map(|port| Frontend {
                     address,
                     protocol: Protocol::Udp,
@@ -41,6 +43,14 @@ impl Reserved {
             node_addresses,
         }
     }
+}
+
+/// Returns the ports of a node's agent or kubelet, of the network agent beside a kubelet, and of the health checks.
+fn tcp_ports(node: &Node) -> [Option<u16>; 3] {
+    let agent = rules::nodes::agent_address(node).map(|address| address.port());
+    let network_agent = node.annotations().get(api::NETWORK_AGENT_PORT).and_then(|port| port.parse().ok());
+    let healthz = NodeNetwork::from_node(node).and_then(|network| network.healthz_port);
+    [agent, network_agent, healthz.or(Some(HEALTHZ_PORT))]
 }
 
 fn published(slice: &EndpointSlice) -> ReservedAddresses {
@@ -77,6 +87,14 @@ mod tests {
     use serde_json::json;
 
     #[test]
+    fn ports_that_a_node_publishes_are_reserved() {
+        let network = r#"{"clusterCidrs": [], "serviceCidrs": [], "dns": "10.96.0.10", "healthzPort": 9000}"#;
+        let annotations = json!({"trireme.io/network": network, "trireme.io/network-agent-port": "10251"});
+        let node: Node = serde_json::from_value(json!({"metadata": {"annotations": annotations}})).unwrap();
+        assert_eq!(tcp_ports(&node), [None, Some(10251), Some(9000)]);
+    }
+
+    #[test]
     fn servers_agents_and_the_overlay_are_reserved() {
         let published =
             r#"{"servers": ["10.0.0.1:2380", "10.0.0.100:6443"], "pool": ["10.0.0.200/30"], "later": 1}"#;
@@ -98,6 +116,7 @@ mod tests {
                 ("10.0.0.1".to_owned(), Protocol::Tcp, 2380),
                 ("10.0.0.1".to_owned(), Protocol::Tcp, 6443),
                 ("10.0.0.2".to_owned(), Protocol::Tcp, 10250),
+                ("10.0.0.2".to_owned(), Protocol::Tcp, 10256),
                 ("10.0.0.2".to_owned(), Protocol::Udp, 8472),
                 ("10.0.0.2".to_owned(), Protocol::Udp, 51871),
                 ("10.0.0.100".to_owned(), Protocol::Tcp, 6443),

@@ -236,7 +236,7 @@ fn network_config(
     })
 }
 
-/// Returns the network settings that `trireme why` reads from the Node.
+/// Returns the network settings that other nodes and `trireme why` read from the Node.
 fn published_network(settings: &Settings) -> Result<network::trace::NodeNetwork> {
     use network::trace::AddOn;
     let add_ons = [
@@ -250,6 +250,7 @@ fn published_network(settings: &Settings) -> Result<network::trace::NodeNetwork>
         service_cidrs: settings.stacks.iter().map(|stack| stack.service_cidr).collect(),
         dns: settings.add_ons.cluster_dns.unwrap_or(built_in_dns),
         add_ons: add_ons.into_iter().flatten().collect(),
+        healthz_port: settings.healthz_address.map(|address| address.port()),
     })
 }
 

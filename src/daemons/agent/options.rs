@@ -332,7 +332,8 @@ impl Options {
 
 /// Returns the listen address of kube-proxy's `/healthz`, which load balancers of clouds check.
 fn default_healthz_address(has_ipv6: bool) -> SocketAddr {
-    SocketAddr::new(if has_ipv6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() }, 10256)
+    let ip = if has_ipv6 { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
+    SocketAddr::new(ip, network::HEALTHZ_PORT)
 }
 
 fn merge<T: Clone>(flags: &[T], file: Vec<T>) -> Vec<T> {

@@ -3,10 +3,9 @@
 //! The rules come from the functions that compute them for the kernel: `service_rules`, `host_port_rules` and `plan`. This
 //! module adds only the order in which the fixed chains of the tables apply them.
 //!
-//! - `objects.rs` the input; `node_network.rs` the settings that agents publish
+//! - `objects.rs` the input
 //! - `translation.rs` the endpoints that a node chooses for a destination
 
-mod node_network;
 mod objects;
 #[cfg(test)]
 mod tests;
@@ -21,8 +20,8 @@ use crate::policy::Direction;
 use crate::ports::{DNS_PORT, Protocol};
 use translation::{Client, translate};
 
+pub use crate::node_network::{AddOn, NodeNetwork};
 pub use crate::policy::{CLUSTER_POLICY_GROUP, CLUSTER_POLICY_KINDS, PolicyName, Ruling};
-pub use node_network::{AddOn, NodeNetwork};
 pub use objects::{Objects, Server, addresses, node_of, uses_host_network};
 pub use translation::Obstacle;
 

@@ -15,6 +15,7 @@ fn node(number: u8) -> Value {
         service_cidrs: vec!["10.96.0.0/16".parse().unwrap()],
         dns: [10, 96, 0, 10].into(),
         add_ons: Vec::new(),
+        healthz_port: None,
     };
     let (key, value) = network.annotation();
     json!({"kind": "Node", "metadata": {"name": format!("n{number}"), "annotations": {key: value}},

@@ -19,6 +19,9 @@ pub struct NodeNetwork {
     pub dns: IpAddr,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub add_ons: Vec<AddOn>,
+    /// Port of the service proxy's health checks. Agents of release 0.3 do not publish it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub healthz_port: Option<u16>,
 }
 
 /// Part of the network that the agent leaves to another program.

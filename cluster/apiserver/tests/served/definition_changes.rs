@@ -106,21 +106,28 @@ async fn a_deletion_with_a_finalizer_does_not_bring_back_dropped_fields() {
     cluster.stop().await;
 }
 
-/// Creates a boat, which a webhook delays until `change` has finished.
-async fn create_during(cluster: &Cluster, change: impl Future<Output = ()>) -> ApiResponse {
+async fn create(admin: &Client) -> ApiResponse {
+    admin.post(BOATS, &json!({"metadata": {"name": "argo"}, "spec": {"a": "x", "b": "y"}})).await
+}
+
+/// Sends a write, which a webhook delays until `change` has finished.
+async fn write_during(
+    cluster: &Cluster,
+    write: impl Future<Output = ApiResponse>,
+    change: impl Future<Output = ()>,
+) -> ApiResponse {
     const WEBHOOKS: &str = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
     let admin = cluster.admin();
     let hooks = Hooks::start(&cluster.pki, |_, _| HookResponse::Delayed).await;
-    let rule = json!({"apiGroups": ["example.com"], "apiVersions": ["*"], "operations": ["CREATE"], "resources": ["boats"]});
+    let rule = json!({"apiGroups": ["example.com"], "apiVersions": ["*"], "operations": ["CREATE", "UPDATE"], "resources": ["boats"]});
     let webhook = hooks.webhook("delay", &[rule]);
     admin.post(WEBHOOKS, &json!({"metadata": {"name": "delay"}, "webhooks": [webhook]})).await.expect(201);
-    let boat = json!({"metadata": {"name": "argo"}, "spec": {"a": "x", "b": "y"}});
     let changing = async {
         wait::until_async("the webhook is called", async || !hooks.paths().is_empty()).await;
         change.await;
         hooks.release();
     };
-    let (response, ()) = tokio::join!(admin.post(BOATS, &boat), changing);
+    let (response, ()) = tokio::join!(write, changing);
     response
 }
 
@@ -129,7 +136,7 @@ async fn a_write_is_repeated_with_the_changed_definition() {
     let cluster = Cluster::start().await;
     let admin = cluster.admin();
     define(&admin, versions("v1", &["a"])).await;
-    create_during(&cluster, redefine(&admin, versions("v2", &["b"]))).await.expect(201);
+    write_during(&cluster, create(&admin), redefine(&admin, versions("v2", &["b"]))).await.expect(201);
     let boat = stored(&cluster).await;
     assert_eq!(boat["apiVersion"], "example.com/v2");
     assert_eq!(boat["spec"], json!({"b": "y"}));
@@ -144,7 +151,7 @@ async fn no_object_is_created_after_the_deletion_of_its_definition_began() {
     let deletion = async {
         admin.delete(&format!("{DEFINITIONS}/boats.example.com")).await.expect(200);
     };
-    create_during(&cluster, deletion).await.expect(405);
+    write_during(&cluster, create(&admin), deletion).await.expect(405);
     cluster.stop().await;
 }
 
@@ -158,5 +165,17 @@ async fn a_watch_does_not_prune_by_an_outdated_schema() {
     redefine(&admin, versions("v1", &["a", "b"])).await;
     admin.post(BOATS, &json!({"metadata": {"name": "argo"}, "spec": {"b": "y"}})).await.expect(201);
     assert_eq!(unread.into_body().collect().await.unwrap().to_bytes(), "");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_empty_patch_migrates_to_the_newest_storage_version() {
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    define(&admin, versions("v1", &["a"])).await;
+    create(&admin).await.expect(201);
+    let patch = async { admin.merge(&format!("{BOATS}/argo"), &json!({})).await };
+    write_during(&cluster, patch, redefine(&admin, versions("v2", &["a"]))).await.expect(200);
+    assert_eq!(stored(&cluster).await["apiVersion"], "example.com/v2");
     cluster.stop().await;
 }

@@ -254,6 +254,7 @@ async fn converted_put(
 /// Confirms with a linearizable read that an unchanged object is the newest, before it is returned.
 async fn confirm_unchanged(writer: &Writer, write: &Write<'_>, old: &Stored) -> Result<(), Failure> {
     let view = writer.store.view(Consistency::Linearizable).await.map_err(|e| read_error_status(&e))?;
+    writer.served.check_definition(write.resource, &view)?;
     match view.get(&old.object.key) {
         Some(now) if now.revision == old.object.revision => Ok(()),
         _ => Err(Failure::Stale(write.modified(old.value["metadata"]["name"].as_str().unwrap_or_default()))),

@@ -87,9 +87,7 @@ pub fn run_seed(
     static PANICS: parking_lot::Mutex<Vec<String>> = parking_lot::Mutex::new(Vec::new());
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        if !is_known_fault(panic) {
-            PANICS.lock().push(panic.to_string());
-        }
+        PANICS.lock().push(panic.to_string());
         report(panic);
     }));
     // In a new thread, so that its hash maps take their keys from the seed.
@@ -115,14 +113,6 @@ pub fn run_seed(
         operations: finished.history.iter().filter(invoked).count() as u64,
         violations,
     })
-}
-
-/// Returns whether this is openraft's panic after Raft has stopped (`docs/reference/limits.md`, "Known faults"): if the first caller
-/// that waits for the end of its task is cancelled, the next one panics, and poisons the lock for all later ones.
-fn is_known_fault(panic: &std::panic::PanicHookInfo) -> bool {
-    let message = panic.payload_as_str().unwrap_or_default();
-    panic.location().is_some_and(|at| at.file().ends_with("raft/raft_inner.rs"))
-        && ["RaftCore should have already quit", "PoisonError"].iter().any(|text| message.contains(text))
 }
 
 impl Batch {

@@ -272,7 +272,7 @@ impl Components {
         self.stop.send_replace(Some(UnknownReason::Stopped));
         self.cancel.cancel();
         self.hub.close();
-        if let Err(error) = self.raft.shutdown().await {
+        if let Err(error) = self.raft.try_shutdown().await {
             tracing::error!(%error, "the Raft task panicked");
         }
         self.tasks.close();

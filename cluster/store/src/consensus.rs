@@ -47,6 +47,9 @@ pub(crate) fn raft_config(cfg: &StoreConfig) -> Result<openraft::Config, OpenErr
         heartbeat_interval: timings.heartbeat.max(timings.round_trip * 9 / 10).as_millis() as u64,
         election_timeout_min: (timings.election_min / 2).max(timings.round_trip).as_millis() as u64,
         election_timeout_max: (timings.election_max / 2).max(timings.round_trip * 2).as_millis() as u64,
+        // `raft_timer.rs` sends the heartbeats, and allows elections.
+        enable_tick: false,
+        enable_elect: false,
         enable_pre_vote: Some(true),
         // A restarted leader requests votes like any other member.
         enable_leader_restore: Some(false),

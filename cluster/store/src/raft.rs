@@ -20,9 +20,9 @@ pub(crate) type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, u64>;
 pub(crate) type Vote = openraft::impls::Vote<LeaderId>;
 pub(crate) type LogId = openraft::LogId<LeaderId>;
 pub(crate) type Membership = openraft::Membership<u64, Peer>;
-pub(crate) type StoredMembership = openraft::StoredMembership<LeaderId, u64, Peer>;
-pub(crate) type SnapshotMeta = openraft::SnapshotMeta<LeaderId, u64, Peer>;
-pub(crate) type Payload = openraft::EntryPayload<Command, u64, Peer>;
+pub(crate) type StoredMembership = openraft::StoredMembership<LeaderId, Membership>;
+pub(crate) type SnapshotMeta = openraft::SnapshotMeta<LeaderId, Membership>;
+pub(crate) type Payload = openraft::EntryPayload<Command, Membership>;
 pub(crate) type Entry = openraft::impls::Entry<LeaderId, Payload>;
 
 /// Address and data directory of a member.

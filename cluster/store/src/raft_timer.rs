@@ -1,8 +1,7 @@
-//! Heartbeats of the leader, and openraft's timer only while an election can become due.
+//! Heartbeats of the leader, and openraft's election timer only while an election can become due.
 //!
-//! That timer wakes the Raft task about once for each heartbeat, but sends too few. A follower does not need it while it
-//! accepts the leader's requests, because each of them restarts its election timeout. Neither runs during
-//! quiescence.
+//! openraft's own heartbeats would be too few. A follower needs no election timer while it accepts the leader's requests,
+//! because each of them restarts its election timeout. Neither heartbeats nor that timer run during quiescence.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,7 +14,7 @@ use crate::config::Timings;
 use crate::consensus::Raft;
 use crate::quiescence::Quiescence;
 
-/// Switches openraft's timer, and sends heartbeats in its place.
+/// Switches openraft's election timer, and sends heartbeats.
 #[derive(Default)]
 pub(crate) struct RaftTimer {
     /// Number of accepted requests of leaders.
@@ -58,7 +57,7 @@ impl RaftTimer {
         let mut appends = 0;
         loop {
             if quiescence.is_quiescent() {
-                raft.runtime_config().tick(false);
+                allow_elections(&raft, false);
                 quiescence.until_awake().await;
                 appends = self.appends();
                 // openraft's election timeout may have passed, so the whole of it starts again here.
@@ -70,11 +69,19 @@ impl RaftTimer {
                 checks_left = checks;
             }
             checks_left = checks_left.saturating_sub(1);
-            raft.runtime_config().tick(!leads && checks_left == 0);
+            allow_elections(&raft, !leads && checks_left == 0);
             if leads && raft.trigger().heartbeat().await.is_err() {
                 return;
             }
             timer.tick(timings.heartbeat).await;
         }
+    }
+}
+
+fn allow_elections(raft: &Raft, are_allowed: bool) {
+    let config = raft.runtime_config();
+    // Setting it wakes the Raft task, even without a change.
+    if config.is_elect_enabled() != are_allowed {
+        config.elect(are_allowed);
     }
 }

@@ -332,6 +332,8 @@ impl MembershipManager {
         if !self.is_voter(self.peers.me()) {
             return Err(StepError::NotLeader);
         }
+        // openraft leaves the joint membership of an interrupted change only with a change of the voters, be it an empty one.
+        let change = ChangeMembers::Batch(vec![ChangeMembers::AddVoterIds(BTreeSet::new()), change]);
         match self.raft.change_membership(change, false).await {
             Ok(_) => Ok(()),
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => Err(StepError::NotLeader),

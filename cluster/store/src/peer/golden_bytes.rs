@@ -3,15 +3,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use openraft::raft::{SnapshotResponse, StreamAppendError, TransferLeaderError};
+use openraft::raft::{AppendError, ConflictHint, SnapshotResponse, TransferLeaderError};
 use openraft::vote::RaftLeaderId;
 use serde::Serialize;
 
 use super::frame::{self, Kind};
 use super::introduction::{Introduction, LogAtStart};
 use super::raft_messages::{
-    AppendRequest, AppendResponse, Message, SnapshotStart, StreamResult, TransferRequest, TransferResponse,
-    VoteRequest, VoteResponse,
+    AppendRequest, Message, SentAppendResponse, SentVoteRequest, SnapshotStart, StreamResult,
+    TransferRequest, TransferResponse, VoteRequest, VoteResponse,
 };
 use super::wire::{
     AppendRef, Forward, ForwardOutcome, HealthCheckRequest, HealthCheckResponse, Hello, LeaderFailureRequest,
@@ -72,17 +72,26 @@ fn messages_of_raft() {
     };
     let stale = TransferLeaderError::<Types>::VoteChanged { expected: vote(), actual: Vote::new(6, 3) };
     let unsynced = TransferLeaderError::LogNotFlushed { expected: Some(log_id(9)), actual: None };
-    let request = VoteRequest { vote: vote(), last_log_id: Some(log_id(9)), leadership_transfer: true };
+    let request =
+        VoteRequest { vote: vote(), last_log_id: Some(log_id(9)), leadership_transfer_from: Some(vote()) };
+    let conflict: StreamResult =
+        Err(AppendError::Conflict { log_id: log_id(7), hint: Some(ConflictHint::new(vec![log_id(3)])) });
+    let higher: StreamResult = Err(AppendError::HigherVote(vote()));
     check(&[
         ("append", encoded(&AppendRef::of(&append)), "0502010105020701050206020502080005020901027879"),
-        ("appended", sent(AppendResponse::Success), "00"),
-        ("partly", sent(AppendResponse::PartialSuccess(Some(log_id(7)))), "0101050207"),
-        ("conflict", sent(AppendResponse::Conflict), "02"),
-        ("higher", sent(AppendResponse::HigherVote(vote())), "03050201"),
+        ("appended", encoded(&SentAppendResponse::of(&Ok(Some(log_id(9))))), "00"),
+        ("partly", encoded(&SentAppendResponse::PartialSuccess(Some(log_id(7)))), "0101050207"),
+        ("conflict", encoded(&SentAppendResponse::of(&conflict)), "02"),
+        ("higher", encoded(&SentAppendResponse::of(&higher)), "03050201"),
         ("matched", sent::<StreamResult>(Ok(Some(log_id(9)))), "0001050209"),
-        ("conflict", sent::<StreamResult>(Err(StreamAppendError::Conflict(log_id(7)))), "0100050207"),
-        ("higher", sent::<StreamResult>(Err(StreamAppendError::HigherVote(vote()))), "0101050201"),
-        ("vote", sent(request), "0502010105020901"),
+        ("conflict", sent(conflict), "0100050207"),
+        ("higher", sent(higher), "0101050201"),
+        ("vote", encoded(&SentVoteRequest::of(&request)), "0502010105020901"),
+        (
+            "vote without a transfer",
+            encoded(&SentVoteRequest::of(&VoteRequest::new(vote(), None))),
+            "0502010000",
+        ),
         ("voted", sent(VoteResponse::new(vote(), None, true)), "0502010100"),
         ("transfer", sent(TransferRequest::new(vote(), 3, Some(log_id(9)))), "0502010301050209"),
         ("transferred", sent::<TransferResponse>(Ok(())), "00"),

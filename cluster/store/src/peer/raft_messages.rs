@@ -1,14 +1,13 @@
 //! openraft's messages as they are sent to peers: structs of our own, so that a new version of openraft cannot change
 //! the protocol.
 
-use openraft::raft::{SnapshotResponse, StreamAppendError};
+use openraft::raft::{AppendError, SnapshotResponse};
 use serde::{Deserialize, Serialize};
 
 use crate::raft::{LogId, SnapshotMeta, StoredMembership, Types, Vote};
 
 pub(crate) type AppendRequest = openraft::raft::AppendEntriesRequest<Types>;
-pub(crate) type AppendResponse = openraft::raft::AppendEntriesResponse<Types>;
-pub(crate) type StreamResult = openraft::raft::StreamAppendResult<Types>;
+pub(crate) type StreamResult = openraft::raft::AppendResult<Types>;
 pub(crate) type VoteRequest = openraft::raft::VoteRequest<Types>;
 pub(crate) type VoteResponse = openraft::raft::VoteResponse<Types>;
 pub(crate) type TransferRequest = openraft::raft::TransferLeaderRequest<Types>;
@@ -26,20 +25,23 @@ pub(crate) trait Message: Sized {
 pub(crate) struct SentVoteRequest {
     vote: Vote,
     last_log_id: Option<LogId>,
-    leadership_transfer: bool,
+    /// The old leader has asked for this election, so its lease does not count.
+    pub leadership_transfer: bool,
 }
 
-impl Message for VoteRequest {
-    type Sent = SentVoteRequest;
-
-    fn to_sent(&self) -> SentVoteRequest {
-        let VoteRequest { vote, last_log_id, leadership_transfer } = *self;
-        SentVoteRequest { vote, last_log_id, leadership_transfer }
+impl SentVoteRequest {
+    pub(crate) fn of(request: &VoteRequest) -> Self {
+        let VoteRequest { vote, last_log_id, leadership_transfer_from } = *request;
+        SentVoteRequest { vote, last_log_id, leadership_transfer: leadership_transfer_from.is_some() }
     }
 
-    fn from_sent(sent: SentVoteRequest) -> Self {
-        let SentVoteRequest { vote, last_log_id, leadership_transfer } = sent;
-        VoteRequest { vote, last_log_id, leadership_transfer }
+    /// Returns the request. The recipient ignores the lease of `replaced_leader`, if that is its last vote.
+    pub(crate) fn to_request(&self, replaced_leader: Option<Vote>) -> VoteRequest {
+        VoteRequest {
+            vote: self.vote,
+            last_log_id: self.last_log_id,
+            leadership_transfer_from: replaced_leader,
+        }
     }
 }
 
@@ -64,6 +66,7 @@ impl Message for VoteResponse {
     }
 }
 
+/// Response to a single request outside of a stream.
 #[derive(Serialize, Deserialize)]
 pub(crate) enum SentAppendResponse {
     Success,
@@ -72,24 +75,12 @@ pub(crate) enum SentAppendResponse {
     HigherVote(Vote),
 }
 
-impl Message for AppendResponse {
-    type Sent = SentAppendResponse;
-
-    fn to_sent(&self) -> SentAppendResponse {
-        match *self {
-            AppendResponse::Success => SentAppendResponse::Success,
-            AppendResponse::PartialSuccess(matched) => SentAppendResponse::PartialSuccess(matched),
-            AppendResponse::Conflict => SentAppendResponse::Conflict,
-            AppendResponse::HigherVote(vote) => SentAppendResponse::HigherVote(vote),
-        }
-    }
-
-    fn from_sent(sent: SentAppendResponse) -> Self {
-        match sent {
-            SentAppendResponse::Success => AppendResponse::Success,
-            SentAppendResponse::PartialSuccess(matched) => AppendResponse::PartialSuccess(matched),
-            SentAppendResponse::Conflict => AppendResponse::Conflict,
-            SentAppendResponse::HigherVote(vote) => AppendResponse::HigherVote(vote),
+impl SentAppendResponse {
+    pub(crate) fn of(result: &StreamResult) -> Self {
+        match result {
+            Ok(_) => Self::Success,
+            Err(AppendError::Conflict { .. }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(*vote),
         }
     }
 }
@@ -106,15 +97,15 @@ impl Message for StreamResult {
     fn to_sent(&self) -> Self::Sent {
         match self {
             Ok(matched) => Ok(*matched),
-            Err(StreamAppendError::Conflict(log_id)) => Err(SentStreamError::Conflict(*log_id)),
-            Err(StreamAppendError::HigherVote(vote)) => Err(SentStreamError::HigherVote(*vote)),
+            Err(AppendError::Conflict { log_id, .. }) => Err(SentStreamError::Conflict(*log_id)),
+            Err(AppendError::HigherVote(vote)) => Err(SentStreamError::HigherVote(*vote)),
         }
     }
 
     fn from_sent(sent: Self::Sent) -> Self {
         sent.map_err(|error| match error {
-            SentStreamError::Conflict(log_id) => StreamAppendError::Conflict(log_id),
-            SentStreamError::HigherVote(vote) => StreamAppendError::HigherVote(vote),
+            SentStreamError::Conflict(log_id) => AppendError::Conflict { log_id, hint: None },
+            SentStreamError::HigherVote(vote) => AppendError::HigherVote(vote),
         })
     }
 }

@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use futures::stream::{BoxStream, Stream, StreamExt};
 use openraft::OptionalSend;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::SnapshotResponse;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
@@ -21,11 +21,11 @@ use crate::peer::frame::Kind;
 use crate::peer::link::{CallError, Link, Response};
 use crate::peer::peers::{Lane, Peers};
 use crate::peer::raft_messages::{
-    AppendRequest, AppendResponse, Message, SnapshotStart, StreamResult, TransferRequest, TransferResponse,
+    AppendRequest, Message, SentVoteRequest, SnapshotStart, StreamResult, TransferRequest, TransferResponse,
     VoteRequest, VoteResponse,
 };
 use crate::peer::wire::AppendRef;
-use crate::raft::{LeaderId, Peer, Types, Vote};
+use crate::raft::{LeaderId, Membership, Peer, Types, Vote};
 use crate::snapshot::SnapshotFile;
 
 /// Maximum number of log batches in flight to one peer.
@@ -38,7 +38,7 @@ const SNAPSHOT_START_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for a peer to install a snapshot.
 const SNAPSHOT_INSTALL_TIMEOUT: Duration = Duration::from_secs(120);
 
-type Snapshot = openraft::Snapshot<LeaderId, u64, Peer, SnapshotFile>;
+type Snapshot = openraft::Snapshot<LeaderId, Membership, SnapshotFile>;
 type AppendResponses<'s> = BoxStream<'s, Result<StreamResult, RPCError<Types>>>;
 
 /// Creates the networks for openraft.
@@ -52,6 +52,8 @@ pub(crate) struct PeerNetwork {
     peers: Arc<Peers>,
     target: MemberId,
     blocking: BlockingExecutor,
+    /// Each of its streams is a single heartbeat.
+    sends_heartbeats: bool,
 }
 
 impl RaftNetworkFactory<Types> for NetworkFactory {
@@ -59,7 +61,16 @@ impl RaftNetworkFactory<Types> for NetworkFactory {
 
     async fn new_client(&mut self, target: MemberId, node: &Peer) -> PeerNetwork {
         self.peers.set_initial_address(target, &node.addr);
-        PeerNetwork { peers: self.peers.clone(), target, blocking: self.blocking.clone() }
+        PeerNetwork {
+            peers: self.peers.clone(),
+            target,
+            blocking: self.blocking.clone(),
+            sends_heartbeats: false,
+        }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: MemberId, node: &Peer) -> PeerNetwork {
+        PeerNetwork { sends_heartbeats: true, ..self.new_client(target, node).await }
     }
 }
 
@@ -93,18 +104,29 @@ impl RaftNetworkV2<Types> for PeerNetwork {
         &mut self,
         request: AppendRequest,
         option: RPCOption,
-    ) -> Result<AppendResponse, RPCError<Types>> {
-        self.call(Kind::Append, &AppendRef::of(&request), &option).await
+    ) -> Result<StreamResult, RPCError<Types>> {
+        let peer = self.target;
+        let requests = DelayedCommits::new(futures::stream::iter([request]), self.peers.commit_wanted(peer));
+        let mut responses = pipeline(&self.log_link(), requests);
+        match tokio::time::timeout(option.hard_ttl(), responses.next()).await {
+            Ok(Some(response)) => response,
+            Ok(None) => Err(rpc_error(&CallError::Lost { peer })),
+            Err(_) => Err(rpc_error(&CallError::Timeout { peer })),
+        }
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> BoxFuture<'s, Result<AppendResponses<'s>, RPCError<Types>>>
     where
         S: Stream<Item = AppendRequest> + OptionalSend + Unpin + 'static,
     {
+        if self.sends_heartbeats {
+            // openraft sends no other heartbeat until this one has ended, so it needs the timeout of a single request.
+            return stream_append_sequential(self, input, option);
+        }
         let link = self.log_link();
         let requests = DelayedCommits::new(input, self.peers.commit_wanted(self.target));
         let purged = self.peers.purged();
@@ -116,7 +138,7 @@ impl RaftNetworkV2<Types> for PeerNetwork {
         request: VoteRequest,
         option: RPCOption,
     ) -> Result<VoteResponse, RPCError<Types>> {
-        self.call(Kind::Vote, &request.to_sent(), &option).await
+        self.call(Kind::Vote, &SentVoteRequest::of(&request), &option).await
     }
 
     async fn pre_vote(
@@ -124,7 +146,7 @@ impl RaftNetworkV2<Types> for PeerNetwork {
         request: VoteRequest,
         option: RPCOption,
     ) -> Result<VoteResponse, RPCError<Types>> {
-        self.call(Kind::PreVote, &request.to_sent(), &option).await
+        self.call(Kind::PreVote, &SentVoteRequest::of(&request), &option).await
     }
 
     async fn full_snapshot(

@@ -8,6 +8,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use openraft::errors::RaftError;
 use serde::Serialize;
 use tokio::io::{AsyncWriteExt, BufReader, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
@@ -28,10 +29,13 @@ use crate::member::MemberId;
 use crate::membership::MembershipManager;
 use crate::metrics::Metrics;
 use crate::peer::frame::{self, Frame, Kind};
-use crate::peer::raft_messages::{AppendRequest, Message, TransferRequest, VoteRequest};
+use crate::peer::raft_messages::{
+    AppendRequest, Message, SentAppendResponse, SentVoteRequest, TransferRequest, VoteResponse,
+};
 use crate::peer::wire::{AppendRef, Forward, Hello, Welcome};
 use crate::peer::{Incarnation, Incoming, Introduction, Listener, MembershipRequest, Peers, Socket};
 use crate::quiescence::Quiescence;
+use crate::raft::Types;
 use crate::raft_timer::RaftTimer;
 use crate::read_index::LeaderReadIndex;
 use crate::wal::Wal;
@@ -206,8 +210,10 @@ impl Session {
 
     async fn append(&mut self, frame: Frame) -> io::Result<()> {
         let request = AppendRef::decode(&frame.body).map_err(io::Error::other)?;
-        let start = || Self::start_append_stream(&self.server, &self.responses, &self.cancel, frame.id);
-        let requests = self.append_streams.get(frame.id, !request.entries.is_empty(), start);
+        let has_entries = !request.entries.is_empty();
+        let start =
+            || Self::start_append_stream(&self.server, &self.responses, &self.cancel, frame.id, has_entries);
+        let requests = self.append_streams.get(frame.id, has_entries, start);
         // A stream that ended in a conflict accepts no more requests; the leader has already been notified.
         drop(requests.send(request).await);
         Ok(())
@@ -218,17 +224,23 @@ impl Session {
         responses: &mpsc::Sender<Vec<u8>>,
         cancel: &CancellationToken,
         id: u64,
+        starts_with_entries: bool,
     ) -> mpsc::Sender<AppendRequest> {
         let (sender, requests) = mpsc::channel(APPEND_QUEUE_CAPACITY);
         let results = server.raft.stream_append(ReceiverStream::new(requests));
         let responses = responses.clone();
         let cancel = cancel.clone();
         let raft_timer = server.raft_timer.clone();
+        // The response to a heartbeat waits for the disk, so that the leader notices when the disks of a quorum hang.
+        let mut awaited_log = (!starts_with_entries).then(|| server.wal.clone());
         tokio::spawn(async move {
             let work = async {
                 let mut results = std::pin::pin!(results);
                 while let Some(result) = results.next().await {
                     if matches!(result, Ok(Ok(_))) {
+                        if let Some(wal) = awaited_log.take() {
+                            wal.until_written().await;
+                        }
                         raft_timer.record_append();
                     }
                     let bytes = match result {
@@ -303,19 +315,21 @@ impl PeerServer {
         Ok(match frame.kind {
             Kind::Append => {
                 let request = AppendRef::decode(body).map_err(text)?;
-                response(frame, &self.raft.append_entries(request).await.map_err(text)?.to_sent())
+                response(
+                    frame,
+                    &SentAppendResponse::of(&self.raft.append_entries(request).await.map_err(text)?),
+                )
             }
             Kind::Vote => {
-                let mut request = VoteRequest::from_sent(codec::decode(body).map_err(text)?);
-                request.leadership_transfer |= self.failover.allows_votes();
-                response(frame, &self.raft.vote(request).await.map_err(text)?.to_sent())
+                let request = codec::decode(body).map_err(text)?;
+                response(frame, &self.vote(request).await.map_err(text)?.to_sent())
             }
             // The leader's lease has run out without a failure. Its heartbeats resume before the candidate asks again.
             Kind::PreVote if self.quiescence.wake("a member wants an election") => {
                 return Err("the cluster was quiescent".to_owned());
             }
             Kind::PreVote => {
-                let request = VoteRequest::from_sent(codec::decode(body).map_err(text)?);
+                let request = codec::decode::<SentVoteRequest>(body).map_err(text)?.to_request(None);
                 response(frame, &self.raft.pre_vote(request).await.map_err(text)?.to_sent())
             }
             Kind::TransferLeader => {
@@ -361,6 +375,15 @@ impl PeerServer {
 }
 
 impl PeerServer {
+    /// Responds to a candidate. The lease of a leader that has failed, or has asked for the election, does not count.
+    async fn vote(&self, request: SentVoteRequest) -> Result<VoteResponse, RaftError<Types>> {
+        let replaced_leader = match request.leadership_transfer || self.failover.allows_votes() {
+            true => Some(self.raft.with_raft_state(|state| *state.vote_ref()).await?),
+            false => None,
+        };
+        self.raft.vote(request.to_request(replaced_leader)).await
+    }
+
     /// Records the introduction of a peer and returns that of this member.
     fn introduce(&self, from: MemberId, report: &[u8]) -> Vec<u8> {
         let report = Introduction::from_bytes(report);

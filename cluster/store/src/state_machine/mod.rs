@@ -18,7 +18,7 @@ use crate::disk_space;
 use crate::member::MemberId;
 use crate::metrics::Metrics;
 use crate::pending::PendingProposals;
-use crate::raft::{Entry, LeaderId, LogId, Peer, SnapshotMeta, StoredMembership, Ticket, Types};
+use crate::raft::{Entry, LeaderId, LogId, Membership, SnapshotMeta, StoredMembership, Ticket, Types};
 use crate::sabotage::{self, Sabotage};
 use crate::snapshot::{self, SnapshotFile, SnapshotFiles};
 use crate::state::{ChangedKeys, ComparisonPoints, HistoryLimits, Outcome, Published, Root, Session, State};
@@ -28,7 +28,7 @@ use crate::version::Version;
 /// Entries applied before their state is published.
 const PUBLISH_ENTRIES: usize = 64;
 
-type Snapshot = openraft::Snapshot<LeaderId, u64, Peer, SnapshotFile>;
+type Snapshot = openraft::Snapshot<LeaderId, Membership, SnapshotFile>;
 
 /// State machine of this member.
 pub(crate) struct StateMachine {

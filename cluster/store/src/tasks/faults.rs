@@ -67,7 +67,7 @@ impl FaultMonitor {
     }
 }
 
-/// Returns the reason when the Raft task has ended. Woken by changes of the leader only, not at every step.
+/// Returns the reason when the Raft task has ended. The server metrics change less often than the others.
 async fn wait_for_raft_end(raft: &Raft) -> String {
     let mut server = raft.server_metrics();
     while server.changed().await.is_ok() {}

@@ -47,7 +47,7 @@ impl LeadershipPublisher {
                 if has_no_quorum { Leadership { term: next.term, ..Leadership::default() } } else { next };
             self.publish(reported);
             tokio::select! {
-                changed = metrics.changed() => if changed.is_err() { return },
+                changed = metrics.wait_until(|next| has_changed(&now, next)) => if changed.is_err() { return },
                 changed = self.lost_quorum.changed() => if changed.is_err() { return },
             }
         }
@@ -103,4 +103,12 @@ impl LeadershipPublisher {
         }
         self.peers.retain(&ids);
     }
+}
+
+/// Returns whether leader or membership differ. The metrics also change with each request of the leader.
+fn has_changed(old: &ServerMetrics, new: &ServerMetrics) -> bool {
+    old.vote != new.vote
+        || old.state != new.state
+        || old.current_leader != new.current_leader
+        || old.membership_config.log_id() != new.membership_config.log_id()
 }

@@ -103,6 +103,11 @@ impl Wal {
         self.writer.progress()
     }
 
+    /// Returns when the disk has caught up with the present end of the log, or the writer has ended.
+    pub(crate) async fn until_written(&self) {
+        self.writer.until_written().await;
+    }
+
     /// Records the size of all objects after a snapshot. The time to write one depends on it, not on the compressed file.
     pub(crate) fn set_state_bytes(&self, bytes: u64) {
         self.index.lock().state_bytes = bytes;

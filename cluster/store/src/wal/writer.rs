@@ -44,7 +44,7 @@ pub(crate) struct WriteProgress {
 /// Handle of the writer thread.
 pub(super) struct Writer {
     submitted: AtomicU64,
-    completed: Arc<AtomicU64>,
+    completed: watch::Receiver<u64>,
     jobs: mpsc::UnboundedSender<Job>,
     fault: watch::Receiver<Option<String>>,
     thread: Mutex<Option<std::thread::JoinHandle<()>>>,
@@ -69,9 +69,9 @@ impl Writer {
         let synced = (0, 0);
         let spares = Spares::new(config.clone());
         let submitted = AtomicU64::new(0);
-        let completed = Arc::new(AtomicU64::new(0));
+        let (completed_sender, completed) = watch::channel(0);
         let thread = WriterThread {
-            completed: completed.clone(),
+            completed: completed_sender,
             index,
             config,
             current,
@@ -116,8 +116,14 @@ impl Writer {
 
     pub(super) fn progress(&self) -> WriteProgress {
         // In this order, so that it is never ahead.
-        let completed = self.completed.load(Ordering::SeqCst);
+        let completed = *self.completed.borrow();
         WriteProgress { submitted: self.submitted.load(Ordering::SeqCst), completed }
+    }
+
+    pub(super) async fn until_written(&self) {
+        let submitted = self.submitted.load(Ordering::SeqCst);
+        // Fails if the writer has ended.
+        drop(self.completed.clone().wait_for(|bytes| *bytes >= submitted).await);
     }
 
     pub(super) fn fault(&self) -> watch::Receiver<Option<String>> {
@@ -141,7 +147,7 @@ impl Drop for Writer {
 }
 
 struct WriterThread {
-    completed: Arc<AtomicU64>,
+    completed: watch::Sender<u64>,
     index: Arc<Mutex<Index>>,
     config: WalConfig,
     current: u64,
@@ -220,7 +226,7 @@ impl WriterThread {
             self.fail(&error, &mut group);
         }
         invariant!(group.completions.is_empty(), "a log write has no result");
-        self.completed.fetch_add(group.bytes as u64, Ordering::SeqCst);
+        self.completed.send_modify(|bytes| *bytes += group.bytes as u64);
         group.close
     }
 

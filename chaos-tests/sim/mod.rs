@@ -12,6 +12,8 @@
 //! | `nemesis.rs` | injection of random faults |
 //! | `scenario.rs`, `restore.rs` | long faults with an expected outcome; power failures in restore and recovery |
 //! | `quiescence.rs` | single faults in a quiescent cluster |
+//! | `removal.rs` | interrupted removals of members |
+//! | `expect.rs` | steps that scenarios share |
 //! | `observe.rs` | records leaders, states, logs and events of every member |
 //! | `net.rs`, `connection.rs`, `socket.rs` | simulated network |
 //! | `disk.rs` | simulated disk |
@@ -24,11 +26,13 @@ pub mod cluster;
 mod connection;
 pub mod disk;
 pub mod entropy;
+mod expect;
 pub mod nemesis;
 pub mod net;
 pub mod observe;
 pub mod process;
 mod quiescence;
+mod removal;
 mod restore;
 pub mod rng;
 pub mod run;

@@ -10,8 +10,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::cluster::{Crash, SimCluster};
 use super::disk::{DiskConditions, SimDisk};
+use super::expect::{disk, expect, start};
 use super::net::{NetworkConditions, addr_of};
 use super::process::RunningMember;
+use super::removal::{interrupted_removal, leader_without_vote};
 use super::rng::SimRng;
 
 /// Log that a member retains in the scenarios with slow members, in bytes: about a minute of writes.
@@ -50,6 +52,8 @@ pub enum Scenario {
     RevertedDisk,
     /// A member whose removal was interrupted leads, and is asked to add another one; that one must become a voter.
     InterruptedRemoval,
+    /// The leader cannot commit its own removal; it must step down, and a voter must take over.
+    LeaderWithoutVote,
     /// Restore and recovery lose power at each of their disk operations; no object must be lost.
     Restore,
 }
@@ -90,7 +94,10 @@ impl Scenario {
             | Scenario::HangingDisk
             | Scenario::LongDistance
             | Scenario::Releases => 60,
-            Scenario::RevertedDisk | Scenario::InterruptedRemoval | Scenario::Restore => 20,
+            Scenario::RevertedDisk
+            | Scenario::InterruptedRemoval
+            | Scenario::LeaderWithoutVote
+            | Scenario::Restore => 20,
         }
     }
 
@@ -145,29 +152,13 @@ impl Scenario {
             Scenario::LongDistance => long_distance(cluster, duration).await?,
             Scenario::Releases => releases(cluster, &mut rng, duration).await?,
             Scenario::InterruptedRemoval => interrupted_removal(cluster, &leader, follower, duration).await?,
+            Scenario::LeaderWithoutVote => {
+                leader_without_vote(cluster, &leader, follower, &mut rng, duration).await?
+            }
             Scenario::RevertedDisk => reverted_disk(cluster, follower, duration).await?,
         }
         Ok(())
     }
-}
-
-fn disk(cluster: &SimCluster, member: MemberId) -> Arc<SimDisk> {
-    cluster.disk(member).expect("every member has a disk")
-}
-
-async fn start(cluster: &Arc<SimCluster>, member: MemberId) -> Result<RunningMember, String> {
-    cluster.start(member).await.map_err(|error| format!("member {member} does not start: {error}"))?;
-    cluster.running(member).ok_or_else(|| format!("member {member} is not running"))
-}
-
-/// Waits for a condition; returns `problem` after 10 s.
-async fn expect(problem: &str, condition: impl Fn() -> bool) -> Result<(), String> {
-    let met = async {
-        while !condition() {
-            sleep(Duration::from_millis(100)).await;
-        }
-    };
-    timeout(Duration::from_secs(10), met).await.map_err(|_| problem.to_owned())
 }
 
 async fn slow_follower(cluster: &SimCluster, follower: MemberId, duration: Duration) -> Result<(), String> {
@@ -293,38 +284,4 @@ async fn reverted_disk(
         Ok(reason) if reason.contains("restored to an older state") => Ok(()),
         other => Err(format!("the member with the reverted disk was not refused: {other:?}")),
     }
-}
-
-async fn interrupted_removal(
-    cluster: &Arc<SimCluster>,
-    leader: &RunningMember,
-    removed: MemberId,
-    duration: Duration,
-) -> Result<(), String> {
-    let set_disks =
-        |conditions| cluster.ids().into_iter().for_each(|id| disk(cluster, id).set_conditions(conditions));
-    // The joint configuration reaches all members, but is not committed before the leader is killed.
-    set_disks(DiskConditions { sync_ms: (1_000, 1_000), ..DiskConditions::GOOD });
-    drop(timeout(Duration::from_millis(900), leader.store.remove_member(removed)).await);
-    cluster.crash(leader.process.member, Crash::Kill);
-    set_disks(DiskConditions::GOOD);
-    let contacted = start(cluster, leader.process.member).await?;
-    let id = cluster.ids().len() as MemberId + 1;
-    cluster.add(id);
-    start(cluster, id).await?;
-    let added = async {
-        while contacted.store.transfer_leadership_to(Some(removed)).await.is_err() {
-            sleep(Duration::from_millis(100)).await;
-        }
-        // Its first change completes the removal.
-        while contacted.store.add_member(id, addr_of(id)).await.is_err() {
-            sleep(Duration::from_millis(100)).await;
-        }
-    };
-    timeout(duration, added).await.map_err(|_| "the new member does not become a voter".to_owned())?;
-    // Its last vote can still be the one with which it led.
-    cluster.crash(removed, Crash::Kill);
-    start(cluster, removed).await?;
-    sleep(duration).await;
-    Ok(())
 }

@@ -62,6 +62,13 @@ fn long_simulation_of_scenarios_violates_no_invariant() {
     }
 }
 
+#[test]
+fn a_leader_without_a_vote_steps_down() {
+    let summary =
+        Batch { scenario: Scenario::LeaderWithoutVote, ..batch(1, 6) }.run_with(program()).expect("runs");
+    assert!(summary.failed.is_empty(), "{:#?}", summary.failed);
+}
+
 /// A member that applies other changes finds it out itself.
 #[test]
 fn members_compare_their_objects() {

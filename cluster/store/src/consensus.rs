@@ -21,7 +21,7 @@ pub(crate) fn leads_a_quorum(raft: &Raft, contact_timeout: Duration) -> bool {
     if !metrics.state.is_leader() {
         return false;
     }
-    let is_only_voter = metrics.membership_config.voter_ids().count() <= 1;
+    let is_only_voter = metrics.membership_config.voter_ids().eq([metrics.id]);
     is_only_voter || metrics.last_quorum_acked.is_none_or(|acked| acked.elapsed() < contact_timeout)
 }
 

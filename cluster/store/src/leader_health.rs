@@ -13,6 +13,8 @@
 //!
 //! Other files act on the result: `failover.rs` asks the other members before a leader is replaced; and a leader
 //! without the checks of a quorum is no longer reported as leader by its own member (`tasks/leadership.rs`).
+//!
+//! A leader that is not a voter gets a moment to commit its own removal. Then it steps down, whether that has succeeded or not.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -32,6 +34,7 @@ use crate::disk::DiskSpace;
 use crate::disk_space::{self, DiskSpaceMonitor, VoterDisk};
 use crate::leadership::Leadership;
 use crate::member::MemberId;
+use crate::member_progress::behind;
 use crate::peer::{HealthCheckRequest, HealthCheckResponse, Kind, Peers};
 use crate::quiescence::Quiescence;
 
@@ -117,10 +120,12 @@ pub(crate) struct LeaderHealth {
     received: Mutex<ReceivedChecks>,
     /// Disks that limit the growth of the store, in the last response of a leader.
     limiting_disks: Mutex<Vec<(MemberId, DiskSpace)>>,
-    /// This member leads, but has received no checks of a quorum for the maximum election timeout.
+    /// This member leads, but has received no checks of a quorum for the maximum election timeout, or has stepped down.
     lost_quorum: watch::Sender<bool>,
     /// There was contact with a quorum, or with a leader that has it.
     had_contact: AtomicBool,
+    /// This member has stepped down, although it still leads for openraft.
+    has_stepped_down: AtomicBool,
 }
 
 /// Health checks received from the other members.
@@ -163,6 +168,7 @@ impl LeaderHealth {
             limiting_disks: Mutex::default(),
             lost_quorum: watch::Sender::new(false),
             had_contact: AtomicBool::new(false),
+            has_stepped_down: AtomicBool::new(false),
         })
     }
 
@@ -207,13 +213,14 @@ impl LeaderHealth {
 
     /// Handles a check of another member: responds whether this one leads and has contact with a quorum.
     pub(crate) fn handle_check(&self, from: MemberId, request: HealthCheckRequest) -> HealthCheckResponse {
-        let leads = self.raft_leadership.borrow().is_self && {
-            let mut received = self.received.lock();
-            let heartbeat = received.heartbeat;
-            received.last.insert(from, (heartbeat, request.low_space.into()));
-            let within = self.timings.heartbeats_in(self.timings.election_min);
-            received.has_quorum(&self.voters(), self.peers.me(), within)
-        };
+        let leads =
+            self.raft_leadership.borrow().is_self && !self.has_stepped_down.load(Ordering::Relaxed) && {
+                let mut received = self.received.lock();
+                let heartbeat = received.heartbeat;
+                received.last.insert(from, (heartbeat, request.low_space.into()));
+                let within = self.timings.heartbeats_in(self.timings.election_min);
+                received.has_quorum(&self.voters(), self.peers.me(), within)
+            };
         match self.peers.removal_index(from, request.membership_index) {
             Some(membership_index) => HealthCheckResponse::Removed { membership_index },
             None if leads => {
@@ -241,9 +248,14 @@ impl LeaderHealth {
                 self.quiescence.wake("the leader changed");
                 self.missed.send_modify(MissedHeartbeats::record_leader_change);
                 self.lost_quorum.send_replace(false);
+                self.has_stepped_down.store(false, Ordering::Relaxed);
                 let checks = async {
                     match now.leader {
-                        Some(_) if now.is_self => self.monitor_quorum(timer).await,
+                        Some(_) if now.is_self => {
+                            self.monitor_quorum(timer).await;
+                            self.step_down().await;
+                            std::future::pending().await
+                        }
                         Some(leader) => self.send_checks(leader, timer).await,
                         None => std::future::pending().await,
                     }
@@ -330,19 +342,26 @@ impl LeaderHealth {
         started.elapsed() <= heartbeat + heartbeat / 2
     }
 
-    /// While this member leads: detects when the checks of a quorum stop, and when they resume.
+    /// While this member leads: detects when the checks of a quorum stop, and when they resume. Returns when it has led
+    /// for too long without being a voter.
     async fn monitor_quorum(&self, timer: AlignedTimer) {
         let within = self.timings.heartbeats_in(self.timings.election_max);
         // Members that have not learned of the new leader yet do not count as missing.
         let last = self.voters().into_iter().map(|id| (id, (0, VoterDisk::Unknown))).collect();
         *self.received.lock() = ReceivedChecks { heartbeat: 0, last };
-        loop {
+        let mut heartbeats_without_vote = 0;
+        while heartbeats_without_vote <= self.timings.heartbeats_in(self.timings.response()) {
             self.quiescence.until_awake().await;
             let on_time = timer.timeout_step(self.timings.heartbeat).await;
+            let voters = self.voters();
+            if !voters.contains(&self.peers.me()) {
+                self.quiescence.wake("the leader is not a voter");
+                heartbeats_without_vote += u32::from(on_time);
+            }
             let lost_quorum = {
                 let mut received = self.received.lock();
                 received.heartbeat += u32::from(on_time);
-                !received.has_quorum(&self.voters(), self.peers.me(), within)
+                !received.has_quorum(&voters, self.peers.me(), within)
             };
             if lost_quorum {
                 // Heartbeats may still be answered, and only this task notices when the checks resume.
@@ -357,6 +376,23 @@ impl LeaderHealth {
                     "no health checks of a quorum within the maximum election timeout: this member no longer acts as leader"
                 );
             }
+        }
+    }
+
+    /// Leaves the leadership to the voters, without waiting for any of them.
+    ///
+    /// Once a transfer has begun, openraft sends no heartbeats and refuses reads and writes, even if the transfer fails. It still
+    /// sends the log, which the voters may need to elect one of them.
+    async fn step_down(&self) {
+        tracing::warn!("this member leads without being a voter: stepping down");
+        self.has_stepped_down.store(true, Ordering::Relaxed);
+        self.lost_quorum.send_replace(true);
+        let metrics = self.raft.metrics().borrow_watched().clone();
+        let next = self.voters().into_iter().min_by_key(|id| behind(&metrics, *id).unwrap_or(u64::MAX));
+        if let Some(next) = next
+            && let Err(error) = self.raft.trigger().transfer_leader(next).await
+        {
+            tracing::warn!(%error, "cannot transfer leadership");
         }
     }
 

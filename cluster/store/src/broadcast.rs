@@ -27,12 +27,14 @@ impl Broadcasts {
         Self { peers, local: broadcast::Sender::new(CAPACITY) }
     }
 
-    /// Returns whether all members have reported a release that receives broadcasts.
+    /// Returns whether all members have reported a release that receives broadcasts. The last report of a member that is
+    /// down counts, also after a restart of this one.
     #[must_use]
     pub fn are_supported(&self) -> bool {
-        self.peers.others().into_iter().all(|id| self.accepts(id))
+        self.peers.others().into_iter().all(|id| self.peers.address_book().accepted_broadcasts(id))
     }
 
+    /// A stored report is not enough to send: an earlier release closes the connection on an unknown request.
     fn accepts(&self, member: MemberId) -> bool {
         self.peers.address_book().introduction(member).is_some_and(|own| own.accepts_broadcasts)
     }

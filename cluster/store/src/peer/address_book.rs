@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::sync::OnceLock;
 
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use crate::member::MemberId;
 use crate::peer::introduction::Introduction;
@@ -38,6 +38,8 @@ pub(crate) struct AddressBook {
     removal_index: watch::Sender<Option<u64>>,
     /// +1 with every change of the information about a peer or its connections.
     changes: watch::Sender<u64>,
+    /// Notified when a member joins with support for broadcasts, gains it or loses it.
+    broadcast_support_changed: Notify,
 }
 
 #[derive(Default)]
@@ -51,6 +53,8 @@ struct PeerInfo {
     /// Log entries that its earlier starts acknowledged to this member.
     acknowledged: Option<AcknowledgedLog>,
     introduction: Option<Introduction>,
+    /// Support for broadcasts in its last introduction, which an earlier start of this member may have received.
+    accepted_broadcasts: bool,
     /// Start that was refused last.
     refused: Option<Incarnation>,
     /// The peer has announced that it is about to stop.
@@ -93,7 +97,12 @@ impl AddressBook {
 
     /// Stores the data directory with which a member joined; `None` if it is not a member (any more).
     pub(crate) fn set_joined_directory(&self, id: MemberId, directory_id: Option<u64>) {
-        self.peers.lock().entry(id).or_default().joined_directory = directory_id;
+        let mut peers = self.peers.lock();
+        let peer = peers.entry(id).or_default();
+        peer.joined_directory = directory_id;
+        if peer.introduction.as_ref().is_some_and(|own| own.accepts_broadcasts) {
+            self.broadcast_support_changed.notify_one();
+        }
     }
 
     /// Records the handshake of a peer. Returns an error if it is not the member that joined under this id, or if
@@ -146,7 +155,15 @@ impl AddressBook {
         let known = |id: MemberId, peer: &mut PeerInfo| {
             let Incarnation { directory_id, boot } = peer.last_seen?;
             peer.acknowledged = peer.acknowledged.max(self.acknowledged_by(id, boot));
-            Some((id, KnownPeer { directory_id, boot, acknowledged: peer.acknowledged }))
+            Some((
+                id,
+                KnownPeer {
+                    directory_id,
+                    boot,
+                    acknowledged: peer.acknowledged,
+                    accepted_broadcasts: peer.accepted_broadcasts,
+                },
+            ))
         };
         let mut peers = self.peers.lock();
         peers
@@ -158,10 +175,11 @@ impl AddressBook {
     /// Adds the known peers that an earlier start of this member stored.
     pub(crate) fn add_known_peers(&self, known: &KnownPeers) {
         let mut peers = self.peers.lock();
-        for (id, KnownPeer { directory_id, boot, acknowledged }) in known {
+        for (id, KnownPeer { directory_id, boot, acknowledged, accepted_broadcasts }) in known {
             let peer = peers.entry(*id).or_default();
             peer.last_seen = Some(Incarnation { directory_id: *directory_id, boot: *boot });
             peer.acknowledged = *acknowledged;
+            peer.accepted_broadcasts = *accepted_broadcasts;
         }
     }
 
@@ -192,6 +210,10 @@ impl AddressBook {
                  state. It stops; remove it from the cluster, empty its data directory and join it again"
             );
         }
+        if peer.accepted_broadcasts != introduction.accepts_broadcasts {
+            peer.accepted_broadcasts = introduction.accepts_broadcasts;
+            self.broadcast_support_changed.notify_one();
+        }
         peer.introduction = Some(introduction);
         lost && !sabotage::is(Sabotage::LostLogAccepted)
     }
@@ -210,6 +232,16 @@ impl AddressBook {
     /// Returns whether the release of a peer decodes the list of nearly full disks.
     pub(crate) fn accepts_disks(&self, id: MemberId) -> bool {
         self.introduction(id).is_some_and(|own| own.accepts_disks)
+    }
+
+    /// Returns whether the release that a peer reported last, also to an earlier start of this member, receives broadcasts.
+    pub(crate) fn accepted_broadcasts(&self, id: MemberId) -> bool {
+        self.peers.lock().get(&id).is_some_and(|peer| peer.accepted_broadcasts)
+    }
+
+    /// Returns when the members that receive broadcasts may have changed since the last call.
+    pub(crate) async fn broadcast_support_changed(&self) {
+        self.broadcast_support_changed.notified().await;
     }
 
     /// Returns the smallest size of all objects that a member accepts, in bytes; `None` if no peer reports one.
@@ -295,6 +327,21 @@ mod tests {
     }
 
     #[test]
+    fn the_last_reported_support_for_broadcasts_survives_a_restart() {
+        let mut book = AddressBook::default();
+        assert!(!book.accepted_broadcasts(2));
+        // The peer is upgraded, and then goes back.
+        for accepts_broadcasts in [false, true, false] {
+            book.set_joined_directory(2, Some(7));
+            book.record_handshake(2, Incarnation { directory_id: 7, boot: 1 }).expect("accepted");
+            book.record_introduction(2, Introduction { accepts_broadcasts, ..Introduction::default() });
+            let stored = std::mem::take(&mut book).known_peers();
+            book.add_known_peers(&stored);
+            assert_eq!(book.accepted_broadcasts(2), accepts_broadcasts);
+        }
+    }
+
+    #[test]
     fn only_earlier_starts_prove_a_lost_log() {
         // Start and log of a peer that acknowledged entry 100 in term 5, with start 3.
         for (name, boot, term, last_index, expected) in [
@@ -308,7 +355,7 @@ mod tests {
             let acknowledged = Some(AcknowledgedLog { term: 5, last_index: 100, boot: 3 });
             book.add_known_peers(&KnownPeers::from([(
                 2,
-                KnownPeer { directory_id: 7, boot: 3, acknowledged },
+                KnownPeer { directory_id: 7, boot: 3, acknowledged, accepted_broadcasts: false },
             )]));
             book.record_handshake(2, Incarnation { directory_id: 7, boot }).expect("accepted");
             let log_at_start = Some(LogAtStart { term, last_index });

@@ -11,8 +11,10 @@ use crate::peer::{KnownPeers, Peers, known_peers};
 
 /// Interval of the writes.
 const INTERVAL: Duration = Duration::from_secs(60);
+/// Delay of the write after a change, in which the handshakes of a starting peer end.
+const CHANGE_DELAY: Duration = Duration::from_secs(1);
 
-/// Writes the file of known peers regularly, and when the store stops.
+/// Writes the file of known peers regularly, when their support for broadcasts changes, and when the store stops.
 pub(crate) struct KnownPeersWriter {
     pub peers: Arc<Peers>,
     pub disk: Arc<dyn Disk>,
@@ -25,7 +27,12 @@ impl KnownPeersWriter {
     pub(crate) async fn run(self) {
         let mut written = KnownPeers::new();
         loop {
-            let is_last = tokio::time::timeout(INTERVAL, self.cancel.cancelled()).await.is_ok();
+            let changed = async {
+                self.peers.address_book().broadcast_support_changed().await;
+                tokio::time::sleep(CHANGE_DELAY).await;
+            };
+            let is_last =
+                self.cancel.run_until_cancelled(tokio::time::timeout(INTERVAL, changed)).await.is_none();
             let known = self.peers.address_book().known_peers();
             if known != written {
                 let disk = self.disk.clone();

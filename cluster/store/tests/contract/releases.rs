@@ -43,6 +43,24 @@ async fn the_cluster_version_is_the_lowest_release_of_all_members() {
     cluster.shutdown().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn broadcasts_stay_supported_after_a_restart_while_a_member_is_down() {
+    let mut cluster = Cluster::of(3).await;
+    until("the support of both peers is stored", async || {
+        let stored = std::fs::read_to_string(cluster.data_dir(0).join("peers.json")).ok()?;
+        (stored.matches("acceptedBroadcasts").count() == 2).then_some(())
+    })
+    .await;
+    cluster.kill(2).await;
+    cluster.kill(0).await;
+    cluster.open(0).await;
+    cluster.leader().await;
+    linearizable(cluster.store(0)).await;
+    assert!(cluster.store(0).broadcasts().are_supported());
+    assert!(!cluster.store(0).broadcasts().send("m".into()).await, "a member is down");
+    cluster.shutdown().await;
+}
+
 /// No other member connects after it has applied its membership.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_single_member_raises_the_version() {

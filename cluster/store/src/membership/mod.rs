@@ -1,8 +1,9 @@
 //! Membership of the cluster. The leader changes it in steps, each of which is safe on its own, so that repeating
 //! the request completes an interrupted change.
 //!
-//! `transfer.rs` transfers leadership.
+//! `joint.rs` writes a step, and `transfer.rs` transfers leadership.
 
+mod joint;
 mod transfer;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -332,10 +333,11 @@ impl MembershipManager {
         if !self.is_voter(self.peers.me()) {
             return Err(StepError::NotLeader);
         }
-        // openraft leaves the joint membership of an interrupted change only with a change of the voters, be it an empty one.
-        let change = ChangeMembers::Batch(vec![ChangeMembers::AddVoterIds(BTreeSet::new()), change]);
-        match self.raft.change_membership(change, false).await {
-            Ok(_) => Ok(()),
+        match joint::write(&self.raft, change).await {
+            Ok(()) => Ok(()),
+            Err(RaftError::APIError(ClientWriteError::PreconditionFailed(_))) => {
+                Err(MembershipError::Busy.into())
+            }
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => Err(StepError::NotLeader),
             Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(
                 ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_),

@@ -1,5 +1,9 @@
 //! The program's own log, on standard error.
 
+use std::io::{self, Write};
+use std::sync::LazyLock;
+use std::sync::mpsc::{SyncSender, sync_channel};
+
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::writer::MakeWriterExt;
 
@@ -38,7 +42,7 @@ impl LogOptions {
         let filter = filter(self.log_level.as_deref().unwrap_or_default());
         let log = tracing_subscriber::fmt()
             .with_env_filter(filter)
-            .with_writer(std::io::stderr.with_filter(|_| may_wait_for_disk()))
+            .with_writer(std::io::stderr.with_filter(|_| agent::may_wait_for_disk()).or_else(|| QueuedLog))
             // When the log cannot be written (full disk), this report would go to the same place and panic.
             .log_internal_errors(false);
         match self.log_format {
@@ -56,9 +60,24 @@ impl LogOptions {
     }
 }
 
-/// Returns whether the current thread may write the log, which blocks if that is on a hung disk.
-fn may_wait_for_disk() -> bool {
-    std::thread::current().name() != Some(agent::STALL_MONITOR_THREAD)
+/// Passes lines to another thread, because the log may be on a hung disk. Drops them while too many wait.
+struct QueuedLog;
+
+impl Write for QueuedLog {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        const MAX_WAITING_LINES: usize = 1000;
+        static QUEUE: LazyLock<SyncSender<Vec<u8>>> = LazyLock::new(|| {
+            let (queue, lines) = sync_channel::<Vec<u8>>(MAX_WAITING_LINES);
+            // There is no other place to report a failed write.
+            std::thread::spawn(move || lines.iter().for_each(|line| drop(io::stderr().write_all(&line))));
+            queue
+        });
+        QUEUE.try_send(line.to_vec()).map(|()| line.len()).map_err(io::Error::other)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// An invalid level is only reported: it must not keep a service from starting.

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use agent::contact::{Boot, ContactRecord};
 use agent::{Heartbeat, NameClaim};
 use anyhow::{Result, bail};
 use client::k8s_openapi::api::core::v1::{Node, Pod, Service};
@@ -89,7 +88,7 @@ impl Agents {
             node: watch::channel(Some(Arc::new(node))).1,
             is_deleted: watch::channel(false).1,
             interval: HEARTBEAT_INTERVAL,
-            record: Arc::new(ContactRecord::resume("", Boot::current())),
+            record: Arc::default(),
         };
         let counter =
             || Arc::new(Counter { events: self.events.clone(), is_listed: watch::Sender::default() });

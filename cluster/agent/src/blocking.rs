@@ -1,6 +1,16 @@
 //! Runs file system work on a thread for blocking operations.
 
+use std::cell::Cell;
 use std::io;
+
+thread_local! {
+    static MAY_WAIT_FOR_DISK: Cell<bool> = const { Cell::new(true) };
+}
+
+/// Returns `false` on the threads of [`run_on_own_runtime`], which must not even write the log themselves.
+pub fn may_wait_for_disk() -> bool {
+    MAY_WAIT_FOR_DISK.get()
+}
 
 /// Returns the result of `work`, with the error as text.
 pub async fn run<T: Send + 'static>(
@@ -40,6 +50,7 @@ pub async fn run_on_own_runtime<T: Send + 'static>(
 ) -> io::Result<T> {
     let (mut sender, result) = tokio::sync::oneshot::channel();
     std::thread::Builder::new().name(name.to_owned()).spawn(move || {
+        MAY_WAIT_FOR_DISK.set(false);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let until_dropped = async {
             tokio::select! {

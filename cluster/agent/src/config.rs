@@ -111,8 +111,7 @@ pub struct Timings {
     pub heartbeat: Duration,
     /// Longest interval between two writes of the Node's status, changed or not.
     pub status_refresh: Duration,
-    /// Time without heartbeats after which the cluster considers a silent machine unreachable. Its pods are replaced when
-    /// the time that they tolerate has passed, too.
+    /// Time without heartbeats after which the cluster considers a silent machine unreachable.
     pub monitor_grace: Duration,
 }
 

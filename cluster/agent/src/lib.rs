@@ -10,8 +10,7 @@
 //! - No container starts without its volumes: their mounts are checked before each start.
 //! - Containers outlive the agent: after a restart it adopts them and never restarts them for its own sake.
 //! - A pod's status is written only when it changed, and only the fields that the agent owns.
-//! - A control plane outage stops no pod. An isolated node stops only the pods that must not run twice, before the
-//!   cluster replaces them.
+//! - Only a fenced pod is stopped for lack of contact, and only if neither the servers nor its witnesses respond.
 //!
 //! The modules form layers: each imports only modules further down in this table.
 //!
@@ -25,6 +24,7 @@
 //! | `manager`, `orphans` | pods of this node, one worker for each; cleanup after deleted pods |
 //! | `pod_worker` | executes what the state machine of a pod decides: sandboxes, containers, probes |
 //! | `node`, `admission` | the Node object, its heartbeats, graceful node shutdown; admission of new pods |
+//! | [`fencer`] | promises, deadlines and declarations of fenced pods |
 //! | `stall` | detects and reports a hung or broken disk, and a stuck pod manager or runtime |
 //! | `pressure`, `allocation`, `cgroups` | node-pressure eviction; resources for in-place resizes; cgroups of QoS classes |
 //! | `images`, `pod_cleanup`, `disk_usage` | images; removal of everything that a pod has on the node; disk usage |
@@ -54,6 +54,7 @@ mod disk_usage;
 mod env;
 mod env_files;
 mod events;
+pub mod fencer;
 mod hooks;
 mod images;
 mod inotify;
@@ -92,23 +93,25 @@ test_support::sandbox!(
     "volumes::path::tests::mount_points_need_a_mount" => "mount a file system",
 );
 
+pub use blocking::may_wait_for_disk;
 pub use config::{AgentConfig, AgentError, Timings};
 pub use contact::neighbours::Neighbours;
 pub use contact::servers::{follow as follow_servers, slow_down_pings};
 pub use credentials::ServingIdentity;
 pub use directories::cleanup;
+pub use events::EventRecorder;
 pub use images::{
     ImageSettings, PodImages, PodsUnknown, ProviderError, Verification, check_provider_config,
     gc::Policy as ImageGcPolicy,
 };
 pub use logs::{LogError, Options as LogOptions, stream as stream_log};
-pub use manager::Fencing;
 pub use network_only::{CNI_PLUGIN, CniRequest, NetworkOnly, answers_cni, remove_cni_files};
-pub use node::{CloudProvider, Heartbeat, HeartbeatError, NameClaim, NameConflict, ShutdownGrace, Systemd};
+pub use node::{
+    CloudProvider, Heartbeat, HeartbeatError, NameClaim, NameConflict, ShutdownGrace, Systemd, WriteSchedule,
+};
 pub use pressure::{Eviction, EvictionOptions};
 pub use run::run;
 pub use security::{SecurityConfig, check_allowed_sysctls};
-pub use stall::STALL_MONITOR_THREAD;
 pub use stop_pods::stop_pods;
 pub use volumes::iscsi::IscsiHost;
 pub use volumes::{Layout, VOLUME_RETENTION};

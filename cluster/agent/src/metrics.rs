@@ -29,6 +29,7 @@ pub struct Metrics {
     pub probes: Arc<Probes>,
     pub archived_until: IntGauge,
     pub fenced_pods: IntCounter,
+    pub unfenced_pods: IntGauge,
     pub proxy_waits: HistogramVec,
 }
 
@@ -154,7 +155,11 @@ impl Metrics {
             probes: Arc::default(),
             fenced_pods: registrar.register(IntCounter::new(
                 "trireme_fenced_pods_total",
-                "Pods that were stopped because the node was isolated and they must not run twice.",
+                "Fenced pods that the agent has stopped because the node's promises ran out.",
+            )?)?,
+            unfenced_pods: registrar.register(IntGauge::new(
+                "trireme_fencing_withdrawn_pods",
+                "Pods that ask for fencing but are not fenced, because no witness responds or their guard has failed.",
             )?)?,
             proxy_waits: registrar.histogram(
                 "trireme_proxy_wait_duration_seconds",

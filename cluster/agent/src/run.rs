@@ -15,15 +15,16 @@ use crate::allocation::{self, AllocationRequest, Amount};
 use crate::caches::{follow_pods, follow_services};
 use crate::cgroups::CgroupManager;
 use crate::config::{AgentConfig, AgentError};
-use crate::contact::{Contact, ContactMonitor, ContactRecord, MonitorGrace};
+use crate::contact::ContactRecord;
 use crate::cri::CriServer;
 use crate::devices::{CHECKPOINT_FILE, DeviceManager};
 use crate::directories::{prepare_dirs, prepare_logs};
 use crate::disk_usage::DiskUsageProvider;
 use crate::events::EventRecorder;
+use crate::fencer::{Fencer, FencerConfig, LocalHost, WitnessService};
 use crate::images::{self, ImageManager, PodImages};
 use crate::logs::{LogHistory, LogLinks};
-use crate::manager::{Fencing, PodManager};
+use crate::manager::PodManager;
 use crate::metrics::Metrics;
 use crate::node::{Heartbeat, NameClaim, NodeObject, NodeReporter, NodeResources, ShutdownManager};
 use crate::orphans::OrphanCleanup;
@@ -142,7 +143,7 @@ impl Agent {
                 workers.clone(),
             ),
             usage_history: UsageHistory::default(),
-            record: Arc::new(ContactRecord::open(&cfg.data_dir)),
+            record: Arc::default(),
             resources: NodeResources::new(&runtime.capacity(), cfg.max_pods, cfg.reserved(), &cfg.eviction),
             images: Arc::new(images),
             csi: Arc::new(csi),
@@ -168,10 +169,30 @@ impl Agent {
     }
 
     async fn run(self, requests: mpsc::UnboundedReceiver<AllocationRequest>) -> Result<(), AgentError> {
+        let fencer = self.fencer();
+        let work = async {
+            self.run_parts(&fencer, requests).await?;
+            // The pods of a machine that shuts down stay declared, so that they are replaced.
+            if !*self.shutting_down.borrow() {
+                fencer.withdraw_all().await;
+            }
+            Ok(())
+        };
+        tokio::select! {
+            biased;
+            _ = crate::blocking::run_on_own_runtime("fencing", fencer.clone().run()) => Err(AgentError::PartEnded("fencing")),
+            result = work => result,
+        }
+    }
+
+    async fn run_parts(
+        &self,
+        fencer: &Arc<Fencer>,
+        requests: mpsc::UnboundedReceiver<AllocationRequest>,
+    ) -> Result<(), AgentError> {
         let cfg = &self.cfg;
         let shutdown = &self.shutdown;
         let serving = server::start(self.server(), cfg.listen, cfg.tls.clone(), shutdown.clone()).await?;
-        let (contact_tx, contact) = watch::channel(Contact::None);
         let (deleted_tx, is_deleted) = watch::channel(false);
         let (static_pods_tx, static_pods) = watch::channel(None);
         let static_pod_dir = cfg.static_pod_dir.clone();
@@ -183,12 +204,10 @@ impl Agent {
         let plugins = [self.devices.registrations(), vec![self.csi.registration()]].concat();
         let archive = cfg.log_archive.as_deref();
         let archived_until = &self.metrics.archived_until;
-        let manager = self.pod_manager(static_pods);
+        let manager = self.pod_manager(static_pods, fencer.clone());
         tokio::select! {
-            () = self.node_reporter(deleted_tx).run() => ended(shutdown, "node status"),
+            () = self.node_reporter(deleted_tx, fencer.clone()).run() => ended(shutdown, "node status"),
             error = self.heartbeat(is_deleted).run() => Err(error.into()),
-            () = manager.watchdog().run(self.contact_monitor(), contact_tx) => ended(shutdown, "contact"),
-            () = self.record.clone().keep_on_disk(cfg.data_dir.clone()) => ended(shutdown, "contact record"),
             () = self.stall_monitor(&manager).run() => ended(shutdown, "stall monitor"),
             () = self.shutdown_manager().run() => ended(shutdown, "shutdown manager"),
             () = allocation::run(self.workers.clone(), capacity, requests) => ended(shutdown, "resize"),
@@ -197,7 +216,7 @@ impl Agent {
             () = images::gc::run(&self.images, &cfg.images.gc, &self.kept_volumes) => ended(shutdown, "image GC"),
             () = self.kept_volumes.run(Some(&cfg.data_dir)) => ended(shutdown, "kept volumes"),
             () = static_pods::follow(static_pod_dir, node_name, static_pods_tx) => ended(shutdown, "static pods"),
-            () = manager.run(contact) => ended(shutdown, "pod manager"),
+            () = manager.run() => ended(shutdown, "pod manager"),
             () = plugin_registry::run(self.layout.registry(), plugins) => ended(shutdown, "plugin registry"),
             () = self.devices.run(self.workers.clone(), &cfg.node_name) => ended(shutdown, "devices"),
             () = self.log_history.run(archive, &cfg.data_dir, archived_until) => ended(shutdown, "log history"),
@@ -269,13 +288,14 @@ impl Agent {
                 servers: self.cfg.servers.clone(),
                 neighbours: self.cfg.neighbours.clone(),
             },
+            witness: Arc::new(WitnessService::new((self.cfg.node_ip, self.cfg.listen.port()).into())),
             configz: server::kubelet_config(&self.cfg, &self.network.dns()),
             auth: Auth::new(self.client.clone(), &self.cfg.node_name),
             limits: Arc::default(),
         }
     }
 
-    fn node_reporter(&self, is_deleted: watch::Sender<bool>) -> NodeReporter {
+    fn node_reporter(&self, is_deleted: watch::Sender<bool>, fencer: Arc<Fencer>) -> NodeReporter {
         let object = NodeObject {
             name: self.cfg.node_name.clone(),
             ips: self.cfg.node_ips(),
@@ -303,6 +323,7 @@ impl Agent {
             is_deleted,
             events: self.events.clone(),
             record: self.record.clone(),
+            fencer,
             status_refresh: self.cfg.timings.status_refresh,
             monitor_grace: self.cfg.timings.monitor_grace,
         }
@@ -320,17 +341,19 @@ impl Agent {
         }
     }
 
-    fn monitor_grace(&self) -> MonitorGrace {
-        MonitorGrace { node: self.node.subscribe(), minimum: self.cfg.timings.monitor_grace }
-    }
-
-    fn contact_monitor(&self) -> ContactMonitor {
-        ContactMonitor {
-            heartbeat: self.cfg.timings.heartbeat,
-            record: self.record.clone(),
+    fn fencer(&self) -> Arc<Fencer> {
+        Fencer::new(FencerConfig {
+            node_name: self.cfg.node_name.clone(),
+            client: self.client.clone(),
+            host: Arc::new(LocalHost { runtime: self.runtime.clone(), layout: self.layout.clone() }),
+            workers: self.workers.clone(),
             neighbours: self.cfg.neighbours.clone(),
-            grace: self.monitor_grace(),
-        }
+            record: self.record.clone(),
+            events: self.events.clone(),
+            interval: self.cfg.timings.heartbeat,
+            stopped_pods: self.metrics.fenced_pods.clone(),
+            unfenced_pods: self.metrics.unfenced_pods.clone(),
+        })
     }
 
     fn shutdown_manager(&self) -> ShutdownManager {
@@ -359,7 +382,7 @@ impl Agent {
         }
     }
 
-    fn pod_manager(&self, static_pods: watch::Receiver<StaticPods>) -> PodManager {
+    fn pod_manager(&self, static_pods: watch::Receiver<StaticPods>, fencer: Arc<Fencer>) -> PodManager {
         let cache = follow_pods(&self.client, &self.cfg.node_name, &self.cfg.data_dir);
         let cleanup = Arc::new(PodCleanup {
             devices: self.devices.clone(),
@@ -392,16 +415,8 @@ impl Agent {
                 sources: self.sources.clone(),
                 log_dir: self.cfg.log_dir.clone(),
             },
-            fencing: Fencing {
-                client: self.client.clone(),
-                node_name: self.cfg.node_name.clone(),
-                workers: self.workers.clone(),
-                layout: self.layout.clone(),
-                grace: self.monitor_grace(),
-                fenced_pods: self.metrics.fenced_pods.clone(),
-            },
+            fencer,
             restored: Default::default(),
-            record: self.record.clone(),
             probes: self.metrics.probes.clone(),
         }
     }

@@ -42,6 +42,10 @@ use std::time::Duration;
 pub(crate) const BY_JOB: &str = "job";
 /// Index of pods and volume attachments by node.
 pub(crate) const BY_NODE: &str = "node";
+/// Index of the pods that could ask for fencing, by namespace.
+pub(crate) const MAY_BE_FENCED: &str = "may-be-fenced";
+/// Index of fenced pods by node.
+pub(crate) const DECLARED_BY_NODE: &str = "declared";
 /// Index of pods that have ended or are about to: [`TERMINATED`], or [`STOPPING`].
 pub(crate) const BY_ENDING: &str = "ending";
 /// Value in [`BY_ENDING`] of pods that have succeeded or failed, and are not being deleted.
@@ -172,6 +176,14 @@ impl SharedCaches {
                 .index(BY_LABEL, label_values)
                 .index(BY_JOB, job_of_tracked_pod)
                 .index(BY_NODE, on_node)
+                .index(MAY_BE_FENCED, |pod: &Pod| {
+                    Vec::from_iter(
+                        pod.metadata.namespace.as_ref().filter(|_| crate::pods::may_be_fenced(pod)).cloned(),
+                    )
+                })
+                .index(DECLARED_BY_NODE, |pod: &Pod| {
+                    Vec::from_iter(crate::pods::fenced_by(pod).map(str::to_owned))
+                })
                 .index(BY_CLAIM, claims_of_pod)
                 .index(BY_RESOURCE_CLAIM, resource_claims_of_pod)
                 .start(),

@@ -314,19 +314,31 @@ async fn work(environment: Environment, client: kube::Client, options: Options, 
     elector.stopped().await;
 }
 
-/// Runs the node lifecycle controller while the Lease is renewed in time. When this server cannot write, nodes may be unable
-/// to send heartbeats, too: their grace periods start again afterwards.
+/// Runs fencing, and the node lifecycle controller while the Lease is renewed in time. When this server cannot write, nodes
+/// may be unable to send heartbeats, too: that time does not count against them.
 async fn monitor_nodes(term: ControllerContext, inputs: Inputs) {
     let Inputs { options, environment, confirmed, heartbeats } = inputs;
-    run_while_leading(confirmed, term.stop.clone(), |_, stop| {
-        if !sabotage::is(Sabotage::NoFreshStart) {
-            heartbeats.begin_term(tokio::time::Instant::now());
+    let monitoring = &options.node_monitoring;
+    let zones = Arc::default();
+    let stalled_at = Arc::new(parking_lot::Mutex::new(None));
+    let lifecycle = run_while_leading(confirmed, term.stop.clone(), |_, stop| {
+        match stalled_at.lock().take() {
+            _ if sabotage::is(Sabotage::NoFreshStart) => {}
+            Some(noticed) => heartbeats.subtract_stall(noticed, tokio::time::Instant::now()),
+            None => heartbeats.begin_term(tokio::time::Instant::now()),
         }
         let context = ControllerContext { stop, ..term.clone() };
         let probe = environment.machine_answers.clone();
-        node::lifecycle::run(context, heartbeats.clone(), options.node_monitoring.clone(), probe)
-    })
-    .await;
+        let run =
+            node::lifecycle::run(context, heartbeats.clone(), monitoring.clone(), probe, Arc::clone(&zones));
+        let stalled_at = stalled_at.clone();
+        async move {
+            run.await;
+            *stalled_at.lock() = Some(tokio::time::Instant::now());
+        }
+    });
+    let requests = node::fencing_requests::run(term.clone(), monitoring.clone());
+    tokio::join!(lifecycle, requests, node::release::run(term.clone(), heartbeats.clone()));
 }
 
 /// Runs the controllers for one term of leadership.

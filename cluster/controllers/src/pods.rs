@@ -5,6 +5,10 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::ObjectMeta;
+use rules::{
+    fencing::{FENCING, must_run_once},
+    fencing_conditions::{FENCED, may_be_declared},
+};
 use std::time::Duration;
 
 pub(crate) fn phase(pod: &Pod) -> &str {
@@ -82,6 +86,17 @@ pub(crate) fn next_available<'a>(
 
 pub(crate) fn node_name(pod: &Pod) -> Option<&str> {
     pod.spec.as_ref()?.node_name.as_deref().filter(|n| !n.is_empty())
+}
+
+/// Returns whether the pod has a node, and anything in it that could lead to fencing.
+pub(crate) fn may_be_fenced(pod: &Pod) -> bool {
+    let is_annotated = pod.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(FENCING));
+    node_name(pod).is_some() && (is_annotated || may_be_declared(pod) || must_run_once(pod, |_| None))
+}
+
+/// Returns the node of a pod if that has declared that it fences the pod.
+pub(crate) fn fenced_by(pod: &Pod) -> Option<&str> {
+    condition(pod, FENCED).filter(|fenced| fenced.status == "True").and(node_name(pod))
 }
 
 /// Returns the highest restart count of the pod's containers.

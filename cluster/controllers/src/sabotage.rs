@@ -15,14 +15,8 @@ pub enum Sabotage {
     TolerationsIgnored,
     /// A node that is ready again keeps its taints.
     TaintsKept,
-    /// A pod that must not run twice is released before its grace period is over.
-    ReleasedWhileStopping,
-    /// Pods are released from nodes that became unreachable together.
+    /// Interchangeable pods are replaced early on nodes that became unreachable together.
     SimultaneousFailuresIgnored,
-    /// The time for which a node was unreachable together with another one counts once that is back.
-    ReturnsIgnored,
-    /// Pods are released from a node whose machine has answered without its agent.
-    AbsentAgentTrusted,
     /// No pod of a silent machine is replaced.
     AllPodsPinned,
     /// Terminating pods are removed from every node that is not ready.
@@ -41,8 +35,6 @@ pub enum Sabotage {
     EvictionByWallClock,
     /// Pods are evicted for the taints of a cached Node, without confirmation by the API.
     EvictionFromCache,
-    /// Pods are released from a node whose agent may not have seen the return of its only peer.
-    ReturnedPeersTrusted,
 }
 
 /// All sabotages, with their names on the command line.
@@ -51,10 +43,7 @@ pub const SABOTAGES: &[(&str, Sabotage)] = &[
     ("no-fresh-start", Sabotage::NoFreshStart),
     ("tolerations-ignored", Sabotage::TolerationsIgnored),
     ("taints-kept", Sabotage::TaintsKept),
-    ("released-while-stopping", Sabotage::ReleasedWhileStopping),
     ("simultaneous-failures-ignored", Sabotage::SimultaneousFailuresIgnored),
-    ("returns-ignored", Sabotage::ReturnsIgnored),
-    ("absent-agent-trusted", Sabotage::AbsentAgentTrusted),
     ("all-pods-pinned", Sabotage::AllPodsPinned),
     ("unready-nodes-out-of-service", Sabotage::UnreadyNodesOutOfService),
     ("terminating-members-replaced", Sabotage::TerminatingMembersReplaced),
@@ -64,7 +53,6 @@ pub const SABOTAGES: &[(&str, Sabotage)] = &[
     ("caches-not-confirmed", Sabotage::CachesNotConfirmed),
     ("eviction-by-wall-clock", Sabotage::EvictionByWallClock),
     ("eviction-from-cache", Sabotage::EvictionFromCache),
-    ("returned-peers-trusted", Sabotage::ReturnedPeersTrusted),
 ];
 
 static CHOSEN: AtomicU8 = AtomicU8::new(0);

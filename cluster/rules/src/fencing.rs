@@ -1,20 +1,22 @@
-//! Fencing of pods that must not run twice: an isolated node stops them, and only then are they replaced. Pure
-//! functions that the agents and the node lifecycle controller share, so that both decide alike.
+//! Pods that must not run twice, and their times on an unreachable node. The crate `fencing` has the protocol.
 
 use std::{sync::Arc, time::Duration};
 
 use k8s_openapi::api::core::v1::{
-    Node, PersistentVolume, PersistentVolumeClaim, Pod, PodSpec, Taint, Toleration,
+    Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, PodSpec, Taint, Toleration,
 };
 
 use crate::{nodes::has_agent, placement::tolerates, volumes::claims_of};
 
 /// Taint of a node that sends no heartbeats.
 pub const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
-/// Annotation of a Node: grace period of the servers, if it is longer than the default.
+/// Annotation of a pod or a namespace: `true` asks for fencing, `false` declines it.
+pub const FENCING: &str = "trireme.io/fencing";
+/// Annotation of the namespace `kube-system`: the default of `--fence-by-default`. Clusters from before release 0.4 lack it.
+pub const FENCE_BY_DEFAULT: &str = "trireme.io/fence-by-default";
+/// Annotation of a Node, for agents of release 0.3: grace period of the servers, if it is longer than the default.
 pub const GRACE_PERIOD: &str = "trireme.io/node-monitor-grace-period";
-/// Annotation with which an agent declares that it stops such pods when it is isolated. The servers remove it while
-/// the machine runs without its agent.
+/// Annotation that an agent of release 0.3 sets on its Node. Servers of that release then replace its pods without a declaration.
 pub const FENCES: &str = "trireme.io/fences";
 /// Time that containers get after a preStop hook or other containers have used up the grace period.
 const GRACE_EXTENSION: Duration = Duration::from_secs(2);
@@ -38,9 +40,22 @@ pub fn must_run_once(pod: &Pod, claim: impl Fn(&str) -> Option<Arc<PersistentVol
         || claims_of(pod).any(|name| claim(&name).is_none_or(exclusive))
 }
 
-/// Returns whether the node has declared that it fences. A kubelet may have inherited the annotation.
-pub fn fences(node: &Node) -> bool {
-    has_agent(node) && node.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(FENCES))
+/// Returns whether the declarations of the node's pods are binding. After a rollback, an agent of release 0.3 leaves them
+/// in place, but does not keep them.
+pub fn keeps_declarations(node: &Node) -> bool {
+    let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
+    let runtime = info.map_or("", |info| &info.container_runtime_version);
+    let is_earlier =
+        ["trireme://0.1.", "trireme://0.2.", "trireme://0.3."].iter().any(|old| runtime.starts_with(old));
+    // The next agent removes the annotation when it has replaced all declarations.
+    let was_earlier = node.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(FENCES));
+    has_agent(node) && !is_earlier && !was_earlier
+}
+
+/// Returns whether a cluster fences pods that do not choose, if its servers set no option.
+pub fn fences_by_default(kube_system: &Namespace) -> bool {
+    let choice = kube_system.metadata.annotations.as_ref().and_then(|all| all.get(FENCE_BY_DEFAULT));
+    choice.is_none_or(|choice| choice == "true")
 }
 
 /// Returns whether only one node can use the volume, given that `node` does: its pods cannot run elsewhere.
@@ -89,12 +104,6 @@ pub fn unreachable_toleration(pod: &Pod) -> Option<Duration> {
     seconds.min().map(api::duration::seconds)
 }
 
-/// Returns the grace period that the servers have announced to the node's agent; zero if none.
-pub fn announced_grace(node: &Node) -> Duration {
-    let text = node.metadata.annotations.as_ref().and_then(|all| all.get(GRACE_PERIOD));
-    text.and_then(|text| api::duration::parse(text)).unwrap_or_default()
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
@@ -140,16 +149,19 @@ mod tests {
     }
 
     #[test]
-    fn only_agents_fence() {
+    fn only_current_agents_keep_declarations() {
         for (runtime, annotations, expected) in [
-            ("trireme://0.3.0", json!({ FENCES: "true" }), true),
+            ("trireme://0.4.0", json!({}), true),
+            ("trireme://0.3.0", json!({ FENCES: "true" }), false),
+            ("trireme://0.4.0", json!({ FENCES: "true" }), false),
+            ("trireme://0.3.0", json!({}), false),
             ("trireme://0.2.0", json!({}), false),
-            ("containerd://1.6.20", json!({ FENCES: "true" }), false),
+            ("containerd://1.6.20", json!({}), false),
         ] {
             let mut node: Node = from_json(json!({ "metadata": { "annotations": annotations } }));
             let info = node.status.get_or_insert_default().node_info.get_or_insert_default();
             info.container_runtime_version = runtime.to_owned();
-            assert_eq!(fences(&node), expected, "{runtime} {annotations}");
+            assert_eq!(keeps_declarations(&node), expected, "{runtime} {annotations}");
         }
     }
 

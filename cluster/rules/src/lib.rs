@@ -8,8 +8,10 @@
 //! - `resource_claims.rs` ResourceClaims of pods, and taints of devices
 //! - `nodes.rs` which nodes run an agent, its address and its intervals
 //! - `fencing.rs` pods that must not run twice, and how long they stay on an unreachable node
+//! - `fencing_conditions.rs` the conditions of a pod that request and declare its fencing
 
 pub mod fencing;
+pub mod fencing_conditions;
 pub mod nodes;
 pub mod placement;
 pub mod resource_claims;

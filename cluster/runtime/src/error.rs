@@ -114,6 +114,14 @@ pub enum RuntimeError {
         /// Cause.
         source: io::Error,
     },
+    /// The guard of a fenced pod cannot be started, or does not respond.
+    #[error("guard of sandbox {sandbox}: {source}")]
+    Guard {
+        /// ID of the sandbox.
+        sandbox: String,
+        /// Cause.
+        source: io::Error,
+    },
     /// The shim sent an invalid response.
     #[error("shim of sandbox {sandbox} sent an unexpected reply: {detail}")]
     Protocol {

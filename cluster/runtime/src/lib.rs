@@ -21,11 +21,13 @@
 //! descriptors, `container` namespaces and restrictions of a container's processes, `cgroup` resource limits
 //! and metrics, [`image`] names, store, registries, archives and the built-in images, [`sysctl`] kernel
 //! parameters, `purge` removal of everything, `trash` deferred removal of directories, `tree` removal and size
-//! of directory trees, `sys` system calls, [`handler`] external OCI runtimes, [`requirements`] kernel features.
+//! of directory trees, `sys` system calls, [`handler`] external OCI runtimes, [`requirements`] kernel features,
+//! `guard_order` the deadline of a fenced pod.
 
 mod cgroup;
 mod container;
 pub mod error;
+mod guard_order;
 pub mod handle;
 pub mod handler;
 pub mod image;
@@ -52,6 +54,7 @@ test_support::sandbox!(
 );
 
 pub use error::{ExecError, HandlerError, ImageError, OpenError, PullError, RuntimeError};
+pub use guard_order::{GuardOrder, boot_time};
 pub use handle::{DirectSandbox, ExecSession, Runtime, stop_all};
 pub use handler::BUILT_IN_HANDLERS;
 pub use image::{

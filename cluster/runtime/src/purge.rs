@@ -64,21 +64,21 @@ pub fn kill_shim(dir: &Path) {
     let state: Option<ShimState> =
         std::fs::read(dir.join(wire::STATE)).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
     let pid = state.and_then(|state| Pid::from_raw(state.shim_pid as i32));
-    let Some(fd) = pid.and_then(|pid| signal_shim(pid, dir)) else { return };
+    let Some(fd) = pid.and_then(|pid| open_shim(pid, dir)) else { return };
+    // It may exit by itself at this moment, which is the goal.
+    let _gone = rustix::process::pidfd_send_signal(&fd, rustix::process::Signal::KILL);
     let mut fds = [rustix::event::PollFd::new(&fd, rustix::event::PollFlags::IN)];
     let limit = rustix::time::Timespec { tv_sec: 5, tv_nsec: 0 };
     let _ended = rustix::event::poll(&mut fds, Some(&limit));
 }
 
-/// Sends SIGKILL to a process if its working directory is the sandbox directory `dir`, as for a shim. Returns its pidfd then.
-pub fn signal_shim(pid: Pid, dir: &Path) -> Option<OwnedFd> {
+/// Returns the pidfd of a process if its working directory is the sandbox directory `dir`, as for a shim.
+pub fn open_shim(pid: Pid, dir: &Path) -> Option<OwnedFd> {
     let fd = rustix::process::pidfd_open(pid, rustix::process::PidfdFlags::empty()).ok()?;
     let identity = |path: &Path| std::fs::metadata(path).ok().map(|found| (found.dev(), found.ino()));
     if identity(Path::new(&format!("/proc/{}/cwd", pid.as_raw_nonzero())))? != identity(dir)? {
         return None;
     }
-    // It may exit by itself at this moment, which is the goal.
-    let _gone = rustix::process::pidfd_send_signal(&fd, rustix::process::Signal::KILL);
     Some(fd)
 }
 

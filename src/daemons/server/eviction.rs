@@ -43,6 +43,10 @@ pub struct EvictionOptions {
     /// wait that long, too [default: 300].
     #[arg(long, value_name = "SECONDS")]
     default_unreachable_toleration_seconds: Option<u32>,
+    /// Fence pods that must not run twice, and replace them when their node fails, unless they or their namespace have the
+    /// annotation trireme.io/fencing=false [default: false; true in a cluster that was created before release 0.4].
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true")]
+    fence_by_default: Option<bool>,
     /// Number of terminated pods above which the oldest are deleted; 0 keeps all [default: 12500].
     #[arg(long, value_name = "N")]
     terminated_pod_gc_threshold: Option<usize>,
@@ -82,6 +86,7 @@ impl EvictionOptions {
             default_unreachable_toleration_seconds: self
                 .default_unreachable_toleration_seconds
                 .or(file.default_unreachable_toleration_seconds),
+            fence_by_default: self.fence_by_default.or(file.fence_by_default),
             terminated_pod_gc_threshold: self
                 .terminated_pod_gc_threshold
                 .or(file.terminated_pod_gc_threshold),
@@ -122,6 +127,10 @@ impl EvictionOptions {
         Ok(NodeMonitoring {
             monitor_grace_period: grace,
             replaces_early: self.default_unreachable_toleration_seconds.is_none(),
+            default_toleration: self
+                .default_unreachable_toleration_seconds
+                .map_or(default.default_toleration, |seconds| Duration::from_secs(seconds.into())),
+            fence_by_default: self.fence_by_default,
             startup_grace_period: duration(
                 "--node-startup-grace-period",
                 self.node_startup_grace_period.as_deref(),
@@ -191,12 +200,14 @@ mod tests {
         let file = "nodeMonitorGracePeriod: 40s\nnodeStartupGracePeriod: 1m30s\nnodeEvictionRate: 1\n\
             secondaryNodeEvictionRate: 0.5\nlargeClusterSizeThreshold: 9\nunhealthyZoneThreshold: 0.3\n\
             defaultNotReadyTolerationSeconds: 300\ndefaultUnreachableTolerationSeconds: 200\n\
-            terminatedPodGcThreshold: 7\nreplaceBeforeEviction: true\n";
+            terminatedPodGcThreshold: 7\nfenceByDefault: false\nreplaceBeforeEviction: true\n";
         let found = resolve(&["--node-eviction-rate=2", "--default-unreachable-toleration-seconds=60"], file);
         let expected = EvictionSettings {
             node_monitoring: NodeMonitoring {
                 monitor_grace_period: Some(Duration::from_secs(40)),
                 replaces_early: false,
+                default_toleration: Duration::from_secs(60),
+                fence_by_default: Some(false),
                 startup_grace_period: Duration::from_secs(90),
                 eviction_rate: 2.0,
                 secondary_eviction_rate: 0.5,

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Cache, Endpoints, Stream};
+use fencing::Witness;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use k8s_openapi::api::core::v1::Node;
@@ -14,13 +15,12 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::decide::Report;
+use super::record::Report;
 use super::transport::{MutualTls, NeighbourTransport};
 
 /// Default time without heartbeats after which the cluster considers a node unreachable.
 pub const MONITOR_GRACE: Duration = Duration::from_secs(5);
-/// Taints of unreachable and unready nodes.
-const NOT_READY: [&str; 2] = ["node.kubernetes.io/unreachable", "node.kubernetes.io/not-ready"];
+const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// Number of neighbours queried at once.
 const SAMPLE: usize = 8;
 /// Time for which the result of a query is reused.
@@ -39,16 +39,24 @@ pub struct Neighbours {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Neighbour {
     address: SocketAddr,
-    /// Readiness in the last known Node object.
-    is_ready: bool,
+    is_reachable: bool,
+    shares_zone: bool,
+}
+
+/// Another node that could be a witness.
+#[derive(Clone, Debug)]
+pub struct Candidate {
+    pub witness: Witness,
+    /// Its machine also runs an API server.
+    pub is_server: bool,
+    pub shares_zone: bool,
+    /// The servers have not marked it as unreachable.
+    pub is_reachable: bool,
 }
 
 /// Result of one query to the neighbours.
-pub struct Round {
-    /// Number of other nodes that are ready. If there are none, no pod can be taken over. `None` until the Nodes are
-    /// known.
-    pub others: Option<usize>,
-    pub reports: Vec<(SocketAddr, Report)>,
+struct Round {
+    reports: Vec<(SocketAddr, Report)>,
 }
 
 impl std::fmt::Debug for Neighbours {
@@ -79,9 +87,11 @@ impl Neighbours {
 
     /// Replaces the list by the agents of `nodes`, except this node.
     pub fn update(&self, own_name: &str, nodes: &[Arc<Node>]) {
+        let own = nodes.iter().find(|node| node.metadata.name.as_deref() == Some(own_name));
+        let own_zone = own.and_then(|node| zone(node));
         let others = nodes.iter().filter_map(|node| {
             let name = node.metadata.name.clone().filter(|name| name != own_name)?;
-            Some((name, neighbour(node)?))
+            Some((name, neighbour(node, own_zone)?))
         });
         *self.known.lock() = Some(others.collect());
     }
@@ -91,20 +101,32 @@ impl Neighbours {
         Some(self.known.lock().as_ref()?.get(node)?.address)
     }
 
-    /// Queries the neighbours in parallel: all of them, or a sample if there are many.
-    /// A recent result is reused, unless it is `previous`.
-    pub async fn query(&self, previous: Option<&Arc<Round>>) -> Arc<Round> {
+    /// Returns the agents of all other nodes; `None` until the Nodes are known.
+    pub fn candidates(&self) -> Option<Vec<Candidate>> {
+        let servers = self.transport.server_ips();
+        let candidate = |(name, neighbour): (&String, &Neighbour)| Candidate {
+            witness: Witness { node: name.clone(), address: neighbour.address },
+            is_server: servers.contains(&neighbour.address.ip()),
+            shares_zone: neighbour.shares_zone,
+            is_reachable: neighbour.is_reachable,
+        };
+        Some(self.known.lock().as_ref()?.iter().map(candidate).collect())
+    }
+
+    pub async fn ask_for_promise(&self, witness: SocketAddr) -> io::Result<()> {
+        self.transport.promise(witness).await
+    }
+
+    /// Queries the neighbours in parallel: all of them, or a sample if there are many. A recent result is reused.
+    async fn query(&self) -> Arc<Round> {
         let mut latest = self.latest.lock().await;
         if let Some((at, round)) = &*latest
             && at.elapsed() < REUSE_FOR
-            && previous.is_none_or(|previous| !Arc::ptr_eq(previous, round))
         {
             return round.clone();
         }
-        let known: Option<Vec<Neighbour>> =
-            self.known.lock().as_ref().map(|all| all.values().copied().collect());
-        let others = known.as_ref().map(|all| all.iter().filter(|neighbour| neighbour.is_ready).count());
-        let known = known.into_iter().flatten().map(|neighbour| neighbour.address).collect();
+        let known =
+            self.known.lock().iter().flat_map(BTreeMap::values).map(|neighbour| neighbour.address).collect();
         let offset = jiff::Timestamp::now().as_second().unsigned_abs() as usize;
         let queries = sample(known, offset).into_iter().map(|address| async move {
             match self.transport.report(address).await {
@@ -116,7 +138,7 @@ impl Neighbours {
             }
         });
         let reports = futures::future::join_all(queries).await.into_iter().flatten().collect();
-        let round = Arc::new(Round { others, reports });
+        let round = Arc::new(Round { reports });
         *latest = Some((Instant::now(), round.clone()));
         round
     }
@@ -125,7 +147,7 @@ impl Neighbours {
 impl client::Detour for Neighbours {
     fn open(&self) -> BoxFuture<'_, io::Result<Box<dyn Stream>>> {
         Box::pin(async {
-            let round = self.query(None).await;
+            let round = self.query().await;
             let candidates = round
                 .reports
                 .iter()
@@ -142,13 +164,16 @@ impl client::Detour for Neighbours {
     }
 }
 
-/// Address of a node's agent, and whether the node is ready; `None` without an internal address. The silence of a
-/// kubelet would look like isolation, so it is no neighbour.
-fn neighbour(node: &Node) -> Option<Neighbour> {
+/// Returns `None` for a kubelet, and for a node without an internal address.
+fn neighbour(node: &Node, own_zone: Option<&String>) -> Option<Neighbour> {
     let address = rules::nodes::agent_address(node).filter(|_| rules::nodes::has_agent(node))?;
-    let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default();
-    let is_ready = !taints.iter().any(|taint| NOT_READY.contains(&taint.key.as_str()));
-    Some(Neighbour { address, is_ready })
+    let is_reachable =
+        !rules::placement::taints(node).iter().any(|taint| taint.key == rules::fencing::UNREACHABLE);
+    Some(Neighbour { address, is_reachable, shares_zone: zone(node) == own_zone })
+}
+
+fn zone(node: &Node) -> Option<&String> {
+    node.metadata.labels.as_ref()?.get(ZONE_LABEL)
 }
 
 /// Returns at most `SAMPLE` of `known`, evenly spaced by address: nodes on the same switch mostly have similar
@@ -181,12 +206,15 @@ mod tests {
                 "spec": {"taints": [{"key": taint, "effect": "NoSchedule"}]},
                 "status": {"addresses": addresses, "daemonEndpoints": {"kubeletEndpoint": {"Port": port}}}}))
             .unwrap();
-            assert_eq!(neighbour(&node), None, "a kubelet");
+            assert_eq!(neighbour(&node, None), None, "a kubelet");
             let info = node.status.get_or_insert_default().node_info.get_or_insert_default();
             info.container_runtime_version = "trireme://0.3.0".to_owned();
-            let expected =
-                expected.map(|(address, is_ready)| Neighbour { address: address.parse().unwrap(), is_ready });
-            assert_eq!(neighbour(&node), expected, "{addresses} {port}");
+            let expected = expected.map(|(address, is_reachable)| Neighbour {
+                address: address.parse().unwrap(),
+                is_reachable,
+                shares_zone: true,
+            });
+            assert_eq!(neighbour(&node, None), expected, "{addresses} {port}");
         }
     }
 

@@ -4,7 +4,7 @@
 //! this node and an API server, so that the neighbour can neither read nor change it.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,12 +23,14 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
 
-use super::decide::Report;
+use super::record::Report;
 
 /// Time limit for connecting to a neighbour, and for the response of a near one.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1000);
 /// The limit for the response grows by this multiple of the time that connecting took.
 const ROUND_TRIPS: u32 = 3;
+/// Time limit of a request for a promise.
+const PROMISE_TIMEOUT: Duration = Duration::from_secs(4);
 const MAX_REPORT_BYTES: usize = 4096;
 
 /// Requests to the agent at an address. Each ends within seconds.
@@ -36,6 +38,12 @@ const MAX_REPORT_BYTES: usize = 4096;
 pub trait NeighbourTransport: Send + Sync {
     /// Returns the agent's connectivity to the API servers.
     async fn report(&self, address: SocketAddr) -> io::Result<Report>;
+
+    /// Asks the agent for a promise to this node.
+    async fn promise(&self, address: SocketAddr) -> io::Result<()>;
+
+    /// Returns the addresses of the API servers' machines.
+    fn server_ips(&self) -> Vec<IpAddr>;
 
     /// Opens a connection to an API server through the agent.
     async fn relay(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>>;
@@ -53,6 +61,20 @@ impl NeighbourTransport for MutualTls {
         let began = Instant::now();
         let tcp = timeout(RESPONSE_TIMEOUT, TcpStream::connect(address)).await??;
         timeout(RESPONSE_TIMEOUT + began.elapsed() * ROUND_TRIPS, self.read_report(tcp)).await?
+    }
+
+    async fn promise(&self, address: SocketAddr) -> io::Result<()> {
+        let request =
+            async { self.send(TcpStream::connect(address).await?, Request::post("/promise")).await };
+        match timeout(PROMISE_TIMEOUT, request).await??.status() {
+            StatusCode::NO_CONTENT => Ok(()),
+            other => Err(io::Error::other(format!("response {other}"))),
+        }
+    }
+
+    fn server_ips(&self) -> Vec<IpAddr> {
+        let ip = |url: &String| url::Url::parse(url).ok()?.host_str()?.trim_matches(['[', ']']).parse().ok();
+        self.credentials.borrow().urls.iter().filter_map(ip).collect()
     }
 
     async fn relay(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>> {

@@ -1,11 +1,8 @@
 //! Pod manager: runs one worker for each pod of the node, from the API's pods, static pods and running containers.
 //!
-//! `fencing`: pods that must not run twice while this node may be isolated, and `watchdog`, which enforces its deadlines; `restored`: pods that a restore has
-//! brought back
+//! `restored`: pods that a restore has brought back
 
-mod fencing;
 mod restored;
-mod watchdog;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -16,12 +13,10 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use runtime::{ContainerState, EventKind, Runtime, RuntimeEvent};
 use tokio::sync::{broadcast, mpsc, watch};
-use tokio::task::JoinSet;
-use tokio::time::Instant;
 
 use crate::admission::{AdmissionHandler, Decision};
 use crate::allocation::AllocationRequest;
-use crate::contact::{Contact, ContactRecord};
+use crate::fencer::{Arrival, Fencer, Hold};
 use crate::images;
 use crate::metrics::Probes;
 use crate::orphans::OrphanCleanup;
@@ -34,9 +29,7 @@ use crate::pod_worker::{self, WorkerStarter};
 use crate::stall::ProgressCheck;
 use crate::static_pods::{self, MirrorPods, StaticPods};
 use crate::volumes::Layout;
-pub use fencing::Fencing;
 use restored::RestoredPods;
-use watchdog::Watchdog;
 
 /// Starts the workers of the node's pods, and passes events and changes to them.
 pub struct PodManager {
@@ -52,9 +45,8 @@ pub struct PodManager {
     pub admission: AdmissionHandler,
     pub progress: ProgressCheck,
     pub orphans: OrphanCleanup,
-    pub fencing: Fencing,
+    pub fencer: Arc<Fencer>,
     pub restored: RestoredPods,
-    pub record: Arc<ContactRecord>,
     pub probes: Arc<Probes>,
 }
 
@@ -67,15 +59,11 @@ struct Notices {
 }
 
 impl PodManager {
-    pub fn watchdog(&self) -> Watchdog {
-        Watchdog { fencing: self.fencing.clone(), runtime: self.runtime.clone() }
-    }
-
     /// Runs the pod workers. Containers keep running when this future is dropped.
     ///
     /// Starts static pods at once, because the API server may be one of them. The others start when they are listed: by
     /// an API server, or without one from the last copy on disk.
-    pub async fn run(self, mut contact: watch::Receiver<Contact>) {
+    pub async fn run(self) {
         let mut events = self.runtime.events();
         let (finished_tx, mut finished) = mpsc::unbounded_channel();
         let (preempted_tx, mut preempted) = mpsc::unbounded_channel();
@@ -88,11 +76,7 @@ impl PodManager {
         let mut listed = false;
         let mut is_clean = false;
         let mut deferred = Vec::new();
-        let mut fence_queries = JoinSet::new();
         loop {
-            // A copy: while fencing waits for the disk, the contact monitor must be able to publish.
-            let current = *contact.borrow();
-            let fence_at = self.fencing.fence(current, self.record.last());
             tokio::select! {
                 () = self.cache.synced(), if !listed => {
                     deferred = self.handle_first_list(&mut changes, &notices).await;
@@ -104,9 +88,8 @@ impl PodManager {
                     self.remove_orphans(&mut changes, &notices).await;
                     is_clean = true;
                     self.restored.set_listed();
-                    self.fencing.query_bound_pods(*contact.borrow(), &mut fence_queries);
+                    self.fencer.set_listed();
                 }
-                () = tokio::time::sleep_until(fence_at.unwrap_or_else(Instant::now)), if fence_at.is_some() => {}
                 change = changes.next(), if listed => match change {
                     Some(change) => self.handle_change(change, &notices).await,
                     None => return,
@@ -123,14 +106,6 @@ impl PodManager {
                     if let Some(pod) = self.workers.take_admitted(&uid) {
                         self.start_worker(PodState::new(pod, Timestamp::now()), &notices);
                     }
-                }
-                Ok(()) = contact.changed() => {
-                    // Results requested before contact was lost are outdated.
-                    fence_queries = JoinSet::new();
-                    self.fencing.query_bound_pods(*contact.borrow_and_update(), &mut fence_queries);
-                }
-                Some(Ok(uids)) = fence_queries.join_next() => {
-                    self.fencing.unfence(uids.iter().filter(|uid| !self.restored.is_held(uid)));
                 }
             }
         }
@@ -231,23 +206,30 @@ impl PodManager {
 
     fn start_worker(&self, mut state: PodState, notices: &Notices) {
         let must_wait = self.restored.must_wait(&state);
-        let was_running = self.runtime.sandbox(state.uid()).is_some_and(|sandbox| sandbox.ready);
-        state.fenced |=
-            self.fencing.may_run_elsewhere(&state.pod, self.cache.is_current(), was_running) || must_wait;
+        let pod = state.pod.clone();
         let uid = state.uid().to_owned();
-        let is_static = spec::is_static(&state.pod);
-        let worker = self.starter.start(state, notices.finished.clone());
         if must_wait {
-            let pod = worker.pod();
-            self.restored
-                .hold(worker.clone(), self.workers.find(spec::namespace(&pod), spec::name(&pod), None));
+            self.fencer.holds.add(&uid, Hold::Successor);
         }
-        if is_static {
+        let is_current = self.cache.is_current();
+        let arrival = Arrival {
+            is_current,
+            was_running: self.runtime.sandbox(&uid).is_some_and(|sandbox| sandbox.ready),
+            is_marked: self.layout.is_fenced(&uid),
+            is_exclusive: !is_current && self.layout.is_exclusive(&pod),
+        };
+        state.fenced |= self.fencer.add(&pod, arrival);
+        let successor = must_wait.then(|| self.workers.find(spec::namespace(&pod), spec::name(&pod), None));
+        let worker = self.starter.start(state, notices.finished.clone());
+        if spec::is_static(&pod) {
             let maintain = self.mirrors.clone().maintain(worker.clone());
             let shutdown = self.starter.shutdown.clone();
             tokio::spawn(async move { shutdown.run_until_cancelled(maintain).await });
         }
         self.workers.insert(uid, worker);
+        if let Some(successor) = successor {
+            tokio::spawn(restored::wait_for_successor(pod, successor, self.fencer.holds.clone()));
+        }
     }
 
     /// Initial state of a pod: new, or recovered from the runtime and the API. Also returns the ids of its containers
@@ -293,6 +275,7 @@ impl PodManager {
             Some(_) if !was_known => self.restored.set_returned(spec::uid(&pod)),
             Some(worker) => {
                 if worker.pod().metadata.resource_version != pod.metadata.resource_version {
+                    self.fencer.update(&pod);
                     worker.send(Input::Updated(pod));
                 }
             }
@@ -368,12 +351,14 @@ impl PodManager {
 
     /// Removes a worker that has ended. A static pod may be waiting for its name, a restored one for its uid.
     async fn worker_finished(&self, uid: &str, notices: &Notices) {
+        // When the agent stops, all workers end, but their pods do not.
+        if self.starter.shutdown.is_cancelled() {
+            return;
+        }
         let worker = self.workers.remove(uid);
         self.probes.remove(uid);
-        // When the agent stops, all workers end; the next agent needs the copies.
-        if !self.starter.shutdown.is_cancelled() {
-            self.starter.sources.remove_unused();
-        }
+        self.fencer.remove(uid);
+        self.starter.sources.remove_unused();
         let Some(pod) = worker.map(|worker| worker.pod()) else { return };
         if spec::is_static(&pod) {
             self.sync_static_pods(notices).await;

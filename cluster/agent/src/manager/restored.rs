@@ -4,10 +4,11 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use rules::fencing::{must_run_once, stop_duration};
 
-use crate::pod::input::Input;
+use crate::fencer::{Hold, Holds};
 use crate::pod::spec;
 use crate::pod::state::PodState;
 use crate::pod::workers::{PodView, WorkerHandle};
@@ -17,7 +18,7 @@ const NOTICE_MARGIN: Duration = Duration::from_secs(5);
 
 /// Restored pods that cannot start yet.
 #[derive(Default)]
-pub struct RestoredPods(Arc<Mutex<State>>);
+pub struct RestoredPods(Mutex<State>);
 
 #[derive(Default)]
 struct State {
@@ -25,8 +26,6 @@ struct State {
     is_listed: bool,
     /// Uids of pods whose earlier worker is still removing them.
     returned: HashSet<String>,
-    /// Uids of pods that wait for the end of their successor.
-    held: HashSet<String>,
 }
 
 impl RestoredPods {
@@ -51,26 +50,16 @@ impl RestoredPods {
             && !spec::is_static(&state.pod)
             && must_run_once(&state.pod, |_| None)
     }
+}
 
-    pub fn is_held(&self, uid: &str) -> bool {
-        self.0.lock().held.contains(uid)
+/// Ends the hold of a restored pod when its successor has ended. If that is not on this node, another one stops it within the
+/// grace period.
+pub async fn wait_for_successor(pod: Arc<Pod>, successor: Option<WorkerHandle>, holds: Holds) {
+    tracing::info!(pod = %spec::display(&pod), "restored pod waits for the end of the pod that had replaced it");
+    match successor {
+        // An error means that the worker has ended.
+        Some(mut successor) => drop(successor.view.wait_for(PodView::has_ended).await),
+        None => tokio::time::sleep(stop_duration(&pod) + NOTICE_MARGIN).await,
     }
-
-    /// Lifts the fence of `worker` when its successor has ended. If that is not on this node, another one stops it
-    /// within the grace period.
-    pub fn hold(&self, worker: WorkerHandle, successor: Option<WorkerHandle>) {
-        let pod = worker.pod();
-        let state = self.0.clone();
-        tracing::info!(pod = %spec::display(&pod), "restored pod waits for the end of the pod that had replaced it");
-        state.lock().held.insert(spec::uid(&pod).to_owned());
-        tokio::spawn(async move {
-            match successor {
-                // An error means that the worker has ended.
-                Some(mut successor) => drop(successor.view.wait_for(PodView::has_ended).await),
-                None => tokio::time::sleep(stop_duration(&pod) + NOTICE_MARGIN).await,
-            }
-            state.lock().held.remove(spec::uid(&pod));
-            worker.send(Input::Unfenced);
-        });
-    }
+    holds.release(spec::uid(&pod), Hold::Successor);
 }

@@ -1,5 +1,5 @@
 //! Heartbeats: renews the node's Lease every second. The renewals show the cluster that the node is alive, and the node
-//! that it has contact with the API servers. These have to store only one in ten.
+//! that it has contact with the API servers. These have to store only one in ten, unless a fenced pod needs their promise.
 //!
 //! They depend on nothing but the network: they have their own thread and connection, and touch no file.
 
@@ -24,6 +24,8 @@ use crate::contact::ContactRecord;
 /// doubles with each timeout.
 const TIMEOUT_FACTOR: u32 = 4;
 const LONGEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Number of consecutive failures after which the loss of contact is logged.
+const LOST_AFTER: u32 = 2;
 
 /// Reason for the end of the heartbeats.
 #[derive(Debug, thiserror::Error)]
@@ -71,24 +73,30 @@ impl Heartbeat {
         let shortest = self.interval * 2;
         let mut limit = shortest;
         let mut has_owner = false;
-        let mut written: Option<Instant> = None;
+        let mut schedule = WriteSchedule::default();
+        let mut is_lost = false;
         loop {
             ticks.tick().await;
             if *self.is_deleted.borrow() {
                 continue;
             }
             let sent = Instant::now();
+            let sent_since_boot = runtime::boot_time();
+            Self::log_contact(schedule.failures, &mut is_lost);
             let must_write =
-                !has_owner || written.is_none_or(|at| sent - at + self.interval / 2 >= LEASE_INTERVAL);
+                schedule.next(sent + self.interval / 2, !has_owner || self.record.needs_promise());
             match timeout(limit, self.renew(&mut has_owner, must_write)).await {
                 Ok(Ok(true)) => {
-                    written = if must_write { Some(sent) } else { written };
+                    schedule.acknowledged(sent);
+                    if must_write {
+                        self.record.stored(sent_since_boot);
+                    }
                     self.record.acknowledged(sent);
                     limit = (sent.elapsed() * TIMEOUT_FACTOR).min(LONGEST_TIMEOUT).max(shortest);
                     failover.iter_mut().for_each(Failover::succeeded);
                 }
                 Ok(Ok(false)) => {
-                    written = None;
+                    schedule = WriteSchedule::default();
                     if self.claim.attempt(false).await? {
                         ticks.reset_immediately();
                     }
@@ -105,6 +113,15 @@ impl Heartbeat {
                     failover.iter_mut().for_each(Failover::failed);
                 }
             }
+        }
+    }
+
+    fn log_contact(failures: u32, is_lost: &mut bool) {
+        let was_lost = std::mem::replace(is_lost, failures >= LOST_AFTER);
+        if *is_lost && !was_lost {
+            tracing::warn!("no API server acknowledges the heartbeats of this node: pods continue to run");
+        } else if was_lost && !*is_lost {
+            tracing::info!("contact to the API servers restored");
         }
     }
 
@@ -147,6 +164,35 @@ impl Heartbeat {
     }
 }
 
+/// Decides which heartbeats the servers must store.
+#[derive(Default)]
+pub struct WriteSchedule {
+    written: Option<Instant>,
+    /// The last heartbeat had to be stored.
+    was_write: bool,
+    /// Number of heartbeats since the last acknowledged one.
+    failures: u32,
+}
+
+impl WriteSchedule {
+    /// Returns whether the next heartbeat must be stored. The one after a failed write is not: it gets through while the
+    /// disks of the servers stall.
+    pub fn next(&mut self, now: Instant, is_wanted: bool) -> bool {
+        let has_write_failed = self.was_write && self.failures > 0;
+        let is_due = self.written.is_none_or(|at| now - at >= LEASE_INTERVAL);
+        self.was_write = (is_due || is_wanted) && !has_write_failed;
+        self.failures = self.failures.saturating_add(1);
+        self.was_write
+    }
+
+    pub fn acknowledged(&mut self, sent: Instant) {
+        self.failures = 0;
+        if self.was_write {
+            self.written = Some(sent);
+        }
+    }
+}
+
 /// Moves the agent's connections away from a server that does not acknowledge heartbeats.
 struct Failover {
     own: Servers,
@@ -167,5 +213,25 @@ impl Failover {
         if failed.is_some() && failed == self.main.current() && failed != self.own.current() {
             self.main.switch();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_other_heartbeat_gets_through_while_writes_fail() {
+        let start = Instant::now();
+        let mut schedule = WriteSchedule::default();
+        let mut send = |second: &u64| {
+            let now = start + Duration::from_secs(*second);
+            let must_write = schedule.next(now, *second == 30);
+            if !must_write || !(5..15).contains(second) {
+                schedule.acknowledged(now);
+            }
+            must_write
+        };
+        assert_eq!((0..35).filter(&mut send).collect::<Vec<_>>(), [0, 10, 12, 14, 16, 26, 30]);
     }
 }

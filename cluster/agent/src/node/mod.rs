@@ -28,9 +28,10 @@ use tokio::time::Instant;
 
 use crate::contact::ContactRecord;
 use crate::events::EventRecorder;
+use crate::fencer::Fencer;
 pub use claim::{NameClaim, NameConflict};
 pub use cloud::CloudProvider;
-pub use heartbeat::{Heartbeat, HeartbeatError};
+pub use heartbeat::{Heartbeat, HeartbeatError, WriteSchedule};
 pub use resources::{NodeResources, Reserved};
 pub use shutdown::{ShutdownGrace, ShutdownManager, Systemd};
 pub use status::NodeObject;
@@ -54,6 +55,7 @@ pub struct NodeReporter {
     pub is_deleted: watch::Sender<bool>,
     pub events: EventRecorder,
     pub record: Arc<ContactRecord>,
+    pub fencer: Arc<Fencer>,
     /// Longest interval between two writes of the status, changed or not.
     pub status_refresh: Duration,
     /// Time without heartbeats after which the loss of all API servers has been logged.
@@ -86,7 +88,7 @@ impl NodeReporter {
             if self.follow(&api, &own, &mut node, &mut watched).await {
                 written_at = None;
             }
-            let is_declared = self.declare_fencing(&api, &mut node).await;
+            let is_upgraded = self.finish_upgrade(&api, &mut node).await;
             self.node.send_replace(Some(node.clone()));
             let known = node.status.clone().unwrap_or_default();
             self.check_addresses(&known, &mut address_warning);
@@ -113,7 +115,7 @@ impl NodeReporter {
             self.node.send_replace(Some(node.clone()));
             self.object.volumes_in_use.set_reported(volumes_version);
             tokio::select! {
-                () = tokio::time::sleep(if is_declared { CHECK_INTERVAL } else { RETRY }) => {}
+                () = tokio::time::sleep(if is_upgraded { CHECK_INTERVAL } else { RETRY }) => {}
                 _ = changes.next() => {}
                 () = own.reached(watched + RESTORE_GAP) => {}
                 Ok(()) = devices.changed() => {}
@@ -202,17 +204,16 @@ impl NodeReporter {
         self.is_deleted.send_replace(false);
     }
 
-    /// Declares again that this node fences, after the servers have withdrawn that while the agent was away. Returns
-    /// whether it is declared.
-    async fn declare_fencing(&self, api: &Api<Node>, node: &mut Arc<Node>) -> bool {
-        if !node.annotations().contains_key(FENCES) && self.record.silence() < self.monitor_grace {
-            let patch = Patch::Merge(json!({"metadata": {"annotations": {FENCES: "true"}}}));
+    /// Removes the annotation of release 0.3, which makes the declarations of this node's pods binding. Returns whether it is gone.
+    async fn finish_upgrade(&self, api: &Api<Node>, node: &mut Arc<Node>) -> bool {
+        if node.annotations().contains_key(FENCES) && self.fencer.keeps_all_declarations() {
+            let patch = Patch::Merge(json!({"metadata": {"annotations": {FENCES: null}}}));
             match api.patch(&self.object.name, &PatchParams::default(), &patch).await {
                 Ok(patched) => *node = Arc::new(patched),
                 Err(error) => self.log_failed_write(&error),
             }
         }
-        node.annotations().contains_key(FENCES)
+        !node.annotations().contains_key(FENCES)
     }
 
     /// Reports addresses from a cloud controller that make this node unreachable, unless `last` is the same warning.
@@ -226,7 +227,7 @@ impl NodeReporter {
     }
 
     fn log_failed_write(&self, error: &kube::Error) {
-        // `contact` logs the loss of all API servers once.
+        // The heartbeats log the loss of all API servers once.
         if self.record.silence() < self.monitor_grace {
             tracing::warn!(%error, "node status not written");
         }

@@ -13,7 +13,6 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use network::PodNetwork;
-use rules::fencing::FENCES;
 use rules::nodes::STALLED;
 use runtime::{BUILT_IN_HANDLERS, Handler, Runtime, VersionInfo};
 use tokio::sync::watch;
@@ -76,8 +75,7 @@ impl NodeObject {
         for (key, value) in well_known {
             labels.insert(key.to_owned(), value.to_owned());
         }
-        let mut annotations =
-            BTreeMap::from([ATTACHED_BY_CONTROLLER, FENCES].map(|key| (key.to_owned(), "true".to_owned())));
+        let mut annotations = BTreeMap::from([(ATTACHED_BY_CONTROLLER.to_owned(), "true".to_owned())]);
         annotations.extend(self.annotations.clone());
         if self.cloud.is_external {
             // Also for a detected address: the node's certificate and the pod network depend on it.

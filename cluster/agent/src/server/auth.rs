@@ -30,7 +30,7 @@ const DENIED_TTL: Duration = Duration::from_secs(30);
 const MAX_ENTRIES: usize = 1000;
 
 /// Routes that every node of the cluster may use, even while no API server is available for authorization.
-const FOR_NODES: [&str; 2] = ["contact", "relay"];
+const FOR_NODES: [&str; 3] = ["contact", "promise", "relay"];
 
 /// Identity of the client, as far as the connection reveals it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,9 +40,10 @@ pub enum Caller {
 }
 
 impl Caller {
-    fn is_node(&self) -> bool {
-        let Caller::Certificate { user, groups } = self else { return false };
-        user.starts_with("system:node:") && groups.iter().any(|group| group == "system:nodes")
+    /// Returns the name of the node, if the client is one.
+    pub fn node_name(&self) -> Option<&str> {
+        let Caller::Certificate { user, groups } = self else { return None };
+        user.strip_prefix("system:node:").filter(|_| groups.iter().any(|group| group == "system:nodes"))
     }
 }
 
@@ -145,7 +146,7 @@ impl Auth {
 
     /// Checks whether the request is allowed. The error is the response to send instead.
     pub async fn check(&self, request: &Parts, caller: Caller) -> Result<(), ErrorResponse> {
-        if caller.is_node() && FOR_NODES.contains(&first(request.uri.path())) {
+        if caller.node_name().is_some() && FOR_NODES.contains(&first(request.uri.path())) {
             return Ok(());
         }
         let user = match caller {
@@ -274,9 +275,9 @@ mod tests {
             ("admin", "system:nodes", false),
         ] {
             let caller = Caller::Certificate { user: user.to_owned(), groups: vec![group.to_owned()] };
-            assert_eq!(caller.is_node(), expected, "{user} {group}");
+            assert_eq!(caller.node_name().is_some(), expected, "{user} {group}");
         }
-        assert!(!Caller::Unknown.is_node());
+        assert!(!Caller::Unknown.node_name().is_some());
     }
 
     #[test]

@@ -24,7 +24,7 @@ use crate::config::AgentError;
 use crate::credentials::ServingIdentity;
 
 /// First segments of the paths, as labels of metrics.
-const PATHS: [&str; 16] = [
+const PATHS: [&str; 18] = [
     "attach",
     "configz",
     "contact",
@@ -38,8 +38,10 @@ const PATHS: [&str; 16] = [
     "metrics",
     "pods",
     "portForward",
+    "promise",
     "relay",
     "runningpods",
+    "silences",
     "stats",
 ];
 /// Time limit for a client's TLS handshake.

@@ -4,7 +4,7 @@
 //!   limits; `auth`: authentication and authorization; `response`: response bodies and query parameters
 //! - `container_logs`; `log_search`; `exec`: exec and attach; `remote_command`: their data, independent of the transport; `ws` and
 //!   `spdy`: the two transports; `port_forward` and `dial`: ports of pods
-//! - `relay`: connections of other nodes to the API servers
+//! - `relay`: connections of other nodes to the API servers; `promises`: this node as their witness
 //! - `local_volumes`: directories for the cluster's provisioner
 //! - `info`: pods and metrics of the agent; `configz`: its settings; `stats`: resource usage of pods
 
@@ -20,6 +20,7 @@ mod local_volumes;
 mod log_search;
 mod network_routes;
 mod port_forward;
+mod promises;
 mod relay;
 mod remote_command;
 mod response;
@@ -40,6 +41,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::AgentError;
 use crate::credentials::ServingIdentity;
+use crate::fencer::WitnessService;
 use crate::metrics::Metrics;
 use crate::pod::workers::PodWorkers;
 use crate::volumes::KeptVolumes;
@@ -64,6 +66,7 @@ pub struct Server {
     pub log_dir: PathBuf,
     pub log_search: LogSearch,
     pub relay: Relay,
+    pub witness: Arc<WitnessService>,
     /// Response of `/configz`, see [`kubelet_config`].
     pub configz: Value,
     pub auth: Auth,

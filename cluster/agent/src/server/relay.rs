@@ -13,9 +13,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::limits::SessionGuard;
 use super::response::{Body, empty, json, text};
-use crate::contact::ContactRecord;
-use crate::contact::decide::Report;
 use crate::contact::neighbours::Neighbours;
+use crate::contact::{ContactRecord, Report};
 
 /// Upgrade protocol: raw bytes.
 const PROTOCOL: &str = "tcp";

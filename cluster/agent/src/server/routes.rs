@@ -12,7 +12,7 @@ use http::{StatusCode, Uri};
 use super::limits::SessionGuard;
 use super::response::{ContainerPath, Query, json, metrics, text};
 use super::tls::ClientCertificate;
-use super::{Server, container_logs, dial, exec, info, local_volumes, port_forward, stats};
+use super::{Server, container_logs, dial, exec, info, local_volumes, port_forward, promises, stats};
 use crate::pod::spec;
 use crate::pod::workers::PodView;
 
@@ -52,6 +52,7 @@ pub fn router(server: Arc<Server>) -> Router {
             "/machineProbes/{node}",
             put(async |server: Agent, node: Path<String>| server.relay.probe(&node).await),
         )
+        .merge(promises::router(server.witness.clone()))
         .route("/relay", get(relay))
         .method_not_allowed_fallback(async || text(StatusCode::METHOD_NOT_ALLOWED, "405 method not allowed"))
         .fallback(async || text(StatusCode::NOT_FOUND, "404 page not found"))

@@ -31,9 +31,6 @@ pub use decide::Stall;
 use decide::{StallTimer, TICK};
 use report::StallReporter;
 
-/// Name of the monitor's thread. The program must not write its log on this thread: the log may be on the hung disk.
-pub const STALL_MONITOR_THREAD: &str = "stall-monitor";
-
 /// Results of the monitor. Clones share them.
 #[derive(Clone, Default)]
 pub struct StallState {
@@ -60,7 +57,7 @@ impl StallMonitor {
     pub async fn run(mut self) {
         disk::keep_one_per_file_system(&mut self.dirs);
         let work = self.monitor(Handle::current());
-        match crate::blocking::run_on_own_runtime(STALL_MONITOR_THREAD, work).await {
+        match crate::blocking::run_on_own_runtime("stall-monitor", work).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::error!(%error, "the stall monitor cannot connect"),
             Err(error) => tracing::error!(%error, "the thread of the stall monitor failed"),

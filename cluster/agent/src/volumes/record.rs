@@ -5,10 +5,12 @@ use std::fs;
 use std::io;
 
 use base::atomic_file::{self, Durability, FileMode};
+use k8s_openapi::api::core::v1::Pod;
 use serde::{Deserialize, Serialize};
 
+use super::Layout;
 use super::path::{Evidence, VolumePaths};
-use super::{Layout, csi};
+use crate::pod::spec;
 
 const FILE: &str = "volumes.json";
 const VERSION: u32 = 1;
@@ -60,34 +62,39 @@ impl Layout {
         serde_json::from_slice(&text).ok().filter(|record: &VolumeRecord| record.version == VERSION)
     }
 
-    /// Returns whether the pod uses a volume that only one node at a time may use. Blocking.
-    pub fn owns_volume(&self, uid: &str) -> bool {
-        match self.volume_record(uid) {
-            Some(record) => record.owns_volume,
-            // The pod was set up by an agent without such records.
-            None => csi::mounted_dirs(self, uid).is_ok_and(|dirs| !dirs.is_empty()),
+    /// Returns whether the pod must not run twice, and could run on another node. Blocking.
+    pub fn is_exclusive(&self, pod: &Pod) -> bool {
+        let controller =
+            pod.metadata.owner_references.iter().flatten().find(|owner| owner.controller == Some(true));
+        let kind = controller.map_or("", |owner| &owner.kind);
+        match self.volume_record(spec::uid(pod)) {
+            _ if kind == "DaemonSet" || spec::is_static(pod) => false,
+            Some(record) => !record.has_local_volume && (record.owns_volume || kind == "StatefulSet"),
+            None => rules::fencing::must_run_once(pod, |_| None),
         }
     }
 }
 
-/// Marker file of a pod that an isolated node has stopped.
+/// Marker file of a pod that may have a declaration. Release 0.3 also starts no container of such a pod without a server.
 const FENCED: &str = "fenced";
 
 impl Layout {
-    /// Records for the next agent whether the pod must wait for an API server before it may run. Blocking.
-    pub fn set_fenced(&self, uid: &str, is_fenced: bool) {
+    /// Records for the next agent whether the pod may have a declaration. The pod's directory must exist for that. Blocking.
+    pub fn set_fenced(&self, uid: &str, is_fenced: bool) -> io::Result<()> {
         let marker = self.pod(uid).join(FENCED);
-        let done = if is_fenced { fs::write(&marker, "") } else { fs::remove_file(&marker) };
-        match done {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                tracing::warn!(path = %marker.display(), %error, "marker of a fenced pod not updated");
-            }
-            _ => {}
+        if is_fenced {
+            atomic_file::write(&marker, "", FileMode::Ordinary, Durability::Durable)?;
+            return fs::File::open(self.pods())?.sync_all();
+        }
+        match fs::remove_file(marker) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
         }
     }
 
+    /// Returns `false` only if the marker is known to be absent. Blocking.
     pub fn is_fenced(&self, uid: &str) -> bool {
-        self.pod(uid).join(FENCED).exists()
+        self.pod(uid).join(FENCED).try_exists().unwrap_or(true)
     }
 }
 
@@ -100,17 +107,25 @@ mod tests {
     fn records_round_trip() {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::new(dir.path());
-        assert_eq!((layout.volume_record("u"), layout.owns_volume("u")), (None, false));
+        let volumes = [serde_json::json!({"name": "v", "persistentVolumeClaim": {"claimName": "c"}})];
+        let pod =
+            serde_json::json!({"metadata": {"uid": "u"}, "spec": {"containers": [], "volumes": volumes}});
+        let pod: Pod = serde_json::from_value(pod).unwrap();
+        assert_eq!(
+            (layout.volume_record("u"), layout.is_exclusive(&pod)),
+            (None, true),
+            "its claim is unknown"
+        );
         let path = VolumePath::new("/v".into(), true);
         let record = VolumeRecord::new(true, true, [("v".to_owned(), path)].into());
         layout.write_volume_record("u", &record).unwrap();
-        assert!(layout.owns_volume("u"));
+        assert!(!layout.is_exclusive(&pod), "it has a local volume");
         assert_eq!(layout.volume_record("u"), Some(record));
         fs::write(layout.pod("u").join(FILE), r#"{"version": 9, "ownsVolume": true, "places": {}}"#).unwrap();
         assert_eq!(layout.volume_record("u"), None);
-        layout.set_fenced("u", true);
+        layout.set_fenced("u", true).unwrap();
         assert!(layout.is_fenced("u"));
-        layout.set_fenced("u", false);
+        layout.set_fenced("u", false).unwrap();
         assert!(!layout.is_fenced("u"));
     }
 }

@@ -8,7 +8,7 @@ use crate::{
     context::ControllerContext,
     controller::{Controller, mapped_keys, pod_keys, run_controller},
     objects::{api_in, name, namespace, time, uid, uid_precondition},
-    pods::{is_active, node_name},
+    pods::{fenced_by, is_active, node_name},
     sabotage::{self, Sabotage},
 };
 use client::{EventType, ObjectKey, Recorder};
@@ -19,7 +19,10 @@ use kube::{
     api::{Patch, PatchParams},
 };
 use parking_lot::Mutex;
-use rules::placement::{taints, tolerates};
+use rules::{
+    fencing::{UNREACHABLE, keeps_declarations},
+    placement::{taints, tolerates},
+};
 use std::{collections::HashMap, time::Duration};
 use tokio::time::Instant;
 
@@ -30,7 +33,7 @@ pub(crate) async fn run(context: ControllerContext) {
     let pods = pod_keys(&context.caches.pods, |change| {
         let [old, new] = [&change.old, &change.new].map(|pod| {
             let spec = pod.as_ref()?.spec.as_ref()?;
-            Some((spec.node_name.as_ref()?, &spec.tolerations))
+            Some((spec.node_name.as_ref()?, &spec.tolerations, fenced_by(pod.as_ref()?)))
         });
         (old != new).then(|| change.key.clone())
     });
@@ -84,7 +87,9 @@ fn plan(pod: &Pod, node: &Node, tainted_for: Duration) -> Decision {
     let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or(&[]);
     let mut shortest: Option<i64> = None;
     let mut tainted = false;
-    for taint in no_execute(node) {
+    // A ReplicaSet would replace an evicted pod at once. A fenced one is released when it has been stopped.
+    let is_fenced = fenced_by(pod).is_some() && keeps_declarations(node);
+    for taint in no_execute(node).filter(|taint| !is_fenced || taint.key != UNREACHABLE) {
         tainted = true;
         let mut matching = tolerations.iter().filter(|toleration| tolerates(toleration, taint)).peekable();
         if matching.peek().is_none() {

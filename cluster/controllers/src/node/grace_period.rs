@@ -1,5 +1,5 @@
-//! Announcement of the grace period to the agents. An isolated agent stops pods that must not run twice shortly
-//! before the cluster replaces them, so it must know a grace period that is longer than the default.
+//! Announcement of the grace period to agents of release 0.3. They calculate when an isolated node stops its pods, so they
+//! need a grace period that is longer than the default.
 
 use super::options::{NodeMonitoring, SILENT_GRACE};
 use k8s_openapi::api::core::v1::Node;

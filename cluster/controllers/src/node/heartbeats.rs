@@ -1,20 +1,18 @@
 //! Time of each node's last heartbeat, by this server's monotonic clock, so that a change of the system time makes
 //! no node unreachable. Tracked while another server leads, too.
 
+use super::options::KUBERNETES_GRACE;
 use crate::{caches::Caches, objects::name};
 use bytes::Bytes;
 use client::Change;
+use fencing::Silence;
 use futures::{StreamExt, future::OptionFuture};
 use jiff::Timestamp;
 use k8s_openapi::api::{coordination::v1::Lease, core::v1::Node};
 use parking_lot::Mutex;
-use rules::{
-    fencing::UNREACHABLE,
-    nodes::{LEASE_INTERVAL, has_agent},
-    placement::taints,
-};
 use std::{
     collections::{HashMap, VecDeque},
+    ops::Range,
     sync::Arc,
     time::Duration,
 };
@@ -27,44 +25,45 @@ use tokio_util::sync::CancellationToken;
 /// A node without a heartbeat for this long may be isolated: heartbeats are sent every second.
 const LATE: Duration = Duration::from_secs(2);
 
-/// Time within which connected agents receive a change of a Node.
-const NODE_DELIVERY: Duration = Duration::from_secs(10);
+/// A stall of the store has lasted about this long when it is noticed.
+const STALL_DETECTION: Duration = Duration::from_secs(2);
 
 /// Number of nodes that are remembered as the latest senders of a heartbeat.
 const LATEST: usize = 4;
-
-/// Number of deleted nodes whose last heartbeats are kept.
-const MAX_DELETED: usize = 100;
 
 /// Last heartbeats of all nodes. Clones share them.
 #[derive(Clone)]
 pub(crate) struct Heartbeats(Arc<Mutex<State>>);
 
+#[derive(Default)]
 struct State {
-    last: HashMap<String, Instant>,
-    /// Last renewals of the Leases.
-    renewed: HashMap<String, Instant>,
-    /// Last heartbeats of nodes that were unreachable when they were deleted. Their agents may still run.
-    deleted: Vec<(String, Instant)>,
+    nodes: HashMap<String, NodeHeartbeats>,
+    /// Version of each Lease, and the time at which it was first seen.
+    leases: HashMap<String, (u64, Instant)>,
     /// Nodes that sent the latest heartbeats, the newest first.
     latest: VecDeque<String>,
-    /// Last heartbeat of any node.
+    /// Like [`NodeHeartbeats::counted_from`], for the last heartbeat of any node.
     newest: Option<Instant>,
-    /// Missing heartbeats before this time do not count, as none could be written then.
-    fresh_start: Option<Instant>,
-    /// Last time when an agent sent a heartbeat again after its grace period.
-    returned: Option<Instant>,
-    /// Last time when each node lost the taint of unreachable nodes.
-    untainted: HashMap<String, Instant>,
+    /// Start of the term, or end of its last stall.
+    resumed: Option<Instant>,
     /// Time without a heartbeat after which a node is unreachable.
     grace: Duration,
 }
 
-/// Last heartbeats of one node and of the others.
-pub(super) struct LastHeartbeats {
-    pub own: Instant,
-    pub others: Vec<Instant>,
-    pub returned: Option<Instant>,
+/// The heartbeats of one node.
+#[derive(Clone, Debug)]
+pub(super) struct NodeHeartbeats {
+    pub last: Instant,
+    /// The last gap between two heartbeats that was longer than the grace period.
+    pub absence: Option<Range<Instant>>,
+    /// The last heartbeat, moved forward by the time for which none could be written.
+    counted_from: Instant,
+}
+
+impl NodeHeartbeats {
+    fn new(now: Instant) -> NodeHeartbeats {
+        NodeHeartbeats { last: now, absence: None, counted_from: now }
+    }
 }
 
 impl Heartbeats {
@@ -83,21 +82,13 @@ impl Heartbeats {
         let listen = async move {
             loop {
                 tokio::select! {
-                    Some(change) = leases.next() => {
-                        let renewal = change.new.as_deref().and_then(renewed);
-                        if renewal.is_some() && renewal != change.old.as_deref().and_then(renewed) {
-                            let is_agent = known.get("", &change.key.name).is_some_and(|node| has_agent(&node));
-                            recorder.record_renewal(&change.key.name, is_agent, Instant::now());
-                        }
-                    }
+                    Some(change) = leases.next() => recorder.record_lease(&change, Instant::now()),
                     Some(names) = OptionFuture::from(relayed.as_mut().map(broadcast::Receiver::recv)) => match names {
                         // Other messages between the servers are JSON objects.
                         Ok(message) if message.starts_with(b"{") => {}
-                        Ok(names) => recorder.record_relayed(String::from_utf8_lossy(&names).lines(), Instant::now()),
-                        // Any node may have been among the missed ones.
+                        Ok(names) => String::from_utf8_lossy(&names).lines().for_each(|node| recorder.record(node, Instant::now())),
                         Err(RecvError::Lagged(_)) => {
-                            let all = known.list();
-                            recorder.record_relayed(all.iter().map(|node| name(&node.metadata)), Instant::now());
+                            recorder.record_missed(known.list().iter().map(|node| name(&node.metadata)), Instant::now());
                         }
                         Err(RecvError::Closed) => relayed = None,
                     },
@@ -111,51 +102,43 @@ impl Heartbeats {
     }
 
     fn new(grace: Duration) -> Self {
-        let state = State {
-            last: HashMap::new(),
-            renewed: HashMap::new(),
-            deleted: Vec::new(),
-            latest: VecDeque::new(),
-            newest: None,
-            fresh_start: None,
-            returned: None,
-            untainted: HashMap::new(),
-            grace,
-        };
-        Self(Arc::new(Mutex::new(state)))
+        Self(Arc::new(Mutex::new(State { grace, ..State::default() })))
     }
 
-    fn record_renewal(&self, node: &str, is_agent: bool, now: Instant) {
-        self.record(node, is_agent, now);
-        self.0.lock().renewed.insert(node.to_owned(), now);
-    }
-
-    fn record_relayed<'n>(&self, nodes: impl Iterator<Item = &'n str>, now: Instant) {
-        nodes.for_each(|node| self.record(node, true, now));
-    }
-
-    /// Returns the time by which the node's last heartbeat is newer than its Lease.
-    pub(super) fn time_after_renewal(&self, node: &str) -> Duration {
-        let state = self.0.lock();
-        let times = state.last.get(node).zip(state.renewed.get(node));
-        times.map_or(Duration::ZERO, |(last, renewed)| {
-            last.saturating_duration_since(*renewed).min(LEASE_INTERVAL)
-        })
-    }
-
-    fn record(&self, node: &str, is_agent: bool, now: Instant) {
-        let mut state = self.0.lock();
-        let mut before = state.last.insert(node.to_owned(), now);
-        // A deleted node has registered again.
-        state.deleted.retain(|(name, last)| {
-            if name == node {
-                before = Some(*last);
-            }
-            name != node
-        });
-        if is_agent && before.is_some_and(|before| now.saturating_duration_since(before) >= state.grace) {
-            state.returned = Some(now);
+    fn record_lease(&self, change: &Change<Lease>, now: Instant) {
+        let node = &*change.key.name;
+        let renewal = change.new.as_deref().and_then(renewed);
+        if renewal.is_some() && renewal != change.old.as_deref().and_then(renewed) {
+            self.record(node, now);
         }
+        let leases = &mut self.0.lock().leases;
+        match change.new.as_deref().and_then(lease_version) {
+            Some(version) if leases.get(node).is_some_and(|(known, _)| *known == version) => {}
+            Some(version) => drop(leases.insert(node.to_owned(), (version, now))),
+            None => drop(leases.remove(node)),
+        }
+    }
+
+    /// Handles lost messages, which may have named any node. A node that has also stopped renewing its Lease was not among them.
+    fn record_missed<'n>(&self, nodes: impl Iterator<Item = &'n str>, now: Instant) {
+        for node in nodes {
+            let is_renewed =
+                self.0.lock().leases.get(node).is_some_and(|(_, seen)| now - *seen < KUBERNETES_GRACE / 2);
+            if is_renewed {
+                self.record(node, now);
+            }
+        }
+    }
+
+    fn record(&self, node: &str, now: Instant) {
+        let mut state = self.0.lock();
+        let grace = state.grace;
+        let known = state.nodes.entry(node.to_owned()).or_insert(NodeHeartbeats::new(now));
+        if now - known.last >= grace {
+            known.absence = Some(known.last..now);
+        }
+        known.last = now;
+        known.counted_from = now;
         state.newest = Some(now);
         state.latest.retain(|name| name != node);
         state.latest.push_front(node.to_owned());
@@ -163,35 +146,16 @@ impl Heartbeats {
     }
 
     fn record_change(&self, change: &Change<Node>, now: Instant) {
-        let name = &change.key.name;
-        let old = change.old.as_deref();
-        let Some(node) = &change.new else { return self.remove_node(name, has_agent(change.latest()), now) };
+        let name = &*change.key.name;
+        let Some(node) = &change.new else {
+            let mut state = self.0.lock();
+            state.nodes.remove(name);
+            return state.latest.retain(|latest| latest != name);
+        };
         // The grace period of a new node begins now.
-        if old.map(posted) != Some(posted(node)) {
-            self.record(name, has_agent(node), now);
+        if change.old.as_deref().map(posted) != Some(posted(node)) {
+            self.record(name, now);
         }
-        let is_tainted = |node: &Node| taints(node).iter().any(|taint| taint.key == UNREACHABLE);
-        if old.is_some_and(is_tainted) && !is_tainted(node) {
-            self.0.lock().untainted.insert(name.to_string(), now);
-        }
-    }
-
-    /// Returns whether an agent that lost contact at `last` may still consider `node` unreachable.
-    pub(super) fn may_seem_unreachable(&self, node: &str, last: Instant) -> bool {
-        self.0.lock().untainted.get(node).is_some_and(|at| *at + NODE_DELIVERY > last)
-    }
-
-    /// Removes a deleted node.
-    fn remove_node(&self, node: &str, is_agent: bool, now: Instant) {
-        let mut state = self.0.lock();
-        let last =
-            state.last.remove(node).filter(|last| is_agent && now.saturating_duration_since(*last) >= LATE);
-        state.latest.retain(|name| name != node);
-        state.untainted.remove(node);
-        state.renewed.remove(node);
-        state.deleted.extend(last.map(|last| (node.to_owned(), last)));
-        let excess = state.deleted.len().saturating_sub(MAX_DELETED);
-        state.deleted.drain(..excess);
     }
 
     /// Returns the nodes other than `node` that sent the latest heartbeats.
@@ -202,52 +166,60 @@ impl Heartbeats {
     /// Returns whether the node has just sent a heartbeat, in this term.
     pub fn is_connected(&self, node: &str, now: Instant) -> bool {
         let state = self.0.lock();
-        state.last.get(node).is_some_and(|last| {
-            now.saturating_duration_since(*last) < LATE && state.fresh_start.is_none_or(|start| *last > start)
-        })
+        let last = state.nodes.get(node).map(|known| known.last);
+        last.is_some_and(|last| now - last < LATE) && last > state.resumed
     }
 
-    /// Restarts the grace period of every node. Leadership is lost within seconds if the store accepts no writes,
-    /// so each new term may follow a time in which no node could write a heartbeat.
+    /// Restarts the grace period of every node, as Kubernetes does. A new term may follow an outage of unknown length.
     pub fn begin_term(&self, now: Instant) {
-        self.0.lock().fresh_start = Some(now);
-    }
-
-    /// Returns the time since the node's last heartbeat or the start of the term; if there was no heartbeat,
-    /// starts to count now.
-    pub fn time_since_heartbeat(&self, node: &str, now: Instant) -> Duration {
         let mut state = self.0.lock();
-        let last = *state.last.entry(node.to_owned()).or_insert(now);
-        now.saturating_duration_since(state.fresh_start.map_or(last, |start| start.max(last)))
+        state.nodes.values_mut().for_each(|known| known.counted_from = now);
+        state.newest = Some(now);
+        state.resumed = Some(now);
     }
 
-    /// Returns the time since the last heartbeat of any node or the start of the term.
+    /// Takes a stall of the store out of the grace period of every node. The time between stalls still adds up.
+    pub fn subtract_stall(&self, noticed: Instant, now: Instant) {
+        let mut state = self.0.lock();
+        let healthy = state.resumed.map_or(Duration::ZERO, |resumed| noticed - resumed);
+        let stall = now - noticed + STALL_DETECTION.min(healthy / 2);
+        let moved = |from: Instant| (from + stall).min(now);
+        state.nodes.values_mut().for_each(|known| known.counted_from = moved(known.counted_from));
+        state.newest = state.newest.map(moved);
+        state.resumed = Some(now);
+    }
+
+    /// Returns the time without a heartbeat that counts against the node; if there was none, starts to count now.
+    pub fn time_since_heartbeat(&self, node: &str, now: Instant) -> Duration {
+        now - self.0.lock().nodes.entry(node.to_owned()).or_insert(NodeHeartbeats::new(now)).counted_from
+    }
+
+    /// Like [`Self::time_since_heartbeat`], for the last heartbeat of any node.
     pub fn time_since_any_heartbeat(&self, now: Instant) -> Duration {
-        let state = self.0.lock();
-        let last = state.newest.into_iter().chain(state.fresh_start).max();
-        last.map_or(Duration::ZERO, |last| now.saturating_duration_since(last))
+        self.0.lock().newest.map_or(Duration::ZERO, |last| now - last)
     }
 
-    /// Returns the last heartbeats of the node, of the other agents, and of agents that were unreachable when their
-    /// Nodes were deleted, including those in earlier terms. A Lease may outlive its Node.
-    pub(super) fn last_heartbeats(
-        &self,
-        node: &str,
-        is_agent: impl Fn(&str) -> bool,
-        now: Instant,
-    ) -> LastHeartbeats {
+    /// Returns the heartbeats of a node, including those in earlier terms.
+    pub(super) fn of_node(&self, node: &str) -> Option<NodeHeartbeats> {
+        self.0.lock().nodes.get(node).cloned()
+    }
+
+    /// Returns the version of the node's Lease, and a time for which that has certainly existed; `None` without a Lease.
+    /// The cache may lack a newer version.
+    pub(super) fn silence(&self, node: &str, now: Instant) -> Option<Silence> {
         let state = self.0.lock();
-        let others =
-            state.last.iter().filter(|(name, _)| *name != node && is_agent(name)).map(|(_, last)| *last);
-        LastHeartbeats {
-            own: state.last.get(node).copied().unwrap_or(now),
-            others: others.chain(state.deleted.iter().map(|(_, last)| *last)).collect(),
-            returned: state.returned,
-        }
+        let (version, seen) = *state.leases.get(node)?;
+        // Heartbeats that are not stored are no promises, but they show that it is not worth asking the witnesses.
+        let last = state.nodes.get(node).map_or(seen, |known| known.last.max(seen));
+        Some(Silence { version, duration: now - last })
     }
 }
 
-pub(super) fn renewed(lease: &Lease) -> Option<Timestamp> {
+pub(super) fn lease_version(lease: &Lease) -> Option<u64> {
+    lease.metadata.resource_version.as_ref()?.parse().ok()
+}
+
+fn renewed(lease: &Lease) -> Option<Timestamp> {
     lease.spec.as_ref()?.renew_time.as_ref().map(|t| t.0)
 }
 
@@ -261,107 +233,88 @@ fn posted(node: &Node) -> Option<Timestamp> {
 mod tests {
     use super::*;
 
-    #[test]
-    fn the_time_restarts_with_each_heartbeat() {
-        let heartbeats = Heartbeats::new(Duration::from_secs(5));
+    fn start() -> (Heartbeats, impl Fn(u64) -> Instant) {
         let start = Instant::now();
-        let second = |second| start + Duration::from_secs(second);
-        let since_heartbeat = |at| heartbeats.time_since_heartbeat("n", second(at)).as_secs();
-        assert_eq!([since_heartbeat(1), since_heartbeat(4)], [0, 3], "counted from the first call on");
-        heartbeats.record("n", true, second(5));
-        assert_eq!([since_heartbeat(5), since_heartbeat(7), since_heartbeat(4)], [0, 2, 0]);
-        heartbeats.begin_term(second(9));
-        assert_eq!([since_heartbeat(9), since_heartbeat(12)], [0, 3], "an election gives a fresh start");
-        heartbeats.record("other", true, second(10));
-        assert_eq!([since_heartbeat(12), heartbeats.time_since_any_heartbeat(second(12)).as_secs()], [3, 2]);
-        assert_eq!(
-            heartbeats.last_heartbeats("n", |_| true, second(12)).own,
-            second(5),
-            "the agent does not see an election"
-        );
+        (Heartbeats::new(Duration::from_secs(5)), move |second| start + Duration::from_secs(second))
+    }
+
+    fn lease(version: Option<&str>) -> Change<Lease> {
+        let new = version.map(|version| {
+            crate::testing::object(serde_json::json!({ "metadata": { "resourceVersion": version } }))
+        });
+        Change { key: client::ObjectKey::new("", "n"), old: None, new: new.map(Arc::new), stored: None }
     }
 
     #[test]
-    fn relayed_heartbeats_count_and_date_the_lease() {
-        let heartbeats = Heartbeats::new(Duration::from_secs(5));
-        let start = Instant::now();
-        let second = |second| start + Duration::from_secs(second);
-        heartbeats.record_renewal("a", true, second(0));
-        for (at, after_renewal) in [(1, 1), (4, 4), (30, 10)] {
-            heartbeats.record_relayed("a\nb".lines(), second(at));
-            assert_eq!(heartbeats.time_since_heartbeat("b", second(at + 1)).as_secs(), 1);
+    fn the_time_restarts_with_each_heartbeat() {
+        let (heartbeats, second) = start();
+        let since_heartbeat = |at| heartbeats.time_since_heartbeat("n", second(at)).as_secs();
+        assert_eq!([since_heartbeat(1), since_heartbeat(4)], [0, 3], "counted from the first call on");
+        heartbeats.record("n", second(5));
+        assert_eq!([since_heartbeat(5), since_heartbeat(7), since_heartbeat(4)], [0, 2, 0]);
+        heartbeats.begin_term(second(9));
+        assert_eq!([since_heartbeat(9), since_heartbeat(12)], [0, 3], "an election gives a fresh start");
+        heartbeats.record("other", second(10));
+        assert_eq!([since_heartbeat(12), heartbeats.time_since_any_heartbeat(second(12)).as_secs()], [3, 2]);
+        assert_eq!(heartbeats.of_node("n").unwrap().last, second(5));
+        assert_eq!(heartbeats.latest_except("n"), ["other"]);
+    }
+
+    #[test]
+    fn the_time_between_stalls_adds_up() {
+        for (period, stall, expected) in [(20, 1, 170), (4, 2, 10), (1000, 990, 80)] {
+            let (heartbeats, second) = start();
+            heartbeats.record("dead", second(0));
+            heartbeats.begin_term(second(0));
+            for end in (1..=10).map(|round| round * period) {
+                heartbeats.record("alive", second(end - stall - 1));
+                heartbeats.subtract_stall(second(end - stall), second(end));
+            }
+            let found = ["dead", "alive"]
+                .map(|node| heartbeats.time_since_heartbeat(node, second(10 * period)).as_secs());
+            assert_eq!(found, [expected, 0], "{stall} s of {period} s");
+        }
+    }
+
+    #[test]
+    fn lost_messages_that_recur_do_not_hide_a_dead_node() {
+        let (heartbeats, second) = start();
+        heartbeats.record_lease(&lease(Some("1")), second(0));
+        for at in (10..=100).step_by(10) {
+            heartbeats.record_missed(["n"].into_iter(), second(at));
+        }
+        assert_eq!(heartbeats.time_since_heartbeat("n", second(100)).as_secs(), 80);
+    }
+
+    #[test]
+    fn a_promise_of_the_servers_ages_with_the_version_of_the_lease() {
+        let (heartbeats, second) = start();
+        for (at, version, expected) in [
+            (0, Some("7"), Some((7, 50))),
+            (10, Some("7"), Some((7, 50))),
+            (20, Some("9"), Some((9, 30))),
+            (30, None, None),
+        ] {
+            heartbeats.record_lease(&lease(version), second(at));
+            heartbeats.begin_term(second(at + 1));
+            let silence = heartbeats.silence("n", second(50));
             assert_eq!(
-                ["a", "b"].map(|node| heartbeats.time_after_renewal(node).as_secs()),
-                [after_renewal, 0]
+                silence.map(|silence| (silence.version, silence.duration.as_secs())),
+                expected,
+                "{at}"
             );
         }
     }
 
     #[test]
-    fn a_deleted_node_may_have_been_isolated_together_with_others() {
-        let heartbeats = Heartbeats::new(Duration::from_secs(5));
-        let start = Instant::now();
-        let second = |second| start + Duration::from_secs(second);
-        for node in ["unreachable", "alive"] {
-            heartbeats.record(node, true, second(0));
-        }
-        heartbeats.record("alive", true, second(9));
-        for node in ["unreachable", "alive"] {
-            heartbeats.remove_node(node, true, second(10));
-        }
-        assert_eq!(heartbeats.last_heartbeats("n", |_| true, second(10)).others, [second(0)]);
-        heartbeats.record("unreachable", true, second(20));
-        let last_heartbeats = heartbeats.last_heartbeats("n", |_| true, second(20));
-        assert_eq!(
-            (last_heartbeats.others, last_heartbeats.returned),
-            (vec![second(20)], Some(second(20))),
-            "the node has returned"
-        );
-    }
-
-    #[test]
-    fn the_return_of_a_node_takes_time_to_reach_the_agents() {
-        let heartbeats = Heartbeats::new(Duration::from_secs(5));
-        let start = Instant::now();
-        let second = |second| start + Duration::from_secs(second);
-        let tainted =
-            serde_json::json!({ "spec": { "taints": [{ "key": UNREACHABLE, "effect": "NoSchedule" }] } });
-        let old = Some(Arc::new(crate::testing::object(tainted)));
-        let new = Some(Arc::default());
-        heartbeats.record_change(
-            &Change { key: client::ObjectKey::new("", "n"), old, new, stored: None },
-            second(20),
-        );
-        let seems_unreachable =
-            [5, 20, 29, 30].map(|last| heartbeats.may_seem_unreachable("n", second(last)));
-        assert_eq!(seems_unreachable, [true, true, true, false]);
-        assert!(!heartbeats.may_seem_unreachable("other", second(20)));
-    }
-
-    #[test]
-    fn the_pauses_of_a_kubelet_are_no_returns() {
-        let heartbeats = Heartbeats::new(Duration::from_secs(5));
-        let start = Instant::now();
-        let later = start + Duration::from_secs(10);
-        heartbeats.record("kubelet", false, start);
-        heartbeats.record("kubelet", false, later);
-        assert_eq!(heartbeats.last_heartbeats("n", |_| false, later).returned, None);
-        assert_eq!(heartbeats.latest_except("n"), ["kubelet"]);
-    }
-
-    #[test]
     fn a_node_returns_after_its_grace_period() {
-        let heartbeats = Heartbeats::new(Duration::from_secs(5));
-        let start = Instant::now();
-        let second = |second| start + Duration::from_secs(second);
-        for (at, returned) in [(0, None), (4, None), (9, Some(9)), (10, Some(9))] {
-            heartbeats.record("a", true, second(at));
-            let last_heartbeats = heartbeats.last_heartbeats("b", |_| true, second(at));
-            assert_eq!(last_heartbeats.returned, returned.map(second), "{at}");
-            assert_eq!(last_heartbeats.others, [second(at)]);
-            assert!(
-                heartbeats.last_heartbeats("b", |name| name != "a", second(at)).others.is_empty(),
-                "a is deleted"
+        let (heartbeats, second) = start();
+        for (at, absence) in [(0, None), (4, None), (9, Some((4, 9))), (10, Some((4, 9)))] {
+            heartbeats.record("a", second(at));
+            assert_eq!(
+                heartbeats.of_node("a").unwrap().absence,
+                absence.map(|(from, to)| second(from)..second(to)),
+                "{at}"
             );
         }
     }

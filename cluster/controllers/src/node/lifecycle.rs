@@ -2,23 +2,23 @@
 //! and deletes terminating pods whose end their agent cannot confirm.
 
 use super::{
+    classes::class_of,
     eviction::evict,
-    fencing::{UnreachableNode, had_ready_peer},
     grace_period::grace_period_patch,
     health::{Observed, Plan, plan},
-    heartbeats::{Heartbeats, renewed},
-    machine::{Machine, MachineProbe, OVERDUE, Prober},
-    options::{NodeMonitoring, SILENT_GRACE},
-    replacement::{Action, Class, Related, SilentNode, classify, decide},
+    heartbeats::Heartbeats,
+    machine::{Machine, MachineProbe, Prober},
+    options::NodeMonitoring,
+    replacement::{Action, SilentNode, decide},
     taints::{condition, has_eviction_taint},
     zones::{Member, Zones},
 };
 use crate::{
     api_errors::ignore_not_found,
-    caches::{BY_NODE, NODE_LEASES},
+    caches::BY_NODE,
     context::ControllerContext,
     controller::{Controller, Keys, mapped_keys, pod_keys, run_controller},
-    objects::{api_in, controller_of, labels, name, namespace, time, uid_precondition},
+    objects::{api_in, labels, name, namespace, time, uid_precondition},
     pods::{is_deleting, is_ready, node_name},
     sabotage::{self, Sabotage},
 };
@@ -34,11 +34,7 @@ use kube::{
     api::{DeleteParams, Patch, PatchParams},
 };
 use parking_lot::Mutex;
-use rules::{
-    fencing::{FENCES, announced_grace, fences, is_node_local, must_run_once},
-    nodes::has_agent,
-    volumes::{claims_of, volume_name},
-};
+use rules::nodes::has_agent;
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
@@ -55,6 +51,7 @@ pub(crate) async fn run(
     heartbeats: Heartbeats,
     options: NodeMonitoring,
     probe: MachineProbe,
+    zones: Arc<Mutex<Zones>>,
 ) {
     let caches = &context.caches;
     let nodes = mapped_keys(&caches.nodes, |change| {
@@ -74,7 +71,7 @@ pub(crate) async fn run(
         prober: Prober::new(context.clone(), heartbeats.clone(), probe, reconcile.clone()),
         heartbeats,
         options,
-        zones: Mutex::default(),
+        zones,
         reconcile,
         context: context.clone(),
     };
@@ -106,7 +103,7 @@ struct NodeLifecycleController {
     heartbeats: Heartbeats,
     prober: Prober,
     options: NodeMonitoring,
-    zones: Mutex<Zones>,
+    zones: Arc<Mutex<Zones>>,
     /// Sends the nodes that are affected by a review of the zones.
     reconcile: UnboundedSender<ObjectKey>,
 }
@@ -136,7 +133,7 @@ impl Controller for NodeLifecycleController {
         };
         let plan = plan(&node, observed, &self.options, Timestamp::now());
         self.update_node(&node, &plan).await?;
-        self.update_annotations(&node, observed, machine).await?;
+        self.announce_grace_period(&node).await?;
         let pods = if plan.unready_pods {
             self.context.caches.pods.by_index(BY_NODE, &key.name)
         } else {
@@ -206,24 +203,12 @@ impl NodeLifecycleController {
         Ok(())
     }
 
-    /// Announces the grace period to a connected agent, and withdraws the declaration of an absent one that it fences.
-    async fn update_annotations(
-        &self,
-        node: &Node,
-        observed: Observed,
-        machine: Machine,
-    ) -> Result<(), kube::Error> {
+    /// Announces the grace period to a connected agent.
+    async fn announce_grace_period(&self, node: &Node) -> Result<(), kube::Error> {
         let node_name = name(&node.metadata);
-        // If all heartbeats are missing, the cause is hardly this agent.
-        let is_absent = observed.since_heartbeat >= SILENT_GRACE && observed.since_any_heartbeat < OVERDUE;
-        let patch = if is_absent && machine.has_answered && fences(node) {
-            // The next leader must not rely on this agent either.
-            Some(serde_json::json!({ "metadata": { "annotations": { FENCES: null } } }))
-        } else {
-            // An isolated node would not receive the change, and would stop its pods too late.
-            let is_connected = is_node_ready(node) && self.heartbeats.is_connected(node_name, Instant::now());
-            grace_period_patch(node, &self.options).filter(|_| is_connected)
-        };
+        // An isolated node would not receive the change, and would stop its pods too late.
+        let is_connected = is_node_ready(node) && self.heartbeats.is_connected(node_name, Instant::now());
+        let patch = grace_period_patch(node, &self.options).filter(|_| is_connected);
         let Some(patch) = patch else { return Ok(()) };
         let api: Api<Node> = Api::all(self.context.client.clone());
         let patched = api.patch(node_name, &PatchParams::default(), &Patch::Merge(patch)).await;
@@ -255,8 +240,7 @@ impl NodeLifecycleController {
         pods: &[Arc<Pod>],
     ) -> Result<Option<Duration>, kube::Error> {
         let Some(silent_for) = machine.silent_for.filter(|_| !pods.is_empty()) else { return Ok(None) };
-        let heartbeats = self.unreachable_node(node, machine);
-        let silent = SilentNode { silent_for, is_tainted: has_eviction_taint(node), heartbeats };
+        let silent = self.silent_node(node, silent_for);
         let mut next = None;
         let now = Instant::now();
         for pod in pods {
@@ -264,7 +248,7 @@ impl NodeLifecycleController {
             if self.heartbeats.is_connected(name(&node.metadata), Instant::now()) {
                 break;
             }
-            match decide(pod, self.class(pod), &silent, &self.options, now) {
+            match decide(pod, class_of(pod, &self.context.caches), &silent, &self.options, now) {
                 Action::Keep => {}
                 Action::CheckAfter(delay) => next = next.into_iter().chain([delay]).min(),
                 Action::Evict => evict(&self.context, &self.recorder, pod).await?,
@@ -281,57 +265,27 @@ impl NodeLifecycleController {
         Ok(next)
     }
 
-    fn class(&self, pod: &Pod) -> Class {
-        let caches = &self.context.caches;
-        let namespace = namespace(&pod.metadata);
-        let claim = |name: &str| caches.claims.get(namespace, name);
-        let mut volumes =
-            claims_of(pod).filter_map(|name| caches.volumes.get("", volume_name(&*claim(&name)?)));
-        let template = controller_of(&pod.metadata).and_then(|owner| match owner.kind.as_str() {
-            "ReplicaSet" => caches.replica_sets.get(namespace, &owner.name)?.spec.as_ref()?.template.clone(),
-            "ReplicationController" => {
-                caches.replication_controllers.get(namespace, &owner.name)?.spec.as_ref()?.template.clone()
-            }
-            _ => None,
-        });
-        let related = Related {
-            must_run_once: must_run_once(pod, claim),
-            has_local_volume: volumes
-                .any(|volume| is_node_local(&volume, node_name(pod).unwrap_or_default())),
-            template: template.as_ref().and_then(|template| template.spec.as_ref()),
+    /// Collects the heartbeats of a silent node, and those of the other agents.
+    fn silent_node(&self, node: &Node, silent_for: Duration) -> SilentNode {
+        let now = Instant::now();
+        let mut silent = SilentNode {
+            silent_for,
+            is_tainted: has_eviction_taint(node),
+            last_heartbeat: self.heartbeats.of_node(name(&node.metadata)).map_or(now, |own| own.last),
+            others: Vec::new(),
+            absences: Vec::new(),
         };
-        classify(pod, &related)
-    }
-
-    /// Collects the information about the node's missing heartbeats.
-    fn unreachable_node(&self, node: &Node, machine: Machine) -> UnreachableNode {
-        let caches = &self.context.caches;
-        let node_name = name(&node.metadata);
-        let heartbeats = self.heartbeats.last_heartbeats(
-            node_name,
-            |name| caches.nodes.get("", name).is_some_and(|node| has_agent(&node)),
-            Instant::now(),
-        );
-        let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-        let unready = conditions.into_iter().find(|c| c.type_ == "Ready");
-        let unready = unready.and_then(|c| c.last_transition_time.as_ref()).map(|since| since.0);
-        let lease = caches.node_leases.get(NODE_LEASES, node_name);
-        let later =
-            |renewed: Timestamp| renewed.saturating_add(self.heartbeats.time_after_renewal(node_name)).ok();
-        let began = lease.as_deref().and_then(renewed).and_then(later).into_iter().chain(unready).min();
-        // An agent without a ready peer does not fence.
-        let mut peers = caches.nodes.list();
-        if !sabotage::is(Sabotage::ReturnedPeersTrusted) {
-            peers.retain(|peer| !self.heartbeats.may_seem_unreachable(name(&peer.metadata), heartbeats.own));
+        let nodes = self.context.caches.nodes.list();
+        for other in
+            nodes.iter().filter(|other| has_agent(other) && other.metadata.name != node.metadata.name)
+        {
+            let Some(heartbeats) = self.heartbeats.of_node(name(&other.metadata)) else { continue };
+            if !self.prober.machine(name(&other.metadata), now - heartbeats.last, now).answers {
+                silent.others.push(heartbeats.last);
+            }
+            silent.absences.extend(heartbeats.absence);
         }
-        UnreachableNode {
-            last: heartbeats.own,
-            others: heartbeats.others,
-            returned: heartbeats.returned,
-            announced_grace: announced_grace(node),
-            fences: (fences(node) && !machine.has_answered || sabotage::is(Sabotage::AbsentAgentTrusted))
-                && began.is_some_and(|began| had_ready_peer(node_name, began, &peers)),
-        }
+        silent
     }
 }
 

@@ -21,7 +21,7 @@ use std::{collections::HashMap, net::SocketAddr, sync::Arc, time::Duration};
 use tokio::{sync::Semaphore, time::Instant};
 
 /// Time without a heartbeat after which the machine of an agent is probed.
-pub(super) const OVERDUE: Duration = Duration::from_millis(2500);
+const OVERDUE: Duration = Duration::from_millis(2500);
 /// Pause between two probes of a machine: a tenth of the time since its last heartbeat, within these limits.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(500);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
@@ -54,8 +54,6 @@ pub(super) struct Machine {
     pub silent_for: Option<Duration>,
     /// It answered the last probe.
     pub answers: bool,
-    /// It has answered while its agent sent no heartbeats: the agent may have failed, and would not fence.
-    pub has_answered: bool,
 }
 
 /// Probes of one machine since the last heartbeat of its node.
@@ -65,7 +63,6 @@ struct History {
     last: Option<(Instant, Probed)>,
     /// End of the last probe that did not find the machine silent.
     not_silent: Option<Instant>,
-    answered: Option<Instant>,
 }
 
 impl History {
@@ -74,9 +71,6 @@ impl History {
         self.last = Some((now, probed));
         if probed != Probed::Silent {
             self.not_silent = Some(now);
-        }
-        if probed == Probed::Answers {
-            self.answered = Some(now);
         }
     }
 
@@ -88,7 +82,6 @@ impl History {
             silent_for: (last == Some(Probed::Silent))
                 .then(|| self.not_silent.and_then(age).unwrap_or(since_heartbeat)),
             answers: last == Some(Probed::Answers),
-            has_answered: self.answered.and_then(age).is_some(),
         }
     }
 }
@@ -214,20 +207,20 @@ mod tests {
         let start = Instant::now();
         let second = |second| start + Duration::from_secs(second);
         // Probes and the last heartbeat, by their second; the state at second 20.
-        for (probes, heartbeat, silent_for, answers, has_answered) in [
-            (vec![], 0, None, false, false),
-            (vec![(5, Silent), (8, Silent)], 0, Some(20), false, false),
-            (vec![(5, Answers)], 0, None, true, true),
-            (vec![(5, Silent), (8, Answers)], 0, None, true, true),
-            (vec![(5, Answers), (8, Silent)], 0, Some(15), false, true),
-            (vec![(5, Unclear)], 0, None, false, false),
-            (vec![(12, Unclear), (15, Silent)], 0, Some(8), false, false),
-            (vec![(5, Silent)], 10, None, false, false),
-            (vec![(5, Answers), (15, Silent)], 10, Some(10), false, false),
+        for (probes, heartbeat, silent_for, answers) in [
+            (vec![], 0, None, false),
+            (vec![(5, Silent), (8, Silent)], 0, Some(20), false),
+            (vec![(5, Answers)], 0, None, true),
+            (vec![(5, Silent), (8, Answers)], 0, None, true),
+            (vec![(5, Answers), (8, Silent)], 0, Some(15), false),
+            (vec![(5, Unclear)], 0, None, false),
+            (vec![(12, Unclear), (15, Silent)], 0, Some(8), false),
+            (vec![(5, Silent)], 10, None, false),
+            (vec![(5, Answers), (15, Silent)], 10, Some(10), false),
         ] {
             let mut history = History::default();
             probes.iter().for_each(|(at, probed)| history.record(*probed, second(*at)));
-            let expected = Machine { silent_for: silent_for.map(Duration::from_secs), answers, has_answered };
+            let expected = Machine { silent_for: silent_for.map(Duration::from_secs), answers };
             let found = history.machine(Duration::from_secs(20 - heartbeat), second(20));
             assert_eq!(found, expected, "{probes:?} {heartbeat}");
         }

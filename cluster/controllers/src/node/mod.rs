@@ -3,14 +3,16 @@
 //! - `heartbeats`: time of each node's last heartbeat; `machine`: whether the machine of a node without heartbeats
 //!   answers
 //! - `lifecycle`: the node lifecycle controller. It applies the decisions of `health` (conditions of one node),
-//!   `taints` (its taints), `zones` (eviction rates), `replacement` (pods of a silent machine) and `fencing` (pods that
-//!   must not run twice), with the settings of `options`. `grace_period` sends the grace period to the agents
+//!   `taints` (its taints), `zones` (eviction rates), `classes` and `replacement` (pods of a silent machine), with the
+//!   settings of `options`. `grace_period` sends the grace period to agents of release 0.3
+//! - `fencing_requests`: which pods are fenced; `release`: their deletion when their promises have run out
 //! - `eviction`: taint-based eviction
 //! - `ipam`: pod address ranges
 //! - `kubelets`: the label of nodes with a kubelet, and the time for which they may cache Secrets
 
+mod classes;
 pub(crate) mod eviction;
-mod fencing;
+pub(crate) mod fencing_requests;
 mod grace_period;
 mod health;
 pub(crate) mod heartbeats;
@@ -19,9 +21,10 @@ pub(crate) mod kubelets;
 pub(crate) mod lifecycle;
 pub(crate) mod machine;
 pub(crate) mod options;
+pub(crate) mod release;
 mod replacement;
 mod taints;
-mod zones;
+pub(crate) mod zones;
 
 /// Returns whether the node's Ready condition is True.
 pub(crate) fn is_ready(node: &k8s_openapi::api::core::v1::Node) -> bool {

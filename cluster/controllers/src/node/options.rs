@@ -6,6 +6,8 @@ use std::time::Duration;
 pub(super) const SILENT_GRACE: Duration = Duration::from_secs(5);
 /// Default grace period in all other cases: that of Kubernetes.
 pub(super) const KUBERNETES_GRACE: Duration = Duration::from_secs(50);
+/// Toleration of pods that set none, unless an option changes it.
+pub(super) const DEFAULT_TOLERATION: Duration = Duration::from_secs(300);
 
 /// Detection of unreachable nodes, and the eviction rate for pods of unhealthy nodes.
 #[derive(Clone, Debug, PartialEq)]
@@ -14,6 +16,10 @@ pub struct NodeMonitoring {
     pub monitor_grace_period: Option<Duration>,
     /// Interchangeable pods with the default toleration leave a single silent machine after seconds.
     pub replaces_early: bool,
+    /// Toleration for an unreachable node that admission adds to pods.
+    pub default_toleration: Duration,
+    /// Whether pods that must not run twice are fenced if they do not choose. `None`: it depends on the cluster's age.
+    pub fence_by_default: Option<bool>,
     /// Time that a new node has until its first status.
     pub startup_grace_period: Duration,
     /// Number of nodes per second and zone whose pods are evicted, while the zone is healthy.
@@ -44,6 +50,8 @@ impl Default for NodeMonitoring {
         Self {
             monitor_grace_period: None,
             replaces_early: true,
+            default_toleration: DEFAULT_TOLERATION,
+            fence_by_default: None,
             startup_grace_period: Duration::from_secs(60),
             eviction_rate: 0.1,
             secondary_eviction_rate: 0.01,

@@ -103,7 +103,7 @@ pub(super) struct Review {
 
 /// State of the evictions in one term of leadership.
 #[derive(Default)]
-pub(super) struct Zones {
+pub(crate) struct Zones {
     allowed: HashSet<String>,
     /// Time of the last permitted eviction in each zone.
     last: HashMap<String, Instant>,
@@ -113,7 +113,7 @@ pub(super) struct Zones {
 }
 
 impl Zones {
-    pub fn eviction(&self, node: &str) -> Eviction {
+    pub(super) fn eviction(&self, node: &str) -> Eviction {
         match () {
             () if self.suspended => Eviction::Suspended,
             () if self.allowed.contains(node) => Eviction::Allowed,
@@ -123,7 +123,7 @@ impl Zones {
 
     /// Decides from the state of all nodes. Called when a node's readiness changes, and at the time that the last
     /// review returned.
-    pub fn review(&mut self, members: &[Member], options: &NodeMonitoring, now: Instant) -> Review {
+    pub(super) fn review(&mut self, members: &[Member], options: &NodeMonitoring, now: Instant) -> Review {
         let mut zones: BTreeMap<&str, Count> = BTreeMap::new();
         for member in members.iter().filter(|member| member.counted) {
             let count = zones.entry(&member.zone).or_default();

@@ -67,6 +67,8 @@ impl Runtime {
 
     /// Starts the container; returns when its program has been executed.
     pub async fn start_container(&self, id: &str) -> Result<(), RuntimeError> {
+        let (entry, _) = self.sandboxes.container(id)?;
+        self.guards.check_start(&entry).await?;
         self.sandboxes.request(id, Request::Start { id: id.to_owned() }).await.map(drop)
     }
 
@@ -83,7 +85,7 @@ impl Runtime {
         if let Ok(result) = tokio::time::timeout(grace.saturating_add(SHIM_MARGIN), &mut stopped).await {
             return result.map(drop);
         }
-        // Fencing relies on the deadline, also if the shim is frozen or waits for its disk.
+        // The grace period also holds if the shim is frozen or waits for its disk.
         tracing::warn!(
             container = id,
             "the shim has not stopped the container in time: killing its processes"

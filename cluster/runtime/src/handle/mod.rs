@@ -5,10 +5,11 @@
 //! state; `shim_spawner` creates shims, `shim_connection` is the connection to one; `prepare` turns a
 //! specification into a launch plan, `session` has the streams of exec and attach, `machine` capacity and
 //! versions, `user_ids` the user ID ranges of pods; `direct` reaches sandboxes without an agent, and
-//! `stop_all` stops all their containers.
+//! `stop_all` stops all their containers; `guards` the deadlines of fenced pods.
 
 mod containers;
 mod direct;
+mod guards;
 mod images;
 mod machine;
 mod open;
@@ -40,6 +41,7 @@ use crate::image::{Puller, Store};
 use crate::spec::RuntimeConfig;
 use crate::status::{Capacity, RuntimeEvent, VersionInfo};
 use crate::trash::Trash;
+use guards::Guards;
 use sandbox_table::SandboxTable;
 use shim_spawner::ShimSpawner;
 use user_ids::UserIdRanges;
@@ -50,7 +52,8 @@ pub struct Runtime {
     /// Cgroup hierarchies of this machine.
     layout: Layout,
     sandboxes: Arc<SandboxTable>,
-    shim_spawner: ShimSpawner,
+    shim_spawner: Arc<ShimSpawner>,
+    guards: Guards,
     /// Allocated user ID ranges of pods.
     user_ids: UserIdRanges,
     images: Arc<Store>,

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Runtime;
+use super::guards::Guards;
 use super::prepare::dir_name;
 use super::sandbox_entry::SandboxEntry;
 use super::sandbox_table::SandboxTable;
@@ -55,7 +56,7 @@ pub async fn open(cfg: RuntimeConfig) -> Result<Arc<Runtime>, OpenError> {
         cgroup_parent: cfg.cgroup_parent.clone(),
         layout: layout.clone(),
     });
-    let shim_spawner = shim_spawner.map_err(root_error(&cfg.shim_exe))?;
+    let shim_spawner = Arc::new(shim_spawner.map_err(root_error(&cfg.shim_exe))?);
     let image_dir = root.join("images");
     let opened = tokio::task::spawn_blocking(move || {
         let store = Store::open(image_dir)?;
@@ -68,6 +69,7 @@ pub async fn open(cfg: RuntimeConfig) -> Result<Arc<Runtime>, OpenError> {
         cfg,
         sandboxes: SandboxTable::new(layout.clone()),
         layout,
+        guards: Guards::new(shim_spawner.clone()),
         shim_spawner,
         user_ids: UserIdRanges::default(),
         images,

@@ -23,6 +23,8 @@ pub struct SandboxEntry {
     dir: OwnedFd,
     /// Cached state.
     pub state: Mutex<SandboxState>,
+    /// Locked while its guard is started.
+    pub guard_start: tokio::sync::Mutex<()>,
 }
 
 /// Cached state of a sandbox.
@@ -66,7 +68,7 @@ impl SandboxEntry {
     /// Opens a sandbox's directory.
     pub fn open(path: PathBuf, spec: ShimSpec) -> io::Result<SandboxEntry> {
         let dir = std::fs::File::open(&path)?.into();
-        Ok(SandboxEntry { spec, path, dir, state: Mutex::default() })
+        Ok(SandboxEntry { spec, path, dir, state: Mutex::default(), guard_start: Default::default() })
     }
 
     /// Returns the sandbox's id.
@@ -99,6 +101,11 @@ impl SandboxEntry {
     /// Returns its cgroup, relative to the roots of the hierarchies.
     pub fn cgroup(&self) -> PathBuf {
         self.spec.cgroup()
+    }
+
+    /// Returns a path of its guard's socket that is short enough for a socket address.
+    pub fn guard_socket(&self) -> PathBuf {
+        crate::sys::fd_path(&self.dir).join(wire::GUARD_SOCKET)
     }
 
     /// Sends a request to the shim. Returns the first reply, and the connection for further ones.

@@ -130,18 +130,6 @@ impl Runtime {
         Ok(())
     }
 
-    /// Kills a sandbox in which a container runs, with its shim, so that no start in progress succeeds. Waits for nothing, and
-    /// writes no file. Returns whether its shim was alive.
-    pub fn kill_running_sandbox(&self, id: &str) -> bool {
-        let Ok(entry) = self.sandboxes.get(id) else { return false };
-        let cached = entry.state.lock();
-        let is_running = cached.containers.values().any(|status| status.state == ContainerState::Running);
-        let Some(shim) = Pid::from_raw(cached.shim_pid as i32).filter(|_| is_running) else { return false };
-        drop(cached);
-        Group::new(&self.layout, entry.cgroup()).kill();
-        crate::purge::signal_shim(shim, &entry.path).is_some()
-    }
-
     /// Stops the sandbox and removes it with its containers. Idempotent.
     pub async fn remove_sandbox(&self, id: &str) -> Result<(), RuntimeError> {
         let Ok(entry) = self.sandboxes.get(id) else { return Ok(()) };

@@ -1,4 +1,4 @@
-//! Reduces the memory of shims: shares the constants of the binary between them.
+//! The pages of the program: shims share its constants, and guards lock it in memory.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -21,6 +21,21 @@ pub fn share_constants() -> io::Result<()> {
         if mapped == libc::MAP_FAILED {
             return Err(io::Error::last_os_error());
         }
+    }
+    Ok(())
+}
+
+/// Keeps the program and its libraries in memory, so that running them needs no disk. All processes share these pages.
+pub fn lock_program() -> io::Result<()> {
+    let flags = rustix::mm::MlockAllFlags::CURRENT
+        | rustix::mm::MlockAllFlags::FUTURE
+        | rustix::mm::MlockAllFlags::ONFAULT;
+    rustix::mm::mlockall(flags)?;
+    for (start, length) in
+        pages_of(|header| header.p_type == libc::PT_LOAD && header.p_flags & libc::PF_W == 0)
+    {
+        // SAFETY: these pages are mapped for as long as the program runs, and their content does not change.
+        unsafe { rustix::mm::mlock(start as *mut _, length) }?;
     }
     Ok(())
 }

@@ -8,7 +8,8 @@
 //! Map: `template` the process from which shims are forked, `setup` creates a shim's namespaces and sockets,
 //! `memory` reduces its memory, `event_loop` the main loop, `connection` a connection of the agent,
 //! `requests` the requests of the agent, `container` the lifecycle of a container, `streams` its input and
-//! output, `log` the CRI log file, `handler` and `handler_state` containers of a runtime handler.
+//! output, `log` the CRI log file, `handler` and `handler_state` containers of a runtime handler,
+//! `guard` the process that holds the deadline of a fenced pod.
 
 /// Writes a line to the log of this process. `eprintln` would panic if the disk is full, and so kill all
 /// containers.
@@ -22,6 +23,7 @@ macro_rules! note {
 mod connection;
 mod container;
 mod event_loop;
+mod guard;
 mod handler;
 mod handler_state;
 mod log;
@@ -58,12 +60,18 @@ pub fn main(args: Vec<OsString>) -> ! {
 
 /// Runs a forked shim; returns its exit code.
 fn run(shim: template::ForkedShim) -> i32 {
-    let template::ForkedShim { thread, layout, dir, agent } = shim;
-    match setup::set_up(thread, layout, &dir) {
-        Ok(setup) => event_loop::run(setup, agent),
-        Err(e) => {
-            template::reply_failure(&agent, &e);
-            1
+    let template::ForkedShim { thread, layout, dir, agent, is_guard } = shim;
+    let error = if is_guard {
+        match guard::Guard::set_up(layout, &dir) {
+            Ok(guard) => return guard.run(agent),
+            Err(e) => e,
         }
-    }
+    } else {
+        match setup::set_up(thread, layout, &dir) {
+            Ok(setup) => return event_loop::run(setup, agent),
+            Err(e) => e,
+        }
+    };
+    template::reply_failure(&agent, &error);
+    1
 }

@@ -106,7 +106,7 @@ fn create_handler(spec: &ShimSpec, layout: &Layout, dir: &Path) -> io::Result<Op
 }
 
 /// Redirects standard input to `/dev/null`, and output and errors to `shim.log` next to the socket.
-fn redirect_streams() -> io::Result<()> {
+pub fn redirect_streams() -> io::Result<()> {
     let null = rustix::fs::open("/dev/null", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty());
     let flags = OFlags::CREATE | OFlags::WRONLY | OFlags::APPEND | OFlags::CLOEXEC;
     let log = rustix::fs::open("shim.log", flags, Mode::from_raw_mode(0o600))?;
@@ -118,7 +118,7 @@ fn redirect_streams() -> io::Result<()> {
 }
 
 /// Blocks the signals that the shim handles, and returns a descriptor that receives them.
-fn block_signals() -> io::Result<OwnedFd> {
+pub fn block_signals() -> io::Result<OwnedFd> {
     use std::os::fd::FromRawFd;
     // SAFETY: plain calls; the descriptor is new and owned by nothing else.
     unsafe {
@@ -202,16 +202,17 @@ fn create_shm(thread: SingleThread, host_mounts: &OwnedFd, owner: u32) -> io::Re
         .map_err(step("create /dev/shm"))
 }
 
-/// Uses a relative path, because an absolute one may exceed the 108 bytes of a socket address.
 fn listen() -> io::Result<UnixListener> {
-    match std::fs::remove_file(wire::SOCKET) {
-        Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
-        _ => {}
-    }
-    let before = rustix::process::umask(Mode::from_raw_mode(0o177));
-    let listener = UnixListener::bind(wire::SOCKET);
-    rustix::process::umask(before);
-    let listener = listener?;
+    let listener = bind_privately(wire::SOCKET, UnixListener::bind)?;
     listener.set_nonblocking(true)?;
     Ok(listener)
+}
+
+/// Replaces a socket in the working directory. An absolute path may exceed the 108 bytes of a socket address.
+pub fn bind_privately<S>(name: &'static str, bind: fn(&'static str) -> io::Result<S>) -> io::Result<S> {
+    std::fs::remove_file(name).or_else(ignore_absent)?;
+    let before = rustix::process::umask(Mode::from_raw_mode(0o177));
+    let socket = bind(name);
+    rustix::process::umask(before);
+    socket
 }

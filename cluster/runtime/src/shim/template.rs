@@ -28,6 +28,8 @@ pub struct ForkedShim {
     pub dir: PathBuf,
     /// Connection to the agent that requested the shim.
     pub agent: UnixStream,
+    /// The sandbox has its shim already, and this process becomes its guard.
+    pub is_guard: bool,
 }
 
 /// Forks a shim for every message on standard input, which consists of a sandbox's name and a socket. Returns
@@ -40,10 +42,12 @@ pub fn run(root: &Path, cgroup_parent: &Path) -> io::Result<Option<ForkedShim>> 
     // SAFETY: plain call. If SIGCHLD is ignored, the kernel reaps the shims.
     unsafe { libc::signal(libc::SIGCHLD, libc::SIG_IGN) };
     while let Some((name, agent)) = next_request(&requests)? {
-        let dir = root.join("sandboxes").join(name);
+        let guarded = name.strip_prefix(wire::GUARD_PREFIX).ok();
+        let is_guard = guarded.is_some();
+        let dir = root.join("sandboxes").join(guarded.unwrap_or(&name));
         match sys::fork(thread) {
             Ok(Fork::Parent(_)) => {}
-            Ok(Fork::Child) => return Ok(Some(ForkedShim { thread, layout, dir, agent })),
+            Ok(Fork::Child) => return Ok(Some(ForkedShim { thread, layout, dir, agent, is_guard })),
             Err(e) => reply_failure(&agent, &e),
         }
     }

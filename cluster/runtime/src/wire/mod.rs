@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::container::{Failure, Launch};
+use crate::guard_order::GuardOrder;
 use crate::spec::SandboxSpec;
 use crate::status::{ContainerStatus, EventKind};
 
@@ -18,6 +19,10 @@ use crate::status::{ContainerStatus, EventKind};
 pub const MAX_FRAME: usize = 8 << 20;
 /// File name of the socket in a sandbox's directory.
 pub const SOCKET: &str = "shim.sock";
+/// File name of the guard's socket in a sandbox's directory.
+pub const GUARD_SOCKET: &str = "guard.sock";
+/// Precedes the name of a sandbox to ask the template for a guard.
+pub const GUARD_PREFIX: &str = "guard/";
 /// File name of the state in a sandbox's directory.
 pub const STATE: &str = "state.json";
 /// Name of the cgroup of all shims, below the cgroup of all pods.
@@ -90,6 +95,14 @@ pub enum Request {
     Shutdown,
 }
 
+/// Request from the agent to a guard: a datagram of JSON, with the descriptor of a connection for the reply `Guarding`.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum GuardRequest {
+    Get,
+    /// Replaces the order, unless its deadline has passed.
+    Set(GuardOrder),
+}
+
 /// Reply or event from a shim to the agent.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum Reply {
@@ -126,6 +139,8 @@ pub enum Reply {
     ExecStarted,
     /// The process of `Exec` has exited: exit code, or 128 + signal.
     ExecExited(i32),
+    /// The fence that a guard enforces.
+    Guarding(fencing::Fence),
 }
 
 /// Encodes a message as a frame.

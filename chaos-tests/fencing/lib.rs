@@ -1,0 +1,1 @@
+//! Exhaustive model check of the fencing protocol.

@@ -8,8 +8,6 @@ use std::sync::OnceLock;
 const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("trireme-api", &[]),
     ("trireme-store", &[]),
-    // Replaces a dependency of openraft.
-    ("base2histogram", &[]),
     ("trireme-test-support", &[]),
     ("trireme-fake-api", &["trireme-rules", "trireme-api", "trireme-client"]),
     ("trireme-features", &[]),

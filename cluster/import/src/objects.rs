@@ -222,6 +222,9 @@ impl Converter {
         let stored = self.registry.storage_of(&resource).cloned().unwrap_or_else(|| resource.clone());
         let mut object = resource.convert_to_stored(object);
         default(&stored, &mut object);
+        if kind == "Namespace" {
+            registry::admission::initialize_fencing_default(&mut object);
+        }
         if kind == "Service" {
             self.reservations.extend(reservations(&self.ip_addresses, &object, &ctx())?);
         }

@@ -39,7 +39,10 @@ fn identity(object: &Value) -> String {
 fn objects_are_those_that_the_old_api_server_returned() {
     let dir = fixtures();
     let expected = std::fs::read(dir.path().join("objects.json")).unwrap();
-    let expected: Vec<Value> = serde_json::from_slice(&expected).unwrap();
+    let mut expected: Vec<Value> = serde_json::from_slice(&expected).unwrap();
+    // The only addition: pods stay unfenced, as they were on Kubernetes.
+    let system = expected.iter_mut().find(|object| identity(object) == "Namespace -/kube-system").unwrap();
+    system["metadata"]["annotations"]["trireme.io/fence-by-default"] = "false".into();
     for file in ["snapshot.db", "state.db"] {
         let imported = convert(dir.path(), file);
         let objects: BTreeMap<String, Value> =

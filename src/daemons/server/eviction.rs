@@ -245,4 +245,15 @@ mod tests {
             assert!(error.contains(expected), "{flag} {file}: {error}");
         }
     }
+
+    #[test]
+    fn controllers_read_the_fencing_default_that_a_new_cluster_stores() {
+        let fences = |namespace: &api::json::Value| {
+            rules::fencing::fences_by_default(&api::json::from_value(namespace.clone()).unwrap())
+        };
+        let mut namespace = api::json::json!({"metadata": {"name": "kube-system"}});
+        assert!(fences(&namespace));
+        registry::admission::initialize_fencing_default(&mut namespace);
+        assert!(!fences(&namespace));
+    }
 }

@@ -375,7 +375,15 @@ fn run_controllers(serving: &Serving<'_>, stop: &CancellationToken) -> Vec<BoxFu
         external: Vec::from_iter(gateway),
         selection: selection.clone(),
         shared,
-        node_monitoring: settings.eviction.node_monitoring.clone(),
+        node_monitoring: controllers::NodeMonitoring {
+            // A standalone server stores no default, and behaves like Kubernetes.
+            fence_by_default: settings
+                .eviction
+                .node_monitoring
+                .fence_by_default
+                .or(is_standalone.then_some(false)),
+            ..settings.eviction.node_monitoring.clone()
+        },
         terminated_pod_gc_threshold: settings.eviction.terminated_pod_gc_threshold,
     };
     [controllers::run(controller_client, options, stop.clone())].into_iter().chain(scheduler).collect()

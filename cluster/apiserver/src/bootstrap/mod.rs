@@ -63,7 +63,7 @@ pub(crate) async fn run(cfg: &Config, writer: &Writer, startup: &Startup) -> Res
         ensure_all(writer, &objects::only_in_new_cluster(cfg)).await?;
     }
     // Namespaces must exist before the objects in them.
-    ensure_all(writer, &objects::namespaces()).await?;
+    ensure_all(writer, &objects::namespaces(cfg)).await?;
     startup.finish(Step::SystemNamespaces);
     ensure_all(writer, &objects::required(cfg)).await?;
     startup.finish(Step::RequiredObjects);
@@ -98,7 +98,7 @@ fn roles_and_bindings(cfg: &Config) -> Vec<(&'static str, Value)> {
 /// priority and fairness. Never returns.
 pub(crate) async fn repair(cfg: &Config, writer: &Writer) {
     let timer = AlignedTimer::from_host_clock();
-    let all = [objects::namespaces(), objects::required(cfg), kubeadm::config_maps(cfg)].concat();
+    let all = [objects::namespaces(cfg), objects::required(cfg), kubeadm::config_maps(cfg)].concat();
     loop {
         timer.tick(REPAIR_INTERVAL).await;
         for (plural, object) in &all {

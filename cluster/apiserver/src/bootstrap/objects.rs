@@ -7,9 +7,13 @@ use crate::config::Config;
 /// Plural resource name and object.
 type Batch = Vec<(&'static str, Value)>;
 
-pub(super) fn namespaces() -> Batch {
+/// Existing namespaces are never updated, so a cluster of an earlier release keeps its default for fencing.
+pub(super) fn namespaces(cfg: &Config) -> Batch {
     let namespace = |name: &str| {
-        let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
+        let mut object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": name}});
+        if !cfg.is_standalone {
+            registry::admission::initialize_fencing_default(&mut object);
+        }
         ("namespaces", object)
     };
     ["default", "kube-system", "kube-public", "kube-node-lease"].map(namespace).to_vec()

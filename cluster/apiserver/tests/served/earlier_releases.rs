@@ -82,6 +82,13 @@ async fn the_data_of_every_earlier_release_opens_whole() {
             assert_eq!(object["metadata"]["uid"], uid, "{release}: {path}");
             assert_eq!(digest(object.clone()), content, "{release}: {object}");
         }
+        // Neither the start nor an update changes the cluster's default for fencing.
+        let label = serde_json::json!({"metadata": {"labels": {"updated": "true"}}});
+        let system = admin.merge("/api/v1/namespaces/kube-system", &label).await.expect(200);
+        assert!(
+            system["metadata"]["annotations"]["trireme.io/fence-by-default"].is_null(),
+            "{release}: {system}"
+        );
         api.shutdown().await;
         store.shutdown().await;
     }

@@ -1,6 +1,11 @@
 //! Objects that the cluster cannot work without.
 
+use serde_json::{Value, json};
+
 use crate::support::Cluster;
+
+const KUBE_SYSTEM: &str = "/api/v1/namespaces/kube-system";
+const FENCE_BY_DEFAULT: &str = "trireme.io/fence-by-default";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn system_objects_cannot_be_deleted_or_are_created_again() {
@@ -23,5 +28,34 @@ async fn system_objects_cannot_be_deleted_or_are_created_again() {
     for path in paths.into_iter().chain(["/api/v1/namespaces/kube-node-lease"]) {
         admin.until_code(path, 200).await;
     }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_cluster_fences_by_default_only_after_an_explicit_choice() {
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    let choice = |namespace: Value| namespace["metadata"]["annotations"][FENCE_BY_DEFAULT].clone();
+    let set = |value: Value| json!({"metadata": {"annotations": {FENCE_BY_DEFAULT: value}}});
+    assert_eq!(choice(admin.get(KUBE_SYSTEM).await.expect(200)), "false");
+    assert!(choice(admin.get("/api/v1/namespaces/default").await.expect(200)).is_null());
+    let bare = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "kube-system"}});
+    assert_eq!(choice(admin.put(KUBE_SYSTEM, &bare).await.expect(200)), "false");
+    for path in [KUBE_SYSTEM.to_owned(), format!("{KUBE_SYSTEM}/status")] {
+        assert_eq!(choice(admin.merge(&path, &set(Value::Null)).await.expect(200)), "false", "{path}");
+    }
+    for invalid in ["", "True", "off"] {
+        admin.merge(KUBE_SYSTEM, &set(json!(invalid))).await.expect(422);
+    }
+    assert_eq!(choice(admin.merge(KUBE_SYSTEM, &set(json!("true"))).await.expect(200)), "true");
+    assert_eq!(choice(admin.put(KUBE_SYSTEM, &bare).await.expect(200)), "true");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standalone_server_has_the_namespaces_of_kube_apiserver() {
+    let cluster = Cluster::start_with(|config| config.is_standalone = true).await;
+    let namespace = cluster.admin().get(KUBE_SYSTEM).await.expect(200);
+    assert!(namespace["metadata"]["annotations"].is_null(), "{namespace}");
     cluster.stop().await;
 }

@@ -15,8 +15,8 @@ use super::optional::ClusterTolerations;
 use super::tolerations::DefaultTolerations;
 use super::{
     admin_access, certificates, claim_status, classes, cluster_policies, dns_config, escalation,
-    event_limits, images, limit_range, namespace, node_restriction, nodes, optional, policy, priority,
-    protection, runtime_class, service_account, service_addresses, service_families,
+    event_limits, fencing_default, images, limit_range, namespace, node_restriction, nodes, optional, policy,
+    priority, protection, runtime_class, service_account, service_addresses, service_families,
 };
 use crate::write::{Operation, TxnAdditions};
 
@@ -294,6 +294,17 @@ const PLUGINS: &[Plugin] = &[
     always(
         |a| a.target() == ("resource.k8s.io", "resourceclaims", "status"),
         Step::Check(|_, a, claim| Box::pin(claim_status::check(a, claim))),
+    ),
+    always(
+        fencing_default::is_target,
+        Step::Mutate(|_, a, namespace| {
+            fencing_default::keep(a, namespace);
+            Ok(())
+        }),
+    ),
+    always(
+        fencing_default::is_target,
+        Step::Validate(|_, a, namespace, _| fencing_default::check(a, namespace)),
     ),
     always(
         dns_config::is_target,

@@ -18,7 +18,14 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     // Traces connections and predicts drains with the code that decides them.
     (
         "trireme-why",
-        &["trireme-api", "trireme-client", "trireme-rules", "trireme-network", "trireme-scheduler"],
+        &[
+            "trireme-api",
+            "trireme-client",
+            "trireme-rules",
+            "trireme-fencing",
+            "trireme-network",
+            "trireme-scheduler",
+        ],
     ),
     ("trireme-client", &["trireme-api"]),
     ("trireme-fencing", &[]),

@@ -7,8 +7,10 @@
 //! - `connection/` finds the rules that allow or deny a connection
 //! - `drain.rs` words the scheduler's prediction for the drain of a node
 //! - `reader.rs` reads the objects for the last two, and names missing permissions
+//! - `unfenced.rs` says why a pod that asks for fencing lacks it, also for `trireme status`
 
 pub mod cause;
 pub mod connection;
 pub mod drain;
 mod reader;
+pub mod unfenced;

@@ -6,7 +6,7 @@ use anyhow::Result;
 use client::kube::Api;
 use k8s_openapi::api::core::v1::Node;
 
-use super::{Report, State, backups, row, with_timeout};
+use super::{Report, State, backups, row, unfenced, with_timeout};
 use crate::host::process::Process;
 use crate::host::process_record::ProcessRecord;
 use crate::support::data_dir::{KUBECONFIG_FILE, Kind};
@@ -38,17 +38,29 @@ pub(super) fn report(dir: &Path, kind: Kind, runtime: &tokio::runtime::Runtime) 
     let unknown = State { state: "unknown", release: String::new() };
     let processes = vec![row(&path, &record.name, address, state.as_ref().unwrap_or(&unknown))];
     let mut messages = backups.clone().unwrap_or_default();
+    if is_running && state.is_ok() && backups.is_ok() {
+        messages.extend(match kind {
+            Kind::Agent => unfenced::lines(runtime, Some(record.name.as_str()), || {
+                crate::daemons::agent::node_client(dir, record.urls.clone())
+            }),
+            Kind::Server | Kind::LocalCluster => unfenced::lines(runtime, None, || server_client(dir)),
+        });
+    }
     messages.extend(state.err().or(backups.err()).map(|error| format!("The API does not respond: {error}.")));
     let kubeconfig = (kind == Kind::Server).then(|| dir.join(KUBECONFIG_FILE));
     Report { data_dir: dir.to_owned(), processes, kubeconfig, messages }
 }
 
+fn server_client(dir: &Path) -> Result<client::kube::Client> {
+    Ok(client::connect(crate::commands::admin::connect::server_endpoints(dir)?)?)
+}
+
 async fn backup_lines(dir: &Path) -> Result<Vec<String>> {
-    backups::lines(&client::connect(crate::commands::admin::connect::server_endpoints(dir)?)?).await
+    backups::lines(&server_client(dir)?).await
 }
 
 async fn server_state(dir: &Path) -> Result<State> {
-    let client = client::connect(crate::commands::admin::connect::server_endpoints(dir)?)?;
+    let client = server_client(dir)?;
     let response = super::members(&client).await?;
     let member = response.members.iter().find(|member| member.id == response.id);
     Ok(member.map_or(State { state: "not a member", release: String::new() }, State::of_server))

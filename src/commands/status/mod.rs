@@ -1,11 +1,12 @@
 //! `trireme status`: shows the servers and nodes on this machine, with their state and memory use.
 //!
 //! `local`: the servers and nodes of a local cluster; `machine`: this machine's server and agent of a real cluster;
-//! `backups`: the cluster's last backup.
+//! `backups`: the cluster's last backup; `unfenced`: pods that lack the fencing that they ask for.
 
 mod backups;
 mod local;
 mod machine;
+mod unfenced;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

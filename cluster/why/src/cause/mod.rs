@@ -2,15 +2,19 @@
 //!
 //! `objects` reads the API, `answer` is the result. The other files each examine one kind, and call each other where the
 //! chain continues: `service` and `workload` lead to `pod`, which leads to `container`, `claim` and `node`.
+//! `failover` has their answers about fencing.
 
 mod answer;
 mod claim;
 mod container;
+mod failover;
 mod namespace;
 mod node;
 mod objects;
 mod pod;
 mod service;
+#[cfg(test)]
+mod tests;
 mod workload;
 
 use anyhow::{Context, Result, bail};
@@ -21,7 +25,8 @@ use futures::future::BoxFuture;
 use answer::Answer;
 use objects::{Lookup, Object, Objects};
 
-pub(crate) use objects::{Kind, printable};
+pub(crate) use objects::Kind;
+pub use objects::printable;
 
 type Examine = fn(&Objects, &Object) -> Result<Answer>;
 

@@ -2,11 +2,16 @@
 
 use anyhow::Result;
 use kube::api::ListParams;
+use rules::fencing_conditions::{FENCED, REQUESTED};
 
 use super::answer::Answer;
+use super::failover;
 use super::objects::{BUDGET, Object, Objects, POD, text};
 
 pub fn examine(objects: &Objects, node: &Object) -> Result<Answer> {
+    if let Some(answer) = waiting_pod(objects, node)? {
+        return Ok(answer);
+    }
     if let Some(answer) = Answer::for_finalizers(node).or_else(|| not_ready(node)).or_else(|| stalled(node)) {
         return Ok(answer);
     }
@@ -21,7 +26,7 @@ pub fn examine(objects: &Objects, node: &Object) -> Result<Answer> {
         }
     }
     if node["spec"]["unschedulable"] != true {
-        return Ok(Answer::fine(node, "is ready"));
+        return schedulable(objects, node);
     }
     let on_node = ListParams::default().fields(&format!("spec.nodeName={}", node.name()));
     let pods = objects.list(POD, "", &on_node)?;
@@ -50,6 +55,29 @@ pub fn examine(objects: &Objects, node: &Object) -> Result<Answer> {
         "is cordoned: it gets no new pods",
         format!("When it is ready for them: kubectl uncordon {}", node.name()),
     ))
+}
+
+/// Returns the answer for an unreachable node with a pod that asks for fencing. Pods that lack it come first.
+fn waiting_pod(objects: &Objects, node: &Object) -> Result<Option<Answer>> {
+    if node.is_deleting() || node.condition("Ready", "Unknown").is_none() {
+        return Ok(None);
+    }
+    let Some(pods) = objects.pods_on(node)? else { return Ok(None) };
+    let asking = pods.iter().filter(|pod| !pod.has_ended() && pod.condition(REQUESTED, "True").is_some());
+    match asking.min_by_key(|pod| pod.condition(FENCED, "True").is_some()) {
+        Some(pod) => failover::on_unreachable_node(objects, pod, node),
+        None => Ok(None),
+    }
+}
+
+fn schedulable(objects: &Objects, node: &Object) -> Result<Answer> {
+    let Some(pods) = objects.pods_on(node)? else {
+        return Ok(Answer::fine(node, "is ready; checking its fencing needs the permission to list pods"));
+    };
+    Ok(match failover::first_unfenced(&pods)? {
+        Some(answer) => answer.via(node),
+        None => Answer::fine(node, "is ready"),
+    })
 }
 
 /// Returns the answer for a node that is still ready, but whose disk, agent or runtime does not work.

@@ -78,11 +78,19 @@ impl Objects {
     /// Lists a namespace, or all if it is empty.
     pub fn list(&self, kind: Kind, namespace: &str, params: &ListParams) -> Result<Vec<Object>> {
         match self.send(kind, kube::core::Request::new(kind.path(namespace)).list(params)?)? {
-            Lookup::Found(list) => {
-                Ok(items(&list["items"]).map(|item| Object { kind, value: item.clone() }).collect())
-            }
+            Lookup::Found(list) => Ok(list.list_items()),
             Lookup::Missing => bail!("the server does not serve {}", kind.plural),
             Lookup::Forbidden(message) => bail!("{message}"),
+        }
+    }
+
+    /// Lists the pods of a node; `None` if the user may not.
+    pub fn pods_on(&self, node: &Object) -> Result<Option<Vec<Object>>> {
+        let params = ListParams::default().fields(&format!("spec.nodeName={}", node.name()));
+        match self.send(POD, kube::core::Request::new(POD.path("")).list(&params)?)? {
+            Lookup::Found(list) => Ok(Some(list.list_items())),
+            Lookup::Missing => bail!("the server does not serve pods"),
+            Lookup::Forbidden(_) => Ok(None),
         }
     }
 
@@ -119,6 +127,15 @@ impl Kind {
 }
 
 impl Object {
+    /// Returns the object as a type of `k8s_openapi`.
+    pub fn decode<K: serde::de::DeserializeOwned>(&self) -> Result<K> {
+        api::json::from_value(self.value.clone()).with_context(|| format!("cannot decode {self}"))
+    }
+
+    fn list_items(&self) -> Vec<Object> {
+        items(&self["items"]).map(|item| Object { kind: self.kind, value: item.clone() }).collect()
+    }
+
     pub fn name(&self) -> &str {
         text(&self["metadata"]["name"])
     }

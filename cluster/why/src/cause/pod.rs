@@ -4,7 +4,7 @@ use anyhow::Result;
 
 use super::answer::Answer;
 use super::objects::{CLAIM, Lookup, NODE, Object, Objects, items, text};
-use super::{claim, container, node};
+use super::{claim, container, failover, node};
 
 pub fn examine(objects: &Objects, pod: &Object) -> Result<Answer> {
     let status = &pod["status"];
@@ -40,7 +40,8 @@ pub fn examine(objects: &Objects, pod: &Object) -> Result<Answer> {
         ));
     }
     if pod.condition("Ready", "True").is_some() {
-        return Ok(Answer::fine(pod, format!("is running and ready on {node}")));
+        let fine = || Answer::fine(pod, format!("is running and ready on {node}"));
+        return Ok(failover::unfenced(pod)?.unwrap_or_else(fine));
     }
     if let Some(answer) = container::examine_all(objects, pod)? {
         return Ok(answer);
@@ -65,14 +66,15 @@ fn unavailable_node(objects: &Objects, pod: &Object, name: &str) -> Result<Optio
         Lookup::Found(node) => {
             let needs_agent = pod.is_deleting() || pod.condition("Ready", "True").is_none();
             let stalled = node::stalled(&node).filter(|_| needs_agent);
-            node::not_ready(&node).or(stalled).map(|answer| answer.via(pod))
+            let exclusive = failover::on_unreachable_node(objects, pod, &node)?;
+            exclusive.or_else(|| node::not_ready(&node)).or(stalled).map(|answer| answer.via(pod))
         }
         Lookup::Missing => {
             let help = format!("A pod cannot change its node: {}", pod.kubectl("delete", "--force"));
             Some(Answer::held_up(pod, format!("its node {name} does not exist"), help))
         }
         // Users of one namespace cannot read nodes. The pod's own status may still have the answer.
-        Lookup::Forbidden(_) => None,
+        Lookup::Forbidden(_) => failover::blocked(objects, pod)?,
     })
 }
 

@@ -5,7 +5,7 @@ use kube::api::ListParams;
 
 use super::answer::Answer;
 use super::objects::{DAEMON_SET, DEPLOYMENT, JOB, Kind, Object, Objects, POD, REPLICA_SET, text};
-use super::pod;
+use super::{failover, pod};
 
 /// Number of unready pods that are examined for a cause.
 const EXAMINED_PODS: usize = 10;
@@ -31,7 +31,7 @@ pub fn examine(objects: &Objects, workload: &Object) -> Result<Answer> {
     let (desired, ready) = counts(workload);
     let state = format!("{ready} of {desired} pods are ready");
     Ok(if ready >= desired {
-        Answer::fine(workload, state)
+        unfenced(objects, workload)?.unwrap_or_else(|| Answer::fine(workload, state))
     } else {
         Answer::held_up(workload, state, describe)
     })
@@ -47,6 +47,20 @@ pub fn first_held_up(objects: &Objects, pods: &[Object]) -> Result<Option<Answer
         let answer = pod::examine(objects, pod)?;
         if answer.is_held_up() {
             return Ok(Some(answer));
+        }
+    }
+    Ok(None)
+}
+
+/// Returns the answer for the first pod that asks for fencing and lacks it.
+fn unfenced(objects: &Objects, workload: &Object) -> Result<Option<Answer>> {
+    if workload.kind != DEPLOYMENT {
+        let answer = failover::first_unfenced(&owned(objects, POD, workload)?)?;
+        return Ok(answer.map(|answer| answer.via(workload)));
+    }
+    for set in owned(objects, REPLICA_SET, workload)?.iter().filter(|set| set["spec"]["replicas"] != 0) {
+        if let Some(answer) = unfenced(objects, set)? {
+            return Ok(Some(answer.via(workload)));
         }
     }
     Ok(None)

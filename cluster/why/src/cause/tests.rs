@@ -1,0 +1,97 @@
+//! Answers about fencing, from an API with fixed objects.
+
+use rules::fencing_conditions::{FENCED, REQUESTED};
+use serde_json::{Value, json};
+
+const FAILED_AT: &str = "2026-03-04T06:00:00Z";
+
+/// Returns the answer in a cluster with one node, StatefulSet and pod, which are all named `a`.
+fn answer(kind: &str, node_ready: &str, conditions: &[Value], events: &[Value]) -> String {
+    let is_ready = node_ready == "True";
+    let mut conditions = conditions.to_vec();
+    conditions.push(json!({"type": "Ready", "status": if is_ready { "True" } else { "False" }}));
+    let owner =
+        json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "a", "uid": "s", "controller": true});
+    let pod = json!({
+        "metadata": {"name": "a", "namespace": "shop", "uid": "p", "ownerReferences": [owner]},
+        "spec": {"nodeName": "a", "containers": []},
+        "status": {"phase": "Running", "conditions": conditions},
+    });
+    let objects = json!({
+        "/api/v1/namespaces/shop/pods/a": pod,
+        "/api/v1/namespaces/shop/pods": {"items": [pod]},
+        "/api/v1/pods": {"items": [pod]},
+        "/api/v1/namespaces/shop/events": {"items": events},
+        "/api/v1/nodes/a": {"metadata": {"name": "a"}, "status": {
+            "nodeInfo": {"containerRuntimeVersion": "trireme://0.4.0"},
+            "conditions": [{"type": "Ready", "status": node_ready, "lastTransitionTime": FAILED_AT}],
+        }},
+        "/apis/apps/v1/namespaces/shop/statefulsets/a": {
+            "metadata": {"name": "a", "namespace": "shop", "uid": "s"},
+            "spec": {"replicas": 1, "selector": {"matchLabels": {"app": "a"}}},
+            "status": {"readyReplicas": u8::from(is_ready)},
+        },
+    });
+    let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
+        let body = kube::client::Body::from(objects[request.uri().path()].to_string().into_bytes());
+        std::future::ready(Ok::<_, std::convert::Infallible>(http::Response::new(body)))
+    });
+    super::describe(&|| Ok(client::in_process(service.clone())), kind, "shop", "a").unwrap()
+}
+
+fn check(node_ready: &str, conditions: &[Value], events: &[Value], expected: &str) {
+    for kind in ["pod", "statefulset", "node"] {
+        let found = answer(kind, node_ready, conditions, events);
+        assert!(found.contains(expected), "{kind}: {found}");
+    }
+}
+
+fn requested() -> Value {
+    json!({"type": REQUESTED, "status": "True"})
+}
+
+fn declared() -> Value {
+    let witness = json!({"node": "b", "address": "192.0.2.2:10250"});
+    let terms = json!({"stopAfterSeconds": 305, "killAfterSeconds": 336, "witnesses": [witness]});
+    json!({"type": FENCED, "status": "True", "message": terms.to_string()})
+}
+
+fn negative(kind: &str, reason: &str) -> Value {
+    json!({"type": kind, "status": "False", "reason": reason})
+}
+
+#[test]
+fn only_fencing_that_is_requested_and_missing_is_a_problem() {
+    for (conditions, expected) in [
+        (vec![], "Nothing holds it up"),
+        (vec![requested(), declared()], "Nothing holds it up"),
+        (vec![negative(REQUESTED, "NotRequested"), negative(FENCED, "NotRequested")], "Nothing holds it up"),
+        (vec![requested()], "has not declared"),
+        (vec![requested(), negative(FENCED, "WitnessesUnreachable")], "Open port 10250"),
+        (vec![negative(REQUESTED, "InvalidAnnotation")], "remove the annotation"),
+    ] {
+        check("True", &conditions, &[], expected);
+    }
+}
+
+#[test]
+fn a_fenced_pod_on_an_unreachable_node_has_a_time_or_an_obstacle() {
+    let fenced = [requested(), declared()];
+    let event =
+        |at: &str| json!({"reason": "FailoverBlocked", "message": "b does not respond", "lastTimestamp": at});
+    let schedule = "replaced after 342 s, with the consent of 1 of its witnesses (b)";
+    check("Unknown", &fenced, &[event("2026-03-04T05:50:00Z")], schedule);
+    check("Unknown", &fenced, &[event("2026-03-04T06:06:00Z")], "blocked. b does not respond");
+}
+
+#[test]
+fn an_unfenced_pod_on_an_unreachable_node_needs_an_administrator() {
+    check(
+        "Unknown",
+        &[requested(), negative(FENCED, "AgentStopped")],
+        &[],
+        "not fenced: the node's agent was stopped",
+    );
+    let found = answer("statefulset", "Unknown", &[], &[]);
+    assert!(found.contains("trireme.io/fencing=true") && found.contains("out-of-service"), "{found}");
+}

@@ -108,3 +108,11 @@ tests:
       - expr: ALERTS
         eval_time: 2h
         exp_samples: [{labels: 'ALERTS{alertname="TriremeLogArchiveBehind",alertstate="firing",instance="bad",severity="warning"}', value: 1}]
+  - interval: 1m
+    input_series:
+      - {series: 'trireme_fencing_withdrawn_pods{instance="bad"}', values: 0x110 2x9}
+      - {series: 'trireme_fencing_withdrawn_pods{instance="good"}', values: 2x110 0x9}
+    promql_expr_test:
+      - expr: ALERTS
+        eval_time: 2h
+        exp_samples: [{labels: 'ALERTS{alertname="TriremeFencingWithdrawn",alertstate="firing",instance="bad",severity="warning"}', value: 1}]

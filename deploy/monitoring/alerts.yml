@@ -66,7 +66,13 @@ groups:
         expr: increase(trireme_fenced_pods_total[30m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "Node {{ $labels.instance }} was isolated, and has stopped pods that must not run twice. Check its network."
+          summary: "Node {{ $labels.instance }} has stopped fenced pods, because neither the servers nor its witnesses responded. Check its network and its agent."
+      - alert: TriremeFencingWithdrawn
+        expr: trireme_fencing_withdrawn_pods > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.instance }} cannot fence its pods, so they do not fail over. `trireme status` shows the reason."
       - alert: TriremeLogArchiveBehind
         expr: time() - (trireme_log_archive_timestamp_seconds > 0) > 600
         for: 5m

@@ -62,11 +62,8 @@ struct TaintEvictionController {
 }
 
 struct FirstSeen {
-    /// By the monotonic clock: a change of the system time evicts no pod.
-    at: Instant,
     uid: String,
-    /// Times at which the taints were added. A new one restarts the tolerations.
-    added: Vec<Timestamp>,
+    timers: Vec<TaintTimer>,
     /// The pod will be evicted when its toleration expires.
     is_scheduled: bool,
 }
@@ -83,31 +80,55 @@ enum Decision {
     EvictAfter(Duration),
 }
 
-fn plan(pod: &Pod, node: &Node, tainted_for: Duration) -> Decision {
+/// The time for which a pod has been exposed to one taint.
+struct TaintTimer {
+    taint: Taint,
+    /// `None` if the pod tolerates the taint without a limit.
+    limit: Option<Duration>,
+    /// By the monotonic clock: a change of the system time evicts no pod.
+    since: Instant,
+}
+
+fn toleration_limit(pod: &Pod, taint: &Taint) -> Option<Duration> {
     let tolerations = pod.spec.as_ref().and_then(|spec| spec.tolerations.as_deref()).unwrap_or(&[]);
-    let mut shortest: Option<i64> = None;
-    let mut tainted = false;
+    let mut matching = tolerations.iter().filter(|toleration| tolerates(toleration, taint)).peekable();
+    if matching.peek().is_none() {
+        return Some(Duration::ZERO);
+    }
+    matching.filter_map(|toleration| toleration.toleration_seconds).min().map(api::duration::seconds)
+}
+
+/// Returns a timer for each taint, so that a taint that comes and goes does not restart the toleration of another.
+fn update_timers(pod: &Pod, node: &Node, earlier: &[TaintTimer], now: Instant) -> Vec<TaintTimer> {
     // A ReplicaSet would replace an evicted pod at once. A fenced one is released when it has been stopped.
     let is_fenced = fenced_by(pod).is_some() && keeps_declarations(node);
-    for taint in no_execute(node).filter(|taint| !is_fenced || taint.key != UNREACHABLE) {
-        tainted = true;
-        let mut matching = tolerations.iter().filter(|toleration| tolerates(toleration, taint)).peekable();
-        if matching.peek().is_none() {
-            return Decision::Evict;
-        }
-        let limit = matching.filter_map(|toleration| toleration.toleration_seconds).min();
-        shortest = match (shortest, limit) {
-            (Some(a), Some(b)) => Some(a.min(b)),
-            (a, b) => a.or(b),
+    let timer = |taint: &Taint| {
+        let limit = toleration_limit(pod, taint);
+        let continues = |old: &&TaintTimer| match old.taint.key == taint.key {
+            true => old.taint.time_added == taint.time_added,
+            // A node that alternates between not ready and unreachable has not recovered.
+            false => is_about_readiness(&old.taint) && is_about_readiness(taint) && old.limit == limit,
         };
-    }
-    match shortest {
-        Some(_) if sabotage::is(Sabotage::TolerationsIgnored) => Decision::Evict,
-        Some(seconds) if tainted => match api::duration::seconds(seconds).saturating_sub(tainted_for) {
-            Duration::ZERO => Decision::Evict,
-            left => Decision::EvictAfter(left),
-        },
-        _ => Decision::Keep,
+        let since = earlier.iter().find(continues).map_or(now, |old| old.since);
+        TaintTimer { taint: taint.clone(), limit, since }
+    };
+    no_execute(node).filter(|taint| !is_fenced || taint.key != UNREACHABLE).map(timer).collect()
+}
+
+fn plan(timers: &[TaintTimer], now: Instant) -> Decision {
+    let remaining = |timer: &TaintTimer| {
+        let elapsed: Duration = match &timer.taint.time_added {
+            Some(added) if sabotage::is(Sabotage::EvictionByWallClock) => {
+                Timestamp::now().duration_since(added.0).try_into().unwrap_or_default()
+            }
+            _ => now - timer.since,
+        };
+        timer.limit.map(|limit| limit.saturating_sub(elapsed))
+    };
+    match timers.iter().filter_map(remaining).min() {
+        None => Decision::Keep,
+        Some(left) if left.is_zero() || sabotage::is(Sabotage::TolerationsIgnored) => Decision::Evict,
+        Some(left) => Decision::EvictAfter(left),
     }
 }
 
@@ -142,20 +163,14 @@ impl Controller for TaintEvictionController {
 
 impl TaintEvictionController {
     fn decide(&self, key: &ObjectKey, pod: &Pod, node: &Node) -> Decision {
-        let added: Vec<_> = no_execute(node).filter_map(|taint| Some(taint.time_added.as_ref()?.0)).collect();
         let (mut first_seen, now) = (self.first_seen.lock(), Instant::now());
-        let earlier = first_seen.get(key).filter(|seen| {
-            seen.uid == uid(&pod.metadata) && added.iter().all(|time| seen.added.contains(time))
-        });
-        let at = earlier.map_or(now, |seen| seen.at);
-        let tainted_for = match added.iter().max().filter(|_| sabotage::is(Sabotage::EvictionByWallClock)) {
-            Some(added) => Timestamp::now().duration_since(*added).try_into().unwrap_or_default(),
-            None => now - at,
-        };
-        let decision = plan(pod, node, tainted_for);
+        let earlier = first_seen.remove(key).filter(|seen| seen.uid == uid(&pod.metadata));
+        let earlier = earlier.map(|seen| seen.timers).unwrap_or_default();
+        let timers = update_timers(pod, node, &earlier, now);
+        let decision = plan(&timers, now);
         let is_scheduled = matches!(decision, Decision::EvictAfter(_));
         first_seen
-            .insert(key.clone(), FirstSeen { at, uid: uid(&pod.metadata).to_owned(), added, is_scheduled });
+            .insert(key.clone(), FirstSeen { uid: uid(&pod.metadata).to_owned(), timers, is_scheduled });
         decision
     }
 
@@ -227,7 +242,8 @@ mod tests {
     fn decide(tolerations: Value, taints: Value, tainted_s: u64) -> Decision {
         let pod = pod("a", json!({ "node": "n1", "spec": { "containers": [], "tolerations": tolerations } }));
         let node: Node = object(json!({ "metadata": { "name": "n1" }, "spec": { "taints": taints } }));
-        plan(&pod, &node, Duration::from_secs(tainted_s))
+        let start = Instant::now();
+        plan(&update_timers(&pod, &node, &[], start), start + Duration::from_secs(tainted_s))
     }
 
     #[test]
@@ -249,5 +265,30 @@ mod tests {
         let mixed = json!([{ "key": "unreachable", "operator": "Exists" },
             { "key": "b", "operator": "Exists", "tolerationSeconds": 1 }]);
         assert_eq!(decide(mixed, two, 1), Decision::Evict);
+    }
+
+    #[test]
+    fn other_taints_do_not_restart_a_toleration() {
+        let tolerations = json!([{ "operator": "Exists", "tolerationSeconds": 300 }]);
+        let pod = pod("a", json!({ "node": "n1", "spec": { "containers": [], "tolerations": tolerations } }));
+        let node = |taints: Value| -> Node {
+            object(json!({ "metadata": { "name": "n1" }, "spec": { "taints": taints } }))
+        };
+        let first = json!({ "key": UNREACHABLE, "effect": "NoExecute", "timeAdded": START });
+        let new =
+            |key: &str| json!({ "key": key, "effect": "NoExecute", "timeAdded": "2040-01-01T00:00:00Z" });
+        let start = Instant::now();
+        let earlier = update_timers(&pod, &node(json!([first])), &[], start);
+        let now = start + Duration::from_secs(200);
+        for (taints, left_s) in [
+            (json!([first, new("other")]), 100),
+            (json!([new("node.kubernetes.io/not-ready")]), 100),
+            // The node has recovered in between.
+            (json!([new(UNREACHABLE)]), 300),
+            (json!([new("other")]), 300),
+        ] {
+            let timers = update_timers(&pod, &node(taints.clone()), &earlier, now);
+            assert_eq!(plan(&timers, now), Decision::EvictAfter(Duration::from_secs(left_s)), "{taints}");
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! DRA drivers of this node: registration, calls, and the ResourceSlices that removed drivers leave behind.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use grpc::Code;
 use k8s_openapi::api::resource::v1::ResourceSlice;
 use kube::api::{Api, DeleteParams, ListParams};
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
 
 use super::dra_health::DraHealth;
 use super::messages::{Claim, Claims, PrepareResponse, PreparedDevice, UnprepareResponse};
@@ -45,6 +46,27 @@ struct Instance {
     registration: PathBuf,
     endpoint: PathBuf,
     service: &'static Service,
+}
+
+/// Drivers whose ResourceSlices are kept. Each removed one has its own deadline, which other drivers do not move.
+#[derive(Default)]
+struct KeptDrivers(BTreeMap<String, Option<Instant>>);
+
+impl KeptDrivers {
+    fn update<'d>(&mut self, registered: impl IntoIterator<Item = &'d str>, now: Instant) {
+        self.0.retain(|_, deadline| *deadline.get_or_insert(now + RESTART_TIME) > now);
+        self.0.extend(registered.into_iter().map(|driver| (driver.to_owned(), None)));
+    }
+
+    fn next_deadline(&self) -> Option<Instant> {
+        self.0.values().flatten().min().copied()
+    }
+
+    /// Returns the field selector for the ResourceSlices of all other drivers.
+    fn stale_selector(&self, node: &str) -> String {
+        let others: String = self.0.keys().map(|driver| format!(",spec.driver!={driver}")).collect();
+        format!("spec.nodeName={node}{others}")
+    }
 }
 
 /// Registered drivers.
@@ -110,29 +132,28 @@ impl DraDrivers {
     /// Deletes the ResourceSlices of drivers that are not registered, so that no pod is scheduled for their devices.
     /// Never returns.
     pub async fn delete_stale_slices(&self, client: kube::Client, node: &str) {
-        let api = Api::all(client);
+        let api = Api::<ResourceSlice>::all(client);
         let mut changes = self.instances.subscribe();
+        let mut kept = KeptDrivers::default();
+        // Drivers from before the agent's start get the same time to register.
+        let mut due = Some(Instant::now() + RESTART_TIME);
         loop {
-            while tokio::time::timeout(RESTART_TIME, changes.changed()).await.is_ok() {}
-            match self.delete_slices(&api, node).await {
-                // The sender is part of `self`.
-                Ok(()) => drop(changes.changed().await),
-                Err(error) => {
-                    tracing::debug!(%error, "ResourceSlices of removed drivers not deleted, retrying")
+            let now = Instant::now();
+            kept.update(changes.borrow_and_update().iter().map(|instance| instance.driver.as_str()), now);
+            if due.take_if(|due| *due <= now).is_some() {
+                let stale = ListParams::default().fields(&kept.stale_selector(node));
+                if let Err(error) = api.delete_collection(&DeleteParams::default(), &stale).await {
+                    tracing::debug!(%error, "ResourceSlices of removed drivers not deleted, retrying");
+                    due = Some(Instant::now() + RESTART_TIME);
                 }
             }
+            due = due.or(kept.next_deadline());
+            tokio::select! {
+                // The sender is part of `self`. A driver may have come and gone since the last update.
+                _ = changes.changed() => due = due.or(Some(Instant::now() + RESTART_TIME)),
+                () = sleep_until(due.unwrap_or(now)), if due.is_some() => {}
+            }
         }
-    }
-
-    async fn delete_slices(&self, api: &Api<ResourceSlice>, node: &str) -> kube::Result<()> {
-        let others: String = self
-            .instances
-            .borrow()
-            .iter()
-            .map(|instance| format!(",spec.driver!={}", instance.driver))
-            .collect();
-        let selection = ListParams::default().fields(&format!("spec.nodeName={node}{others}"));
-        api.delete_collection(&DeleteParams::default(), &selection).await.map(drop)
     }
 }
 
@@ -169,5 +190,24 @@ impl PluginHandler for DraDrivers {
             instances.extract_if(.., |instance| !sockets.contains(&instance.registration)).count() > 0
         });
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restarting_driver_does_not_keep_the_slices_of_a_removed_one() {
+        let start = Instant::now();
+        let mut kept = KeptDrivers::default();
+        kept.update(["removed", "restarting"], start);
+        kept.update(["restarting"], start);
+        kept.update([], start + RESTART_TIME / 2);
+        assert_eq!(kept.next_deadline(), Some(start + RESTART_TIME));
+        kept.update([], start + RESTART_TIME);
+        assert_eq!(kept.stale_selector("n"), "spec.nodeName=n,spec.driver!=restarting");
+        kept.update(["restarting"], start + RESTART_TIME);
+        assert_eq!(kept.next_deadline(), None);
     }
 }

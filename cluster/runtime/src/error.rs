@@ -172,6 +172,9 @@ pub enum ExecError {
     /// It did not exit in time and was killed.
     #[error("command timed out after {0:?}")]
     Timeout(Duration),
+    /// The shim did not start it in time, for example because it waits for a disk.
+    #[error("the runtime did not start the command within {0:?}")]
+    NotStarted(Duration),
     /// All other failures.
     #[error(transparent)]
     Runtime(#[from] RuntimeError),

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::support::*;
 use runtime::*;
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 fn words(text: &[&str]) -> Vec<String> {
@@ -56,7 +57,7 @@ async fn exec_runs_a_process_in_the_container() {
     session.stdout.take().expect("stdout").read_to_string(&mut text).await.expect("read");
     assert_eq!(text, "through the pipe");
     assert_eq!(session.wait().await.expect("wait"), 0);
-    let timeout = Duration::from_millis(200);
+    let timeout = Duration::from_secs(2);
     let run = f.runtime().exec_sync(&id, words(&["sleep", "555"]), timeout, MAX_OUTPUT).await;
     let error = run.expect_err("timeout");
     assert!(matches!(error, ExecError::Timeout(_)), "{error}");
@@ -64,6 +65,18 @@ async fn exec_runs_a_process_in_the_container() {
     f.runtime().stop_container(&id, libc::SIGTERM, Duration::ZERO).await.expect("stop");
     let error = f.runtime().exec(&id, ExecSpec { cmd: words(&["true"]), ..ExecSpec::default() }).await;
     assert!(error.err().expect("ended").to_string().contains("exited"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_command_that_a_stalled_shim_never_started_has_not_timed_out() {
+    let f = Fixture::with_busybox("execstall").await;
+    let shim = Pid::from_raw(f.sandbox("p").await.pid as i32).expect("the shim's pid");
+    let id = f.start("p", f.spec("c", "sleep 1000")).await;
+    kill_process(shim, Signal::STOP).expect("stop");
+    let run = f.runtime().exec_sync(&id, words(&["true"]), Duration::from_millis(200), MAX_OUTPUT).await;
+    kill_process(shim, Signal::CONT).expect("continue");
+    assert!(matches!(run, Err(ExecError::NotStarted(_))), "{run:?}");
+    assert_eq!(f.exec(&id, "echo again").await.out.trim(), "again");
 }
 
 #[tokio::test(flavor = "multi_thread")]

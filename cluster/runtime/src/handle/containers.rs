@@ -169,8 +169,10 @@ impl Runtime {
         timeout: Duration,
         max_output: u64,
     ) -> Result<ExecOutput, ExecError> {
+        let mut is_started = false;
         let run = async {
             let mut session = self.exec(id, ExecSpec { cmd, ..ExecSpec::default() }).await?;
+            is_started = true;
             let mut out = Vec::new();
             let mut err = Vec::new();
             let stdout = session.stdout.take();
@@ -199,7 +201,9 @@ impl Runtime {
             let exit_code = ended.unwrap_or(Ok(128))?;
             Ok(ExecOutput { exit_code, stdout: out, stderr: err })
         };
-        tokio::time::timeout(timeout, run).await.unwrap_or(Err(ExecError::Timeout(timeout)))
+        let outcome = tokio::time::timeout(timeout, run).await;
+        let late = if is_started { ExecError::Timeout(timeout) } else { ExecError::NotStarted(timeout) };
+        outcome.unwrap_or(Err(late))
     }
 
     /// Attaches to a running container's streams; `stdin` is only available if the container has one.

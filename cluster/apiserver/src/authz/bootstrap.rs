@@ -706,8 +706,8 @@ pub(super) const ROLES: &[Role] = &[
             Rule::of("create patch update", "core events.k8s.io", "events"),
         ],
     },
-    // Not in Kubernetes: has agents create and remove the directories of local volumes, and probe machines. Access to
-    // containers needs other verbs.
+    // Not in Kubernetes: has agents create and remove the directories of local volumes, probe machines, and answer as
+    // witnesses. Access to containers needs other verbs.
     Role {
         namespace: "",
         name: "system:controller:local-path-provisioner",

@@ -42,7 +42,11 @@ pub(crate) async fn run(context: ControllerContext) {
         let no_execute_taints = |node: Option<&Node>| {
             node.map(|node| no_execute(node).cloned().collect::<Vec<_>>()).unwrap_or_default()
         };
-        if no_execute_taints(change.old.as_deref()) == no_execute_taints(change.new.as_deref()) {
+        let relevant = |node: Option<&Node>| {
+            let taints = no_execute_taints(node);
+            (!taints.is_empty() && node.is_some_and(keeps_declarations), taints)
+        };
+        if relevant(change.old.as_deref()) == relevant(change.new.as_deref()) {
             return Vec::new();
         }
         all.by_index(BY_NODE, &change.key.name).iter().map(|pod| ObjectKey::from_object(&**pod)).collect()

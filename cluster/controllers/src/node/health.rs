@@ -1,7 +1,7 @@
 //! Health of one node, determined from its heartbeats and its status.
 
 use super::{
-    options::{KUBERNETES_GRACE, NodeMonitoring},
+    options::{KUBERNETES_GRACE, NodeMonitoring, SILENT_GRACE},
     taints::{condition, desired_taints},
     zones::Eviction,
 };
@@ -67,7 +67,8 @@ pub(super) fn plan(node: &Node, observed: Observed, options: &NodeMonitoring, no
     }
     // A node without a first status keeps the taint that it was created with.
     if !ready.is_empty() {
-        let desired = desired_taints(node, ready, eviction, now);
+        let is_agent_away = rules::nodes::has_agent(node) && since_heartbeat >= SILENT_GRACE;
+        let desired = desired_taints(node, ready, is_agent_away, eviction, now);
         plan.taints = (desired != taints(node)).then_some(desired);
     }
     plan
@@ -130,6 +131,30 @@ mod tests {
     fn a_node_with_recent_heartbeats_is_unchanged() {
         let plan = after(3, &node(Some("True"), json!({})), Waiting);
         assert_eq!(plan, Plan { again_after: Some(Duration::from_secs(2)), ..Plan::default() });
+    }
+
+    #[test]
+    fn a_machine_without_its_agent_stays_ready_and_gets_no_pods() {
+        for (runtime, seconds, is_tainted) in
+            [("trireme://0", 4, false), ("trireme://0", 5, true), ("containerd://2", 30, false)]
+        {
+            let mut node = node(Some("True"), json!({}));
+            node.status.get_or_insert_default().node_info.get_or_insert_default().container_runtime_version =
+                runtime.into();
+            let since_heartbeat = Duration::from_secs(seconds);
+            let observed = Observed {
+                since_heartbeat,
+                since_any_heartbeat: Duration::ZERO,
+                silent_for: None,
+                eviction: Allowed,
+            };
+            let plan = plan(&node, observed, &NodeMonitoring::default(), at(0));
+            assert_eq!(
+                taints(&plan),
+                Vec::from_iter(is_tainted.then_some("node.kubernetes.io/not-ready:NoSchedule"))
+            );
+            assert!(plan.conditions.is_empty() && !plan.unready_pods, "{runtime} {seconds}");
+        }
     }
 
     #[test]

@@ -1,8 +1,9 @@
 //! Releases fenced pods whose promises have run out: deletes them without their agent's confirmation, so that they are replaced.
 //!
-//! The crate `fencing` decides. Taints, zones and other nodes play no part, because such a pod has been killed already.
+//! The crate `fencing` decides. Zones, eviction rates and other nodes play no part, because such a pod has been killed already.
 
 use super::heartbeats::{Heartbeats, lease_version};
+use super::taints::is_about_readiness;
 use crate::{
     caches::{DECLARED_BY_NODE, NODE_LEASES},
     context::ControllerContext,
@@ -24,7 +25,7 @@ use kube::{
     Api, Resource,
     api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions},
 };
-use rules::{fencing::keeps_declarations, fencing_conditions as conditions};
+use rules::{fencing::keeps_declarations, fencing_conditions as conditions, placement::taints};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -96,6 +97,7 @@ impl Controller for Releases {
         let due: Vec<DeclaredPod> = pods.into_iter().filter(|pod| servers.duration >= pod.delay()).collect();
         // The backoff of the queue would grow during an outage, and delay the failover after it.
         if !due.is_empty()
+            && self.tainted_node(&key.name).is_some()
             && let Err(error) = self.release_due(&key.name, &due, servers).await
         {
             tracing::warn!(node = %key.name, %error, "fenced pods not released, retrying");
@@ -121,7 +123,7 @@ impl Releases {
         for pod in due {
             if second.as_ref().is_some_and(|second| may_release(&pod.terms, &first, second)) {
                 result = result.and(self.release(node, &pod.pod).await);
-            } else if servers.duration >= pod.delay() + REPORT_AFTER && self.is_unreachable(node) {
+            } else if servers.duration >= pod.delay() + REPORT_AFTER {
                 self.recorder.event_for(
                     &*pod.pod,
                     EventType::Warning,
@@ -133,8 +135,9 @@ impl Releases {
         result
     }
 
-    fn is_unreachable(&self, node: &str) -> bool {
-        self.context.caches.nodes.get("", node).is_some_and(|node| !super::is_ready(&node))
+    /// Returns the Node if it has lost its readiness for new pods. Until then, it could get the replacement.
+    fn tainted_node(&self, node: &str) -> Option<Arc<Node>> {
+        self.context.caches.nodes.get("", node).filter(|node| taints(node).iter().any(is_about_readiness))
     }
 
     /// Reads the node's last promise from the quorum; `None` if its pods cannot be released.
@@ -212,8 +215,7 @@ impl Releases {
 
     /// Creates the missing Lease of an unreachable node. Only an object that stays the same proves that no heartbeat was stored.
     async fn create_lease(&self, node: &str) -> Result<(), kube::Error> {
-        let Some(owner) = self.context.caches.nodes.get("", node).filter(|node| !super::is_ready(node))
-        else {
+        let Some(owner) = self.tainted_node(node) else {
             return Ok(());
         };
         let owner_references = owner.owner_ref(&()).map(|reference| vec![reference]);

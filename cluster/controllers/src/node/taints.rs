@@ -30,8 +30,15 @@ pub(crate) fn has_eviction_taint(node: &Node) -> bool {
 }
 
 /// Returns the taints that the node should have: those of other components, and those that follow from its
-/// conditions. `ready` is the current or planned status of the condition Ready.
-pub(crate) fn desired_taints(node: &Node, ready: &str, eviction: Eviction, now: Timestamp) -> Vec<Taint> {
+/// conditions. `ready` is the current or planned status of the condition Ready. `is_agent_away`: its heartbeats have
+/// stopped, so new pods would not start.
+pub(crate) fn desired_taints(
+    node: &Node,
+    ready: &str,
+    is_agent_away: bool,
+    eviction: Eviction,
+    now: Timestamp,
+) -> Vec<Taint> {
     let found = taints(node).to_vec();
     let cause = match ready {
         "True" => None,
@@ -52,7 +59,7 @@ pub(crate) fn desired_taints(node: &Node, ready: &str, eviction: Eviction, now: 
             .map(|(_, key)| (*key, NO_SCHEDULE)),
     );
     // Unlike a taint with its own key, this one is also removed by the servers of earlier releases.
-    if cause.is_none() && rules::nodes::is_stalled(node) {
+    if cause.is_none() && (is_agent_away || rules::nodes::is_stalled(node)) {
         ours.push((NOT_READY, NO_SCHEDULE));
     }
     if node.spec.as_ref().and_then(|spec| spec.unschedulable).unwrap_or(false) {
@@ -101,7 +108,7 @@ mod tests {
             let ready = json!({ "type": "Ready", "status": status, "reason": reason });
             let node: Node =
                 object(json!({ "metadata": { "name": "n1" }, "status": { "conditions": [ready] } }));
-            let desired = desired_taints(&node, status, Eviction::Allowed, at(0));
+            let desired = desired_taints(&node, status, false, Eviction::Allowed, at(0));
             let effects: Vec<&str> = desired.iter().map(|taint| taint.effect.as_str()).collect();
             assert_eq!(effects, expected, "{status} {reason}");
         }

@@ -19,7 +19,7 @@ use crate::wire::{Reply, Request};
 /// Maximum wait of `exec_sync` for output after the process has exited: a background process may keep the pipe open.
 const LATE_OUTPUT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Time after a grace period in which the shim must have ended the container. Shorter than the servers' margin for fencing.
+/// Time after a grace period in which the shim must have ended the container.
 const SHIM_MARGIN: Duration = Duration::from_secs(1);
 
 /// Result of [`Runtime::exec_sync`].

@@ -70,11 +70,6 @@ async fn stop_all_respects_grace_periods() {
     assert!(f.runtime().containers().iter().all(|c| c.state == ContainerState::Exited));
 }
 
-fn signal(pid: u32, signal: i32) {
-    // SAFETY: no memory is passed.
-    assert_eq!(unsafe { libc::kill(pid as i32, signal) }, 0);
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shim_gives_containers_their_grace_period_after_sigterm() {
     let f = Fixture::with_busybox("shim-sigterm").await;

@@ -1,6 +1,7 @@
 //! Template process from which shims are forked: its death and end, the memory use of shims, and leaked processes.
-//! Needs root and Debian's busybox-static.
+//! `guards.rs` tests the guards, which are forked from it, too. Needs root and Debian's busybox-static.
 
+mod guards;
 mod handlers;
 
 use std::path::Path;

@@ -235,8 +235,13 @@ pub async fn wait_for_async<F: Future<Output = bool>>(mut done: impl FnMut() -> 
 
 /// Kills a process that this test has started.
 pub fn kill(pid: u32) {
+    signal(pid, libc::SIGKILL);
+}
+
+/// Sends a signal to a process that this test has started.
+pub fn signal(pid: u32, signal: i32) {
     // SAFETY: no memory is passed.
-    assert_eq!(unsafe { libc::kill(pid as i32, libc::SIGKILL) }, 0);
+    assert_eq!(unsafe { libc::kill(pid as i32, signal) }, 0);
 }
 
 #[derive(Debug, PartialEq)]

@@ -1,4 +1,4 @@
-//! Nodes without an API server: pods continue to run, and only an isolated node stops pods that must not run twice.
+//! Nodes without an API server: pods continue to run, and only an isolated node stops its fenced pods.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -9,7 +9,9 @@ use agent::Timings;
 use client::Route;
 use fake_api::FakeApi;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use rules::fencing_conditions::{FENCED, REQUESTED};
 use runtime::ContainerState;
+use rustix::process::{Pid, Signal, kill_process};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::{Value, json};
@@ -66,6 +68,22 @@ fn bind(node: &Node, name: &str, mut spec: Value) -> String {
     path
 }
 
+/// Starts the agent of another node, which grants promises until it is dropped.
+async fn start_witness(node: &Node, name: &str) -> Node {
+    let witness = Node::start_with(name, quick()).await;
+    node.add_neighbour(witness.port).await;
+    witness
+}
+
+/// Requests the fencing of a [`stubborn`] pod, as the servers do. Returns the pod when it is ready and declared.
+async fn fence(node: &Node, path: &str) -> Value {
+    node.ready(path).await;
+    let limits = json!({"stopAfterSeconds": 4, "killAfterSeconds": 10});
+    let request = json!({"type": REQUESTED, "status": "True", "message": limits.to_string()});
+    node.api.edit(path, |pod| pod["status"]["conditions"].as_array_mut().unwrap().push(request));
+    node.api.wait(path, |pod| pod.is_some_and(|pod| is_true(pod, FENCED))).await.unwrap()
+}
+
 /// Returns whether the container of this pod still runs.
 fn runs(node: &Node, pod: &Value) -> bool {
     let status = node.runtime.as_ref().unwrap().container(&container_id(pod));
@@ -88,30 +106,32 @@ async fn silent(node: &Node, seconds: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_isolated_node_stops_only_pods_that_must_not_run_twice() {
+async fn an_isolated_node_stops_only_its_fenced_pods() {
     let node = Node::start_with("isolated", quick()).await;
     let replaced = bind(&node, "db-0", stubborn("StatefulSet"));
     let kept = bind(&node, "db-1", stubborn("StatefulSet"));
     let web = bind(&node, "web", stubborn("ReplicaSet"));
     let local = bind(&node, "db-2", with_local_volume(&node, stubborn("StatefulSet")));
     let local = node.ready(&local).await;
-    let first = node.ready(&replaced).await;
     let own = node.ready(&web).await;
-    node.ready(&kept).await;
-    // The neighbour's agent does not respond.
-    node.add_neighbour(free_port()).await;
+    let witness = start_witness(&node, "isolated-witness").await;
+    let fenced = [fence(&node, &replaced).await, fence(&node, &kept).await];
     node.api.set_down(true);
     let begun = std::time::Instant::now();
-    eventually("it is stopped, whatever it would like", || !runs(&node, &first)).await;
+    drop(witness);
+    eventually("they are stopped, although they ignore SIGTERM", || {
+        fenced.iter().all(|pod| !runs(&node, pod))
+    })
+    .await;
     let took = begun.elapsed();
-    // Two seconds until unreachable, one of toleration, three of grace period, two more after the hook.
+    // Four seconds after the last promise, three of grace period, two more after the hook.
     assert!(took > Duration::from_secs(6), "{took:?}");
     assert!(runs(&node, &own));
     node.kill(&own);
     eventually("the others are looked after as ever", || restarts(&node).get("uid-web") == Some(&1)).await;
     assert!(
         runs(&node, &local) && !node.dir.join("agent/pods/uid-db-2/fenced").exists(),
-        "it cannot run elsewhere"
+        "the servers have not requested its fencing"
     );
     node.api.remove(&replaced);
     node.api.set_down(false);
@@ -124,25 +144,24 @@ async fn an_isolated_node_stops_only_pods_that_must_not_run_twice() {
     eventually("the one that was replaced is gone", || runtime.sandbox("uid-db-0").is_none()).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn an_isolated_node_fences_although_its_disk_stalls() {
-    let node = Node::start_with("stalled", quick()).await;
-    let pod = node.ready(&bind(&node, "db-0", stubborn("StatefulSet"))).await;
-    // Writing to a pipe without a reader blocks, as writing to a stalled disk does.
-    let mark = node.dir.join("agent/pods/uid-db-0/fenced");
-    rustix::fs::mkfifoat(rustix::fs::CWD, &mark, rustix::fs::Mode::RWXU).unwrap();
-    node.add_neighbour(free_port()).await;
+#[tokio::test(flavor = "multi_thread")]
+async fn an_isolated_node_fences_although_the_shim_stalls() {
+    let node = Node::start_with("stalled-shim", quick()).await;
+    let witness = start_witness(&node, "stalled-witness").await;
+    let pod = fence(&node, &bind(&node, "db-0", stubborn("StatefulSet"))).await;
+    // A frozen shim does not respond, like one that writes to a stalled disk.
+    let shim = node.runtime.as_ref().unwrap().sandbox("uid-db-0").unwrap().pid;
+    kill_process(Pid::from_raw(shim as i32).unwrap(), Signal::STOP).unwrap();
     node.api.set_down(true);
+    drop(witness);
     eventually("it is killed", || !runs(&node, &pod)).await;
-    let _reader = std::fs::File::options().read(true).write(true).open(&mark).unwrap();
-    std::fs::remove_file(mark).unwrap();
+    node.api.set_down(false);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_control_plane_outage_stops_no_pod_even_if_the_agent_restarts() {
     let mut node = Node::start_with("outage", quick()).await;
-    let other = Node::start_with("other", quick()).await;
-    node.add_neighbour(other.port).await;
+    let other = start_witness(&node, "other").await;
     let secret =
         json!({"kind": "Secret", "apiVersion": "v1", "metadata": {"name": "s"}, "data": {"k": "b25l"}});
     node.api.put("/api/v1/namespaces/ns/secrets/s", secret);
@@ -152,7 +171,7 @@ async fn a_control_plane_outage_stops_no_pod_even_if_the_agent_restarts() {
     spec["containers"][0]["volumeMounts"] = json!([{"name": "s", "mountPath": "/secret"}]);
     spec["volumes"] = json!([{"name": "s", "secret": {"secretName": "s"}}]);
     let path = bind(&node, "db-0", spec);
-    let pod = node.ready(&path).await;
+    let pod = fence(&node, &path).await;
     let copies = ["cluster/pods.json", "memory/.objects/ns_secret_s.json"]
         .map(|file| node.dir.join("agent").join(file));
     eventually("copies are on disk", || copies.iter().all(|file| file.exists())).await;
@@ -165,7 +184,8 @@ async fn a_control_plane_outage_stops_no_pod_even_if_the_agent_restarts() {
     node.restart().await;
     node.kill(&pod);
     eventually("the next agent looks after it", || restarts(&node).get("uid-db-0") == Some(&1)).await;
-    silent(&node, 15).await;
+    // The silence of a new agent begins at 6 s. So the last deadline of the previous one passes in this time.
+    silent(&node, 17).await;
     assert_eq!(restarts(&node).get("uid-db-0"), Some(&1));
 
     node.api.set_down(false);
@@ -182,21 +202,16 @@ const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/lea
 async fn heartbeats_do_not_wait_for_the_disk() {
     let mut node = Node::start_with("stalled", quick()).await;
     // Opening a pipe blocks until it has a reader.
-    let staged = node.dir.join("agent/last-contact.new");
-    eventually("the pipe is created", || {
-        rustix::fs::mkfifoat(rustix::fs::CWD, &staged, 0o600.into()).is_ok()
-    })
-    .await;
-    // The record is due every 5 s.
-    for _ in 0..35 {
+    let pipe = node.dir.join("agent/.disk-check");
+    node.restart_after(|| rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, 0o600.into()).unwrap()).await;
+    let is_stalled = |node: &Value| node["status"]["conditions"].to_string().contains("the disk of");
+    node.api.wait("/api/v1/nodes/n1", |node| node.is_some_and(is_stalled)).await;
+    for _ in 0..10 {
         let last = node.api.get(LEASE);
         node.api.wait(LEASE, |lease| lease != last.as_ref()).await;
     }
-    let record = tokio::task::block_in_place(|| std::fs::read_to_string(&staged)).unwrap();
-    assert!(record.starts_with("20"), "{record}");
-    eventually("the write has ended", || !staged.exists()).await;
-    std::fs::remove_file(node.dir.join("agent/last-contact")).unwrap();
-    node.restart().await;
+    let _reader = std::fs::File::options().read(true).write(true).open(&pipe).unwrap();
+    eventually("the write has ended", || !pipe.exists()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

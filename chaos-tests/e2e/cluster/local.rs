@@ -14,6 +14,8 @@ pub struct Cluster {
     dir: tempfile::TempDir,
     /// Port of the API on the host's loopback address.
     pub port: u16,
+    /// The program that starts and stops it.
+    program: PathBuf,
 }
 
 /// Port of the test's registry on the host's loopback address.
@@ -27,16 +29,22 @@ pub fn program() -> Command {
     Command::new(env!("CARGO_BIN_EXE_trireme"))
 }
 
+/// The program of local clusters: `$TRIREME_CLUSTER_PROGRAM`, to try a test with another release, or the one under test.
+pub fn cluster_program() -> PathBuf {
+    std::env::var_os("TRIREME_CLUSTER_PROGRAM")
+        .map_or_else(|| env!("CARGO_BIN_EXE_trireme").into(), PathBuf::from)
+}
+
 impl Cluster {
     /// Runs `trireme local up` with these options, which later calls of `up` keep.
     pub fn up_with(options: &[&str]) -> Cluster {
-        Cluster::up_after(options, |_| {})
+        Cluster::up_after(cluster_program(), options, |_| {})
     }
 
-    /// Like [`Cluster::up_with`], and calls `prepare` before anything is started.
-    pub fn up_after(options: &[&str], prepare: impl FnOnce(&Cluster)) -> Cluster {
+    /// Like [`Cluster::up_with`], for any program. Calls `prepare` before anything is started.
+    pub fn up_after(program: PathBuf, options: &[&str], prepare: impl FnOnce(&Cluster)) -> Cluster {
         let dir = tempfile::tempdir().expect("a directory");
-        let cluster = Cluster { dir, port: free_port() };
+        let cluster = Cluster { dir, port: free_port(), program };
         prepare(&cluster);
         let begun = Instant::now();
         let output = cluster.run_up_with(options);
@@ -66,7 +74,7 @@ impl Cluster {
     pub fn command(&self, arguments: &[&str]) -> Command {
         let (first, rest) =
             arguments.split_at(if arguments[0] == "node" || arguments[0] == "image" { 2 } else { 1 });
-        let mut command = program();
+        let mut command = Command::new(&self.program);
         command.args(first).arg("--data-dir").arg(self.data_dir()).args(rest).stdin(Stdio::null());
         command
     }

@@ -18,6 +18,11 @@ const NO_MACHINE: &str = "02:00:00:00:00:01";
 pub struct Fault(Vec<Box<dyn Fn()>>);
 
 impl Fault {
+    /// Wraps a fault that the caller has caused.
+    pub fn healed_by(heal: impl Fn() + 'static) -> Fault {
+        Fault(vec![Box::new(heal)])
+    }
+
     /// Stops processes without ending them: their connections stay open and silent.
     pub fn stop(cluster: &Cluster, parts: &[&str]) -> Fault {
         let heal = parts.iter().map(|part| {
@@ -55,8 +60,19 @@ impl Fault {
 
     /// Drops the packets that arrive at a TCP port of `host`.
     pub fn close_port(cluster: &Cluster, host: &str, port: u16) -> Fault {
+        Fault::drop_input(cluster, host, &format!("tcp dport {port}"))
+    }
+
+    /// Like [`Fault::close_port`], only for the packets of `senders`.
+    pub fn close_port_to(cluster: &Cluster, host: &str, port: u16, senders: &[&str]) -> Fault {
+        let senders: Vec<String> = senders.iter().copied().map(address).collect();
+        Fault::drop_input(cluster, host, &format!("ip saddr {{ {} }} tcp dport {port}", senders.join(", ")))
+    }
+
+    /// `packets` is an expression of nftables.
+    fn drop_input(cluster: &Cluster, host: &str, packets: &str) -> Fault {
         let namespace = cluster.netns(host);
-        let chain = format!("chain input {{ type filter hook input priority 0; tcp dport {port} drop; }};");
+        let chain = format!("chain input {{ type filter hook input priority 0; {packets} drop; }};");
         run_in(&namespace, "nft", &[&format!("table inet fault {{ {chain} }}")]);
         Fault(vec![Box::new(move || run_in(&namespace, "nft", &["delete table inet fault"]))])
     }

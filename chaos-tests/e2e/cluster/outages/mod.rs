@@ -6,10 +6,12 @@
 //! `workload.rs` is what runs in the cluster, `traffic.rs` holds connections to it from nodes, `faults.rs` breaks and
 //! heals machines and links, `pods.rs` compares the pods before and after. `mistakes.rs` has the scenarios of an
 //! operator's mistakes and their repair, `drills.rs` those of the commands with which users try faults.
-//! `hung_disk.rs` freezes the disk of a node.
+//! `disks.rs` gives hosts their own disks, and `hung_disk.rs` freezes that of a node. `fencing/` has the scenarios of fenced pods.
 
+mod disks;
 mod drills;
 mod faults;
+mod fencing;
 mod hung_disk;
 mod mistakes;
 mod pods;
@@ -67,6 +69,7 @@ pub fn tests() -> Vec<Trial> {
     let hung_disk = crate::steps::test("faults::hung_disk", hung_disk::run);
     steps
         .chain([group.end("down_leaves_no_trace", |(_, cluster)| cluster.down_leaves_no_trace()), hung_disk])
+        .chain(fencing::tests())
         .collect()
 }
 
@@ -140,13 +143,15 @@ fn switch_restarts(cluster: &Cluster, workload: &Workload) {
 
 /// Their machines answer, one of them only to other nodes: applications do not notice.
 fn agents_hang(cluster: &Cluster, workload: &Workload) {
-    let fences = || cluster.field("node/node-3", r".metadata.annotations.trireme\.io/fences");
     let cause = || [Fault::stop(cluster, &NODES[2..]), Fault::part(cluster, "node-4", &SERVERS)];
     unnoticed(cluster, workload, cause, |faults| {
-        wait::until("the servers do not rely on a hanging agent to fence", || fences().is_empty());
+        let terms = Pods::list(cluster).terms("db");
+        assert!(
+            terms.values().all(serde_json::Value::is_object),
+            "the guards keep the pods fenced: {terms:?}"
+        );
         drop(faults);
     });
-    wait::until("the agent declares again that it fences", || fences() == "true");
 }
 
 /// A follower receives nothing from its peers. Its nodes change to other servers.
@@ -210,9 +215,8 @@ fn isolated(cluster: &Cluster, workload: &Workload) {
         let patched =
             cluster.kubectl(&["-n", "outage", "patch", "pod", pod, "--type=json", "-p", patch]).output();
         crate::cluster::admin::succeeded(&patched.expect("kubectl runs"));
-        let field = |path| cluster.field(&format!("pod/{pod} -n outage"), path);
-        wait::until("the agent has the toleration", || {
-            field(".status.observedGeneration") == field(".metadata.generation")
+        wait::until("the agent has declared the toleration", || {
+            wait::check(Pods::list(cluster).terms("db"), |terms| terms[pod]["stopAfterSeconds"] == 6)
         });
     }
     let fault = Fault::unplug(cluster, &[&node]);

@@ -17,6 +17,20 @@ struct Pod {
     ready: bool,
     is_terminating: bool,
     restarts: u64,
+    terms: Value,
+}
+
+/// Returns a condition of a pod or a node; null if it has none of this type.
+pub fn condition<'a>(object: &'a Value, kind: &str) -> &'a Value {
+    let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
+    conditions.find(|condition| condition["type"] == kind).unwrap_or(&Value::Null)
+}
+
+/// Returns the terms under which a pod's node fences it; null if the node has declared none.
+pub fn declared_terms(pod: &Value) -> Value {
+    let fenced = condition(pod, "trireme.io/Fenced");
+    let message = fenced["message"].as_str().filter(|_| fenced["status"] == "True");
+    message.map_or(Value::Null, |message| serde_json::from_str(message).expect("terms are JSON"))
 }
 
 /// Pods by uid.
@@ -28,9 +42,8 @@ impl Pods {
             serde_json::from_str(&cluster.k("-n outage get pods -o json")).expect("kubectl prints JSON");
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let pod = |pod: &Value| {
-            let conditions = pod["status"]["conditions"].as_array().into_iter().flatten();
             let containers = pod["status"]["containerStatuses"].as_array().into_iter().flatten();
-            let is_ready = conditions.filter(|c| c["type"] == "Ready").any(|c| c["status"] == "True");
+            let is_ready = condition(pod, "Ready")["status"] == "True";
             let read = Pod {
                 name: text(&pod["metadata"]["name"]),
                 application: text(&pod["metadata"]["labels"]["app"]),
@@ -38,6 +51,7 @@ impl Pods {
                 ready: is_ready && pod["metadata"]["deletionTimestamp"].is_null(),
                 is_terminating: !pod["metadata"]["deletionTimestamp"].is_null(),
                 restarts: containers.filter_map(|c| c["restartCount"].as_u64()).sum(),
+                terms: declared_terms(pod),
             };
             (text(&pod["metadata"]["uid"]), read)
         };
@@ -48,6 +62,12 @@ impl Pods {
     pub fn names(&self, application: &str, node: &str) -> Vec<&str> {
         let found = self.0.values().filter(|pod| pod.application == application && pod.node == node);
         found.map(|pod| pod.name.as_str()).collect()
+    }
+
+    /// Returns the [`declared_terms`] of an application's pods, by name.
+    pub fn terms(&self, application: &str) -> BTreeMap<String, Value> {
+        let found = self.0.values().filter(|pod| pod.application == application);
+        found.map(|pod| (pod.name.clone(), pod.terms.clone())).collect()
     }
 
     /// Returns whether all pods of these applications are ready on other nodes.

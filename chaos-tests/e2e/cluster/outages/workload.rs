@@ -10,6 +10,7 @@ use crate::cluster::images::{self, BUSYBOX};
 use crate::cluster::local::Cluster;
 
 use super::NODES;
+use super::pods::Pods;
 
 /// Written by a pod that finds another running pod with its own identity.
 const VIOLATIONS: &str = "violations";
@@ -21,7 +22,7 @@ const STARTS: &str = "starts";
 const MANIFEST: &str = r#"
 apiVersion: v1
 kind: Namespace
-metadata: {name: outage}
+metadata: {name: outage, annotations: {trireme.io/fencing: "true"}}
 ---
 apiVersion: v1
 kind: Service
@@ -147,13 +148,18 @@ impl Workload {
         workload
     }
 
-    /// Waits until all nodes and applications are ready, and requests from every node succeed.
+    /// Waits until all nodes and applications are ready, the StatefulSet is fenced, and requests from every node succeed.
     pub fn wait_until_ready(&self, cluster: &Cluster) {
         cluster.k("wait --for=condition=Ready node --all --timeout=120s");
         for application in ["deployment/web", "statefulset/db", "daemonset/client"] {
             cluster.k(&format!("-n outage rollout status {application} --timeout=120s"));
         }
         cluster.k("-n outage wait --for=condition=Ready pod/probed --timeout=120s");
+        wait::until("the pods of the StatefulSet are declared as fenced, with three witnesses", || {
+            wait::check(Pods::list(cluster).terms("db"), |all| {
+                all.values().all(|terms| terms["witnesses"][2].is_object())
+            })
+        });
         let before = self.requests(&NODES);
         wait::until("requests from every node succeed", || self.requests(&NODES).succeed_since(&before));
     }

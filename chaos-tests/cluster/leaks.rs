@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::{Result, ensure};
 use faults::api::text;
 use faults::inject::machine::{cgroups, mounts, subdirectories};
-use faults::processes::{self, pod_of_cgroup};
+use faults::processes::{self, Role, pod_of_cgroup};
 use faults::{LocalCluster, StopRequest};
 use ipnet::Ipv4Net;
 use serde_json::Value;
@@ -75,9 +75,8 @@ fn traces(cluster: &LocalCluster, node: &str) -> Result<Vec<(&'static str, Strin
         groups.iter().filter_map(|path| Some(("a cgroup", pod_of_cgroup(path.to_str()?)?.to_owned()))),
     );
     let all = processes::of_node(&cluster.cgroup(node), &cluster.netns(node))?;
-    found.extend(
-        all.into_iter().filter(|process| !process.pod.is_empty()).map(|process| ("a process", process.pod)),
-    );
+    let of_pods = all.into_iter().filter(|process| !process.pod.is_empty() || process.role == Role::Guard);
+    found.extend(of_pods.map(|process| ("a process", process.pod)));
     Ok(found)
 }
 

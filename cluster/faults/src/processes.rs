@@ -1,4 +1,4 @@
-//! Processes of a node besides its agent: shims, containers and the cluster DNS.
+//! Processes of a node besides its agent: shims, guards, containers and the cluster DNS.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -55,6 +55,8 @@ fn stat(pid: i32) -> Option<Vec<String>> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     Shim,
+    /// Holds the deadline of a fenced pod.
+    Guard,
     /// First process of a container.
     Container,
     /// The same for a proxy of Ingresses and Gateways.
@@ -101,6 +103,8 @@ fn classify(pid: i32, cgroup: &str, network: u64) -> Option<NodeProcess> {
     let parent = stat(pid)?.get(1)?.clone();
     let parent_groups = std::fs::read_to_string(format!("/proc/{parent}/cgroup")).unwrap_or_default();
     let (role, pod) = match (group.and_then(pod_of_cgroup), sandbox.and_then(|name| name.to_str())) {
+        // It has the directory of its shim, unless that has been removed.
+        (_, pod) if read("comm")?.trim_end() == "trireme-guard" => (Role::Guard, pod.unwrap_or_default()),
         (_, Some(pod)) if group.is_some() => (Role::Shim, pod),
         (Some(pod), _) if parent_groups == groups => (Role::Other, pod),
         (Some(pod), _) if arguments.starts_with("/bin/trireme\0gateway") => (Role::Proxy, pod),

@@ -12,9 +12,9 @@ use anyhow::{Context, Result, ensure};
 use faults::fault::Kind;
 use faults::local_cluster::Program;
 use faults::monitor::calls::CallSummary;
-use faults::monitor::health;
 use faults::monitor::probe::{self, Probes, Url};
 use faults::monitor::writer::{self, Writer};
+use faults::monitor::{duplicates, health};
 use faults::report::{Journal, Report};
 use faults::run::{Executor, execute};
 use faults::{Clock, Injection, LocalCluster, Problem, StopRequest, inject, schedule};
@@ -26,6 +26,12 @@ use crate::support::{data_dir, duration};
 
 /// Seconds for which a healed cluster is observed further: the effects of the last fault may be delayed.
 const AFTERMATH: f64 = 8.0;
+const NEVER_TRIED: [&str; 4] = [
+    "faults of disks and clocks, and power cuts",
+    "partitions with several nodes on each side",
+    "restores, upgrades and rotations of keys",
+    "a check for second copies of pods outside of StatefulSets",
+];
 
 /// Options of `trireme local chaos`.
 #[derive(clap::Args, Debug)]
@@ -122,6 +128,7 @@ fn test(
     let clock = Clock::start();
     let _supervisor = cluster.supervise(&journal, clock);
     let changes = journal.follow_changes(cluster.connect()?, clock)?;
+    let duplicates = duplicates::watch(cluster.connect()?, nodes(cluster), clock)?;
     let writer = Writer::start(cluster.connect()?, "trireme-chaos", clock)?;
     let running: Vec<Probes> =
         probes.iter().map(|(url, probes)| Probes::start(url, probes.clone(), clock)).collect();
@@ -146,7 +153,28 @@ fn test(
     let faults = journal.current().faults;
     let mut calls: Vec<CallSummary> = running.iter().map(|probes| probes::summary(probes, &faults)).collect();
     let gaps = calls.iter().filter_map(|calls| calls.gap_above(options.max_gap.as_secs_f64()));
-    gaps.chain(writes.lost).for_each(|problem| journal.problem(problem));
+    gaps.chain(writes.lost).chain(duplicates.finish()).for_each(|problem| journal.problem(problem));
     calls.push(CallSummary::new(writer::NAME, &writes.calls));
+    record_not_tried(options, &journal);
     Ok(journal.finish(clock.now(), calls))
+}
+
+fn nodes(cluster: &LocalCluster) -> Vec<duplicates::Node> {
+    let node = |name: &String| duplicates::Node {
+        name: name.clone(),
+        cgroup: cluster.cgroup(name),
+        netns: cluster.netns(name),
+    };
+    cluster.hosts.nodes.iter().map(node).collect()
+}
+
+fn record_not_tried(options: &Options, journal: &Journal) {
+    journal.kinds_not_tried(inject::KINDS.iter().map(|kind| kind.name));
+    let longest = journal.current().faults.iter().map(|fault| fault.to - fault.from).fold(0.0, f64::max);
+    journal
+        .not_tried(&format!("faults longer than {longest:.0} s (the default toleration of pods is 300 s)"));
+    if options.probe.is_empty() {
+        journal.not_tried("requests to your applications: add --probe");
+    }
+    NEVER_TRIED.iter().for_each(|what| journal.not_tried(what));
 }

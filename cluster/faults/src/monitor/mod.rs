@@ -2,9 +2,11 @@
 //!
 //! - `calls`: results of repeated calls; `probe`: HTTP requests; `writer`: writes to the API
 //! - `changes`: restarts of containers, deleted pods, unready nodes; `health`: conditions of a healthy cluster
+//! - `duplicates`: pods that run twice on a local cluster
 
 pub mod calls;
 pub mod changes;
+pub mod duplicates;
 pub mod health;
 pub mod probe;
 pub mod writer;

@@ -71,6 +71,11 @@ fn chart(report: &Report) -> String {
         )
 }
 
+fn not_tried(report: &Report) -> String {
+    let items: String = report.not_tried.iter().map(|what| format!("<li>{}</li>", escape(what))).collect();
+    if items.is_empty() { items } else { format!("<h2>Not tried</h2>\n<ul>{items}</ul>\n") }
+}
+
 pub fn render(report: &Report) -> String {
     let heading = escape(&text::heading(report));
     let verdict = text::verdict(report);
@@ -87,9 +92,10 @@ pub fn render(report: &Report) -> String {
     format!(
         "<!doctype html>\n<html lang=\"en\">\n<meta charset=\"utf-8\">\n<title>{heading}</title>\n<style>{STYLE}</style>\n\
          <h1>{heading}</h1>\n<h2 class=\"{class}\">{verdict}</h2>\n<table>{problems}</table>\n<p>{totals}</p>\n\
-         <table>{}{calls}</table>\n<h2>Overview</h2>\n<table class=\"chart\">{}</table>\n\
+         <table>{}{calls}</table>\n{}<h2>Overview</h2>\n<table class=\"chart\">{}</table>\n\
          <h2>Timeline</h2>\n<table>{timeline}</table>\n</html>\n",
         row("th", "", &text::CALL_COLUMNS),
+        not_tried(report),
         chart(report),
     )
 }

@@ -29,6 +29,8 @@ pub struct Report {
     /// The run has no problem.
     pub passed: bool,
     pub problems: Vec<Problem>,
+    /// Failures and checks about which the run says nothing.
+    pub not_tried: Vec<String>,
     pub faults: Vec<Injected>,
     pub calls: Vec<CallSummary>,
     /// Number of restarts of containers, and of deleted or evicted pods.
@@ -83,6 +85,20 @@ impl Journal {
         self.report.lock().problems.push(problem);
     }
 
+    pub fn not_tried(&self, what: &str) {
+        self.report.lock().not_tried.push(what.to_owned());
+    }
+
+    /// Records those of the `known` kinds of faults that have not been injected.
+    pub fn kinds_not_tried<'a>(&self, known: impl Iterator<Item = &'a str>) {
+        let faults = self.current().faults;
+        let is_tried = |name: &str| faults.iter().any(|fault| fault.kind == name && !fault.skipped);
+        let missing: Vec<&str> = known.filter(|name| !is_tried(name)).collect();
+        if !missing.is_empty() {
+            self.not_tried(&format!("the faults {}", missing.join(", ")));
+        }
+    }
+
     pub fn event(&self, at: f64, text: String) {
         self.report.lock().events.push(Event { at, text });
     }
@@ -130,6 +146,19 @@ impl Report {
 mod tests {
     use super::*;
     use crate::monitor::calls::Call;
+
+    #[test]
+    fn a_report_says_what_was_not_tried() {
+        let journal = Journal::new("Chaos", None, false);
+        for (kind, skipped) in [("injected", false), ("skipped", true)] {
+            journal.fault(Injected { kind: kind.into(), skipped, ..Injected::default() });
+        }
+        journal.kinds_not_tried(["injected", "skipped", "absent"].into_iter());
+        let report = journal.finish(1.0, Vec::new());
+        for page in [report.text(), html::render(&report)] {
+            assert!(page.contains("Not tried") && page.contains("the faults skipped, absent"), "{page}");
+        }
+    }
 
     #[test]
     fn a_report_has_a_timeline_and_a_verdict() {

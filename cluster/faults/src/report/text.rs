@@ -95,5 +95,9 @@ pub fn render(report: &Report) -> String {
             .iter()
             .map(|problem| format!("{:>7}  {}: {}", time(problem.at), problem.rule, problem.text)),
     );
+    if !report.not_tried.is_empty() {
+        lines.push("\nNot tried:".to_owned());
+        lines.extend(report.not_tried.iter().map(|what| format!("  - {what}")));
+    }
     lines.join("\n")
 }

@@ -1,4 +1,8 @@
 //! `trireme admin drill`: lets each server lead, and restarts each, while it observes the cluster.
+//!
+//! - `failover`: checks that the pods that ask for fencing could be replaced
+
+mod failover;
 
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
@@ -25,6 +29,12 @@ const VOTERS_MIN: usize = 3;
 /// Seconds in which a healthy cluster passes a check, and in which a server or node responds. Kubelets send a heartbeat every 10 s.
 const CHECK_TIMEOUT: f64 = 10.0;
 const RESPONSE_TIMEOUT: f64 = 30.0;
+const NEVER_TRIED: [&str; 4] = [
+    "crashes of servers, and the loss of the quorum",
+    "failures of nodes, and the replacement of their pods",
+    "faults of the network, of disks and of clocks",
+    "the restore of a backup",
+];
 
 /// Options of `trireme admin drill`.
 #[derive(clap::Args, Debug)]
@@ -92,6 +102,10 @@ pub fn run(options: &Options) -> Result<()> {
         ));
         Vec::new()
     });
+    if options.probe.is_empty() {
+        drill.journal.not_tried("requests to your applications: add --probe");
+    }
+    NEVER_TRIED.iter().for_each(|what| drill.journal.not_tried(what));
     options.report.finish("drill", &drill.journal.finish(clock.now(), calls))
 }
 
@@ -126,6 +140,7 @@ impl Drill<'_> {
             probe.call().with_context(|| format!("the probe {url} fails"))?;
             probes.push(Probes::start(url, vec![probe], self.clock));
         }
+        self.check_failover();
         let mut state = State::read(&self.api)?;
         let writer = Writer::start(connect(endpoints)?, "trireme-drill", self.clock)?;
         let calls = || {
@@ -136,7 +151,7 @@ impl Drill<'_> {
                 .chain(of_probes)
                 .collect::<Vec<_>>()
         };
-        for step in &steps {
+        for (index, step) in steps.iter().enumerate() {
             let mut problems = self
                 .execute(step)
                 .and_then(|()| self.observe(&mut state))
@@ -151,10 +166,25 @@ impl Drill<'_> {
             );
             if !problems.is_empty() {
                 problems.into_iter().for_each(|problem| self.journal.problem(problem));
+                if index + 1 < steps.len() {
+                    self.journal.not_tried(&format!("the steps after step {} of {}", index + 1, steps.len()));
+                }
                 break;
             }
         }
         Ok(calls())
+    }
+
+    /// Records the obstacles that last. They make no step dangerous, so the drill goes on.
+    fn check_failover(&self) {
+        let checked = self.stop.retry(CHECK_TIMEOUT, || match failover::obstacles(&self.api) {
+            Ok(obstacles) if obstacles.is_empty() => Ok(()),
+            Ok(obstacles) => Err(obstacles),
+            Err(error) => Err(vec![format!("cannot check the fencing of pods: {error:#}")]),
+        });
+        for obstacle in checked.err().unwrap_or_default() {
+            self.journal.problem(Problem::new(self.clock.now(), "fencing", obstacle));
+        }
     }
 
     /// Returns the steps, if the cluster is healthy.

@@ -7,6 +7,7 @@ use faults::fault::Condition::{self, *};
 use faults::fault::{Injected, is_server};
 use faults::schedule::Hosts;
 
+use crate::kinds::UPGRADE;
 use crate::times::Times;
 
 /// Seconds in which a daemon starts or reconnects after its fault, on a busy machine.
@@ -15,15 +16,20 @@ pub const RECOVERY: f64 = 6.0;
 pub const TOLERANCE: f64 = 1.5;
 /// Seconds in which servers elect another leader and clients change to it.
 const FAILOVER: f64 = 3.0;
+/// Seconds after which a stalled node is not Ready, and for which it still counts as stalled afterwards.
+const STALL_LIMIT: f64 = 160.0;
+const STALL_RECOVERY: f64 = 10.0;
 
 /// Conditions in which a server may not count for the quorum.
 const IMPAIRED_SERVER: &[Condition] =
-    &[Off, Silent, Lossy, LinkCut, PortClosed, DaemonAway, Slow, DiskStalled, DiskFull];
+    &[Off, Silent, Lossy, LinkCut, PortClosed, DaemonAway, Slow, DiskStalled, DiskFull, DiskFailed];
 
 /// The faults of a run.
 pub struct Bounds<'a> {
     pub faults: &'a [Injected],
     pub hosts: &'a Hosts,
+    /// The whole run is on the previous release.
+    pub is_previous_release: bool,
 }
 
 pub fn has(fault: &Injected, conditions: &[Condition]) -> bool {
@@ -49,6 +55,30 @@ impl Bounds<'_> {
     /// Returns the union of `times` of all nodes but one.
     pub fn other_nodes(&self, node: &str, times: impl Fn(&str) -> Times) -> Times {
         self.hosts.nodes.iter().filter(|other| *other != node).map(|other| times(other)).collect()
+    }
+
+    /// Returns the times in which no node reaches the agent of another.
+    fn firewalled(&self) -> Times {
+        self.anywhere(&[Firewalled]).longer(f64::MAX / 2.0)
+    }
+
+    /// Returns whether healthy nodes declare the pods of an application as fenced.
+    pub fn is_fenced(&self, app: &str) -> bool {
+        let is_default = self.faults.iter().any(|fault| fault.kind == UPGRADE);
+        let is_requested = app == "fast" || (app == "member" && is_default);
+        let has_witnesses = !self.faults.iter().any(|fault| has(fault, &[Firewalled]));
+        is_requested && has_witnesses && !self.is_previous_release
+    }
+
+    /// Returns the times in which a node may be not Ready because of its disk.
+    pub fn stalled_too_long(&self, node: &str) -> Times {
+        self.during(node, &[DiskStalled, DiskFailed]).longer(STALL_RECOVERY).after(STALL_LIMIT - TOLERANCE)
+    }
+
+    /// Returns the times in which a node's agent may not run. It cannot start without its disk.
+    fn agent_down(&self, node: &str) -> Times {
+        let no_disk = self.during(node, &[DiskStalled, DiskFailed]);
+        self.during(node, &[Off, DaemonAway]).until_quiet(&no_disk, RECOVERY)
     }
 
     /// Returns the faults of servers, each with these servers and its time until they have recovered.
@@ -87,7 +117,7 @@ impl Bounds<'_> {
 
     /// Returns the times in which a node's agent may not act.
     pub fn agent_away(&self, node: &str) -> Times {
-        self.during(node, &[Off, DaemonAway, Slow]).longer(RECOVERY)
+        self.agent_down(node) | self.during(node, &[Slow]).longer(RECOVERY)
     }
 
     /// Returns the times in which a node may reach no server although its machine is connected: it has no other node to connect
@@ -96,21 +126,25 @@ impl Bounds<'_> {
         let neighbours = [Off, Silent, Lossy, LinkCut, CutFromServers, PortClosed, DaemonAway, Slow, Drained];
         let direct = self.during(node, &[CutFromServers])
             | (self.during(node, &[LinkCut]) & self.control_plane_disturbed());
-        (direct | self.no_quorum())
-            & self.other_nodes(node, |other| self.during(other, &neighbours).longer(RECOVERY))
+        let no_relay = self.other_nodes(node, |other| self.during(other, &neighbours).longer(RECOVERY));
+        let behind_firewall = (direct.clone() & self.firewalled()).longer(FAILOVER);
+        ((direct | self.no_quorum()) & no_relay) | behind_firewall
     }
 
     /// Returns the times in which the heartbeats of a node may be missing.
     pub fn no_heartbeats(&self, node: &str) -> Times {
         let causes = [Off, Silent, AllSilent, Lossy, DaemonAway, Slow];
         self.during(node, &causes).longer(FAILOVER)
-            | self.during(node, &[Off, DaemonAway, NodeDeleted]).longer(RECOVERY)
+            | self.agent_down(node)
+            | self.during(node, &[NodeDeleted]).longer(RECOVERY)
             | self.without_route(node)
     }
 
     /// Returns the times in which a node's machine may answer no other.
     pub fn unanswering(&self, node: &str) -> Times {
-        self.during(node, &[Off, Silent, Lossy, PortClosed]) | self.without_route(node)
+        // Behind the firewall, only one server probes the machine.
+        let unprobed = self.during(node, &[LinkCut]) & self.firewalled();
+        self.during(node, &[Off, Silent, Lossy, PortClosed]) | unprobed | self.without_route(node)
     }
 
     /// Returns the times in which a node may be late to learn of a change in the API, or to report one.
@@ -122,6 +156,6 @@ impl Bounds<'_> {
 
     /// The same for starting and stopping containers, which needs the node's disk and shims.
     pub fn runtime_disturbed(&self, node: &str) -> Times {
-        self.node_disturbed(node) | self.during(node, &[DiskStalled, DiskFull, ShimAway])
+        self.node_disturbed(node) | self.during(node, &[DiskStalled, DiskFull, DiskFailed, ShimAway])
     }
 }

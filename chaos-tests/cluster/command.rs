@@ -9,12 +9,14 @@ use faults::report::Report;
 use faults::{StopRequest, schedule};
 use test_support::{debian, releases};
 
-use crate::kinds::{self, UPGRADE};
+use crate::kinds::{self, FIREWALL, UPGRADE};
 use crate::trial::{Outcome, Trial};
 use crate::{lab, shrink, user};
 
 /// Each seed that this divides begins with an upgrade.
 const UPGRADE_EVERY: u64 = 6;
+/// Each seed that this divides has a firewall between its nodes.
+const FIREWALL_EVERY: u64 = 5;
 /// Faults that ended at most this many seconds before a violation are suspected first.
 const SUSPECT: f64 = 30.0;
 
@@ -115,18 +117,22 @@ impl Options {
             faults.sort_by_key(|fault| fault.at);
             return schedule::validate(&faults, &all, &hosts).map(|()| faults);
         }
-        let (upgrade, kinds): (Vec<_>, Vec<_>) =
-            schedule::select(&all, &self.fault)?.into_iter().partition(|kind| kind.name == UPGRADE);
-        let mut faults = schedule::draw(seed, self.duration.as_secs().unsigned_abs(), &kinds, &hosts);
-        if !upgrade.is_empty()
-            && !self.previous_release
-            && (seed.is_multiple_of(UPGRADE_EVERY) || !self.fault.is_empty())
-        {
-            faults.insert(
-                0,
-                Fault { at: 0, kind: UPGRADE.to_owned(), hosts: hosts.all(), seconds: 0, value: 0 },
-            );
+        let (settings, kinds): (Vec<_>, Vec<_>) = schedule::select(&all, &self.fault)?
+            .into_iter()
+            .partition(|kind| [UPGRADE, FIREWALL].contains(&kind.name));
+        let is_due = |name: &str, every: u64| {
+            settings.iter().any(|kind| kind.name == name)
+                && (seed.is_multiple_of(every) || !self.fault.is_empty())
+        };
+        let first = |kind: &str, hosts| Fault { at: 0, kind: kind.to_owned(), hosts, seconds: 0, value: 0 };
+        let mut faults = Vec::new();
+        if is_due(UPGRADE, UPGRADE_EVERY) && !self.previous_release {
+            faults.push(first(UPGRADE, hosts.all()));
         }
+        if is_due(FIREWALL, FIREWALL_EVERY) {
+            faults.push(first(FIREWALL, Vec::new()));
+        }
+        faults.extend(schedule::draw(seed, self.duration.as_secs().unsigned_abs(), &kinds, &hosts));
         ensure!(!faults.is_empty(), "seed {seed} has no fault: set a longer --for");
         Ok(faults)
     }
@@ -141,7 +147,7 @@ impl Batch<'_> {
         Trial {
             program: &self.program,
             first_program,
-            has_user: !self.options.previous_release,
+            is_previous_release: self.options.previous_release,
             schedule,
             seed,
             shows_progress,
@@ -196,7 +202,8 @@ fn suspects(schedule: &[Fault], report: &Report, at: f64) -> Vec<Fault> {
     let recent = schedule
         .iter()
         .zip(&report.faults)
-        .filter(|(_, record)| !record.skipped && record.from <= at && at <= record.to + SUSPECT);
+        .filter(|(_, record)| !record.skipped && record.from <= at)
+        .filter(|(_, record)| at <= record.to + SUSPECT || record.kind == FIREWALL);
     recent.map(|(fault, _)| fault.clone()).collect()
 }
 

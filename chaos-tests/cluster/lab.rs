@@ -19,6 +19,16 @@ const SERVER_DISK: u64 = 512;
 const NODE_DISK: u64 = 3072;
 const VOLUME_DISK: u64 = 32;
 
+/// The key protects nothing: it is 32 zeros.
+const ENCRYPTION: &str = "\
+apiVersion: apiserver.config.k8s.io/v1
+kind: EncryptionConfiguration
+resources:
+- resources: [secrets, widgets.chaos.example]
+  providers:
+  - aesgcm: {keys: [{name: zeros, secret: MDAwMDAwMDAwMDAwMDAwMDAwMDAwMDAwMDAwMDAwMDA=}]}
+";
+
 const WITNESS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/witness"));
 const MACHINE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/machine"));
 
@@ -97,19 +107,24 @@ impl Lab {
     }
 
     /// Starts the cluster with `program`.
-    pub fn start(&self, program: &Path) -> Result<LocalCluster> {
+    pub fn start(&self, program: &Path, encrypts_widgets: bool) -> Result<LocalCluster> {
         let environment = vec![
             ("LD_PRELOAD".to_owned(), self.dir.join("machine.so").into()),
             ("NO_COLOR".to_owned(), "1".into()),
         ];
         let program = Program { path: program.to_owned(), environment };
-        let options = [
+        let mut options = vec![
             format!("--port={}", test_support::ports::free_address().port()),
             format!("--servers={SERVERS}"),
             format!("--nodes={NODES}"),
             // By default, a node takes no pods for 5 minutes after its disk was full.
             "--agent-arg=--eviction-pressure-transition-period=10s".to_owned(),
         ];
+        if encrypts_widgets {
+            let path = self.dir.join("encryption.yaml");
+            std::fs::write(&path, ENCRYPTION)?;
+            options.push(format!("--server-arg=--encryption-provider-config={}", path.display()));
+        }
         up(&program, &self.root(), &options)?;
         LocalCluster::open(&self.root(), program)
     }

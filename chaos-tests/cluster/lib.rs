@@ -10,11 +10,12 @@
 //! | `user/` | a user who changes, deletes and restores things during the faults |
 //! | `kinds/`, `guests/machine.rs` | faults that need such a cluster; the others are in the crate `faults` |
 //! | `invariants/` | one invariant per file; `bounds.rs` and `times.rs` calculate what the faults may cause |
-//! | `healing.rs`, `leaks.rs` | the state after the faults |
+//! | `healing.rs`, `declarations.rs`, `leaks.rs` | the state after the faults |
 //! | `shrink.rs` | search for the smallest schedule that fails |
 
 mod bounds;
 mod command;
+mod declarations;
 mod healing;
 mod invariants;
 mod kinds;

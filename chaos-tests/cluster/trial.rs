@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use faults::fault::Condition::Restored;
-use faults::fault::Fault;
+use faults::fault::{Fault, with_steps};
 use faults::monitor::calls::CallSummary;
 use faults::monitor::writer::{self, Writer};
 use faults::report::{Journal, Report};
@@ -16,7 +16,7 @@ use crate::invariants::{self, History};
 use crate::lab::Lab;
 use crate::user::{Round, Setting};
 use crate::workload::Workload;
-use crate::{healing, kinds, leaks, records, user};
+use crate::{declarations, healing, kinds, leaks, records, user};
 
 /// Seconds for the applications to become ready, and for the cluster to heal. A Job may wait 160 s after five failed pods.
 const START_TIMEOUT: f64 = 180.0;
@@ -27,8 +27,8 @@ pub struct Trial<'a> {
     pub program: &'a Path,
     /// Program with which the cluster starts.
     pub first_program: PathBuf,
-    /// The program has the features that the user needs.
-    pub has_user: bool,
+    /// The program is the previous release, which runs without a user and declares no pods.
+    pub is_previous_release: bool,
     pub schedule: &'a [Fault],
     pub seed: Option<u64>,
     pub shows_progress: bool,
@@ -56,11 +56,12 @@ impl Trial<'_> {
     }
 
     fn run_in(&self, lab: &Lab) -> Result<Outcome> {
-        let cluster = lab.start(&self.first_program)?;
+        let cluster =
+            lab.start(&self.first_program, self.schedule.iter().any(|fault| fault.kind == kinds::REENCRYPT))?;
         let shared = lab.shared();
         let workload = Workload::new(&shared);
         workload.create(&cluster.api, &lab.device)?;
-        if self.has_user {
+        if !self.is_previous_release {
             user::create(&cluster.api, &workload).context("create the user's objects")?;
         }
         let until_healthy = |timeout, clock| {
@@ -84,8 +85,9 @@ impl Trial<'_> {
             clock,
             interrupt: self.stop.clone(),
         };
-        let user =
-            self.has_user.then(|| user::start(setting, self.first_program != self.program)).transpose()?;
+        let user = (!self.is_previous_release)
+            .then(|| user::start(setting, self.first_program != self.program))
+            .transpose()?;
         execute(
             &Executor { cluster: &cluster, kinds: &kinds::all(), journal: &journal, clock, stop: self.stop },
             self.schedule,
@@ -98,8 +100,13 @@ impl Trial<'_> {
         let runs = records::read(&shared, clock)?;
         let writes = writer.writes();
         let Report { faults, changes, .. } = journal.current();
+        let faults: Vec<_> = with_steps(&faults).cloned().collect();
         let history = History {
-            bounds: Bounds { faults: &faults, hosts: &cluster.hosts },
+            bounds: Bounds {
+                faults: &faults,
+                hosts: &cluster.hosts,
+                is_previous_release: self.is_previous_release,
+            },
             runs: &runs,
             writes: &writes,
             changes: &changes,
@@ -108,8 +115,8 @@ impl Trial<'_> {
         invariants::check(&history).into_iter().for_each(|problem| journal.problem(problem));
         let seconds = clock.now();
         let required_share = invariants::required_share(&history);
-        let was_restored = faults.iter().any(|fault| has(fault, &[Restored]));
-        for (rule, error) in self.check_end(&cluster, healed, was_restored) {
+        journal.kinds_not_tried(kinds::all().iter().map(|kind| kind.name));
+        for (rule, error) in self.check_end(&cluster, healed, &history.bounds) {
             journal.problem(Problem::new(seconds, rule, format!("{error:#}")));
         }
         let calls = ["web", "ingress"].map(|name| CallSummary::new(name, &records::calls(&runs, name, 0.0)));
@@ -122,11 +129,19 @@ impl Trial<'_> {
         &self,
         cluster: &LocalCluster,
         healed: Result<()>,
-        was_restored: bool,
+        bounds: &Bounds<'_>,
     ) -> Vec<(&'static str, anyhow::Error)> {
+        let was_restored = bounds.faults.iter().any(|fault| has(fault, &[Restored]));
+        let check_declarations = || declarations::check(&cluster.api, |app| bounds.is_fenced(app));
+        let declared = || {
+            self.stop
+                .retry(declarations::TIMEOUT, check_declarations)
+                .map_err(|error| ("declarations", error))
+        };
         let removal =
             || leaks::check_removal(cluster, was_restored, self.stop).map_err(|error| ("no-leak", error));
-        let clean = healed.map_err(|error| ("healing", error)).and_then(|()| removal());
+        let clean =
+            healed.map_err(|error| ("healing", error)).and_then(|()| declared()).and_then(|()| removal());
         clean.err().into_iter().chain(check_logs(cluster).err().map(|error| ("no-panic", error))).collect()
     }
 }

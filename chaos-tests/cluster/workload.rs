@@ -7,7 +7,8 @@
 //! | `vault` | Deployment, with a NetworkPolicy | only `bare` may call it |
 //! | `bare` | pod without an owner | calls `vault` |
 //! | `db`, `disk` | StatefulSets | a volume of `local-path`; one on a block device |
-//! | `member`, `fast` | StatefulSets | the default toleration; a short one |
+//! | `member` | StatefulSet | all defaults: fenced only in a cluster that the previous release has created |
+//! | `fast`, `unfenced` | StatefulSets | a short toleration, which asks for fencing; the same with an annotation that declines it |
 //! | `job`, `failing` | a new Job every few seconds | indexes that succeed; pods that fail |
 
 use std::path::Path;
@@ -25,7 +26,7 @@ pub const DEVICE_VOLUME: &str = "/api/v1/persistentvolumes/device";
 const APPS: &str = "/apis/apps/v1/namespaces/chaos";
 const NETWORKING: &str = "/apis/networking.k8s.io/v1/namespaces/chaos";
 
-/// Toleration of `fast` for a node that is not Ready, in seconds.
+/// Toleration of `fast` and `unfenced` for a node that is not Ready, in seconds.
 pub const FAST_TOLERATION: f64 = 8.0;
 /// Number of pods that a Job `failing` may start: its `backoffLimit` and one.
 pub const FAILING_RUNS: usize = 2;
@@ -82,15 +83,18 @@ impl Workload {
         object(app, spec)
     }
 
-    fn stateful_sets(&self) -> [Value; 4] {
+    fn stateful_sets(&self) -> [Value; 5] {
         let set = |replicas: u32| json!({"replicas": replicas, "podManagementPolicy": "Parallel"});
         let toleration = |key| json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": FAST_TOLERATION as u64});
         let short = json!({"tolerations": (["node.kubernetes.io/unreachable", "node.kubernetes.io/not-ready"].map(toleration))});
+        let mut unfenced = self.controller("unfenced", &["identity"], set(2), short.clone());
+        unfenced["spec"]["template"]["metadata"]["annotations"] = json!({"trireme.io/fencing": "false"});
         [
             self.controller("db", &["identity", "volume"], with_claim(2, "local-path"), Value::Null),
             self.controller("disk", &["identity", "volume"], with_claim(1, "device"), Value::Null),
             self.controller("member", &["identity"], set(2), Value::Null),
             self.controller("fast", &["identity"], set(3), short),
+            unfenced,
         ]
     }
 

@@ -65,7 +65,8 @@ fn to_service(history: &History<'_>, source: &str) -> Times {
             && !fault.hosts.iter().any(|host| is_server(host))
     });
     let overlay = bounds.other_nodes("", |node| bounds.during(node, &[Lossy, OverlayCut]));
-    let own = (bounds.during(source, &[Off, Silent, AllSilent, NodeDeleted])
+    // The files of a pod's resolver are on its node's disk.
+    let own = (bounds.during(source, &[Off, Silent, AllSilent, NodeDeleted, DiskFailed])
         | bounds.anywhere(&[ServicesBroken])
         | unserved(history))
     .until_quiet(&late, 2.0 * PROPAGATION);
@@ -94,6 +95,7 @@ fn through_ingress(history: &History<'_>, source: &str) -> Times {
     let several_lost = bounds.other_nodes("", |node| lost(node) & bounds.other_nodes(node, lost));
     let removed = on_any_node(&|node| {
         bounds.during(node, &[Off, Silent, Drained, DiskFull])
+            | bounds.stalled_too_long(node)
             | bounds.no_heartbeats(node).after(GRACE - TOLERANCE)
     });
     let stopped = bounds
@@ -137,6 +139,7 @@ fn unserved(history: &History<'_>) -> Times {
         let missing = bounds.no_heartbeats(node);
         let unready = missing.touching(&bounds.unanswering(node))
             | missing.after(GRACE - TOLERANCE)
+            | bounds.stalled_too_long(node)
             | bounds.during(node, &[Drained]);
         let unready = (unready | Times::between(run.start, run.start))
             .until_quiet(&bounds.runtime_disturbed(node), PROPAGATION);

@@ -1,4 +1,6 @@
 //! Invariants of a run. Each compares what the applications have recorded with what the faults may cause. Pure.
+//!
+//! `INVARIANTS` names the file of each. `promises` calculates when a fenced pod may be stopped.
 
 mod api;
 mod calls;
@@ -6,6 +8,7 @@ mod identities;
 mod jobs;
 mod nodes;
 mod policies;
+mod promises;
 mod stops;
 #[cfg(test)]
 mod tests;
@@ -50,6 +53,7 @@ const INVARIANTS: &[(&str, Invariant)] = &[
     ("protection", |history| user::check(history, "protection")),
     ("roll-on-change", |history| user::check(history, "roll-on-change")),
     ("eviction", |history| user::check(history, "eviction")),
+    ("custom-resources", |history| user::check(history, "custom-resources")),
     ("undo-namespace", |history| user::check_shop(history, "undo-namespace")),
 ];
 

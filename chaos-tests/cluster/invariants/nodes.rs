@@ -1,4 +1,4 @@
-//! A node is Ready unless its own heartbeats are missing for the documented time.
+//! A node is Ready unless its own heartbeats are missing, or its disk is stalled, for the documented time.
 
 use faults::fault::Condition::{NodeDeleted, Off, Restored};
 use faults::monitor::changes::{Change, ChangeKind};
@@ -17,7 +17,7 @@ pub fn check(history: &History<'_>) -> Vec<(f64, String)> {
         let missing = bounds.no_heartbeats(&change.node);
         let silent = missing.touching(&bounds.unanswering(node)).after(SILENT_GRACE - TOLERANCE);
         let new = bounds.during(node, &[Off, NodeDeleted]) | bounds.anywhere(&[Restored]);
-        let allowed = (silent | missing.after(GRACE - TOLERANCE) | new)
+        let allowed = (silent | missing.after(GRACE - TOLERANCE) | new | bounds.stalled_too_long(node))
             .until_quiet(&bounds.node_disturbed(node), DELAY);
         change.kind == ChangeKind::NodeNotReady && !allowed.contains(*at)
     };

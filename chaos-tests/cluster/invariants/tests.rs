@@ -41,11 +41,23 @@ fn violated_with(
     let injected = |(kind, hosts, from, to): &Fault| {
         let causes = crate::kinds::all().iter().find(|known| known.name == *kind).unwrap().causes;
         let hosts = hosts.split(' ').map(str::to_owned).collect();
-        Injected { hosts, from: f64::from(*from), to: f64::from(*to), causes, ..Injected::default() }
+        Injected {
+            kind: (*kind).to_owned(),
+            hosts,
+            from: f64::from(*from),
+            to: f64::from(*to),
+            causes,
+            ..Injected::default()
+        }
     };
     let (faults, hosts): (Vec<_>, _) = (faults.iter().map(injected).collect(), crate::lab::hosts());
-    let history =
-        History { bounds: Bounds { faults: &faults, hosts: &hosts }, runs, writes, changes, rounds };
+    let history = History {
+        bounds: Bounds { faults: &faults, hosts: &hosts, is_previous_release: false },
+        runs,
+        writes,
+        changes,
+        rounds,
+    };
     check(&history).into_iter().map(|problem| problem.rule).collect()
 }
 
@@ -60,13 +72,14 @@ fn containers_are_stopped_only_after_the_documented_times() {
         (&[("drain-node", "node-1", 10, 25)], "client-a", 11, false),
         (&[("unplug-node", "node-2", 10, 25)], "web-a", 26, false),
         (&[("unplug-node", "node-1", 10, 70)], "member-0", 71, false),
-        (&[("unplug-node", "node-1", 10, 400)], "member-0", 315, true),
+        (&[("unplug-node", "node-1", 10, 400)], "member-0", 315, false),
+        (&[("unplug-node", "node-1", 10, 400)], "member-0", 401, true),
         (&[("unplug-node", "node-1", 10, 400)], "client-a", 401, false),
         (&[("unplug-node", "node-1", 10, 70)], "fast-0", 16, false),
         (&[("unplug-node", "node-1", 10, 70)], "fast-0", 23, true),
         (&[("unplug-all-nodes", "node-1 node-2 node-3", 10, 30)], "web-a", 31, false),
         (&[("kill-agent", "node-1", 10, 30)], "web-a", 31, false),
-        (&[("kill-agent", "node-1", 10, 30)], "fast-0", 31, false),
+        (&[("kill-agent", "node-1", 10, 30)], "unfenced-0", 31, false),
         (&[("kill-agent", "node-1", 10, 80)], "fast-0", 81, true),
         (&[("kill-agent", "node-1", 10, 30), ("close-agent-port", "node-1", 5, 30)], "web-a", 31, true),
         (&[("close-peer-port", "server-1", 10, 70)], "web-a", 40, false),
@@ -75,6 +88,37 @@ fn containers_are_stopped_only_after_the_documented_times() {
         (&[("reboot-node", "node-1", 10, 12)], "db-0", 10, true),
         (&[("reboot-node", "node-1", 10, 12)], "db-0", 20, false),
     ];
+    check_stops(cases);
+}
+
+#[test]
+fn only_fenced_pods_stop_and_only_without_promises() {
+    let upgrade = ("upgrade", "server-1 server-2 server-3 node-1 node-2 node-3", 0, 30);
+    let firewall = ("firewall-nodes", "", 0, 10);
+    let outage = ("kill-all-servers", "server-1 server-2 server-3", 50, 110);
+    let unplugged = ("unplug-node", "node-1", 50, 440);
+    check_stops(&[
+        (&[("kill-agent", "node-1", 10, 30)], "fast-0", 24, true),
+        (&[("kill-agent", "node-1", 10, 30)], "fast-0", 16, false),
+        (&[("kill-agent", "node-1", 10, 12)], "fast-0", 24, false),
+        (&[("kill-agent", "node-2", 10, 70)], "fast-0", 30, false),
+        (&[unplugged], "unfenced-0", 70, false),
+        (&[unplugged], "unfenced-0", 441, true),
+        (&[upgrade], "fast-0", 25, false),
+        (&[upgrade, unplugged], "member-0", 355, true),
+        (&[upgrade, unplugged], "db-0", 355, false),
+        (&[firewall, outage], "fast-0", 70, false),
+        (&[firewall, unplugged], "fast-0", 70, false),
+        (&[outage, ("kill-agent", "node-2", 55, 110)], "fast-0", 70, true),
+        (&[("fail-disk", "node-1", 10, 70)], "fast-0", 40, false),
+        (&[("stall-disk", "node-1", 10, 70)], "fast-0", 71, false),
+        (&[("stall-disk", "node-1", 10, 380)], "fast-0", 381, true),
+        (&[("stall-disk", "node-1", 10, 380)], "web-a", 381, false),
+    ]);
+}
+
+/// Each case has faults, a pod on node-1, the time of its stop, and whether that is allowed.
+fn check_stops(cases: &[(&[Fault], &str, u32, bool)]) {
     for (faults, pod, at, is_allowed) in cases {
         let found = violated(faults, &[run(pod, "node-1", -9.0, Some(f64::from(*at)))], &Writes::default());
         assert_eq!(
@@ -156,7 +200,7 @@ fn volumes_identities_and_jobs() {
         (reboot, db("", 0), Some("volume-writes")),
         (reboot, db("db-1", 9), Some("volume-owner")),
         (&[("unplug-node", "node-1", 10, 40)], twice.clone(), Some("one-identity")),
-        (&[("unplug-node", "node-1", 10, 40), ("kill-agent", "node-1", 12, 40)], twice, None),
+        (&[("unplug-node", "node-1", 10, 40), ("kill-agent", "node-1", 12, 40)], twice, Some("one-identity")),
         (&[], jobs("job-a", 2), Some("job-runs")),
         (reboot, jobs("job-a", 2), None),
         (reboot, jobs("failing-a", 2), None),
@@ -242,6 +286,8 @@ fn the_user_finds_what_the_manual_promises() {
         (killed, "roll-on-change", stuck(), false),
         (("restore", "", 25, 29), "roll-on-change", stuck(), true),
         (("restore", "", 1, 19), "roll-on-change", stuck(), false),
+        (killed, "custom-resources", Observation::Converted { wrong: Vec::new() }, true),
+        (killed, "custom-resources", Observation::Converted { wrong: vec!["v1".into()] }, false),
         (killed, "eviction", evicted(false), true),
         (killed, "eviction", evicted(true), false),
         (("kill-container", "node-1", 21, 21), "eviction", evicted(true), true),

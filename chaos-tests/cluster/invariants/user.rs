@@ -37,6 +37,7 @@ fn violation(bounds: &Bounds<'_>, round: &Round) -> Option<String> {
             (!is_intact).then(|| format!("after DELETE {path}, the protected object or a parent is deleted"))
         }
         Observation::Rolled => None,
+        Observation::Converted { wrong } => wrong.first().cloned(),
         Observation::Evicted { node, at_once } => {
             // The pod may have been stopped, or not have been ready.
             let disturbed = bounds.when(|fault| fault.hosts.contains(node) || has(fault, &[Restored]))

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, Result};
+use faults::fault::Condition::Off;
 use faults::inject::{machine, network};
 use faults::programs::output;
 use faults::{Injection, LocalCluster};
@@ -32,10 +33,21 @@ fn control<const OPCODE: u32>(disk: &Path, argument: u32) -> Result<()> {
 pub fn cut_power(injection: &Injection) -> Result<()> {
     let Injection { cluster, fault, .. } = injection;
     let pause = fault.seconds as f64 / fault.hosts.len() as f64;
+    power_cycle(injection, pause, |host| control::<SHUTDOWN>(&cluster.dir(host), WITHOUT_FLUSH))
+}
+
+/// The disk returns I/O errors while the host keeps running. Only a power cut ends that.
+pub fn fail_disk(injection: &Injection) -> Result<()> {
+    control::<SHUTDOWN>(&injection.cluster.dir(injection.host()), WITHOUT_FLUSH)?;
+    injection.hold();
+    injection.step("power-cut", &injection.fault.hosts, &[Off], || power_cycle(injection, 0.0, |_| Ok(())))
+}
+
+/// Turns the fault's hosts off, and starts each after `pause` seconds.
+fn power_cycle(injection: &Injection, pause: f64, stop_disk: impl Fn(&str) -> Result<()>) -> Result<()> {
+    let Injection { cluster, fault, .. } = injection;
     let mut result = network::unplugged(injection, || {
-        machine::turn_off(cluster, &fault.hosts, |host| {
-            control::<SHUTDOWN>(&cluster.dir(host), WITHOUT_FLUSH)
-        })?;
+        machine::turn_off(cluster, &fault.hosts, stop_disk)?;
         fault.hosts.iter().try_for_each(|host| boot(cluster, host))?;
         injection.pause(pause);
         Ok(())
@@ -82,19 +94,28 @@ pub fn fill_disk(injection: &Injection) -> Result<()> {
     Ok(std::fs::remove_file(&path).and(shortened)?)
 }
 
-fn freeze(injection: &Injection, is_frozen: bool) -> Result<()> {
-    let disk = injection.cluster.dir(injection.host());
+fn freeze(injection: &Injection, host: &str, is_frozen: bool) -> Result<()> {
+    let disk = injection.cluster.dir(host);
     if is_frozen { control::<FREEZE>(&disk, 0) } else { control::<THAW>(&disk, 0) }
 }
 
 pub fn stall_disk(injection: &Injection) -> Result<()> {
-    freeze(injection, true)?;
-    injection.hold();
-    freeze(injection, false)
+    stall_disks(injection, &injection.fault.hosts, injection.fault.seconds as f64)
+}
+
+/// Freezes the disks of these hosts together.
+pub fn stall_disks(injection: &Injection, hosts: &[String], seconds: f64) -> Result<()> {
+    let Some((host, others)) = hosts.split_first() else {
+        injection.pause(seconds);
+        return Ok(());
+    };
+    freeze(injection, host, true)?;
+    let result = stall_disks(injection, others, seconds);
+    freeze(injection, host, false).and(result)
 }
 
 pub fn slow_disk(injection: &Injection) -> Result<()> {
-    injection.stutter(|is_frozen| freeze(injection, is_frozen))
+    injection.stutter(|is_frozen| freeze(injection, injection.host(), is_frozen))
 }
 
 /// Steps the wall clock of a daemon by as many seconds as the fault's value says, and back.

@@ -1,10 +1,13 @@
 //! The table of faults that need a disposable cluster with its own disks and clocks.
 //!
 //! - `machine`: disks, power and clocks; `procedures`: restores, rotations and upgrades; `mistakes`: an operator's mistakes
+//! - `partitions`: two nodes on one side, and a lasting firewall; `recurring`: small faults that recur while a node is lost
 
 mod machine;
 mod mistakes;
+mod partitions;
 mod procedures;
+mod recurring;
 
 use faults::Injection;
 use faults::fault::Condition::*;
@@ -16,6 +19,10 @@ use faults::inject::kind;
 
 /// A schedule that has this fault begins with it, on a cluster of the previous release.
 pub const UPGRADE: &str = "upgrade";
+/// A setting that precedes the other faults, and stays.
+pub const FIREWALL: &str = "firewall-nodes";
+/// A schedule that has this fault runs on a cluster that encrypts the user's custom resources.
+pub const REENCRYPT: &str = "reencrypt-widgets";
 
 #[rustfmt::skip]
 static KINDS: &[Kind<Injection>] = &[
@@ -35,6 +42,12 @@ static KINDS: &[Kind<Injection>] = &[
     kind("delete-node",          Node,     Machine,    Short,   &[NodeDeleted, Drained],                 mistakes::delete_node),
     kind("delete-system-object", Cluster,  Nothing,    Instant, &[],                                     mistakes::delete_system_object),
     kind("broken-webhook",       Cluster,  Nothing,    Short,   &[ApiRefuses],                           mistakes::broken_webhook),
+    kind("fail-disk",            Host,     Machine,    Any,     &[DiskFailed],                           machine::fail_disk),
+    kind("split-nodes",          Node,     Nothing,    Instant, &[Silent],                               partitions::split_nodes),
+    kind(FIREWALL,               Cluster,  Everything, Instant, &[Firewalled],                           partitions::firewall_nodes),
+    kind("flap-agent",           Cluster,  Everything, Instant, &[],                                     recurring::flap_agent),
+    kind("flap-server-disks",    Cluster,  Everything, Instant, &[],                                     recurring::flap_server_disks),
+    kind(REENCRYPT,              Cluster,  Nothing,    Short,   &[],                                     procedures::reencrypt_widgets),
 ];
 
 /// Returns the kinds of both tables.

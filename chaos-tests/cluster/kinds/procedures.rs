@@ -17,6 +17,8 @@ use crate::workload::{PODS, SERVICES};
 
 /// Seconds for one step of a procedure.
 const TIMEOUT: f64 = 90.0;
+/// Seconds between two rotations of the same keys.
+const ROTATION_INTERVAL: u64 = 7;
 
 /// Runs `trireme admin` with the keys of the first server.
 fn admin(cluster: &LocalCluster, arguments: &[&str]) -> Result<String> {
@@ -26,7 +28,7 @@ fn admin(cluster: &LocalCluster, arguments: &[&str]) -> Result<String> {
     output(command.arg("--data-dir").arg(cluster.dir(&cluster.hosts.servers[0])))
 }
 
-fn until_healthy(cluster: &LocalCluster) -> Result<()> {
+pub fn until_healthy(cluster: &LocalCluster) -> Result<()> {
     StopRequest::default()
         .retry(TIMEOUT, || health::servers(&cluster.api).and_then(|()| health::nodes(&cluster.api)))
 }
@@ -81,6 +83,15 @@ pub fn rotate_certificates(injection: &Injection) -> Result<()> {
 pub fn rotate_encryption(injection: &Injection) -> Result<()> {
     note_failure(injection, admin(&injection.cluster, &["encryption", "rotate"]).map_err(last_line));
     Ok(())
+}
+
+/// Rotates the keys of a cluster that also encrypts custom resources, again and again while the fault lasts.
+pub fn reencrypt_widgets(injection: &Injection) -> Result<()> {
+    for _ in 0..injection.fault.seconds / ROTATION_INTERVAL {
+        rotate_encryption(injection)?;
+        injection.pause(ROTATION_INTERVAL as f64);
+    }
+    rotate_encryption(injection)
 }
 
 /// Leaves out the command of an error.

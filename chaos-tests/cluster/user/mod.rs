@@ -2,10 +2,12 @@
 //! performs one round after the other, and repeats failed requests.
 //!
 //! - `objects`: history, undo and delete protection; `deployments`: rolls and evictions; `shop`: a namespace with a volume
+//! - `widgets`: custom resources whose storage version changes
 
 mod deployments;
 mod objects;
 mod shop;
+mod widgets;
 
 use std::cell::OnceCell;
 use std::path::PathBuf;
@@ -37,12 +39,13 @@ const FINISH_TIMEOUT: f64 = 180.0;
 type Activity = fn(&mut User<'_>) -> Result<Observation>;
 
 /// The invariant that judges an activity, its round, and the seconds between two rounds.
-const ACTIVITIES: [(&str, Activity, f64); 5] = [
+const ACTIVITIES: [(&str, Activity, f64); 6] = [
     ("history", objects::change_and_undo, 1.0),
     ("protection", objects::delete_protected, 1.0),
     ("roll-on-change", deployments::reconfigure, 1.0),
     ("eviction", deployments::evict, 5.0),
     ("undo-namespace", shop::delete_and_restore, 2.0),
+    ("custom-resources", widgets::change_storage_version, 8.0),
 ];
 
 /// One round of an activity.
@@ -66,6 +69,8 @@ pub enum Observation {
     Deleted { path: String, was_accepted: bool, is_intact: bool },
     /// All pods run with the new configuration.
     Rolled,
+    /// The storage version has changed. `wrong` describes the reads with another version or content than expected.
+    Converted { wrong: Vec<String> },
     /// A ready pod was replaced. `at_once`: its first eviction succeeded.
     Evicted { node: String, at_once: bool },
     /// The objects that a restored namespace lacks. `is_admitted`: `undo` has said that it could not restore the data.
@@ -102,6 +107,7 @@ struct User<'a> {
 /// Creates the namespace `user` and its objects. They are also valid for the previous release.
 pub fn create(api: &Api, workload: &Workload) -> Result<()> {
     api.create("/api/v1/namespaces", &namespace("user"))?;
+    widgets::create(api)?;
     objects::create(api).and_then(|()| deployments::create(api, workload))
 }
 

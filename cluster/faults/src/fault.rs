@@ -61,6 +61,7 @@ impl Resource {
 /// Durations that a fault can have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Length {
+    /// The fault takes no time, or determines its duration itself.
     Instant,
     /// Up to 25 s.
     Short,
@@ -91,6 +92,10 @@ pub enum Condition {
     Slow,
     DiskStalled,
     DiskFull,
+    /// The disk returns I/O errors.
+    DiskFailed,
+    /// No node reaches the agent of another, up to the end of the run.
+    Firewalled,
     DnsAway,
     /// The firewall rules were removed.
     RulesLost,
@@ -145,6 +150,14 @@ pub struct Injected {
     pub skipped: bool,
     #[serde(skip)]
     pub causes: &'static [Condition],
+    /// Parts of the fault that have hosts, times and conditions of their own.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub steps: Vec<Injected>,
+}
+
+/// Returns each fault, followed by its steps.
+pub fn with_steps(faults: &[Injected]) -> impl Iterator<Item = &Injected> {
+    faults.iter().flat_map(|fault| std::iter::once(fault).chain(&fault.steps))
 }
 
 /// Returns whether a host of a local cluster is a server.

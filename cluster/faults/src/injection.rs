@@ -4,7 +4,7 @@ use anyhow::Result;
 use parking_lot::Mutex;
 
 use crate::clock::{Clock, StopRequest};
-use crate::fault::{Fault, Injected};
+use crate::fault::{Condition, Fault, Injected};
 use crate::local_cluster::LocalCluster;
 
 /// Ranges in seconds for which something slow is stopped, and runs in between.
@@ -51,6 +51,33 @@ impl Injection {
     /// Waits, unless the run is interrupted.
     pub fn pause(&self, seconds: f64) {
         self.stop.pause(seconds);
+    }
+
+    pub fn is_interrupted(&self) -> bool {
+        self.stop.is_set()
+    }
+
+    /// Records that `hosts` have the conditions `causes` while `during` runs.
+    pub fn step(
+        &self,
+        name: &str,
+        hosts: &[String],
+        causes: &'static [Condition],
+        during: impl FnOnce() -> Result<()>,
+    ) -> Result<()> {
+        let from = self.clock.now();
+        let result = during();
+        let kind = format!("{}: {name}", self.fault.kind);
+        let step = Injected {
+            kind,
+            hosts: hosts.to_vec(),
+            from,
+            to: self.clock.now(),
+            causes,
+            ..Injected::default()
+        };
+        self.record.lock().steps.push(step);
+        result
     }
 
     /// Makes something slow while the fault lasts: stops it with `set(true)` and lets it run with `set(false)`, in turn.

@@ -3,7 +3,7 @@
 //!
 //! Invariants
 //! - The same seed, kinds, duration and hosts give the same schedule.
-//! - Every fault is undone before [`run::execute`] returns, also after an error or a request to stop.
+//! - Every fault of `inject::KINDS` is undone before [`run::execute`] returns, also after an error or a request to stop.
 //! - Faults change only the processes, mounts and network namespaces of the local cluster.
 //! - Times are seconds since the start of the run, on a [`Clock`].
 //!

@@ -1,5 +1,7 @@
 //! Drops packets. The rules are in the switch, where the hosts can neither see nor remove them.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use anyhow::Result;
 
 use crate::injection::Injection;
@@ -9,19 +11,26 @@ use crate::local_cluster::{LocalCluster, SWITCH};
 const FROM: &str = "prerouting";
 const TO: &str = "postrouting";
 
-/// Drops the packets that match one of the rules, each with its hook, while `during` runs. The interfaces of the switch have
-/// the names of the hosts.
-fn dropping(
-    injection: &Injection,
-    rules: &[(&str, String)],
-    during: impl FnOnce() -> Result<()>,
-) -> Result<()> {
-    let table = format!("table bridge fault{}", injection.number);
+/// Drops the packets that match one of the rules, each with its hook. The interfaces of the switch have the names of the hosts.
+/// Returns the new table.
+fn add_table(injection: &Injection, rules: &[(&str, String)]) -> Result<String> {
+    static TABLES: AtomicUsize = AtomicUsize::new(0);
+    let table = format!("table bridge fault{}", TABLES.fetch_add(1, Ordering::Relaxed));
     let chain = |(number, (hook, rule)): (usize, &(&str, String))| {
         format!("chain c{number} {{ type filter hook {hook} priority 0; {rule} drop; }};")
     };
     let chains: String = rules.iter().enumerate().map(chain).collect();
     injection.cluster.run(SWITCH, "nft", &[&format!("{table} {{ {chains} }}")])?;
+    Ok(table)
+}
+
+/// Applies the rules while `during` runs.
+fn dropping(
+    injection: &Injection,
+    rules: &[(&str, String)],
+    during: impl FnOnce() -> Result<()>,
+) -> Result<()> {
+    let table = add_table(injection, rules)?;
     let result = during();
     injection.cluster.run(SWITCH, "nft", &[&format!("delete {table}")]).and(result)
 }
@@ -78,8 +87,27 @@ pub fn cut_from_servers(injection: &Injection) -> Result<()> {
 }
 
 fn cut(injection: &Injection, one: &[String], other: &[String]) -> Result<()> {
+    separated(injection, one, other, || {
+        injection.hold();
+        Ok(())
+    })
+}
+
+/// Drops all packets between two groups of hosts while `during` runs.
+pub fn separated(
+    injection: &Injection,
+    one: &[String],
+    other: &[String],
+    during: impl FnOnce() -> Result<()>,
+) -> Result<()> {
     let rule = |from, to| ("forward", format!("iifname {} oifname {}", set(from), set(to)));
-    hold(injection, &[rule(one, other), rule(other, one)])
+    dropping(injection, &[rule(one, other), rule(other, one)], during)
+}
+
+/// Closes the port of the agents between all nodes. This is not undone, so it is only for a disposable cluster.
+pub fn firewall_nodes(injection: &Injection) -> Result<()> {
+    let nodes = set(&injection.cluster.hosts.nodes);
+    add_table(injection, &[("forward", format!("iifname {nodes} oifname {nodes} tcp dport 10250"))]).map(drop)
 }
 
 /// Drops the packets to the host that match `port`.

@@ -1,7 +1,7 @@
 //! A report as text, and the wording that it shares with the HTML page.
 
 use super::Report;
-use crate::fault::Injected;
+use crate::fault::{Injected, with_steps};
 use crate::monitor::calls::{CallSummary, Failures};
 
 pub const CALL_COLUMNS: [&str; 4] = ["CALLS TO", "SENT", "FAILED", "LONGEST GAP"];
@@ -30,9 +30,7 @@ pub fn describe_failures(name: &str, failures: &Failures) -> String {
 }
 
 pub fn timeline(report: &Report) -> Vec<Line> {
-    let faults = report
-        .faults
-        .iter()
+    let faults = with_steps(&report.faults)
         .map(|fault| (fault.from, if fault.skipped { "skipped" } else { "fault" }, describe(fault)));
     let failures = report.calls.iter().flat_map(|calls| {
         calls

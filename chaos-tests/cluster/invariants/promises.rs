@@ -1,19 +1,15 @@
 //! The times in which a node may get no promise, neither from the servers nor from its witnesses.
 
 use faults::fault::Condition::*;
-use faults::fault::{Injected, is_server};
+use faults::fault::is_server;
 
 use crate::bounds::{Bounds, RECOVERY, has};
-use crate::kinds::UPGRADE;
 use crate::times::Times;
 
 /// Seconds in which a node replaces a lost witness, or withdraws, on a busy machine.
 const REPLACEMENT: f64 = 20.0;
 
 pub fn missing(bounds: &Bounds<'_>, node: &str) -> Times {
-    // An upgrade stops one daemon at a time and in order, which must stop no pod.
-    let faults: Vec<Injected> = bounds.faults.iter().filter(|fault| fault.kind != UPGRADE).cloned().collect();
-    let bounds = Bounds { faults: &faults, ..*bounds };
     let cut_from_witness = bounds.when(|fault| {
         has(fault, &[LinkCut])
             && fault.hosts.iter().any(|host| host == node)
@@ -21,7 +17,7 @@ pub fn missing(bounds: &Bounds<'_>, node: &str) -> Times {
     });
     let own_network = (bounds.during(node, &[Silent, AllSilent, Lossy]) | cut_from_witness).longer(RECOVERY);
     // With three nodes, a majority needs every witness.
-    let no_majority = own_network | bounds.other_nodes(node, |witness| lost_witness(&bounds, node, witness));
+    let no_majority = own_network | bounds.other_nodes(node, |witness| lost_witness(bounds, node, witness));
     bounds.agent_away(node) | (bounds.node_disturbed(node) & no_majority)
 }
 

@@ -4,6 +4,7 @@ use faults::fault::Condition::*;
 
 use super::{History, promises};
 use crate::bounds::{Bounds, RECOVERY, TOLERANCE, has};
+use crate::kinds::UPGRADE;
 use crate::records::Run;
 use crate::times::Times;
 use crate::user;
@@ -38,6 +39,10 @@ pub fn check(history: &History<'_>) -> Vec<(f64, String)> {
 
 /// Returns the times in which a container may be stopped.
 pub fn allowed(bounds: &Bounds<'_>, run: &Run) -> Times {
+    // An upgrade stops one daemon at a time and in order, which must stop no pod.
+    let mut faults = bounds.faults.to_vec();
+    faults.iter_mut().filter(|fault| fault.kind == UPGRADE).for_each(|upgrade| upgrade.causes = &[]);
+    let bounds = &Bounds { faults: &faults, ..*bounds };
     let node = &run.identity.node;
     let is_target = |pod: &Option<String>| pod.as_ref() == Some(&run.identity.uid);
     let is_drained = !matches!(run.identity.app.as_str(), "client" | "bare");

@@ -25,6 +25,11 @@ pub trait Connection: Send + Sync + 'static {
     /// Delays or refuses a request.
     async fn send(&self) -> Result<(), Status>;
 
+    /// Delays or refuses a write that has arrived, before its preconditions are checked.
+    async fn commit(&self) -> Result<(), Status> {
+        Ok(())
+    }
+
     /// Delays or replaces the response to a request that has made these changes.
     async fn respond(&self, _changes: &[std::sync::Arc<Change>]) -> Result<(), Status> {
         Ok(())

@@ -84,6 +84,7 @@ impl Call {
         if self.head.method == Method::GET {
             return self.read(target);
         }
+        self.connection.commit().await?;
         self.check_fence()?;
         let before = self.store.revision();
         let written = self.write(target)?;

@@ -6,7 +6,7 @@
 //!
 //! | path | content |
 //! |---|---|
-//! | `nodes/` | random faults of machines, network and servers, against the decisions that can stop or double a pod |
+//! | `nodes/` | random and swept faults of machines, network and servers, against the decisions that can stop or double a pod |
 //! | `faults/`, `scenarios/` | every controller with a crash after each write, missed events and stale caches |
 //! | `store.rs` | settings of the API in memory, which is in `../fake-api` |
 //! | `server.rs`, `process.rs`, `clock.rs` | the controllers in a process; simulated processes; simulated clocks |
@@ -25,6 +25,7 @@ mod sabotages;
 mod server;
 mod store;
 
+use std::num::NonZeroUsize;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
@@ -59,6 +60,17 @@ enum Command {
         /// First seed
         #[arg(long, default_value_t = 1)]
         seed: u64,
+    },
+    /// Run pairs of faults with each distance between them
+    Sweep {
+        /// Names of pairs [default: all]
+        pairs: Vec<String>,
+        /// Step of the distance, in ticks of 200 ms
+        #[arg(long, default_value_t = NonZeroUsize::MIN)]
+        step: NonZeroUsize,
+        /// Run only this distance, in ticks
+        #[arg(long, conflicts_with = "step")]
+        distance: Option<u32>,
     },
     /// Run scenarios of the controllers with each crash, missed event and stale cache
     Faults {
@@ -97,9 +109,18 @@ fn run(options: &Options, batch: &Batch<'_>) -> Result<bool, String> {
     }
     match &options.command {
         Command::Nodes { seeds, seed } if checks_sabotages => {
-            sabotages::detect_all(Suite::Nodes, &|_| Ok(nodes::first_violation(batch, *seed..seed + seeds)))
+            let trials = nodes::seeds::trials(*seed..seed + seeds);
+            sabotages::detect_all(Suite::Nodes, &|_| Ok(nodes::first_violation(batch, &trials)))
         }
-        Command::Nodes { seeds, seed } => Ok(nodes::check(batch, *seed..seed + seeds, options.timeline)),
+        Command::Nodes { seeds, seed } => {
+            Ok(nodes::check(batch, &nodes::seeds::trials(*seed..seed + seeds), "seeds", options.timeline))
+        }
+        Command::Sweep { .. } if checks_sabotages => {
+            Err("a sweep takes only one sabotage: name it, or use the command nodes".to_owned())
+        }
+        Command::Sweep { pairs, step, distance } => {
+            Ok(nodes::check(batch, &nodes::sweep::trials(pairs, *step, *distance)?, "runs", options.timeline))
+        }
         Command::Faults { .. } if checks_sabotages => {
             sabotages::detect_all(Suite::Faults, &|(scenario, fault)| {
                 faults::first_violation(batch, scenario, fault)

@@ -1,7 +1,7 @@
-//! Deliberate bugs in the controllers and in the agent, each of which a simulation must detect.
+//! Deliberate bugs in the controllers and in the fencing protocol, each of which a simulation must detect.
 
-use agent::contact::sabotage as in_agent;
 use controllers::sabotage as in_controllers;
+use fencing::sabotage as in_fencing;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Suite {
@@ -20,17 +20,21 @@ const IN_SCENARIOS: [(&str, Place); 4] = [
     ("caches-not-confirmed", ("replicationcontroller", "stale-restart")),
 ];
 
+/// Sabotages of the crate `fencing` that `nodes` must detect. Its model check detects all of them.
+const OF_FENCING: [&str; 3] = ["one-witness-promises", "one-witness-consents", "released-while-stopping"];
+
 /// Enables the sabotage with this name, and no other.
 pub fn choose(name: &str) -> Result<(), String> {
-    let of_agent = in_agent::SABOTAGES.iter().find(|(known, _)| *known == name);
+    let of_fencing =
+        in_fencing::SABOTAGES.iter().find(|(known, _)| *known == name && OF_FENCING.contains(known));
     let of_controllers = in_controllers::SABOTAGES.iter().find(|(known, _)| *known == name);
-    if of_agent.is_none() && of_controllers.is_none() {
+    if of_fencing.is_none() && of_controllers.is_none() {
         return Err(format!(
             "unknown sabotage {name:?}: choose all, {}",
             names().collect::<Vec<_>>().join(", ")
         ));
     }
-    in_agent::choose(of_agent.map(|(_, sabotage)| *sabotage));
+    in_fencing::choose(of_fencing.map(|(_, sabotage)| *sabotage));
     in_controllers::choose(of_controllers.map(|(_, sabotage)| *sabotage));
     Ok(())
 }
@@ -55,6 +59,5 @@ pub fn detect_all(
 }
 
 fn names() -> impl Iterator<Item = &'static str> {
-    let of_agent = in_agent::SABOTAGES.iter().map(|(name, _)| *name);
-    in_controllers::SABOTAGES.iter().map(|(name, _)| *name).chain(of_agent)
+    in_controllers::SABOTAGES.iter().map(|(name, _)| *name).chain(OF_FENCING)
 }

@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use controllers::{Environment, NodeMonitoring, Options, ServerNames, SharedCaches};
 use fake_api::{Connection, Store, connect};
 use pki::Pki;
-use tokio::sync::watch;
+use tokio::sync::{broadcast, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::process::Process;
@@ -20,6 +21,9 @@ pub struct ServerConfig {
     pub pki: Pki,
     /// Set while the store is quiescent.
     pub quiescent: watch::Receiver<bool>,
+    /// Heartbeats that are not stored.
+    pub heartbeats: Option<Arc<broadcast::Receiver<Bytes>>>,
+    pub node_monitoring: NodeMonitoring,
 }
 
 /// Starts the controllers. They reach `store` through `connection`.
@@ -39,10 +43,10 @@ pub fn start(store: &Arc<Store>, connection: Arc<dyn Connection>, config: Server
             },
             registry: prometheus::Registry::new(),
             failed_holder: None,
-            heartbeats: None,
+            heartbeats: config.heartbeats,
             quiescent: Some(config.quiescent),
             shared: SharedCaches::start(&client),
-            node_monitoring: NodeMonitoring::default(),
+            node_monitoring: config.node_monitoring,
             terminated_pod_gc_threshold: TERMINATED_PODS,
             external: Vec::new(),
             selection: controllers::Selection::default(),

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::value::get;
-use controllers::Environment;
+use controllers::{Environment, NodeMonitoring};
 use fake_api::{Author, Store, timeline};
 use pki::Pki;
 use serde::{Deserialize, Serialize};
@@ -159,7 +159,14 @@ impl Cluster<'_> {
         // A process with the identity of the last holder acquires the Lease at once.
         let identity = "s0_0".to_owned();
         let quiescent = watch::channel(true).1;
-        let config = ServerConfig { identity, environment, pki: self.pki.clone(), quiescent };
+        let config = ServerConfig {
+            identity,
+            environment,
+            pki: self.pki.clone(),
+            quiescent,
+            heartbeats: None,
+            node_monitoring: NodeMonitoring::default(),
+        };
         self.controllers = Some((server::start(&self.store, injector.clone(), config), injector));
         self.active_at = clock::now();
         self.notes.push((clock::now(), "START".to_owned()));

@@ -20,14 +20,25 @@ impl Conditions {
         self.0.iter().any(|kind| kind.powers_off() == Some(node))
     }
 
-    /// Returns whether the agent's process exists.
+    /// Returns whether the agent listens on its port.
     pub fn has_agent(&self, node: usize) -> bool {
-        !self.is_off(node) && !self.has(Kind::AgentDead(node))
+        !self.is_off(node) && !self.has(Kind::AgentDead(node)) && !self.has(Kind::AgentStopped(node))
     }
 
-    /// Returns whether the agent's process exists and is scheduled.
+    /// Returns whether the agent's process can run, if only to end in order.
+    pub fn schedules_agent(&self, node: usize) -> bool {
+        let kinds = [Kind::AgentDead, Kind::AgentHangs, Kind::Suspended];
+        !self.is_off(node) && !kinds.iter().any(|kind| self.has(kind(node)))
+    }
+
+    /// Returns whether the agent works.
     pub fn runs_agent(&self, node: usize) -> bool {
-        self.has_agent(node) && !self.has(Kind::AgentHangs(node)) && !self.has(Kind::Suspended(node))
+        self.has_agent(node) && self.schedules_agent(node)
+    }
+
+    /// Returns whether a server can store a write.
+    pub fn stores_writes(&self) -> bool {
+        !self.has(Kind::Outage) && !self.has(Kind::WriteStall)
     }
 
     pub fn has_quorum(&self, server: usize) -> bool {
@@ -43,6 +54,7 @@ impl Conditions {
             Kind::NoServers(node) => {
                 touches(node) && [from, to].iter().any(|host| matches!(host, Host::Server(_)))
             }
+            Kind::ClosedPort => matches!((from, to), (Host::Node(_), Host::Node(_))),
             Kind::Mute(node) => from == Host::Node(node),
             Kind::Deaf(node) => to == Host::Node(node),
             Kind::OneWayCut(source, destination) => (from, to) == (source, destination),

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -31,21 +30,19 @@ struct Cluster<'a> {
     pki: &'a Pki,
     servers: Vec<Option<Process>>,
     agents: Vec<Option<Agent>>,
-    machines: Vec<Machine>,
     quiescent: watch::Sender<bool>,
     /// Revisions of pods and nodes that the scheduler has seen.
     scheduled: [u64; 2],
     counts: BTreeMap<String, u64>,
 }
 
-/// Runs a plan. The machines keep their files below `dir`. The result is a checksum of all changes.
-pub fn run(seed: u64, plan: Plan, pki: &Pki, dir: &Path, wants_timeline: bool) -> Outcome {
+/// Runs a plan. The result is a checksum of all changes.
+pub fn run(seed: u64, plan: Plan, pki: &Pki, wants_timeline: bool) -> Outcome {
     let world = World::new(seed, plan);
     let plan = &world.plan;
     let store = &world.store;
     world.note(plan.to_string());
     workload::create(store, plan);
-    let machine = |node| Machine { data_dir: dir.join(format!("{seed}/{node}")), ..Machine::default() };
     // A standby costs time, and has no effect while the leader is healthy.
     let servers = if plan.faults.iter().any(|fault| fault.kind.affects_servers()) { SERVERS } else { 1 };
     let mut cluster = Cluster {
@@ -53,14 +50,11 @@ pub fn run(seed: u64, plan: Plan, pki: &Pki, dir: &Path, wants_timeline: bool) -
         pki,
         servers: (0..servers).map(|_| None).collect(),
         agents: (0..plan.nodes).map(|_| None).collect(),
-        machines: (0..plan.nodes).map(machine).collect(),
         quiescent: watch::Sender::new(true),
         scheduled: [0; 2],
         counts: BTreeMap::new(),
     };
     let violations = Vec::from_iter(cluster.run().err());
-    // The directory does not exist if no pod was started.
-    drop(std::fs::remove_dir_all(dir.join(seed.to_string())));
     let mut checksum = DefaultHasher::new();
     let notes = world.notes.lock().clone();
     notes.hash(&mut checksum);
@@ -85,7 +79,8 @@ impl Cluster<'_> {
             self.inject_faults(now);
             self.run_tick();
             let changes = world.store.changes_after(revision);
-            let tick = Tick { now, world: &world, machines: &self.machines, changes: &changes };
+            let mut machines = world.machines.lock();
+            let tick = Tick { now, world: &world, machines: &machines, changes: &changes };
             invariants.check(&tick)?;
             if now >= healed_at {
                 let state = progress::check_convergence(&tick);
@@ -99,13 +94,11 @@ impl Cluster<'_> {
                 self.count("evicted pods", (change.resource.plural == "pods" && change.is_deletion()).into());
                 self.count("released pods", (is_member && change.new.is_none()).into());
             }
-            let fenced =
-                self.machines.iter_mut().map(|machine| machine.fenced.drain(..).count() as u64).sum();
+            let fenced = machines.iter_mut().map(|machine| machine.stops.drain(..).count() as u64).sum();
             self.count("fenced pods", fenced);
             now += TICK;
         }
         self.count("simulated seconds", now.as_secs());
-        self.count("runs with the documented exception", invariants.runs_once.has_excused.into());
         Ok(())
     }
 
@@ -120,9 +113,8 @@ impl Cluster<'_> {
         let faults = &self.world.plan.faults;
         for fault in faults.iter().filter(|fault| now == fault.start || now == fault.end) {
             world.note(format!("{} {:?}", if now == fault.start { "BEGIN" } else { "END" }, fault.kind));
-            workload::act(&world.store, fault.kind, now == fault.start);
-            let active = faults.iter().filter(|fault| (fault.start..fault.end).contains(&now));
-            *world.conditions.lock() = Conditions(active.map(|fault| fault.kind).collect());
+            workload::act(&world.store, &world.plan, fault.kind, now == fault.start);
+            *world.conditions.lock() = Conditions(world.plan.active(now));
         }
         let is_quiescent = !faults.iter().any(|fault| {
             fault.kind.affects_servers() && (fault.start..fault.end + Duration::from_secs(2)).contains(&now)
@@ -133,17 +125,9 @@ impl Cluster<'_> {
     fn run_tick(&mut self) {
         let world = &self.world;
         let conditions = self.world.conditions.lock().clone();
-        for (node, (agent, machine)) in self.agents.iter_mut().zip(&mut self.machines).enumerate() {
-            if conditions.is_off(node) {
-                machine.stay_off();
-            } else if !conditions.has(Kind::Suspended(node)) {
-                machine.kill_due().iter().for_each(|pod| world.note(format!("n{node}: {pod} killed")));
-            }
-            if !conditions.has_agent(node) {
-                (*agent, world.listeners.lock()[node]) = (None, None);
-            } else if conditions.runs_agent(node) {
-                agent.get_or_insert_with(|| Agent::start(world, node, machine)).run_tick(machine);
-            }
+        for (node, agent) in self.agents.iter_mut().enumerate() {
+            run_machine(world, node, &conditions);
+            run_agent(world, node, &conditions, agent);
         }
         for (server, process) in self.servers.iter_mut().enumerate() {
             if conditions.has(Kind::ControllersDead(server)) {
@@ -156,8 +140,36 @@ impl Cluster<'_> {
             }
         }
         let revisions = ["pods", "nodes"].map(|plural| world.store.revision_of(plural));
-        if !conditions.has(Kind::Outage) && std::mem::replace(&mut self.scheduled, revisions) != revisions {
+        if conditions.stores_writes() && std::mem::replace(&mut self.scheduled, revisions) != revisions {
             workload::schedule(&world.store);
         }
+    }
+}
+
+fn run_machine(world: &World, node: usize, conditions: &Conditions) {
+    let mut machines = world.machines.lock();
+    let machine = &mut machines[node];
+    if conditions.has(Kind::DiskLost(node)) {
+        *machine = Machine::default();
+    }
+    if conditions.is_off(node) {
+        machine.stay_off();
+    } else if !conditions.has(Kind::Suspended(node)) {
+        machine.run_tick(&|pod, event| world.note(format!("n{node}: {pod} {event}")));
+    }
+}
+
+fn run_agent(world: &Arc<World>, node: usize, conditions: &Conditions, agent: &mut Option<Agent>) {
+    if !conditions.has_agent(node) {
+        world.listeners.lock()[node] = None;
+        let is_withdrawing =
+            conditions.schedules_agent(node) && agent.as_mut().is_some_and(Agent::run_stopping_tick);
+        if !is_withdrawing {
+            *agent = None;
+        }
+    } else if conditions.runs_agent(node) {
+        // The next agent does not wait for the end of a withdrawal.
+        drop(agent.take_if(|agent| agent.is_stopping()));
+        agent.get_or_insert_with(|| Agent::start(world, node)).run_tick();
     }
 }

@@ -7,7 +7,7 @@ use api::Status;
 use api::json::Value;
 use async_trait::async_trait;
 use client::machine_probe::PROBE_TIMEOUT;
-use controllers::Environment;
+use controllers::{Environment, NodeMonitoring};
 use fake_api::{Author, Change, Connection, Delivery};
 use http::Method;
 use pki::Pki;
@@ -39,7 +39,15 @@ pub fn start(world: &Arc<World>, server: usize, pki: &Pki, quiescent: watch::Rec
         }),
     };
     let identity = format!("s{server}-{}_{server}", clock::now().as_millis());
-    let config = ServerConfig { identity, environment, pki: pki.clone(), quiescent };
+    let default_toleration = Duration::from_secs(world.plan.default_toleration_s);
+    let config = ServerConfig {
+        identity,
+        environment,
+        pki: pki.clone(),
+        quiescent,
+        heartbeats: Some(Arc::new(world.relayed.subscribe())),
+        node_monitoring: NodeMonitoring { default_toleration, ..NodeMonitoring::default() },
+    };
     server::start(&world.store, Arc::new(LocalApi { world: world.clone(), server }), config)
 }
 
@@ -85,6 +93,12 @@ impl Connection for LocalApi {
         Ok(())
     }
 
+    async fn commit(&self) -> Result<(), Status> {
+        self.world.wait_for_disks().await;
+        let has_quorum = self.world.conditions.lock().has_quorum(self.server);
+        if has_quorum { Ok(()) } else { Err(Status::service_unavailable("no quorum")) }
+    }
+
     fn delivery(&self, change: &Change) -> Delivery {
         if is_stale(&self.world, self.server, &change.resource.plural) {
             Delivery::Later(TICK)
@@ -93,16 +107,25 @@ impl Connection for LocalApi {
         }
     }
 
-    /// Asks an agent whether another machine answers it.
+    /// Asks an agent whether another machine answers it, or when it last granted a promise.
     async fn forward(&self, _: &Method, path: &str) -> Result<Value, Status> {
-        let route =
-            path.strip_prefix("/api/v1/nodes/").and_then(|rest| rest.split_once("/proxy/machineProbes/"));
-        let (asked, probed) = route.ok_or_else(Status::no_such_path)?;
+        let route = path.strip_prefix("/api/v1/nodes/").and_then(|rest| rest.split_once("/proxy/"));
+        let (asked, question) = route.ok_or_else(Status::no_such_path)?;
         let world = &self.world;
         let asked = node_named(asked).expect("a node");
         let is_connected = world.connect(Host::Server(self.server), Host::Node(asked), PROBE_TIMEOUT).await;
+        while is_connected && world.conditions.lock().has(Kind::AgentHangs(asked)) {
+            sleep(TICK).await;
+        }
         let agent = world.listener(asked).filter(|_| is_connected);
         let agent = agent.ok_or_else(|| Status::service_unavailable("the agent does not respond"))?;
+        if let Some(node) = question.strip_prefix("silences/") {
+            let statement = agent.witness.statement(node);
+            let delay = world.conditions.lock().delay(Host::Server(self.server), Host::Node(asked));
+            sleep(delay).await;
+            return Ok(serde_json::json!(statement).into());
+        }
+        let probed = question.strip_prefix("machineProbes/").ok_or_else(Status::no_such_path)?;
         let address = agent.neighbours.address(probed).ok_or_else(Status::no_such_path)?;
         Ok(world.connect(Host::Node(asked), Host::Node(node_at(address)), PROBE_TIMEOUT).await.into())
     }

@@ -3,43 +3,92 @@
 use api::delete::DeleteOptions;
 use api::json::{Value, json};
 use api::meta;
-use api::value::{items, set};
+use api::value::{items, remove, set};
 use fake_api::{Author, Store, condition};
-use rules::fencing::UNREACHABLE;
+use rules::fencing::{FENCE_BY_DEFAULT, FENCING, UNREACHABLE};
 
-use super::plan::{Kind, Plan};
+use super::plan::{Fencing, Kind, Plan};
 use super::world::node_name;
 
 /// Pods of the StatefulSet.
 pub const MEMBERS: [&str; 2] = ["db-0", "db-1"];
 pub const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
-/// Creates the Leases of the nodes, the StatefulSet `db`, the ReplicaSet `web` with one pod, and perhaps the pod `task`.
-pub fn create(store: &Store, plan: &Plan) {
-    let create = |plural: &str, namespace: &str, name: &str, mut object: Value| {
-        set(&mut object, "metadata.name", name);
-        let created =
-            store.create(Author::User, &store.target(plural, namespace, ""), object.to_string().as_bytes());
-        created.expect("a valid object");
-    };
-    for node in 0..plan.nodes {
-        create("leases", "kube-node-lease", &node_name(node), json!({"spec": {}}));
+/// Returns the application of a pod.
+pub fn app_of(pod_name: &str) -> &str {
+    pod_name.split_once('-').map_or(pod_name, |(app, _)| app)
+}
+
+/// Returns what the pod must have for itself: its name or its volume. Returns `None` if it may run twice.
+pub fn exclusive_identity(pod_name: &str) -> Option<&str> {
+    match app_of(pod_name) {
+        "db" => Some(pod_name),
+        "disk" => Some("disk"),
+        _ => None,
     }
-    let pod = |app: &str| {
-        json!({"metadata": {"labels": {"app": app}}, "spec": {"terminationGracePeriodSeconds": plan.grace_s,
-            "containers": [{"name": "main", "image": "main"}]}})
-    };
-    let owner = |app: &str, replicas: usize| json!({"spec": {"replicas": replicas, "selector": {"matchLabels": {"app": app}}, "template": pod(app)}});
-    let mut db = owner("db", MEMBERS.len());
+}
+
+/// Creates the namespaces, the Leases of the nodes, the StatefulSet `db` and the ReplicaSet `web`. The plan may add the pod `task`
+/// and the ReplicaSet `disk`.
+pub fn create(store: &Store, plan: &Plan) {
+    let annotated = |key: &str, value: &str| json!({"metadata": {"annotations": {key: value}}});
+    add(store, "namespaces", "kube-system", annotated(FENCE_BY_DEFAULT, "false"));
+    let namespace = if plan.fencing == Fencing::Unrequested { json!({}) } else { annotated(FENCING, "true") };
+    add(store, "namespaces", "default", namespace);
+    for node in 0..plan.nodes {
+        add(store, "leases", &node_name(node), json!({"spec": {}}));
+    }
+    add_stateful_set(store, plan);
+    add(store, "replicasets", "web", owner(plan, "web", 1));
+    if plan.has_bare_pod {
+        add(store, "pods", "task", template(plan, "task"));
+    }
+    if plan.has_volume {
+        add_volume_user(store, plan);
+    }
+}
+
+fn add(store: &Store, plural: &str, name: &str, mut object: Value) {
+    let namespace = if plural == "leases" { "kube-node-lease" } else { "default" };
+    set(&mut object, "metadata.name", name);
+    let created =
+        store.create(Author::User, &store.target(plural, namespace, ""), object.to_string().as_bytes());
+    created.expect("a valid object");
+}
+
+fn template(plan: &Plan, app: &str) -> Value {
+    json!({"metadata": {"labels": {"app": app}}, "spec": {"terminationGracePeriodSeconds": plan.grace_s,
+        "containers": [{"name": "main", "image": "main"}]}})
+}
+
+fn owner(plan: &Plan, app: &str, replicas: usize) -> Value {
+    json!({"spec": {"replicas": replicas, "selector": {"matchLabels": {"app": app}}, "template": template(plan, app)}})
+}
+
+fn add_stateful_set(store: &Store, plan: &Plan) {
+    let mut db = owner(plan, "db", MEMBERS.len());
     let toleration = json!({"key": UNREACHABLE, "operator": "Exists", "effect": "NoExecute",
         "tolerationSeconds": plan.toleration_s});
     set(&mut db, "spec.template.spec.tolerations", vec![toleration]);
     set(&mut db, "spec.podManagementPolicy", plan.policy);
-    create("statefulsets", "default", "db", db);
-    create("replicasets", "default", "web", owner("web", 1));
-    if plan.has_bare_pod {
-        create("pods", "default", "task", pod("task"));
+    if plan.fencing == Fencing::Unrequested {
+        // Its own toleration would ask for fencing.
+        set(&mut db, "spec.template.metadata.annotations", json!({FENCING: "false"}));
     }
+    add(store, "statefulsets", "db", db);
+}
+
+fn add_volume_user(store: &Store, plan: &Plan) {
+    let volume = json!({"spec": {"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"},
+        "csi": {"driver": "disks.example.com", "volumeHandle": "disk"}}});
+    add(store, "persistentvolumes", "disk", volume);
+    let claim = json!({"spec": {"accessModes": ["ReadWriteOnce"], "volumeName": "disk",
+        "resources": {"requests": {"storage": "1Gi"}}}});
+    add(store, "persistentvolumeclaims", "disk", claim);
+    let mut disk = owner(plan, "disk", 1);
+    let volumes = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "disk"}}]);
+    set(&mut disk, "spec.template.spec.volumes", volumes);
+    add(store, "replicasets", "disk", disk);
 }
 
 /// Binds each pending pod to the first ready node without taints that has the fewest pods of its application.
@@ -51,6 +100,12 @@ pub fn schedule(store: &Store) {
             condition(&node.value, "Ready") == "True" && items(&node.value, "spec.taints").is_empty()
         });
         siblings.retain(|other| other.text("metadata.labels.app") == pod.text("metadata.labels.app"));
+        // This stands for the attachment of the volume, which lasts until its pod is removed.
+        if app_of(pod.name()) == "disk"
+            && siblings.iter().any(|other| !other.text("spec.nodeName").is_empty())
+        {
+            continue;
+        }
         let load = |name: &str| siblings.iter().filter(|other| other.text("spec.nodeName") == name).count();
         if let Some(node) =
             nodes.iter().min_by_key(|node| load(node.name())).filter(|_| !meta::is_deleting(&pod.value))
@@ -62,7 +117,7 @@ pub fn schedule(store: &Store) {
 }
 
 /// Makes the writes of users at the start or the end of a fault.
-pub fn act(store: &Store, kind: Kind, is_start: bool) {
+pub fn act(store: &Store, plan: &Plan, kind: Kind, is_start: bool) {
     let delete = |plural: &str, name: &str| {
         // The object may not exist at this moment.
         drop(store.delete(Author::User, &store.target(plural, "default", name), &DeleteOptions::default()));
@@ -70,6 +125,12 @@ pub fn act(store: &Store, kind: Kind, is_start: bool) {
     match kind {
         Kind::PodDeleted(ordinal) if is_start => delete("pods", MEMBERS[ordinal]),
         Kind::NodeDeleted(node) if is_start => delete("nodes", &node_name(node)),
+        Kind::Deregistered(node) if is_start && !has_exclusive_pod(store, node) => {
+            delete("nodes", &node_name(node))
+        }
+        Kind::Orphaned if is_start => delete("statefulsets", "db"),
+        Kind::Orphaned => orphan_members(store),
+        Kind::Adopted if is_start => add_stateful_set(store, plan),
         Kind::OutOfService(node) => {
             store.edit(Author::User, &store.target("nodes", "", &node_name(node)), &mut |node| {
                 let mut taints = items(node, "spec.taints").to_vec();
@@ -79,5 +140,24 @@ pub fn act(store: &Store, kind: Kind, is_start: bool) {
             });
         }
         _ => {}
+    }
+}
+
+/// The deletion of a Node declares that its pods have ended. As on Kubernetes, they run twice if that is not true.
+fn has_exclusive_pod(store: &Store, node: usize) -> bool {
+    let name = node_name(node);
+    store
+        .list("pods")
+        .iter()
+        .any(|pod| pod.text("spec.nodeName") == name && exclusive_identity(pod.name()).is_some())
+}
+
+fn orphan_members(store: &Store) {
+    for plural in ["pods", "controllerrevisions"] {
+        for object in store.list(plural).iter().filter(|object| app_of(object.name()) == "db") {
+            let target = store.target(plural, "default", object.name());
+            store
+                .edit(Author::Model, &target, &mut |object| drop(remove(object, "metadata.ownerReferences")));
+        }
     }
 }

@@ -7,13 +7,18 @@ use std::time::Duration;
 
 use agent::Neighbours;
 use agent::contact::ContactRecord;
+use agent::fencer::WitnessService;
+use bytes::Bytes;
 use fake_api::Store;
 use parking_lot::Mutex;
+use tokio::sync::broadcast;
 use tokio::time::sleep;
 
 use super::conditions::Conditions;
-use super::plan::{Host, Plan};
+use super::machine::Machine;
+use super::plan::{Host, Kind, Plan};
 use crate::clock;
+use crate::process::TICK;
 use crate::rng::SimRng;
 use crate::store::simulated_store;
 
@@ -21,12 +26,15 @@ use crate::store::simulated_store;
 const SYN_RETRY: Duration = Duration::from_secs(1);
 /// Longest backoff of a failed watch.
 pub const WATCH_BACKOFF: Duration = Duration::from_secs(2);
+/// Number of heartbeats that wait for a frozen server before it misses some.
+const RELAYED_HEARTBEATS: usize = 128;
 
 /// Parts of a running agent that answer other hosts.
 #[derive(Clone)]
 pub struct Listener {
     pub record: Arc<ContactRecord>,
     pub neighbours: Arc<Neighbours>,
+    pub witness: Arc<WitnessService>,
     pub is_direct: Arc<AtomicBool>,
 }
 
@@ -37,6 +45,11 @@ pub struct World {
     pub conditions: Mutex<Conditions>,
     /// By node.
     pub listeners: Mutex<Vec<Option<Listener>>>,
+    pub machines: Mutex<Vec<Machine>>,
+    /// Passes the heartbeats that are not stored to the controllers.
+    pub relayed: broadcast::Sender<Bytes>,
+    /// Times at which the heartbeats of each node have arrived, stored or not.
+    pub heartbeats: Mutex<Vec<Vec<Duration>>>,
     /// Send time of the last acknowledged heartbeat of each node.
     pub acknowledged: Mutex<Vec<Duration>>,
     /// Events of the timeline that are no changes in the API.
@@ -48,7 +61,10 @@ impl World {
         Arc::new(World {
             seed,
             store: simulated_store(plan.default_toleration_s),
-            conditions: Mutex::default(),
+            conditions: Mutex::new(Conditions(plan.active(Duration::ZERO))),
+            machines: Mutex::new((0..plan.nodes).map(|_| Machine::default()).collect()),
+            relayed: broadcast::Sender::new(RELAYED_HEARTBEATS),
+            heartbeats: Mutex::new(vec![Vec::new(); plan.nodes]),
             listeners: Mutex::new(vec![None; plan.nodes]),
             acknowledged: Mutex::new(vec![Duration::ZERO; plan.nodes]),
             notes: Mutex::default(),
@@ -69,6 +85,19 @@ impl World {
     /// Returns the agent of a node, if it runs.
     pub fn listener(&self, node: usize) -> Option<Listener> {
         self.listeners.lock()[node].clone().filter(|_| self.conditions.lock().runs_agent(node))
+    }
+
+    /// Returns whether the Node of a running agent is deleted. The agent neither registers it nor sends heartbeats.
+    pub fn is_deregistered(&self, node: usize) -> bool {
+        self.conditions.lock().has(Kind::Deregistered(node))
+            && self.store.get("nodes", "", &node_name(node)).is_none()
+    }
+
+    /// Waits while the writes of the servers stall.
+    pub async fn wait_for_disks(&self) {
+        while self.conditions.lock().has(Kind::WriteStall) {
+            sleep(TICK).await;
+        }
     }
 
     /// Opens a TCP connection. Returns whether the other machine has accepted or refused it within `limit`.

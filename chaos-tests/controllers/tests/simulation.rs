@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-/// Default number of seeds; `CHAOS_SEEDS` overrides it.
-const SEEDS: &str = "2000";
+/// Default number of seeds.
+const SEEDS: u64 = 2000;
 
 /// Returns the output of the simulator. Panics if it finds a violation.
 fn simulate(arguments: &[&str]) -> String {
@@ -35,12 +35,25 @@ fn every_controller_has_a_scenario_that_passes_without_faults() {
 #[test]
 #[ignore = "ci: takes minutes"]
 fn long_simulation_of_nodes_violates_no_invariant() {
-    let seeds = std::env::var("CHAOS_SEEDS").unwrap_or_else(|_| SEEDS.to_owned());
-    let output = simulate(&["nodes", "--seeds", &seeds]);
-    let seeds = seeds.parse::<u64>().expect("a number");
+    // `CHAOS_SEEDS` limits the time of this simulator, and the coarse sweep takes a quarter of that.
+    let seeds =
+        std::env::var("CHAOS_SEEDS").map_or(SEEDS, |all| all.parse::<u64>().expect("a number") * 3 / 4);
+    let output = simulate(&["nodes", "--seeds", &seeds.to_string()]);
     for event in ["fenced pods", "evicted pods", "released pods"] {
         assert!(count(&output, event) > seeds / 10, "too few {event}: {output}");
     }
+}
+
+#[test]
+#[ignore = "ci: takes minutes"]
+fn long_simulation_of_some_distances_violates_no_invariant() {
+    assert!(count(&simulate(&["sweep", "--step", "26"]), "released pods") > 10);
+}
+
+#[test]
+#[ignore = "release: takes minutes"]
+fn long_simulation_of_every_distance_violates_no_invariant() {
+    assert!(count(&simulate(&["sweep"]), "released pods") > 250);
 }
 
 #[test]

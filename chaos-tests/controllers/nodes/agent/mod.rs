@@ -1,8 +1,9 @@
-//! Process of an agent. Real: the contact monitor, its record, the neighbours, fencing and the pod state machine.
+//! Process of an agent. Real: the fencer, the witness, the schedule of stored heartbeats, the neighbours and the pod state machine.
 //!
 //! Models of the code around them: `uplink` (connections and heartbeats), `reporter` (the Node), `pods` (the pod manager),
-//! `worker` (effects on containers); this file: start, and the caches with their copies on disk.
+//! `worker` (effects on containers), `host` (the runtime); this file: start, stop, and the caches with their copies on disk.
 
+mod host;
 mod pods;
 mod reporter;
 mod uplink;
@@ -11,29 +12,35 @@ mod worker;
 use std::sync::Arc;
 use std::time::Duration;
 
-use agent::contact::neighbours::MONITOR_GRACE;
-use agent::contact::{Boot, Contact, ContactMonitor, ContactRecord, MonitorGrace};
+use agent::contact::ContactRecord;
+use agent::fencer::{Fencer, FencerConfig, WitnessService};
 use agent::pod::spec;
-use agent::{Fencing, Layout, Neighbours};
+use agent::pod::workers::PodWorkers;
+use agent::{EventRecorder, Neighbours};
+use client::Recorder;
 use fake_api::connect;
 use k8s_openapi::api::core::v1::{Node, Pod};
-use tokio::sync::watch;
+use tokio::task::JoinHandle;
 
+use self::host::SimulatedHost;
 use self::pods::PodManager;
 use self::reporter::NodeReporter;
 use self::uplink::{HEARTBEAT, Uplink};
-use super::machine::Machine;
 use super::plan::{Host, Kind};
-use super::world::{Listener, World, node_name};
+use super::world::{Listener, World, node_ip, node_name};
 use crate::clock;
 use crate::process::Process;
 
 /// Time without a server after which a cache starts from its copy on disk.
 const COPY_DELAY: Duration = Duration::from_secs(2);
+/// Port of an agent whose Node names none.
+const AGENT_PORT: u16 = 10250;
 
 pub struct Agent {
     process: Process,
     parts: Parts,
+    /// Runs from SIGTERM on.
+    withdrawal: Option<JoinHandle<()>>,
 }
 
 struct Parts {
@@ -43,7 +50,8 @@ struct Parts {
     neighbours: Arc<Neighbours>,
     reporter: NodeReporter,
     pods: PodManager,
-    contact: watch::Receiver<Contact>,
+    fencer: Arc<Fencer>,
+    heartbeats: JoinHandle<()>,
     started: Duration,
     node_cache: CacheState,
     pod_cache: CacheState,
@@ -65,60 +73,74 @@ enum Source {
 }
 
 impl Agent {
-    pub fn start(world: &Arc<World>, node: usize, machine: &Machine) -> Agent {
+    pub fn start(world: &Arc<World>, node: usize) -> Agent {
         let process = Process::new();
         clock::set_wall_error(world.conditions.lock().wall_error_s(Host::Node(node)));
-        let parts = process.enter(|| Parts::start(world.clone(), node, machine));
+        let parts = process.enter(|| Parts::start(world.clone(), node));
         clock::set_wall_error(0);
-        Agent { process, parts }
+        Agent { process, parts, withdrawal: None }
     }
 
-    pub fn run_tick(&mut self, machine: &mut Machine) {
-        let wall_error_s = self.parts.world.conditions.lock().wall_error_s(Host::Node(self.parts.node));
-        self.process.run_tick(wall_error_s, &mut || self.parts.run(machine));
+    pub fn run_tick(&mut self) {
+        self.process.run_tick(self.wall_error_s(), &mut || self.parts.run());
+    }
+
+    /// Runs a tick after SIGTERM, in which only the fencer works. Returns whether it needs more time.
+    pub fn run_stopping_tick(&mut self) -> bool {
+        if !self.is_stopping() {
+            self.parts.heartbeats.abort();
+            let fencer = self.parts.fencer.clone();
+            let withdraw = async move { fencer.withdraw_all().await };
+            self.withdrawal = Some(self.process.enter(|| tokio::spawn(withdraw)));
+        }
+        self.process.run_tick(self.wall_error_s(), &mut || ());
+        !self.withdrawal.as_ref().is_some_and(JoinHandle::is_finished)
+    }
+
+    pub fn is_stopping(&self) -> bool {
+        self.withdrawal.is_some()
+    }
+
+    fn wall_error_s(&self) -> i64 {
+        self.parts.world.conditions.lock().wall_error_s(Host::Node(self.parts.node))
     }
 }
 
 impl Parts {
-    fn start(world: Arc<World>, node: usize, machine: &Machine) -> Parts {
-        let file = machine.contact_record.clone();
-        let boot = Boot { id: format!("{:?}", machine.booted), uptime: clock::now() - machine.booted };
-        let record = Arc::new(ContactRecord::resume(&file.lock(), boot));
+    fn start(world: Arc<World>, node: usize) -> Parts {
+        let name = node_name(node);
+        let record = Arc::new(ContactRecord::default());
         let uplink = Uplink::new(world.clone(), node);
         let neighbours = Arc::new(Neighbours::with_transport(uplink.clone()));
-        let object = watch::Sender::new(None);
-        let grace = MonitorGrace { node: object.subscribe(), minimum: MONITOR_GRACE };
-        let fencing = Fencing {
-            client: connect(world.store.clone(), uplink.clone()),
-            node_name: node_name(node),
-            workers: Default::default(),
-            layout: Layout::new(&machine.data_dir),
-            grace: grace.clone(),
-            fenced_pods: prometheus::IntCounter::new("fenced", "Fenced pods.").expect("a valid name"),
-        };
-        let monitor = ContactMonitor {
-            heartbeat: HEARTBEAT,
-            record: record.clone(),
+        let host = SimulatedHost::new(world.clone(), node);
+        let handles = PodWorkers::default();
+        let client = connect(world.store.clone(), uplink.clone());
+        let fencer = Fencer::new(FencerConfig {
+            events: EventRecorder::new(Recorder::new(client.clone(), "kubelet", &name), &name),
+            node_name: name,
+            client,
+            host: host.clone(),
+            workers: handles.clone(),
             neighbours: neighbours.clone(),
-            grace,
-        };
-        let (publish, contact) = watch::channel(Contact::None);
-        tokio::spawn(uplink.clone().send_heartbeats(record.clone(), neighbours.clone()));
-        tokio::spawn(monitor.run(publish));
-        tokio::spawn(record.clone().keep(move |text| {
-            *file.lock() = text;
-            std::future::ready(())
-        }));
+            record: record.clone(),
+            interval: HEARTBEAT,
+            stopped_pods: prometheus::IntCounter::new("stopped", "Stopped pods.").expect("a valid name"),
+            unfenced_pods: prometheus::IntGauge::new("unfenced", "Unfenced pods.").expect("a valid name"),
+        });
+        let heartbeats =
+            tokio::spawn(uplink.clone().send_heartbeats(record.clone(), neighbours.clone(), host.clone()));
+        tokio::spawn(fencer.clone().run());
+        let witness = Arc::new(WitnessService::new((node_ip(node), AGENT_PORT).into()));
         let is_direct = uplink.is_direct.clone();
         world.listeners.lock()[node] =
-            Some(Listener { record: record.clone(), neighbours: neighbours.clone(), is_direct });
+            Some(Listener { record, neighbours: neighbours.clone(), witness, is_direct });
         let cache = |plural| CacheState {
             backoff: world.watch_backoff(Host::Node(node), plural),
             ..CacheState::default()
         };
         Parts {
-            reporter: NodeReporter { node, record: record.clone(), object },
-            pods: PodManager::new(fencing, record, contact.clone()),
+            reporter: NodeReporter { node, object: None },
+            pods: PodManager::new(fencer.clone(), handles, host),
             started: clock::now(),
             node_cache: cache("nodes"),
             pod_cache: cache("pods"),
@@ -126,22 +148,17 @@ impl Parts {
             node,
             uplink,
             neighbours,
-            contact,
+            fencer,
+            heartbeats,
         }
     }
 
-    fn run(&mut self, machine: &mut Machine) {
+    fn run(&mut self) {
         let world = self.world.clone();
         let node = self.node;
         let is_connected = self.uplink.is_connected();
-        if self.contact.has_changed().expect("the monitor runs") {
-            world.note(match *self.contact.borrow_and_update() {
-                Contact::Isolated(since) => {
-                    format!("n{node}: isolated since {:?}", clock::since_start(since))
-                }
-                other => format!("n{node}: contact {other:?}"),
-            });
-        }
+        let mut machines = world.machines.lock();
+        let machine = &mut machines[node];
         if let Some(source) = self.refresh("nodes", is_connected) {
             if let Source::Server = source {
                 machine.nodes =
@@ -164,8 +181,8 @@ impl Parts {
             }
         }
         self.pods.run(machine, &|pod, event| world.note(format!("n{node}: {} {event}", spec::name(pod))));
-        if is_connected {
-            self.reporter.report(&world.store);
+        if is_connected && world.conditions.lock().stores_writes() {
+            self.reporter.report(&world);
             self.pods.report(&world.store);
         }
     }

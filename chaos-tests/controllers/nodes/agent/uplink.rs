@@ -1,20 +1,20 @@
 //! Model of an agent's connections: to the API servers, directly or through another node, and to other agents.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use agent::Neighbours;
-use agent::contact::decide::Report;
-use agent::contact::{ContactRecord, NeighbourTransport};
+use agent::contact::{ContactRecord, NeighbourTransport, Report};
+use agent::fencer::FenceHost;
+use agent::{Neighbours, WriteSchedule};
 use api::Status;
 use api::meta::micro_time;
 use api::value::set;
 use async_trait::async_trait;
 use client::{Detour, Stream};
-use fake_api::{Author, Connection};
+use fake_api::{Author, Change, Connection};
 use parking_lot::Mutex;
 use tokio::time::{Instant, MissedTickBehavior, sleep, timeout};
 
@@ -27,6 +27,9 @@ pub const HEARTBEAT: Duration = Duration::from_secs(1);
 const LONGEST_TIMEOUT: Duration = Duration::from_secs(10);
 const DETOUR_DELAY: Duration = Duration::from_secs(1);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Distance between the heartbeats of two nodes whose agents start together.
+const PHASE: Duration = Duration::from_millis(230);
+const PROMISE_TIMEOUT: Duration = Duration::from_secs(4);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy)]
@@ -56,15 +59,30 @@ impl Uplink {
     }
 
     /// Renews the Lease with the interval and the time limits of the agent. Never returns.
-    pub async fn send_heartbeats(self: Arc<Self>, record: Arc<ContactRecord>, neighbours: Arc<Neighbours>) {
-        let mut ticks = tokio::time::interval(HEARTBEAT);
+    pub async fn send_heartbeats(
+        self: Arc<Self>,
+        record: Arc<ContactRecord>,
+        neighbours: Arc<Neighbours>,
+        host: Arc<dyn FenceHost>,
+    ) {
+        let second = Instant::now() + HEARTBEAT - PHASE * self.node as u32;
+        let mut ticks = tokio::time::interval_at(second, HEARTBEAT);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut limit = HEARTBEAT * 2;
+        let mut schedule = WriteSchedule::default();
         loop {
-            ticks.tick().await;
+            while self.world.is_deregistered(self.node) {
+                ticks.tick().await;
+            }
             let sent = Instant::now();
-            let renewed = timeout(limit, self.renew(&neighbours)).await;
+            let sent_since_boot = host.now();
+            let must_write = schedule.next(sent + HEARTBEAT / 2, record.needs_promise());
+            let renewed = timeout(limit, self.renew(&neighbours, must_write)).await;
             if renewed == Ok(true) {
+                schedule.acknowledged(sent);
+                if must_write {
+                    record.stored(sent_since_boot);
+                }
                 record.acknowledged(sent);
                 self.world.acknowledged.lock()[self.node] = clock::since_start(sent);
                 limit = sent.elapsed() * 4;
@@ -73,11 +91,12 @@ impl Uplink {
                 limit *= if renewed.is_err() { 2 } else { 1 };
             }
             limit = limit.clamp(HEARTBEAT * 2, LONGEST_TIMEOUT);
+            ticks.tick().await;
         }
     }
 
     /// Returns whether the renewal was acknowledged. Does not return if a packet is lost.
-    async fn renew(&self, neighbours: &Neighbours) -> bool {
+    async fn renew(&self, neighbours: &Neighbours, must_write: bool) -> bool {
         let Some(route) = self.connect(neighbours).await else { return false };
         let world = &self.world;
         let renewed = micro_time(jiff::Timestamp::now());
@@ -86,13 +105,24 @@ impl Uplink {
             .lock()
             .delay(Host::Node(self.node), route.relay.map_or(Host::Server(0), Host::Node));
         sleep(delay).await;
+        if must_write {
+            world.wait_for_disks().await;
+        }
         if !self.crosses(&world.conditions.lock(), route, Conditions::passes)
             || !world.conditions.lock().has_quorum(route.server)
         {
             return std::future::pending().await;
         }
-        let lease = world.store.target("leases", "kube-node-lease", &node_name(self.node));
-        world.store.edit(Author::Model, &lease, &mut |lease| set(lease, "spec.renewTime", renewed.as_str()));
+        if must_write {
+            let lease = world.store.target("leases", "kube-node-lease", &node_name(self.node));
+            world
+                .store
+                .edit(Author::Model, &lease, &mut |lease| set(lease, "spec.renewTime", renewed.as_str()));
+        } else {
+            // The controllers of all servers may be dead.
+            drop(world.relayed.send(node_name(self.node).into()));
+        }
+        world.heartbeats.lock()[self.node].push(clock::now());
         sleep(delay).await;
         if !self.crosses(&world.conditions.lock(), route, Conditions::connects) {
             return std::future::pending().await;
@@ -135,9 +165,16 @@ impl Uplink {
         }
     }
 
+    /// Waits for a packet to or from a server. Fails if there is no connection then.
+    async fn transmit(&self) -> Result<(), Status> {
+        let delay = self.world.conditions.lock().delay(Host::Node(self.node), Host::Server(0));
+        sleep(delay).await;
+        if self.is_connected() { Ok(()) } else { Err(Status::service_unavailable("no server answers")) }
+    }
+
     /// Connects to the agent of another node.
-    async fn reach(&self, other: usize) -> io::Result<crate::nodes::world::Listener> {
-        if !self.world.connect(Host::Node(self.node), Host::Node(other), CONNECT_TIMEOUT).await {
+    async fn reach(&self, other: usize, limit: Duration) -> io::Result<crate::nodes::world::Listener> {
+        if !self.world.connect(Host::Node(self.node), Host::Node(other), limit).await {
             return Err(io::ErrorKind::TimedOut.into());
         }
         if !self.world.conditions.lock().has_agent(other) {
@@ -162,17 +199,31 @@ fn server_for(world: &World, node: usize) -> Option<usize> {
 impl NeighbourTransport for Uplink {
     async fn report(&self, address: SocketAddr) -> io::Result<Report> {
         let other = node_at(address);
-        let agent = self.reach(other).await?;
+        let agent = self.reach(other, CONNECT_TIMEOUT).await?;
         let silence_ms = agent.record.silence().as_millis() as u64;
         let delay = self.world.conditions.lock().delay(Host::Node(self.node), Host::Node(other));
         sleep(delay).await;
         Ok(Report { silence_ms, is_direct: agent.is_direct.load(Relaxed) })
     }
 
+    async fn promise(&self, address: SocketAddr) -> io::Result<()> {
+        let other = node_at(address);
+        self.reach(other, PROMISE_TIMEOUT).await?.witness.promise(&node_name(self.node));
+        let delay = self.world.conditions.lock().delay(Host::Node(self.node), Host::Node(other));
+        sleep(delay).await;
+        let has_arrived = self.world.conditions.lock().passes(Host::Node(other), Host::Node(self.node));
+        if has_arrived { Ok(()) } else { Err(io::ErrorKind::TimedOut.into()) }
+    }
+
+    /// No node shares its machine with a server.
+    fn server_ips(&self) -> Vec<IpAddr> {
+        Vec::new()
+    }
+
     /// Returns a stream that contains the numbers of the relaying node and of its server.
     async fn relay(&self, address: SocketAddr) -> io::Result<Box<dyn Stream>> {
         let relay = node_at(address);
-        self.reach(relay).await?;
+        self.reach(relay, CONNECT_TIMEOUT).await?;
         let server = server_for(&self.world, relay).ok_or(io::ErrorKind::HostUnreachable)?;
         Ok(Box::new(io::Cursor::new(vec![relay as u8, server as u8])))
     }
@@ -185,6 +236,17 @@ impl Connection for Uplink {
     }
 
     async fn send(&self) -> Result<(), Status> {
-        if self.is_connected() { Ok(()) } else { Err(Status::service_unavailable("no server answers")) }
+        self.transmit().await
+    }
+
+    /// A write that has arrived is stored even if its node is cut off meanwhile.
+    async fn commit(&self) -> Result<(), Status> {
+        self.world.wait_for_disks().await;
+        let is_stored = self.world.conditions.lock().stores_writes();
+        if is_stored { Ok(()) } else { Err(Status::service_unavailable("no quorum")) }
+    }
+
+    async fn respond(&self, _: &[Arc<Change>]) -> Result<(), Status> {
+        self.transmit().await
     }
 }

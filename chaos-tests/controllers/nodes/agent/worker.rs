@@ -7,7 +7,7 @@ use std::time::Instant;
 use agent::pod::adopt::{Observed, ObservedState, adopt};
 use agent::pod::clock::{Clock, shift};
 use agent::pod::effect::Effect;
-use agent::pod::input::Input;
+use agent::pod::input::{Input, StartFailure};
 use agent::pod::state::{Instance, PodState, Run, Terminated};
 use agent::pod::workers::{Inbox, Message, PodView, WorkerHandle};
 use agent::pod::{spec, state_machine};
@@ -15,6 +15,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::{mpsc, watch};
 
+use super::host::SimulatedHost;
 use crate::clock;
 use crate::nodes::machine::{Container, Machine};
 
@@ -26,6 +27,7 @@ pub struct Worker {
     messages: mpsc::UnboundedReceiver<Message>,
     view: watch::Sender<PodView>,
     clock: Clock,
+    host: Arc<SimulatedHost>,
 }
 
 /// Returns the state of a pod, with the container that the machine may have from an earlier agent.
@@ -40,19 +42,19 @@ pub fn initial_state(pod: Arc<Pod>, machine: &Machine) -> PodState {
             false => ObservedState::Exited(killed(container.attempt)),
         },
     });
-    let sandbox = container.filter(|container| container.has_sandbox).map(|_| 0);
+    let sandbox = container.filter(|container| container.sandbox.is_some()).map(|_| 0);
     adopt(pod, sandbox, observed.into_iter().collect(), Timestamp::now()).0
 }
 
 impl Worker {
-    pub fn start(state: PodState) -> (Worker, WorkerHandle) {
+    pub fn start(state: PodState, host: Arc<SimulatedHost>) -> (Worker, WorkerHandle) {
         let (inbox, messages) = Inbox::new();
         let (view, viewer) =
             watch::channel(PodView { state: Arc::new(state.clone()), status: Arc::default() });
         let inputs = VecDeque::from([Input::Wake]);
         let clock = Clock::new(Timestamp::now(), Instant::now());
         (
-            Worker { state, must_delete: false, inputs, messages, view, clock },
+            Worker { state, must_delete: false, inputs, messages, view, clock, host },
             WorkerHandle { inbox, view: viewer },
         )
     }
@@ -67,9 +69,12 @@ impl Worker {
         if let Some(by) = self.clock.moved(now, Instant::now()) {
             shift(&mut self.state, by);
         }
-        let has_exited = machine.containers.get(self.state.uid()).filter(|container| !container.is_running);
-        if let Some(container) = has_exited.filter(|_| self.state.containers[0].run.instance().is_some()) {
-            self.inputs.push_back(Input::Exited(killed(container.attempt)));
+        if let Some(container) = machine.containers.get_mut(self.state.uid()) {
+            if std::mem::take(&mut container.is_sandbox_lost) {
+                self.inputs.push_back(Input::SandboxLost);
+            } else if !container.is_running && self.state.containers[0].run.instance().is_some() {
+                self.inputs.push_back(Input::Exited(killed(container.attempt)));
+            }
         }
         while let Ok(Message::Input(input)) = self.messages.try_recv() {
             self.inputs.push_back(input);
@@ -82,7 +87,8 @@ impl Worker {
         while let Some(input) = self.inputs.pop_front() {
             if matches!(input, Input::Fenced { .. }) {
                 note(&self.state.pod, "fenced");
-                machine.fenced.push(self.state.pod.clone());
+                let serving = machine.containers.get(self.state.uid()).filter(|container| container.serves());
+                machine.stops.extend(serving.map(Container::to_stop));
             }
             for effect in state_machine::step(&mut self.state, input, now) {
                 let result = self.execute(effect, machine, note);
@@ -101,10 +107,21 @@ impl Worker {
             Effect::CreateSandbox { .. } => Some(Input::SandboxReady(Ok(vec![[10, 244, 0, 2].into()]))),
             Effect::EnsureImage { container } => Some(Input::Image { container, result: Ok(String::new()) }),
             Effect::Start { container, attempt } => {
+                let Some(guard) = self.host.check_start(machine, uid) else {
+                    note(pod, "start refused");
+                    let message = "the sandbox is fenced".to_owned();
+                    let failure = StartFailure::NotCreated { reason: "CreateContainerError", message };
+                    return Some(Input::Started { container, attempt, result: Err(failure) });
+                };
                 note(pod, "started");
                 let pod_name = spec::name(pod).to_owned();
-                let started =
-                    Container { pod_name, attempt, is_running: true, kill_at: None, has_sandbox: true };
+                let started = Container {
+                    pod_name,
+                    attempt,
+                    is_running: true,
+                    sandbox: Some(guard),
+                    ..Container::default()
+                };
                 machine.containers.insert(uid.to_owned(), started);
                 Some(Input::Started { container, attempt, result: Ok(instance(attempt)) })
             }
@@ -123,6 +140,7 @@ impl Worker {
             }
             Effect::Purge => {
                 machine.containers.remove(uid);
+                machine.markers.remove(uid);
                 Some(Input::Purged)
             }
             _ => None,

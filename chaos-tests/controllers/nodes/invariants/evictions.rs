@@ -4,23 +4,24 @@ use std::time::Duration;
 
 use api::value::items;
 use fake_api::{Author, Change, condition};
+use rules::fencing_conditions::FENCED;
 
 use super::{EARLY_REPLACEMENT, KUBERNETES_GRACE, SILENT_GRACE, TOLERANCE, Tick};
-use crate::nodes::plan::{Kind, SERVERS};
+use crate::nodes::plan::{Kind, Plan, SERVERS};
 use crate::nodes::servers::is_stale;
 use crate::nodes::workload::OUT_OF_SERVICE;
 use crate::nodes::world::node_named;
+use crate::process::TICK;
 
 /// Time for which the pods of a deleted Node are kept.
 const QUARANTINE: Duration = Duration::from_secs(40);
-/// An outage of this length restarts the grace periods.
-const NOTICEABLE_OUTAGE: Duration = Duration::from_secs(3);
+/// Time after which the leader has noticed an outage. The rest of the outage does not count against any node.
+const OUTAGE_DETECTION: Duration = Duration::from_secs(2);
 /// Machines whose last heartbeats are this close have become silent together.
 const TOGETHER: Duration = Duration::from_millis(1500);
 
 #[derive(Clone, Default)]
 struct Node {
-    heartbeats: Vec<Duration>,
     /// Last time at which a server could not reach the machine.
     unanswered_at: Option<Duration>,
     /// Time since which no host can reach the machine.
@@ -35,7 +36,7 @@ struct Node {
 
 pub struct Evictions {
     nodes: Vec<Node>,
-    /// First and last time of the latest period in which each server received no heartbeats.
+    /// First and last time of the latest period in which each server missed heartbeats, or its writes waited.
     stale: [Option<(Duration, Duration)>; SERVERS],
 }
 
@@ -49,10 +50,9 @@ impl Evictions {
         for change in tick.changes {
             let object = change.latest();
             match (change.resource.plural.as_str(), change.author, node_named(object.name())) {
-                ("leases", Author::Model, Some(node)) => self.nodes[node].heartbeats.push(change.at),
                 ("nodes", _, Some(node)) => self.check_node(tick, change, node)?,
-                ("pods", Author::Controllers(_), _) if change.is_deletion() => {
-                    self.check_deletion(tick, change)?
+                ("pods", Author::Controllers(server), _) if change.is_deletion() => {
+                    self.check_deletion(tick, change, server)?
                 }
                 _ => {}
             }
@@ -70,7 +70,9 @@ impl Evictions {
                 node.missing_since.filter(|_| node.ready_at.is_none_or(|at| now <= at + TOLERANCE));
         }
         for (server, stale) in self.stale.iter_mut().enumerate() {
-            if is_stale(tick.world, server, "leases") || conditions.has(Kind::ControllersFrozen(server)) {
+            let is_waiting =
+                conditions.has(Kind::ControllersFrozen(server)) || conditions.has(Kind::WriteStall);
+            if is_waiting || is_stale(tick.world, server, "leases") {
                 let ongoing = stale.filter(|(_, last)| now <= *last + TOLERANCE);
                 *stale = Some((ongoing.map_or(now, |(first, _)| first), now));
             }
@@ -94,14 +96,11 @@ impl Evictions {
         let (Author::Controllers(server), Some("True"), Some("Unknown")) = (change.author, old, new) else {
             return Ok(());
         };
-        let stale = self.stale[server].filter(|(_, last)| at <= *last + TOLERANCE);
-        let received = stale.map_or(at, |(first, _)| first).saturating_sub(TOLERANCE);
-        let last = node.heartbeats.iter().copied().rfind(|sent| *sent <= received).unwrap_or_default();
+        let received = informed_at(self.stale[server], at);
+        let heartbeats = tick.world.heartbeats.lock();
+        let last = heartbeats[number].iter().copied().rfind(|sent| *sent <= received).unwrap_or_default();
         (node.missing_since, node.ready_at) = (Some(last), None);
-        let outages = tick.world.plan.faults.iter().filter(|fault| {
-            fault.kind == Kind::Outage && fault.end - fault.start >= NOTICEABLE_OUTAGE && fault.start < at
-        });
-        let since = outages.map(|outage| outage.end).fold(last, Duration::max);
+        let since = last + noticed_outages(&tick.world.plan, last, at);
         let grace = if node.unanswered_at >= Some(last) { SILENT_GRACE } else { KUBERNETES_GRACE };
         if at + TOLERANCE < since + grace {
             return Err(format!(
@@ -111,14 +110,14 @@ impl Evictions {
         Ok(())
     }
 
-    fn check_deletion(&self, tick: &Tick<'_>, change: &Change) -> Result<(), String> {
+    fn check_deletion(&self, tick: &Tick<'_>, change: &Change, server: usize) -> Result<(), String> {
         let pod = change.latest();
         let plan = &tick.world.plan;
         let Some(number) = node_named(pod.text("spec.nodeName")) else { return Ok(()) };
         let node = &self.nodes[number];
         let name = pod.name();
         let is_out_of_service = tick.world.conditions.lock().has(Kind::OutOfService(number))
-            || node.out_of_service_at.is_some_and(|at| change.at <= at + TOLERANCE);
+            || node.out_of_service_at.is_some_and(|at| informed_at(self.stale[server], change.at) <= at);
         // A pod that was marked as failed has been judged before.
         if is_out_of_service || pod.text("status.phase") == "Failed" && node.deleted_at.is_none() {
             return Ok(());
@@ -126,20 +125,32 @@ impl Evictions {
         if node.deleted_at.is_some_and(|at| change.at + TOLERANCE >= at + QUARANTINE) {
             return Ok(());
         }
+        let is_declared = condition(&pod.value, FENCED) == "True";
+        if is_declared && change.new.is_none() {
+            // `runs_once` judges a release.
+            return Ok(());
+        }
+        // An eviction may have been decided before the declaration was known.
+        let is_informed = !is_stale(tick.world, server, "pods")
+            && informed_at(self.stale[server], change.at) + TOLERANCE >= change.at;
+        if is_declared && is_informed {
+            return Err(format!(
+                "no early eviction: {name} is evicted from n{number}, although it is fenced"
+            ));
+        }
         let Some(since) = node.missing_since else {
             return Err(format!("no early eviction: {name} is deleted while n{number} is not unreachable"));
         };
         let is_silent_since =
             |node: &Node| node.silent_since.is_some_and(|silent| silent <= since + TOGETHER);
         let mut others = self.nodes.iter().enumerate().filter(|(other, _)| *other != number);
-        let has_company = others.any(|(_, other)| {
-            let last = other.heartbeats.last().copied().unwrap_or_default();
+        let has_company = others.any(|(position, other)| {
+            let last = tick.world.heartbeats.lock()[position].last().copied().unwrap_or_default();
             is_silent_since(other) && other.deleted_at.is_none() && last.abs_diff(since) <= TOGETHER
         });
         let is_single = node.unanswered_at >= Some(since) && !(has_company && is_silent_since(node));
         let app = pod.text("metadata.labels.app");
-        let toleration =
-            Duration::from_secs(if app == "db" { plan.toleration_s } else { plan.default_toleration_s });
+        let toleration = plan.toleration(app);
         let allowed = match (is_single, app) {
             (true, "web") => EARLY_REPLACEMENT,
             (true, _) => SILENT_GRACE + toleration,
@@ -152,4 +163,20 @@ impl Evictions {
         }
         Ok(())
     }
+}
+
+/// Returns the time of the latest events that a server's write at `at` must reflect, given its last stale period.
+fn informed_at(stale: Option<(Duration, Duration)>, at: Duration) -> Duration {
+    let stale = stale.filter(|(_, last)| at <= *last + TOLERANCE);
+    stale.map_or(at, |(first, _)| first).saturating_sub(TOLERANCE)
+}
+
+/// Returns the part of a period in which there was an outage that the leader must have noticed.
+fn noticed_outages(plan: &Plan, start: Duration, end: Duration) -> Duration {
+    let is_noticed = |at: &Duration| {
+        let mut outages = plan.faults.iter().filter(|fault| fault.kind == Kind::Outage);
+        outages.any(|outage| (outage.start + OUTAGE_DETECTION..outage.end).contains(at))
+    };
+    let times = std::iter::successors(Some(start), |at| Some(*at + TICK)).take_while(|at| *at < end);
+    TICK * times.filter(is_noticed).count() as u32
 }

@@ -1,56 +1,45 @@
-//! An agent stops only the pods that must not run twice, and only after their toleration. Time in which other agents confirm an
-//! outage of the control plane does not count.
+//! No pod is stopped without need. A pod that is not fenced is never stopped. A fenced one is stopped only if, for 5 s and its
+//! toleration, its agent could reach neither the servers nor a majority of its witnesses.
 
 use std::time::Duration;
 
-use agent::pod::spec;
+use fencing::Terms;
 
 use super::{SILENT_GRACE, TOLERANCE, Tick};
-use crate::nodes::conditions::Conditions;
-use crate::nodes::plan::{Host, Kind};
-use crate::nodes::workload::MEMBERS;
+use crate::nodes::machine::Stop;
+use crate::nodes::plan::{Fault, Fencing, Host, Kind, SERVERS};
+use crate::nodes::workload::{app_of, exclusive_identity};
+use crate::nodes::world::node_at;
+use crate::process::TICK;
 
-/// Time in which an agent queries its neighbours at least once.
-const ROUND: Duration = Duration::from_secs(4);
-/// Longest delay of the contact record on disk, from which a restarted agent continues.
-const RECORD_DELAY: Duration = Duration::from_secs(6);
+/// Time in which an agent gets a promise and passes it to the guard. It asks the servers only after the witnesses have failed.
+const RENEWAL: Duration = Duration::from_secs(4);
+/// After this time without an acknowledgement, a heartbeat still waits for a packet that an earlier fault has lost.
+const HEARTBEAT_GAP: Duration = Duration::from_millis(1200);
 
-#[derive(Clone, Default)]
-struct Agent {
-    /// Last time at which its process did not exist.
-    dead_at: Option<Duration>,
-    /// Time since which a neighbour confirms an outage.
-    outage_since: Option<Duration>,
-    /// Time up to which it must have ruled out isolation.
-    ruled_out: Duration,
+/// The sources of promises that an agent could reach in one tick.
+struct Reach {
+    servers: bool,
+    /// By node.
+    agents: Vec<bool>,
 }
 
-pub struct Fences(Vec<Agent>);
+/// By node and tick.
+pub struct Fences(Vec<Vec<Reach>>);
 
 impl Fences {
     pub fn new(nodes: usize) -> Fences {
-        Fences(vec![Agent::default(); nodes])
+        Fences((0..nodes).map(|_| Vec::new()).collect())
     }
 
     pub fn check(&mut self, tick: &Tick<'_>) -> Result<(), String> {
-        let (now, conditions, acknowledged) =
-            (tick.now, tick.world.conditions.lock(), tick.world.acknowledged.lock());
-        for (node, agent) in self.0.iter_mut().enumerate() {
-            agent.dead_at = (!conditions.has_agent(node)).then_some(now).or(agent.dead_at);
-            let is_confirmed = confirms_outage(&conditions, &acknowledged, node, now);
-            agent.outage_since = is_confirmed.then(|| agent.outage_since.unwrap_or(now));
-            if agent.outage_since.is_some_and(|since| now >= since + ROUND * 2) {
-                agent.ruled_out = now - ROUND;
-            }
-            let since = agent.ruled_out.max(acknowledged[node]);
-            let delay = if agent.dead_at >= Some(since) { RECORD_DELAY } else { Duration::ZERO };
-            let allowed = SILENT_GRACE + Duration::from_secs(tick.world.plan.toleration_s);
-            // A heartbeat may have been acknowledged later in this tick.
-            let is_early = now + TOLERANCE + delay < since + allowed && now > acknowledged[node] + TOLERANCE;
-            for name in tick.machines[node].fenced.iter().map(|pod| spec::name(pod)) {
-                if is_early || !MEMBERS.contains(&name) {
+        for (node, history) in self.0.iter_mut().enumerate() {
+            history.push(reach(tick, node));
+            for stop in &tick.machines[node].stops {
+                if let Some(objection) = objection(tick, stop, history) {
                     return Err(format!(
-                        "no early fence: n{node} stops {name}, not {allowed:?} after {since:?}"
+                        "no needless stop: n{node} stops {}, but {objection}",
+                        stop.pod_name
                     ));
                 }
             }
@@ -59,15 +48,51 @@ impl Fences {
     }
 }
 
-/// Returns whether there is an outage, and the node reaches an agent that has lost contact at about the same time.
-fn confirms_outage(conditions: &Conditions, acknowledged: &[Duration], node: usize, now: Duration) -> bool {
-    let mut others = (0..acknowledged.len()).filter(|other| *other != node);
-    conditions.has(Kind::Outage)
-        && conditions.runs_agent(node)
-        && acknowledged.iter().all(|at| now > *at + SILENT_GRACE + TOLERANCE)
-        && others.any(|other| {
-            conditions.runs_agent(other)
-                && conditions.is_near(Host::Node(node), Host::Node(other))
-                && acknowledged[other] + Duration::from_secs(3) >= acknowledged[node]
-        })
+fn reach(tick: &Tick<'_>, node: usize) -> Reach {
+    let conditions = tick.world.conditions.lock();
+    let runs = conditions.runs_agent(node);
+    let are_healthy = conditions.stores_writes() && (0..SERVERS).all(|server| conditions.has_quorum(server));
+    let is_acknowledged = tick.now <= tick.world.acknowledged.lock()[node] + HEARTBEAT_GAP;
+    let reaches = |other: usize| {
+        runs && conditions.runs_agent(other) && conditions.is_near(Host::Node(node), Host::Node(other))
+    };
+    Reach {
+        servers: runs && are_healthy && is_acknowledged && conditions.answers(node),
+        agents: (0..tick.machines.len()).map(reaches).collect(),
+    }
+}
+
+/// Returns the reason for which the pod had to keep running, if there is one.
+fn objection(tick: &Tick<'_>, stop: &Stop, history: &[Reach]) -> Option<&'static str> {
+    let plan = &tick.world.plan;
+    if plan.fencing != Fencing::Declared || exclusive_identity(&stop.pod_name).is_none() {
+        return Some("it is not fenced");
+    }
+    if matches!(plan.faults[..], [Fault { kind: Kind::AgentStopped(_), .. }]) {
+        return Some("the only fault is the orderly stop of an agent");
+    }
+    if stop.terms.is_empty() {
+        return Some("it has reached no deadline");
+    }
+    let lifetime = SILENT_GRACE + plan.toleration(app_of(&stop.pod_name)) - TOLERANCE;
+    let recent = &history[history.len().saturating_sub(ticks(lifetime))..];
+    recent.windows(ticks(RENEWAL)).find_map(|period| {
+        if period.iter().all(|reach| reach.servers) {
+            return Some("the servers were reachable");
+        }
+        stop.terms
+            .iter()
+            .all(|terms| has_majority(terms, period))
+            .then_some("a majority of its witnesses was reachable")
+    })
+}
+
+fn has_majority(terms: &Terms, period: &[Reach]) -> bool {
+    let nodes = terms.witnesses.iter().map(|witness| node_at(witness.address));
+    let reachable = nodes.filter(|node| period.iter().all(|reach| reach.agents[*node]));
+    reachable.count() * 2 > terms.witnesses.len()
+}
+
+fn ticks(time: Duration) -> usize {
+    (time.as_millis() / TICK.as_millis()) as usize
 }

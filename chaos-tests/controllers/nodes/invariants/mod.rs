@@ -1,10 +1,10 @@
 //! Invariants of `docs/operate/failures.md`, checked at the end of each tick. They use the true state of the simulation, and none of
 //! the decisions of the code under test.
 //!
-//! - `runs_once`: no pod of the StatefulSet runs twice
+//! - `runs_once`: no member of the StatefulSet, and no pod with the volume, runs twice
 //! - `evictions`: the controllers mark no node as unreachable and delete no pod too early
-//! - `fences`: no agent stops a pod too early
-//! - `progress`: the pods of a single silent machine are replaced in time, and a healed cluster converges
+//! - `fences`: no agent and no guard stops a pod without need
+//! - `progress`: a single failed node is marked and its pods are replaced in time, and a healed cluster converges
 
 mod evictions;
 mod fences;
@@ -38,23 +38,18 @@ pub struct Tick<'a> {
 }
 
 pub struct Invariants {
-    pub runs_once: runs_once::RunsOnce,
     evictions: evictions::Evictions,
     fences: fences::Fences,
 }
 
 impl Invariants {
     pub fn new(nodes: usize) -> Invariants {
-        Invariants {
-            runs_once: runs_once::RunsOnce::new(nodes),
-            evictions: evictions::Evictions::new(nodes),
-            fences: fences::Fences::new(nodes),
-        }
+        Invariants { evictions: evictions::Evictions::new(nodes), fences: fences::Fences::new(nodes) }
     }
 
     /// Returns the first violation.
     pub fn check(&mut self, tick: &Tick<'_>) -> Result<(), String> {
-        self.runs_once.check(tick)?;
+        runs_once::check(tick)?;
         self.evictions.check(tick)?;
         self.fences.check(tick)?;
         progress::check_replacement(tick)

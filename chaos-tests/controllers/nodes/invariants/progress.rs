@@ -1,78 +1,125 @@
-//! The pods of a single silent machine are replaced in time, and a healed cluster converges.
+//! A single failed node is marked and its pods are replaced in time, and a healed cluster converges.
 
 use std::time::Duration;
 
 use api::meta;
 use api::value::items;
 use fake_api::condition;
-use rules::fencing::FENCES;
+use rules::fencing_conditions::FENCED;
 
-use super::{EARLY_REPLACEMENT, SILENT_GRACE, Tick};
-use crate::nodes::plan::Kind;
-use crate::nodes::workload::MEMBERS;
+use super::{EARLY_REPLACEMENT, KUBERNETES_GRACE, SILENT_GRACE, Tick};
+use crate::nodes::machine::Container;
+use crate::nodes::plan::{Fencing, Kind, Plan};
+use crate::nodes::workload::{MEMBERS, app_of, exclusive_identity};
 use crate::nodes::world::{node_name, node_named};
+use crate::process::TICK;
 
 /// Margin between the end of a fenced pod and its replacement.
 const MARGIN: Duration = Duration::from_secs(3);
 /// Allowance for the last heartbeat, which may follow the start of a one-way partition, and for the ticks.
 const LATENESS: Duration = Duration::from_secs(2);
+/// Longest delay of a release by a recurring fault: one stall, or two requests to a hanging witness.
+const RECURRING_RELEASE_DELAY: Duration = Duration::from_secs(5);
+/// Longest delay of other decisions: stalls are subtracted, and one absence of another node may look like a common failure.
+const RECURRING_DELAY: Duration = Duration::from_secs(20);
 
-/// Checks that the pods of a silent machine are removed in time, if there is no other fault. Wrong clocks may
-/// delay only the pods that must not run twice.
+/// Checks that a failed node is marked, and that its pods are removed in time. Only wrong clocks and small recurring faults may
+/// accompany its failure.
 pub fn check_replacement(tick: &Tick<'_>) -> Result<(), String> {
     let plan = &tick.world.plan;
-    let mut faults = plan.faults.iter().filter(|fault| !matches!(fault.kind, Kind::ClockStep(..)));
+    let store = &tick.world.store;
+    let is_small = |kind: Kind| matches!(kind, Kind::ClockStep(..)) || Some(kind) == plan.recurring;
+    let mut faults = plan.faults.iter().filter(|fault| !is_small(fault.kind));
     let (Some(fault), None) = (faults.next(), faults.next()) else { return Ok(()) };
-    let (Kind::Isolated(node) | Kind::PowerOff(node) | Kind::Mute(node) | Kind::Deaf(node)) = fault.kind
-    else {
-        return Ok(());
+    let (node, is_silent) = match fault.kind {
+        Kind::Isolated(node) | Kind::Mute(node) | Kind::Deaf(node) => (node, true),
+        Kind::PowerOff(node) | Kind::DiskLost(node) | Kind::Suspended(node) => (node, true),
+        Kind::AgentDead(node) | Kind::AgentHangs(node) => (node, false),
+        _ => return Ok(()),
     };
-    let limits = [
-        ("web", EARLY_REPLACEMENT),
-        ("task", SILENT_GRACE + Duration::from_secs(plan.default_toleration_s)),
-        ("db", SILENT_GRACE + Duration::from_secs(plan.toleration_s + plan.grace_s) + MARGIN),
-    ];
-    for (app, limit) in limits {
-        let depends_on_clocks = app == "db" && plan.faults.len() > 1;
-        if tick.now != fault.start + limit + LATENESS || tick.now >= fault.end || depends_on_clocks {
+    let name = node_name(node);
+    let is_due = |limit: Duration| {
+        let due = fault.start + limit + LATENESS;
+        (due..fault.end.min(due + TICK)).contains(&tick.now)
+    };
+    let grace = delayed(plan, if is_silent { SILENT_GRACE } else { KUBERNETES_GRACE }, RECURRING_DELAY);
+    if is_due(grace)
+        && store.get("nodes", "", &name).is_some_and(|node| condition(&node.value, "Ready") == "True")
+    {
+        return Err(format!("marked in time: {name} is still ready after {grace:?}"));
+    }
+    for app in ["web", "task", "db", "disk"] {
+        let Some(limit) = removal_limit(plan, app, is_silent).filter(|limit| is_due(*limit)) else {
             continue;
-        }
-        for pod in tick.world.store.list("pods") {
-            if pod.text("metadata.labels.app") == app && pod.text("spec.nodeName") == node_name(node) {
-                return Err(format!("replaced in time: {} is still on n{node} after {limit:?}", pod.name()));
+        };
+        for pod in store.list("pods").iter().filter(|pod| app_of(pod.name()) == app) {
+            // The replacement may be bound to the same node while that still counts as ready.
+            let is_original = matches!(app, "web" | "task")
+                || condition(&pod.value, FENCED) == "True"
+                || tick.machines[node].containers.contains_key(pod.text("metadata.uid"));
+            if is_original && pod.text("spec.nodeName") == name {
+                return Err(format!("replaced in time: {} is still on {name} after {limit:?}", pod.name()));
             }
         }
     }
     Ok(())
 }
 
-/// Checks that all nodes are ready, that all pods exist and run, and that nothing else runs.
+/// Returns the time after which the pods of an application must be removed from a failed node; `None` if they may stay.
+fn removal_limit(plan: &Plan, app: &str, is_silent: bool) -> Option<Duration> {
+    let tolerated = SILENT_GRACE + plan.toleration(app);
+    match app {
+        "web" if is_silent => Some(delayed(plan, EARLY_REPLACEMENT, RECURRING_DELAY)),
+        "task" if is_silent => Some(delayed(plan, tolerated, RECURRING_DELAY)),
+        "db" | "disk" if plan.fencing == Fencing::Declared => {
+            let ended = tolerated + Duration::from_secs(plan.grace_s);
+            let drift = ended / 100;
+            Some(delayed(plan, ended + drift + MARGIN, RECURRING_RELEASE_DELAY))
+        }
+        _ => None,
+    }
+}
+
+fn delayed(plan: &Plan, limit: Duration, delay: Duration) -> Duration {
+    if plan.recurring.is_some() { limit + delay } else { limit }
+}
+
+/// Checks that all nodes are ready, that all pods exist, run and are fenced as planned, and that nothing else runs.
 pub fn check_convergence(tick: &Tick<'_>) -> Result<(), String> {
     let store = &tick.world.store;
     for name in (0..tick.machines.len()).map(node_name) {
         let node = store.get("nodes", "", &name).ok_or_else(|| format!("{name} is not registered"))?;
-        let fences = !node.value["metadata"]["annotations"][FENCES].is_null();
-        if condition(&node.value, "Ready") != "True"
-            || !items(&node.value, "spec.taints").is_empty()
-            || !fences
-        {
-            return Err(format!("{name} is not ready, is tainted, or does not fence"));
+        if condition(&node.value, "Ready") != "True" || !items(&node.value, "spec.taints").is_empty() {
+            return Err(format!("{name} is not ready, or is tainted"));
         }
     }
     let pods = store.list("pods");
     for pod in &pods {
         let machine = node_named(pod.text("spec.nodeName")).map(|node| &tick.machines[node]);
         let container = machine.and_then(|machine| machine.containers.get(pod.text("metadata.uid")));
-        let runs = container.is_some_and(|container| container.is_running && container.kill_at.is_none());
+        let runs = container.is_some_and(Container::serves);
         if !runs || meta::is_deleting(&pod.value) || condition(&pod.value, "Ready") != "True" {
             return Err(format!("{} does not run, or is not ready", pod.name()));
+        }
+        let expected = match exclusive_identity(pod.name()).map(|_| tick.world.plan.fencing) {
+            Some(Fencing::Declared) => "True",
+            Some(Fencing::PortClosed) => "False",
+            Some(Fencing::Unrequested) | None => "",
+        };
+        if condition(&pod.value, FENCED) != expected {
+            return Err(format!("the condition {FENCED} of {} is not {expected:?}", pod.name()));
         }
     }
     let count = |app: &str| pods.iter().filter(|pod| pod.text("metadata.labels.app") == app).count();
     let containers = tick.machines.iter().flat_map(|machine| machine.containers.values());
-    let found = (count("db"), count("web"), containers.filter(|container| container.is_running).count());
-    if found != (MEMBERS.len(), 1, pods.len()) {
-        return Err(format!("pods of db, pods of web and containers: {found:?}"));
+    let found = (
+        count("db"),
+        count("web"),
+        count("disk"),
+        containers.filter(|container| container.is_running).count(),
+    );
+    if found != (MEMBERS.len(), 1, usize::from(tick.world.plan.has_volume), pods.len()) {
+        return Err(format!("pods of db, web and disk, and containers: {found:?}"));
     }
     Ok(())
 }

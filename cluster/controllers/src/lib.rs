@@ -332,9 +332,10 @@ async fn monitor_nodes(term: ControllerContext, inputs: Inputs) {
         let run =
             node::lifecycle::run(context, heartbeats.clone(), monitoring.clone(), probe, Arc::clone(&zones));
         let stalled_at = stalled_at.clone();
+        let heartbeats = heartbeats.clone();
         async move {
-            run.await;
-            *stalled_at.lock() = Some(tokio::time::Instant::now());
+            let noticed = heartbeats.subtract_pauses_during(run).await;
+            *stalled_at.lock() = Some(noticed);
         }
     });
     let requests = node::fencing_requests::run(term.clone(), monitoring.clone());

@@ -189,6 +189,20 @@ impl Heartbeats {
         state.resumed = Some(now);
     }
 
+    /// Runs `work`, and treats each pause of this process as a stall. Returns the time of the end, or of a pause just before it.
+    pub async fn subtract_pauses_during(&self, work: impl Future<Output = ()>) -> Instant {
+        let mut work = std::pin::pin!(work);
+        loop {
+            let due = Instant::now() + LATE / 2;
+            if tokio::time::timeout_at(due, &mut work).await.is_ok() {
+                return due.min(Instant::now());
+            }
+            if due.elapsed() >= LATE {
+                self.subtract_stall(due, Instant::now());
+            }
+        }
+    }
+
     /// Returns the time without a heartbeat that counts against the node; if there was none, starts to count now.
     pub fn time_since_heartbeat(&self, node: &str, now: Instant) -> Duration {
         now - self.0.lock().nodes.entry(node.to_owned()).or_insert(NodeHeartbeats::new(now)).counted_from

@@ -392,7 +392,9 @@ pub fn sandbox_lost(state: &mut PodState, now: Timestamp, fx: &mut Vec<Effect>) 
     }
     let ended_permanently =
         all_done(state) || state.is_deleting() || state.removed || state.failure.is_some();
-    if !state.is_live() || state.sandbox != SetupStep::Ready || ended_permanently {
+    // The setup of a pod that was adopted as fenced has not looked at its sandbox yet.
+    let was_in_use = state.sandbox == SetupStep::Ready || (state.fenced && state.sandbox == SetupStep::Idle);
+    if !state.is_live() || !was_in_use || ended_permanently {
         return;
     }
     let message = "Pod sandbox changed, it will be killed and re-created.".to_owned();

@@ -36,7 +36,7 @@ pub struct PodState {
     pub failure: Option<PodFailure>,
     /// Grace period in seconds, if the node terminated the pod and set one.
     pub termination_grace_s: Option<i64>,
-    /// No API server can be reached, and the pod must not run twice: no container may run.
+    /// The pod may run elsewhere: no container may start.
     pub fenced: bool,
     /// The object was deleted from the API.
     pub removed: bool,

@@ -17,7 +17,9 @@ use super::conditions;
 use super::effect::Effect;
 use super::input::ProbeKind;
 use super::spec::{self, Role};
-use super::state::{Instance, PodState, Run, SetupStep, Stage, StopPhase, WaitReason};
+use super::state::{
+    FailureCause, Instance, PodFailure, PodState, Run, SetupStep, Stage, StopPhase, WaitReason,
+};
 
 /// Probes that stop when a container is being stopped. Readiness probes continue until the end.
 const RESTARTING_PROBES: &[ProbeKind] = &[ProbeKind::Startup, ProbeKind::Liveness];
@@ -155,7 +157,15 @@ pub fn advance(state: &mut PodState) {
 }
 
 /// Stops the containers of a fenced pod in the order of a termination. They may start again later.
+///
+/// A pod that could complete fails instead: an exit with 0 after the signal does not mean that its work is done.
 pub fn fence(state: &mut PodState, grace_s: i64, now: Timestamp, fx: &mut Vec<Effect>) {
+    let is_interrupted = state.is_live() && state.containers.iter().any(|c| c.run.instance().is_some());
+    if is_interrupted && spec::restart_policy(&state.pod) != "Always" {
+        let message = "The pod was stopped because its node had lost contact with the cluster.".to_owned();
+        let cause = FailureCause::Disrupted(message.clone());
+        state.failure.get_or_insert(PodFailure { reason: "Fenced".to_owned(), message, cause });
+    }
     let limit = after(now, grace_s);
     for i in 0..state.containers.len() {
         let c = &mut state.containers[i];

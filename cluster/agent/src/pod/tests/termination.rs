@@ -237,3 +237,30 @@ fn the_wait_for_proxies_ends_and_counts_towards_the_grace_period() {
         assert!(expected.is_empty() || w.orders().is_empty(), "stopped twice: {case}");
     }
 }
+
+#[test]
+fn a_job_that_fencing_interrupts_has_not_succeeded() {
+    for policy in ["OnFailure", "Never"] {
+        let mut w = TestPod::new(one(policy));
+        w.input(Input::Fenced { grace_s: 1 });
+        w.exit("a0", 0);
+        w.input(Input::Unfenced);
+        assert_eq!(
+            (w.phase().as_str(), w.status().reason.as_deref()),
+            ("Failed", Some("Fenced")),
+            "{policy}"
+        );
+    }
+}
+
+#[test]
+fn init_containers_run_again_after_the_kill_of_a_pod_that_was_adopted_as_fenced() {
+    let mut w = TestPod::new(json!({"containers": [{"name": "m"}], "initContainers": [{"name": "i"}]}));
+    w.exit("i0", 0);
+    w.state.fenced = true;
+    w.state.stage = crate::pod::state::Stage::Starting;
+    w.state.sandbox = crate::pod::state::SetupStep::Idle;
+    w.input(Input::SandboxLost);
+    w.input(Input::Unfenced);
+    assert_eq!(w.running(), ["i"]);
+}

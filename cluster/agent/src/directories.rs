@@ -18,7 +18,14 @@ pub fn prepare_dirs(cfg: &mut AgentConfig) -> Result<Layout, AgentError> {
     layout.prepare().map_err(|source| AgentError::File { path: cfg.data_dir.clone(), source })?;
     layout::create_private_dir(&cfg.log_dir)
         .map_err(|source| AgentError::File { path: cfg.log_dir.clone(), source })?;
-    Ok(layout)
+    // Release 0.3 keeps this file. After a rollback, it would take its age for a time of isolation.
+    let path = cfg.data_dir.join("last-contact");
+    match std::fs::remove_file(&path) {
+        Err(source) if source.kind() != std::io::ErrorKind::NotFound => {
+            Err(AgentError::File { path, source })
+        }
+        _ => Ok(layout),
+    }
 }
 
 /// Makes the logs of existing containers available in the directories of the configuration.

@@ -173,7 +173,8 @@ impl Agent {
         let work = async {
             self.run_parts(&fencer, requests).await?;
             // The pods of a machine that shuts down stay declared, so that they are replaced.
-            if !*self.shutting_down.borrow() {
+            let is_announced = *self.shutting_down.borrow();
+            if fencer.has_pods() && !is_announced && !crate::node::is_system_stopping().await {
                 fencer.withdraw_all().await;
             }
             Ok(())

@@ -7,7 +7,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::api::ObjectMeta;
 use rules::{
     fencing::{FENCING, must_run_once},
-    fencing_conditions::{FENCED, may_be_declared},
+    fencing_conditions::{FENCED, REQUESTED},
 };
 use std::time::Duration;
 
@@ -91,7 +91,8 @@ pub(crate) fn node_name(pod: &Pod) -> Option<&str> {
 /// Returns whether the pod has a node, and anything in it that could lead to fencing.
 pub(crate) fn may_be_fenced(pod: &Pod) -> bool {
     let is_annotated = pod.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(FENCING));
-    node_name(pod).is_some() && (is_annotated || may_be_declared(pod) || must_run_once(pod, |_| None))
+    node_name(pod).is_some()
+        && (is_annotated || condition(pod, REQUESTED).is_some() || must_run_once(pod, |_| None))
 }
 
 /// Returns the node of a pod if that has declared that it fences the pod.

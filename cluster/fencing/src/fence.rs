@@ -37,10 +37,11 @@ impl Deadline {
             })
         };
         let each: Vec<Deadline> = all.iter().map(under_one).collect::<Option<_>>()?;
-        Some(Deadline {
-            stop_at: each.iter().map(|deadline| deadline.stop_at).min()?,
-            kill_at: each.iter().map(|deadline| deadline.kill_at).min()?,
-        })
+        each.into_iter().reduce(Deadline::earliest)
+    }
+
+    fn earliest(self, other: Deadline) -> Deadline {
+        Deadline { stop_at: self.stop_at.min(other.stop_at), kill_at: self.kill_at.min(other.kill_at) }
     }
 }
 
@@ -96,7 +97,14 @@ impl Fence {
         let mut all = self.terms.clone();
         all.retain(|earlier| earlier != terms && !sabotage::is(Sabotage::EarlierTermsDropped));
         all.push(terms.clone());
-        let deadline = Deadline::under(&all, promises).filter(|deadline| deadline.stop_at > now + reserve);
+        // The current deadline satisfies the earlier terms, also if the promises behind it are no longer on record.
+        let under_new = Deadline::under(std::slice::from_ref(terms), promises);
+        let continued = self.deadline.zip(under_new).map(|(current, new)| current.earliest(new));
+        let latest = continued
+            .into_iter()
+            .chain(Deadline::under(&all, promises))
+            .max_by_key(|deadline| deadline.kill_at);
+        let deadline = latest.filter(|deadline| deadline.stop_at > now + reserve);
         if deadline.is_none() || all.len() > MAX_TERMS {
             return false;
         }

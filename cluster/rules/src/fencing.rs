@@ -28,7 +28,13 @@ const EXCLUSIVE: [&str; 2] = ["ReadWriteOnce", "ReadWriteOncePod"];
 /// as such a volume.
 pub fn must_run_once(pod: &Pod, claim: impl Fn(&str) -> Option<Arc<PersistentVolumeClaim>>) -> bool {
     let mut owners = pod.metadata.owner_references.iter().flatten();
-    if owners.any(|owner| owner.controller == Some(true) && owner.kind == "StatefulSet") {
+    // An orphan keeps the label, and the next StatefulSet of that name takes over its identity.
+    let has_identity = pod
+        .metadata
+        .labels
+        .as_ref()
+        .is_some_and(|labels| labels.contains_key("statefulset.kubernetes.io/pod-name"));
+    if has_identity || owners.any(|owner| owner.controller == Some(true) && owner.kind == "StatefulSet") {
         return true;
     }
     let exclusive = |claim: Arc<PersistentVolumeClaim>| {
@@ -146,6 +152,13 @@ mod tests {
             };
             assert_eq!(must_run_once(&pod, claim), expected, "{owner} {volumes}");
         }
+    }
+
+    #[test]
+    fn an_orphan_of_a_stateful_set_must_not_run_twice() {
+        let orphan =
+            from_json(json!({ "metadata": { "labels": { "statefulset.kubernetes.io/pod-name": "db-0" } } }));
+        assert!(must_run_once(&orphan, |_| None));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{Pod, PodCondition};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use serde_json::{Value, json};
 
-/// Type of the condition with which the servers ask a node to fence the pod. It is never removed.
+/// Type of the condition with which the servers ask a node to fence the pod.
 pub const REQUESTED: &str = "trireme.io/FencingRequested";
 /// Type of the condition with which a node declares that it fences the pod.
 pub const FENCED: &str = "trireme.io/Fenced";
@@ -68,7 +68,7 @@ fn message_if_true<'p>(pod: &'p Pod, kind: &str) -> Option<&'p str> {
 
 /// Returns whether the pod has a declaration, or may get one from a write that is under way.
 pub fn may_be_declared(pod: &Pod) -> bool {
-    find(pod, REQUESTED).or(find(pod, FENCED)).is_some()
+    message_if_true(pod, REQUESTED).or(message_if_true(pod, FENCED)).is_some()
 }
 
 /// Returns the limits with which the servers ask for the pod to be fenced.

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GuardOrder {
     pub fence: Fence,
-    /// The agent has begun the pod's graceful termination, so the guard only kills.
+    /// The agent takes care of the pod's graceful termination, so the guard only kills.
     pub is_stopping: bool,
 }
 

@@ -1,7 +1,7 @@
 //! The deadline of one fenced pod: renews it at the pod's guard, and begins the graceful termination when that is due.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use fencing::{Fence, Promises, Terms};
@@ -19,6 +19,8 @@ use crate::pod::workers::{PodWorkers, WorkerHandle};
 
 /// Number of checks of a pod in each interval of heartbeats.
 const CHECKS_PER_INTERVAL: u32 = 4;
+/// Number of failed renewals after which a pod is no longer fenced.
+const MAX_FAILED_RENEWALS: u32 = 8;
 const GUARD_RETRY: Duration = Duration::from_secs(1);
 
 pub struct PodDeadline {
@@ -26,6 +28,8 @@ pub struct PodDeadline {
     pub fence: Mutex<Fence>,
     /// The worker was asked to stop the pod's containers.
     pub is_stopping: AtomicBool,
+    /// Number of consecutive renewals that have not reached the guard.
+    pub failed_renewals: AtomicU32,
     pub host: Arc<dyn FenceHost>,
     pub workers: PodWorkers,
     pub holds: Holds,
@@ -52,7 +56,6 @@ impl PodDeadline {
     /// Returns when the pod's containers have ended for good.
     pub async fn keep(&self) {
         let mut delivered = None;
-        let mut has_failed = false;
         while !self.worker().is_some_and(|worker| worker.view.borrow().has_ended()) {
             self.renew();
             let order = self.order();
@@ -60,14 +63,15 @@ impl PodDeadline {
             if delivered.as_ref() != Some(&order) || order.fence.deadline.is_some() {
                 let result = timeout(self.interval, self.host.set_order(&self.uid, order.clone())).await;
                 let has_succeeded = matches!(result, Ok(Ok(())));
-                if !has_succeeded && !has_failed {
+                if has_succeeded {
+                    self.failed_renewals.store(0, Ordering::Relaxed);
+                } else if self.failed_renewals.fetch_add(1, Ordering::Relaxed) == 0 {
                     tracing::warn!(
                         pod = self.uid,
                         ?result,
                         "deadline of a fenced pod not passed to its guard"
                     );
                 }
-                has_failed = !has_succeeded;
                 delivered = has_succeeded.then_some(order);
             }
             self.direct_worker();
@@ -77,6 +81,10 @@ impl PodDeadline {
 
     pub fn worker(&self) -> Option<WorkerHandle> {
         self.workers.get(&self.uid)
+    }
+
+    pub fn has_guard_failed(&self) -> bool {
+        self.failed_renewals.load(Ordering::Relaxed) >= MAX_FAILED_RENEWALS
     }
 
     pub fn check_pause(&self) -> Duration {
@@ -128,7 +136,10 @@ impl PodDeadline {
         let fence = self.fence.lock().clone();
         let is_stopping =
             has_reacted && self.is_stopping.load(Ordering::Relaxed) && fence.must_stop(self.host.now());
-        GuardOrder { fence, is_stopping }
+        // If such a pod exits with 0 on the guard's signal, the next agent would report that it has done its work.
+        let can_complete =
+            self.worker().is_some_and(|worker| spec::restart_policy(&worker.pod()) != "Always");
+        GuardOrder { fence, is_stopping: is_stopping || can_complete }
     }
 
     /// Stops the pod's containers, or lets them start again.

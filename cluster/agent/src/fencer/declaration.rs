@@ -60,6 +60,8 @@ struct State {
     is_marked: bool,
     failed_at: Option<Instant>,
     counted: Option<Counted>,
+    /// The pod as last read, and the version that its worker had then. A worker that waits for the disk stays behind.
+    read: Option<(Pod, Option<String>)>,
 }
 
 /// Counts in a gauge until it is dropped.
@@ -85,7 +87,11 @@ impl Declarer<'_> {
         loop {
             let mut pause = self.deadline.check_pause();
             let is_last = self.withdrawal.is_cancelled();
-            if let Some(pod) = self.deadline.worker().map(|worker| worker.pod()) {
+            if self.deadline.has_guard_failed() {
+                state.failed_at = Some(Instant::now());
+            }
+            let worker = self.deadline.worker().filter(|worker| !worker.view.borrow().state.removed);
+            if let Some(pod) = worker.map(|worker| worker.pod()).filter(|pod| !is_released(pod)) {
                 match self.reconcile(&pod, &mut state).await {
                     Ok(()) if is_last => return,
                     Ok(()) => {}
@@ -102,16 +108,18 @@ impl Declarer<'_> {
 
     async fn reconcile(&self, cached: &Pod, state: &mut State) -> Result<(), WriteError> {
         let is_checked = *self.progress.borrow() == Progress::Checked;
-        if is_checked && self.is_done(cached, &self.desired(cached, state)) {
+        let read = state.read.as_ref().filter(|(_, version)| *version == cached.metadata.resource_version);
+        let known = read.map_or(cached, |(pod, _)| pod);
+        if is_checked && self.is_done(known, &self.desired(known, state)) {
             return Ok(());
         }
+        state.read = None;
         let api = Api::<Pod>::namespaced(self.client.clone(), spec::namespace(cached));
         let pod = timeout(TIMEOUT, api.get(spec::name(cached))).await??;
         if spec::uid(&pod) != self.deadline.uid {
             return Err(WriteError::Replaced);
         }
-        // A finalizer keeps the object of a released pod. The worker ends it when it sees the deletion.
-        if pod.metadata.deletion_timestamp.is_some() && cached.metadata.deletion_timestamp.is_none() {
+        if is_released(&pod) {
             return Ok(());
         }
         let mut declaration = self.desired(&pod, state);
@@ -120,7 +128,9 @@ impl Declarer<'_> {
         {
             declaration = Err(cause);
         }
-        if !self.is_done(&pod, &declaration) {
+        if self.is_done(&pod, &declaration) {
+            state.read = Some((pod, cached.metadata.resource_version.clone()));
+        } else {
             self.write(&api, &pod, &declaration, state).await?;
         }
         state.counted = declaration.is_err_and(Unfenced::is_fault).then(|| Counted::new(self.unfenced_pods));
@@ -211,4 +221,9 @@ impl Declarer<'_> {
             tracing::debug!(pod = %spec::display(pod), %error, "fencing condition not written");
         }
     }
+}
+
+/// A finalizer can keep the object of a released pod. A write to it would succeed, but must not let the pod start.
+fn is_released(pod: &Pod) -> bool {
+    pod.metadata.deletion_grace_period_seconds == Some(0)
 }

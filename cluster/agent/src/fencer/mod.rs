@@ -160,6 +160,10 @@ impl Fencer {
         self.is_listed.load(Ordering::SeqCst) && self.pods.lock().values().all(is_checked)
     }
 
+    pub fn has_pods(&self) -> bool {
+        !self.pods.lock().is_empty()
+    }
+
     /// Withdraws all declarations, so that the pods outlive this agent. Without a server, their deadlines stay.
     pub async fn withdraw_all(&self) {
         self.withdrawal.cancel();
@@ -221,6 +225,7 @@ impl Fencer {
         let config = &self.config;
         let deadline = PodDeadline {
             fence: Mutex::new(deadline::initial_fence(&*config.host, &uid, is_inherited).await),
+            failed_renewals: Default::default(),
             is_stopping: AtomicBool::new(false),
             uid,
             host: config.host.clone(),

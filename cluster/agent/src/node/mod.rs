@@ -33,7 +33,7 @@ pub use claim::{NameClaim, NameConflict};
 pub use cloud::CloudProvider;
 pub use heartbeat::{Heartbeat, HeartbeatError, WriteSchedule};
 pub use resources::{NodeResources, Reserved};
-pub use shutdown::{ShutdownGrace, ShutdownManager, Systemd};
+pub use shutdown::{ShutdownGrace, ShutdownManager, Systemd, is_system_stopping};
 pub use status::NodeObject;
 
 const RETRY: Duration = Duration::from_millis(300);

@@ -120,6 +120,13 @@ impl ShutdownManager {
     }
 }
 
+/// Returns whether systemd is shutting the machine down; `false` without systemd.
+pub async fn is_system_stopping() -> bool {
+    let state =
+        tokio::process::Command::new("systemctl").arg("is-system-running").kill_on_drop(true).output();
+    matches!(tokio::time::timeout(Duration::from_secs(1), state).await, Ok(Ok(output)) if output.stdout.starts_with(b"stopping"))
+}
+
 /// Limits the log to one message per persistent error: many machines have no systemd.
 #[derive(Default)]
 struct FailureLog {

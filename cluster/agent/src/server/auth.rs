@@ -277,7 +277,7 @@ mod tests {
             let caller = Caller::Certificate { user: user.to_owned(), groups: vec![group.to_owned()] };
             assert_eq!(caller.node_name().is_some(), expected, "{user} {group}");
         }
-        assert!(!Caller::Unknown.node_name().is_some());
+        assert_eq!(Caller::Unknown.node_name(), None);
     }
 
     #[test]

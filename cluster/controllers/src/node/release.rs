@@ -97,7 +97,7 @@ impl Controller for Releases {
         let due: Vec<DeclaredPod> = pods.into_iter().filter(|pod| servers.duration >= pod.delay()).collect();
         // The backoff of the queue would grow during an outage, and delay the failover after it.
         if !due.is_empty()
-            && self.tainted_node(&key.name).is_some()
+            && self.tainted_node(&key.name).is_some_and(|node| keeps_declarations(&node))
             && let Err(error) = self.release_due(&key.name, &due, servers).await
         {
             tracing::warn!(node = %key.name, %error, "fenced pods not released, retrying");

@@ -10,12 +10,14 @@ use std::sync::Arc;
 
 use fencing::Fence;
 use parking_lot::Mutex;
+use rustix::process::{Pid, Signal};
 use tokio::net::UnixStream;
 
 use super::Runtime;
 use super::sandbox_entry::SandboxEntry;
 use super::shim_connection::ShimConnection;
 use super::shim_spawner::ShimSpawner;
+use crate::cgroup::Group;
 use crate::error::RuntimeError;
 use crate::guard_order::{GuardOrder, boot_time};
 use crate::scm_rights;
@@ -32,9 +34,24 @@ pub struct Guards {
 impl Runtime {
     /// Sets the deadline of a pod, for its current sandbox and all later ones. Returns when the deadline is enforced.
     pub async fn set_guard_order(&self, id: &str, order: GuardOrder) -> Result<(), RuntimeError> {
+        let has_passed = order.fence.deadline.is_some_and(|deadline| deadline.has_passed(boot_time()));
         self.guards.orders.lock().insert(id.to_owned(), order);
         let Ok(entry) = self.sandboxes.get(id) else { return Ok(()) };
+        if has_passed {
+            // The guard may have been killed, and a new one would wait for the disk.
+            self.kill_sandbox(&entry);
+            return Ok(());
+        }
         self.guards.deliver(&entry).await.map_err(guard_error(id))
+    }
+
+    fn kill_sandbox(&self, entry: &SandboxEntry) {
+        let Some(pid) = Pid::from_raw(entry.state.lock().shim_pid as i32) else { return };
+        if let Some(shim) = crate::purge::open_shim(pid, &entry.path) {
+            // The guard may have been faster.
+            let _gone = rustix::process::pidfd_send_signal(&shim, Signal::KILL);
+        }
+        Group::new(&self.layout, entry.cgroup()).kill();
     }
 
     /// Drops the order of a pod that has ended.

@@ -25,6 +25,8 @@ mod promises;
 mod release;
 pub mod sabotage;
 mod terms;
+#[cfg(test)]
+mod tests;
 
 pub use fence::{Deadline, Fence};
 pub use ledger::{Ledger, Silence, Statement};

@@ -107,10 +107,9 @@ impl Declarer<'_> {
     }
 
     async fn reconcile(&self, cached: &Pod, state: &mut State) -> Result<(), WriteError> {
-        let is_checked = *self.progress.borrow() == Progress::Checked;
         let read = state.read.as_ref().filter(|(_, version)| *version == cached.metadata.resource_version);
         let known = read.map_or(cached, |(pod, _)| pod);
-        if is_checked && self.is_done(known, &self.desired(known, state)) {
+        if self.is_done(known, &self.desired(known, state)) {
             return Ok(());
         }
         state.read = None;
@@ -134,7 +133,6 @@ impl Declarer<'_> {
             self.write(&api, &pod, &declaration, state).await?;
         }
         state.counted = declaration.is_err_and(Unfenced::is_fault).then(|| Counted::new(self.unfenced_pods));
-        self.progress.send_replace(Progress::Checked);
         Ok(())
     }
 
@@ -153,9 +151,10 @@ impl Declarer<'_> {
     fn is_done(&self, pod: &Pod, declaration: &Declaration) -> bool {
         let is_settled =
             self.deadline.fence.lock().is_settled(declared(pod).as_ref(), self.deadline.host.now());
-        is_settled
-            && (*declaration == Err(Unfenced::Starting)
-                || shows(pod, declaration.as_ref().map_err(|cause| *cause)))
+        // Only a write of this agent makes a delayed one of its predecessor fail.
+        let has_written = *self.progress.borrow() == Progress::Checked;
+        let is_shown = has_written && shows(pod, declaration.as_ref().map_err(|cause| *cause));
+        is_settled && (is_shown || *declaration == Err(Unfenced::Starting))
     }
 
     /// Makes sure that the terms are kept, also by the next agent, before they are written.
@@ -178,7 +177,10 @@ impl Declarer<'_> {
             return Err(Unfenced::Starting);
         }
         let delivered = timeout(TIMEOUT, deadline.deliver()).await.map_err(|error| failed(&error))?;
-        delivered.map_err(|error| failed(&error))
+        delivered.map_err(|error| failed(&error))?;
+        // After a pause of this process, the guard would have no time to kill the pod before its release.
+        let is_overdue = deadline.fence.lock().must_stop(deadline.host.now());
+        if is_overdue { Err(Unfenced::Starting) } else { Ok(()) }
     }
 
     async fn write(
@@ -193,6 +195,7 @@ impl Declarer<'_> {
         let patch = Patch::Strategic(declaration_patch(pod, declaration, Time(jiff::Timestamp::now())));
         timeout(TIMEOUT, api.patch_status(spec::name(pod), &PatchParams::default(), &patch)).await??;
         deadline.fence.lock().confirm(declaration.ok());
+        self.progress.send_replace(Progress::Checked);
         // A failure is retried and logged with the next renewal.
         drop(timeout(TIMEOUT, deadline.deliver()).await);
         deadline.direct_worker();

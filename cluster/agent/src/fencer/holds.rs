@@ -40,6 +40,10 @@ impl Holds {
         self.held.lock().contains_key(uid)
     }
 
+    pub fn contains(&self, uid: &str, hold: Hold) -> bool {
+        self.held.lock().get(uid).is_some_and(|holds| holds.contains(&hold))
+    }
+
     /// Ends a hold. After the last one, the pod's containers may start.
     pub fn release(&self, uid: &str, hold: Hold) {
         let mut held = self.held.lock();

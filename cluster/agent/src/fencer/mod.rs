@@ -131,9 +131,16 @@ impl Fencer {
 
     /// Handles a new version of a pod that has a worker.
     pub fn update(&self, pod: &Pod) {
-        if may_be_declared(pod) {
-            self.track(spec::uid(pod), false);
+        let uid = spec::uid(pod);
+        if !may_be_declared(pod) {
+            return;
         }
+        // A disk that was reverted to a snapshot lacks both the marker and the request.
+        let is_inherited = self.holds.contains(uid, Hold::List);
+        if is_inherited {
+            self.holds.add(uid, Hold::Fence);
+        }
+        self.track(uid, is_inherited);
     }
 
     /// Drops a pod whose containers have ended for good.

@@ -1,5 +1,7 @@
 //! Requests to the API that several commands send.
 
+use std::time::{Duration, Instant};
+
 use anyhow::Result;
 use http::Request;
 use pki::{JoinToken, TokenOptions};
@@ -7,6 +9,9 @@ use serde_json::Value;
 
 /// Path of the Secrets that hold join tokens.
 pub const SECRETS: &str = "/api/v1/namespaces/kube-system/secrets";
+/// A new cluster with an encryption configuration refuses Secrets until it has made its first key.
+const FIRST_KEY_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY: Duration = Duration::from_millis(200);
 
 /// Builds a request to any path, with an optional JSON body.
 pub fn request(method: &str, path: &str, body: Option<&serde_json::Value>) -> Result<Request<Vec<u8>>> {
@@ -36,6 +41,13 @@ pub async fn create_token(
 ) -> Result<JoinToken> {
     let token = JoinToken::generate(ca_hash);
     let body = token.secret_object(terms);
-    let _: Value = client.request(request("POST", SECRETS, Some(&body))?).await.map_err(api_error)?;
-    Ok(token)
+    let deadline = Instant::now() + FIRST_KEY_TIMEOUT;
+    loop {
+        match client.request::<Value>(request("POST", SECRETS, Some(&body))?).await {
+            Err(kube::Error::Api(status)) if status.code == 503 && Instant::now() < deadline => {
+                tokio::time::sleep(RETRY).await
+            }
+            created => return created.map(|_| token).map_err(api_error),
+        }
+    }
 }

@@ -68,10 +68,7 @@ impl NodeReporter {
     pub async fn run(self) {
         let name = &self.object.name;
         let api: Api<Node> = Api::all(self.client.clone());
-        self.events.node(false, "Starting", "Starting kubelet.".to_owned());
-        let mut node = Arc::new(self.register(&api).await);
-        self.node.send_replace(Some(node.clone()));
-        self.wait_for_network(&node).await;
+        let mut node = self.start(&api).await;
         let own = Cache::builder(api.clone()).fields(&format!("metadata.name={name}")).start();
         let mut changes = own.changes();
         let mut pressures = self.object.pressures.clone();
@@ -127,6 +124,15 @@ impl NodeReporter {
             }
             tokio::time::sleep(SETTLE).await;
         }
+    }
+
+    /// Returns the registered Node when its first status can be written.
+    async fn start(&self, api: &Api<Node>) -> Arc<Node> {
+        self.events.node(false, "Starting", "Starting kubelet.".to_owned());
+        let node = Arc::new(self.register(api).await);
+        self.node.send_replace(Some(node.clone()));
+        self.wait_for_network(&node).await;
+        node
     }
 
     /// Returns whether even an unchanged status must be written. `written_at`: time and revision of the last write.

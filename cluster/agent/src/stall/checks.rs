@@ -9,17 +9,24 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
-use super::decide::{Stall, TICK};
+use super::decide::{Stall, StallTimer, TICK};
 use super::disk;
+use super::limit::{TIMEOUT_TICKS, TimeLimit};
 
-/// Ticks after which an attempt without a result is a fault.
-const TIMEOUT_TICKS: u32 = 5;
-/// Interval of test writes while the node is not stalled.
+/// Interval of test writes while no check is overdue.
 const DISK_INTERVAL: Duration = Duration::from_secs(10);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Description of the current fault of one check.
-type Fault = watch::Sender<Option<String>>;
+/// The current fault of one check.
+type Fault = watch::Sender<Option<Problem>>;
+
+#[derive(Clone, Default)]
+struct Problem {
+    description: String,
+    overdue_ticks: u32,
+    /// The attempt is still within a raised time limit.
+    is_tolerated: bool,
+}
 
 /// Shows that an event loop makes progress. Clones share it.
 #[derive(Clone, Default)]
@@ -46,9 +53,20 @@ impl ProgressCheck {
 pub struct Checks(Vec<Fault>);
 
 impl Checks {
-    /// Returns the fault of the first check that has one.
+    /// Returns the fault of the first check that has one, even if it is tolerated.
     pub fn fault(&self) -> Option<String> {
-        self.0.iter().find_map(|fault| fault.borrow().clone())
+        self.0.iter().find_map(|fault| fault.borrow().clone()).map(|problem| problem.description)
+    }
+
+    /// Counts one tick with the faults that are not tolerated, and returns the node's state.
+    pub fn tick(&self, timer: &mut StallTimer) -> Option<Stall> {
+        let problems = self.0.iter().filter_map(|fault| fault.borrow().clone());
+        let mut cause = None;
+        for problem in problems.filter(|problem| !problem.is_tolerated) {
+            timer.count_at_least(problem.overdue_ticks);
+            cause = cause.or(Some(problem.description));
+        }
+        timer.tick(cause)
     }
 
     fn add(&mut self) -> Fault {
@@ -90,12 +108,14 @@ impl Checks {
 async fn check_disk(dir: PathBuf, fault: Fault, mut stall: watch::Receiver<Option<Stall>>) {
     let hangs = format!("the disk of {} does not respond", dir.display());
     let mut file = None;
+    let mut limit = TimeLimit::default();
     loop {
         let path = dir.clone();
         let write = crate::blocking::run_apart(move || disk::write(&path, file));
-        let result = attempt(write, &fault, &hangs).await.flatten();
+        let result = attempt_within(&mut limit, write, &fault, &hangs).await.flatten();
         let error = result.as_ref().err().filter(|error| disk::is_broken(error));
-        fault.send_replace(error.map(|error| format!("the disk of {} fails: {error}", dir.display())));
+        let failure = error.map(|error| format!("the disk of {} fails: {error}", dir.display()));
+        fault.send_replace(failure.map(|description| Problem { description, ..Problem::default() }));
         file = result.ok();
         sleep(TICK).await;
         // The next attempt is due either way.
@@ -105,19 +125,61 @@ async fn check_disk(dir: PathBuf, fault: Fault, mut stall: watch::Receiver<Optio
 
 /// Waits for `work`, and sets the fault to `description` when it is overdue.
 async fn attempt<T>(work: impl Future<Output = T>, fault: &Fault, description: &str) -> T {
+    attempt_within(&mut TimeLimit::default(), work, fault, description).await
+}
+
+/// Like [`attempt`], with a limit that adapts to the duration of `work`.
+async fn attempt_within<T>(
+    limit: &mut TimeLimit,
+    work: impl Future<Output = T>,
+    fault: &Fault,
+    description: &str,
+) -> T {
     let mut work = std::pin::pin!(work);
-    for _ in 0..TIMEOUT_TICKS {
+    let mut ticks: u32 = 0;
+    loop {
         if let Ok(output) = timeout(TICK, &mut work).await {
+            limit.record(ticks);
             return output;
         }
+        ticks += 1;
+        if let Some(overdue_ticks) = ticks.checked_sub(TIMEOUT_TICKS) {
+            let is_tolerated = overdue_ticks < limit.extra_ticks;
+            fault.send_replace(Some(Problem {
+                description: description.to_owned(),
+                overdue_ticks,
+                is_tolerated,
+            }));
+        }
     }
-    fault.send_replace(Some(description.to_owned()));
-    work.await
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_disk_is_tolerated_and_its_hang_counts_from_the_start() {
+        let mut checks = Checks::default();
+        let fault = checks.add();
+        tokio::spawn(async move {
+            let mut limit = TimeLimit::default();
+            for ticks in [30, 30, 30, 30, 1000] {
+                attempt_within(&mut limit, sleep(TICK * ticks), &fault, "disk").await;
+                fault.send_replace(None);
+            }
+        });
+        let mut timer = StallTimer::default();
+        let mut states = Vec::new();
+        for second in 0..290 {
+            states.push(checks.tick(&mut timer).as_ref().map(Stall::status));
+            assert!(second != 70 || checks.fault().is_some(), "containers are still monitored");
+            sleep(TICK).await;
+        }
+        assert_eq!(states[7], Some("True"));
+        assert!(states[45..160].iter().all(Option::is_none), "{states:?}");
+        assert_eq!([states[170], states[289]], [Some("True"), Some("False")]);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_stuck_pod_manager_is_a_fault_until_it_responds() {

@@ -61,6 +61,11 @@ pub struct StallTimer {
 }
 
 impl StallTimer {
+    /// Includes the earlier ticks of the current fault, so that a raised time limit does not delay NotReady.
+    pub fn count_at_least(&mut self, ticks: u32) {
+        self.score = self.score.max(ticks.min(MAX_SCORE));
+    }
+
     /// Counts one tick, and returns the node's state.
     pub fn tick(&mut self, fault: Option<String>) -> Option<Stall> {
         if fault.is_some() {

@@ -5,12 +5,14 @@
 //! undo its writes afterwards. Agents of all releases overwrite both conditions when they start.
 //!
 //! - `checks`: finds faults; `disk`: the test write; `decide`: the node's state that follows from faults (pure)
+//! - `limit`: the time limit for a slow disk (pure)
 //! - `containers`: finds containers that must get no traffic; `report`: writes to the API
 
 mod checks;
 mod containers;
 mod decide;
 mod disk;
+mod limit;
 mod report;
 
 use std::path::PathBuf;
@@ -71,10 +73,12 @@ impl StallMonitor {
         let recorder = Recorder::new(client.clone(), "kubelet", &self.node_name);
         let events = EventRecorder::new(recorder, &self.node_name);
         let stall = self.state.node;
+        // Also covers a tolerated slow disk, because pod workers wait for it.
+        let delay = watch::Sender::new(None);
         let failed = self.state.containers;
         let mut checks = Checks::default();
         for dir in self.dirs {
-            checks.add_disk(dir, stall.subscribe());
+            checks.add_disk(dir, delay.subscribe());
         }
         checks.add_agent(self.pod_manager, main.clone());
         checks.add_runtime(self.runtime.clone());
@@ -82,27 +86,33 @@ impl StallMonitor {
         let reporter =
             StallReporter { client, servers, node_name: self.node_name, workers: self.workers, failed };
         tokio::join!(
-            publish(&checks, &stall, &events, &main),
-            containers.run(stall.subscribe()),
-            reporter.run(stall.subscribe()),
+            publish(&checks, &stall, &delay, &events, &main),
+            containers.run(delay.subscribe()),
+            reporter.run(delay.subscribe(), stall.subscribe()),
         );
         Ok(())
     }
 }
 
-/// Keeps `stall` up to date, and records an event for each change. Never returns.
+/// Keeps `stall` and `delay` up to date, and records an event for each change of `stall`. Never returns.
 async fn publish(
     checks: &Checks,
     stall: &watch::Sender<Option<Stall>>,
+    delay: &watch::Sender<Option<Stall>>,
     events: &EventRecorder,
     main: &Handle,
 ) {
     let mut timer = StallTimer::default();
+    let mut delay_timer = StallTimer::default();
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let current = timer.tick(checks.fault());
+        let delayed = delay_timer.tick(checks.fault());
+        if *delay.borrow() != delayed {
+            delay.send_replace(delayed);
+        }
+        let current = checks.tick(&mut timer);
         if *stall.borrow() == current {
             continue;
         }

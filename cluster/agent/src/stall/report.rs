@@ -28,18 +28,21 @@ pub struct StallReporter {
 }
 
 impl StallReporter {
-    /// Sends no request while the node is not stalled. Repeats failed writes in the next round.
-    pub async fn run(self, mut stall: watch::Receiver<Option<Stall>>) {
+    /// Writes pods during a `delay`, and the Node if that is also a `stall`. Repeats failed writes in the next round.
+    pub async fn run(self, mut delay: watch::Receiver<Option<Stall>>, stall: watch::Receiver<Option<Stall>>) {
         let mut unready = HashSet::new();
         loop {
-            let current = stall.borrow_and_update().clone();
+            let current = stall.borrow().clone();
             if let Some(current) = current {
                 self.send(self.write_node(&current)).await;
+            }
+            let is_delayed = delay.borrow_and_update().is_some();
+            if is_delayed {
                 self.write_pods(&mut unready).await;
                 tokio::time::sleep(TICK).await;
             } else {
                 unready.clear();
-                if stall.changed().await.is_err() {
+                if delay.changed().await.is_err() {
                     return;
                 }
             }

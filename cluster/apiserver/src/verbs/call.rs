@@ -1,6 +1,7 @@
 //! An authorized request for a known resource: its options, its storage and the forms of its response.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use api::json::{Value, json};
 use api::pipeline::FieldValidation;
@@ -36,6 +37,7 @@ pub(crate) struct Call {
     pub storage: Arc<Resource>,
     pub accept: Negotiated,
     fence: Option<Guard>,
+    is_repeatable: AtomicBool,
 }
 
 impl Call {
@@ -72,13 +74,27 @@ impl Call {
             false => accept?,
         };
         let fence = fence_of(&request)?;
-        Ok(Call { writer: writer.clone(), request, user, resource, storage, accept, fence })
+        Ok(Call {
+            writer: writer.clone(),
+            request,
+            user,
+            resource,
+            storage,
+            accept,
+            fence,
+            is_repeatable: AtomicBool::new(true),
+        })
+    }
+
+    /// Records that the request may have had an effect even if it fails.
+    pub(super) fn forbid_repetition(&self) {
+        self.is_repeatable.store(false, Ordering::Relaxed);
     }
 
     /// Moves to the current definition of a custom resource after a failure. Returns whether the request must be repeated.
     pub(crate) async fn renew_definition(&mut self, failure: &Status) -> Result<bool, Status> {
         let may_have_written = failure.code >= 500 && !is_outdated_definition(failure);
-        if self.resource.custom.is_none() || may_have_written {
+        if self.resource.custom.is_none() || may_have_written || !self.is_repeatable.load(Ordering::Relaxed) {
             return Ok(false);
         }
         let view = self.store().local_view().await?;

@@ -12,10 +12,13 @@ use super::page::requested_limit;
 use super::select::Selection;
 use crate::authz::Authorizers;
 use crate::reply::{self, Reply};
+use registry::served::is_outdated_definition;
 use registry::storage::Object;
 
 /// Number of objects of a collection that are deleted concurrently.
 const MAX_CONCURRENT_DELETES: usize = 16;
+
+const INTERRUPTED: &str = "the CustomResourceDefinition has changed; some objects may already be deleted";
 
 /// Kinds whose deletion returns the object itself instead of a Status (Kubernetes' ReturnDeletedObject): (group,
 /// plural).
@@ -83,6 +86,8 @@ pub(crate) async fn delete_collection(call: &Call) -> Result<Reply, Status> {
             })
         })
         .collect();
+    // A second pass would exceed the limit and delete newer objects. A deletion in progress can succeed after another fails.
+    call.forbid_repetition();
     let manager = &manager;
     let options = &options;
     let objects: Vec<Option<Value>> = stream::iter(names)
@@ -94,6 +99,10 @@ pub(crate) async fn delete_collection(call: &Call) -> Result<Reply, Status> {
                 Ok(deleted) => call.to_requested_version(&deleted.object).await.map(Some),
                 // Deleted concurrently.
                 Err(status) if status.code == 404 => Ok(None),
+                // Without Retry-After, on which clients repeat the request.
+                Err(status) if is_outdated_definition(&status) => {
+                    Err(Status::service_unavailable(INTERRUPTED))
+                }
                 Err(status) => Err(status),
             }
         })

@@ -31,6 +31,9 @@ pub(crate) enum Form {
     Served(u64),
     /// An empty item, which records that a custom resource is served as it is stored under this revision of its definition.
     Settled(Revision),
+    /// Selectable fields of a custom resource in its storage version. Each revision has its own entry, because watches
+    /// need the previous one, too, and do not advance together.
+    Fields { definition: Revision, object: Revision },
 }
 
 type Key = (Arc<str>, Form);

@@ -19,7 +19,7 @@ use registry::storage::Object;
 
 pub(crate) async fn list(call: &Call, encodings: &EncodingCache) -> Result<Reply, Status> {
     call.store().check_contact()?;
-    let selection = Selection::from_request(call)?;
+    let selection = Selection::from_request(call)?.with_cache(encodings);
     let page = Page::from_request(call).await?;
     call.check_definition(&page.view)?;
     if call.accept.representation == Representation::Metadata {

@@ -5,11 +5,16 @@ use std::sync::Arc;
 use api::json::Value;
 use api::selector::{FieldRequirement, FieldSelector, LabelSelector, check_requirements};
 use api::{Resource, Status};
+use bytes::Bytes;
 use registry::encryption::{DecryptError, is_secret_field};
 
 use super::call::Call;
+use super::encoding_cache::{EncodingCache, Form};
 use registry::convert;
 use registry::storage::{Object, View};
+
+/// Ends each name and value of cached fields. UTF-8 never has this byte.
+const SEPARATOR: u8 = 0xff;
 
 /// Label and field selectors, and the key prefix to search.
 #[derive(Clone)]
@@ -20,6 +25,7 @@ pub(super) struct Selection {
     /// The custom resource, if the selector uses its own fields. They are read from the served object, because the fields in the
     /// store are those of the definition at the time of the write.
     custom: Option<Arc<Resource>>,
+    cache: Option<EncodingCache>,
 }
 
 impl Selection {
@@ -48,7 +54,12 @@ impl Selection {
         let is_metadata_field = |r: &FieldRequirement| r.field.starts_with("metadata.");
         let has_custom_fields =
             resource.custom.is_some() && !fields.requirements.iter().all(is_metadata_field);
-        Ok(Self { labels, fields, prefix, custom: has_custom_fields.then(|| resource.clone()) })
+        Ok(Self { labels, fields, prefix, custom: has_custom_fields.then(|| resource.clone()), cache: None })
+    }
+
+    /// Shares the fields of custom resources with other requests.
+    pub(super) fn with_cache(self, cache: &EncodingCache) -> Self {
+        Self { cache: Some(cache.clone()), ..self }
     }
 
     pub(super) fn matches_all(&self) -> bool {
@@ -72,8 +83,15 @@ impl Selection {
         let Some(resource) = &self.custom else {
             return Ok(self.fields.is_empty() || self.fields.matches_by(|name| pairs.field(name)));
         };
-        Ok(!resource.serves_stored(&object.bytes()?)
-            || self.matches_converted(resource, &object.parse_value()?))
+        let Some(custom) = resource.custom.as_ref().filter(|_| resource.is_storage_version()) else {
+            return Ok(true);
+        };
+        let form = Form::Fields { definition: custom.family.revision, object: object.revision };
+        let fields = match &self.cache {
+            Some(cache) => cache.get_or_encode(form, object, || encode_fields(resource, object))?,
+            None => encode_fields(resource, object)?,
+        };
+        Ok(fields.is_empty() || self.fields.matches_by(|name| find_field(&fields, name)))
     }
 
     /// Returns whether a converted object matches the selectors that can only be checked after conversion.
@@ -121,6 +139,32 @@ impl Selection {
             Err(why) => Some(Err(why)),
         };
         view.range(&self.prefix, after).filter_map(selected)
+    }
+}
+
+/// Returns the names and values of the selectable fields. Empty if the object is not served as it is stored.
+fn encode_fields(resource: &Resource, object: &Object) -> Result<Bytes, DecryptError> {
+    if !resource.serves_stored(&object.bytes()?) {
+        return Ok(Bytes::new());
+    }
+    let mut encoded: Vec<u8> = Vec::new();
+    for (name, value) in resource.fields(&object.parse_value()?) {
+        for text in [name, value] {
+            encoded.extend_from_slice(text.as_bytes());
+            encoded.push(SEPARATOR);
+        }
+    }
+    Ok(encoded.into())
+}
+
+fn find_field<'f>(encoded: &'f [u8], name: &str) -> Option<&'f str> {
+    let mut parts = encoded.split(|byte| *byte == SEPARATOR);
+    loop {
+        let field = parts.next()?;
+        let value = parts.next()?;
+        if field == name.as_bytes() {
+            return str::from_utf8(value).ok();
+        }
     }
 }
 

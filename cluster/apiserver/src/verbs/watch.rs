@@ -93,7 +93,7 @@ pub(crate) async fn watch_pod_identities(
 
 async fn start_watch(call: &Call, watches: &Watches, part: Part) -> Result<Reply, Status> {
     call.store().check_contact()?;
-    let selection = Selection::from_request(call)?;
+    let selection = Selection::from_request(call)?.with_cache(&watches.encodings);
     let query = &call.request.query;
     let encoder = Encoder::new(call, &watches.encodings, part)?;
     let accept = encoder.accept;

@@ -119,7 +119,7 @@ async fn write_during(
     const WEBHOOKS: &str = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
     let admin = cluster.admin();
     let hooks = Hooks::start(&cluster.pki, |_, _| HookResponse::Delayed).await;
-    let rule = json!({"apiGroups": ["example.com"], "apiVersions": ["*"], "operations": ["CREATE", "UPDATE"], "resources": ["boats"]});
+    let rule = json!({"apiGroups": ["example.com"], "apiVersions": ["*"], "operations": ["CREATE", "UPDATE", "DELETE"], "resources": ["boats"]});
     let webhook = hooks.webhook("delay", &[rule]);
     admin.post(WEBHOOKS, &json!({"metadata": {"name": "delay"}, "webhooks": [webhook]})).await.expect(201);
     let changing = async {
@@ -177,5 +177,39 @@ async fn an_empty_patch_migrates_to_the_newest_storage_version() {
     let patch = async { admin.merge(&format!("{BOATS}/argo"), &json!({})).await };
     write_during(&cluster, patch, redefine(&admin, versions("v2", &["a"]))).await.expect(200);
     assert_eq!(stored(&cluster).await["apiVersion"], "example.com/v2");
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cached_fields_follow_the_object_and_its_definition() {
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    let count = async |selector: &str| {
+        let list = admin.get(&format!("{BOATS}?fieldSelector={selector}")).await.expect(200);
+        list["items"].as_array().unwrap().len()
+    };
+    let mut only_a = versions("v2", &["a", "b"]);
+    only_a[1]["selectableFields"] = json!([{"jsonPath": ".spec.a"}]);
+    define(&admin, only_a).await;
+    create(&admin).await.expect(201);
+    assert_eq!(count("spec.a%3Dz").await, 0);
+    admin.merge(&format!("{BOATS}/argo"), &json!({"spec": {"a": "z"}})).await.expect(200);
+    assert_eq!(count("spec.a%3Dz").await, 1);
+    redefine(&admin, versions("v2", &["a", "b"])).await;
+    assert_eq!(count("spec.b%3Dy").await, 1);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_deletion_of_a_collection_is_not_repeated() {
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    define(&admin, versions("v2", &["a"])).await;
+    admin
+        .post(BOATS, &json!({"metadata": {"name": "argo", "finalizers": ["example.com/f"]}}))
+        .await
+        .expect(201);
+    let deletion = async { admin.delete(BOATS).await };
+    write_during(&cluster, deletion, redefine(&admin, versions("v2", &["b"]))).await.expect(503);
     cluster.stop().await;
 }

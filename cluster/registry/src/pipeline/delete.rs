@@ -41,7 +41,9 @@ impl Writer {
         options: &DeleteOptions,
     ) -> Result<Deleted, Failure> {
         refuse_system_class(write, old)?;
-        let deletion = before_delete(write.storage, &old.value, options, &write.ctx())?;
+        let graceful = super::fenced_pods::graceful_options(&old.value, options);
+        let deletion =
+            before_delete(write.storage, &old.value, graceful.as_ref().unwrap_or(options), &write.ctx())?;
         let mut additions = match deletion {
             Deletion::Pending => TxnAdditions::default(),
             _ => self.admit_deletion(write, view, old, options).await?,

@@ -2,7 +2,8 @@
 //! can be skipped.
 //!
 //! `stages`, `commit`: the stages; `attempt`: repeats them when the basis of the decision has changed; `create`,
-//! `delete`, `change`: whole writes; `owners`: field managers of other versions; `definition`: guards of custom resources
+//! `delete`, `change`: whole writes; `owners`: field managers of other versions; `definition`: guards of custom resources;
+//! `fenced_pods`: their shortest grace period
 
 mod attempt;
 mod change;
@@ -10,6 +11,7 @@ mod commit;
 mod create;
 mod definition;
 mod delete;
+mod fenced_pods;
 mod owners;
 mod stages;
 mod trace;

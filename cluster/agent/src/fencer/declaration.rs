@@ -1,6 +1,7 @@
 //! The declaration of one pod: keeps its condition in step with the request of the servers and with the node's witnesses.
 
 use std::io;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use fencing::Terms;
@@ -198,6 +199,12 @@ impl Declarer<'_> {
         self.progress.send_replace(Progress::Checked);
         // A failure is retried and logged with the next renewal.
         drop(timeout(TIMEOUT, deadline.deliver()).await);
+        // An event at the time of the stop would not have reached a server.
+        if deadline.is_stopping.load(Ordering::Relaxed) {
+            let message =
+                "The pod was stopped, because neither the servers nor the witnesses of its node responded.";
+            self.events.pod(pod, None, true, "Fenced", message.to_owned());
+        }
         deadline.direct_worker();
         let Err(cause) = declaration else { return Ok(()) };
         if cause.is_fault() {

@@ -47,6 +47,7 @@ pub fn shift(state: &mut PodState, by: SignedDuration) {
         Stage::Stopping { deadline } => moved(deadline),
         _ => {}
     }
+    state.fenced_at.iter_mut().for_each(moved);
     state.resize.retry_at.iter_mut().for_each(moved);
     for c in &mut state.containers {
         match &mut c.run {

@@ -23,6 +23,9 @@ pub fn advance(state: &mut PodState, now: Timestamp, fx: &mut Vec<Effect>) {
     if state.fenced {
         return;
     }
+    if !state.containers.iter().any(|c| matches!(c.run, Run::Stopping { .. })) {
+        state.fenced_at = None;
+    }
     for c in &mut state.containers {
         // The delay has passed. The container may still have to wait for others.
         if let Run::Waiting { until, .. } = &mut c.run
@@ -261,6 +264,7 @@ pub fn resume_probes(state: &PodState, fx: &mut Vec<Effect>) {
 /// Handles the end of a container.
 pub fn exited(state: &mut PodState, terminated: Terminated, fx: &mut Vec<Effect>) {
     let Some(i) = state.by_id(&terminated.id) else { return };
+    termination::fail_if_interrupted(state, i, terminated.finished_at);
     let c = &mut state.containers[i];
     c.started = false;
     c.probed_ready = false;

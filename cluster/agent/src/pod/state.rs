@@ -38,6 +38,8 @@ pub struct PodState {
     pub termination_grace_s: Option<i64>,
     /// The pod may run elsewhere: no container may start.
     pub fenced: bool,
+    /// Time at which fencing began to stop the current containers.
+    pub fenced_at: Option<Timestamp>,
     /// The object was deleted from the API.
     pub removed: bool,
     /// The final delete request was issued.
@@ -318,6 +320,7 @@ impl PodState {
             failure: None,
             termination_grace_s: None,
             fenced: false,
+            fenced_at: None,
             removed: false,
             delete_sent: false,
         }

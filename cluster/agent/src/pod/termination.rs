@@ -157,15 +157,8 @@ pub fn advance(state: &mut PodState) {
 }
 
 /// Stops the containers of a fenced pod in the order of a termination. They may start again later.
-///
-/// A pod that could complete fails instead: an exit with 0 after the signal does not mean that its work is done.
 pub fn fence(state: &mut PodState, grace_s: i64, now: Timestamp, fx: &mut Vec<Effect>) {
-    let is_interrupted = state.is_live() && state.containers.iter().any(|c| c.run.instance().is_some());
-    if is_interrupted && spec::restart_policy(&state.pod) != "Always" {
-        let message = "The pod was stopped because its node had lost contact with the cluster.".to_owned();
-        let cause = FailureCause::Disrupted(message.clone());
-        state.failure.get_or_insert(PodFailure { reason: "Fenced".to_owned(), message, cause });
-    }
+    state.fenced_at = Some(now);
     let limit = after(now, grace_s);
     for i in 0..state.containers.len() {
         let c = &mut state.containers[i];
@@ -182,6 +175,19 @@ pub fn fence(state: &mut PodState, grace_s: i64, now: Timestamp, fx: &mut Vec<Ef
                 signal(state, i, grace_s, now, fx);
             }
         }
+    }
+}
+
+/// Fails a pod that could complete if fencing has ended its container: an exit with 0 after the signal does not mean that its
+/// work is done. An exit from before the signal counts as usual, also if it is reported later.
+pub fn fail_if_interrupted(state: &mut PodState, i: usize, finished_at: Option<Timestamp>) {
+    let is_interrupted =
+        state.fenced_at.is_some_and(|signalled| finished_at.is_none_or(|at| at >= signalled));
+    let does_work = matches!(state.containers[i].role, Role::Init | Role::Main);
+    if is_interrupted && does_work && spec::restart_policy(&state.pod) != "Always" {
+        let message = "The pod was stopped because its node had lost contact with the cluster.".to_owned();
+        let cause = FailureCause::Disrupted(message.clone());
+        state.failure.get_or_insert(PodFailure { reason: "Fenced".to_owned(), message, cause });
     }
 }
 

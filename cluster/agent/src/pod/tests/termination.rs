@@ -264,3 +264,12 @@ fn init_containers_run_again_after_the_kill_of_a_pod_that_was_adopted_as_fenced(
     w.input(Input::Unfenced);
     assert_eq!(w.running(), ["i"]);
 }
+
+#[test]
+fn a_job_that_finished_while_the_agent_hung_has_succeeded() {
+    let mut w = TestPod::new(one("Never"));
+    w.now = 20;
+    w.input(Input::Fenced { grace_s: 1 });
+    w.input(Input::Exited(ended("a0", 0, 10)));
+    assert_eq!(w.phase(), "Succeeded");
+}

@@ -1,7 +1,7 @@
 //! Credentials of a node: loaded from its data directory, or requested with a join token.
 
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use agent::credentials::{self, Credentials};
 use anyhow::{Context, Result, bail};
@@ -9,6 +9,8 @@ use pki::{self, JoinToken};
 
 use super::options::Settings;
 
+/// Time for which a restarted agent waits for a server to check its CA. The deadlines of fenced pods are running meanwhile.
+const RESTART_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// Remedy for a node without valid credentials.
 const NEW_TOKEN: &str = "create a token with `trireme admin token create --role node`";
 
@@ -41,11 +43,11 @@ pub fn node_client(data_dir: &Path, urls: Vec<String>) -> Result<kube::Client> {
 }
 
 /// Loads the node's credentials, or requests new ones with the join token.
-pub async fn load_or_join(settings: &Settings) -> Result<Credentials> {
+pub async fn load_or_join(settings: &Settings, has_running_pods: bool) -> Result<Credentials> {
     let dir = credentials_dir(&settings.data_dir);
     let damaged = || format!("load the credentials in {0}: to join again, remove {0}", dir.display());
     if let Some(stored) = credentials::load(&dir).with_context(damaged)? {
-        let Some(reason) = rejection(settings, &stored).await else { return Ok(stored) };
+        let Some(reason) = rejection(settings, &stored, has_running_pods).await else { return Ok(stored) };
         if settings.token.is_none() {
             tracing::error!("{reason}: {NEW_TOKEN}, and start this node with it");
             return Ok(stored);
@@ -69,7 +71,7 @@ pub async fn load_or_join(settings: &Settings) -> Result<Credentials> {
 }
 
 /// Returns the reason why the servers reject these credentials, if it can be determined.
-async fn rejection(settings: &Settings, stored: &Credentials) -> Option<String> {
+async fn rejection(settings: &Settings, stored: &Credentials, has_running_pods: bool) -> Option<String> {
     if let Some(expiry) = expired_at(stored, SystemTime::now()) {
         return Some(format!("the client certificate of this node expired at {expiry}"));
     }
@@ -78,7 +80,8 @@ async fn rejection(settings: &Settings, stored: &Credentials) -> Option<String> 
         return None;
     }
     // The token may pin a CA that has been rotated out since; only a server can confirm that.
-    pki::pinned_ca(&settings.join, &token).await.ok()?;
+    let limit = if has_running_pods { RESTART_CHECK_TIMEOUT } else { Duration::MAX };
+    tokio::time::timeout(limit, pki::pinned_ca(&settings.join, &token)).await.ok()?.ok()?;
     Some("this node does not have the current CA of the servers".to_owned())
 }
 

@@ -30,8 +30,12 @@ pub struct Member {
 
 impl Member {
     /// Joins the cluster if the node has no credentials. Otherwise it waits for no server.
-    pub async fn connect(settings: &Settings, stop: &CancellationToken) -> Result<Member> {
-        let credentials = join::load_or_join(settings).await?;
+    pub async fn connect(
+        settings: &Settings,
+        has_running_pods: bool,
+        stop: &CancellationToken,
+    ) -> Result<Member> {
+        let credentials = join::load_or_join(settings, has_running_pods).await?;
         let (endpoints, follow) = watch::channel(client::Endpoints {
             urls: settings.join.clone(),
             ca_pem: credentials.ca_pem.clone(),

@@ -114,8 +114,9 @@ async fn run_node(settings: Settings, log: &LogOptions) -> Result<()> {
     }
     let is_new = !settings.data_dir.join("pods").exists();
     let containers = open_runtime(&settings).await?;
+    let has_running_pods = containers.sandboxes().iter().any(|sandbox| sandbox.ready);
     let Member { client, servers, neighbours, caches, tls, registry, renewer } =
-        Member::connect(&settings, &stop).await?;
+        Member::connect(&settings, has_running_pods, &stop).await?;
     let node_name = settings.name.clone();
     let address = settings.stacks[0].node_ip;
     let claim = agent::NameClaim { client: client.clone(), node_name, address };
@@ -151,7 +152,8 @@ async fn run_network(settings: &Settings, log: &LogOptions, stop: CancellationTo
     );
     runtime::shim::create_cgroup(Path::new(&settings.cgroup_parent))
         .context("create the cgroup of the DNS process")?;
-    let Member { client, caches, tls, registry, renewer, .. } = Member::connect(settings, &stop).await?;
+    let Member { client, caches, tls, registry, renewer, .. } =
+        Member::connect(settings, false, &stop).await?;
     let nodes = caches.nodes.clone();
     let network = network::start(network_config(settings, &registry, log)?, caches, stop.clone()).await?;
     let agent = agent::NetworkOnly {

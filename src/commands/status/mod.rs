@@ -188,7 +188,11 @@ fn role(member: &Member) -> &'static str {
 }
 
 fn readiness(node: &Node) -> &'static str {
-    if local_cluster::is_ready(node) { "Ready" } else { "NotReady" }
+    match local_cluster::is_ready(node) {
+        true if rules::nodes::is_stalled(node) => "Ready,Stalled",
+        true => "Ready",
+        false => "NotReady",
+    }
 }
 
 /// Runs a request to the API with a timeout. The error is the reason to show to the user.

@@ -12,7 +12,11 @@ pub fn examine(objects: &Objects, node: &Object) -> Result<Answer> {
     if let Some(answer) = waiting_pod(objects, node)? {
         return Ok(answer);
     }
-    if let Some(answer) = Answer::for_finalizers(node).or_else(|| not_ready(node)).or_else(|| stalled(node)) {
+    if let Some(answer) = Answer::for_finalizers(node)
+        .or_else(|| not_ready(node))
+        .or_else(|| stalled(node))
+        .or_else(|| without_agent(node))
+    {
         return Ok(answer);
     }
     for (kind, help) in [
@@ -85,6 +89,14 @@ pub fn stalled(node: &Object) -> Option<Answer> {
     let ready = node.condition("Ready", "True").filter(|ready| ready["reason"] == rules::nodes::STALLED)?;
     let cause = format!("cannot start or stop pods: {}", text(&ready["message"]));
     Some(Answer::held_up(node, cause, "On its machine: dmesg; journalctl -u trireme-agent"))
+}
+
+/// Returns the answer for a node that is still ready, but has the taint of missing heartbeats.
+pub fn without_agent(node: &Object) -> Option<Answer> {
+    node.condition("Ready", "True").filter(|ready| ready["reason"] != rules::nodes::STALLED)?;
+    node["spec"]["taints"].as_array()?.iter().find(|taint| taint["key"] == "node.kubernetes.io/not-ready")?;
+    let cause = "its agent has stopped sending heartbeats, so the status of its pods may be outdated";
+    Some(Answer::held_up(node, cause.to_owned(), "On its machine: systemctl status trireme-agent"))
 }
 
 /// Returns the answer for a node that is not ready.

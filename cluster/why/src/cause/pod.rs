@@ -65,7 +65,7 @@ fn unavailable_node(objects: &Objects, pod: &Object, name: &str) -> Result<Optio
     Ok(match objects.get(NODE, "", name)? {
         Lookup::Found(node) => {
             let needs_agent = pod.is_deleting() || pod.condition("Ready", "True").is_none();
-            let stalled = node::stalled(&node).filter(|_| needs_agent);
+            let stalled = node::stalled(&node).filter(|_| needs_agent).or_else(|| node::without_agent(&node));
             let exclusive = failover::on_unreachable_node(objects, pod, &node)?;
             exclusive.or_else(|| node::not_ready(&node)).or(stalled).map(|answer| answer.via(pod))
         }

@@ -79,7 +79,12 @@ async fn interrupt_removal(
     duration: Duration,
 ) -> Result<RunningMember, String> {
     // The joint configuration reaches all members, but is not committed before the leader is killed.
-    set_disks(cluster, &cluster.ids(), DiskConditions { sync_ms: (1_000, 1_000), ..DiskConditions::GOOD });
+    // The followers keep their good disks, because a removal begins only when they have answered a heartbeat.
+    set_disks(
+        cluster,
+        &[leader.process.member],
+        DiskConditions { sync_ms: (1_000, 1_000), ..DiskConditions::GOOD },
+    );
     drop(timeout(Duration::from_millis(900), leader.store.remove_member(removed)).await);
     cluster.crash(leader.process.member, Crash::Kill);
     set_disks(cluster, &cluster.ids(), DiskConditions::GOOD);

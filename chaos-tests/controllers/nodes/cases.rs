@@ -27,6 +27,8 @@ const FENCED: &[Case] = &[
     (3, 0, 1, &[(WriteStall, 4, 24)]),
     (2, 2, 1, &[(AgentStopped(0), 4, 20)]),
     (2, 20, 2, &[(Outage, 4, 34)]),
+    // Two machines fail together, so their interchangeable pods stay.
+    (3, 2, 1, &[(Isolated(0), 4, 58), (Isolated(1), 4, 58)]),
     // An outage turns into isolation.
     (3, 2, 6, &[(Outage, 4, 20), (Isolated(0), 19, 40)]),
     // The machine answers without its agent, then becomes silent.

@@ -12,8 +12,8 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use ring::digest::{Context, SHA256};
 use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, Timespec, Timestamps, Uid, XattrFlags};
-use sha2::{Digest, Sha256};
 use tar::EntryType;
 
 use super::tarball::{Member, Tarball, invalid};
@@ -74,7 +74,7 @@ pub fn path_memory(path: &Path) -> u64 {
 pub fn unpack(compressed: impl Read, into: &Path, limits: Limits) -> io::Result<Unpacked> {
     let source = HashingReader {
         inner: decompress(compressed)?,
-        hash: Sha256::new(),
+        hash: Context::new(&SHA256),
         count: 0,
         limit: limits.unpacked,
         dir: into,
@@ -107,7 +107,7 @@ pub fn unpack(compressed: impl Read, into: &Path, limits: Limits) -> io::Result<
     // The digest includes the padding after the end marker.
     let mut source = archive.into_rest();
     io::copy(&mut source, &mut io::sink())?;
-    let digest = source.into_inner().hash.finalize();
+    let digest = source.into_inner().hash.finish();
     Ok(Unpacked { digest: format!("sha256:{}", hex::encode(digest)), implied })
 }
 
@@ -151,7 +151,7 @@ pub fn check_disk_space(dir: &Path, wanted: u64) -> io::Result<()> {
 
 struct HashingReader<'d, R> {
     inner: R,
-    hash: Sha256,
+    hash: Context,
     count: u64,
     /// Maximum number of bytes.
     limit: u64,

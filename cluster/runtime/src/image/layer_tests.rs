@@ -37,7 +37,7 @@ fn unpacked(entries: &[(EntryType, &str, &str, &[u8])]) -> (tempfile::TempDir, i
     let tar = build(entries);
     let result = unpack(&tar[..], &dir.path().join("layer"), LIMITS);
     if let Ok(unpacked) = &result {
-        assert_eq!(unpacked.digest, format!("sha256:{}", hex::encode(Sha256::digest(&tar))));
+        assert_eq!(unpacked.digest, crate::image::store::sha256_digest(&tar));
     }
     (dir, result)
 }
@@ -234,7 +234,7 @@ fn the_compression_is_detected() {
     for stream in [&tar, &gz, &zst, &skippable] {
         let dir = tempfile::tempdir().expect("tempdir");
         let unpacked = unpack(&stream[..], dir.path(), LIMITS).expect("unpack");
-        assert_eq!(unpacked.digest, format!("sha256:{}", hex::encode(Sha256::digest(&tar))));
+        assert_eq!(unpacked.digest, crate::image::store::sha256_digest(&tar));
         assert_eq!(std::fs::read(dir.path().join("f")).expect("read"), b"data");
     }
     let dir = tempfile::tempdir().expect("tempdir");

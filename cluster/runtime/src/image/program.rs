@@ -9,7 +9,7 @@ use std::io::{self, BufRead, BufReader, BufWriter, Seek};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use sha2::{Digest, Sha256};
+use ring::digest::{Context, SHA256};
 
 use super::builtin::{DIRECTORIES, FILES, append, config};
 use super::name::ImageName;
@@ -53,14 +53,14 @@ fn write_layer(path: &Path, libraries: &[PathBuf]) -> io::Result<(File, String, 
     let size = file.stream_position()?;
     file.rewind()?;
     let mut reader = BufReader::with_capacity(1 << 16, &file);
-    let mut digest = Sha256::new();
+    let mut digest = Context::new(&SHA256);
     while let chunk @ [_, ..] = reader.fill_buf()? {
         let length = chunk.len();
         digest.update(chunk);
         reader.consume(length);
     }
     file.rewind()?;
-    Ok((file, format!("sha256:{}", hex::encode(digest.finalize())), size))
+    Ok((file, format!("sha256:{}", hex::encode(digest.finish())), size))
 }
 
 fn append_program(builder: &mut tar::Builder<impl io::Write>, source: &Path, name: &Path) -> io::Result<()> {

@@ -32,7 +32,7 @@ use kube::{
 };
 use parking_lot::Mutex;
 use pki::Pki;
-use plan::{Burst, DigestKey, Digests, Followed, Plan, Roll, Snapshot, plan};
+use plan::{Burst, DigestKey, Digests, Followed, Plan, Roll, Snapshot, convert, plan};
 use rules::Rules;
 use serde_json::json;
 use sources::{KINDS, Source, Sources, revision_of};
@@ -107,6 +107,8 @@ workload!(DaemonSet, "roll-on-change-daemonset");
 struct Tracked {
     template_revision: u64,
     burst: Option<Burst>,
+    /// Seed of the key of its recorded digests.
+    seed: Option<[u8; 32]>,
 }
 
 struct RollController<K> {
@@ -150,17 +152,21 @@ impl<K: Workload> Controller for RollController<K> {
         }
         let recorded: Digests = text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
         let followed = self.followed(&workload, &rules);
-        let mut plan = self.plan(&workload, &rules, &recorded, &followed);
+        let seed = self.pki.encryption_seed();
+        let mut plan = self.plan(&workload, &rules, seed, &recorded, &followed);
         if plan.digests != recorded {
             // A digest of outdated data would cause a needless roll later.
             for Followed { kind, name, .. } in &followed {
                 self.sources.refresh(*kind, &key.namespace, name).await?;
             }
-            plan = self.plan(&workload, &rules, &recorded, &self.followed(&workload, &rules));
+            plan = self.plan(&workload, &rules, seed, &recorded, &self.followed(&workload, &rules));
         }
         self.set_burst(key, plan.burst);
         if plan.digests != recorded {
             self.write(&workload, Some(&plan.digests), plan.roll.as_ref()).await?;
+        }
+        if let Some(tracked) = self.tracked.lock().get_mut(key) {
+            tracked.seed = Some(seed);
         }
         if plan.roll.is_some() {
             self.set_burst(key, None);
@@ -226,11 +232,21 @@ impl<K: Workload> RollController<K> {
         followed
     }
 
-    fn plan(&self, workload: &K, rules: &Rules, recorded: &Digests, followed: &[Followed]) -> Plan {
+    fn plan(
+        &self,
+        workload: &K,
+        rules: &Rules,
+        seed: [u8; 32],
+        recorded: &Digests,
+        followed: &[Followed],
+    ) -> Plan {
         let tracked = self.tracked.lock().get(&ObjectKey::from_object(workload)).cloned().unwrap_or_default();
+        let key_of = |seed: [u8; 32]| DigestKey::new(&seed, uid(workload.meta()));
+        let old_seed = tracked.seed.filter(|old| *old != seed);
+        let converted = old_seed.map(|old| convert(recorded, followed, &key_of(old), &key_of(seed)));
         let snapshot = Snapshot {
-            key: &DigestKey::new(&self.pki.encryption_seed(), uid(workload.meta())),
-            recorded,
+            key: &key_of(seed),
+            recorded: converted.as_ref().unwrap_or(recorded),
             followed,
             template_revision: tracked.template_revision,
             pause: rules.pause,

@@ -84,6 +84,29 @@ pub(super) struct Roll {
     pub sources: Vec<String>,
 }
 
+/// Converts digests from the key `old` to `new`. Those of changed sources stay as they are, so that they still differ.
+pub(super) fn convert(
+    recorded: &Digests,
+    followed: &[Followed],
+    old: &DigestKey,
+    new: &DigestKey,
+) -> Digests {
+    if recorded.get(KEY) != Some(&old.digest(KEY, "")) {
+        return recorded.clone();
+    }
+    let mut converted = Digests::from([(KEY.to_owned(), new.digest(KEY, ""))]);
+    for one in followed.iter().filter(|one| one.source.is_some() || one.interest.is_optional) {
+        let name = one.kind.qualify(&one.name);
+        let hash = one.source.as_ref().map_or("", |source| &source.hash);
+        if let Some(digest) = recorded.get(&name) {
+            let is_unchanged = *digest == old.digest(&name, hash);
+            let digest = if is_unchanged { new.digest(&name, hash) } else { digest.clone() };
+            converted.insert(name, digest);
+        }
+    }
+    converted
+}
+
 pub(super) fn plan(snapshot: &Snapshot, now: Instant) -> Plan {
     let key_id = snapshot.key.digest(KEY, "");
     // Digests that were copied from another object, or made before the cluster's keys changed, cannot be compared.
@@ -211,6 +234,26 @@ mod tests {
             (search, "0:a 10:b 20:c-match 30:d-match", "35=@30"),
         ] {
             assert_eq!(rolls(workload, states), expected, "{states}");
+        }
+    }
+
+    #[test]
+    fn a_change_at_the_moment_of_a_rotation_is_not_lost() {
+        let followed = |hash: &str| {
+            let source = Some(Source { hash: hash.into(), ..Source::default() });
+            [Followed { kind: Kind::Secret, name: "db".into(), interest: Interest::default(), source }]
+        };
+        let decide = |key: &DigestKey, recorded: &Digests, followed: &[Followed]| {
+            plan(
+                &Snapshot { key, recorded, followed, template_revision: 0, pause: None, burst: None },
+                Instant::now(),
+            )
+        };
+        let [old, new] = [b"old", b"new"].map(|seed| DigestKey::new(seed, "uid"));
+        let recorded = decide(&old, &Digests::new(), &followed("a")).digests;
+        for (hash, is_change) in [("a", false), ("b", true)] {
+            let converted = convert(&recorded, &followed(hash), &old, &new);
+            assert_eq!(decide(&new, &converted, &followed(hash)).burst.is_some(), is_change);
         }
     }
 

@@ -24,7 +24,7 @@ use crate::{
 };
 use client::{EventType, ObjectKey, Recorder};
 use futures::{
-    StreamExt,
+    StreamExt, TryStreamExt,
     channel::mpsc::{UnboundedSender, unbounded},
 };
 use jiff::Timestamp;
@@ -45,6 +45,8 @@ const ZONE_LABELS: [[&str; 2]; 2] = [
 ];
 /// Label of nodes that are ignored when the state of their zone is determined.
 const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-disruption";
+/// Number of pods of one node that are marked as not ready at a time.
+const PARALLEL_WRITES: usize = 16;
 
 pub(crate) async fn run(
     context: ControllerContext,
@@ -139,9 +141,10 @@ impl Controller for NodeLifecycleController {
         } else {
             Vec::new()
         };
-        for pod in pods.iter().filter(|pod| is_ready(pod)) {
-            self.mark_not_ready(pod).await?;
-        }
+        // In parallel, because each of these pods gets traffic until its write is done.
+        let writes: Vec<_> =
+            pods.iter().filter(|pod| is_ready(pod)).map(|pod| self.mark_not_ready(pod)).collect();
+        futures::stream::iter(writes).buffer_unordered(PARALLEL_WRITES).try_collect::<()>().await?;
         let next_pod = self.replace_pods(&node, machine, &pods).await?;
         Ok(plan.again_after.into_iter().chain(next_probe).chain(next_pod).min())
     }

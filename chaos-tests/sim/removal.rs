@@ -79,12 +79,11 @@ async fn interrupt_removal(
     duration: Duration,
 ) -> Result<RunningMember, String> {
     // The joint configuration reaches all members, but is not committed before the leader is killed.
-    // The followers keep their good disks, because a removal begins only when they have answered a heartbeat.
-    set_disks(
-        cluster,
-        &[leader.process.member],
-        DiskConditions { sync_ms: (1_000, 1_000), ..DiskConditions::GOOD },
-    );
+    // Only half of the remaining members are slow, because a removal begins when a majority has answered a heartbeat.
+    let followers = cluster.ids().into_iter().filter(|id| ![leader.process.member, removed].contains(id));
+    let slow: Vec<_> =
+        std::iter::once(leader.process.member).chain(followers).take(cluster.ids().len() / 2).collect();
+    set_disks(cluster, &slow, DiskConditions { sync_ms: (1_000, 1_000), ..DiskConditions::GOOD });
     drop(timeout(Duration::from_millis(900), leader.store.remove_member(removed)).await);
     cluster.crash(leader.process.member, Crash::Kill);
     set_disks(cluster, &cluster.ids(), DiskConditions::GOOD);

@@ -189,7 +189,9 @@ async fn cached_fields_follow_the_object_and_its_definition() {
         list["items"].as_array().unwrap().len()
     };
     let mut only_a = versions("v2", &["a", "b"]);
-    only_a[1]["selectableFields"] = json!([{"jsonPath": ".spec.a"}]);
+    for version in only_a.as_array_mut().unwrap() {
+        version["selectableFields"] = json!([{"jsonPath": ".spec.a"}]);
+    }
     define(&admin, only_a).await;
     create(&admin).await.expect(201);
     assert_eq!(count("spec.a%3Dz").await, 0);

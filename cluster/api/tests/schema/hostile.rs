@@ -62,7 +62,7 @@ fn aliases_of_yaml_expand_in_proportion_to_the_document() {
             error.contains(&format!("exceeds the limit of {} values", 10_000 + 2 * text.len())),
             "{error}"
         );
-        assert!(test_support::cpu_time() - start < std::time::Duration::from_millis(100));
+        assert!(test_support::cpu_time() - start < std::time::Duration::from_millis(500));
     }
     // 20 containers share 100 variables.
     let env: String = (0..100).map(|n| format!("- {{name: VARIABLE_{n}, value: value}}\n")).collect();

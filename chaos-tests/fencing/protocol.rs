@@ -37,7 +37,7 @@ pub struct Protocol {
     useful: Memo<(TermsId, usize, Answer), bool>,
 }
 
-/// What the ledger of a witness answers, and which events would change the version in it.
+/// Answer of a witness's ledger, and the events that would change its version.
 #[derive(Clone, Copy)]
 pub struct LedgerFacts {
     pub silence_ms: u32,

@@ -1,4 +1,4 @@
-//! What one check combines.
+//! Scope of one model check.
 
 use fencing::Limits;
 

@@ -16,7 +16,7 @@ pub fn check(history: &History<'_>) -> Vec<(f64, String)> {
             .iter()
             .filter(|other| other.identity.pod == run.identity.pod)
             .max_by(|a, b| a.last.total_cmp(&b.last));
-        // Whoever deletes a Node vouches that its machine is off, as on Kubernetes.
+        // The deletion of a Node declares that its machine is off, as on Kubernetes.
         let is_orphan = other.is_some_and(|other| {
             let bounds = &history.bounds;
             let node = &other.identity.node;

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::sabotage::{self, Sabotage};
 
-/// How long a pod outlives the last promise.
+/// Time limits of a pod, counted from the last promise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Limits {

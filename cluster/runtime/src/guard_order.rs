@@ -1,4 +1,4 @@
-//! What the agent passes to the guard of a fenced pod, and the clock that both use.
+//! Instructions for the guard of a fenced pod, and the clock that it shares with the agent.
 
 use std::time::Duration;
 

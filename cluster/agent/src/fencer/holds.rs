@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use crate::pod::input::Input;
 use crate::pod::workers::PodWorkers;
 
-/// What a pod waits for.
+/// Reason for holding a pod: the event that it waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Hold {
     /// A promise, or a write of its declaration.

@@ -80,7 +80,7 @@ struct TrackedPod {
     forgotten: CancellationToken,
 }
 
-/// What the pod manager has found out about a pod without a worker.
+/// Observed state of a pod without a worker.
 #[derive(Clone, Copy, Debug)]
 pub struct Arrival {
     /// The pod is from a server's list, not from the copy on disk.

@@ -18,7 +18,7 @@ pub struct NodeMonitoring {
     pub replaces_early: bool,
     /// Toleration for an unreachable node that admission adds to pods.
     pub default_toleration: Duration,
-    /// Whether pods that must not run twice are fenced if they do not choose. `None`: it depends on the cluster's age.
+    /// Default fencing of pods that must not run twice. `None`: the annotation of `kube-system` decides.
     pub fence_by_default: Option<bool>,
     /// Time that a new node has until its first status.
     pub startup_grace_period: Duration,

@@ -17,7 +17,7 @@ use crate::processes::{self, Process, Role};
 const INTERVAL: f64 = 1.0;
 const RULE: &str = "runs-twice";
 
-/// Where the processes of a node are.
+/// Location of a node's processes.
 pub struct Node {
     pub name: String,
     pub cgroup: String,

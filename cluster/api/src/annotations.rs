@@ -25,3 +25,19 @@ pub const RESTORE_DATA: &str = "trireme.io/restore-data";
 pub const DATA_REQUESTED: &str = "requested";
 /// Value of [`RESTORE_DATA`] after the data is back in the volume.
 pub const DATA_RESTORED: &str = "restored";
+/// Value of [`RESTORE_DATA`] that asks for a copy of the volume in [`COPY_OF`]. Release 0.3 ignores it.
+pub const COPY_REQUESTED: &str = "copy-requested";
+/// On a local PersistentVolume: the name of the volume on the same node from which its data is copied.
+pub const COPY_OF: &str = "trireme.io/copy-of";
+
+/// On a local PersistentVolume: the node with its directory.
+pub const VOLUME_NODE: &str = "trireme.io/node";
+
+/// On a local PersistentVolume, its claim or its class: with another value than `true`, the node erases the data of the
+/// deleted volume at once.
+pub const KEEP_DATA: &str = "trireme.io/keep-data";
+
+/// Name of the Lease that `trireme undo` holds in a namespace while it swaps volumes.
+pub const SWAP_LEASE: &str = "trireme-undo";
+/// On the [`SWAP_LEASE`]: names of claims, separated by spaces. Until the Lease expires, only its holder can create them.
+pub const RESERVED_CLAIMS: &str = "trireme.io/reserved-claims";

@@ -3,73 +3,53 @@
 use std::time::{Duration, Instant};
 
 use api::Status;
-use api::json::Value;
-use api::status::qualified;
+use api::json::{Value, json};
 use api::value::{items, text, texts};
+use futures::{StreamExt, stream};
+
+use crate::object::ObjectName;
 
 /// Time for which a request is repeated while the servers are unavailable.
 const RETRY_LIMIT: Duration = Duration::from_secs(20);
 /// Pause between repeated requests.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Number of objects that are read or written at the same time.
+const CONCURRENCY: usize = 8;
+/// The parameter of a dry run, to be appended to others.
+pub(super) const DRY_RUN: &str = "&dryRun=All";
 const DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
-/// The address of an object, in any version.
-#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Deserialize)]
-#[serde(default)]
-pub struct ObjectName {
-    /// Empty for the core group.
-    pub group: String,
-    /// Plural name of the kind.
-    pub resource: String,
-    /// Empty for cluster-scoped kinds.
-    pub namespace: String,
-    pub name: String,
+/// Returns whether the server has answered a request, and has not applied it. A webhook that cannot be called gives code 500.
+pub(super) fn is_rejection(status: &Status) -> bool {
+    (status.code < 500 && status.code != 429) || status.message.contains("failed calling webhook")
 }
 
-impl ObjectName {
-    pub(super) fn core(resource: &str, namespace: &str, name: &str) -> Self {
-        let [resource, namespace, name] = [resource, namespace, name].map(str::to_owned);
-        Self { group: String::new(), resource, namespace, name }
-    }
-
-    /// Returns whether it has this resource of the core group.
-    pub fn is_core(&self, resource: &str) -> bool {
-        self.group.is_empty() && self.resource == resource
-    }
-
-    /// Returns the path of a view of the object, such as `history`.
-    pub fn view_path(&self, view: &str) -> String {
-        let resource = qualified(&self.resource, &self.group);
-        format!("/trireme/v1{}/{resource}/{}/{view}", self.scope(), encoded(&self.name))
-    }
-
-    pub(super) fn collection_path(&self, api_version: &str) -> String {
-        let root = if self.group.is_empty() { "api" } else { "apis" };
-        format!("/{root}/{api_version}{}/{}", self.scope(), self.resource)
-    }
-
-    pub(super) fn path(&self, api_version: &str) -> String {
-        format!("{}/{}", self.collection_path(api_version), encoded(&self.name))
-    }
-
-    fn scope(&self) -> String {
-        if self.namespace.is_empty() {
-            String::new()
-        } else {
-            format!("/namespaces/{}", encoded(&self.namespace))
-        }
-    }
+/// Runs some of the futures at a time, and returns their results in order.
+pub(super) async fn concurrently<F: Future>(futures: Vec<F>) -> Vec<F::Output> {
+    stream::iter(futures).buffered(CONCURRENCY).collect().await
 }
 
-impl std::fmt::Display for ObjectName {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}/{}", qualified(&self.resource, &self.group), self.name)
-    }
+/// Pauses between repeated requests, until a time limit.
+pub(super) struct Polling {
+    start: Instant,
+    limit: Duration,
 }
 
-/// Encodes a segment of a path. The names of roles may have any character.
-fn encoded(name: &str) -> String {
-    percent_encoding::utf8_percent_encode(name, percent_encoding::NON_ALPHANUMERIC).to_string()
+impl Polling {
+    pub(super) fn new(limit: Duration) -> Self {
+        Self { start: Instant::now(), limit }
+    }
+
+    /// Returns false if the time is over.
+    pub(super) async fn pause(&self) -> bool {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        self.start.elapsed() < self.limit
+    }
+
+    /// Fails with the message if the time is over.
+    pub(super) async fn pause_or(&self, message: impl FnOnce() -> String) -> Result<(), Status> {
+        if self.pause().await { Ok(()) } else { Err(Status::failure(504, "Timeout", message())) }
+    }
 }
 
 /// A served kind in one version.
@@ -153,9 +133,61 @@ impl Cluster {
         }
     }
 
-    /// Returns the cluster with the kinds that it serves now.
-    pub(super) async fn rediscover(&self) -> Result<Self, Status> {
-        Self::discover(self.client.clone()).await
+    /// Returns the history of an object, with its gaps.
+    pub(super) async fn history(&self, object: &ObjectName) -> Result<Value, Status> {
+        from_current_release(self.send("GET", &object.view_path("history"), None).await?)
+    }
+
+    /// Fails if the history shows that the server is too old for a checked restore.
+    pub(super) async fn require_current_release(&self) -> Result<(), Status> {
+        match self.send("GET", "/trireme/v1/namespaces/default/deleted", None).await {
+            // A backup can be restored without a history.
+            Err(status) if matches!(status.code, 400 | 403) => Ok(()),
+            list => from_current_release(list?).map(drop),
+        }
+    }
+
+    pub(super) async fn pods(&self, namespace: &str) -> Result<Vec<Value>, Status> {
+        let list =
+            self.send("GET", &ObjectName::core("pods", namespace, "").collection_path("v1"), None).await?;
+        let mut pods = items(&list, "items").to_vec();
+        for pod in &mut pods {
+            (pod["apiVersion"], pod["kind"]) = ("v1".into(), "Pod".into());
+        }
+        Ok(pods)
+    }
+
+    /// Reads, edits and writes an object, again after a conflict. Returns the read and the written version.
+    pub(super) async fn update(
+        &self,
+        path: &str,
+        query: &str,
+        edit: impl Fn(&Value) -> Result<Value, Status>,
+    ) -> Result<(Value, Value), Status> {
+        let polling = Polling::new(RETRY_LIMIT);
+        loop {
+            let current = self.send("GET", path, None).await?;
+            match self.send("PUT", &format!("{path}?{query}"), Some(&edit(&current)?)).await {
+                Err(status) if status.code == 409 && polling.pause().await => {}
+                written => return Ok((current, written?)),
+            }
+        }
+    }
+
+    /// Deletes an object, unless it is gone or has another UID. The history records `client`.
+    pub(super) async fn delete(
+        &self,
+        path: &str,
+        uid: Option<&str>,
+        client: &str,
+        options: &str,
+    ) -> Result<(), Status> {
+        let body =
+            json!({ "preconditions": { "uid": uid }, "dryRun": (options == DRY_RUN).then_some(["All"]) });
+        match self.send("DELETE", &format!("{path}?fieldManager={client}{options}"), Some(&body)).await {
+            Err(status) if !matches!(status.code, 404 | 409) => Err(status),
+            _ => Ok(()),
+        }
     }
 
     pub(super) async fn get(&self, path: &str) -> Result<Option<Value>, Status> {
@@ -167,12 +199,10 @@ impl Cluster {
 
     /// Sends a request; a patch is a merge patch. Repeats it while the servers are unavailable, so a write must be safe to repeat.
     pub async fn send(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Value, Status> {
-        let deadline = Instant::now() + RETRY_LIMIT;
+        let polling = Polling::new(RETRY_LIMIT);
         loop {
             match self.send_once(method, path, body).await {
-                Err(status) if matches!(status.code, 429 | 502..=504) && Instant::now() < deadline => {
-                    tokio::time::sleep(POLL_INTERVAL).await;
-                }
+                Err(status) if matches!(status.code, 429 | 502..=504) && polling.pause().await => {}
                 outcome => return outcome,
             }
         }
@@ -194,4 +224,10 @@ impl Cluster {
             Err(error) => Err(Status::service_unavailable(format!("{:#}", anyhow::Error::from(error)))),
         }
     }
+}
+
+/// Refuses a response of a server that does not report the reach of its history. It reports no gaps either.
+fn from_current_release(response: Value) -> Result<Value, Status> {
+    let message = "the server is older than 0.4, and cannot check an undo: upgrade it, or use the program of its release";
+    if response["reach"].is_object() { Ok(response) } else { Err(Status::bad_request(message)) }
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use api::value::text;
 use registry::encryption::{KEY_FILE, Vault, VaultConfig};
 use registry::storage::View;
@@ -12,47 +12,43 @@ use undo::{Deleted, ObjectName};
 use crate::commands::admin::backup;
 use crate::support::private_files;
 
-/// Returns the namespace with its objects, and those that cannot be decrypted, with the reason.
+/// Returns the namespace with its objects.
 pub(super) async fn read_namespace(
     path: &str,
     key_file: Option<&PathBuf>,
     namespace: &str,
-) -> Result<(Deleted, Vec<(ObjectName, String)>)> {
+) -> Result<Deleted> {
     let reader = backup::open(path, key_file).await?;
     let vault = open_vault(reader.header.as_ref())?;
     let view =
         View::from_snapshot(backup::read_snapshot(reader, path, store::offline::read).await?, vault).await;
-    if view.get(&format!("/core/namespaces/{namespace}")).is_none() {
-        bail!("{path} has no namespace {namespace}");
-    }
-    let mut deleted = Deleted::default();
-    let mut unreadable = Vec::new();
+    let root = view.get(&format!("/core/namespaces/{namespace}"));
+    let root = root.with_context(|| format!("{path} has no namespace {namespace}"))?;
+    let mut deleted = Deleted::from_namespace(root.parse_value().context("read the namespace")?);
     for object in view.range("/", None) {
         let Some(name) = name_in(&object.key, namespace) else { continue };
         match object.parse_value() {
-            Ok(volume) if name.is_core("persistentvolumes") => {
+            Ok(volume) if name.is_volume() => {
                 deleted
                     .volumes
                     .extend(Some(volume).filter(|v| text(v, "spec.claimRef.namespace") == namespace));
             }
             Ok(value) if registry::history::has_history(&name.group, &name.resource, &value) => {
-                // A namespace that was being deleted may be just the one that is wanted.
-                if !api::meta::is_deleting(&value) || name.is_core("namespaces") {
-                    deleted.objects.push((name, value));
+                if !api::meta::is_deleting(&value) {
+                    deleted.add(name, value);
                 }
             }
             Ok(_) => {}
-            Err(error) => unreadable.push((name, error.to_string())),
+            Err(error) => deleted.add_unreadable(&name, &error.to_string()),
         }
     }
-    Ok((deleted, unreadable))
+    Ok(deleted)
 }
 
-/// Returns the name of the object at a key, if it is the namespace, is in it, or is a volume.
+/// Returns the name of the object at a key, if it is in the namespace or is a volume.
 fn name_in(key: &str, wanted: &str) -> Option<ObjectName> {
     let (group, resource, namespace, name) = match *key.split('/').collect::<Vec<_>>() {
         ["", "trireme", ..] => return None,
-        ["", "core", "namespaces", name] if name == wanted => ("", "namespaces", "", name),
         ["", "core", "persistentvolumes", name] => ("", "persistentvolumes", "", name),
         ["", group, resource, namespace, name] if namespace == wanted => {
             (if group == "core" { "" } else { group }, resource, namespace, name)

@@ -26,6 +26,13 @@ pub(super) fn revert(object: &mut Value, before: &Value, after: &Value) {
     }
 }
 
+/// Returns the parts of `current` that differ in `next`.
+pub(super) fn overwritten(current: &Value, next: &Value) -> Value {
+    let (Some(members), true) = (current.as_object(), next.is_object()) else { return current.clone() };
+    let differing = members.iter().filter(|(key, value)| next.get(*key) != Some(value));
+    differing.map(|(key, value)| (key.clone(), overwritten(value, &next[key.as_str()]))).collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

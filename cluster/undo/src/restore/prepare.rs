@@ -1,9 +1,9 @@
-//! Turns a deleted object into one that can be created, and orders such objects.
+//! Turns a deleted object into one that can be created.
 
-use api::json::{Value, json};
+use api::json::Value;
 use api::value::{flag, get_mut, items, items_mut, remove, text};
 
-use crate::cluster::ObjectName;
+use crate::object::ObjectName;
 
 /// Metadata that the server sets, or that is set after all objects exist.
 const DROPPED_METADATA: [&str; 9] = [
@@ -24,27 +24,6 @@ const BINDING_ANNOTATIONS: [&str; 3] = [
     "volume.kubernetes.io/selected-node",
 ];
 
-/// Returns the stage in which an object is created. Objects come before the controllers that would create their own instead:
-/// an operator must find its old password, a StatefulSet its old claims.
-pub(super) fn stage(name: &ObjectName, old: &Value) -> u8 {
-    let is_owned = !items(old, "metadata.ownerReferences").is_empty();
-    let is_built_in = !name.group.contains('.') || name.group.ends_with(".k8s.io");
-    match (name.group.as_str(), name.resource.as_str()) {
-        ("", "namespaces") | ("apiextensions.k8s.io", "customresourcedefinitions") => 0,
-        ("", "serviceaccounts") | ("rbac.authorization.k8s.io", "roles" | "clusterroles") => 1,
-        ("", "pods") => 3,
-        ("apps", "replicasets") => 4,
-        ("apps", "deployments" | "statefulsets" | "daemonsets")
-        | ("batch", _)
-        | ("", "replicationcontrollers") => 5,
-        // They would refuse objects that are older than they are.
-        ("", "resourcequotas" | "limitranges") => 8,
-        _ if is_built_in => 2,
-        _ if is_owned => 6,
-        _ => 7,
-    }
-}
-
 /// Returns whether the object is as the cluster creates it in every namespace.
 pub(super) fn is_automatic(name: &ObjectName, object: &Value) -> bool {
     match name.name.as_str() {
@@ -54,16 +33,34 @@ pub(super) fn is_automatic(name: &ObjectName, object: &Value) -> bool {
     }
 }
 
-/// Returns the object to create, with a note if it differs in a way that matters; or the reason not to create it.
-pub(super) fn prepare(name: &ObjectName, old: &Value) -> Result<(Value, Option<&'static str>), &'static str> {
+pub(super) fn controller(object: &Value) -> Option<&Value> {
+    items(object, "metadata.ownerReferences").iter().find(|owner| flag(owner, "controller"))
+}
+
+/// Returns the reason why creating the object again would do harm.
+pub(super) fn reason_to_skip(name: &ObjectName, old: &Value) -> Option<&'static str> {
+    // The claim of a StatefulSet can belong to a pod, too, but its name ends with that of the pod.
+    let is_ephemeral = |owner: &Value| {
+        text(owner, "kind") == "Pod" && name.name.starts_with(&format!("{}-", text(owner, "name")))
+    };
+    match (name.group.as_str(), name.resource.as_str()) {
+        ("", "pods") if matches!(text(old, "status.phase"), "Succeeded" | "Failed") => Some(FINISHED),
+        ("batch", "jobs") if is_finished(old) => Some(FINISHED),
+        ("", "persistentvolumeclaims") if controller(old).is_some_and(is_ephemeral) => {
+            Some("it was an ephemeral volume of a pod")
+        }
+        _ => None,
+    }
+}
+
+/// Returns the object to create, with a note if it differs in a way that matters.
+pub(super) fn creatable(name: &ObjectName, old: &Value) -> (Value, Option<&'static str>) {
     let mut object = old.clone();
     remove(&mut object, "status");
     drop_keys(&mut object, "metadata", &DROPPED_METADATA);
     let mut note = None;
     match (name.group.as_str(), name.resource.as_str()) {
-        ("", "pods") if matches!(text(old, "status.phase"), "Succeeded" | "Failed") => return Err(FINISHED),
         ("", "pods") => drop_keys(&mut object, "spec", &["nodeName", "ephemeralContainers"]),
-        ("batch", "jobs") if is_finished(old) => return Err(FINISHED),
         ("batch", "jobs") => {
             note = Some("it starts from the beginning");
             if !flag(old, "spec.manualSelector") {
@@ -81,13 +78,13 @@ pub(super) fn prepare(name: &ObjectName, old: &Value) -> Result<(Value, Option<&
             drop_keys(&mut object, "metadata.annotations", &BINDING_ANNOTATIONS)
         }
         ("", "persistentvolumes") => {
-            drop_keys(&mut object, "spec.claimRef", &["uid", "resourceVersion"]);
+            drop_keys(&mut object, "spec.claimRef", &["resourceVersion"]);
             // The controller would take away a reservation that it has made itself.
             drop_keys(&mut object, "metadata.annotations", &BINDING_ANNOTATIONS);
         }
         _ => {}
     }
-    Ok((object, note))
+    (object, note)
 }
 
 const FINISHED: &str = "it had finished, and would run again";
@@ -99,7 +96,7 @@ fn is_finished(job: &Value) -> bool {
         .any(|condition| is_end(condition) && text(condition, "status") == "True")
 }
 
-fn drop_keys(object: &mut Value, path: &str, keys: &[&str]) {
+pub(super) fn drop_keys(object: &mut Value, path: &str, keys: &[&str]) {
     if let Some(members) = get_mut(object, path).and_then(Value::as_object_mut) {
         members.retain(|key, _| !keys.contains(&key.as_str()));
     }
@@ -120,18 +117,18 @@ pub(super) fn release_address(service: &mut Value, field: &str) -> Option<String
     Some(format!("its {what} {} is no longer free: it has a new one", api::value::go_text(&old)))
 }
 
-/// Returns the field managers of a deleted object, so that its next server-side apply has no conflicts.
-pub(super) fn managers(old: &Value) -> Value {
-    let managers = items(old, "metadata.managedFields").iter();
-    let managers: Vec<_> =
-        managers.filter(|manager| text(manager, "subresource") != "status").cloned().collect();
-    // One empty entry removes all.
-    if managers.is_empty() { json!([{}]) } else { Value::Array(managers) }
+/// Removes the addresses and ports of a Service that the server allocates.
+pub(super) fn drop_addresses(service: &mut Value) {
+    if text(service, "spec.clusterIP") != "None" {
+        drop_keys(service, "spec", &["clusterIP", "clusterIPs", "healthCheckNodePort"]);
+    }
+    items_mut(service, "spec.ports").for_each(|port| drop(remove(port, "nodePort")));
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use api::json::json;
 
     fn name(group: &str, resource: &str) -> ObjectName {
         ObjectName { group: group.to_owned(), ..ObjectName::core(resource, "a", "b") }
@@ -159,27 +156,17 @@ mod tests {
             ),
             (
                 name("", "persistentvolumes"),
-                json!({"spec": {"claimRef": {"name": "c", "uid": "1"}}}),
-                Ok(json!({"spec": {"claimRef": {"name": "c"}}})),
+                json!({"spec": {"claimRef": {"name": "c", "uid": "1", "resourceVersion": "2"}}}),
+                Ok(json!({"spec": {"claimRef": {"name": "c", "uid": "1"}}})),
             ),
         ];
         for (name, old, expected) in table {
-            assert_eq!(prepare(&name, &old).map(|(object, _)| object), expected, "{old}");
+            assert_eq!(
+                reason_to_skip(&name, &old).map_or(Ok(creatable(&name, &old).0), Err),
+                expected,
+                "{old}"
+            );
         }
-    }
-
-    #[test]
-    fn data_comes_before_the_controllers_that_would_replace_it() {
-        let order = [
-            name("", "namespaces"),
-            name("", "serviceaccounts"),
-            name("", "persistentvolumeclaims"),
-            name("apps", "replicasets"),
-            name("apps", "deployments"),
-            name("postgresql.cnpg.io", "clusters"),
-            name("", "resourcequotas"),
-        ];
-        assert!(order.is_sorted_by(|a, b| stage(a, &Value::Null) < stage(b, &Value::Null)));
     }
 
     #[test]

@@ -1,0 +1,152 @@
+//! A deleted object with all that went with it.
+
+use api::Status;
+use api::json::Value;
+use api::status::qualified;
+use api::value::{flag, items, members, text};
+
+use crate::cluster::Cluster;
+use crate::object::{ObjectName, uid};
+use crate::select::revision;
+
+/// Deleted objects.
+pub struct Deleted {
+    /// The first one is the root, which the user has named.
+    pub(crate) objects: Vec<DeletedObject>,
+    pub(crate) missing: Vec<Missing>,
+    /// PersistentVolumes that are restored if one of the claims needs them, and the history lacks them.
+    pub volumes: Vec<Value>,
+}
+
+pub(crate) struct DeletedObject {
+    pub name: ObjectName,
+    /// Its last state.
+    pub old: Value,
+    /// Empty if it is not known.
+    pub namespace_uid: String,
+    /// Its namespace may be gone, or have been replaced by another one of the same name.
+    pub is_of_earlier_namespace: bool,
+}
+
+/// Deleted objects whose contents are not available.
+pub(crate) struct Missing {
+    /// Their resource, with the group.
+    pub resource: String,
+    pub label: String,
+    pub reason: String,
+    /// Another user could read them.
+    pub is_withheld: bool,
+}
+
+impl Deleted {
+    /// Returns a namespace without contents.
+    pub fn from_namespace(old: Value) -> Self {
+        Self::new(&ObjectName::core("namespaces", "", api::meta::name(&old)), old, &Value::Null)
+    }
+
+    /// Returns an earlier version of an existing object.
+    pub(crate) fn from_version(name: &ObjectName, old: Value) -> Self {
+        Self::new(name, old, &Value::Null)
+    }
+
+    fn new(name: &ObjectName, old: Value, entry: &Value) -> Self {
+        let mut deleted = Self { objects: Vec::new(), missing: Vec::new(), volumes: Vec::new() };
+        deleted.add_entry(name.clone(), old, entry);
+        deleted
+    }
+
+    pub(crate) fn root(&self) -> &DeletedObject {
+        &self.objects[0]
+    }
+
+    /// Adds an object of the namespace.
+    pub fn add(&mut self, name: ObjectName, old: Value) {
+        self.add_entry(name, old, &Value::Null);
+    }
+
+    /// Records an object that cannot be read.
+    pub fn add_unreadable(&mut self, name: &ObjectName, reason: &str) {
+        let resource = qualified(&name.resource, &name.group);
+        self.missing.push(Missing {
+            resource,
+            label: name.to_string(),
+            reason: reason.to_owned(),
+            is_withheld: false,
+        });
+    }
+
+    fn add_entry(&mut self, name: ObjectName, old: Value, entry: &Value) {
+        // Entries of release 0.3 and backups do not name the UID of the namespace.
+        let root =
+            self.objects.first().filter(|root| root.name.is_namespace() && root.name.name == name.namespace);
+        let namespace = if name.is_namespace() { Some(&old) } else { root.map(|root| &root.old) };
+        let namespace_uid = namespace.map_or(text(entry, "namespaceUid"), uid).to_owned();
+        let is_of_earlier_namespace = namespace.is_some() || flag(entry, "earlierNamespace");
+        self.objects.push(DeletedObject { name, old, namespace_uid, is_of_earlier_namespace });
+    }
+
+    /// Reads the deletion with this entry from the history.
+    pub(crate) async fn read(cluster: &Cluster, root: &ObjectName, entry: &Value) -> Result<Self, Status> {
+        let path = format!("{}?revision={}", root.view_path("deletion"), revision(entry));
+        let cascade = cluster.send("GET", &path, None).await?;
+        let mut deleted = Self::new(root, entry["before"].clone(), entry);
+        for item in items(&cascade, "items") {
+            let name = ObjectName {
+                group: text(item, "group").to_owned(),
+                ..ObjectName::core(text(item, "resource"), text(item, "namespace"), text(item, "name"))
+            };
+            match (text(item, "verb"), text(item, "unreadable")) {
+                ("purge", _) => deleted.add_unreadable(&name, "its history was purged"),
+                (_, "") => deleted.add_entry(name, item["before"].clone(), item),
+                (_, reason) => deleted.add_unreadable(&name, reason),
+            }
+        }
+        let counted = |resource: &str, count: u64, reason: &str, is_withheld| Missing {
+            resource: resource.to_owned(),
+            label: format!("{count} of the {resource}"),
+            reason: reason.to_owned(),
+            is_withheld,
+        };
+        for (resource, count) in members(&cascade, "withheld") {
+            deleted.missing.push(counted(
+                resource,
+                count.as_u64().unwrap_or(0),
+                "you may not read them",
+                true,
+            ));
+        }
+        for (resource, count) in unrecorded(entry, &cascade) {
+            let reason =
+                "their deletion was not recorded, or was trimmed from the history. Try --from-backup";
+            deleted.missing.push(counted(resource, count, reason, false));
+        }
+        Ok(deleted)
+    }
+}
+
+/// Returns by resource the number of objects that a namespace had at its deletion, and that its cascade lacks.
+fn unrecorded<'e>(entry: &'e Value, cascade: &Value) -> Vec<(&'e str, u64)> {
+    let missing = members(entry, "contents").map(|(resource, count)| {
+        let is_of_resource =
+            |item: &&Value| qualified(text(item, "resource"), text(item, "group")) == *resource;
+        let recorded = items(cascade, "items").iter().filter(is_of_resource).count() as u64;
+        let withheld = cascade["withheld"][resource.as_str()].as_u64().unwrap_or(0);
+        (resource.as_str(), count.as_u64().unwrap_or(0).saturating_sub(recorded + withheld))
+    });
+    missing.filter(|(_, count)| *count > 0).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use api::json::json;
+
+    #[test]
+    fn gaps_in_the_history_of_a_namespace_are_found() {
+        let entry = json!({ "contents": { "deployments.apps": 1, "secrets": 3, "services": 1 } });
+        let items =
+            json!([{ "group": "apps", "resource": "deployments" }, { "group": "", "resource": "secrets" }]);
+        let cascade = json!({ "items": items, "withheld": { "services": 1 } });
+        assert_eq!(unrecorded(&entry, &cascade), [("secrets", 2)]);
+    }
+}

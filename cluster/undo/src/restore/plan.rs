@@ -1,0 +1,394 @@
+//! Decides for each deleted object whether and how it comes back. Pure.
+
+use std::collections::{HashMap, HashSet};
+
+use api::annotations::{DATA_REQUESTED, RESTORE_DATA};
+use api::json::Value;
+use api::value::{items, remove, set, text};
+use api::{Status, meta};
+
+use super::beside::Destination;
+use super::compare::{content, difference};
+use super::order::{Stage, is_guard, stages};
+use super::prepare::{controller, creatable, drop_addresses, is_automatic, reason_to_skip};
+use super::snapshot::{Snapshot, Volume, uses_claim};
+use super::step::{Action, Importance, Step};
+use super::volume::{self, Problem, RECLAIM_POLICY};
+use crate::deleted::{Deleted, DeletedObject};
+use crate::managers::{self, RESTORE, has_manager, restoring};
+use crate::object::{ObjectName, annotation, uid};
+use crate::outcome::{Outcome, comparable};
+use crate::request::{Existing, Need, Request};
+
+const TERMINATING: &str = "is still being deleted: try again when it is gone";
+
+/// The reason why an object has no step.
+enum Omission {
+    /// It exists as it was.
+    InPlace,
+    Skipped(String),
+    Lost(String),
+    Blocked(String, Need),
+}
+
+impl From<Problem> for Omission {
+    fn from(problem: Problem) -> Self {
+        match problem {
+            Problem::Lost(reason) => Self::Lost(reason),
+            Problem::Blocked(reason) => obstacle(reason),
+        }
+    }
+}
+
+fn obstacle(reason: impl ToString) -> Omission {
+    Omission::Blocked(reason.to_string(), Need::Partial)
+}
+
+/// Returns the steps in their order, and adds all that is left out to `outcome`. Fails if the root cannot be restored.
+pub(super) fn plan(
+    deleted: &Deleted,
+    destination: &Destination<'_>,
+    snapshot: &Snapshot,
+    request: &Request,
+    outcome: &mut Outcome,
+) -> Result<Vec<Step>, Status> {
+    let successor =
+        |one: &DeletedObject| snapshot.objects.get(&destination.name_of(&one.name)?)?.as_ref().ok();
+    let successors =
+        deleted.objects.iter().filter_map(|one| Some((uid(&one.old), successor(one)?))).collect();
+    let root = deleted.root();
+    outcome.before = successor(root).cloned().map(comparable).unwrap_or_default();
+    outcome.after = outcome.before.clone();
+    let mut planner = Planner { root, destination, snapshot, request, successors, outcome };
+    let mut steps = Vec::new();
+    for (one, stage) in deleted.objects.iter().zip(stages(&deleted.objects)) {
+        let label = planner.label(&destination.name_of(&one.name).unwrap_or_else(|| one.name.clone()));
+        match planner.step(one, stage) {
+            Ok(step) => steps.push(step),
+            Err(Omission::InPlace) => {}
+            Err(Omission::Blocked(reason, Need::Partial)) if one.name == root.name => {
+                return Err(Status::bad_request(format!(
+                    "cannot restore {}: {reason}",
+                    one.name.with_namespace()
+                )));
+            }
+            Err(Omission::Blocked(reason, need)) => planner.outcome.block(label, reason, need),
+            Err(Omission::Skipped(reason)) => planner.outcome.skip(label, reason),
+            Err(Omission::Lost(reason)) => planner.outcome.fail(label, reason),
+        }
+    }
+    planner.resolve_owners(&mut steps);
+    planner.add_restarts(&mut steps);
+    for missing in &deleted.missing {
+        match missing.is_withheld || is_guard(&missing.resource) {
+            true if is_rollout_record(&missing.resource) => outcome.skip(&missing.label, &missing.reason),
+            true => outcome.block(&missing.label, &missing.reason, Need::Partial),
+            false => outcome.fail(&missing.label, &missing.reason),
+        }
+    }
+    steps.sort_by(|a, b| (a.stage, &a.label).cmp(&(b.stage, &b.label)));
+    Ok(steps)
+}
+
+fn is_rollout_record(resource: &str) -> bool {
+    matches!(resource, "replicasets.apps" | "controllerrevisions.apps")
+}
+
+/// Returns whether an interrupted restore has created the object. The manager of release 0.3 has no UID.
+fn is_unfinished(current: &Value, step: &Step) -> bool {
+    has_manager(current, &restoring(&step.old_uid)) || has_manager(current, RESTORE)
+}
+
+struct Planner<'a> {
+    root: &'a DeletedObject,
+    destination: &'a Destination<'a>,
+    snapshot: &'a Snapshot,
+    request: &'a Request,
+    /// By the UID of a deleted object, the object that has its place now.
+    successors: HashMap<&'a str, &'a Value>,
+    outcome: &'a mut Outcome,
+}
+
+impl<'a> Planner<'a> {
+    fn label(&self, name: &ObjectName) -> String {
+        if self.root.name.tenant().is_empty() { name.with_namespace() } else { name.to_string() }
+    }
+
+    /// Returns the step that creates an object as it was.
+    fn creation(&self, name: ObjectName, old: &Value, stage: Stage) -> Step {
+        let (object, note) = creatable(&name, old);
+        let is_optional = is_rollout_record(&api::status::qualified(&name.resource, &name.group))
+            && controller(old).is_some();
+        Step {
+            label: self.label(&name),
+            name,
+            stage,
+            importance: match uid(old) == uid(&self.root.old) {
+                true => Importance::Root,
+                false if is_optional => Importance::Optional,
+                false => Importance::Required,
+            },
+            action: Action::Create,
+            object,
+            old_uid: uid(old).to_owned(),
+            namespace_uid: String::new(),
+            volume: None,
+            owners: items(old, "metadata.ownerReferences").to_vec(),
+            managers: managers::of_deleted(old),
+            notes: note.into_iter().map(str::to_owned).collect(),
+        }
+    }
+
+    fn step(&mut self, one: &DeletedObject, stage: Stage) -> Result<Step, Omission> {
+        let is_root = one.name == self.root.name;
+        let skipped =
+            |reason: &str| if is_root { obstacle(reason) } else { Omission::Skipped(reason.to_owned()) };
+        if is_automatic(&one.name, &one.old) {
+            return Err(Omission::InPlace);
+        }
+        if let Some(reason) = reason_to_skip(&one.name, &one.old) {
+            return Err(skipped(reason));
+        }
+        let name = self.destination.name_of(&one.name).ok_or_else(|| skipped("it gets no other name"))?;
+        let mut step = self.creation(name, &one.old, stage);
+        step.notes.extend(
+            self.destination.adapt(&step.name, &mut step.object).map_err(skipped)?.map(str::to_owned),
+        );
+        step.namespace_uid = self.namespace_uid(one, &step)?;
+        let current = self
+            .snapshot
+            .objects
+            .get(&step.name)
+            .map(|found| found.as_ref().map_err(obstacle))
+            .transpose()?;
+        let has_controller =
+            controller(&one.old).is_some_and(|owner| self.successors.contains_key(text(owner, "uid")));
+        match (volume::name_for(&one.name, &one.old), current) {
+            (Some(volume), _) if step.name.is_claim() => {
+                self.plan_claim(&mut step, &one.old, volume, current)?
+            }
+            (Some(_), _) => self.plan_volume(&mut step, &one.old, current)?,
+            (None, Some(current)) => self.plan_existing(&mut step, current)?,
+            (None, None) if step.importance == Importance::Optional && has_controller => {
+                return Err(skipped("its controller exists, and has its own revisions"));
+            }
+            (None, None) => {}
+        }
+        if is_root && current.is_none() {
+            self.outcome.after = step.object.clone();
+        }
+        Ok(step)
+    }
+
+    /// Checks that the namespace is the one from which the object was deleted, and returns its UID.
+    fn namespace_uid(&mut self, one: &DeletedObject, step: &Step) -> Result<String, Omission> {
+        if !one.is_of_earlier_namespace {
+            return Ok(one.namespace_uid.clone());
+        }
+        let name = step.name.tenant();
+        let is_in_root = self.root.name.tenant() == one.name.tenant();
+        let Some(namespace) = self.snapshot.namespaces.get(name) else {
+            return match step.name.is_namespace() || (self.root.name.is_namespace() && is_in_root) {
+                true => Ok(String::new()),
+                false => Err(obstacle(format!(
+                    "its namespace does not exist: restore that with trireme undo namespace/{name}"
+                ))),
+            };
+        };
+        if meta::is_deleting(&namespace.object) {
+            return Err(obstacle(format!("the namespace {name} {TERMINATING}")));
+        }
+        if !namespace.uids.contains(&one.namespace_uid) {
+            let creator = if namespace.creator.is_empty() { "an unknown user" } else { &namespace.creator };
+            let time = text(&namespace.object, "metadata.creationTimestamp");
+            let fact = format!("namespace {name} is not the deleted one: {creator} created it at {time}");
+            let reason = format!("the {fact}, and it may belong to another tenant");
+            match (step.importance, self.request.into_new_namespace) {
+                (Importance::Root, true) => self.outcome.warnings.push(format!("The {fact}.")),
+                // The plan goes on, so that one refusal names all options that are needed.
+                (Importance::Root, false) => self.outcome.block(&step.label, reason, Need::IntoNewNamespace),
+                (_, false) if !is_in_root => {
+                    let need = if self.request.partial { Need::Partial } else { Need::IntoNewNamespace };
+                    return Err(Omission::Blocked(reason, need));
+                }
+                _ => {}
+            }
+        }
+        Ok(uid(&namespace.object).to_owned())
+    }
+
+    fn plan_existing(&mut self, step: &mut Step, current: &Value) -> Result<(), Omission> {
+        if meta::is_deleting(current) {
+            return Err(obstacle(format!("it {TERMINATING}")));
+        }
+        if is_automatic(&step.name, current) {
+            return Ok(());
+        }
+        let is_optional = step.importance == Importance::Optional;
+        let fields = difference(&step.name, &step.object, current).filter(|_| !is_optional);
+        let Some(fields) = fields else {
+            step.action = Action::Finish { uid: uid(current).to_owned() };
+            return if is_unfinished(current, step) { Ok(()) } else { Err(Omission::InPlace) };
+        };
+        let existing = content(&step.name, current);
+        if step.importance == Importance::Root && self.request.existing != Some(Existing::Keep) {
+            (self.outcome.before, self.outcome.after) = (existing.clone(), content(&step.name, &step.object));
+        }
+        match self.request.existing {
+            None => {
+                return Err(Omission::Blocked(format!("it exists, and differs in {fields}"), Need::Existing));
+            }
+            Some(Existing::Keep) if is_unfinished(current, step) => {
+                step.notes.push(format!("it keeps its present {fields}"));
+                step.action = Action::Finish { uid: uid(current).to_owned() };
+            }
+            Some(Existing::Keep) => {
+                return Err(Omission::Skipped(format!("it exists, and keeps its present {fields}")));
+            }
+            Some(Existing::Replace) => {
+                if step.name.is_core("services") {
+                    drop_addresses(&mut step.object);
+                }
+                step.notes.push(format!("it exists, and gets its old {fields}"));
+                step.action = Action::Replace { uid: uid(current).to_owned(), content: existing };
+            }
+        }
+        Ok(())
+    }
+
+    fn volume(&self, name: &str) -> Result<&'a Volume, Omission> {
+        let found = self.snapshot.volumes.get(name).expect("the snapshot has the volumes of all claims");
+        found.as_ref().map_err(|status| obstacle(format!("its volume cannot be read: {status}")))
+    }
+
+    /// Plans a claim that was bound to the volume `name`.
+    fn plan_claim(
+        &mut self,
+        step: &mut Step,
+        old: &Value,
+        name: &str,
+        current: Option<&Value>,
+    ) -> Result<(), Omission> {
+        let copies = volume::copy_prefix(uid(old));
+        let is_beside = self.destination.is_beside();
+        let successor = current.filter(|claim| {
+            let named = text(claim, "spec.volumeName");
+            named == name || (is_beside && named.starts_with(&copies))
+        });
+        if let Some(claim) =
+            successor.filter(|claim| text(claim, "status.phase") == "Bound" || meta::is_deleting(claim))
+        {
+            return self.plan_existing(step, claim);
+        }
+        let (volume, data) = match volume::plan(old, successor.map(uid), self.volume(name)?, is_beside) {
+            Err(Problem::Lost(reason)) if current.is_none() => {
+                self.outcome.fail(format!("the data of {}", step.label), reason);
+                remove(&mut step.object, "spec.volumeName");
+                step.notes.push("with an empty volume".to_owned());
+                return Ok(());
+            }
+            planned => planned?,
+        };
+        step.volume = Some(volume);
+        step.notes.push(format!("with {data}"));
+        match current {
+            None => {}
+            Some(claim) if successor.is_some() => step.action = Action::Finish { uid: uid(claim).to_owned() },
+            Some(claim) if self.request.swap_volumes => self.plan_swap(step, claim)?,
+            Some(_) => {
+                return Err(Omission::Blocked(format!("it exists, but lacks {data}"), Need::SwapVolumes));
+            }
+        }
+        Ok(())
+    }
+
+    fn plan_swap(&self, step: &mut Step, claim: &Value) -> Result<(), Omission> {
+        let present = text(claim, "spec.volumeName");
+        let mut retained = None;
+        if !present.is_empty() {
+            let volume = self.volume(present)?;
+            let is_at_risk =
+                volume::claim_uid(&volume.object) == uid(claim) && !volume::survives_claim(volume);
+            retained = is_at_risk.then(|| present.to_owned());
+            let fate = match is_at_risk || text(&volume.object, RECLAIM_POLICY) == "Retain" {
+                true => "stays, with the policy Retain",
+                false => "is kept as a deleted volume",
+            };
+            step.notes.push(format!("its present volume {present} {fate}"));
+        }
+        let pods = self.snapshot.pods.iter().filter(|pod| uses_claim(pod, &step.name));
+        let pods: Vec<_> = pods.map(|pod| meta::name(pod).to_owned()).collect();
+        step.notes.extend((!pods.is_empty()).then(|| format!("restarts {}", pods.join(", "))));
+        step.action = Action::Swap { uid: uid(claim).to_owned(), pods, retained };
+        Ok(())
+    }
+
+    /// Plans a volume without its claim.
+    fn plan_volume(&mut self, step: &mut Step, old: &Value, current: Option<&Value>) -> Result<(), Omission> {
+        let found = self.volume(&step.name.name)?;
+        let data = volume::describe(&step.name, found)?;
+        step.object = volume::recreated(&step.name, old, &found.data);
+        step.notes.push(format!("with {data}"));
+        if !volume::claim_uid(old).is_empty() {
+            set(&mut step.object, RECLAIM_POLICY, "Retain");
+            step.notes.push("with the policy Retain, and only for its old claim".to_owned());
+        }
+        match current.filter(|_| found.exists) {
+            None => Ok(()),
+            Some(current) if annotation(current, RESTORE_DATA) == DATA_REQUESTED => {
+                step.action = Action::Finish { uid: uid(current).to_owned() };
+                Ok(())
+            }
+            Some(current) if volume::is_local(current) => Err(Omission::InPlace),
+            Some(current) => self.plan_existing(step, current),
+        }
+    }
+
+    /// Keeps the references to owners that exist or come back. Another object with the name of an owner does not count.
+    fn resolve_owners(&self, steps: &mut [Step]) {
+        let planned: HashSet<_> = steps.iter().map(|step| step.old_uid.clone()).collect();
+        for Step { owners, notes, .. } in steps {
+            owners.retain_mut(|owner| {
+                let old = text(owner, "uid");
+                if planned.contains(old)
+                    || (self.snapshot.owners.contains(old) && !self.destination.is_beside())
+                {
+                    return true;
+                }
+                let successor =
+                    self.successors.get(old).filter(|successor| !meta::is_deleting(successor)).copied();
+                match successor {
+                    Some(successor) => set(owner, "uid", uid(successor)),
+                    None => notes.push(format!(
+                        "without its owner {}/{}",
+                        text(owner, "kind").to_lowercase(),
+                        text(owner, "name")
+                    )),
+                }
+                successor.is_some()
+            });
+        }
+    }
+
+    /// Adds the pods that a swap deletes, and that no controller replaces.
+    fn add_restarts(&self, steps: &mut Vec<Step>) {
+        for pod in self.snapshot.pods.iter().filter(|pod| controller(pod).is_none()) {
+            let name = ObjectName::core("pods", meta::namespace(pod), meta::name(pod));
+            let swap = steps.iter().find(|step| {
+                step.name.namespace == name.namespace && step.stopped_pods().contains(&name.name)
+            });
+            let Some(namespace_uid) = swap.map(|step| step.namespace_uid.clone()) else { continue };
+            if let Some(step) = steps.iter_mut().find(|step| step.name == name) {
+                step.action = Action::Restart;
+            } else if reason_to_skip(&name, pod).is_none() {
+                let notes = vec!["created again after the swap".to_owned()];
+                steps.push(Step {
+                    action: Action::Restart,
+                    namespace_uid,
+                    notes,
+                    ..self.creation(name, pod, Stage::Pods)
+                });
+            }
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! Decides how a deleted claim gets its data back.
+
+use api::annotations::{COPY_OF, COPY_REQUESTED, DATA_REQUESTED, RESTORE_DATA, VOLUME_NODE};
+use api::json::Value;
+use api::meta;
+use api::value::{flag, set, text};
+use rules::volumes::PROVISIONED_BY;
+
+use super::prepare::{creatable, drop_keys};
+use super::snapshot::Volume;
+use super::step::VolumeStep;
+use crate::object::{ObjectName, annotate, annotation, uid};
+
+const LOCAL_PROVISIONER: &str = "trireme.io/local-path";
+pub(super) const RECLAIM_POLICY: &str = "spec.persistentVolumeReclaimPolicy";
+/// On a volume: the UIDs of a claim and of its restored successors, separated by spaces.
+pub(super) const RESTORED_CLAIMS: &str = "trireme.io/restored-claims";
+
+/// The reason why data does not come back.
+#[derive(Debug, PartialEq)]
+pub(super) enum Problem {
+    Lost(String),
+    /// The data may come back later, or for another user.
+    Blocked(String),
+}
+
+/// Returns the name of the volume with the data of a deleted claim or volume.
+pub(super) fn name_for<'o>(name: &ObjectName, old: &'o Value) -> Option<&'o str> {
+    if name.is_volume() {
+        return Some(meta::name(old));
+    }
+    (name.is_claim() && text(old, "status.phase") == "Bound").then(|| text(old, "spec.volumeName"))
+}
+
+/// Returns the beginning of the names of the volumes with copies of a claim's data.
+pub(super) fn copy_prefix(claim_uid: &str) -> String {
+    format!("copy-{claim_uid}-")
+}
+
+pub(super) fn is_local(volume: &Value) -> bool {
+    annotation(volume, PROVISIONED_BY) == LOCAL_PROVISIONER
+}
+
+pub(super) fn claim_uid(volume: &Value) -> &str {
+    text(volume, "spec.claimRef.uid")
+}
+
+fn is_retained(volume: &Value) -> bool {
+    text(volume, RECLAIM_POLICY) == "Retain"
+}
+
+/// Returns whether the volume is being deleted, or will be because its claim is gone.
+pub(super) fn is_about_to_go(Volume { object, exists, has_claim, .. }: &Volume) -> bool {
+    let is_reclaimed =
+        !claim_uid(object).is_empty() && !is_retained(object) && text(object, "status.phase") != "Failed";
+    *exists && !has_claim && (meta::is_deleting(object) || is_reclaimed)
+}
+
+/// Returns whether the data of an existing volume outlives the deletion of its claim.
+pub(super) fn survives_claim(volume: &Volume) -> bool {
+    !volume.exists || is_retained(&volume.object) || flag(&volume.data, "keptAfterDeletion")
+}
+
+/// Returns the step for the data of `claim`, and a description of that data. `current_uid`: a claim that waits for the volume.
+pub(super) fn plan(
+    claim: &Value,
+    current_uid: Option<&str>,
+    volume: &Volume,
+    is_beside: bool,
+) -> Result<(VolumeStep, String), Problem> {
+    let object = &volume.object;
+    let name = ObjectName::volume(text(claim, "spec.volumeName"));
+    let mut description = describe(&name, volume)?;
+    let user = format!("{}/{}", text(object, "spec.claimRef.namespace"), text(object, "spec.claimRef.name"));
+    let is_awaited = current_uid == Some(claim_uid(object));
+    if volume.has_claim && !is_awaited {
+        return Err(Problem::Blocked(format!("{name} is in use by the claim {user}")));
+    }
+    let is_listed = |uid: &str| annotation(object, RESTORED_CLAIMS).split(' ').any(|listed| listed == uid);
+    let is_free =
+        ["/".to_owned(), format!("{}/{}", meta::namespace(claim), meta::name(claim))].contains(&user);
+    match claim_uid(object) {
+        last if last == uid(claim) || is_awaited => {}
+        "" if is_free => description.push_str(", which was released since"),
+        last if is_listed(last) && is_listed(uid(claim)) => {
+            description.push_str(", as an earlier restore has left it")
+        }
+        _ => return Err(Problem::Lost(format!("{name} was used by another claim since: {user}"))),
+    }
+    if is_beside && is_local(object) {
+        return Ok((VolumeStep::Create(copy(&name, volume)?), format!("a copy of {description}")));
+    }
+    let step = match volume.exists {
+        true => VolumeStep::Rebind { uid: uid(object).to_owned(), claim_uid: claim_uid(object).to_owned() },
+        false => VolumeStep::Create(recreated(&name, object, &volume.data)),
+    };
+    Ok((step, if is_beside { format!("{description}, which is not copied") } else { description }))
+}
+
+/// Describes the data of a volume, if it is there.
+pub(super) fn describe(name: &ObjectName, volume: &Volume) -> Result<String, Problem> {
+    let Volume { object, data, .. } = volume;
+    if object.is_null() {
+        return Err(Problem::Lost(format!("{name} is not in the history")));
+    }
+    if is_about_to_go(volume) {
+        return Err(Problem::Blocked(format!(
+            "{name} is still being deleted, and its node or driver may be down"
+        )));
+    }
+    if !is_local(object) && !volume.exists && !is_retained(object) {
+        return Err(Problem::Lost(format!("{name} was deleted with its storage")));
+    }
+    let node = annotation(object, VOLUME_NODE);
+    match text(data, "state") {
+        "kept" => Ok(format!("the data of {name}, kept on {node} until {}", text(data, "expires"))),
+        "missing" => Err(Problem::Lost(format!("{name}: {}", text(data, "reason")))),
+        "unreachable" => Err(Problem::Blocked(format!(
+            "{name} is on {node}, which does not answer: {}",
+            text(data, "reason")
+        ))),
+        "unknown" => {
+            Ok(format!("the data of {name}, if {node} still has it (its release cannot report that)"))
+        }
+        _ => Ok(format!("the data of {name}")),
+    }
+}
+
+/// Returns a deleted volume as it is created again. It still refers to its deleted claim, so no other claim can bind it.
+pub(super) fn recreated(name: &ObjectName, old: &Value, data: &Value) -> Value {
+    let (mut volume, _) = creatable(name, old);
+    if is_local(old) {
+        annotate(&mut volume, RESTORE_DATA, DATA_REQUESTED);
+        drop_keys(&mut volume, "metadata.annotations", &[COPY_OF]);
+    }
+    // The node's data directory may have moved.
+    if let Some(path) = data["path"].as_str() {
+        set(&mut volume, "spec.local.path", path);
+    }
+    volume
+}
+
+fn copy(name: &ObjectName, source: &Volume) -> Result<Value, Problem> {
+    if let Some(problem) = source.data["copyProblem"].as_str() {
+        return Err(Problem::Blocked(format!("{name} cannot be copied: {problem}")));
+    }
+    let mut volume = recreated(name, &source.object, &source.data);
+    drop_keys(&mut volume, "metadata.annotations", &[RESTORED_CLAIMS]);
+    annotate(&mut volume, RESTORE_DATA, COPY_REQUESTED);
+    annotate(&mut volume, COPY_OF, &name.name);
+    Ok(volume)
+}

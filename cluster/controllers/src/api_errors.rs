@@ -24,7 +24,16 @@ pub(crate) fn ignore_not_found<T>(result: Result<T, kube::Error>) -> Result<Opti
 
 /// Returns whether the request was refused because its namespace is being deleted: then the object is not needed.
 pub(crate) fn is_namespace_terminating(error: &kube::Error) -> bool {
+    is_forbidden_for(error, "NamespaceTerminating")
+}
+
+/// Returns whether a deletion was refused because it would take a protected object.
+pub(crate) fn is_delete_protected(error: &kube::Error) -> bool {
+    is_forbidden_for(error, "DeleteProtection")
+}
+
+fn is_forbidden_for(error: &kube::Error, reason: &str) -> bool {
     let kube::Error::Api(status) = error else { return false };
     let causes = status.details.iter().flat_map(|details| &details.causes);
-    status.code == 403 && causes.into_iter().any(|cause| cause.reason == "NamespaceTerminating")
+    status.code == 403 && causes.into_iter().any(|cause| cause.reason == reason)
 }

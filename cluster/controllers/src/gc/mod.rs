@@ -10,7 +10,7 @@ mod plan;
 mod watches;
 
 use crate::{
-    api_errors::{error_message, has_status_code, ignore_not_found},
+    api_errors::{error_message, has_status_code, ignore_not_found, is_delete_protected},
     context::ControllerContext,
     controller::WORKERS,
     discovered::{Discovered, Meta},
@@ -36,6 +36,9 @@ use std::{
 };
 use tokio::{task::JoinSet, time::Instant};
 use watches::Watches;
+
+/// On an object that delete protection has kept: its deleted owners, as `KIND/NAME`, separated by commas.
+pub(crate) const FORMER_OWNERS: &str = "trireme.io/former-owners";
 
 /// Time after which objects are collected although custom resources or aggregated APIs have not been listed. That is safe: the
 /// API confirms that an owner is absent.
@@ -217,13 +220,46 @@ impl Collector {
         tracing::debug!(resource = %item.resource.name(), namespace = %item.namespace, name = %item.name, "deleting object without owners");
         let deleted =
             ignore_not_found(self.slow.limit(&item.resource, api.delete(&item.name, &params)).await);
-        // For example, the object is protected.
+        if deleted.as_ref().is_err_and(is_delete_protected) {
+            if self.outlives_owners(item) {
+                return self.keep(item).await;
+            }
+            self.unblock(item).await?;
+        }
         if let Err(error) = &deleted
             && has_status_code(error, 403)
         {
             self.recorder.event(&item.reference(), EventType::Warning, "FailedDelete", error_message(error));
         }
         deleted.map(drop)
+    }
+
+    /// Returns whether an object that delete protection has saved stays for good, and not only while it is protected.
+    /// A claim may be in use again by then, and pods and cluster-scoped owners are deleted in spite of the protection.
+    fn outlives_owners(&self, item: &Item) -> bool {
+        let is_core =
+            |found: &Discovered, kind: &str| found.resource.group.is_empty() && found.resource.kind == kind;
+        let mut owners = item.owners.iter().filter_map(|owner| self.resource_of(owner));
+        is_core(&item.resource, "PersistentVolumeClaim")
+            || owners.any(|owner| !owner.namespaced || is_core(&owner, "Pod"))
+    }
+
+    /// Orphans an object whose owners are all deleted, and records them in [`FORMER_OWNERS`].
+    async fn keep(&self, item: &Item) -> Result<(), kube::Error> {
+        let owners: Vec<String> =
+            item.owners.iter().map(|owner| format!("{}/{}", owner.kind, owner.name)).collect();
+        let owners = owners.join(",");
+        self.update_metadata(item, |meta| {
+            if item.has_owners_of(meta) {
+                meta.owner_references = None;
+                meta.annotations.get_or_insert_default().insert(FORMER_OWNERS.to_owned(), owners.clone());
+            }
+        })
+        .await?;
+        let message =
+            format!("Delete protection has kept this object after the deletion of its owner {owners}");
+        self.recorder.event(&item.reference(), EventType::Normal, "Orphaned", message);
+        Ok(())
     }
 
     async fn remove_owners(&self, item: &Item, uids: &[String]) -> Result<(), kube::Error> {
@@ -248,13 +284,13 @@ impl Collector {
     async fn unblock(&self, item: &Item) -> Result<(), kube::Error> {
         self.update_metadata(item, |meta| {
             for owner in meta.owner_references.iter_mut().flatten() {
-                owner.block_owner_deletion = Some(false);
+                owner.block_owner_deletion = owner.block_owner_deletion.and(Some(false));
             }
         })
         .await
     }
 
-    /// Changes owner references and finalizers of the object's current version.
+    /// Changes owner references and finalizers of the object's current version. Annotations can be added with them.
     async fn update_metadata(
         &self,
         item: &Item,
@@ -271,8 +307,11 @@ impl Collector {
         if meta.uid.as_deref() != Some(&item.uid) || unchanged {
             return Ok(());
         }
-        let patch = serde_json::json!({ "metadata": { "uid": meta.uid, "resourceVersion": meta.resource_version,
+        let mut patch = serde_json::json!({ "metadata": { "uid": meta.uid, "resourceVersion": meta.resource_version,
             "ownerReferences": meta.owner_references, "finalizers": meta.finalizers } });
+        if meta.annotations != now.metadata.annotations {
+            patch["metadata"]["annotations"] = serde_json::json!(meta.annotations);
+        }
         let params = PatchParams::default();
         let patch = Patch::Merge(patch);
         ignore_not_found(self.slow.limit(&item.resource, api.patch(name(&meta), &params, &patch)).await)?;

@@ -1,5 +1,5 @@
 //! Volume claims of a StatefulSet's pods: their names, and the owners that `persistentVolumeClaimRetentionPolicy`
-//! requires. The garbage collector deletes a claim with its owner.
+//! requires. The garbage collector deletes a claim with its owner, or orphans it if it or its volume is protected.
 
 use crate::objects::{Labels, name, owner_reference};
 use k8s_openapi::{

@@ -12,12 +12,15 @@ const SHOP: &str = "/api/v1/namespaces/shop";
 const MAPS: &str = "/api/v1/namespaces/shop/configmaps";
 const SECRETS: &str = "/api/v1/namespaces/shop/secrets";
 const PODS: &str = "/api/v1/namespaces/shop/pods";
+const CLAIMS: &str = "/api/v1/namespaces/shop/persistentvolumeclaims";
+const VOLUMES: &str = "/api/v1/persistentvolumes";
 const MARKERS: &str = "/trireme/protected/markers/";
 
 fn object(kind: &str, name: &str, owners: &[&Value]) -> Value {
     let reference = |owner: &&Value| {
         let metadata = &owner["metadata"];
-        json!({"apiVersion": owner["apiVersion"], "kind": owner["kind"], "name": metadata["name"], "uid": metadata["uid"]})
+        json!({"apiVersion": owner["apiVersion"], "kind": owner["kind"], "name": metadata["name"], "uid": metadata["uid"],
+            "blockOwnerDeletion": true})
     };
     let owners: Vec<Value> = owners.iter().map(reference).collect();
     json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name, "ownerReferences": owners}})
@@ -26,6 +29,40 @@ fn object(kind: &str, name: &str, owners: &[&Value]) -> Value {
 fn protected(mut object: Value) -> Value {
     object["metadata"]["annotations"][DELETE_PROTECTION] = "true".into();
     object
+}
+
+fn claim(name: &str, owners: &[&Value]) -> Value {
+    let mut claim = object("PersistentVolumeClaim", name, owners);
+    claim["spec"] = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
+    claim
+}
+
+/// Returns a volume that is deleted with `claim`.
+fn volume(name: &str, claim: &Value) -> Value {
+    let mut volume = object("PersistentVolume", name, &[]);
+    volume["spec"] = json!({
+        "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "persistentVolumeReclaimPolicy": "Delete",
+        "csi": {"driver": "example.com", "volumeHandle": name},
+        "claimRef": {"namespace": "shop", "name": claim["metadata"]["name"], "uid": claim["metadata"]["uid"]},
+    });
+    volume
+}
+
+fn workload(kind: &str, name: &str) -> Value {
+    let template =
+        json!({"metadata": {"labels": {"app": name}}, "spec": {"containers": [{"name": "a", "image": "a"}]}});
+    json!({"apiVersion": "apps/v1", "kind": kind, "metadata": {"name": name},
+        "spec": {"selector": {"matchLabels": {"app": name}}, "template": template}})
+}
+
+/// Waits until the object exists, is not being deleted, and has the owner with this UID; no owner for null.
+async fn until_owner(client: &Client, path: &str, uid: &Value) -> Value {
+    let is_right = |metadata: &Value| {
+        metadata["uid"].is_string()
+            && metadata["deletionTimestamp"].is_null()
+            && metadata["ownerReferences"][0]["uid"] == *uid
+    };
+    until(|| client.get(path), |found| is_right(&found.body["metadata"])).await.body
 }
 
 fn lift() -> Value {
@@ -119,28 +156,20 @@ async fn owners_definitions_and_claims_cannot_take_protected_objects() {
 
     let first = admin.post(MAPS, &object("ConfigMap", "first", &[&top])).await.expect(201);
     let second = admin.post(MAPS, &object("ConfigMap", "second", &[])).await.expect(201);
-    let claims = "/api/v1/namespaces/shop/persistentvolumeclaims";
-    let mut claim = object("PersistentVolumeClaim", "data", &[&first, &second]);
-    claim["spec"] = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
-    let claim = admin.post(claims, &claim).await.expect(201);
-    let mut volume = protected(object("PersistentVolume", "disk", &[]));
-    volume["spec"] = json!({
-        "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "persistentVolumeReclaimPolicy": "Delete",
-        "csi": {"driver": "example.com", "volumeHandle": "h"},
-        "claimRef": {"namespace": "shop", "name": "data", "uid": claim["metadata"]["uid"]},
-    });
-    admin.post("/api/v1/persistentvolumes", &volume).await.expect(201);
+    let data = admin.post(CLAIMS, &claim("data", &[&first, &second])).await.expect(201);
+    admin.post(VOLUMES, &protected(volume("disk", &data))).await.expect(201);
     // One of two owners may go, but not both.
     refusal(&admin, MAPS).await;
     admin.delete(&format!("{MAPS}/second")).await.expect(200);
-    for path in [&format!("{claims}/data"), &format!("{MAPS}/first"), db, &definition, SHOP] {
+    for path in [&format!("{CLAIMS}/data"), &format!("{MAPS}/first"), SHOP] {
         assert!(refusal(&admin, path).await.contains("kubectl annotate persistentvolumes/disk "), "{path}");
     }
-    admin.delete(&format!("{db}?propagationPolicy=Foreground")).await.expect(403);
-    admin.delete(&format!("{db}?propagationPolicy=Orphan")).await.expect(200);
+    admin.delete(db).await.expect(200);
+    admin.delete(&format!("{MAPS}/first?propagationPolicy=Foreground")).await.expect(403);
+    admin.delete(&format!("{MAPS}/first?propagationPolicy=Orphan")).await.expect(200);
     let retain = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
     admin.merge("/api/v1/persistentvolumes/disk", &retain).await.expect(200);
-    admin.delete(&format!("{claims}/data")).await.expect(200);
+    admin.delete(&format!("{CLAIMS}/data")).await.expect(200);
     cluster.stop().await;
 }
 
@@ -250,4 +279,118 @@ async fn an_acknowledged_protection_holds_on_every_server() {
         replica.api.shutdown().await;
         replica.store.shutdown().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stateful_set_scales_up_with_the_claims_that_protection_has_kept() {
+    let (cluster, admin) = start().await;
+    // Release 0.3 left such claims: their owner is a deleted pod.
+    let gone = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "db-0", "uid": "gone"}});
+    admin.post(CLAIMS, &protected(claim("stuck-db-0", &[&gone]))).await.expect(201);
+    let bound = admin.post(CLAIMS, &claim("bound-db-0", &[])).await.expect(201);
+    admin.post(VOLUMES, &protected(volume("disk", &bound))).await.expect(201);
+    let mut set = workload("StatefulSet", "db");
+    set["spec"]["persistentVolumeClaimRetentionPolicy"] = json!({"whenScaled": "Delete"});
+    set["spec"]["volumeClaimTemplates"] =
+        json!([protected(claim("data", &[])), claim("stuck", &[]), claim("bound", &[])]);
+    let scratch = protected(json!({"spec": claim("", &[])["spec"]}));
+    set["spec"]["template"]["spec"]["volumes"] =
+        json!([{"name": "scratch", "ephemeral": {"volumeClaimTemplate": scratch}}]);
+    let sets = "/apis/apps/v1/namespaces/shop/statefulsets";
+    let set = admin.post(sets, &set).await.expect(201);
+    let _controllers = cluster.start_controllers();
+
+    let pod_path = format!("{PODS}/db-0");
+    let claim_uids = async || {
+        let pod = until_owner(&admin, &pod_path, &set["metadata"]["uid"]).await;
+        let mut uids = Vec::new();
+        for name in ["data-db-0", "stuck-db-0", "bound-db-0", "db-0-scratch"] {
+            let owner = if name == "db-0-scratch" { pod["metadata"]["uid"].clone() } else { Value::Null };
+            uids.push(
+                until_owner(&admin, &format!("{CLAIMS}/{name}"), &owner).await["metadata"]["uid"].clone(),
+            );
+        }
+        uids
+    };
+    let before = claim_uids().await;
+    admin.merge(&format!("{sets}/db"), &json!({"spec": {"replicas": 0}})).await.expect(200);
+    admin.until_code(&pod_path, 404).await;
+    admin.merge(&format!("{sets}/db"), &json!({"spec": {"replicas": 1}})).await.expect(200);
+    assert_eq!(claim_uids().await, before);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn namespaced_dependants_outlive_a_cluster_scoped_owner() {
+    let (cluster, admin) = start().await;
+    let _controllers = cluster.start_controllers();
+    for (name, policy) in [("a", "Background"), ("b", "Foreground")] {
+        let node = admin.post("/api/v1/nodes", &object("Node", name, &[])).await.expect(201);
+        admin.post(SECRETS, &protected(object("Secret", name, &[&node]))).await.expect(201);
+        let link = admin.post(MAPS, &object("ConfigMap", name, &[&node])).await.expect(201);
+        admin.post(CLAIMS, &protected(claim(name, &[&link]))).await.expect(201);
+        let mut pod = protected(object("Pod", name, &[&node]));
+        pod["spec"] = json!({"containers": [{"name": "a", "image": "a"}]});
+        until(|| admin.post(PODS, &pod), |created| created.body["kind"] == "Pod").await;
+
+        let node = format!("/api/v1/nodes/{name}");
+        admin.delete(&format!("{node}?propagationPolicy={policy}")).await.expect(200);
+        admin.until_code(&node, 404).await;
+        for collection in [SECRETS, MAPS] {
+            let kept = until_owner(&admin, &format!("{collection}/{name}"), &Value::Null).await;
+            assert_eq!(kept["metadata"]["annotations"]["trireme.io/former-owners"], format!("Node/{name}"));
+        }
+        until_owner(&admin, &format!("{CLAIMS}/{name}"), &link["metadata"]["uid"]).await;
+    }
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_claim_protects_only_the_volume_that_is_bound_to_it() {
+    let (cluster, admin) = start().await;
+    let create = async |name: &str| {
+        let mut claim = protected(claim(name, &[]));
+        claim["spec"]["volumeName"] = "disk".into();
+        admin.post(CLAIMS, &claim).await.expect(201)
+    };
+    let data = create("data").await;
+    create("stranger").await;
+    for name in ["disk", "spare"] {
+        admin.post(VOLUMES, &volume(name, &data)).await.expect(201);
+    }
+    let disk = format!("{VOLUMES}/disk");
+    for path in [disk.as_str(), VOLUMES] {
+        let message = refusal(&admin, path).await;
+        assert!(
+            message.contains("the volume of the protected persistentvolumeclaims \"data\". "),
+            "{message}"
+        );
+    }
+    admin.delete(&format!("{VOLUMES}/spare")).await.expect(200);
+    admin.merge(&format!("{CLAIMS}/data"), &lift()).await.expect(200);
+    admin.delete(&disk).await.expect(200);
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rollback_keeps_the_protection_and_other_removals_warn() {
+    let (cluster, admin) = start().await;
+    let deployments = "/apis/apps/v1/namespaces/shop/deployments";
+    admin.post(deployments, &protected(workload("Deployment", "web"))).await.expect(201);
+    for (query, template, warning, code) in [
+        ("", protected(json!({})), "was kept", 403),
+        (
+            "?fieldManager=helm",
+            json!({"spec": {"hostname": "a"}}),
+            "Deployment web is no longer protected",
+            200,
+        ),
+        ("", lift(), "spec.template of Deployment web is no longer protected", 200),
+    ] {
+        let patch = json!({"metadata": {"annotations": null}, "spec": {"template": template}});
+        let response = admin.merge(&format!("{deployments}/web{query}"), &patch).await;
+        assert!(response.headers["warning"].to_str().unwrap().contains(warning), "{:?}", response.headers);
+        admin.delete(&format!("{deployments}/web?dryRun=All")).await.expect(code);
+    }
+    cluster.stop().await;
 }

@@ -274,6 +274,22 @@ const PLUGINS: &[Plugin] = &[
         services,
         Step::Validate(|_, a, service, _| optional::check_external_ips(a, service)),
     ),
+    plugin(
+        Name::DeleteProtection,
+        |a| a.target() == ("apps", "deployments", ""),
+        Step::Mutate(|_, a, deployment| {
+            protection::keep_in_rollback(a, deployment);
+            Ok(())
+        }),
+    ),
+    plugin(
+        Name::DeleteProtection,
+        everything,
+        Step::Validate(|_, a, object, _| {
+            protection::warn_if_lifted(a, object);
+            Ok(())
+        }),
+    ),
     // DeleteProtection. Its index is kept also while it is disabled: other servers may have it enabled.
     always(
         everything,

@@ -10,7 +10,7 @@ use api::json::Value;
 use api::meta::{ORPHAN, is_deleting};
 use api::value::{text, texts};
 
-use super::rules::{KeyParts, owners, reclaiming_claim};
+use super::rules::{KeyParts, claim_key, owners, reclaiming_claim};
 
 /// Maximum length of a chain of owners. The garbage collector's deletions are checked, too, so a longer one ends there.
 const MAX_DEPTH: usize = 32;
@@ -93,9 +93,7 @@ impl Cascade<'_> {
 
     fn takes_claim(&mut self, key: &str, object: &Value, depth: usize) -> bool {
         reclaiming_claim(key, object).is_some_and(|claim| {
-            let key =
-                format!("/core/persistentvolumeclaims/{}/{}", text(claim, "namespace"), text(claim, "name"));
-            matches!(self.fate(&key, Some(text(claim, "uid")), depth + 1), Fate::Taken { .. })
+            matches!(self.fate(&claim_key(claim), Some(text(claim, "uid")), depth + 1), Fate::Taken { .. })
         })
     }
 
@@ -106,8 +104,9 @@ impl Cascade<'_> {
         for owner in owners(object) {
             let group = text(owner, "apiVersion").rsplit_once('/').map_or("", |(group, _)| group);
             let resource = self.registry.iter().find(|r| r.group == group && r.kind == text(owner, "kind"));
-            // The garbage collector keeps an object whose owner it cannot look up.
-            let Some(resource) = resource.filter(|r| !r.namespaced || !namespace.is_empty()) else {
+            // The garbage collector keeps an object whose owner it cannot look up. A tenant can name any cluster-scoped
+            // owner, so that link must not refuse a deletion: the collector orphans the object if it cannot delete it.
+            let Some(resource) = resource.filter(|r| r.namespaced != namespace.is_empty()) else {
                 return false;
             };
             let key = resource.key(namespace, text(owner, "name"));
@@ -143,6 +142,9 @@ mod tests {
             object("/core/namespaces/n", &["Node/node"]),
             object("/apiextensions.k8s.io/customresourcedefinitions/dbs.g.io", &[]),
             object("/g.io/dbs/other/db", &[]),
+            object("/core/configmaps/other/of-node", &["Node/node"]),
+            object("/core/configmaps/other/of-namespace", &["Namespace/n"]),
+            object("/core/secrets/other/chained", &["ConfigMap/of-node"]),
             object("/core/configmaps/n/a", &[]),
             object("/core/configmaps/n/b", &[]),
             object("/core/secrets/n/child", &["ConfigMap/a", "ConfigMap/absent"]),

@@ -1,14 +1,15 @@
 //! DeleteProtection: refuses to delete an object with the annotation [`DELETE_PROTECTION`], or another whose deletion would
-//! take it.
+//! take it, or the volume of a protected claim.
 //!
 //! An acknowledged protection holds on every server: a deletion is guarded by the revisions of the object and of its
 //! namespace's markers, or else decided on a linearizable view. The deletions of controllers are checked like any other, so
 //! an object that is protected in the middle of a cascade stays, too.
 //!
 //! - `rules`: protection of one object (pure); `cascade`: objects that a deletion takes (pure); `markers`: index of the
-//!   protected objects
+//!   protected objects; `lifting`: updates that lift a protection
 
 mod cascade;
+mod lifting;
 mod markers;
 mod rules;
 
@@ -30,6 +31,7 @@ use crate::offload;
 use crate::storage::{Object, View};
 use crate::write::{Stored, TxnAdditions, Write};
 use cascade::{Cascade, Known};
+pub(super) use lifting::{keep_in_rollback, warn_if_lifted};
 use markers::Marker;
 pub(super) use markers::rebuild;
 use rules::KeyParts;
@@ -119,6 +121,21 @@ fn read(view: &View, key: &str) -> Option<Value> {
     view.get(key)?.parse_value().ok()
 }
 
+/// Returns the keys of the protected claims that are bound to volumes among `targets`.
+fn protected_claims(view: &View, targets: &BTreeSet<&str>) -> Result<Vec<String>, Status> {
+    let mut protected = Vec::new();
+    let volumes =
+        targets.iter().filter(|key| key.starts_with(rules::VOLUMES)).filter_map(|key| read(view, key));
+    for volume in volumes.filter(|volume| !meta::is_deleting(volume)) {
+        let key = rules::claim_key(&volume["spec"]["claimRef"]);
+        let claim = view.get(&key).map(|claim| claim.parse_value()).transpose()?;
+        if claim.is_some_and(|claim| rules::is_bound(&volume, &claim) && rules::is_protected(&key, &claim)) {
+            protected.push(key);
+        }
+    }
+    Ok(protected)
+}
+
 /// A request that deletes objects of one resource.
 struct DeleteRequest<'a> {
     handles: &'a Handles,
@@ -146,6 +163,12 @@ impl DeleteRequest<'_> {
                 }
             }
         });
+        let claims = offload::run(checked.len() * OBJECT_BYTES, || protected_claims(view, &checked))?;
+        if protected.is_empty() && !claims.is_empty() {
+            return Err(
+                self.refuse(format!("this would delete the volume of {}", self.describe(&claims).await?))
+            );
+        }
         if checked.is_empty() { Ok(()) } else { self.check(view, &checked, protected).await }
     }
 
@@ -168,7 +191,10 @@ impl DeleteRequest<'_> {
             let search = || self.protected_dependants(view, targets, &candidates);
             protected.extend(offload::run(candidates.len() * OBJECT_BYTES, search));
         }
-        if protected.is_empty() { Ok(()) } else { Err(self.refuse(self.describe(&protected).await?)) }
+        if protected.is_empty() {
+            return Ok(());
+        }
+        Err(self.refuse(format!("this would delete {}", self.describe(&protected).await?)))
     }
 
     /// Returns the keys of the first protected objects that the deletion would take besides its targets.
@@ -209,7 +235,7 @@ impl DeleteRequest<'_> {
         others.filter(is_protected).take(MAX_NAMED + 1).map(str::to_owned).collect()
     }
 
-    /// Returns the reason for a refusal. It names only objects that the user may read.
+    /// Returns the protected objects and the remedy, for a refusal. It names only objects that the user may read.
     async fn describe(&self, protected: &[String]) -> Result<String, Status> {
         let mut names = Vec::new();
         let mut commands = Vec::new();
@@ -224,14 +250,14 @@ impl DeleteRequest<'_> {
         }
         if names.is_empty() {
             return Ok(format!(
-                "this would delete a protected object that you may not read. Ask an administrator to remove its annotation \
+                "a protected object that you may not read. Ask an administrator to remove its annotation \
                  {DELETE_PROTECTION}"
             ));
         }
         let more = if names.len() < protected.len() { " and more" } else { "" };
         let names = names.join(", ");
         let commands = commands.join("; ");
-        Ok(format!("this would delete the protected {names}{more}. To lift the protection, run: {commands}"))
+        Ok(format!("the protected {names}{more}. To lift the protection, run: {commands}"))
     }
 
     fn refuse(&self, why: String) -> Status {

@@ -4,9 +4,9 @@ use api::User;
 use api::annotations::DELETE_PROTECTION;
 use api::json::Value;
 use api::meta::is_deleting;
-use api::value::items;
+use api::value::{items, text};
 
-const VOLUMES: &str = "/core/persistentvolumes/";
+pub(super) const VOLUMES: &str = "/core/persistentvolumes/";
 pub(super) const PODS: &str = "/core/pods/";
 const JOBS: &str = "/batch/jobs/";
 /// Kinds whose controller copies the annotations of their owner to them.
@@ -40,6 +40,17 @@ pub(super) fn reclaiming_claim<'o>(key: &str, object: &'o Value) -> Option<&'o V
     let is_reclaimed =
         spec["persistentVolumeReclaimPolicy"] == "Delete" && spec["claimRef"]["uid"].is_string();
     is_reclaimed.then(|| &spec["claimRef"])
+}
+
+/// Returns the store key of the claim in a volume's `claimRef`.
+pub(super) fn claim_key(reference: &Value) -> String {
+    format!("/core/persistentvolumeclaims/{}/{}", text(reference, "namespace"), text(reference, "name"))
+}
+
+/// Returns whether a volume and a claim refer to each other. A tenant can write any volume's name into a claim.
+pub(super) fn is_bound(volume: &Value, claim: &Value) -> bool {
+    text(volume, "spec.claimRef.uid") == text(claim, "metadata.uid")
+        && text(claim, "spec.volumeName") == text(volume, "metadata.name")
 }
 
 pub(super) fn owners(object: &Value) -> &[Value] {

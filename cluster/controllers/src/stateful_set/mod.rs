@@ -33,13 +33,13 @@ pub(crate) async fn run(context: ControllerContext) {
     let pods = pod_keys(&context.caches.pods, |change| {
         change.both().filter_map(|pod| controller_key(&**pod, "StatefulSet")).collect::<Vec<_>>()
     });
-    // A pod may wait until its claim is deleted, replaced or orphaned.
+    // A pod may wait until its claim is created by another client, deleted or orphaned.
     let sets = context.caches.stateful_sets.clone();
     let claims = mapped_keys(&context.caches.claims, move |change| {
         let identity = |claim: &Option<Arc<PersistentVolumeClaim>>| {
             claim.as_ref().map(|c| (c.metadata.uid.clone(), c.metadata.owner_references.clone()))
         };
-        let has_changed = change.old.is_some() && identity(&change.old) != identity(&change.new);
+        let has_changed = identity(&change.old) != identity(&change.new);
         let sets = if has_changed { sets.list_in(&change.key.namespace) } else { Vec::new() };
         let affected = sets.iter().filter(|set| has_claim(set, &change.key.name));
         affected.map(|set| ObjectKey::from_object(&**set)).collect::<Vec<_>>()

@@ -16,6 +16,10 @@ pub struct RequestContext {
     pub field_manager: String,
     /// The option `fieldValidation`; empty if unset.
     pub field_validation: String,
+    /// The option `namespaceUID`; empty if unset.
+    pub namespace_uid: String,
+    /// The option `assumedNamespace`; empty if unset.
+    pub assumed_namespace: String,
     /// Deadline of the response; unset for long-running requests.
     pub deadline: OnceLock<Instant>,
     /// Warnings and audit annotations.
@@ -26,4 +30,11 @@ pub struct RequestContext {
     pub load: Load,
     /// `None` while tracing is off.
     pub span: Option<Box<observe::trace::Span>>,
+}
+
+impl RequestContext {
+    /// Returns whether `namespaceUID` or `assumedNamespace` is set.
+    pub(crate) fn expects_namespace(&self) -> bool {
+        !self.namespace_uid.is_empty() || !self.assumed_namespace.is_empty()
+    }
 }

@@ -170,6 +170,8 @@ fn new_context(parts: &Parts, info: &RequestInfo, query: &Query) -> RequestConte
         verb: info.verb,
         field_manager: query.get("fieldManager").to_owned(),
         field_validation: query.get("fieldValidation").to_owned(),
+        namespace_uid: query.get("namespaceUID").to_owned(),
+        assumed_namespace: query.get("assumedNamespace").to_owned(),
         span: Span::of_request(|| header_text(parts.headers.get("traceparent"))),
         ..RequestContext::default()
     }

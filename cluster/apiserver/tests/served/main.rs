@@ -39,6 +39,7 @@ mod repeated_applies;
 mod replicas;
 mod representations;
 mod resource_metrics;
+mod restore_admission;
 mod rotation;
 mod route_authorization;
 mod scopes;

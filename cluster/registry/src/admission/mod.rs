@@ -9,6 +9,7 @@
 //!   default; `enabled`, `config`: enabled plugins and their configuration
 //! - `dynamic`: calls webhooks and policies; `configured`: their current configuration; `matching`: their rules and
 //!   selectors; `webhooks`, `policy`: their implementation; `expressions`: variables of their CEL expressions
+//! - `expected_namespace`: the options `namespaceUID` and `assumedNamespace`
 //! - `metrics`
 
 mod admin_access;
@@ -25,6 +26,7 @@ mod dynamic;
 mod enabled;
 mod escalation;
 mod event_limits;
+mod expected_namespace;
 mod expressions;
 mod fencing_default;
 mod handles;
@@ -43,6 +45,7 @@ mod policy;
 mod priority;
 mod protection;
 mod quota;
+mod reserved_claims;
 mod runtime_class;
 mod service_account;
 mod service_addresses;
@@ -55,6 +58,7 @@ pub use attributes::{Attributes, kind_of};
 pub use config::AdmissionConfig;
 pub use configured::{CONFIGURATIONS, ConfiguredCell};
 pub use event_limits::EventLimits;
+pub(crate) use expected_namespace::with_expected_namespace;
 pub use fencing_default::initialize_fencing_default;
 pub use handles::Handles;
 pub use images::ImagePolicy;

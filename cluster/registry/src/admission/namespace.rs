@@ -5,10 +5,10 @@
 use api::json::{Value, json};
 use api::pipeline::{default, prepare_create};
 use api::status::Cause;
-use api::{Ctx, Status};
+use api::{Ctx, Registry, Status};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
-use store::{Guard, Op};
+use store::{Guard, Op, Put};
 
 use super::Attributes;
 use crate::storage::{Object, View};
@@ -86,13 +86,21 @@ pub(super) fn with_default_account(
     additions: &mut TxnAdditions,
 ) -> Result<(), Status> {
     let namespace = object["metadata"]["name"].as_str().unwrap_or_default();
-    let write = attributes.write;
-    let served = attributes.handles.served.get();
-    let Some(accounts) = served.registry.get("", "v1", "serviceaccounts") else { return Ok(()) };
-    let key = accounts.key(namespace, "default");
-    if attributes.view.get(&key).is_some() {
-        return Ok(());
+    let account = default_account(&attributes.handles.served.get().registry, attributes.write, namespace)?;
+    if let Some(account) = account.filter(|account| attributes.view.get(&account.key).is_none()) {
+        additions.guards.push(Guard::Absent { key: account.key.clone() });
+        additions.ops.push(Op::Put(account));
     }
+    Ok(())
+}
+
+/// Returns the `default` service account of a new namespace; `None` if service accounts are not served.
+pub(super) fn default_account(
+    registry: &Registry,
+    write: &Write<'_>,
+    namespace: &str,
+) -> Result<Option<Put>, Status> {
+    let Some(accounts) = registry.get("", "v1", "serviceaccounts") else { return Ok(None) };
     let mut account = json!({
         "apiVersion": "v1", "kind": "ServiceAccount",
         "metadata": {"name": "default", "namespace": namespace},
@@ -100,9 +108,7 @@ pub(super) fn with_default_account(
     let ctx = Ctx { namespace: Some(namespace.to_owned()), ..write.ctx() };
     default(accounts, &mut account);
     prepare_create(accounts, &mut account, &ctx)?;
-    additions.ops.push(Op::Put(encoded(accounts, key.clone(), &account)?));
-    additions.guards.push(Guard::Absent { key });
-    Ok(())
+    encoded(accounts, accounts.key(namespace, "default"), &account).map(Some)
 }
 
 pub(super) fn check_delete(write: &Write<'_>, object: &Value) -> Result<(), Status> {

@@ -16,7 +16,8 @@ use super::tolerations::DefaultTolerations;
 use super::{
     admin_access, certificates, claim_status, classes, cluster_policies, dns_config, escalation,
     event_limits, fencing_default, images, limit_range, namespace, node_restriction, nodes, optional, policy,
-    priority, protection, runtime_class, service_account, service_addresses, service_families,
+    priority, protection, reserved_claims, runtime_class, service_account, service_addresses,
+    service_families,
 };
 use crate::write::{Operation, TxnAdditions};
 
@@ -233,6 +234,7 @@ const PLUGINS: &[Plugin] = &[
         |a| a.target() == ("", "persistentvolumeclaims", ""),
         Step::Validate(|_, a, claim, _| classes::check_resize(a, claim)),
     ),
+    always(new_claims, Step::Validate(|_, a, _, additions| reserved_claims::check(a, additions))),
     // RuntimeClass.
     always(new_pods, Step::Mutate(|_, a, pod| runtime_class::mutate(a.view, pod))),
     // CertificateApproval, CertificateSigning and CertificateSubjectRestriction.

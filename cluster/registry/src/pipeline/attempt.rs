@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
-use api::{Resource, Status};
+use api::Status;
 
 use super::Writer;
+use crate::admission::with_expected_namespace;
 use crate::failure::Failure;
+use crate::request_context::RequestContext;
 use crate::storage::{Consistency, View, read_error_status};
 use crate::write::Write;
 
@@ -40,12 +42,14 @@ impl Writer {
         Fut: Future<Output = Result<T, Failure>>,
     {
         let calls_webhooks = self.admission.may_call_webhooks(write, &self.store.local_view().await?);
-        self.retry(Some(write.resource.as_ref()), calls_webhooks, decide).await
+        // An outdated view may lack the expected namespace, or have an earlier one of its name.
+        let expects_namespace = write.request.is_some_and(RequestContext::expects_namespace);
+        self.retry(Some(write), calls_webhooks || expects_namespace, decide).await
     }
 
     async fn retry<T, F, Fut>(
         &self,
-        resource: Option<&Resource>,
+        write: Option<&Write<'_>>,
         confirmed: bool,
         mut decide: F,
     ) -> Result<T, Status>
@@ -65,9 +69,10 @@ impl Writer {
                 turn = acquired.ok().and_then(Result::ok);
             }
             let confirmed = confirmed || n > 0;
-            let view = self.local_or_confirmed(confirmed).await?;
-            if let Some(resource) = resource {
-                self.served.check_definition(resource, &view)?;
+            let mut view = self.local_or_confirmed(confirmed).await?;
+            if let Some(write) = write {
+                self.served.check_definition(write.resource, &view)?;
+                view = with_expected_namespace(&self.served, write, view)?;
             }
             match decide(view).await {
                 Ok(done) => return Ok(done),

@@ -23,7 +23,8 @@ use base::Backoff;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use store::{
-    Leadership, Member, MemberId, MembershipError, Priority, Rejection, SnapshotStream, Txn, UnknownReason,
+    Leadership, Member, MemberId, MembershipError, Priority, Put, Rejection, SnapshotStream, Txn,
+    UnknownReason,
 };
 use tokio::sync::watch;
 
@@ -91,7 +92,7 @@ impl Store {
     pub async fn view(&self, consistency: Consistency) -> Result<View, ReadError> {
         let raw = self.raw.view(consistency).await?;
         self.vault.follow(&raw).await;
-        Ok(View { raw, vault: self.vault.clone() })
+        Ok(View { raw, vault: self.vault.clone(), assumed: Vec::new() })
     }
 
     /// Returns a view that includes every acknowledged write.
@@ -109,7 +110,7 @@ impl Store {
 
     /// Returns the state at an earlier revision, unless it was compacted.
     pub fn view_at(&self, revision: Revision) -> Result<View, Compacted> {
-        Ok(View { raw: self.raw.view_at(revision)?, vault: self.vault.clone() })
+        Ok(View { raw: self.raw.view_at(revision)?, vault: self.vault.clone(), assumed: Vec::new() })
     }
 
     /// Watches for clients: ends when this server has lost the quorum.
@@ -274,13 +275,20 @@ impl Store {
 pub struct View {
     raw: store::View,
     vault: Arc<Vault>,
+    /// See [`View::assuming`].
+    assumed: Vec<Object>,
 }
 
 impl View {
     /// Returns a view of the objects of a backup, which `vault` decrypts.
     pub async fn from_snapshot(raw: store::View, vault: Arc<Vault>) -> Self {
         vault.follow(&raw).await;
-        Self { raw, vault }
+        Self { raw, vault, assumed: Vec::new() }
+    }
+
+    /// Returns a view for a dry run, in which [`View::get`] also finds these objects. Ranges and counts omit them.
+    pub(crate) fn assuming(self, objects: &[Put]) -> Self {
+        Self { assumed: objects.iter().map(Object::unstored).collect(), ..self }
     }
 
     pub fn revision(&self) -> Revision {
@@ -289,7 +297,10 @@ impl View {
 
     /// Returns the object at a key.
     pub fn get(&self, key: &str) -> Option<Object> {
-        Some(Object::new(self.raw.get(key)?, &self.vault))
+        match self.raw.get(key) {
+            Some(stored) => Some(Object::new(stored, &self.vault)),
+            None => self.assumed.iter().find(|object| *object.key == *key).cloned(),
+        }
     }
 
     /// Returns the objects whose key starts with `prefix`, in key order, or only those after `start_after`.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use serde::de::DeserializeOwned;
-use store::{Head, Put, Revision};
+use store::{Head, Pairs, Put, Revision};
 
 use crate::encryption::{DecryptError, DekId, SealedPairs, Vault, dek_of, is_sealed};
 use crate::history_key::HistoryKey;
@@ -39,6 +39,21 @@ impl Object {
     pub(super) fn new(stored: Arc<store::Object>, vault: &Arc<Vault>) -> Self {
         let vault = is_sealed(&stored).then(|| vault.clone());
         Self { stored, vault }
+    }
+
+    /// Returns the object of a put that is not committed. Its revision is 0.
+    pub(super) fn unstored(put: &Put) -> Self {
+        let pack = |pairs: &[(String, String)]| {
+            Pairs::new(pairs.iter().map(|(name, value)| (name.as_str(), value.as_str())))
+        };
+        let stored = store::Object {
+            head: Head { key: put.key.as_str().into(), revision: 0, create_revision: 0, expires_ms: None },
+            value: store::Value::from(&put.value[..]),
+            labels: pack(&put.labels),
+            fields: pack(&put.fields),
+            splice: None,
+        };
+        Self { stored: Arc::new(stored), vault: None }
     }
 
     /// Returns the object's JSON, including its revision.

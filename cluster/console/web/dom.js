@@ -35,19 +35,20 @@ export function throttled(work, milliseconds) {
 
 /**
  * Asks before an action. `action` gets a function that shows its progress, and a signal that aborts when the dialog is closed.
- * An error keeps the dialog open.
+ * An error keeps the dialog open. Returns a function that enables or disables the confirmation.
  */
 export function confirm(title, content, label, action) {
   const [error, progress, closed] = [errorBox(), h('p', {role: 'status'}), new AbortController()];
   const button = h('button.primary', null, label);
+  let [isEnabled, isRunning] = [true, false];
   const onsubmit = async event => {
     event.preventDefault();
-    [button.disabled, error.textContent] = [true, ''];
+    [isRunning, button.disabled, error.textContent] = [true, true, ''];
     try {
       await action(text => { progress.textContent = text; }, closed.signal);
       dialog.close();
     } catch (failure) {
-      [button.disabled, error.textContent] = [false, failure.message];
+      [isRunning, button.disabled, error.textContent] = [false, !isEnabled, failure.message];
     }
   };
   const cancel = h('button', {type: 'button', onclick: () => dialog.close()}, 'Cancel');
@@ -55,6 +56,7 @@ export function confirm(title, content, label, action) {
     h('form.stack', {onsubmit}, h('h2', null, title), content, progress, error, h('div.bar', null, cancel, button)));
   document.body.append(dialog);
   dialog.showModal();
+  return enabled => { [isEnabled, button.disabled] = [enabled, isRunning || !enabled]; };
 }
 
 export function age(time) {

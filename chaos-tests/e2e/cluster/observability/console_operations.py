@@ -114,12 +114,36 @@ def restore_a_deleted_object():
     has_health({"Service/web": "good"})
 
 
+def restore_a_replaced_object():
+    kubectl("create", "configmap", "prices", "--from-literal=tea=1")
+    kubectl("delete", "configmap/prices")
+    kubectl("create", "configmap", "prices", "--from-literal=tea=2")
+    go("deleted", "ConfigMap in market")
+    page.press("/", *"prices market")
+    page.wait("document.querySelectorAll('.deletions tbody tr').length === 1")
+    page.sees("Replaced: another object")
+    page.click("Restore")
+    page.sees("The deletion by", "Existing objects that differ")
+    is_disabled = "document.querySelector('dialog .primary').disabled"
+    assert page.evaluate(is_disabled)
+    page.review("restore-options")
+    choose = "Object.assign(document.querySelector('[name=existing]'), {value: '%s'}).dispatchEvent(new Event('input'))"
+    page.evaluate(choose % "replace")
+    page.wait(f"!{is_disabled}")
+    page.evaluate(choose % "")
+    assert page.evaluate(is_disabled)
+    page.fill("[name=as]", "old-prices")
+    confirm("Restore", "old-prices", "Existing objects that differ")
+    page.sees("Restored: ConfigMap old-prices")
+    assert [field(f"configmap/{name}", ".data.tea") for name in ("old-prices", "prices")] == ["1", "2"]
+
+
 def undo_a_change():
     kubectl("patch", "configmap/web", "-p", json.dumps({"data": {"greeting": MARKUP}}))
     go("configmaps/market/web/history", "Changed by", "kubectl-patch", "data.greeting", "-  greeting: Welcome", MARKUP)
     page.review("history")
     page.click("Undo")
-    page.sees("+  greeting: Welcome")
+    page.sees("+  greeting: Welcome", "The change by")
     page.review("undo")
     assert field("configmap/web", ".data.greeting") == MARKUP
     assert page.evaluate("!document.querySelector('#injected')")
@@ -130,6 +154,19 @@ def undo_a_change():
     confirm("Undo", "note: meanwhile")
     page.sees("Undone: ConfigMap web")
     assert field("configmap/web", ".data.greeting") == "Welcome"
+
+
+def see_a_gap_and_the_reach():
+    """Uses a prepared response, because a real gap takes hundreds of writes."""
+    update = {"verb": "update", "before": {"a": 1}, "after": {"a": 2}}
+    history = {
+        "items": [{**update, "revision": 9}, {**update, "revision": 5, "gapAfter": "rate limit"}, {**update, "revision": 3}],
+        "reach": {"since": "2026-01-01T00:00:00Z", "trimmed": True},
+    }
+    page.evaluate(f"""void (window.fetch = (original => async (path, options) =>
+        String(path).includes('/prices/history') ? Response.json({json.dumps(history)}) : original(path, options))(fetch))""")
+    go("configmaps/market/prices/history", "after revision 5 was not recorded (rate limit)", "reaches back to", "size limit")
+    assert page.evaluate("[...document.querySelectorAll('.change button')].map(own => own.textContent)") == ["Undo"]
 
 
 def hide_the_values_of_a_secret():
@@ -191,7 +228,9 @@ try:
         see_capacity_and_usage,
         see_an_application,
         restore_a_deleted_object,
+        restore_a_replaced_object,
         undo_a_change,
+        see_a_gap_and_the_reach,
         hide_the_values_of_a_secret,
         watch_a_failover,
         see_which_rights_are_missing,

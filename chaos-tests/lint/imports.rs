@@ -49,7 +49,14 @@ const ALLOWED_IMPORTS: &[(&str, &[&str])] = &[
     ("trireme-import", &["trireme-api", "trireme-store", "trireme-pki", "trireme-registry"]),
     (
         "trireme-apiserver",
-        &["trireme-api", "trireme-store", "trireme-pki", "trireme-registry", "trireme-observe"],
+        &[
+            "trireme-api",
+            "trireme-store",
+            "trireme-pki",
+            "trireme-registry",
+            "trireme-rules",
+            "trireme-observe",
+        ],
     ),
     ("trireme-backup", &["trireme-api", "trireme-client", "trireme-store"]),
     // Signs certificates and rotates keys.

@@ -134,7 +134,7 @@ pub(crate) fn from_template(
 }
 
 /// Finalizer of a pod that its Job has not counted yet.
-pub(crate) const TRACKING_FINALIZER: &str = "batch.kubernetes.io/job-tracking";
+pub(crate) const TRACKING_FINALIZER: &str = rules::eviction::JOB_FINALIZER;
 pub(crate) const JOB_NAME_LABEL: &str = "batch.kubernetes.io/job-name";
 pub(crate) const JOB_UID_LABEL: &str = "batch.kubernetes.io/controller-uid";
 

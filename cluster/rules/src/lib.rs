@@ -1,4 +1,4 @@
-//! Rules of the cluster that the scheduler, the controllers and the agents share, so that all decide alike.
+//! Rules of the cluster that the API server, the scheduler, the controllers and the agents share, so that all decide alike.
 //!
 //! Every function is pure: it takes API objects, and does no I/O.
 //!
@@ -6,10 +6,12 @@
 //! - `placement.rs` node selectors, node affinity, taints and tolerations
 //! - `volumes.rs` binding of claims to persistent volumes
 //! - `resource_claims.rs` ResourceClaims of pods, and taints of devices
+//! - `eviction/` disruption budgets, and replacement before eviction
 //! - `nodes.rs` which nodes run an agent, its address and its intervals
 //! - `fencing.rs` pods that must not run twice, and how long they stay on an unreachable node
 //! - `fencing_conditions.rs` the conditions of a pod that request and declare its fencing
 
+pub mod eviction;
 pub mod fencing;
 pub mod fencing_conditions;
 pub mod nodes;

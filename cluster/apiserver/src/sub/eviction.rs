@@ -1,6 +1,6 @@
 //! Eviction: a deletion that respects the pod's disruption budget. The transaction that deletes the pod also updates
-//! the budget and sets the pod's condition `DisruptionTarget`. A pod may have to wait for its replacement first
-//! (`replacement.rs`).
+//! the budget and sets the pod's condition `DisruptionTarget`. A pod may have to wait for its replacement first.
+//! The decision is made by [`rules::eviction`].
 
 use std::time::Duration;
 
@@ -9,14 +9,15 @@ use api::annotations::REPLACEMENT_REQUESTED;
 use api::codec::{OwnKind, decode_as};
 use api::delete::{DeleteOptions, Deletion, before_delete};
 use api::json::{Value, json};
-use api::selector::LabelSelector;
 use api::status::Cause;
 use http::StatusCode;
 use registry::write::{Stored, TxnAdditions, Write, encoded};
+use rules::eviction::{
+    BUDGET_CAUSE, Budget, Decision, Kind, Objects, Refusal, SEVERAL_BUDGETS, Verdict, decide,
+};
 use store::Op;
 
 use crate::reply::{self, Reply};
-use crate::sub::replacement::{self, Decision, ready_since};
 use crate::sub::set_condition;
 use crate::verbs::Call;
 use registry::failure::Failure;
@@ -39,7 +40,8 @@ pub(crate) async fn evict(call: &Call, replaces_by_default: bool) -> Result<Repl
     let dry_run = DeleteOptions::parse(&eviction["deleteOptions"])?.dry_run;
     call.admit_unstored(call.name(), dry_run, &mut eviction).await?;
     let mut options = DeleteOptions::parse(&eviction["deleteOptions"])?;
-    options.dry_run |= call.request.query.dry_run()?;
+    // A dry run stays one, even if mutating admission has replaced the options.
+    options.dry_run |= call.request.query.dry_run()? || dry_run;
     let manager = call.field_manager();
     let mut write = call.write(&manager, None)?;
     write.dry_run |= options.dry_run;
@@ -78,7 +80,8 @@ async fn try_eviction(
     let name = call.name();
     let ctx = write.ctx();
     let pod = Stored::read(&view, &write.key(name))?.ok_or_else(|| write.not_found(name))?;
-    let decision = replacement::decide(&view, &pod.value, replaces_by_default, ctx.now)?;
+    let Verdict { decision, budget } =
+        decide(&StoredObjects(&view), &pod.value, replaces_by_default, ctx.now)?;
     let mut updated = pod.value.clone();
     if matches!(decision, Decision::Request(_) | Decision::Wait(_)) {
         // Checks the options and their preconditions.
@@ -90,7 +93,7 @@ async fn try_eviction(
         }
         return Ok(decision);
     }
-    let budget_update = budget_update(call, &view, &pod.value, options)?;
+    let budget_update = budget_update(call, &view, budget, ctx.now)?;
     set_disruption_target(&mut updated, ctx.now);
     match before_delete(write.storage, &updated, options, &ctx)? {
         Deletion::Remove => _ = writer.remove_with(write, &view, &pod, budget_update).await?,
@@ -131,89 +134,79 @@ fn set_disruption_target(pod: &mut Value, now: jiff::Timestamp) {
 fn budget_update(
     call: &Call,
     view: &View,
-    pod: &Value,
-    options: &DeleteOptions,
-) -> Result<TxnAdditions, Failure> {
-    let phase = pod["status"]["phase"].as_str().unwrap_or_default();
-    let ignores_budget = matches!(phase, "Succeeded" | "Failed" | "Pending" | "")
-        || pod["metadata"]["deletionTimestamp"].is_string();
-    if ignores_budget {
-        return Ok(TxnAdditions::default());
+    budget: Budget,
+    now: jiff::Timestamp,
+) -> Result<TxnAdditions, Status> {
+    let (name, is_counted) = match budget {
+        Budget::Unaffected => return Ok(TxnAdditions::default()),
+        Budget::Refuses(refusal) => return Err(refused(refusal)),
+        Budget::Exempts(name) => (name, false),
+        Budget::Counts(name) => (name, true),
+    };
+    let key = format!("{BUDGET_PREFIX}{}/{name}", call.namespace());
+    let stored = Stored::read(view, &key)?.expect("the budget was found in this view");
+    let mut additions = TxnAdditions { guards: vec![stored.guard()], ops: Vec::new() };
+    if is_counted {
+        let mut next = stored.value;
+        let allowed = next["status"]["disruptionsAllowed"].as_i64().unwrap_or(0);
+        next["status"]["disruptionsAllowed"] = (allowed - 1).into();
+        next["status"]["disruptedPods"][call.name()] = api::meta::time(now).into();
+        let serving = call.writer().served.get();
+        let kind =
+            serving.registry.get("policy", "v1", "poddisruptionbudgets").ok_or_else(Status::no_such_path)?;
+        additions.ops.push(Op::Put(encoded(kind, key, &next)?));
     }
-    let budgets = matching_budgets(view, pod)?;
-    let [budget] = budgets.as_slice() else {
-        return match budgets.is_empty() {
-            true => Ok(TxnAdditions::default()),
-            false => Err(Failure::Final(Status::internal(
-                "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.",
-            ))),
+    Ok(additions)
+}
+
+fn refused(refusal: Refusal) -> Status {
+    let (message, retry_s) = match refusal {
+        Refusal::Several(_) => return Status::internal(SEVERAL_BUDGETS),
+        Refusal::Unprocessed(name) => {
+            (format!("The disruption budget {name} is still being processed by the server."), 10)
+        }
+        Refusal::Exhausted { name, healthy, desired } => (
+            format!("The disruption budget {name} needs {desired} healthy pods and has {healthy} currently"),
+            0,
+        ),
+    };
+    Status::too_many_requests("Cannot evict pod as it would violate the pod's disruption budget.", retry_s)
+        .with_cause(Cause { reason: BUDGET_CAUSE.into(), message, field: String::new() })
+}
+
+struct StoredObjects<'a>(&'a View);
+
+impl StoredObjects<'_> {
+    fn list(&self, prefix: &str, label: Option<(&str, &str)>) -> Result<Vec<Value>, Status> {
+        let mut found = Vec::new();
+        for object in self.0.range(prefix, None) {
+            if let Some((key, value)) = label
+                && object.selectable()?.label(key) != Some(value)
+            {
+                continue;
+            }
+            found.push(Stored::parse(object)?.value);
+        }
+        Ok(found)
+    }
+}
+
+impl Objects for StoredObjects<'_> {
+    type Error = Status;
+
+    fn object(&self, kind: Kind, namespace: &str, name: &str) -> Result<Option<Value>, Status> {
+        let key = match namespace {
+            "" => format!("/{}/{name}", kind.resource),
+            _ => format!("/{}/{namespace}/{name}", kind.resource),
         };
-    };
-    if ready_since(pod).is_none() && may_evict_unready(&budget.value) {
-        return Ok(TxnAdditions { guards: vec![budget.guard()], ops: Vec::new() });
+        Ok(Stored::read(self.0, &key)?.map(|stored| stored.value))
     }
-    let next = record_disruption(budget, pod, options)?;
-    let serving = call.writer().served.get();
-    let kind =
-        serving.registry.get("policy", "v1", "poddisruptionbudgets").ok_or_else(Status::no_such_path)?;
-    let op = Op::Put(encoded(kind, budget.object.key.to_string(), &next)?);
-    Ok(TxnAdditions { guards: vec![budget.guard()], ops: vec![op] })
-}
 
-fn matching_budgets(view: &View, pod: &Value) -> Result<Vec<Stored>, Status> {
-    let namespace = pod["metadata"]["namespace"].as_str().unwrap_or_default();
-    let labels = pod["metadata"]["labels"].as_object();
-    let label = |key: &str| labels.and_then(|l| l.get(key)).and_then(Value::as_str);
-    let mut found = Vec::new();
-    for object in view.range(&format!("{BUDGET_PREFIX}{namespace}/"), None) {
-        let budget = Stored::parse(object)?;
-        // An invalid selector matches nothing. Validation refuses it when the budget is created.
-        let selector = LabelSelector::from_value(&budget.value["spec"]["selector"]).ok().flatten();
-        if selector.is_some_and(|s| s.matches_by(label)) {
-            found.push(budget);
-        }
+    fn pods(&self, namespace: &str, label: Option<(&str, &str)>) -> Result<Vec<Value>, Status> {
+        self.list(&format!("/core/pods/{namespace}/"), label)
     }
-    Ok(found)
-}
 
-/// Returns whether the budget's unhealthyPodEvictionPolicy allows the eviction of a pod that is not ready.
-fn may_evict_unready(budget: &Value) -> bool {
-    let status = &budget["status"];
-    let number = |name: &str| status[name].as_i64().unwrap_or(0);
-    budget["spec"]["unhealthyPodEvictionPolicy"] == "AlwaysAllow"
-        || (number("currentHealthy") >= number("desiredHealthy") && number("desiredHealthy") > 0)
-}
-
-/// Returns the budget after one more disruption.
-fn record_disruption(budget: &Stored, pod: &Value, options: &DeleteOptions) -> Result<Value, Status> {
-    let name = budget.value["metadata"]["name"].as_str().unwrap_or_default();
-    let status = &budget.value["status"];
-    let number = |name: &str| status[name].as_i64().unwrap_or(0);
-    let refused = |cause: String, retry: u32| {
-        let message = "Cannot evict pod as it would violate the pod's disruption budget.";
-        let status = Status::too_many_requests(message, retry);
-        let cause = Cause { reason: "DisruptionBudget".into(), message: cause, field: String::new() };
-        match options.dry_run {
-            true => Status { code: 429, ..status.with_cause(cause) },
-            false => status.with_cause(cause),
-        }
-    };
-    if number("observedGeneration") < budget.value["metadata"]["generation"].as_i64().unwrap_or(0) {
-        let cause = format!("The disruption budget {name} is still being processed by the server.");
-        return Err(refused(cause, 10));
+    fn budgets(&self, namespace: &str) -> Result<Vec<Value>, Status> {
+        self.list(&format!("{BUDGET_PREFIX}{namespace}/"), None)
     }
-    if number("disruptionsAllowed") <= 0 {
-        let cause = format!(
-            "The disruption budget {name} needs {} healthy pods and has {} currently",
-            number("desiredHealthy"),
-            number("currentHealthy")
-        );
-        return Err(refused(cause, 0));
-    }
-    let mut next = budget.value.clone();
-    next["status"]["disruptionsAllowed"] = (number("disruptionsAllowed") - 1).into();
-    let pod_name = pod["metadata"]["name"].as_str().unwrap_or_default();
-    let now = jiff::Timestamp::now().strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
-    next["status"]["disruptedPods"][pod_name] = now.into();
-    Ok(next)
 }

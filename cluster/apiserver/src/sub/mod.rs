@@ -3,7 +3,6 @@
 mod access_review;
 mod binding;
 mod eviction;
-mod replacement;
 mod rules_review;
 mod token_request;
 mod token_review;

@@ -60,7 +60,7 @@ pub(super) fn plan(
     let granted = |pod: &Pod| pod.metadata.name.as_ref().is_some_and(|name| disrupted.contains_key(name));
     let healthy =
         selected.iter().filter(|pod| is_ready(pod) && !is_deleting(pod) && !granted(pod)).count() as i32;
-    let allowed = if expected <= 0 { 0 } else { (healthy - desired).max(0) };
+    let allowed = rules::eviction::disruptions_allowed(expected, healthy, desired);
     let mut status = PodDisruptionBudgetStatus {
         current_healthy: Some(healthy),
         desired_healthy: Some(desired),

@@ -1,4 +1,4 @@
-//! Pods whose eviction waits for a replacement. The API server marks them (`cluster/apiserver/src/sub/replacement.rs`); they do
+//! Pods whose eviction waits for a replacement. The API server marks them (`cluster/apiserver/src/sub/eviction.rs`); they do
 //! not count as replicas, so that others are created.
 
 use super::Owner;

@@ -8,21 +8,21 @@ use std::time::Duration;
 
 use api::annotations::REPLACEMENT_REQUESTED;
 use api::json::Value;
+use api::meta;
 use api::replacement::{LONGEST_WAIT_S, exclusion, is_enabled};
 use api::value::{flag, get, has, int, items, text};
-use api::{Status, meta};
-use jiff::Timestamp;
-use registry::storage::View;
-use registry::write::Stored;
+use k8s_openapi::jiff::Timestamp;
+
+use super::objects::{CLAIM, DEPLOYMENT, Kind, NAMESPACE, Objects, REPLICA_SET, ready_since};
 
 /// Time limit while there is no replacement: a quota refuses it, or the controllers are of a release that ignores the mark.
-const CREATION_LIMIT: Duration = Duration::from_secs(30);
+pub const CREATION_LIMIT: Duration = Duration::from_secs(30);
 /// Label that all pods of one ReplicaSet of a Deployment share.
 const HASH_LABEL: &str = "pod-template-hash";
 
 /// Decision about the eviction of a pod.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Decision {
+pub enum Decision {
     /// The ordinary eviction applies.
     Evict,
     /// The same, with a warning: the pod has no replacement, for this reason.
@@ -45,18 +45,23 @@ struct Snapshot {
 }
 
 /// Decides about the eviction of `pod`. `by_default`: the setting of the cluster.
-pub(super) fn decide(view: &View, pod: &Value, by_default: bool, now: Timestamp) -> Result<Decision, Status> {
+pub(super) fn decide<O: Objects>(
+    objects: &O,
+    pod: &Value,
+    by_default: bool,
+    now: Timestamp,
+) -> Result<Decision, O::Error> {
     if !is_active(pod) || ready_since(pod).is_none() {
         return Ok(Decision::Evict);
     }
-    let Some(replica_set) = controller(view, pod, "ReplicaSet", "replicasets")? else {
+    let Some(replica_set) = controller(objects, pod, REPLICA_SET)? else {
         return Ok(Decision::Evict);
     };
-    let Some(deployment) = controller(view, &replica_set, "Deployment", "deployments")? else {
+    let Some(deployment) = controller(objects, &replica_set, DEPLOYMENT)? else {
         return Ok(Decision::Evict);
     };
     let space = meta::namespace(pod);
-    let namespace = read(view, &format!("/core/namespaces/{space}"))?.unwrap_or_default();
+    let namespace = objects.object(NAMESPACE, "", space)?.unwrap_or_default();
     match is_enabled(&deployment, &namespace, by_default) {
         Ok(true) => {}
         Ok(false) => return Ok(Decision::Evict),
@@ -65,14 +70,10 @@ pub(super) fn decide(view: &View, pod: &Value, by_default: bool, now: Timestamp)
     let mut claims = Vec::new();
     for volume in items(pod, "spec.volumes").iter().filter(|volume| has(volume, "persistentVolumeClaim")) {
         let name = text(volume, "persistentVolumeClaim.claimName");
-        claims.extend(read(view, &format!("/core/persistentvolumeclaims/{space}/{name}"))?);
+        claims.extend(objects.object(CLAIM, space, name)?);
     }
-    let replicas = replicas_of(view, &replica_set)?;
+    let replicas = replicas_of(objects, &replica_set)?;
     Ok(plan(&Snapshot { pod: pod.clone(), deployment, replica_set, replicas, claims }, now))
-}
-
-fn read(view: &View, key: &str) -> Result<Option<Value>, Status> {
-    Ok(Stored::read(view, key)?.map(|stored| stored.value))
 }
 
 fn controller_reference(object: &Value) -> Option<&Value> {
@@ -83,24 +84,18 @@ fn is_controlled_by(object: &Value, owner: &Value) -> bool {
     controller_reference(object).is_some_and(|reference| reference["uid"] == owner["metadata"]["uid"])
 }
 
-/// Returns the object's controller, if it is of this kind of the group `apps`, and is not being deleted.
-fn controller(view: &View, object: &Value, kind: &str, plural: &str) -> Result<Option<Value>, Status> {
-    let Some(reference) = controller_reference(object).filter(|owner| owner["kind"] == kind) else {
+/// Returns the object's controller, if it is of this kind, and is not being deleted.
+fn controller<O: Objects>(objects: &O, object: &Value, kind: Kind) -> Result<Option<Value>, O::Error> {
+    let Some(reference) = controller_reference(object).filter(|owner| owner["kind"] == kind.name) else {
         return Ok(None);
     };
-    let owner =
-        read(view, &format!("/apps/{plural}/{}/{}", meta::namespace(object), text(reference, "name")))?;
+    let owner = objects.object(kind, meta::namespace(object), text(reference, "name"))?;
     Ok(owner.filter(|owner| is_controlled_by(object, owner) && !meta::is_deleting(owner)))
 }
 
-fn replicas_of(view: &View, replica_set: &Value) -> Result<Vec<Value>, Status> {
+fn replicas_of<O: Objects>(objects: &O, replica_set: &Value) -> Result<Vec<Value>, O::Error> {
     let hash = get(replica_set, "spec.selector.matchLabels")[HASH_LABEL].as_str();
-    let mut pods = Vec::new();
-    for object in view.range(&format!("/core/pods/{}/", meta::namespace(replica_set)), None) {
-        if hash.is_none() || object.selectable()?.label(HASH_LABEL) == hash {
-            pods.push(Stored::parse(object)?.value);
-        }
-    }
+    let mut pods = objects.pods(meta::namespace(replica_set), hash.map(|hash| (HASH_LABEL, hash)))?;
     pods.retain(|pod| is_controlled_by(pod, replica_set) && is_active(pod));
     Ok(pods)
 }
@@ -163,19 +158,13 @@ fn may_block_replacement(pod: &Value) -> bool {
             .is_empty()
 }
 
-fn requested_at(pod: &Value) -> Option<Timestamp> {
+/// Returns the time of the pod's mark.
+pub fn requested_at(pod: &Value) -> Option<Timestamp> {
     pod["metadata"]["annotations"][REPLACEMENT_REQUESTED].as_str()?.parse().ok()
 }
 
 fn is_active(pod: &Value) -> bool {
     !meta::is_deleting(pod) && !matches!(text(pod, "status.phase"), "Succeeded" | "Failed")
-}
-
-/// Returns since when the pod has been ready; `None` if it is not.
-pub(super) fn ready_since(pod: &Value) -> Option<Timestamp> {
-    let ready =
-        items(pod, "status.conditions").iter().find(|c| c["type"] == "Ready" && c["status"] == "True")?;
-    Some(meta::parse_time(text(ready, "lastTransitionTime")).unwrap_or(Timestamp::UNIX_EPOCH))
 }
 
 #[cfg(test)]

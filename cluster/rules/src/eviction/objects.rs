@@ -1,0 +1,46 @@
+//! Objects that the decision about an eviction reads.
+
+use api::json::Value;
+use api::meta;
+use api::value::{items, text};
+use k8s_openapi::jiff::Timestamp;
+
+pub(super) const NAMESPACE: Kind = Kind { name: "Namespace", resource: "core/namespaces" };
+pub(super) const CLAIM: Kind =
+    Kind { name: "PersistentVolumeClaim", resource: "core/persistentvolumeclaims" };
+pub(super) const DEPLOYMENT: Kind = Kind { name: "Deployment", resource: "apps/deployments" };
+pub(super) const REPLICA_SET: Kind = Kind { name: "ReplicaSet", resource: "apps/replicasets" };
+
+/// A kind of objects that are read by name.
+#[derive(Clone, Copy)]
+pub struct Kind {
+    pub name: &'static str,
+    /// `GROUP/PLURAL`.
+    pub resource: &'static str,
+}
+
+impl Kind {
+    /// The kinds that [`Objects::object`] is called with.
+    pub const ALL: [Self; 4] = [NAMESPACE, CLAIM, DEPLOYMENT, REPLICA_SET];
+}
+
+/// One state of a cluster: a view of the store, or a simulation.
+pub trait Objects {
+    type Error;
+
+    /// Returns an object. The namespace of a cluster-scoped one is empty.
+    fn object(&self, kind: Kind, namespace: &str, name: &str) -> Result<Option<Value>, Self::Error>;
+
+    /// Returns the pods of a namespace. It may leave out those without this key and value of a label.
+    fn pods(&self, namespace: &str, label: Option<(&str, &str)>) -> Result<Vec<Value>, Self::Error>;
+
+    /// Returns the PodDisruptionBudgets of a namespace.
+    fn budgets(&self, namespace: &str) -> Result<Vec<Value>, Self::Error>;
+}
+
+/// Returns since when the pod has been ready; `None` if it is not.
+pub fn ready_since(pod: &Value) -> Option<Timestamp> {
+    let ready =
+        items(pod, "status.conditions").iter().find(|c| c["type"] == "Ready" && c["status"] == "True")?;
+    Some(meta::parse_time(text(ready, "lastTransitionTime")).unwrap_or(Timestamp::UNIX_EPOCH))
+}

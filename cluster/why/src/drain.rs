@@ -5,9 +5,11 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use client::ObjectKey;
+use k8s_openapi::jiff::Timestamp;
 use scheduler::{Config, DRAIN_KINDS, Fate, Prediction, predict_drain};
 
 use crate::cause::{check_name, parse_kind, printable};
+use crate::dry_evictions;
 use crate::reader::{Reader, join, require};
 
 /// Number of equally good nodes that are named.
@@ -32,12 +34,22 @@ pub fn describe(
     let exists = objects.iter().any(|own| own["kind"] == "Node" && own["metadata"]["name"] == name);
     ensure!(exists, "node/{name} does not exist");
     let caveat = if config.has_extenders() { "\nThe extenders of the scheduler were not asked." } else { "" };
-    let predictions =
-        predict_drain(config, objects, name, replaces_first).context("cannot read an object")?;
-    Ok(format!("{}{caveat}", render(name, &predictions)))
+    let mut unchecked = BTreeMap::new();
+    let admit = |pods: &[ObjectKey]| {
+        let answers = dry_evictions::run(&reader, pods);
+        unchecked = answers.unchecked;
+        answers.refused
+    };
+    let predictions = predict_drain(config, objects, name, replaces_first, Timestamp::now(), admit)
+        .context("cannot read an object")?;
+    Ok(format!("{}{caveat}", render(name, &predictions, &unchecked)))
 }
 
-fn render(node: &str, predictions: &BTreeMap<ObjectKey, Prediction>) -> String {
+fn render(
+    node: &str,
+    predictions: &BTreeMap<ObjectKey, Prediction>,
+    unchecked: &BTreeMap<String, Vec<ObjectKey>>,
+) -> String {
     let count =
         |is_counted: fn(&Fate) -> bool| predictions.values().filter(|own| is_counted(&own.fate)).count();
     let counts = [
@@ -55,15 +67,16 @@ fn render(node: &str, predictions: &BTreeMap<ObjectKey, Prediction>) -> String {
         .collect();
     let mut lines = vec![match predictions.len() {
         0 => format!("node/{node}: has no pods"),
-        _ if predictions.values().any(|own| own.fate == Fate::Blocks) => {
-            format!("node/{node}: the drain would not finish. Pods: {}", counts.join(", "))
-        }
-        _ => format!("node/{node}: the drain would finish. Pods: {}", counts.join(", ")),
+        _ => format!(
+            "node/{node}: {}. Pods: {}",
+            summary(predictions, unchecked.is_empty()),
+            counts.join(", ")
+        ),
     }];
     let width = predictions.keys().map(|key| key.to_string().len()).max().unwrap_or(0);
     for (key, own) in predictions {
-        let remarks =
-            if own.remarks.is_empty() { String::new() } else { format!(": {}", own.remarks.join("; ")) };
+        let remarks = [own.remarks.as_slice(), own.doubts.as_slice()].concat().join("; ");
+        let remarks = if remarks.is_empty() { remarks } else { format!(": {remarks}") };
         lines.push(format!(
             "  {:width$}  {}",
             key.to_string(),
@@ -77,10 +90,32 @@ fn render(node: &str, predictions: &BTreeMap<ObjectKey, Prediction>) -> String {
             "Evictions have no fixed order: pods that compete for room may be placed differently.".to_owned(),
         );
     }
+    lines.extend(unchecked.iter().map(|(reason, pods)| not_checked(reason, pods)));
     let options: BTreeSet<_> = predictions.values().flat_map(|own| &own.options).collect();
     let options: String = options.into_iter().flat_map(|option| [" ", option]).collect();
     lines.push(format!("To drain it: kubectl drain {node}{options}"));
     lines.join("\n")
+}
+
+fn summary(predictions: &BTreeMap<ObjectKey, Prediction>, is_complete: bool) -> &'static str {
+    if predictions.values().any(|own| own.fate == Fate::Blocks) {
+        "the drain would not finish"
+    } else if predictions.values().any(|own| !own.doubts.is_empty()) {
+        "the drain may not finish"
+    } else if is_complete {
+        "the drain would finish"
+    } else {
+        "no obstacle was found, but the check is incomplete"
+    }
+}
+
+fn not_checked(reason: &str, pods: &[ObjectKey]) -> String {
+    let namespaces = Vec::from_iter(pods.iter().map(|pod| &*pod.namespace).collect::<BTreeSet<_>>());
+    let pods = match pods {
+        [pod] => pod.to_string(),
+        _ => format!("{} pods in {}", pods.len(), namespaces.join(", ")),
+    };
+    format!("Delete protection, webhooks and policies were not checked for {pods}: {}", printable(reason))
 }
 
 fn fate(fate: &Fate) -> String {

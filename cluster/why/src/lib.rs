@@ -6,11 +6,13 @@
 //! - `cause/` follows an object to the cause that holds it up
 //! - `connection/` finds the rules that allow or deny a connection
 //! - `drain.rs` words the scheduler's prediction for the drain of a node
-//! - `reader.rs` reads the objects for the last two, and names missing permissions
+//! - `dry_evictions.rs` asks admission about the evictions of a drain, with dry runs
+//! - `reader.rs` reads the objects for connections and drains, and names missing permissions
 //! - `unfenced.rs` says why a pod that asks for fencing lacks it, also for `trireme status`
 
 pub mod cause;
 pub mod connection;
 pub mod drain;
+mod dry_evictions;
 mod reader;
 pub mod unfenced;

@@ -90,13 +90,24 @@ impl Reader {
         Ok(None)
     }
 
+    /// Sends a request inside [`Self::block_on`]. The outer error is a timeout.
+    pub async fn request(&self, request: http::Request<Vec<u8>>) -> Result<kube::Result<Value>> {
+        tokio::time::timeout(TIMEOUT, self.client.request(request))
+            .await
+            .context("the API server does not respond")
+    }
+
+    /// Runs requests to their end.
+    pub fn block_on<T>(&self, requests: impl Future<Output = T>) -> T {
+        self.runtime.block_on(requests)
+    }
+
     fn get_path(&self, path: &str) -> Result<Response> {
         self.send(http::Request::get(path).body(Vec::new())?)
     }
 
     fn send(&self, request: http::Request<Vec<u8>>) -> Result<Response> {
-        let response = async { tokio::time::timeout(TIMEOUT, self.client.request(request)).await };
-        match self.runtime.block_on(response).context("the API server does not respond")? {
+        match self.block_on(self.request(request))? {
             Ok(value) => Ok(Response::Found(value)),
             Err(kube::Error::Api(status)) if status.code == 404 => Ok(Response::Missing),
             Err(kube::Error::Api(status)) if status.code == 403 => Ok(Response::Forbidden),

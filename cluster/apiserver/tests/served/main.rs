@@ -14,6 +14,7 @@ mod custom_resources;
 mod definition_changes;
 mod delete_protection;
 mod devices;
+mod drain_predictions;
 mod dual_stack;
 mod earlier_releases;
 mod fairness;

@@ -1,11 +1,13 @@
-//! Predicts a drain: cordons a node in a [`Simulator`], evicts its pods as far as their budgets allow, and schedules their
+//! Predicts a drain: cordons a node in a [`Simulator`], evicts its pods as far as [`rules::eviction`] allows, and schedules their
 //! replacements one after the other. Pure.
 //!
 //! A replacement is a copy of its pod with the same name and uid. It is assumed to become ready if the pod is ready.
 //!
-//! `budgets` counts disruptions; `owners` has the controllers; `replacement` builds and places a replacement; `remarks` names what a pod loses.
+//! `objects` has the input of the eviction rules; `obstacles` says why a pod stays; `owners` has the controllers; `replacement`
+//! builds and places a replacement; `remarks` names the data that a pod loses.
 
-mod budgets;
+mod objects;
+mod obstacles;
 mod owners;
 mod remarks;
 mod replacement;
@@ -13,17 +15,19 @@ mod replacement;
 mod tests;
 
 use crate::{config::Config, simulator::Simulator, state::pod_info::PodInfo};
-use api::annotations::DELETE_PROTECTION;
-use budgets::Budgets;
+use api::replacement::LONGEST_WAIT_S;
 use client::{FromJson, ObjectKey};
-use k8s_openapi::api::{core::v1::Pod, policy::v1::PodDisruptionBudget};
-use kube::ResourceExt;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Pod;
+use objects::DrainObjects;
 use owners::{Owners, controller};
+use rules::eviction::{self, Budget, CREATION_LIMIT, Decision, Verdict, requested_at};
 use serde_json::{Value, json};
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, HashSet},
     sync::Arc,
+    time::Duration,
 };
 
 /// API version, kind and resource of the objects that a prediction needs, from all namespaces.
@@ -58,6 +62,8 @@ pub struct Prediction {
     pub fate: Fate,
     /// Reasons and side effects, each a phrase.
     pub remarks: Vec<String>,
+    /// Reasons why the drain may wait for the pod even after its eviction, each a phrase.
+    pub doubts: Vec<String>,
     /// Options without which `kubectl drain` refuses to evict anything.
     pub options: Vec<&'static str>,
 }
@@ -69,7 +75,7 @@ pub enum Fate {
     Moves(Vec<String>),
     /// Its replacement does not fit.
     Pending,
-    /// Its eviction is refused.
+    /// Its eviction is refused, or a finalizer holds up its deletion.
     Blocks,
     /// It is not evicted.
     Stays,
@@ -80,17 +86,22 @@ pub enum Fate {
 }
 
 /// Returns the effects of draining `node`. Each of the objects has its `kind`. `replaces_first`: the servers' setting
-/// `--replace-before-eviction`.
+/// `--replace-before-eviction`. `admit` gets the pods that a drain evicts, and returns the refusals of admission.
 pub fn predict_drain(
     config: Config,
     objects: Vec<Value>,
     node: &str,
     replaces_first: bool,
+    now: Timestamp,
+    admit: impl FnOnce(&[ObjectKey]) -> BTreeMap<ObjectKey, String>,
 ) -> Result<BTreeMap<ObjectKey, Prediction>, serde_json::Error> {
     let mut drain = Drain {
         simulator: Simulator::new(config),
         node: node.to_owned(),
-        budgets: Budgets::default(),
+        replaces_first,
+        now,
+        objects: DrainObjects::default(),
+        remaining: Vec::new(),
         owners: Owners::default(),
         replaced_first: HashSet::new(),
         waiting: Vec::new(),
@@ -102,18 +113,14 @@ pub fn predict_drain(
     }
     pods.sort_by_cached_key(|pod| order(pod));
     pods.retain(|pod| drain.needs_eviction(pod));
-    pods.iter().for_each(|pod| drain.replace_first(pod, replaces_first));
-    // Each ready replacement lets its budget allow the next eviction.
-    loop {
-        let count = pods.len();
-        pods.retain(|pod| !drain.evict(pod));
-        if !drain.schedule_waiting() && pods.len() == count {
-            break;
-        }
+    let mut refusals = admit(&pods.iter().map(|pod| pod.key.clone()).collect::<Vec<_>>());
+    pods.iter().for_each(|pod| drain.enqueue(pod, refusals.remove(&pod.key)));
+    // Time passes only while nothing else happens, up to the limits of the wait for a replacement.
+    for pause in [Duration::ZERO, CREATION_LIMIT, api::duration::seconds(LONGEST_WAIT_S.into())] {
+        drain.now += pause;
+        drain.settle();
     }
-    for pod in pods {
-        drain.record(&pod, Fate::Blocks, drain.budgets.refusal(&pod)).remarks.clear();
-    }
+    std::mem::take(&mut drain.remaining).iter().for_each(|pod| drain.record_blocked(pod));
     let finish = |(key, mut result): (ObjectKey, Outcome)| {
         result.prediction.remarks.splice(0..0, result.reason);
         (key, result.prediction)
@@ -124,7 +131,11 @@ pub fn predict_drain(
 struct Drain {
     simulator: Simulator,
     node: String,
-    budgets: Budgets,
+    replaces_first: bool,
+    now: Timestamp,
+    objects: DrainObjects,
+    /// Pods whose eviction is admitted, and has not succeeded yet.
+    remaining: Vec<Arc<PodInfo>>,
     owners: Owners,
     /// Uids of the pods whose replacement was created before their eviction.
     replaced_first: HashSet<String>,
@@ -142,6 +153,7 @@ struct Outcome {
 impl Drain {
     /// Adds an object to the state. Returns it if it is a pod of the node.
     fn add(&mut self, mut object: Value) -> Result<Option<Arc<PodInfo>>, serde_json::Error> {
+        self.objects.add(object.clone().into());
         match object["kind"].as_str().unwrap_or_default() {
             "Pod" => return Ok(self.add_pod(PodInfo::new(Arc::new(Pod::from_value(&object)?)))),
             "Node" if object["metadata"]["name"] == self.node => {
@@ -150,7 +162,6 @@ impl Drain {
                 object["spec"]["taints"] = taints.into();
                 object["spec"]["unschedulable"] = true.into();
             }
-            "PodDisruptionBudget" => self.budgets.add(PodDisruptionBudget::from_value(&object)?),
             _ => self.owners.add(&object),
         }
         self.simulator.put(object).map(|()| None)
@@ -165,49 +176,93 @@ impl Drain {
             (None, Some(node)) => self.simulator.cluster.nominate(node, pod.clone()),
             (None, None) => {}
         }
-        self.budgets.add_pod(&pod);
         (node.as_ref() == Some(&self.node)).then_some(pod)
     }
 
-    /// Applies the filters of `kubectl drain`, and records the fate of a pod that needs no further decision.
+    /// Applies the filters of `kubectl drain`, and records the fate of a pod that it skips.
     fn needs_eviction(&mut self, pod: &Arc<PodInfo>) -> bool {
         let is_daemon =
             controller(pod).is_some_and(|own| own.kind == "DaemonSet" && own.api_version == "apps/v1");
-        let is_protected = pod.pod.annotations().get(DELETE_PROTECTION).is_some_and(|value| value != "false");
-        let (fate, reason, options) = if pod.is_mirror {
-            (Fate::Stays, "it is a static pod".to_owned(), Vec::new())
+        let (reason, options) = if pod.is_mirror {
+            ("it is a static pod", Vec::new())
         } else if is_daemon && !has_ended(pod) {
-            (Fate::Stays, "it belongs to a DaemonSet".to_owned(), vec!["--ignore-daemonsets"])
-        } else if is_protected && !pod.is_terminating {
-            (Fate::Blocks, format!("it has the annotation {DELETE_PROTECTION}"), remarks::drain_options(pod))
-        } else if has_ended(pod) {
-            (Fate::Ends, "it has completed".to_owned(), Vec::new())
+            ("it belongs to a DaemonSet", vec!["--ignore-daemonsets"])
         } else {
-            self.record(pod, Fate::Blocks, None).options = remarks::drain_options(pod);
             return true;
         };
-        self.record(pod, fate, Some(reason)).options = options;
+        self.record(pod, Fate::Stays, Some(reason.to_owned())).options = options;
         false
     }
 
-    /// Queues the replacement of a pod whose Deployment asks for it. The pod still counts for its budget.
-    fn replace_first(&mut self, pod: &Arc<PodInfo>, by_default: bool) {
-        if self.budgets.is_ready(pod) && self.owners.replaces_first(pod, &self.simulator.cluster, by_default)
-        {
-            self.delete(pod, None).remarks.push("its eviction waits for the replacement".to_owned());
-            self.budgets.count(pod, 1);
-            self.replaced_first.insert(pod.uid().to_owned());
+    /// Queues a pod for its eviction, unless its fate is already certain. `refusal`: the answer of admission.
+    fn enqueue(&mut self, pod: &Arc<PodInfo>, refusal: Option<String>) {
+        let mut finalizers = obstacles::finalizers(pod, self.now);
+        let (fate, reason) = match refusal.or_else(|| finalizers.take_if(|_| pod.is_terminating)) {
+            None if has_ended(pod) => (Fate::Ends, Some("it has completed".to_owned())),
+            obstacle => (Fate::Blocks, obstacle),
+        };
+        if reason.is_none() {
+            self.remaining.push(pod.clone());
+        }
+        let unreachable = obstacles::unreachable_node(&self.simulator.cluster, &self.node);
+        let prediction = self.record(pod, fate, reason);
+        prediction.doubts.extend(finalizers);
+        if !has_ended(pod) {
+            prediction.doubts.extend(unreachable);
+            prediction.options = remarks::drain_options(pod);
         }
     }
 
-    /// Returns whether the pod's budget allows its eviction.
-    fn evict(&mut self, pod: &Arc<PodInfo>) -> bool {
-        match self.budgets.refusal(pod) {
-            Some(_) => return false,
-            None if self.replaced_first.contains(pod.uid()) => self.budgets.count(pod, -1),
-            None => _ = self.delete(pod, None),
+    /// Evicts and schedules until nothing changes. Each ready replacement lets its budget allow the next eviction.
+    fn settle(&mut self) {
+        loop {
+            let mut has_changed = false;
+            for pod in self.remaining.clone() {
+                has_changed |= self.evict(&pod);
+            }
+            if !self.schedule_waiting() && !has_changed {
+                return;
+            }
         }
+    }
+
+    fn verdict(&self, pod: &PodInfo) -> Verdict {
+        let Ok(verdict) =
+            eviction::decide(&self.objects, self.objects.pod(pod), self.replaces_first, self.now);
+        verdict
+    }
+
+    /// Simulates one request for an eviction. Returns whether it has changed something.
+    fn evict(&mut self, pod: &Arc<PodInfo>) -> bool {
+        let Verdict { decision, budget } = self.verdict(pod);
+        let remark = match (decision, budget) {
+            (Decision::Wait(_), _) | (_, Budget::Refuses(_)) => return false,
+            (Decision::Request(_), _) => {
+                let old = replacement::keep_running(&mut self.simulator.cluster, pod, &self.node);
+                self.objects.add_marked(pod, old.uid(), self.now);
+                self.replaced_first.insert(old.uid().to_owned());
+                self.remaining.push(old);
+                Some("its eviction waits for the replacement".to_owned())
+            }
+            (Decision::EvictUnreplaced(reason), _) => {
+                Some(format!("it is evicted before a replacement is available: {reason}"))
+            }
+            (Decision::Evict, _) => None,
+        };
+        self.delete(pod, None).remarks.extend(remark);
         true
+    }
+
+    /// Records the fate of a pod that is left at the end.
+    fn record_blocked(&mut self, pod: &PodInfo) {
+        let reason = match self.verdict(pod).budget {
+            Budget::Refuses(refusal) => obstacles::budget(refusal),
+            _ => "its eviction waits for the replacement".to_owned(),
+        };
+        let outcome = self.outcome(pod);
+        let pending = outcome.reason.take().filter(|_| outcome.prediction.fate == Fate::Pending);
+        let remark = pending.map(|reason| format!("its replacement does not fit while it runs: {reason}"));
+        self.record(pod, Fate::Blocks, Some(reason)).remarks = Vec::from_iter(remark);
     }
 
     /// Removes a pod from its node, and queues its replacement.
@@ -217,14 +272,22 @@ impl Drain {
         let owner = controller(pod);
         let foreign = owner.filter(|own| own.kind != "DaemonSet" && self.owners.of_pod(pod).is_null());
         remarks.extend(foreign.map(|own| format!("only if {} {} creates it again", own.kind, own.name)));
-        self.budgets.count(pod, -1);
+        let object = self.objects.delete(pod);
+        self.remaining.retain(|other| other.uid() != pod.uid());
         replacement::release(&mut self.simulator.cluster, pod);
+        if self.replaced_first.contains(pod.uid()) {
+            return &mut self.outcome(pod).prediction;
+        }
         let reason = match owner {
             _ if pod.is_terminating => Some("it is being deleted already".to_owned()),
             None => Some("no controller creates it again".to_owned()),
+            Some(own) if own.kind == "ReplicaSet" && requested_at(&object).is_some() => {
+                Some("its replacement was requested already".to_owned())
+            }
             Some(_) => None,
         };
         if reason.is_none() {
+            self.objects.add_replacement(pod.uid(), object);
             self.waiting.push(replacement::create(&mut self.simulator.cluster, pod));
         }
         let prediction = self.record(pod, Fate::Ends, reason);
@@ -238,9 +301,9 @@ impl Drain {
         let mut has_placed = false;
         for pod in self.waiting.clone() {
             let (fate, reason) = self.schedule(&pod);
-            if let Fate::Moves(_) = fate {
+            if let Fate::Moves(nodes) = &fate {
                 self.waiting.retain(|other| other.uid() != pod.uid());
-                self.budgets.count(&pod, 1);
+                self.objects.start(&pod, &nodes[0]);
                 has_placed = true;
             }
             self.record(&pod, fate, reason);
@@ -282,10 +345,15 @@ impl Drain {
     }
 
     fn record(&mut self, pod: &PodInfo, fate: Fate, reason: Option<String>) -> &mut Prediction {
-        let prediction = Prediction { fate: Fate::Stays, remarks: Vec::new(), options: Vec::new() };
-        let result = self.results.entry(pod.key.clone()).or_insert(Outcome { prediction, reason: None });
+        let result = self.outcome(pod);
         (result.prediction.fate, result.reason) = (fate, reason);
         &mut result.prediction
+    }
+
+    fn outcome(&mut self, pod: &PodInfo) -> &mut Outcome {
+        let prediction =
+            Prediction { fate: Fate::Stays, remarks: Vec::new(), doubts: Vec::new(), options: Vec::new() };
+        self.results.entry(pod.key.clone()).or_insert(Outcome { prediction, reason: None })
     }
 }
 

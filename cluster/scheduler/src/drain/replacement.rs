@@ -37,6 +37,27 @@ pub(super) fn release(cluster: &mut ClusterState, pod: &PodInfo) {
     }
 }
 
+/// Counts a copy of a pod on its node while the replacement, which takes the pod's uid, is scheduled. Returns the copy. It
+/// keeps the ResourceClaims that both pods name.
+pub(super) fn keep_running(cluster: &mut ClusterState, pod: &PodInfo, node: &str) -> Arc<PodInfo> {
+    let uid = format!("old-{}", pod.uid());
+    for name in
+        pod.spec().resource_claims.iter().flatten().filter_map(|own| own.resource_claim_name.as_deref())
+    {
+        let Some(mut claim) = cluster.devices.claim(&ObjectKey::new(pod.namespace(), name)).cloned() else {
+            continue;
+        };
+        let consumers = claim.status.iter_mut().flat_map(|status| status.reserved_for.iter_mut().flatten());
+        consumers.filter(|own| own.uid == pod.uid()).for_each(|own| own.uid.clone_from(&uid));
+        write_claims(cluster, [claim]);
+    }
+    let mut copy = Pod::clone(&pod.pod);
+    copy.metadata.uid = Some(uid);
+    let copy = PodInfo::new(Arc::new(copy));
+    cluster.put_pod(node, copy.clone());
+    copy
+}
+
 /// Returns the pod as its controller creates it, with new claims for its ephemeral volumes.
 pub(super) fn create(cluster: &mut ClusterState, old: &PodInfo) -> Arc<PodInfo> {
     let mut pod = Pod::clone(&old.pod);

@@ -3,6 +3,8 @@
 use super::*;
 use crate::testing;
 
+const NOW: &str = "2026-01-01T00:00:00Z";
+
 fn with_kind(kind: &str, mut object: Value) -> Value {
     object["kind"] = kind.into();
     object
@@ -16,6 +18,7 @@ fn node(name: &str, cpu: &str) -> Value {
 fn pod(name: &str, node: &str, mut has: Value) -> Value {
     has["owner"] = "rs".into();
     let mut pod = json!(*testing::pod(name, has).pod);
+    pod["metadata"]["ownerReferences"][0]["name"] = "rs".into();
     pod["spec"]["nodeName"] = node.into();
     pod["status"] = json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]});
     pod
@@ -31,19 +34,28 @@ fn object(kind: &str, name: &str, spec: Value) -> Value {
 }
 
 fn budget(name: &str, healthy: i32, desired: i32) -> Value {
-    let status = json!({"currentHealthy": healthy, "desiredHealthy": desired, "expectedPods": 3});
+    let status = json!({"currentHealthy": healthy, "desiredHealthy": desired, "expectedPods": 3,
+        "disruptionsAllowed": eviction::disruptions_allowed(3, healthy, desired)});
     changed(object("PodDisruptionBudget", name, json!({"selector": {}})), |own| own["status"] = status)
 }
 
-/// Compares a line for each pod with the beginnings in `expected`. `n2` has 2 CPUs.
+/// Compares a line for each pod with the beginnings in `expected`. `n2` has 2 CPUs. Admission refuses the pod `protected`.
 #[track_caller]
 fn check(objects: impl IntoIterator<Item = Value>, expected: &[&str]) {
     let base = [node("n1", "8"), node("n2", "2"), object("ReplicaSet", "rs", json!({"selector": {}}))];
+    let admit = |pods: &[ObjectKey]| -> BTreeMap<ObjectKey, String> {
+        pods.iter()
+            .filter(|key| &*key.name == "protected")
+            .map(|key| (key.clone(), "refused".to_owned()))
+            .collect()
+    };
+    let now = NOW.parse().unwrap();
     let predictions =
-        predict_drain(Config::default(), base.into_iter().chain(objects).collect(), "n1", false).unwrap();
+        predict_drain(Config::default(), base.into_iter().chain(objects).collect(), "n1", false, now, admit)
+            .unwrap();
     let line = |(key, own): (&ObjectKey, &Prediction)| {
-        format!("{} {:?} {}{}", key.name, own.fate, own.options.concat(), own.remarks.join("; "))
-            .replace('"', "")
+        let remarks = [own.remarks.join("; "), own.doubts.join("; ")].join("?");
+        format!("{} {:?} {}{remarks}", key.name, own.fate, own.options.concat()).replace('"', "")
     };
     let lines: Vec<_> = predictions.iter().map(line).collect();
     let matches =
@@ -83,7 +95,7 @@ fn some_pods_are_not_moved() {
         object("Job", "job", json!({"template": {"spec": {"nodeName": "n1"}}})),
         spec("foreign", json!({"schedulerName": "other"})),
         pod("leaving", "n1", json!({"terminating": true})),
-        annotated("protected", DELETE_PROTECTION),
+        plain("protected"),
         spec("scratch", json!({"volumes": [{"name": "v", "emptyDir": {}}]})),
         annotated("static", "kubernetes.io/config.mirror"),
         spec(
@@ -99,7 +111,7 @@ fn some_pods_are_not_moved() {
         "fixed Moves([n1]) its template",
         "foreign Unknown the scheduler other",
         "leaving Ends it is being deleted",
-        "protected Blocks it has the annotation",
+        "protected Blocks refused",
         "scratch Moves([n2]) --delete-emptydir-datathe data of the emptyDir v is lost",
         "static Stays it is a static pod",
         "tolerant Moves([n1]) it tolerates",
@@ -128,24 +140,83 @@ fn a_budget_recovers_only_with_replacements_that_fit() {
     check([unready, budget("one", 1, 2)], &["a Blocks"]);
 }
 
+/// Returns the ReplicaSet `rs` and its Deployment, with a setting for the replacement before an eviction.
+fn deployment(setting: &str, strategy: &str, replicas: i32) -> Vec<Value> {
+    let mut set = object("ReplicaSet", "rs", json!({"replicas": replicas}));
+    set["metadata"]["ownerReferences"] =
+        json!([{"kind": "Deployment", "name": "d", "uid": "d", "controller": true}]);
+    let mut deployment = object("Deployment", "d", json!({"strategy": {"type": strategy}}));
+    deployment["metadata"]["annotations"] = json!({api::annotations::REPLACE_BEFORE_EVICTION: setting});
+    vec![set, deployment]
+}
+
 #[test]
 fn a_replacement_before_the_eviction_satisfies_the_budget() {
-    let owner = json!([{"apiVersion": "apps/v1", "kind": "Deployment", "name": "d", "uid": "d"}]);
-    let set =
-        changed(object("ReplicaSet", "rs", json!({})), |own| own["metadata"]["ownerReferences"] = owner);
     for (setting, strategy, cpu, expected) in [
         ("true", "RollingUpdate", "1", "a Moves([n2]) its eviction waits"),
         ("true", "RollingUpdate", "3", "a Blocks pdb/one"),
         ("true", "Recreate", "1", "a Blocks"),
         ("false", "RollingUpdate", "1", "a Blocks"),
     ] {
-        let mut deployment = object("Deployment", "d", json!({"strategy": {"type": strategy}}));
-        deployment["metadata"]["annotations"] = json!({api::annotations::REPLACE_BEFORE_EVICTION: setting});
-        check(
-            [set.clone(), deployment, budget("one", 1, 1), pod("a", "n1", json!({"cpu": cpu}))],
-            &[expected],
-        );
+        let others = vec![budget("one", 1, 1), pod("a", "n1", json!({"cpu": cpu}))];
+        check([deployment(setting, strategy, 1), others].concat(), &[expected]);
     }
+    let mut objects = deployment("true", "RollingUpdate", 3);
+    objects.extend(["a", "b", "c"].map(|name| pod(name, "n1", json!({"cpu": "1"}))));
+    objects.push(budget("one", 3, 3));
+    check(objects, &["a Moves", "b Moves", "c Blocks"]);
+}
+
+#[test]
+fn the_old_pod_counts_while_its_replacement_is_placed() {
+    let blocked = "a Blocks pdb/one needs 1 of its pods ready, and 1 would be; its replacement does not fit";
+    for (topology, desired, expected) in [
+        ("kubernetes.io/hostname", 1, "a Moves([n2]) its eviction waits for the replacement?"),
+        ("zone", 1, blocked),
+        ("zone", 0, "a Moves([n2]) its eviction waits for the replacement; it is evicted before"),
+    ] {
+        let term = json!({"topologyKey": topology, "labelSelector": {"matchLabels": {"app": "a"}}});
+        let affinity = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}});
+        let mut objects = deployment("true", "RollingUpdate", 1);
+        objects.extend(["n1", "n2"].map(|name| json!(testing::node(name, json!({"labels": {"zone": "z"}})))));
+        objects.push(pod("a", "n1", json!({"labels": {"app": "a"}, "spec": {"affinity": affinity}})));
+        objects.push(budget("one", 1, desired));
+        check(objects, &[expected]);
+    }
+}
+
+#[test]
+fn a_drain_under_way_gets_no_second_replacement() {
+    let mut old = pod("a", "n1", json!({"cpu": "2"}));
+    old["metadata"]["annotations"] = json!({api::annotations::REPLACEMENT_REQUESTED: NOW});
+    let others = vec![old, pod("b", "n2", json!({"cpu": "2"})), budget("one", 2, 1)];
+    check(
+        [deployment("true", "RollingUpdate", 1), others].concat(),
+        &["a Ends its replacement was requested"],
+    );
+}
+
+#[test]
+fn a_deletion_waits_for_finalizers_and_for_the_node() {
+    for (finalizer, phase, deadline, expected) in [
+        ("x.io/y", "Running", Some(NOW), "a Blocks its deletion waits for the finalizer x.io/y"),
+        ("x.io/y", "Failed", Some(NOW), "a Blocks"),
+        ("x.io/y", "Running", None, "a Moves([n2]) ?its deletion waits"),
+        ("x.io/y", "Failed", None, "a Ends it has completed?its deletion waits"),
+        (eviction::JOB_FINALIZER, "Running", Some(NOW), "a Ends"),
+        (eviction::JOB_FINALIZER, "Running", Some("2025-01-01T00:00:00Z"), "a Blocks"),
+    ] {
+        let mut held = pod("a", "n1", json!({}));
+        held["metadata"]["finalizers"] = json!([finalizer]);
+        held["status"]["phase"] = phase.into();
+        if let Some(deadline) = deadline {
+            held["metadata"]["deletionTimestamp"] = deadline.into();
+        }
+        check([held], &[expected]);
+    }
+    let mut silent = node("n1", "8");
+    silent["status"]["conditions"] = json!([{"type": "Ready", "status": "Unknown"}]);
+    check([silent, pod("a", "n1", json!({}))], &["a Moves([n2]) ?its deletion waits for n1"]);
 }
 
 #[test]

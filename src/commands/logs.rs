@@ -17,9 +17,12 @@ const RECONNECT_DELAY: std::time::Duration = std::time::Duration::from_secs(1);
 pub struct Options {
     /// Regular expression that lines must match; `(?i)` at its start ignores case [default: all lines].
     pattern: Option<String>,
-    /// Namespace of the pods [default: all].
+    /// Namespace of the pods [default: that of the kubeconfig's context, else all].
     #[arg(long, short)]
     namespace: Option<String>,
+    /// Search all namespaces, also if the context names one.
+    #[arg(long, short = 'A')]
+    all_namespaces: bool,
     /// Label selector of the pods, such as app=web.
     #[arg(long, short = 'l', value_name = "SELECTOR")]
     selector: Option<String>,
@@ -54,6 +57,12 @@ pub struct Options {
 /// Prints the lines, the newest first. Warnings about missing logs go to standard error.
 pub fn run(mut options: Options) -> Result<()> {
     let now = Timestamp::now();
+    let namespace = options.target.list_namespace(
+        options.namespace.as_deref(),
+        options.all_namespaces,
+        "all namespaces",
+    )?;
+    options.namespace = namespace.map(str::to_owned);
     options.path(now)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {

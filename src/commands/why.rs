@@ -16,9 +16,9 @@ pub struct Options {
     object: Option<String>,
     /// Name of the object, if the first argument is only its kind.
     name: Option<String>,
-    /// Namespace of the object.
-    #[arg(long, short, default_value = "default")]
-    namespace: String,
+    /// Namespace of the object [default: that of the kubeconfig's context, else default].
+    #[arg(long, short)]
+    namespace: Option<String>,
     /// Explain a connection from the object, a pod or workload, to service/NAME:PORT, pod/NAME:PORT or IP:PORT. The port is a
     /// number or a name; append /udp or /sctp for these protocols.
     #[arg(long, value_name = "DESTINATION")]
@@ -41,7 +41,8 @@ pub struct Options {
 
 /// Prints the answer.
 pub fn run(options: &Options) -> Result<()> {
-    let Options { namespace, target, .. } = options;
+    let target = &options.target;
+    let namespace = target.namespace(options.namespace.as_deref())?;
     let connect = || target.client();
     let answer = match (&options.if_drained, &options.to) {
         (Some(node), _) => drain::describe(
@@ -51,7 +52,7 @@ pub fn run(options: &Options) -> Result<()> {
             options.replace_before_eviction,
         )?,
         (None, Some(to)) => {
-            let to = Destination::parse(to, options.to_namespace.as_ref().unwrap_or(namespace))?;
+            let to = Destination::parse(to, options.to_namespace.as_deref().unwrap_or(namespace))?;
             let (kind, name) = options.kind_and_name()?;
             connection::describe(&connect, kind, namespace, name, &to)?
         }

@@ -10,29 +10,53 @@ use kube::config::{ExecConfig, Kubeconfig};
 use pki::Access;
 use serde_json::{Value, json};
 
-/// Returns the cluster and the credentials of a context, or of the current one. Merges the files as kubectl does: the
-/// first definition wins, and files that do not exist are skipped.
-pub fn read(paths: &[PathBuf], context: Option<&str>) -> Result<client::Endpoints> {
-    let names = paths.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(", ");
-    let mut files = paths.iter().filter(|path| path.try_exists().unwrap_or(true)).peekable();
-    let Some(first) = files.peek().copied() else {
-        bail!(
-            "kubeconfig {names} does not exist: set --kubeconfig, or --data-dir to a server's data directory"
-        );
-    };
-    let mut merged = Kubeconfig::default();
-    for path in files {
-        let file = read_one(&std::path::absolute(path)?).and_then(|file| Ok(merged.merge(file)?));
-        merged = file.with_context(|| format!("invalid kubeconfig {}", path.display()))?;
+/// Merged kubeconfig files, with a selected context.
+#[derive(Clone, Debug)]
+pub struct Merged {
+    pub paths: Vec<PathBuf>,
+    content: Box<Kubeconfig>,
+}
+
+impl Merged {
+    /// Merges the files as kubectl does: the first definition wins, and files that do not exist are skipped. Selects
+    /// `context`, or else the current one.
+    pub fn read(paths: Vec<PathBuf>, context: Option<&str>) -> Result<Self> {
+        let mut merged = Kubeconfig::default();
+        for path in existing(&paths) {
+            let file = read_one(&std::path::absolute(path)?).and_then(|file| Ok(merged.merge(file)?));
+            merged = file.with_context(|| format!("invalid kubeconfig {}", path.display()))?;
+        }
+        merged.current_context = context.map(str::to_owned).or(merged.current_context);
+        Ok(Self { paths, content: Box::new(merged) })
     }
-    merged.current_context = context.map(str::to_owned).or(merged.current_context);
-    let mut access = Access::parse(first, &serde_json::to_string(&merged)?)?;
-    if let Some(plugin) = exec_plugin(&merged).filter(|_| access.client.is_none() && access.token.is_none()) {
-        let name = plugin.command.as_deref().unwrap_or_default();
-        run_plugin(plugin, &mut access)
-            .with_context(|| format!("run the credential plugin {name:?} of {names}"))?;
+
+    /// Returns the namespace of the context, if it names one.
+    pub fn namespace(&self) -> Option<&str> {
+        current_context(&self.content)?.namespace.as_deref().filter(|name| !name.is_empty())
     }
-    endpoints(access).with_context(|| format!("invalid kubeconfig {names}"))
+
+    /// Returns the cluster and the credentials of the context.
+    pub fn endpoints(&self) -> Result<client::Endpoints> {
+        let names = self.paths.iter().map(|path| path.display().to_string()).collect::<Vec<_>>().join(", ");
+        let Some(first) = existing(&self.paths).next() else {
+            bail!(
+                "kubeconfig {names} does not exist: set --kubeconfig, or --data-dir to a server's data directory"
+            );
+        };
+        let mut access = Access::parse(first, &serde_json::to_string(&self.content)?)?;
+        if let Some(plugin) =
+            exec_plugin(&self.content).filter(|_| access.client.is_none() && access.token.is_none())
+        {
+            let name = plugin.command.as_deref().unwrap_or_default();
+            run_plugin(plugin, &mut access)
+                .with_context(|| format!("run the credential plugin {name:?} of {names}"))?;
+        }
+        endpoints(access).with_context(|| format!("invalid kubeconfig {names}"))
+    }
+}
+
+fn existing(paths: &[PathBuf]) -> impl Iterator<Item = &PathBuf> {
+    paths.iter().filter(|path| path.try_exists().unwrap_or(true))
 }
 
 /// Reads one file, and makes the paths in it absolute.
@@ -55,10 +79,12 @@ fn read_one(path: &Path) -> Result<Kubeconfig> {
     Ok(file)
 }
 
+fn current_context(file: &Kubeconfig) -> Option<&kube::config::Context> {
+    file.contexts.iter().find(|named| Some(&named.name) == file.current_context.as_ref())?.context.as_ref()
+}
+
 fn exec_plugin(file: &Kubeconfig) -> Option<&ExecConfig> {
-    let context =
-        file.contexts.iter().find(|context| Some(&context.name) == file.current_context.as_ref())?;
-    let user = context.context.as_ref()?.user.as_ref()?;
+    let user = current_context(file)?.user.as_ref()?;
     file.auth_infos.iter().find(|named| named.name == *user)?.auth_info.as_ref()?.exec.as_ref()
 }
 
@@ -109,6 +135,10 @@ fn endpoints(access: Access) -> Result<client::Endpoints> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn read(paths: &[PathBuf], context: Option<&str>) -> Result<client::Endpoints> {
+        Merged::read(paths.to_vec(), context)?.endpoints()
+    }
 
     #[test]
     fn files_are_merged_and_a_context_can_use_a_credential_plugin() {

@@ -10,6 +10,7 @@ mod autoscaling;
 mod clients;
 mod configuration_changes;
 mod containers;
+mod contexts;
 mod drains;
 mod dual_stack;
 mod errors;
@@ -83,6 +84,7 @@ const STEPS: &[(&str, Step)] = &[
     ("why", why::broken_objects),
     ("why_connection", why_connection::agrees_with_connections),
     ("why_drain", why_drain::agrees_with_a_drain),
+    ("context_namespace", contexts::select_the_namespace),
     ("kubectl_commands", verbs::all),
     ("authentication", identity::all),
     ("admission", admission::all),

@@ -1,6 +1,7 @@
 //! Connects to a running cluster as administrator: by a kubeconfig, or by the keys of a server on this machine.
 
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use anyhow::Result;
 use pki::Pki;
@@ -9,7 +10,7 @@ use crate::host::process_record::ProcessRecord;
 use crate::host::server_access::{admin_endpoints, load_pki, recorded_urls};
 use crate::local::local_cluster;
 use crate::support::data_dir::{self, Defaults, KUBECONFIG_FILE, Kind};
-use crate::support::kubeconfig;
+use crate::support::kubeconfig::Merged;
 
 /// Selects the cluster.
 #[derive(clap::Args, Debug)]
@@ -27,6 +28,9 @@ pub struct Target {
     /// URL of the API server, instead of the kubeconfig's [default with --data-dir: that server].
     #[arg(long, value_name = "URL")]
     server: Option<String>,
+    /// Kubeconfig that has selected the namespace. It then selects the cluster, too: a file can change, or be a pipe.
+    #[arg(skip)]
+    pinned: OnceLock<Merged>,
 }
 
 impl Target {
@@ -60,9 +64,47 @@ impl Target {
         self.data_dir.as_deref().map(load_pki).transpose()
     }
 
+    /// Returns the namespace of a named object, as kubectl does: that of the flag, else that of the context, else `default`.
+    /// Call it before connecting.
+    pub fn namespace<'a>(&'a self, flag: Option<&'a str>) -> Result<&'a str> {
+        Ok(self.named_namespace(flag)?.unwrap_or("default"))
+    }
+
+    /// Returns the namespace of a list, or `None` for all. If the context narrows the list, a note on standard error says that
+    /// `-A` adds `omitted`. Call it before connecting.
+    pub fn list_namespace<'a>(
+        &'a self,
+        flag: Option<&'a str>,
+        wants_all: bool,
+        omitted: &str,
+    ) -> Result<Option<&'a str>> {
+        let namespace = if wants_all { None } else { self.named_namespace(flag)? };
+        if let Some(name) = namespace.filter(|_| namespace != flag) {
+            eprintln!("Showing only the namespace {name} of the kubeconfig's context. Add -A for {omitted}.");
+        }
+        Ok(namespace)
+    }
+
+    fn named_namespace<'a>(&'a self, flag: Option<&'a str>) -> Result<Option<&'a str>> {
+        let flag = flag.filter(|name| !name.is_empty());
+        if flag.is_some() || self.data_dir.is_some() {
+            return Ok(flag);
+        }
+        let merged = self.merged()?;
+        Ok(self.pinned.get_or_init(|| merged).namespace())
+    }
+
+    fn merged(&self) -> Result<Merged> {
+        match self.pinned.get() {
+            Some(merged) => Ok(merged.clone()),
+            None => Merged::read(self.kubeconfig_paths(), self.context.as_deref()),
+        }
+    }
+
     fn kubeconfig_endpoints(&self) -> Result<client::Endpoints> {
-        let paths = self.kubeconfig_paths();
-        let mut endpoints = kubeconfig::read(&paths, self.context.as_deref())?;
+        let merged = self.merged()?;
+        let paths = &merged.paths;
+        let mut endpoints = merged.endpoints()?;
         // The kubeconfig of a server may name the virtual IP, which no server has without a quorum.
         let dir = paths[0]
             .parent()

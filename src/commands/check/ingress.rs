@@ -21,11 +21,12 @@ pub struct Options {
     /// File or directory with manifests, instead of a cluster; `-` for standard input. Can be repeated.
     #[arg(short = 'f', long = "filename", value_name = "FILE")]
     files: Vec<PathBuf>,
-    /// Check only this namespace of the cluster; for files, the namespace of objects without one [default: all].
+    /// Check only this namespace of the cluster; for files, the namespace of objects without one [default: that of the
+    /// kubeconfig's context, else all].
     #[arg(short, long)]
     namespace: Option<String>,
-    /// Check all namespaces of the cluster, as is the default.
-    #[arg(short = 'A', long, hide = true, conflicts_with = "namespace")]
+    /// Check all namespaces of the cluster, also if the context names one.
+    #[arg(short = 'A', long)]
     all_namespaces: bool,
     /// ConfigMap with the settings of ingress-nginx. It is checked, too, and applies to the Ingresses.
     #[arg(long, value_name = "NAMESPACE/NAME")]
@@ -48,9 +49,13 @@ pub fn run(options: &Options) -> Result<()> {
     if options.files.is_empty() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         runtime.block_on(read_cluster(options, settings, &mut objects))?;
-    }
-    for path in &options.files {
-        read_path(path, options.namespace.as_deref().unwrap_or("default"), &mut objects)?;
+    } else {
+        // Files can be checked without access to a cluster.
+        let namespace = options.target.namespace(options.namespace.as_deref()).unwrap_or_else(|error| {
+            eprintln!("warning: assuming the namespace default: {error:#}");
+            "default"
+        });
+        options.files.iter().try_for_each(|path| read_path(path, namespace, &mut objects))?;
     }
     let (reports, _) = objects.check(settings).map_err(|error| anyhow!(error))?;
     ensure!(options.files.is_empty() || !reports.is_empty(), "the files contain no Ingress");
@@ -112,6 +117,11 @@ async fn read_cluster(
     settings: Option<(&str, &str)>,
     objects: &mut Objects,
 ) -> Result<()> {
+    let listed = options.target.list_namespace(
+        options.namespace.as_deref(),
+        options.all_namespaces,
+        "all namespaces",
+    )?;
     let client = options.target.client()?;
     let api = |resource: &ApiResource, namespace: Option<&str>| match namespace {
         Some(namespace) => Api::<DynamicObject>::namespaced_with(client.clone(), namespace, resource),
@@ -125,7 +135,7 @@ async fn read_cluster(
     for (resource, is_required) in
         [(ApiResource::erase::<Ingress>(&()), true), (ApiResource::erase::<Service>(&()), false)]
     {
-        match api(&resource, options.namespace.as_deref()).list(&ListParams::default()).await {
+        match api(&resource, listed).list(&ListParams::default()).await {
             Err(kube::Error::Api(status)) if status.code == 403 && !is_required => {}
             list => {
                 let list = list.with_context(|| format!("list {}", resource.plural))?;

@@ -12,7 +12,7 @@ use crate::support::output::{OutputFormat, table};
 /// Options of `trireme history`.
 #[derive(clap::Args, Debug)]
 pub struct Options {
-    /// Object, such as deploy/web. Without it, the deleted objects of all namespaces or of --namespace are listed.
+    /// Object, such as deploy/web. Without it, the deleted objects are listed.
     #[arg(value_name = "KIND/NAME", num_args = 0..=2)]
     object: Vec<String>,
     /// Delete the history of the object; of a namespace, also that of its contents.
@@ -21,6 +21,9 @@ pub struct Options {
     /// Output format. JSON and YAML contain the values of Secrets.
     #[arg(short, long, value_enum, default_value_t)]
     output: OutputFormat,
+    /// List the deleted objects of the whole cluster. This is the default if neither --namespace nor the context names a namespace.
+    #[arg(long, short = 'A', conflicts_with = "object")]
+    all_namespaces: bool,
     #[command(flatten)]
     selection: Selection,
 }
@@ -69,7 +72,7 @@ async fn print_changes(cluster: &Cluster, object: &ObjectName, options: &Options
 }
 
 async fn print_deleted(cluster: &Cluster, options: &Options) -> Result<()> {
-    let path = match &options.selection.namespace {
+    let path = match options.selection.list_namespace(options.all_namespaces)? {
         Some(name) if api::names::subdomain(name).is_empty() => {
             format!("/trireme/v1/namespaces/{name}/deleted")
         }

@@ -10,7 +10,7 @@ use crate::commands::admin::connect::Target;
 #[derive(clap::Args, Debug)]
 #[group(skip)]
 pub(super) struct Selection {
-    /// Namespace of the object [default: default].
+    /// Namespace of the object [default: that of the kubeconfig's context, else default].
     #[arg(long, short)]
     pub namespace: Option<String>,
     /// Show the values of Secrets in diffs.
@@ -22,7 +22,15 @@ pub(super) struct Selection {
 
 impl Selection {
     pub(super) async fn connect(&self) -> Result<Cluster> {
+        // The namespace and the cluster must come from one reading of the kubeconfig.
+        self.target.namespace(self.namespace.as_deref())?;
         Cluster::discover(self.target.client()?).await.map_err(error)
+    }
+
+    /// Returns the namespace whose deleted objects are listed, or `None` for all.
+    pub(super) fn list_namespace(&self, wants_all: bool) -> Result<Option<&str>> {
+        let omitted = "deleted namespaces and all other deleted objects";
+        self.target.list_namespace(self.namespace.as_deref(), wants_all, omitted)
     }
 
     /// Resolves `KIND/NAME` or `KIND NAME`.
@@ -30,7 +38,7 @@ impl Selection {
         let joined = words.join("/");
         let parts = joined.split_once('/').filter(|(_, name)| !name.is_empty() && !name.contains('/'));
         let Some((kind, name)) = parts else { bail!("name the object as KIND/NAME, such as deploy/web") };
-        let namespace = self.namespace.as_deref().filter(|name| !name.is_empty()).unwrap_or("default");
+        let namespace = self.target.namespace(self.namespace.as_deref())?;
         let object = cluster.resolve(kind, namespace, name);
         object.with_context(|| format!("unknown kind {kind:?}: kubectl api-resources lists the kinds"))
     }

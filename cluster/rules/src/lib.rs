@@ -7,6 +7,7 @@
 //! - `volumes.rs` binding of claims to persistent volumes
 //! - `resource_claims.rs` ResourceClaims of pods, and taints of devices
 //! - `eviction/` disruption budgets, and replacement before eviction
+//! - `rolls.rs` annotations of rolls for changes of configuration
 //! - `nodes.rs` which nodes run an agent, its address and its intervals
 //! - `fencing.rs` pods that must not run twice, and how long they stay on an unreachable node
 //! - `fencing_conditions.rs` the conditions of a pod that request and declare its fencing
@@ -17,4 +18,5 @@ pub mod fencing_conditions;
 pub mod nodes;
 pub mod placement;
 pub mod resource_claims;
+pub mod rolls;
 pub mod volumes;

@@ -126,6 +126,69 @@ async fn the_ordinary_eviction_applies_after_the_time_limit_or_an_opt_out() {
     cluster.stop().await;
 }
 
+/// Changes the Secret `db`. Returns the stamp of a roll for this change.
+async fn change_secret(admin: &Client, value: &str) -> String {
+    let changed =
+        admin.merge(&format!("{CORE}/secrets/db"), &json!({"stringData": {"a": value}})).await.expect(200);
+    format!("Secret/db@{}", changed["metadata"]["resourceVersion"].as_str().unwrap())
+}
+
+/// Waits for a pod of a roll. Returns its name.
+async fn pod_of_roll(admin: &Client, stamp: &str) -> String {
+    let find = |list: &Value| {
+        let mut pods = list["items"].as_array()?.iter();
+        let pod = pods.find(|pod| pod["metadata"]["annotations"][api::annotations::ROLLED_FOR] == stamp)?;
+        pod["metadata"]["name"].as_str().map(str::to_owned)
+    };
+    let path = format!("{CORE}/pods");
+    find(&until(|| admin.get(&path), |list| find(&list.body).is_some()).await.body).unwrap()
+}
+
+/// Creates the Secret and a workload with one ready pod, and rolls it. Returns the new pod, which is not ready.
+async fn start_roll(admin: &Client, kind: &str) -> String {
+    let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "db"}});
+    admin.post(&format!("{CORE}/secrets"), &secret).await.expect(201);
+    let annotations =
+        json!({"trireme.io/roll-on-change": "true", "deployment.reloader.stakater.com/pause-period": "1ms"});
+    let mut web = deployment("web", annotations);
+    web["kind"] = kind.into();
+    let path = format!("/apis/apps/v1/namespaces/default/{}s", kind.to_lowercase());
+    admin.post(&path, &web).await.expect(201);
+    set_ready(admin, &pods(admin, 1).await[0], 0).await;
+    until(|| admin.get(&path), |list| list.text.contains("Secret/db")).await;
+    pod_of_roll(admin, &change_secret(admin, "1").await).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_roll_waits_for_the_one_in_progress() {
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    let _controllers = cluster.start_controllers();
+    let starting = start_roll(&admin, "Deployment").await;
+    let waiting = change_secret(&admin, "2").await;
+    let events = format!("{CORE}/events?fieldSelector=reason%3DRollWaiting");
+    until(|| admin.get(&events), |events| events.text.contains("Secret/db")).await;
+    assert!(!admin.get(DEPLOYMENTS).await.text.contains(&waiting));
+    // The pod may have started with the value 2.
+    let reverted = change_secret(&admin, "1").await;
+    set_ready(&admin, &starting, 0).await;
+    pod_of_roll(&admin, &reverted).await;
+    cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_correction_repairs_the_stuck_roll_of_an_ordered_stateful_set() {
+    let cluster = Cluster::start().await;
+    let admin = cluster.admin();
+    let _controllers = cluster.start_controllers();
+    let broken = start_roll(&admin, "StatefulSet").await;
+    let container = json!({"name": "c", "image": "v1", "imageID": "", "ready": false, "restartCount": 1});
+    let status = json!({"status": {"containerStatuses": [container]}});
+    admin.merge(&format!("{CORE}/pods/{broken}/status"), &status).await.expect(200);
+    pod_of_roll(&admin, &change_secret(&admin, "2").await).await;
+    cluster.stop().await;
+}
+
 /// Waits until the digests of the Deployment differ from `old`. Returns it.
 async fn with_other_digests(admin: &Client, name: &str, old: &Value) -> Value {
     let digests = |deployment: &Value| deployment["metadata"]["annotations"][DIGESTS].clone();

@@ -9,6 +9,7 @@ use k8s_openapi::api::{
     core::v1::PodTemplateSpec,
 };
 use kube::api::ObjectMeta;
+use rules::rolls::stamp;
 use std::sync::Arc;
 
 pub(crate) const REVISION: &str = "deployment.kubernetes.io/revision";
@@ -49,6 +50,22 @@ fn without_hash(template: &PodTemplateSpec) -> PodTemplateSpec {
 /// Returns whether the ReplicaSet has the Deployment's current template.
 pub(crate) fn same_template(set: &ReplicaSet, deployment: &Deployment) -> bool {
     compare(set, deployment, templates::same_template)
+}
+
+/// Returns whether the Deployment was rolled for a change of configuration, and the ReplicaSet's template differs only in that.
+pub(crate) fn is_earlier_roll(set: &ReplicaSet, deployment: &Deployment) -> bool {
+    let is_rolled =
+        deployment.spec.as_ref().and_then(|spec| stamp(spec.template.metadata.as_ref()?)).is_some();
+    is_rolled
+        && compare(set, deployment, |theirs, ours| {
+            let [theirs, ours] = [theirs.clone(), ours.clone()].map(|mut template| {
+                let annotations =
+                    template.metadata.get_or_insert_default().annotations.get_or_insert_default();
+                annotations.remove(api::annotations::ROLLED_FOR);
+                template
+            });
+            templates::same_template(&theirs, &ours)
+        })
 }
 
 fn compare(

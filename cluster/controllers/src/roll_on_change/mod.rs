@@ -4,40 +4,53 @@
 //! change causes one roll, whichever leader finds it. The API server keeps both annotations when a workload is replaced
 //! (`cluster/apiserver/src/verbs/roll_annotations.rs`).
 //!
-//! Map: `rules.rs` reads the annotations of a workload, `sources.rs` caches the sources, `plan.rs` decides, `reloader.rs` detects
-//! Stakater's Reloader.
+//! Invariants, also across a failover:
+//! - A roll starts only when the one before it has finished or is stuck.
+//! - The last change is never lost: its source differs from the annotation until the pod template has changed.
+//!
+//! Map: `workload.rs` has the three kinds, `rules.rs` reads the annotations of a workload, `sources.rs` caches the sources,
+//! `progress.rs` follows the last roll, `plan.rs` decides, `reloader.rs` detects Stakater's Reloader, `tests.rs` checks the invariants.
 
 mod plan;
+mod progress;
 mod reloader;
 mod rules;
 mod sources;
+#[cfg(test)]
+mod tests;
+mod workload;
 
 use crate::{
-    caches::reloader_values,
+    caches::{BY_CONTROLLER, reloader_values},
     context::ControllerContext,
     controller::{Controller, Keys, mapped_keys, run_controller},
     key_changes::on_key_change,
+    node::has_failed,
     objects::{annotation, api_in, name, namespace, uid},
+    pods::node_name,
 };
+use ::rules::rolls::stamp;
 use api::annotations::{CONFIGURATION_DIGESTS, ROLLED_FOR};
-use client::{Cache, Cacheable, Change, EventType, ObjectKey, Recorder};
-use k8s_openapi::api::{
-    apps::v1::{DaemonSet, Deployment, StatefulSet},
-    core::v1::PodTemplateSpec,
-};
+use client::{Cache, Change, EventType, ObjectKey, Recorder};
+use jiff::Timestamp;
 use kube::{
-    Api, Resource,
+    Api,
     api::{DynamicObject, Patch, PatchParams},
-    core::NamespaceResourceScope,
 };
 use parking_lot::Mutex;
 use pki::Pki;
 use plan::{Burst, DigestKey, Digests, Followed, Plan, Roll, Snapshot, convert, plan};
+use progress::{Progress, State};
 use rules::Rules;
 use serde_json::json;
 use sources::{KINDS, Source, Sources, revision_of};
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 use tokio::time::Instant;
+use workload::Workload;
 
 /// Field manager of both annotations, and component of the events.
 const MANAGER: &str = "roll-on-change-controller";
@@ -45,6 +58,9 @@ const MANAGER: &str = "roll-on-change-controller";
 const MAX_SOURCES: usize = 256;
 /// Time for which a worker waits for the list of sources. That of Secrets fails while a KMS is down; other workloads continue.
 const LIST_WAIT: Duration = Duration::from_secs(1);
+/// Interval at which a roll in progress is observed, and the same while a change waits for it.
+const OBSERVE_INTERVAL: Duration = Duration::from_secs(10);
+const WAITING_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(crate) async fn run(context: ControllerContext, pki: Pki) {
     let caches = &context.caches;
@@ -74,39 +90,13 @@ async fn run_for<K: Workload>(
     run_controller(context.clone(), controller, keys).await;
 }
 
-/// Differences between the three kinds.
-trait Workload: Cacheable + Resource<DynamicType = (), Scope = NamespaceResourceScope> {
-    /// Name of the work queue.
-    const QUEUE: &'static str;
-    fn template(&self) -> Option<&PodTemplateSpec>;
-    fn observed_generation(&self) -> Option<i64>;
-}
-
-macro_rules! workload {
-    ($kind:ty, $queue:literal) => {
-        impl Workload for $kind {
-            const QUEUE: &'static str = $queue;
-
-            fn template(&self) -> Option<&PodTemplateSpec> {
-                Some(&self.spec.as_ref()?.template)
-            }
-
-            fn observed_generation(&self) -> Option<i64> {
-                self.status.as_ref()?.observed_generation
-            }
-        }
-    };
-}
-
-workload!(Deployment, "roll-on-change-deployment");
-workload!(StatefulSet, "roll-on-change-statefulset");
-workload!(DaemonSet, "roll-on-change-daemonset");
-
-/// State of a workload that only this leader has. Its loss delays a roll, or adds one to a change of the template.
+/// State of a workload that only this leader has. Its loss delays a roll, resets the backoff, or adds a roll to a change of the
+/// template.
 #[derive(Clone, Default)]
 struct Tracked {
     template_revision: u64,
     burst: Option<Burst>,
+    progress: Option<Progress>,
     /// Seed of the key of its recorded digests.
     seed: Option<[u8; 32]>,
 }
@@ -153,6 +143,7 @@ impl<K: Workload> Controller for RollController<K> {
         let recorded: Digests = text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default();
         let followed = self.followed(&workload, &rules);
         let seed = self.pki.encryption_seed();
+        let state = self.observe(key, &workload);
         let mut plan = self.plan(&workload, &rules, seed, &recorded, &followed);
         if plan.digests != recorded {
             // A digest of outdated data would cause a needless roll later.
@@ -161,9 +152,10 @@ impl<K: Workload> Controller for RollController<K> {
             }
             plan = self.plan(&workload, &rules, seed, &recorded, &self.followed(&workload, &rules));
         }
-        self.set_burst(key, plan.burst);
+        self.set_burst(key, plan.burst.clone());
         if plan.digests != recorded {
             self.write(&workload, Some(&plan.digests), plan.roll.as_ref()).await?;
+            self.report(&workload, &plan, state);
         }
         if let Some(tracked) = self.tracked.lock().get_mut(key) {
             tracked.seed = Some(seed);
@@ -171,7 +163,9 @@ impl<K: Workload> Controller for RollController<K> {
         if plan.roll.is_some() {
             self.set_burst(key, None);
         }
-        Ok(plan.again_after)
+        let interval = if plan.burst.is_some() { WAITING_INTERVAL } else { OBSERVE_INTERVAL };
+        let is_rolling = state == State::InProgress || plan.roll.is_some();
+        Ok(plan.again_after.into_iter().chain(is_rolling.then_some(interval)).min())
     }
 }
 
@@ -203,6 +197,27 @@ impl<K: Workload> RollController<K> {
             }));
         }
         keys
+    }
+
+    /// Updates the progress of the last roll, and returns its state.
+    fn observe(&self, key: &ObjectKey, workload: &K) -> State {
+        let caches = &self.context.caches;
+        let sets = caches.replica_sets.by_index(BY_CONTROLLER, uid(workload.meta()));
+        let owners = sets.iter().map(|set| uid(&set.metadata)).chain([uid(workload.meta())]);
+        let mut pods = caches.pods.by_any_index(owners.map(|owner| (BY_CONTROLLER, owner)));
+        let mut failed_nodes = BTreeSet::new();
+        pods.retain(|pod| {
+            let failed = node_name(pod)
+                .filter(|node| caches.nodes.get("", node).is_some_and(|node| has_failed(&node)));
+            failed_nodes.extend(failed.map(str::to_owned));
+            failed.is_none()
+        });
+        let goal = workload.goal(failed_nodes.len() as i32);
+        let mut tracked = self.tracked.lock();
+        let Some(Tracked { progress: last, .. }) = tracked.get_mut(key) else { return State::Finished };
+        *last =
+            goal.map(|goal| progress::observe(last.as_ref(), &goal, &pods, Timestamp::now(), Instant::now()));
+        last.as_ref().map_or(State::Finished, |progress| progress.state)
     }
 
     fn followed(&self, workload: &K, rules: &Rules) -> Vec<Followed> {
@@ -251,6 +266,8 @@ impl<K: Workload> RollController<K> {
             template_revision: tracked.template_revision,
             pause: rules.pause,
             burst: tracked.burst.as_ref(),
+            revision: revision_of(workload.meta()),
+            is_rolling: tracked.progress.as_ref().is_some_and(|last| last.state == State::InProgress),
         };
         plan(&snapshot, Instant::now())
     }
@@ -280,11 +297,23 @@ impl<K: Workload> RollController<K> {
         let api: Api<K> = api_in(&self.context.client, namespace(meta));
         let params = PatchParams { field_manager: Some(MANAGER.to_owned()), ..PatchParams::default() };
         self.workloads.record_write(api.patch(name(meta), &params, &Patch::Merge(patch)).await?);
-        if let Some(roll) = roll {
-            let message = format!("Replacing the pods: {} changed", roll.sources.join(", "));
-            self.recorder.event_for(workload, EventType::Normal, "ConfigurationChanged", message);
-        }
         Ok(())
+    }
+
+    /// Records the events of an executed plan. `last` is the state of the roll before it.
+    fn report(&self, workload: &K, plan: &Plan, last: State) {
+        if !plan.deferred.is_empty() {
+            let sources = plan.deferred.join(", ");
+            let message = format!("The roll for {sources} waits until the roll in progress has finished");
+            self.recorder.event_for(workload, EventType::Warning, "RollWaiting", message);
+        }
+        let Some(roll) = &plan.roll else { return };
+        if matches!(last, State::Stuck(_)) {
+            let message = "The previous roll makes no progress, so the next one replaces it";
+            self.recorder.event_for(workload, EventType::Warning, "RollStuck", message);
+        }
+        let message = format!("Replacing the pods: {} changed", roll.sources.join(", "));
+        self.recorder.event_for(workload, EventType::Normal, "ConfigurationChanged", message);
     }
 
     fn warn(&self, workload: &K, problem: String) {
@@ -310,7 +339,9 @@ fn track<K: Workload>(tracked: &mut BTreeMap<ObjectKey, Tracked>, change: &Chang
         }
         // Changes may have been merged. Only if the workload's controller has seen none of them, no new pod is older than this one.
         let is_unseen = new.observed_generation() <= old.meta().generation;
-        if is_unseen && old.template() != new.template() {
+        // A rollback to another stamp keeps the pods that still have it.
+        let [old_stamp, new_stamp] = [old, new].map(|one| stamp(one.template()?.metadata.as_ref()?));
+        if is_unseen && old_stamp == new_stamp && old.template() != new.template() {
             entry.template_revision = revision_of(meta);
         }
     }

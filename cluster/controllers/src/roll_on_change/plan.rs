@@ -4,6 +4,7 @@ use super::{
     rules::Interest,
     sources::{Kind, Source},
 };
+use ::rules::rolls::WAITING;
 use ring::hmac;
 use std::{collections::BTreeMap, time::Duration};
 use tokio::time::Instant;
@@ -54,6 +55,10 @@ pub(super) struct Snapshot<'a> {
     pub pause: Option<Duration>,
     /// Burst of the last plan.
     pub burst: Option<&'a Burst>,
+    /// Revision of the workload.
+    pub revision: u64,
+    /// Set while the last roll is in progress.
+    pub is_rolling: bool,
 }
 
 /// Changes that wait for a roll. A new leader finds them again, and begins the wait anew.
@@ -70,6 +75,8 @@ pub(super) struct Plan {
     /// Digests to record.
     pub digests: Digests,
     pub roll: Option<Roll>,
+    /// Sources whose changes begin to wait for the roll in progress.
+    pub deferred: Vec<String>,
     pub burst: Option<Burst>,
     pub again_after: Option<Duration>,
 }
@@ -114,11 +121,18 @@ pub(super) fn plan(snapshot: &Snapshot, now: Instant) -> Plan {
     let mut digests = Digests::from([(KEY.to_owned(), key_id)]);
     let mut changed = Digests::new();
     let mut newest = (0, String::new());
+    let mut deferred = Vec::new();
+    let mark = format!("{WAITING}{}", snapshot.revision);
     for Followed { kind, name, interest, source } in snapshot.followed {
         let name = kind.qualify(name);
         // The digest of a waiting change differs with any key, so its roll is not lost.
         let is_waiting = snapshot.burst.is_some_and(|burst| burst.changed.contains_key(&name));
-        let recorded = snapshot.recorded.get(&name).filter(|_| is_comparable || is_waiting);
+        let recorded = snapshot
+            .recorded
+            .get(&name)
+            .filter(|digest| is_comparable || is_waiting || digest.starts_with(WAITING));
+        // `kubectl rollout undo` removes the digests.
+        let recorded = recorded.or(is_waiting.then_some(&mark));
         let (hash, revision) = match source {
             Some(source) if source.is_ignored || (interest.needs_match && !source.is_match) => continue,
             Some(source) => (source.hash.as_str(), Some(source.revision)),
@@ -137,7 +151,10 @@ pub(super) fn plan(snapshot: &Snapshot, now: Instant) -> Plan {
             Some(recorded) => {
                 let version = revision.map_or(format!("deleted-{recorded}"), |revision| revision.to_string());
                 newest = newest.max((revision.unwrap_or(0), format!("{name}@{version}")));
-                digests.insert(name.clone(), recorded.clone());
+                // The roll in progress starts pods with this data, so even a change that is reverted needs its own roll.
+                let is_deferred = snapshot.is_rolling && !recorded.starts_with(WAITING);
+                deferred.extend(is_deferred.then(|| name.clone()));
+                digests.insert(name.clone(), if is_deferred { mark.clone() } else { recorded.clone() });
                 changed.insert(name, current);
             }
         }
@@ -145,16 +162,22 @@ pub(super) fn plan(snapshot: &Snapshot, now: Instant) -> Plan {
     if changed.is_empty() {
         return Plan { digests, ..Plan::default() };
     }
-    let first = snapshot.burst.map_or(now, |burst| burst.first);
-    let last = snapshot.burst.filter(|burst| burst.changed == changed).map_or(now, |burst| burst.last);
-    let due = snapshot.pause.map_or((last + QUIET).min(first + LONGEST_BURST), |pause| first + pause);
-    let burst = Some(Burst { changed: changed.clone(), first, last });
-    if now < due {
-        return Plan { digests, roll: None, burst, again_after: Some(due - now) };
+    let (burst, due) = continue_burst(snapshot, &changed, now);
+    let burst = Some(burst);
+    if now < due || snapshot.is_rolling {
+        return Plan { digests, roll: None, deferred, burst, again_after: (now < due).then(|| due - now) };
     }
     let roll = Roll { stamp: newest.1, sources: changed.keys().cloned().collect() };
     digests.extend(changed);
-    Plan { digests, roll: Some(roll), burst, again_after: None }
+    Plan { digests, roll: Some(roll), deferred, burst, again_after: None }
+}
+
+/// Returns the burst with the current changes, and the time at which it ends.
+fn continue_burst(snapshot: &Snapshot, changed: &Digests, now: Instant) -> (Burst, Instant) {
+    let first = snapshot.burst.map_or(now, |burst| burst.first);
+    let last = snapshot.burst.filter(|burst| burst.changed == *changed).map_or(now, |burst| burst.last);
+    let due = snapshot.pause.map_or((last + QUIET).min(first + LONGEST_BURST), |pause| first + pause);
+    (Burst { changed: changed.clone(), first, last }, due)
 }
 
 #[cfg(test)]
@@ -200,6 +223,8 @@ mod tests {
                 template_revision,
                 pause,
                 burst: burst.as_ref(),
+                revision: second,
+                is_rolling: false,
             };
             let plan = plan(&snapshot, start + Duration::from_secs(second));
             rolls.extend(plan.roll.iter().map(|roll| format!("{second}={}", roll.stamp)));
@@ -245,7 +270,16 @@ mod tests {
         };
         let decide = |key: &DigestKey, recorded: &Digests, followed: &[Followed]| {
             plan(
-                &Snapshot { key, recorded, followed, template_revision: 0, pause: None, burst: None },
+                &Snapshot {
+                    key,
+                    recorded,
+                    followed,
+                    template_revision: 0,
+                    pause: None,
+                    burst: None,
+                    revision: 0,
+                    is_rolling: false,
+                },
                 Instant::now(),
             )
         };
@@ -265,7 +299,16 @@ mod tests {
         let decide = |seed: &[u8], uid, recorded: &Digests, burst: Option<&Burst>| {
             let key = &DigestKey::new(seed, uid);
             plan(
-                &Snapshot { key, recorded, followed, template_revision: 0, pause: None, burst },
+                &Snapshot {
+                    key,
+                    recorded,
+                    followed,
+                    template_revision: 0,
+                    pause: None,
+                    burst,
+                    revision: 0,
+                    is_rolling: false,
+                },
                 Instant::now(),
             )
         };
@@ -278,5 +321,6 @@ mod tests {
         outdated.insert("Secret/db".into(), "old".into());
         let waiting = decide(b"seed", "uid", &outdated, None).burst;
         assert!(decide(b"rotated", "uid", &outdated, waiting.as_ref()).burst.is_some());
+        assert!(decide(b"seed", "uid", &Digests::new(), waiting.as_ref()).burst.is_some());
     }
 }

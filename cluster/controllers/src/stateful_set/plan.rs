@@ -14,6 +14,7 @@ use k8s_openapi::api::{
     apps::v1::{StatefulSet, StatefulSetStatus},
     core::v1::{PersistentVolumeClaim, PersistentVolumeClaimVolumeSource, Pod, PodTemplateSpec, Volume},
 };
+use rules::rolls::stamp;
 use std::{
     cell::LazyCell,
     collections::{BTreeMap, BTreeSet},
@@ -196,7 +197,9 @@ impl<'a> Step<'a> {
                     create.push(number);
                     true
                 }
-                Some(pod) if is_terminal(pod) && !is_deleting(pod) => {
+                Some(pod)
+                    if (is_terminal(pod) || self.blocks_next_roll(number, pod)) && !is_deleting(pod) =>
+                {
                     delete.push(pod.clone());
                     true
                 }
@@ -209,6 +212,21 @@ impl<'a> Step<'a> {
         if self.scale_down(delete) && !self.is_on_delete {
             self.update(delete);
         }
+    }
+
+    /// Returns whether the pod is an unready one of an unfinished roll for a change of configuration, which another roll has
+    /// replaced. Ordered pod management would wait for it forever, although the configuration has been corrected.
+    fn blocks_next_roll(&self, number: i32, pod: &Pod) -> bool {
+        let wanted = self.snapshot.set.spec.as_ref().and_then(|spec| stamp(spec.template.metadata.as_ref()?));
+        let finished = self.snapshot.revisions.current_template.metadata.as_ref().and_then(stamp);
+        let is_replaced = wanted.is_some() && ![None, wanted, finished].contains(&stamp(&pod.metadata));
+        let is_old = revision_of(pod) != self.snapshot.revisions.update;
+        is_replaced
+            && is_old
+            && self.in_order
+            && !self.is_on_delete
+            && number >= self.partition
+            && !is_ready(pod)
     }
 
     /// Deletes pods with surplus ordinals, the last first. With ordered pod management, one at a time; an

@@ -1,7 +1,7 @@
 //! Next step of a Deployment.
 
 use super::{
-    revision::{annotate, annotate_size, new_replica_set, revision_of, split_by_template},
+    revision::{annotate, annotate_size, is_earlier_roll, new_replica_set, revision_of, split_by_template},
     rollout::{
         Sizes, desired, is_recreate, is_scaling_event, max_replicas, scale_down_old, scale_proportionally,
         scale_up_new, size,
@@ -121,7 +121,7 @@ impl Step<'_> {
             let sizes = scale_proportionally(deployment, self.new.as_ref(), &self.old);
             self.scale(&sizes);
             if paused {
-                self.clean_up();
+                self.clean_up(|_| true);
             }
             return revision;
         }
@@ -143,7 +143,7 @@ impl Step<'_> {
             self.scale(&shrunk);
             return revision;
         }
-        self.clean_up_when_complete();
+        self.clean_up_rollout();
         revision
     }
 
@@ -171,7 +171,7 @@ impl Step<'_> {
         {
             self.scale(&Sizes::from([(name(&new.metadata).to_owned(), desired(self.snapshot.deployment))]));
         }
-        self.clean_up_when_complete();
+        self.clean_up_rollout();
         revision
     }
 
@@ -263,20 +263,20 @@ impl Step<'_> {
         }
     }
 
-    fn clean_up_when_complete(&mut self) {
+    fn clean_up_rollout(&mut self) {
         let deployment = self.snapshot.deployment;
         let status = status::count(deployment, self.new.as_ref(), &self.all(), &self.status, self.now);
-        if status::is_complete(deployment, &status) {
-            self.clean_up();
-        }
+        let is_complete = status::is_complete(deployment, &status);
+        // An incomplete rollout keeps the revisions for a rollback. Those of stuck rolls are all alike, and would pile up.
+        self.clean_up(|set| is_complete || is_earlier_roll(set, deployment));
     }
 
-    /// Deletes the oldest revisions beyond the limit that have no pods any more.
-    fn clean_up(&mut self) {
+    /// Deletes the oldest revisions beyond the limit that have no pods any more, among those that `counts` selects.
+    fn clean_up(&mut self, counts: impl Fn(&ReplicaSet) -> bool) {
         let limit = self.snapshot.deployment.spec.as_ref().and_then(|spec| spec.revision_history_limit);
         let Some(limit) = limit.and_then(|limit| usize::try_from(limit).ok()) else { return };
         let mut old: Vec<_> =
-            self.old.iter().filter(|set| set.metadata.deletion_timestamp.is_none()).collect();
+            self.old.iter().filter(|set| set.metadata.deletion_timestamp.is_none() && counts(set)).collect();
         old.sort_by_key(|set| revision_of(&set.metadata));
         let surplus = old.len().saturating_sub(limit);
         let idle = |set: &ReplicaSet| {

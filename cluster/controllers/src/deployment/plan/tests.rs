@@ -218,3 +218,17 @@ fn old_revisions_beyond_the_limit_are_deleted() {
     let removed: Vec<_> = plan.delete.iter().map(|set| revision_of(&set.metadata)).collect();
     assert_eq!(removed, [1, 2]);
 }
+
+#[test]
+fn stuck_rolls_keep_to_the_history_limit_and_spare_other_templates() {
+    let rolled = |image: &str, revision: i64| {
+        let mut rolled = deployment(2, image, json!({ "spec": { "revisionHistoryLimit": 1 } }));
+        rolled.spec.as_mut().unwrap().template.metadata.as_mut().unwrap().annotations =
+            Some([(api::annotations::ROLLED_FOR.to_owned(), revision.to_string())].into());
+        rolled
+    };
+    let sets = [("a:1", 1, 0, 0), ("a:2", 2, 2, 2), ("a:2", 3, 0, 0), ("a:2", 4, 0, 0), ("a:2", 5, 1, 0)]
+        .map(|(image, revision, size, available)| set(&rolled(image, revision), revision, size, available));
+    let deleted = decide(&rolled("a:2", 5), &sets).delete;
+    assert_eq!(deleted.iter().map(|set| revision_of(&set.metadata)).collect::<Vec<_>>(), [3]);
+}

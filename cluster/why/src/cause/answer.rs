@@ -26,6 +26,11 @@ impl Answer {
         self.help.is_some()
     }
 
+    /// Appends a sentence to the state.
+    pub fn with_note(self, note: &str) -> Answer {
+        Answer { state: format!("{}. {note}", self.state.trim_end().trim_end_matches('.')), ..self }
+    }
+
     /// Returns this as the answer for an object that depends on the first one of the chain.
     pub fn via(mut self, object: &Object) -> Answer {
         self.chain.insert(0, object.to_string());

@@ -2,7 +2,7 @@
 //!
 //! `objects` reads the API, `answer` is the result. The other files each examine one kind, and call each other where the
 //! chain continues: `service` and `workload` lead to `pod`, which leads to `container`, `claim` and `node`.
-//! `failover` has their answers about fencing.
+//! `failover` has their answers about fencing, `rollout` those about unfinished rollouts.
 
 mod answer;
 mod claim;
@@ -12,6 +12,7 @@ mod namespace;
 mod node;
 mod objects;
 mod pod;
+mod rollout;
 mod service;
 #[cfg(test)]
 mod tests;

@@ -1,4 +1,4 @@
-//! Answers about fencing, from an API with fixed objects.
+//! Answers about fencing and rollouts, from an API with fixed objects.
 
 use rules::fencing_conditions::{FENCED, REQUESTED};
 use serde_json::{Value, json};
@@ -32,6 +32,11 @@ fn answer(kind: &str, node_ready: &str, conditions: &[Value], events: &[Value]) 
             "status": {"readyReplicas": u8::from(is_ready)},
         },
     });
+    describe(kind, objects)
+}
+
+/// Returns the answer for the object `shop/a`. `objects` has the responses by path.
+fn describe(kind: &str, objects: Value) -> String {
     let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
         let body = kube::client::Body::from(objects[request.uri().path()].to_string().into_bytes());
         std::future::ready(Ok::<_, std::convert::Infallible>(http::Response::new(body)))
@@ -58,6 +63,44 @@ fn declared() -> Value {
 
 fn negative(kind: &str, reason: &str) -> Value {
     json!({"type": kind, "status": "False", "reason": reason})
+}
+
+#[test]
+fn an_unfinished_rollout_and_a_waiting_roll_are_named() {
+    let strategy = |strategy: Value| json!({"updateStrategy": strategy});
+    for (kind, mut spec, [ready, updated], digest, expected) in [
+        ("deployment", json!({}), [2, 2], "0a", "2 of 2 pods are ready\nNothing holds it up"),
+        ("deployment", json!({}), [3, 1], "0a", "in progress, with 1 new and 2 old pods\nWait"),
+        ("deployment", json!({}), [3, 3], "0a", "is scaling down from 3 to 2 pods"),
+        (
+            "deployment",
+            json!({"minReadySeconds": 15}),
+            [3, 1],
+            "waiting-7",
+            "15 s. The roll for Secret/db waits",
+        ),
+        ("deployment", json!({}), [2, 2], "waiting-7", "the roll for Secret/db waits"),
+        ("statefulset", strategy(json!({"type": "OnDelete"})), [2, 0], "0a", "Delete the old pods"),
+        (
+            "statefulset",
+            strategy(json!({"rollingUpdate": {"partition": 1}})),
+            [2, 1],
+            "0a",
+            "Lower the partition",
+        ),
+    ] {
+        spec["replicas"] = 2.into();
+        spec["selector"] = json!({"matchLabels": {"app": "a"}});
+        let annotations =
+            json!({"trireme.io/configuration-digests": json!({"Secret/db": digest}).to_string()});
+        let path = format!("/apis/apps/v1/namespaces/shop/{kind}s/a");
+        let workload = json!({
+            "metadata": {"name": "a", "namespace": "shop", "annotations": annotations}, "spec": spec,
+            "status": {"replicas": ready, "readyReplicas": ready, "updatedReplicas": updated},
+        });
+        let found = describe(kind, json!({path: workload}));
+        assert!(found.contains(expected), "{found}");
+    }
 }
 
 #[test]

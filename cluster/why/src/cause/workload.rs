@@ -5,12 +5,16 @@ use kube::api::ListParams;
 
 use super::answer::Answer;
 use super::objects::{DAEMON_SET, DEPLOYMENT, JOB, Kind, Object, Objects, POD, REPLICA_SET, text};
-use super::{failover, pod};
+use super::{failover, pod, rollout};
 
 /// Number of unready pods that are examined for a cause.
 const EXAMINED_PODS: usize = 10;
 
 pub fn examine(objects: &Objects, workload: &Object) -> Result<Answer> {
+    Ok(rollout::with_waiting_roll(workload, examine_state(objects, workload)?))
+}
+
+fn examine_state(objects: &Objects, workload: &Object) -> Result<Answer> {
     if let Some(answer) = Answer::for_finalizers(workload).or_else(|| paused(workload)) {
         return Ok(answer);
     }
@@ -30,10 +34,15 @@ pub fn examine(objects: &Objects, workload: &Object) -> Result<Answer> {
     }
     let (desired, ready) = counts(workload);
     let state = format!("{ready} of {desired} pods are ready");
-    Ok(if ready >= desired {
-        unfenced(objects, workload)?.unwrap_or_else(|| Answer::fine(workload, state))
-    } else {
-        Answer::held_up(workload, state, describe)
+    if ready < desired {
+        return Ok(Answer::held_up(workload, state, describe));
+    }
+    Ok(match unfenced(objects, workload)?.or_else(|| rollout::unfinished(workload, desired)) {
+        Some(answer) => answer,
+        None if ready > desired => {
+            Answer::held_up(workload, format!("is scaling down from {ready} to {desired} pods"), describe)
+        }
+        None => Answer::fine(workload, state),
     })
 }
 
@@ -126,8 +135,11 @@ fn in_pods(objects: &Objects, owner: &Object) -> Result<Option<Answer>> {
             return Ok(Some(refused(owner, &message)));
         }
     }
+    // During a surge, the status of a DaemonSet counts only the old pod of a node.
+    let is_surging =
+        owner.kind == DAEMON_SET && existing > desired && rollout::unfinished(owner, desired).is_some();
     // Failed pods that have been replaced are no cause.
-    if ready >= desired && !is_idle_job {
+    if ready >= desired && !is_idle_job && !is_surging {
         return Ok(None);
     }
     Ok(first_held_up(objects, &pods)?.map(|answer| answer.via(owner)))

@@ -61,6 +61,12 @@ impl LiveCluster {
         self.folder.join("cluster")
     }
 
+    /// Returns the path of the administrator's kubeconfig.
+    #[must_use]
+    pub fn kubeconfig(&self) -> PathBuf {
+        self.data().join("admin.kubeconfig")
+    }
+
     /// Data directory of a server, the mount point of its file system.
     #[must_use]
     pub fn disk(&self, server: u64) -> PathBuf {
@@ -92,7 +98,7 @@ impl LiveCluster {
     /// # Errors
     /// The kubeconfig cannot be used.
     pub fn endpoints(&self) -> Result<ClusterEndpoints, String> {
-        let credentials = Credentials::read(&self.data().join("admin.kubeconfig"))?;
+        let credentials = Credentials::read(&self.kubeconfig())?;
         let servers = (1..=SERVERS).map(|server| SocketAddr::from((address(server), 6443))).collect();
         let netns = Path::new("/run/netns").join(self.netns("switch"));
         Ok(ClusterEndpoints { credentials, servers, netns })

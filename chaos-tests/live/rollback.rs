@@ -8,7 +8,7 @@
 //! | `emptied` | a protected ConfigMap that the previous release deletes |
 //! | `deleted` | a Secret; the namespace is deleted before the rollback |
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::{Value, json};
@@ -39,9 +39,10 @@ pub enum Stage {
 
 /// Performs the requests of a stage, and checks that no server has stored a Secret's value in plain text.
 ///
-/// `has_history`: the earlier release records the history and protects objects.
+/// `has_history`: the earlier release records the history and protects objects. `program`: the release under test.
 pub fn check(
     stage: Stage,
+    program: &Path,
     has_history: bool,
     cluster: &LiveCluster,
     endpoints: &ClusterEndpoints,
@@ -58,6 +59,9 @@ pub fn check(
             }
         }
     })??;
+    if has_history && matches!(stage, Stage::Back) {
+        check_refusal(program, cluster)?;
+    }
     let disks: Vec<PathBuf> = (1..=SERVERS).map(|server| cluster.disk(server)).collect();
     let files_with = |value: &str| {
         let found = Command::new("grep")
@@ -71,6 +75,16 @@ pub fn check(
     };
     expect("the search finds the value of a ConfigMap", !files_with(OPEN)?.is_empty(), true)?;
     expect("files with a Secret in plain text", files_with(OLD)? + &files_with(NEW)?, "")
+}
+
+/// Checks that the command does not undo through a server of release 0.3, which cannot report gaps or kept data.
+fn check_refusal(program: &Path, cluster: &LiveCluster) -> Result<(), String> {
+    let mut command = Command::new(program);
+    command.args(["undo", "namespace/deleted", "--yes", "--kubeconfig"]).arg(cluster.kubeconfig());
+    let output = command.output().map_err(|error| format!("{command:?}: {error}"))?;
+    let is_refused =
+        output.status.code() == Some(1) && String::from_utf8_lossy(&output.stderr).contains("older than 0.4");
+    expect(&format!("the undo is refused ({output:?})"), is_refused, true)
 }
 
 fn expect(what: &str, found: impl Into<Value>, expected: impl Into<Value>) -> Result<(), String> {
@@ -162,18 +176,27 @@ async fn check_undo(client: &mut Client, has_history: bool) -> Result<(), String
     expect("the history", Vec::from_iter(entries), expected.clone())?;
     let first_update = &history["items"][expected.len() - 2];
     let request = json!({"revision": first_update["revision"]});
-    client.send("POST", &format!("{SECRET_VIEWS}/undo"), Some(request), &[200]).await?;
+    // Release 0.2 has not recorded the added key, and undo refuses to step over that gap.
+    expect("a gap follows the change", first_update["gapAfter"].is_string(), !has_history)?;
+    let code = if has_history { 200 } else { 400 };
+    client.send("POST", &format!("{SECRET_VIEWS}/undo"), Some(request), &[code]).await?;
     expect(
         "the Secret after the undo",
         client.get(SECRET).await?["data"].take(),
-        // The undo also takes back the later changes that were recorded.
-        if has_history { json!({"word": OLD}) } else { json!({"word": OLD, "added": ""}) },
+        // The undo also takes back the later change.
+        if has_history { json!({"word": OLD}) } else { json!({"word": NEW, "added": ""}) },
     )?;
     let history = client.get(&format!("{SECRET_VIEWS}/history")).await?;
-    expect("entries after the undo", items(&history["items"]).count(), expected.len() + 1)?;
+    expect(
+        "entries after the undo",
+        items(&history["items"]).count(),
+        expected.len() + usize::from(has_history),
+    )?;
     let mut outcome =
         client.send("POST", "/trireme/v1/namespaces/deleted/undo", Some(json!({})), &[200]).await?;
-    expect("objects that were not restored", outcome["failed"].take(), json!([]))?;
+    for list in ["failed", "blocked", "needs"] {
+        expect(&format!("`{list}` of the restore"), outcome[list].take(), json!([]))?;
+    }
     let mut restored = client.get(&format!("{NAMESPACES}/deleted/secrets/password")).await?;
     expect("the restored Secret", restored["data"]["word"].take(), OLD)?;
     // This release encrypts the entries with the new key, which frees the old one.

@@ -50,21 +50,21 @@ pub fn replace_programs(
         ("back", previous, rollback::Stage::Back),
         ("upgrade again", program, rollback::Stage::UpgradedAgain),
     ];
-    for (round, program, stage) in rounds {
+    for (round, running, stage) in rounds {
         for server in 1..=SERVERS {
             // One of the servers is killed instead.
             let signal = if server == 2 { Signal::KILL } else { Signal::TERM };
             let name = format!("{round}: server-{server}");
             shared.recorder.record(What::Fault { text: format!("{BEGINS}{name}") });
             shared.round.fetch_add(1, Ordering::Relaxed);
-            let step = Step { server, program, signal };
+            let step = Step { server, program: running, signal };
             replace(cluster, &step, stop).map_err(|error| format!("{name}: {error}"))?;
             wait_until_ready(endpoints, stop).map_err(|error| format!("after {name}: {error}"))?;
             println!("{name}: all servers are ready");
             // Clients and watchers work with this combination of releases.
             stop.wait(DOWN);
         }
-        rollback::check(stage, has_history, cluster, endpoints)
+        rollback::check(stage, program, has_history, cluster, endpoints)
             .map_err(|error| format!("after {round}: {error}"))?;
     }
     Ok(())

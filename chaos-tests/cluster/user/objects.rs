@@ -63,9 +63,16 @@ pub(super) fn change_and_undo(user: &mut User<'_>) -> Result<Observation> {
     let recorded = Some(edit(text(entry, "/user"), &entry["before"], &entry["after"]));
     let request = json!({"revision": revision, "resourceVersion": revision.to_string()});
     // 409: an earlier attempt has succeeded.
-    user.until("undo the change", || {
-        except(&[409], api.send("POST", &format!("{SECRET_VIEWS}/undo"), &request))
+    let has_gap = user.until("undo the change", || {
+        match except(&[409], api.send("POST", &format!("{SECRET_VIEWS}/undo"), &request)) {
+            Err(error) if error.to_string().contains("was not recorded") => Ok(true),
+            result => result.map(|_| false),
+        }
     })?;
+    if has_gap {
+        // Like a missing entry, a gap is allowed only after a server's disk was full.
+        return Ok(Observation::Changed { made, recorded: None, undone: None });
+    }
     let undone = Some(user.until("read the Secret", || api.get(SECRET))?["data"].take());
     Ok(Observation::Changed { made, recorded, undone })
 }

@@ -16,7 +16,11 @@ pub const SHOP: &str = "shop";
 /// Seconds after which the user interrupts `trireme undo`.
 const PATIENCE: u32 = 60;
 /// Parts of the errors after which the user does not repeat it.
-const FINAL_ERRORS: [&str; 3] = ["its history has no", "nothing can be restored", "Delete the claim"];
+const FINAL_ERRORS: [&str; 5] =
+    ["its history has no", "was not recorded", "--into-new-namespace", "--swap-volumes", "--existing"];
+/// Headings of the objects that are lost for good, and of all that an attempt has not restored.
+const LOST: &str = "Cannot be restored:";
+const NOT_RESTORED: &str = "Not restored:";
 
 pub(super) fn delete_and_restore(user: &mut User<'_>) -> Result<Observation> {
     // After a round that has left the namespace incomplete, the next one has a new namespace.
@@ -37,7 +41,10 @@ pub(super) fn delete_and_restore(user: &mut User<'_>) -> Result<Observation> {
             missing.push(path);
         }
     }
-    let is_admitted = printed.contains("the data of persistentvolumeclaims/");
+    let is_admitted = [LOST, NOT_RESTORED]
+        .into_iter()
+        .flat_map(|heading| section(&printed, heading))
+        .any(|line| line.contains("persistentvolumeclaims/"));
     if missing.is_empty() {
         missing = user.until("wait for the restored pod", || match check_writes(user, &name) {
             Err(_) if is_admitted && lacks_data(user, &name)? => Ok(vec!["a volume".to_owned()]),
@@ -105,14 +112,29 @@ fn undo(user: &User<'_>, name: &str) -> Result<String> {
             .arg(cluster.dir(servers.next().expect("a server")));
         let Err(error) = output(&mut command) else { return Ok(()) };
         let text = error.to_string();
-        let failures = text.split_once("Not restored:\n").into_iter().flat_map(|(_, list)| list.lines());
-        for line in failures.filter(|line| line.starts_with(' ')) {
+        for line in section(&text, NOT_RESTORED) {
             journal.event(clock.now(), format!("the undo of {name} has not restored {}", line.trim()));
         }
         printed += &text;
-        if FINAL_ERRORS.iter().any(|part| text.contains(part)) { Ok(()) } else { Err(error) }
+        if is_final(&text) { Ok(()) } else { Err(error) }
     })?;
     Ok(printed)
+}
+
+/// Returns the indented lines below each occurrence of a heading.
+fn section<'a>(printed: &'a str, heading: &'a str) -> impl Iterator<Item = &'a str> {
+    printed
+        .split(heading)
+        .skip(1)
+        .flat_map(|rest| rest.lines().skip(1).take_while(|line| line.starts_with(' ')))
+}
+
+/// Returns whether a repetition cannot help: the undo is refused for good, or only lost objects are missing.
+fn is_final(printed: &str) -> bool {
+    let [lost, not_restored, blocked] =
+        [LOST, NOT_RESTORED, "Blocked:"].map(|heading| section(printed, heading).count());
+    let is_rest_restored = not_restored == lost || !printed.contains("To restore:");
+    FINAL_ERRORS.iter().any(|part| printed.contains(part)) || (lost > 0 && blocked == 0 && is_rest_restored)
 }
 
 /// Returns whether the claim waits for a volume that is gone, or for which its node has no data.

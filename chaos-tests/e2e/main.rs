@@ -27,6 +27,7 @@ test_support::sandbox!(
     "faults::" => "start a local cluster",
     "observability::" => "start a local cluster",
     "sandbox::" => "start a local cluster",
+    "undo::" => "start a local cluster",
     "install::" => "create machines",
     "kubelet::" => "create machines",
     "machine::" => "create machines",

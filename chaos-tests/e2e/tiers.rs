@@ -22,6 +22,7 @@ const CI: &[&str] = &[
     "cluster::undo_deletions",
     "cluster::why",
     "faults::",
+    "undo::",
 ];
 
 /// Returns the filters of `.ci/tiers`, whose tests `.ci/run` does not run either.

@@ -2,7 +2,7 @@
 //!
 //! The steps of [`STEPS`] share a cluster of three servers and two nodes. A second cluster shows what faults do to running
 //! applications (`outages/`), a third one has IPv6 (`dual_stack.rs`), and a fourth one is watched with Prometheus and the
-//! console (`observability/`). Nodes with kubelets join a fifth one (`kubelet/`).
+//! console (`observability/`). Nodes with kubelets join a fifth one (`kubelet/`). Most tests of `undo/` have clusters of their own.
 
 mod admin;
 mod admission;
@@ -72,8 +72,8 @@ const STEPS: &[(&str, Step)] = &[
     ("container_restarts", containers::restarts),
     ("pod_features", containers::features),
     ("volumes", storage::keeps_data),
-    ("undo_changes", undo::changes),
-    ("undo_deletions", undo::deletions),
+    ("undo_changes", undo::manual::changes),
+    ("undo_deletions", undo::manual::deletions),
     ("delete_protection", protection::refuses_deletions),
     ("kept_volumes", protection::data_comes_back),
     ("autoscaler", autoscaling::under_load),
@@ -118,6 +118,7 @@ pub fn tests() -> Vec<Trial> {
     tests.extend(rollouts::SLOW_STEPS.map(|(name, step)| group.step(name, step)));
     tests.push(group.end("down_leaves_no_trace", Cluster::down_leaves_no_trace));
     tests.push(steps::test("sandbox::an_interrupted_run_leaves_no_trace", interruption::leaves_no_trace));
+    tests.extend(undo::tests());
     tests.extend(outages::tests());
     // In a thread of its own, which enters another network namespace.
     let dual_stack = || std::thread::spawn(dual_stack::all).join().expect("the test passes");

@@ -97,6 +97,7 @@ pub fn changes(cluster: &Cluster) {
     let shown = run_example(cluster, 0);
     for part in [
         "updated by",
+        "Undo the change of configmaps/shop in the namespace default by kubernetes-admin at ",
         "(kubectl-patch)",
         "-  colour: green\n+  colour: red",
         "-  colour: red\n+  colour: green",
@@ -162,7 +163,7 @@ pub fn deletions(cluster: &Cluster) {
     cluster.k(&format!("create service clusterip squatter --tcp=80 --clusterip={}", before[0]));
     let (succeeded, shown) =
         trireme(cluster, &format!("undo ns/shop --from-backup {} --yes", backup.display()));
-    assert!(!succeeded && shown.contains("jobs.batch/migration: it had finished"), "{shown}");
+    assert!(succeeded && shown.contains("Skipped:") && shown.contains("jobs.batch/migration"), "{shown}");
     assert!(shown.contains(&format!("cluster IP {} is no longer free", before[0])), "{shown}");
     await_rows(cluster, 4);
     assert_eq!(addresses()[1], before[1]);

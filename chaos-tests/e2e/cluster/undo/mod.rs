@@ -1,0 +1,42 @@
+//! `trireme history` and `trireme undo`: undo does exactly what it showed, or nothing.
+//!
+//! - `manual.rs`: the examples of the manual, on the cluster that most tests share
+//! - `changes.rs`, `restores.rs`, `reused_names.rs`: single cases. They share a cluster, and each has its own namespaces
+//! - `seeded.rs`: a random mix of mistakes and faults
+//! - `previous_release.rs`: data that release 0.3 has written
+//! - `lab.rs`: the cluster and its users; `state.rs`: comparisons; `manifests.rs`: the applications
+
+mod changes;
+mod lab;
+mod manifests;
+pub mod manual;
+mod previous_release;
+mod restores;
+mod reused_names;
+mod seeded;
+mod state;
+
+use libtest_mimic::Trial;
+
+use crate::steps::{self, Group};
+use lab::Lab;
+
+pub fn tests() -> Vec<Trial> {
+    let group = Group::new("undo", || Lab::start(&["--servers=1", "--nodes=2"]));
+    vec![
+        group.step("the_next_tenant_gets_no_volume", reused_names::next_tenant),
+        group.step("a_copy_leaves_the_next_tenant_alone", reused_names::copy),
+        group.step("kept_volumes_are_swapped_in_and_out", reused_names::swap),
+        group.step("a_replaced_object_needs_a_choice", reused_names::replaced_object),
+        group.step("guards_come_before_workloads", restores::guards),
+        group.step("pods_get_new_ephemeral_volumes", restores::ephemeral_volumes),
+        group.step("erased_data_stays_erased", restores::erased_data),
+        group.step("the_exit_status_tells_the_result", restores::exit_status),
+        group.step("a_rejected_object_blocks_the_restore", restores::rejected_object),
+        group.step("fields_return_to_their_managers", changes::field_managers),
+        group.step("a_stale_plan_is_a_conflict", changes::stale_plan),
+        group.step("an_unrecorded_change_is_refused", changes::gap),
+        steps::test("undo::data_of_the_previous_release_is_restored", previous_release::run),
+        steps::test("undo::seeded_mistakes_and_faults", seeded::run),
+    ]
+}
